@@ -58,7 +58,7 @@ impl Api {
 
     fn answer_from(&self, request: &mut Request<'_>, origin: RequestOrigin) -> Reply {
         stats::add(Stat::AllRequests, 1);
-        let is_out = self.node.superseded().or_else(|| self.node.desk().astray()).is_some();
+        let is_out = self.node.superseded().or_else(|| self.node.monitor().wiped_member_error()).is_some();
         let mut reply = self.route(request, origin);
         if is_out && reply.status == 503 {
             reply.headers.push((OUT, "1".into()));

@@ -20,7 +20,7 @@ use crate::auth::Permission::{
     Backup, Execute, Join, LeaderOps, Load, Query, Ready, Remove, Snapshot, Status, Ui,
 };
 use crate::http::{Content, Method, Reply};
-use crate::node::Step;
+use crate::node::RecoveryCommand;
 use crate::stats::Stat;
 
 /// The route checks which of the two each statement needs.
@@ -148,10 +148,10 @@ pub(super) static ROUTES: &[Route] = &[
     route(Delete, Prefix("/remove"), All(&[Remove]), members::remove, None, None),
     route(Post, Exact("/promote"), All(&[Join]), |call| members::assign(call, true), None, None),
     route(Post, Exact("/demote"), All(&[Remove]), |call| members::assign(call, false), None, None),
-    route(Get, Exact("/takeover"), All(&[Remove]), |call| members::order(call, Step::Takeover), None, Some(JSON)),
-    route(Post, Exact("/takeover"), All(&[Remove]), |call| members::order(call, Step::Takeover), None, Some(JSON)),
-    route(Get, Exact("/rejoin"), All(&[Remove]), |call| members::order(call, Step::Rejoin), None, Some(JSON)),
-    route(Post, Exact("/rejoin"), All(&[Remove]), |call| members::order(call, Step::Rejoin), None, Some(JSON)),
+    route(Get, Exact("/takeover"), All(&[Remove]), |call| members::order(call, RecoveryCommand::Takeover), None, Some(JSON)),
+    route(Post, Exact("/takeover"), All(&[Remove]), |call| members::order(call, RecoveryCommand::Takeover), None, Some(JSON)),
+    route(Get, Exact("/rejoin"), All(&[Remove]), |call| members::order(call, RecoveryCommand::Rejoin), None, Some(JSON)),
+    route(Post, Exact("/rejoin"), All(&[Remove]), |call| members::order(call, RecoveryCommand::Rejoin), None, Some(JSON)),
     route(Get, Prefix("/readyz"), All(&[Ready]), health::readyz, Some(Stat::Readyz), Some(PLAIN)),
     route(Head, Prefix("/readyz"), All(&[Ready]), health::readyz, Some(Stat::Readyz), Some(PLAIN)),
     route(Get, Prefix("/status"), All(&[Status]), status::status, Some(Stat::StatusRequests), Some(JSON)),

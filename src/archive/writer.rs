@@ -375,10 +375,10 @@ impl ArchiveWriter {
 
 /// Describes the last takeover of this node's cluster, if there was one.
 fn takeover_of(node: &Handle, store: &Store) -> Result<Option<Takeover>, ArchiveError> {
-    let Some(Fork { history, last, unix_ms }) = node.desk().fork() else { return Ok(None) };
+    let Some(Fork { history, last, unix_ms }) = node.monitor().fork() else { return Ok(None) };
     let prefix = format!("{history}-");
     let parent = store.timelines()?.into_iter().rfind(|name| name.starts_with(&prefix));
-    Ok(Some(Takeover { unix_ms, replaces: node.desk().replaced_histories(), parent, last }))
+    Ok(Some(Takeover { unix_ms, replaces: node.monitor().replaced_timelines(), parent, last }))
 }
 
 /// Whether the target returns something else than an index under its name.

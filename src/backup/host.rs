@@ -66,7 +66,7 @@ impl BackupHost for Handle {
     }
 
     fn replaced(&self) -> Vec<String> {
-        self.desk().replaced_histories()
+        self.monitor().replaced_timelines()
     }
 
     fn content_tag(&self) -> String {

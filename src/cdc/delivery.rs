@@ -233,7 +233,7 @@ impl Delivery {
         let DeliveryState { config, stop, .. } = &*self.shared;
         let notice = self.notice.as_ref().map(|notice| format!("{notice},")).unwrap_or_default();
         // Indexes may repeat after a takeover, so the endpoint must be able to tell.
-        let history = self.shared.node.desk().history_since_takeover();
+        let history = self.shared.node.monitor().timeline_since_takeover();
         let history = history.map(|name| format!(r#""history":{},"#, json!(name)));
         let (head, history, groups) =
             (&self.head, history.unwrap_or_default(), batch.groups.join(","));

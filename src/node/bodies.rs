@@ -20,54 +20,54 @@ use crate::storage::durable;
 /// How long a received body is kept for its entry after the leader last asked about it. The leader
 /// keeps asking while it sends the body to other members. The entry then follows at once, but may
 /// queue behind others on a slow link.
-const VISIT_MAX: Duration = Duration::from_mins(10);
+const PEER_REF_LIFETIME: Duration = Duration::from_mins(10);
 
 /// The directory of bodies and their reference counts.
-pub(super) struct Claims {
+pub(super) struct BodyRefs {
     pub(super) bodies: Bodies,
-    known: Mutex<Known>,
+    refs: Mutex<RefCounts>,
     /// Signalled when a reference is released.
     free: Condvar,
 }
 
 #[derive(Default)]
-struct Known {
+struct RefCounts {
     counts: BTreeMap<String, usize>,
     /// Bodies received from a peer, with the time it last asked about them. Each holds a reference.
-    visitors: VecDeque<(Instant, String)>,
+    peer_refs: VecDeque<(Instant, String)>,
     /// Bodies hashed since startup, on arrival or first use, with the file metadata at that time.
     checked: BTreeMap<String, Stamp>,
 }
 
-impl Known {
-    fn claim(&mut self, sha256: &str) {
+impl RefCounts {
+    fn acquire(&mut self, sha256: &str) {
         *self.counts.entry(sha256.to_owned()).or_default() += 1;
     }
 
     /// Whether the body has a reference other than a peer's.
-    fn is_claimed_here(&self, sha256: &str) -> bool {
-        let visits = usize::from(self.visitors.iter().any(|(_, known)| known == sha256));
-        self.counts.get(sha256).is_some_and(|count| *count > visits)
+    fn has_local_ref(&self, sha256: &str) -> bool {
+        let of_peers = usize::from(self.peer_refs.iter().any(|(_, refs)| refs == sha256));
+        self.counts.get(sha256).is_some_and(|count| *count > of_peers)
     }
 
     /// Removes a body from `peer_refs` but keeps its count. Returns false if it was not there.
-    fn end_visit(&mut self, sha256: &str) -> bool {
-        let place = self.visitors.iter().position(|(_, known)| known == sha256);
-        place.and_then(|place| self.visitors.remove(place)).is_some()
+    fn take_peer_ref(&mut self, sha256: &str) -> bool {
+        let position = self.peer_refs.iter().position(|(_, refs)| refs == sha256);
+        position.and_then(|position| self.peer_refs.remove(position)).is_some()
     }
 }
 
-impl Claims {
+impl BodyRefs {
     /// Counts references to the bodies that log entries name, and deletes the rest as crash
     /// leftovers.
     pub(super) fn open(folder: &Path, named: impl IntoIterator<Item = String>) -> io::Result<Self> {
         let bodies = Bodies::open(folder)?;
-        let mut known = Known::default();
+        let mut refs = RefCounts::default();
         for sha256 in named {
-            known.claim(&sha256);
+            refs.acquire(&sha256);
         }
-        bodies.sweep(|sha256| known.counts.contains_key(sha256))?;
-        Ok(Self { bodies, known: Mutex::new(known), free: Condvar::new() })
+        bodies.sweep(|sha256| refs.counts.contains_key(sha256))?;
+        Ok(Self { bodies, refs: Mutex::new(refs), free: Condvar::new() })
     }
 
     /// Starts writing a new body.
@@ -79,38 +79,38 @@ impl Claims {
     pub(super) fn finish(&self, staging: Staging) -> io::Result<Body> {
         // Sync before locking, because the writer needs the lock too.
         staging.sync()?;
-        name(&mut self.lock(), staging)
+        name_and_acquire(&mut self.lock(), staging)
     }
 
     /// Like `finish`, for a body that will become the database. Loading consumes the file, so this
     /// waits until other local references are released. Returns `None` on timeout.
-    pub(super) fn finish_alone(
+    pub(super) fn finish_exclusive(
         &self,
         staging: Staging,
         wait_max: Duration,
     ) -> io::Result<Option<Body>> {
         staging.sync()?;
         let sha256 = staging.sha256();
-        let others = |known: &mut Known| known.is_claimed_here(&sha256);
+        let others = |refs: &mut RefCounts| refs.has_local_ref(&sha256);
         let waited = self.free.wait_timeout_while(self.lock(), wait_max, others);
-        let (mut known, waited) = waited.unwrap_or_else(PoisonError::into_inner);
+        let (mut refs, waited) = waited.unwrap_or_else(PoisonError::into_inner);
         if waited.timed_out() {
             return Ok(None);
         }
-        name(&mut known, staging).map(Some)
+        name_and_acquire(&mut refs, staging).map(Some)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        os::lock(&self.known)
+    fn lock(&self) -> MutexGuard<'_, RefCounts> {
+        os::lock(&self.refs)
     }
 
     /// Adds a reference. Returns false if the body is missing.
-    pub(super) fn claim(&self, sha256: &str) -> bool {
-        let mut known = self.lock();
+    pub(super) fn acquire(&self, sha256: &str) -> bool {
+        let mut refs = self.lock();
         let is_held = self.path_of(sha256).is_some();
         // The entry takes over the peer's reference, so the body is deleted with the entry.
-        if is_held && !known.end_visit(sha256) {
-            known.claim(sha256);
+        if is_held && !refs.take_peer_ref(sha256) {
+            refs.acquire(sha256);
         }
         is_held
     }
@@ -121,14 +121,14 @@ impl Claims {
     }
 
     /// Releases under the lock, so that no new reference can race with the deletion.
-    fn release_by(&self, known: &mut Known, sha256: &str) {
-        let left = known.counts.get_mut(sha256).map_or(0, |count| {
+    fn release_by(&self, refs: &mut RefCounts, sha256: &str) {
+        let left = refs.counts.get_mut(sha256).map_or(0, |count| {
             *count -= 1;
             *count
         });
         if left == 0 {
-            known.counts.remove(sha256);
-            known.checked.remove(sha256);
+            refs.counts.remove(sha256);
+            refs.checked.remove(sha256);
             if let Err(error) = self.bodies.remove(sha256) {
                 log::warn!("cannot delete an unused body; the next start retries: {error}");
             }
@@ -140,31 +140,31 @@ impl Claims {
     pub(super) fn receive(&self, sha256: &str, path: &Path) -> io::Result<()> {
         let stamp = Stamp::of(path)?;
         self.lock().checked.insert(sha256.to_owned(), stamp);
-        self.visit(sha256);
+        self.hold_for_peer(sha256);
         Ok(())
     }
 
     /// Returns whether a body that a peer asks about exists. If so, keeps it until its entry refers
     /// to it or `PEER_REF_LIFETIME` passes.
-    pub(super) fn visit(&self, sha256: &str) -> bool {
-        let mut known = self.lock();
+    pub(super) fn hold_for_peer(&self, sha256: &str) -> bool {
+        let mut refs = self.lock();
         if self.path_of(sha256).is_none() {
             return false;
         }
-        if !known.end_visit(sha256) {
-            known.claim(sha256);
+        if !refs.take_peer_ref(sha256) {
+            refs.acquire(sha256);
         }
-        known.visitors.push_back((os::now(), sha256.to_owned()));
+        refs.peer_refs.push_back((os::now(), sha256.to_owned()));
         true
     }
 
     /// Releases peers' references that have expired.
-    pub(super) fn end_visits(&self) {
-        let mut known = self.lock();
+    pub(super) fn expire_peer_refs(&self) {
+        let mut refs = self.lock();
         while let Some((_, sha256)) =
-            known.visitors.pop_front_if(|(at, _)| os::since(*at) > VISIT_MAX)
+            refs.peer_refs.pop_front_if(|(at, _)| os::since(*at) > PEER_REF_LIFETIME)
         {
-            self.release_by(&mut known, &sha256);
+            self.release_by(&mut refs, &sha256);
         }
     }
 
@@ -187,12 +187,12 @@ impl Claims {
 
     /// Unlinks a body that has become the database. An error leaves a file whose content will no
     /// longer match its name.
-    pub(super) fn used_up(&self, sha256: &str) -> io::Result<()> {
-        let mut known = self.lock();
-        known.checked.remove(sha256);
+    pub(super) fn consume(&self, sha256: &str) -> io::Result<()> {
+        let mut refs = self.lock();
+        refs.checked.remove(sha256);
         self.bodies.remove(sha256)?;
-        if known.end_visit(sha256) {
-            self.release_by(&mut known, sha256);
+        if refs.take_peer_ref(sha256) {
+            self.release_by(&mut refs, sha256);
         }
         Ok(())
     }
@@ -204,10 +204,10 @@ impl Claims {
 
 /// Names a body and takes a reference under the lock, so that a concurrent release cannot delete
 /// it.
-fn name(known: &mut Known, staging: Staging) -> io::Result<Body> {
+fn name_and_acquire(refs: &mut RefCounts, staging: Staging) -> io::Result<Body> {
     let body = staging.finish()?;
-    known.checked.insert(body.sha256.clone(), Stamp::of(&body.path)?);
-    known.claim(&body.sha256);
+    refs.checked.insert(body.sha256.clone(), Stamp::of(&body.path)?);
+    refs.acquire(&body.sha256);
     Ok(body)
 }
 
@@ -225,8 +225,8 @@ mod tests {
     use super::*;
     use std::fs;
 
-    fn staged(claims: &Claims) -> Staging {
-        let mut staging = claims.stage().unwrap();
+    fn staged(body_refs: &BodyRefs) -> Staging {
+        let mut staging = body_refs.stage().unwrap();
         staging.write_all(b"abc").unwrap();
         staging
     }
@@ -235,44 +235,44 @@ mod tests {
     #[test]
     fn what_has_become_the_database_is_a_body_no_longer() {
         let folder = tempfile::tempdir().unwrap();
-        let claims = Claims::open(folder.path(), []).unwrap();
-        let Body { sha256, path, .. } = staged(&claims).finish().unwrap();
-        claims.receive(&sha256, &path).unwrap();
-        assert!(claims.claim(&sha256), "its entry is in the log");
-        let used = claims.path_to_use(&sha256).unwrap().unwrap();
+        let body_refs = BodyRefs::open(folder.path(), []).unwrap();
+        let Body { sha256, path, .. } = staged(&body_refs).finish().unwrap();
+        body_refs.receive(&sha256, &path).unwrap();
+        assert!(body_refs.acquire(&sha256), "its entry is in the log");
+        let used = body_refs.path_to_use(&sha256).unwrap().unwrap();
         let database = folder.path().join("database");
         fs::hard_link(used, &database).unwrap();
-        claims.used_up(&sha256).unwrap();
+        body_refs.consume(&sha256).unwrap();
         fs::write(&database, "changed").unwrap();
-        assert!(!claims.visit(&sha256), "it has to be handed over again");
+        assert!(!body_refs.hold_for_peer(&sha256), "it has to be handed over again");
         // The body arrives again before a checkpoint covers the first entry.
-        let again = staged(&claims).finish().unwrap();
-        claims.receive(&sha256, &again.path).unwrap();
-        claims.release(&sha256);
-        assert_eq!(fs::read(claims.path_to_use(&sha256).unwrap().unwrap()).unwrap(), b"abc");
-        assert!(claims.finish_alone(staged(&claims), Duration::ZERO).unwrap().is_some());
-        assert!(claims.finish_alone(staged(&claims), Duration::ZERO).unwrap().is_none());
+        let again = staged(&body_refs).finish().unwrap();
+        body_refs.receive(&sha256, &again.path).unwrap();
+        body_refs.release(&sha256);
+        assert_eq!(fs::read(body_refs.path_to_use(&sha256).unwrap().unwrap()).unwrap(), b"abc");
+        assert!(body_refs.finish_exclusive(staged(&body_refs), Duration::ZERO).unwrap().is_some());
+        assert!(body_refs.finish_exclusive(staged(&body_refs), Duration::ZERO).unwrap().is_none());
     }
 
     #[test]
     fn a_body_that_came_ahead_of_its_entry_goes_with_it() {
         let folder = tempfile::tempdir().unwrap();
-        let claims = Claims::open(folder.path(), []).unwrap();
-        let Body { sha256, path, .. } = staged(&claims).finish().unwrap();
-        claims.receive(&sha256, &path).unwrap();
-        assert!(claims.claim(&sha256));
-        claims.release(&sha256);
+        let body_refs = BodyRefs::open(folder.path(), []).unwrap();
+        let Body { sha256, path, .. } = staged(&body_refs).finish().unwrap();
+        body_refs.receive(&sha256, &path).unwrap();
+        assert!(body_refs.acquire(&sha256));
+        body_refs.release(&sha256);
         assert!(!path.exists());
     }
 
     #[test]
     fn a_body_that_has_changed_is_found_out_when_it_is_used() {
         let folder = tempfile::tempdir().unwrap();
-        let claims = Claims::open(folder.path(), []).unwrap();
-        let body = claims.finish(staged(&claims)).unwrap();
-        assert!(claims.path_to_use(&body.sha256).unwrap().is_some());
+        let body_refs = BodyRefs::open(folder.path(), []).unwrap();
+        let body = body_refs.finish(staged(&body_refs)).unwrap();
+        assert!(body_refs.path_to_use(&body.sha256).unwrap().is_some());
         fs::write(&body.path, "abcd").unwrap();
-        assert!(claims.path_to_use(&body.sha256).unwrap().is_none());
-        assert!(!claims.claim(&body.sha256));
+        assert!(body_refs.path_to_use(&body.sha256).unwrap().is_none());
+        assert!(!body_refs.acquire(&body.sha256));
     }
 }

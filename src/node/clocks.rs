@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::os;
 
 /// Milliseconds of skew above which a clock is wrong. Unsynchronized clocks drift seconds a day.
-const FAR: i64 = 60_000;
+const SKEW_MAX: i64 = 60_000;
 
 /// The start of 2026 in Unix milliseconds. This program is younger, so an earlier clock was never
 /// set. Small computers boot in 1970, in 2000, or on the day on which their system was built.
@@ -16,21 +16,21 @@ const SET_SINCE: i64 = 1_767_225_600_000;
 
 /// Milliseconds between SQL's time and the machine's that `/status` ignores. The two are read
 /// one after the other, and synchronized clocks differ by less.
-const UNNOTICED: i64 = 1000;
+const SKEW_IGNORED: i64 = 1000;
 
 /// Interval between comparisons. The monotonic clock reveals jumps in between.
 pub(super) const COMPARE_EVERY: Duration = Duration::from_secs(10);
 
 /// How long a comparison is valid if this clock was right and does not jump. Each one costs a
 /// connection to every peer.
-const AGREEMENT_STANDS: Duration = Duration::from_mins(1);
+const READING_LIFETIME: Duration = Duration::from_mins(1);
 
 /// Interval until a peer first responds. A node with an unchecked clock delays campaigning.
 pub(super) const FIRST_COMPARE_EVERY: Duration = Duration::from_millis(500);
 
 /// Whether a step back is too large to wait for.
 pub(super) fn is_set_back(from: i64, to: i64) -> bool {
-    from.saturating_sub(to) > FAR
+    from.saturating_sub(to) > SKEW_MAX
 }
 
 pub(super) fn agree(one: i64, other: i64) -> bool {
@@ -55,7 +55,7 @@ pub(super) fn is_due(last: &mut Option<Instant>, every: Duration) -> bool {
 pub(super) fn warning(in_sql: i64, own: i64) -> Option<String> {
     let side = if in_sql > own { "ahead of" } else { "behind" };
     let milliseconds = in_sql.saturating_sub(own).saturating_abs();
-    (milliseconds > UNNOTICED).then(|| {
+    (milliseconds > SKEW_IGNORED).then(|| {
         let seconds = milliseconds / 1000;
         format!("time in SQL is {seconds} s {side} the clock of this machine: check that clock")
     })
@@ -68,7 +68,7 @@ pub(super) struct SqlTime {
     last: i64,
     /// A time and when it was known. Adding up short intervals instead would lose their fractions.
     known: Option<(i64, Instant)>,
-    has_told_unset: bool,
+    has_logged_unset: bool,
 }
 
 impl SqlTime {
@@ -77,7 +77,7 @@ impl SqlTime {
         if let Some((time, since)) = self.known
             && clock < self.last.min(SET_SINCE)
         {
-            if !std::mem::replace(&mut self.has_told_unset, true) {
+            if !std::mem::replace(&mut self.has_logged_unset, true) {
                 log::warn!("the clock was never set: time in SQL goes on from the last entry");
             }
             let passed = i64::try_from(at.saturating_duration_since(since).as_millis());
@@ -110,7 +110,7 @@ impl SqlTime {
 
 /// The result of a clock comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Reading {
+pub(super) struct SkewReading {
     pub(super) at: Instant,
     /// Unix milliseconds at `at`: local time, or the peers' median if the local clock is wrong.
     pub(super) time: i64,
@@ -118,18 +118,18 @@ pub(super) struct Reading {
     pub(super) ahead: i64,
 }
 
-impl Reading {
+impl SkewReading {
     /// Compares the local time with the peers' times. `stamped` is the latest time in the log.
     pub(super) fn of(own: i64, others: &[i64], stamped: i64) -> Self {
-        let later = others.iter().filter(|other| **other - own > FAR).count();
-        let earlier = others.iter().filter(|other| own - **other > FAR).count();
+        let later = others.iter().filter(|other| **other - own > SKEW_MAX).count();
+        let earlier = others.iter().filter(|other| own - **other > SKEW_MAX).count();
         let (all, agreeing) = (others.len() + 1, others.len() - later - earlier + 1);
         // In a tie the later clock is wrong, unless the earlier one is behind the log.
         let is_tie_lost = earlier * 2 == all
             && others
                 .iter()
-                .filter(|other| own - **other > FAR)
-                .all(|other| *other + FAR >= stamped);
+                .filter(|other| own - **other > SKEW_MAX)
+                .all(|other| *other + SKEW_MAX >= stamped);
         let is_ahead = earlier * 2 > all || is_tie_lost;
         let is_behind = later * 2 > all || (later * 2 == all && is_set_back(stamped, own));
         let mut sorted = others.to_vec();
@@ -144,13 +144,13 @@ impl Reading {
     pub(super) fn correct(&self, own: i64) -> i64 {
         let passed = i64::try_from(self.at.elapsed().as_millis()).unwrap_or(i64::MAX);
         let expected = self.time.saturating_add(passed);
-        if (own - expected).abs() > FAR { expected } else { own }
+        if (own - expected).abs() > SKEW_MAX { expected } else { own }
     }
 
     /// Whether the local clock was right a short time ago, and has not jumped since.
-    pub(super) fn stands(&self) -> bool {
+    pub(super) fn is_current(&self) -> bool {
         let own = own();
-        self.ahead == 0 && self.at.elapsed() < AGREEMENT_STANDS && self.correct(own) == own
+        self.ahead == 0 && self.at.elapsed() < READING_LIFETIME && self.correct(own) == own
     }
 
     /// Describes the clock skew, or returns `None` if the clock is trusted.
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn a_clock_is_wrong_when_most_say_so() {
         let now = 1_800_000_000_000;
-        let ahead = |own, others: &[i64]| Reading::of(own, others, now - 1000).ahead;
+        let ahead = |own, others: &[i64]| SkewReading::of(own, others, now - 1000).ahead;
         assert_eq!(ahead(now, &[]), 0, "alone");
         assert_eq!(ahead(now, &[now + 5000, now - 5000]), 0, "seconds");
         assert_eq!(ahead(now + YEARS, &[now, now + 7]), YEARS);
@@ -193,9 +193,9 @@ mod tests {
     fn a_small_step_back_is_waited_for_and_a_large_one_is_followed() {
         let (now, at, mut time) = (1_800_000_000_000, Instant::now(), SqlTime::default());
         time.follow(now, at);
-        assert_eq!(time.next(now - FAR, at), now);
+        assert_eq!(time.next(now - SKEW_MAX, at), now);
         assert_eq!(time.next(now + 1, at), now + 1);
-        assert_eq!(time.next(now - FAR, at), now - FAR);
+        assert_eq!(time.next(now - SKEW_MAX, at), now - SKEW_MAX);
         assert_eq!(time.next(now + YEARS, at), now + YEARS);
         assert_eq!(time.next(now, at), now);
         assert!(!time.follow(now - 5, at), "an entry that arrives after a read");
@@ -219,11 +219,11 @@ mod tests {
     #[test]
     fn a_clock_that_was_set_is_not_believed_before_it_is_compared() {
         let now = 1_800_000_000_000;
-        let reading = Reading::of(now, &[now], now);
+        let reading = SkewReading::of(now, &[now], now);
         assert_eq!(reading.correct(now + 3), now + 3);
-        assert!((reading.correct(now + YEARS) - now).abs() < FAR, "time has not passed like that");
-        let wrong = Reading::of(now + YEARS, &[now, now], now);
-        assert!((wrong.correct(now + YEARS) - now).abs() < FAR, "the others' time");
+        assert!((reading.correct(now + YEARS) - now).abs() < SKEW_MAX, "time has not passed like that");
+        let wrong = SkewReading::of(now + YEARS, &[now, now], now);
+        assert!((wrong.correct(now + YEARS) - now).abs() < SKEW_MAX, "the others' time");
         assert!(wrong.fault().unwrap().contains("315360000 s ahead"));
         assert_eq!(reading.fault(), None);
     }

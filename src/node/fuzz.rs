@@ -5,12 +5,12 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::cluster::changes::{self, Change, ChangeRequest};
-use super::cluster::identity::{self, IdentityFile};
+use super::cluster::changes::{self, NextChange, ChangeRequest};
+use super::cluster::identity_file::{self, IdentityFile};
 use super::cluster::membership::{Member, Membership, is_address};
 use super::cluster::peers_file;
-use super::joining::calls::{self, Door, Doorstep};
-use super::joining::error::Setback;
+use super::joining::calls::{self, JoinHost, JoinState};
+use super::joining::error::JoinError;
 use super::joining::permissions::{self, Reach};
 use super::requests::MemberError;
 use crate::storage::fuzz::Scratch;
@@ -48,16 +48,16 @@ pub(crate) fn members(data: &[u8]) {
     }
     let Ok(line) = std::str::from_utf8(data) else { return };
     let path = Path::new("identity");
-    let text = format!("{line}\n{}", identity::sum_of(line));
-    if let Ok(found) = identity::parse(path, text.as_bytes()) {
-        assert_eq!(identity::parse(path, found.text().as_bytes()), Ok(found), "as it is written");
+    let text = format!("{line}\n{}", identity_file::sum_of(line));
+    if let Ok(found) = identity_file::parse(path, text.as_bytes()) {
+        assert_eq!(identity_file::parse(path, found.text().as_bytes()), Ok(found), "as it is written");
     }
 }
 
 /// A fake node that accepts and records every change.
-struct Willing(RefCell<Vec<ChangeRequest>>);
+struct RecordingHost(RefCell<Vec<ChangeRequest>>);
 
-impl Door for Willing {
+impl JoinHost for RecordingHost {
     fn membership(&self) -> Membership {
         known()
     }
@@ -71,13 +71,13 @@ impl Door for Willing {
         Ok(())
     }
 
-    fn found(&self, _: Membership) -> Result<(), Setback> {
+    fn found(&self, _: Membership) -> Result<(), JoinError> {
         Ok(())
     }
 
-    fn met(&self, _: &Member) {}
+    fn note_address(&self, _: &Member) {}
 
-    fn adopted(&self, _: &str) {}
+    fn set_cluster(&self, _: &str) {}
 }
 
 /// Fuzzes a call. The input is the call's name on the first line, then its JSON.
@@ -91,9 +91,9 @@ pub(crate) fn question(data: &[u8]) {
     let reach = permissions::reach(name, &question, &known());
     let folder = Scratch::new();
     let identity = IdentityFile::create(folder.path(), "1".to_owned(), Some("i1".to_owned()));
-    let doorstep = Doorstep::new(member("1", true), identity.expect("there is room for it"));
-    let door = Willing(RefCell::default());
-    calls::answer(name, &question, &doorstep, &door).ok();
+    let join_state = JoinState::new(member("1", true), identity.expect("there is room for it"));
+    let host = RecordingHost(RefCell::default());
+    calls::answer(name, &question, &join_state, &host).ok();
 
     // A call must not change more than its permission check covered.
     let voters = |members: &Membership| {
@@ -101,9 +101,9 @@ pub(crate) fn question(data: &[u8]) {
         voters.retain(|_, member| member.is_voter || member.is_joining);
         voters
     };
-    for request in door.0.into_inner() {
+    for request in host.0.into_inner() {
         let change = changes::next(&known(), &request, |_| false);
-        let Ok(Change::Propose(after)) = change else { continue };
+        let Ok(NextChange::Propose(after)) = change else { continue };
         assert_eq!(Membership::decode(after.encode().as_bytes()).as_ref(), Some(&after), "written");
         match reach {
             Reach::Voters | Reach::LeavingVoter => {}

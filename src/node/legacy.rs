@@ -5,9 +5,9 @@
 //! get the leader's database. The leader must therefore first match a majority: a node of
 //! release 0.1.0 may lack rows without knowing it. `db::legacy` applies these entries.
 
-use super::board::Board;
+use super::shared::SharedState;
 use super::loads::Replaces;
-use super::proposals::{Job, Made, Proposal, Request};
+use super::proposals::{WriteJob, PreparedEntry, Proposal, WriterRequest};
 use super::requests::{Allowance, ProposeError};
 use crate::command::{Command, Stamp, Work};
 use crate::db::fault::Fault;
@@ -17,7 +17,7 @@ use crate::error_code::NOT_UPGRADED;
 
 /// What the leader's writer does with the queued requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Route {
+pub(super) enum WriteRoute {
     /// Run them and propose the changed pages.
     Run,
     /// Propose their SQL.
@@ -29,41 +29,41 @@ pub(super) enum Route {
     Wait,
 }
 
-pub(super) fn is_legacy(board: &Board) -> bool {
-    board.consensus.with_raft(|view| view.membership.is_legacy())
+pub(super) fn is_legacy(shared: &SharedState) -> bool {
+    shared.consensus.with_raft(|view| view.membership.is_legacy())
 }
 
 /// Chooses the route. `is_free` means that the writer may start from its database now.
 pub(super) fn route(
-    board: &Board,
+    shared: &SharedState,
     standing: &Standing,
     has_requests: bool,
     is_free: bool,
-) -> Route {
+) -> WriteRoute {
     // This comes first, because a loaded file starts a chain of pages in any cluster.
-    if is_legacy(board) {
-        return Route::LogSql;
+    if is_legacy(shared) {
+        return WriteRoute::LogSql;
     }
     if !standing.is_legacy() {
-        return Route::Run;
+        return WriteRoute::Run;
     }
     let has_data = standing.changed.index > 0;
     if !(is_free && (has_data || has_requests)) {
-        return Route::Wait;
+        return WriteRoute::Wait;
     }
-    let has_peers = board.consensus.with_raft(|view| view.membership.members.len() > 1);
-    if has_peers && has_data && !board.is_like_majority() {
-        return Route::LogSqlAndCompare;
+    let has_peers = shared.consensus.with_raft(|view| view.membership.members.len() > 1);
+    if has_peers && has_data && !shared.matches_majority() {
+        return WriteRoute::LogSqlAndCompare;
     }
-    Route::BeginPages
+    WriteRoute::BeginPages
 }
 
 /// Turns a request into an entry that holds its SQL. Refuses a session's call.
-pub(super) fn sql_entry(request: Request, board: &Board) -> Option<Proposal> {
-    let Request { job, payload, reply, bytes, terms, .. } = request;
-    board.remove_in_flight(bytes);
+pub(super) fn sql_entry(request: WriterRequest, shared: &SharedState) -> Option<Proposal> {
+    let WriterRequest { job, payload, reply, bytes, options, .. } = request;
+    shared.remove_in_flight(bytes);
     let (work, staged) = match job {
-        Job::Batch(_) if terms.key.is_some() => {
+        WriteJob::Batch(_) if options.key.is_some() => {
             let why = format!(
                 "nothing was written: a write cannot have a key until all nodes of the cluster are \
                  {NOT_UPGRADED}"
@@ -71,9 +71,9 @@ pub(super) fn sql_entry(request: Request, board: &Board) -> Option<Proposal> {
             drop(reply.send(Err(ProposeError::Refused(why))));
             return None;
         }
-        Job::Batch(batch) => (Work::Batch(batch), None),
-        Job::Script(staged) => (staged.work(Replaces::Anything), Some(staged)),
-        Job::Call(_) => {
+        WriteJob::Batch(batch) => (Work::Batch(batch), None),
+        WriteJob::Script(staged) => (staged.work(Replaces::Anything), Some(staged)),
+        WriteJob::Call(_) => {
             let why = format!(
                 "a session cannot write until all nodes of the cluster are {NOT_UPGRADED}; \
                  /db/execute works meanwhile"
@@ -86,11 +86,11 @@ pub(super) fn sql_entry(request: Request, board: &Board) -> Option<Proposal> {
 }
 
 /// Builds the entry that starts page replication.
-pub(super) fn begin_entry(machine: &mut StateMachine) -> Result<Made, Fault> {
+pub(super) fn begin_entry(machine: &mut StateMachine) -> Result<PreparedEntry, Fault> {
     let (changed, pages) = (machine.standing().changed.index, machine.sum_pages()?);
     let command = Command { stamp: Stamp::default(), work: Work::Begin { changed, pages } };
     let body = command.encode(&[]);
-    Ok(Made { command, body, ran: Vec::new() })
+    Ok(PreparedEntry { command, body, ran: Vec::new() })
 }
 
 #[cfg(test)]
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
     use crate::command::{Batch, parse_statements};
     use crate::db::outcome::StatementResult;
-    use crate::node::directory::Directory;
+    use crate::node::directory::DataDirectory;
     use crate::node::directory::tests::settings;
     use crate::node::handle::Handle;
     use crate::node::{Accept, Member, Node, Settings};
@@ -112,7 +112,7 @@ mod tests {
     /// Starts a sole voter whose replica runs release 0.1.0 and is down.
     fn beside_old_replica(folder: &std::path::Path) -> Node {
         let settings = Settings { checkpoint_entries: 1000, ..settings(folder) };
-        let mut directory = Directory::open(&settings).unwrap();
+        let mut directory = DataDirectory::open(&settings).unwrap();
         let own = settings.own_member(&directory.identity);
         directory.bootstrap(own.clone()).unwrap();
         let mut members = directory.membership().unwrap().1.clone();

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::bodies::Claims;
+use super::bodies::BodyRefs;
 use super::requests::{Accept, LoadError, ProposeError};
 use crate::command::Work;
 use crate::db::lineage::Ancestor;
@@ -34,15 +34,15 @@ const SYNC_BYTES: u64 = 16 << 20;
 /// How long to wait for another load of the same file. Enough for a few gigabytes.
 const SAME_FILE_WAIT_MAX: Duration = Duration::from_secs(30);
 
-pub(super) struct Loads {
-    pub(super) claims: Arc<Claims>,
+pub(super) struct UploadStore {
+    pub(super) body_refs: Arc<BodyRefs>,
     /// Where uploads are stored.
     pub(super) folder: PathBuf,
 }
 
 /// A complete, synced and validated upload. Dropping it releases its reference to the body.
-pub(super) struct Staged {
-    claims: Arc<Claims>,
+pub(super) struct StagedBody {
+    body_refs: Arc<BodyRefs>,
     body: Body,
     kind: Kind,
 }
@@ -55,19 +55,19 @@ pub(super) enum Replaces {
     Nothing,
 }
 
-impl Drop for Staged {
+impl Drop for StagedBody {
     fn drop(&mut self) {
-        self.claims.release(&self.body.sha256);
+        self.body_refs.release(&self.body.sha256);
     }
 }
 
-impl Staged {
+impl StagedBody {
     /// Stores changes that are too large for a log entry as a detached body.
-    pub(super) fn of_changes(claims: &Arc<Claims>, changes: &mut dyn Read) -> io::Result<Self> {
-        let mut staging = claims.stage()?;
+    pub(super) fn of_changes(body_refs: &Arc<BodyRefs>, changes: &mut dyn Read) -> io::Result<Self> {
+        let mut staging = body_refs.stage()?;
         copy(changes, &mut staging, identity, identity)?;
-        let body = claims.finish(staging)?;
-        Ok(Self { claims: Arc::clone(claims), body, kind: Kind::Script })
+        let body = body_refs.finish(staging)?;
+        Ok(Self { body_refs: Arc::clone(body_refs), body, kind: Kind::Script })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -79,7 +79,7 @@ impl Staged {
     }
 
     /// Names a database by the start of the SHA-256 that a scheduled backup of these bytes has.
-    pub(super) fn as_forebear(&self) -> io::Result<Ancestor> {
+    pub(super) fn as_ancestor(&self) -> io::Result<Ancestor> {
         let mut file = File::open(self.path())?;
         let mut head = [0; JOURNAL_BYTES_AT + ROLLBACK_BYTES.len()];
         file.read_exact(&mut head)?;
@@ -99,13 +99,13 @@ impl Staged {
     }
 }
 
-impl Loads {
+impl UploadStore {
     /// Stores and validates a whole upload. Returns `None` if it is empty.
     pub(super) fn stage(
         &self,
         upload: &mut dyn Read,
         accept: Accept,
-    ) -> Result<Option<Staged>, LoadError> {
+    ) -> Result<Option<StagedBody>, LoadError> {
         let reserve = os::margin(&self.folder, FREE_BYTES_MIN);
         let room = Room { folder: self.folder.clone(), reserve };
         let mut upload = Upload::new(upload, room).map_err(refuse)?;
@@ -117,19 +117,19 @@ impl Loads {
             }
             (Kind::Database | Kind::Script, Accept::FileOrText | Accept::File) => {}
         }
-        let mut staging = self.claims.stage().map_err(disk)?;
+        let mut staging = self.body_refs.stage().map_err(disk)?;
         copy(&mut upload, &mut staging, |error| refuse(error.into()), disk)?;
         let body = match kind {
             Kind::Database => {
-                self.claims.finish_alone(staging, os::patience(SAME_FILE_WAIT_MAX)).map_err(disk)?
+                self.body_refs.finish_exclusive(staging, os::patience(SAME_FILE_WAIT_MAX)).map_err(disk)?
             }
-            Kind::Script | Kind::Empty => Some(self.claims.finish(staging).map_err(disk)?),
+            Kind::Script | Kind::Empty => Some(self.body_refs.finish(staging).map_err(disk)?),
         };
         let Some(body) = body else {
             let text = "the same file is being loaded already; wait until that is done";
             return Err(LoadError::Propose(ProposeError::Refused(text.to_owned())));
         };
-        let staged = Staged { claims: Arc::clone(&self.claims), body, kind };
+        let staged = StagedBody { body_refs: Arc::clone(&self.body_refs), body, kind };
         if kind == Kind::Database {
             for warning in load::check(&staged.body.path, || true).map_err(refuse)? {
                 log::warn!("the database that is loaded is sound, but: {warning}");
@@ -189,13 +189,13 @@ fn disk(error: io::Error) -> LoadError {
 
 /// How long a body transfer may make no progress on any peer, which allows for a peer's restart.
 /// The total transfer time is unlimited.
-pub(super) const HAND_OVER_STILL_MAX: Duration = Duration::from_secs(60);
+pub(super) const BODY_STALL_MAX: Duration = Duration::from_secs(60);
 
 /// The error for a transfer that has stood still for too long. `what` is what no majority has.
 pub(super) fn stalled(what: &str) -> ProposeError {
     ProposeError::Refused(format!(
         "no majority of the nodes has {what}, and the transfer has stalled for {} s (is a disk \
          full?); nothing was changed",
-        HAND_OVER_STILL_MAX.as_secs()
+        BODY_STALL_MAX.as_secs()
     ))
 }

@@ -18,21 +18,21 @@ use crate::stats::{self, Stat};
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// A periodic statement.
-struct Duty {
+struct MaintenanceJob {
     sql: &'static str,
     done: Stat,
     failed: Stat,
     spent: Stat,
 }
 
-const VACUUM: Duty = Duty {
+const VACUUM: MaintenanceJob = MaintenanceJob {
     sql: "VACUUM",
     done: Stat::AutoVacuums,
     failed: Stat::AutoVacuumsFailed,
     spent: Stat::AutoVacuumDuration,
 };
 
-const OPTIMIZE: Duty = Duty {
+const OPTIMIZE: MaintenanceJob = MaintenanceJob {
     sql: "PRAGMA optimize",
     done: Stat::AutoOptimizes,
     failed: Stat::AutoOptimizesFailed,
@@ -44,19 +44,19 @@ pub(super) fn start(handle: &Handle, settings: &Settings) -> io::Result<Option<W
     let now = Instant::now();
     let all = [(VACUUM, settings.vacuum_interval), (OPTIMIZE, settings.optimize_interval)];
     let wanted = all.into_iter().filter(|(_, every)| !every.is_zero());
-    let mut duties: Vec<_> = wanted.map(|(duty, every)| (duty, every, now + every)).collect();
-    if duties.is_empty() {
+    let mut jobs: Vec<_> = wanted.map(|(job, every)| (job, every, now + every)).collect();
+    if jobs.is_empty() {
         return Ok(None);
     }
     let handle = handle.clone();
     let worker = Worker::spawn("maintenance", Duration::MAX, move |sleeper| {
         loop {
             let now = Instant::now();
-            for (duty, every, due) in duties.iter_mut().filter(|(.., due)| *due <= now) {
+            for (job, every, due) in jobs.iter_mut().filter(|(.., due)| *due <= now) {
                 *due = now + *every;
-                perform(&handle, duty);
+                perform(&handle, job);
             }
-            let next = duties.iter().map(|(.., due)| *due).min().unwrap_or(now);
+            let next = jobs.iter().map(|(.., due)| *due).min().unwrap_or(now);
             if !sleeper.sleep(next.saturating_duration_since(Instant::now())) {
                 return;
             }
@@ -65,8 +65,8 @@ pub(super) fn start(handle: &Handle, settings: &Settings) -> io::Result<Option<W
     Ok(Some(worker))
 }
 
-fn perform(handle: &Handle, duty: &Duty) {
-    let (batch, payload) = own_statement(duty.sql);
+fn perform(handle: &Handle, job: &MaintenanceJob) {
+    let (batch, payload) = own_statement(job.sql);
     let began = Instant::now();
     let failure = match handle.execute(batch, &payload, WAIT_MAX) {
         Ok(answer) => answer.outcomes.into_iter().find_map(|outcome| match outcome.result {
@@ -85,12 +85,12 @@ fn perform(handle: &Handle, duty: &Duty) {
     };
     match failure {
         None => {
-            stats::add(duty.done, 1);
-            stats::set_duration(duty.spent, began.elapsed());
+            stats::add(job.done, 1);
+            stats::set_duration(job.spent, began.elapsed());
         }
         Some(text) => {
-            stats::add(duty.failed, 1);
-            log::warn!("{} failed: {text}", duty.sql);
+            stats::add(job.failed, 1);
+            log::warn!("{} failed: {text}", job.sql);
         }
     }
 }

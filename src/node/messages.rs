@@ -7,14 +7,14 @@ use std::time::Instant;
 
 use crossbeam_channel::{Sender, bounded};
 
-use super::board::Board;
+use super::shared::SharedState;
 use super::cluster::changes::ChangeRequest;
 use super::cluster::membership::Membership;
-use super::cluster::ranking::Report;
-use super::joining::error::Setback;
-use super::proposals::{NewEntry, Proposal, Request};
+use super::cluster::ranking::RankReport;
+use super::joining::error::JoinError;
+use super::proposals::{NewEntry, Proposal, WriterRequest};
 use super::requests::MemberError;
-use super::scrub::error::{Declined, RepairError, ScrubError};
+use super::scrub::error::{RepairRefusal, RepairError, ScrubError};
 use super::sessions::table::Sessions;
 use super::status::PeerStatus;
 use crate::db::fault::Fault;
@@ -25,11 +25,11 @@ use crate::raft::{EntryId, HardState, Index, Message, NodeId, Term};
 use crate::storage::Entry;
 
 /// An input to the consensus thread.
-pub(super) enum Event {
+pub(super) enum ConsensusEvent {
     /// Append this command, or the pages it changes, to the log.
     Propose(Proposal),
     /// Append this command unchanged.
-    Place(Proposal),
+    ProposeAsIs(Proposal),
     /// Send a read index to `reply`, or drop `reply` if this node does not lead.
     Read { reply: Sender<Index> },
     /// The writer published sync progress in the shared state that the core needs now.
@@ -41,47 +41,47 @@ pub(super) enum Event {
     /// The log was compacted up to `start`.
     Compacted { start: EntryId },
     /// A Raft message from a peer.
-    Message(Arrival),
+    Message(IncomingMessage),
     /// Another node has sent its whole database.
-    Copy { from: NodeId, term: Term, copy: Copy, reply: Sender<Message> },
+    LeaderSnapshot { from: NodeId, term: Term, snapshot: LeaderSnapshot, reply: Sender<Message> },
     /// An append request ended without a response.
     AppendEnded { to: NodeId },
     /// A database transfer ended. `sent` is the snapshot's last entry, or `None` on failure.
-    CopyEnded { to: NodeId, sent: Option<EntryId> },
+    SnapshotEnded { to: NodeId, sent: Option<EntryId> },
     /// A member does not respond. `is_refused` means that its process is not running.
     Unreachable { from: NodeId, is_refused: bool },
     /// A member says that this node was removed by the entry at `index`.
     Removed { index: Index },
     /// Send this body to the peers, and reply when a majority holds it.
-    HandBody { sha256: String, reply: Sender<()> },
+    ReplicateBody { sha256: String, reply: Sender<()> },
     /// Stop sending this body.
-    KeepBody { sha256: String },
+    WithdrawBody { sha256: String },
     /// A member holds a body.
     BodyHeld { by: NodeId, sha256: String },
     /// A liveness check.
-    Pulse { reply: Sender<()> },
+    Ping { reply: Sender<()> },
     /// Report the status of the peers.
     Peers { reply: Sender<Vec<PeerStatus>> },
     /// A member announced its address, which may differ from the one in the log.
-    Met { id: NodeId, address: String },
+    AddressAnnounced { id: NodeId, address: String },
     /// Change the membership.
     Change { request: ChangeRequest, reply: Sender<Result<(), MemberError>> },
     /// Begin the log of a new cluster with these members.
-    Found { membership: Membership, reply: Sender<Result<(), Setback>> },
+    Bootstrap { membership: Membership, reply: Sender<Result<(), JoinError>> },
     /// Set whether a snapshot that the core does not need goes to the writer for a repair.
-    AwaitCopy { is_awaited: bool },
+    AwaitSnapshot { is_awaited: bool },
     /// Send a member the body it requested.
     SendBody { to: NodeId, sha256: String },
     /// Send a member the snapshot it requested.
-    SendCopy { to: NodeId, reply: Sender<Result<(), Declined>> },
+    SendSnapshot { to: NodeId, reply: Sender<Result<(), RepairRefusal>> },
     /// Stamp new entries with the current time, even if the log has later stamps.
     SetClockBack { reply: Sender<Result<(), MemberError>> },
     /// Transfer leadership to the named node, or to the most suitable voter.
     StepDown { to: Option<String>, reply: Sender<Result<(), MemberError>> },
     /// Say whether this node should lead.
-    Report { reply: Sender<Report> },
+    Report { reply: Sender<RankReport> },
     /// A voter has said whether it should lead, or has not answered.
-    Reported { from: NodeId, report: Option<Report> },
+    Reported { from: NodeId, report: Option<RankReport> },
     /// A member has restarted, perhaps too fast for a heartbeat to fail.
     Restarted { id: NodeId },
     /// Tell the writer to stop, then exit.
@@ -89,7 +89,7 @@ pub(super) enum Event {
 }
 
 /// A message from another node.
-pub(super) struct Arrival {
+pub(super) struct IncomingMessage {
     pub(super) from: NodeId,
     pub(super) message: Message,
     /// The entries of an append, with their bodies.
@@ -99,17 +99,17 @@ pub(super) struct Arrival {
 }
 
 /// A database received from a leader. Its file is whole and synced, and is removed after use.
-pub(super) struct Copy {
+pub(super) struct LeaderSnapshot {
     pub(super) file: PathBuf,
     pub(super) standing: Standing,
 }
 
 /// An input to the writer thread.
-pub(super) enum Order {
+pub(super) enum WriterOrder {
     /// Save entries and apply the committed ones.
-    Append(Append),
+    AppendBatch(AppendBatch),
     /// Run a request and propose its changes.
-    Run(Request),
+    Run(WriterRequest),
     /// Open a read transaction between two batches.
     Pin { connection: Unpinned, reply: Sender<Result<Snapshot, Fault>> },
     /// Open a short read transaction for a scrub.
@@ -117,11 +117,11 @@ pub(super) enum Order {
     /// Open a read transaction at an exact entry, or at the deadline if that comes first.
     PinAt(PinAt),
     /// Stop applying until the leader's database has replaced the local one.
-    Hold(Hold),
+    ApplyHold(ApplyHold),
     /// Install the snapshot that an `ApplyHold` waits for.
-    Repair(Copy),
+    Repair(LeaderSnapshot),
     /// Resume applying, whether or not the snapshot has arrived.
-    GoOn,
+    Resume,
     /// Return an unknown outcome to the callers of uncommitted entries.
     GiveUp,
     /// Remove a file that arrived and was not wanted.
@@ -129,7 +129,7 @@ pub(super) enum Order {
     /// Make a checkpoint now, keeping `trailing` entries in the log.
     Checkpoint { trailing: u64, reply: Sender<Result<bool, Fault>> },
     /// A liveness check.
-    Pulse { reply: Sender<()> },
+    Ping { reply: Sender<()> },
     /// Release the disk reserve if the next write may need it.
     OpenReserve { reply: Sender<()> },
     /// Make a last checkpoint and end.
@@ -146,40 +146,40 @@ pub(super) struct PinAt {
 
 /// The writer's share of one `Ready` from the Raft core.
 #[derive(Default)]
-pub(super) struct Append {
+pub(super) struct AppendBatch {
     /// The ready's number; 0 when there is nothing to save.
     pub(super) number: u64,
     /// Failed writes that the core knew of.
     pub(super) failures: u64,
     pub(super) hard_state: Option<HardState>,
-    pub(super) install: Option<Copy>,
+    pub(super) install: Option<LeaderSnapshot>,
     pub(super) entries: Vec<NewEntry>,
     pub(super) commit: Index,
     pub(super) commit_once_durable: Index,
 }
 
 /// A request to stop applying until the leader's snapshot is installed.
-pub(super) struct Hold {
+pub(super) struct ApplyHold {
     /// Receives the entry at which applying stopped.
     pub(super) begun: Sender<EntryId>,
     /// Receives the new database's last entry, or an error.
     pub(super) done: Sender<Result<EntryId, RepairError>>,
     /// The snapshot, while its entry is not known to be committed here.
-    pub(super) copy: Option<Copy>,
+    pub(super) snapshot: Option<LeaderSnapshot>,
 }
 
 /// An input to the scrub thread.
-pub(super) enum Task {
+pub(super) enum ScrubTask {
     /// Check the whole database now.
     Scrub(Option<TaskReply<ScrubError>>),
     /// A read has met a damaged page.
-    Alarm,
+    CorruptRead,
     /// The entry with this index was made from other pages than this node has.
     Differs(Index),
     /// An entry was void here. That is rare, unless this node has diverged from the others.
     Skipped,
     /// Try to get rid of known damage.
-    Mend,
+    Heal,
     /// Check whether the local data matches a majority.
     Compare,
     /// Request this body from the peers.
@@ -193,11 +193,11 @@ pub(super) enum Task {
 pub(super) type TaskReply<E> = Sender<Result<(), E>>;
 
 /// The queues of the node's threads, and the state that they share.
-pub(super) struct Wires {
-    pub(super) events: Sender<Event>,
-    pub(super) orders: Sender<Order>,
-    pub(super) tasks: Sender<Task>,
-    pub(super) board: Arc<Board>,
+pub(super) struct NodeChannels {
+    pub(super) events: Sender<ConsensusEvent>,
+    pub(super) orders: Sender<WriterOrder>,
+    pub(super) tasks: Sender<ScrubTask>,
+    pub(super) shared: Arc<SharedState>,
     pub(super) sessions: Arc<Sessions>,
 }
 

@@ -73,13 +73,13 @@
 //! * A local failure to apply an entry is never returned as that entry's outcome.
 //! * A write that may have taken effect is never reported as not done.
 
-mod belonging;
-mod board;
+mod identity;
+mod shared;
 mod bodies;
 mod clocks;
 mod cluster;
 mod consensus;
-mod copying;
+mod snapshot_transfers;
 mod directory;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -107,35 +107,35 @@ mod writer;
 #[path = "../../tests/nodes/mod.rs"]
 mod simulation;
 
-pub(crate) use belonging::{Progress, Step, desk::Process};
+pub(crate) use identity::{RecoveryProgress, RecoveryCommand, monitor::ProcessHooks};
 pub(crate) use cluster::membership::Fork;
 pub use cluster::membership::Member;
 pub(crate) use cluster::ranking::PRIORITY_DEFAULT;
-pub use copying::IncomingCopy;
+pub use snapshot_transfers::IncomingCopy;
 pub(crate) use directory::forget::{EMPTY_BYTES_MAX, may_write};
-pub(crate) use directory::refill::{Archives, TakeEntries, Timeline};
+pub(crate) use directory::archive_recovery::{ArchiveSource, TakeEntries, ArchivedTimeline};
 #[cfg(test)]
 pub(crate) use directory::tests::settings as test_settings;
 pub use directory::{StartError, forget::forget};
 pub use handle::Handle;
-pub(crate) use handle::backups::names_bytes;
+pub(crate) use handle::backups::is_strong_tag;
 pub use handle::liveness::{Dead, Pulse};
-pub(crate) use handle::mirror::Steps;
+pub(crate) use handle::mirror::MirrorSteps;
 pub use handle::writes::Restored;
 pub use handle::{digest::Digest, reads::Reading};
-pub use joining::finding::{Discovery, List, Register};
+pub use joining::discovery::{Discovery, List, Register};
 pub use joining::neighbours::Neighbours;
 pub use joining::permissions::Reach;
-pub(crate) use proposals::Terms;
+pub(crate) use proposals::WriteOptions;
 pub use replay::{BodyOf, Replay, Unapplied};
 pub use requests::{
     Accept, Allowance, Answer, Backup, BackupError, BackupHead, Content, DigestError, Format,
     Freshness, Level, LoadError, MemberError, ProposeError, Query, ReadError,
 };
 pub use rescue::{Rescued, rescue};
-pub(crate) use sessions::errand::{LOST, Sender, lost};
-pub(crate) use sessions::session::{Session, SessionError, Visit};
-pub(crate) use sessions::{table::SessionKey, tenure::SessionLimits};
+pub(crate) use sessions::request::{LOST, SessionClient, lost};
+pub(crate) use sessions::session::{Session, SessionError, ClientRequestState};
+pub(crate) use sessions::{table::SessionKey, write_lease::SessionLimits};
 pub use settings::{Capture, ClusterSettings, DiskLimits, JoinAs, ScrubSettings, Settings};
 pub use start::Node;
 pub use status::{

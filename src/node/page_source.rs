@@ -40,8 +40,8 @@ pub(super) fn peers(
         let has_it = |(_, peer): &(usize, &Member)| {
             ask(peer).is_some_and(|bytes| takes(bytes, &format!("node {}", peer.id)))
         };
-        if let Some((place, _)) = others.find(has_it) {
-            first.store(place, Ordering::Relaxed);
+        if let Some((position, _)) = others.find(has_it) {
+            first.store(position, Ordering::Relaxed);
         }
     })
 }

@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use crossbeam_channel::Sender;
 
-use super::board::Board;
-use super::bodies::Claims;
+use super::shared::SharedState;
+use super::bodies::BodyRefs;
 use super::cluster::membership::Membership;
 use super::consensus::EventSender;
 use super::handle::backups;
-use super::messages::{Arrival, Copy, Event, Order};
+use super::messages::{IncomingMessage, LeaderSnapshot, ConsensusEvent, WriterOrder};
 use crate::db::mark::Standing;
 use crate::db::pages::{Journal, Pages};
 use crate::db::readers::Readers;
@@ -26,28 +26,28 @@ use crate::transport::{
 };
 
 /// Connects the transport to the consensus thread.
-pub(super) struct Gate {
+pub(super) struct PeerInbox {
     pub(super) events: EventSender,
-    pub(super) board: Arc<Board>,
-    pub(super) claims: Arc<Claims>,
+    pub(super) shared: Arc<SharedState>,
+    pub(super) body_refs: Arc<BodyRefs>,
 }
 
-impl Events for Gate {
+impl Events for PeerInbox {
     fn received(&self, from: &NodeId, message: Message) {
-        let arrival = Arrival { from: from.clone(), message, entries: Vec::new(), reply: None };
-        self.events.send(Event::Message(arrival));
+        let incoming = IncomingMessage { from: from.clone(), message, entries: Vec::new(), reply: None };
+        self.events.send(ConsensusEvent::Message(incoming));
     }
 
     fn append_ended(&self, to: &NodeId) {
-        self.events.send(Event::AppendEnded { to: to.clone() });
+        self.events.send(ConsensusEvent::AppendEnded { to: to.clone() });
     }
 
     fn snapshot_ended(&self, to: &NodeId, sent: Option<EntryId>) {
-        self.events.send(Event::CopyEnded { to: to.clone(), sent });
+        self.events.send(ConsensusEvent::SnapshotEnded { to: to.clone(), sent });
     }
 
     fn body_held(&self, to: &NodeId, sha256: &str) {
-        self.events.send(Event::BodyHeld { by: to.clone(), sha256: sha256.to_owned() });
+        self.events.send(ConsensusEvent::BodyHeld { by: to.clone(), sha256: sha256.to_owned() });
     }
 
     fn reachable(&self, to: &NodeId) {
@@ -55,17 +55,17 @@ impl Events for Gate {
     }
 
     fn unreachable(&self, to: &NodeId, is_refused: bool) {
-        self.events.send(Event::Unreachable { from: to.clone(), is_refused });
+        self.events.send(ConsensusEvent::Unreachable { from: to.clone(), is_refused });
     }
 
     fn removed(&self, _by: &NodeId, membership_index: Index) {
-        self.events.send(Event::Removed { index: membership_index });
+        self.events.send(ConsensusEvent::Removed { index: membership_index });
     }
 }
 
-impl Inbox for Gate {
+impl Inbox for PeerInbox {
     fn knows(&self, sender: &NodeId, membership_index: Index) -> Known {
-        self.board.consensus.with_raft(|view| {
+        self.shared.consensus.with_raft(|view| {
             let knows = view.membership.find(sender).is_some();
             // Such a node is not told of a removal: it finds its successor, and waits for a rejoin.
             let mut former = view.membership.takeover.iter().flat_map(|it| &it.former);
@@ -90,37 +90,37 @@ impl Inbox for Gate {
     fn configuration_by(&self, entry: &Entry) -> Option<Configuration> {
         let members = Membership::decode(&entry.body)?;
         let members =
-            self.board.consensus.with_raft(|view| members.after(&view.membership, entry.id.term));
+            self.shared.consensus.with_raft(|view| members.after(&view.membership, entry.id.term));
         Some(members.configuration())
     }
 
     fn deliver(&self, from: NodeId, message: Message, entries: Vec<Entry>, reply: Sender<Message>) {
-        self.events.send(Event::Message(Arrival { from, message, entries, reply: Some(reply) }));
+        self.events.send(ConsensusEvent::Message(IncomingMessage { from, message, entries, reply: Some(reply) }));
     }
 
     fn holds_body(&self, sha256: &str) -> bool {
-        self.claims.visit(sha256)
+        self.body_refs.hold_for_peer(sha256)
     }
 
     fn read_body(&self, sha256: &str) -> io::Result<Arc<[u8]>> {
         // Keep the body for as long as the leader may retry.
-        if !self.claims.visit(sha256) {
+        if !self.body_refs.hold_for_peer(sha256) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let path = self.claims.path_to_use(sha256)?.ok_or(io::ErrorKind::NotFound)?;
+        let path = self.body_refs.path_to_use(sha256)?.ok_or(io::ErrorKind::NotFound)?;
         std::fs::read(path).map(Arc::from)
     }
 
     fn body_received(&self, path: PathBuf, sha256: &str, _bytes: u64) -> io::Result<()> {
-        self.claims.receive(sha256, &path)
+        self.body_refs.receive(sha256, &path)
     }
 
     fn snapshot_coming(&self, from: &NodeId, received: u64, bytes: u64) {
-        self.board.copying.set_incoming(from, received, bytes);
+        self.shared.snapshot_transfers.set_incoming(from, received, bytes);
     }
 
     fn transfer_refused(&self, why: &str) {
-        self.board.copying.set_refusal(why);
+        self.shared.snapshot_transfers.set_refusal(why);
     }
 
     fn snapshot_received(
@@ -132,8 +132,8 @@ impl Inbox for Gate {
     ) {
         match Standing::decode(&snapshot.settings) {
             Some(standing) if standing.applied == snapshot.last => {
-                let copy = Copy { file: snapshot.path, standing };
-                self.events.send(Event::Copy { from, term, copy, reply });
+                let copy = LeaderSnapshot { file: snapshot.path, standing };
+                self.events.send(ConsensusEvent::LeaderSnapshot { from, term, snapshot: copy, reply });
             }
             _ => {
                 log::error!("{from} has sent a database of another version: it is not used");
@@ -143,7 +143,7 @@ impl Inbox for Gate {
     }
 }
 
-impl BodySource for Claims {
+impl BodySource for BodyRefs {
     fn open(&self, sha256: &str) -> io::Result<(u64, File)> {
         let path = self.path_of(sha256).ok_or(io::ErrorKind::NotFound)?;
         let file = File::open(path)?;
@@ -152,27 +152,27 @@ impl BodySource for Claims {
 }
 
 /// Provides snapshots of the local database to the transport.
-pub(super) struct Copies {
-    pub(super) orders: Sender<Order>,
+pub(super) struct SnapshotProvider {
+    pub(super) orders: Sender<WriterOrder>,
     pub(super) readers: Arc<Readers>,
-    pub(super) board: Arc<Board>,
+    pub(super) shared: Arc<SharedState>,
 }
 
-impl SnapshotSource for Copies {
+impl SnapshotSource for SnapshotProvider {
     fn open_for(&self, to: &NodeId) -> io::Result<SnapshotStream> {
         // Register before pinning, so that no checkpoint drops the entries that follow the
         // snapshot.
-        self.board.copying.begin(to, self.board.writer.applied());
+        self.shared.snapshot_transfers.begin(to, self.shared.writer.applied());
         self.open()
     }
 
     fn open(&self) -> io::Result<SnapshotStream> {
-        if let Some(damage) = self.board.damage() {
+        if let Some(damage) = self.shared.damage() {
             let text = format!("the database of this node is damaged: {damage}");
             return Err(io::Error::other(text));
         }
         // Only a nearly full disk cancels the pin for a member.
-        let order = |it: Unpinned, reply| Order::Pin { connection: it.for_member(), reply };
+        let order = |it: Unpinned, reply| WriterOrder::Pin { connection: it.for_member(), reply };
         let pinned = backups::pin_by(&self.readers, &self.orders, order);
         let snapshot = pinned.map_err(io::Error::other)?;
         let (bytes, standing) = (snapshot.bytes(), snapshot.standing());

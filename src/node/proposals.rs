@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{SendError, Sender, unbounded};
 
-use super::board::Board;
-use super::loads::Staged;
+use super::shared::SharedState;
+use super::loads::StagedBody;
 use super::requests::{Allowance, Answer, AnswerSender, ProposeError};
-use super::sessions::errand::Errand;
+use super::sessions::request::SessionRequest;
 use crate::command::{Batch, Command, HEAD_LENGTH, Stamp, Statement, Work, split_user};
 use crate::db::idempotency::IdempotencyKey;
 use crate::db::outcome::Outcome;
@@ -28,9 +28,9 @@ pub(super) struct Proposal {
     pub(super) command: Command,
     /// The encoded entry, with a placeholder for the stamp.
     pub(super) body: Vec<u8>,
-    pub(super) reply: Reply,
+    pub(super) reply: ReplyTo,
     /// Keeps the command's detached body until the log entry holds a reference.
-    pub(super) staged: Option<Arc<Staged>>,
+    pub(super) staged: Option<Arc<StagedBody>>,
     pub(super) allowance: Allowance,
 }
 
@@ -44,37 +44,37 @@ impl Proposal {
     ) -> Self {
         let command = Command { stamp: Stamp::default(), work };
         let body = command.encode(payload);
-        Self { command, body, reply: Reply::One(reply), staged: None, allowance }
+        Self { command, body, reply: ReplyTo::One(reply), staged: None, allowance }
     }
 
     /// Sends an error to the caller, if it still waits. Drops the body first, so that the caller
     /// holds the last reference and the file is not deleted on this thread.
     pub(super) fn refuse(self, error: ProposeError) {
         drop(self.staged);
-        self.reply.give(Err(error));
+        self.reply.send(Err(error));
     }
 }
 
-pub(super) enum Job {
+pub(super) enum WriteJob {
     Batch(Batch),
     /// An uploaded SQL script of any size.
-    Script(Arc<Staged>),
+    Script(Arc<StagedBody>),
     /// Steps of a session.
-    Call(Arc<Errand>),
+    Call(Arc<SessionRequest>),
 }
 
 /// A client's request that the leader is to run.
-pub(super) struct Request {
+pub(super) struct WriterRequest {
     /// The stamp that the request runs with.
     pub(super) stamp: Stamp,
-    pub(super) job: Job,
+    pub(super) job: WriteJob,
     /// The request as received.
     pub(super) payload: Vec<u8>,
     pub(super) reply: AnswerSender,
     /// Bytes counted as in flight while the request waits.
     pub(super) bytes: u64,
     pub(super) allowance: Allowance,
-    pub(super) terms: Terms,
+    pub(super) options: WriteOptions,
 }
 
 /// A write that has waited less begins unchecked. So ordinary writes cost no system call, and a
@@ -83,20 +83,20 @@ const ABANDONED_AFTER: Duration = Duration::from_millis(100);
 
 /// The conditions under which a queued write is dropped instead of run.
 #[derive(Clone, Default)]
-pub(crate) struct Terms {
+pub(crate) struct WriteOptions {
     /// The request is dropped if it still waits to run then.
     pub(crate) begin_by: Option<Instant>,
     /// When the request arrived, and whether its client has gone.
     pub(crate) client: Option<(Instant, Gone)>,
     pub(crate) key: Option<Arc<IdempotencyKey>>,
     /// When it arrived, if it is a barrier: an empty write that only waits for the earlier ones.
-    pub(crate) looks_since: Option<Instant>,
+    pub(crate) barrier_since: Option<Instant>,
 }
 
-impl Terms {
+impl WriteOptions {
     /// Whether it is a barrier, and all writes before it will be checked before they begin.
-    pub(super) fn is_old_look(&self) -> bool {
-        self.looks_since.is_some_and(|at| os::since(at) > ABANDONED_AFTER)
+    pub(super) fn is_old_barrier(&self) -> bool {
+        self.barrier_since.is_some_and(|at| os::since(at) > ABANDONED_AFTER)
     }
 
     pub(super) fn is_abandoned(&self) -> bool {
@@ -104,42 +104,42 @@ impl Terms {
     }
 }
 
-impl Request {
+impl WriterRequest {
     /// Converts a client's proposal. Panics on any other proposal.
-    pub(super) fn new(proposal: Proposal, board: &Board) -> Self {
+    pub(super) fn new(proposal: Proposal, shared: &SharedState) -> Self {
         let Proposal { command, mut body, reply, staged, allowance } = proposal;
-        let Reply::One(reply) = reply else { unreachable!("only a client's request is run") };
+        let ReplyTo::One(reply) = reply else { unreachable!("only a client's request is run") };
         let job = match (command.work, staged) {
-            (Work::Batch(batch), _) => Job::Batch(batch),
-            (_, Some(staged)) => Job::Script(staged),
+            (Work::Batch(batch), _) => WriteJob::Batch(batch),
+            (_, Some(staged)) => WriteJob::Script(staged),
             _ => unreachable!("a text is staged before it is proposed"),
         };
         body.drain(..HEAD_LENGTH);
         let payload = body;
         let bytes = payload.len() as u64;
-        board.add_in_flight(bytes);
+        shared.add_in_flight(bytes);
         let stamp = Stamp::default();
-        Self { stamp, job, payload, reply, bytes, allowance, terms: Terms::default() }
+        Self { stamp, job, payload, reply, bytes, allowance, options: WriteOptions::default() }
     }
 
-    pub(super) fn of_errand(errand: Arc<Errand>, reply: AnswerSender) -> Self {
-        let (job, stamp, allowance) = (Job::Call(errand), Stamp::default(), Allowance::Usual);
+    pub(super) fn of_session(session_request: Arc<SessionRequest>, reply: AnswerSender) -> Self {
+        let (job, stamp, allowance) = (WriteJob::Call(session_request), Stamp::default(), Allowance::Usual);
         let payload = Vec::new();
-        Self { stamp, job, payload, reply, bytes: 0, allowance, terms: Terms::default() }
+        Self { stamp, job, payload, reply, bytes: 0, allowance, options: WriteOptions::default() }
     }
 
-    pub(super) fn errand(&self) -> Option<&Errand> {
-        if let Job::Call(errand) = &self.job { Some(errand) } else { None }
+    pub(super) fn session_request(&self) -> Option<&SessionRequest> {
+        if let WriteJob::Call(session_request) = &self.job { Some(session_request) } else { None }
     }
 
     /// Whether it belongs to a transaction that is open in the draft, or was.
     pub(super) fn continues(&self) -> bool {
-        self.errand().is_some_and(|errand| errand.call.continues)
+        self.session_request().is_some_and(|session_request| session_request.call.continues)
     }
 
     pub(super) fn user(&self) -> Option<String> {
         let recorded = || split_user(&self.payload).1.map(|it| String::from_utf8_lossy(it).into());
-        self.errand().map_or_else(recorded, |errand| errand.ticket.sender.user.clone())
+        self.session_request().map_or_else(recorded, |session_request| session_request.token.sender.user.clone())
     }
 
     /// Answers a session's call that has committed nothing.
@@ -148,47 +148,47 @@ impl Request {
     }
 
     /// Fails a request that had no effect.
-    pub(super) fn refuse(self, board: &Board, error: ProposeError) {
-        board.remove_in_flight(self.bytes);
+    pub(super) fn refuse(self, shared: &SharedState, error: ProposeError) {
+        shared.remove_in_flight(self.bytes);
         // The caller may have stopped waiting.
         drop(self.reply.send(Err(error)));
     }
 }
 
 /// A request that has run, with the outcomes to return if its entry is committed.
-pub(super) struct Ran {
-    pub(super) request: Request,
+pub(super) struct ExecutedRequest {
+    pub(super) request: WriterRequest,
     pub(super) outcomes: Vec<Outcome>,
 }
 
-impl Ran {
+impl ExecutedRequest {
     /// The memory of its results.
     pub(super) fn bytes(&self) -> u64 {
         let of_batch = || self.outcomes.iter().map(Outcome::bytes).sum();
-        self.request.errand().map_or_else(of_batch, Errand::result_bytes)
+        self.request.session_request().map_or_else(of_batch, SessionRequest::result_bytes)
     }
 }
 
 /// An entry ready to be proposed, with the requests that produced it.
-pub(super) struct Made {
+pub(super) struct PreparedEntry {
     pub(super) command: Command,
     pub(super) body: Vec<u8>,
-    pub(super) ran: Vec<Ran>,
+    pub(super) ran: Vec<ExecutedRequest>,
 }
 
 /// The requests of an in-flight entry.
-pub(super) struct Runs {
-    pub(super) ran: Vec<Ran>,
+pub(super) struct ExecutedBatch {
+    pub(super) ran: Vec<ExecutedRequest>,
     /// Counts this entry in `Writer::under_way` until it is applied.
     pub(super) under_way: Option<Arc<()>>,
     /// The memory of the outcomes.
     pub(super) _memory: Reservation,
 }
 
-impl Runs {
+impl ExecutedBatch {
     /// Sends each caller its own outcomes, or the error.
     pub(super) fn answer(self, result: &Result<Answer, ProposeError>) {
-        for Ran { request, outcomes } in self.ran {
+        for ExecutedRequest { request, outcomes } in self.ran {
             let own = result.as_ref().map(|answer| Answer { index: answer.index, outcomes });
             drop(request.reply.send(own.map_err(ProposeError::clone)));
         }
@@ -201,15 +201,15 @@ pub(super) struct NewEntry {
     /// Proposed by this node, and counted as in flight until `end_in_flight`.
     pub(super) is_own: bool,
     /// Set on the leader while a caller waits for the outcome.
-    pub(super) waiting: Option<Waiting>,
+    pub(super) waiting: Option<PendingReply>,
 }
 
 impl NewEntry {
     /// Fails an entry that was not written locally. Peers may already have received it.
-    pub(super) fn refuse(self, board: &Board, why: &str) {
-        self.end_in_flight(board);
+    pub(super) fn refuse(self, shared: &SharedState, why: &str) {
+        self.end_in_flight(shared);
         if let Some(waiting) = self.waiting {
-            waiting.answer(Err(if board.consensus.needs.get().has_others {
+            waiting.answer(Err(if shared.consensus.replication.get().has_others {
                 let text = format!("{why}; other nodes may have written it, so it may be done yet");
                 ProposeError::OutcomeUnknown(text)
             } else {
@@ -219,8 +219,8 @@ impl NewEntry {
     }
 
     /// Drops the entry and reports an unknown outcome.
-    pub(super) fn give_up(mut self, board: &Board, why: &str) {
-        self.end_in_flight(board);
+    pub(super) fn give_up(mut self, shared: &SharedState, why: &str) {
+        self.end_in_flight(shared);
         self.stop_waiting(why);
     }
 
@@ -232,39 +232,39 @@ impl NewEntry {
     }
 
     /// Stops counting the entry as in flight.
-    pub(super) fn end_in_flight(&self, board: &Board) {
+    pub(super) fn end_in_flight(&self, shared: &SharedState) {
         if self.is_own {
-            board.remove_in_flight(self.entry.body.len() as u64);
+            shared.remove_in_flight(self.entry.body.len() as u64);
         }
     }
 }
 
 /// An entry's parsed command and its reply channel.
-pub(super) struct Waiting {
+pub(super) struct PendingReply {
     pub(super) command: Command,
-    pub(super) reply: Reply,
+    pub(super) reply: ReplyTo,
     /// Keeps the command's detached body until the log entry holds a reference.
-    pub(super) staged: Option<Arc<Staged>>,
+    pub(super) staged: Option<Arc<StagedBody>>,
 }
 
-impl Waiting {
+impl PendingReply {
     pub(super) fn answer(self, result: Result<Answer, ProposeError>) {
         drop(self.staged);
-        self.reply.give(result);
+        self.reply.send(result);
     }
 }
 
 /// The callers waiting for an entry.
-pub(super) enum Reply {
+pub(super) enum ReplyTo {
     /// One caller, which gets the entry's outcome.
     One(AnswerSender),
     /// The callers whose requests produced the entry.
-    Each(Runs),
+    Each(ExecutedBatch),
 }
 
-impl Reply {
+impl ReplyTo {
     /// Sends the result to every caller that still waits.
-    pub(super) fn give(self, result: Result<Answer, ProposeError>) {
+    pub(super) fn send(self, result: Result<Answer, ProposeError>) {
         match self {
             Self::One(reply) => drop(reply.send(result)),
             Self::Each(runs) => runs.answer(&result),
@@ -281,7 +281,7 @@ const CALLERS_MIN: usize = 8;
 /// With smaller changes for each caller, the cores are the limit and not the writer.
 const BYTES_PER_CALLER_MIN: usize = 512;
 
-impl Board {
+impl SharedState {
     pub(super) fn admit(&self, proposal: &Proposal) -> Result<(), ProposeError> {
         self.admit_bytes(proposal.body.len() as u64, proposal.allowance)
     }
@@ -297,7 +297,7 @@ impl Board {
         }
         if allowance == Allowance::Usual
             && self.consensus.is_leading()
-            && let Some(why) = self.writer.room().refusal(bytes)
+            && let Some(why) = self.writer.disk_space().refusal(bytes)
         {
             stats::add(Stat::NoRoom, 1);
             return Err(ProposeError::NoRoom(why));
@@ -310,21 +310,21 @@ impl Board {
 /// costs a system call, and often the core. For 64 callers that is a fifth of the writer's time.
 ///
 /// This is the queue of the thread, which ends with it. Each caller has at most one request in it.
-pub(super) struct Answers(Option<Sender<(Runs, Answer)>>);
+pub(super) struct AnswerQueue(Option<Sender<(ExecutedBatch, Answer)>>);
 
-impl Answers {
+impl AnswerQueue {
     /// Without a thread, the writer answers all callers.
     pub(super) fn start() -> Self {
-        let (queue, queued) = unbounded::<(Runs, Answer)>();
+        let (queue, queued) = unbounded::<(ExecutedBatch, Answer)>();
         let answer = move || queued.iter().for_each(|(runs, answer)| runs.answer(&Ok(answer)));
         let may_wait = !os::patience(Duration::MAX).is_zero();
         Self((may_wait && os::spawn("answers", answer).is_ok()).then_some(queue))
     }
 
     /// Answers the callers of an entry of so many bytes.
-    pub(super) fn give(&self, waiting: Waiting, answer: Answer, bytes: usize) {
+    pub(super) fn send(&self, waiting: PendingReply, answer: Answer, bytes: usize) {
         match (&self.0, waiting) {
-            (Some(queue), Waiting { reply: Reply::Each(mut runs), staged: None, .. })
+            (Some(queue), PendingReply { reply: ReplyTo::Each(mut runs), staged: None, .. })
                 if (CALLERS_MIN..=bytes / BYTES_PER_CALLER_MIN).contains(&runs.ran.len()) =>
             {
                 runs.under_way = None;

@@ -13,7 +13,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use super::directory::{StartError, sentence, skipped};
+use super::directory::{StartError, start_error, skipped};
 use super::replay::{Replay, Unapplied};
 use crate::db::load;
 use crate::db::mark::Mark;
@@ -52,22 +52,22 @@ pub struct Rescued {
 /// Writes the last checkpoint plus all later log entries to a new file. Creates none on error.
 pub fn rescue(directory: &Path, file: &Path) -> Result<Rescued, StartError> {
     check_target(directory, file)?;
-    let _lock = DirectoryLock::take_to_read(directory).map_err(sentence)?;
+    let _lock = DirectoryLock::take_to_read(directory).map_err(start_error)?;
     export(directory, file)
 }
 
 /// Like [`rescue`], for a `file` in the data directory. The caller holds that directory's lock.
 pub(super) fn in_place(directory: &Path, file: &Path) -> Result<Rescued, StartError> {
     // A crash may have left it.
-    fs::remove_dir_all(Scratch::folder_for(file)).ok();
+    fs::remove_dir_all(RescueScratch::folder_for(file)).ok();
     export(directory, file)
 }
 
 fn export(directory: &Path, file: &Path) -> Result<Rescued, StartError> {
-    let scratch = Scratch::copy(directory, file)?;
+    let scratch = RescueScratch::copy(directory, file)?;
     let rescued = write(directory, file, &scratch);
     // Report the original paths, not those of the copies.
-    rescued.map_err(|error| StartError(scratch.in_words_of(directory, &error.to_string())))
+    rescued.map_err(|error| StartError(scratch.with_original_paths(directory, &error.to_string())))
 }
 
 fn check_target(directory: &Path, file: &Path) -> Result<(), StartError> {
@@ -87,8 +87,8 @@ fn check_target(directory: &Path, file: &Path) -> Result<(), StartError> {
         }
     }
     let folder = file.parent().unwrap_or(Path::new("/"));
-    let folder = fs::canonicalize(folder).map_err(|error| sentence(durable::at(folder, &error)))?;
-    let source = fs::canonicalize(directory).map_err(sentence)?;
+    let folder = fs::canonicalize(folder).map_err(|error| start_error(durable::at(folder, &error)))?;
+    let source = fs::canonicalize(directory).map_err(start_error)?;
     if folder.starts_with(&source) {
         let text = "the data directory stays as it is. Give a file elsewhere";
         return refuse(format!("{} is in {}: {text}", file.display(), directory.display()));
@@ -97,26 +97,26 @@ fn check_target(directory: &Path, file: &Path) -> Result<(), StartError> {
 }
 
 /// Builds the output file from the scratch copy.
-fn write(directory: &Path, file: &Path, scratch: &Scratch) -> Result<Rescued, StartError> {
+fn write(directory: &Path, file: &Path, scratch: &RescueScratch) -> Result<Rescued, StartError> {
     let mut replay = Replay::open(&scratch.database()).map_err(StartError)?;
     let checkpoint = replay.machine().applied();
     let found = Salvage::read(&directory.join(LOG), &scratch.folder.join(LOG), checkpoint);
-    let found = found.map_err(sentence)?;
+    let found = found.map_err(start_error)?;
     // A database from the leader may have replaced the whole log.
     let is_replaced = found.is_elsewhere() && replay.machine().standing().begins_log;
     let stopped = apply_all(&mut replay, &found.log, directory)?;
-    let flaw = if is_replaced { found.garbled } else { found.loss.or(found.garbled) };
+    let log_damage = if is_replaced { found.garbled } else { found.loss.or(found.garbled) };
     let applied = replay.machine().applied();
     let damage = replay.damage().map(|what| format!("{what}. {DAMAGED_PAGES}"));
     let with_damage =
         |why: String| StartError(damage.iter().fold(why, |why, damage| format!("{why}\n{damage}")));
     let database = replay.finish().map_err(with_damage)?;
     let warnings = finish(&database, file).map_err(|error| with_damage(error.0))?;
-    let troubles = stopped.into_iter().chain(flaw);
-    let troubles: Vec<String> =
-        troubles.map(|text| scratch.in_words_of(directory, &text)).collect();
-    let text = report((directory, file), (checkpoint.index, applied.index), &troubles, &warnings);
-    let is_whole = troubles.is_empty() && damage.is_none();
+    let problems = stopped.into_iter().chain(log_damage);
+    let problems: Vec<String> =
+        problems.map(|text| scratch.with_original_paths(directory, &text)).collect();
+    let text = report((directory, file), (checkpoint.index, applied.index), &problems, &warnings);
+    let is_whole = problems.is_empty() && damage.is_none();
     let text = damage.into_iter().fold(text, |text, damage| text + &damage + "\n");
     Ok(Rescued { text, is_whole })
 }
@@ -128,10 +128,10 @@ fn apply_all(
     log: &Log,
     directory: &Path,
 ) -> Result<Option<String>, StartError> {
-    replay.skipped = skipped::read(&directory.join("raft")).map_err(sentence)?;
+    replay.skipped = skipped::read(&directory.join("raft")).map_err(start_error)?;
     let folder = directory.join("bodies");
     // `Bodies::open` would create a missing directory.
-    let bodies = folder.is_dir().then(|| Bodies::open(&folder)).transpose().map_err(sentence)?;
+    let bodies = folder.is_dir().then(|| Bodies::open(&folder)).transpose().map_err(start_error)?;
     let body_of = |sha256: &str| {
         let bodies = bodies.as_ref().filter(|bodies| bodies.is_whole(sha256).unwrap_or(false));
         let path = bodies.and_then(|bodies| bodies.path_of(sha256));
@@ -139,7 +139,7 @@ fn apply_all(
     };
     let next = |replay: &mut Replay| replay.machine().applied().index + 1;
     while next(replay) <= log.last().index {
-        let entries = log.entries(next(replay), READ_BYTES).map_err(sentence)?;
+        let entries = log.entries(next(replay), READ_BYTES).map_err(start_error)?;
         match replay.apply(&entries, &body_of) {
             Ok(()) => {}
             Err(Unapplied::Disk(why)) => return Err(StartError(why)),
@@ -156,13 +156,13 @@ fn finish(database: &Path, file: &Path) -> Result<Vec<String>, StartError> {
     let verdict = load::examine(database, || true).map_err(|error| {
         StartError(format!("{} is not written, since it would be damaged: {error}", file.display()))
     })?;
-    copies::make_private(database).map_err(sentence)?;
-    durable::sync_file(database).map_err(sentence)?;
+    copies::make_private(database).map_err(start_error)?;
+    durable::sync_file(database).map_err(start_error)?;
     copies::rename_new(database, file).map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => {
             StartError(format!("{} exists by now: give a new name", file.display()))
         }
-        _ => sentence(error),
+        _ => start_error(error),
     })?;
     // The rows are all there, which is what a rescue is for.
     let broken = verdict.index_damage.as_deref().map(load::broken_index);
@@ -172,7 +172,7 @@ fn finish(database: &Path, file: &Path) -> Result<Vec<String>, StartError> {
 fn report(
     (directory, file): (&Path, &Path),
     (checkpoint, applied): (Index, Index),
-    troubles: &[String],
+    problems: &[String],
     warnings: &[String],
 ) -> String {
     let (directory, file) = (directory.display(), file.display());
@@ -185,8 +185,8 @@ fn report(
                     some may hold writes that were never acknowledged.";
         lines.push(text.to_owned());
     }
-    for trouble in troubles {
-        lines.push(format!("{trouble}. What the log has from there on is not in {file}."));
+    for problem in problems {
+        lines.push(format!("{problem}. What the log has from there on is not in {file}."));
     }
     lines.extend(warnings.iter().map(|warning| format!("The database is sound, but: {warning}.")));
     lines.push(format!(
@@ -197,18 +197,18 @@ fn report(
 }
 
 /// A temporary copy of a stopped node's files, next to the output file. It is deleted on drop.
-struct Scratch {
+struct RescueScratch {
     folder: PathBuf,
 }
 
-impl Drop for Scratch {
+impl Drop for RescueScratch {
     fn drop(&mut self) {
         // The next run reports a leftover directory.
         fs::remove_dir_all(&self.folder).ok();
     }
 }
 
-impl Scratch {
+impl RescueScratch {
     fn folder_for(file: &Path) -> PathBuf {
         let mut name = OsString::from(".");
         name.push(file.file_name().unwrap_or_default());
@@ -225,15 +225,15 @@ impl Scratch {
                 folder.display(),
                 file.display()
             )),
-            _ => sentence(durable::at(&folder, &error)),
+            _ => start_error(durable::at(&folder, &error)),
         })?;
         let scratch = Self { folder };
         let files = files_of(directory)?;
-        check_room(directory, file, &files)?;
-        durable::create_folder(&scratch.database()).map_err(sentence)?;
+        check_disk_space(directory, file, &files)?;
+        durable::create_folder(&scratch.database()).map_err(start_error)?;
         for (name, _) in files.iter().filter(|(name, _)| name.starts_with(DATABASE)) {
             let (from, to) = (directory.join(name), scratch.folder.join(name));
-            copy_with_time(&from, &to).map_err(|error| sentence(durable::at(&from, &error)))?;
+            copy_with_time(&from, &to).map_err(|error| start_error(durable::at(&from, &error)))?;
         }
         Ok(scratch)
     }
@@ -243,7 +243,7 @@ impl Scratch {
     }
 
     /// Replaces scratch paths in a message with the original paths.
-    fn in_words_of(&self, directory: &Path, text: &str) -> String {
+    fn with_original_paths(&self, directory: &Path, text: &str) -> String {
         text.replace(&self.folder.display().to_string(), &directory.display().to_string())
     }
 }
@@ -259,7 +259,7 @@ fn files_of(directory: &Path) -> Result<Vec<(PathBuf, u64)>, StartError> {
         if !folder.is_dir() {
             continue;
         }
-        let at = |error: io::Error| sentence(durable::at(&folder, &error));
+        let at = |error: io::Error| start_error(durable::at(&folder, &error));
         for found in fs::read_dir(&folder).map_err(at)? {
             let found = found.map_err(at)?;
             let metadata = found.metadata().map_err(at)?;
@@ -275,12 +275,12 @@ fn files_of(directory: &Path) -> Result<Vec<(PathBuf, u64)>, StartError> {
 }
 
 /// Checks that there is space for the copies and for replaying the log into the WAL and database.
-fn check_room(directory: &Path, file: &Path, files: &[(PathBuf, u64)]) -> Result<(), StartError> {
+fn check_disk_space(directory: &Path, file: &Path, files: &[(PathBuf, u64)]) -> Result<(), StartError> {
     let all: u64 = files.iter().map(|(_, bytes)| bytes).sum();
     let database = files.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0);
     let needed = all + (all - database) + 2 * os::folder_bytes(&directory.join("bodies"));
     let folder = file.parent().unwrap_or(Path::new("/"));
-    let free = os::free_bytes(folder).map_err(|error| sentence(durable::at(folder, &error)))?;
+    let free = os::free_bytes(folder).map_err(|error| start_error(durable::at(folder, &error)))?;
     if free >= needed {
         return Ok(());
     }

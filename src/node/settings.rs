@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::cluster::identity::IdentityFile;
+use super::cluster::identity_file::IdentityFile;
 use super::cluster::membership::Member;
-use super::joining::finding::Discovery;
+use super::joining::discovery::Discovery;
 use crate::db::capture::Wanted;
 use crate::tls::Caller;
 use crate::transport::Secret;

@@ -10,21 +10,21 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
 
-use super::belonging::desk::{Desk, Outcome};
-use super::belonging::{files, starting};
-use super::board::Board;
-use super::bodies::Claims;
-use super::cluster::identity::IdentityFile;
-use super::consensus::Turns;
-use super::directory::refill::Archives;
-use super::directory::{Directory, StartError, sentence};
-use super::handle::backups::Backups;
-use super::handle::{Handle, Inner};
-use super::joining::calls::Caller;
+use super::identity::monitor::{IdentityMonitor, RecoveryOutcome};
+use super::identity::{files, startup};
+use super::shared::SharedState;
+use super::bodies::BodyRefs;
+use super::cluster::identity_file::IdentityFile;
+use super::consensus::ConsensusDriver;
+use super::directory::archive_recovery::ArchiveSource;
+use super::directory::{DataDirectory, StartError, start_error};
+use super::handle::backups::BackupTracker;
+use super::handle::{Handle, HandleInner};
+use super::joining::calls::PeerCaller;
 use super::joining::neighbours::Neighbours;
-use super::loads::Loads;
-use super::messages::{Event, Task, Wires};
-use super::peer_requests::{Copies, Gate};
+use super::loads::UploadStore;
+use super::messages::{ConsensusEvent, ScrubTask, NodeChannels};
+use super::peer_requests::{SnapshotProvider, PeerInbox};
 use super::settings::{Capture, ClusterSettings, Settings};
 use super::writer::Writer;
 use super::{clocks, maintenance, page_source, scrub};
@@ -50,12 +50,12 @@ const READY_WAIT_MAX: Duration = Duration::from_millis(500);
 const LEAD_POLL_EVERY: Duration = Duration::from_millis(1);
 
 /// How long a statement may keep running once shutdown begins.
-const STATEMENT_PATIENCE: Duration = Duration::from_secs(3);
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long the writer may take to exit after an interrupt. SQLite checks only between
 /// instructions, which are slow on values of hundreds of megabytes. A full disk or the last
 /// checkpoint adds time.
-const INTERRUPT_PATIENCE: Duration = Duration::from_secs(60);
+const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Capacity of the consensus thread's event queue. Senders block when it is full.
 const EVENTS_MAX: usize = 8192;
@@ -86,13 +86,13 @@ impl Node {
     }
 
     /// Does in advance what a start does to a cluster of one that is to be reset.
-    pub(crate) fn make_way(settings: &Settings) -> Result<(), StartError> {
-        starting::make_way(settings)
+    pub(crate) fn reset_if_unused(settings: &Settings) -> Result<(), StartError> {
+        startup::reset_if_unused(settings)
     }
 
     /// Carries out a takeover or a rejoin that an earlier run has accepted.
-    pub(crate) fn carry_out(settings: &Settings) -> Result<Option<Outcome>, StartError> {
-        starting::carry_out(settings, &settings.cluster)
+    pub(crate) fn run_recovery_order(settings: &Settings) -> Result<Option<RecoveryOutcome>, StartError> {
+        startup::run_recovery_order(settings, &settings.cluster)
     }
 
     /// Like [`Self::start`]. With `capture`, the changed rows go to [`Handle::outbox`].
@@ -107,9 +107,9 @@ impl Node {
     pub(crate) fn start_with(
         settings: &Settings,
         capture: Option<&Capture>,
-        archives: Option<&dyn Archives>,
+        archives: Option<&dyn ArchiveSource>,
     ) -> Result<Self, StartError> {
-        let mut directory = starting::open(settings, &settings.cluster, archives)?;
+        let mut directory = startup::open(settings, &settings.cluster, archives)?;
         if let Some(capture) = capture {
             directory.capture(settings, capture)?;
         }
@@ -120,7 +120,7 @@ impl Node {
         if is_alone && node.handle.superseded().is_none() {
             await_lead(&node.handle);
         }
-        node.maintenance = maintenance::start(&node.handle, settings).map_err(sentence)?;
+        node.maintenance = maintenance::start(&node.handle, settings).map_err(start_error)?;
         Ok(node)
     }
 
@@ -137,7 +137,7 @@ impl Node {
     /// Starts joining the cluster in the background. Peers must already be able to reach this node.
     pub fn join(&mut self, settings: &Settings) -> Result<(), StartError> {
         let joining = self.neighbours.start_joining(settings.cluster.clone());
-        self.joining = Some(joining.map_err(sentence)?);
+        self.joining = Some(joining.map_err(start_error)?);
         Ok(())
     }
 
@@ -150,7 +150,7 @@ impl Node {
     /// clients need not wait for an election.
     pub fn hand_over(&self) {
         let has_others = self.handle.cluster().members.len() > 1;
-        let flags = &self.handle.desk().settings.cluster;
+        let flags = &self.handle.monitor().settings.cluster;
         if flags.leaves_on_stop && has_others {
             match self.neighbours.leave() {
                 Ok(()) => log::info!("this node has left its cluster"),
@@ -171,14 +171,14 @@ impl Node {
     /// final checkpoint speeds up the next start.
     pub fn stop(mut self) {
         drop(self.joining.take());
-        self.handle.inner.board.set_stopping();
+        self.handle.inner.shared.set_stopping();
         if let Some(maintenance) = &mut self.maintenance {
             maintenance.begin_stop();
         }
         // If the queue is full, the scrub thread sees the stopping flag instead.
-        self.handle.inner.tasks.try_send(Task::Stop).ok();
+        self.handle.inner.tasks.try_send(ScrubTask::Stop).ok();
         self.handle.inner.readers.stop();
-        drop(self.handle.inner.events.send(Event::Stop));
+        drop(self.handle.inner.events.send(ConsensusEvent::Stop));
         self.interrupt_late_statement();
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
@@ -195,24 +195,24 @@ impl Node {
     /// Interrupts a statement that delays shutdown. If it is in the log, the next start reruns it.
     fn interrupt_late_statement(&self) {
         let is_late = |wait| self.writer_ended.recv_timeout(wait) == Err(RecvTimeoutError::Timeout);
-        if !is_late(STATEMENT_PATIENCE) {
+        if !is_late(STATEMENT_TIMEOUT) {
             return;
         }
         self.interrupter.interrupt();
-        if is_late(INTERRUPT_PATIENCE) {
+        if is_late(INTERRUPT_TIMEOUT) {
             os::die("a statement cannot be interrupted: exiting now; the next start recovers");
         }
     }
 }
 
 /// Starts the threads.
-fn run(directory: Directory, settings: &Settings) -> Result<Node, StartError> {
+fn run(directory: DataDirectory, settings: &Settings) -> Result<Node, StartError> {
     let (parts, inbound) =
         assemble(directory, settings, Arc::new(settings.cluster.clone()), connect)?;
-    let Parts { consensus, writer, handle, scrub_tasks, interrupter, lock } = parts;
-    let board = Arc::downgrade(&handle.inner.board);
+    let NodeParts { consensus, writer, handle, scrub_tasks, interrupter, lock } = parts;
+    let shared = Arc::downgrade(&handle.inner.shared);
     let members =
-        move || Some(board.upgrade()?.consensus.with_raft(|view| view.membership.clone()));
+        move || Some(shared.upgrade()?.consensus.with_raft(|view| view.membership.clone()));
     let peers = page_source::peers(&settings.cluster, &settings.raft_address, members);
     handle.inner.readers.healer().set_source(Some(peers));
     let (ends, writer_ended) = bounded(0);
@@ -222,11 +222,11 @@ fn run(directory: Directory, settings: &Settings) -> Result<Node, StartError> {
         drop(ends);
     };
     let threads = vec![
-        os::spawn_owner("consensus", CONSENSUS_STACK_BYTES, consensus).map_err(sentence)?,
-        os::spawn_owner("writer", WRITER_STACK_BYTES, writer).map_err(sentence)?,
+        os::spawn_owner("consensus", CONSENSUS_STACK_BYTES, consensus).map_err(start_error)?,
+        os::spawn_owner("writer", WRITER_STACK_BYTES, writer).map_err(start_error)?,
     ];
     let neighbours = Arc::new(Neighbours::new(handle.clone()));
-    let scrub = scrub::start(handle.clone(), scrub_tasks).map_err(sentence)?;
+    let scrub = scrub::start(handle.clone(), scrub_tasks).map_err(start_error)?;
     Ok(Node {
         handle,
         inbound: Arc::new(inbound),
@@ -242,103 +242,103 @@ fn run(directory: Directory, settings: &Settings) -> Result<Node, StartError> {
 }
 
 /// Creates the outbound and inbound sides of the transport.
-fn connect(ends: Ends) -> (Box<dyn Outbound>, Inbound) {
-    let Ends { own, log, gate, copies, claims } = ends;
-    let folder = claims.bodies.clone();
-    let told = Arc::clone(&gate);
-    let links = Links::new(Arc::clone(&own), log.clone(), copies, claims, told);
-    (Box::new(links), Inbound::new(own, log, gate, folder))
+fn connect(ends: TransportParts) -> (Box<dyn Outbound>, Inbound) {
+    let TransportParts { own, log, inbox, snapshots, body_refs } = ends;
+    let folder = body_refs.bodies.clone();
+    let events = Arc::clone(&inbox);
+    let links = Links::new(Arc::clone(&own), log.clone(), snapshots, body_refs, events);
+    (Box::new(links), Inbound::new(own, log, inbox, folder))
 }
 
 /// Waits until this node leads and has applied its log, including its first entries as leader.
 fn await_lead(handle: &Handle) {
-    let board = &handle.inner.board;
+    let shared = &handle.inner.shared;
     let deadline = Instant::now() + READY_WAIT_MAX;
-    while !board.consensus.is_leading() && Instant::now() < deadline {
+    while !shared.consensus.is_leading() && Instant::now() < deadline {
         std::thread::sleep(LEAD_POLL_EVERY);
     }
     let left = deadline.saturating_duration_since(Instant::now());
-    let is_ready = board.consensus.is_leading()
-        && board.wait_applied(board.consensus.raft().last.index, left).is_ok();
+    let is_ready = shared.consensus.is_leading()
+        && shared.wait_applied(shared.consensus.raft().last.index, left).is_ok();
     if !is_ready {
         log::info!("applying the log; the node is ready when that is done");
     }
 }
 
-pub(super) struct Parts {
-    pub(super) consensus: Turns,
+pub(super) struct NodeParts {
+    pub(super) consensus: ConsensusDriver,
     pub(super) writer: Writer,
     pub(super) handle: Handle,
-    pub(super) scrub_tasks: Receiver<Task>,
+    pub(super) scrub_tasks: Receiver<ScrubTask>,
     pub(super) interrupter: Interrupter,
     pub(super) lock: DirectoryLock,
 }
 
 /// The parts of a node that the transport needs.
-pub(super) struct Ends {
+pub(super) struct TransportParts {
     pub(super) own: Arc<Own>,
     pub(super) log: Reader,
     /// Receives messages from other nodes.
-    pub(super) gate: Arc<Gate>,
+    pub(super) inbox: Arc<PeerInbox>,
     /// Provides the snapshots sent to other nodes.
-    pub(super) copies: Arc<Copies>,
+    pub(super) snapshots: Arc<SnapshotProvider>,
     /// Provides the detached bodies sent to other nodes.
-    pub(super) claims: Arc<Claims>,
+    pub(super) body_refs: Arc<BodyRefs>,
 }
 
 /// Builds the parts of a node and calls `connect` to attach the transport.
 pub(super) fn assemble<T>(
-    mut directory: Directory,
+    mut directory: DataDirectory,
     settings: &Settings,
-    caller: Arc<dyn Caller + Send>,
-    connect: impl FnOnce(Ends) -> (Box<dyn Outbound>, T),
-) -> Result<(Parts, T), StartError> {
-    directory.log.keep_watermark(directory.changed).map_err(sentence)?;
-    let (identity, claims) = (directory.identity.clone(), Arc::clone(&directory.claims));
+    caller: Arc<dyn PeerCaller + Send>,
+    connect: impl FnOnce(TransportParts) -> (Box<dyn Outbound>, T),
+) -> Result<(NodeParts, T), StartError> {
+    directory.log.keep_watermark(directory.changed).map_err(start_error)?;
+    let (identity, body_refs) = (directory.identity.clone(), Arc::clone(&directory.body_refs));
     let own = own_of(&identity, &settings.cluster, directory.keeps_voters);
     let (events, event_queue) = bounded(EVENTS_MAX);
     // `SharedState::admit` limits the writes in this queue, and each other caller waits for its
     // reply.
     let (orders, order_queue) = unbounded();
     let (tasks, scrub_tasks) = bounded(scrub::TASKS_MAX);
-    let wires = Wires { events, orders, tasks, board: Arc::default(), sessions: Arc::default() };
-    let board = || Arc::clone(&wires.board);
-    publish_restrictions(&wires.board, settings)?;
+    let channels = NodeChannels { events, orders, tasks, shared: Arc::default(), sessions: Arc::default() };
+    let shared = || Arc::clone(&channels.shared);
+    publish_restrictions(&channels.shared, settings)?;
 
     let machine = &mut directory.machine;
     let (readers, interrupter) = (machine.readers(), machine.interrupter());
-    use_sql_time(&readers, &wires.board);
-    let backups = Backups::new(machine.pins());
-    let writer_pragmas = machine.pragmas().map_err(sentence)?;
-    wires.board.set_start(machine.applied(), directory.log.last());
-    let loads = Loads { claims: Arc::clone(&claims), folder: settings.directory.clone() };
+    use_sql_time(&readers, &channels.shared);
+    let backups = BackupTracker::new(machine.pins());
+    let writer_pragmas = machine.pragmas().map_err(start_error)?;
+    channels.shared.set_start(machine.applied(), directory.log.last());
+    let loads = UploadStore { body_refs: Arc::clone(&body_refs), folder: settings.directory.clone() };
 
-    let copies =
-        Copies { orders: wires.orders.clone(), readers: Arc::clone(&readers), board: board() };
-    let consensus = Turns::default();
-    let events = consensus.sender(&wires.events);
-    let gate = Gate { events, board: board(), claims: Arc::clone(&claims) };
+    let snapshots =
+        SnapshotProvider { orders: channels.orders.clone(), readers: Arc::clone(&readers), shared: shared() };
+    let consensus = ConsensusDriver::default();
+    let events = consensus.sender(&channels.events);
+    let inbox = PeerInbox { events, shared: shared(), body_refs: Arc::clone(&body_refs) };
     let (log, outbox) = (directory.log.reader(), directory.outbox.clone());
-    let (links, inbound) = connect(Ends {
+    let (links, inbound) = connect(TransportParts {
         own: Arc::clone(&own),
         log: log.clone(),
-        gate: Arc::new(gate),
-        copies: Arc::new(copies),
-        claims,
+        inbox: Arc::new(inbox),
+        snapshots: Arc::new(snapshots),
+        body_refs,
     });
     let network = (Arc::clone(&own), links);
-    consensus.fill(&mut directory, settings, &wires, event_queue, network);
-    let (writer, lock) = Writer::new(directory, settings, &wires, order_queue, consensus.clone());
+    consensus.init(&mut directory, settings, &channels, event_queue, network);
+    let (writer, lock) = Writer::new(directory, settings, &channels, order_queue, consensus.clone());
 
-    let monitored = (board(), Arc::clone(&readers), Arc::clone(&own));
-    let desk = Desk::new(settings.clone(), identity, caller, monitored);
-    let Wires { events, orders, tasks, board, sessions } = wires;
-    publish_known_damage(&board, &readers, &settings.directory);
-    let inner = Inner {
+    let monitored = (shared(), Arc::clone(&readers), Arc::clone(&own));
+    let monitor = IdentityMonitor::new(settings.clone(), identity, caller, monitored);
+    let NodeChannels { events, orders, tasks, shared, sessions } = channels;
+    publish_known_damage(&shared, &readers, &settings.directory);
+    let inner = HandleInner {
         consensus: consensus.sender(&events),
         events,
         orders,
-        board,
+        shared,
         readers,
         sessions,
         backups,
@@ -347,30 +347,30 @@ pub(super) fn assemble<T>(
         outbox,
         tasks,
         scrub: Mutex::default(),
-        desk,
+        monitor,
         writer_pragmas,
         own,
         tick: settings.tick(),
     };
     let handle = Handle { inner: Arc::new(inner) };
-    let parts = Parts { consensus, writer, handle, scrub_tasks, interrupter, lock };
+    let parts = NodeParts { consensus, writer, handle, scrub_tasks, interrupter, lock };
     Ok((parts, inbound))
 }
 
 /// Publishes what keeps this node from serving: a pending restore, or another node's takeover.
-fn publish_restrictions(board: &Board, settings: &Settings) -> Result<(), StartError> {
-    board.set_restoring(settings.restores);
-    if let Some(successor) = files::successor(&settings.directory).map_err(sentence)? {
-        board.supersede(successor);
+fn publish_restrictions(shared: &SharedState, settings: &Settings) -> Result<(), StartError> {
+    shared.set_restoring(settings.restores);
+    if let Some(successor) = files::successor(&settings.directory).map_err(start_error)? {
+        shared.supersede(successor);
     }
     Ok(())
 }
 
 /// Makes reads see the same time as writes.
-fn use_sql_time(readers: &Readers, board: &Arc<Board>) {
+fn use_sql_time(readers: &Readers, shared: &Arc<SharedState>) {
     // Threads keep the last clock that they used, and that must not keep the shared state alive.
-    let clock = Arc::downgrade(board);
-    readers.set_clock(move || clock.upgrade().map_or_else(clocks::own, |board| board.sql_time()));
+    let clock = Arc::downgrade(shared);
+    readers.set_clock(move || clock.upgrade().map_or_else(clocks::own, |shared| shared.sql_time()));
 }
 
 /// Builds the identity that this node presents to its peers.
@@ -388,7 +388,7 @@ fn own_of(identity: &IdentityFile, settings: &ClusterSettings, keeps_voters: boo
 }
 
 /// Publishes any damage that an earlier run recorded for this database file.
-fn publish_known_damage(board: &Board, readers: &Readers, directory: &Path) {
+fn publish_known_damage(shared: &SharedState, readers: &Readers, directory: &Path) {
     let database = readers.path();
     let name = database.file_name().unwrap_or_default().to_string_lossy();
     let damage = scrub::known_damage(directory, &name).or_else(|| {
@@ -399,5 +399,5 @@ fn publish_known_damage(board: &Board, readers: &Readers, directory: &Path) {
     if let Some(damage) = &damage {
         log::error!("the database is known to be damaged since before the start: {damage}");
     }
-    board.set_damage(damage);
+    shared.set_damage(damage);
 }

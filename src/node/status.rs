@@ -173,7 +173,7 @@ impl DiskStatus {
     }
 
     /// Whether a follower must refuse `bytes` of entries from its leader.
-    pub(super) fn lacks_room_to_follow(&self, bytes: u64) -> bool {
+    pub(super) fn lacks_space_to_follow(&self, bytes: u64) -> bool {
         let needed = self.free_bytes_min / 2 + bytes.saturating_mul(BYTES_EACH);
         self.free_bytes_min > 0 && self.free_bytes < needed
     }
@@ -187,7 +187,7 @@ impl DiskStatus {
     }
 
     /// Whether space is low.
-    pub(super) fn judge(&self) -> bool {
+    pub(super) fn is_low(&self) -> bool {
         self.free_bytes < self.needed()
     }
 }
@@ -246,7 +246,7 @@ pub struct ScrubReport {
 
 /// What the scrub thread publishes.
 #[derive(Default)]
-pub(super) struct ScrubBoard {
+pub(super) struct SharedScrub {
     pub(super) status: ScrubStatus,
     pub(super) due: Option<Instant>,
 }

@@ -39,14 +39,14 @@ const LOADED_MAX: usize = 3;
 const LOADED_AGE_MAX: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Default)]
-pub(super) struct Unarchived(Mutex<Backlog>);
+pub(super) struct Unarchived(Mutex<ArchiveBacklog>);
 
 #[derive(Debug, Default)]
-struct Backlog {
+struct ArchiveBacklog {
     /// The last entry in the archive; `None` if there is no archive.
     archived: Option<Index>,
     /// The oldest first.
-    saved: Vec<Saved>,
+    saved: Vec<SavedLog>,
     /// For each archive.
     loaded: BTreeMap<usize, VecDeque<(Instant, Snapshot)>>,
     /// The number of archives beyond the first.
@@ -55,13 +55,13 @@ struct Backlog {
 
 /// Entries that a load has cut off the log. Their detached bodies are in the same folder.
 #[derive(Debug)]
-struct Saved {
+struct SavedLog {
     folder: PathBuf,
     log: Reader,
     bytes: u64,
 }
 
-impl Saved {
+impl SavedLog {
     fn of(folder: &Path, log: &Log) -> Self {
         Self { folder: folder.to_owned(), log: log.reader(), bytes: log.bytes_on_disk() }
     }
@@ -75,12 +75,12 @@ impl Unarchived {
     /// Takes over the logs that an earlier process has saved. Without an archive it removes them.
     pub(super) fn recover(&self, bodies: &Bodies, archives: usize) {
         lock(&self.0).more_archives = archives.saturating_sub(1);
-        let Ok(found) = fs::read_dir(home(bodies)) else { return };
+        let Ok(found) = fs::read_dir(saved_logs_folder(bodies)) else { return };
         for folder in found.flatten().map(|found| found.path()) {
             if archives == 0 {
                 remove(&folder);
             } else if let Ok((log, _)) = Log::open(&folder, OPTIONS) {
-                lock(&self.0).saved.push(Saved::of(&folder, &log));
+                lock(&self.0).saved.push(SavedLog::of(&folder, &log));
             } else {
                 log::warn!("{} is unreadable: the archive gets a gap", folder.display());
                 remove(&folder);
@@ -108,8 +108,8 @@ impl Unarchived {
 
     /// Removes the saved logs that end at or before `last`.
     pub(super) fn give_up(&self, last: Index) {
-        let is_over = |saved: &mut Saved| saved.log.last().index <= last;
-        let over: Vec<Saved> = lock(&self.0).saved.extract_if(.., is_over).collect();
+        let is_over = |saved: &mut SavedLog| saved.log.last().index <= last;
+        let over: Vec<SavedLog> = lock(&self.0).saved.extract_if(.., is_over).collect();
         for saved in over {
             remove(&saved.folder);
         }
@@ -117,7 +117,7 @@ impl Unarchived {
 
     /// Copies the unarchived entries up to the load `last`, as far as they fit into `space` bytes.
     /// The rest becomes a gap in the archive.
-    pub(super) fn save(&self, log: &Reader, last: Index, bodies: &Bodies, room: u64) {
+    pub(super) fn save(&self, log: &Reader, last: Index, bodies: &Bodies, space: u64) {
         let state = lock(&self.0);
         let Some(archived) = state.archived else { return };
         if state.saved.len() >= SAVED_MAX {
@@ -130,10 +130,10 @@ impl Unarchived {
             return;
         }
         let Some(term) = log.term_at(index) else { return };
-        let (folder, room) =
-            (home(bodies).join(last.to_string()), room.min(BYTES_MAX.saturating_sub(held)));
-        match copy(log, (EntryId { term, index }, last), bodies, &folder, room) {
-            Ok(copied) => lock(&self.0).saved.push(Saved::of(&folder, &copied)),
+        let (folder, space) =
+            (saved_logs_folder(bodies).join(last.to_string()), space.min(BYTES_MAX.saturating_sub(held)));
+        match copy(log, (EntryId { term, index }, last), bodies, &folder, space) {
+            Ok(copied) => lock(&self.0).saved.push(SavedLog::of(&folder, &copied)),
             Err(error) => {
                 log::warn!("cannot keep the log before the load for the archive: {error}");
                 remove(&folder);
@@ -183,7 +183,7 @@ impl Unarchived {
 }
 
 /// The folder of the saved logs. It is inside the log's, so that it is set aside with the log.
-fn home(bodies: &Bodies) -> PathBuf {
+fn saved_logs_folder(bodies: &Bodies) -> PathBuf {
     bodies.folder().with_file_name("raft").join("unarchived")
 }
 
@@ -193,11 +193,11 @@ fn copy(
     (start, last): (EntryId, Index),
     bodies: &Bodies,
     folder: &Path,
-    room: u64,
+    space: u64,
 ) -> io::Result<Log> {
     let (mut copied, _) = Log::open(folder, OPTIONS).map_err(io::Error::other)?;
     copied.reset(start).map_err(io::Error::other)?;
-    while copied.last().index < last && copied.bytes_on_disk() < room {
+    while copied.last().index < last && copied.bytes_on_disk() < space {
         let entries = log
             .entries(copied.last().index + 1, memory::scaled(STEP_BYTES))
             .map_err(io::Error::other)?;

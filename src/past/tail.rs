@@ -12,7 +12,7 @@ use super::reader::{Archive, add_later_copies};
 use super::store::{ArchiveError, Flaw};
 use crate::db::lineage::Lineage;
 use crate::encrypt::Identities;
-use crate::node::{Archives, TakeEntries, Timeline, body_of};
+use crate::node::{ArchiveSource, TakeEntries, ArchivedTimeline, body_of};
 use crate::os;
 use crate::raft::{EntryId, Index};
 use crate::stop::Stop;
@@ -33,8 +33,8 @@ struct Tail {
     config: PathBuf,
 }
 
-impl Archives for BackupFile {
-    fn timelines(&self, history: &str, wait_max: Duration) -> Vec<io::Result<Box<dyn Timeline>>> {
+impl ArchiveSource for BackupFile {
+    fn timelines(&self, history: &str, wait_max: Duration) -> Vec<io::Result<Box<dyn ArchivedTimeline>>> {
         let targets = match Location::read(&self.0, &Identities::default()) {
             Ok(targets) => targets.into_iter().filter(|(_, fields)| fields.peek("log").is_some()),
             Err(why) => return vec![Err(io::Error::other(why))],
@@ -57,7 +57,7 @@ impl BackupFile {
 }
 
 impl Question {
-    fn wait(self, deadline: Instant) -> io::Result<Box<dyn Timeline>> {
+    fn wait(self, deadline: Instant) -> io::Result<Box<dyn ArchivedTimeline>> {
         let why = match self.answer.recv_deadline(deadline) {
             Ok(Ok(tail)) => return Ok(Box::new(tail)),
             Ok(Err(why)) => why.to_string(),
@@ -122,7 +122,7 @@ impl Tail {
     }
 }
 
-impl Timeline for Tail {
+impl ArchivedTimeline for Tail {
     fn last(&self) -> EntryId {
         self.last
     }

@@ -11,7 +11,7 @@ use crate::auth::Users;
 use crate::backup::{Restore, Stop};
 use crate::command::Batch;
 use crate::db::lineage::Lineage;
-use crate::node::{Allowance, Answer, Content, Handle, LoadError, ProposeError, Restored, Terms};
+use crate::node::{Allowance, Answer, Content, Handle, LoadError, ProposeError, Restored, WriteOptions};
 use crate::tls::{Caller, Doorkeeper};
 
 impl Handle {
@@ -22,7 +22,7 @@ impl Handle {
         payload: &[u8],
         wait_max: Duration,
     ) -> Result<Answer, ProposeError> {
-        self.execute_by(batch, payload, wait_max, Allowance::Reserve, &Terms::default())
+        self.execute_by(batch, payload, wait_max, Allowance::Reserve, &WriteOptions::default())
     }
 
     /// Whether the archive lacks entries that a load has cut off the log.

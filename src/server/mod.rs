@@ -31,7 +31,7 @@ use signal_hook::iterator::Signals;
 
 use crate::config::extras::ExtraConfig;
 use crate::config::{Address, Config, FlagValues};
-use crate::node::{Archives, Node, SessionLimits, Settings, StartError};
+use crate::node::{ArchiveSource, Node, SessionLimits, Settings, StartError};
 use crate::past::BackupFile;
 use crate::tls::Doorkeeper;
 use crate::{api, backup, db, extensions, http, os};
@@ -105,7 +105,7 @@ pub(crate) fn serve(
     let settings = settings::node(config, &parts, restore.is_some());
     let mut node = start_node(config, extras, &settings, &parts).map_err(sentence)?;
     if may_restart {
-        node.handle().desk().take_orders(restart::process(config, restart.clone(), ordered));
+        node.handle().monitor().set_process_hooks(restart::process(config, restart.clone(), ordered));
     }
     let started = api::start(node.handle(), listener.tally(), settings::api(config, &parts));
     let (api, queue) = started.map_err(sentence)?;
@@ -195,7 +195,7 @@ fn start_node(
     parts: &Parts,
 ) -> Result<Node, StartError> {
     let file = config.auto_backup.clone().map(BackupFile);
-    let archives = file.as_ref().map(|file| file as &dyn Archives);
+    let archives = file.as_ref().map(|file| file as &dyn ArchiveSource);
     let node = Node::start_with(settings, parts.capture(), archives)?;
     node.handle().set_priority(extras.priority);
     let ExtraConfig { idle_max, blocking_idle_max, blocking_max, .. } = *extras;
@@ -242,10 +242,10 @@ fn prepare_directory(
 ) -> Result<Option<Result<(), StartError>>, ServerError> {
     extensions::load(&config.extensions, &config.folder).map_err(failed_to("load extensions"))?;
     restore::check_command(config)?;
-    let ordered = supervisor::patiently(|| Node::carry_out(&settings::node(config, parts, false)));
+    let ordered = supervisor::patiently(|| Node::run_recovery_order(&settings::node(config, parts, false)));
     let ordered = ordered.map_err(sentence)?;
     if config.auto_restore.is_some() && restore::joins(config) {
-        Node::make_way(&settings::node(config, parts, false)).map_err(sentence)?;
+        Node::reset_if_unused(&settings::node(config, parts, false)).map_err(sentence)?;
     }
     Ok(ordered)
 }

@@ -12,7 +12,7 @@ use super::{ServerError, socket, supervisor};
 use crate::api::UnwrittenBatch;
 use crate::config::extras::ExtraConfig;
 use crate::config::{self, Config, Failure, Parsed, FlagValues, remembered};
-use crate::node::{Process, StartError};
+use crate::node::{ProcessHooks, StartError};
 use crate::os;
 
 /// The running program, even if an upgrade has removed its file. The process is then named `exe`.
@@ -48,12 +48,12 @@ pub(super) fn process(
     config: &Config,
     stop: impl Fn() + Send + Sync + 'static,
     outcome: Option<Result<(), StartError>>,
-) -> Process {
+) -> ProcessHooks {
     let flags =
         [("-auto-backup", config.auto_backup.is_some()), ("-cdc-config", config.cdc.is_some())];
     let lacking_flags = flags.into_iter().filter(|(_, has)| !has).map(|(flag, _)| flag).collect();
     let (restart, report) = (Box::new(stop), supervisor::tell_status);
-    Process { restart, report, obstacle, lacking_flags, outcome }
+    ProcessHooks { restart, report, restart_error, lacking_flags, outcome }
 }
 
 /// Reads the files that a start reads. The running node may have outlived a mistake in them.

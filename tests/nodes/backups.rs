@@ -5,12 +5,12 @@ use std::io::Read as _;
 use crossbeam_channel::bounded;
 use rusqlite::Connection;
 
-use super::laws::state_of;
-use super::node::{Pinning, Running};
+use super::invariants::state_of;
+use super::node::{PendingPin, RunningNode};
 use super::world::World;
 use crate::db::pages::{Journal, Pages};
 use crate::db::snapshot::{self, Snapshot};
-use crate::node::messages::Order;
+use crate::node::messages::WriterOrder;
 use crate::raft::Index;
 
 /// Milliseconds that a snapshot stays pinned at most. Several transactions commit meanwhile.
@@ -19,18 +19,18 @@ const PINNED_MAX: u64 = 1_000;
 /// The next backup waits a millisecond for this many bytes, so a large database costs little CPU.
 const BYTES_PER_MILLISECOND: u64 = 500;
 
-pub(super) enum Backup {
-    Asked(Pinning),
+pub(super) enum BackupState {
+    Requested(PendingPin),
     Open { index: Index, pages: Box<Pages>, until: u64 },
 }
 
-impl Running {
+impl RunningNode {
     /// Asks the writer for a snapshot.
-    pub(super) fn pin(&self) -> Pinning {
+    pub(super) fn pin(&self) -> PendingPin {
         let inner = &self.parts.handle.inner;
         let connection = snapshot::connect(&inner.readers.path()).expect("the database opens");
         let (reply, pinned) = bounded(1);
-        inner.orders.send(Order::Pin { connection, reply }).expect("the writer is there");
+        inner.orders.send(WriterOrder::Pin { connection, reply }).expect("the writer is there");
         pinned
     }
 }
@@ -42,7 +42,7 @@ pub(super) fn open(snapshot: Snapshot) -> Pages {
 pub(super) fn read_all(mut pages: Pages) -> Vec<u8> {
     let mut bytes = Vec::new();
     pages.read_to_end(&mut bytes).expect("pages can be read");
-    super::rot::assert_fresh(&bytes);
+    super::corruption::assert_intact(&bytes);
     bytes
 }
 
@@ -54,20 +54,20 @@ impl World {
         running.backup = match running.backup.take() {
             None if self.now >= self.backs_up_at && self.random.chance(10) => {
                 self.backs_up_at = self.now + PINNED_MAX;
-                Some(Backup::Asked(running.pin()))
+                Some(BackupState::Requested(running.pin()))
             }
-            Some(Backup::Asked(pinning)) if !pinning.is_empty() => {
+            Some(BackupState::Requested(pinning)) if !pinning.is_empty() => {
                 let pinned = pinning.recv().expect("it is there");
                 let snapshot = pinned.expect("a snapshot can be pinned");
                 self.backs_up_at += snapshot.bytes() / BYTES_PER_MILLISECOND;
                 let (index, pages) = (snapshot.standing().applied.index, Box::new(open(snapshot)));
-                Some(Backup::Open { index, pages, until: self.now + self.random.below(PINNED_MAX) })
+                Some(BackupState::Open { index, pages, until: self.now + self.random.below(PINNED_MAX) })
             }
-            Some(Backup::Open { index, pages, until }) if self.now >= until => {
+            Some(BackupState::Open { index, pages, until }) if self.now >= until => {
                 let file = node.home.path().join("backup");
                 std::fs::write(&file, read_all(*pages)).expect("a file can be written");
                 let copy = Connection::open(format!("file:{}?immutable=1", file.display()));
-                self.laws.compare(index, state_of(&copy.expect("a backup opens")).0, at);
+                self.invariants.compare(index, state_of(&copy.expect("a backup opens")).0, at);
                 return self.count("backups");
             }
             other => other,

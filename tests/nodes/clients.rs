@@ -8,13 +8,13 @@ use oneshot::TryRecvError;
 use rusqlite::Connection;
 use serde_json::json;
 
-use super::history::TABLES;
+use super::serializability::TABLES;
 use super::node::Node;
 use super::random::Random;
 use crate::command::{Command, Stamp, Work};
 use crate::db::outcome::{Outcome, StatementResult};
-use crate::node::loads::{Replaces, Staged};
-use crate::node::messages::Event;
+use crate::node::loads::{Replaces, StagedBody};
+use crate::node::messages::ConsensusEvent;
 use crate::node::proposals::{self, Proposal};
 use crate::node::requests::{Accept, Allowance, AnswerReceiver, ProposeError};
 use crate::raft::Index;
@@ -25,28 +25,28 @@ const WAITING_MAX: usize = 12;
 type Reply = AnswerReceiver;
 
 /// A pending request.
-enum Request {
+enum PendingRequest {
     Table(Reply),
     Insert {
         id: i64,
         reply: Reply,
     },
     /// A restore whose file is being replicated to a majority.
-    Handing {
+    Replicating {
         at: usize,
         life: u64,
-        staged: Arc<Staged>,
+        staged: Arc<StagedBody>,
         held: Receiver<()>,
     },
     /// A restore whose log entry has been proposed.
     Load {
         reply: Reply,
-        _staged: Arc<Staged>,
+        _staged: Arc<StagedBody>,
     },
 }
 
 pub(super) struct Clients {
-    waiting: Vec<Request>,
+    waiting: Vec<PendingRequest>,
     next: i64,
     has_table: bool,
     /// The log index of each row acknowledged since the last restore.
@@ -82,11 +82,11 @@ impl Clients {
 
     /// Describes the pending requests.
     pub(super) fn describe(&self) -> String {
-        let what = |request: &Request| match request {
-            Request::Table(_) => "for a table".to_owned(),
-            Request::Insert { id, .. } => format!("for row {id}"),
-            Request::Handing { at, .. } => format!("for a file to be handed over by node {at}"),
-            Request::Load { .. } => "for a restore".to_owned(),
+        let what = |request: &PendingRequest| match request {
+            PendingRequest::Table(_) => "for a table".to_owned(),
+            PendingRequest::Insert { id, .. } => format!("for row {id}"),
+            PendingRequest::Replicating { at, .. } => format!("for a file to be handed over by node {at}"),
+            PendingRequest::Load { .. } => "for a restore".to_owned(),
         };
         let waiting: Vec<String> = self.waiting.iter().map(what).collect();
         format!("clients wait {waiting:?}")
@@ -94,7 +94,7 @@ impl Clients {
 
     /// Whether a restore is pending, which may remove any row at any time.
     pub(super) fn restores(&self) -> bool {
-        self.waiting.iter().any(|request| matches!(request, Request::Load { .. }))
+        self.waiting.iter().any(|request| matches!(request, PendingRequest::Load { .. }))
     }
 
     pub(super) fn has_table(&self) -> bool {
@@ -106,13 +106,13 @@ impl Clients {
         let (at, life) = (node.place, node.life);
         let Some(running) = &mut node.running else { return };
         let inner = &running.parts.handle.inner;
-        if self.waiting.len() >= WAITING_MAX || !inner.board.consensus.is_leading() {
+        if self.waiting.len() >= WAITING_MAX || !inner.shared.consensus.is_leading() {
             return;
         }
         if !self.has_table {
             let sql = "CREATE TABLE IF NOT EXISTS rows(id INTEGER PRIMARY KEY, n INTEGER, b TEXT)";
             let reply = propose(inner, &json!([&[sql], &TABLES[..]].concat()).to_string());
-            self.waiting.push(Request::Table(reply));
+            self.waiting.push(PendingRequest::Table(reply));
         } else if random.chance(loads) {
             let upload = &mut self.file.as_slice();
             let staged = inner.loads.stage(upload, Accept::File);
@@ -120,8 +120,8 @@ impl Clients {
             let Ok(Some(staged)) = staged else { return };
             let (reply, held) = bounded(1);
             let sha256 = staged.sha256().to_owned();
-            inner.events.send(Event::HandBody { sha256, reply }).expect("it runs");
-            self.waiting.push(Request::Handing { at, life, staged: Arc::new(staged), held });
+            inner.events.send(ConsensusEvent::ReplicateBody { sha256, reply }).expect("it runs");
+            self.waiting.push(PendingRequest::Replicating { at, life, staged: Arc::new(staged), held });
         } else {
             self.next += 1;
             let bytes = match random.below(1000) {
@@ -132,29 +132,29 @@ impl Clients {
             let text = "x".repeat(super::random::place(bytes));
             let sql = "INSERT INTO rows VALUES(?, ?, ?)";
             let reply = propose(inner, &json!([[sql, self.next, bytes, text]]).to_string());
-            self.waiting.push(Request::Insert { id: self.next, reply });
+            self.waiting.push(PendingRequest::Insert { id: self.next, reply });
         }
     }
 
     /// Processes the responses that have arrived. `last` is the last index of the longest log.
-    pub(super) fn listen(&mut self, nodes: &[Node], last: Index) {
+    pub(super) fn poll(&mut self, nodes: &[Node], last: Index) {
         for request in std::mem::take(&mut self.waiting) {
-            self.hear(request, nodes, last);
+            self.poll_request(request, nodes, last);
         }
     }
 
-    fn hear(&mut self, request: Request, nodes: &[Node], last: Index) {
+    fn poll_request(&mut self, request: PendingRequest, nodes: &[Node], last: Index) {
         match request {
-            Request::Table(reply) => match reply.try_recv() {
-                Err(TryRecvError::Empty) => self.waiting.push(Request::Table(reply)),
+            PendingRequest::Table(reply) => match reply.try_recv() {
+                Err(TryRecvError::Empty) => self.waiting.push(PendingRequest::Table(reply)),
                 Ok(Ok(answer)) => {
                     let has_failed = |it: &Outcome| matches!(it.result, StatementResult::Failed(_));
                     self.has_table |= !answer.outcomes.iter().any(has_failed);
                 }
                 Ok(Err(_)) | Err(TryRecvError::Disconnected) => {}
             },
-            Request::Insert { id, reply } => match reply.try_recv() {
-                Err(TryRecvError::Empty) => self.waiting.push(Request::Insert { id, reply }),
+            PendingRequest::Insert { id, reply } => match reply.try_recv() {
+                Err(TryRecvError::Empty) => self.waiting.push(PendingRequest::Insert { id, reply }),
                 Ok(Ok(answer)) => {
                     let result = &answer.outcomes[0].result;
                     if let StatementResult::Failed(why) = result {
@@ -169,9 +169,9 @@ impl Clients {
                 }
                 Ok(Err(_)) | Err(TryRecvError::Disconnected) => {}
             },
-            Request::Handing { at, life, staged, held } => match held.try_recv() {
+            PendingRequest::Replicating { at, life, staged, held } => match held.try_recv() {
                 Err(crossbeam_channel::TryRecvError::Empty) => {
-                    self.waiting.push(Request::Handing { at, life, staged, held });
+                    self.waiting.push(PendingRequest::Replicating { at, life, staged, held });
                 }
                 Ok(()) if nodes[at].life == life => {
                     let Some(running) = &nodes[at].running else { return };
@@ -180,16 +180,16 @@ impl Clients {
                     let body = command.encode(b"");
                     let (reply, answer) = oneshot::channel();
                     let (kept, allowance) = (Some(Arc::clone(&staged)), Allowance::Usual);
-                    let reply = proposals::Reply::One(reply);
+                    let reply = proposals::ReplyTo::One(reply);
                     let proposal = Proposal { command, body, reply, staged: kept, allowance };
                     let events = &running.parts.handle.inner.events;
-                    events.send(Event::Propose(proposal)).expect("it runs");
-                    self.waiting.push(Request::Load { reply: answer, _staged: staged });
+                    events.send(ConsensusEvent::Propose(proposal)).expect("it runs");
+                    self.waiting.push(PendingRequest::Load { reply: answer, _staged: staged });
                 }
                 Ok(()) | Err(crossbeam_channel::TryRecvError::Disconnected) => {}
             },
-            Request::Load { reply, _staged } => match reply.try_recv() {
-                Err(TryRecvError::Empty) => self.waiting.push(Request::Load { reply, _staged }),
+            PendingRequest::Load { reply, _staged } => match reply.try_recv() {
+                Err(TryRecvError::Empty) => self.waiting.push(PendingRequest::Load { reply, _staged }),
                 Ok(Ok(answer)) => {
                     self.loads += 1;
                     self.replace(answer.index);
@@ -211,17 +211,17 @@ impl Clients {
     }
 }
 
-pub(super) fn propose(inner: &super::super::handle::Inner, payload: &str) -> Reply {
+pub(super) fn propose(inner: &super::super::handle::HandleInner, payload: &str) -> Reply {
     let (statements, _) = crate::command::parse_statements(payload.as_bytes()).expect("it is SQL");
     let batch = crate::command::Batch { statements, ..crate::command::Batch::default() };
     let command = Command { stamp: Stamp::default(), work: Work::Batch(batch) };
     let body = command.encode(payload.as_bytes());
     let (reply, answer) = oneshot::channel();
     let allowance = Allowance::Usual;
-    let reply = proposals::Reply::One(reply);
+    let reply = proposals::ReplyTo::One(reply);
     let proposal = Proposal { command, body, reply, staged: None, allowance };
     // The caller detects a rejection by the closed channel.
-    drop(inner.submit(proposal, crate::node::Terms::default()));
+    drop(inner.submit(proposal, crate::node::WriteOptions::default()));
     answer
 }
 

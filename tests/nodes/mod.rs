@@ -13,20 +13,20 @@
 mod backups;
 mod clients;
 mod delivery;
-mod duties;
-mod history;
-mod laws;
-mod mishaps;
+mod background;
+mod serializability;
+mod invariants;
+mod incidents;
 mod network;
 mod node;
-mod phone;
+mod calls;
 mod plan;
-mod rot;
+mod corruption;
 mod runs;
 mod scripts;
 mod transactions;
-mod trouble;
-mod visits;
+mod faults;
+mod session_requests;
 mod world;
 
 use crate::chance as random;

@@ -10,81 +10,81 @@ use crate::storage::Entry;
 use crate::transport::{Outbound, PeerStatus};
 
 /// An outgoing item, which a link thread would send in a real node.
-pub(super) enum Wish {
+pub(super) enum OutboxItem {
     Message(Message, Index),
     Append(Append, Vec<Entry>, Index),
-    Copy(Term),
+    FullSnapshot(Term),
     Body(String),
     Probe,
 }
 
 /// A node's outbox.
 #[derive(Default)]
-pub(super) struct Wishes {
+pub(super) struct SimulatedOutbox {
     pub(super) peers: Vec<(NodeId, String)>,
-    pub(super) waiting: Vec<(NodeId, Wish)>,
+    pub(super) waiting: Vec<(NodeId, OutboxItem)>,
     /// Peers with an append in flight.
     pub(super) appends_out: BTreeSet<NodeId>,
     /// Bodies that are resent until the peer has stored them.
     pub(super) bodies: BTreeSet<(NodeId, String)>,
 }
 
-impl Wishes {
+impl SimulatedOutbox {
     pub(super) fn address_of(&self, id: &NodeId) -> Option<String> {
         self.peers.iter().find(|(peer, _)| peer == id).map(|(_, address)| address.clone())
     }
 }
 
 /// A node's links in the simulation.
-pub(super) struct Wire(pub(super) Arc<Mutex<Wishes>>);
+pub(super) struct SimulatedLinks(pub(super) Arc<Mutex<SimulatedOutbox>>);
 
-impl Wire {
-    fn wish(&self, to: &NodeId, wish: Wish) {
-        lock(&self.0).waiting.push((to.clone(), wish));
+impl SimulatedLinks {
+    fn queue_item(&self, to: &NodeId, queue_item: OutboxItem) {
+        lock(&self.0).waiting.push((to.clone(), queue_item));
     }
 }
 
-impl Outbound for Wire {
+impl Outbound for SimulatedLinks {
     fn set_peers(&mut self, peers: &[(NodeId, String)]) {
-        let mut wishes = lock(&self.0);
-        wishes.peers = peers.to_vec();
+        let mut outbox = lock(&self.0);
+        outbox.peers = peers.to_vec();
         let is_peer = |id: &NodeId| peers.iter().any(|(peer, _)| peer == id);
-        wishes.waiting.retain(|(to, _)| is_peer(to));
-        wishes.appends_out.retain(is_peer);
+        outbox.waiting.retain(|(to, _)| is_peer(to));
+        outbox.appends_out.retain(is_peer);
     }
 
     fn send(&self, to: &NodeId, message: Message, membership_index: Index) {
-        self.wish(to, Wish::Message(message, membership_index));
+        self.queue_item(to, OutboxItem::Message(message, membership_index));
     }
 
     fn append(&self, append: Append, recent: Vec<Entry>, membership_index: Index) -> bool {
         let to = append.to.clone();
         let is_free = lock(&self.0).appends_out.insert(to.clone());
         if is_free {
-            self.wish(&to, Wish::Append(append, recent, membership_index));
+            self.queue_item(&to, OutboxItem::Append(append, recent, membership_index));
         }
         is_free
     }
 
     fn snapshot(&self, to: &NodeId, term: Term, _: Index) {
-        lock(&self.0).waiting.retain(|(peer, wish)| peer != to || !matches!(wish, Wish::Copy(_)));
-        self.wish(to, Wish::Copy(term));
+        lock(&self.0).waiting.retain(|(peer, queue_item)| peer != to || !matches!(queue_item, OutboxItem::FullSnapshot(_)));
+        self.queue_item(to, OutboxItem::FullSnapshot(term));
     }
 
     fn hand_body(&self, to: &NodeId, sha256: &str) -> bool {
         let is_peer = lock(&self.0).address_of(to).is_some();
         if is_peer {
             lock(&self.0).bodies.insert((to.clone(), sha256.to_owned()));
-            self.wish(to, Wish::Body(sha256.to_owned()));
+            self.queue_item(to, OutboxItem::Body(sha256.to_owned()));
         }
         is_peer
     }
 
     fn withdraw_body(&self, sha256: &str) {
-        let is_it = |wish: &Wish| matches!(wish, Wish::Body(waiting) if waiting == sha256);
-        let mut wishes = lock(&self.0);
-        wishes.waiting.retain(|(_, wish)| !is_it(wish));
-        wishes.bodies.retain(|(_, waiting)| waiting != sha256);
+        let is_it = |queue_item: &OutboxItem| matches!(queue_item, OutboxItem::Body(waiting) if waiting == sha256);
+        let mut outbox = lock(&self.0);
+        outbox.waiting.retain(|(_, queue_item)| !is_it(queue_item));
+        outbox.bodies.retain(|(_, waiting)| waiting != sha256);
     }
 
     fn silent_for(&self, _: &NodeId) -> Option<Duration> {
@@ -92,19 +92,19 @@ impl Outbound for Wire {
     }
 
     fn suspend(&self) {
-        let mut wishes = lock(&self.0);
-        wishes.bodies.clear();
-        let Wishes { waiting, appends_out, .. } = &mut *wishes;
-        waiting.retain(|(to, wish)| {
-            if matches!(wish, Wish::Append(..)) {
+        let mut outbox = lock(&self.0);
+        outbox.bodies.clear();
+        let SimulatedOutbox { waiting, appends_out, .. } = &mut *outbox;
+        waiting.retain(|(to, queue_item)| {
+            if matches!(queue_item, OutboxItem::Append(..)) {
                 appends_out.remove(to);
             }
-            matches!(wish, Wish::Message(..) | Wish::Probe)
+            matches!(queue_item, OutboxItem::Message(..) | OutboxItem::Probe)
         });
     }
 
     fn probe(&self, to: &NodeId) {
-        self.wish(to, Wish::Probe);
+        self.queue_item(to, OutboxItem::Probe);
     }
 
     fn status(&self) -> Vec<PeerStatus> {
@@ -116,7 +116,7 @@ impl Outbound for Wire {
 
 /// A sender: its node id, index in the simulation and incarnation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Speaker {
+pub(super) struct Endpoint {
     pub(super) id: NodeId,
     pub(super) place: usize,
     pub(super) life: u64,
@@ -124,7 +124,7 @@ pub(super) struct Speaker {
 
 /// A node's whole database.
 #[derive(Clone)]
-pub(super) struct Copy {
+pub(super) struct FullSnapshot {
     pub(super) term: Term,
     pub(super) last: EntryId,
     pub(super) membership: String,
@@ -134,18 +134,18 @@ pub(super) struct Copy {
 
 /// The payload of a message.
 #[derive(Clone)]
-pub(super) enum Said {
+pub(super) enum Packet {
     Message(Message, Index),
     Append {
         append: Append,
         entries: Vec<Entry>,
         membership_index: Index,
     },
-    Copy(Copy),
+    FullSnapshot(FullSnapshot),
     Body {
         sha256: String,
         bytes: Arc<[u8]>,
-        before: Option<Box<Said>>,
+        before: Option<Box<Packet>>,
     },
     /// Completes a message or append request, with or without a response.
     Answer {
@@ -155,23 +155,23 @@ pub(super) enum Said {
     BodyHeld(String),
     BodyLost(String),
     Probe,
-    CopyTaken(EntryId),
+    SnapshotTaken(EntryId),
     Removed(Index),
     Lost {
         is_append: bool,
-        is_copy: bool,
+        is_snapshot: bool,
         is_refused: bool,
     },
 }
 
 /// A message in flight.
-pub(super) struct Flight {
+pub(super) struct InFlight {
     pub(super) due: u64,
-    pub(super) from: Speaker,
+    pub(super) from: Endpoint,
     pub(super) to: NodeId,
     /// The destination address of a request.
     pub(super) address: Option<String>,
     /// The exact recipient of a response.
-    pub(super) back: Option<Speaker>,
-    pub(super) said: Said,
+    pub(super) back: Option<Endpoint>,
+    pub(super) packet: Packet,
 }

@@ -11,19 +11,19 @@ use std::time::Duration;
 use crossbeam_channel::Receiver;
 use tempfile::TempDir;
 
-use super::backups::{Backup, open, read_all};
-use super::duties::Duties;
-use super::network::{Copy, Flight, Said, Speaker, Wire, Wish, Wishes};
-use super::phone::{Exchange, Phone};
-use super::rot::Spares;
+use super::backups::{BackupState, open, read_all};
+use super::background::Background;
+use super::network::{FullSnapshot, InFlight, Packet, Endpoint, SimulatedLinks, OutboxItem, SimulatedOutbox};
+use super::calls::{CallNetwork, SimulatedCaller};
+use super::corruption::SparePages;
 use crate::db::fault::Fault;
 use crate::db::meanwhile::do_meanwhile;
 use crate::db::snapshot::Limits;
-use crate::node::belonging::starting;
-use crate::node::bodies::Claims;
-use crate::node::peer_requests::Gate;
+use crate::node::identity::startup;
+use crate::node::bodies::BodyRefs;
+use crate::node::peer_requests::PeerInbox;
 use crate::node::settings::{ClusterSettings, Settings};
-use crate::node::start::{Ends, Parts, assemble};
+use crate::node::start::{TransportParts, NodeParts, assemble};
 use crate::node::{DiskLimits, ScrubSettings, StartError};
 use crate::os::lock;
 use crate::raft::{Message, NodeId, Term};
@@ -37,28 +37,28 @@ pub(super) const ELECTION: u64 = 1_000;
 const ANY_NODE: &str = "any-node:2";
 
 /// A snapshot requested from the writer.
-pub(super) type Pinning = Receiver<Result<crate::db::snapshot::Snapshot, Fault>>;
+pub(super) type PendingPin = Receiver<Result<crate::db::snapshot::Snapshot, Fault>>;
 
 /// A peer that is waiting for this node's response.
-pub(super) struct Asker {
-    pub(super) who: Speaker,
+pub(super) struct WaitingPeer {
+    pub(super) who: Endpoint,
     pub(super) answer: Receiver<Message>,
     pub(super) until: u64,
     pub(super) is_append: bool,
 }
 
 /// The parts of a node that runs.
-pub(super) struct Running {
-    pub(super) parts: Parts,
-    pub(super) gate: Arc<Gate>,
+pub(super) struct RunningNode {
+    pub(super) parts: NodeParts,
+    pub(super) inbox: Arc<PeerInbox>,
     pub(super) log: Reader,
-    pub(super) claims: Arc<Claims>,
-    pub(super) wishes: Arc<Mutex<Wishes>>,
-    pub(super) duties: Duties,
-    pub(super) askers: Vec<Asker>,
+    pub(super) body_refs: Arc<BodyRefs>,
+    pub(super) outbox: Arc<Mutex<SimulatedOutbox>>,
+    pub(super) background: Background,
+    pub(super) waiting_peers: Vec<WaitingPeer>,
     /// Snapshots requested from the writer, with their recipients.
-    copies: Vec<(NodeId, Term, Pinning)>,
-    pub(super) backup: Option<Backup>,
+    snapshots: Vec<(NodeId, Term, PendingPin)>,
+    pub(super) backup: Option<BackupState>,
     pub(super) next_tick: u64,
     /// The writer is running a statement or waiting for the disk until this time.
     pub(super) busy_until: u64,
@@ -74,7 +74,7 @@ pub(super) struct Node {
     pub(super) home: TempDir,
     /// The incarnation number, incremented at each start.
     pub(super) life: u64,
-    pub(super) running: Option<Running>,
+    pub(super) running: Option<RunningNode>,
     /// Seconds by which its clock is off.
     pub(super) clock_offset: u64,
     pub(super) free_bytes: u64,
@@ -89,11 +89,11 @@ pub(super) struct Node {
     /// It has `-auto-restore`.
     pub(super) has_backup: bool,
     pub(super) is_restoring: bool,
-    exchange: Arc<Exchange>,
+    call_network: Arc<CallNetwork>,
 }
 
 impl Node {
-    pub(super) fn new(place: usize, clock_offset: u64, exchange: &Arc<Exchange>) -> Self {
+    pub(super) fn new(place: usize, clock_offset: u64, call_network: &Arc<CallNetwork>) -> Self {
         let join = if place == 0 { Vec::new() } else { vec![ANY_NODE.to_owned()] };
         let memory = Path::new("/dev/shm");
         let home = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
@@ -115,7 +115,7 @@ impl Node {
             priority: None,
             has_backup: false,
             is_restoring: false,
-            exchange: Arc::clone(exchange),
+            call_network: Arc::clone(call_network),
         }
     }
 
@@ -144,31 +144,31 @@ impl Node {
     }
 
     /// Starts the node from its files.
-    pub(super) fn start(&mut self, now: u64, spares: &Arc<Spares>) -> Result<(), StartError> {
+    pub(super) fn start(&mut self, now: u64, spares: &Arc<SparePages>) -> Result<(), StartError> {
         let settings = self.settings();
-        let phone = Arc::new(Phone(Arc::clone(&self.exchange), self.place));
-        starting::carry_out(&settings, &*phone)?;
-        let directory = starting::open(&settings, &*phone, None)?;
-        let wishes = Arc::new(Mutex::new(Wishes::default()));
-        let wire = Wire(Arc::clone(&wishes));
-        let connect = |ends: Ends| -> (Box<dyn crate::transport::Outbound>, _) {
-            (Box::new(wire), (ends.gate, ends.log, ends.claims))
+        let caller = Arc::new(SimulatedCaller(Arc::clone(&self.call_network), self.place));
+        startup::run_recovery_order(&settings, &*caller)?;
+        let directory = startup::open(&settings, &*caller, None)?;
+        let outbox = Arc::new(Mutex::new(SimulatedOutbox::default()));
+        let links = SimulatedLinks(Arc::clone(&outbox));
+        let connect = |ends: TransportParts| -> (Box<dyn crate::transport::Outbound>, _) {
+            (Box::new(links), (ends.inbox, ends.log, ends.body_refs))
         };
-        let (parts, (gate, log, claims)) =
-            assemble(directory, &settings, phone, connect).expect("its parts fit");
-        let damage = parts.handle.inner.board.damage();
+        let (parts, (inbox, log, body_refs)) =
+            assemble(directory, &settings, caller, connect).expect("its parts fit");
+        let damage = parts.handle.inner.shared.damage();
         assert!(damage.is_none(), "node {} starts, and {damage:?}", self.place);
         spares.connect(self.place, &parts.handle.inner.readers);
         self.life += 1;
-        let mut running = Running {
+        let mut running = RunningNode {
             parts,
-            gate,
+            inbox,
             log,
-            claims,
-            wishes,
-            duties: Duties::default(),
-            askers: Vec::new(),
-            copies: Vec::new(),
+            body_refs,
+            outbox,
+            background: Background::default(),
+            waiting_peers: Vec::new(),
+            snapshots: Vec::new(),
             backup: None,
             next_tick: now,
             busy_until: 0,
@@ -178,17 +178,17 @@ impl Node {
         running.parts.consensus.begin();
         running.parts.writer.begin();
         let handle = &running.parts.handle;
-        handle.desk().take_orders(running.duties.process());
+        handle.monitor().set_process_hooks(running.background.process());
         self.priority.inspect(|priority| handle.set_priority(*priority));
-        lock(&self.exchange.nodes).insert(self.address.clone(), (self.place, handle.clone()));
+        lock(&self.call_network.nodes).insert(self.address.clone(), (self.place, handle.clone()));
         self.running = Some(running);
         Ok(())
     }
 
     /// Returns the node's identity as a sender, if it is running.
-    pub(super) fn speaker(&self) -> Option<Speaker> {
+    pub(super) fn endpoint(&self) -> Option<Endpoint> {
         let id = self.running.as_ref()?.parts.handle.inner.own.id().clone();
-        Some(Speaker { id, place: self.place, life: self.life })
+        Some(Endpoint { id, place: self.place, life: self.life })
     }
 
     fn next_folder(&self) -> PathBuf {
@@ -198,7 +198,7 @@ impl Node {
     /// Simulates SIGKILL. The next start sees the files as they are now.
     pub(super) fn kill(&mut self) {
         let Some(running) = self.running.take() else { return };
-        lock(&self.exchange.nodes).remove(&self.address);
+        lock(&self.call_network.nodes).remove(&self.address);
         let next = self.next_folder();
         if !next.exists() {
             copy_folder(&self.folder, &next);
@@ -239,42 +239,42 @@ impl Node {
     }
 
     /// Sends the outbox items that `takes` selects, as the link threads would.
-    pub(super) fn speak(&mut self, now: u64, mut takes: impl FnMut() -> bool) -> Vec<Flight> {
-        let Some(from) = self.speaker() else { return Vec::new() };
+    pub(super) fn flush_outbox(&mut self, now: u64, mut takes: impl FnMut() -> bool) -> Vec<InFlight> {
+        let Some(from) = self.endpoint() else { return Vec::new() };
         let Some(running) = &mut self.running else { return Vec::new() };
         let mut flights = Vec::new();
-        let taken: Vec<(NodeId, Wish, Option<String>)> = {
-            let mut wishes = lock(&running.wishes);
-            let waiting = std::mem::take(&mut wishes.waiting);
+        let taken: Vec<(NodeId, OutboxItem, Option<String>)> = {
+            let mut outbox = lock(&running.outbox);
+            let waiting = std::mem::take(&mut outbox.waiting);
             let (taken, left) = waiting.into_iter().partition::<Vec<_>, _>(|_| takes());
-            wishes.waiting = left;
-            let address = |id: &NodeId| wishes.address_of(id);
-            taken.into_iter().map(|(to, wish)| (to.clone(), wish, address(&to))).collect()
+            outbox.waiting = left;
+            let address = |id: &NodeId| outbox.address_of(id);
+            taken.into_iter().map(|(to, item)| (to.clone(), item, address(&to))).collect()
         };
-        for (to, wish, address) in taken {
-            let said = match wish {
-                Wish::Message(message, index) => Said::Message(message, index),
-                Wish::Append(append, recent, membership_index) => {
+        for (to, item, address) in taken {
+            let packet = match item {
+                OutboxItem::Message(message, index) => Packet::Message(message, index),
+                OutboxItem::Append(append, recent, membership_index) => {
                     let entries = gather(&running.log, &append, recent, APPEND_BYTES_MAX);
                     let Some(entries) = entries else {
                         running.append_ended(&to);
                         continue;
                     };
-                    Said::Append { append, entries, membership_index }
+                    Packet::Append { append, entries, membership_index }
                 }
-                Wish::Body(sha256) => match read_body(&*running.claims, &sha256) {
-                    Some(bytes) => Said::Body { sha256, bytes, before: None },
+                OutboxItem::Body(sha256) => match read_body(&*running.body_refs, &sha256) {
+                    Some(bytes) => Packet::Body { sha256, bytes, before: None },
                     None => continue,
                 },
-                Wish::Copy(term) => {
-                    running.copies.push((to, term, running.pin()));
+                OutboxItem::FullSnapshot(term) => {
+                    running.snapshots.push((to, term, running.pin()));
                     continue;
                 }
-                Wish::Probe => Said::Probe,
+                OutboxItem::Probe => Packet::Probe,
             };
-            flights.push(Flight { due: now, from: from.clone(), to, address, back: None, said });
+            flights.push(InFlight { due: now, from: from.clone(), to, address, back: None, packet });
         }
-        flights.extend(running.finished_copies(now, &from));
+        flights.extend(running.finished_snapshots(now, &from));
         flights
     }
 }
@@ -286,31 +286,31 @@ pub(super) fn read_body(source: &dyn BodySource, sha256: &str) -> Option<Arc<[u8
     Some(bytes.into())
 }
 
-impl Running {
+impl RunningNode {
     pub(super) fn append_ended(&self, to: &NodeId) {
-        lock(&self.wishes).appends_out.remove(to);
-        crate::transport::Events::append_ended(&*self.gate, to);
+        lock(&self.outbox).appends_out.remove(to);
+        crate::transport::Events::append_ended(&*self.inbox, to);
     }
 
-    fn finished_copies(&mut self, now: u64, from: &Speaker) -> Vec<Flight> {
+    fn finished_snapshots(&mut self, now: u64, from: &Endpoint) -> Vec<InFlight> {
         let mut flights = Vec::new();
-        let copies = std::mem::take(&mut self.copies);
-        for (to, term, receiver) in copies {
+        let snapshots = std::mem::take(&mut self.snapshots);
+        for (to, term, receiver) in snapshots {
             let Ok(pinned) = receiver.try_recv() else {
-                self.copies.push((to, term, receiver));
+                self.snapshots.push((to, term, receiver));
                 continue;
             };
             let snapshot = pinned.expect("a snapshot can be pinned");
             let standing = snapshot.standing().clone();
-            let said = Said::Copy(Copy {
+            let packet = Packet::FullSnapshot(FullSnapshot {
                 term,
                 last: standing.applied,
                 membership: standing.membership.clone(),
                 settings: standing.encode(),
                 bytes: read_all(open(snapshot)).into(),
             });
-            let address = lock(&self.wishes).address_of(&to);
-            flights.push(Flight { due: now, from: from.clone(), to, address, back: None, said });
+            let address = lock(&self.outbox).address_of(&to);
+            flights.push(InFlight { due: now, from: from.clone(), to, address, back: None, packet });
         }
         flights
     }

@@ -4,7 +4,7 @@ use super::random::{Random, place};
 
 /// The parameters of a run. Rates are per million steps unless stated otherwise.
 #[derive(Debug)]
-pub(super) struct Plan {
+pub(super) struct FaultPlan {
     pub(super) nodes: usize,
     /// Milliseconds until the faults stop.
     pub(super) length: u64,
@@ -24,13 +24,13 @@ pub(super) struct Plan {
     /// Only for runs without removals, because the two together can cost the majority for good.
     pub(super) lost_disks: u64,
     /// Like `lost_disks`.
-    pub(super) rot: u64,
+    pub(super) corruption: u64,
     /// Per thousand requests.
     pub(super) loads: u64,
     pub(super) large: u64,
 }
 
-impl Plan {
+impl FaultPlan {
     pub(super) fn draw(random: &mut Random) -> Self {
         let mut rate = |low, high| if random.chance(500) { random.between(low, high) } else { 0 };
         Self {
@@ -45,7 +45,7 @@ impl Plan {
             transfers: rate(200, 3_000),
             removals: rate(100, 1_000),
             lost_disks: 0,
-            rot: 0,
+            corruption: 0,
             loads: rate(5, 150),
             large: rate(50, 600),
             torn: random.below(1_000),

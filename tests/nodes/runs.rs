@@ -30,11 +30,11 @@ fn run(seed: u64) -> Result<(u64, BTreeMap<&'static str, u64>), String> {
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let mut world = World::new(seed);
         if seed >= ROTTEN_FROM && seed.is_multiple_of(2) {
-            (world.plan.rot, world.plan.removals) = (ROT, 0);
+            (world.plan.corruption, world.plan.removals) = (ROT, 0);
         }
         if (MISHAPS_FROM..2 * MISHAPS_FROM).contains(&seed) || seed % 4 == 3 && seed >= MISHAPS_FROM
         {
-            world.run_mishaps(MISHAPS);
+            world.run_incidents(MISHAPS);
         } else {
             world.run();
         }
@@ -161,7 +161,7 @@ fn whole_nodes_lose_nothing_to_disks_that_lie() {
     for seed in 1..=setting("SIMULATE_ROT").unwrap_or(SEEDS) {
         println!("seed {seed}");
         let mut world = World::new(seed);
-        (world.plan.length, world.plan.removals, world.plan.rot) = (2 * SHORT_LENGTH, 0, 2 * ROT);
+        (world.plan.length, world.plan.removals, world.plan.corruption) = (2 * SHORT_LENGTH, 0, 2 * ROT);
         world.run();
         world.counts.iter().for_each(|(what, count)| *counts.entry(what).or_default() += count);
     }

@@ -1,11 +1,11 @@
 //! The statements of random transactions.
 
-use super::history::{READ, item};
+use super::serializability::{READ, item};
 use super::random::Random;
 
 /// What a statement means for its client's record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Act {
+pub(super) enum Effect {
     Read,
     Append(String),
     Savepoint,
@@ -15,7 +15,7 @@ pub(super) enum Act {
     Other,
 }
 
-pub(super) type Script = Vec<(Act, String)>;
+pub(super) type Script = Vec<(Effect, String)>;
 
 /// Ways to begin a transaction, with the statement that commits it. Most clients use the first.
 const FORMS: [(&str, &str); 6] = [
@@ -30,35 +30,35 @@ const FORMS: [(&str, &str); 6] = [
 /// Enough for changes that travel apart from their entry.
 const BALLAST_BYTES_MAX: u64 = 3 << 20;
 
-pub(super) fn rollback() -> (Act, String) {
-    (Act::Rollback, "ROLLBACK".to_owned())
+pub(super) fn rollback() -> (Effect, String) {
+    (Effect::Rollback, "ROLLBACK".to_owned())
 }
 
 /// Draws a transaction, or a read outside of one. `large` is as in the plan.
 pub(super) fn draw(id: u64, random: &mut Random, large: u64) -> Script {
-    let read = || (Act::Read, READ.to_owned());
+    let read = || (Effect::Read, READ.to_owned());
     if random.chance(200) {
         return vec![read()];
     }
     let (begin, commit) = *random.pick(&FORMS).expect("there are some");
-    let mut script = vec![(Act::Other, begin.to_owned())];
+    let mut script = vec![(Effect::Other, begin.to_owned())];
     script.extend(random.chance(700).then(read));
     let is_reader = begin != "BEGIN IMMEDIATE" && random.chance(250);
     for _ in 0..random.between(1, 2) {
         let has_savepoint = random.chance(250);
-        script.extend(has_savepoint.then(|| (Act::Savepoint, "SAVEPOINT part".to_owned())));
+        script.extend(has_savepoint.then(|| (Effect::Savepoint, "SAVEPOINT part".to_owned())));
         if !is_reader {
             write(&mut script, id, random, large);
         }
         if has_savepoint && random.chance(600) {
-            script.push((Act::RollbackTo, "ROLLBACK TO part".to_owned()));
+            script.push((Effect::RollbackTo, "ROLLBACK TO part".to_owned()));
         }
         if has_savepoint && random.chance(500) {
-            script.push((Act::Other, "RELEASE part".to_owned()));
+            script.push((Effect::Other, "RELEASE part".to_owned()));
         }
         script.extend((is_reader || random.chance(400)).then(read));
     }
-    script.push(if random.chance(150) { rollback() } else { (Act::Commit, commit.to_owned()) });
+    script.push(if random.chance(150) { rollback() } else { (Effect::Commit, commit.to_owned()) });
     script
 }
 
@@ -66,18 +66,18 @@ pub(super) fn draw(id: u64, random: &mut Random, large: u64) -> Script {
 fn write(script: &mut Script, id: u64, random: &mut Random, large: u64) {
     let item = item(id, script.len());
     let sql = format!("UPDATE list SET items = items || '{item}'");
-    script.push((Act::Append(item), sql));
+    script.push((Effect::Append(item), sql));
     if random.chance(600) {
         let amount = random.between(1, 100);
         for sign in ['-', '+'] {
             let account = random.below(3);
             let sql =
                 format!("UPDATE accounts SET balance=balance{sign}{amount} WHERE id={account}");
-            script.push((Act::Other, sql));
+            script.push((Effect::Other, sql));
         }
     }
     if random.chance(large / 20) {
         let bytes = random.between(1, BALLAST_BYTES_MAX);
-        script.push((Act::Other, format!("REPLACE INTO ballast VALUES(1, randomblob({bytes}))")));
+        script.push((Effect::Other, format!("REPLACE INTO ballast VALUES(1, randomblob({bytes}))")));
     }
 }

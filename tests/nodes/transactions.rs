@@ -2,20 +2,20 @@
 
 use std::time::Duration;
 
-use super::history::{Outcome, Record};
+use super::serializability::{TransactionOutcome, TransactionRecord};
 use super::node::Node;
 use super::random::{Random, place};
-use super::scripts::{self, Act, Script};
-use super::visits::{Request, no_answer};
+use super::scripts::{self, Effect, Script};
+use super::session_requests::{PolledRequest, no_answer};
 use super::world::World;
 use crate::command::{Statement, Value};
 use crate::db::session::{StepCondition, SessionContext, SessionStepResult, SessionStep};
 use crate::node::requests::ProposeError;
-use crate::node::sessions::errand::{LOST, lost};
+use crate::node::sessions::request::{LOST, lost};
 use crate::node::sessions::session::Session;
 use crate::node::sessions::session::SessionError;
 use crate::node::sessions::table::SessionKey;
-use crate::node::sessions::tenure::SessionLimits;
+use crate::node::sessions::write_lease::SessionLimits;
 
 /// Milliseconds that a client usually thinks at most. About a round trip, so that calls meet
 /// entries in flight.
@@ -35,7 +35,7 @@ pub(super) struct Transactions {
 }
 
 struct Client {
-    record: Record,
+    record: TransactionRecord,
     /// The statements that have no answer yet.
     script: Script,
     /// Statements in one request. Each runs only if the one before has succeeded.
@@ -44,11 +44,11 @@ struct Client {
     is_careless: bool,
     /// Whether it was told that its transaction is lost.
     is_lost: bool,
-    outcome: Outcome,
+    outcome: TransactionOutcome,
     /// The length of its own items at its savepoint.
     saved: usize,
     key: Option<SessionKey>,
-    request: Option<Request>,
+    request: Option<PolledRequest>,
     thinks_until: u64,
 }
 
@@ -86,18 +86,18 @@ impl World {
         if has_room && self.clients.has_table() && random.chance(50) {
             *last_id += 1;
             let script = scripts::draw(*last_id, random, self.plan.large);
-            open.push(Client::new(self.laws.history.begin(*last_id), script, random));
+            open.push(Client::new(self.invariants.serial.begin(*last_id), script, random));
         }
         for mut client in std::mem::take(open) {
             self.serve(&mut client);
             if client.script.is_empty() {
                 self.count(match client.outcome {
-                    Outcome::Committed => "transactions committed",
-                    Outcome::Unknown => "transactions of unknown outcome",
-                    Outcome::Absent if client.is_lost => "transactions lost",
-                    Outcome::Absent => "transactions rolled back, and single reads",
+                    TransactionOutcome::Committed => "transactions committed",
+                    TransactionOutcome::Unknown => "transactions of unknown outcome",
+                    TransactionOutcome::Absent if client.is_lost => "transactions lost",
+                    TransactionOutcome::Absent => "transactions rolled back, and single reads",
                 });
-                self.laws.history.end(client.record, client.outcome);
+                self.invariants.serial.end(client.record, client.outcome);
             } else {
                 self.transactions.open.push(client);
             }
@@ -122,10 +122,10 @@ impl World {
             Ok(false) => return client.request = Some(request),
             Err(error) => client.fail(&error),
             Ok(true) => {
-                let Request { session, progress, entry, .. } = request;
+                let PolledRequest { session, progress, entry, .. } = request;
                 client.key = (!session.is_portable()).then(|| handle.keep_session(session, None));
                 client.record.is_on_lone_node |=
-                    !handle.inner.board.consensus.needs.get().has_others;
+                    !handle.inner.shared.consensus.replication.get().has_others;
                 client.record.is_in_draft |= entry.is_some();
                 client.record.entry = entry.unwrap_or_default();
                 self.take_results(client, &progress.done);
@@ -141,7 +141,7 @@ impl World {
     }
 
     /// Begins a client's next request on any node that takes itself for the leader.
-    fn send_next(&mut self, client: &Client) -> Option<Request> {
+    fn send_next(&mut self, client: &Client) -> Option<PolledRequest> {
         let leaders: Vec<usize> = (0..self.nodes.len()).filter(|at| self.serves(*at)).collect();
         let at = *self.transactions.random.pick(&leaders)?;
         self.enter(at);
@@ -152,15 +152,15 @@ impl World {
             Some(key) => handle.take_session(key, None).unwrap_or_else(gone),
             None => Session::new(SessionContext::default()),
         };
-        let step = |(place, (_, sql)): (usize, &(Act, String))| SessionStep {
+        let step = |(place, (_, sql)): (usize, &(Effect, String))| SessionStep {
             condition: place.checked_sub(1).map(StepCondition::Succeeded),
             ..SessionStep::new(Statement::plain(sql))
         };
         let steps = client.script.iter().take(client.at_once).enumerate().map(step).collect();
-        if client.script.iter().take(client.at_once).any(|(act, _)| *act == Act::Commit) {
-            self.trouble_commit(at);
+        if client.script.iter().take(client.at_once).any(|(effect, _)| *effect == Effect::Commit) {
+            self.disturb_commit(at);
         }
-        Some(Request::new(at, session, steps))
+        Some(PolledRequest::new(at, session, steps))
     }
 
     /// Whether a node passes the check at the start of `Handle::run_steps`.
@@ -168,29 +168,29 @@ impl World {
         let Node { running: Some(running), paused_until, .. } = &self.nodes[at] else {
             return false;
         };
-        let board = &running.parts.handle.inner.board;
+        let shared = &running.parts.handle.inner.shared;
         *paused_until <= self.now
-            && board.consensus.is_leading()
-            && board.is_caught_up()
-            && board.wait_inherited(Duration::ZERO).is_ok()
+            && shared.consensus.is_leading()
+            && shared.is_caught_up()
+            && shared.wait_inherited(Duration::ZERO).is_ok()
     }
 
     fn take_results(&mut self, client: &mut Client, all: &[SessionStepResult]) {
         let (id, mut has_failed) = (client.record.id, false);
         let sent: Script = client.script.drain(..all.len()).collect();
-        for ((act, sql), done) in sent.iter().zip(all) {
+        for ((effect, sql), done) in sent.iter().zip(all) {
             match done {
                 SessionStepResult::Ran(ran) => {
-                    let may_run = !client.is_lost || *act == Act::Rollback;
+                    let may_run = !client.is_lost || *effect == Effect::Rollback;
                     assert!(may_run, "transaction {id} was lost, and then ran {sql}");
-                    if *act == Act::Read {
+                    if *effect == Effect::Read {
                         let [Value::Text(list), Value::Integer(0)] = &ran.rows.values[..] else {
                             panic!("transaction {id} reads a wrong sum: {:?}", ran.rows.values)
                         };
-                        self.laws.history.read(&mut client.record, list);
+                        self.invariants.serial.read(&mut client.record, list);
                         self.count("lists read");
                     }
-                    client.note(act);
+                    client.note(effect);
                 }
                 SessionStepResult::Failed(failure) => {
                     has_failed = true;
@@ -201,13 +201,13 @@ impl World {
             }
         }
         if has_failed {
-            client.go_on_after_error(sent[0].0 == Act::Rollback);
+            client.go_on_after_error(sent[0].0 == Effect::Rollback);
         }
     }
 }
 
 impl Client {
-    fn new(record: Record, script: Script, random: &mut Random) -> Self {
+    fn new(record: TransactionRecord, script: Script, random: &mut Random) -> Self {
         let at_once = *random.pick(&[1, 1, 1, 2, usize::MAX]).expect("there are some");
         Self {
             record,
@@ -215,7 +215,7 @@ impl Client {
             at_once,
             is_careless: at_once == 1 && random.chance(400),
             is_lost: false,
-            outcome: Outcome::Absent,
+            outcome: TransactionOutcome::Absent,
             saved: 0,
             key: None,
             request: None,
@@ -224,13 +224,13 @@ impl Client {
     }
 
     /// Records a statement that has succeeded.
-    fn note(&mut self, act: &Act) {
-        match act {
-            Act::Append(item) => self.record.own.push_str(item),
-            Act::Savepoint => self.saved = self.record.own.len(),
-            Act::RollbackTo => self.record.own.truncate(self.saved),
-            Act::Commit => self.outcome = Outcome::Committed,
-            Act::Read | Act::Rollback | Act::Other => {}
+    fn note(&mut self, effect: &Effect) {
+        match effect {
+            Effect::Append(item) => self.record.own.push_str(item),
+            Effect::Savepoint => self.saved = self.record.own.len(),
+            Effect::RollbackTo => self.record.own.truncate(self.saved),
+            Effect::Commit => self.outcome = TransactionOutcome::Committed,
+            Effect::Read | Effect::Rollback | Effect::Other => {}
         }
     }
 
@@ -238,10 +238,10 @@ impl Client {
     fn fail(&mut self, error: &SessionError) {
         let sent: Script = self.script.drain(..self.at_once.min(self.script.len())).collect();
         let is_unknown = matches!(error, SessionError::Write(ProposeError::OutcomeUnknown(_)));
-        if is_unknown && !self.is_lost && sent.iter().any(|(act, _)| *act == Act::Commit) {
+        if is_unknown && !self.is_lost && sent.iter().any(|(effect, _)| *effect == Effect::Commit) {
             // If it has committed, all statements before have succeeded.
-            sent.iter().for_each(|(act, _)| self.note(act));
-            self.outcome = Outcome::Unknown;
+            sent.iter().for_each(|(effect, _)| self.note(effect));
+            self.outcome = TransactionOutcome::Unknown;
         } else {
             self.is_lost = true;
             self.go_on_after_error(false);

@@ -7,16 +7,16 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{TryRecvError, bounded};
 
 use super::clients::Clients;
-use super::laws::Laws;
-use super::network::{Flight, Said};
-use super::node::{Asker, ELECTION, Node};
-use super::phone::Exchange;
-use super::plan::Plan;
+use super::invariants::Invariants;
+use super::network::{InFlight, Packet};
+use super::node::{WaitingPeer, ELECTION, Node};
+use super::calls::CallNetwork;
+use super::plan::FaultPlan;
 use super::random::{Random, place};
-use super::rot::{LogLoss, Spares};
+use super::corruption::{LogLoss, SparePages};
 use super::transactions::Transactions;
 use crate::node::cluster::changes::ChangeRequest;
-use crate::node::messages::Event;
+use crate::node::messages::ConsensusEvent;
 use crate::os::lock;
 use crate::os::simulated::{self, Machine};
 use crate::raft::Index;
@@ -33,16 +33,16 @@ const EPOCH: u64 = 1_700_000_000;
 /// The full state of one simulation run.
 pub(super) struct World {
     pub(super) random: Random,
-    pub(super) plan: Plan,
+    pub(super) plan: FaultPlan,
     pub(super) now: u64,
     begin: Instant,
     pub(super) nodes: Vec<Node>,
     /// When each node that is down starts again.
     pub(super) starts: BTreeMap<usize, u64>,
-    pub(super) flights: Vec<Flight>,
+    pub(super) flights: Vec<InFlight>,
     /// Pairs of nodes whose link is cut.
     pub(super) cut: BTreeSet<(usize, usize)>,
-    pub(super) exchange: Arc<Exchange>,
+    pub(super) call_network: Arc<CallNetwork>,
     /// The nodes join by themselves, and there may be several clusters.
     pub(super) finds_peers: bool,
     pub(super) heals_at: u64,
@@ -52,9 +52,9 @@ pub(super) struct World {
     pub(super) backs_up_at: u64,
     /// The highest log index seen so far.
     pub(super) last: Index,
-    pub(super) spares: Arc<Spares>,
+    pub(super) spares: Arc<SparePages>,
     pub(super) log_loss: LogLoss,
-    pub(super) laws: Laws,
+    pub(super) invariants: Invariants,
     pub(super) counts: BTreeMap<&'static str, u64>,
 }
 
@@ -62,7 +62,7 @@ impl Drop for World {
     fn drop(&mut self) {
         // Close the nodes' files while the simulated machine is still installed.
         (0..self.nodes.len()).for_each(|at| self.transactions.cut_off(at));
-        lock(&self.exchange.nodes).clear();
+        lock(&self.call_network.nodes).clear();
         self.nodes.clear();
         simulated::set(None);
     }
@@ -72,12 +72,12 @@ impl World {
     pub(super) fn new(seed: u64) -> Self {
         simulated::seed(seed);
         let mut random = Random::new(seed);
-        let plan = Plan::draw(&mut random);
+        let plan = FaultPlan::draw(&mut random);
         // The clocks agree, or they differ by seconds, by hours or by a year.
         let spread = [1, 30, 7_200, 365 * 86_400][place(seed % 4)];
         let mut clocks = Random::new(!seed);
-        let exchange = Arc::default();
-        let nodes = (0..plan.nodes).map(|at| Node::new(at, clocks.below(spread), &exchange));
+        let call_network = Arc::default();
+        let nodes = (0..plan.nodes).map(|at| Node::new(at, clocks.below(spread), &call_network));
         let nodes = nodes.collect();
         let clients = Clients::new(plan.large);
         Self {
@@ -90,7 +90,7 @@ impl World {
             plan,
             flights: Vec::new(),
             cut: BTreeSet::new(),
-            exchange,
+            call_network,
             finds_peers: false,
             heals_at: 0,
             clients,
@@ -99,7 +99,7 @@ impl World {
             last: 0,
             spares: Arc::default(),
             log_loss: None,
-            laws: Laws::default(),
+            invariants: Invariants::default(),
             counts: BTreeMap::new(),
         }
     }
@@ -123,7 +123,7 @@ impl World {
     pub(super) fn run(&mut self) {
         while self.now < self.plan.length {
             self.step();
-            self.trouble();
+            self.inject_faults();
         }
         self.cut.clear();
         for node in &mut self.nodes {
@@ -137,11 +137,11 @@ impl World {
             self.step();
         }
         for node in &self.nodes {
-            self.laws.audit(node, &self.clients);
+            self.invariants.audit(node, &self.clients);
         }
         *self.counts.entry("rows acknowledged").or_default() += self.clients.rows;
         *self.counts.entry("restores").or_default() += self.clients.loads;
-        *self.counts.entry("states compared").or_default() += self.laws.compared;
+        *self.counts.entry("states compared").or_default() += self.invariants.compared;
     }
 
     /// Whether there is a leader and all nodes are members with the same applied index.
@@ -150,14 +150,14 @@ impl World {
         let mut leads = false;
         for node in &self.nodes {
             let Some(running) = &node.running else { return false };
-            let board = &running.parts.handle.inner.board;
-            let raft = board.consensus.raft();
+            let shared = &running.parts.handle.inner.shared;
+            let raft = shared.consensus.raft();
             let is_member = raft.membership.members.len() == self.nodes.len();
             let all_vote = raft.membership.members.values().all(|member| member.is_voter);
-            if !is_member || !all_vote || board.writer.disk().applied.index != raft.last.index {
+            if !is_member || !all_vote || shared.writer.disk().applied.index != raft.last.index {
                 return false;
             }
-            leads |= board.consensus.is_leading();
+            leads |= shared.consensus.is_leading();
             ends.insert(raft.last);
         }
         let is_quiet = self.clients.is_quiet() && self.transactions.waiting() == 0;
@@ -167,15 +167,15 @@ impl World {
     pub(super) fn describe(&self) -> String {
         let describe = |node: &Node| {
             let Some(running) = &node.running else { return "down".to_owned() };
-            let board = &running.parts.handle.inner.board;
-            let raft = board.consensus.raft();
+            let shared = &running.parts.handle.inner.shared;
+            let raft = shared.consensus.raft();
             format!(
                 "{} term {} last {:?} commit {} applied {} voters {} of {} fault {:?}",
                 raft.role,
                 raft.term,
                 raft.last,
                 raft.commit,
-                board.writer.disk().applied.index,
+                shared.writer.disk().applied.index,
                 raft.membership.voters(),
                 raft.membership.members.len(),
                 running.parts.handle.fault().or_else(|| running.parts.handle.superseded())
@@ -215,9 +215,9 @@ impl World {
             let last = running.parts.consensus.last();
             self.last = self.last.max(last.expect("it runs"));
         }
-        self.clients.listen(&self.nodes, self.last);
+        self.clients.poll(&self.nodes, self.last);
         if self.random.chance(3) {
-            self.nodes.iter().for_each(|node| self.laws.audit(node, &self.clients));
+            self.nodes.iter().for_each(|node| self.invariants.audit(node, &self.clients));
         }
         self.let_in(asked);
         self.transact();
@@ -240,25 +240,25 @@ impl World {
             running.parts.consensus.turn(ticks);
         }
         let mut answers = Vec::new();
-        running.askers.retain(|asker| match asker.answer.try_recv() {
+        running.waiting_peers.retain(|peer| match peer.answer.try_recv() {
             Ok(message) => {
-                answers.push((asker.who.clone(), Some(message), asker.is_append));
+                answers.push((peer.who.clone(), Some(message), peer.is_append));
                 false
             }
-            Err(TryRecvError::Empty) if now < asker.until => true,
+            Err(TryRecvError::Empty) if now < peer.until => true,
             Err(_) => {
-                answers.push((asker.who.clone(), None, asker.is_append));
+                answers.push((peer.who.clone(), None, peer.is_append));
                 false
             }
         });
-        let speaker = node.speaker().expect("it runs");
+        let endpoint = node.endpoint().expect("it runs");
         let random = &mut self.random;
-        let flights = node.speak(now, || random.chance(700));
+        let flights = node.flush_outbox(now, || random.chance(700));
         for flight in flights {
             self.send(flight);
         }
         for (who, message, is_append) in answers {
-            self.reply(&speaker, &who, Said::Answer { message, is_append });
+            self.reply(&endpoint, &who, Packet::Answer { message, is_append });
         }
         self.writer_turn(at);
         if !self.finds_peers {
@@ -270,7 +270,7 @@ impl World {
         let now = self.now;
         let node = &mut self.nodes[at];
         let running = node.running.as_mut().expect("it runs");
-        let board = &running.parts.handle.inner.board;
+        let shared = &running.parts.handle.inner.shared;
         if running.busy_until > now {
             if running.is_amid_statement {
                 running.parts.writer.save_meanwhile();
@@ -281,7 +281,7 @@ impl World {
         if !was_busy && node.sync_time > 0 && running.parts.writer.has_orders() {
             running.busy_until = now + self.random.between(1, node.sync_time);
             running.is_amid_statement = false;
-            board.writer.set_syncing(true);
+            shared.writer.set_syncing(true);
             return;
         }
         if !was_busy && self.random.below(1_000_000) < self.plan.statements {
@@ -290,14 +290,14 @@ impl World {
             self.count("long statements");
             return;
         }
-        board.writer.set_syncing(false);
+        shared.writer.set_syncing(false);
         let is_killed = now < self.plan.length
             && self.random.below(1_000_000) < self.plan.kills * self.plan.torn / 100;
         let kill_after = is_killed.then(|| self.random.between(1, 12));
         let file = running.parts.handle.inner.readers.path();
         let is_killed = self.nodes[at].writer_turn(kill_after);
         if !self.finds_peers {
-            self.laws.check(&self.nodes[at], &file);
+            self.invariants.check(&self.nodes[at], &file);
         }
         if is_killed {
             self.count("kills amid a write");
@@ -306,14 +306,14 @@ impl World {
     }
 
     pub(super) fn kill(&mut self, at: usize) {
-        self.laws.forget(at);
+        self.invariants.forget(at);
         self.transactions.cut_off(at);
-        let own = self.nodes[at].speaker().expect("it runs");
+        let own = self.nodes[at].endpoint().expect("it runs");
         let running = self.nodes[at].running.as_mut().expect("it runs");
         let healed = running.parts.handle.pages_healed();
-        for Asker { who, is_append, .. } in std::mem::take(&mut running.askers) {
-            let said = Said::Lost { is_append, is_copy: false, is_refused: true };
-            self.reply(&own, &who, said);
+        for WaitingPeer { who, is_append, .. } in std::mem::take(&mut running.waiting_peers) {
+            let packet = Packet::Lost { is_append, is_snapshot: false, is_refused: true };
+            self.reply(&own, &who, packet);
         }
         *self.counts.entry("pages healed").or_default() += healed;
         self.nodes[at].kill();
@@ -328,10 +328,10 @@ impl World {
         }
         let Some(running) = &self.nodes[leader].running else { return };
         let inner = &running.parts.handle.inner;
-        if !inner.board.consensus.is_leading() {
+        if !inner.shared.consensus.is_leading() {
             return;
         }
-        let members = inner.board.consensus.raft().membership.members;
+        let members = inner.shared.consensus.raft().membership.members;
         for node in &self.nodes {
             let Some(other) = &node.running else { continue };
             let member = other.parts.consensus.own();
@@ -339,7 +339,7 @@ impl World {
             if members.get(&member.id).is_none_or(|listed| listed.node_id() != member.node_id()) {
                 let request = ChangeRequest::Join { member, cluster: None, may_replace: true };
                 let (reply, _) = bounded(1);
-                inner.events.send(Event::Change { request, reply }).expect("it runs");
+                inner.events.send(ConsensusEvent::Change { request, reply }).expect("it runs");
                 return;
             }
         }

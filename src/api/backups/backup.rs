@@ -185,7 +185,7 @@ fn described(reply: Reply, BackupHead { id, tag, .. }: &BackupHead) -> Reply {
 
 /// Returns the `ETag` for a backup's tag.
 pub(in crate::api) fn etag(tag: &str) -> String {
-    let prefix = if node::names_bytes(tag) { "" } else { conditions::WEAK };
+    let prefix = if node::is_strong_tag(tag) { "" } else { conditions::WEAK };
     format!("{prefix}\"{tag}\"")
 }
 

@@ -17,7 +17,7 @@ use crate::db::delta::{self, Checksums, Patched};
 use crate::db::lineage::{Lineage, TermRange};
 use crate::db::mirror::MirrorPosition;
 use crate::http::Reply;
-use crate::node::{Accept, Backup, Format, Level, LoadError, Steps};
+use crate::node::{Accept, Backup, Format, Level, LoadError, MirrorSteps};
 use crate::{memory, os};
 
 const NO_PAGES: &str = "a delta compares the pages of the database: ask without fmt=sql, vacuum \
@@ -109,7 +109,7 @@ pub(in crate::api) fn compare(call: &mut RouteCall<'_, '_>) -> RouteResult {
     backup::serve(call, ForwardBody::Unread, &|call| {
         // A new leader that has not applied all entries yet would seem to have lost them.
         call.node.await_leader(Level::Weak, call.params.timeout() / 2)?;
-        let (new, position) = Steps::first_backup(call.node)?;
+        let (new, position) = MirrorSteps::first_backup(call.node)?;
         let old =
             Checksums::read(&mut call.request.body).map_err(|_| reply::text(400, NO_POSITION))?;
         let length = backup::length_of(&new);
@@ -131,8 +131,8 @@ pub(in crate::api) fn follow(call: &mut RouteCall<'_, '_>) -> RouteResult {
         call.node.await_leader(Level::Weak, call.params.timeout() / 2)?;
         loop {
             let (seen, left) =
-                (call.node.standing(), deadline.saturating_duration_since(os::now()));
-            let Some(steps) = Steps::after(call.node, from) else {
+                (call.node.read_version(), deadline.saturating_duration_since(os::now()));
+            let Some(steps) = MirrorSteps::after(call.node, from) else {
                 return Ok(reply::text(412, "the log does not lead from there to the database"));
             };
             if steps.has_changes || left.is_zero() {

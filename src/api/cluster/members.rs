@@ -24,7 +24,7 @@ use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::api::{Api, body};
 use crate::duration;
 use crate::http::{Method, Reply};
-use crate::node::{Cluster, Member, MemberError, PRIORITY_DEFAULT, Progress, Step};
+use crate::node::{Cluster, Member, MemberError, PRIORITY_DEFAULT, RecoveryProgress, RecoveryCommand};
 use crate::stats::{self, Stat};
 
 /// Polling interval while waiting for a leadership transfer.
@@ -283,14 +283,14 @@ fn promotion_blocker(info: &Value, has_cdc: bool) -> Option<String> {
 }
 
 /// Describes a takeover or a rejoin. POST also orders it.
-pub(in crate::api) fn order(call: &RouteCall<'_, '_>, step: Step) -> RouteResult {
+pub(in crate::api) fn order(call: &RouteCall<'_, '_>, step: RecoveryCommand) -> RouteResult {
     let orders = call.request.method == Method::Post;
-    let mut plan = call.node.desk().plan(call.node, step);
+    let mut plan = call.node.monitor().plan(call.node, step);
     if let (Ok(plan), queued @ 1..) = (&mut plan, call.api.queue.unwritten()) {
         plan.warning += &format!(" Statements that wait in its queue are written then: {queued}.");
     }
     if orders {
-        plan = plan.and_then(|plan| call.node.desk().order(&plan).map(|()| plan));
+        plan = plan.and_then(|plan| call.node.monitor().order(&plan).map(|()| plan));
     }
     let mut fields = json!({ "id": call.node.cluster().id });
     match plan {
@@ -301,10 +301,10 @@ pub(in crate::api) fn order(call: &RouteCall<'_, '_>, step: Step) -> RouteResult
         Err(why) if orders => return Ok(reply::text(409, &why.to_string())),
         Err(why) => fields["refusal"] = json!(why.to_string()),
     }
-    match call.node.desk().order_progress() {
-        Some(Progress::Running) => fields["progress"] = json!("running"),
-        Some(Progress::Done) => fields["progress"] = json!("done"),
-        Some(Progress::Failed(why)) => {
+    match call.node.monitor().order_progress() {
+        Some(RecoveryProgress::Running) => fields["progress"] = json!("running"),
+        Some(RecoveryProgress::Done) => fields["progress"] = json!("done"),
+        Some(RecoveryProgress::Failed(why)) => {
             fields["progress"] = json!("failed");
             fields["failure"] = json!(why);
         }

@@ -70,7 +70,7 @@ impl Api {
         json!({
             "priority": self.node.priority(),
             "pages_healed": self.node.pages_healed(),
-            "lost_writes": self.node.desk().lost_writes(),
+            "lost_writes": self.node.monitor().lost_writes(),
             "cdc": self.node.outbox().is_some(),
             "trouble": self.node.fault().or_else(|| self.node.damage()).or_else(no_space),
             "commit": commit,
@@ -130,7 +130,7 @@ impl Api {
             progress = Some(self.node.progress());
             priority = Some(self.node.priority().into());
             pages_healed = self.node.pages_healed();
-            lost_writes = self.node.desk().lost_writes();
+            lost_writes = self.node.monitor().lost_writes();
             is_in_doubt = self.node.is_in_doubt();
             Ok(RQLITE_VERSION.to_owned())
         } else {

@@ -23,7 +23,7 @@ use crate::db::session::{SessionStepResult, StepError};
 use crate::db::session_step::ResultBudget;
 use crate::http::{Content, Reply};
 use crate::memory::Reservation;
-use crate::node::{Sender, SessionError, Visit};
+use crate::node::{SessionClient, SessionError, ClientRequestState};
 
 /// JavaScript's client reads an error only if the type has no charset.
 const JSON: &str = "application/json";
@@ -172,11 +172,11 @@ fn caller<'a>(call: &RouteCall<'a, '_>) -> Result<HranaCaller<'a>, Reply> {
     let limits = &api.settings.limits;
     let write_time_max = shorter(params.db_timeout, limits.write_time_max);
     let query_time_max = shorter(params.db_timeout, limits.query_time_max);
-    let request_state = Visit {
-        sender: Sender { user, address: request.peer },
+    let request_state = ClientRequestState {
+        sender: SessionClient { user, address: request.peer },
         may_write,
         gone: call.gone(),
-        patience: call.memory_timeout(),
+        memory_timeout: call.memory_timeout(),
         query_time_max,
         instructions_max: write_time_max.map_or(0, instructions),
         results: ResultBudget {
@@ -201,7 +201,7 @@ impl HranaCaller<'_> {
     fn parse(&mut self, (body, endpoint): RawPipeline<'_>) -> Result<Pipeline, Reply> {
         let weight = parse::weight(body);
         if weight > WEIGHT_FREE {
-            self.held.grow_to(weight, &self.request_state.patience).map_err(refusal)?;
+            self.held.grow_to(weight, &self.request_state.memory_timeout).map_err(refusal)?;
         }
         parse::parse(body, endpoint).map_err(|bad| reply::text(400, &bad.to_string()))
     }

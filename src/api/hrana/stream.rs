@@ -13,7 +13,7 @@ use crate::db::session::{StepCondition, SessionContext, SessionStepResult, StepE
 use crate::db::splitter::Splitter;
 use crate::error_code::{ErrorCode, NOT_PERMITTED};
 use crate::memory::{Reservation, MemoryShortage};
-use crate::node::{LOST, Session, SessionError, Visit, lost};
+use crate::node::{LOST, Session, SessionError, ClientRequestState, lost};
 use crate::os;
 
 /// The texts that a session may store. JavaScript's client stores up to 30.
@@ -31,7 +31,7 @@ const GONE: &str = "this leader does not have the session: it was idle for too l
 /// Who may do what in one request.
 pub(super) struct HranaCaller<'a> {
     pub(super) api: &'a Api,
-    pub(super) request_state: Visit,
+    pub(super) request_state: ClientRequestState,
     pub(super) may_read: bool,
     /// Whether a new session enforces foreign keys, if the client says so.
     pub(super) foreign_keys: Option<bool>,
@@ -78,7 +78,7 @@ enum FinishedRequest {
 
 /// Runs a batch of a session.
 type StepRunner<'r> =
-    &'r dyn Fn(&mut Session, Vec<SessionStep>, &mut Visit) -> Result<Vec<SessionStepResult>, SessionError>;
+    &'r dyn Fn(&mut Session, Vec<SessionStep>, &mut ClientRequestState) -> Result<Vec<SessionStepResult>, SessionError>;
 
 /// The next baton, and a response for each request.
 pub(super) type PipelineResponse = (Option<String>, Vec<HranaResponse>);
@@ -397,6 +397,6 @@ impl StepBuilder<'_, '_> {
     fn charge(&mut self, bytes: u64) -> Result<(), PipelineError> {
         let HranaCaller { held, request_state, .. } = &mut *self.caller;
         let short = |short: MemoryShortage| PipelineError::Session(SessionError::Memory(short));
-        held.grow_to(held.bytes() + bytes, &request_state.patience).map_err(short)
+        held.grow_to(held.bytes() + bytes, &request_state.memory_timeout).map_err(short)
     }
 }

@@ -112,7 +112,7 @@ fn describe_missing(missing: &[&str], in_doubt: usize, voters: usize) -> String 
 
 /// Appends one line per check up to the first failure, whose last line it returns.
 fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String> {
-    if let Some(why) = api.node.superseded().or_else(|| api.node.desk().divergence()) {
+    if let Some(why) = api.node.superseded().or_else(|| api.node.monitor().divergence()) {
         return Some(format!("[+]store not ready: {why}"));
     }
     match api.reach_leader(params.timeout()) {

@@ -182,7 +182,7 @@ fn gauges(status: &Status, api: &Api) -> Vec<(&'static str, &'static str, u64)> 
         (
             "lost_writes",
             "1 while a file keeps writes that the cluster has lost.",
-            api.node.desk().lost_writes().is_some().into(),
+            api.node.monitor().lost_writes().is_some().into(),
         ),
         ("pages_healed", "Damaged pages healed since the start.", api.node.pages_healed()),
         ("scrubs_finished", "Scrubs finished since the start.", scrub.finished),

@@ -69,7 +69,7 @@ fn tree(api: &Api) -> Value {
 fn sessions(api: &Api) -> Value {
     let status = api.node.sessions();
     let limit = |limit: Option<Duration>| duration::print(limit.unwrap_or_default());
-    let writer = status.holding.map(|holding| {
+    let writer = status.lease_holder.map(|holding| {
         json!({
             "user": holding.sender.user,
             "address": holding.sender.address.to_string(),
@@ -237,7 +237,7 @@ fn quorlite(api: &Api, status: &Status) -> Value {
             "reserve_held": status.disk.is_reserve_held,
         },
         "fault": status.fault,
-        "lost_writes": api.node.desk().lost_writes(),
+        "lost_writes": api.node.monitor().lost_writes(),
         "caught_up": status.is_caught_up,
         "priority": api.node.priority(),
         "written": written(),

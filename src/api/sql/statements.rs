@@ -23,7 +23,7 @@ use crate::db::idempotency::SkipReason;
 use crate::db::outcome::{Outcome, StatementResult};
 use crate::http::{Method, Reply};
 use crate::memory::{self, Reservation, MemoryJob, MemoryShortage};
-use crate::node::{Allowance, Answer, Handle, Level, ProposeError, Query, ReadError, Terms};
+use crate::node::{Allowance, Answer, Handle, Level, ProposeError, Query, ReadError, WriteOptions};
 use crate::os;
 use crate::stats::{self, Stat};
 
@@ -140,7 +140,7 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
     let allowance = if call.has(QueryFlag::UseReserve) { Allowance::Reserve } else { Allowance::Usual };
     let begin_by = queue_timeout(call.params).and_then(|wait| Instant::now().checked_add(wait));
     let terms =
-        Terms { begin_by, client: Some((mode.started, call.gone())), key, looks_since: None };
+        WriteOptions { begin_by, client: Some((mode.started, call.gone())), key, barrier_since: None };
     let write = || call.node.execute_by(batch, &payload, wait_max, allowance, &terms);
     Ok(match (stats::timed_write(write), terms.key.and_then(|key| os::lock(&key.skip_reason).take())) {
         (Ok(answer), None) => results(call, answer, held, mode),

@@ -81,7 +81,7 @@ fn watch(call: &mut RouteCall<'_, '_>, mode: RequestMode, wait: Duration) -> Rou
     let wait = if is_forwarded { wait.min(call.params.timeout() / 2) } else { wait };
     let (deadline, mut is_first) = (os::now() + wait.min(WAIT_MAX), true);
     loop {
-        let (seen, worked) = (call.node.standing(), os::thread_time());
+        let (seen, worked) = (call.node.read_version(), os::thread_time());
         let reply = run_once(call, &submission, mode)?;
         let is_unchanged = reply.status == UNCHANGED;
         // A client that is outdated on arrival will ask again at once, so it pauses too.

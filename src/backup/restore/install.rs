@@ -146,7 +146,7 @@ fn attempt(restore: &Restore, node: &Handle) -> InstallAttempt {
 fn finish(restore: &Restore, node: &Handle, outcome: Restored) {
     // An adopted database may be the only one.
     if !restore.folder.join(ADOPTED).exists() {
-        node.desk().note_restored();
+        node.monitor().note_restored();
     }
     // Not fatal: the next start finds that the backup is not needed.
     if let Err(error) = remove(&restore.folder) {

@@ -49,7 +49,7 @@ pub(in crate::node) enum ChangeRequest {
 
 /// The next step for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::node) enum Change {
+pub(in crate::node) enum NextChange {
     /// The request is already satisfied.
     Nothing,
     /// Propose this membership, and repeat the request once it is committed.
@@ -59,7 +59,7 @@ pub(in crate::node) enum Change {
 /// The error message for a refused change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub(in crate::node) struct Refused(pub(in crate::node) String);
+pub(in crate::node) struct ChangeRefused(pub(in crate::node) String);
 
 /// How long members may be unreachable before they are removed. `None` disables removal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -74,11 +74,11 @@ pub(in crate::node) fn next(
     membership: &Membership,
     request: &ChangeRequest,
     is_heard: impl Fn(&Member) -> bool,
-) -> Result<Change, Refused> {
+) -> Result<NextChange, ChangeRefused> {
     let change = match request {
         ChangeRequest::Join { member, cluster, may_replace } => {
             if let Some(other) = cluster.as_ref().filter(|it| **it != membership.cluster) {
-                return Err(Refused(format!(
+                return Err(ChangeRefused(format!(
                     "node {} belongs to cluster {other}, and this is cluster {}: start it with an \
                      empty data directory",
                     member.id, membership.cluster
@@ -90,7 +90,7 @@ pub(in crate::node) fn next(
         ChangeRequest::Promote { id } => promote(membership, id),
         ChangeRequest::Assign { id, is_voter } => assign(membership, id, *is_voter, &is_heard)?,
     };
-    if let Change::Propose(after) = &change
+    if let NextChange::Propose(after) = &change
         && !matches!(request, ChangeRequest::Remove { is_forced: true, .. })
         && membership.configuration().voters_changed(&after.configuration()) > 0
     {
@@ -104,7 +104,7 @@ fn check_majority(
     after: &Membership,
     request: &ChangeRequest,
     is_heard: impl Fn(&Member) -> bool,
-) -> Result<(), Refused> {
+) -> Result<(), ChangeRefused> {
     let voters = after.members.values().filter(|member| member.is_voter);
     let silent: Vec<&str> =
         voters.filter(|member| !is_heard(member)).map(|member| member.id.as_str()).collect();
@@ -116,7 +116,7 @@ fn check_majority(
         ChangeRequest::Assign { .. } => "",
         _ => ", or force it by DELETE /remove?force (quorlite remove --force)",
     };
-    Err(Refused(format!(
+    Err(ChangeRefused(format!(
         "the cluster would stop: only {alive} of the {all} voters that are left would answer, for {} \
          does not; start or remove that one first{force}",
         silent.join(" and ")
@@ -144,10 +144,10 @@ fn join(
     member: &Member,
     may_replace: bool,
     is_heard: &impl Fn(&Member) -> bool,
-) -> Result<Change, Refused> {
-    check_sense(member)?;
+) -> Result<NextChange, ChangeRefused> {
+    validate(member)?;
     if !membership.is_legacy() && !member.writes_pages {
-        return Err(Refused(format!(
+        return Err(ChangeRefused(format!(
             "node {} runs an older release, which cannot read the log of this cluster: upgrade it first",
             member.id
         )));
@@ -164,7 +164,7 @@ fn join(
             return Ok(readdress(membership, moved, member));
         }
         if is_heard(holder) {
-            return Err(Refused(format!(
+            return Err(ChangeRefused(format!(
                 "Raft address {} is that of node {}, which is alive: give node {} another one with \
                  -raft-addr or -raft-adv-addr",
                 holder.raft_address, holder.id, member.id
@@ -180,7 +180,7 @@ fn join(
         Some(known) if known.incarnation == member.incarnation => {
             Ok(readdress(membership, known, member))
         }
-        Some(known) if is_heard(known) => Err(Refused(format!(
+        Some(known) if is_heard(known) => Err(ChangeRefused(format!(
             "there is a node {} already, at {}, and it is alive: give the other one a name of its \
              own with -node-id",
             known.id, known.raft_address
@@ -195,30 +195,30 @@ fn join(
 }
 
 /// Rejects invalid names and addresses, which would otherwise stay in the log permanently.
-fn check_sense(member: &Member) -> Result<(), Refused> {
+fn validate(member: &Member) -> Result<(), ChangeRefused> {
     let is_empty = member.incarnation.is_empty() || member.id.is_empty();
     if is_empty || member.node_id().len() > NAME_BYTES_MAX {
         let text = format!(
             "a node's name (-node-id), with that of its data directory, has from 1 to \
              {NAME_BYTES_MAX} bytes"
         );
-        return Err(Refused(text));
+        return Err(ChangeRefused(text));
     }
     let addresses = [&member.raft_address, &member.http_address];
     let Some(wrong) = addresses.into_iter().find(|one| !is_address(one)) else { return Ok(()) };
-    Err(Refused(format!("node {} has an invalid address: {wrong:?}", member.id)))
+    Err(ChangeRefused(format!("node {} has an invalid address: {wrong:?}", member.id)))
 }
 
-fn readdress(membership: &Membership, known: &Member, member: &Member) -> Change {
+fn readdress(membership: &Membership, known: &Member, member: &Member) -> NextChange {
     if known.is_set_up_like(member) {
-        return Change::Nothing;
+        return NextChange::Nothing;
     }
     let (is_voter, is_joining) = (known.is_voter, known.is_joining);
     with(membership, Member { is_voter, is_joining, ..member.clone() })
 }
 
-fn remove(membership: &Membership, id: &str) -> Result<Change, Refused> {
-    let Some(member) = membership.members.get(id) else { return Ok(Change::Nothing) };
+fn remove(membership: &Membership, id: &str) -> Result<NextChange, ChangeRefused> {
+    let Some(member) = membership.members.get(id) else { return Ok(NextChange::Nothing) };
     if member.is_voter && membership.voters() == 1 {
         return Err(needs_voter());
     }
@@ -226,15 +226,15 @@ fn remove(membership: &Membership, id: &str) -> Result<Change, Refused> {
     after.members.remove(id);
     // Otherwise a node that has rejoined would count as left out again, and be called back.
     after.takeover.iter_mut().for_each(|takeover| takeover.former.retain(|one| one.id != id));
-    Ok(Change::Propose(after))
+    Ok(NextChange::Propose(after))
 }
 
-fn promote(membership: &Membership, id: &str) -> Change {
+fn promote(membership: &Membership, id: &str) -> NextChange {
     match membership.members.get(id) {
         Some(member) if member.is_joining => {
             with(membership, Member { is_voter: true, is_joining: false, ..member.clone() })
         }
-        Some(_) | None => Change::Nothing,
+        Some(_) | None => NextChange::Nothing,
     }
 }
 
@@ -243,31 +243,31 @@ fn assign(
     id: &str,
     is_voter: bool,
     is_heard: &impl Fn(&Member) -> bool,
-) -> Result<Change, Refused> {
+) -> Result<NextChange, ChangeRefused> {
     let Some(member) = membership.members.get(id) else {
-        return Err(Refused(format!("the cluster has no node {id} (see quorlite nodes --all)")));
+        return Err(ChangeRefused(format!("the cluster has no node {id} (see quorlite nodes --all)")));
     };
     if member.is_voter == is_voter && !member.is_joining {
-        return Ok(Change::Nothing);
+        return Ok(NextChange::Nothing);
     }
     if is_voter && !is_heard(member) {
-        return Err(Refused(format!("node {id} does not answer the leader: start it first")));
+        return Err(ChangeRefused(format!("node {id} does not answer the leader: start it first")));
     }
     if member.is_voter && membership.voters() == 1 {
-        return Err(Refused(format!("node {id} is the only voter: promote another node first")));
+        return Err(ChangeRefused(format!("node {id} is the only voter: promote another node first")));
     }
     Ok(with(membership, Member { is_voter, is_joining: false, ..member.clone() }))
 }
 
-fn with(membership: &Membership, member: Member) -> Change {
+fn with(membership: &Membership, member: Member) -> NextChange {
     let mut after = membership.clone();
     after.members.insert(member.id.clone(), member);
-    Change::Propose(after)
+    NextChange::Propose(after)
 }
 
 /// Uses rqlite's wording, because clients match on it.
-fn needs_voter() -> Refused {
-    Refused("need at least one voter in configuration: {[]}".to_owned())
+fn needs_voter() -> ChangeRefused {
+    ChangeRefused("need at least one voter in configuration: {[]}".to_owned())
 }
 
 #[cfg(test)]
@@ -292,7 +292,7 @@ mod tests {
     }
 
     /// Repeats a request until it is done, as a leader does. Returns the steps and the result.
-    fn story(
+    fn run_to_end(
         before: &Membership,
         request: &ChangeRequest,
         heard: &[&str],
@@ -301,8 +301,8 @@ mod tests {
         loop {
             let heard = |member: &Member| heard.contains(&member.node_id().as_str());
             match next(&membership, request, heard) {
-                Ok(Change::Nothing) => return (steps, membership),
-                Ok(Change::Propose(after)) => {
+                Ok(NextChange::Nothing) => return (steps, membership),
+                Ok(NextChange::Propose(after)) => {
                     let (from, to) = (membership.configuration(), after.configuration());
                     assert!(from.voters_changed(&to) <= 1, "one voter at a time");
                     assert_eq!(after.since, 4, "what was forced stays so");
@@ -320,7 +320,7 @@ mod tests {
                     steps.push(members.join(" "));
                     membership = after;
                 }
-                Err(Refused(why)) => {
+                Err(ChangeRefused(why)) => {
                     steps.push(why);
                     return (steps, membership);
                 }
@@ -335,40 +335,40 @@ mod tests {
 
     #[test]
     fn a_node_joins_as_a_learner_and_is_promoted_later() {
-        let (steps, after) = story(&cluster(&["a"]), &joins(&member("b", "i", true)), &[]);
+        let (steps, after) = run_to_end(&cluster(&["a"]), &joins(&member("b", "i", true)), &[]);
         assert_eq!(steps, ["a/i@a:2 b/i?@b:2"]);
         let promote = ChangeRequest::Promote { id: "b".to_owned() };
-        let (steps, after) = story(&after, &promote, &["a/i", "b/i"]);
+        let (steps, after) = run_to_end(&after, &promote, &["a/i", "b/i"]);
         assert_eq!(steps, ["a/i@a:2 b/i@b:2"]);
-        assert_eq!(story(&after, &promote, &[]).0, [""; 0], "once");
-        assert_eq!(story(&after, &joins(&member("b", "i", true)), &["b/i"]).0, [""; 0], "again");
-        let (steps, after) = story(&after, &joins(&member("r", "i", false)), &[]);
+        assert_eq!(run_to_end(&after, &promote, &[]).0, [""; 0], "once");
+        assert_eq!(run_to_end(&after, &joins(&member("b", "i", true)), &["b/i"]).0, [""; 0], "again");
+        let (steps, after) = run_to_end(&after, &joins(&member("r", "i", false)), &[]);
         assert_eq!(steps, ["a/i@a:2 b/i@b:2 r/i-@r:2"], "a replica");
         let promote = ChangeRequest::Promote { id: "r".to_owned() };
-        assert_eq!(story(&after, &promote, &[]).0, [""; 0], "a replica stays one");
+        assert_eq!(run_to_end(&after, &promote, &[]).0, [""; 0], "a replica stays one");
     }
 
     #[test]
     fn a_new_address_changes_no_role_and_a_new_disk_does() {
         let before = cluster(&["a", "b", "c"]);
         let moved = Member { raft_address: "new:2".to_owned(), ..member("b", "i", false) };
-        assert_eq!(story(&before, &joins(&moved), &["b/i"]).0, ["a/i@a:2 b/i@new:2 c/i@c:2"]);
+        assert_eq!(run_to_end(&before, &joins(&moved), &["b/i"]).0, ["a/i@a:2 b/i@new:2 c/i@c:2"]);
         let wiped = member("b", "j", true);
         let heard = ["a/i", "c/i"];
-        assert_eq!(story(&before, &joins(&wiped), &heard).0, ["a/i@a:2 b/j?@b:2 c/i@c:2"]);
-        let (steps, _) = story(&before, &joins(&wiped), &["b/i"]);
+        assert_eq!(run_to_end(&before, &joins(&wiped), &heard).0, ["a/i@a:2 b/j?@b:2 c/i@c:2"]);
+        let (steps, _) = run_to_end(&before, &joins(&wiped), &["b/i"]);
         assert!(
             steps[0].contains("there is a node b already, at b:2, and it is alive"),
             "{steps:?}"
         );
-        let (steps, _) = story(&cluster(&["b"]), &joins(&wiped), &[]);
+        let (steps, _) = run_to_end(&cluster(&["b"]), &joins(&wiped), &[]);
         assert_eq!(steps, ["need at least one voter in configuration: {[]}"]);
     }
 
     #[test]
     fn a_member_that_gets_the_old_address_of_another_removes_nobody() {
         let moved = Member { raft_address: "c:2".to_owned(), ..member("b", "i", true) };
-        let steps = |heard| story(&cluster(&["a", "b", "c"]), &joins(&moved), heard).0;
+        let steps = |heard| run_to_end(&cluster(&["a", "b", "c"]), &joins(&moved), heard).0;
         assert_eq!(steps(&["a/i", "b/i"]), ["a/i@a:2 b/i@c:2 c/i@c:2"]);
         assert_eq!(steps(&["a/i", "b/i", "c/i"]), ["a/i@a:2 b/i@c:2 c/i@c:2"]);
         assert!(steps(&["a/i", "c/i"])[0].contains("which is alive"));
@@ -378,10 +378,10 @@ mod tests {
     fn a_node_that_returns_or_lost_its_disk_removes_nobody_at_its_new_address() {
         let member = Member { raft_address: "c:2".to_owned(), ..member("d", "j", true) };
         let (all, heard) = (["a/i@a:2 b/i@b:2 c/i@c:2 d/j?@c:2"], ["a/i", "b/i"]);
-        assert_eq!(story(&cluster(&["a", "b", "c", "d"]), &joins(&member), &heard).0, all);
+        assert_eq!(run_to_end(&cluster(&["a", "b", "c", "d"]), &joins(&member), &heard).0, all);
         let returns =
             ChangeRequest::Join { member, cluster: Some("c".to_owned()), may_replace: true };
-        let steps = |heard| story(&cluster(&["a", "b", "c"]), &returns, heard).0;
+        let steps = |heard| run_to_end(&cluster(&["a", "b", "c"]), &returns, heard).0;
         assert_eq!(steps(&heard), all);
         assert!(steps(&["a/i", "c/i"])[0].contains("which is alive"));
     }
@@ -390,14 +390,14 @@ mod tests {
     fn who_comes_to_the_address_of_another_replaces_it_unless_it_is_alive() {
         let before = cluster(&["a", "b", "c"]);
         let taker = Member { raft_address: "b:2".to_owned(), ..member("d", "i", true) };
-        let (steps, _) = story(&before, &joins(&taker), &["a/i", "c/i"]);
+        let (steps, _) = run_to_end(&before, &joins(&taker), &["a/i", "c/i"]);
         assert_eq!(steps, ["a/i@a:2 c/i@c:2", "a/i@a:2 c/i@c:2 d/i?@b:2"]);
-        let (steps, after) = story(&before, &joins(&taker), &["b/i"]);
+        let (steps, after) = run_to_end(&before, &joins(&taker), &["b/i"]);
         assert!(steps[0].contains("b:2 is that of node b, which is alive"), "{steps:?}");
         assert_eq!(after, before);
         // A wiped voter takes another voter's address, and neither old member responds.
         let wiped = Member { raft_address: "c:2".to_owned(), ..member("b", "j", true) };
-        let (steps, _) = story(&before, &joins(&wiped), &["a/i"]);
+        let (steps, _) = run_to_end(&before, &joins(&wiped), &["a/i"]);
         assert!(steps[0].contains("only 1 of the 2 voters"), "{steps:?}");
     }
 
@@ -430,9 +430,9 @@ mod tests {
     #[test]
     fn members_go_but_for_the_last_voter() {
         let remove = |id: &str| ChangeRequest::Remove { id: id.to_owned(), is_forced: false };
-        assert_eq!(story(&cluster(&["a", "b"]), &remove("a"), &["a/i", "b/i"]).0, ["b/i@b:2"]);
-        assert_eq!(story(&cluster(&["a"]), &remove("x"), &[]).0, [""; 0], "as if it had been");
-        let (steps, _) = story(&cluster(&["a"]), &remove("a"), &[]);
+        assert_eq!(run_to_end(&cluster(&["a", "b"]), &remove("a"), &["a/i", "b/i"]).0, ["b/i@b:2"]);
+        assert_eq!(run_to_end(&cluster(&["a"]), &remove("x"), &[]).0, [""; 0], "as if it had been");
+        let (steps, _) = run_to_end(&cluster(&["a"]), &remove("a"), &[]);
         assert_eq!(steps, ["need at least one voter in configuration: {[]}"]);
     }
 
@@ -440,13 +440,13 @@ mod tests {
     fn a_member_stays_whom_the_others_need_for_a_majority_unless_it_is_forced_out() {
         let remove = |id: &str, is_forced| ChangeRequest::Remove { id: id.to_owned(), is_forced };
         let (three, heard) = (cluster(&["a", "b", "c"]), ["a/i", "b/i"]);
-        let (steps, after) = story(&three, &remove("b", false), &heard);
+        let (steps, after) = run_to_end(&three, &remove("b", false), &heard);
         assert!(steps[0].contains("only 1 of the 2 voters") && steps[0].contains("for c does not"));
         assert!(steps[0].contains("/remove?force") && after == three, "{steps:?}");
-        assert_eq!(story(&three, &remove("b", true), &heard).0, ["a/i@a:2 c/i@c:2"]);
-        assert_eq!(story(&three, &remove("c", false), &heard).0, ["a/i@a:2 b/i@b:2"], "the dead");
+        assert_eq!(run_to_end(&three, &remove("b", true), &heard).0, ["a/i@a:2 c/i@c:2"]);
+        assert_eq!(run_to_end(&three, &remove("c", false), &heard).0, ["a/i@a:2 b/i@b:2"], "the dead");
         let four = cluster(&["a", "b", "c", "d"]);
-        let steps = story(&four, &remove("b", false), &["a/i", "b/i", "c/i"]).0;
+        let steps = run_to_end(&four, &remove("b", false), &["a/i", "b/i", "c/i"]).0;
         assert_eq!(steps, ["a/i@a:2 c/i@c:2 d/i@d:2"], "two of three are enough");
     }
 
@@ -454,22 +454,22 @@ mod tests {
     fn an_operator_assigns_a_role_that_a_join_keeps() {
         let assign = |id: &str, is_voter| ChangeRequest::Assign { id: id.to_owned(), is_voter };
         let (three, all) = (cluster(&["a", "b", "c"]), ["a/i", "b/i", "c/i"]);
-        let (steps, two) = story(&three, &assign("c", false), &all[..2]);
+        let (steps, two) = run_to_end(&three, &assign("c", false), &all[..2]);
         assert_eq!(steps, ["a/i@a:2 b/i@b:2 c/i-@c:2"]);
-        assert_eq!(story(&two, &joins(&member("c", "i", true)), &all).0, [""; 0]);
-        assert_eq!(story(&two, &assign("c", true), &all).1, three);
-        assert_eq!(story(&three, &joins(&member("c", "i", false)), &all).0, [""; 0]);
+        assert_eq!(run_to_end(&two, &joins(&member("c", "i", true)), &all).0, [""; 0]);
+        assert_eq!(run_to_end(&two, &assign("c", true), &all).1, three);
+        assert_eq!(run_to_end(&three, &joins(&member("c", "i", false)), &all).0, [""; 0]);
         for (before, request, why) in [
             (&two, assign("c", true), "node c does not answer the leader: start it first"),
             (&three, assign("b", false), "for c does not; start or remove that one first"),
             (&cluster(&["a"]), assign("a", false), "only voter: promote another node first"),
             (&three, assign("x", true), "no node x (see quorlite nodes --all)"),
         ] {
-            let (steps, after) = story(before, &request, &all[..2]);
+            let (steps, after) = run_to_end(before, &request, &all[..2]);
             assert!(steps[0].ends_with(why) && after == *before, "{steps:?}");
         }
-        let joining = story(&cluster(&["a"]), &joins(&member("b", "i", true)), &all).1;
-        assert_eq!(story(&joining, &assign("b", false), &all).0, ["a/i@a:2 b/i-@b:2"]);
+        let joining = run_to_end(&cluster(&["a"]), &joins(&member("b", "i", true)), &all).1;
+        assert_eq!(run_to_end(&joining, &assign("b", false), &all).0, ["a/i@a:2 b/i-@b:2"]);
     }
 
     #[test]

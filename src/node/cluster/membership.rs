@@ -41,7 +41,7 @@ pub(in crate::node) struct Membership {
     pub(in crate::node) takeover: Option<Takeover>,
 }
 
-/// A manual recovery that has begun a new timeline; see `identity::commands`.
+/// A manual recovery that has begun a new timeline; see `identity_file::commands`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::node) struct Takeover {
     /// The id of the node that went on alone.
@@ -76,18 +76,18 @@ impl Membership {
     }
 
     /// The name of this timeline: the cluster's id, until a takeover.
-    pub(in crate::node) fn history(&self) -> &str {
+    pub(in crate::node) fn timeline(&self) -> &str {
         self.takeover.as_ref().map_or(&self.cluster, |takeover| &takeover.history)
     }
 
     /// The timelines that takeovers have replaced by this one.
-    pub(in crate::node) fn replaced(&self) -> &[String] {
+    pub(in crate::node) fn replaced_timelines(&self) -> &[String] {
         self.takeover.as_ref().map_or(&[], |takeover| &takeover.replaces)
     }
 
     /// Whether the named timeline is neither this one, nor one that it has replaced.
     pub(in crate::node) fn is_foreign(&self, history: &str) -> bool {
-        history != self.history() && !self.replaced().iter().any(|one| one == history)
+        history != self.timeline() && !self.replaced_timelines().iter().any(|one| one == history)
     }
 
     /// The nodes that the last takeover left out, and that have not come back.

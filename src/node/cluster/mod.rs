@@ -2,7 +2,7 @@
 
 pub(super) mod changes;
 pub(super) mod describe;
-pub(super) mod identity;
+pub(super) mod identity_file;
 pub(super) mod membership;
 pub(super) mod peers_file;
 pub(super) mod ranking;

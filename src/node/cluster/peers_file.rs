@@ -23,7 +23,7 @@
 //!
 //! Two more prevent a split brain if the majority was not lost after all:
 //!
-//! * **A live cluster is not recovered.** Each survivor asks the others first; see [`living`].
+//! * **A live cluster is not recovered.** Each survivor asks the others first; see [`find_live_leader`].
 //! * **A node that missed the recovery cannot lead.** Survivors reject its messages. Members left
 //!   out of the file learn that they were removed, and stop voting. If the voters are unchanged and
 //!   only addresses differ, no second majority can exist, so nothing is rejected.
@@ -37,8 +37,8 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::membership::{Member, Membership, is_address};
-use crate::node::belonging::record::ask_all;
-use crate::node::joining::info::Info;
+use crate::node::identity::facts::ask_all;
+use crate::node::joining::info::NodeInfo;
 use crate::node::settings::Settings;
 use crate::raft::Term;
 use crate::storage::durable;
@@ -57,7 +57,7 @@ const BYTES_MAX: u64 = 1 << 20;
 
 /// Why the file is refused. The operator corrects or removes it.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::node) enum BadFile {
+pub(in crate::node) enum PeersFileError {
     #[error(transparent)]
     Read(io::Error),
     #[error("it is too long")]
@@ -71,7 +71,7 @@ pub(in crate::node) enum BadFile {
     #[error("it names no voter")]
     NoVoter,
     #[error("node {0}: {1}")]
-    Peer(usize, BadPeer),
+    PeerEntry(usize, PeerEntryError),
     #[error("it names node {0} twice")]
     SameId(String),
     #[error("it names address {0} twice")]
@@ -89,7 +89,7 @@ pub(in crate::node) enum BadFile {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(in crate::node) enum BadPeer {
+pub(in crate::node) enum PeerEntryError {
     #[error("it is not an object")]
     NoObject,
     #[error("there is no field {0:?}; there are id, address and non_voter")]
@@ -103,16 +103,16 @@ pub(in crate::node) enum BadPeer {
 }
 
 /// Reads `peers.json`, if it exists.
-pub(in crate::node) fn read(log: &Path) -> Result<Option<Vec<u8>>, BadFile> {
+pub(in crate::node) fn read(log: &Path) -> Result<Option<Vec<u8>>, PeersFileError> {
     let path = log.join(NAME);
     match std::fs::metadata(&path) {
-        Ok(found) if found.len() > BYTES_MAX => Err(BadFile::TooLong),
+        Ok(found) if found.len() > BYTES_MAX => Err(PeersFileError::TooLong),
         Ok(_) => {
             let read = text::read(&path).map(|text| Some(text.into_bytes()));
-            read.map_err(|error| BadFile::Read(durable::at(&path, &error)))
+            read.map_err(|error| PeersFileError::Read(durable::at(&path, &error)))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(BadFile::Read(durable::at(&path, &error))),
+        Err(error) => Err(PeersFileError::Read(durable::at(&path, &error))),
     }
 }
 
@@ -133,7 +133,7 @@ pub(in crate::node) fn membership(
     known: &Membership,
     own: &Member,
     term: Term,
-) -> Result<Membership, BadFile> {
+) -> Result<Membership, PeersFileError> {
     let peers = parse(text)?;
     let mut forced = Membership {
         cluster: known.cluster.clone(),
@@ -144,7 +144,7 @@ pub(in crate::node) fn membership(
     for peer in peers {
         let Some(member) = known.members.get(&peer.id) else {
             let known = known.members.keys().cloned().collect();
-            return Err(BadFile::UnknownNode { id: peer.id, known });
+            return Err(PeersFileError::UnknownNode { id: peer.id, known });
         };
         let member = Member {
             raft_address: peer.address,
@@ -155,65 +155,65 @@ pub(in crate::node) fn membership(
         forced.members.insert(peer.id, member);
     }
     let Some(own_entry) = forced.members.get_mut(&own.id) else {
-        return Err(BadFile::LeftOut(own.id.clone()));
+        return Err(PeersFileError::LeftOut(own.id.clone()));
     };
     if own_entry.incarnation != own.incarnation {
-        return Err(BadFile::OtherIncarnation(own.id.clone()));
+        return Err(PeersFileError::OtherIncarnation(own.id.clone()));
     }
     own_entry.http_address.clone_from(&own.http_address);
     if forced.voters() == 0 {
-        return Err(BadFile::NoVoter);
+        return Err(PeersFileError::NoVoter);
     }
     Ok(forced)
 }
 
-struct Peer {
+struct PeerEntry {
     id: String,
     address: String,
     is_voter: bool,
 }
 
-fn parse(text: &[u8]) -> Result<Vec<Peer>, BadFile> {
+fn parse(text: &[u8]) -> Result<Vec<PeerEntry>, PeersFileError> {
     let value: Value = serde_json::from_slice(text)?;
-    let list = value.as_array().ok_or(BadFile::NoList)?;
+    let list = value.as_array().ok_or(PeersFileError::NoList)?;
     if list.is_empty() {
-        return Err(BadFile::Empty);
+        return Err(PeersFileError::Empty);
     }
     let (mut ids, mut addresses) = (BTreeSet::new(), BTreeSet::new());
     let mut peers = Vec::new();
-    for (place, value) in list.iter().enumerate() {
-        let peer = parse_peer(value).map_err(|why| BadFile::Peer(place + 1, why))?;
+    for (position, value) in list.iter().enumerate() {
+        let peer = parse_peer(value).map_err(|why| PeersFileError::PeerEntry(position + 1, why))?;
         if !ids.insert(peer.id.clone()) {
-            return Err(BadFile::SameId(peer.id));
+            return Err(PeersFileError::SameId(peer.id));
         }
         if !addresses.insert(peer.address.clone()) {
-            return Err(BadFile::SameAddress(peer.address));
+            return Err(PeersFileError::SameAddress(peer.address));
         }
         peers.push(peer);
     }
     Ok(peers)
 }
 
-fn parse_peer(value: &Value) -> Result<Peer, BadPeer> {
-    let fields = value.as_object().ok_or(BadPeer::NoObject)?;
+fn parse_peer(value: &Value) -> Result<PeerEntry, PeerEntryError> {
+    let fields = value.as_object().ok_or(PeerEntryError::NoObject)?;
     if let Some(name) =
         fields.keys().find(|name| !["id", "address", "non_voter"].contains(&name.as_str()))
     {
-        return Err(BadPeer::UnknownField(name.clone()));
+        return Err(PeerEntryError::UnknownField(name.clone()));
     }
     let text = |name| {
         let text = fields.get(name).and_then(Value::as_str).filter(|text| !text.is_empty());
-        text.map(str::to_owned).ok_or(BadPeer::NoText(name))
+        text.map(str::to_owned).ok_or(PeerEntryError::NoText(name))
     };
     let address = text("address")?;
     if !is_address(&address) {
-        return Err(BadPeer::Address(address));
+        return Err(PeerEntryError::Address(address));
     }
     let is_voter = match fields.get("non_voter") {
         None => true,
-        Some(value) => !value.as_bool().ok_or(BadPeer::NonVoter)?,
+        Some(value) => !value.as_bool().ok_or(PeerEntryError::NonVoter)?,
     };
-    Ok(Peer { id: text("id")?, address, is_voter })
+    Ok(PeerEntry { id: text("id")?, address, is_voter })
 }
 
 /// Formats the error for a rejected file.
@@ -223,7 +223,7 @@ pub(in crate::node) fn refusal(why: &dyn std::fmt::Display) -> String {
 
 /// Describes a responding node whose leader is unaware of the recovery `forced`, if there is one.
 /// `known` is the membership before the recovery.
-pub(in crate::node) fn living(
+pub(in crate::node) fn find_live_leader(
     known: &Membership,
     forced: &Membership,
     settings: &Settings,
@@ -233,16 +233,16 @@ pub(in crate::node) fn living(
     let questions = others.map(|one| (one.raft_address.as_str(), json!({}))).collect();
     let found = ask_all(questions, &settings.cluster);
     found.into_iter().find_map(|(address, info)| {
-        let leader = leader_beside(info, forced)?;
+        let leader = unrecovered_leader(info, forced)?;
         Some(format!("the node at {address} follows a leader, at {leader}"))
     })
 }
 
 /// Returns the leader from an `info` response of the same cluster that predates the recovery.
-fn leader_beside(info: Info, forced: &Membership) -> Option<String> {
-    let is_beside = info.cluster.as_ref() == Some(&forced.cluster)
+fn unrecovered_leader(info: NodeInfo, forced: &Membership) -> Option<String> {
+    let is_unrecovered = info.cluster.as_ref() == Some(&forced.cluster)
         && info.since.is_some_and(|since| since < forced.since);
-    if is_beside { info.leader } else { None }
+    if is_unrecovered { info.leader } else { None }
 }
 
 #[cfg(test)]
@@ -322,7 +322,7 @@ mod tests {
                 json!({ "member": member, "cluster": cluster, "members": 3, "version": "1" });
             info["leader"] = json!(leader);
             info["since"] = json!(since);
-            leader_beside(Info::from_json(&info).unwrap(), &forced)
+            unrecovered_leader(NodeInfo::from_json(&info).unwrap(), &forced)
         };
         assert_eq!(info("c", Some("a:2"), Some(0)).as_deref(), Some("a:2"));
         assert_eq!(info("c", None, Some(0)), None, "it has lost its leader");

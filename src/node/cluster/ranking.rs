@@ -1,6 +1,6 @@
 //! Decides when a leader hands over to a voter with a higher `-raft-priority`. Pure.
 //!
-//! The priority is not in the log. The leader asks each voter for a [`Report`] once a term, and
+//! The priority is not in the log. The leader asks each voter for a [`RankReport`] once a term, and
 //! again after a restart. It keeps asking only those that outrank it or cannot lead yet.
 //!
 //! A voter must be able to lead for a while without a break. That time doubles whenever the voter
@@ -30,17 +30,17 @@ const STEADY_FOR_LAST_RESORT: u64 = 2 * TIMEOUT;
 const DOUBLINGS_MAX: u32 = 6;
 
 /// Failures are forgotten after this time without another. It is well above the longest wait.
-const FALLS_KEPT: u64 = 1800 * TIMEOUT;
+const FAILURES_KEPT: u64 = 1800 * TIMEOUT;
 
 /// How long the result of a `stepdown` holds. It leaves time to stop the node for maintenance.
-const STEPDOWN_STANDS: u64 = 600 * TIMEOUT;
+const STEPDOWN_LIFETIME: u64 = 600 * TIMEOUT;
 
 /// An older report does not justify a hand-over. Two questions fit into this time.
 const REPORT_AGE_MAX: u64 = 3 * TIMEOUT;
 
 /// What a voter says of itself, in response to the call `rank`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::node) struct Report {
+pub(in crate::node) struct RankReport {
     pub(in crate::node) priority: u32,
     /// Whether it could take writes as the leader.
     pub(in crate::node) is_fit: bool,
@@ -51,7 +51,7 @@ pub(in crate::node) struct Report {
     pub(in crate::node) reaches_all: bool,
 }
 
-impl Report {
+impl RankReport {
     /// Stands for the report of a release that does not know the call.
     pub(in crate::node) const OF_OLDER_RELEASE: Self = Self {
         priority: PRIORITY_DEFAULT,
@@ -64,7 +64,7 @@ impl Report {
 
 /// Why a voter should not lead now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(in crate::node) enum Hindrance {
+pub(in crate::node) enum Ineligible {
     #[error("it cannot take writes now (see its /readyz)")]
     Unfit,
     #[error("it is behind")]
@@ -75,16 +75,16 @@ pub(in crate::node) enum Hindrance {
 
 /// What a leader knows of another voter.
 #[derive(Debug, Default)]
-struct Rival {
+struct VoterState {
     /// The last report, and the tick of its arrival.
-    report: Option<(Report, u64)>,
+    report: Option<(RankReport, u64)>,
     is_asked: bool,
     /// The tick from which it may be asked again.
     ask_at: u64,
     /// The tick since which it has been eligible.
-    able_since: Option<u64>,
+    eligible_since: Option<u64>,
     /// Why it is ineligible has been logged.
-    is_told: bool,
+    is_logged: bool,
 }
 
 /// This node's last `stepdown`.
@@ -98,9 +98,9 @@ struct Stepdown {
 #[derive(Debug, Default)]
 pub(in crate::node) struct Ranking {
     now: u64,
-    rivals: BTreeMap<NodeId, Rival>,
+    others: BTreeMap<NodeId, VoterState>,
     /// How often each node has lost or missed the leadership, and the tick of the last time.
-    falls: BTreeMap<NodeId, (u32, u64)>,
+    failures: BTreeMap<NodeId, (u32, u64)>,
     leader: Option<NodeId>,
     stepdown: Option<Stepdown>,
 }
@@ -108,8 +108,8 @@ pub(in crate::node) struct Ranking {
 impl Ranking {
     pub(in crate::node) fn tick(&mut self) {
         self.now += 1;
-        self.falls.retain(|_, (_, at)| self.now - *at < FALLS_KEPT);
-        self.stepdown.take_if(|stepdown| self.now - stepdown.at >= STEPDOWN_STANDS);
+        self.failures.retain(|_, (_, at)| self.now - *at < FAILURES_KEPT);
+        self.stepdown.take_if(|stepdown| self.now - stepdown.at >= STEPDOWN_LIFETIME);
     }
 
     /// Must see each leader, on every node, because any voter may have to judge its predecessor.
@@ -118,7 +118,7 @@ impl Ranking {
             return;
         }
         if let Some(former) = self.leader.replace(id.clone()) {
-            self.note_fall(&former);
+            self.note_failure(&former);
         }
         // A stepdown holds for one successor only.
         match &mut self.stepdown {
@@ -128,9 +128,9 @@ impl Ranking {
     }
 
     /// Notes that a node has lost the leadership, or has not taken it. Its wait begins anew.
-    pub(in crate::node) fn note_fall(&mut self, id: &NodeId) {
-        let count = self.falls.get(id).map_or(0, |(count, _)| *count);
-        self.falls.insert(id.clone(), (count.saturating_add(1), self.now));
+    pub(in crate::node) fn note_failure(&mut self, id: &NodeId) {
+        let count = self.failures.get(id).map_or(0, |(count, _)| *count);
+        self.failures.insert(id.clone(), (count.saturating_add(1), self.now));
         self.forget(id);
     }
 
@@ -145,27 +145,27 @@ impl Ranking {
 
     /// Forgets a voter that may have restarted, perhaps with another priority.
     pub(in crate::node) fn forget(&mut self, id: &NodeId) {
-        self.rivals.remove(id);
+        self.others.remove(id);
     }
 
     /// Takes the other voters that respond, or none unless this node leads. Returns those to ask,
     /// each with whether it outranks this node.
     pub(in crate::node) fn review(&mut self, own: u32, voters: &[&NodeId]) -> Vec<(NodeId, bool)> {
-        self.rivals.retain(|id, _| voters.contains(&id));
+        self.others.retain(|id, _| voters.contains(&id));
         for id in voters {
-            if !self.rivals.contains_key(*id) {
-                self.rivals.insert((*id).clone(), Rival::default());
+            if !self.others.contains_key(*id) {
+                self.others.insert((*id).clone(), VoterState::default());
             }
         }
         let mut due = Vec::new();
-        for (id, rival) in &mut self.rivals {
-            let report = rival.report.as_ref().map(|(report, _)| report);
+        for (id, voter) in &mut self.others {
+            let report = voter.report.as_ref().map(|(report, _)| report);
             let outranks = report.map_or(PRIORITY_DEFAULT, |report| report.priority) > own;
             let may_change = report.is_none_or(|it| !it.is_fit || it.has_stepped_down);
-            let is_due = (outranks || may_change) && !rival.is_asked && self.now >= rival.ask_at;
+            let is_due = (outranks || may_change) && !voter.is_asked && self.now >= voter.ask_at;
             if is_due {
-                rival.is_asked = true;
-                rival.ask_at = self.now + TIMEOUT;
+                voter.is_asked = true;
+                voter.ask_at = self.now + TIMEOUT;
                 due.push((id.clone(), outranks));
             }
         }
@@ -178,43 +178,43 @@ impl Ranking {
         &mut self,
         own: u32,
         id: &NodeId,
-        report: Option<Report>,
+        report: Option<RankReport>,
         level: Index,
-    ) -> Option<Hindrance> {
-        let rival = self.rivals.get_mut(id)?;
-        rival.is_asked = false;
-        let able_since = rival.able_since.take();
+    ) -> Option<Ineligible> {
+        let voter = self.others.get_mut(id)?;
+        voter.is_asked = false;
+        let eligible_since = voter.eligible_since.take();
         let report = report?;
-        let hindrance = match report {
-            Report { is_fit: false, .. } => Some(Hindrance::Unfit),
-            Report { applied, .. } if applied < level => Some(Hindrance::Behind),
-            Report { reaches_all: false, .. } => Some(Hindrance::CutOff),
-            Report { .. } => None,
+        let ineligible = match report {
+            RankReport { is_fit: false, .. } => Some(Ineligible::Unfit),
+            RankReport { applied, .. } if applied < level => Some(Ineligible::Behind),
+            RankReport { reaches_all: false, .. } => Some(Ineligible::CutOff),
+            RankReport { .. } => None,
         };
-        rival.able_since = hindrance.is_none().then(|| able_since.unwrap_or(self.now));
+        voter.eligible_since = ineligible.is_none().then(|| eligible_since.unwrap_or(self.now));
         // Most voters are behind for a moment after an election.
-        let is_lasting = rival.report.is_some() && able_since.is_none();
+        let is_lasting = voter.report.is_some() && eligible_since.is_none();
         let is_news = is_lasting && report.priority > own;
-        rival.report = Some((report, self.now));
-        if hindrance.is_none() || !is_news || rival.is_told {
+        voter.report = Some((report, self.now));
+        if ineligible.is_none() || !is_news || voter.is_logged {
             return None;
         }
-        rival.is_told = true;
-        hindrance
+        voter.is_logged = true;
+        ineligible
     }
 
     /// The voter that should lead instead of this node now.
     pub(in crate::node) fn successor(&self, own: u32) -> Option<&NodeId> {
-        let mut reports = self.rivals.values().filter_map(|rival| rival.report.as_ref());
+        let mut reports = self.others.values().filter_map(|voter| voter.report.as_ref());
         if reports.any(|(report, _)| report.has_stepped_down) {
             return None;
         }
         let steady = if own == 0 { STEADY_FOR_LAST_RESORT } else { STEADY };
-        let able = self.rivals.iter().filter_map(|(id, rival)| {
-            let (report, at) = rival.report.as_ref()?;
+        let able = self.others.iter().filter_map(|(id, voter)| {
+            let (report, at) = voter.report.as_ref()?;
             // One failure is usual: a restart.
-            let doublings = self.falls.get(id).map_or(0, |(count, _)| count - 1).min(DOUBLINGS_MAX);
-            let due = rival.able_since? + (steady << doublings);
+            let doublings = self.failures.get(id).map_or(0, |(count, _)| count - 1).min(DOUBLINGS_MAX);
+            let due = voter.eligible_since? + (steady << doublings);
             let is_fresh = self.now - at <= REPORT_AGE_MAX;
             (is_fresh && report.priority > own).then_some((report.priority, Reverse(due), id))
         });
@@ -225,7 +225,7 @@ impl Ranking {
 
     /// The priority of a voter as far as it is known, or 0 if it could take no writes.
     pub(in crate::node) fn rank(&self, id: &NodeId) -> u32 {
-        let report = self.rivals.get(id).and_then(|rival| rival.report.as_ref());
+        let report = self.others.get(id).and_then(|voter| voter.report.as_ref());
         report.map_or(PRIORITY_DEFAULT, |(it, _)| if it.is_fit { it.priority } else { 0 })
     }
 }
@@ -234,15 +234,15 @@ impl Ranking {
 mod tests {
     use super::*;
 
-    fn report(priority: u32) -> Report {
-        Report { priority, applied: 5, ..Report::OF_OLDER_RELEASE }
+    fn report(priority: u32) -> RankReport {
+        RankReport { priority, applied: 5, ..RankReport::OF_OLDER_RELEASE }
     }
 
     /// Leads for up to `timeouts`. Returns the successor and its time, and the number of questions.
     fn lead(
         ranking: &mut Ranking,
         own: u32,
-        voters: &[(&str, Report)],
+        voters: &[(&str, RankReport)],
         timeouts: u64,
     ) -> (Option<(String, u64)>, usize) {
         let voters: BTreeMap<NodeId, _> =
@@ -261,13 +261,13 @@ mod tests {
         (None, questions)
     }
 
-    fn choice(own: u32, voters: &[(&str, Report)]) -> Option<(String, u64)> {
+    fn choice(own: u32, voters: &[(&str, RankReport)]) -> Option<(String, u64)> {
         lead(&mut Ranking::default(), own, voters, 100).0
     }
 
     #[test]
     fn equal_voters_are_asked_once_and_never_take_over() {
-        let voters = [("a", report(1)), ("b", Report::OF_OLDER_RELEASE), ("c", report(0))];
+        let voters = [("a", report(1)), ("b", RankReport::OF_OLDER_RELEASE), ("c", report(0))];
         assert_eq!(lead(&mut Ranking::default(), 1, &voters, 1000), (None, 3));
         assert_eq!(choice(0, &[("a", report(0))]), None);
     }
@@ -275,11 +275,11 @@ mod tests {
     #[test]
     fn the_highest_voter_that_is_able_takes_over() {
         assert_eq!(choice(1, &[("a", report(3)), ("b", report(2))]), Some(("a".into(), 10)));
-        assert_eq!(choice(0, &[("a", Report::OF_OLDER_RELEASE)]), Some(("a".into(), 2)));
+        assert_eq!(choice(0, &[("a", RankReport::OF_OLDER_RELEASE)]), Some(("a".into(), 2)));
         for hindered in [
-            Report { is_fit: false, ..report(3) },
-            Report { applied: 4, ..report(3) },
-            Report { reaches_all: false, ..report(3) },
+            RankReport { is_fit: false, ..report(3) },
+            RankReport { applied: 4, ..report(3) },
+            RankReport { reaches_all: false, ..report(3) },
         ] {
             assert_eq!(choice(1, &[("a", hindered.clone())]), None);
             assert_eq!(choice(1, &[("a", hindered), ("b", report(2))]), Some(("b".into(), 10)));
@@ -305,13 +305,13 @@ mod tests {
             waited
         };
         assert_eq!([(); 9].map(|()| wait(&mut ranking)), [10, 10, 20, 40, 80, 160, 320, 640, 640]);
-        lead(&mut ranking, 1, &[], FALLS_KEPT / TIMEOUT);
+        lead(&mut ranking, 1, &[], FAILURES_KEPT / TIMEOUT);
         assert_eq!(wait(&mut ranking), 10);
     }
 
     #[test]
     fn a_stepdown_stands_for_one_successor_and_a_limited_time() {
-        let stepped_down = Report { has_stepped_down: true, ..report(1) };
+        let stepped_down = RankReport { has_stepped_down: true, ..report(1) };
         assert_eq!(choice(0, &[("a", stepped_down), ("b", report(2))]), None);
         let stepped_down = || {
             let mut ranking = Ranking::default();

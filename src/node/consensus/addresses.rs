@@ -10,16 +10,16 @@ use crate::node::cluster::membership::{Member, Membership};
 use crate::raft::NodeId;
 
 #[derive(Debug, Default)]
-pub(super) struct Moves(BTreeMap<NodeId, Move>);
+pub(super) struct AddressOverrides(BTreeMap<NodeId, AddressOverride>);
 
 /// An address override. It is valid only while the membership still lists `from`.
 #[derive(Debug, PartialEq, Eq)]
-struct Move {
+struct AddressOverride {
     from: String,
     to: String,
 }
 
-impl Moves {
+impl AddressOverrides {
     /// Records a member's address, and returns whether it changed.
     pub(super) fn note(&mut self, members: &Membership, id: &NodeId, address: &str) -> bool {
         self.0.retain(|id, known| members.find(id).is_some_and(|it| it.raft_address == known.from));
@@ -28,7 +28,7 @@ impl Moves {
             return false;
         }
         let (from, to) = (member.raft_address.clone(), address.to_owned());
-        self.0.insert(id.clone(), Move { from, to });
+        self.0.insert(id.clone(), AddressOverride { from, to });
         true
     }
 
@@ -55,16 +55,16 @@ mod tests {
             writes_pages: true,
         };
         let members = |address| Membership::alone("c".to_owned(), member(address));
-        let mut moves = Moves::default();
-        assert_eq!(moves.address_of(&member("old:2")), "old:2");
-        assert!(!moves.note(&members("old:2"), &"x/i".to_owned(), "new:2"), "a stranger");
+        let mut addresses = AddressOverrides::default();
+        assert_eq!(addresses.address_of(&member("old:2")), "old:2");
+        assert!(!addresses.note(&members("old:2"), &"x/i".to_owned(), "new:2"), "a stranger");
         let id = member("old:2").node_id();
-        assert!(!moves.note(&members("old:2"), &id, "old:2"), "it is there");
-        assert!(moves.note(&members("old:2"), &id, "new:2"));
-        assert!(!moves.note(&members("old:2"), &id, "new:2"), "again");
-        assert_eq!(moves.address_of(&member("old:2")), "new:2");
-        assert_eq!(moves.address_of(&member("newer:2")), "newer:2", "an entry is newer");
-        assert!(moves.note(&members("old:2"), &id, "old:2"), "it has gone back");
-        assert_eq!(moves.address_of(&member("old:2")), "old:2");
+        assert!(!addresses.note(&members("old:2"), &id, "old:2"), "it is there");
+        assert!(addresses.note(&members("old:2"), &id, "new:2"));
+        assert!(!addresses.note(&members("old:2"), &id, "new:2"), "again");
+        assert_eq!(addresses.address_of(&member("old:2")), "new:2");
+        assert_eq!(addresses.address_of(&member("newer:2")), "newer:2", "an entry is newer");
+        assert!(addresses.note(&members("old:2"), &id, "old:2"), "it has gone back");
+        assert_eq!(addresses.address_of(&member("old:2")), "old:2");
     }
 }

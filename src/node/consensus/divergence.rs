@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::db::lineage::{Lineage, TermRange};
 use crate::db::mark::Standing;
-use crate::node::board::{Board, Divergence};
+use crate::node::shared::{SharedState, Divergence};
 use crate::node::cluster::membership::id_of;
 use crate::node::settings::TICKS_PER_ELECTION;
 use crate::os;
@@ -27,7 +27,7 @@ struct IgnoredLeader {
 }
 
 pub(super) struct LeaderCheck {
-    board: Arc<Board>,
+    shared: Arc<SharedState>,
     tick: Duration,
     /// The last change that an earlier run has applied. The core knows only of the checkpoint.
     changed_before_start: EntryId,
@@ -35,8 +35,8 @@ pub(super) struct LeaderCheck {
 }
 
 impl LeaderCheck {
-    pub(super) fn new(board: Arc<Board>, tick: Duration, changed_before_start: EntryId) -> Self {
-        Self { board, tick, changed_before_start, ignored: None }
+    pub(super) fn new(shared: Arc<SharedState>, tick: Duration, changed_before_start: EntryId) -> Self {
+        Self { shared, tick, changed_before_start, ignored: None }
     }
 
     /// Whether to drop `message`. `snapshot` is the state of the database that comes with it.
@@ -45,7 +45,7 @@ impl LeaderCheck {
         core: &Core,
         from: &NodeId,
         message: &Message,
-        copy: Option<&Standing>,
+        snapshot: Option<&Standing>,
     ) -> bool {
         if !message.payload.is_from_leader() || message.term < core.term() {
             return false;
@@ -54,20 +54,20 @@ impl LeaderCheck {
         if let Some(ignored) = &self.ignored {
             if ignored.id == *from && ignored.term == message.term {
                 let has_majority = os::since(ignored.since) >= self.tick * CONFIRMED_AFTER_TICKS;
-                self.board.divergence.set(Some(Divergence { leader: leader(), has_majority }));
+                self.shared.divergence.set(Some(Divergence { leader: leader(), has_majority }));
                 return true;
             }
             self.stop_ignoring();
         }
-        let lacks_change = |copy| lacks_change(copy, &self.board, self.changed_before_start);
+        let lacks_change = |snapshot| lacks_change(snapshot, &self.shared, self.changed_before_start);
         if !core.lacks_committed(message, self.changed_before_start)
-            && !copy.is_some_and(lacks_change)
+            && !snapshot.is_some_and(lacks_change)
         {
             return false;
         }
         let divergence = Divergence { leader: leader(), has_majority: false };
         log::error!("{divergence}");
-        self.board.divergence.set(Some(divergence));
+        self.shared.divergence.set(Some(divergence));
         self.ignored =
             Some(IgnoredLeader { id: from.clone(), term: message.term, since: os::now() });
         true
@@ -76,20 +76,20 @@ impl LeaderCheck {
     /// Forgets the ignored leader, because it has a successor.
     pub(super) fn stop_ignoring(&mut self) {
         self.ignored = None;
-        self.board.divergence.set(None);
+        self.shared.divergence.set(None);
     }
 }
 
 /// Whether a database lacks the last change that this node has applied, in this run or
 /// before it. The leader's log no longer reaches back that far, so only the lineage tells.
-fn lacks_change(copy: &Standing, board: &Board, before_start: EntryId) -> bool {
-    let disk = board.writer.disk();
+fn lacks_change(snapshot: &Standing, shared: &SharedState, before_start: EntryId) -> bool {
+    let disk = shared.writer.disk();
     let applied = Lineage::split(&disk.membership).0.up_to(disk.changed).term_ranges.pop();
     let earlier = TermRange { term: before_start.term, id: 0, last: before_start.index };
-    let theirs = copy.lineage().term_ranges;
+    let theirs = snapshot.lineage().term_ranges;
     applied.into_iter().chain([earlier]).any(|own| {
-        let is_covered = (1..=copy.applied.index).contains(&own.last)
-            && theirs.first().map_or(copy.changed.index == 0, |oldest| oldest.term <= own.term);
-        is_covered && !theirs.iter().any(|stretch| stretch.has(&own))
+        let is_covered = (1..=snapshot.applied.index).contains(&own.last)
+            && theirs.first().map_or(snapshot.changed.index == 0, |oldest| oldest.term <= own.term);
+        is_covered && !theirs.iter().any(|term_range| term_range.has(&own))
     })
 }

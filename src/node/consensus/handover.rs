@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Sender;
 
 use super::Consensus;
-use super::changing::{Reply, answer};
-use crate::node::board::Inquiry;
+use super::reconfiguration::{ChangeReply, answer};
+use crate::node::shared::RankQuery;
 use crate::node::cluster::membership::{Member, id_of};
-use crate::node::cluster::ranking::{Ranking, Report};
+use crate::node::cluster::ranking::{Ranking, RankReport};
 use crate::node::requests::MemberError;
 use crate::node::settings::TICKS_PER_ELECTION;
 use crate::os;
@@ -42,14 +42,14 @@ const OFFER_PAUSES_MAX: u32 = 15;
 
 /// The state of a change of the leader.
 #[derive(Default)]
-pub(super) struct Yielding {
+pub(super) struct HandoverState {
     pub(super) ranking: Ranking,
     /// The caller that waits for a transfer.
-    reply: Option<Reply>,
+    reply: Option<ChangeReply>,
     /// The voters that its transfer has tried. Empty if it named one.
     tried: Vec<NodeId>,
     /// How far a hand-over by priority has come.
-    phase: Phase,
+    phase: HandoverPhase,
     /// This node has closed its request gate.
     is_closed: bool,
     /// Ticks since it was closed for this leader's demotion.
@@ -61,11 +61,11 @@ pub(super) struct Yielding {
 }
 
 #[derive(Default)]
-enum Phase {
+enum HandoverPhase {
     #[default]
     Idle,
     /// The requests that were running at the start must end first.
-    Marked,
+    AwaitingOldRequests,
     /// The request gate has been closed for this many ticks.
     Draining(u32),
     Transferring(NodeId),
@@ -83,139 +83,139 @@ struct SuccessorRank {
 impl Consensus {
     /// Asks the voters that are due, and takes the next step of a hand-over. Called on every tick.
     pub(super) fn follow_priorities(&mut self) {
-        let priority = self.board.priority();
+        let priority = self.shared.priority();
         self.core.set_reluctant(priority == 0);
-        self.yielding.ranking.tick();
-        self.yielding.demotion_ticks = self.yielding.demotion_ticks.map(|it| it.saturating_add(1));
-        self.inquire(priority);
-        let phase = std::mem::take(&mut self.yielding.phase);
-        if let Phase::Transferring(to) = phase {
+        self.handover.ranking.tick();
+        self.handover.demotion_ticks = self.handover.demotion_ticks.map(|it| it.saturating_add(1));
+        self.query_ranks(priority);
+        let phase = std::mem::take(&mut self.handover.phase);
+        if let HandoverPhase::Transferring(to) = phase {
             if self.core.is_transferring() {
-                self.yielding.phase = Phase::Transferring(to);
+                self.handover.phase = HandoverPhase::Transferring(to);
             } else if self.core.is_established() {
-                self.put_off(&to, "it has not taken over in time");
+                self.postpone(&to, "it has not taken over in time");
             }
-        } else if let Some(to) = self.yielding.ranking.successor(priority).cloned()
+        } else if let Some(to) = self.handover.ranking.successor(priority).cloned()
             && !self.core.is_transferring()
-            && !self.board.is_restoring()
+            && !self.shared.is_restoring()
         {
-            self.yielding.phase = self.approach(&phase, to);
+            self.handover.phase = self.next_phase(&phase, to);
         }
     }
 
-    fn inquire(&mut self, priority: u32) {
+    fn query_ranks(&mut self, priority: u32) {
         let (core, members) = (&self.core, &self.memberships.latest().members);
         let is_heard = |id: &&NodeId| {
             let silent = core.silent_ticks(id);
             core.is_established() && silent.is_some_and(|ticks| ticks < TICKS_PER_ELECTION)
         };
         let voters: Vec<_> = core.configuration().voters().iter().filter(is_heard).collect();
-        for (id, outranks) in self.yielding.ranking.review(priority, &voters) {
+        for (id, outranks) in self.handover.ranking.review(priority, &voters) {
             let others = core.configuration().members().filter(is_heard);
             let reached = others.filter(|other| outranks && **other != id);
             let reached = reached.map(|other| id_of(other).to_owned()).collect();
             let address = members.get(id_of(&id)).map(|member| member.raft_address.clone());
-            let inquiry = address.map(|address| Inquiry { id: id.clone(), address, reached });
-            if inquiry.is_none_or(|inquiry| self.board.inquiries.0.try_send(inquiry).is_err()) {
-                self.yielding.ranking.note_report(priority, &id, None, 0);
+            let query = address.map(|address| RankQuery { id: id.clone(), address, reached });
+            if query.is_none_or(|query| self.shared.rank_queue.0.try_send(query).is_err()) {
+                self.handover.ranking.note_report(priority, &id, None, 0);
             }
         }
     }
 
     /// Returns the phase that follows `phase` on the way to a transfer.
-    fn approach(&mut self, phase: &Phase, to: NodeId) -> Phase {
+    fn next_phase(&mut self, phase: &HandoverPhase, to: NodeId) -> HandoverPhase {
         let waited = match phase {
-            Phase::Idle | Phase::Transferring(_) => {
-                return if self.board.turnstile.mark() { Phase::Marked } else { Phase::Idle };
+            HandoverPhase::Idle | HandoverPhase::Transferring(_) => {
+                return if self.shared.request_gate.advance_generation() { HandoverPhase::AwaitingOldRequests } else { HandoverPhase::Idle };
             }
-            Phase::Marked if !self.board.turnstile.mark() => return Phase::Marked,
-            Phase::Marked => {
+            HandoverPhase::AwaitingOldRequests if !self.shared.request_gate.advance_generation() => return HandoverPhase::AwaitingOldRequests,
+            HandoverPhase::AwaitingOldRequests => {
                 self.hold_requests(CLOSED_TICKS_MAX);
                 0
             }
-            Phase::Draining(waited) => *waited,
+            HandoverPhase::Draining(waited) => *waited,
         };
         let is_quiet =
-            self.board.turnstile.is_empty() && self.core.commit() == self.core.last().index;
+            self.shared.request_gate.is_empty() && self.core.commit() == self.core.last().index;
         if is_quiet && self.core.transfer(&to).is_ok() {
             log::info!("node {} has a higher -raft-priority and is asked to lead", id_of(&to));
-            return Phase::Transferring(to);
+            return HandoverPhase::Transferring(to);
         }
         if waited < DRAIN_TICKS {
-            return Phase::Draining(waited + 1);
+            return HandoverPhase::Draining(waited + 1);
         }
-        self.put_off(&to, "a write or a transaction is still running here");
-        Phase::Idle
+        self.postpone(&to, "a write or a transaction is still running here");
+        HandoverPhase::Idle
     }
 
     /// Holds new requests back. Returns whether the running ones have ended or had their time.
     pub(super) fn drain_for_demotion(&mut self) -> bool {
-        if self.yielding.demotion_ticks.is_none() {
+        if self.handover.demotion_ticks.is_none() {
             self.hold_requests(CLOSED_TICKS_MAX);
         }
-        *self.yielding.demotion_ticks.get_or_insert(0) >= DRAIN_TICKS
-            || self.board.turnstile.is_empty()
+        *self.handover.demotion_ticks.get_or_insert(0) >= DRAIN_TICKS
+            || self.shared.request_gate.is_empty()
     }
 
-    fn put_off(&mut self, to: &NodeId, why: &str) {
+    fn postpone(&mut self, to: &NodeId, why: &str) {
         log::info!("the hand-over to node {} is put off: {why}", id_of(to));
-        self.yielding.ranking.note_fall(to);
+        self.handover.ranking.note_failure(to);
     }
 
     /// Makes new requests wait until a leader is known, for `ticks` at most.
     pub(super) fn hold_requests(&mut self, ticks: u32) {
-        self.board.turnstile.close(self.tick * ticks);
-        self.yielding.is_closed = true;
+        self.shared.request_gate.close(self.tick * ticks);
+        self.handover.is_closed = true;
     }
 
     /// Notes the leader that was just published, and lets waiting requests go to it.
     pub(super) fn note_leader(&mut self) {
         if !self.core.is_leader() {
-            self.yielding.phase = Phase::Idle;
+            self.handover.phase = HandoverPhase::Idle;
         }
         if !self.is_demoting_itself() {
-            self.yielding.demotion_ticks = None;
+            self.handover.demotion_ticks = None;
         }
         if self.core.is_leader() && !self.core.is_established() {
             return;
         }
         let Some(leader) = self.core.leader() else { return };
-        self.yielding.ranking.note_leader(leader);
-        if matches!(self.yielding.phase, Phase::Idle | Phase::Marked)
-            && self.yielding.demotion_ticks.is_none()
-            && std::mem::take(&mut self.yielding.is_closed)
+        self.handover.ranking.note_leader(leader);
+        if matches!(self.handover.phase, HandoverPhase::Idle | HandoverPhase::AwaitingOldRequests)
+            && self.handover.demotion_ticks.is_none()
+            && std::mem::take(&mut self.handover.is_closed)
         {
-            self.board.turnstile.open();
+            self.shared.request_gate.open();
         }
     }
 
     /// Replies with this node's report. The caller finds out whom it reaches.
-    pub(super) fn report(&self, reply: &Sender<Report>) {
-        let is_busy = self.board.is_restoring() || self.board.is_stopping();
-        let report = Report {
-            priority: self.board.priority(),
+    pub(super) fn report(&self, reply: &Sender<RankReport>) {
+        let is_busy = self.shared.is_restoring() || self.shared.is_stopping();
+        let report = RankReport {
+            priority: self.shared.priority(),
             is_fit: !self.core.is_unfit() && !is_busy,
-            applied: self.board.writer.applied(),
-            has_stepped_down: self.yielding.ranking.has_stepped_down(),
+            applied: self.shared.writer.applied(),
+            has_stepped_down: self.handover.ranking.has_stepped_down(),
             reaches_all: true,
         };
         // The caller may have stopped waiting.
         reply.try_send(report).ok();
     }
 
-    pub(super) fn note_report(&mut self, from: &NodeId, mut report: Option<Report>) {
+    pub(super) fn note_report(&mut self, from: &NodeId, mut report: Option<RankReport>) {
         // An older release does not say what it has applied.
         if let Some(report) = &mut report {
             report.applied = report.applied.min(self.core.matched(from).unwrap_or(0));
         }
-        let (own, level) = (self.board.priority(), self.level());
-        if let Some(why) = self.yielding.ranking.note_report(own, from, report, level) {
+        let (own, level) = (self.shared.priority(), self.catch_up_index());
+        if let Some(why) = self.handover.ranking.note_report(own, from, report, level) {
             log::info!("node {} has a higher -raft-priority, but {why}", id_of(from));
         }
     }
 
     /// Transfers leadership to the named node, or to the most suitable voter.
-    pub(super) fn hand_over(&mut self, name: Option<&str>, reply: Reply) {
+    pub(super) fn hand_over(&mut self, name: Option<&str>, reply: ChangeReply) {
         let result = self.choose_successor(name).and_then(|to| {
             self.core.transfer(&to).map(|()| to).map_err(|refusal| match refusal {
                 Refusal::NotLeader => MemberError::NotLeader,
@@ -229,9 +229,9 @@ impl Consensus {
         });
         match result {
             Ok(to) => {
-                self.yielding.tried = if name.is_none() { vec![to] } else { Vec::new() };
-                self.yielding.reply = Some(reply);
-                self.yielding.ranking.set_stepping_down(true);
+                self.handover.tried = if name.is_none() { vec![to] } else { Vec::new() };
+                self.handover.reply = Some(reply);
+                self.handover.ranking.set_stepping_down(true);
             }
             Err(error) => answer(Some(reply), Err(error)),
         }
@@ -239,7 +239,7 @@ impl Consensus {
 
     /// Another voter to try if the chosen one is dead. It looked alive if it had only just died.
     fn next_successor(&self) -> Option<NodeId> {
-        let tried = &self.yielding.tried;
+        let tried = &self.handover.tried;
         if self.responds(tried.last()?) {
             return None;
         }
@@ -270,7 +270,7 @@ impl Consensus {
             candidates.retain(|id| self.responds(id));
         }
         let best = candidates.into_iter().max_by_key(|id| SuccessorRank {
-            priority: self.is_level(id).then(|| self.yielding.ranking.rank(id)),
+            priority: self.has_caught_up(id).then(|| self.handover.ranking.rank(id)),
             matched: self.core.matched(id).unwrap_or(0),
             silent_ticks: Reverse(self.core.silent_ticks(id).unwrap_or(u32::MAX)),
         });
@@ -281,17 +281,17 @@ impl Consensus {
     pub(super) fn finish_transfer(&mut self) {
         let is_leader = self.core.is_leader();
         if !self.core.is_transferring()
-            && let Some(reply) = self.yielding.reply.take()
+            && let Some(reply) = self.handover.reply.take()
         {
             if let Some(next) = self.next_successor()
                 && self.core.transfer(&next).is_ok()
             {
-                self.yielding.tried.push(next);
-                self.yielding.reply = Some(reply);
+                self.handover.tried.push(next);
+                self.handover.reply = Some(reply);
                 return;
             }
             if is_leader {
-                self.yielding.ranking.set_stepping_down(false);
+                self.handover.ranking.set_stepping_down(false);
             }
             let result = Err(MemberError::late_hand_over());
             answer(Some(reply), if is_leader { result } else { Ok(()) });
@@ -300,20 +300,20 @@ impl Consensus {
 
     /// Gives up leadership if the disk stalls, entries cannot be applied or the node is otherwise
     /// unfit. If it is re-elected because the others are no better, it tries again later.
-    pub(super) fn leave_bad_disk(&mut self) {
-        let sync_time = self.board.writer.sync_time();
+    pub(super) fn step_down_if_unfit(&mut self) {
+        let sync_time = self.shared.writer.sync_time();
         let ticks = sync_time.as_micros().div_ceil(self.tick.as_micros().max(1));
         self.core.set_disk_ticks(u32::try_from(ticks).unwrap_or(u32::MAX));
         let limit = (self.tick * TICKS_PER_ELECTION).max(SYNCS_TO_STALL * sync_time);
-        let stalled = self.board.writer.syncing_for() > limit;
-        let fault = self.board.writer.fault.get().map(|fault| fault.to_string());
-        let fault = fault.or_else(|| self.board.damage());
-        let is_short = self.board.writer.room().is_short;
-        let is_exchanging = self.state.awaits_copy;
-        let clock = self.board.clock.get();
+        let stalled = self.shared.writer.syncing_for() > limit;
+        let fault = self.shared.writer.fault.get().map(|fault| fault.to_string());
+        let fault = fault.or_else(|| self.shared.damage());
+        let is_short = self.shared.writer.disk_space().is_short;
+        let is_exchanging = self.state.awaits_snapshot;
+        let clock = self.shared.clock.get();
         let wrong_clock = clock.and_then(|reading| reading.fault());
-        let is_timeless = clock.is_none() || wrong_clock.is_some();
-        self.core.set_unfit(stalled || fault.is_some() || is_short || is_exchanging || is_timeless);
+        let is_clock_unreliable = clock.is_none() || wrong_clock.is_some();
+        self.core.set_unfit(stalled || fault.is_some() || is_short || is_exchanging || is_clock_unreliable);
         if let Some(why) = &wrong_clock
             && !stalled
             && fault.is_none()
@@ -326,9 +326,9 @@ impl Consensus {
         if is_short && !stalled && fault.is_none() {
             return self.offer_leadership("there is no room on the disk");
         }
-        self.yielding.offers = 0;
+        self.handover.offers = 0;
         let has_others = self.core.configuration().voters().len() > 1;
-        let is_due = self.yielding.left_at.is_none_or(|at| os::since(at) >= LEAVE_AGAIN_AFTER);
+        let is_due = self.handover.left_at.is_none_or(|at| os::since(at) >= LEAVE_AGAIN_AFTER);
         if !self.core.is_leader() || !has_others || !is_due {
             return;
         }
@@ -338,7 +338,7 @@ impl Consensus {
             None => return,
         };
         log::error!("another node should lead: {why}");
-        self.yielding.left_at = Some(os::now());
+        self.handover.left_at = Some(os::now());
         self.core.step_down();
     }
 
@@ -347,17 +347,17 @@ impl Consensus {
     /// others may be in the same trouble, and a successor may have to catch up first.
     fn offer_leadership(&mut self, why: &str) {
         let own = self.own.node_id();
-        let pause = OFFER_AGAIN_AFTER * self.yielding.offers.min(OFFER_PAUSES_MAX);
-        let is_due = self.yielding.left_at.is_none_or(|at| os::since(at) >= pause);
+        let pause = OFFER_AGAIN_AFTER * self.handover.offers.min(OFFER_PAUSES_MAX);
+        let is_due = self.handover.left_at.is_none_or(|at| os::since(at) >= pause);
         if !self.core.is_leader() || !is_due {
             return;
         }
         let voters = self.core.configuration().voters().iter().filter(|id| **id != own);
         let live: Vec<NodeId> = voters.filter(|id| self.responds(id)).cloned().collect();
-        let at = usize::try_from(self.yielding.offers).unwrap_or(0) % live.len().max(1);
+        let at = usize::try_from(self.handover.offers).unwrap_or(0) % live.len().max(1);
         let Some(to) = live.get(at) else { return };
-        self.yielding.left_at = Some(os::now());
-        self.yielding.offers += 1;
+        self.handover.left_at = Some(os::now());
+        self.handover.offers += 1;
         if self.core.transfer(to).is_ok() {
             log::warn!("{why}: {to} is asked to lead");
         }

@@ -6,13 +6,13 @@
 //! lacks committed entries) and `driver` (when ticks run).
 
 mod addresses;
-mod changing;
+mod reconfiguration;
 mod divergence;
 mod handover;
 mod peers;
 mod proposing;
 mod tracking;
-mod turns;
+mod driver;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -20,16 +20,16 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender};
 
-use self::changing::Changes;
+use self::reconfiguration::ChangeQueue;
 use self::divergence::LeaderCheck;
-use self::handover::Yielding;
-use self::peers::Peers;
-use self::proposing::Placed;
-use self::tracking::{Harmless, Memberships};
-use super::board::Board;
+use self::handover::HandoverState;
+use self::peers::PeerTracker;
+use self::proposing::AcceptedEntry;
+use self::tracking::{ReadOnlyTail, Memberships};
+use super::shared::SharedState;
 use super::cluster::membership::{Member, id_of};
-use super::directory::Directory;
-use super::messages::{Append, Event, Order, Wires};
+use super::directory::DataDirectory;
+use super::messages::{AppendBatch, ConsensusEvent, WriterOrder, NodeChannels};
 use super::requests::{AnswerReceiver, ProposeError};
 use super::settings::{Settings, TICKS_PER_ELECTION, TICKS_PER_HEARTBEAT};
 use crate::os;
@@ -37,7 +37,7 @@ use crate::raft::{Core, Index, NodeId, Ready, Role, Start, Term};
 use crate::stats::{self, Stat};
 use crate::transport::{Outbound, Own};
 
-pub(super) use turns::{EventSender, Turns};
+pub(super) use driver::{EventSender, ConsensusDriver};
 
 /// Ticks between losing leadership and failing the waiting callers. The next leader usually commits
 /// their writes sooner, and then they get a normal response.
@@ -45,9 +45,9 @@ const GIVE_UP_TICKS: u32 = 20;
 
 pub(super) struct Consensus {
     core: Core,
-    events: Receiver<Event>,
-    writer: Sender<Order>,
-    board: Arc<Board>,
+    events: Receiver<ConsensusEvent>,
+    writer: Sender<WriterOrder>,
+    shared: Arc<SharedState>,
     memberships: Memberships,
     /// This node as configured at startup. The membership may have older addresses.
     own: Member,
@@ -61,39 +61,39 @@ pub(super) struct Consensus {
     /// What this node shares with its transport.
     transport: Arc<Own>,
     links: Box<dyn Outbound>,
-    peers: Peers,
+    peers: PeerTracker,
     leader_check: LeaderCheck,
-    changes: Changes,
-    yielding: Yielding,
-    state: BetweenTurns,
+    changes: ChangeQueue,
+    handover: HandoverState,
+    state: WorkingState,
 }
 
 /// Working state kept between turns.
 #[derive(Default)]
-struct BetweenTurns {
+struct WorkingState {
     reads: BTreeMap<u64, Sender<Index>>,
     next_read: u64,
-    harmless: Harmless,
+    read_only_tail: ReadOnlyTail,
     /// Bodies of the entries that the core has accepted and will list in its next `Ready`, in
     /// order.
-    placed: VecDeque<Placed>,
+    accepted: VecDeque<AcceptedEntry>,
     /// Index of the last entry that `propose_flags` proposed.
-    introduced_at: Option<Index>,
+    flags_proposed_at: Option<Index>,
     /// Receives the outcome of the request that `propose_flags` submitted.
-    introduction: Option<AnswerReceiver>,
+    flags_answer: Option<AnswerReceiver>,
     /// When to fail the waiting callers after leadership was lost.
     gives_up_at: Option<Instant>,
     /// The `commit`, `commit_once_durable` and `failures` last sent to the writer.
-    said: (Index, Index, u64),
+    sent_to_writer: (Index, Index, u64),
     /// This node was the leader at the last `Ready`.
     has_led: bool,
     /// `ConsensusEvent::Stop` was received.
-    is_over: bool,
+    is_stopped: bool,
     /// The consensus thread has started the links.
     is_running: bool,
     /// A repair waits for the leader's database. Nothing is applied meanwhile.
-    awaits_copy: bool,
-    published: Option<Published>,
+    awaits_snapshot: bool,
+    published: Option<LastPublished>,
     ticks: Ticks,
 }
 
@@ -110,7 +110,7 @@ struct Ticks {
 
 /// The values last published in the shared state.
 #[derive(Clone, PartialEq, Eq)]
-struct Published {
+struct LastPublished {
     term: Term,
     last: Index,
     commit: Index,
@@ -123,103 +123,103 @@ struct Published {
 
 impl Consensus {
     fn new(
-        directory: &mut Directory,
+        directory: &mut DataDirectory,
         settings: &Settings,
-        wires: &Wires,
-        events: Receiver<Event>,
+        channels: &NodeChannels,
+        events: Receiver<ConsensusEvent>,
         (transport, links): (Arc<Own>, Box<dyn Outbound>),
     ) -> Self {
         let core = core_of(directory);
         let standing = directory.machine.standing();
         // Entries that are not applied yet may change the setting.
         let enforces = standing.settings.foreign_keys && standing.applied == directory.log.last();
-        wires.board.follow_time(if directory.clock > 0 { directory.clock } else { standing.clock });
+        channels.shared.follow_time(if directory.clock > 0 { directory.clock } else { standing.clock });
         Self {
             core,
             events,
-            writer: wires.orders.clone(),
-            board: Arc::clone(&wires.board),
+            writer: channels.orders.clone(),
+            shared: Arc::clone(&channels.shared),
             seed: os::random_u64(),
             tick: settings.tick(),
             memberships: Memberships::new(std::mem::take(&mut directory.memberships)),
             own: settings.own_member(&directory.identity),
             transport,
             links,
-            peers: Peers::default(),
+            peers: PeerTracker::default(),
             leader_check: LeaderCheck::new(
-                Arc::clone(&wires.board),
+                Arc::clone(&channels.shared),
                 settings.tick(),
                 directory.changed,
             ),
-            changes: Changes::new(settings),
+            changes: ChangeQueue::new(settings),
             owes_members: directory.owes_members,
             wants_foreign_keys: settings.foreign_keys && !enforces,
-            yielding: Yielding::default(),
-            state: BetweenTurns::default(),
+            handover: HandoverState::default(),
+            state: WorkingState::default(),
         }
     }
 
     fn on_tick(&mut self) {
-        self.core.saved(self.board.writer.saved());
-        if self.board.successor.get().is_some() {
+        self.core.saved(self.shared.writer.saved());
+        if self.shared.successor.get().is_some() {
             self.core.set_removed(true);
         }
-        self.leave_bad_disk();
+        self.step_down_if_unfit();
         self.core.tick();
-        self.poll_introduction();
-        self.introduce();
+        self.poll_flags_answer();
+        self.propose_flags();
         self.check_peers();
         self.changes.tick();
-        self.go_on_with_changes();
+        self.advance_changes();
         self.follow_priorities();
         if self.state.gives_up_at.is_some_and(|at| os::now() >= at) {
             self.state.gives_up_at = None;
-            self.order(Order::GiveUp);
+            self.order(WriterOrder::GiveUp);
         }
     }
 
-    fn step(&mut self, event: Event) {
-        self.stir(&event);
-        self.core.saved(self.board.writer.saved());
+    fn step(&mut self, event: ConsensusEvent) {
+        self.wake_for(&event);
+        self.core.saved(self.shared.writer.saved());
         match event {
-            Event::Propose(proposal) => self.propose(proposal),
-            Event::Place(proposal) => self.propose_as_is(proposal),
-            Event::Read { reply } => {
+            ConsensusEvent::Propose(proposal) => self.propose(proposal),
+            ConsensusEvent::ProposeAsIs(proposal) => self.propose_as_is(proposal),
+            ConsensusEvent::Read { reply } => {
                 self.state.next_read += 1;
                 self.state.reads.insert(self.state.next_read, reply);
                 self.core.read(self.state.next_read);
             }
-            Event::AppendFailed { last } => self.take_back(last),
-            Event::BodyMissed => self.peers.end_append_requests(),
-            Event::Compacted { start } => self.core.compacted_to(start),
-            Event::Message(arrival) => self.receive(arrival),
-            Event::Copy { from, term, copy, reply } => {
-                self.receive_copy(&from, term, copy, reply);
+            ConsensusEvent::AppendFailed { last } => self.on_append_failed(last),
+            ConsensusEvent::BodyMissed => self.peers.end_append_requests(),
+            ConsensusEvent::Compacted { start } => self.core.compacted_to(start),
+            ConsensusEvent::Message(arrival) => self.receive(arrival),
+            ConsensusEvent::LeaderSnapshot { from, term, snapshot, reply } => {
+                self.receive_snapshot(&from, term, snapshot, reply);
                 // There is one slot for a snapshot, and the next event may bring another.
                 self.process_ready();
             }
-            Event::AppendEnded { to } => self.core.not_delivered(&to),
-            Event::CopyEnded { to, sent } => self.core.snapshot_ended(&to, sent),
-            Event::Unreachable { from, is_refused } => self.lost_sight_of(&from, is_refused),
-            Event::Removed { index } => self.removed(index),
-            Event::HandBody { sha256, reply } => self.hand_body(sha256, reply),
-            Event::KeepBody { sha256 } => self.keep_body(&sha256),
-            Event::BodyHeld { by, sha256 } => self.body_held(by, &sha256),
-            Event::Pulse { reply } => drop(reply.try_send(())),
-            Event::Peers { reply } => self.show_peers(&reply),
-            Event::Met { id, address } => self.met(&id, &address),
-            Event::Change { request, reply } => self.change(request, reply),
-            Event::Found { membership, reply } => self.found(membership, &reply),
-            Event::AwaitCopy { is_awaited } => self.state.awaits_copy = is_awaited,
-            Event::SendBody { to, sha256 } => drop(self.links.hand_body(&to, &sha256)),
-            Event::SendCopy { to, reply } => self.send_copy(&to, &reply),
-            Event::SetClockBack { reply } => self.set_clock_back(&reply),
-            Event::StepDown { to, reply } => self.hand_over(to.as_deref(), reply),
-            Event::Report { reply } => self.report(&reply),
-            Event::Reported { from, report } => self.note_report(&from, report),
-            Event::Restarted { id } => self.yielding.ranking.forget(&id),
+            ConsensusEvent::AppendEnded { to } => self.core.not_delivered(&to),
+            ConsensusEvent::SnapshotEnded { to, sent } => self.core.snapshot_ended(&to, sent),
+            ConsensusEvent::Unreachable { from, is_refused } => self.on_unreachable(&from, is_refused),
+            ConsensusEvent::Removed { index } => self.removed(index),
+            ConsensusEvent::ReplicateBody { sha256, reply } => self.replicate_body(sha256, reply),
+            ConsensusEvent::WithdrawBody { sha256 } => self.withdraw_body(&sha256),
+            ConsensusEvent::BodyHeld { by, sha256 } => self.body_held(by, &sha256),
+            ConsensusEvent::Ping { reply } => drop(reply.try_send(())),
+            ConsensusEvent::Peers { reply } => self.show_peers(&reply),
+            ConsensusEvent::AddressAnnounced { id, address } => self.note_address(&id, &address),
+            ConsensusEvent::Change { request, reply } => self.change(request, reply),
+            ConsensusEvent::Bootstrap { membership, reply } => self.bootstrap(membership, &reply),
+            ConsensusEvent::AwaitSnapshot { is_awaited } => self.state.awaits_snapshot = is_awaited,
+            ConsensusEvent::SendBody { to, sha256 } => drop(self.links.hand_body(&to, &sha256)),
+            ConsensusEvent::SendSnapshot { to, reply } => self.send_snapshot(&to, &reply),
+            ConsensusEvent::SetClockBack { reply } => self.set_clock_back(&reply),
+            ConsensusEvent::StepDown { to, reply } => self.hand_over(to.as_deref(), reply),
+            ConsensusEvent::Report { reply } => self.report(&reply),
+            ConsensusEvent::Reported { from, report } => self.note_report(&from, report),
+            ConsensusEvent::Restarted { id } => self.handover.ranking.forget(&id),
             // Sync progress was already read above.
-            Event::Saved | Event::Stop => {}
+            ConsensusEvent::Saved | ConsensusEvent::Stop => {}
         }
     }
 
@@ -231,20 +231,20 @@ impl Consensus {
             self.state.published.as_ref().is_some_and(|published| published.is_leading);
         if is_leading && !was_leading {
             self.leader_check.stop_ignoring();
-            self.board.set_inherited(self.core.commit());
+            self.shared.set_inherited(self.core.commit());
             // Publish first, because the writer accepts requests only on a leader.
             self.publish_state(is_leading);
-            self.introduce();
+            self.propose_flags();
             self.carry_out_all();
         }
         match self.peers.forget_arrivals() {
-            Some(copy) if self.state.awaits_copy => self.order(Order::Repair(copy)),
-            Some(copy) => self.order(Order::Discard(copy.file)),
+            Some(snapshot) if self.state.awaits_snapshot => self.order(WriterOrder::Repair(snapshot)),
+            Some(snapshot) => self.order(WriterOrder::Discard(snapshot.file)),
             None => {}
         }
         self.finish_changes();
         self.finish_transfer();
-        let seen = Published {
+        let seen = LastPublished {
             term: self.core.term(),
             last: self.core.last().index,
             commit: self.core.commit(),
@@ -267,7 +267,7 @@ impl Consensus {
             self.carry_out(ready);
         }
         // What is left was accepted in the turn in which the leadership was lost.
-        self.refuse_placed(0, &ProposeError::NotLeader);
+        self.refuse_accepted(0, &ProposeError::NotLeader);
     }
 
     fn carry_out(&mut self, ready: Ready) {
@@ -275,16 +275,16 @@ impl Consensus {
             // Suspend before the log is truncated, or the links could send the replacing entries.
             self.links.suspend();
             // The callers see their channels close.
-            self.peers.handing.clear();
+            self.peers.body_transfers.clear();
             // An uncommitted entry for the flags may be lost, so repeat it when this node next
             // leads.
-            self.state.introduced_at.take_if(|index| *index > self.core.commit());
+            self.state.flags_proposed_at.take_if(|index| *index > self.core.commit());
         }
         self.state.has_led = self.core.is_leader();
         for (name, index) in ready.reads {
             if let Some(reply) = self.state.reads.remove(&name) {
                 // The caller may have timed out.
-                reply.try_send(self.state.harmless.before(index)).ok();
+                reply.try_send(self.state.read_only_tail.before(index)).ok();
             }
         }
         for name in ready.reads_refused {
@@ -295,7 +295,7 @@ impl Consensus {
         let entries: Vec<_> =
             ready.entries.into_iter().map(|(id, kind)| self.entry(id, kind)).collect();
         self.note_members(&entries);
-        let append = Append {
+        let append = AppendBatch {
             number: ready.number,
             failures: ready.failures,
             hard_state: ready.hard_state,
@@ -304,10 +304,10 @@ impl Consensus {
             commit: ready.commit,
             commit_once_durable: ready.commit_once_durable,
         };
-        let said = (append.commit, append.commit_once_durable, append.failures);
-        if append.number > 0 || said != self.state.said {
-            self.state.said = said;
-            self.order(Order::Append(append));
+        let sent_to_writer = (append.commit, append.commit_once_durable, append.failures);
+        if append.number > 0 || sent_to_writer != self.state.sent_to_writer {
+            self.state.sent_to_writer = sent_to_writer;
+            self.order(WriterOrder::AppendBatch(append));
         }
         for (to, message) in ready.messages {
             self.send(&to, message);
@@ -321,7 +321,7 @@ impl Consensus {
     }
 
     /// Sends an order to the writer, which outlives this thread unless it exits the process.
-    fn order(&self, order: Order) {
+    fn order(&self, order: WriterOrder) {
         drop(self.writer.send(order));
     }
 
@@ -330,7 +330,7 @@ impl Consensus {
         self.core.silent_ticks(id).is_some_and(|silent| silent < ticks)
     }
 
-    fn announce(&mut self, seen: &Published, was_leading: bool) {
+    fn announce(&mut self, seen: &LastPublished, was_leading: bool) {
         if let Some(published) = &self.state.published
             && published.leader != seen.leader
             && seen.leader.is_some()
@@ -368,13 +368,13 @@ impl Consensus {
             Role::Leader { .. } => "Leader",
         };
         if is_leading {
-            self.board.set_catch_up_to(self.core.commit());
+            self.shared.set_catch_up_to(self.core.commit());
         }
         let latest = self.memberships.latest();
         // Do not report this node as leader until it knows the commit index.
         let leader = if self.core.is_leader() && !is_leading { None } else { self.core.leader() };
         let leader = leader.map(|node| id_of(node).to_owned());
-        self.board.consensus.update_raft(is_leading, |view| {
+        self.shared.consensus.update_raft(is_leading, |view| {
             view.role = role;
             view.is_in_doubt = self.core.is_in_doubt();
             view.term = self.core.term();
@@ -389,7 +389,7 @@ impl Consensus {
     }
 }
 
-fn core_of(directory: &mut Directory) -> Core {
+fn core_of(directory: &mut DataDirectory) -> Core {
     Core::new(Start {
         id: directory.identity.node_id(),
         hard_state: directory.log.hard_state().clone(),

@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Sender;
 
 use super::Consensus;
-use crate::node::board::Needs;
+use crate::node::shared::ReplicationState;
 use crate::node::clocks::is_due;
 use crate::node::cluster::membership::{Membership, id_of};
-use crate::node::copying::Seen;
-use crate::node::messages::{Arrival, Copy, Order};
-use crate::node::scrub::error::Declined;
+use crate::node::snapshot_transfers::ReceiverState;
+use crate::node::messages::{IncomingMessage, LeaderSnapshot, WriterOrder};
+use crate::node::scrub::error::RepairRefusal;
 use crate::node::settings::{TICKS_PER_ELECTION, TICKS_TO_MISS_REST};
 use crate::node::status::PeerStatus;
 use crate::raft::{Append, EntryId, Index, Message, NodeId, Payload, Term};
@@ -40,10 +40,10 @@ const LIVE_TICKS: u32 = 200;
 const ANSWERS_MAX: Duration = Duration::from_secs(10);
 
 /// Interval between log lines about impossible messages, so that a bad peer cannot fill the disk.
-const DOUBT_AGAIN_AFTER: Duration = Duration::from_mins(1);
+const LOG_IMPOSSIBLE_EVERY: Duration = Duration::from_mins(1);
 
 /// Interval between log lines about a member that lost acknowledged entries.
-const FORGETFUL_AGAIN_AFTER: Duration = Duration::from_mins(1);
+const LOG_LOSS_EVERY: Duration = Duration::from_mins(1);
 
 /// Minimum wait for the remaining responsive members once a majority holds a body.
 const STRAGGLERS_WAIT_MIN: Duration = Duration::from_secs(1);
@@ -53,7 +53,7 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_mins(3);
 
 /// The consensus thread's state about its peers.
 #[derive(Default)]
-pub(super) struct Peers {
+pub(super) struct PeerTracker {
     /// The newest entries, without gaps, ending with the log's last.
     recent: VecDeque<Entry>,
     recent_bytes: usize,
@@ -61,15 +61,15 @@ pub(super) struct Peers {
     slots: BTreeMap<(NodeId, bool), Sender<Message>>,
     /// Bodies of the entries received since the last `process_ready`.
     arrived: BTreeMap<EntryId, Arc<[u8]>>,
-    copy: Option<Copy>,
-    pub(super) handing: BTreeMap<String, Handing>,
+    snapshot: Option<LeaderSnapshot>,
+    pub(super) body_transfers: BTreeMap<String, BodyTransfer>,
     /// When an impossible message was last logged.
-    doubted_at: Option<Instant>,
+    impossible_logged_at: Option<Instant>,
     /// When a member's loss of entries was last logged.
-    forgetful_at: Option<Instant>,
+    loss_logged_at: Option<Instant>,
 }
 
-impl Peers {
+impl PeerTracker {
     /// Ends the open append requests without a reply, so that the leader retries at once. After a
     /// full disk they stay open instead, which slows the retries down.
     pub(super) fn end_append_requests(&mut self) {
@@ -82,9 +82,9 @@ impl Peers {
     }
 
     /// Drops the received entries that the core did not take, and returns any unused snapshot.
-    pub(super) fn forget_arrivals(&mut self) -> Option<Copy> {
+    pub(super) fn forget_arrivals(&mut self) -> Option<LeaderSnapshot> {
         self.arrived.clear();
-        self.copy.take()
+        self.snapshot.take()
     }
 
     pub(super) fn keep_recent(&mut self, entry: &Entry, durable: Index) {
@@ -123,13 +123,13 @@ impl Peers {
 
 impl Consensus {
     /// Passes a peer's message to the core.
-    pub(super) fn receive(&mut self, arrival: Arrival) {
-        let Arrival { from, message, entries, reply } = arrival;
+    pub(super) fn receive(&mut self, incoming: IncomingMessage) {
+        let IncomingMessage { from, message, entries, reply } = incoming;
         if self.leader_check.ignores(&self.core, &from, &message, None) {
             return;
         }
         if self.core.is_impossible(&from, &message) {
-            self.doubt(&from);
+            self.report_impossible(&from);
             return;
         }
         let is_append = matches!(message.payload, Payload::Append { .. });
@@ -149,13 +149,13 @@ impl Consensus {
         if is_transfer && self.core.leader().is_none() {
             self.hold_requests(TICKS_PER_ELECTION);
         }
-        self.heard(&from, commit, is_append);
+        self.note_leader_contact(&from, commit, is_append);
     }
 
     /// Reports a dropped message that contradicts the committed log or the known leader.
-    fn doubt(&mut self, from: &NodeId) {
+    fn report_impossible(&mut self, from: &NodeId) {
         stats::add(Stat::TransportRefused, 1);
-        if is_due(&mut self.peers.doubted_at, DOUBT_AGAIN_AFTER) {
+        if is_due(&mut self.peers.impossible_logged_at, LOG_IMPOSSIBLE_EVERY) {
             log::error!(
                 "{from} sent a message that contradicts this cluster's state and is not believed: \
                  it is an impostor (set -cluster-secret), or its data directory was restored by \
@@ -165,47 +165,47 @@ impl Consensus {
     }
 
     /// Passes a leader's snapshot to the core.
-    pub(super) fn receive_copy(
+    pub(super) fn receive_snapshot(
         &mut self,
         from: &NodeId,
         term: Term,
-        copy: Copy,
+        snapshot: LeaderSnapshot,
         reply: Sender<Message>,
     ) {
-        let last = copy.standing.applied;
-        let Some(members) = Membership::decode(copy.standing.membership.as_bytes()) else {
+        let last = snapshot.standing.applied;
+        let Some(members) = Membership::decode(snapshot.standing.membership.as_bytes()) else {
             log::error!("{from} has sent a database without members: it is of another version");
-            self.order(Order::Discard(copy.file));
+            self.order(WriterOrder::Discard(snapshot.file));
             return;
         };
         let configuration = members.after(self.memberships.latest(), last.term).configuration();
         let message = Message { term, payload: Payload::Snapshot { last, configuration } };
-        if self.leader_check.ignores(&self.core, from, &message, Some(&copy.standing)) {
-            self.order(Order::Discard(copy.file));
+        if self.leader_check.ignores(&self.core, from, &message, Some(&snapshot.standing)) {
+            self.order(WriterOrder::Discard(snapshot.file));
             return;
         }
         if self.core.is_impossible(from, &message) {
-            self.doubt(from);
-            self.order(Order::Discard(copy.file));
+            self.report_impossible(from);
+            self.order(WriterOrder::Discard(snapshot.file));
             return;
         }
         self.peers.slots.insert((from.clone(), true), reply);
-        self.peers.copy = Some(copy);
+        self.peers.snapshot = Some(snapshot);
         self.core.step(from, message);
-        self.heard(from, None, false);
+        self.note_leader_contact(from, None, false);
         // A repair keeps the log, so an idle leader sends no append after it.
-        if !self.state.awaits_copy {
-            self.board.expect_more();
+        if !self.state.awaits_snapshot {
+            self.shared.reset_catch_up();
         }
     }
 
     /// Sends the database to a member that requested it, regardless of its replication progress.
-    pub(super) fn send_copy(&self, to: &NodeId, reply: &Sender<Result<(), Declined>>) {
+    pub(super) fn send_snapshot(&self, to: &NodeId, reply: &Sender<Result<(), RepairRefusal>>) {
         let is_member = self.core.configuration().members().any(|id| id == to);
         let answer = if !self.core.is_established() {
-            Err(Declined::NotLeader)
+            Err(RepairRefusal::NotLeader)
         } else if !is_member {
-            Err(Declined::NotMember(to.clone()))
+            Err(RepairRefusal::NotMember(to.clone()))
         } else {
             self.links.snapshot(to, self.core.term(), self.memberships.index());
             Ok(())
@@ -214,35 +214,35 @@ impl Consensus {
         drop(reply.try_send(answer));
     }
 
-    fn heard(&mut self, from: &NodeId, commit: Option<Index>, is_append: bool) {
+    fn note_leader_contact(&mut self, from: &NodeId, commit: Option<Index>, is_append: bool) {
         if self.core.leader() != Some(from) {
             return;
         }
         // This comes first, or a reader could take the contact for a proof of fresh data.
         if let Some(commit) = commit {
-            self.board.consensus.note_leader_commit(commit, self.core.commit());
+            self.shared.consensus.note_leader_commit(commit, self.core.commit());
         }
-        self.board.consensus.note_leader_heard();
+        self.shared.consensus.note_leader_heard();
         // The heartbeat of an older release may name less than is committed.
         if is_append && let Some(commit) = commit {
-            self.board.set_catch_up_to(commit);
+            self.shared.set_catch_up_to(commit);
         }
     }
 
     /// Prepares the installation of the snapshot that the core has accepted.
-    pub(super) fn install(&mut self, last: EntryId) -> Copy {
-        let copy = self.peers.copy.take().expect("the core takes what has just arrived");
-        let Copy { file, mut standing } = copy;
+    pub(super) fn install(&mut self, last: EntryId) -> LeaderSnapshot {
+        let snapshot = self.peers.snapshot.take().expect("the core takes what has just arrived");
+        let LeaderSnapshot { file, mut standing } = snapshot;
         assert_eq!(standing.applied, last, "one copy arrives at a time");
         standing.begins_log = true;
-        self.board.follow_time(standing.clock);
+        self.shared.follow_time(standing.clock);
         self.peers.forget_recent(0);
         if let Some(members) = Membership::decode(standing.membership.as_bytes()) {
             let members = members.after(self.memberships.latest(), last.term);
             self.memberships.reset(last.index, members);
             self.members_changed();
         }
-        Copy { file, standing }
+        LeaderSnapshot { file, standing }
     }
 
     /// Sends a message as the response to an open request, or else over the link.
@@ -272,16 +272,16 @@ impl Consensus {
     }
 
     pub(super) fn check_peers(&mut self) {
-        self.board.copying.review(self.core.last().index, |id| self.seen(id));
-        self.board.consensus.needs.set(self.needs());
+        self.shared.snapshot_transfers.review(self.core.last().index, |id| self.receiver_state(id));
+        self.shared.consensus.replication.set(self.replication());
         self.answer_if_held();
         self.ask_holders_again();
-        self.note_forgetful();
+        self.log_lost_entries();
         // While its connection is open, a silent leader is probably resting.
-        let patience =
+        let timeout =
             if self.transport.rest().has_line() { TICKS_TO_MISS_REST } else { PROBE_TICKS };
         if !self.core.is_leader()
-            && self.core.ticks_without_leader() >= patience
+            && self.core.ticks_without_leader() >= timeout
             && let Some(leader) = self.core.leader()
         {
             self.links.probe(leader);
@@ -289,10 +289,10 @@ impl Consensus {
     }
 
     /// Logs a member that lost acknowledged entries.
-    fn note_forgetful(&mut self) {
+    fn log_lost_entries(&mut self) {
         let mut members = self.core.configuration().members();
         let Some(id) = members.find(|id| self.core.is_forgetful(id)) else { return };
-        if !is_due(&mut self.peers.forgetful_at, FORGETFUL_AGAIN_AFTER) {
+        if !is_due(&mut self.peers.loss_logged_at, LOG_LOSS_EVERY) {
             return;
         }
         log::warn!(
@@ -315,43 +315,43 @@ impl Consensus {
         drop(reply.try_send(peers.collect()));
     }
 
-    fn seen(&self, id: &NodeId) -> Seen {
+    fn receiver_state(&self, id: &NodeId) -> ReceiverState {
         let is_member = self.core.configuration().members().any(|member| member == id);
         // On a slow link heartbeats may be late because of the snapshot itself.
         let is_answering = self.links.silent_for(id).is_some_and(|time| time < ANSWERS_MAX);
         let is_heard = self.has_heard(id, LIVE_TICKS);
         if !is_member {
-            return Seen::Gone;
+            return ReceiverState::Gone;
         }
         match self.core.matched(id) {
-            Some(matched) if is_heard || is_answering => Seen::Holding(matched),
-            Some(_) | None => Seen::Silent,
+            Some(matched) if is_heard || is_answering => ReceiverState::Holding(matched),
+            Some(_) | None => ReceiverState::Silent,
         }
     }
 
-    fn needs(&self) -> Needs {
+    fn replication(&self) -> ReplicationState {
         let members = self.core.configuration().members();
         let others = members.filter(|id| *id != &self.own.node_id());
-        let mut needs = Needs::default();
+        let mut replication = ReplicationState::default();
         for id in others {
-            needs.has_others = true;
-            needs.has_silent |= self.core.silent_ticks(id) >= Some(TICKS_PER_ELECTION);
-            if self.board.copying.has(id) {
+            replication.has_others = true;
+            replication.has_silent |= self.core.silent_ticks(id) >= Some(TICKS_PER_ELECTION);
+            if self.shared.snapshot_transfers.has(id) {
                 continue;
             }
             let Some(held) = self.core.matched(id) else { continue };
             let least = |known: Option<Index>| Some(known.map_or(held, |least| least.min(held)));
-            needs.held_by_all = least(needs.held_by_all);
+            replication.held_by_all = least(replication.held_by_all);
             if self.has_heard(id, LIVE_TICKS) {
-                needs.held_by_live = least(needs.held_by_live);
+                replication.held_by_live = least(replication.held_by_live);
             }
         }
-        needs
+        replication
     }
 
     /// Handles an unreachable member. If the leader's process is gone, skips the election timeout.
-    pub(super) fn lost_sight_of(&mut self, id: &NodeId, is_refused: bool) {
-        self.yielding.ranking.forget(id);
+    pub(super) fn on_unreachable(&mut self, id: &NodeId, is_refused: bool) {
+        self.handover.ranking.forget(id);
         let is_silent = self.core.ticks_without_leader() >= PROBE_TICKS;
         if is_refused && is_silent && self.core.leader() == Some(id) {
             log::info!("the leader's process is gone: asking for an election");
@@ -360,7 +360,7 @@ impl Consensus {
     }
 
     /// Starts sending a body to all peers.
-    pub(super) fn hand_body(&mut self, sha256: String, reply: Sender<()>) {
+    pub(super) fn replicate_body(&mut self, sha256: String, reply: Sender<()>) {
         if !self.core.is_leader() {
             return;
         }
@@ -370,13 +370,13 @@ impl Consensus {
         }
         let holders = BTreeSet::from([own]);
         let now = os::now();
-        let handing = Handing { since: now, asked_at: now, holders, majority_at: None, reply };
-        self.peers.handing.insert(sha256, handing);
+        let handing = BodyTransfer { since: now, asked_at: now, holders, majority_at: None, reply };
+        self.peers.body_transfers.insert(sha256, handing);
         self.answer_if_held();
     }
 
     fn ask_holders_again(&mut self) {
-        for (sha256, handing) in &mut self.peers.handing {
+        for (sha256, handing) in &mut self.peers.body_transfers {
             if os::since(handing.asked_at) >= ASK_AGAIN_AFTER {
                 handing.asked_at = os::now();
                 for id in &handing.holders {
@@ -387,13 +387,13 @@ impl Consensus {
         }
     }
 
-    pub(super) fn keep_body(&mut self, sha256: &str) {
-        self.peers.handing.remove(sha256);
+    pub(super) fn withdraw_body(&mut self, sha256: &str) {
+        self.peers.body_transfers.remove(sha256);
         self.links.withdraw_body(sha256);
     }
 
     pub(super) fn body_held(&mut self, by: NodeId, sha256: &str) {
-        if let Some(handing) = self.peers.handing.get_mut(sha256) {
+        if let Some(handing) = self.peers.body_transfers.get_mut(sha256) {
             handing.holders.insert(by);
             self.answer_if_held();
         }
@@ -408,7 +408,7 @@ impl Consensus {
         let is_there = |id: &NodeId| {
             *id == own || core.silent_ticks(id).is_some_and(|ticks| ticks < TICKS_PER_ELECTION)
         };
-        self.peers.handing.retain(|sha256, handing| {
+        self.peers.body_transfers.retain(|sha256, handing| {
             if !configuration.is_majority(|id| handing.holders.contains(id)) {
                 return true;
             }
@@ -432,7 +432,7 @@ impl Consensus {
 }
 
 /// A body that is being sent to the peers.
-pub(super) struct Handing {
+pub(super) struct BodyTransfer {
     since: Instant,
     /// When the holders were last asked about it.
     asked_at: Instant,

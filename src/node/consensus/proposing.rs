@@ -11,29 +11,29 @@ use oneshot::TryRecvError;
 use super::Consensus;
 use crate::command::{Command, Stamp, Work, restamp};
 use crate::node::cluster::membership::Member;
-use crate::node::messages::Order;
-use crate::node::proposals::{NewEntry, Proposal, Request, Waiting, own_statement};
+use crate::node::messages::WriterOrder;
+use crate::node::proposals::{NewEntry, Proposal, WriterRequest, PendingReply, own_statement};
 use crate::node::requests::{Allowance, AnswerReceiver, MemberError, ProposeError};
 use crate::raft::{EntryId, EntryKind, Index, Refusal};
 use crate::storage::Entry;
 
 /// An entry that the core has accepted but not yet listed in a `Ready`.
-pub(super) struct Placed {
+pub(super) struct AcceptedEntry {
     pub(super) id: EntryId,
     pub(super) body: Vec<u8>,
-    pub(super) waiting: Option<Waiting>,
+    pub(super) waiting: Option<PendingReply>,
 }
 
 impl Consensus {
     pub(super) fn propose(&mut self, proposal: Proposal) {
         // The requests behind a page entry were admitted before they ran.
         if !matches!(proposal.command.work, Work::Pages(_))
-            && let Err(error) = self.board.admit(&proposal)
+            && let Err(error) = self.shared.admit(&proposal)
         {
             return proposal.refuse(error);
         }
         if matches!(proposal.command.work, Work::Batch(_) | Work::Script { .. }) {
-            return self.have_run(proposal);
+            return self.send_to_writer(proposal);
         }
         self.propose_as_is(proposal);
     }
@@ -47,34 +47,34 @@ impl Consensus {
                 }
                 restamp(&mut proposal.body, proposal.command.stamp);
                 let Proposal { command, body, reply, staged, .. } = proposal;
-                self.place(id, body, Some(Waiting { command, reply, staged }));
+                self.accept(id, body, Some(PendingReply { command, reply, staged }));
             }
         }
     }
 
     /// Sends a request to the writer, which proposes its entry.
-    fn have_run(&mut self, proposal: Proposal) {
+    fn send_to_writer(&mut self, proposal: Proposal) {
         if let Err(refusal) = self.core.check_leads() {
             return proposal.refuse(refused(refusal));
         }
-        self.order(Order::Run(Request::new(proposal, &self.board)));
+        self.order(WriterOrder::Run(WriterRequest::new(proposal, &self.shared)));
     }
 
     /// Keeps an accepted entry's body until the core asks for it to be written.
-    pub(super) fn place(&mut self, id: EntryId, body: Vec<u8>, waiting: Option<Waiting>) {
-        self.board.add_in_flight(body.len() as u64);
-        self.state.placed.push_back(Placed { id, body, waiting });
+    pub(super) fn accept(&mut self, id: EntryId, body: Vec<u8>, waiting: Option<PendingReply>) {
+        self.shared.add_in_flight(body.len() as u64);
+        self.state.accepted.push_back(AcceptedEntry { id, body, waiting });
     }
 
     /// Refuses the accepted entries after `last` that no `Ready` has listed. No peer has seen them.
-    pub(super) fn refuse_placed(&mut self, last: Index, error: &ProposeError) {
-        for placed in std::mem::take(&mut self.state.placed) {
-            if placed.id.index <= last {
-                self.state.placed.push_back(placed);
+    pub(super) fn refuse_accepted(&mut self, last: Index, error: &ProposeError) {
+        for accepted in std::mem::take(&mut self.state.accepted) {
+            if accepted.id.index <= last {
+                self.state.accepted.push_back(accepted);
                 continue;
             }
-            self.board.remove_in_flight(placed.body.len() as u64);
-            if let Some(waiting) = placed.waiting {
+            self.shared.remove_in_flight(accepted.body.len() as u64);
+            if let Some(waiting) = accepted.waiting {
                 waiting.answer(Err(error.clone()));
             }
         }
@@ -83,28 +83,28 @@ impl Consensus {
     /// Attaches the body to an entry from a `Ready`: a local proposal, a received entry or a no-op.
     pub(super) fn entry(&mut self, id: EntryId, kind: EntryKind) -> NewEntry {
         // A `Ready` lists entries in the order in which they were proposed.
-        let placed = self.state.placed.pop_front_if(|placed| placed.id == id);
-        let new = if let Some(Placed { body, waiting, .. }) = placed {
+        let accepted = self.state.accepted.pop_front_if(|accepted| accepted.id == id);
+        let new = if let Some(AcceptedEntry { body, waiting, .. }) = accepted {
             NewEntry { entry: Entry { id, kind, body: body.into() }, is_own: true, waiting }
         } else {
             let body = self.peers.arrived(id);
             if kind == EntryKind::Command
                 && let Ok(outline) = Command::outline(&body)
             {
-                self.board.follow_time(outline.stamp.unix_milliseconds);
+                self.shared.follow_time(outline.stamp.unix_milliseconds);
             }
             NewEntry { entry: Entry { id, kind, body }, is_own: false, waiting: None }
         };
         let is_read = new.waiting.as_ref().is_some_and(|it| matches!(it.command.work, Work::Read));
-        self.state.harmless.note(id.index, is_read || kind == EntryKind::Membership);
+        self.state.read_only_tail.note(id.index, is_read || kind == EntryKind::Membership);
         self.peers.keep_recent(&new.entry, self.core.durable());
         new
     }
 
     /// Proposes the changes that the command line asks for, once this node leads. They go through
     /// the log, because a replay must not depend on how the node was started.
-    pub(super) fn introduce(&mut self) {
-        if !self.core.is_established() || self.state.introduced_at.is_some() {
+    pub(super) fn propose_flags(&mut self) {
+        if !self.core.is_established() || self.state.flags_proposed_at.is_some() {
             return;
         }
         let members = self.memberships.latest();
@@ -130,25 +130,25 @@ impl Consensus {
             }
         }
         if self.wants_foreign_keys {
-            self.state.introduction = Some(self.propose_by_itself("PRAGMA foreign_keys=ON"));
+            self.state.flags_answer = Some(self.propose_by_itself("PRAGMA foreign_keys=ON"));
         }
-        self.state.introduced_at = Some(self.core.last().index);
+        self.state.flags_proposed_at = Some(self.core.last().index);
     }
 
     /// Drops all entries after `last` when an append fails, even those the writer has not seen.
-    pub(super) fn take_back(&mut self, last: EntryId) {
+    pub(super) fn on_append_failed(&mut self, last: EntryId) {
         self.core.append_failed(last);
         let text = "the disk was full when this was to be written";
-        self.refuse_placed(last.index, &ProposeError::NoRoom(text.to_owned()));
+        self.refuse_accepted(last.index, &ProposeError::NoRoom(text.to_owned()));
         self.peers.forget_recent(last.index);
         self.members_dropped();
-        self.state.introduced_at.take_if(|index| *index > last.index);
+        self.state.flags_proposed_at.take_if(|index| *index > last.index);
     }
 
     /// Resets SQL time to the present, even if entries have later stamps.
     pub(super) fn set_clock_back(&mut self, reply: &Sender<Result<(), MemberError>>) {
         let result = if self.core.is_established() {
-            let ahead = Duration::from_millis(self.board.reset_time());
+            let ahead = Duration::from_millis(self.shared.reset_time());
             log::warn!("time in SQL is set back by {ahead:?}, to the time of the clocks");
             // Append an entry so that later leaders learn the new time.
             drop(self.propose_by_itself("SELECT 1"));
@@ -161,13 +161,13 @@ impl Consensus {
     }
 
     /// Checks the request that `propose_flags` submitted, and schedules a retry if it failed.
-    pub(super) fn poll_introduction(&mut self) {
-        let Some(answer) = &self.state.introduction else { return };
+    pub(super) fn poll_flags_answer(&mut self) {
+        let Some(answer) = &self.state.flags_answer else { return };
         match answer.try_recv() {
             Err(TryRecvError::Empty) => {}
-            Ok(Ok(_)) => self.state.introduction = None,
+            Ok(Ok(_)) => self.state.flags_answer = None,
             Ok(Err(_)) | Err(TryRecvError::Disconnected) => {
-                (self.state.introduction, self.state.introduced_at) = (None, None);
+                (self.state.flags_answer, self.state.flags_proposed_at) = (None, None);
             }
         }
     }
@@ -180,7 +180,7 @@ impl Consensus {
 
     /// The time and the seed for the next entry.
     fn stamp(&mut self) -> Stamp {
-        self.board.next_stamp(&mut self.seed)
+        self.shared.next_stamp(&mut self.seed)
     }
 }
 
@@ -202,23 +202,23 @@ mod tests {
 
     use super::*;
     use crate::db::readers::Readers;
-    use crate::node::bodies::Claims;
-    use crate::node::clocks::{self, Reading};
+    use crate::node::bodies::BodyRefs;
+    use crate::node::clocks::{self, SkewReading};
     use crate::node::cluster::membership::Membership;
-    use crate::node::consensus::BetweenTurns;
-    use crate::node::consensus::changing::Changes;
+    use crate::node::consensus::WorkingState;
+    use crate::node::consensus::reconfiguration::ChangeQueue;
     use crate::node::consensus::divergence::LeaderCheck;
-    use crate::node::consensus::peers::Peers;
+    use crate::node::consensus::peers::PeerTracker;
     use crate::node::consensus::tracking::Memberships;
     use crate::node::legacy;
-    use crate::node::messages::{Arrival, Event, Order};
-    use crate::node::peer_requests::{Copies, Gate};
+    use crate::node::messages::{IncomingMessage, ConsensusEvent, WriterOrder};
+    use crate::node::peer_requests::{SnapshotProvider, PeerInbox};
     use crate::raft::{Content, Core, HardState, Head, Message, Payload, Start};
     use crate::storage::{Log, Options};
     use crate::transport::{Links, Own};
 
     /// A leader of a cluster of one whose log ends with its no-op, entry 2, all saved.
-    fn leader(folder: &std::path::Path) -> (Consensus, Receiver<Order>) {
+    fn leader(folder: &std::path::Path) -> (Consensus, Receiver<WriterOrder>) {
         let member = Member {
             id: "a".to_owned(),
             incarnation: "i".to_owned(),
@@ -242,22 +242,22 @@ mod tests {
         });
         let (writer, orders) = unbounded();
         let (events, event_queue) = unbounded();
-        let board = Arc::default();
-        let claims = Arc::new(Claims::open(&folder.join("bodies"), []).unwrap());
-        let events = crate::node::consensus::Turns::default().sender(&events);
-        let gate = Gate { events, board: Arc::clone(&board), claims: Arc::clone(&claims) };
+        let shared = Arc::default();
+        let body_refs = Arc::new(BodyRefs::open(&folder.join("bodies"), []).unwrap());
+        let events = crate::node::consensus::ConsensusDriver::default().sender(&events);
+        let inbox = PeerInbox { events, shared: Arc::clone(&shared), body_refs: Arc::clone(&body_refs) };
         let readers = Arc::new(Readers::new(&folder.join("db"), 1));
-        let copies = Copies { orders: writer.clone(), readers, board: Arc::clone(&board) };
+        let snapshots = SnapshotProvider { orders: writer.clone(), readers, shared: Arc::clone(&shared) };
         let (log, _) = Log::open(&folder.join("raft"), Options::default()).unwrap();
         let own = Arc::new(Own::new(member.node_id(), None));
         let links =
-            Links::new(Arc::clone(&own), log.reader(), Arc::new(copies), claims, Arc::new(gate));
+            Links::new(Arc::clone(&own), log.reader(), Arc::new(snapshots), body_refs, Arc::new(inbox));
         let mut consensus = Consensus {
-            yielding: crate::node::consensus::Yielding::default(),
+            handover: crate::node::consensus::HandoverState::default(),
             core,
             events: event_queue,
             writer,
-            board,
+            shared,
             memberships: Memberships::new(vec![(1, membership)]),
             own: member,
             wants_foreign_keys: true,
@@ -266,10 +266,10 @@ mod tests {
             tick: Duration::from_secs(1),
             transport: own,
             links: Box::new(links),
-            peers: Peers::default(),
+            peers: PeerTracker::default(),
             leader_check: LeaderCheck::new(Arc::default(), Duration::ZERO, EntryId::default()),
-            changes: Changes::default(),
-            state: BetweenTurns::default(),
+            changes: ChangeQueue::default(),
+            state: WorkingState::default(),
         };
         for _ in 0..2 {
             consensus.core.tick();
@@ -283,15 +283,15 @@ mod tests {
         let (batch, payload) = own_statement("PRAGMA foreign_keys=ON");
         let (reply, answer) = oneshot::channel();
         let proposal = Proposal::new(Work::Batch(batch), &payload, reply, Allowance::Usual);
-        consensus.step(Event::Propose(proposal));
+        consensus.step(ConsensusEvent::Propose(proposal));
         answer
     }
 
     /// Does what the writer of a legacy cluster does with the requests that it was sent.
-    fn log_sql(consensus: &mut Consensus, orders: &Receiver<Order>) {
+    fn log_sql(consensus: &mut Consensus, orders: &Receiver<WriterOrder>) {
         for order in orders.try_iter() {
-            if let Order::Run(request) = order {
-                consensus.step(Event::Place(legacy::sql_entry(request, &consensus.board).unwrap()));
+            if let WriterOrder::Run(request) = order {
+                consensus.step(ConsensusEvent::ProposeAsIs(legacy::sql_entry(request, &consensus.shared).unwrap()));
             }
         }
     }
@@ -316,8 +316,8 @@ mod tests {
             Message { term: own, payload: Payload::Heartbeat { commit: 9, round: 1 } },
         ] {
             let from = "z/i".into();
-            let arrival = Arrival { from, message, entries: Vec::new(), reply: None };
-            consensus.step(Event::Message(arrival));
+            let arrival = IncomingMessage { from, message, entries: Vec::new(), reply: None };
+            consensus.step(ConsensusEvent::Message(arrival));
             consensus.process_ready();
             assert!(consensus.core.is_leader() && consensus.core.last() == last, "unmoved");
         }
@@ -331,19 +331,19 @@ mod tests {
         log_sql(&mut consensus, &orders);
         consensus.process_ready();
         assert_eq!(consensus.core.last().index, 3, "it has introduced itself");
-        let unsaved: Vec<Order> = orders.try_iter().collect();
+        let unsaved: Vec<WriterOrder> = orders.try_iter().collect();
         // The failure arrives after a further proposal that the writer has not seen.
         let answer = propose(&mut consensus);
         log_sql(&mut consensus, &orders);
-        let before = consensus.board.bytes_in_flight();
-        consensus.step(Event::AppendFailed { last: EntryId { term: 2, index: 2 } });
+        let before = consensus.shared.bytes_in_flight();
+        consensus.step(ConsensusEvent::AppendFailed { last: EntryId { term: 2, index: 2 } });
         assert!(matches!(answer.try_recv(), Ok(Err(ProposeError::NoRoom(_)))), "nobody waits");
         let one = before / 2;
-        assert_eq!(consensus.board.bytes_in_flight(), one, "the rest is the writer's to remove");
+        assert_eq!(consensus.shared.bytes_in_flight(), one, "the rest is the writer's to remove");
         // The changes from the command line are proposed again once the writer has failed them.
         drop(unsaved);
-        consensus.poll_introduction();
-        consensus.introduce();
+        consensus.poll_flags_answer();
+        consensus.propose_flags();
         log_sql(&mut consensus, &orders);
         assert_eq!(consensus.core.last().index, 3);
     }
@@ -358,11 +358,11 @@ mod tests {
         let payload = Payload::Append { prev, entries, commit: 2, round: 1 };
         let (reply, response) = unbounded();
         let (from, message, reply) = ("z/i".into(), Message { term, payload }, Some(reply));
-        consensus.step(Event::Message(Arrival { from, message, entries: Vec::new(), reply }));
+        consensus.step(ConsensusEvent::Message(IncomingMessage { from, message, entries: Vec::new(), reply }));
         consensus.process_ready();
-        consensus.step(Event::AppendFailed { last: prev });
+        consensus.step(ConsensusEvent::AppendFailed { last: prev });
         assert!(response.try_recv().unwrap_err().is_empty(), "a full disk delays the retry");
-        consensus.step(Event::BodyMissed);
+        consensus.step(ConsensusEvent::BodyMissed);
         assert!(response.try_recv().unwrap_err().is_disconnected());
     }
 
@@ -371,21 +371,21 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (mut consensus, _orders) = leader(folder.path());
         consensus.process_ready();
-        let (board, ahead) = (Arc::clone(&consensus.board), clocks::own() + 1_000_000_000);
-        board.clock.set(Some(Reading::of(ahead, &[], 0)));
-        assert!(board.now() < ahead, "a single node has only its own clock");
-        board.consensus.update_raft(true, |view| {
+        let (shared, ahead) = (Arc::clone(&consensus.shared), clocks::own() + 1_000_000_000);
+        shared.clock.set(Some(SkewReading::of(ahead, &[], 0)));
+        assert!(shared.now() < ahead, "a single node has only its own clock");
+        shared.consensus.update_raft(true, |view| {
             view.membership.members.insert("b".to_owned(), consensus.own.clone());
         });
-        assert!(board.now() < ahead, "a join does not bring the wrong time back");
-        board.clock.set(Some(Reading::of(ahead, &[ahead], 0)));
+        assert!(shared.now() < ahead, "a join does not bring the wrong time back");
+        shared.clock.set(Some(SkewReading::of(ahead, &[ahead], 0)));
         assert!(consensus.stamp().unix_milliseconds >= ahead, "with peers, a jump is suspect");
         consensus.set_clock_back(&unbounded().0);
         assert!(consensus.stamp().unix_milliseconds < ahead, "the operator has confirmed it");
-        board.clock.set(Some(Reading::of(ahead, &[ahead], 0)));
-        assert!(board.sql_time() >= ahead);
-        board.follow_time(clocks::own());
-        assert!(board.sql_time() < ahead, "a leader's entry confirms it too");
+        shared.clock.set(Some(SkewReading::of(ahead, &[ahead], 0)));
+        assert!(shared.sql_time() >= ahead);
+        shared.follow_time(clocks::own());
+        assert!(shared.sql_time() < ahead, "a leader's entry confirms it too");
     }
 
     #[test]
@@ -393,9 +393,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (mut consensus, _orders) = leader(folder.path());
         consensus.process_ready();
-        assert!(consensus.board.consensus.is_leading());
-        assert!(consensus.board.wait_inherited(Duration::ZERO).is_err());
-        consensus.board.writer.update_disk(|disk| disk.applied = EntryId { term: 2, index: 2 });
-        assert_eq!(consensus.board.wait_inherited(Duration::ZERO), Ok(()));
+        assert!(consensus.shared.consensus.is_leading());
+        assert!(consensus.shared.wait_inherited(Duration::ZERO).is_err());
+        consensus.shared.writer.update_disk(|disk| disk.applied = EntryId { term: 2, index: 2 });
+        assert_eq!(consensus.shared.wait_inherited(Duration::ZERO), Ok(()));
     }
 }

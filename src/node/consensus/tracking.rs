@@ -45,7 +45,7 @@ impl Memberships {
     pub(super) fn push(&mut self, id: EntryId, membership: Membership, why: &str) {
         self.drop_after(id.index - 1);
         let membership = membership.after(self.latest(), id.term);
-        tell(self.latest(), &membership, id.index, why);
+        log_change(self.latest(), &membership, id.index, why);
         self.0.push((id.index, membership));
     }
 
@@ -54,13 +54,13 @@ impl Memberships {
         while self.0.len() > 1
             && let Some((at, dropped)) = self.0.pop_if(|(at, _)| *at > index)
         {
-            tell(&dropped, self.latest(), at, "the entry was never committed and is undone");
+            log_change(&dropped, self.latest(), at, "the entry was never committed and is undone");
         }
     }
 
     /// Restarts the list with the membership from a leader's snapshot.
     pub(super) fn reset(&mut self, index: Index, membership: Membership) {
-        tell(self.latest(), &membership, index, "the leader's copy of the database says so");
+        log_change(self.latest(), &membership, index, "the leader's copy of the database says so");
         self.0 = vec![(index, membership)];
     }
 
@@ -71,7 +71,7 @@ impl Memberships {
     }
 }
 
-fn tell(before: &Membership, after: &Membership, index: Index, why: &str) {
+fn log_change(before: &Membership, after: &Membership, index: Index, why: &str) {
     for what in describe::differences(before, after) {
         log::info!("membership: {what}: {why} (entry {index})");
     }
@@ -79,12 +79,12 @@ fn tell(before: &Membership, after: &Membership, index: Index, why: &str) {
 
 /// The log's last run of entries that cannot change the database.
 #[derive(Default)]
-pub(super) struct Harmless(Range<Index>);
+pub(super) struct ReadOnlyTail(Range<Index>);
 
-impl Harmless {
+impl ReadOnlyTail {
     /// Must see every entry that is appended to the log, also one that replaces another.
-    pub(super) fn note(&mut self, index: Index, is_harmless: bool) {
-        if !is_harmless {
+    pub(super) fn note(&mut self, index: Index, is_read_only: bool) {
+        if !is_read_only {
             self.0.end = self.0.end.min(index);
         } else if self.0.end == index && !self.0.is_empty() {
             self.0.end += 1;
@@ -141,27 +141,27 @@ mod tests {
 
     #[test]
     fn a_read_skips_the_harmless_entries_before_its_index() {
-        let mut harmless = Harmless::default();
-        for (index, is_harmless) in [(1, false), (2, true), (3, true), (4, false)] {
-            harmless.note(index, is_harmless);
+        let mut read_only_tail = ReadOnlyTail::default();
+        for (index, is_read_only) in [(1, false), (2, true), (3, true), (4, false)] {
+            read_only_tail.note(index, is_read_only);
         }
-        assert_eq!([1, 2, 3, 4].map(|index| harmless.before(index)), [1, 1, 1, 4]);
+        assert_eq!([1, 2, 3, 4].map(|index| read_only_tail.before(index)), [1, 1, 1, 4]);
     }
 
     #[test]
     fn no_write_is_skipped_however_the_log_is_truncated() {
-        let (mut harmless, mut random, mut log) = (Harmless::default(), Random::new(1), Vec::new());
+        let (mut read_only_tail, mut random, mut log) = (ReadOnlyTail::default(), Random::new(1), Vec::new());
         for _ in 0..2000 {
             if random.below(4) == 0 {
                 log.truncate(log.len().saturating_sub(usize::try_from(random.below(8)).unwrap()));
             }
-            let (index, is_harmless) = (log.len() as u64 + 1, random.below(3) > 0);
-            log.push((index, is_harmless));
-            harmless.note(index, is_harmless);
+            let (index, is_read_only) = (log.len() as u64 + 1, random.below(3) > 0);
+            log.push((index, is_read_only));
+            read_only_tail.note(index, is_read_only);
             let mut last_write = 0;
-            for &(index, is_harmless) in &log {
-                last_write = if is_harmless { last_write } else { index };
-                assert!((last_write..=index).contains(&harmless.before(index)));
+            for &(index, is_read_only) in &log {
+                last_write = if is_read_only { last_write } else { index };
+                assert!((last_write..=index).contains(&read_only_tail.before(index)));
             }
         }
     }

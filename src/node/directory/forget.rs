@@ -8,12 +8,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::{Directory, SCAN_BYTES, StartError, sentence};
+use super::{DataDirectory, SCAN_BYTES, StartError, start_error};
 use crate::command::{Command, Pages, Work};
 use crate::memory;
-use crate::node::belonging::files::{CLAIMED, SUPERSEDED, remove_order};
-use crate::node::belonging::record::Stake;
-use crate::node::cluster::identity;
+use crate::node::identity::files::{CLAIMED, SUPERSEDED, remove_order};
+use crate::node::identity::facts::LocalData;
+use crate::node::cluster::identity_file;
 use crate::node::settings::Settings;
 use crate::raft::EntryKind;
 use crate::storage::durable;
@@ -33,7 +33,7 @@ const CONTENT: [&str; 10] = [
     "left",
     CLAIMED,
     SUPERSEDED,
-    identity::COPY,
+    identity_file::COPY,
     "identity",
 ];
 
@@ -45,8 +45,8 @@ pub fn forget(directory: &Path) -> Result<String, StartError> {
     if !directory.is_dir() {
         return Err(StartError(format!("{} is not a directory", directory.display())));
     }
-    let _lock = DirectoryLock::take(directory).map_err(sentence)?;
-    remove_order(directory).map_err(sentence)?;
+    let _lock = DirectoryLock::take(directory).map_err(start_error)?;
+    remove_order(directory).map_err(start_error)?;
     let aside = move_aside(directory)?;
     Ok(format!(
         "What {} held is in {} now; nothing was deleted.\n\
@@ -68,10 +68,10 @@ pub(in crate::node) fn move_aside(directory: &Path) -> Result<PathBuf, StartErro
         return Err(StartError(format!("{} holds no node's data", directory.display())));
     }
     let aside = next_aside(directory);
-    durable::create_folder(&aside).map_err(sentence)?;
+    durable::create_folder(&aside).map_err(start_error)?;
     for name in names {
-        durable::rename(&directory.join(name), &aside.join(name)).map_err(sentence)?;
-        durable::sync_folder(&aside).map_err(sentence)?;
+        durable::rename(&directory.join(name), &aside.join(name)).map_err(start_error)?;
+        durable::sync_folder(&aside).map_err(start_error)?;
     }
     Ok(aside)
 }
@@ -83,7 +83,7 @@ fn next_aside(directory: &Path) -> PathBuf {
     directory.join(format!("{ASIDE}{}", numbers.max().unwrap_or(0) + 1))
 }
 
-impl Directory {
+impl DataDirectory {
     /// Whether a node has run in `directory`, and has left no database file with a table.
     pub(in crate::node) fn may_be_unwritten(directory: &Path) -> bool {
         let is_large = |file: fs::DirEntry| {
@@ -94,31 +94,31 @@ impl Directory {
     }
 
     /// What the database and the entries that are not applied yet hold.
-    pub(in crate::node) fn stake(&self) -> Result<Stake, StartError> {
-        let file = fs::metadata(self.machine.readers().path()).map_err(sentence)?;
+    pub(in crate::node) fn local_data(&self) -> Result<LocalData, StartError> {
+        let file = fs::metadata(self.machine.readers().path()).map_err(start_error)?;
         let (changed, restored) = (self.machine.standing().changed.index, self.identity.restored());
         if self.membership().is_none() {
-            return Ok(Stake::Data);
+            return Ok(LocalData::Written);
         }
-        let mut stake = if changed == 0 && file.len() <= EMPTY_BYTES_MAX {
-            Stake::Nothing
+        let mut local_data = if changed == 0 && file.len() <= EMPTY_BYTES_MAX {
+            LocalData::Empty
         } else if Some(changed) == restored {
-            Stake::Backup
+            LocalData::RestoredBackup
         } else {
-            return Ok(Stake::Data);
+            return Ok(LocalData::Written);
         };
         let mut next = self.machine.applied().index + 1;
         while next <= self.log.last().index {
-            for entry in self.log.entries(next, memory::scaled(SCAN_BYTES)).map_err(sentence)? {
+            for entry in self.log.entries(next, memory::scaled(SCAN_BYTES)).map_err(start_error)? {
                 if Some(entry.id.index) == restored {
-                    stake = Stake::Backup;
+                    local_data = LocalData::RestoredBackup;
                 } else if entry.kind == EntryKind::Command && may_write(&entry.body) {
-                    return Ok(Stake::Data);
+                    return Ok(LocalData::Written);
                 }
                 next = entry.id.index + 1;
             }
         }
-        Ok(stake)
+        Ok(local_data)
     }
 
     /// Whether the log proves that the cluster never had a second member.
@@ -128,7 +128,7 @@ impl Directory {
     }
 
     /// Moves the content aside, which leaves the directory of a new node.
-    pub(in crate::node) fn begin_anew(
+    pub(in crate::node) fn reset(
         self,
         settings: &Settings,
         why: &str,

@@ -5,7 +5,7 @@
 
 pub(super) mod forget;
 mod opening;
-pub(super) mod refill;
+pub(super) mod archive_recovery;
 mod scan;
 pub(super) mod skipped;
 #[cfg(test)]
@@ -16,11 +16,11 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-use self::refill::Archives;
+use self::archive_recovery::ArchiveSource;
 use self::scan::scan_and_compact;
-use super::belonging::files::SUPERSEDED;
-use super::bodies::Claims;
-use super::cluster::identity::IdentityFile;
+use super::identity::files::SUPERSEDED;
+use super::bodies::BodyRefs;
+use super::cluster::identity_file::IdentityFile;
 use super::cluster::membership::{Member, Membership};
 use super::cluster::peers_file;
 use super::settings::Settings;
@@ -47,12 +47,12 @@ const START_BYTES: u64 = 1 << 20;
 #[error("{0}")]
 pub struct StartError(pub(super) String);
 
-pub(super) fn sentence(error: impl fmt::Display) -> StartError {
+pub(super) fn start_error(error: impl fmt::Display) -> StartError {
     StartError(error.to_string())
 }
 
 /// An opened data directory.
-pub(super) struct Directory {
+pub(super) struct DataDirectory {
     /// Held until the node has stopped.
     pub(super) lock: DirectoryLock,
     pub(super) reserve: Reserve,
@@ -65,7 +65,7 @@ pub(super) struct Directory {
     pub(super) announces_loads: bool,
     /// Entries that the operator has listed to be skipped.
     pub(super) skipped: BTreeSet<Index>,
-    pub(super) claims: Arc<Claims>,
+    pub(super) body_refs: Arc<BodyRefs>,
     /// The term of each entry in the log.
     pub(super) terms: Vec<Term>,
     /// Detached bodies that log entries refer to.
@@ -81,7 +81,7 @@ pub(super) struct Directory {
     pub(super) keeps_voters: bool,
 }
 
-impl Directory {
+impl DataDirectory {
     /// Opens the directory, creating it if needed.
     pub(super) fn open(settings: &Settings) -> Result<Self, StartError> {
         Self::open_with(settings, None)
@@ -90,24 +90,24 @@ impl Directory {
     /// Like [`Self::open`]. A sole voter takes from `archives` what its log has lost.
     pub(super) fn open_with(
         settings: &Settings,
-        archives: Option<&dyn Archives>,
+        archives: Option<&dyn ArchiveSource>,
     ) -> Result<Self, StartError> {
         let directory = &settings.directory;
         settings.id.as_ref().map_or(Ok(()), |id| check_length(id))?;
-        let lock = DirectoryLock::take(directory).map_err(sentence)?;
-        durable::sweep(directory).map_err(sentence)?;
+        let lock = DirectoryLock::take(directory).map_err(start_error)?;
+        durable::sweep(directory).map_err(start_error)?;
         let reserve = open_reserve(settings)?;
         let folder = directory.join("raft");
-        let has_log = Log::is_in(&folder).map_err(sentence)?;
-        let identity = IdentityFile::open(directory, has_log).map_err(sentence)?;
+        let has_log = Log::is_in(&folder).map_err(start_error)?;
+        let identity = IdentityFile::open(directory, has_log).map_err(start_error)?;
         // The log is created before the identity and the database, so they show if it is lost.
         if !has_log && identity.is_none() && !directory.join("db").join(mark::NAME).exists() {
-            Log::open(&folder, Options::default()).map_err(sentence)?;
+            Log::open(&folder, Options::default()).map_err(start_error)?;
         }
         let mut machine = opening::open_database(settings, identity.as_ref())?;
-        let watermark = Stored::read(&folder).map_err(sentence)?.watermark();
+        let watermark = Stored::read(&folder).map_err(start_error)?.watermark();
         let standing = machine.standing();
-        let start = opening::LogStart {
+        let start = opening::LogOpener {
             settings,
             identity: identity.as_ref(),
             standing,
@@ -115,7 +115,7 @@ impl Directory {
             archives,
         };
         let mut log = start.open()?;
-        let skipped = skipped::read(&folder).map_err(sentence)?;
+        let skipped = skipped::read(&folder).map_err(start_error)?;
         if machine.applied() != EntryId::default() {
             stats::add(Stat::NumRestoresStartSkipped, 1);
         }
@@ -127,7 +127,7 @@ impl Directory {
         let identity = identity.map_or_else(|| new_identity(settings, last), Ok)?;
         check_name(settings, &identity.id)?;
         let named = content.bodies.iter().map(|(_, sha256)| sha256.clone());
-        let claims = Claims::open(&folder, named).map_err(sentence)?;
+        let body_refs = BodyRefs::open(&folder, named).map_err(start_error)?;
         let is_held = log.term_at(watermark.changed.index) == Some(watermark.changed.term);
         let changed = if is_held { watermark.changed } else { EntryId::default() };
         let mut opened = Self {
@@ -140,7 +140,7 @@ impl Directory {
             outbox: None,
             announces_loads: false,
             skipped,
-            claims: Arc::new(claims),
+            body_refs: Arc::new(body_refs),
             terms: content.terms,
             named_bodies: content.bodies,
             clock: content.clock,
@@ -150,7 +150,7 @@ impl Directory {
         };
         opened.drop_superseded();
         opened.doubt_if_garbled(settings)?;
-        opened.recover_by_hand(settings)?;
+        opened.apply_peers_file(settings)?;
         opened.check_members()?;
         Ok(opened)
     }
@@ -179,10 +179,10 @@ impl Directory {
         self.log.set_hard_state(&HardState { term: first.term, vote: None });
         let body = membership.encode().into_bytes().into();
         self.log.append(&Entry { id: first, kind: EntryKind::Membership, body });
-        self.log.sync().map_err(sentence)?;
+        self.log.sync().map_err(start_error)?;
         self.terms.push(first.term);
         self.memberships.push((first.index, membership));
-        self.identity.adopt(&cluster).map_err(sentence)
+        self.identity.bind(&cluster).map_err(start_error)
     }
 
     /// Puts the node in doubt if the end of its log may have been acknowledged before it was cut
@@ -191,7 +191,7 @@ impl Directory {
         let members = self.membership().map(|(_, members)| members);
         if self.log.was_garbled() && opening::has_peers(settings, &self.identity, members) {
             self.log.set_hard_state(&HardState::in_doubt(self.log.hard_state().term));
-            self.log.sync().map_err(sentence)?;
+            self.log.sync().map_err(start_error)?;
         }
         Ok(())
     }
@@ -221,7 +221,7 @@ impl Directory {
         }
     }
 
-    fn recover_by_hand(&mut self, settings: &Settings) -> Result<(), StartError> {
+    fn apply_peers_file(&mut self, settings: &Settings) -> Result<(), StartError> {
         let folder = settings.directory.join("raft");
         let refused = |why| StartError(peers_file::refusal(&why));
         let Some(text) = peers_file::read(&folder).map_err(refused)? else { return Ok(()) };
@@ -232,12 +232,12 @@ impl Directory {
         // If a crash interrupted this recovery, keep its term: all survivors must use the same one.
         if self.identity.forced() == Some(&known) && known.members == forced.members {
             forced = known;
-        } else if let Some(why) = peers_file::living(&known, &forced, settings) {
+        } else if let Some(why) = peers_file::find_live_leader(&known, &forced, settings) {
             let text = format!("{why}: remove the file, and start this node normally");
             return Err(StartError(peers_file::refusal(&text)));
         }
         self.force(&forced, &settings.directory, "peers.json")?;
-        peers_file::set_aside(&folder).map_err(sentence)
+        peers_file::set_aside(&folder).map_err(start_error)
     }
 
     /// Durably sets the members by hand. The caller repeats this after a crash.
@@ -247,13 +247,13 @@ impl Directory {
         directory: &Path,
         means: &str,
     ) -> Result<(), StartError> {
-        self.identity.force(forced.clone()).map_err(sentence)?;
+        self.identity.force(forced.clone()).map_err(start_error)?;
         if self.log.hard_state().term < forced.since {
             self.log.set_hard_state(&HardState { term: forced.since, vote: None });
-            self.log.sync().map_err(sentence)?;
+            self.log.sync().map_err(start_error)?;
         }
-        if durable::unlink(&directory.join(SUPERSEDED)).map_err(sentence)? {
-            durable::sync_folder(directory).map_err(sentence)?;
+        if durable::unlink(&directory.join(SUPERSEDED)).map_err(start_error)? {
+            durable::sync_folder(directory).map_err(start_error)?;
         }
         stats::add(Stat::Recoveries, 1);
         let ids: Vec<&str> = forced.members.keys().map(String::as_str).collect();
@@ -278,18 +278,18 @@ impl Directory {
             log::warn!("node {} has another data directory by now", self.identity.id);
         }
         let cluster = membership.cluster.clone();
-        self.identity.adopt(&cluster).map_err(sentence)
+        self.identity.bind(&cluster).map_err(start_error)
     }
 }
 
 /// Opens the disk reserve, and releases it if the disk is too full for the writes at startup.
 fn open_reserve(settings: &Settings) -> Result<Reserve, StartError> {
     let directory = &settings.directory;
-    let mut reserve = Reserve::open(directory, settings.disk.reserve_bytes).map_err(sentence)?;
+    let mut reserve = Reserve::open(directory, settings.disk.reserve_bytes).map_err(start_error)?;
     let is_full = os::free_bytes(directory).is_ok_and(|free| free < START_BYTES);
     if is_full && reserve.is_held() {
         log::warn!("the disk is full: the reserve is given up so that the node can start");
-        reserve.give_up().map_err(sentence)?;
+        reserve.give_up().map_err(start_error)?;
     }
     Ok(reserve)
 }
@@ -330,7 +330,7 @@ fn join_log_and_database(log: &mut Log, machine: &mut StateMachine) -> Result<()
             )));
         }
         log::info!("the log restarts after entry {} to match the database", applied.index);
-        log.reset(applied).map_err(sentence)?;
+        log.reset(applied).map_err(start_error)?;
     }
     machine.note_log_begun();
     Ok(())
@@ -377,7 +377,7 @@ fn new_identity(
             }
         },
     };
-    IdentityFile::create(&settings.directory, id.clone(), incarnation).map_err(sentence)
+    IdentityFile::create(&settings.directory, id.clone(), incarnation).map_err(start_error)
 }
 
 /// Checks that the id and incarnation together fit the name length that peers accept.

@@ -15,13 +15,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::refill::{Archives, Comparison, End, Refill};
-use super::{Directory, SCAN_BYTES, StartError, open_machine, sentence};
+use super::archive_recovery::{ArchiveSource, ArchiveRecovery, LogTail, RefillOutcome};
+use super::{DataDirectory, SCAN_BYTES, StartError, open_machine, start_error};
 use crate::command::{Command, Pages, Work};
 use crate::db::mark::{Mark, Standing};
 use crate::db::recovery;
 use crate::db::state_machine::StateMachine;
-use crate::node::cluster::identity::IdentityFile;
+use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::Membership;
 use crate::node::settings::{Capture, Settings};
 use crate::raft::HardState;
@@ -39,14 +39,14 @@ pub(super) fn open_database(
 ) -> Result<StateMachine, StartError> {
     let damage = match open_machine(settings) {
         Err(error) if error.is_damage() => error,
-        opened => return opened.map_err(sentence),
+        opened => return opened.map_err(start_error),
     };
     let (folder, aside) = (settings.directory.join("db"), settings.directory.join(ASIDE));
     let mark = Mark::read(&folder).ok();
     let members = mark.and_then(|mark| Membership::decode(mark.standing.membership.as_bytes()));
     let has_peers = identity.is_some_and(|own| has_peers(settings, own, members.as_ref()));
-    if !has_peers || !recovery::quarantine(&folder, &aside).map_err(sentence)? {
-        return Err(sentence(damage));
+    if !has_peers || !recovery::quarantine(&folder, &aside).map_err(start_error)? {
+        return Err(start_error(damage));
     }
     log::warn!(
         "{}: this node takes the database from the leader; its own files in {} may be deleted once \
@@ -54,38 +54,38 @@ pub(super) fn open_database(
         damage.cause(),
         aside.display()
     );
-    open_machine(settings).map_err(sentence)
+    open_machine(settings).map_err(start_error)
 }
 
 /// What a node knows when it opens its log.
-pub(super) struct LogStart<'a> {
+pub(super) struct LogOpener<'a> {
     pub(super) settings: &'a Settings,
     pub(super) identity: Option<&'a IdentityFile>,
     /// The state of the database.
     pub(super) standing: &'a Standing,
     pub(super) watermark: Watermark,
-    pub(super) archives: Option<&'a dyn Archives>,
+    pub(super) archives: Option<&'a dyn ArchiveSource>,
 }
 
-impl LogStart<'_> {
+impl LogOpener<'_> {
     pub(super) fn open(&self) -> Result<Log, StartError> {
         let (folder, standing) = (self.folder(), self.standing);
-        salvage::finish(&folder).map_err(sentence)?;
+        salvage::finish(&folder).map_err(start_error)?;
         // A database from the leader need not fit the log.
         let checkpoint = (!standing.begins_log).then_some(standing.applied.index);
         let failure = match Log::open_after(&folder, checkpoint) {
             Ok(Some((log, recovered))) => return self.check_end(log, &recovered),
             Ok(None) | Err(OpenError::Damaged { .. }) => None,
             Err(error @ OpenError::Io(_)) => Some(error),
-            Err(error @ OpenError::Version { .. }) => return Err(sentence(error)),
+            Err(error @ OpenError::Version { .. }) => return Err(start_error(error)),
         };
         match (Salvage::beside(&folder, standing.applied), failure) {
             (Ok(found), Some(error)) if !found.has_bad_blocks => {
-                found.discard(&folder).map_err(sentence)?;
-                Err(sentence(error))
+                found.discard(&folder).map_err(start_error)?;
+                Err(start_error(error))
             }
-            (Ok(found), _) => self.mend(found),
-            (Err(error), failure) => Err(sentence(failure.unwrap_or(error))),
+            (Ok(found), _) => self.rebuild(found),
+            (Err(error), failure) => Err(start_error(failure.unwrap_or(error))),
         }
     }
 
@@ -106,13 +106,13 @@ impl LogStart<'_> {
         if is_whole || self.has_peers(members.as_ref()) || !fits {
             return Ok(log);
         }
-        let refill = self.refill(&mut log, members.as_ref(), End::Unremarkable)?;
+        let refill = self.refill(&mut log, members.as_ref(), LogTail::Intact)?;
         if let Some(last) = refill.lacking(&log) {
             // The next start must not go on only because the target is away by then.
-            Watermark::record_loss(&self.folder(), last).map_err(sentence)?;
+            Watermark::record_loss(&self.folder(), last).map_err(start_error)?;
             let (folder, end) = (self.folder(), log.last().index);
             let loss = format!("the log in {} ends at entry {end}", folder.display());
-            return Err(way_out(&loss, &self.settings.directory, &refill));
+            return Err(lost_writes_error(&loss, &self.settings.directory, &refill));
         }
         for why in refill.failures {
             log::warn!("the node starts without comparing its log with the archive: {why}");
@@ -121,11 +121,11 @@ impl LogStart<'_> {
     }
 
     /// Replaces a damaged log with what was `found` of it, unless that would lose writes.
-    fn mend(&self, mut found: Salvage) -> Result<Log, StartError> {
+    fn rebuild(&self, mut found: Salvage) -> Result<Log, StartError> {
         let (folder, members) = (self.folder(), self.members(found.membership.as_ref()));
         let lost = found.loss.clone().or_else(|| found.garbled.clone());
-        let place = lost.clone().or_else(|| found.damage.clone());
-        let place = place.as_deref().unwrap_or("a header in the log has a flipped bit");
+        let location = lost.clone().or_else(|| found.damage.clone());
+        let location = location.as_deref().unwrap_or("a header in the log has a flipped bit");
         let mut what = "no entry after the checkpoint is lost";
         found.log.set_hard_state(&found.hard_state);
         if self.has_peers(members.as_ref()) {
@@ -136,13 +136,13 @@ impl LogStart<'_> {
                 found.log.set_hard_state(&HardState::in_doubt(found.hard_state.term));
             }
         } else {
-            let end = if found.loss.is_some() { End::Damaged } else { End::Unremarkable };
+            let end = if found.loss.is_some() { LogTail::Damaged } else { LogTail::Intact };
             let refill = self.refill(&mut found.log, members.as_ref(), end)?;
             let is_made_up = refill.ahead.is_some()
                 && found.known_end.is_some_and(|end| found.log.last().index >= end);
-            if (end == End::Damaged && !is_made_up) || refill.lacking(&found.log).is_some() {
-                found.discard(&folder).map_err(sentence)?;
-                return Err(way_out(place, &self.settings.directory, &refill));
+            if (end == LogTail::Damaged && !is_made_up) || refill.lacking(&found.log).is_some() {
+                found.discard(&folder).map_err(start_error)?;
+                return Err(lost_writes_error(location, &self.settings.directory, &refill));
             }
             if refill.ahead.is_some() {
                 what = "what is known to be lost has come from the archive";
@@ -151,30 +151,30 @@ impl LogStart<'_> {
             }
         }
         log::warn!(
-            "{place}: {what}; the log is written anew, and the old files in {} may be deleted",
+            "{location}: {what}; the log is written anew, and the old files in {} may be deleted",
             folder.join(DAMAGED).display()
         );
         let hard_state = found.log.hard_state().clone();
-        found.replace(&folder, &hard_state).map_err(sentence)?;
-        Ok(Log::open(&folder, Options::default()).map_err(sentence)?.0)
+        found.replace(&folder, &hard_state).map_err(start_error)?;
+        Ok(Log::open(&folder, Options::default()).map_err(start_error)?.0)
     }
 
     fn refill(
         &self,
         log: &mut Log,
         members: Option<&Membership>,
-        end: End,
-    ) -> Result<Refill, StartError> {
+        end: LogTail,
+    ) -> Result<RefillOutcome, StartError> {
         let history = self.identity.and_then(|own| {
-            in_force(own, members).map(Membership::history).or_else(|| own.cluster())
+            effective_members(own, members).map(Membership::timeline).or_else(|| own.cluster())
         });
         let Some((archives, history)) = self.archives.zip(history) else {
-            return Ok(Refill::default());
+            return Ok(RefillOutcome::default());
         };
         // A write that does not fit takes all buffered records with it.
-        log.sync().map_err(sentence)?;
+        log.sync().map_err(start_error)?;
         let (directory, checkpoint) = (&self.settings.directory, self.standing);
-        Comparison { archives, history, directory, checkpoint }.refill(log, end).map_err(sentence)
+        ArchiveRecovery { archives, history, directory, checkpoint }.refill(log, end).map_err(start_error)
     }
 
     /// The members of the log's last such entry, or those of the database if they are later.
@@ -195,7 +195,7 @@ impl LogStart<'_> {
 }
 
 /// The `members`, unless later ones were set by hand.
-fn in_force<'a>(own: &'a IdentityFile, members: Option<&'a Membership>) -> Option<&'a Membership> {
+fn effective_members<'a>(own: &'a IdentityFile, members: Option<&'a Membership>) -> Option<&'a Membership> {
     own.forced().filter(|forced| members.is_none_or(|it| it.since < forced.since)).or(members)
 }
 
@@ -205,7 +205,7 @@ pub(super) fn has_peers(
     own: &IdentityFile,
     members: Option<&Membership>,
 ) -> bool {
-    let Some(members) = in_force(own, members) else {
+    let Some(members) = effective_members(own, members) else {
         let is_other = |address: &String| *address != settings.raft_address;
         return own.cluster().is_some() && settings.cluster.join.iter().any(is_other);
     };
@@ -213,7 +213,7 @@ pub(super) fn has_peers(
         && members.configuration().voters().iter().any(|id| *id != own.node_id())
 }
 
-fn way_out(loss: &str, directory: &Path, refill: &Refill) -> StartError {
+fn lost_writes_error(loss: &str, directory: &Path, refill: &RefillOutcome) -> StartError {
     let directory = directory.display();
     let (state, export) = match &refill.ahead {
         Some(timeline) => (
@@ -243,7 +243,7 @@ fn way_out(loss: &str, directory: &Path, refill: &Refill) -> StartError {
     ))
 }
 
-impl Directory {
+impl DataDirectory {
     /// Turns on change data capture.
     pub(in crate::node) fn capture(
         &mut self,
@@ -259,7 +259,7 @@ impl Directory {
             // Writes stop at the limit itself, and resume only well above it.
             free_bytes_min: settings.disk.free_bytes_min.saturating_mul(2),
         };
-        self.outbox = Some(Arc::new(Outbox::open(&folder, opening).map_err(sentence)?));
+        self.outbox = Some(Arc::new(Outbox::open(&folder, opening).map_err(start_error)?));
         self.announces_loads = capture.announces_loads;
         self.machine.capture(capture.wanted.clone());
         Ok(())
@@ -269,7 +269,7 @@ impl Directory {
     fn has_applied_events(&self) -> Result<bool, StartError> {
         let (mut next, applied) = (self.log.start().index + 1, self.machine.applied().index);
         while next <= applied {
-            let entries = self.log.reader().entries(next, SCAN_BYTES).map_err(sentence)?;
+            let entries = self.log.reader().entries(next, SCAN_BYTES).map_err(start_error)?;
             if entries.iter().any(|entry| entry.id.index <= applied && has_events(entry)) {
                 return Ok(true);
             }

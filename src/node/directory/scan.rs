@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{SCAN_BYTES, StartError, sentence};
+use super::{SCAN_BYTES, StartError, start_error};
 use crate::command::Command;
 use crate::memory;
 use crate::node::cluster::membership::Membership;
@@ -30,11 +30,11 @@ pub(super) fn scan_and_compact(
     applied: Index,
 ) -> Result<LogContent, StartError> {
     let content = scan_log(log)?;
-    let bodies = Bodies::open(folder).map_err(sentence)?;
+    let bodies = Bodies::open(folder).map_err(start_error)?;
     if let Some(index) = content.last_without_body(&bodies, applied)
         && let Some(term) = log.term_at(index)
     {
-        log.compact(EntryId { term, index }).map_err(sentence)?;
+        log.compact(EntryId { term, index }).map_err(start_error)?;
         return scan_log(log);
     }
     Ok(content)
@@ -44,7 +44,7 @@ fn scan_log(log: &Log) -> Result<LogContent, StartError> {
     let mut content = LogContent::default();
     let mut next = log.start().index + 1;
     while next <= log.last().index {
-        for entry in log.entries(next, memory::scaled(SCAN_BYTES)).map_err(sentence)? {
+        for entry in log.entries(next, memory::scaled(SCAN_BYTES)).map_err(start_error)? {
             next = entry.id.index + 1;
             content.terms.push(entry.id.term);
             content.take(&entry)?;
@@ -76,12 +76,12 @@ impl LogContent {
                 self.memberships.push((entry.id.index, membership));
             }
             EntryKind::Command => {
-                let outline = Command::outline(&entry.body).map_err(sentence)?;
+                let outline = Command::outline(&entry.body).map_err(start_error)?;
                 self.clock = outline.stamp.unix_milliseconds;
                 if outline.kind == "load" {
                     self.loads.push(entry.id.index);
                 }
-                let body = Command::body_named_by(&entry.body).map_err(sentence)?;
+                let body = Command::body_named_by(&entry.body).map_err(start_error)?;
                 self.bodies.extend(body.map(|sha256| (entry.id.index, sha256)));
             }
         }

@@ -28,7 +28,7 @@ pub(in crate::node) const SKIPPED: &str = "it was passed over by hand (raft/skip
 
 /// Why the node cannot tell which entries to skip.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::node) enum BadList {
+pub(in crate::node) enum SkipFileError {
     #[error(transparent)]
     Unreadable(#[from] io::Error),
     #[error("{path}: expected an array of entry indexes, such as [21]: {error}")]
@@ -36,11 +36,11 @@ pub(in crate::node) enum BadList {
 }
 
 /// Reads the indexes to skip. A missing file means none.
-pub(in crate::node) fn read(log: &Path) -> Result<BTreeSet<Index>, BadList> {
+pub(in crate::node) fn read(log: &Path) -> Result<BTreeSet<Index>, SkipFileError> {
     let path = log.join(NAME);
     let Some(text) = durable::read(&path)? else { return Ok(BTreeSet::new()) };
     let entries: Vec<Index> = serde_json::from_slice(&text)
-        .map_err(|error| BadList::Malformed { path: path.clone(), error })?;
+        .map_err(|error| SkipFileError::Malformed { path: path.clone(), error })?;
     log::warn!("entries {entries:?} are passed over, as {} says", path.display());
     Ok(entries.into_iter().collect())
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::Directory;
+use super::DataDirectory;
 use crate::db::mark::Mark;
 use crate::db::snapshot::Limits;
 use crate::node::settings::{ClusterSettings, DiskLimits, Settings};
@@ -34,8 +34,8 @@ pub(crate) fn settings(directory: &Path) -> Settings {
     }
 }
 
-fn opened(directory: &Path) -> Result<Directory, String> {
-    Directory::open(&settings(directory)).map_err(|error| error.to_string())
+fn opened(directory: &Path) -> Result<DataDirectory, String> {
+    DataDirectory::open(&settings(directory)).map_err(|error| error.to_string())
 }
 
 /// A directory with a cluster of one.

@@ -4,7 +4,7 @@ use crossbeam_channel::Sender;
 
 use super::Handle;
 use crate::node::cluster::changes::ChangeRequest;
-use crate::node::messages::{Event, ask};
+use crate::node::messages::{ConsensusEvent, ask};
 use crate::node::requests::MemberError;
 
 impl Handle {
@@ -21,23 +21,23 @@ impl Handle {
 
     /// Resets SQL time to the present after a leader with a wrong clock has advanced it.
     pub fn set_clock_back(&self) -> Result<(), MemberError> {
-        self.ask_member(|reply| Event::SetClockBack { reply })
+        self.ask_member(|reply| ConsensusEvent::SetClockBack { reply })
     }
 
     /// Changes the membership and waits for the commit.
     pub(in crate::node) fn change(&self, request: ChangeRequest) -> Result<(), MemberError> {
-        self.ask_member(|reply| Event::Change { request, reply })
+        self.ask_member(|reply| ConsensusEvent::Change { request, reply })
     }
 
     /// Transfers leadership to `target` or the most suitable voter, and waits for the result.
     pub fn step_down(&self, target: Option<&str>) -> Result<(), MemberError> {
         let to = target.map(str::to_owned);
-        self.ask_member(|reply| Event::StepDown { to, reply })
+        self.ask_member(|reply| ConsensusEvent::StepDown { to, reply })
     }
 
     fn ask_member(
         &self,
-        event: impl FnOnce(Sender<Result<(), MemberError>>) -> Event,
+        event: impl FnOnce(Sender<Result<(), MemberError>>) -> ConsensusEvent,
     ) -> Result<(), MemberError> {
         let stopping = || MemberError::Refused("the node is stopping".to_owned());
         ask(&self.inner.events, event).ok_or_else(stopping)?
@@ -50,16 +50,16 @@ impl Handle {
 
     /// Sets `-raft-priority`. Only the first call counts.
     pub(crate) fn set_priority(&self, priority: u32) {
-        self.inner.board.set_priority(priority);
+        self.inner.shared.set_priority(priority);
     }
 
     pub(crate) fn priority(&self) -> u32 {
-        self.inner.board.priority()
+        self.inner.shared.priority()
     }
 
     /// Waits while an orderly change of the leader is under way. That takes milliseconds, and a few
     /// election timeouts at most.
     pub(crate) fn await_hand_over(&self) {
-        drop(self.inner.board.turnstile.enter());
+        drop(self.inner.shared.request_gate.enter());
     }
 }

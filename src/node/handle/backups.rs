@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use crossbeam_channel::Sender;
 
-use super::{Handle, Inner};
+use super::{Handle, HandleInner};
 use crate::db::dump::{self, Selection};
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::mark::Standing;
@@ -18,7 +18,7 @@ use crate::db::readers::Readers;
 use crate::db::snapshot::{self, Pins, Unpinned};
 use crate::db::{compress, connection, vacuum};
 use crate::memory::{self, Reservation};
-use crate::node::messages::{Order, ask};
+use crate::node::messages::{WriterOrder, ask};
 use crate::node::requests::{Backup, BackupError, BackupHead, Content, Format};
 use crate::node::status::BackupsStatus;
 use crate::os;
@@ -35,7 +35,7 @@ const BUFFER_BYTES: u64 = 640 << 10;
 const UNCOMPARED: &str = "-uncompared";
 
 /// Ends the tag of a compressed backup. Its bytes may depend on the release and the processor.
-const PACKED: &str = "-gzip";
+const COMPRESSED: &str = "-gzip";
 
 /// Why no snapshot was pinned.
 #[derive(Debug, thiserror::Error)]
@@ -57,25 +57,25 @@ impl From<PinError> for BackupError {
 }
 
 /// The backups that run.
-pub(in crate::node) struct Backups {
+pub(in crate::node) struct BackupTracker {
     pins: Pins,
     running: Arc<AtomicUsize>,
     next_name: AtomicU64,
 }
 
 /// A permit for one running backup, released on drop.
-pub(super) struct Slot {
+pub(super) struct BackupSlot {
     running: Arc<AtomicUsize>,
     memory: Option<Reservation>,
 }
 
-impl Drop for Slot {
+impl Drop for BackupSlot {
     fn drop(&mut self) {
         self.running.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
-impl Backups {
+impl BackupTracker {
     pub(in crate::node) fn new(pins: Pins) -> Self {
         Self { pins, running: Arc::default(), next_name: AtomicU64::new(0) }
     }
@@ -147,7 +147,7 @@ impl Handle {
     /// The tag that a backup taken now would have.
     pub fn content_tag(&self) -> String {
         // A pin would write to disk, because readers record their position in the WAL index.
-        let disk = self.inner.board.writer.disk();
+        let disk = self.inner.shared.writer.disk();
         content_tag(self, disk.changed, disk.changed_seed)
     }
 }
@@ -198,9 +198,9 @@ fn content_tag(node: &Handle, changed: EntryId, seed: u64) -> String {
 }
 
 /// Limits concurrent backups. Each needs threads and about 0.5 MB, and slows the others.
-pub(super) fn slot(node: &Inner, bytes: u64) -> Result<Slot, BackupError> {
-    let mut slot = Slot { running: Arc::clone(&node.backups.running), memory: None };
-    let max = node.desk.settings.backups_max;
+pub(super) fn slot(node: &HandleInner, bytes: u64) -> Result<BackupSlot, BackupError> {
+    let mut slot = BackupSlot { running: Arc::clone(&node.backups.running), memory: None };
+    let max = node.monitor.settings.backups_max;
     if slot.running.fetch_add(1, Ordering::AcqRel) >= max {
         let text = format!("{max} backups are being sent already; try again later");
         return Err(BackupError::Busy(text));
@@ -247,7 +247,7 @@ fn tag(node: &Handle, standing: &Standing, format: &Format, compress: bool) -> S
             &format!("sql-{:08x}", crc32c::crc32c(names.as_bytes()))
         }
     };
-    let packed = if compress { PACKED } else { "" };
+    let packed = if compress { COMPRESSED } else { "" };
     let uncompared = if standing.is_legacy() { UNCOMPARED } else { "" };
     let content = content_tag(node, standing.changed, standing.changed_seed);
     // SQLite's version is in the header, and it decides how a vacuum or a dump comes out.
@@ -255,19 +255,19 @@ fn tag(node: &Handle, standing: &Standing, format: &Format, compress: bool) -> S
 }
 
 /// Whether all backups with this tag have the same bytes, and not only the same content.
-pub(crate) fn names_bytes(tag: &str) -> bool {
-    !tag.ends_with(PACKED) && !tag.ends_with(UNCOMPARED)
+pub(crate) fn is_strong_tag(tag: &str) -> bool {
+    !tag.ends_with(COMPRESSED) && !tag.ends_with(UNCOMPARED)
 }
 
-pub(super) fn pin(node: &Inner) -> Result<snapshot::Snapshot, PinError> {
-    pin_by(&node.readers, &node.orders, |connection, reply| Order::Pin { connection, reply })
+pub(super) fn pin(node: &HandleInner) -> Result<snapshot::Snapshot, PinError> {
+    pin_by(&node.readers, &node.orders, |connection, reply| WriterOrder::Pin { connection, reply })
 }
 
 /// Opens a connection and asks the writer to begin a read transaction on it.
 pub(in crate::node) fn pin_by<T>(
     readers: &Readers,
-    writer: &Sender<Order>,
-    order: impl FnOnce(Unpinned, Sender<Result<T, Fault>>) -> Order,
+    writer: &Sender<WriterOrder>,
+    order: impl FnOnce(Unpinned, Sender<Result<T, Fault>>) -> WriterOrder,
 ) -> Result<T, PinError> {
     let connection = snapshot::connect(&readers.path()).map_err(|fault| match fault.kind {
         FaultKind::Damaged => PinError::Damaged(fault),

@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use sha2::{Digest as _, Sha256};
 
 use super::backups::{self, PinError};
-use super::{Handle, Inner};
+use super::{Handle, HandleInner};
 use crate::db::dump::{self, Selection};
 use crate::db::snapshot::Snapshot;
 use crate::hex;
-use crate::node::board::NotApplied;
-use crate::node::messages::{Order, PinAt};
+use crate::node::shared::NotApplied;
+use crate::node::messages::{WriterOrder, PinAt};
 use crate::node::requests::{BackupError, DigestError};
 use crate::raft::{EntryId, Index};
 
@@ -24,9 +24,9 @@ const PIECE_BYTES: usize = 64 << 10;
 impl Handle {
     /// Waits up to `wait_max` for `index` to be applied, then digests the current database.
     pub fn digest(&self, index: Index, wait_max: Duration) -> Result<Digest, DigestError> {
-        let board = &self.inner.board;
-        board.wait_applied(index, wait_max).map_err(|error| match error {
-            NotApplied::TimedOut => DigestError::TooEarly { applied: board.writer.applied() },
+        let shared = &self.inner.shared;
+        shared.wait_applied(index, wait_max).map_err(|error| match error {
+            NotApplied::TimedOut => DigestError::TooEarly { applied: shared.writer.applied() },
             NotApplied::Stopping => DigestError::Stopped,
         })?;
         Digest::of(&self.inner, &|| backups::pin(&self.inner))
@@ -50,16 +50,16 @@ impl Digest {
     /// Digests the database at exactly `index`, even if it is known to be damaged. Uses the current
     /// state if `index` has already passed or is not reached in time.
     pub(in crate::node) fn at(
-        node: &Inner,
+        node: &HandleInner,
         index: Index,
         wait_max: Duration,
     ) -> Result<Self, DigestError> {
         let until = Instant::now() + wait_max;
-        let order = |connection, reply| Order::PinAt(PinAt { index, until, connection, reply });
+        let order = |connection, reply| WriterOrder::PinAt(PinAt { index, until, connection, reply });
         Self::of(node, &|| backups::pin_by(&node.readers, &node.orders, order))
     }
 
-    fn of(node: &Inner, pin: &dyn Fn() -> Result<Snapshot, PinError>) -> Result<Self, DigestError> {
+    fn of(node: &HandleInner, pin: &dyn Fn() -> Result<Snapshot, PinError>) -> Result<Self, DigestError> {
         let _slot = backups::slot(node, 0).map_err(DigestError::Backup)?;
         let pinned = pin().map_err(|error| DigestError::Backup(error.into()))?;
         let failed = |error: io::Error| DigestError::Backup(BackupError::Failed(error.to_string()));
@@ -69,7 +69,7 @@ impl Digest {
         let mut piece = vec![0; PIECE_BYTES];
         let mut bytes = 0;
         loop {
-            if node.board.is_stopping() {
+            if node.shared.is_stopping() {
                 return Err(DigestError::Stopped);
             }
             let count = source.read(&mut piece).map_err(failed)?;

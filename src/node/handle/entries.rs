@@ -20,13 +20,13 @@ impl Handle {
     /// Returns consecutive applied entries of about `bytes_max` bytes. They begin at `from`, or
     /// later if the node no longer has that entry. Empty if it has none.
     pub fn applied_entries(&self, mut from: Index, bytes_max: usize) -> Result<Vec<Entry>, String> {
-        let applied = self.inner.board.writer.applied();
+        let applied = self.inner.shared.writer.applied();
         let mut entries = loop {
             match self.inner.log.entries(from, bytes_max) {
                 Ok(entries) => break entries,
                 Err(ReadError::Absent { .. }) => break Vec::new(),
                 Err(ReadError::Compacted { start }) => {
-                    match self.inner.board.unarchived.saved_from(from, bytes_max) {
+                    match self.inner.shared.unarchived.saved_from(from, bytes_max) {
                         Some(entries) if entries[0].id.index <= start.index => break entries,
                         _ => from = start.index + 1,
                     }
@@ -40,28 +40,28 @@ impl Handle {
 
     /// Opens the detached body of an entry, if the node still has it.
     pub fn open_body(&self, sha256: &str) -> Option<File> {
-        let file = self.inner.loads.claims.path_of(sha256).and_then(|path| File::open(path).ok());
-        file.or_else(|| self.inner.board.unarchived.saved_body(sha256))
+        let file = self.inner.loads.body_refs.path_of(sha256).and_then(|path| File::open(path).ok());
+        file.or_else(|| self.inner.shared.unarchived.saved_body(sha256))
     }
 
     /// Asks the node to keep the entries after `archived`, as far as its disk allows.
     pub fn keep_log_after(&self, archived: Index) {
-        self.inner.board.unarchived.set_archived(archived);
+        self.inner.shared.unarchived.set_archived(archived);
     }
 
     /// Takes over the entries that a load had cut off the log before the start, or drops them.
     pub(crate) fn recover_unarchived(&self, archives: usize) {
-        self.inner.board.unarchived.recover(&self.inner.loads.claims.bodies, archives);
+        self.inner.shared.unarchived.recover(&self.inner.loads.body_refs.bodies, archives);
     }
 
     /// Says how many archives need the log from now on.
     pub(crate) fn change_archives(&self, archives: usize) {
-        self.inner.board.unarchived.change_archives(archives);
+        self.inner.shared.unarchived.change_archives(archives);
     }
 
     /// Whether an archive that ends at `archived` lacks entries that a load has cut off the log.
     pub(crate) fn has_load_after(&self, archived: Index) -> bool {
-        self.inner.board.unarchived.last_saved().is_some_and(|last| last > archived)
+        self.inner.shared.unarchived.last_saved().is_some_and(|last| last > archived)
     }
 
     /// The undelivered change events, if the node captures changes.
@@ -71,24 +71,24 @@ impl Handle {
 
     /// The current Raft term.
     pub fn term(&self) -> u64 {
-        self.inner.board.consensus.with_raft(|view| view.term)
+        self.inner.shared.consensus.with_raft(|view| view.term)
     }
 
     /// The last applied entry, and the lineage of the database after it.
     pub(crate) fn lineage(&self) -> (Index, Lineage) {
-        let disk = self.inner.board.writer.disk();
+        let disk = self.inner.shared.writer.disk();
         (disk.applied.index, Lineage::split(&disk.membership).0.up_to(disk.changed))
     }
 
     /// Takes the database as a recent load left it, if the node has pinned one for this archive.
     pub(crate) fn take_loaded_for(&self, archive: usize) -> Option<Content> {
-        Some(backups::content(self, self.inner.board.unarchived.take_loaded(archive)?))
+        Some(backups::content(self, self.inner.shared.unarchived.take_loaded(archive)?))
     }
 
     /// Lists changes from entry `last` backwards. Also returns the entry to continue at, and
     /// whether the log still has it.
     pub fn history(&self, last: Index) -> Result<(Vec<Value>, Index, bool), String> {
-        let mut next = last.min(self.inner.board.writer.applied());
+        let mut next = last.min(self.inner.shared.writer.applied());
         let mut changes = Vec::new();
         for _ in 0..HISTORY_PAGE {
             match self.inner.log.read(next) {

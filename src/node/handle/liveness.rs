@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
-use super::{Handle, Inner};
-use crate::node::board::Board;
-use crate::node::messages::{Event, Order};
+use super::{Handle, HandleInner};
+use crate::node::shared::SharedState;
+use crate::node::messages::{ConsensusEvent, WriterOrder};
 use crate::os::Activity;
 
 /// The thread that failed a liveness check.
@@ -25,9 +25,9 @@ pub enum Dead {
 
 /// Runs repeated liveness checks.
 pub struct Pulse {
-    events: Sender<Event>,
-    orders: Sender<Order>,
-    board: Arc<Board>,
+    events: Sender<ConsensusEvent>,
+    orders: Sender<WriterOrder>,
+    shared: Arc<SharedState>,
     /// The reply channel of the writer's unanswered ping.
     asked: Option<Receiver<()>>,
     /// The writer's activity when it last failed to respond.
@@ -37,15 +37,15 @@ pub struct Pulse {
 impl Pulse {
     /// Creates a checker for `node`.
     pub fn of(node: &Handle) -> Self {
-        let Inner { events, orders, board, .. } = &*node.inner;
-        let (events, orders, board) = (events.clone(), orders.clone(), Arc::clone(board));
-        Self { events, orders, board, asked: None, seen: None }
+        let HandleInner { events, orders, shared, .. } = &*node.inner;
+        let (events, orders, shared) = (events.clone(), orders.clone(), Arc::clone(shared));
+        Self { events, orders, shared, asked: None, seen: None }
     }
 
     /// Checks both threads, waiting up to `wait_max` for each. A stopping node counts as alive.
     pub fn feel(&mut self, wait_max: Duration) -> Result<(), Dead> {
         let (reply, answer) = bounded(1);
-        let asked = self.events.send_timeout(Event::Pulse { reply }, wait_max);
+        let asked = self.events.send_timeout(ConsensusEvent::Ping { reply }, wait_max);
         if matches!(asked, Err(error) if error.is_timeout())
             || answer.recv_timeout(wait_max) == Err(RecvTimeoutError::Timeout)
         {
@@ -62,7 +62,7 @@ impl Pulse {
         let answer = self.asked.take().unwrap_or_else(|| {
             let (reply, answer) = bounded(1);
             // If the writer has exited, `reply` is dropped, which counts as a response.
-            drop(self.orders.send(Order::Pulse { reply }));
+            drop(self.orders.send(WriterOrder::Ping { reply }));
             answer
         });
         if answer.recv_timeout(wait_max) == Err(RecvTimeoutError::Timeout) {
@@ -76,7 +76,7 @@ impl Pulse {
     /// Whether the writer is blocked on another thread and has not run since the last check. False
     /// if the OS gives no information.
     fn writer_stands_still(&mut self) -> bool {
-        let now = Activity::of(self.board.writer.thread.get());
+        let now = Activity::of(self.shared.writer.thread.get());
         let before = std::mem::replace(&mut self.seen, now);
         now.is_some_and(|now| now.waits_for_thread && before == Some(now))
     }
@@ -92,16 +92,16 @@ mod tests {
     #[test]
     fn one_that_stands_still_is_dead_at_the_second_look() {
         let ((events, event_queue), (orders, order_queue)) = (unbounded(), unbounded());
-        let board = Arc::new(Board::default());
-        let mut pulse = Pulse { events, orders, board, asked: None, seen: None };
+        let shared = Arc::new(SharedState::default());
+        let mut pulse = Pulse { events, orders, shared, asked: None, seen: None };
         let wait = Duration::from_secs(1);
         assert_eq!(pulse.feel(wait), Err(Dead::Consensus), "nobody answers");
         let consensus = os::spawn("consensus", move || event_queue.iter().for_each(drop)).unwrap();
         assert_eq!(pulse.feel(wait), Ok(()), "who the writer is is not known");
         let (go_on, held_up) = bounded::<()>(0);
-        let board = Arc::clone(&pulse.board);
+        let shared = Arc::clone(&pulse.shared);
         let writer = os::spawn("writer", move || {
-            board.writer.thread.set(os::thread_id());
+            shared.writer.thread.set(os::thread_id());
             held_up.recv().ok();
             order_queue.iter().for_each(drop);
         });

@@ -16,14 +16,14 @@ use crate::raft::{EntryKind, Index};
 const BYTES_AT_ONCE: usize = 1 << 20;
 
 /// A response to a mirror. Each step holds the pages that one entry has changed.
-pub(crate) struct Steps {
+pub(crate) struct MirrorSteps {
     pub(crate) has_changes: bool,
     pub(crate) length: u64,
     pub(crate) memory_bytes: u64,
     pub(crate) source: Box<dyn Read + Send>,
 }
 
-impl Steps {
+impl MirrorSteps {
     /// Starts a plain backup, and returns its position.
     pub(crate) fn first_backup(node: &Handle) -> Result<(Backup, MirrorPosition), BackupError> {
         let (backup, chain) = backups::start(node, &Format::Binary, false)?;
@@ -33,7 +33,7 @@ impl Steps {
 
     /// Returns `None` if the log does not lead from `from` to the database.
     pub(crate) fn after(node: &Handle, from: MirrorPosition) -> Option<Self> {
-        let disk = node.inner.board.writer.disk();
+        let disk = node.inner.shared.writer.disk();
         let now = position(node, disk.applied.index, disk.chain);
         // Equal chains mean equal data, even if the entries in between are compacted.
         let is_same = (from.cluster, from.chain) == (now.cluster, now.chain);

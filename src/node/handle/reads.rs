@@ -13,16 +13,16 @@ use std::time::{Duration, UNIX_EPOCH};
 use crossbeam_channel::{RecvTimeoutError, bounded};
 
 use super::writes::RESTORING;
-use super::{Handle, Inner};
+use super::{Handle, HandleInner};
 use crate::command::{Batch, Statement, Work};
 use crate::db::outcome::Receiver;
 use crate::db::previous::Previous;
 use crate::db::readers::{self, Gone, QueryOptions};
 use crate::db::{redact, scan};
 use crate::injected_bug::{InjectedBug, planted};
-use crate::node::board::{Board, NotApplied};
-use crate::node::messages::Event;
-use crate::node::proposals::Terms;
+use crate::node::shared::{SharedState, NotApplied};
+use crate::node::messages::ConsensusEvent;
+use crate::node::proposals::WriteOptions;
 use crate::node::requests::{Allowance, Freshness, Level, ProposeError, Query, ReadError};
 use crate::node::settings::{TICKS_PER_ELECTION, TICKS_PER_HEARTBEAT, TICKS_TO_MISS_REST};
 use crate::node::status::ReadFaults;
@@ -52,15 +52,15 @@ impl Handle {
             timeout: query.statement_time_max,
             result_bytes_max: query.result_bytes_max,
         };
-        let board = Arc::clone(&self.inner.board);
+        let shared = Arc::clone(&self.inner.shared);
         let reading =
-            self.inner.readers.begin(is_gone).map_err(|error| board.read_failed(error))?;
-        Ok(Reading { index, board: Some(board), reading, options })
+            self.inner.readers.begin(is_gone).map_err(|error| shared.read_failed(error))?;
+        Ok(Reading { index, shared: Some(shared), reading, options })
     }
 
     /// Waits until the query's level is met. Returns the index of a strong read's entry, or 0.
     fn await_level(&self, query: &Query<'_>) -> Result<Index, ReadError> {
-        let board = &self.inner.board;
+        let shared = &self.inner.shared;
         if (query.level != Level::None || query.freshness.is_some())
             && let Some(why) = self.superseded()
         {
@@ -69,7 +69,7 @@ impl Handle {
         let reads_table = || query.statements.iter().any(|one| scan::may_read_table(&one.sql));
         self.refuse_without_data(query.level, reads_table)?;
         if query.level == Level::None
-            && board.consensus.needs.get().has_others
+            && shared.consensus.replication.get().has_others
             && let Some(damage) = self.damage()
         {
             return Err(ReadError::Unavailable(damage));
@@ -83,8 +83,8 @@ impl Handle {
                 self.await_earlier_writes(query.wait_max);
                 let payload = describe(query.statements);
                 // A read's entry is tiny, so low disk space must not fail it.
-                let terms = (Allowance::Reserve, None, &Terms::default());
-                let answer = self.propose(Work::Read, payload.as_bytes(), query.wait_max, terms);
+                let options = (Allowance::Reserve, None, &WriteOptions::default());
+                let answer = self.propose(Work::Read, payload.as_bytes(), query.wait_max, options);
                 answer.map(|answer| answer.index).map_err(|error| match error {
                     ProposeError::NotLeader => ReadError::NotLeader,
                     ProposeError::OutcomeUnknown(_) => ReadError::TimedOut,
@@ -100,47 +100,47 @@ impl Handle {
     /// Lets the writes that have arrived end or be dropped, so that none of them commits after a
     /// strong read. An empty write takes its turn behind them, and its outcome does not matter.
     fn await_earlier_writes(&self, wait_max: Duration) {
-        let board = &self.inner.board;
-        if board.consensus.is_leading() && Arc::strong_count(&board.writes) > 1 && !self.is_legacy()
+        let shared = &self.inner.shared;
+        if shared.consensus.is_leading() && Arc::strong_count(&shared.writes) > 1 && !self.is_legacy()
         {
-            let terms = Terms { looks_since: Some(os::now()), ..Terms::default() };
-            let terms = (Allowance::Reserve, None, &terms);
-            drop(self.propose(Work::Batch(Batch::default()), b"[]", wait_max, terms));
+            let options = WriteOptions { barrier_since: Some(os::now()), ..WriteOptions::default() };
+            let options = (Allowance::Reserve, None, &options);
+            drop(self.propose(Work::Batch(Batch::default()), b"[]", wait_max, options));
         }
     }
 
     /// Says why this node answers no read, if it does not hold the data of its cluster.
     pub(in crate::node) fn absent_data(&self) -> Option<String> {
-        let Inner { board, desk, .. } = &*self.inner;
+        let HandleInner { shared, monitor, .. } = &*self.inner;
         // All of its data may be in entries that it cannot apply yet.
-        let is_stranded = || {
-            !board.is_caught_up()
-                && desk.holds_nothing()
-                && board.unapplied_since_start() > 0
+        let is_only_in_log = || {
+            !shared.is_caught_up()
+                && monitor.is_database_empty()
+                && shared.unapplied_since_start() > 0
                 && !planted(InjectedBug::ReadsWithoutData)
         };
-        self.awaited_data().or_else(|| is_stranded().then(|| NOT_APPLIED.to_owned()))
+        self.awaited_data().or_else(|| is_only_in_log().then(|| NOT_APPLIED.to_owned()))
     }
 
     /// Like `absent_data`, for data that is on its way. A survivor may wait for ever, so it still
     /// gives an incomplete backup, and answers a query that reads no table.
     pub(super) fn awaited_data(&self) -> Option<String> {
-        let Inner { board, desk, own, .. } = &*self.inner;
-        let is_alone = || board.consensus.with_raft(|view| view.membership.is_only(own.id()));
-        let expects_data = || match board.unapplied_since_start() {
+        let HandleInner { shared, monitor, own, .. } = &*self.inner;
+        let is_alone = || shared.consensus.with_raft(|view| view.membership.is_only(own.id()));
+        let expects_data = || match shared.unapplied_since_start() {
             0 => !is_alone(),
-            _ => is_alone() || board.consensus.has_leader(),
+            _ => is_alone() || shared.consensus.has_leader(),
         };
-        if let Some(why) = desk.astray() {
+        if let Some(why) = monitor.wiped_member_error() {
             return Some(why);
         }
         if planted(InjectedBug::ReadsWithoutData) {
             return None;
         }
-        if board.is_restoring() {
+        if shared.is_restoring() {
             return Some(RESTORING.to_owned());
         }
-        if !board.is_caught_up() && desk.holds_nothing() && expects_data() {
+        if !shared.is_caught_up() && monitor.is_database_empty() && expects_data() {
             return Some(NOT_RECEIVED.to_owned());
         }
         None
@@ -152,7 +152,7 @@ impl Handle {
         level: Level,
         reads_table: impl Fn() -> bool,
     ) -> Result<(), ReadError> {
-        let is_local = level == Level::None || self.inner.board.consensus.is_leading();
+        let is_local = level == Level::None || self.inner.shared.consensus.is_leading();
         if is_local
             && let Some(why) = self.absent_data()
             && (self.awaited_data().is_some() || reads_table())
@@ -164,15 +164,15 @@ impl Handle {
 
     /// Waits until this leader may read at level weak, or else at level linearizable.
     pub(crate) fn await_leader(&self, level: Level, wait_max: Duration) -> Result<(), ReadError> {
-        let board = &self.inner.board;
+        let shared = &self.inner.shared;
         self.refuse_without_data(level, || true)?;
         if level != Level::Weak {
-            return board.wait_applied(self.read_index(wait_max)?, wait_max).map_err(not_applied);
+            return shared.wait_applied(self.read_index(wait_max)?, wait_max).map_err(not_applied);
         }
-        if !(board.consensus.is_leading() && board.is_caught_up()) {
+        if !(shared.consensus.is_leading() && shared.is_caught_up()) {
             return Err(ReadError::NotLeader);
         }
-        board.wait_inherited(wait_max).map_err(not_applied)
+        shared.wait_inherited(wait_max).map_err(not_applied)
     }
 
     /// Opens the database that the last committed load replaced, if this leader keeps it.
@@ -194,7 +194,7 @@ impl Handle {
     fn read_index(&self, wait_max: Duration) -> Result<Index, ReadError> {
         let began = os::now();
         let (reply, index) = bounded(1);
-        if !self.inner.consensus.deliver(Event::Read { reply }) {
+        if !self.inner.consensus.deliver(ConsensusEvent::Read { reply }) {
             return Err(ReadError::Stopped);
         }
         let index = EAGER.with_borrow_mut(|eager| eager.receive(&index, wait_max));
@@ -220,17 +220,17 @@ impl Handle {
 
     /// Returns [`ReadError::Stale`] unless the local data meets `freshness`. A leader always does.
     pub fn is_fresh(&self, freshness: Freshness) -> Result<(), ReadError> {
-        if self.inner.board.consensus.is_leading() {
+        if self.inner.shared.consensus.is_leading() {
             return Ok(());
         }
-        let board = &self.inner.board;
+        let shared = &self.inner.shared;
         self.end_rest_for(freshness.staleness_max);
-        let silent_for = board.consensus.leader_silent_for().ok_or(ReadError::Stale)?;
+        let silent_for = shared.consensus.leader_silent_for().ok_or(ReadError::Stale)?;
         if silent_for > freshness.staleness_max {
             return Err(ReadError::Stale);
         }
-        let disk = board.writer.disk();
-        if freshness.strict && disk.applied.index < board.consensus.known_commit() {
+        let disk = shared.writer.disk();
+        if freshness.strict && disk.applied.index < shared.consensus.known_commit() {
             let now = os::unix_milliseconds();
             let age = u64::try_from(now - disk.applied_unix_milliseconds).unwrap_or(0);
             if Duration::from_millis(age) > freshness.staleness_max {
@@ -242,7 +242,7 @@ impl Handle {
 
     /// How many committed entries the log lacks, and for how long it has gained none of them.
     pub(crate) fn stall(&self) -> Option<(u64, Duration)> {
-        self.inner.board.consensus.stall()
+        self.inner.shared.consensus.stall()
     }
 
     /// Asks for every heartbeat if those of a resting leader are too rare for `staleness_max`.
@@ -254,7 +254,7 @@ impl Handle {
         }
         rest.want_pace();
         let resting = staleness_max..tick * TICKS_TO_MISS_REST;
-        let silence = || self.inner.board.consensus.leader_silent_for();
+        let silence = || self.inner.shared.consensus.leader_silent_for();
         while staleness_max >= tick * TICKS_PER_HEARTBEAT
             && rest.has_line()
             && silence().is_some_and(|time| resting.contains(&time))
@@ -265,7 +265,7 @@ impl Handle {
 
     /// Returns the reads that hit an I/O error or corruption.
     pub fn read_faults(&self) -> ReadFaults {
-        self.inner.board.read_faults.get()
+        self.inner.shared.read_faults.get()
     }
 
     /// Whether SQLite considers the first SQL statement of each text read-only. One that does not
@@ -273,7 +273,7 @@ impl Handle {
     pub fn is_read_only(&self, statements: &[Statement]) -> Result<bool, ReadError> {
         for statement in statements {
             let is_read_only = self.inner.readers.is_read_only(statement);
-            if !is_read_only.map_err(|error| self.inner.board.read_failed(error))? {
+            if !is_read_only.map_err(|error| self.inner.shared.read_failed(error))? {
                 return Ok(false);
             }
         }
@@ -283,27 +283,27 @@ impl Handle {
     /// Returns SQLite's error for `sql`, or `None` if it compiles.
     pub fn syntax_error(&self, sql: &str) -> Result<Option<String>, ReadError> {
         let error = self.inner.readers.syntax_error(sql);
-        error.map_err(|error| self.inner.board.read_failed(error))
+        error.map_err(|error| self.inner.shared.read_failed(error))
     }
 
     /// Take it before the read, or a change during the read would be missed.
-    pub(crate) fn standing(&self) -> Standing {
-        Standing { changes: self.inner.board.writer.changes.count(), has_leader: self.has_leader() }
+    pub(crate) fn read_version(&self) -> ReadVersion {
+        ReadVersion { changes: self.inner.shared.writer.changes.count(), has_leader: self.has_leader() }
     }
 
     /// Waits up to `wait_max`, and returns whether `seen` is outdated. A change of the database
     /// ends the wait at once. The loss of the leader shows only at its end.
     pub(crate) fn await_change(
         &self,
-        seen: Standing,
+        seen: ReadVersion,
         wait_max: Duration,
     ) -> Result<bool, ReadError> {
-        let board = &self.inner.board;
-        board.writer.changes.wait(seen.changes, wait_max);
-        if board.writer.changes.is_ended() || board.is_stopping() {
+        let shared = &self.inner.shared;
+        shared.writer.changes.wait(seen.changes, wait_max);
+        if shared.writer.changes.is_ended() || shared.is_stopping() {
             return Err(ReadError::Stopped);
         }
-        Ok(self.standing() != seen)
+        Ok(self.read_version() != seen)
     }
 
     /// How long ago a load or a snapshot has replaced the database, if one has. Across a restart,
@@ -340,7 +340,7 @@ pub struct Reading {
     /// Index of the log entry made for this read, or 0 if there is none.
     pub index: Index,
     /// `None` for another database, whose faults say nothing about the node.
-    pub(super) board: Option<Arc<Board>>,
+    pub(super) shared: Option<Arc<SharedState>>,
     pub(super) reading: readers::Reading,
     pub(super) options: QueryOptions,
 }
@@ -354,7 +354,7 @@ impl Reading {
     ) -> Result<Self, ReadError> {
         let reading =
             copy.begin(gone).map_err(|error| ReadError::Unavailable(error.to_string()))?;
-        Ok(Self { index: 0, board: None, reading, options })
+        Ok(Self { index: 0, shared: None, reading, options })
     }
 
     /// Runs the statements on this thread. After an error, `receiver` may hold partial results.
@@ -364,8 +364,8 @@ impl Reading {
         receiver: &mut dyn Receiver,
     ) -> Result<(), ReadError> {
         let ran = self.reading.run(statements, &self.options, receiver);
-        ran.map_err(|error| match &self.board {
-            Some(board) => board.read_failed(error),
+        ran.map_err(|error| match &self.shared {
+            Some(shared) => shared.read_failed(error),
             None => ReadError::Unavailable(error.to_string()),
         })
     }
@@ -373,7 +373,7 @@ impl Reading {
 
 /// While it stays the same, this node knows of nothing that changes the answer to a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub(crate) struct ReadVersion {
     changes: u64,
     has_leader: bool,
 }

@@ -5,7 +5,7 @@ use std::time::Instant;
 use crossbeam_channel::bounded;
 
 use super::Handle;
-use crate::node::messages::{Task, TaskReply};
+use crate::node::messages::{ScrubTask, TaskReply};
 use crate::node::status::ScrubStatus;
 use crate::os::lock;
 
@@ -31,7 +31,7 @@ const REMEDY_WITH_OTHERS: &str = "it repairs itself once it knows that the other
 impl Handle {
     /// Starts a scrub, and waits for it if `waits`. The findings are in [`Self::scrub_status`].
     pub fn scrub(&self, waits: bool) -> Result<(), String> {
-        self.tell_scrub(waits, Task::Scrub)
+        self.send_scrub_task(waits, ScrubTask::Scrub)
     }
 
     /// Replaces the database with the leader's, and waits for that if `waits`. After an error the
@@ -42,18 +42,18 @@ impl Handle {
             return Err(format!("this node is alone and cannot be repaired from others; {why}"));
         }
         // A polling client must not think that the repair is done before it has begun.
-        self.tell_scrub(waits, Task::Repair)
+        self.send_scrub_task(waits, ScrubTask::Repair)
     }
 
-    fn tell_scrub<E: ToString>(
+    fn send_scrub_task<E: ToString>(
         &self,
         waits: bool,
-        task: fn(Option<TaskReply<E>>) -> Task,
+        task: fn(Option<TaskReply<E>>) -> ScrubTask,
     ) -> Result<(), String> {
         let (reply, result) = bounded(1);
         let task = task(waits.then_some(reply));
         let busy = |_| "too many scrubs or repairs are queued; try again later".to_owned();
-        let is_repair = matches!(task, Task::Repair(_));
+        let is_repair = matches!(task, ScrubTask::Repair(_));
         // The lock keeps a quick repair from clearing the flag before it is set.
         let mut shown = lock(&self.inner.scrub);
         self.inner.tasks.try_send(task).map_err(busy)?;
@@ -69,7 +69,7 @@ impl Handle {
     pub fn scrub_status(&self) -> ScrubStatus {
         let state = lock(&self.inner.scrub);
         let next = state.due.map(|due| due.saturating_duration_since(Instant::now()));
-        let damage = self.inner.board.damage();
+        let damage = self.inner.shared.damage();
         ScrubStatus { next, damage, ..state.status.clone() }
     }
 
@@ -85,7 +85,7 @@ impl Handle {
 
     /// Describes any known damage to the database and how to fix it.
     pub fn damage(&self) -> Option<String> {
-        let damage = self.inner.board.damage()?;
+        let damage = self.inner.shared.damage()?;
         let readers = &self.inner.readers;
         let remedy = if self.cluster().members.len() > 1 {
             REMEDY_WITH_OTHERS

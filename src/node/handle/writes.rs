@@ -11,21 +11,21 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{RecvTimeoutError, bounded};
 
-use super::{Handle, Inner};
+use super::{Handle, HandleInner};
 use crate::command::{Batch, Statement, Value, Work, parse_statements};
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::lineage::Lineage;
 use crate::db::outcome::StatementResult;
 use crate::error_code::ErrorCode;
 use crate::memory;
-use crate::node::board::Board;
-use crate::node::loads::{HAND_OVER_STILL_MAX, Replaces, Staged, stalled};
-use crate::node::messages::{Event, Order, ask};
-use crate::node::proposals::{Proposal, Request, Terms};
+use crate::node::shared::SharedState;
+use crate::node::loads::{BODY_STALL_MAX, Replaces, StagedBody, stalled};
+use crate::node::messages::{ConsensusEvent, WriterOrder, ask};
+use crate::node::proposals::{Proposal, WriterRequest, WriteOptions};
 use crate::node::requests::{Accept, Allowance, Answer, AnswerReceiver, LoadError, ProposeError};
 
 /// How often a waiting caller checks whether its proposal has stalled.
-const PATIENCE: Duration = Duration::from_secs(1);
+const STALL_CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// The number of callers waiting for a result.
 static WAITING: AtomicUsize = AtomicUsize::new(0);
@@ -41,17 +41,17 @@ pub(super) const RESTORING: &str =
 const IS_EMPTY: &str = "SELECT NOT EXISTS(SELECT 1 FROM sqlite_schema)";
 
 /// Counts a caller in `WAITING` until dropped.
-struct Waiting {
+struct WaiterGuard {
     is_alone: bool,
 }
 
-impl Waiting {
+impl WaiterGuard {
     fn begin() -> Self {
         Self { is_alone: WAITING.fetch_add(1, Ordering::Relaxed) == 0 }
     }
 }
 
-impl Drop for Waiting {
+impl Drop for WaiterGuard {
     fn drop(&mut self) {
         WAITING.fetch_sub(1, Ordering::Relaxed);
     }
@@ -67,7 +67,7 @@ impl Handle {
         payload: &[u8],
         wait_max: Duration,
     ) -> Result<Answer, ProposeError> {
-        self.execute_by(batch, payload, wait_max, Allowance::Usual, &Terms::default())
+        self.execute_by(batch, payload, wait_max, Allowance::Usual, &WriteOptions::default())
     }
 
     /// Like `execute`. A write that `options` drop fails with `NotReady`.
@@ -77,16 +77,16 @@ impl Handle {
         payload: &[u8],
         wait_max: Duration,
         allowance: Allowance,
-        terms: &Terms,
+        options: &WriteOptions,
     ) -> Result<Answer, ProposeError> {
         self.check_ready()?;
-        let Board { consensus, writer, .. } = &*self.inner.board;
-        if allowance == Allowance::Reserve && consensus.is_leading() && writer.room().is_short {
-            ask(&self.inner.orders, |reply| Order::OpenReserve { reply })
+        let SharedState { consensus, writer, .. } = &*self.inner.shared;
+        if allowance == Allowance::Reserve && consensus.is_leading() && writer.disk_space().is_short {
+            ask(&self.inner.orders, |reply| WriterOrder::OpenReserve { reply })
                 .ok_or(ProposeError::Stopped)?;
         }
-        let _under_way = Arc::clone(&self.inner.board.writes);
-        self.propose(Work::Batch(batch), payload, wait_max, (allowance, None, terms))
+        let _under_way = Arc::clone(&self.inner.shared.writes);
+        self.propose(Work::Batch(batch), payload, wait_max, (allowance, None, options))
     }
 
     /// Proposes `work` and waits for its outcome. The entry keeps `staged` alive even if the caller
@@ -96,18 +96,18 @@ impl Handle {
         work: Work,
         payload: &[u8],
         wait_max: Duration,
-        (allowance, staged, terms): (Allowance, Option<&Arc<Staged>>, &Terms),
+        (allowance, staged, options): (Allowance, Option<&Arc<StagedBody>>, &WriteOptions),
     ) -> Result<Answer, ProposeError> {
         // A staged file belongs to a load, which has a permit already.
-        let _pass = staged.is_none().then(|| self.inner.board.turnstile.enter());
+        let _permit = staged.is_none().then(|| self.inner.shared.request_gate.enter());
         // A file replaces a damaged database without reading it.
         let replaces = matches!(work, Work::Load { only_if_empty: false, .. });
         self.check_fault(replaces)?;
         with_memory(work, payload, |work| {
             let ((reply, answer), staged) = (oneshot::channel(), staged.map(Arc::clone));
             let proposal = Proposal { staged, ..Proposal::new(work, payload, reply, allowance) };
-            self.inner.submit(proposal, terms.clone())?;
-            wait(&self.inner.board, &answer, wait_max)
+            self.inner.submit(proposal, options.clone())?;
+            wait(&self.inner.shared, &answer, wait_max)
         })
     }
 
@@ -141,8 +141,8 @@ impl Handle {
         wait_max: Duration,
         (replaces, origin): (Replaces, Option<&Lineage>),
     ) -> Result<Answer, LoadError> {
-        let _pass = self.inner.board.turnstile.enter();
-        if !self.inner.board.consensus.is_leading() {
+        let _permit = self.inner.shared.request_gate.enter();
+        if !self.inner.shared.consensus.is_leading() {
             return Err(LoadError::Propose(ProposeError::NotLeader));
         }
         if replaces == Replaces::Anything {
@@ -154,29 +154,29 @@ impl Handle {
         let work = staged.work(replaces);
         let is_run_here = matches!(work, Work::Script { .. }) && !self.is_legacy();
         if !is_run_here {
-            hand_over(self, &staged).map_err(LoadError::Propose)?;
+            replicate_body(self, &staged).map_err(LoadError::Propose)?;
         }
         let staged = Arc::new(staged);
-        let terms = (Allowance::Usual, Some(&staged), &Terms::default());
+        let options = (Allowance::Usual, Some(&staged), &WriteOptions::default());
         let mut origin = if matches!(work, Work::Load { .. }) { origin.cloned() } else { None };
         if let Some(unknown) = origin.as_mut().filter(|it| it.is_empty()) {
-            unknown.ancestors.extend(staged.as_forebear().ok());
+            unknown.ancestors.extend(staged.as_ancestor().ok());
         }
         let origin = origin.unwrap_or_default().to_string();
-        let _under_way = Arc::clone(&self.inner.board.writes);
-        let answer = self.propose(work, origin.as_bytes(), wait_max, terms);
+        let _under_way = Arc::clone(&self.inner.shared.writes);
+        let answer = self.propose(work, origin.as_bytes(), wait_max, options);
         answer.map_err(LoadError::Propose)
     }
 
     /// Refuses writes until the initial restore is done, and on a wiped member.
     pub(super) fn check_ready(&self) -> Result<(), ProposeError> {
-        if let Some(why) = self.desk().astray() {
+        if let Some(why) = self.monitor().wiped_member_error() {
             return Err(ProposeError::NotReady(why));
         }
-        if !self.inner.board.is_restoring() {
+        if !self.inner.shared.is_restoring() {
             return Ok(());
         }
-        if !self.inner.board.consensus.is_leading() {
+        if !self.inner.shared.consensus.is_leading() {
             return Err(ProposeError::NotLeader);
         }
         Err(ProposeError::NotReady(RESTORING.to_owned()))
@@ -186,7 +186,7 @@ impl Handle {
     /// damage.
     pub(super) fn check_fault(&self, replaces: bool) -> Result<(), ProposeError> {
         let prevents = |fault: &Fault| !(replaces && fault.kind == FaultKind::Damaged);
-        let Some(fault) = self.inner.board.writer.fault.get().filter(prevents) else {
+        let Some(fault) = self.inner.shared.writer.fault.get().filter(prevents) else {
             return Ok(());
         };
         let text = format!("this node cannot write now: {fault}");
@@ -220,39 +220,39 @@ impl Handle {
     /// Whether the local database has an empty schema.
     pub fn is_empty(&self) -> Result<bool, String> {
         let rows =
-            self.inner.ask(&[Statement::plain(IS_EMPTY)]).map_err(|error| error.to_string())?;
+            self.inner.query(&[Statement::plain(IS_EMPTY)]).map_err(|error| error.to_string())?;
         let first = rows.first().and_then(|rows| rows.values.first());
         Ok(matches!(first, Some(Value::Integer(1))))
     }
 
     /// Allows reads and writes again.
     pub fn end_restoring(&self) {
-        self.inner.board.set_restoring(false);
+        self.inner.shared.set_restoring(false);
     }
 
     /// Whether requests are refused because a restore is pending.
     pub fn is_restoring(&self) -> bool {
-        self.inner.board.is_restoring()
+        self.inner.shared.is_restoring()
     }
 }
 
-impl Inner {
+impl HandleInner {
     /// Sends SQL to the writer of a leader, and anything else to the consensus thread.
     pub(in crate::node) fn submit(
         &self,
         proposal: Proposal,
-        terms: Terms,
+        options: WriteOptions,
     ) -> Result<(), ProposeError> {
         let is_run = matches!(proposal.command.work, Work::Batch(_) | Work::Script { .. });
-        if is_run && self.board.consensus.is_leading() {
-            self.board.admit(&proposal)?;
-            let request = Request { terms, ..Request::new(proposal, &self.board) };
-            return self.orders.send(Order::Run(request)).map_err(|_| ProposeError::Stopped);
+        if is_run && self.shared.consensus.is_leading() {
+            self.shared.admit(&proposal)?;
+            let request = WriterRequest { options, ..WriterRequest::new(proposal, &self.shared) };
+            return self.orders.send(WriterOrder::Run(request)).map_err(|_| ProposeError::Stopped);
         }
-        if terms.key.is_some() {
+        if options.key.is_some() {
             return Err(ProposeError::NotLeader);
         }
-        self.events.send(Event::Propose(proposal)).map_err(|_| ProposeError::Stopped)
+        self.events.send(ConsensusEvent::Propose(proposal)).map_err(|_| ProposeError::Stopped)
     }
 }
 
@@ -293,13 +293,13 @@ pub enum Restored {
 }
 
 pub(super) fn wait(
-    board: &Board,
+    shared: &SharedState,
     answer: &AnswerReceiver,
     wait_max: Duration,
 ) -> Result<Answer, ProposeError> {
-    let waiting = Waiting::begin();
+    let waiting = WaiterGuard::begin();
     // A round trip to other nodes takes too long to poll for, and their links need the core.
-    if waiting.is_alone && !board.consensus.needs.get().has_others {
+    if waiting.is_alone && !shared.consensus.replication.get().has_others {
         for _ in 0..POLLS_ALONE {
             if let Ok(result) = answer.try_recv() {
                 return result;
@@ -309,15 +309,15 @@ pub(super) fn wait(
     }
     let mut waited = Duration::ZERO;
     loop {
-        match answer.recv_timeout(PATIENCE) {
+        match answer.recv_timeout(STALL_CHECK_EVERY) {
             Ok(result) => return result,
             Err(oneshot::RecvTimeoutError::Disconnected) => return Err(stopped_meanwhile()),
             Err(oneshot::RecvTimeoutError::Timeout) => {}
         }
-        match board.writer.fault.get() {
+        match shared.writer.fault.get() {
             None => waited = Duration::ZERO,
             Some(fault) => {
-                waited += PATIENCE;
+                waited += STALL_CHECK_EVERY;
                 if waited >= wait_max {
                     let text = format!(
                         "it is in the log, but this node cannot apply it now and will try again: {fault}"
@@ -330,14 +330,14 @@ pub(super) fn wait(
 }
 
 /// Sends the file to a majority before its entry is proposed. Writes continue meanwhile.
-fn hand_over(node: &Handle, staged: &Staged) -> Result<(), ProposeError> {
+fn replicate_body(node: &Handle, staged: &StagedBody) -> Result<(), ProposeError> {
     let (reply, held) = bounded(1);
     let sha256 = staged.sha256().to_owned();
-    let event = Event::HandBody { sha256: sha256.clone(), reply };
+    let event = ConsensusEvent::ReplicateBody { sha256: sha256.clone(), reply };
     node.inner.events.send(event).map_err(|_| ProposeError::Stopped)?;
     let (mut taken, mut moved) = (0, Instant::now());
-    while moved.elapsed() < HAND_OVER_STILL_MAX {
-        match held.recv_timeout(PATIENCE) {
+    while moved.elapsed() < BODY_STALL_MAX {
+        match held.recv_timeout(STALL_CHECK_EVERY) {
             Ok(()) => return Ok(()),
             Err(RecvTimeoutError::Disconnected) => return Err(ProposeError::NotLeader),
             Err(RecvTimeoutError::Timeout) => {}
@@ -347,7 +347,7 @@ fn hand_over(node: &Handle, staged: &Staged) -> Result<(), ProposeError> {
             (taken, moved) = (now, Instant::now());
         }
     }
-    drop(node.inner.events.send(Event::KeepBody { sha256 }));
+    drop(node.inner.events.send(ConsensusEvent::WithdrawBody { sha256 }));
     Err(stalled("the whole file"))
 }
 

@@ -7,7 +7,7 @@
 //! | `claim` | as `join`, plus `"to":"<incarnation>"`; invites the node into a new cluster | `{}` |
 //! | `recall` | as `claim`; takes back a member that has lost its disk (see `identity`) | `{}` |
 //! | `leave` | `{"member":{..}}` | `{"absent":false}`, or `{"leader":"host:port"}` |
-//! | `info` | empty, or what the caller knows (see `identity`) | an [`Info`] |
+//! | `info` | empty, or what the caller knows (see `identity`) | an [`NodeInfo`] |
 //!
 //! More calls are handled elsewhere. `compare` handles `digest`. `repair` handles `state` and
 //! `body`, which request the whole database or a detached body. A higher layer handles `backups`,
@@ -25,13 +25,13 @@ use std::time::{Duration, Instant};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::error::{Refusal, Seen, Setback, Twin};
-use super::info::{Info, Last};
-use super::twins;
-use crate::node::belonging::record::Stake;
+use super::error::{CallRefusal, ClusterSeen, JoinError, CloneConflict};
+use super::info::{NodeInfo, LastEntry};
+use super::clones;
+use crate::node::identity::facts::LocalData;
 use crate::node::clocks;
 use crate::node::cluster::changes::ChangeRequest;
-use crate::node::cluster::identity::{IdentityError, IdentityFile};
+use crate::node::cluster::identity_file::{IdentityError, IdentityFile};
 use crate::node::cluster::membership::{Member, Membership};
 use crate::node::requests::MemberError;
 use crate::os::lock;
@@ -44,7 +44,7 @@ const NOTICE_AGE_MAX: Duration = Duration::from_secs(30);
 const NOTICES_MAX: usize = 256;
 
 /// The node operations that calls and joining need.
-pub(in crate::node) trait Door {
+pub(in crate::node) trait JoinHost {
     /// Returns the current membership, which is empty until this node has joined a cluster.
     fn membership(&self) -> Membership;
 
@@ -55,21 +55,21 @@ pub(in crate::node) trait Door {
     fn change(&self, request: ChangeRequest) -> Result<(), MemberError>;
 
     /// Starts the log of a new cluster with these members, using [`crate::raft::Core::found`].
-    fn found(&self, membership: Membership) -> Result<(), Setback>;
+    fn found(&self, membership: Membership) -> Result<(), JoinError>;
 
     /// Records the address that a node announced. A member is contacted there from now on.
-    fn met(&self, member: &Member);
+    fn note_address(&self, member: &Member);
 
     /// Sets this node's cluster id (empty for none). Messages from other clusters are rejected.
-    fn adopted(&self, cluster: &str);
+    fn set_cluster(&self, cluster: &str);
 
     /// Returns what the node at `address` says about itself within a short time.
-    fn info_at(&self, _address: &str) -> Option<Info> {
+    fn info_at(&self, _address: &str) -> Option<NodeInfo> {
         None
     }
 
     /// Returns the end of this node's log, if it has one.
-    fn last(&self) -> Option<Last> {
+    fn last(&self) -> Option<LastEntry> {
         None
     }
 
@@ -78,12 +78,12 @@ pub(in crate::node) trait Door {
         0
     }
 
-    fn stake(&self) -> Stake {
-        Stake::Data
+    fn local_data(&self) -> LocalData {
+        LocalData::Written
     }
 
     /// The error for all clients, if this node is a wiped member of another cluster.
-    fn astray(&self) -> Option<String> {
+    fn wiped_member_error(&self) -> Option<String> {
         None
     }
 
@@ -104,13 +104,13 @@ pub(in crate::node) trait Door {
 }
 
 /// Sends calls to other nodes.
-pub(in crate::node) trait Caller: Sync {
+pub(in crate::node) trait PeerCaller: Sync {
     /// Calls the node at `address`. An error is that node's message or a transport failure.
-    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, Setback>;
+    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, JoinError>;
 
     /// Calls `info`, and waits only briefly.
-    fn ask(&self, address: &str, question: &Value) -> Option<Info> {
-        Info::from_json(&self.call(address, "info", question).ok()?)
+    fn ask(&self, address: &str, question: &Value) -> Option<NodeInfo> {
+        NodeInfo::from_json(&self.call(address, "info", question).ok()?)
     }
 
     /// Whether the host of `address` has an IP address now.
@@ -120,24 +120,24 @@ pub(in crate::node) trait Caller: Sync {
 }
 
 /// This node's binding to a cluster at one moment.
-pub(super) struct Promise {
+pub(super) struct ClusterBinding {
     pub(super) cluster: String,
-    adoptions: u64,
+    bind_count: u64,
 }
 
 /// This node's identity, and the addresses of nodes that have sent `notify`.
-pub(in crate::node) struct Doorstep {
+pub(in crate::node) struct JoinState {
     own: Member,
     identity: Mutex<IdentityFile>,
     /// Counts the successful calls of `bind`. It is used only under the lock of `identity`.
-    adoptions: AtomicU64,
+    bind_count: AtomicU64,
     notices: Mutex<BTreeMap<String, Instant>>,
 }
 
-impl Doorstep {
+impl JoinState {
     pub(in crate::node) fn new(own: Member, identity: IdentityFile) -> Self {
-        let (identity, adoptions) = (Mutex::new(identity), AtomicU64::new(0));
-        Self { own, identity, adoptions, notices: Mutex::default() }
+        let (identity, bind_count) = (Mutex::new(identity), AtomicU64::new(0));
+        Self { own, identity, bind_count, notices: Mutex::default() }
     }
 
     /// Returns this node as configured at startup.
@@ -155,33 +155,33 @@ impl Doorstep {
         lock(&self.identity).cluster().map(str::to_owned)
     }
 
-    pub(super) fn promise(&self) -> Option<Promise> {
+    pub(super) fn binding(&self) -> Option<ClusterBinding> {
         let identity = lock(&self.identity);
-        let adoptions = self.adoptions.load(Ordering::Relaxed);
-        Some(Promise { cluster: identity.cluster()?.to_owned(), adoptions })
+        let bind_count = self.bind_count.load(Ordering::Relaxed);
+        Some(ClusterBinding { cluster: identity.cluster()?.to_owned(), bind_count })
     }
 
     /// Binds this node to a cluster, and syncs that to disk before announcing it. Fails if the node
     /// belongs to another cluster.
-    pub(super) fn adopt(&self, cluster: &str, door: &dyn Door) -> Result<(), IdentityError> {
+    pub(super) fn bind(&self, cluster: &str, host: &dyn JoinHost) -> Result<(), IdentityError> {
         let mut identity = lock(&self.identity);
-        identity.adopt(cluster)?;
-        self.adoptions.fetch_add(1, Ordering::Relaxed);
-        door.adopted(cluster);
+        identity.bind(cluster)?;
+        self.bind_count.fetch_add(1, Ordering::Relaxed);
+        host.set_cluster(cluster);
         Ok(())
     }
 
-    /// Undoes `bind`, unless the node has renewed its `binding`; see [`IdentityFile::take_back`].
-    pub(super) fn take_back(
+    /// Undoes `bind`, unless the node has renewed its `binding`; see [`IdentityFile::unbind`].
+    pub(super) fn unbind(
         &self,
-        promise: &Promise,
-        door: &dyn Door,
+        binding: &ClusterBinding,
+        host: &dyn JoinHost,
     ) -> Result<(), IdentityError> {
         let mut identity = lock(&self.identity);
-        if self.adoptions.load(Ordering::Relaxed) == promise.adoptions {
-            identity.take_back()?;
-            door.adopted("");
-            log::info!("cluster {} was never founded: this node is free again", promise.cluster);
+        if self.bind_count.load(Ordering::Relaxed) == binding.bind_count {
+            identity.unbind()?;
+            host.set_cluster("");
+            log::info!("cluster {} was never founded: this node is free again", binding.cluster);
         }
         Ok(())
     }
@@ -191,15 +191,15 @@ impl Doorstep {
     }
 
     /// Fails if this node has ever found a cluster, which may only be switched off now.
-    pub(super) fn check_unseen(&self) -> Result<(), Seen> {
+    pub(super) fn check_unseen(&self) -> Result<(), ClusterSeen> {
         let address = lock(&self.identity).seen().map(str::to_owned);
-        address.map_or(Ok(()), |address| Err(Seen { id: self.own.id.clone(), address }))
+        address.map_or(Ok(()), |address| Err(ClusterSeen { id: self.own.id.clone(), address }))
     }
 
     /// Ends this node's own attempt to found a cluster, if it made one. Its log must be empty.
-    pub(super) fn give_up_founding(&self, door: &dyn Door) -> Result<(), IdentityError> {
-        let own = self.promise().filter(|promise| promise.cluster == self.own.incarnation);
-        own.map_or(Ok(()), |promise| self.take_back(&promise, door))
+    pub(super) fn give_up_bootstrap(&self, host: &dyn JoinHost) -> Result<(), IdentityError> {
+        let own = self.binding().filter(|binding| binding.cluster == self.own.incarnation);
+        own.map_or(Ok(()), |binding| self.unbind(&binding, host))
     }
 
     /// Returns the Raft addresses of nodes that sent `notify` recently.
@@ -228,7 +228,7 @@ impl Doorstep {
 
 /// The request of every call that can change the membership.
 #[derive(Deserialize)]
-pub(in crate::node) struct Request {
+pub(in crate::node) struct MemberRequest {
     pub(in crate::node) member: Member,
     cluster: Option<String>,
     #[serde(default)]
@@ -242,11 +242,11 @@ pub(in crate::node) struct Request {
     history: Option<String>,
 }
 
-impl Request {
-    pub(in crate::node) fn from_json(value: &Value) -> Result<Self, Refusal> {
+impl MemberRequest {
+    pub(in crate::node) fn from_json(value: &Value) -> Result<Self, CallRefusal> {
         let is_named = |member: &Member| !member.incarnation.is_empty() && !member.id.is_empty();
         let request = Self::deserialize(value).ok().filter(|request| is_named(&request.member));
-        request.ok_or(Refusal::NoMember)
+        request.ok_or(CallRefusal::NoMember)
     }
 }
 
@@ -254,30 +254,30 @@ impl Request {
 pub(in crate::node) fn answer(
     name: &str,
     question: &Value,
-    doorstep: &Doorstep,
-    door: &dyn Door,
-) -> Result<Value, Refusal> {
+    join_state: &JoinState,
+    host: &dyn JoinHost,
+) -> Result<Value, CallRefusal> {
     match name {
-        "join" => join(question, doorstep, door),
-        "leave" => leave(question, door),
+        "join" => join(question, join_state, host),
+        "leave" => leave(question, host),
         "notify" => {
-            let member = Request::from_json(question)?.member;
-            meet(&member, doorstep.own(), door).map_err(Refusal::Twin)?;
-            doorstep.notice(&member.raft_address);
-            Ok(info(doorstep, door))
+            let member = MemberRequest::from_json(question)?.member;
+            note_caller(&member, join_state.own(), host).map_err(CallRefusal::CloneConflict)?;
+            join_state.notice(&member.raft_address);
+            Ok(info(join_state, host))
         }
-        "claim" => claim(question, doorstep, door),
-        "info" => Ok(info(doorstep, door)),
-        _ => Err(Refusal::UnknownCall(name.to_owned())),
+        "claim" => claim(question, join_state, host),
+        "info" => Ok(info(join_state, host)),
+        _ => Err(CallRefusal::UnknownCall(name.to_owned())),
     }
 }
 
 /// Records the address that a caller announces, unless the caller is a clone.
-fn meet(member: &Member, own: &Member, door: &dyn Door) -> Result<(), Twin> {
-    twins::check_caller(member, door)?;
+fn note_caller(member: &Member, own: &Member, host: &dyn JoinHost) -> Result<(), CloneConflict> {
+    clones::check_caller(member, host)?;
     // Only a leader can tell a stale clone, and it passes a true move on through the log.
-    if door.leader().is_none_or(|leader| leader == member.id || leader == own.id) {
-        door.met(member);
+    if host.leader().is_none_or(|leader| leader == member.id || leader == own.id) {
+        host.note_address(member);
     }
     Ok(())
 }
@@ -285,59 +285,59 @@ fn meet(member: &Member, own: &Member, door: &dyn Door) -> Result<(), Twin> {
 /// Adds a node to the cluster. A node that sets `known` believes it is a member and only updates
 /// its addresses. It is refused if it has been removed, unless it `left` by itself. A former
 /// member never takes its id back from a successor.
-fn join(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value, Refusal> {
-    let Request { member, cluster, known: was_listed, left: has_left, history, .. } =
-        Request::from_json(question)?;
-    if let Some(why) = door.astray() {
-        return Err(Refusal::Astray(why));
+fn join(question: &Value, join_state: &JoinState, host: &dyn JoinHost) -> Result<Value, CallRefusal> {
+    let MemberRequest { member, cluster, known: was_listed, left: has_left, history, .. } =
+        MemberRequest::from_json(question)?;
+    if let Some(why) = host.wiped_member_error() {
+        return Err(CallRefusal::WipedMember(why));
     }
-    if let Err(twin) = meet(&member, doorstep.own(), door) {
+    if let Err(conflict) = note_caller(&member, join_state.own(), host) {
         // The refusal stops the caller, and a follower may list an outdated address.
-        if door.leader().as_ref() != Some(&doorstep.own().id) {
-            return redirect(door);
+        if host.leader().as_ref() != Some(&join_state.own().id) {
+            return redirect(host);
         }
-        log::warn!("{twin}");
-        return Err(Refusal::Twin(twin));
+        log::warn!("{conflict}");
+        return Err(CallRefusal::CloneConflict(conflict));
     }
-    let membership = door.membership();
+    let membership = host.membership();
     // A member of another cluster was not removed from this one, and may hold the last copy.
     let is_foreign = cluster.as_ref().is_some_and(|it| *it != membership.cluster);
     if was_listed && is_foreign && !membership.members.is_empty() {
-        return Err(Refusal::OtherCluster);
+        return Err(CallRefusal::OtherCluster);
     }
     let holder = membership.members.get(&member.id);
     let is_known = holder.is_some_and(|holder| holder.incarnation == member.incarnation);
-    let is_of_other_history = history.is_some_and(|history| history != membership.history());
+    let is_of_other_history = history.is_some_and(|history| history != membership.timeline());
     let is_out = if holder.is_some() {
         !is_known && (was_listed || cluster.as_ref() == Some(&membership.cluster))
     } else {
         (was_listed && !has_left) || (membership.takeover.is_some() && is_of_other_history)
     };
     if is_out {
-        if door.leader().as_ref() != Some(&doorstep.own().id) {
-            return redirect(door);
+        if host.leader().as_ref() != Some(&join_state.own().id) {
+            return redirect(host);
         }
-        return Err(Refusal::Removed(member.id));
+        return Err(CallRefusal::Removed(member.id));
     }
     let (id, address) = (member.id.clone(), member.raft_address.clone());
-    let request = ChangeRequest::Join { member, cluster, may_replace: !door.is_discovered() };
-    change(door, request, || {
+    let request = ChangeRequest::Join { member, cluster, may_replace: !host.is_discovered() };
+    change(host, request, || {
         if !is_known {
             log::info!("node {id} at {address} belongs to the cluster");
         }
-        json!({ "cluster": door.membership().cluster })
+        json!({ "cluster": host.membership().cluster })
     })
 }
 
 /// Removes the calling member, unless another incarnation has taken over its id. The response says
 /// whether the caller was `absent` from the membership already.
-fn leave(question: &Value, door: &dyn Door) -> Result<Value, Refusal> {
-    let member = Request::from_json(question)?.member;
-    let known = door.membership().members.get(&member.id).cloned();
+fn leave(question: &Value, host: &dyn JoinHost) -> Result<Value, CallRefusal> {
+    let member = MemberRequest::from_json(question)?.member;
+    let known = host.membership().members.get(&member.id).cloned();
     if known.as_ref().is_some_and(|known| known.incarnation != member.incarnation) {
         return Ok(json!({ "absent": true }));
     }
-    change(door, ChangeRequest::Remove { id: member.id.clone(), is_forced: false }, || {
+    change(host, ChangeRequest::Remove { id: member.id.clone(), is_forced: false }, || {
         log::info!("node {} has left the cluster", member.id);
         json!({ "absent": known.is_none() })
     })
@@ -345,62 +345,62 @@ fn leave(question: &Value, door: &dyn Door) -> Result<Value, Refusal> {
 
 /// Changes the membership if this node leads, and otherwise returns the leader's address.
 fn change(
-    door: &dyn Door,
+    host: &dyn JoinHost,
     request: ChangeRequest,
     done: impl FnOnce() -> Value,
-) -> Result<Value, Refusal> {
-    match door.change(request) {
+) -> Result<Value, CallRefusal> {
+    match host.change(request) {
         Ok(()) => Ok(done()),
-        Err(MemberError::NotLeader) => redirect(door),
-        Err(error) => Err(Refusal::Change(error)),
+        Err(MemberError::NotLeader) => redirect(host),
+        Err(error) => Err(CallRefusal::Change(error)),
     }
 }
 
-fn redirect(door: &dyn Door) -> Result<Value, Refusal> {
-    let membership = door.membership();
-    match door.leader().and_then(|leader| membership.members.get(&leader)) {
+fn redirect(host: &dyn JoinHost) -> Result<Value, CallRefusal> {
+    let membership = host.membership();
+    match host.leader().and_then(|leader| membership.members.get(&leader)) {
         Some(leader) => Ok(json!({ "leader": leader.raft_address })),
-        None if membership.members.is_empty() => Err(Refusal::NoCluster),
-        None => Err(Refusal::NoLeader),
+        None if membership.members.is_empty() => Err(CallRefusal::NoCluster),
+        None => Err(CallRefusal::NoLeader),
     }
 }
 
 /// Handles a founder's claim. Accepting binds this node until that founder gives up, so two
 /// founders cannot both count on it; see `bootstrap`.
-fn claim(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value, Refusal> {
-    let Request { member: founder, cluster, to, .. } = Request::from_json(question)?;
-    let cluster = cluster.ok_or(Refusal::NamelessClaim)?;
-    if to.as_ref() != Some(&doorstep.own().incarnation) {
-        return Err(Refusal::OtherIncarnation(doorstep.own().id.clone()));
+fn claim(question: &Value, join_state: &JoinState, host: &dyn JoinHost) -> Result<Value, CallRefusal> {
+    let MemberRequest { member: founder, cluster, to, .. } = MemberRequest::from_json(question)?;
+    let cluster = cluster.ok_or(CallRefusal::NamelessClaim)?;
+    if to.as_ref() != Some(&join_state.own().incarnation) {
+        return Err(CallRefusal::OtherIncarnation(join_state.own().id.clone()));
     }
-    if !door.membership().members.is_empty() && doorstep.cluster().as_ref() != Some(&cluster) {
-        return Err(Refusal::HasMembers(doorstep.own().id.clone()));
+    if !host.membership().members.is_empty() && join_state.cluster().as_ref() != Some(&cluster) {
+        return Err(CallRefusal::HasMembers(join_state.own().id.clone()));
     }
-    if doorstep.cluster().as_ref() != Some(&cluster) {
-        doorstep.check_unseen()?;
+    if join_state.cluster().as_ref() != Some(&cluster) {
+        join_state.check_unseen()?;
     }
-    doorstep.adopt(&cluster, door)?;
+    join_state.bind(&cluster, host)?;
     log::info!("node {} founds cluster {cluster}, and this node will be in it", founder.id);
     Ok(json!({}))
 }
 
-fn info(doorstep: &Doorstep, door: &dyn Door) -> Value {
-    let membership = door.membership();
-    let leader = door.leader().and_then(|leader| membership.members.get(&leader));
-    let stake = door.stake();
-    json!(Info {
-        member: doorstep.own().clone(),
-        cluster: doorstep.cluster(),
+fn info(join_state: &JoinState, host: &dyn JoinHost) -> Value {
+    let membership = host.membership();
+    let leader = host.leader().and_then(|leader| membership.members.get(&leader));
+    let local_data = host.local_data();
+    json!(NodeInfo {
+        member: join_state.own().clone(),
+        cluster: join_state.cluster(),
         leader: leader.map(|leader| leader.raft_address.clone()),
         members: membership.members.len() as u64,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         since: Some(membership.since),
         time: Some(clocks::own()),
-        last: door.last(),
-        unused: stake == Stake::Nothing,
-        restored: stake == Stake::Backup,
+        last: host.last(),
+        unused: local_data == LocalData::Empty,
+        restored: local_data == LocalData::RestoredBackup,
         takeover: membership.takeover.clone(),
-        superseded: door.is_superseded(),
-        in_doubt: door.is_in_doubt(),
+        superseded: host.is_superseded(),
+        in_doubt: host.is_in_doubt(),
     })
 }

@@ -5,41 +5,41 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use serde_json::Value;
 
-use super::calls::Door as _;
+use super::calls::JoinHost as _;
 use super::neighbours::Neighbours;
-use crate::node::belonging::record::{Answers, ask_all};
-use crate::node::clocks::{self, Reading};
+use crate::node::identity::facts::{PeerAnswers, ask_all};
+use crate::node::clocks::{self, SkewReading};
 
 impl Neighbours {
     /// Compares the local clock with the peers' clocks until the node stops.
     pub(super) fn compare_clocks(&self, stop: &Receiver<()>) {
-        let mut is_told = false;
-        let mut last: Option<(Reading, Vec<String>)> = None;
+        let mut is_logged = false;
+        let mut last: Option<(SkewReading, Vec<String>)> = None;
         let mut wait = Duration::ZERO;
         while stop.recv_timeout(wait) == Err(RecvTimeoutError::Timeout) {
             let mut peers = self.membership().members;
-            peers.remove(&self.doorstep().own().id);
-            if last.as_ref().is_some_and(|(reading, ids)| reading.stands() && peers.keys().eq(ids))
+            peers.remove(&self.join_state().own().id);
+            if last.as_ref().is_some_and(|(reading, ids)| reading.is_current() && peers.keys().eq(ids))
             {
                 continue;
             }
             last = None;
             // The round trip is negligible compared with the allowed skew.
             let questions = peers.values().map(|one| (one.raft_address.as_str(), Value::Null));
-            let answers = ask_all(questions.collect(), &*self.handle.inner.desk.caller);
+            let answers = ask_all(questions.collect(), &*self.handle.inner.monitor.caller);
             let is_compared = !answers.is_empty();
             // The only voter keeps leading without its peers, so it accepts its own clock unless
             // they found it wrong.
             let is_only_voter = !peers.values().any(|peer| peer.is_voter || peer.is_joining);
-            let is_wrong = !peers.is_empty() && self.handle.inner.board.is_clock_wrong();
+            let is_wrong = !peers.is_empty() && self.handle.inner.shared.is_clock_wrong();
             if is_compared || (is_only_voter && !is_wrong) {
                 let reading = self.read_clocks(&answers);
                 let fault = reading.fault();
-                if !is_told && let Some(fault) = &fault {
+                if !is_logged && let Some(fault) = &fault {
                     log::error!("{fault}: correct the clock; this node avoids leading until then");
                 }
-                is_told = fault.is_some();
-                self.handle.inner.board.clock.set(Some(reading));
+                is_logged = fault.is_some();
+                self.handle.inner.shared.clock.set(Some(reading));
                 let is_complete = is_compared && answers.len() == peers.len();
                 last = is_complete.then(|| (reading, peers.into_keys().collect()));
             }
@@ -48,10 +48,10 @@ impl Neighbours {
         }
     }
 
-    fn read_clocks(&self, answers: &Answers) -> Reading {
+    fn read_clocks(&self, answers: &PeerAnswers) -> SkewReading {
         // Older versions omit the time.
         let times: Vec<i64> = answers.iter().filter_map(|(_, info)| info.time).collect();
-        let stamped = self.handle.inner.board.writer.disk().applied_unix_milliseconds;
-        Reading::of(clocks::own(), &times, stamped)
+        let stamped = self.handle.inner.shared.writer.disk().applied_unix_milliseconds;
+        SkewReading::of(clocks::own(), &times, stamped)
     }
 }

@@ -3,13 +3,13 @@
 use std::io;
 use std::time::Duration;
 
-use crate::node::cluster::identity::IdentityError;
+use crate::node::cluster::identity_file::IdentityError;
 use crate::node::requests::MemberError;
 use crate::transport::CallError;
 
 /// An attempt has failed. The node logs why and tries again.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::node) enum Setback {
+pub(in crate::node) enum JoinError {
     #[error(transparent)]
     Call(#[from] CallError),
     #[error(transparent)]
@@ -33,7 +33,7 @@ pub(in crate::node) enum Setback {
     #[error("the leader was not found at {0} nodes")]
     TooManyHops(usize),
     #[error("failed to join via node at {address}: {why}")]
-    Via { address: String, why: Box<Setback> },
+    Via { address: String, why: Box<JoinError> },
     #[error("a cluster is at {}, but joining it failed", .0.join(", "))]
     NotAdmitted(Vec<String>),
     #[error("no node of a cluster was found")]
@@ -64,14 +64,14 @@ pub(in crate::node) enum Setback {
     #[error("node {0} is to found the cluster")]
     OtherFounder(String),
     #[error("node {0} has yet to give up founding a cluster")]
-    Rival(String),
+    CompetingFounder(String),
     #[error(
         "node {0} is bound to another cluster: start the founder of that cluster, or run \
          `quorlited forget DIR` on node {0} if the founder is gone for good"
     )]
     BoundElsewhere(String),
     #[error(transparent)]
-    Seen(#[from] Seen),
+    ClusterSeen(#[from] ClusterSeen),
 
     // The key of a `Register`.
     #[error("{0} does not exist")]
@@ -81,7 +81,7 @@ pub(in crate::node) enum Setback {
     #[error("{0} describes no node: delete it, or use another -disco-key")]
     InvalidKey(String),
     #[error("{key} names node {id:?}: {why}; delete the key only if its cluster is gone for good")]
-    ViaKey { key: String, id: String, why: Box<Setback> },
+    ViaKey { key: String, id: String, why: Box<JoinError> },
     #[error(
         "{key} belongs to another cluster, at {address}: give each cluster its own -disco-key, or \
          delete the key if that cluster is gone"
@@ -95,7 +95,7 @@ pub(in crate::node) enum Setback {
     "node {id} has seen a cluster at {address} and founds no second one: start the nodes of that \
      cluster, or run `quorlited forget DIR` on node {id} if that cluster is gone for good"
 )]
-pub(in crate::node) struct Seen {
+pub(in crate::node) struct ClusterSeen {
     pub(super) id: String,
     pub(super) address: String,
 }
@@ -108,19 +108,19 @@ pub(super) const STATUS_REFUSED: u16 = 409;
 pub(super) const STATUS_CLONE: u16 = 423;
 
 /// Releases up to 0.4.0 recognise the refusal of a clone by these words, so they must not change.
-pub(super) const TWIN_WORDS: &str = "two nodes run from copies of one data directory";
+pub(super) const CLONE_WORDS: &str = "two nodes run from copies of one data directory";
 
 /// Why a node counts as a clone; see `clones`.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::node) enum Twin {
+pub(in crate::node) enum CloneConflict {
     #[error(
-        "{TWIN_WORDS}: node {id} answers at {listed}, so the one at {other} is refused. Stop the \
+        "{CLONE_WORDS}: node {id} answers at {listed}, so the one at {other} is refused. Stop the \
          copy, run `quorlited forget DIR` on it, and start it as a new node, with a -node-id of \
          its own or none"
     )]
     Running { id: String, listed: String, other: String },
     #[error(
-        "{TWIN_WORDS}: the one at {other} lacks entries that node {id} has confirmed from \
+        "{CLONE_WORDS}: the one at {other} lacks entries that node {id} has confirmed from \
          {listed}, so it is an old copy and is refused. Run `quorlited forget DIR` on it, and \
          start it with -join; it needs a -node-id of its own unless the original is gone for good"
     )]
@@ -129,20 +129,20 @@ pub(in crate::node) enum Twin {
 
 /// The node gives up, and the process ends.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::node) enum Fatal {
+pub(in crate::node) enum FatalJoinError {
     #[error("clustering failure: failed to join cluster: failed to join cluster")]
     AttemptsUsedUp,
     #[error("clustering failure: bootstrap: no cluster within {waited:?}: {why}")]
-    Late { waited: Duration, why: Setback },
+    Late { waited: Duration, why: JoinError },
     #[error(transparent)]
-    Twin(Setback),
+    CloneConflict(JoinError),
     #[error(transparent)]
     Identity(#[from] IdentityError),
 }
 
 /// Why another node's call is refused.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::node) enum Refusal {
+pub(in crate::node) enum CallRefusal {
     #[error("this version does not support the call {0}")]
     UnknownCall(String),
     #[error("the request has no valid member field")]
@@ -166,26 +166,26 @@ pub(in crate::node) enum Refusal {
     #[error("node {0} has another data directory by now")]
     OtherIncarnation(String),
     #[error("it is in use, has discovery, or was not called as a member of that cluster")]
-    NotAstray,
+    NotRecallable,
     /// The text of `IdentityMonitor::wiped_member_error`.
     #[error("{0}")]
-    Astray(String),
+    WipedMember(String),
     #[error("node {0} has members already")]
     HasMembers(String),
     #[error(transparent)]
-    Seen(#[from] Seen),
+    ClusterSeen(#[from] ClusterSeen),
     #[error(transparent)]
-    Twin(Twin),
+    CloneConflict(CloneConflict),
     #[error(transparent)]
     Change(MemberError),
     #[error(transparent)]
     Identity(#[from] IdentityError),
 }
 
-impl Refusal {
+impl CallRefusal {
     /// The HTTP status, which is the error code for the caller.
     pub(super) fn status(&self) -> u16 {
-        if matches!(self, Self::Twin(_)) { STATUS_CLONE } else { STATUS_REFUSED }
+        if matches!(self, Self::CloneConflict(_)) { STATUS_CLONE } else { STATUS_REFUSED }
     }
 }
 
@@ -203,7 +203,7 @@ pub(in crate::node) enum LeaveError {
     #[error(transparent)]
     Change(MemberError),
     #[error(transparent)]
-    Call(#[from] Setback),
+    Call(#[from] JoinError),
     #[error(transparent)]
     File(#[from] io::Error),
 }

@@ -7,11 +7,11 @@ use crate::node::cluster::membership::{Member, Takeover};
 use crate::raft::{Index, Term};
 
 /// The term and the index of a log's last entry. The greater one belongs to the newer log.
-pub(in crate::node) type Last = (Term, Index);
+pub(in crate::node) type LastEntry = (Term, Index);
 
 /// A node's response to `info`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::node) struct Info {
+pub(in crate::node) struct NodeInfo {
     pub(in crate::node) member: Member,
     /// The cluster it belongs to, or has promised to belong to.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -28,7 +28,7 @@ pub(in crate::node) struct Info {
     pub(in crate::node) time: Option<i64>,
     /// The end of its log. Older versions omit it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::node) last: Option<Last>,
+    pub(in crate::node) last: Option<LastEntry>,
     /// Its cluster was never written to. Older versions omit it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) unused: bool,
@@ -46,8 +46,8 @@ pub(in crate::node) struct Info {
     pub(in crate::node) in_doubt: bool,
 }
 
-impl Info {
-    pub(in crate::node) fn is_unused_loner(&self) -> bool {
+impl NodeInfo {
+    pub(in crate::node) fn is_unused_single_node(&self) -> bool {
         self.unused && self.members == 1
     }
 

@@ -16,22 +16,22 @@
 //! A member no longer needs `-join`, but can keep the same command line. `identity` has the
 //! exceptions, and runs on this thread too.
 //!
-//! All calls go through [`Caller`]. Joining is idempotent: an existing member gets a success
+//! All calls go through [`PeerCaller`]. Joining is idempotent: an existing member gets a success
 //! response.
 
-pub(super) mod absence;
+pub(super) mod leave;
 pub(super) mod calls;
 mod clock_check;
 pub(super) mod error;
-pub(super) mod finding;
-mod founding;
+pub(super) mod discovery;
+mod bootstrap;
 pub(super) mod info;
 pub(super) mod neighbours;
 pub(super) mod permissions;
 mod priorities;
 #[cfg(test)]
 mod tests;
-pub(super) mod twins;
+pub(super) mod clones;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -41,10 +41,10 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use serde_json::{Value, json};
 
-use self::absence::Absence;
-use self::calls::{Caller, Door, Doorstep};
-use self::error::{Fatal, Setback};
-use self::founding::{Founding, Round};
+use self::leave::LeaveMarker;
+use self::calls::{PeerCaller, JoinHost, JoinState};
+use self::error::{FatalJoinError, JoinError};
+use self::bootstrap::{BootstrapNode, RoundOutcome};
 use super::cluster::changes::ChangeRequest;
 use super::cluster::membership::{Member, Membership};
 use super::requests::MemberError;
@@ -68,62 +68,62 @@ const POLL_EVERY: Duration = Duration::from_secs(1);
 const LOST_AFTER: Duration = Duration::from_secs(5);
 
 /// Limit on distinct failures logged while there is no leader, so that they cannot fill the disk.
-const COMPLAINTS_MAX: usize = 16;
+const WARNINGS_MAX: usize = 16;
 
-pub(super) struct Joining<'a> {
-    pub(super) absence: &'a Absence,
+pub(super) struct Joiner<'a> {
+    pub(super) leave_marker: &'a LeaveMarker,
     pub(super) settings: &'a ClusterSettings,
-    pub(super) doorstep: &'a Doorstep,
-    pub(super) door: &'a dyn Door,
-    pub(super) caller: &'a dyn Caller,
+    pub(super) join_state: &'a JoinState,
+    pub(super) host: &'a dyn JoinHost,
+    pub(super) caller: &'a dyn PeerCaller,
     /// Closed when the node is to stop.
     pub(super) stop: &'a Receiver<()>,
 }
 
 /// How the membership lists this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Known {
+enum ListedAs {
     /// With its current addresses.
-    AsItIs,
+    Current,
     /// With other addresses, or as it was before an upgrade.
-    Elsewhere,
+    Outdated,
     /// With another incarnation, which has replaced this one.
     Replaced,
     /// Not at all, or there is no membership yet.
-    Not,
+    Absent,
 }
 
-impl Known {
+impl ListedAs {
     fn of(own: &Member, membership: &Membership) -> Self {
         match membership.members.get(&own.id) {
-            None => Self::Not,
+            None => Self::Absent,
             Some(known) if known.incarnation != own.incarnation => Self::Replaced,
-            Some(known) if known.is_set_up_like(own) => Self::AsItIs,
-            Some(_) => Self::Elsewhere,
+            Some(known) if known.is_set_up_like(own) => Self::Current,
+            Some(_) => Self::Outdated,
         }
     }
 }
 
 /// State kept between membership checks.
 #[derive(Debug, Default)]
-pub(super) struct Watch {
+pub(super) struct MembershipWatch {
     /// This node has been listed or admitted since startup.
-    has_belonged: bool,
+    was_member: bool,
     /// When the leader was lost. Restarts after each announcement.
     lost_since: Option<Instant>,
     /// Failures logged since a leader was last known.
-    complaints: Complaints,
+    warnings: WarnOnce,
     /// The leader has refused this node as a clone of a member.
-    twin: Option<Setback>,
+    clone_refusal: Option<JoinError>,
 }
 
 /// Logs each failure once, because retries may go on for days.
 #[derive(Debug, Default)]
-pub(super) struct Complaints(BTreeSet<String>);
+pub(super) struct WarnOnce(BTreeSet<String>);
 
-impl Complaints {
+impl WarnOnce {
     pub(super) fn log(&mut self, text: String) {
-        if self.0.len() < COMPLAINTS_MAX && !self.0.contains(&text) {
+        if self.0.len() < WARNINGS_MAX && !self.0.contains(&text) {
             log::warn!("{text}");
             self.0.insert(text);
         }
@@ -131,21 +131,21 @@ impl Complaints {
 }
 
 /// Logs why calls fail. A wrong secret or certificate would otherwise look like a missing node.
-struct Logged<'a>(&'a dyn Caller, Mutex<Complaints>);
+struct LoggingCaller<'a>(&'a dyn PeerCaller, Mutex<WarnOnce>);
 
-impl Caller for Logged<'_> {
-    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, Setback> {
+impl PeerCaller for LoggingCaller<'_> {
+    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, JoinError> {
         self.0.call(address, name, question).inspect_err(|why| {
             os::lock(&self.1).log(format!("still waiting for the node at {address}: {why}"));
         })
     }
 }
 
-impl Watch {
+impl MembershipWatch {
     fn is_lost(&mut self, has_leader: bool) -> bool {
         if has_leader {
             self.lost_since = None;
-            self.complaints = Complaints::default();
+            self.warnings = WarnOnce::default();
             return false;
         }
         let is_lost = os::since(*self.lost_since.get_or_insert_with(os::now)) >= LOST_AFTER;
@@ -155,25 +155,25 @@ impl Watch {
         is_lost
     }
 
-    fn complain(&mut self, address: &str, why: &dyn Display) {
+    fn warn(&mut self, address: &str, why: &dyn Display) {
         let text = format!("cannot announce this node's addresses to {address}: {why}");
-        self.complaints.log(text);
+        self.warnings.log(text);
     }
 }
 
-impl Joining<'_> {
-    /// Runs until the node stops. Fails if [`Joining::arrive`] does, or if this node is a clone.
-    pub(super) fn run(&self, look: &mut dyn FnMut()) -> Result<(), Fatal> {
+impl Joiner<'_> {
+    /// Runs until the node stops. Fails if [`Joiner::join_or_bootstrap`] does, or if this node is a clone.
+    pub(super) fn run(&self, poll: &mut dyn FnMut()) -> Result<(), FatalJoinError> {
         let is_new = !self.has_members();
-        self.arrive()?;
-        let mut watch = Watch { has_belonged: is_new, ..Watch::default() };
+        self.join_or_bootstrap()?;
+        let mut watch = MembershipWatch { was_member: is_new, ..MembershipWatch::default() };
         loop {
-            look();
-            if !self.door.is_superseded() {
+            poll();
+            if !self.host.is_superseded() {
                 self.check_record(&mut watch);
             }
-            if let Some(why) = watch.twin.take() {
-                return Err(Fatal::Twin(why));
+            if let Some(why) = watch.clone_refusal.take() {
+                return Err(FatalJoinError::CloneConflict(why));
             }
             if self.is_stopped(POLL_EVERY) {
                 return Ok(());
@@ -182,7 +182,7 @@ impl Joining<'_> {
     }
 
     /// Joins or founds a cluster, unless the node stops first.
-    pub(super) fn arrive(&self) -> Result<(), Fatal> {
+    pub(super) fn join_or_bootstrap(&self) -> Result<(), FatalJoinError> {
         if self.has_members() {
             return Ok(());
         }
@@ -191,13 +191,13 @@ impl Joining<'_> {
         }
         if self.settings.bootstrap_expect > 0 {
             let (expected, addresses) = (self.settings.bootstrap_expect, &self.settings.join);
-            return self.gather(&|node| founding::round(expected, addresses, node));
+            return self.run_bootstrap(&|node| bootstrap::round(expected, addresses, node));
         }
         if self.settings.join.is_empty() {
             // The node is already bound to a cluster and waits for its leader.
             return Ok(());
         }
-        self.doorstep.give_up_founding(self.door)?;
+        self.join_state.give_up_bootstrap(self.host)?;
         if self.settings.waits_for_names && !self.await_names() {
             return Ok(());
         }
@@ -209,8 +209,8 @@ impl Joining<'_> {
             }
             attempts += 1;
             // A node that was admitted once is a member, so it keeps trying.
-            if attempts >= self.settings.join_attempts && self.doorstep.cluster().is_none() {
-                return Err(Fatal::AttemptsUsedUp);
+            if attempts >= self.settings.join_attempts && self.join_state.cluster().is_none() {
+                return Err(FatalJoinError::AttemptsUsedUp);
             }
             if self.is_stopped(self.settings.join_interval) {
                 return Ok(());
@@ -221,9 +221,9 @@ impl Joining<'_> {
     /// Waits until a name of `-join` resolves. Returns false if the node stops first.
     fn await_names(&self) -> bool {
         let addresses = &self.settings.join;
-        let mut complaints = Complaints::default();
+        let mut warnings = WarnOnce::default();
         while !addresses.iter().any(|one| self.caller.resolves(one)) && !self.has_members() {
-            complaints.log(format!(
+            warnings.log(format!(
                 "failed to join via node at {}: the name does not resolve; this node keeps trying",
                 addresses.join(" or ")
             ));
@@ -235,27 +235,27 @@ impl Joining<'_> {
     }
 
     fn has_members(&self) -> bool {
-        !self.door.membership().members.is_empty()
+        !self.host.membership().members.is_empty()
     }
 
     /// Runs bootstrap rounds until a cluster exists.
-    fn gather(&self, round: &dyn Fn(Founding<'_>) -> Round) -> Result<(), Fatal> {
+    fn run_bootstrap(&self, round: &dyn Fn(BootstrapNode<'_>) -> RoundOutcome) -> Result<(), FatalJoinError> {
         let settings = self.settings;
         let begun = Instant::now();
         let is_late =
             || settings.bootstrap_expect_timeout.is_some_and(|max| begun.elapsed() >= max);
         let mut rounds = 0;
-        let caller = Logged(self.caller, Mutex::default());
-        let node = Founding { doorstep: self.doorstep, door: self.door, caller: &caller };
+        let caller = LoggingCaller(self.caller, Mutex::default());
+        let node = BootstrapNode { join_state: self.join_state, host: self.host, caller: &caller };
         while !self.has_members() {
             let waits_for = match round(node) {
-                Round::Done => return Ok(()),
-                Round::Join(addresses) if self.join_any(&addresses) => return Ok(()),
-                Round::Join(addresses) => Setback::NotAdmitted(addresses),
-                Round::Waits(why) => why,
+                RoundOutcome::Done => return Ok(()),
+                RoundOutcome::Join(addresses) if self.join_any(&addresses) => return Ok(()),
+                RoundOutcome::Join(addresses) => JoinError::NotAdmitted(addresses),
+                RoundOutcome::Waits(why) => why,
             };
             if is_late() && !self.has_members() {
-                return Err(Fatal::Late { waited: begun.elapsed(), why: waits_for });
+                return Err(FatalJoinError::Late { waited: begun.elapsed(), why: waits_for });
             }
             if rounds % ROUNDS_PER_LINE == 0 {
                 log::info!("waiting for {} nodes: {waits_for}", settings.bootstrap_expect);
@@ -269,48 +269,48 @@ impl Joining<'_> {
     }
 
     /// Checks this node's membership record and asks for a correction if needed.
-    pub(super) fn check_record(&self, watch: &mut Watch) {
-        let own = self.doorstep.own();
-        let membership = self.door.membership();
-        let known = Known::of(own, &membership);
-        let is_lost = watch.is_lost(self.door.leader().is_some());
-        if watch.has_belonged && known == Known::AsItIs && self.door.leader().is_some() {
-            self.absence.end();
+    pub(super) fn check_record(&self, watch: &mut MembershipWatch) {
+        let own = self.join_state.own();
+        let membership = self.host.membership();
+        let known = ListedAs::of(own, &membership);
+        let is_lost = watch.is_lost(self.host.leader().is_some());
+        if watch.was_member && known == ListedAs::Current && self.host.leader().is_some() {
+            self.leave_marker.end();
         }
-        let has_left = self.absence.is_returning();
+        let has_left = self.leave_marker.is_returning();
         let addresses = match known {
             // The log of a follower that left lacks the entry that removed it.
-            Known::AsItIs | Known::Not if has_left && !watch.has_belonged => {
+            ListedAs::Current | ListedAs::Absent if has_left && !watch.was_member => {
                 self.addresses_of_others(&membership)
             }
-            Known::AsItIs if !is_lost => {
-                watch.has_belonged = true;
+            ListedAs::Current if !is_lost => {
+                watch.was_member = true;
                 return;
             }
-            Known::Replaced => return,
-            Known::AsItIs | Known::Elsewhere => self.addresses_of_others(&membership),
+            ListedAs::Replaced => return,
+            ListedAs::Current | ListedAs::Outdated => self.addresses_of_others(&membership),
             // A node that was removed while running must not rejoin.
-            Known::Not if watch.has_belonged || membership.members.is_empty() => return,
-            Known::Not => self.settings.join.clone(),
+            ListedAs::Absent if watch.was_member || membership.members.is_empty() => return,
+            ListedAs::Absent => self.settings.join.clone(),
         };
-        let is_voter = self.absence.role().unwrap_or(own.is_voter);
-        let (member, cluster) = (Member { is_voter, ..own.clone() }, self.doorstep.cluster());
+        let is_voter = self.leave_marker.role().unwrap_or(own.is_voter);
+        let (member, cluster) = (Member { is_voter, ..own.clone() }, self.join_state.cluster());
         let request = ChangeRequest::Join { member, cluster, may_replace: false };
-        match self.door.change(request) {
-            Ok(()) => watch.has_belonged = true,
-            Err(MemberError::Refused(why)) => watch.complain(&own.raft_address, &why),
+        match self.host.change(request) {
+            Ok(()) => watch.was_member = true,
+            Err(MemberError::Refused(why)) => watch.warn(&own.raft_address, &why),
             Err(MemberError::NotLeader | MemberError::Unknown(_)) => {
-                let mut question = self.doorstep.introduction();
+                let mut question = self.join_state.introduction();
                 // Discovery alone must not undo a removal.
-                let asks_anew = known == Known::Not && (has_left || !self.settings.join.is_empty());
+                let asks_anew = known == ListedAs::Absent && (has_left || !self.settings.join.is_empty());
                 question["known"] = json!(!asks_anew);
                 question["member"]["voter"] = json!(is_voter);
                 question["left"] = json!(has_left);
-                question["history"] = json!(membership.history());
+                question["history"] = json!(membership.timeline());
                 if !self.announce(&addresses, &question, watch) {
                     match self.discover_members() {
                         Ok(found) => _ = self.announce(&found, &question, watch),
-                        Err(why) => watch.complaints.log(why.to_string()),
+                        Err(why) => watch.warnings.log(why.to_string()),
                     }
                 }
             }
@@ -318,13 +318,13 @@ impl Joining<'_> {
     }
 
     /// Tries the addresses in turn, and returns whether a leader settled the matter.
-    fn announce(&self, addresses: &[String], question: &Value, watch: &mut Watch) -> bool {
+    fn announce(&self, addresses: &[String], question: &Value, watch: &mut MembershipWatch) -> bool {
         for address in addresses {
-            match self.join_by_way_of(address, question) {
-                Ok(_) => watch.has_belonged = true,
-                Err(why) if twins::is_refusal(&why) => watch.twin = Some(why),
+            match self.join_via(address, question) {
+                Ok(_) => watch.was_member = true,
+                Err(why) if clones::is_refusal(&why) => watch.clone_refusal = Some(why),
                 Err(why) => {
-                    watch.complain(address, &why);
+                    watch.warn(address, &why);
                     continue;
                 }
             }
@@ -334,7 +334,7 @@ impl Joining<'_> {
     }
 
     fn addresses_of_others(&self, membership: &Membership) -> Vec<String> {
-        let others = membership.members.values().filter(|one| one.id != self.doorstep.own().id);
+        let others = membership.members.values().filter(|one| one.id != self.join_state.own().id);
         let mut addresses: Vec<_> = others.map(|member| member.raft_address.clone()).collect();
         addresses.extend(self.settings.join.iter().cloned());
         addresses.sort();
@@ -344,8 +344,8 @@ impl Joining<'_> {
 
     /// Tries the addresses in turn, and returns whether a join succeeded.
     fn join_any(&self, addresses: &[String]) -> bool {
-        let question = self.doorstep.introduction();
-        addresses.iter().any(|address| match self.join_by_way_of(address, &question) {
+        let question = self.join_state.introduction();
+        addresses.iter().any(|address| match self.join_via(address, &question) {
             Ok(leader) => {
                 log::info!("this node belongs to the cluster of {leader}");
                 true
@@ -358,21 +358,21 @@ impl Joining<'_> {
     }
 
     /// Sends a join and follows redirects. Returns the address of the leader that accepted it.
-    fn join_by_way_of(&self, address: &str, question: &Value) -> Result<String, Setback> {
-        let own = self.doorstep.own();
+    fn join_via(&self, address: &str, question: &Value) -> Result<String, JoinError> {
+        let own = self.join_state.own();
         let mut address = address.to_owned();
         for _ in 0..HOPS_MAX {
             if address == own.raft_address {
-                return Err(Setback::OwnAddress);
+                return Err(JoinError::OwnAddress);
             }
             let answer = self.caller.call(&address, "join", question)?;
             if let Some(cluster) = answer["cluster"].as_str() {
-                self.doorstep.adopt(cluster, self.door)?;
+                self.join_state.bind(cluster, self.host)?;
                 return Ok(address);
             }
-            answer["leader"].as_str().ok_or(Setback::InvalidResponse)?.clone_into(&mut address);
+            answer["leader"].as_str().ok_or(JoinError::InvalidResponse)?.clone_into(&mut address);
         }
-        Err(Setback::TooManyHops(HOPS_MAX))
+        Err(JoinError::TooManyHops(HOPS_MAX))
     }
 
     /// Sleeps for `wait`, or returns true as soon as the node stops.

@@ -15,22 +15,22 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use serde_json::{Value, json};
 
-use super::absence::Absence;
-use super::calls::{self, Door, Doorstep};
-use super::error::{LeaveError, Refusal, STATUS_REFUSED, Setback};
-use super::finding::{self, Discovery};
-use super::info::{Info, Last};
+use super::leave::LeaveMarker;
+use super::calls::{self, JoinHost, JoinState};
+use super::error::{LeaveError, CallRefusal, STATUS_REFUSED, JoinError};
+use super::discovery::{self, Discovery};
+use super::info::{NodeInfo, LastEntry};
 use super::permissions::{self, Reach};
-use super::{Caller, Joining, Known};
-use crate::node::belonging::desk::Lookout;
-use crate::node::belonging::files;
-use crate::node::belonging::record::Stake;
+use super::{PeerCaller, Joiner, ListedAs};
+use crate::node::identity::monitor::PollState;
+use crate::node::identity::files;
+use crate::node::identity::facts::LocalData;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::cluster::membership::{Member, Membership, is_address};
 use crate::node::handle::Handle;
-use crate::node::messages::{Event, ask};
+use crate::node::messages::{ConsensusEvent, ask};
 use crate::node::requests::MemberError;
-use crate::node::scrub::{Digests, repair};
+use crate::node::scrub::{DigestJobs, repair};
 use crate::node::settings::ClusterSettings;
 use crate::os;
 use crate::raft::Index;
@@ -50,23 +50,23 @@ const OLD_ADDRESS_TRIES: usize = 2;
 /// Makes and handles the JSON calls between nodes.
 pub struct Neighbours {
     pub(super) handle: Handle,
-    absence: Absence,
-    digests: Arc<Digests>,
+    leave_marker: LeaveMarker,
+    digests: Arc<DigestJobs>,
 }
 
 impl Neighbours {
     pub(in crate::node) fn new(handle: Handle) -> Self {
-        let absence = Absence::read(handle.folder());
-        Self { handle, absence, digests: Arc::default() }
+        let leave_marker = LeaveMarker::read(handle.folder());
+        Self { handle, leave_marker, digests: Arc::default() }
     }
 
-    pub(super) fn doorstep(&self) -> &Doorstep {
-        &self.handle.inner.desk.doorstep
+    pub(super) fn join_state(&self) -> &JoinState {
+        &self.handle.inner.monitor.join_state
     }
 
     /// Leaves the cluster until the next start. After an error this node may still be a member.
     pub(in crate::node) fn leave(&self) -> Result<(), LeaveError> {
-        self.absence.leave(self.doorstep(), self, self)
+        self.leave_marker.leave(self.join_state(), self, self)
     }
 
     /// Handles the call `name`. An error is a message for the calling node.
@@ -76,13 +76,13 @@ impl Neighbours {
 
     /// The HTTP status that reports `error` to the calling node.
     pub(crate) fn error_status(error: &(dyn Error + 'static)) -> u16 {
-        error.downcast_ref::<Refusal>().map_or(STATUS_REFUSED, Refusal::status)
+        error.downcast_ref::<CallRefusal>().map_or(STATUS_REFUSED, CallRefusal::status)
     }
 
     /// Like [`Self::answer`], but keeps the type of the error for [`Self::error_status`].
     pub(crate) fn dispatch(&self, name: &str, question: &Value) -> Result<Value, Box<dyn Error>> {
         if name == "info" {
-            self.handle.desk().hear(question);
+            self.handle.monitor().note_info_call(question);
         }
         Ok(match name {
             "greet" => self.answer_greet(question),
@@ -92,8 +92,8 @@ impl Neighbours {
             "sound" => repair::answer_sound(&self.handle),
             "body" => repair::answer_body(&self.handle, question)?,
             "state" => repair::answer_state(&self.handle, question)?,
-            "recall" => self.handle.desk().answer_recall(question)?,
-            _ => calls::answer(name, question, self.doorstep(), self)?,
+            "recall" => self.handle.monitor().answer_recall(question)?,
+            _ => calls::answer(name, question, self.join_state(), self)?,
         })
     }
 
@@ -113,18 +113,18 @@ impl Neighbours {
         mut settings: ClusterSettings,
     ) -> io::Result<Sender<()>> {
         if self.membership().members.is_empty() {
-            settings.join.extend(self.doorstep().recalled());
+            settings.join.extend(self.join_state().recalled());
         }
         // All nodes may share one `-join` list, so skip this node's address.
-        settings.join.retain(|address| *address != self.doorstep().own().raft_address);
+        settings.join.retain(|address| *address != self.join_state().own().raft_address);
         let (running, stop): (Sender<()>, Receiver<()>) = bounded(0);
         self.greet(&settings.join)?;
         self.spawn("clocks", &stop, Self::compare_clocks)?;
-        self.spawn("started", &stop, |node, _| node.announce())?;
-        self.spawn("ranking", &stop, Self::keep_asking)?;
+        self.spawn("started", &stop, |node, _| node.announce_start())?;
+        self.spawn("ranking", &stop, Self::run_rank_queries)?;
         if let Some(Discovery::Register(key)) = settings.discovery.clone() {
             self.spawn("discovery", &stop, move |node, stop| {
-                finding::keep_registered(&*key, node.doorstep().own(), node, stop);
+                discovery::keep_registered(&*key, node.join_state().own(), node, stop);
             })?;
         }
         if let Some(address) = files::rejoins_at(self.handle.folder())? {
@@ -133,10 +133,10 @@ impl Neighbours {
             (settings.discovery, settings.bootstrap_expect) = (None, 0);
         }
         self.spawn("joining", &stop, move |node, stop| {
-            let (absence, settings, doorstep) = (&node.absence, &settings, node.doorstep());
-            let joining = Joining { absence, settings, doorstep, door: node, caller: node, stop };
-            let mut lookout = Lookout::default();
-            if let Err(why) = joining.run(&mut || node.handle.desk().look(&mut lookout)) {
+            let (leave_marker, settings, join_state) = (&node.leave_marker, &settings, node.join_state());
+            let joining = Joiner { leave_marker, settings, join_state, host: node, caller: node, stop };
+            let mut poll_state = PollState::default();
+            if let Err(why) = joining.run(&mut || node.handle.monitor().poll(&mut poll_state)) {
                 os::die(&why.to_string());
             }
         })?;
@@ -166,12 +166,12 @@ impl Neighbours {
     /// Greets the leader once, on a thread of its own, because a dead address must delay nothing.
     fn greet(self: &Arc<Self>, addresses: &[String]) -> io::Result<()> {
         if addresses.is_empty()
-            || Known::of(self.doorstep().own(), &self.membership()) != Known::AsItIs
+            || ListedAs::of(self.join_state().own(), &self.membership()) != ListedAs::Current
         {
             return Ok(());
         }
         let (node, question, addresses) =
-            (Arc::clone(self), self.doorstep().introduction(), addresses.to_vec());
+            (Arc::clone(self), self.join_state().introduction(), addresses.to_vec());
         let greet = move || {
             let call = |address: &str| node.call(address, "greet", &question).ok();
             let answer = addresses.iter().find_map(|address| call(address))?;
@@ -188,7 +188,7 @@ impl Neighbours {
             return json!({});
         }
         match self.leader().and_then(|id| membership.members.get(&id)) {
-            Some(leader) if leader.id == self.doorstep().own().id => {
+            Some(leader) if leader.id == self.join_state().own().id => {
                 stats::add(Stat::IgnoredJoins, 1);
             }
             Some(leader) => return json!({ "leader": leader.raft_address }),
@@ -198,67 +198,67 @@ impl Neighbours {
     }
 }
 
-impl Door for Neighbours {
+impl JoinHost for Neighbours {
     fn membership(&self) -> Membership {
-        self.handle.inner.board.consensus.with_raft(|view| view.membership.clone())
+        self.handle.inner.shared.consensus.with_raft(|view| view.membership.clone())
     }
 
     fn leader(&self) -> Option<String> {
-        self.handle.inner.board.consensus.with_raft(|view| view.leader.clone())
+        self.handle.inner.shared.consensus.with_raft(|view| view.leader.clone())
     }
 
     fn change(&self, request: ChangeRequest) -> Result<(), MemberError> {
         self.handle.change(request)
     }
 
-    fn found(&self, membership: Membership) -> Result<(), Setback> {
-        let event = |reply| Event::Found { membership, reply };
-        ask(&self.handle.inner.events, event).ok_or(Setback::Stopping)?
+    fn found(&self, membership: Membership) -> Result<(), JoinError> {
+        let event = |reply| ConsensusEvent::Bootstrap { membership, reply };
+        ask(&self.handle.inner.events, event).ok_or(JoinError::Stopping)?
     }
 
-    fn met(&self, member: &Member) {
+    fn note_address(&self, member: &Member) {
         // The listed address counts too, because a copy may have announced another one before.
-        let is_listed = self.handle.inner.board.consensus.with_raft(|view| {
+        let is_listed = self.handle.inner.shared.consensus.with_raft(|view| {
             let known = view.membership.members.get(&member.id);
             known.is_some_and(|known| known.incarnation == member.incarnation)
         });
         if is_listed && is_address(&member.raft_address) {
-            let event = Event::Met { id: member.node_id(), address: member.raft_address.clone() };
+            let event = ConsensusEvent::AddressAnnounced { id: member.node_id(), address: member.raft_address.clone() };
             drop(self.handle.inner.events.send(event));
         }
     }
 
-    fn adopted(&self, cluster: &str) {
+    fn set_cluster(&self, cluster: &str) {
         self.handle.inner.own.set_cluster(cluster);
     }
 
-    fn info_at(&self, address: &str) -> Option<Info> {
-        let caller = &self.handle.inner.desk.caller;
+    fn info_at(&self, address: &str) -> Option<NodeInfo> {
+        let caller = &self.handle.inner.monitor.caller;
         (0..OLD_ADDRESS_TRIES).find_map(|_| caller.ask(address, &Value::Null))
     }
 
-    fn last(&self) -> Option<Last> {
-        let last = self.handle.inner.board.consensus.with_raft(|view| view.last);
+    fn last(&self) -> Option<LastEntry> {
+        let last = self.handle.inner.shared.consensus.with_raft(|view| view.last);
         (last.index > 0).then_some((last.term, last.index))
     }
 
     fn confirmed(&self, id: &str) -> Index {
         // A later leader may have replaced entries that are not committed.
-        let commit = self.handle.inner.board.consensus.with_raft(|view| view.commit);
+        let commit = self.handle.inner.shared.consensus.with_raft(|view| view.commit);
         let peer = self.handle.peers().into_iter().find(|peer| peer.id == id);
         peer.and_then(|peer| peer.matched).map_or(0, |matched| matched.min(commit))
     }
 
-    fn stake(&self) -> Stake {
-        self.handle.desk().stake()
+    fn local_data(&self) -> LocalData {
+        self.handle.monitor().local_data()
     }
 
-    fn astray(&self) -> Option<String> {
-        self.handle.desk().astray()
+    fn wiped_member_error(&self) -> Option<String> {
+        self.handle.monitor().wiped_member_error()
     }
 
     fn is_discovered(&self) -> bool {
-        self.handle.inner.desk.settings.cluster.discovery.is_some()
+        self.handle.inner.monitor.settings.cluster.discovery.is_some()
     }
 
     fn is_in_doubt(&self) -> bool {
@@ -270,23 +270,23 @@ impl Door for Neighbours {
     }
 }
 
-impl Caller for Neighbours {
+impl PeerCaller for Neighbours {
     fn resolves(&self, address: &str) -> bool {
         address.to_socket_addrs().is_ok()
     }
 
-    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, Setback> {
-        self.handle.inner.desk.caller.call(address, name, question)
+    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, JoinError> {
+        self.handle.inner.monitor.caller.call(address, name, question)
     }
 }
 
 /// The flags hold all that a call needs.
-impl Caller for ClusterSettings {
-    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, Setback> {
+impl PeerCaller for ClusterSettings {
+    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, JoinError> {
         // Send credentials only with calls that need them.
-        let join_as = if permissions::needs_rights(name) { self.join_as.as_ref() } else { None };
+        let join_as = if permissions::needs_permission(name) { self.join_as.as_ref() } else { None };
         let user =
-            join_as.map(|join_as| (join_as.0)()).transpose().map_err(Setback::Credentials)?;
+            join_as.map(|join_as| (join_as.0)()).transpose().map_err(JoinError::Credentials)?;
         let way =
             Way { secret: self.secret.as_ref(), tls: self.tls.as_ref(), user: user.as_deref() };
         // A join gets its response only after the commit.
@@ -295,8 +295,8 @@ impl Caller for ClusterSettings {
         Ok(transport::call(address, name, question, way, self.connect_timeout.min(limit))?)
     }
 
-    fn ask(&self, address: &str, question: &Value) -> Option<Info> {
+    fn ask(&self, address: &str, question: &Value) -> Option<NodeInfo> {
         let way = Way { secret: self.secret.as_ref(), tls: self.tls.as_ref(), user: None };
-        Info::from_json(&transport::call(address, "info", question, way, ASK_MAX).ok()?)
+        NodeInfo::from_json(&transport::call(address, "info", question, way, ASK_MAX).ok()?)
     }
 }

@@ -7,7 +7,7 @@
 
 use serde_json::Value;
 
-use super::calls::Request;
+use super::calls::MemberRequest;
 use crate::node::cluster::membership::Membership;
 
 /// The kind of member that a call affects, which determines the permission it needs.
@@ -26,18 +26,18 @@ pub enum Reach {
 }
 
 /// Whether a call can lead to a membership change.
-pub(super) fn needs_rights(name: &str) -> bool {
+pub(super) fn needs_permission(name: &str) -> bool {
     matches!(name, "join" | "notify" | "claim" | "recall" | "leave")
 }
 
 /// Returns the kind of member that the call `name` affects.
 pub(in crate::node) fn reach(name: &str, question: &Value, membership: &Membership) -> Reach {
-    if !needs_rights(name) {
+    if !needs_permission(name) {
         return Reach::Nobody;
     }
     // Founders are voters, and an unidentified caller could be one.
     let concerns_voter = matches!(name, "claim" | "recall")
-        || Request::from_json(question).map_or(true, |Request { member, .. }| {
+        || MemberRequest::from_json(question).map_or(true, |MemberRequest { member, .. }| {
             let members = membership.members.values();
             let replaced = members
                 .filter(|known| known.id == member.id || known.raft_address == member.raft_address);

@@ -10,13 +10,13 @@ use std::thread;
 use crossbeam_channel::{Receiver, select};
 use serde_json::{Value, json};
 
-use super::calls::{Caller as _, Door as _};
-use super::error::Setback;
+use super::calls::{PeerCaller as _, JoinHost as _};
+use super::error::JoinError;
 use super::neighbours::Neighbours;
-use crate::node::board::Inquiry;
+use crate::node::shared::RankQuery;
 use crate::node::cluster::membership::Member;
-use crate::node::cluster::ranking::Report;
-use crate::node::messages::{Event, ask};
+use crate::node::cluster::ranking::RankReport;
+use crate::node::messages::{ConsensusEvent, ask};
 use crate::transport::CallError;
 
 /// The status with which a release refuses a call that it does not know.
@@ -24,8 +24,8 @@ const UNKNOWN_CALL: u16 = 409;
 
 impl Neighbours {
     /// Tells all other members at once that this node has started.
-    pub(super) fn announce(&self) {
-        let own = self.doorstep().own();
+    pub(super) fn announce_start(&self) {
+        let own = self.join_state().own();
         let (question, members) = (json!({ "started": own.node_id() }), self.membership().members);
         thread::scope(|scope| {
             for member in members.values().filter(|member| member.id != own.id) {
@@ -36,28 +36,28 @@ impl Neighbours {
     }
 
     /// Makes the calls that the consensus thread wants, until the node stops.
-    pub(super) fn keep_asking(&self, stop: &Receiver<()>) {
+    pub(super) fn run_rank_queries(&self, stop: &Receiver<()>) {
         loop {
-            let inquiry = select! {
-                recv(self.handle.inner.board.inquiries.1) -> inquiry => inquiry.ok(),
+            let query = select! {
+                recv(self.handle.inner.shared.rank_queue.1) -> query => query.ok(),
                 recv(stop) -> _ => None,
             };
-            let Some(Inquiry { id, address, reached }) = inquiry else { return };
+            let Some(RankQuery { id, address, reached }) = query else { return };
             let report = match self.call(&address, "rank", &json!({ "reached": reached })) {
                 Ok(answer) => serde_json::from_value(answer).ok(),
-                Err(Setback::Call(CallError::Refused { status: UNKNOWN_CALL, .. })) => {
-                    Some(Report::OF_OLDER_RELEASE)
+                Err(JoinError::Call(CallError::Refused { status: UNKNOWN_CALL, .. })) => {
+                    Some(RankReport::OF_OLDER_RELEASE)
                 }
                 Err(_) => None,
             };
-            drop(self.handle.inner.events.send(Event::Reported { from: id, report }));
+            drop(self.handle.inner.events.send(ConsensusEvent::Reported { from: id, report }));
         }
     }
 
-    pub(super) fn answer_rank(&self, question: &Value) -> Result<Value, Setback> {
+    pub(super) fn answer_rank(&self, question: &Value) -> Result<Value, JoinError> {
         if let Some(id) = question["started"].as_str() {
-            let event = Event::Restarted { id: id.to_owned() };
-            self.handle.inner.events.send(event).map_err(|_| Setback::Stopping)?;
+            let event = ConsensusEvent::Restarted { id: id.to_owned() };
+            self.handle.inner.events.send(event).map_err(|_| JoinError::Stopping)?;
             return Ok(json!({}));
         }
         let ids = question["reached"].as_array().map(Vec::as_slice).unwrap_or_default();
@@ -70,8 +70,8 @@ impl Neighbours {
             let asked: Vec<_> = named.map(|member| scope.spawn(move || answers(member))).collect();
             asked.into_iter().all(|asked| asked.join().unwrap_or(false))
         });
-        let event = |reply| Event::Report { reply };
-        let report = ask(&self.handle.inner.events, event).ok_or(Setback::Stopping)?;
-        Ok(json!(Report { reaches_all, ..report }))
+        let event = |reply| ConsensusEvent::Report { reply };
+        let report = ask(&self.handle.inner.events, event).ok_or(JoinError::Stopping)?;
+        Ok(json!(RankReport { reaches_all, ..report }))
     }
 }

@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::error::{Declined, NoDigest};
+use super::error::{RepairRefusal, PeerDigestError};
 use crate::db::dump::TEXT_VERSION;
-use crate::node::board::Board;
+use crate::node::shared::SharedState;
 use crate::node::cluster::membership::Member;
 use crate::node::handle::Handle;
 use crate::node::handle::digest::Digest;
@@ -55,39 +55,39 @@ impl Comparison {
 
 /// The latest digest job that a peer requested.
 #[derive(Default)]
-pub(in crate::node) struct Digests {
-    job: Mutex<Option<Job>>,
+pub(in crate::node) struct DigestJobs {
+    job: Mutex<Option<DigestJob>>,
 }
 
-struct Job {
+struct DigestJob {
     session: String,
     since: Instant,
     result: Option<Result<Digest, Arc<DigestError>>>,
 }
 
-impl Digests {
+impl DigestJobs {
     /// Handles a `digest` call: starts a job, or reports its state.
     pub(in crate::node) fn answer(
         self: &Arc<Self>,
         handle: &Handle,
-        question: &Value,
-    ) -> Result<Value, Declined> {
-        let session = question["session"].as_str().ok_or(Declined::IncompleteDigest("session"))?;
-        let index = question["index"].as_u64().ok_or(Declined::IncompleteDigest("index"))?;
-        if !is_comparable(question) {
-            return Err(Declined::OtherRelease);
+        request: &Value,
+    ) -> Result<Value, RepairRefusal> {
+        let session = request["session"].as_str().ok_or(RepairRefusal::IncompleteDigest("session"))?;
+        let index = request["index"].as_u64().ok_or(RepairRefusal::IncompleteDigest("index"))?;
+        if !is_comparable(request) {
+            return Err(RepairRefusal::OtherRelease);
         }
         let mut slot = lock(&self.job);
         if let Some(job) = slot.as_ref().filter(|job| job.session == session) {
             return match &job.result {
                 None => Ok(pending()),
                 Some(Ok(digest)) => Ok(to_json(digest)),
-                Some(Err(why)) => Err(Declined::Digest(Arc::clone(why))),
+                Some(Err(why)) => Err(RepairRefusal::Digest(Arc::clone(why))),
             };
         }
-        let is_busy = |job: &Job| job.result.is_none() && job.since.elapsed() < DIGEST_MAX;
+        let is_busy = |job: &DigestJob| job.result.is_none() && job.since.elapsed() < DIGEST_MAX;
         if slot.as_ref().is_some_and(is_busy) {
-            return Err(Declined::Busy);
+            return Err(RepairRefusal::Busy);
         }
         let (digests, handle, name) = (Arc::clone(self), handle.clone(), session.to_owned());
         os::spawn("digest", move || {
@@ -97,9 +97,9 @@ impl Digests {
                 job.result = Some(result.map_err(Arc::new));
             }
         })
-        .map_err(Declined::NoThread)?;
+        .map_err(RepairRefusal::NoThread)?;
         let session = session.to_owned();
-        *slot = Some(Job { session, since: Instant::now(), result: None });
+        *slot = Some(DigestJob { session, since: Instant::now(), result: None });
         Ok(pending())
     }
 }
@@ -111,13 +111,13 @@ pub(in crate::node) fn compare(handle: &Handle) -> Comparison {
     if others.is_empty() {
         return Comparison::Alone;
     }
-    if handle.inner.board.writer.fault.get().is_some() {
+    if handle.inner.shared.writer.fault.get().is_some() {
         return Comparison::Unknown("this node applies no entries now".to_owned());
     }
     let mut last = Comparison::Unknown("no other node has answered".to_owned());
     for attempt in 1..=ATTEMPTS {
         last = compare_once(handle, &cluster.id, &others, attempt);
-        let is_over = !matches!(last, Comparison::Unknown(_)) || handle.inner.board.is_stopping();
+        let is_over = !matches!(last, Comparison::Unknown(_)) || handle.inner.shared.is_stopping();
         if is_over {
             break;
         }
@@ -126,14 +126,14 @@ pub(in crate::node) fn compare(handle: &Handle) -> Comparison {
 }
 
 fn compare_once(handle: &Handle, own_id: &str, others: &[&Member], attempt: u64) -> Comparison {
-    let index = meeting_place(&handle.inner.board, attempt);
-    let question = json!({ "session": os::random_name(), "index": index, "text": TEXT_VERSION });
+    let index = choose_index(&handle.inner.shared, attempt);
+    let request = json!({ "session": os::random_name(), "index": index, "text": TEXT_VERSION });
     let mut failures = Vec::new();
     let mut asked = Vec::new();
     for Member { id, raft_address: address, .. } in others {
-        match handle.desk().caller.call(address, "digest", &question) {
+        match handle.monitor().caller.call(address, "digest", &request) {
             Ok(answer) if is_comparable(&answer) => asked.push((id, address)),
-            Ok(_) => failures.push(format!("{id}: {}", NoDigest::OtherRelease)),
+            Ok(_) => failures.push(format!("{id}: {}", PeerDigestError::OtherRelease)),
             Err(why) => failures.push(format!("{id}: {why}")),
         }
     }
@@ -149,7 +149,7 @@ fn compare_once(handle: &Handle, own_id: &str, others: &[&Member], attempt: u64)
     // So the first attempt counts only if it has the digest of every peer that accepted.
     let peers_min = if attempt == 1 { asked.len() } else { 1 };
     for (id, address) in asked {
-        match fetch(handle, address, &question) {
+        match fetch(handle, address, &request) {
             Ok((changed, sha256)) if changed == own.changed => {
                 drop(digests.insert(id.clone(), sha256));
             }
@@ -161,35 +161,35 @@ fn compare_once(handle: &Handle, own_id: &str, others: &[&Member], attempt: u64)
         return Comparison::Unknown(failures.join("; "));
     }
     failures.iter().for_each(|why| log::warn!("the database was not compared with {why}"));
-    judge(own_id, &digests, others.len() + 1, own.id.index)
+    compare_digests(own_id, &digests, others.len() + 1, own.id.index)
 }
 
 /// Picks an index that no node has applied yet and that a busy cluster reaches soon.
-fn meeting_place(board: &Board, attempt: u64) -> Index {
-    let before = board.writer.applied();
+fn choose_index(shared: &SharedState, attempt: u64) -> Index {
+    let before = shared.writer.applied();
     std::thread::sleep(RATE_OVER);
-    let now = board.writer.applied().max(board.consensus.with_raft(|view| view.commit));
+    let now = shared.writer.applied().max(shared.consensus.with_raft(|view| view.commit));
     now + 2 + (now - before.min(now)) * attempt * 2
 }
 
-fn fetch(handle: &Handle, address: &str, question: &Value) -> Result<(EntryId, String), NoDigest> {
+fn fetch(handle: &Handle, address: &str, request: &Value) -> Result<(EntryId, String), PeerDigestError> {
     let began = Instant::now();
-    while began.elapsed() < DIGEST_MAX && !handle.inner.board.is_stopping() {
-        let answer = handle.desk().caller.call(address, "digest", question)?;
+    while began.elapsed() < DIGEST_MAX && !handle.inner.shared.is_stopping() {
+        let answer = handle.monitor().caller.call(address, "digest", request)?;
         // The peer may have restarted with another release.
         if !is_comparable(&answer) {
-            return Err(NoDigest::OtherRelease);
+            return Err(PeerDigestError::OtherRelease);
         }
         if let Some(digest) = from_json(&answer) {
             return Ok(digest);
         }
         std::thread::sleep(ASK_EVERY);
     }
-    Err(NoDigest::TooSlow)
+    Err(PeerDigestError::TooSlow)
 }
 
 /// Finds the nodes that differ from a majority of all `members`.
-fn judge(
+fn compare_digests(
     own_id: &str,
     digests: &BTreeMap<String, String>,
     members: usize,
@@ -238,7 +238,7 @@ mod tests {
 
     fn verdict(digests: &[(&str, &str)], members: usize) -> Comparison {
         let digests = digests.iter().map(|(id, sum)| ((*id).to_owned(), (*sum).to_owned()));
-        judge("1", &digests.collect(), members, 9)
+        compare_digests("1", &digests.collect(), members, 9)
     }
 
     fn names(nodes: &[&str]) -> Vec<String> {

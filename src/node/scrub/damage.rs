@@ -21,7 +21,7 @@ use crate::storage::durable;
 const NAME: &str = "damage";
 
 /// Bytes of the description that are stored.
-const WORDS_MAX: usize = 1000;
+const DESCRIPTION_BYTES_MAX: usize = 1000;
 
 /// Changed pages that are remembered, so that the record stays small. A scrub finds the others
 /// again.
@@ -35,10 +35,10 @@ pub(super) fn write(
     directory: &Path,
     database: &str,
     what: &str,
-    doubts: &Doubts,
+    failed_checks: &FailedChecks,
 ) -> std::io::Result<()> {
     let what = shortened(what);
-    let line = json!({"version": 1, "database": database, "what": what, "doubts": doubts});
+    let line = json!({"version": 1, "database": database, "what": what, "doubts": failed_checks});
     durable::replace(&path(directory), format!("{line}\n").as_bytes())
 }
 
@@ -57,7 +57,7 @@ pub(in crate::node) fn read(directory: &Path, database: &str) -> Option<String> 
 }
 
 /// Returns the failed checks behind the damage `what`. Damage of unknown origin is final.
-pub(super) fn doubts(directory: &Path, database: &str, what: &str) -> Doubts {
+pub(super) fn failed_checks(directory: &Path, database: &str, what: &str) -> FailedChecks {
     let recorded = || {
         let value: Value = serde_json::from_slice(&std::fs::read(path(directory)).ok()?).ok()?;
         if value["database"] != database || value["what"] != shortened(what) {
@@ -65,13 +65,13 @@ pub(super) fn doubts(directory: &Path, database: &str, what: &str) -> Doubts {
         }
         // A record without failed checks may come from a program whose SQLite could read no page.
         let is_unfounded = what.starts_with("page 1: it cannot be read: no such table");
-        Doubts::deserialize(&value["doubts"]).ok().or_else(|| is_unfounded.then(Doubts::default))
+        FailedChecks::deserialize(&value["doubts"]).ok().or_else(|| is_unfounded.then(FailedChecks::default))
     };
-    recorded().unwrap_or_else(|| Doubts { is_final: true, ..Doubts::default() })
+    recorded().unwrap_or_else(|| FailedChecks { is_final: true, ..FailedChecks::default() })
 }
 
 fn shortened(what: &str) -> &str {
-    &what[..what.ceil_char_boundary(WORDS_MAX)]
+    &what[..what.ceil_char_boundary(DESCRIPTION_BYTES_MAX)]
 }
 
 pub(in crate::node) fn clear(directory: &Path) {
@@ -86,7 +86,7 @@ fn path(directory: &Path) -> PathBuf {
 
 /// The checks that have failed since the database was last sound.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Doubts {
+pub(super) struct FailedChecks {
     /// Changed pages, each with the checksum that it must have again.
     pub(super) pages: BTreeMap<u32, u32>,
     /// Malformed tables.
@@ -98,7 +98,7 @@ pub(super) struct Doubts {
     pub(super) is_final: bool,
 }
 
-impl Doubts {
+impl FailedChecks {
     /// Keeps the checksum that an older release has recorded.
     pub(super) fn add_page(&mut self, page: u32) {
         if self.pages.len() < PAGES_MAX {
@@ -139,12 +139,12 @@ mod tests {
     fn damage_is_remembered_for_the_file_that_has_it() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(read(folder.path(), "a"), None);
-        write(folder.path(), "a", &"page 7; ".repeat(1000), &Doubts::default()).unwrap();
+        write(folder.path(), "a", &"page 7; ".repeat(1000), &FailedChecks::default()).unwrap();
         let known = read(folder.path(), "a").unwrap();
-        assert!(known.starts_with("page 7; ") && known.len() <= WORDS_MAX, "{known}");
+        assert!(known.starts_with("page 7; ") && known.len() <= DESCRIPTION_BYTES_MAX, "{known}");
         std::fs::write(path(folder.path()), "{").unwrap();
         assert!(read(folder.path(), "a").is_some(), "when in doubt it is damaged");
-        write(folder.path(), "a", "x", &Doubts::default()).unwrap();
+        write(folder.path(), "a", "x", &FailedChecks::default()).unwrap();
         assert_eq!(read(folder.path(), "b"), None);
         assert_eq!(read(folder.path(), "a"), None, "it went with its database");
     }
@@ -152,16 +152,16 @@ mod tests {
     #[test]
     fn damage_of_unknown_origin_is_final() {
         let folder = tempfile::tempdir().unwrap();
-        write(folder.path(), "a", "x", &Doubts::default()).unwrap();
-        assert!(!doubts(folder.path(), "a", "x").is_final);
-        assert!(doubts(folder.path(), "a", "what the writer found").is_final);
+        write(folder.path(), "a", "x", &FailedChecks::default()).unwrap();
+        assert!(!failed_checks(folder.path(), "a", "x").is_final);
+        assert!(failed_checks(folder.path(), "a", "what the writer found").is_final);
         for (what, is_final) in [
             ("page 1: it has changed", true),
             ("page 1: it cannot be read: no such table: sqlite_dbpage", false),
         ] {
             let record = json!({"version": 1, "database": "a", "what": what});
             std::fs::write(path(folder.path()), record.to_string()).unwrap();
-            assert_eq!(doubts(folder.path(), "a", what).is_final, is_final, "{what}");
+            assert_eq!(failed_checks(folder.path(), "a", what).is_final, is_final, "{what}");
         }
     }
 
@@ -169,18 +169,18 @@ mod tests {
     fn only_the_check_that_failed_settles_a_doubt() {
         let same = Comparison::Same { with: vec!["b".to_owned()], index: 1 };
         let skipped = |table: &str| [(table.to_owned(), String::new())];
-        let mut doubts = Doubts { tables: ["t".to_owned()].into(), ..Doubts::default() };
-        assert!(doubts.are_covered(&skipped("u"), &Comparison::Alone, 1));
-        doubts.add(Doubts { differs: true, ..Doubts::default() });
-        assert!(doubts.are_covered(&[], &same, 3));
-        assert!(!doubts.are_covered(&skipped("t"), &same, 3));
-        assert!(!doubts.are_covered(&[], &same, 5), "two of five");
-        assert!(!doubts.are_covered(&[], &Comparison::Alone, 1));
-        assert!(!doubts.are_covered(&[], &Comparison::Unknown(String::new()), 3));
+        let mut failed_checks = FailedChecks { tables: ["t".to_owned()].into(), ..FailedChecks::default() };
+        assert!(failed_checks.are_covered(&skipped("u"), &Comparison::Alone, 1));
+        failed_checks.add(FailedChecks { differs: true, ..FailedChecks::default() });
+        assert!(failed_checks.are_covered(&[], &same, 3));
+        assert!(!failed_checks.are_covered(&skipped("t"), &same, 3));
+        assert!(!failed_checks.are_covered(&[], &same, 5), "two of five");
+        assert!(!failed_checks.are_covered(&[], &Comparison::Alone, 1));
+        assert!(!failed_checks.are_covered(&[], &Comparison::Unknown(String::new()), 3));
         for page in (1..).take(PAGES_MAX + 1) {
-            doubts.add_page(page);
+            failed_checks.add_page(page);
         }
-        assert_eq!(doubts.pages.len(), PAGES_MAX);
-        assert_eq!(Doubts::deserialize(&json!(doubts)).ok(), Some(doubts));
+        assert_eq!(failed_checks.pages.len(), PAGES_MAX);
+        assert_eq!(FailedChecks::deserialize(&json!(failed_checks)).ok(), Some(failed_checks));
     }
 }

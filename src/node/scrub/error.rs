@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::db::fault::Fault;
 use crate::db::scrub::Finding;
-use crate::node::joining::error::Setback;
+use crate::node::joining::error::JoinError;
 use crate::node::requests::{DigestError, MemberError};
 use crate::raft::{Index, NodeId};
 
@@ -35,7 +35,7 @@ pub(in crate::node) enum RepairError {
     #[error("this node leads and no other can: {0}")]
     StillLeads(MemberError),
     #[error(transparent)]
-    Call(#[from] Setback),
+    Call(#[from] JoinError),
     #[error("the leader's database did not arrive: {0}")]
     NotArrived(Box<RepairError>),
     #[error("the leader's database stands at entry {copy}, this one at {own}: ask again")]
@@ -48,7 +48,7 @@ pub(in crate::node) enum RepairError {
 
 /// Why this node gives a peer no database, body or digest.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::node) enum Declined {
+pub(in crate::node) enum RepairRefusal {
     // The request is wrong.
     #[error("the request has no {0}")]
     Incomplete(&'static str),
@@ -82,9 +82,9 @@ pub(in crate::node) enum Declined {
 
 /// Why a peer is left out of a comparison.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum NoDigest {
+pub(super) enum PeerDigestError {
     #[error(transparent)]
-    Call(#[from] Setback),
+    Call(#[from] JoinError),
     #[error("{OTHER_RELEASE}")]
     OtherRelease,
     #[error("it took too long")]

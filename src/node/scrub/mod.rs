@@ -18,7 +18,7 @@
 mod compare;
 mod damage;
 pub(super) mod error;
-mod mending;
+mod healing;
 pub(super) mod repair;
 
 use std::collections::VecDeque;
@@ -28,18 +28,18 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
-use self::damage::Doubts;
+use self::damage::FailedChecks;
 use self::error::ScrubError;
 use super::handle::Handle;
 use super::handle::backups::{self, PinError};
-use super::messages::{Order, Task, TaskReply};
+use super::messages::{WriterOrder, ScrubTask, TaskReply};
 use super::settings::ScrubSettings;
-use super::status::{Comparison, ScrubBoard, ScrubReport};
+use super::status::{Comparison, SharedScrub, ScrubReport};
 use crate::db::scrub::{Finding, Slice, Structure};
 use crate::os::{self, lock};
 use crate::raft::Index;
 
-pub(super) use compare::Digests;
+pub(super) use compare::DigestJobs;
 pub(super) use damage::read as known_damage;
 
 /// Capacity of the task queue. Further tasks are refused.
@@ -63,18 +63,18 @@ const ATTEMPT_EVERY: Duration = Duration::from_secs(1);
 const FINDINGS_MAX: usize = 100;
 
 /// The scrub thread's state.
-struct Scrub {
+struct Scrubber {
     handle: Handle,
-    tasks: Receiver<Task>,
+    tasks: Receiver<ScrubTask>,
     settings: ScrubSettings,
     /// Callers waiting for the running scrub.
     waiting: Vec<TaskReply<ScrubError>>,
     /// Tasks that arrived during a scrub.
-    later: VecDeque<Task>,
+    later: VecDeque<ScrubTask>,
     /// Whether a request has met damage during the running scrub.
     is_alarmed: bool,
     /// When the node next tries to get rid of its damage.
-    mend_at: Option<Instant>,
+    heal_at: Option<Instant>,
     differs_at: Option<PageMismatch>,
 }
 
@@ -88,91 +88,91 @@ struct PageMismatch {
 
 /// Running totals of a scrub.
 #[derive(Default)]
-struct Tally {
+struct ScrubTotals {
     pages: u64,
     bytes: u64,
     findings: Vec<Finding>,
     skipped: Vec<(String, String)>,
-    doubts: Doubts,
+    failed_checks: FailedChecks,
 }
 
-pub(super) fn start(handle: Handle, tasks: Receiver<Task>) -> std::io::Result<JoinHandle<()>> {
-    let settings = handle.desk().settings.scrub;
+pub(super) fn start(handle: Handle, tasks: Receiver<ScrubTask>) -> std::io::Result<JoinHandle<()>> {
+    let settings = handle.monitor().settings.scrub;
     let (waiting, later) = (Vec::new(), VecDeque::new());
-    let (is_alarmed, mend_at, differs_at) = (false, None, None);
-    let scrub = Scrub { handle, tasks, settings, waiting, later, is_alarmed, mend_at, differs_at };
+    let (is_alarmed, heal_at, differs_at) = (false, None, None);
+    let scrub = Scrubber { handle, tasks, settings, waiting, later, is_alarmed, heal_at, differs_at };
     os::spawn("scrub", move || {
         os::lower_priority();
         scrub.run();
     })
 }
 
-impl Scrub {
+impl Scrubber {
     fn run(mut self) {
-        self.show(|state| state.status.settings = self.settings);
+        self.publish(|state| state.status.settings = self.settings);
         let mut due = self.settings.interval.map(|every| Instant::now() + every.min(FIRST_AFTER));
         loop {
-            self.show(|state| state.due = due);
-            self.mend_soon();
+            self.publish(|state| state.due = due);
+            self.schedule_healing();
             match self.next(due) {
-                Task::Stop => return,
-                Task::FetchBody(sha256) => self.fetch_body(&sha256),
-                Task::Compare => self.compare_and_tell(),
-                Task::Differs(index) => {
+                ScrubTask::Stop => return,
+                ScrubTask::FetchBody(sha256) => self.fetch_body(&sha256),
+                ScrubTask::Compare => self.compare_and_report(),
+                ScrubTask::Differs(index) => {
                     self.differs_at = Some(PageMismatch { index, was_checked: false });
                 }
-                Task::Skipped => self.check_skipped(),
-                Task::Mend => self.mend(),
+                ScrubTask::Skipped => self.check_skipped(),
+                ScrubTask::Heal => self.heal(),
                 // A disk that has damaged one page may have damaged others.
-                Task::Alarm => {
+                ScrubTask::CorruptRead => {
                     self.check_unhealed();
-                    self.later.push_back(Task::Scrub(None));
+                    self.later.push_back(ScrubTask::Scrub(None));
                 }
-                Task::Scrub(reply) => {
+                ScrubTask::Scrub(reply) => {
                     self.waiting.extend(reply);
-                    self.scrub_and_tell();
+                    self.scrub_and_report();
                     due = self.settings.interval.map(|every| Instant::now() + every);
                 }
-                Task::Repair(reply) => {
-                    self.repair_and_tell(reply);
+                ScrubTask::Repair(reply) => {
+                    self.repair_and_report(reply);
                 }
             }
         }
     }
 
-    fn next(&mut self, due: Option<Instant>) -> Task {
+    fn next(&mut self, due: Option<Instant>) -> ScrubTask {
         if let Some(task) = self.later.pop_front() {
             return task;
         }
-        let Some(first) = due.into_iter().chain(self.mend_at).min() else {
-            return self.tasks.recv().unwrap_or(Task::Stop);
+        let Some(first) = due.into_iter().chain(self.heal_at).min() else {
+            return self.tasks.recv().unwrap_or(ScrubTask::Stop);
         };
         match self.tasks.recv_deadline(first) {
             Ok(task) => task,
-            Err(RecvTimeoutError::Timeout) if Some(first) == self.mend_at => Task::Mend,
-            Err(RecvTimeoutError::Timeout) => Task::Scrub(None),
-            Err(RecvTimeoutError::Disconnected) => Task::Stop,
+            Err(RecvTimeoutError::Timeout) if Some(first) == self.heal_at => ScrubTask::Heal,
+            Err(RecvTimeoutError::Timeout) => ScrubTask::Scrub(None),
+            Err(RecvTimeoutError::Disconnected) => ScrubTask::Stop,
         }
     }
 
-    fn show<T>(&self, change: impl FnOnce(&mut ScrubBoard) -> T) -> T {
+    fn publish<T>(&self, change: impl FnOnce(&mut SharedScrub) -> T) -> T {
         change(&mut lock(&self.handle.inner.scrub))
     }
 
-    fn scrub_and_tell(&mut self) {
+    fn scrub_and_report(&mut self) {
         let began = Instant::now();
-        let result = self.scrub().map(|tally| {
+        let result = self.scrub().map(|totals| {
             let comparison = self.compare();
-            self.conclude(began, tally, comparison);
+            self.conclude(began, totals, comparison);
         });
         if let Err(why @ (ScrubError::Unreadable(_) | ScrubError::Damaged(_))) = &result {
             log::warn!("the scrub of the database was not finished: {why}");
         }
-        self.show(|state| {
+        self.publish(|state| {
             state.status.running = None;
             state.status.failure = result.as_ref().err().map(ToString::to_string);
         });
-        if std::mem::take(&mut self.is_alarmed) && self.handle.inner.board.damage().is_none() {
+        if std::mem::take(&mut self.is_alarmed) && self.handle.inner.shared.damage().is_none() {
             self.check_unhealed();
         }
         for reply in self.waiting.drain(..) {
@@ -182,15 +182,15 @@ impl Scrub {
     }
 
     /// Compares with the peers, and publishes either a match with the majority or the damage.
-    fn compare_and_tell(&self) {
+    fn compare_and_report(&self) {
         let comparison = self.compare();
         let cluster = self.handle.cluster();
         let voters = cluster.members.values().filter(|member| member.is_voter);
         let voters: Vec<&str> = voters.map(|member| member.id.as_str()).collect();
-        match self.verdict(&comparison) {
-            Some(finding) => self.found(&[finding], Doubts { differs: true, ..Doubts::default() }),
+        match self.finding_of(&comparison) {
+            Some(finding) => self.record_damage(&[finding], FailedChecks { differs: true, ..FailedChecks::default() }),
             None if comparison.has_majority(&voters) => {
-                self.handle.inner.board.set_like_majority(true);
+                self.handle.inner.shared.set_matches_majority(true);
             }
             None => {}
         }
@@ -200,33 +200,33 @@ impl Scrub {
         compare::compare(&self.handle)
     }
 
-    fn scrub(&mut self) -> Result<Tally, ScrubError> {
+    fn scrub(&mut self) -> Result<ScrubTotals, ScrubError> {
         loop {
-            let (mut tally, database) = (Tally::default(), self.database_name());
-            match self.check_all(&mut tally) {
+            let (mut totals, database) = (ScrubTotals::default(), self.database_name());
+            match self.check_all(&mut totals) {
                 Err(ScrubError::Damaged(fault)) => {
                     let what = fault.to_string();
-                    tally.findings.push(Finding { page: None, table: None, what });
+                    totals.findings.push(Finding { page: None, table: None, what });
                 }
                 checked => checked?,
             }
             // What was found in a file says nothing of the one that has replaced it.
-            if tally.findings.is_empty() || database == self.database_name() {
-                return Ok(tally);
+            if totals.findings.is_empty() || database == self.database_name() {
+                return Ok(totals);
             }
         }
     }
 
-    fn check_all(&mut self, tally: &mut Tally) -> Result<(), ScrubError> {
-        self.read_pages(tally)?;
+    fn check_all(&mut self, totals: &mut ScrubTotals) -> Result<(), ScrubError> {
+        self.read_pages(totals)?;
         match self.with_slice(Slice::tables)? {
-            Err(finding) => tally.findings.push(finding),
-            Ok(tables) => tables.iter().try_for_each(|table| self.check_table(table, tally))?,
+            Err(finding) => totals.findings.push(finding),
+            Ok(tables) => tables.iter().try_for_each(|table| self.check_table(table, totals))?,
         }
         Ok(())
     }
 
-    fn read_pages(&mut self, tally: &mut Tally) -> Result<(), ScrubError> {
+    fn read_pages(&mut self, totals: &mut ScrubTotals) -> Result<(), ScrubError> {
         let rate = self.settings.rate.unwrap_or(u64::MAX);
         let bytes_max = (rate / SLICES_PER_SECOND).min(SLICE_BYTES_MAX);
         let mut first = 1;
@@ -242,26 +242,26 @@ impl Scrub {
                 database = name;
                 if is_other {
                     // The database was replaced meanwhile, so start over.
-                    *tally = Tally::default();
+                    *totals = ScrubTotals::default();
                     first = 1;
                     continue;
                 }
             }
-            tally.pages += u64::from(read.pages);
-            tally.bytes += read.bytes;
+            totals.pages += u64::from(read.pages);
+            totals.bytes += read.bytes;
             for finding in read.findings {
-                self.confirm(finding, tally)?;
+                self.confirm(finding, totals)?;
             }
-            let (done, all) = (tally.pages, u64::from(pages));
-            self.show(|state| state.status.running = Some((done, all)));
-            self.rest(read.bytes, began)?;
+            let (done, all) = (totals.pages, u64::from(pages));
+            self.publish(|state| state.status.running = Some((done, all)));
+            self.throttle(read.bytes, began)?;
             // A scrub takes hours, and a damaged node must not wait for its end.
             if std::mem::take(&mut self.is_alarmed) {
                 self.check_unhealed();
             }
-            if self.waiting.is_empty() && self.mend_at.is_some_and(|at| at <= Instant::now()) {
-                self.mend();
-                self.mend_soon();
+            if self.waiting.is_empty() && self.heal_at.is_some_and(|at| at <= Instant::now()) {
+                self.heal();
+                self.schedule_healing();
             }
             match read.next {
                 Some(next) => first = next,
@@ -271,44 +271,44 @@ impl Scrub {
     }
 
     /// Rereads a bad page, because faulty memory or cables can cause transient errors.
-    fn confirm(&mut self, finding: Finding, tally: &mut Tally) -> Result<(), ScrubError> {
+    fn confirm(&mut self, finding: Finding, totals: &mut ScrubTotals) -> Result<(), ScrubError> {
         let Some(page) = finding.page else { return Ok(()) };
         let again = self.with_slice(|slice| slice.read(page, 1))?;
         if again.findings.is_empty() {
             log::warn!("{finding}; a second read was correct");
             return Ok(());
         }
-        tally.doubts.add_page(page);
-        if tally.findings.len() < FINDINGS_MAX {
-            tally.findings.push(finding);
+        totals.failed_checks.add_page(page);
+        if totals.findings.len() < FINDINGS_MAX {
+            totals.findings.push(finding);
         }
         Ok(())
     }
 
-    fn check_table(&mut self, table: &str, tally: &mut Tally) -> Result<(), ScrubError> {
-        let board = Arc::clone(&self.handle.inner.board);
-        let goes_on = move || !board.is_stopping();
+    fn check_table(&mut self, table: &str, totals: &mut ScrubTotals) -> Result<(), ScrubError> {
+        let shared = Arc::clone(&self.handle.inner.shared);
+        let goes_on = move || !shared.is_stopping();
         match self.with_slice(|slice| slice.check(table, goes_on.clone()))? {
-            Structure::Skipped(why) => tally.skipped.push((table.to_owned(), why)),
+            Structure::Skipped(why) => totals.skipped.push((table.to_owned(), why)),
             Structure::Checked(found) => {
                 // A page that cannot be read causes other findings. They only name its table.
-                let is_news = tally.doubts.pages.is_empty();
+                let is_news = totals.failed_checks.pages.is_empty();
                 for finding in found {
                     if is_news {
-                        tally.doubts.tables.insert(table.to_owned());
+                        totals.failed_checks.tables.insert(table.to_owned());
                     }
                     let same = |known: &&mut Finding| {
                         known.page.is_some() && known.page == finding.page && known.table.is_none()
                     };
-                    if let Some(known) = tally.findings.iter_mut().find(same) {
+                    if let Some(known) = totals.findings.iter_mut().find(same) {
                         known.table.clone_from(&finding.table);
-                    } else if is_news && tally.findings.len() < FINDINGS_MAX {
-                        tally.findings.push(finding);
+                    } else if is_news && totals.findings.len() < FINDINGS_MAX {
+                        totals.findings.push(finding);
                     }
                 }
             }
         }
-        self.rest(0, Instant::now())
+        self.throttle(0, Instant::now())
     }
 
     /// Runs `work` in a short read transaction, and retries if that fails or is cancelled.
@@ -319,7 +319,7 @@ impl Scrub {
         let mut attempt = 1;
         loop {
             let inner = &self.handle.inner;
-            let order = |connection, reply| Order::PinSlice { connection, reply };
+            let order = |connection, reply| WriterOrder::PinSlice { connection, reply };
             let done = match backups::pin_by(&inner.readers, &inner.orders, order) {
                 Ok(slice) => work(&slice),
                 Err(PinError::Damaged(fault)) => return Err(ScrubError::Damaged(fault)),
@@ -338,9 +338,9 @@ impl Scrub {
     }
 
     /// Sleeps long enough to keep within the rate limit.
-    fn rest(&mut self, bytes: u64, began: Instant) -> Result<(), ScrubError> {
+    fn throttle(&mut self, bytes: u64, began: Instant) -> Result<(), ScrubError> {
         // A damaged node must soon know all pages that it lacks.
-        let is_urgent = self.handle.inner.board.damage().is_some();
+        let is_urgent = self.handle.inner.shared.damage().is_some();
         let time = match self.settings.rate {
             Some(rate) if !is_urgent => {
                 Duration::from_millis(bytes.saturating_mul(1000) / rate.max(1))
@@ -353,17 +353,17 @@ impl Scrub {
     /// Sleeps while handling incoming tasks. Fails if the scrub must end.
     fn wait(&mut self, time: Duration) -> Result<(), ScrubError> {
         let until = Instant::now() + time;
-        while !self.handle.inner.board.is_stopping() {
+        while !self.handle.inner.shared.is_stopping() {
             match self.tasks.recv_deadline(until) {
-                Ok(Task::Scrub(reply)) => self.waiting.extend(reply),
-                Ok(Task::FetchBody(sha256)) => self.fetch_body(&sha256),
-                Ok(Task::Compare) => self.compare_and_tell(),
-                Ok(Task::Differs(index)) => {
+                Ok(ScrubTask::Scrub(reply)) => self.waiting.extend(reply),
+                Ok(ScrubTask::FetchBody(sha256)) => self.fetch_body(&sha256),
+                Ok(ScrubTask::Compare) => self.compare_and_report(),
+                Ok(ScrubTask::Differs(index)) => {
                     self.differs_at = Some(PageMismatch { index, was_checked: false });
-                    self.mend_soon();
+                    self.schedule_healing();
                 }
-                Ok(Task::Skipped) => self.check_skipped(),
-                Ok(Task::Alarm) => self.is_alarmed = true,
+                Ok(ScrubTask::Skipped) => self.check_skipped(),
+                Ok(ScrubTask::CorruptRead) => self.is_alarmed = true,
                 Ok(task) => {
                     self.later.push_back(task);
                     return Err(ScrubError::Interrupted);
@@ -375,24 +375,24 @@ impl Scrub {
         Err(ScrubError::Interrupted)
     }
 
-    fn conclude(&mut self, began: Instant, tally: Tally, comparison: Comparison) {
-        let Tally { pages, bytes, mut findings, skipped, mut doubts } = tally;
+    fn conclude(&mut self, began: Instant, totals: ScrubTotals, comparison: Comparison) {
+        let ScrubTotals { pages, bytes, mut findings, skipped, mut failed_checks } = totals;
         for (table, why) in &skipped {
             log::warn!("table {table} was checked only by its checksums: {why}");
         }
-        let difference = self.verdict(&comparison);
-        doubts.differs = difference.is_some();
+        let difference = self.finding_of(&comparison);
+        failed_checks.differs = difference.is_some();
         findings.extend(difference);
         if !findings.is_empty() {
-            self.found(&findings, doubts);
-        } else if let Some(what) = self.handle.inner.board.damage() {
-            self.reconsider(&what, &skipped, &comparison);
+            self.record_damage(&findings, failed_checks);
+        } else if let Some(what) = self.handle.inner.shared.damage() {
+            self.clear_if_disproved(&what, &skipped, &comparison);
         } else {
             log::info!("the database was scrubbed: {pages} pages, and nothing is wrong");
         }
         let (ended, took) = (os::wall_clock(), began.elapsed());
         let report = ScrubReport { ended, took, pages, bytes, findings, skipped, comparison };
-        self.show(|state| {
+        self.publish(|state| {
             state.status.finished += 1;
             state.status.last = Some(report);
         });

@@ -16,19 +16,19 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use super::error::{Declined, RepairError};
-use super::{Scrub, damage};
+use super::error::{RepairRefusal, RepairError};
+use super::{Scrubber, damage};
 use crate::db::PageId;
 use crate::node::cluster::membership::Member;
 use crate::node::handle::Handle;
-use crate::node::messages::{Event, Hold, Order, TaskReply, ask};
+use crate::node::messages::{ConsensusEvent, ApplyHold, WriterOrder, TaskReply, ask};
 use crate::raft::EntryId;
 
 /// Interval between requests to the leader. Each response reports the progress.
 const ASK_EVERY: Duration = Duration::from_secs(2);
 
 /// Time without progress after which a repair fails.
-const PATIENCE: Duration = Duration::from_secs(120);
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Longest wait for another node to lead.
 const LEAD_MAX: Duration = Duration::from_secs(30);
@@ -37,46 +37,46 @@ const LEAD_MAX: Duration = Duration::from_secs(30);
 const POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// Handles a member's request for this node's database.
-pub(in crate::node) fn answer_state(handle: &Handle, question: &Value) -> Result<Value, Declined> {
-    let member = Member::deserialize(&question["member"]).ok();
-    let member = member.ok_or(Declined::Incomplete("valid member field"))?;
-    let applied = question["applied"].as_u64().ok_or(Declined::Incomplete("applied index"))?;
+pub(in crate::node) fn answer_state(handle: &Handle, request: &Value) -> Result<Value, RepairRefusal> {
+    let member = Member::deserialize(&request["member"]).ok();
+    let member = member.ok_or(RepairRefusal::Incomplete("valid member field"))?;
+    let applied = request["applied"].as_u64().ok_or(RepairRefusal::Incomplete("applied index"))?;
     let inner = &handle.inner;
-    if let Some(damage) = inner.board.damage() {
-        return Err(Declined::Damaged(damage));
+    if let Some(damage) = inner.shared.damage() {
+        return Err(RepairRefusal::Damaged(damage));
     }
-    let own = inner.board.writer.applied();
+    let own = inner.shared.writer.applied();
     if own < applied {
-        return Err(Declined::Behind { own, wanted: applied });
+        return Err(RepairRefusal::Behind { own, wanted: applied });
     }
     let to = member.node_id();
-    let event = |reply| Event::SendCopy { to: to.clone(), reply };
-    ask(&inner.events, event).ok_or(Declined::Stopping)??;
+    let event = |reply| ConsensusEvent::SendSnapshot { to: to.clone(), reply };
+    ask(&inner.events, event).ok_or(RepairRefusal::Stopping)??;
     let peers = handle.peers();
     let sent = peers.iter().find(|peer| peer.link.id == to).and_then(|peer| peer.link.snapshot);
     Ok(json!({ "sent": sent.map_or(0, |(sent, _)| sent) }))
 }
 
 /// Handles a member's request for a body.
-pub(in crate::node) fn answer_body(handle: &Handle, question: &Value) -> Result<Value, Declined> {
-    let member = Member::deserialize(&question["member"]).ok();
-    let to = member.ok_or(Declined::Incomplete("valid member field"))?.node_id();
-    let sha256 = question["sha256"].as_str().ok_or(Declined::Incomplete("sha256"))?.to_owned();
-    if handle.inner.loads.claims.path_of(&sha256).is_none() {
-        return Err(Declined::NoBody);
+pub(in crate::node) fn answer_body(handle: &Handle, request: &Value) -> Result<Value, RepairRefusal> {
+    let member = Member::deserialize(&request["member"]).ok();
+    let to = member.ok_or(RepairRefusal::Incomplete("valid member field"))?.node_id();
+    let sha256 = request["sha256"].as_str().ok_or(RepairRefusal::Incomplete("sha256"))?.to_owned();
+    if handle.inner.loads.body_refs.path_of(&sha256).is_none() {
+        return Err(RepairRefusal::NoBody);
     }
-    handle.inner.events.send(Event::SendBody { to, sha256 }).map_err(|_| Declined::Stopping)?;
+    handle.inner.events.send(ConsensusEvent::SendBody { to, sha256 }).map_err(|_| RepairRefusal::Stopping)?;
     Ok(json!({}))
 }
 
-impl Scrub {
+impl Scrubber {
     /// Asks each peer for a body until one agrees to send it.
     pub(in crate::node) fn fetch_body(&self, sha256: &str) {
         let cluster = self.handle.cluster();
-        let mut question = self.handle.desk().doorstep.introduction();
-        question["sha256"] = json!(sha256);
+        let mut request = self.handle.monitor().join_state.introduction();
+        request["sha256"] = json!(sha256);
         for other in cluster.members.values().filter(|member| member.id != cluster.id) {
-            match self.handle.desk().caller.call(&other.raft_address, "body", &question) {
+            match self.handle.monitor().caller.call(&other.raft_address, "body", &request) {
                 Ok(_) => {
                     log::warn!("{} hands over body {sha256}, which was damaged here", other.id);
                     return;
@@ -87,10 +87,10 @@ impl Scrub {
     }
 
     /// Repairs the node, publishes the outcome, and returns whether it has succeeded.
-    pub(super) fn repair_and_tell(&mut self, reply: Option<TaskReply<RepairError>>) -> bool {
-        self.show(|state| state.status.is_repairing = true);
+    pub(super) fn repair_and_report(&mut self, reply: Option<TaskReply<RepairError>>) -> bool {
+        self.publish(|state| state.status.is_repairing = true);
         let result = self.repair();
-        self.show(|state| {
+        self.publish(|state| {
             state.status.is_repairing = false;
             state.status.repair_failure = result.as_ref().err().map(ToString::to_string);
         });
@@ -106,41 +106,41 @@ impl Scrub {
 
     /// Replaces the database and compares the result with the peers.
     fn repair(&mut self) -> Result<(), RepairError> {
-        self.let_another_lead()?;
+        self.transfer_leadership()?;
         let inner = &self.handle.inner;
         let (done, result) = bounded(1);
-        let hold = |begun| Order::Hold(Hold { begun, done, copy: None });
+        let hold = |begun| WriterOrder::ApplyHold(ApplyHold { begun, done, snapshot: None });
         let stands_at = ask(&inner.orders, hold).ok_or(RepairError::Stopping)?;
         log::warn!(
             "the database is to be exchanged for the leader's, from entry {} on",
             stands_at.index
         );
-        drop(inner.events.send(Event::AwaitCopy { is_awaited: true }));
+        drop(inner.events.send(ConsensusEvent::AwaitSnapshot { is_awaited: true }));
         let outcome = self.fetch(stands_at, &result);
-        drop(inner.events.send(Event::AwaitCopy { is_awaited: false }));
-        drop(inner.orders.send(Order::GoOn));
+        drop(inner.events.send(ConsensusEvent::AwaitSnapshot { is_awaited: false }));
+        drop(inner.orders.send(WriterOrder::Resume));
         let last = outcome?;
-        inner.board.set_damage(None);
+        inner.shared.set_damage(None);
         damage::clear(self.handle.folder());
         let comparison = self.compare();
-        if let Some(finding) = self.verdict(&comparison) {
-            inner.board.set_damage(Some(finding.to_string()));
+        if let Some(finding) = self.finding_of(&comparison) {
+            inner.shared.set_damage(Some(finding.to_string()));
             return Err(RepairError::StillDiffers(finding));
         }
         log::warn!("the database was exchanged for the leader's as of entry {}", last.index);
         Ok(())
     }
 
-    fn let_another_lead(&self) -> Result<(), RepairError> {
-        let board = &self.handle.inner.board;
+    fn transfer_leadership(&self) -> Result<(), RepairError> {
+        let shared = &self.handle.inner.shared;
         let until = Instant::now() + LEAD_MAX;
         let mut why = RepairError::NoLeader;
-        while Instant::now() < until && !board.is_stopping() {
-            if board.consensus.is_leading() {
+        while Instant::now() < until && !shared.is_stopping() {
+            if shared.consensus.is_leading() {
                 if let Err(error) = self.handle.step_down(None) {
                     why = RepairError::StillLeads(error);
                 }
-            } else if board.consensus.has_leader() {
+            } else if shared.consensus.has_leader() {
                 return Ok(());
             }
             std::thread::sleep(POLL_EVERY);
@@ -157,7 +157,7 @@ impl Scrub {
         let mut sent = 0;
         let mut moved = Instant::now();
         let mut why = RepairError::NoLeader;
-        'asking: while moved.elapsed() < PATIENCE {
+        'asking: while moved.elapsed() < STALL_TIMEOUT {
             match self.ask_leader(stands_at) {
                 Ok(now) if now != sent => (sent, moved) = (now, Instant::now()),
                 Ok(_) => {}
@@ -165,7 +165,7 @@ impl Scrub {
             }
             let until = Instant::now() + ASK_EVERY;
             while Instant::now() < until {
-                if self.handle.inner.board.is_stopping() {
+                if self.handle.inner.shared.is_stopping() {
                     break 'asking;
                 }
                 match result.recv_timeout(POLL_EVERY) {
@@ -181,29 +181,29 @@ impl Scrub {
     fn ask_leader(&self, stands_at: EntryId) -> Result<u64, RepairError> {
         let cluster = self.handle.cluster();
         let leader = cluster.leader().ok_or(RepairError::NoLeader)?;
-        let mut question = self.handle.desk().doorstep.introduction();
-        question["applied"] = json!(stands_at.index);
-        let answer = self.handle.desk().caller.call(&leader.raft_address, "state", &question)?;
+        let mut request = self.handle.monitor().join_state.introduction();
+        request["applied"] = json!(stands_at.index);
+        let answer = self.handle.monitor().caller.call(&leader.raft_address, "state", &request)?;
         Ok(answer["sent"].as_u64().unwrap_or(0))
     }
 }
 
 /// Handles a member's request for a page. A damaged node answers too, because the page is checked.
-pub(in crate::node) fn answer_page(handle: &Handle, question: &Value) -> Result<Value, Declined> {
+pub(in crate::node) fn answer_page(handle: &Handle, request: &Value) -> Result<Value, RepairRefusal> {
     let number = |name| {
-        let number = question[name].as_u64().and_then(|number| u32::try_from(number).ok());
-        number.ok_or(Declined::Incomplete(name))
+        let number = request[name].as_u64().and_then(|number| u32::try_from(number).ok());
+        number.ok_or(RepairRefusal::Incomplete(name))
     };
     let id = PageId { page: number("page")?, sum: number("sum")? };
-    let bytes = handle.inner.readers.find_page(id).ok_or(Declined::NoBody)?;
+    let bytes = handle.inner.readers.find_page(id).ok_or(RepairRefusal::NoBody)?;
     Ok(json!({ "bytes": STANDARD.encode(bytes) }))
 }
 
 /// Handles the call `sound`: the last entry applied, if the database has no known damage.
 pub(in crate::node) fn answer_sound(handle: &Handle) -> Value {
-    let (board, readers) = (&handle.inner.board, &handle.inner.readers);
-    let is_sound = board.damage().is_none() && readers.unhealed().is_empty();
-    let disk = is_sound.then(|| board.writer.disk());
+    let (shared, readers) = (&handle.inner.shared, &handle.inner.readers);
+    let is_sound = shared.damage().is_none() && readers.unhealed().is_empty();
+    let disk = is_sound.then(|| shared.writer.disk());
     let (applied, changed) = disk.map(|disk| (disk.applied.index, disk.changed.index)).unzip();
     json!({ "applied": applied, "changed": changed })
 }

@@ -2,26 +2,26 @@
 
 use std::sync::Arc;
 
-use super::errand::Errand;
+use super::request::SessionRequest;
 use crate::db::session::{SessionStepResult, SessionStep};
 use crate::memory::MemoryShortage;
 use crate::node::requests::{ProposeError, ReadError};
 
 /// A batch, and how far it has got.
-pub(in crate::node) struct Progress {
+pub(in crate::node) struct BatchProgress {
     pub(super) steps: Arc<[SessionStep]>,
     pub(in crate::node) done: Vec<SessionStepResult>,
     pub(super) succeeded: Vec<bool>,
 }
 
 /// What a batch needs to go on.
-pub(in crate::node) enum Need {
+pub(in crate::node) enum BatchWait {
     /// All steps are done.
     Nothing,
     /// A read index, after which the caller sets the request's `is_fresh`.
-    Freshness,
+    ReadIndex,
     /// The writer's answer to this request.
-    Writer(Arc<Errand>),
+    Writer(Arc<SessionRequest>),
 }
 
 /// Why a batch has no results. The session cannot go on.
@@ -32,7 +32,7 @@ pub(crate) enum SessionError {
     Memory(MemoryShortage),
 }
 
-impl Progress {
+impl BatchProgress {
     pub(in crate::node) fn new(steps: Vec<SessionStep>) -> Self {
         Self { done: Vec::with_capacity(steps.len()), steps: steps.into(), succeeded: Vec::new() }
     }

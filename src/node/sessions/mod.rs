@@ -21,8 +21,8 @@
 //! * **A COMMIT whose outcome is unknown is reported as that.**
 
 mod batch;
-pub(super) mod errand;
+pub(super) mod request;
 pub(super) mod session;
 pub(super) mod table;
-pub(super) mod tenure;
-mod visit;
+pub(super) mod write_lease;
+mod request_state;

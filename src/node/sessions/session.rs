@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 
 pub(crate) use super::batch::SessionError;
-pub(in crate::node) use super::batch::{Need, Progress};
-use super::errand::{Errand, LOST, Ticket, lost};
-pub(crate) use super::visit::Visit;
+pub(in crate::node) use super::batch::{BatchWait, BatchProgress};
+use super::request::{SessionRequest, LOST, TransactionToken, lost};
+pub(crate) use super::request_state::ClientRequestState;
 use crate::db::calls::{SessionCall, CallResult, CallEnd};
 use crate::db::class::StatementClass;
 use crate::db::readers::Readers;
@@ -19,7 +19,7 @@ use crate::db::session_reader::SessionReader;
 use crate::error_code::NOT_PERMITTED;
 use crate::injected_bug::{InjectedBug, planted};
 use crate::memory::MemoryJob;
-use crate::node::board::{Board, Pass};
+use crate::node::shared::{SharedState, RequestPermit};
 use crate::node::requests::ProposeError;
 use crate::os;
 use crate::raft::EntryId;
@@ -38,35 +38,35 @@ pub(crate) struct Session {
     pub(crate) context: SessionContext,
     /// The SQL that the client has stored, by its number.
     pub(crate) texts: BTreeMap<i32, String>,
-    transaction: Transaction,
+    transaction: TransactionState,
     /// The steps that were answered since the last one began outside a transaction, with that one.
     latest_steps: usize,
     /// Keeps the leadership here during a request, and between those of a transaction.
-    pub(in crate::node) pass: Option<Pass>,
+    pub(in crate::node) permit: Option<RequestPermit>,
 }
 
-enum Transaction {
+enum TransactionState {
     None,
     /// It has not written.
-    Reading(Reading),
+    ReadTransaction(ReadTransaction),
     /// It is open in the draft.
-    Writing(Arc<Ticket>),
+    WriteTransaction(Arc<TransactionToken>),
     /// The node has rolled it back, and the client has not ended it.
     Lost(StepError),
 }
 
-struct Reading {
+struct ReadTransaction {
     /// Its BEGIN, savepoints and their ends. They give any connection the same transaction.
     opening: Vec<String>,
     is_read_only: bool,
     /// The database file. A restore gives it another name.
     file: PathBuf,
     /// Set from its first read on.
-    snapshot: Option<Box<Snapshot>>,
+    snapshot: Option<Box<ReadSnapshot>>,
 }
 
-struct Snapshot {
-    view: SessionReader,
+struct ReadSnapshot {
+    reader: SessionReader,
     /// The last change before it. In a race it may hold a later one, which only fails its write.
     changed: EntryId,
 }
@@ -76,20 +76,20 @@ impl Session {
         Self {
             context,
             texts: BTreeMap::new(),
-            transaction: Transaction::None,
+            transaction: TransactionState::None,
             latest_steps: 0,
-            pass: None,
+            permit: None,
         }
     }
 
     /// Stands for a session that this leader does not have, until its client ends the transaction.
     pub(crate) fn lost(context: SessionContext, loss: StepError) -> Self {
-        Self { transaction: Transaction::Lost(loss), ..Self::new(context) }
+        Self { transaction: TransactionState::Lost(loss), ..Self::new(context) }
     }
 
     /// False also for a lost transaction, so that its client does not take it for committed.
     pub(crate) fn is_autocommit(&self) -> bool {
-        matches!(self.transaction, Transaction::None)
+        matches!(self.transaction, TransactionState::None)
     }
 
     /// How many of its latest steps belong to a transaction that the client has not ended.
@@ -98,7 +98,7 @@ impl Session {
     }
 
     pub(crate) fn loss(&self) -> Option<&StepError> {
-        if let Transaction::Lost(loss) = &self.transaction { Some(loss) } else { None }
+        if let TransactionState::Lost(loss) = &self.transaction { Some(loss) } else { None }
     }
 
     /// Answers a step of a lost transaction. Returns `None` if the step belongs to none.
@@ -128,7 +128,7 @@ impl Session {
     /// Ends a lost transaction if the statement that was just answered is its COMMIT or ROLLBACK.
     fn end_lost(&mut self, class: StatementClass) {
         if class.is_end() {
-            self.transaction = Transaction::None;
+            self.transaction = TransactionState::None;
             self.context.has_failed_commit = class == StatementClass::Commit;
         }
     }
@@ -152,7 +152,7 @@ impl Session {
 
     /// Whether it holds the write lease, as far as it knows.
     pub(crate) fn is_writing(&self) -> bool {
-        matches!(&self.transaction, Transaction::Writing(ticket) if ticket.loss.get().is_none())
+        matches!(&self.transaction, TransactionState::WriteTransaction(token) if token.loss.get().is_none())
     }
 
     /// Whether all of it fits into a token.
@@ -160,34 +160,34 @@ impl Session {
         self.is_autocommit() && self.texts.is_empty() && !self.context.has_temporary()
     }
 
-    pub(super) fn view(&self) -> Option<&SessionReader> {
-        let Transaction::Reading(reading) = &self.transaction else { return None };
-        reading.snapshot.as_ref().map(|snapshot| &snapshot.view)
+    pub(super) fn reader(&self) -> Option<&SessionReader> {
+        let TransactionState::ReadTransaction(reading) = &self.transaction else { return None };
+        reading.snapshot.as_ref().map(|snapshot| &snapshot.reader)
     }
 
     /// Whether it keeps files open.
     pub(super) fn has_connection(&self) -> bool {
-        self.view().is_some() || self.context.has_temporary()
+        self.reader().is_some() || self.context.has_temporary()
     }
 
     /// The memory that it takes between two requests.
     pub(super) fn bytes(&self) -> u64 {
         let opening = match &self.transaction {
-            Transaction::Reading(reading) => reading.opening.as_slice(),
+            TransactionState::ReadTransaction(reading) => reading.opening.as_slice(),
             _ => &[],
         };
         let texts = self.texts.values().chain(opening).map(|text| size_of::<String>() + text.len());
-        let view = self.view().map_or(0, SessionReader::bytes);
-        SESSION_BYTES + texts.sum::<usize>() as u64 + view + self.context.bytes()
+        let reader = self.reader().map_or(0, SessionReader::bytes);
+        SESSION_BYTES + texts.sum::<usize>() as u64 + reader + self.context.bytes()
     }
 
     /// Runs steps until the batch ends or needs another thread.
     pub(in crate::node) fn advance(
         &mut self,
-        progress: &mut Progress,
-        visit: &mut Visit,
-        (board, readers): (&Board, &Readers),
-    ) -> Result<Need, SessionError> {
+        progress: &mut BatchProgress,
+        request_state: &mut ClientRequestState,
+        (shared, readers): (&SharedState, &Readers),
+    ) -> Result<BatchWait, SessionError> {
         let steps = Arc::clone(&progress.steps);
         while let [step, later @ ..] = &steps[progress.done.len()..] {
             self.notice_loss(readers);
@@ -197,34 +197,34 @@ impl Session {
                 continue;
             }
             let done = match self.route(step, later) {
-                Route::Done(done) => Some(done),
-                Route::Reader
-                    if step.class().may_read() && !visit.is_fresh && self.view().is_none() =>
+                StepRoute::Done(done) => Some(done),
+                StepRoute::Reader
+                    if step.class().may_read() && !request_state.is_fresh && self.reader().is_none() =>
                 {
-                    return Ok(Need::Freshness);
+                    return Ok(BatchWait::ReadIndex);
                 }
-                Route::Reader => self.read(step, visit, (board, readers))?,
-                Route::Writer => None,
+                StepRoute::Reader => self.read(step, request_state, (shared, readers))?,
+                StepRoute::Writer => None,
             };
-            let Some(done) = done.or_else(|| self.refuse_write(step, visit)) else {
-                return Ok(Need::Writer(Arc::new(self.errand(progress, visit))));
+            let Some(done) = done.or_else(|| self.refuse_write(step, request_state)) else {
+                return Ok(BatchWait::Writer(Arc::new(self.session_request(progress, request_state))));
             };
             self.finish_step(progress, done);
         }
-        Ok(Need::Nothing)
+        Ok(BatchWait::Nothing)
     }
 
-    fn finish_step(&mut self, progress: &mut Progress, done: SessionStepResult) {
+    fn finish_step(&mut self, progress: &mut BatchProgress, done: SessionStepResult) {
         self.latest_steps = self.latest_steps.saturating_add(1);
         progress.push(done);
     }
 
     fn notice_loss(&mut self, readers: &Readers) {
         let why = match &self.transaction {
-            Transaction::Reading(reading) if reading.file != readers.path() => {
+            TransactionState::ReadTransaction(reading) if reading.file != readers.path() => {
                 "a restore has replaced the database"
             }
-            _ if self.view().is_some_and(SessionReader::is_aborted) => {
+            _ if self.reader().is_some_and(SessionReader::is_aborted) => {
                 "its snapshot has kept the WAL from shrinking for too long"
             }
             _ => return,
@@ -234,52 +234,52 @@ impl Session {
 
     fn lose(&mut self, loss: StepError) {
         let slips = planted(InjectedBug::LostSlipsIntoAutocommit);
-        self.transaction = if slips { Transaction::None } else { Transaction::Lost(loss) };
+        self.transaction = if slips { TransactionState::None } else { TransactionState::Lost(loss) };
     }
 
-    fn route(&mut self, step: &SessionStep, later: &[SessionStep]) -> Route {
-        let nothing = || Route::Done(SessionStepResult::Ran(StepOutput::default()));
+    fn route(&mut self, step: &SessionStep, later: &[SessionStep]) -> StepRoute {
+        let nothing = || StepRoute::Done(SessionStepResult::Ran(StepOutput::default()));
         if let StepAction::Invalid(failure) = &step.kind {
-            return Route::Done(SessionStepResult::Failed(failure.clone()));
+            return StepRoute::Done(SessionStepResult::Failed(failure.clone()));
         }
         if step.is_described_apart() {
-            return Route::Reader;
+            return StepRoute::Reader;
         }
         if let Some(done) = self.answer_lost(step) {
-            return Route::Done(done);
+            return StepRoute::Done(done);
         }
         match (&self.transaction, step.class()) {
-            (Transaction::Writing(_), _) => Route::Writer,
-            (Transaction::None, StatementClass::ForeignKeys(_)) => {
+            (TransactionState::WriteTransaction(_), _) => StepRoute::Writer,
+            (TransactionState::None, StatementClass::ForeignKeys(_)) => {
                 self.context.follow_pragma(step);
                 nothing()
             }
             // SQLite ignores this pragma in a transaction.
-            (Transaction::Reading(_), StatementClass::ForeignKeys(_)) => nothing(),
-            _ if self.context.has_temporary() => Route::Writer,
-            (Transaction::Reading(_), StatementClass::BeginToWrite) => {
+            (TransactionState::ReadTransaction(_), StatementClass::ForeignKeys(_)) => nothing(),
+            _ if self.context.has_temporary() => StepRoute::Writer,
+            (TransactionState::ReadTransaction(_), StatementClass::BeginToWrite) => {
                 let message = "cannot start a transaction within a transaction";
-                Route::Done(SessionStepResult::Failed(StepError::new("SQLITE_ERROR", message)))
+                StepRoute::Done(SessionStepResult::Failed(StepError::new("SQLITE_ERROR", message)))
             }
-            (Transaction::Reading(reading), StatementClass::Savepoint)
+            (TransactionState::ReadTransaction(reading), StatementClass::Savepoint)
                 if reading.opening.len() >= OPENING_MAX =>
             {
-                Route::Writer
+                StepRoute::Writer
             }
             // A transaction that writes in the same batch takes no snapshot, which could go stale.
-            (Transaction::None, StatementClass::Begin | StatementClass::Savepoint) if writes_before_end(later) => {
-                Route::Writer
+            (TransactionState::None, StatementClass::Begin | StatementClass::Savepoint) if writes_before_end(later) => {
+                StepRoute::Writer
             }
-            (_, class) if class == StatementClass::BeginToWrite || class.is_write() => Route::Writer,
-            _ => Route::Reader,
+            (_, class) if class == StatementClass::BeginToWrite || class.is_write() => StepRoute::Writer,
+            _ => StepRoute::Reader,
         }
     }
 
-    fn refuse_write(&self, step: &SessionStep, visit: &Visit) -> Option<SessionStepResult> {
-        if matches!(&self.transaction, Transaction::Reading(reading) if reading.is_read_only) {
+    fn refuse_write(&self, step: &SessionStep, request_state: &ClientRequestState) -> Option<SessionStepResult> {
+        if matches!(&self.transaction, TransactionState::ReadTransaction(reading) if reading.is_read_only) {
             return Some(SessionStepResult::Failed(StepError::read_only()));
         }
-        if visit.may_write || step.class() == StatementClass::Rollback {
+        if request_state.may_write || step.class() == StatementClass::Rollback {
             return None;
         }
         let message = format!("not authorized: this statement {NOT_PERMITTED} execute");
@@ -290,54 +290,54 @@ impl Session {
     fn read(
         &mut self,
         step: &SessionStep,
-        visit: &mut Visit,
-        (board, readers): (&Board, &Readers),
+        request_state: &mut ClientRequestState,
+        (shared, readers): (&SharedState, &Readers),
     ) -> Result<Option<SessionStepResult>, SessionError> {
         let mut job =
-            MemoryJob::begin(READ_BYTES, visit.patience.clone()).map_err(SessionError::Memory)?;
+            MemoryJob::begin(READ_BYTES, request_state.memory_timeout.clone()).map_err(SessionError::Memory)?;
         let done = job.run(|| {
             if step.kind != StepAction::Describe {
-                return self.read_in_transaction(step, visit, (board, readers));
+                return self.read_in_transaction(step, request_state, (shared, readers));
             }
             let mut context = self.context.clone();
-            let mut view = readers.session_reader(&context, &[], &visit.gone)?;
-            view.run(step, &mut context, &mut visit.results, visit.query_time_max)
+            let mut reader = readers.session_reader(&context, &[], &request_state.gone)?;
+            reader.run(step, &mut context, &mut request_state.results, request_state.query_time_max)
         });
         drop(job);
-        visit.charge_results();
-        done.map_err(|error| SessionError::Read(board.read_failed(error)))
+        request_state.charge_results();
+        done.map_err(|error| SessionError::Read(shared.read_failed(error)))
     }
 
     fn read_in_transaction(
         &mut self,
         step: &SessionStep,
-        visit: &mut Visit,
-        (board, readers): (&Board, &Readers),
+        request_state: &mut ClientRequestState,
+        (shared, readers): (&SharedState, &Readers),
     ) -> Result<Option<SessionStepResult>, crate::db::readers::ReadError> {
         let was_open = !self.is_autocommit();
-        let mut reading = match std::mem::replace(&mut self.transaction, Transaction::None) {
-            Transaction::Reading(reading) => Some(reading),
+        let mut reading = match std::mem::replace(&mut self.transaction, TransactionState::None) {
+            TransactionState::ReadTransaction(reading) => Some(reading),
             _ => None,
         };
         let snapshot = reading.as_mut().and_then(|reading| reading.snapshot.take());
-        let Snapshot { mut view, changed } = if let Some(snapshot) = snapshot {
-            snapshot.view.resume(&visit.gone);
+        let ReadSnapshot { mut reader, changed } = if let Some(snapshot) = snapshot {
+            snapshot.reader.resume(&request_state.gone);
             *snapshot
         } else {
             let opening = reading.as_ref().map_or(&[][..], |reading| &reading.opening);
-            let changed = board.writer.disk().changed;
-            Snapshot { view: readers.session_reader(&self.context, opening, &visit.gone)?, changed }
+            let changed = shared.writer.disk().changed;
+            ReadSnapshot { reader: readers.session_reader(&self.context, opening, &request_state.gone)?, changed }
         };
-        let done = view.run(step, &mut self.context, &mut visit.results, visit.query_time_max)?;
+        let done = reader.run(step, &mut self.context, &mut request_state.results, request_state.query_time_max)?;
         let has_succeeded = done.as_ref().is_some_and(SessionStepResult::has_succeeded);
-        if !view.is_in_transaction() {
+        if !reader.is_in_transaction() {
             if was_open && !has_succeeded {
                 self.lose(lost(LOST, "a statement has exceeded a limit of the node"));
                 self.end_lost(step.class());
             }
             return Ok(done);
         }
-        let mut reading = reading.unwrap_or_else(|| Reading {
+        let mut reading = reading.unwrap_or_else(|| ReadTransaction {
             opening: Vec::new(),
             is_read_only: step.class() == StatementClass::BeginToRead,
             file: readers.path(),
@@ -346,47 +346,47 @@ impl Session {
         if has_succeeded && step.class().is_control() {
             reading.opening.push(step.statement.sql.clone());
         }
-        if view.has_snapshot() {
-            view.pause()?;
-            reading.snapshot = Some(Box::new(Snapshot { view, changed }));
+        if reader.has_snapshot() {
+            reader.pause()?;
+            reading.snapshot = Some(Box::new(ReadSnapshot { reader, changed }));
         }
-        self.transaction = Transaction::Reading(reading);
+        self.transaction = TransactionState::ReadTransaction(reading);
         Ok(done)
     }
 
-    fn errand(&self, progress: &Progress, visit: &Visit) -> Errand {
-        let (ticket, reading) = match &self.transaction {
-            Transaction::Writing(ticket) => (Some(Arc::clone(ticket)), None),
-            Transaction::Reading(reading) => (None, Some(reading)),
-            Transaction::None | Transaction::Lost(_) => (None, None),
+    fn session_request(&self, progress: &BatchProgress, request_state: &ClientRequestState) -> SessionRequest {
+        let (token, reading) = match &self.transaction {
+            TransactionState::WriteTransaction(token) => (Some(Arc::clone(token)), None),
+            TransactionState::ReadTransaction(reading) => (None, Some(reading)),
+            TransactionState::None | TransactionState::Lost(_) => (None, None),
         };
         let call = SessionCall {
             steps: Arc::clone(&progress.steps),
             succeeded: progress.succeeded.clone(),
             context: self.context.clone(),
             opening: reading.map(|reading| reading.opening.clone()).unwrap_or_default(),
-            continues: ticket.is_some(),
-            instructions_max: visit.instructions_max,
-            results: visit.results,
-            is_gone: Arc::clone(&visit.gone),
+            continues: token.is_some(),
+            instructions_max: request_state.instructions_max,
+            results: request_state.results,
+            is_gone: Arc::clone(&request_state.gone),
         };
-        let new = || Arc::new(Ticket { sender: visit.sender.clone(), loss: OnceLock::new() });
+        let new = || Arc::new(TransactionToken { sender: request_state.sender.clone(), loss: OnceLock::new() });
         let read_at = reading.and_then(|it| it.snapshot.as_ref()).map(|snapshot| snapshot.changed);
-        let (recorded_bytes, ticket) = (call.recorded_bytes(), ticket.unwrap_or_else(new));
-        Errand { call, recorded_bytes, ticket, read_at, called: Mutex::new(None) }
+        let (recorded_bytes, token) = (call.recorded_bytes(), token.unwrap_or_else(new));
+        SessionRequest { call, recorded_bytes, token, read_at, called: Mutex::new(None) }
     }
 
     /// Takes in the writer's answer to a request.
-    pub(in crate::node) fn absorb(
+    pub(in crate::node) fn accept_answer(
         &mut self,
-        (progress, visit): (&mut Progress, &mut Visit),
-        errand: &Errand,
+        (progress, request_state): (&mut BatchProgress, &mut ClientRequestState),
+        session_request: &SessionRequest,
         answer: Result<(), ProposeError>,
     ) -> Result<(), SessionError> {
         let why = match answer {
             Ok(()) => {
-                let called = os::lock(&errand.called).take().expect("the writer has run it");
-                self.take_results((progress, visit), errand, called);
+                let called = os::lock(&session_request.called).take().expect("the writer has run it");
+                self.take_results((progress, request_state), session_request, called);
                 return Ok(());
             }
             Err(ProposeError::OutcomeUnknown(why)) if planted(InjectedBug::UnknownCountsAsLost) => why,
@@ -401,24 +401,24 @@ impl Session {
             ) => why,
         };
         let why = why.trim_start_matches("nothing was written: ");
-        self.lose(errand.ticket.loss.get().cloned().unwrap_or_else(|| lost(LOST, why)));
+        self.lose(session_request.token.loss.get().cloned().unwrap_or_else(|| lost(LOST, why)));
         Ok(())
     }
 
     fn take_results(
         &mut self,
-        (progress, visit): (&mut Progress, &mut Visit),
-        errand: &Errand,
+        (progress, request_state): (&mut BatchProgress, &mut ClientRequestState),
+        session_request: &SessionRequest,
         called: CallResult,
     ) {
         let CallResult { done, context, results, end, .. } = called;
         done.into_iter().for_each(|done| self.finish_step(progress, done));
-        (self.context, visit.results) = (context, results);
-        visit.charge_results();
-        visit.has_committed |= end == CallEnd::Committed;
+        (self.context, request_state.results) = (context, results);
+        request_state.charge_results();
+        request_state.has_committed |= end == CallEnd::Committed;
         match end {
-            CallEnd::Committed | CallEnd::RolledBack => self.transaction = Transaction::None,
-            CallEnd::Open => self.transaction = Transaction::Writing(Arc::clone(&errand.ticket)),
+            CallEnd::Committed | CallEnd::RolledBack => self.transaction = TransactionState::None,
+            CallEnd::Open => self.transaction = TransactionState::WriteTransaction(Arc::clone(&session_request.token)),
             CallEnd::Aborted => {
                 self.lose(lost(LOST, "a statement has failed and could not be undone alone"));
                 self.end_lost(progress.steps[progress.done.len() - 1].class());
@@ -429,7 +429,7 @@ impl Session {
 }
 
 /// Where a step runs.
-enum Route {
+enum StepRoute {
     /// It needs no connection.
     Done(SessionStepResult),
     Reader,

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::session::Session;
-use super::tenure::SessionLimits;
+use super::write_lease::SessionLimits;
 use crate::memory::{self, Reservation};
-use crate::node::board::Posted;
+use crate::node::shared::SharedValue;
 use crate::os;
 use crate::raft::Term;
 
@@ -37,20 +37,20 @@ pub(crate) struct SessionKey {
 
 #[derive(Default)]
 pub(in crate::node) struct Sessions {
-    pub(in crate::node) limits: Posted<SessionLimits>,
-    table: Mutex<Table>,
+    pub(in crate::node) limits: SharedValue<SessionLimits>,
+    table: Mutex<SessionTable>,
 }
 
 #[derive(Default)]
-struct Table {
+struct SessionTable {
     /// By the number in their key, so the first has waited longest.
-    waiting: BTreeMap<u64, Waiting>,
+    waiting: BTreeMap<u64, IdleSession>,
     last_number: u64,
     bytes: u64,
     connections: usize,
 }
 
-struct Waiting {
+struct IdleSession {
     session: Session,
     secret: u128,
     user: Option<String>,
@@ -85,7 +85,7 @@ impl Sessions {
         }
         table.last_number += 1;
         let (number, user, since) = (table.last_number, user.map(str::to_owned), os::now());
-        table.waiting.insert(number, Waiting { session, secret, user, term, since, bytes, _held });
+        table.waiting.insert(number, IdleSession { session, secret, user, term, since, bytes, _held });
         // Closing connections takes long, so not under the lock.
         drop(table);
         SessionKey { number, secret }
@@ -98,7 +98,7 @@ impl Sessions {
         term: Term,
     ) -> Option<Session> {
         let mut table = os::lock(&self.table);
-        let is_it = |it: &&Waiting| it.secret == key.secret && it.user.as_deref() == user;
+        let is_it = |it: &&IdleSession| it.secret == key.secret && it.user.as_deref() == user;
         table.waiting.get(&key.number).filter(is_it)?;
         let waiting = table.remove(key.number)?;
         drop(table);
@@ -109,16 +109,16 @@ impl Sessions {
     pub(in crate::node) fn sweep(&self, term: Option<Term>, is_short_of_disk: bool) {
         let idle_max = self.limits.get().idle_max.unwrap_or(Duration::MAX);
         let mut table = os::lock(&self.table);
-        let is_over = |waiting: &Waiting| {
+        let is_over = |waiting: &IdleSession| {
             let idle = os::since(waiting.since);
             let is_in_the_way = is_short_of_disk && idle >= SHORT_OF_DISK_IDLE_MAX;
             Some(waiting.term) != term
                 || idle >= idle_max
-                || waiting.session.view().is_some_and(|view| is_in_the_way || view.is_aborted())
+                || waiting.session.reader().is_some_and(|view| is_in_the_way || view.is_aborted())
         };
         let over = table.waiting.iter().filter(|(_, waiting)| is_over(waiting));
         let over: Vec<u64> = over.map(|(number, _)| *number).collect();
-        let _over: Vec<Waiting> = over.into_iter().filter_map(|it| table.remove(it)).collect();
+        let _over: Vec<IdleSession> = over.into_iter().filter_map(|it| table.remove(it)).collect();
         drop(table);
     }
 
@@ -129,8 +129,8 @@ impl Sessions {
     }
 }
 
-impl Table {
-    fn remove(&mut self, number: u64) -> Option<Waiting> {
+impl SessionTable {
+    fn remove(&mut self, number: u64) -> Option<IdleSession> {
         let waiting = self.waiting.remove(&number)?;
         self.bytes -= waiting.bytes;
         self.connections -= usize::from(waiting.session.has_connection());

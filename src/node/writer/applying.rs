@@ -17,8 +17,8 @@ use crate::db::fault::{Fault, FaultKind};
 use crate::db::outcome::{Outcome, StatementResult};
 use crate::injected_bug::{InjectedBug, planted};
 use crate::node::directory::skipped;
-use crate::node::messages::Task::{Differs, Repair};
-use crate::node::proposals::{NewEntry, Reply, Waiting};
+use crate::node::messages::ScrubTask::{Differs, Repair};
+use crate::node::proposals::{NewEntry, ReplyTo, PendingReply};
 use crate::node::requests::Answer;
 use crate::os;
 use crate::raft::{EntryId, EntryKind, Index};
@@ -33,7 +33,7 @@ const ENTRIES_PER_TRANSACTION: usize = 512;
 const FOLLOWER_APPLIES_EVERY: Duration = Duration::from_millis(5);
 
 /// Consecutive I/O errors after which the process exits instead of retrying.
-const TROUBLES_MAX: u32 = 5;
+const IO_ERRORS_MAX: u32 = 5;
 
 /// Bytes of changes per SQLite transaction. Trades the cost of commits against latency.
 const PAGES_BYTES_PER_TRANSACTION: usize = 1 << 20;
@@ -46,12 +46,12 @@ const BUFFER_BYTES: usize = 256 << 10;
 const NOT_EMPTY: &str = "the database is not empty";
 
 /// The changes of an entry, in memory or in its detached body.
-pub(super) trait Source: BufRead + Seek {}
+pub(super) trait ChangesReader: BufRead + Seek {}
 
-impl<T: BufRead + Seek> Source for T {}
+impl<T: BufRead + Seek> ChangesReader for T {}
 
 /// The result of applying consecutive entries.
-struct Done {
+struct AppliedRun {
     /// The outcomes of each entry.
     outcomes: Vec<Vec<Outcome>>,
     /// The stamp of the last entry.
@@ -60,7 +60,7 @@ struct Done {
     void: Vec<bool>,
 }
 
-impl Done {
+impl AppliedRun {
     /// The result of one entry.
     fn one(outcomes: Vec<Outcome>, stamp: Option<Stamp>) -> Self {
         Self { outcomes: vec![outcomes], stamp, void: Vec::new() }
@@ -70,7 +70,7 @@ impl Done {
 impl Writer {
     /// How much longer committed entries may wait for others to share their transaction.
     pub(super) fn apply_delay(&self) -> Duration {
-        if self.board.consensus.is_leading() || !self.saver().visits.is_empty() {
+        if self.shared.consensus.is_leading() || !self.saver().database_orders.is_empty() {
             return Duration::ZERO;
         }
         FOLLOWER_APPLIES_EVERY.saturating_sub(os::since(self.applied_at))
@@ -78,13 +78,13 @@ impl Writer {
 
     /// Whether entries are ready to apply. They can be committed while a statement runs.
     pub(super) fn can_apply(&self) -> bool {
-        let is_stalled = self.hold.is_some() || self.retry_at.is_some();
+        let is_stalled = self.apply_pause.is_some() || self.retry_at.is_some();
         !is_stalled && self.saver().commit > self.machine.applied().index
     }
 
     /// Applies committed entries until none is left or one fails.
     pub(super) fn apply_committed(&mut self) {
-        if self.is_held() || self.retry_at.is_some_and(|at| os::now() < at) {
+        if self.is_paused() || self.retry_at.is_some_and(|at| os::now() < at) {
             return;
         }
         let mut entries_max = if self.retry_at.is_some() { 1 } else { ENTRIES_PER_TRANSACTION };
@@ -119,7 +119,7 @@ impl Writer {
     fn is_lasting(&self, fault: &Fault) -> bool {
         // The first failure has freed all the space that can be freed.
         let is_too_large = fault.kind == FaultKind::DiskFull && self.retry_at.is_some();
-        fault.kind == FaultKind::Damaged || (is_too_large && !self.board.consensus.is_leading())
+        fault.kind == FaultKind::Damaged || (is_too_large && !self.shared.consensus.is_leading())
     }
 
     /// Applies as many entries from `next` on as fit into one transaction.
@@ -127,7 +127,7 @@ impl Writer {
         // Take the entries out of the saver, because it may save more while they are applied.
         let mut run = self.saver().take_run(next, entries_max);
         let bodies = self.saver().bodies.bytes_in(..=next);
-        self.machine.set_freeable_bytes(bodies + self.room.held_bytes());
+        self.machine.set_freeable_bytes(bodies + self.space.held_bytes());
         self.applied_at = os::now();
         let done = self.apply_run(&run);
         let spent = os::since(self.applied_at);
@@ -138,7 +138,7 @@ impl Writer {
         done
     }
 
-    fn apply_run(&mut self, run: &VecDeque<NewEntry>) -> Result<Done, Fault> {
+    fn apply_run(&mut self, run: &VecDeque<NewEntry>) -> Result<AppliedRun, Fault> {
         let mut commands = Vec::new();
         let mut bytes = 0;
         for new in run {
@@ -162,7 +162,7 @@ impl Writer {
             }
         }
         let entries = run.iter().zip(&commands).map(|(new, (_, it))| (&new.entry, &**it));
-        self.publish(entries)?;
+        self.publish_events(entries)?;
         match commands.first().map(|(_, first)| &first.work) {
             None => self.apply_single(&run[0]),
             Some(Work::Pages(_)) => self.write_pages(run, &commands),
@@ -176,7 +176,7 @@ impl Writer {
     }
 
     /// Runs entries that hold SQL, the format of release 0.1.0.
-    fn apply_batches(&mut self, commands: &[(EntryId, Cow<'_, Command>)]) -> Result<Done, Fault> {
+    fn apply_batches(&mut self, commands: &[(EntryId, Cow<'_, Command>)]) -> Result<AppliedRun, Fault> {
         let mut tasks = Vec::with_capacity(commands.len());
         for (id, command) in commands {
             let Work::Batch(batch) = &command.work else { unreachable!("they are all alike") };
@@ -185,7 +185,7 @@ impl Writer {
         let applied = self.machine.apply(&tasks)?;
         let stamp = tasks[..applied.len()].last().map(|task| task.stamp);
         let outcomes = applied.into_iter().map(|one| one.outcomes).collect();
-        Ok(Done { outcomes, stamp, void: Vec::new() })
+        Ok(AppliedRun { outcomes, stamp, void: Vec::new() })
     }
 
     /// Writes the pages that a leader's transactions changed.
@@ -193,7 +193,7 @@ impl Writer {
         &mut self,
         run: &VecDeque<NewEntry>,
         commands: &[(EntryId, Cow<'_, Command>)],
-    ) -> Result<Done, Fault> {
+    ) -> Result<AppliedRun, Fault> {
         let mut sources = Vec::with_capacity(commands.len());
         for (new, (_, command)) in run.iter().zip(commands) {
             let Work::Pages(pages) = &command.work else { unreachable!("they are all alike") };
@@ -211,19 +211,19 @@ impl Writer {
             return Err(self.found_different(false));
         }
         if written.contains(&Written::Void) {
-            self.upkeep.note_skipped();
+            self.maintenance.note_skipped();
         }
         let stamp = tasks[..written.len()].last().map(|task| task.stamp);
         let outcomes = vec![Vec::new(); written.len()];
         let void = written.into_iter().map(|one| one == Written::Void).collect();
-        Ok(Done { outcomes, stamp, void })
+        Ok(AppliedRun { outcomes, stamp, void })
     }
 
     pub(super) fn changes_of<'e>(
         &self,
         entry: &'e Entry,
         pages: &Pages,
-    ) -> Result<Box<dyn Source + 'e>, Fault> {
+    ) -> Result<Box<dyn ChangesReader + 'e>, Fault> {
         Ok(match &pages.changes {
             Changes::Here(range) => Box::new(Cursor::new(&entry.body[range.clone()])),
             Changes::InBody(sha256) => {
@@ -244,15 +244,15 @@ impl Writer {
                      voters has applied that entry, because the leader's may be the wrong ones; \
                      `quorlited rescue` copies them out of the stopped node";
         }
-        if self.board.damage().is_none() {
-            self.board.set_damage(Some(what.clone()));
+        if self.shared.damage().is_none() {
+            self.shared.set_damage(Some(what.clone()));
         }
-        self.upkeep.ask_for_repair(if is_outvoted { Repair(None) } else { Differs(next) });
+        self.maintenance.ask_for_repair(if is_outvoted { Repair(None) } else { Differs(next) });
         Fault::damaged(&what)
     }
 
     /// Applies an entry that cannot share a transaction, or that changes nothing.
-    fn apply_single(&mut self, new: &NewEntry) -> Result<Done, Fault> {
+    fn apply_single(&mut self, new: &NewEntry) -> Result<AppliedRun, Fault> {
         let entry = &new.entry;
         let id = entry.id;
         let Some(command) = command_of(new) else {
@@ -261,14 +261,14 @@ impl Writer {
                 self.machine.set_membership(text);
             }
             self.machine.skip(id, None);
-            return Ok(Done::one(Vec::new(), None));
+            return Ok(AppliedRun::one(Vec::new(), None));
         };
         if self.is_skipped(id.index, &command) {
             log::warn!("entry {} is skipped because {} lists it", id.index, skipped::NAME);
             self.machine.skip(id, None);
-            return Ok(Done::one(vec![failed(skipped::SKIPPED.to_owned())], None));
+            return Ok(AppliedRun::one(vec![failed(skipped::SKIPPED.to_owned())], None));
         }
-        self.publish([(entry, &*command)])?;
+        self.publish_events([(entry, &*command)])?;
         let stamp = command.stamp;
         let outcomes = match &command.work {
             Work::Read => {
@@ -299,7 +299,7 @@ impl Writer {
             }
             Work::Pages(_) | Work::Batch(_) => unreachable!("these share a transaction"),
         };
-        Ok(Done::one(outcomes, Some(stamp)))
+        Ok(AppliedRun::one(outcomes, Some(stamp)))
     }
 
     /// Replaces the database with a detached body. An empty result means success.
@@ -307,7 +307,7 @@ impl Writer {
         let (id, origin) = (new.entry.id, Command::origin(&new.entry.body));
         let after = self.machine.standing().clone().after_load(id, stamp, &origin);
         self.save_outbox()?;
-        let file = self.saver().bodies.use_up(sha256, id.index)?;
+        let file = self.saver().bodies.consume(sha256, id.index)?;
         let replaced = self.machine.replace_next(after, stamp, file.path());
         self.saver().bodies.end_use(sha256, &file, matches!(replaced, Ok(Ok(()))));
         if let Err(unusable) = replaced? {
@@ -316,16 +316,16 @@ impl Writer {
         // Do this before responding, so that the client can load the same file again at once.
         self.after_load(id);
         // Any known damage was in the old file.
-        self.board.set_damage(None);
+        self.shared.set_damage(None);
         Ok(Vec::new())
     }
 
     /// Removes the applied entries from `run` and responds to their callers.
-    fn finish(&mut self, done: Done, run: &mut VecDeque<NewEntry>) {
-        let Done { outcomes, stamp, void } = done;
+    fn finish(&mut self, done: AppliedRun, run: &mut VecDeque<NewEntry>) {
+        let AppliedRun { outcomes, stamp, void } = done;
         let applied = self.machine.applied();
         let standing = self.machine.standing();
-        self.board.writer.update_disk(|disk| {
+        self.shared.writer.update_disk(|disk| {
             disk.applied = applied;
             disk.follow(standing);
             if let Some(stamp) = stamp {
@@ -335,17 +335,17 @@ impl Writer {
         if let Some(outbox) = &self.outbox {
             outbox.pass(applied.index);
         }
-        self.board.catch_up(applied.index);
+        self.shared.catch_up(applied.index);
         let count = outcomes.len();
         let void = void.into_iter().chain(std::iter::repeat(false));
         for ((outcomes, mut new), is_void) in outcomes.into_iter().zip(run.drain(..count)).zip(void)
         {
-            let is_again = |waiting: &mut Waiting| {
-                is_void && !planted(InjectedBug::AcknowledgesVoidEntry) && matches!(waiting.reply, Reply::Each(_))
+            let is_again = |waiting: &mut PendingReply| {
+                is_void && !planted(InjectedBug::AcknowledgesVoidEntry) && matches!(waiting.reply, ReplyTo::Each(_))
             };
             let again = new.waiting.take_if(is_again);
             self.answer(new, outcomes);
-            if let Some(Waiting { reply: Reply::Each(runs), .. }) = again {
+            if let Some(PendingReply { reply: ReplyTo::Each(runs), .. }) = again {
                 self.run_again(runs);
             }
         }
@@ -353,28 +353,28 @@ impl Writer {
 
     /// Responds to the caller of an applied entry.
     pub(super) fn answer(&self, new: NewEntry, outcomes: Vec<Outcome>) {
-        new.end_in_flight(&self.board);
+        new.end_in_flight(&self.shared);
         if let Some(waiting) = new.waiting {
             let answer = Answer { index: new.entry.id.index, outcomes };
-            self.answers.give(waiting, answer, new.entry.body.len());
+            self.answers.send(waiting, answer, new.entry.body.len());
         }
     }
 
     fn stall(&mut self, fault: &Fault) {
-        if fault.kind == FaultKind::Stopped && self.board.is_stopping() {
+        if fault.kind == FaultKind::Stopped && self.shared.is_stopping() {
             if self.retry_at.is_none() {
                 log::info!("stopped amid an entry; the next start applies it from its beginning");
             }
             self.retry_at = Some(os::now() + RETRY_AFTER);
             return;
         }
-        self.end_if_hopeless(fault);
+        self.exit_if_fatal(fault);
         let next: Index = self.machine.applied().index + 1;
         if self.retry_at.is_none() {
             log::error!("entry {next} cannot be applied: {fault}; trying again until it can");
         }
         self.retry_at = Some(os::now() + RETRY_AFTER);
-        self.board.writer.fault.set(Some(fault.clone()));
+        self.shared.writer.fault.set(Some(fault.clone()));
         if fault.kind == FaultKind::DiskFull {
             // The draft may occupy as much disk space as the entry needs.
             self.machine.drop_draft();
@@ -385,18 +385,18 @@ impl Writer {
     }
 
     /// Exits the process if a retry cannot help, or if the disk keeps failing or stays read-only.
-    pub(super) fn end_if_hopeless(&mut self, fault: &Fault) {
-        self.troubles += u32::from(fault.kind == FaultKind::InputOutput);
-        if fault.needs_restart || self.troubles >= TROUBLES_MAX {
+    pub(super) fn exit_if_fatal(&mut self, fault: &Fault) {
+        self.io_errors += u32::from(fault.kind == FaultKind::InputOutput);
+        if fault.needs_restart || self.io_errors >= IO_ERRORS_MAX {
             os::die_of_disk(&format!("{}: {fault}", self.machine.folder().display()));
         }
     }
 
     fn recover(&mut self) {
-        self.troubles = 0;
+        self.io_errors = 0;
         if self.retry_at.take().is_some() {
             log::info!("applying resumes at entry {}", self.machine.applied().index);
-            self.board.writer.fault.set(None);
+            self.shared.writer.fault.set(None);
         }
     }
 }

@@ -19,7 +19,7 @@ const LOADED: &str = "the database was restored from a file: read the tables aga
 
 impl Writer {
     /// Publishes the events of the entries that are applied next.
-    pub(super) fn publish<'e>(
+    pub(super) fn publish_events<'e>(
         &mut self,
         entries: impl IntoIterator<Item = (&'e Entry, &'e Command)>,
     ) -> Result<(), Fault> {

@@ -12,7 +12,7 @@ use super::disk_space::SMALL_BYTES;
 use crate::db::WriteBackGoal;
 use crate::db::checkpoint::Checkpoint;
 use crate::db::fault::{Fault, FaultKind};
-use crate::node::board::RaftView;
+use crate::node::shared::RaftView;
 use crate::raft::EntryId;
 use crate::stats::{self, Stat};
 use crate::{memory, os};
@@ -39,10 +39,10 @@ const UNCOVERED_MAX: Duration = Duration::from_secs(20);
 const DUES_IN_WAL_FILE_MAX: u64 = 2;
 
 /// WAL size at which a checkpoint waits for short, overlapping reads that prevent a WAL reset.
-const WAL_BYTES_BEFORE_PATIENCE: u64 = 4 * WAL_BYTES_DUE_MIN;
+const WAL_BYTES_BEFORE_WAITING: u64 = 4 * WAL_BYTES_DUE_MIN;
 
 /// How long a checkpoint waits for readers. Writes are blocked meanwhile.
-const PATIENCE: Duration = Duration::from_millis(20);
+const READERS_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// The cache may hold twice its size, and a page takes space in its file, the WAL and the main
 /// file. So its size is at most this part of the free space.
@@ -66,7 +66,7 @@ const PARTIAL_RETRY: Duration = Duration::from_secs(1);
 
 /// When a checkpoint is due.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Policy {
+pub(super) struct CheckpointThresholds {
     /// Entries since the last checkpoint.
     pub(super) entries_max: u64,
     /// WAL size; 0 disables this threshold.
@@ -76,17 +76,17 @@ pub(super) struct Policy {
 }
 
 /// An order for a checkpoint: the entries to keep, and where to say whether one was made.
-type Asked = (u64, Sender<Result<bool, Fault>>);
+type CheckpointRequest = (u64, Sender<Result<bool, Fault>>);
 
 /// Why a checkpoint has begun, and when.
-struct Begun {
+struct RunningCheckpoint {
     at: Instant,
     is_for_wal: bool,
-    asked: Vec<Asked>,
+    requests: Vec<CheckpointRequest>,
 }
 
 pub(super) struct Checkpoints {
-    policy: Policy,
+    policy: CheckpointThresholds,
     /// The last entry that a checkpoint covers.
     pub(super) last: EntryId,
     /// Log bytes when the last checkpoint was made.
@@ -99,9 +99,9 @@ pub(super) struct Checkpoints {
     /// When the last checkpoint ended, if it was partial, has failed or has held up writes.
     tried_at: Option<Instant>,
     /// The checkpoint that runs in slices.
-    begun: Option<Begun>,
+    begun: Option<RunningCheckpoint>,
     /// The orders that wait for the next checkpoint.
-    pub(super) asked: Vec<Asked>,
+    pub(super) requests: Vec<CheckpointRequest>,
     /// When the cache was last seen empty, or a flush began.
     flushed_at: Instant,
     /// When the last flush has failed.
@@ -112,7 +112,7 @@ pub(super) struct Checkpoints {
 }
 
 impl Checkpoints {
-    pub(super) fn new(policy: Policy, last: EntryId) -> Self {
+    pub(super) fn new(policy: CheckpointThresholds, last: EntryId) -> Self {
         let now = os::now();
         Self {
             policy,
@@ -123,7 +123,7 @@ impl Checkpoints {
             uncovered_at: None,
             tried_at: None,
             begun: None,
-            asked: Vec::new(),
+            requests: Vec::new(),
             flushed_at: now,
             unflushed_at: None,
             sliced_at: now,
@@ -151,14 +151,14 @@ impl Writer {
 
     /// The size that the disk allows the cache. 0 turns it off.
     pub(super) fn cache_bytes_max(&self) -> u64 {
-        let room = self.board.writer.room();
-        let has_room = room.free_bytes >= room.free_bytes_min.saturating_mul(FREE_MINS_FOR_CACHE);
-        if has_room { self.wal_bytes_due().min(room.free_bytes / FREE_PER_CACHED) } else { 0 }
+        let space = self.shared.writer.disk_space();
+        let has_space = space.free_bytes >= space.free_bytes_min.saturating_mul(FREE_MINS_FOR_CACHE);
+        if has_space { self.wal_bytes_due().min(space.free_bytes / FREE_PER_CACHED) } else { 0 }
     }
 
     /// Does the next slice of a flush or a checkpoint, and records its end.
     pub(super) fn write_back(&mut self) {
-        let is_wanted = !self.checkpoints.asked.is_empty() || self.machine.is_cache_full();
+        let is_wanted = !self.checkpoints.requests.is_empty() || self.machine.is_cache_full();
         if is_wanted && !self.machine.is_writing_back() {
             self.write_back_if_due();
         }
@@ -168,7 +168,7 @@ impl Writer {
             self.checkpoints.sliced_at = os::now();
         }
         self.collect_written_back();
-        if !self.checkpoints.asked.is_empty() {
+        if !self.checkpoints.requests.is_empty() {
             self.checkpoints.pause.get_or_insert_default();
         }
     }
@@ -196,23 +196,23 @@ impl Writer {
             return;
         }
         self.drop_unreadable();
-        let mut asked = std::mem::take(&mut self.checkpoints.asked);
+        let mut requests = std::mem::take(&mut self.checkpoints.requests);
         if self.machine.applied() <= self.checkpoints.last {
-            asked.drain(..).for_each(|(_, reply)| drop(reply.try_send(Ok(false))));
+            requests.drain(..).for_each(|(_, reply)| drop(reply.try_send(Ok(false))));
         }
         let wal = self.machine.wal().unwrap_or_default();
-        if asked.is_empty() && !self.is_checkpoint_due(wal.to_copy) {
+        if requests.is_empty() && !self.is_checkpoint_due(wal.to_copy) {
             return self.flush_if_due();
         }
         let wal_bytes_max = self.checkpoints.policy.wal_bytes_max;
-        let is_for_wal = asked.is_empty() && (1..=wal.to_copy).contains(&wal_bytes_max);
+        let is_for_wal = requests.is_empty() && (1..=wal.to_copy).contains(&wal_bytes_max);
         stats::add(Stat::WalSnapshots, is_for_wal.into());
-        let begun = Begun { at: os::now(), is_for_wal, asked };
+        let begun = RunningCheckpoint { at: os::now(), is_for_wal, requests };
         if self.cache_bytes_max() == 0 {
-            let patience =
-                if wal.bytes > WAL_BYTES_BEFORE_PATIENCE { PATIENCE } else { Duration::ZERO };
+            let timeout =
+                if wal.bytes > WAL_BYTES_BEFORE_WAITING { READERS_TIMEOUT } else { Duration::ZERO };
             let trailing = self.tail_for(&begun);
-            let ended = self.checkpoint(trailing, patience);
+            let ended = self.checkpoint(trailing, timeout);
             self.end_checkpoint(begun, ended);
             self.checkpoints.tried_at = Some(os::now());
             return;
@@ -243,17 +243,17 @@ impl Writer {
     }
 
     /// How many applied entries stay in the log after this checkpoint.
-    fn tail_for(&mut self, begun: &Begun) -> u64 {
-        match begun.asked.iter().map(|(trailing, _)| *trailing).max() {
-            Some(trailing) => trailing.max(self.tail_for_copies()).max(self.tail_for_archive()),
+    fn tail_for(&mut self, begun: &RunningCheckpoint) -> u64 {
+        match begun.requests.iter().map(|(trailing, _)| *trailing).max() {
+            Some(trailing) => trailing.max(self.tail_for_snapshots()).max(self.tail_for_archive()),
             None => self.tail(),
         }
     }
 
     /// Tells those who have asked. `ended` says whether the checkpoint is complete.
-    fn end_checkpoint(&mut self, begun: Begun, ended: Result<bool, Fault>) {
+    fn end_checkpoint(&mut self, begun: RunningCheckpoint, ended: Result<bool, Fault>) {
         self.checkpoints.tried_at = (ended != Ok(true)).then(os::now);
-        for (_, reply) in begun.asked {
+        for (_, reply) in begun.requests {
             self.saver().finish_removing();
             drop(reply.try_send(ended.clone().map(|_| true)));
         }
@@ -295,7 +295,7 @@ impl Writer {
     }
 
     fn note_failed_flush(&mut self, fault: &Fault) {
-        self.end_if_hopeless(fault);
+        self.exit_if_fatal(fault);
         self.checkpoints.unflushed_at = Some(os::now());
         self.report_failure("writing the WAL", fault);
     }
@@ -326,7 +326,7 @@ impl Writer {
         }
         let log_bytes = log_bytes.saturating_sub(state.log_bytes);
         // On a small disk, the WAL and the log would otherwise take the space for new writes.
-        let share = (self.board.writer.room().free_bytes / 4).max(SMALL_BYTES);
+        let share = (self.shared.writer.disk_space().free_bytes / 4).max(SMALL_BYTES);
         let is_large = to_copy > due.min(share) || self.machine.is_cache_full();
         if (is_large && !is_blocked)
             || log_bytes > LOG_BYTES_AT_ONCE.min(share)
@@ -351,7 +351,7 @@ impl Writer {
             state.uncovered_at = None;
             return false;
         }
-        let consensus = &self.board.consensus;
+        let consensus = &self.shared.consensus;
         // A sole voter commits its whole log at the start.
         let is_sole_voter = || {
             let voters = |view: &RaftView| view.membership.configuration().voters().len();
@@ -363,7 +363,7 @@ impl Writer {
 
     /// Makes a whole checkpoint now and compacts the log. Returns false if a reader still needs the
     /// WAL.
-    pub(super) fn checkpoint(&mut self, trailing: u64, patience: Duration) -> Result<bool, Fault> {
+    pub(super) fn checkpoint(&mut self, trailing: u64, timeout: Duration) -> Result<bool, Fault> {
         let began = os::now();
         stats::add(Stat::DbCheckpointAttempts, 1);
         let last = self.machine.applied().index.saturating_sub(trailing);
@@ -375,7 +375,7 @@ impl Writer {
             }
         };
         let saved = self.save_outbox();
-        let done = saved.and_then(|()| self.machine.checkpoint_with(patience, &mut on_marked));
+        let done = saved.and_then(|()| self.machine.checkpoint_with(timeout, &mut on_marked));
         let ended = self.note_checkpoint(done, began, trailing);
         self.saver().finish_removing();
         ended
@@ -390,7 +390,7 @@ impl Writer {
         let checkpoint = done.inspect_err(|fault| {
             stats::add(Stat::NumSnapshotsFailed, 1);
             stats::add(Stat::DbCheckpointErrors, 1);
-            self.end_if_hopeless(fault);
+            self.exit_if_fatal(fault);
         })?;
         stats::add(Stat::NumSnapshots, 1);
         stats::add(Stat::DbCheckpoints, 1);
@@ -402,8 +402,8 @@ impl Writer {
             self.compact(checkpoint.compacted_to, trailing);
         }
         stats::set_duration(Stat::SnapshotDuration, os::since(began));
-        self.troubles = 0;
-        let free_bytes = self.board.writer.room().free_bytes.max(2 * SMALL_BYTES);
+        self.io_errors = 0;
+        let free_bytes = self.shared.writer.disk_space().free_bytes.max(2 * SMALL_BYTES);
         if self.machine.wal_file_bytes()
             > (DUES_IN_WAL_FILE_MAX * self.wal_bytes_due()).min(free_bytes)
         {

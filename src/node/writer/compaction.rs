@@ -1,16 +1,16 @@
 //! Drops old entries from the log, together with their detached bodies.
 
-use super::saving::{Saver, or_die};
-use crate::node::messages::Event;
+use super::saving::{LogSaver, or_die};
+use crate::node::messages::ConsensusEvent;
 use crate::raft::{EntryId, Index};
 
-impl Saver {
+impl LogSaver {
     /// Restarts the log after `last`, once the leader's database is installed.
-    pub(super) fn begin_behind(&mut self, last: EntryId) {
+    pub(super) fn restart_after(&mut self, last: EntryId) {
         or_die(self.log.reset(last));
         while let Some(new) = self.pending.pop_up_to(Index::MAX) {
             let why = "this node fell too far behind the leader to see what became of it";
-            new.give_up(&self.board, why);
+            new.give_up(&self.shared, why);
         }
         self.commit = last.index;
         self.bodies.forget_from(0);
@@ -33,7 +33,7 @@ impl Saver {
         let term = self.log.term_at(index).unwrap_or(start.term);
         or_die(self.log.compact_aside(EntryId { term, index }));
         let start = self.log.start();
-        self.tell(Event::Compacted { start });
+        self.send_event(ConsensusEvent::Compacted { start });
         self.bodies.forget_up_to(start.index);
     }
 

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, TryRecvError, bounded};
 
-use super::saving::Saver;
-use crate::node::loads::{HAND_OVER_STILL_MAX, Staged, stalled};
-use crate::node::messages::Event;
-use crate::node::proposals::Made;
+use super::saving::LogSaver;
+use crate::node::loads::{BODY_STALL_MAX, StagedBody, stalled};
+use crate::node::messages::ConsensusEvent;
+use crate::node::proposals::PreparedEntry;
 use crate::node::requests::ProposeError;
 use crate::node::status::PeerStatus;
 use crate::os;
@@ -22,9 +22,9 @@ pub(super) const POLL_EVERY: Duration = Duration::from_millis(10);
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
 /// An entry whose changes are being sent to the peers.
-pub(super) struct Detaching {
-    pub(super) made: Made,
-    pub(super) staged: Arc<Staged>,
+pub(super) struct DetachedUpload {
+    pub(super) made: PreparedEntry,
+    pub(super) staged: Arc<StagedBody>,
     held: Receiver<()>,
     /// Body bytes sent to the peers, as of `moved_at`.
     taken: u64,
@@ -33,30 +33,30 @@ pub(super) struct Detaching {
     peers: Option<Receiver<Vec<PeerStatus>>>,
 }
 
-impl Detaching {
+impl DetachedUpload {
     /// Starts sending an entry's changes. The entry is proposed once a majority holds them.
-    pub(super) fn start(made: Made, staged: Staged, saver: &Saver) -> Self {
+    pub(super) fn start(made: PreparedEntry, staged: StagedBody, saver: &LogSaver) -> Self {
         let (reply, held) = bounded(1);
-        saver.tell(Event::HandBody { sha256: staged.sha256().to_owned(), reply });
+        saver.send_event(ConsensusEvent::ReplicateBody { sha256: staged.sha256().to_owned(), reply });
         let (staged, now) = (Arc::new(staged), os::now());
         Self { made, staged, held, taken: 0, moved_at: now, asked_at: now, peers: None }
     }
 
     /// Returns whether a majority holds the changes. An error ends the transfer.
-    pub(super) fn is_held(&mut self, saver: &Saver) -> Result<bool, ProposeError> {
+    pub(super) fn is_held(&mut self, saver: &LogSaver) -> Result<bool, ProposeError> {
         match self.held.try_recv() {
             Ok(()) => Ok(true),
             Err(TryRecvError::Disconnected) => Err(ProposeError::NotLeader),
-            Err(TryRecvError::Empty) if !self.is_still(saver) => Ok(false),
+            Err(TryRecvError::Empty) if !self.is_stalled(saver) => Ok(false),
             Err(TryRecvError::Empty) => {
-                saver.tell(Event::KeepBody { sha256: self.staged.sha256().to_owned() });
+                saver.send_event(ConsensusEvent::WithdrawBody { sha256: self.staged.sha256().to_owned() });
                 Err(stalled("received the changes"))
             }
         }
     }
 
     /// Whether the transfer has made no progress for too long.
-    fn is_still(&mut self, saver: &Saver) -> bool {
+    fn is_stalled(&mut self, saver: &LogSaver) -> bool {
         if let Some(peers) = self.peers.take() {
             match peers.try_recv() {
                 Ok(peers) => {
@@ -71,9 +71,9 @@ impl Detaching {
         } else if os::since(self.asked_at) >= ASK_EVERY {
             self.asked_at = os::now();
             let (reply, peers) = bounded(1);
-            saver.tell(Event::Peers { reply });
+            saver.send_event(ConsensusEvent::Peers { reply });
             self.peers = Some(peers);
         }
-        os::since(self.moved_at) >= HAND_OVER_STILL_MAX
+        os::since(self.moved_at) >= BODY_STALL_MAX
     }
 }

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use super::Writer;
-use super::saving::Shortage;
+use super::saving::DiskShortage;
 use crate::db::drafting::Drafted;
 use crate::db::fault::{Fault, FaultKind};
 use crate::node::requests::Allowance;
@@ -34,7 +34,7 @@ use crate::storage::reserve::Reserve;
 const AGAIN_AFTER: Duration = Duration::from_secs(2);
 
 /// How long freeing space waits for readers. Writes are being refused anyway.
-const PATIENCE: Duration = Duration::from_millis(200);
+const READERS_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Space that an admitted change leaves for marks, votes and the zeros ahead of the log.
 const MARGIN_BYTES: u64 = 512 << 10;
@@ -60,9 +60,9 @@ pub(super) struct DiskSpace {
     given_up_at: Option<Instant>,
     tried_at: Option<Instant>,
     /// The applied index when freeing space last completed.
-    relieved_at: Option<Index>,
+    reclaimed_at: Option<Index>,
     /// Whether the full disk has been logged.
-    has_said: bool,
+    has_logged: bool,
 }
 
 impl DiskSpace {
@@ -79,8 +79,8 @@ impl DiskSpace {
             admitted_bytes: 0,
             given_up_at: None,
             tried_at: None,
-            relieved_at: None,
-            has_said: false,
+            reclaimed_at: None,
+            has_logged: false,
         }
     }
 
@@ -95,7 +95,7 @@ impl DiskSpace {
 
     /// Whether the disk is full or nearly so.
     pub(super) fn is_full(&self) -> bool {
-        self.status.free_bytes < self.status.free_bytes_min / 4 || self.has_said
+        self.status.free_bytes < self.status.free_bytes_min / 4 || self.has_logged
     }
 
     /// Whether enough was appended to make the last measurement stale.
@@ -110,7 +110,7 @@ impl DiskSpace {
         self.admitted_bytes = 0;
         let is_near = self.status.free_bytes < self.status.free_bytes_min.saturating_mul(2);
         self.status.spare_bytes = if is_near { spare_bytes() } else { 0 };
-        self.status.is_short = self.status.judge();
+        self.status.is_short = self.status.is_low();
         self.status.is_reserve_held = self.reserve.is_held();
     }
 
@@ -148,10 +148,10 @@ impl DiskSpace {
 
 impl Writer {
     /// Measures free space, then frees more or recreates the reserve as needed.
-    pub(super) fn check_room(&mut self) {
-        let was_short = self.room.status.is_short;
-        self.measure_room();
-        let DiskStatus { free_bytes, free_bytes_min, is_short, .. } = self.room.status;
+    pub(super) fn check_space(&mut self) {
+        let was_short = self.space.status.is_short;
+        self.measure_space();
+        let DiskStatus { free_bytes, free_bytes_min, is_short, .. } = self.space.status;
         if is_short && !was_short {
             log::error!(
                 "only {free_bytes} bytes are free on the disk, less than {free_bytes_min} \
@@ -161,29 +161,29 @@ impl Writer {
         if was_short && !is_short {
             log::info!("{free_bytes} bytes are free on the disk: writes go on");
         }
-        if is_short || self.board.copying.refusal().is_some() {
-            self.relieve();
+        if is_short || self.shared.snapshot_transfers.refusal().is_some() {
+            self.reclaim();
         } else {
-            self.room.keep_reserve();
+            self.space.keep_reserve();
         }
-        self.publish_room();
+        self.publish_space();
     }
 
     /// Releases the reserve and frees space after a full-disk error. Returns whether to log it.
     pub(super) fn met_full_disk(&mut self) -> bool {
-        let is_news = !std::mem::replace(&mut self.room.has_said, true);
-        if self.room.give_up_reserve() {
-            self.room.relieved_at = None;
-            self.room.tried_at = None;
+        let is_news = !std::mem::replace(&mut self.space.has_logged, true);
+        if self.space.give_up_reserve() {
+            self.space.reclaimed_at = None;
+            self.space.tried_at = None;
         }
-        self.relieve();
-        self.check_room();
+        self.reclaim();
+        self.check_space();
         is_news
     }
 
     /// Handles any lack of space that the last save ran into.
-    pub(super) fn note_shortage(&mut self, shortage: Shortage) {
-        if shortage.has_refused && !std::mem::replace(&mut self.room.has_said, true) {
+    pub(super) fn note_shortage(&mut self, shortage: DiskShortage) {
+        if shortage.has_refused && !std::mem::replace(&mut self.space.has_logged, true) {
             log::error!("entries from the leader are refused until there is free disk space");
         }
         if let Some(error) = shortage.is_full {
@@ -192,25 +192,25 @@ impl Writer {
             }
         } else if !shortage.has_refused {
             let unseen_bytes = self.saver().unseen_bytes;
-            self.room.has_said &= self.room.status.is_short || unseen_bytes == 0;
-            if self.room.is_stale(unseen_bytes) {
-                self.check_room();
+            self.space.has_logged &= self.space.status.is_short || unseen_bytes == 0;
+            if self.space.is_stale(unseen_bytes) {
+                self.check_space();
             }
         }
     }
 
     /// Releases the reserve if the next write might not fit otherwise.
     pub(super) fn open_reserve(&mut self) {
-        self.check_room();
-        if self.room.status.free_bytes < self.room.status.free_bytes_min / 2 {
-            self.room.give_up_reserve();
-            self.check_room();
+        self.check_space();
+        if self.space.status.free_bytes < self.space.status.free_bytes_min / 2 {
+            self.space.give_up_reserve();
+            self.check_space();
         }
     }
 
     /// Refuses changes that cannot be logged, applied and checkpointed. Once committed, they would
     /// block all later writes. `body_bytes` of the `logged_bytes` go into a detached body.
-    pub(super) fn check_room_for(
+    pub(super) fn check_space_for(
         &mut self,
         drafted: &Drafted,
         logged_bytes: u64,
@@ -219,16 +219,16 @@ impl Writer {
         // A checkpoint deletes the body before the main file grows.
         let shared = body_bytes.min(drafted.grown_bytes);
         let needed = drafted.room_needed + logged_bytes - shared;
-        self.room.admitted_bytes += needed;
+        self.space.admitted_bytes += needed;
         // Far from the limit, the last measurement is good enough.
-        if self.room.admitted_bytes + MARGIN_BYTES < self.room.status.free_bytes / 4 {
+        if self.space.admitted_bytes + MARGIN_BYTES < self.space.status.free_bytes / 4 {
             return Ok(());
         }
-        let needed = needed + self.board.bytes_in_flight() + MARGIN_BYTES;
-        if self.room_for(drafted) < needed {
-            self.relieve_now();
+        let needed = needed + self.shared.bytes_in_flight() + MARGIN_BYTES;
+        if self.space_for(drafted) < needed {
+            self.reclaim_now();
         }
-        let free = self.room_for(drafted);
+        let free = self.space_for(drafted);
         if free >= needed {
             return Ok(());
         }
@@ -238,7 +238,7 @@ impl Writer {
     }
 
     /// Free bytes once the draft's temporary files are gone and the WAL is copied.
-    fn room_for(&mut self, drafted: &Drafted) -> u64 {
+    fn space_for(&mut self, drafted: &Drafted) -> u64 {
         let temporary = self.machine.draft_bytes() + drafted.disk_bytes();
         let pending = self.machine.pending_bytes().unwrap_or(0);
         self.measure().saturating_add(temporary).saturating_sub(pending)
@@ -246,13 +246,13 @@ impl Writer {
 
     /// Frees space for a request that did not fit. Returns whether another attempt is worthwhile.
     /// A request's `allowance` opens the reserve only once.
-    pub(super) fn gain_room(&mut self, allowance: &mut Allowance) -> bool {
+    pub(super) fn gain_space(&mut self, allowance: &mut Allowance) -> bool {
         let before = self.measure();
-        self.relieve_now();
+        self.reclaim_now();
         let has_gained = self.measure() >= before.saturating_add(GAIN_BYTES_MIN)
             || (std::mem::replace(allowance, Allowance::Usual) == Allowance::Reserve
-                && self.room.give_up_reserve());
-        self.check_room();
+                && self.space.give_up_reserve());
+        self.check_space();
         has_gained
     }
 
@@ -260,34 +260,34 @@ impl Writer {
         os::free_bytes(self.machine.folder()).unwrap_or(u64::MAX)
     }
 
-    fn relieve_now(&mut self) {
-        (self.room.relieved_at, self.room.tried_at) = (None, None);
-        self.relieve();
+    fn reclaim_now(&mut self) {
+        (self.space.reclaimed_at, self.space.tried_at) = (None, None);
+        self.reclaim();
     }
 
     /// Frees space by making a checkpoint and shrinking the WAL and the log.
-    pub(super) fn relieve(&mut self) {
+    pub(super) fn reclaim(&mut self) {
         let applied = self.machine.applied().index;
-        let is_done = self.room.relieved_at == Some(applied);
-        if is_done || !DiskSpace::is_time(self.room.tried_at) {
+        let is_done = self.space.reclaimed_at == Some(applied);
+        if is_done || !DiskSpace::is_time(self.space.tried_at) {
             return;
         }
-        self.room.tried_at = Some(os::now());
-        let made = self.make_room(self.tail_when_short(), PATIENCE);
+        self.space.tried_at = Some(os::now());
+        let made = self.try_reclaim(self.tail_when_short(), READERS_TIMEOUT);
         let made = match made {
             Err(fault) if fault.kind == FaultKind::DiskFull => {
-                self.room.give_up_reserve();
-                self.make_room(0, PATIENCE)
+                self.space.give_up_reserve();
+                self.try_reclaim(0, READERS_TIMEOUT)
             }
             made => made,
         };
         match made {
-            Ok(true) => self.room.relieved_at = Some(applied),
+            Ok(true) => self.space.reclaimed_at = Some(applied),
             // A reader is in the way.
             Ok(false) => {}
             Err(fault) => log::warn!("no room could be made: {fault}; trying again"),
         }
-        self.measure_room();
+        self.measure_space();
     }
 
     /// Gives back disk space after each pause, because readers and members release it over time. A
@@ -304,25 +304,25 @@ impl Writer {
             return;
         }
         let trailing = self.tail_when_idle();
-        if let Err(fault) = self.make_room(trailing, Duration::ZERO) {
+        if let Err(fault) = self.try_reclaim(trailing, Duration::ZERO) {
             log::warn!("cannot shrink the WAL and the log: {fault}; trying again");
         }
     }
 
-    fn measure_room(&mut self) {
+    fn measure_space(&mut self) {
         self.saver().unseen_bytes = 0;
         let machine = &mut self.machine;
         let pending_bytes = machine.pending_bytes().unwrap_or(0);
-        self.room.measure(pending_bytes, || machine.spare_bytes().unwrap_or(0));
+        self.space.measure(pending_bytes, || machine.spare_bytes().unwrap_or(0));
     }
 
     /// Makes one attempt to free space. Returns false if a reader still needs the WAL.
-    pub(super) fn make_room(&mut self, trailing: u64, patience: Duration) -> Result<bool, Fault> {
+    pub(super) fn try_reclaim(&mut self, trailing: u64, timeout: Duration) -> Result<bool, Fault> {
         // These steps need no space, so they get a node out of a checkpoint that does not fit.
         self.machine.trim_wal()?;
         let last = self.machine.applied().index.saturating_sub(trailing);
         self.saver().compact(last.min(self.machine.marked().index));
-        let is_complete = self.is_checkpointed() || self.checkpoint(trailing, patience)?;
+        let is_complete = self.is_checkpointed() || self.checkpoint(trailing, timeout)?;
         if is_complete && self.machine.wal_file_bytes() > 0 {
             self.machine.shrink_wal()?;
         }
@@ -336,22 +336,22 @@ impl Writer {
     }
 
     /// Publishes the disk status and the resulting database size limit.
-    pub(super) fn publish_room(&mut self) {
-        self.board.writer.set_room(self.room.status);
+    pub(super) fn publish_space(&mut self) {
+        self.shared.writer.set_disk_space(self.space.status);
         self.machine.allow_cache(self.cache_bytes_max());
         self.publish_database_bytes_max();
     }
 }
 
 /// Tells when a node has become idle. It then flushes its cache, and shrinks its WAL and its log.
-pub(super) struct Idle {
+pub(super) struct IdleTimer {
     pause: Duration,
     /// The applied index at `since`.
     applied: Index,
     since: Instant,
 }
 
-impl Idle {
+impl IdleTimer {
     /// `interval` is how often checkpoints are considered.
     pub(super) fn new(interval: Duration) -> Self {
         Self { pause: interval.max(PAUSE_MIN), applied: 0, since: os::now() }
@@ -391,27 +391,27 @@ mod tests {
 
     #[test]
     fn being_short_ends_later_than_it_begins() {
-        assert!(!status(MIN, false).judge());
-        assert!(status(MIN - 1, false).judge());
-        assert!(status(MIN + MIN / 4 - 1, true).judge());
-        assert!(!status(MIN + MIN / 4, true).judge());
-        assert!(!DiskStatus::default().judge(), "nothing is asked for");
+        assert!(!status(MIN, false).is_low());
+        assert!(status(MIN - 1, false).is_low());
+        assert!(status(MIN + MIN / 4 - 1, true).is_low());
+        assert!(!status(MIN + MIN / 4, true).is_low());
+        assert!(!DiskStatus::default().is_low(), "nothing is asked for");
     }
 
     #[test]
     fn freed_pages_count_as_room_up_to_a_half() {
-        assert!(!with_spare(status(MIN / 2, false), MIN).judge());
-        assert!(with_spare(status(MIN / 2 - 1, false), u64::MAX).judge());
+        assert!(!with_spare(status(MIN / 2, false), MIN).is_low());
+        assert!(with_spare(status(MIN / 2 - 1, false), u64::MAX).is_low());
         assert!(
-            with_spare(status(MIN * 3 / 4, true), MIN / 4).judge(),
+            with_spare(status(MIN * 3 / 4, true), MIN / 4).is_low(),
             "half of it, and a little more"
         );
-        assert!(!with_spare(status(MIN * 3 / 4, true), MIN / 2).judge());
+        assert!(!with_spare(status(MIN * 3 / 4, true), MIN / 2).is_low());
     }
 
     #[test]
     fn enough_freed_pages_end_being_short() {
-        assert!(!with_spare(status(MIN / 2, true), MIN).judge());
+        assert!(!with_spare(status(MIN / 2, true), MIN).is_low());
     }
 
     #[test]

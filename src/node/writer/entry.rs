@@ -12,28 +12,28 @@ use crate::db::drafting::Drafted;
 use crate::db::outcome::{Outcome, StatementResult};
 use crate::db::redact;
 use crate::db::effects::RequestEffects;
-use crate::node::loads::Staged;
-use crate::node::proposals::{Job, Made, Ran, Request};
+use crate::node::loads::StagedBody;
+use crate::node::proposals::{WriteJob, PreparedEntry, ExecutedRequest, WriterRequest};
 
 /// Bytes of a script that its log entry keeps for inspection.
 const SCRIPT_BYTES_SHOWN: u64 = 4 << 10;
 
 /// Where an entry's changes are stored.
-pub(super) enum Kept {
-    Here(Vec<u8>),
-    InBody(Staged),
+pub(super) enum ChangesLocation {
+    Inline(Vec<u8>),
+    InBody(StagedBody),
 }
 
 /// Builds the entry for a batch.
-pub(super) fn build_entry(requests: Vec<Request>, drafted: Drafted, kept: &Kept) -> Made {
-    let Drafted { applied, effects: trails, checksums, has_changes, event_bytes, .. } = drafted;
-    let returns_rows = |request: &Request| match &request.job {
-        Job::Batch(batch) => batch.returns_rows,
-        Job::Script(_) | Job::Call(_) => false,
+pub(super) fn build_entry(requests: Vec<WriterRequest>, drafted: Drafted, location: &ChangesLocation) -> PreparedEntry {
+    let Drafted { applied, effects: all_effects, checksums, has_changes, event_bytes, .. } = drafted;
+    let returns_rows = |request: &WriterRequest| match &request.job {
+        WriteJob::Batch(batch) => batch.returns_rows,
+        WriteJob::Script(_) | WriteJob::Call(_) => false,
     };
-    let all = requests.iter().zip(&applied).zip(trails);
+    let all = requests.iter().zip(&applied).zip(all_effects);
     let asked: Vec<Asked> =
-        all.map(|((request, applied), trail)| asked(request, applied, trail.as_deref())).collect();
+        all.map(|((request, applied), effects)| asked(request, applied, effects.as_deref())).collect();
     let entry = PagesEntry {
         stamp: requests.last().map(|request| request.stamp).unwrap_or_default(),
         checksums,
@@ -41,21 +41,21 @@ pub(super) fn build_entry(requests: Vec<Request>, drafted: Drafted, kept: &Kept)
         returns_rows: requests.iter().any(returns_rows),
         has_changes,
         event_bytes,
-        changes: match kept {
-            Kept::Here(changes) => Ok(changes),
-            Kept::InBody(staged) => Err(staged.sha256()),
+        changes: match location {
+            ChangesLocation::Inline(changes) => Ok(changes),
+            ChangesLocation::InBody(staged) => Err(staged.sha256()),
         },
         requests: &asked,
     };
     let body = entry.encode();
     let command = Command::decode(&body).expect("it was just encoded");
     let ran = requests.into_iter().zip(applied);
-    let ran = ran.map(|(request, applied)| Ran { request, outcomes: applied.outcomes }).collect();
-    Made { command, body, ran }
+    let ran = ran.map(|(request, applied)| ExecutedRequest { request, outcomes: applied.outcomes }).collect();
+    PreparedEntry { command, body, ran }
 }
 
 /// Summarizes a request and its row counts for people who inspect the log.
-fn asked(request: &Request, applied: &Applied, trail: Option<&RequestEffects>) -> Asked {
+fn asked(request: &WriterRequest, applied: &Applied, effects: Option<&RequestEffects>) -> Asked {
     let rows = |outcome: &Outcome| match &outcome.result {
         StatementResult::Failed(_) => None,
         StatementResult::Written { rows_affected, .. } => Some(*rows_affected),
@@ -66,19 +66,19 @@ fn asked(request: &Request, applied: &Applied, trail: Option<&RequestEffects>) -
     let outcomes: Vec<_> = applied.outcomes.iter().take(Asked::OUTCOMES_MAX).map(rows).collect();
     let Asked { payload, outcomes } = match &request.job {
         // A repeat has not run, so the history must not list it.
-        Job::Batch(_) if outcomes.is_empty() => Asked { payload: b"[]".to_vec(), outcomes },
-        Job::Batch(_) => Asked { payload: Asked::recorded(&request.payload), outcomes },
-        Job::Script(staged) => {
+        WriteJob::Batch(_) if outcomes.is_empty() => Asked { payload: b"[]".to_vec(), outcomes },
+        WriteJob::Batch(_) => Asked { payload: Asked::recorded(&request.payload), outcomes },
+        WriteJob::Script(staged) => {
             let redact = if outcomes.contains(&None) { redact::no_op_sql } else { redact::script };
             Asked { payload: beginning_of(staged, redact), outcomes }
         }
-        Job::Call(errand) => errand.take_asked(),
+        WriteJob::Call(session_request) => session_request.take_asked(),
     };
-    Asked { payload: redact::request(payload, trail), outcomes }
+    Asked { payload: redact::request(payload, effects), outcomes }
 }
 
 /// Returns the start of a script as a JSON array, for the log entry.
-fn beginning_of(staged: &Staged, redact: fn(&str) -> String) -> Vec<u8> {
+fn beginning_of(staged: &StagedBody, redact: fn(&str) -> String) -> Vec<u8> {
     let mut beginning = Vec::new();
     let read = File::open(staged.path())
         .and_then(|file| file.take(SCRIPT_BYTES_SHOWN).read_to_end(&mut beginning));

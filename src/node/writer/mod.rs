@@ -20,9 +20,9 @@ mod compaction;
 mod detaching;
 mod disk_space;
 mod entry;
-mod named_bodies;
+mod entry_bodies;
 mod overdue;
-mod pace;
+mod sync_latency;
 mod pending;
 mod pinning;
 mod replacing;
@@ -30,7 +30,7 @@ mod retention;
 mod running;
 mod saving;
 mod transactions;
-mod upkeep;
+mod maintenance;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -38,18 +38,18 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::Receiver;
 
-use self::checkpoints::{Checkpoints, Policy};
-use self::detaching::Detaching;
-use self::disk_space::{DiskSpace, Idle};
-use self::named_bodies::NamedBodies;
-use self::saving::Saver;
+use self::checkpoints::{Checkpoints, CheckpointThresholds};
+use self::detaching::DetachedUpload;
+use self::disk_space::{DiskSpace, IdleTimer};
+use self::entry_bodies::EntryBodies;
+use self::saving::LogSaver;
 use self::transactions::OpenTransaction;
-use self::upkeep::Upkeep;
-use super::board::Board;
-use super::consensus::Turns;
-use super::directory::Directory;
-use super::messages::{Hold, Order, PinAt, Wires};
-use super::proposals::Answers;
+use self::maintenance::Maintenance;
+use super::shared::SharedState;
+use super::consensus::ConsensusDriver;
+use super::directory::DataDirectory;
+use super::messages::{ApplyHold, WriterOrder, PinAt, NodeChannels};
+use super::proposals::AnswerQueue;
 use super::sessions::table::Sessions;
 use super::settings::Settings;
 use crate::db::meanwhile::do_meanwhile;
@@ -61,25 +61,25 @@ use crate::storage::outbox::Outbox;
 
 pub(super) struct Writer {
     /// Also used during statements. Hold this lock across a SQLite call only to freeze the log.
-    saver: Arc<Mutex<Saver>>,
+    saver: Arc<Mutex<LogSaver>>,
     machine: StateMachine,
-    board: Arc<Board>,
-    answers: Answers,
-    upkeep: Upkeep,
+    shared: Arc<SharedState>,
+    answers: AnswerQueue,
+    maintenance: Maintenance,
     checkpoints: Checkpoints,
-    room: DiskSpace,
-    idle: Idle,
+    space: DiskSpace,
+    idle: IdleTimer,
     /// I/O errors since the last success.
-    troubles: u32,
+    io_errors: u32,
     /// When to retry an entry that failed to apply.
     retry_at: Option<Instant>,
     /// When the last transaction of committed entries began.
     applied_at: Instant,
     pins_at: Vec<PinAt>,
     /// Orders for pins that wait for a flush, each with its time of arrival.
-    waiting_pins: Vec<(Instant, Order)>,
+    waiting_pins: Vec<(Instant, WriterOrder)>,
     /// Set while a repair waits for the leader's database.
-    hold: Option<Hold>,
+    apply_pause: Option<ApplyHold>,
     /// Entries that the operator has listed to be skipped.
     skipped: BTreeSet<Index>,
     /// Cloned into each in-flight entry made here, so the reference count counts them.
@@ -88,9 +88,9 @@ pub(super) struct Writer {
     one_by_one: usize,
     /// The seed of the last stamp that the writer issued.
     seed: u64,
-    consensus: Turns,
+    consensus: ConsensusDriver,
     /// An entry whose changes are being sent to the peers ahead of it.
-    detaching: Option<Detaching>,
+    detaching: Option<DetachedUpload>,
     /// Set while a transaction is open in the draft.
     transaction: Option<OpenTransaction>,
     sessions: Arc<Sessions>,
@@ -105,46 +105,46 @@ impl Writer {
     /// Takes over the log and the database. The caller must keep the lock until the node has
     /// stopped.
     pub(super) fn new(
-        directory: Directory,
+        directory: DataDirectory,
         settings: &Settings,
-        wires: &Wires,
-        orders: Receiver<Order>,
-        consensus: Turns,
+        channels: &NodeChannels,
+        orders: Receiver<WriterOrder>,
+        consensus: ConsensusDriver,
     ) -> (Self, DirectoryLock) {
-        let Directory {
-            lock, reserve, log, machine, claims, named_bodies, skipped, outbox, ..
+        let DataDirectory {
+            lock, reserve, log, machine, body_refs, named_bodies, skipped, outbox, ..
         } = directory;
         let applied = machine.applied();
-        let bodies = NamedBodies::new(claims, named_bodies, wires.tasks.clone());
-        let outputs = (consensus.sender(&wires.events), Arc::clone(&wires.board));
-        let saver = Saver::new(log, applied.index, bodies, orders, outputs);
-        let policy = Policy {
+        let bodies = EntryBodies::new(body_refs, named_bodies, channels.tasks.clone());
+        let outputs = (consensus.sender(&channels.events), Arc::clone(&channels.shared));
+        let saver = LogSaver::new(log, applied.index, bodies, orders, outputs);
+        let policy = CheckpointThresholds {
             entries_max: settings.checkpoint_entries,
             wal_bytes_max: settings.checkpoint_wal_bytes,
             interval: settings.checkpoint_interval,
         };
         let writer = Self {
             saver: Arc::new(Mutex::new(saver)),
-            board: Arc::clone(&wires.board),
-            answers: Answers::start(),
-            upkeep: Upkeep::new(settings.checkpoint_interval, applied, wires.tasks.clone()),
+            shared: Arc::clone(&channels.shared),
+            answers: AnswerQueue::start(),
+            maintenance: Maintenance::new(settings.checkpoint_interval, applied, channels.tasks.clone()),
             checkpoints: Checkpoints::new(policy, applied),
-            room: DiskSpace::new(&settings.directory, reserve, settings.disk),
-            idle: Idle::new(settings.checkpoint_interval),
-            troubles: 0,
+            space: DiskSpace::new(&settings.directory, reserve, settings.disk),
+            idle: IdleTimer::new(settings.checkpoint_interval),
+            io_errors: 0,
             machine,
             retry_at: None,
             applied_at: os::now(),
             pins_at: Vec::new(),
             waiting_pins: Vec::new(),
-            hold: None,
+            apply_pause: None,
             skipped,
             under_way: Arc::new(()),
             seed: os::random_u64(),
             consensus,
             detaching: None,
             transaction: None,
-            sessions: Arc::clone(&wires.sessions),
+            sessions: Arc::clone(&channels.sessions),
             one_by_one: 0,
             outbox,
             lacks_events: false,
@@ -155,7 +155,7 @@ impl Writer {
 
     /// Runs until told to stop.
     pub(super) fn run(mut self) {
-        self.board.writer.thread.set(os::thread_id());
+        self.shared.writer.thread.set(os::thread_id());
         let saver = Arc::clone(&self.saver);
         do_meanwhile(move || {
             if let Ok(mut saver) = saver.try_lock() {
@@ -172,10 +172,10 @@ impl Writer {
     /// Publishes the initial state before the first turn.
     pub(super) fn begin(&mut self) {
         self.publish_state();
-        self.check_room();
+        self.check_space();
     }
 
-    fn saver(&self) -> MutexGuard<'_, Saver> {
+    fn saver(&self) -> MutexGuard<'_, LogSaver> {
         os::lock(&self.saver)
     }
 
@@ -191,14 +191,14 @@ impl Writer {
         self.saver().take_orders();
         self.run_requests();
         loop {
-            let visit = self.saver().visits.pop_front();
-            let Some(visit) = visit else { break };
-            self.attend(visit);
+            let database_order = self.saver().database_orders.pop_front();
+            let Some(database_order) = database_order else { break };
+            self.handle_order(database_order);
         }
         self.saver().log.note_change(self.machine.standing().changed);
         self.write_back();
         self.pin_waiting();
-        self.keep_up();
+        self.run_upkeep();
         self.saver().is_over()
     }
 
@@ -210,9 +210,9 @@ impl Writer {
         if self.is_transaction_awaited() {
             return transactions::POLL_EVERY;
         }
-        let upkeep = self.upkeep.idle_max();
+        let maintenance = self.maintenance.idle_max();
         let until = |at: Instant| at.saturating_duration_since(os::now());
-        self.retry_at.map_or(upkeep, |at| upkeep.min(until(at)))
+        self.retry_at.map_or(maintenance, |at| maintenance.min(until(at)))
     }
 
     /// Makes all queued appends and installs durable.

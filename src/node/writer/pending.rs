@@ -15,13 +15,13 @@ const BYTES_MAX: usize = 16 << 20;
 
 /// The entries in memory, by rising index.
 #[derive(Default)]
-pub(super) struct Pending {
+pub(super) struct UnappliedEntries {
     entries: VecDeque<NewEntry>,
     /// Bytes of their bodies.
     bytes: usize,
 }
 
-impl Pending {
+impl UnappliedEntries {
     /// Adds newly saved entries. Clears an overfull cache unless it holds this node's own
     /// proposals.
     pub(super) fn push(&mut self, entries: Vec<NewEntry>) {
@@ -110,7 +110,7 @@ mod tests {
     }
 
     /// Returns the indexes that `take_run` would yield.
-    fn run(pending: &mut Pending, first: Index) -> Vec<Index> {
+    fn run(pending: &mut UnappliedEntries, first: Index) -> Vec<Index> {
         let run = pending.take_run(first, 100, 50);
         let indexes = run.iter().map(|new| new.entry.id.index).collect();
         pending.put_front(run);
@@ -121,7 +121,7 @@ mod tests {
     /// skipped.
     #[test]
     fn entries_are_given_out_without_gaps() {
-        let mut pending = Pending::default();
+        let mut pending = UnappliedEntries::default();
         assert!(pending.lacks(1));
         pending.push(vec![new(8, 1), new(9, 1)]);
         assert!(pending.lacks(1) && run(&mut pending, 1).is_empty());
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn a_follower_keeps_no_more_than_a_limit_and_a_leader_all_that_is_its_own() {
-        let mut pending = Pending::default();
+        let mut pending = UnappliedEntries::default();
         pending.push(vec![new(1, BYTES_MAX), new(2, 1)]);
         assert!(pending.lacks(1) && pending.bytes == 0);
         pending.push(vec![new(3, 1)]);

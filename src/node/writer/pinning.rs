@@ -7,9 +7,9 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use super::Writer;
-use super::saving::Saver;
+use super::saving::LogSaver;
 use crate::db::state_machine::StateMachine;
-use crate::node::messages::{Order, PinAt};
+use crate::node::messages::{WriterOrder, PinAt};
 use crate::os;
 use crate::raft::Index;
 
@@ -25,7 +25,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 impl Writer {
     /// Queues an order for a pin, and carries it out if that is quick.
-    pub(super) fn pin_soon(&mut self, order: Order) {
+    pub(super) fn pin_soon(&mut self, order: WriterOrder) {
         self.waiting_pins.push((os::now(), order));
         self.pin_waiting();
     }
@@ -51,7 +51,7 @@ impl Writer {
         let (applied, now) = (self.machine.applied().index, os::now());
         let is_due = |pin: &mut PinAt| pin.index <= applied || pin.until <= now;
         for PinAt { connection, reply, .. } in self.pins_at.extract_if(.., is_due) {
-            carry_out(&mut self.machine, Order::Pin { connection, reply });
+            carry_out(&mut self.machine, WriterOrder::Pin { connection, reply });
         }
     }
 
@@ -65,21 +65,21 @@ impl Writer {
 
 /// Returns the pause of a draft. It carries out pins once the draft has run for a while.
 pub(super) fn meanwhile(
-    saver: &Mutex<Saver>,
-    waiting: &mut Vec<(Instant, Order)>,
+    saver: &Mutex<LogSaver>,
+    waiting: &mut Vec<(Instant, WriterOrder)>,
 ) -> impl FnMut(&mut StateMachine) {
     let mut looked_at = os::now();
     move |machine| {
         if os::since(looked_at) < LOOK_EVERY {
             return;
         }
-        let is_pin = |order: &Order| matches!(order, Order::Pin { .. } | Order::PinSlice { .. });
+        let is_pin = |order: &WriterOrder| matches!(order, WriterOrder::Pin { .. } | WriterOrder::PinSlice { .. });
         // The lock must be free during the flush, so that entries and votes are saved.
         let pins = {
             let mut saver = os::lock(saver);
             saver.take_orders();
-            let (pins, others) = saver.visits.drain(..).partition(is_pin);
-            saver.visits = others;
+            let (pins, others) = saver.database_orders.drain(..).partition(is_pin);
+            saver.database_orders = others;
             pins
         };
         let earlier = waiting.drain(..).map(|(_, order)| order);
@@ -88,10 +88,10 @@ pub(super) fn meanwhile(
     }
 }
 
-fn carry_out(machine: &mut StateMachine, order: Order) {
+fn carry_out(machine: &mut StateMachine, order: WriterOrder) {
     match order {
-        Order::Pin { connection, reply } => drop(reply.try_send(machine.pin(connection))),
-        Order::PinSlice { connection, reply } => {
+        WriterOrder::Pin { connection, reply } => drop(reply.try_send(machine.pin(connection))),
+        WriterOrder::PinSlice { connection, reply } => {
             drop(reply.try_send(machine.pin_slice(connection)));
         }
         _ => unreachable!("only pins wait here"),

@@ -14,7 +14,7 @@ use crate::command::{Command, Stamp, Work};
 use crate::db::fault::Fault;
 use crate::db::mark::Standing;
 use crate::node::bodies::discard;
-use crate::node::messages::Copy;
+use crate::node::messages::LeaderSnapshot;
 use crate::node::scrub::error::RepairError;
 use crate::os;
 use crate::raft::{EntryId, EntryKind, Index};
@@ -24,7 +24,7 @@ use crate::storage::Entry;
 impl Writer {
     /// Installs the leader's database and restarts the log after it. The mark is written first and
     /// records the log's new start, in case of a crash between the two steps.
-    pub(super) fn install(&mut self, Copy { file, standing }: Copy) {
+    pub(super) fn install(&mut self, LeaderSnapshot { file, standing }: LeaderSnapshot) {
         let last = standing.applied;
         // Hold the lock, because later appends must not reach the log before it is reset.
         let mut saver = os::lock(&self.saver);
@@ -35,56 +35,56 @@ impl Writer {
                  the next start asks for it again"
             ));
         }
-        saver.begin_behind(last);
+        saver.restart_after(last);
         drop(saver);
         self.machine.note_log_begun();
         discard(&file);
         log::info!("took over the leader's database as of entry {}", last.index);
-        self.after_copy(last, Self::note_log_size);
+        self.after_snapshot(last, Self::note_log_size);
     }
 
     /// Installs the snapshot if its entry is committed, and returns whether applying is still
     /// paused.
-    pub(super) fn is_held(&mut self) -> bool {
+    pub(super) fn is_paused(&mut self) -> bool {
         let commit = self.saver().commit;
-        let is_committed = |copy: &mut Copy| copy.standing.applied.index <= commit;
-        if let Some(copy) = self.hold.as_mut().and_then(|hold| hold.copy.take_if(is_committed)) {
-            self.exchange(copy);
+        let is_committed = |snapshot: &mut LeaderSnapshot| snapshot.standing.applied.index <= commit;
+        if let Some(snapshot) = self.apply_pause.as_mut().and_then(|pause| pause.snapshot.take_if(is_committed)) {
+            self.install_for_repair(snapshot);
         }
-        self.hold.is_some()
+        self.apply_pause.is_some()
     }
 
     /// Keeps a received snapshot if a repair is waiting for one, and otherwise deletes it.
-    pub(super) fn take_copy(&mut self, copy: Copy) {
-        match &mut self.hold {
-            Some(hold) if hold.copy.is_none() => hold.copy = Some(copy),
-            Some(_) | None => discard(&copy.file),
+    pub(super) fn receive_snapshot(&mut self, snapshot: LeaderSnapshot) {
+        match &mut self.apply_pause {
+            Some(pause) if pause.snapshot.is_none() => pause.snapshot = Some(snapshot),
+            Some(_) | None => discard(&snapshot.file),
         }
     }
 
     /// Resumes applying and deletes any unused snapshot.
-    pub(super) fn go_on(&mut self) {
-        if let Some(copy) = self.hold.take().and_then(|hold| hold.copy) {
-            discard(&copy.file);
+    pub(super) fn resume(&mut self) {
+        if let Some(snapshot) = self.apply_pause.take().and_then(|pause| pause.snapshot) {
+            discard(&snapshot.file);
         }
     }
 
     /// Ends the pause, if any, and reports the result.
-    fn end_hold(&mut self, result: Result<EntryId, RepairError>) {
-        if let Some(hold) = self.hold.take() {
+    fn end_pause(&mut self, result: Result<EntryId, RepairError>) {
+        if let Some(pause) = self.apply_pause.take() {
             // The caller may have stopped waiting.
-            hold.done.try_send(result).ok();
+            pause.done.try_send(result).ok();
         }
     }
 
-    fn exchange(&mut self, Copy { file, mut standing }: Copy) {
+    fn install_for_repair(&mut self, LeaderSnapshot { file, mut standing }: LeaderSnapshot) {
         let last = standing.applied;
         let applied = self.machine.applied();
         let term = self.saver().log.term_at(last.index);
         if last.index < applied.index || term != Some(last.term) {
             discard(&file);
             let outdated = RepairError::Outdated { copy: last.index, own: applied.index };
-            return self.end_hold(Err(outdated));
+            return self.end_pause(Err(outdated));
         }
         standing.begins_log = false;
         if let Err(fault) = self.save_outbox().and_then(|()| self.machine.install(&file, standing))
@@ -94,18 +94,18 @@ impl Writer {
                 os::die(&format!("{fault}; the next start goes on with one of the two databases"));
             }
             discard(&file);
-            return self.end_hold(Err(RepairError::NotInstalled(fault)));
+            return self.end_pause(Err(RepairError::NotInstalled(fault)));
         }
         discard(&file);
         let mut saver = self.saver();
         while let Some(new) = saver.pending.pop_up_to(last.index) {
-            new.give_up(&self.board, "the database was exchanged for the leader's meanwhile");
+            new.give_up(&self.shared, "the database was exchanged for the leader's meanwhile");
         }
         drop(saver);
         self.retry_at = None;
-        self.board.writer.fault.set(None);
+        self.shared.writer.fault.set(None);
         log::info!("the database was exchanged for the leader's as of entry {}", last.index);
-        self.after_copy(last, |writer| writer.publish_state());
+        self.after_snapshot(last, |writer| writer.publish_state());
     }
 
     /// Applies the first committed load, if there is one. Returns whether it did.
@@ -118,22 +118,22 @@ impl Writer {
         }
         let after = after.after_load(id, stamp, &Command::origin(&entry.body));
         self.save_outbox()?;
-        let file = self.saver().bodies.use_up(&sha256, id.index)?;
+        let file = self.saver().bodies.consume(&sha256, id.index)?;
         let replaced = self.machine.replace_as(after, file.path());
         self.saver().bodies.end_use(&sha256, &file, matches!(replaced, Ok(Ok(()))));
         replaced?.map_err(|unusable| Fault::damaged(&unusable.to_string()))?;
         log::warn!("the load in entry {} has replaced the database that was stuck", id.index);
         self.note_skipped_events();
         self.after_load(id);
-        self.board.set_damage(None);
-        self.board.writer.fault.set(None);
-        self.board.catch_up(id.index);
+        self.shared.set_damage(None);
+        self.shared.writer.fault.set(None);
+        self.shared.catch_up(id.index);
         loop {
             let Some(new) = self.saver().pending.pop_up_to(id.index) else { return Ok(true) };
             if new.entry.id == id {
                 self.answer(new, Vec::new());
             } else {
-                new.give_up(&self.board, "a restore has replaced the damaged database meanwhile");
+                new.give_up(&self.shared, "a restore has replaced the damaged database meanwhile");
             }
         }
     }
@@ -156,15 +156,15 @@ impl Writer {
     }
 
     /// Goes on from the leader's database as of `last`. `publish` shows the new state.
-    fn after_copy(&mut self, last: EntryId, publish: fn(&mut Self)) {
+    fn after_snapshot(&mut self, last: EntryId, publish: fn(&mut Self)) {
         stats::add(Stat::NumRestores, 1);
         self.note_skipped_events();
-        self.board.copying.end_incoming();
-        self.board.set_damage(None);
+        self.shared.snapshot_transfers.end_incoming();
+        self.shared.set_damage(None);
         self.checkpoints.last = last;
         publish(self);
-        self.board.catch_up(last.index);
-        self.end_hold(Ok(last));
+        self.shared.catch_up(last.index);
+        self.end_pause(Ok(last));
     }
 
     /// Records the entries that a snapshot from the leader has skipped.

@@ -26,7 +26,7 @@ impl Writer {
     /// Returns how many checkpointed entries to keep, so that peers do not need a snapshot.
     pub(super) fn tail(&mut self) -> u64 {
         // A small disk needs its space for the writes.
-        let recent = TAIL_BYTES.min(self.board.writer.room().free_bytes / 4);
+        let recent = TAIL_BYTES.min(self.shared.writer.disk_space().free_bytes / 4);
         let live = TAIL_BYTES_FOR_LIVE.max(self.bytes_worth_sending());
         self.tail_within(recent, TAIL_BYTES, live)
     }
@@ -46,13 +46,13 @@ impl Writer {
     /// Takes size limits for recent entries, for what any member lacks, and for what a responsive
     /// member lacks.
     fn tail_within(&self, recent: u64, for_all: u64, for_live: u64) -> u64 {
-        let needs = self.board.consensus.needs.get();
+        let needs = self.shared.consensus.replication.get();
         if !needs.has_others {
             return self.tail_for_archive();
         }
         let lacked =
             self.lacked(needs.held_by_all, for_all).max(self.lacked(needs.held_by_live, for_live));
-        let others = self.tail_for_copies().max(self.tail_for_archive());
+        let others = self.tail_for_snapshots().max(self.tail_for_archive());
         self.entries_within(recent).max(lacked).max(others)
     }
 
@@ -84,25 +84,25 @@ impl Writer {
 
     /// Returns how many entries to keep for members that are receiving a snapshot. Returns 0 if the
     /// disk is nearly full, because their snapshots are then cancelled.
-    pub(super) fn tail_for_copies(&self) -> u64 {
-        let has_room = self.board.writer.room().free_bytes >= self.machine.pins().free_bytes_min();
-        if !has_room {
+    pub(super) fn tail_for_snapshots(&self) -> u64 {
+        let has_space = self.shared.writer.disk_space().free_bytes >= self.machine.pins().free_bytes_min();
+        if !has_space {
             return 0;
         }
-        let from = self.board.copying.kept_from();
+        let from = self.shared.snapshot_transfers.kept_from();
         from.map_or(0, |from| self.machine.applied().index.saturating_sub(from))
     }
 
     /// Returns how many entries to keep for the archive, and for the history of recent writes.
     pub(super) fn tail_for_archive(&self) -> u64 {
-        let Some(archived) = self.board.unarchived.archived() else { return 0 };
-        let bodies = os::folder_bytes(self.saver().bodies.claims.bodies.folder());
-        let (log, room) = (self.saver().log.bytes_on_disk(), self.board.writer.room().free_bytes);
+        let Some(archived) = self.shared.unarchived.archived() else { return 0 };
+        let bodies = os::folder_bytes(self.saver().bodies.body_refs.bodies.folder());
+        let (log, space) = (self.saver().log.bytes_on_disk(), self.shared.writer.disk_space().free_bytes);
         // The last archived entry shows the next leader that its log continues the archive.
         let unarchived = self.machine.applied().index.saturating_sub(archived) + 1;
         match log + bodies {
             ..TAIL_BYTES => unarchived.max(TAIL_ENTRIES),
-            bytes if log < unarchived::BYTES_MAX && bytes < room => unarchived,
+            bytes if log < unarchived::BYTES_MAX && bytes < space => unarchived,
             _ => 0,
         }
     }
@@ -110,11 +110,11 @@ impl Writer {
     /// Like `tail` when space is low. The last entries stay, because a member that misses them has
     /// no space for a snapshot either. Nothing is kept if the disk is full.
     pub(super) fn tail_when_short(&self) -> u64 {
-        let needs = self.board.consensus.needs.get();
-        if !needs.has_others || self.room.is_full() {
+        let needs = self.shared.consensus.replication.get();
+        if !needs.has_others || self.space.is_full() {
             return 0;
         }
-        let recent = TAIL_BYTES_IDLE.min(self.board.writer.room().free_bytes / 4);
+        let recent = TAIL_BYTES_IDLE.min(self.shared.writer.disk_space().free_bytes / 4);
         self.entries_within(recent).max(self.lacked(needs.held_by_live, u64::MAX))
     }
 }

@@ -10,20 +10,20 @@
 use std::io;
 use std::sync::Arc;
 
-use super::detaching::Detaching;
-use super::entry::{Kept, build_entry};
+use super::detaching::DetachedUpload;
+use super::entry::{ChangesLocation, build_entry};
 use super::{Writer, pinning};
 use crate::command::Asked;
 use crate::db::apply::{self, Task};
 use crate::db::drafting::Drafted;
 use crate::db::fault::{Fault, FaultKind};
 use crate::injected_bug::{InjectedBug, planted};
-use crate::node::legacy::{self, Route};
-use crate::node::loads::Staged;
-use crate::node::messages::Event;
-use crate::node::proposals::{Job, Made, Proposal, Ran, Reply, Request, Runs};
+use crate::node::legacy::{self, WriteRoute};
+use crate::node::loads::StagedBody;
+use crate::node::messages::ConsensusEvent;
+use crate::node::proposals::{WriteJob, PreparedEntry, Proposal, ExecutedRequest, ReplyTo, WriterRequest, ExecutedBatch};
 use crate::node::requests::{Allowance, ProposeError};
-use crate::node::sessions::errand::Errand;
+use crate::node::sessions::request::SessionRequest;
 use crate::raft::EntryId;
 use crate::{memory, os};
 
@@ -64,14 +64,14 @@ impl Writer {
         if self.is_detaching() {
             return;
         }
-        if !self.board.consensus.is_leading() {
+        if !self.shared.consensus.is_leading() {
             self.machine.drop_draft();
-            self.board.set_like_majority(false);
+            self.shared.set_matches_majority(false);
             self.watch_transaction();
             let mut requests = std::mem::take(&mut self.saver().requests);
             requests.append(&mut self.saver().continuing);
             for request in requests {
-                request.refuse(&self.board, ProposeError::NotLeader);
+                request.refuse(&self.shared, ProposeError::NotLeader);
             }
             return;
         }
@@ -79,21 +79,21 @@ impl Writer {
             return;
         }
         let has_requests = !self.saver().requests.is_empty();
-        match legacy::route(&self.board, self.machine.standing(), has_requests, self.is_free()) {
-            Route::Run => self.run_queued(),
-            Route::LogSql => self.log_sql(),
-            Route::LogSqlAndCompare => {
-                self.upkeep.ask_for_comparison();
+        match legacy::route(&self.shared, self.machine.standing(), has_requests, self.is_free()) {
+            WriteRoute::Run => self.run_queued(),
+            WriteRoute::LogSql => self.log_sql(),
+            WriteRoute::LogSqlAndCompare => {
+                self.maintenance.ask_for_comparison();
                 self.log_sql();
             }
-            Route::BeginPages => match legacy::begin_entry(&mut self.machine) {
-                Ok(made) => self.place(made, None),
+            WriteRoute::BeginPages => match legacy::begin_entry(&mut self.machine) {
+                Ok(made) => self.propose(made, None),
                 Err(fault) => {
                     let requests = std::mem::take(&mut self.saver().requests);
                     self.refuse_first(requests.into(), &fault);
                 }
             },
-            Route::Wait => {}
+            WriteRoute::Wait => {}
         }
     }
 
@@ -118,10 +118,10 @@ impl Writer {
         let mut saver = self.saver();
         saver.drop_overdue();
         let (waiting, first) =
-            (saver.requests.len(), saver.requests.front().and_then(Request::errand));
+            (saver.requests.len(), saver.requests.front().and_then(WriterRequest::session_request));
         // The client of a new transaction thinks while the last entry is synced.
-        let is_urgent = is_cut_short || first.is_some_and(Errand::opens);
-        let has_read = first.is_some_and(|errand| errand.read_at.is_some());
+        let is_urgent = is_cut_short || first.is_some_and(SessionRequest::opens);
+        let has_read = first.is_some_and(|session_request| session_request.read_at.is_some());
         drop(saver);
         if has_read {
             // What it has read is compared with the database, so nothing may be in flight.
@@ -147,22 +147,22 @@ impl Writer {
         } else {
             under_way == 0 && self.machine.applied().index >= commit
         };
-        is_ready && self.retry_at.is_none() && self.hold.is_none()
+        is_ready && self.retry_at.is_none() && self.apply_pause.is_none()
     }
 
     /// Takes the next requests that can share an entry. A script runs alone.
-    fn next_requests(&self) -> Vec<Request> {
+    fn next_requests(&self) -> Vec<WriterRequest> {
         let mut saver = self.saver();
         let mut recorded = 0;
-        let shares = |(place, request): &(usize, &Request)| {
+        let shares = |(place, request): &(usize, &WriterRequest)| {
             recorded += match &request.job {
-                Job::Batch(batch) => Asked::bytes(request.payload.len(), batch.statements.len()),
-                Job::Call(errand) if *place == 0 || errand.read_at.is_none() => {
-                    errand.recorded_bytes
+                WriteJob::Batch(batch) => Asked::bytes(request.payload.len(), batch.statements.len()),
+                WriteJob::Call(session_request) if *place == 0 || session_request.read_at.is_none() => {
+                    session_request.recorded_bytes
                 }
-                Job::Call(_) | Job::Script(_) => return false,
+                WriteJob::Call(_) | WriteJob::Script(_) => return false,
             };
-            recorded <= memory::scaled(RECORDS_BYTES_MAX) && !request.terms.is_abandoned()
+            recorded <= memory::scaled(RECORDS_BYTES_MAX) && !request.options.is_abandoned()
         };
         let count_max = if self.one_by_one > 0 { 1 } else { REQUESTS_PER_ENTRY };
         let count = saver.requests.iter().enumerate().take(count_max).take_while(shares).count();
@@ -171,15 +171,15 @@ impl Writer {
 
     fn log_sql(&self) {
         let requests = std::mem::take(&mut self.saver().requests);
-        for proposal in requests.into_iter().filter_map(|it| legacy::sql_entry(it, &self.board)) {
-            self.saver().tell(Event::Place(proposal));
+        for proposal in requests.into_iter().filter_map(|it| legacy::sql_entry(it, &self.shared)) {
+            self.saver().send_event(ConsensusEvent::ProposeAsIs(proposal));
         }
     }
 
     /// Runs requests and proposes their entry. Returns whether some did not fit into it.
-    pub(super) fn run_together(&mut self, mut requests: Vec<Request>) -> bool {
+    pub(super) fn run_together(&mut self, mut requests: Vec<WriterRequest>) -> bool {
         for request in &mut requests {
-            request.stamp = self.board.next_stamp(&mut self.seed);
+            request.stamp = self.shared.next_stamp(&mut self.seed);
         }
         let began = os::now();
         let drafted = self.draft(&requests).and_then(|(parts, count)| {
@@ -214,13 +214,13 @@ impl Writer {
     }
 
     /// Proposes an entry for each part of a draft.
-    fn propose_parts(&mut self, mut requests: Vec<Request>, mut parts: Vec<Drafted>) {
+    fn propose_parts(&mut self, mut requests: Vec<WriterRequest>, mut parts: Vec<Drafted>) {
         let Some(drafted) = parts.pop() else { return };
         // Only one entry at a time can wait for its body, so the first holds its changes itself.
         let before =
             parts.pop().map(|before| before.all_changes().map(|changes| (before, changes)));
-        let (before, kept) = match (before.transpose(), self.keep(&drafted)) {
-            (Ok(before), Ok(kept)) => (before, kept),
+        let (before, location) = match (before.transpose(), self.store_changes(&drafted)) {
+            (Ok(before), Ok(location)) => (before, location),
             (Err(error), _) | (_, Err(error)) => {
                 self.machine.drop_draft();
                 drop(drafted);
@@ -229,17 +229,17 @@ impl Writer {
         };
         if let Some((before, changes)) = before {
             let requests = requests.drain(..before.applied.len()).collect();
-            self.place(build_entry(requests, before, &Kept::Here(changes)), None);
+            self.propose(build_entry(requests, before, &ChangesLocation::Inline(changes)), None);
         }
-        let mut made = build_entry(requests, drafted, &kept);
+        let mut made = build_entry(requests, drafted, &location);
         if planted(InjectedBug::CommitAnsweredEarly) {
             let commits = made.ran.extract_if(.., |ran| ran.request.continues());
             commits.for_each(|ran| ran.request.answer_without_entry());
         }
-        match kept {
-            Kept::Here(_) => self.place(made, None),
-            Kept::InBody(staged) => {
-                self.detaching = Some(Detaching::start(made, staged, &os::lock(&self.saver)));
+        match location {
+            ChangesLocation::Inline(_) => self.propose(made, None),
+            ChangesLocation::InBody(staged) => {
+                self.detaching = Some(DetachedUpload::start(made, staged, &os::lock(&self.saver)));
             }
         }
     }
@@ -250,35 +250,35 @@ impl Writer {
         let bytes_of = |part: &Drafted| part.bytes().map_err(|error| Fault::unreadable(&error));
         let bytes = bytes_of(drafted)?;
         if self.machine.draft_bytes()
-            > DRAFT_BYTES_KEPT_MAX.min(self.board.writer.room().free_bytes / 8)
+            > DRAFT_BYTES_KEPT_MAX.min(self.shared.writer.disk_space().free_bytes / 8)
         {
             self.machine.evict_draft();
         }
         let body_bytes = if bytes > changes_in_entry_max() { bytes } else { 0 };
-        self.check_room_for(drafted, bytes + before.first().map_or(Ok(0), bytes_of)?, body_bytes)
+        self.check_space_for(drafted, bytes + before.first().map_or(Ok(0), bytes_of)?, body_bytes)
     }
 
-    fn keep(&self, drafted: &Drafted) -> io::Result<Kept> {
+    fn store_changes(&self, drafted: &Drafted) -> io::Result<ChangesLocation> {
         if drafted.bytes()? > changes_in_entry_max() {
-            let claims = Arc::clone(&self.saver().bodies.claims);
-            return Staged::of_changes(&claims, &mut drafted.changes()).map(Kept::InBody);
+            let body_refs = Arc::clone(&self.saver().bodies.body_refs);
+            return StagedBody::of_changes(&body_refs, &mut drafted.changes()).map(ChangesLocation::InBody);
         }
-        drafted.all_changes().map(Kept::Here)
+        drafted.all_changes().map(ChangesLocation::Inline)
     }
 
     /// Runs the first requests in the draft. Returns their entries, and how many have run.
-    fn draft(&mut self, requests: &[Request]) -> Result<(Vec<Drafted>, usize), Fault> {
+    fn draft(&mut self, requests: &[WriterRequest]) -> Result<(Vec<Drafted>, usize), Fault> {
         let pause = &mut pinning::meanwhile(&self.saver, &mut self.waiting_pins);
         let mut all = Vec::with_capacity(requests.len());
-        for &Request { stamp, ref job, ref terms, .. } in requests {
+        for &WriterRequest { stamp, ref job, ref options, .. } in requests {
             all.push(match job {
-                Job::Batch(batch) => {
-                    let (task, key) = (Task { id: EntryId::default(), stamp, batch }, &terms.key);
+                WriteJob::Batch(batch) => {
+                    let (task, key) = (Task { id: EntryId::default(), stamp, batch }, &options.key);
                     let keyed = |key| apply::DraftRequest::Keyed(task, key);
                     key.as_deref().map_or(apply::DraftRequest::Batch(task), keyed)
                 }
-                Job::Call(errand) => apply::DraftRequest::Call(stamp, &errand.call),
-                Job::Script(staged) => {
+                WriteJob::Call(session_request) => apply::DraftRequest::Call(stamp, &session_request.call),
+                WriteJob::Script(staged) => {
                     let drafted = self.machine.draft_script_with(stamp, staged.path(), pause)?;
                     return Ok((vec![drafted], 1));
                 }
@@ -286,30 +286,30 @@ impl Writer {
         }
         let (parts, called) = self.machine.draft_entries(&all, true, pause)?;
         let logged: usize = parts.iter().map(|part| part.applied.len()).sum();
-        let logged_calls = requests[..logged].iter().filter_map(Request::errand).count();
+        let logged_calls = requests[..logged].iter().filter_map(WriterRequest::session_request).count();
         let count = logged + called.len() - logged_calls;
-        for (errand, called) in requests.iter().filter_map(Request::errand).zip(called) {
-            *os::lock(&errand.called) = Some(called);
+        for (session_request, called) in requests.iter().filter_map(WriterRequest::session_request).zip(called) {
+            *os::lock(&session_request.called) = Some(called);
         }
         Ok((parts, count))
     }
 
     /// Proposes an entry.
-    fn place(&mut self, made: Made, staged: Option<Arc<Staged>>) {
-        let Made { mut command, body, ran } = made;
+    fn propose(&mut self, made: PreparedEntry, staged: Option<Arc<StagedBody>>) {
+        let PreparedEntry { mut command, body, ran } = made;
         // Nobody has seen these changes yet, so the state of an earlier time must not have them.
-        command.stamp.unix_milliseconds = self.board.next_stamp(&mut self.seed).unix_milliseconds;
-        for Ran { request, .. } in &ran {
-            self.board.remove_in_flight(request.bytes);
+        command.stamp.unix_milliseconds = self.shared.next_stamp(&mut self.seed).unix_milliseconds;
+        for ExecutedRequest { request, .. } in &ran {
+            self.shared.remove_in_flight(request.bytes);
         }
-        let results = ran.iter().map(Ran::bytes).sum();
+        let results = ran.iter().map(ExecutedRequest::bytes).sum();
         let (_memory, under_way) = (memory::work().record(results), Arc::clone(&self.under_way));
-        let reply = Reply::Each(Runs { ran, under_way: Some(under_way), _memory });
+        let reply = ReplyTo::Each(ExecutedBatch { ran, under_way: Some(under_way), _memory });
         let allowance = Allowance::Reserve;
         // If the entry is refused, its file must not be deleted under the consensus lock.
         let _kept = staged.as_ref().map(Arc::clone);
         let proposal = Proposal { command, body, reply, staged, allowance };
-        self.consensus.place(proposal);
+        self.consensus.propose(proposal);
     }
 
     /// Proposes or fails an entry whose transfer has ended. Returns true while one still runs.
@@ -318,11 +318,11 @@ impl Writer {
         let is_held = detaching.is_held(&self.saver());
         match is_held {
             Ok(false) => self.detaching = Some(detaching),
-            Ok(true) => self.place(detaching.made, Some(detaching.staged)),
+            Ok(true) => self.propose(detaching.made, Some(detaching.staged)),
             Err(error) => {
                 self.machine.drop_draft();
-                for Ran { request, .. } in detaching.made.ran {
-                    request.refuse(&self.board, error.clone());
+                for ExecutedRequest { request, .. } in detaching.made.ran {
+                    request.refuse(&self.shared, error.clone());
                 }
             }
         }
@@ -330,15 +330,15 @@ impl Writer {
     }
 
     /// Requeues requests whose entry had no effect.
-    pub(super) fn run_again(&mut self, runs: Runs) {
+    pub(super) fn run_again(&mut self, runs: ExecutedBatch) {
         let requests = runs.ran.into_iter().map(|ran| ran.request).collect::<Vec<_>>();
         for request in &requests {
-            self.board.add_in_flight(request.bytes);
+            self.shared.add_in_flight(request.bytes);
         }
         self.put_back(requests);
     }
 
-    pub(super) fn put_back(&mut self, requests: Vec<Request>) {
+    pub(super) fn put_back(&mut self, requests: Vec<WriterRequest>) {
         let mut saver = self.saver();
         for request in requests.into_iter().rev() {
             saver.queue_of(&request).push_front(request);
@@ -347,11 +347,11 @@ impl Writer {
 
     /// Fails the first request and queues the others, which may still succeed. A request that found
     /// the disk full is queued too if space could be freed, unless its transaction is gone.
-    fn refuse_first(&mut self, mut requests: Vec<Request>, fault: &Fault) {
+    fn refuse_first(&mut self, mut requests: Vec<WriterRequest>, fault: &Fault) {
         self.put_back(requests.split_off(requests.len().min(1)));
         let Some(mut request) = requests.pop() else { return };
         let is_full = fault.kind == FaultKind::DiskFull;
-        if is_full && self.gain_room(&mut request.allowance) && !request.continues() {
+        if is_full && self.gain_space(&mut request.allowance) && !request.continues() {
             return self.put_back(vec![request]);
         }
         let text = format!("nothing was written: {fault}");
@@ -360,7 +360,7 @@ impl Writer {
             FaultKind::Stopped => ProposeError::Stopped,
             _ => ProposeError::Refused(text),
         };
-        request.refuse(&self.board, error);
+        request.refuse(&self.shared, error);
     }
 }
 

@@ -10,15 +10,15 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
-use super::named_bodies::NamedBodies;
-use super::pace::Pace;
-use super::pending::Pending;
+use super::entry_bodies::EntryBodies;
+use super::sync_latency::SyncLatency;
+use super::pending::UnappliedEntries;
 use crate::command::Command;
-use crate::node::board::Board;
+use crate::node::shared::SharedState;
 use crate::node::bodies::discard;
 use crate::node::consensus::EventSender;
-use crate::node::messages::{Append, Copy, Event, Order};
-use crate::node::proposals::{NewEntry, Request};
+use crate::node::messages::{AppendBatch, LeaderSnapshot, ConsensusEvent, WriterOrder};
+use crate::node::proposals::{NewEntry, WriterRequest};
 use crate::raft::{EntryId, EntryKind, Index};
 use crate::stats::{self, Stat};
 use crate::storage::{Entry, Log, LogError};
@@ -35,44 +35,44 @@ const REPLAY_BYTES: usize = 4 << 20;
 const SAVE_MEANWHILE_AFTER: Duration = Duration::from_millis(50);
 
 /// Owns the log and the writer's queues.
-pub(super) struct Saver {
+pub(super) struct LogSaver {
     pub(super) log: Log,
     /// Saved entries that are not applied yet.
-    pub(super) pending: Pending,
+    pub(super) pending: UnappliedEntries,
     /// Everything up to here may be applied.
     pub(super) commit: Index,
-    pub(super) bodies: NamedBodies,
+    pub(super) bodies: EntryBodies,
     /// Bytes appended since free space was last measured.
     pub(super) unseen_bytes: u64,
-    pub(super) orders: Receiver<Order>,
-    eager: os::Eager,
-    unsaved: VecDeque<Append>,
+    pub(super) orders: Receiver<WriterOrder>,
+    spin: os::Eager,
+    unsaved: VecDeque<AppendBatch>,
     /// Orders that need the database.
-    pub(super) visits: VecDeque<Order>,
+    pub(super) database_orders: VecDeque<WriterOrder>,
     /// Client requests waiting to run.
-    pub(super) requests: VecDeque<Request>,
+    pub(super) requests: VecDeque<WriterRequest>,
     /// The calls of transactions that have begun. They pass the others.
-    pub(super) continuing: VecDeque<Request>,
+    pub(super) continuing: VecDeque<WriterRequest>,
     /// A request arrived since the writer last tried to run them, for example during a checkpoint.
     pub(super) has_new_requests: bool,
     /// Count of failed appends. Appends that the core issued before it knew of one are refused.
     failures: u64,
     /// The append that follows a database being installed, with its bodies. It must not be refused,
     /// or the core and the disk would disagree about the log.
-    installed: Option<(Append, Vec<(Index, String)>)>,
+    installed: Option<(AppendBatch, Vec<(Index, String)>)>,
     /// When `save` last ran.
     saved_at: Instant,
     /// No more orders will arrive.
     is_over: bool,
-    pub(super) shortage: Shortage,
-    pace: Pace,
+    pub(super) shortage: DiskShortage,
+    sync_latency: SyncLatency,
     events: EventSender,
-    pub(super) board: Arc<Board>,
+    pub(super) shared: Arc<SharedState>,
 }
 
 /// Disk space failures that the writer has not dealt with.
 #[derive(Debug, Default)]
-pub(super) struct Shortage {
+pub(super) struct DiskShortage {
     /// The error from a log write that hit a full disk.
     pub(super) is_full: Option<LogError>,
     /// A leader's entries were refused because space is low.
@@ -81,7 +81,7 @@ pub(super) struct Shortage {
 
 /// The content of one log write.
 #[derive(Default)]
-struct Batch {
+struct LogWrite {
     number: u64,
     /// The commit index once the batch is durable.
     commit: Index,
@@ -93,27 +93,27 @@ struct Batch {
     /// A leader's database was installed just before this batch.
     follows_install: bool,
     /// The consensus thread must be woken after the sync.
-    matters: bool,
+    wakes_consensus: bool,
 }
 
-impl Saver {
+impl LogSaver {
     pub(super) fn new(
         log: Log,
         applied: Index,
-        bodies: NamedBodies,
-        orders: Receiver<Order>,
-        (events, board): (EventSender, Arc<Board>),
+        bodies: EntryBodies,
+        orders: Receiver<WriterOrder>,
+        (events, shared): (EventSender, Arc<SharedState>),
     ) -> Self {
         Self {
             log,
-            pending: Pending::default(),
+            pending: UnappliedEntries::default(),
             commit: applied,
             bodies,
             unseen_bytes: 0,
             orders,
-            eager: os::Eager::default(),
+            spin: os::Eager::default(),
             unsaved: VecDeque::new(),
-            visits: VecDeque::new(),
+            database_orders: VecDeque::new(),
             requests: VecDeque::new(),
             continuing: VecDeque::new(),
             has_new_requests: false,
@@ -121,15 +121,15 @@ impl Saver {
             installed: None,
             saved_at: os::now(),
             is_over: false,
-            shortage: Shortage::default(),
-            pace: Pace::default(),
+            shortage: DiskShortage::default(),
+            sync_latency: SyncLatency::default(),
             events,
-            board,
+            shared,
         }
     }
 
     fn has_taken_work(&self) -> bool {
-        !self.unsaved.is_empty() || !self.visits.is_empty() || self.has_new_requests
+        !self.unsaved.is_empty() || !self.database_orders.is_empty() || self.has_new_requests
     }
 
     pub(super) fn has_work(&self) -> bool {
@@ -140,8 +140,8 @@ impl Saver {
     pub(super) fn await_orders(&mut self, wait_max: Duration) {
         // Even without a wait, the channel would yield the processor.
         if !self.has_taken_work() && !self.is_over && !wait_max.is_zero() {
-            match self.eager.receive(&self.orders, self.until_overdue().min(wait_max)) {
-                Ok(order) => self.sort(order),
+            match self.spin.receive(&self.orders, self.until_overdue().min(wait_max)) {
+                Ok(order) => self.enqueue(order),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => self.is_over = true,
             }
@@ -156,29 +156,29 @@ impl Saver {
                 return;
             }
             let Ok(order) = self.orders.try_recv() else { return };
-            self.sort(order);
+            self.enqueue(order);
         }
     }
 
-    fn sort(&mut self, order: Order) {
+    fn enqueue(&mut self, order: WriterOrder) {
         match order {
-            Order::Append(append) => self.unsaved.push_back(append),
-            Order::Run(request) => {
+            WriterOrder::AppendBatch(append) => self.unsaved.push_back(append),
+            WriterOrder::Run(request) => {
                 self.queue_of(&request).push_back(request);
                 self.has_new_requests = true;
             }
-            Order::Stop => self.is_over = true,
-            visit => self.visits.push_back(visit),
+            WriterOrder::Stop => self.is_over = true,
+            database_order => self.database_orders.push_back(database_order),
         }
     }
 
-    pub(super) fn queue_of(&mut self, request: &Request) -> &mut VecDeque<Request> {
+    pub(super) fn queue_of(&mut self, request: &WriterRequest) -> &mut VecDeque<WriterRequest> {
         if request.continues() { &mut self.continuing } else { &mut self.requests }
     }
 
     /// Whether all orders are done and no more will arrive.
     pub(super) fn is_over(&self) -> bool {
-        self.is_over && self.unsaved.is_empty() && self.visits.is_empty()
+        self.is_over && self.unsaved.is_empty() && self.database_orders.is_empty()
     }
 
     /// Saves new entries while a statement runs. Called by SQLite.
@@ -192,7 +192,7 @@ impl Saver {
 
     /// Saves the queued appends with one write and one sync. Stops at an append that installs a
     /// database, and returns that database if `can_install`.
-    pub(super) fn save(&mut self, can_install: bool) -> Option<Copy> {
+    pub(super) fn save(&mut self, can_install: bool) -> Option<LeaderSnapshot> {
         let mut batch = self.begin();
         if let Some((append, bodies)) = self.installed.take() {
             batch.follows_install = true;
@@ -213,8 +213,8 @@ impl Saver {
                 self.drop_append(append, "the disk was full when this was to be written");
                 continue;
             }
-            let lacks_room = self.lacks_room_for(&append);
-            let (bodies, why) = if lacks_room {
+            let lacks_space = self.lacks_space_for(&append);
+            let (bodies, why) = if lacks_space {
                 self.shortage.has_refused = true;
                 stats::add(Stat::LogRefusedForRoom, 1);
                 (None, "there is no room on the disk")
@@ -224,9 +224,9 @@ impl Saver {
             let Some(bodies) = bodies else {
                 self.finish(batch);
                 self.refuse_append(append, why);
-                if !lacks_room {
+                if !lacks_space {
                     // An earlier load of the same file has consumed the body.
-                    self.tell(Event::BodyMissed);
+                    self.send_event(ConsensusEvent::BodyMissed);
                 }
                 batch = self.begin();
                 continue;
@@ -243,11 +243,11 @@ impl Saver {
         install
     }
 
-    fn begin(&mut self) -> Batch {
-        Batch { commit: self.commit, common: self.log.last().index, ..Batch::default() }
+    fn begin(&mut self) -> LogWrite {
+        LogWrite { commit: self.commit, common: self.log.last().index, ..LogWrite::default() }
     }
 
-    fn finish(&mut self, batch: Batch) {
+    fn finish(&mut self, batch: LogWrite) {
         if batch.number > 0 {
             self.sync(batch);
         } else {
@@ -256,10 +256,10 @@ impl Saver {
     }
 
     /// Adds an append to the next log write.
-    fn gather(&mut self, append: Append, bodies: Vec<(Index, String)>, batch: &mut Batch) {
+    fn gather(&mut self, append: AppendBatch, bodies: Vec<(Index, String)>, batch: &mut LogWrite) {
         if let Some(hard_state) = append.hard_state {
             self.log.set_hard_state(&hard_state);
-            batch.matters = true;
+            batch.wakes_consensus = true;
         }
         for new in append.entries {
             let index = new.entry.id.index;
@@ -268,7 +268,7 @@ impl Saver {
             }
             self.log.append(&new.entry);
             // Wake the consensus thread only if the core or a peer waits for this entry.
-            batch.matters |= !new.is_own
+            batch.wakes_consensus |= !new.is_own
                 || new.entry.kind != EntryKind::Command
                 || index > append.commit_once_durable;
             batch.entries.push(new);
@@ -280,40 +280,40 @@ impl Saver {
     }
 
     /// Drops entries that conflict with the leader's. Other nodes may still commit them.
-    fn replace_from(&mut self, index: Index, batch: &mut Batch) {
+    fn replace_from(&mut self, index: Index, batch: &mut LogWrite) {
         self.log.truncate_from(index);
         batch.common = batch.common.min(index - 1);
         let saved = self.pending.split_off(index);
         let kept = batch.entries.iter().position(|new| new.entry.id.index >= index);
         let unsaved = kept.map(|from| batch.entries.split_off(from)).unwrap_or_default();
         for new in saved.into_iter().chain(unsaved) {
-            new.give_up(&self.board, "another leader took over; it may be done yet, or not");
+            new.give_up(&self.shared, "another leader took over; it may be done yet, or not");
         }
         self.bodies.forget_from(index);
         for (_, sha256) in batch.bodies.extract_if(.., |(named_by, _)| *named_by >= index) {
-            self.bodies.claims.release(&sha256);
+            self.bodies.body_refs.release(&sha256);
         }
     }
 
     /// Syncs the log and publishes the progress and duration.
     fn timed_sync(&mut self) -> Result<(), LogError> {
-        let (board, pace) = (&self.board, &mut self.pace);
+        let (shared, sync_latency) = (&self.shared, &mut self.sync_latency);
         let mut began = os::now();
-        board.writer.set_syncing(true);
+        shared.writer.set_syncing(true);
         let mut on_step = || {
             let now = os::now();
-            pace.note(now.saturating_duration_since(began), now);
+            sync_latency.note(now.saturating_duration_since(began), now);
             began = now;
-            board.writer.set_syncing(true);
+            shared.writer.set_syncing(true);
         };
         let synced = self.log.sync_by_steps(&mut on_step);
         on_step();
-        board.writer.set_syncing(false);
-        board.writer.set_sync_time(pace.longest);
+        shared.writer.set_syncing(false);
+        shared.writer.set_sync_time(sync_latency.longest);
         synced
     }
 
-    fn sync(&mut self, batch: Batch) {
+    fn sync(&mut self, batch: LogWrite) {
         match self.timed_sync() {
             Ok(()) => {
                 stats::add(Stat::LogSyncs, 1);
@@ -325,9 +325,9 @@ impl Saver {
                 self.bodies.name(batch.bodies);
                 self.pending.push(batch.entries);
                 self.commit = batch.commit;
-                self.board.writer.set_saved(batch.number);
-                if batch.matters || batch.follows_install {
-                    self.tell(Event::Saved);
+                self.shared.writer.set_saved(batch.number);
+                if batch.wakes_consensus || batch.follows_install {
+                    self.send_event(ConsensusEvent::Saved);
                 }
             }
             Err(error @ LogError::Full { .. }) if batch.follows_install => {
@@ -339,14 +339,14 @@ impl Saver {
                 self.failures += 1;
                 let text = error.to_string();
                 for new in batch.entries {
-                    new.refuse(&self.board, &text);
+                    new.refuse(&self.shared, &text);
                 }
                 for (_, sha256) in batch.bodies {
-                    self.bodies.claims.release(&sha256);
+                    self.bodies.body_refs.release(&sha256);
                 }
                 let index = batch.common;
                 let term = self.log.term_at(index).unwrap_or_default();
-                self.tell(Event::AppendFailed { last: EntryId { term, index } });
+                self.send_event(ConsensusEvent::AppendFailed { last: EntryId { term, index } });
                 self.shortage.is_full = Some(error);
             }
             Err(error) => os::die_of_disk(&format!("{error}; what the disk holds is unknown")),
@@ -375,19 +375,19 @@ impl Saver {
 
     /// Whether to refuse a leader's commands because space is low. This node's own entries were
     /// already admitted. Votes and other entries are small and essential.
-    fn lacks_room_for(&self, append: &Append) -> bool {
+    fn lacks_space_for(&self, append: &AppendBatch) -> bool {
         let foreign = append.entries.iter().filter(|new| !new.is_own);
         let mut commands = foreign.filter(|new| new.entry.kind == EntryKind::Command).peekable();
         if commands.peek().is_none() {
             return false;
         }
         let bytes: u64 = commands.map(|new| new.entry.body.len() as u64).sum();
-        self.board.writer.room().lacks_room_to_follow(bytes + self.unseen_bytes)
+        self.shared.writer.disk_space().lacks_space_to_follow(bytes + self.unseen_bytes)
     }
 
     /// Claims the entries' bodies, so that their uploaders can release them. Returns `None` if one
     /// is missing. The append must then be refused: a node that holds an entry must hold its body.
-    fn claim_bodies(&self, append: &Append) -> Option<Vec<(Index, String)>> {
+    fn claim_bodies(&self, append: &AppendBatch) -> Option<Vec<(Index, String)>> {
         let mut claimed: Vec<(Index, String)> = Vec::new();
         for Entry { id, kind, body } in append.entries.iter().map(|new| &new.entry) {
             if *kind != EntryKind::Command {
@@ -398,7 +398,7 @@ impl Saver {
             });
             let Some(sha256) = named else { continue };
             if !self.bodies.claim(&sha256) {
-                claimed.iter().for_each(|(_, sha256)| self.bodies.claims.release(sha256));
+                claimed.iter().for_each(|(_, sha256)| self.bodies.body_refs.release(sha256));
                 return None;
             }
             claimed.push((id.index, sha256));
@@ -407,9 +407,9 @@ impl Saver {
     }
 
     /// Fails the entries of an append that will not be written, and deletes its snapshot.
-    fn drop_append(&self, append: Append, why: &str) {
+    fn drop_append(&self, append: AppendBatch, why: &str) {
         for new in append.entries {
-            new.refuse(&self.board, why);
+            new.refuse(&self.shared, why);
         }
         if let Some(install) = append.install {
             discard(&install.file);
@@ -417,14 +417,14 @@ impl Saver {
     }
 
     /// Refuses an append as if the disk were full. The core is notified, and the sender retries.
-    fn refuse_append(&mut self, append: Append, why: &str) {
+    fn refuse_append(&mut self, append: AppendBatch, why: &str) {
         self.failures += 1;
         self.drop_append(append, why);
         let last = self.log.last();
-        self.tell(Event::AppendFailed { last });
+        self.send_event(ConsensusEvent::AppendFailed { last });
     }
 
-    pub(super) fn tell(&self, event: Event) {
+    pub(super) fn send_event(&self, event: ConsensusEvent) {
         self.events.send(event);
     }
 }

@@ -11,11 +11,11 @@ use crate::command::Asked;
 use crate::db::calls::{CallResult, CallEnd};
 use crate::db::session::{SessionStepResult, StepError};
 use crate::injected_bug::{InjectedBug, planted};
-use crate::node::board::Holding;
-use crate::node::proposals::Request;
+use crate::node::shared::LeaseHolder;
+use crate::node::proposals::WriterRequest;
 use crate::node::requests::ProposeError;
-use crate::node::sessions::errand::{Errand, LOST, Ticket, lost};
-use crate::node::sessions::tenure::{Next, Tenure};
+use crate::node::sessions::request::{SessionRequest, LOST, TransactionToken, lost};
+use crate::node::sessions::write_lease::{NextStatement, WriteLease};
 use crate::os;
 use crate::raft::Term;
 
@@ -32,18 +32,18 @@ pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// The transaction that has the right to write.
 pub(super) struct OpenTransaction {
-    ticket: Weak<Ticket>,
+    token: Weak<TransactionToken>,
     term: Term,
-    tenure: Tenure,
+    lease: WriteLease,
     /// Its first call. That has read entries in flight, so its answer waits until they are applied.
-    unanswered: Option<Request>,
+    unanswered: Option<WriterRequest>,
     /// The number of waiting writes in the shared state.
     shown: usize,
 }
 
 impl OpenTransaction {
-    fn is(&self, ticket: &Arc<Ticket>) -> bool {
-        self.ticket.as_ptr() == Arc::as_ptr(ticket)
+    fn is(&self, token: &Arc<TransactionToken>) -> bool {
+        self.token.as_ptr() == Arc::as_ptr(token)
     }
 }
 
@@ -56,13 +56,13 @@ impl Writer {
             let Some(request) = next else {
                 // No write has begun behind an open transaction, so a read need not wait for it.
                 if self.transaction.is_some() {
-                    self.saver().drop_old_looks();
+                    self.saver().drop_old_barriers();
                 }
                 break;
             };
-            let ticket = &request.errand().expect("only sessions continue").ticket;
-            if !self.transaction.as_ref().is_some_and(|open| open.is(ticket)) {
-                request.refuse(&self.board, ProposeError::Refused(DROPPED.to_owned()));
+            let token = &request.session_request().expect("only sessions continue").token;
+            if !self.transaction.as_ref().is_some_and(|open| open.is(token)) {
+                request.refuse(&self.shared, ProposeError::Refused(DROPPED.to_owned()));
             } else if self.shows_only_committed() {
                 self.run_together(vec![request]);
             } else {
@@ -78,23 +78,23 @@ impl Writer {
     }
 
     /// Deals with a call that has run and is in no entry.
-    pub(super) fn note_unlogged(&mut self, request: Request) {
-        let errand = request.errand().expect("only a session's call stays out of the entry");
+    pub(super) fn note_unlogged(&mut self, request: WriterRequest) {
+        let session_request = request.session_request().expect("only a session's call stays out of the entry");
         let now = os::now();
-        if errand.call.continues
+        if session_request.call.continues
             && let Some(open) = &mut self.transaction
         {
-            open.tenure.note_answer(now);
+            open.lease.note_answer(now);
             return request.answer_without_entry();
         }
-        let ticket = Arc::downgrade(&errand.ticket);
-        let (sender, since) = (errand.ticket.sender.clone(), os::wall_clock());
-        let holding = Holding { sender, since, waiting: 0, waiters: Vec::new() };
-        self.board.writer.holding.set(Some(holding));
-        let shows_nothing = errand.call.rest().iter().all(|step| step.class().is_control());
-        let (term, tenure) = (self.board.consensus.with_raft(|view| view.term), Tenure::new(now));
+        let token = Arc::downgrade(&session_request.token);
+        let (sender, since) = (session_request.token.sender.clone(), os::wall_clock());
+        let holding = LeaseHolder { sender, since, waiting: 0, waiters: Vec::new() };
+        self.shared.writer.lease_holder.set(Some(holding));
+        let shows_nothing = session_request.call.rest().iter().all(|step| step.class().is_control());
+        let (term, lease) = (self.shared.consensus.with_raft(|view| view.term), WriteLease::new(now));
         let mut open =
-            OpenTransaction { ticket, term, tenure, unanswered: Some(request), shown: 0 };
+            OpenTransaction { token, term, lease, unanswered: Some(request), shown: 0 };
         if shows_nothing && let Some(request) = open.unanswered.take() {
             request.answer_without_entry();
         }
@@ -105,9 +105,9 @@ impl Writer {
     pub(super) fn watch_transaction(&mut self) {
         let Some(mut open) = self.transaction.take() else { return };
         self.drop_draft_if_orphaned();
-        let is_own_term = self.board.consensus.with_raft(|view| view.term) == open.term;
-        let ticket = open.ticket.upgrade();
-        let loss = if self.machine.is_in_transaction() && is_own_term && ticket.is_some() {
+        let is_own_term = self.shared.consensus.with_raft(|view| view.term) == open.term;
+        let token = open.token.upgrade();
+        let loss = if self.machine.is_in_transaction() && is_own_term && token.is_some() {
             self.time(&mut open)
         } else {
             Some(lost(LOST, DROPPED))
@@ -119,15 +119,15 @@ impl Writer {
         if self.machine.is_in_transaction() {
             self.machine.drop_draft();
         }
-        self.board.writer.holding.set(None);
+        self.shared.writer.lease_holder.set(None);
         if let Some(request) = open.unanswered {
             // Its client has seen nothing, so it can simply run again.
             self.put_back(vec![request]);
-        } else if let Some(ticket) = ticket
+        } else if let Some(token) = token
             && loss.code != LOST
         {
-            log::warn!("a client at {}: {}", ticket.sender.address, loss.message);
-            ticket.loss.get_or_init(|| loss);
+            log::warn!("a client at {}: {}", token.sender.address, loss.message);
+            token.loss.get_or_init(|| loss);
         }
     }
 
@@ -138,25 +138,25 @@ impl Writer {
             && self.shows_only_committed()
             && let Some(request) = open.unanswered.take()
         {
-            open.tenure.note_answer(now);
+            open.lease.note_answer(now);
             request.answer_without_entry();
         }
         let saver = self.saver();
-        open.tenure.note_waiters(!saver.requests.is_empty(), now);
+        open.lease.note_waiters(!saver.requests.is_empty(), now);
         if std::mem::replace(&mut open.shown, saver.requests.len()) != open.shown {
-            let waiters = saver.requests.iter().take(WAITERS_SHOWN).map(Request::user).collect();
-            if let Some(shown) = &mut *self.board.writer.holding.edit() {
+            let waiters = saver.requests.iter().take(WAITERS_SHOWN).map(WriterRequest::user).collect();
+            if let Some(shown) = &mut *self.shared.writer.lease_holder.edit() {
                 (shown.waiting, shown.waiters) = (open.shown, waiters);
             }
         }
-        let mut calls = saver.continuing.iter().filter_map(Request::errand);
-        let next = match calls.find(|errand| open.is(&errand.ticket)).map(|it| &it.call.rest()[0]) {
+        let mut calls = saver.continuing.iter().filter_map(WriterRequest::session_request);
+        let next = match calls.find(|session_request| open.is(&session_request.token)).map(|it| &it.call.rest()[0]) {
             _ if open.unanswered.is_some() => return None,
-            None => Next::Nothing,
-            Some(step) if step.class().is_end() => Next::End,
-            Some(_) => Next::Statement,
+            None => NextStatement::Nothing,
+            Some(step) if step.class().is_end() => NextStatement::End,
+            Some(_) => NextStatement::Statement,
         };
-        let overrun = open.tenure.overrun(&self.sessions.limits.get(), next, now)?;
+        let overrun = open.lease.expiry(&self.sessions.limits.get(), next, now)?;
         Some(lost("TRANSACTION_TIMEOUT", &overrun.to_string()))
     }
 
@@ -176,11 +176,11 @@ impl Writer {
 
     /// Fails the first write of a transaction whose snapshot is outdated. Returns it if it may run.
     /// No entry may be in flight.
-    pub(super) fn refuse_if_stale(&self, request: Request) -> Option<Request> {
+    pub(super) fn refuse_if_stale(&self, request: WriterRequest) -> Option<WriterRequest> {
         let changed = self.machine.standing().changed;
-        let is_stale = |it: &&Errand| it.read_at.is_some_and(|read_at| read_at != changed);
-        let stale = request.errand().filter(is_stale);
-        let Some(Errand { call, called, .. }) = stale else { return Some(request) };
+        let is_stale = |it: &&SessionRequest| it.read_at.is_some_and(|read_at| read_at != changed);
+        let stale = request.session_request().filter(is_stale);
+        let Some(SessionRequest { call, called, .. }) = stale else { return Some(request) };
         if planted(InjectedBug::WritesOnStaleRead) {
             return Some(request);
         }

@@ -4,17 +4,17 @@ use std::time::Instant;
 
 use super::*;
 use crate::node::Register;
-use crate::node::joining::finding::{self, Vacancy};
+use crate::node::joining::discovery::{self, KeyCreationDelay};
 
 #[derive(Default)]
-struct Key {
+struct FakeRegister {
     content: Mutex<Option<(u64, Vec<u8>)>>,
     /// The next read finds nothing, as if it had come just before the last write.
     is_early: Mutex<bool>,
     loses_responses: bool,
 }
 
-impl Register for Key {
+impl Register for FakeRegister {
     fn name(&self) -> String {
         "the key".to_owned()
     }
@@ -35,23 +35,23 @@ impl Register for Key {
 
 impl World {
     /// Makes an attempt as a node that has waited long enough.
-    fn enter(&self, id: &str, key: &Key) -> Result<(), Setback> {
-        let mut vacancy = Vacancy(Some(Instant::now()));
-        self.joining(id, &settings(&[], 0), |joining| joining.enter(key, &mut vacancy))
+    fn join_by_key(&self, id: &str, key: &FakeRegister) -> Result<(), JoinError> {
+        let mut delay = KeyCreationDelay(Some(Instant::now()));
+        self.joining(id, &settings(&[], 0), |joining| joining.join_by_key(key, &mut delay))
     }
 
-    fn tend(&self, id: &str, key: &Key) -> Result<(), Setback> {
+    fn refresh_key(&self, id: &str, key: &FakeRegister) -> Result<(), JoinError> {
         let at = self.at(id);
-        finding::tend(key, at.1.doorstep.own(), &at)
+        discovery::refresh_key(key, at.1.join_state.own(), &at)
     }
 
-    pub(super) fn open_round(&self, id: &str, expected: usize, listed: &str) -> Round {
+    pub(super) fn discovery_round(&self, id: &str, expected: usize, listed: &str) -> RoundOutcome {
         let at = self.at(id);
         let listed: Vec<_> = listed.split_whitespace().map(|host| format!("{host}:2")).collect();
-        founding::open_round(
+        bootstrap::discovery_round(
             expected,
             &listed,
-            founding::Founding { doorstep: &at.1.doorstep, door: &at, caller: &at },
+            bootstrap::BootstrapNode { join_state: &at.1.join_state, host: &at, caller: &at },
         )
     }
 
@@ -62,92 +62,92 @@ impl World {
 
 #[test]
 fn who_loses_the_race_for_the_key_joins() {
-    let (world, key) = (World::of(&["a", "b"]), Key::default());
-    world.enter("a", &key).unwrap();
+    let (world, key) = (World::of(&["a", "b"]), FakeRegister::default());
+    world.join_by_key("a", &key).unwrap();
     *lock(&key.is_early) = true;
-    world.enter("b", &key).unwrap();
+    world.join_by_key("b", &key).unwrap();
     assert_eq!(world.sizes(), [2]);
 }
 
 #[test]
 fn the_creator_of_the_key_founds_after_a_lost_response_and_a_crash() {
-    let (world, key) = (World::of(&["a", "b"]), Key { loses_responses: true, ..Key::default() });
-    assert_eq!(world.enter("a", &key).unwrap_err().to_string(), "lost");
+    let (world, key) = (World::of(&["a", "b"]), FakeRegister { loses_responses: true, ..FakeRegister::default() });
+    assert_eq!(world.join_by_key("a", &key).unwrap_err().to_string(), "lost");
     world.restart("a", false);
-    assert!(world.enter("b", &key).unwrap_err().to_string().contains("gone for good"));
+    assert!(world.join_by_key("b", &key).unwrap_err().to_string().contains("gone for good"));
     world.restart("a", true);
-    world.enter("a", &key).unwrap();
-    world.enter("b", &key).unwrap();
+    world.join_by_key("a", &key).unwrap();
+    world.join_by_key("b", &key).unwrap();
     assert_eq!(world.sizes(), [2]);
 }
 
 #[test]
 fn a_deleted_key_returns_before_a_new_node_founds() {
-    let (world, key) = (World::of(&["a", "b"]), Key::default());
-    world.enter("a", &key).unwrap();
+    let (world, key) = (World::of(&["a", "b"]), FakeRegister::default());
+    world.join_by_key("a", &key).unwrap();
     *lock(&key.content) = None;
-    let first = world.joining("b", &settings(&[], 0), |one| one.enter(&key, &mut Vacancy(None)));
+    let first = world.joining("b", &settings(&[], 0), |one| one.join_by_key(&key, &mut KeyCreationDelay(None)));
     assert!(first.unwrap_err().to_string().contains("does not exist"));
-    world.tend("a", &key).unwrap();
-    world.enter("b", &key).unwrap();
+    world.refresh_key("a", &key).unwrap();
+    world.join_by_key("b", &key).unwrap();
     assert_eq!(world.sizes(), [2]);
 }
 
 #[test]
 fn nobody_takes_over_the_key_of_another_cluster() {
-    let (world, key) = (World::of(&["a", "b"]), Key::default());
-    world.enter("a", &key).unwrap();
+    let (world, key) = (World::of(&["a", "b"]), FakeRegister::default());
+    world.join_by_key("a", &key).unwrap();
     let before = key.read();
     world.start("a");
-    assert!(world.enter("a", &key).is_err(), "the same id and address, but a new disk");
+    assert!(world.join_by_key("a", &key).is_err(), "the same id and address, but a new disk");
     world.joined("a", &settings(&[], 1)).unwrap();
-    assert!(world.tend("a", &key).unwrap_err().to_string().contains("another cluster"));
-    assert!(world.enter("b", &key).unwrap_err().to_string().contains("another cluster"));
+    assert!(world.refresh_key("a", &key).unwrap_err().to_string().contains("another cluster"));
+    assert!(world.join_by_key("b", &key).unwrap_err().to_string().contains("another cluster"));
     assert_eq!(key.read(), before);
     *lock(&key.content) = Some((1, b"[]".to_vec()));
-    assert!(world.enter("b", &key).unwrap_err().to_string().contains("describes no node"));
+    assert!(world.join_by_key("b", &key).unwrap_err().to_string().contains("describes no node"));
 }
 
 #[test]
 fn a_node_that_was_admitted_creates_no_key() {
-    let (world, key) = (World::of(&["a"]), Key::default());
+    let (world, key) = (World::of(&["a"]), FakeRegister::default());
     let at = world.at("a");
-    at.1.doorstep.adopt("elsewhere", &at).unwrap();
-    assert_eq!(world.enter("a", &key).unwrap_err().to_string(), "the key does not exist");
+    at.1.join_state.bind("elsewhere", &at).unwrap();
+    assert_eq!(world.join_by_key("a", &key).unwrap_err().to_string(), "the key does not exist");
 }
 
 #[test]
 fn founders_are_a_majority_of_the_list_and_bind_all_who_answer() {
     let world = World::of(&["a", "b", "c"]);
     for listed in ["", "a b c x y z"] {
-        assert!(matches!(world.open_round("a", 1, listed), Round::Waits(_)), "{listed}");
+        assert!(matches!(world.discovery_round("a", 1, listed), RoundOutcome::Waits(_)), "{listed}");
     }
-    assert_eq!(world.open_round("a", 1, "a b c x y [::a] [::b] [::c]"), Round::Done);
+    assert_eq!(world.discovery_round("a", 1, "a b c x y [::a] [::b] [::c]"), RoundOutcome::Done);
     assert_eq!(world.sizes(), [3]);
 }
 
 #[test]
 fn lists_that_share_one_node_give_one_cluster() {
     let world = World::of(&["a", "b", "c", "d", "e"]);
-    assert_eq!(world.open_round("a", 2, "a b e"), Round::Done);
-    assert_eq!(world.open_round("c", 2, "c d e"), Round::Join(vec!["e:2".to_owned()]));
+    assert_eq!(world.discovery_round("a", 2, "a b e"), RoundOutcome::Done);
+    assert_eq!(world.discovery_round("c", 2, "c d e"), RoundOutcome::Join(vec!["e:2".to_owned()]));
 }
 
 #[test]
 fn a_new_node_does_not_choose_between_two_clusters() {
     let (world, alone) = (World::of(&["a", "b", "c"]), settings(&[], 1));
     world.joined("a", &alone).and(world.joined("b", &alone)).unwrap();
-    assert_eq!(world.open_round("c", 1, "a b c"), Round::Waits(Setback::SeveralClusters));
+    assert_eq!(world.discovery_round("c", 1, "a b c"), RoundOutcome::Waits(JoinError::SeveralClusters));
     let at = world.at("c");
-    at.1.doorstep.adopt(&at.1.doorstep.own().incarnation, &at).unwrap();
+    at.1.join_state.bind(&at.1.join_state.own().incarnation, &at).unwrap();
     assert_eq!(
-        world.open_round("c", 1, "a b c"),
-        Round::Waits(Setback::SeveralClusters),
+        world.discovery_round("c", 1, "a b c"),
+        RoundOutcome::Waits(JoinError::SeveralClusters),
         "nor a founder"
     );
     let both = ["a:2", "b:2"].map(str::to_owned);
     assert_eq!(
         world.joining("c", &alone, |one| one.join_among(&both, None)),
-        Err(Setback::SeveralClusters)
+        Err(JoinError::SeveralClusters)
     );
 }

@@ -2,10 +2,10 @@
 //! nodes of a cluster stands in for the log.
 
 mod discovered;
-mod doors;
-mod loners;
-mod mishaps;
-mod setbacks;
+mod hosts;
+mod single_nodes;
+mod clones_and_moves;
+mod retries;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -14,15 +14,15 @@ use std::time::Duration;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::absence::Absence;
-use super::calls::{self, Door, Doorstep};
-use super::error::{Fatal, LeaveError, Setback};
-use super::founding::{self, Round};
-use super::info::{Info, Last};
-use super::{Caller, Joining, Watch};
-use crate::node::belonging::record::Stake;
-use crate::node::cluster::changes::{self, Change, ChangeRequest, Refused};
-use crate::node::cluster::identity::IdentityFile;
+use super::leave::LeaveMarker;
+use super::calls::{self, JoinHost, JoinState};
+use super::error::{FatalJoinError, LeaveError, JoinError};
+use super::bootstrap::{self, RoundOutcome};
+use super::info::{NodeInfo, LastEntry};
+use super::{PeerCaller, Joiner, MembershipWatch};
+use crate::node::identity::facts::LocalData;
+use crate::node::cluster::changes::{self, NextChange, ChangeRequest, ChangeRefused};
+use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::{Member, Membership};
 use crate::node::requests::MemberError;
 use crate::node::settings::ClusterSettings;
@@ -31,8 +31,8 @@ use crate::raft::Index;
 use crate::transport::CallError;
 
 /// A node, running or not.
-struct Fake {
-    doorstep: Doorstep,
+struct FakeNode {
+    join_state: JoinState,
     directory: TempDir,
     is_up: bool,
 }
@@ -40,7 +40,7 @@ struct Fake {
 /// All nodes, and the clusters that were founded.
 #[derive(Default)]
 struct World {
-    nodes: Mutex<Vec<Arc<Fake>>>,
+    nodes: Mutex<Vec<Arc<FakeNode>>>,
     clusters: Mutex<Vec<Membership>>,
     /// The cluster that each incarnation was first bound to.
     bound: Mutex<BTreeMap<String, String>>,
@@ -56,7 +56,7 @@ struct World {
 }
 
 /// One node's view of the world.
-struct At<'a>(&'a World, Arc<Fake>);
+struct FakeHost<'a>(&'a World, Arc<FakeNode>);
 
 fn member(id: &str, identity: &IdentityFile) -> Member {
     Member {
@@ -83,34 +83,34 @@ impl World {
     fn start(&self, id: &str) {
         let directory = tempfile::tempdir().unwrap();
         let identity = IdentityFile::create(directory.path(), id.to_owned(), None).unwrap();
-        let doorstep = Doorstep::new(member(id, &identity), identity);
-        self.put(Fake { doorstep, directory, is_up: true });
+        let join_state = JoinState::new(member(id, &identity), identity);
+        self.put(FakeNode { join_state, directory, is_up: true });
     }
 
     /// Reloads a node from its directory, as running or down.
     fn restart(&self, id: &str, is_up: bool) {
         let old = self.take(id);
         let identity = IdentityFile::read(old.directory.path()).unwrap().unwrap();
-        let doorstep = Doorstep::new(old.doorstep.own().clone(), identity);
+        let join_state = JoinState::new(old.join_state.own().clone(), identity);
         let directory = Arc::into_inner(old).expect("nobody calls it").directory;
-        self.put(Fake { doorstep, directory, is_up });
+        self.put(FakeNode { join_state, directory, is_up });
     }
 
-    fn put(&self, fake: Fake) {
+    fn put(&self, fake: FakeNode) {
         let mut nodes = lock(&self.nodes);
-        nodes.retain(|node| node.doorstep.own().id != fake.doorstep.own().id);
+        nodes.retain(|node| node.join_state.own().id != fake.join_state.own().id);
         nodes.push(Arc::new(fake));
     }
 
-    fn take(&self, id: &str) -> Arc<Fake> {
+    fn take(&self, id: &str) -> Arc<FakeNode> {
         let mut nodes = lock(&self.nodes);
-        let at = nodes.iter().position(|node| node.doorstep.own().id == id).unwrap();
+        let at = nodes.iter().position(|node| node.join_state.own().id == id).unwrap();
         nodes.remove(at)
     }
 
-    fn at(&self, id: &str) -> At<'_> {
+    fn at(&self, id: &str) -> FakeHost<'_> {
         let nodes = lock(&self.nodes);
-        At(self, Arc::clone(nodes.iter().find(|node| node.doorstep.own().id == id).unwrap()))
+        FakeHost(self, Arc::clone(nodes.iter().find(|node| node.join_state.own().id == id).unwrap()))
     }
 
     fn draw(&self, below: u64) -> usize {
@@ -120,7 +120,7 @@ impl World {
     }
 
     /// Applies a random event to another node during a round of `id`.
-    fn meddle(&self, id: &str) {
+    fn inject_event(&self, id: &str) {
         let other = ["a", "b", "c", "d"][self.draw(4)];
         let is_idle = Arc::strong_count(&self.at(other).1) == 2;
         match self.draw(16) {
@@ -134,19 +134,19 @@ impl World {
         }
     }
 
-    fn round(&self, id: &str, expected: usize) -> Round {
+    fn round(&self, id: &str, expected: usize) -> RoundOutcome {
         let at = self.at(id);
         let addresses = ["a:2", "b:2", "c:2", "d:2"].map(str::to_owned);
-        founding::round(
+        bootstrap::round(
             expected,
             &addresses,
-            founding::Founding { doorstep: &at.1.doorstep, door: &at, caller: &at },
+            bootstrap::BootstrapNode { join_state: &at.1.join_state, host: &at, caller: &at },
         )
     }
 
-    fn joined(&self, id: &str, settings: &ClusterSettings) -> Result<(), Fatal> {
+    fn joined(&self, id: &str, settings: &ClusterSettings) -> Result<(), FatalJoinError> {
         self.joining(id, settings, |one| {
-            one.arrive().map(|()| one.check_record(&mut Watch::default()))
+            one.join_or_bootstrap().map(|()| one.check_record(&mut MembershipWatch::default()))
         })
     }
 
@@ -154,13 +154,13 @@ impl World {
         &self,
         id: &str,
         settings: &ClusterSettings,
-        act: impl FnOnce(&Joining<'_>) -> T,
+        act: impl FnOnce(&Joiner<'_>) -> T,
     ) -> T {
         let at = self.at(id);
         let (_running, stop) = crossbeam_channel::bounded(0);
-        let (doorstep, door, caller) = (&at.1.doorstep, &at, &at);
-        let absence = &Absence::read(at.1.directory.path());
-        act(&Joining { absence, settings, doorstep, door, caller, stop: &stop })
+        let (join_state, host, caller) = (&at.1.join_state, &at, &at);
+        let leave_marker = &LeaveMarker::read(at.1.directory.path());
+        act(&Joiner { leave_marker, settings, join_state, host, caller, stop: &stop })
     }
 
     /// Whether a majority of the cluster's voters exist and are bound to it.
@@ -168,8 +168,8 @@ impl World {
         let nodes = lock(&self.nodes);
         let is_bound = |member: &&Member| {
             nodes.iter().any(|node| {
-                node.doorstep.own().incarnation == member.incarnation
-                    && node.doorstep.cluster().as_ref() == Some(&cluster.cluster)
+                node.join_state.own().incarnation == member.incarnation
+                    && node.join_state.cluster().as_ref() == Some(&cluster.cluster)
             })
         };
         let voters = cluster.members.values().filter(|member| member.is_voter);
@@ -178,13 +178,13 @@ impl World {
 }
 
 /// An `io::Error` has no equality, so the sentences are compared.
-impl PartialEq for Setback {
+impl PartialEq for JoinError {
     fn eq(&self, other: &Self) -> bool {
         self.to_string() == other.to_string()
     }
 }
 
-fn refused(text: &str) -> Setback {
+fn refused(text: &str) -> JoinError {
     CallError::Refused { status: 400, text: text.to_owned() }.into()
 }
 
@@ -209,13 +209,13 @@ fn settings(join: &[&str], bootstrap_expect: usize) -> ClusterSettings {
 #[test]
 fn as_many_as_expected_make_one_cluster_and_the_next_one_joins_it() {
     let world = World::of(&["c", "b"]);
-    assert_eq!(world.round("c", 3), Round::Waits(Setback::TooFew { found: 2, expected: 3 }));
+    assert_eq!(world.round("c", 3), RoundOutcome::Waits(JoinError::TooFew { found: 2, expected: 3 }));
     world.start("a");
-    assert_eq!(world.round("c", 3), Round::Waits(Setback::OtherFounder("a".to_owned())));
-    assert_eq!(world.round("a", 3), Round::Done);
+    assert_eq!(world.round("c", 3), RoundOutcome::Waits(JoinError::OtherFounder("a".to_owned())));
+    assert_eq!(world.round("a", 3), RoundOutcome::Done);
     let cluster = lock(&world.clusters)[0].clone();
     assert_eq!((cluster.voters(), world.is_live(&cluster)), (3, true));
-    assert_eq!(world.round("b", 3), Round::Done, "it has heard of it");
+    assert_eq!(world.round("b", 3), RoundOutcome::Done, "it has heard of it");
     world.start("d");
     world.joined("d", &settings(&["c:2"], 3)).expect("sent on to the leader");
     let members = world.at("d").membership().members;
@@ -228,9 +228,9 @@ fn a_founder_goes_on_where_a_crash_or_a_lost_disk_left_it() {
     // b gets bound, but c goes down first, so no cluster is founded.
     let at = world.at("b");
     let question = serde_json::json!({
-        "member": world.at("a").1.doorstep.own(),
-        "cluster": world.at("a").1.doorstep.own().incarnation,
-        "to": at.1.doorstep.own().incarnation,
+        "member": world.at("a").1.join_state.own(),
+        "cluster": world.at("a").1.join_state.own().incarnation,
+        "to": at.1.join_state.own().incarnation,
     });
     assert!(world.at("a").call("b:2", "claim", &question).is_ok(), "bound");
     let refused = world.at("a").call("c:2", "claim", &question).unwrap_err().to_string();
@@ -238,16 +238,16 @@ fn a_founder_goes_on_where_a_crash_or_a_lost_disk_left_it() {
     drop(at);
     world.restart("a", true);
     world.restart("c", false);
-    assert_eq!(world.round("a", 3), Round::Waits(Setback::TooFew { found: 2, expected: 3 }));
+    assert_eq!(world.round("a", 3), RoundOutcome::Waits(JoinError::TooFew { found: 2, expected: 3 }));
     world.start("c");
-    assert_eq!(world.round("a", 3), Round::Done);
+    assert_eq!(world.round("a", 3), RoundOutcome::Done);
     assert_eq!(lock(&world.clusters).len(), 1);
     // Now b is bound for good.
     world.start("aa");
     let other = serde_json::json!({
-        "member": world.at("aa").1.doorstep.own(),
+        "member": world.at("aa").1.join_state.own(),
         "cluster": "other",
-        "to": world.at("b").1.doorstep.own().incarnation,
+        "to": world.at("b").1.join_state.own().incarnation,
     });
     assert!(world.at("aa").call("b:2", "claim", &other).is_err(), "no second cluster");
 }
@@ -256,7 +256,7 @@ fn a_founder_goes_on_where_a_crash_or_a_lost_disk_left_it() {
 fn whoever_has_members_is_joined_and_none_is_founded() {
     let world = World::of(&["a", "b", "c"]);
     world.joined("c", &settings(&[], 1)).expect("alone");
-    assert_eq!(world.round("a", 2), Round::Join(vec!["c:2".to_owned()]), "though b would do");
+    assert_eq!(world.round("a", 2), RoundOutcome::Join(vec!["c:2".to_owned()]), "though b would do");
     for id in ["a", "b"] {
         world.joined(id, &settings(&["a:2", "b:2", "c:2"], 3)).expect(id);
     }
@@ -277,14 +277,14 @@ fn who_finds_nobody_gives_up_and_says_so() {
     }
     let late = world.joined("a", &settings(&["b:2"], 3)).unwrap_err().to_string();
     assert!(late.contains("bootstrap") && late.contains("2 of 3 nodes are here"), "{late}");
-    let own = world.at("b").1.doorstep.own().clone();
-    let twin = Member { id: own.id, ..world.at("a").1.doorstep.own().clone() };
+    let own = world.at("b").1.join_state.own().clone();
+    let same_id = Member { id: own.id, ..world.at("a").1.join_state.own().clone() };
     let world = World::of(&["b"]);
     let directory = tempfile::tempdir().unwrap();
     let identity = IdentityFile::create(directory.path(), "a".to_owned(), None).unwrap();
-    let doorstep = Doorstep::new(twin, identity);
-    lock(&world.nodes).push(Arc::new(Fake { doorstep, directory, is_up: true }));
-    let Round::Waits(why) = world.round("b", 2) else { panic!("two of one name") };
+    let join_state = JoinState::new(same_id, identity);
+    lock(&world.nodes).push(Arc::new(FakeNode { join_state, directory, is_up: true }));
+    let RoundOutcome::Waits(why) = world.round("b", 2) else { panic!("two of one name") };
     assert!(why.to_string().contains("two nodes are called b"), "{why}");
 }
 
@@ -297,16 +297,16 @@ fn members_learn_of_new_addresses_and_of_nothing_else() {
     world.joined("b", &settings(&["a:2"], 0)).expect("again");
     assert_eq!(world.at("a").membership(), before);
     let old = world.take("b");
-    let moved = Member { http_address: "new:1".to_owned(), ..old.doorstep.own().clone() };
+    let moved = Member { http_address: "new:1".to_owned(), ..old.join_state.own().clone() };
     let identity = IdentityFile::read(old.directory.path()).unwrap().unwrap();
     let directory = Arc::into_inner(old).unwrap().directory;
-    world.put(Fake { doorstep: Doorstep::new(moved, identity), directory, is_up: true });
+    world.put(FakeNode { join_state: JoinState::new(moved, identity), directory, is_up: true });
     world.joined("b", &settings(&[], 0)).expect("it knows the members");
     assert_eq!(world.at("a").membership().members["b"].http_address, "new:1");
     let at = world.at("b");
-    let info = Info::from_json(&at.call("b:2", "info", &Value::Null).unwrap()).unwrap();
+    let info = NodeInfo::from_json(&at.call("b:2", "info", &Value::Null).unwrap()).unwrap();
     assert_eq!((info.members, info.leader.as_deref()), (2, Some("a:2")));
-    assert_eq!(info.member, *at.1.doorstep.own());
+    assert_eq!(info.member, *at.1.join_state.own());
     assert!(at.call("a:2", "nonsense", &Value::Null).is_err());
     assert!(at.call("a:2", "join", &Value::Null).is_err(), "nobody");
 }
@@ -315,7 +315,7 @@ fn members_learn_of_new_addresses_and_of_nothing_else() {
 fn a_removed_node_returns_only_if_it_left_and_its_id_is_free() {
     let world = World::of(&["a", "b"]);
     world.joined("a", &settings(&[], 1)).unwrap();
-    let mut question = world.at("b").1.doorstep.introduction();
+    let mut question = world.at("b").1.join_state.introduction();
     let ask = |question: &Value| world.at("b").call("a:2", "join", question);
     question["known"] = true.into();
     assert!(ask(&question).unwrap_err().to_string().contains("was removed"));
@@ -331,14 +331,14 @@ fn a_removed_node_returns_only_if_it_left_and_its_id_is_free() {
 #[test]
 fn one_founder_too_many_joins_the_cluster_of_the_other() {
     let world = World::of(&["b", "c", "d"]);
-    assert_eq!(world.round("c", 4), Round::Waits(Setback::TooFew { found: 3, expected: 4 }));
+    assert_eq!(world.round("c", 4), RoundOutcome::Waits(JoinError::TooFew { found: 3, expected: 4 }));
     world.start("a");
-    let own = world.at("a").1.doorstep.own().incarnation.clone();
+    let own = world.at("a").1.join_state.own().incarnation.clone();
     let at = world.at("a");
-    at.1.doorstep.adopt(&own, &at).unwrap();
+    at.1.join_state.bind(&own, &at).unwrap();
     drop(at);
     world.restart("a", false);
-    assert_eq!(world.round("b", 3), Round::Done);
+    assert_eq!(world.round("b", 3), RoundOutcome::Done);
     world.restart("a", true);
     world.joined("a", &settings(&["b:2"], 3)).unwrap();
     assert_eq!(world.at("a").membership().members.len(), 4, "it is one of them");
@@ -346,7 +346,7 @@ fn one_founder_too_many_joins_the_cluster_of_the_other() {
     // The same holds for a founder that is restarted with only `-join`.
     world.start("e");
     let at = world.at("e");
-    at.1.doorstep.adopt(&at.1.doorstep.own().incarnation.clone(), &at).unwrap();
+    at.1.join_state.bind(&at.1.join_state.own().incarnation.clone(), &at).unwrap();
     world.joined("e", &settings(&["b:2"], 0)).unwrap();
 }
 
@@ -383,7 +383,7 @@ fn two_clusters_never_live_at_once() {
 #[test]
 fn info_has_the_bytes_of_the_releases() {
     let member = r#""member":{"http":"a:1","id":"1","incarnation":"i","raft":"a:2","voter":true}"#;
-    let read = |text: &str| Info::from_json(&serde_json::from_str(text).unwrap()).unwrap();
+    let read = |text: &str| NodeInfo::from_json(&serde_json::from_str(text).unwrap()).unwrap();
     for start in ["", r#""cluster":"c","leader":"a:2","#] {
         let text = format!(r#"{{{start}{member},"members":1,"since":0,"time":5,"version":"v"}}"#);
         assert_eq!(serde_json::json!(read(&text)).to_string(), text);

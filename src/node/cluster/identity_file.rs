@@ -1,0 +1,321 @@
+//! The `identity` file of a data directory: one JSON object and its checksum.
+//!
+//! ```text
+//! {"version":1,"id":"1","incarnation":"9a3e...","cluster":"5f0c...","forced":{...}}
+//! crc32c 0badc0de
+//! ```
+//!
+//! * `id` is the node id that users see. It never changes.
+//! * `incarnation` is chosen at random when the directory is created. Votes are tied to it.
+//! * `cluster` is set when the node joins one. It never changes, so a node cannot vote in two
+//!   clusters. It is cleared only if the cluster was never founded (see `bootstrap`).
+//! * `seen` is the address at which a new node has found a cluster. It then founds no other.
+//! * `recalled` is the address of a cluster that this node is to rejoin (see `identity`).
+//! * `restored` is the entry that has loaded the backup of `-auto-restore`.
+//! * `forced` is the membership from a manual recovery (see `peers_file`).
+//!
+//! The file is written before the node votes or acknowledges an entry, and is replaced atomically.
+//! `identity.copy` has the same bytes. It is written first, so it is never the older one.
+//! They must not be copied to another directory, because two nodes would then vote as one.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::membership::{Membership, read_incarnation};
+use crate::os;
+use crate::raft::{Index, NodeId};
+use crate::storage::durable;
+
+const NAME: &str = "identity";
+
+/// The file that stands in if the first is damaged or missing.
+pub(in crate::node) const COPY: &str = "identity.copy";
+
+/// Version of the file format.
+const VERSION: u64 = 1;
+
+const OTHER_VERSION: &str = "another version has written it";
+
+/// File size limit. A membership of a thousand nodes needs a tenth of it.
+const BYTES_MAX: u64 = 4 << 20;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::node) struct IdentityFile {
+    #[serde(skip)]
+    path: PathBuf,
+    pub(in crate::node) id: String,
+    #[serde(deserialize_with = "read_incarnation")]
+    pub(in crate::node) incarnation: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cluster: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    forced: Option<Membership>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    seen: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    recalled: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    restored: Option<Index>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(in crate::node) enum IdentityError {
+    /// Reading or writing the file failed.
+    #[error("{0}")]
+    Files(io::Error),
+    /// The file is corrupt, for the given reason.
+    #[error(
+        "{0} is damaged: {1}. In a cluster, run quorlited forget on the data directory and let the \
+         node join again with -join. For a single node, save its data with quorlited rescue, run \
+         quorlited forget, start the node, and restore the saved file"
+    )]
+    Damaged(PathBuf, &'static str),
+    /// The directory belongs to another cluster.
+    #[error(
+        "this node belongs to cluster {own}, and cannot join cluster {other}: `quorlited forget \
+         DIR` moves its data aside and frees it"
+    )]
+    OtherCluster { own: String, other: String },
+}
+
+impl IdentityFile {
+    /// Reads the file or else its copy, and renews the one that is bad. A copy without the file and
+    /// without a log is what an older release's `forget` leaves behind.
+    pub(in crate::node) fn open(
+        directory: &Path,
+        has_log: bool,
+    ) -> Result<Option<Self>, IdentityError> {
+        let (path, copy) =
+            (directory.join(NAME), Self::read_at(directory.join(COPY)).ok().flatten());
+        let copy = copy.map(|copy| Self { path: path.clone(), ..copy });
+        let (identity, bad) = match Self::read(directory) {
+            Ok(Some(read)) if copy.as_ref() == Some(&read) => return Ok(Some(read)),
+            Ok(Some(read)) => (read, directory.join(COPY)),
+            Ok(None) if !has_log => return Ok(None),
+            Err(error @ IdentityError::Damaged(_, OTHER_VERSION)) => return Err(error),
+            unusable @ (Ok(None) | Err(_)) => {
+                let Some(copy) = copy else { return unusable };
+                let file = path.display();
+                log::warn!("{file} is damaged or missing, and is restored from its copy");
+                (copy, path)
+            }
+        };
+        if let Err(error) = durable::replace(&bad, identity.text().as_bytes()) {
+            log::warn!("the identity is stored only once until the next start: {error}");
+        }
+        Ok(Some(identity))
+    }
+
+    /// Reads the file, or returns `None` if it does not exist.
+    pub(in crate::node) fn read(directory: &Path) -> Result<Option<Self>, IdentityError> {
+        Self::read_at(directory.join(NAME))
+    }
+
+    fn read_at(path: PathBuf) -> Result<Option<Self>, IdentityError> {
+        if std::fs::metadata(&path).is_ok_and(|found| found.len() > BYTES_MAX) {
+            return Err(IdentityError::Damaged(path, "it is too long"));
+        }
+        let Some(bytes) = durable::read(&path).map_err(IdentityError::Files)? else {
+            return Ok(None);
+        };
+        parse(&path, &bytes).map(Some).map_err(|why| IdentityError::Damaged(path, why))
+    }
+
+    /// Creates the file. The incarnation is random unless an older release's entries dictate one.
+    pub(in crate::node) fn create(
+        directory: &Path,
+        id: String,
+        incarnation: Option<String>,
+    ) -> Result<Self, IdentityError> {
+        let incarnation = incarnation.unwrap_or_else(os::random_name);
+        let path = directory.join(NAME);
+        let (cluster, forced, seen, recalled, restored) = Default::default();
+        let identity = Self { path, id, incarnation, cluster, forced, seen, recalled, restored };
+        identity.write()?;
+        Ok(identity)
+    }
+
+    /// Returns the id that the Raft core uses.
+    pub(in crate::node) fn node_id(&self) -> NodeId {
+        format!("{}/{}", self.id, self.incarnation)
+    }
+
+    pub(in crate::node) fn cluster(&self) -> Option<&str> {
+        self.cluster.as_deref()
+    }
+
+    /// Binds this node to a cluster, durably and permanently.
+    pub(in crate::node) fn bind(&mut self, cluster: &str) -> Result<(), IdentityError> {
+        let other = cluster.to_owned();
+        match self.cluster.clone() {
+            Some(own) if own == other => Ok(()),
+            Some(own) => Err(IdentityError::OtherCluster { own, other }),
+            None => self.store(Self { cluster: Some(other), recalled: None, ..self.clone() }),
+        }
+    }
+
+    /// Durably clears the cluster. Allowed only if the log is empty and the founder has given
+    /// up.
+    pub(in crate::node) fn unbind(&mut self) -> Result<(), IdentityError> {
+        self.store(Self { cluster: None, ..self.clone() })
+    }
+
+    /// Returns the address at which this node first found a cluster.
+    pub(in crate::node) fn seen(&self) -> Option<&str> {
+        self.seen.as_deref()
+    }
+
+    /// Durably records that a cluster exists.
+    pub(in crate::node) fn note_seen(&mut self, address: &str) -> Result<(), IdentityError> {
+        if self.seen.is_none() {
+            self.store(Self { seen: Some(address.to_owned()), ..self.clone() })?;
+        }
+        Ok(())
+    }
+
+    /// Returns the address of the cluster that this node is to rejoin.
+    pub(in crate::node) fn recalled(&self) -> Option<&str> {
+        self.recalled.as_deref()
+    }
+
+    /// Durably records that this node is to rejoin the cluster at `address`.
+    pub(in crate::node) fn recall(&mut self, address: &str) -> Result<(), IdentityError> {
+        self.store(Self { recalled: Some(address.to_owned()), ..self.clone() })
+    }
+
+    /// Returns the membership from a manual recovery, if there was one.
+    pub(in crate::node) fn forced(&self) -> Option<&Membership> {
+        self.forced.as_ref()
+    }
+
+    /// Durably records the membership from a manual recovery.
+    pub(in crate::node) fn force(&mut self, membership: Membership) -> Result<(), IdentityError> {
+        self.store(Self { forced: Some(membership), ..self.clone() })
+    }
+
+    pub(in crate::node) fn restored(&self) -> Option<Index> {
+        self.restored
+    }
+
+    pub(in crate::node) fn note_restored(&mut self, index: Index) -> Result<(), IdentityError> {
+        self.store(Self { restored: Some(index), ..self.clone() })
+    }
+
+    /// Takes the `new` state once it is durable.
+    fn store(&mut self, new: Self) -> Result<(), IdentityError> {
+        new.write()?;
+        *self = new;
+        Ok(())
+    }
+
+    fn write(&self) -> Result<(), IdentityError> {
+        let write = |path: &Path| durable::replace(path, self.text().as_bytes());
+        write(&self.path.with_file_name(COPY))
+            .and_then(|()| write(&self.path))
+            .map_err(IdentityError::Files)
+    }
+
+    /// Returns the file's content.
+    pub(in crate::node) fn text(&self) -> String {
+        let mut value = json!(self);
+        value["version"] = json!(VERSION);
+        let line = value.to_string();
+        format!("{line}\n{}", sum_of(&line))
+    }
+}
+
+pub(in crate::node) fn parse(path: &Path, bytes: &[u8]) -> Result<IdentityFile, &'static str> {
+    let text = std::str::from_utf8(bytes).map_err(|_| "it is not text")?;
+    let (line, sum) = text.split_once('\n').ok_or("it is cut short")?;
+    if sum != sum_of(line) {
+        return Err("its checksum is wrong");
+    }
+    let value: Value = serde_json::from_str(line).map_err(|_| "it is not JSON")?;
+    if value["version"].as_u64() != Some(VERSION) {
+        return Err(OTHER_VERSION);
+    }
+    let read = IdentityFile::deserialize(value).map_err(|_| "a field cannot be read")?;
+    if read.id.is_empty() {
+        return Err("it names no node");
+    }
+    Ok(IdentityFile { path: path.to_owned(), ..read })
+}
+
+/// Returns the checksum line.
+pub(in crate::node) fn sum_of(line: &str) -> String {
+    format!("crc32c {:08x}\n", crc32c::crc32c(line.as_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_identity_is_kept_and_its_cluster_never_changes() {
+        let folder = tempfile::tempdir().unwrap();
+        assert!(IdentityFile::read(folder.path()).unwrap().is_none(), "an empty directory");
+        let mut identity = IdentityFile::create(folder.path(), "a/b".to_owned(), None).unwrap();
+        let second = tempfile::tempdir().unwrap();
+        let other = IdentityFile::create(second.path(), "c".to_owned(), None).unwrap();
+        assert_ne!(identity.incarnation, other.incarnation, "drawn anew");
+        identity.bind("red").unwrap();
+        identity.bind("red").unwrap();
+        let refused = identity.bind("blue").unwrap_err().to_string();
+        assert!(refused.contains("belongs to cluster red"), "{refused}");
+        let forced = Membership { cluster: "red".to_owned(), since: 9, ..Membership::default() };
+        identity.force(forced).unwrap();
+        let read = IdentityFile::read(folder.path()).unwrap();
+        assert_eq!(read.as_ref(), Some(&identity));
+        assert_eq!(read.unwrap().cluster(), Some("red"));
+    }
+
+    #[test]
+    fn a_damaged_identity_is_never_taken_nor_replaced() {
+        let folder = tempfile::tempdir().unwrap();
+        IdentityFile::create(folder.path(), "a".to_owned(), None).unwrap();
+        let path = folder.path().join(NAME);
+        let text = std::fs::read(&path).unwrap();
+        let refused = |bytes: &[u8], what: &str| {
+            std::fs::write(&path, bytes).unwrap();
+            let error = IdentityFile::read(folder.path()).unwrap_err();
+            assert!(matches!(error, IdentityError::Damaged(..)), "{what}: {error}");
+        };
+        for at in 0..text.len() {
+            let mut flipped = text.clone();
+            flipped[at] ^= 4;
+            refused(&flipped, &format!("byte {at} flipped"));
+            refused(&text[..at], &format!("cut at {at}"));
+        }
+        for line in ["{", "{\"version\":2}", r#"{"version":1,"id":"","incarnation":"x"}"#] {
+            refused(format!("{line}\n{}", sum_of(line)).as_bytes(), line);
+        }
+    }
+
+    #[test]
+    fn each_file_stands_in_for_the_other_and_renews_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut identity = IdentityFile::create(folder.path(), "a".to_owned(), None).unwrap();
+        identity.bind("red").unwrap();
+        for name in [NAME, COPY, NAME] {
+            std::fs::write(folder.path().join(name), [0; 512]).unwrap();
+            assert_eq!(IdentityFile::open(folder.path(), true).unwrap().as_ref(), Some(&identity));
+        }
+        std::fs::remove_file(folder.path().join(NAME)).unwrap();
+        assert_eq!(IdentityFile::open(folder.path(), false).unwrap(), None, "a leftover");
+    }
+
+    #[test]
+    fn the_bytes_are_those_of_the_releases() {
+        for line in [
+            r#"{"id":"1","incarnation":"","version":1}"#,
+            r#"{"cluster":"c","id":"1","incarnation":"i","version":1}"#,
+            r#"{"cluster":"c","forced":{"cluster":"c","members":[{"http":"a:1","id":"1","incarnation":"i","pages":true,"raft":"a:2","voter":true}],"since":1048576},"id":"1","incarnation":"i","version":1}"#,
+        ] {
+            let text = format!("{line}\n{}", sum_of(line));
+            assert_eq!(parse(Path::new(NAME), text.as_bytes()).unwrap().text(), text);
+        }
+    }
+}

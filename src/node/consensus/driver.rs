@@ -1,0 +1,276 @@
+//! Runs the consensus state: its thread, its ticks and its lock. A turn is one hold of that lock.
+//!
+//! The writer proposes its entries directly. The writer and the network threads also handle their
+//! own events if the lock is free. Otherwise each small write would wake the consensus thread
+//! several times on every node.
+//!
+//! Events are dequeued only under the lock, so they are handled in the order they were sent.
+//!
+//! An idle node rests: a leader sends fewer heartbeats, and the thread sleeps through ticks. No
+//! tick is lost. Those that were slept through run before the next event or tick, so every timeout
+//! keeps its length. The thread wakes for each tick at which a timeout can end.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Instant;
+
+use crossbeam_channel::{Receiver, Select, Sender, TryRecvError};
+
+use super::Consensus;
+use crate::node::directory::DataDirectory;
+use crate::node::messages::{ConsensusEvent, WriterOrder, NodeChannels};
+use crate::node::proposals::Proposal;
+use crate::node::settings::{Settings, TICKS_PER_ELECTION, TICKS_PER_REST, TICKS_TO_MISS_REST};
+use crate::os;
+use crate::raft::{NodeId, Payload};
+use crate::transport::{Outbound, Own};
+
+/// Limit on events per turn. Larger batches for one write and sync would not pay off.
+const EVENTS_PER_TURN: usize = 1024;
+
+/// Ticks without work after which a node rests. A node with a request each second never does.
+const QUIET_TICKS: u32 = TICKS_PER_ELECTION;
+
+/// The consensus state, from [`ConsensusDriver::init`] until its thread has ended.
+#[derive(Clone, Default)]
+pub(in crate::node) struct ConsensusDriver(Arc<Mutex<Option<Consensus>>>);
+
+impl ConsensusDriver {
+    /// Builds the consensus state from the contents of the data directory.
+    pub(in crate::node) fn init(
+        &self,
+        directory: &mut DataDirectory,
+        settings: &Settings,
+        channels: &NodeChannels,
+        events: Receiver<ConsensusEvent>,
+        network: (Arc<Own>, Box<dyn Outbound>),
+    ) {
+        let consensus = Consensus::new(directory, settings, channels, events, network);
+        // Callers may ask for the members before the thread has started.
+        consensus.publish_state(false);
+        *os::lock(&self.0) = Some(consensus);
+    }
+
+    pub(in crate::node) fn sender(&self, queue: &Sender<ConsensusEvent>) -> EventSender {
+        EventSender { state: Arc::downgrade(&self.0), queue: queue.clone() }
+    }
+
+    /// Runs `work` under the lock, or returns `None` after shutdown. It must not wait for the
+    /// writer.
+    fn with_state<T>(&self, work: impl FnOnce(&mut Consensus) -> T) -> Option<T> {
+        os::lock(&self.0).as_mut().map(work)
+    }
+
+    /// Proposes an entry from the writer thread. After shutdown, callers see their channel close.
+    pub(in crate::node) fn propose(&self, proposal: Proposal) {
+        self.with_state(|consensus| {
+            // If this takes a stop event, the consensus thread notices in its next turn.
+            if consensus.take_events() {
+                consensus.step(ConsensusEvent::Propose(proposal));
+            }
+            consensus.process_ready();
+        });
+    }
+
+    /// The consensus thread: runs until told to stop.
+    pub(in crate::node) fn run(&self) {
+        let events = self.with_state(|consensus| {
+            consensus.members_changed();
+            consensus.state.is_running = true;
+            (consensus.events.clone(), consensus.transport.rest().alarm().clone())
+        });
+        let Some((events, alarm)) = events else { return };
+        let mut waiting = Select::new();
+        waiting.recv(&events);
+        waiting.recv(&alarm);
+        while let Some(Some(next_turn)) = self.with_state(Consensus::turn) {
+            // The next turn handles the event or the tick.
+            waiting.ready_timeout(next_turn.saturating_duration_since(os::now())).ok();
+        }
+        // Stop the links outside the lock, because that can be slow and may need the writer.
+        let consensus = os::lock(&self.0).take();
+        if let Some(mut consensus) = consensus {
+            consensus.links.stop();
+            consensus.order(WriterOrder::Stop);
+        }
+    }
+}
+
+/// Delivers events to the consensus state, on the caller's thread if possible.
+pub(in crate::node) struct EventSender {
+    /// Weak, because the state owns the links and the links own a sender.
+    state: Weak<Mutex<Option<Consensus>>>,
+    queue: Sender<ConsensusEvent>,
+}
+
+impl EventSender {
+    pub(in crate::node) fn send(&self, event: ConsensusEvent) {
+        self.deliver(event);
+    }
+
+    /// Returns false if the node is stopping.
+    pub(in crate::node) fn deliver(&self, event: ConsensusEvent) -> bool {
+        // An event must not overtake a queued one.
+        if let Some(state) = self.state.upgrade()
+            && let Ok(mut turn) = state.try_lock()
+            && let Some(consensus) = turn.as_mut()
+            && consensus.state.is_running
+            && !consensus.state.is_stopped
+            && self.queue.is_empty()
+        {
+            let work = AssertUnwindSafe(|| {
+                consensus.step(event);
+                consensus.process_ready();
+            });
+            // A connection's thread would survive a panic, and leave the state half changed.
+            catch_unwind(work).unwrap_or_else(|_| os::die("the consensus code panicked"));
+            return true;
+        }
+        self.queue.send(event).is_ok()
+    }
+}
+
+impl Consensus {
+    /// Handles due ticks and queued events. Returns the time of the next turn, or `None` to stop.
+    fn turn(&mut self) -> Option<Instant> {
+        self.run_due_ticks();
+        let goes_on = self.take_events();
+        self.process_ready();
+        goes_on.then(|| self.plan_sleep())
+    }
+
+    /// Handles queued events. Returns false once the node is stopping.
+    fn take_events(&mut self) -> bool {
+        for _ in 0..EVENTS_PER_TURN {
+            if self.state.is_stopped {
+                return false;
+            }
+            match self.events.try_recv() {
+                Ok(ConsensusEvent::Stop) | Err(TryRecvError::Disconnected) => self.state.is_stopped = true,
+                Ok(event) => self.step(event),
+                Err(TryRecvError::Empty) => return true,
+            }
+        }
+        true
+    }
+
+    /// Runs the ticks that are due.
+    fn run_due_ticks(&mut self) {
+        if self.transport.rest().alarm().try_recv().is_ok() {
+            self.run_slept_ticks();
+            self.stop_resting();
+        }
+        self.run_slept_ticks();
+        if self.state.ticks.next.is_none_or(|next| os::now() >= next) {
+            self.state.ticks.quiet = self.state.ticks.quiet.saturating_add(1);
+            self.core.set_rest_ticks(if self.may_rest() { TICKS_PER_REST } else { 0 });
+            self.on_tick();
+            self.state.ticks.next = Some(os::now() + self.tick);
+        }
+    }
+
+    /// Returns when the thread must take its next turn.
+    fn plan_sleep(&mut self) -> Instant {
+        let ticks = if !self.may_rest() {
+            1
+        } else if self.core.is_leader() {
+            self.core.ticks_to_heartbeat()
+        } else {
+            TICKS_TO_MISS_REST.saturating_sub(self.core.ticks_without_leader())
+        };
+        self.state.ticks.slept = ticks.saturating_sub(1);
+        self.state.ticks.next.unwrap_or_else(os::now) + self.tick * self.state.ticks.slept
+    }
+
+    /// Brings the time up to date for `event`, and ends the rest if the event brings work.
+    pub(super) fn wake_for(&mut self, event: &ConsensusEvent) {
+        self.run_slept_ticks();
+        if !self.is_routine(event) {
+            if self.state.ticks.slept > 0 {
+                self.transport.rest().sound_alarm();
+            }
+            self.stop_resting();
+        }
+    }
+
+    fn stop_resting(&mut self) {
+        (self.state.ticks.slept, self.state.ticks.quiet) = (0, 0);
+    }
+
+    /// Runs the ticks that the thread has slept through so far.
+    fn run_slept_ticks(&mut self) {
+        while self.state.ticks.slept > 0
+            && let Some(due) = self.state.ticks.next.filter(|due| os::now() >= *due)
+        {
+            self.state.ticks.slept -= 1;
+            self.state.ticks.next = Some(due + self.tick);
+            self.on_tick();
+        }
+    }
+
+    /// Whether an idle cluster has this event too, even with a member down.
+    fn is_routine(&self, event: &ConsensusEvent) -> bool {
+        if let ConsensusEvent::Message(arrival) = event {
+            let payload = &arrival.message.payload;
+            let is_reply = matches!(payload, Payload::HeartbeatReply { .. });
+            return arrival.message.term == self.core.term()
+                && (matches!(payload, Payload::Heartbeat { .. })
+                    || (is_reply && !self.transport.rest().take_objection()));
+        }
+        if let ConsensusEvent::Unreachable { from: id, .. } | ConsensusEvent::AppendEnded { to: id } = event {
+            return self.core.silent_ticks(id).is_some_and(|ticks| ticks >= TICKS_PER_ELECTION);
+        }
+        matches!(
+            event,
+            ConsensusEvent::Ping { .. }
+                | ConsensusEvent::Peers { .. }
+                | ConsensusEvent::Report { .. }
+                | ConsensusEvent::Reported { .. }
+        )
+    }
+
+    fn may_rest(&self) -> bool {
+        if self.state.ticks.quiet < QUIET_TICKS || self.core.commit() < self.core.last().index {
+            return false;
+        }
+        if !self.core.is_leader() {
+            return self.core.leader().is_some() && self.transport.rest().has_line();
+        }
+        // A leader must notice on the very tick that it has lost its majority.
+        let is_late = |id: &NodeId| {
+            let late = TICKS_TO_MISS_REST..TICKS_PER_ELECTION;
+            self.core.silent_ticks(id).is_some_and(|ticks| late.contains(&ticks))
+        };
+        !self.core.is_transferring() && !self.core.configuration().members().any(is_late)
+    }
+}
+
+/// The simulation takes the turns of the consensus thread itself.
+#[cfg(test)]
+mod simulated {
+    use super::{Consensus, ConsensusDriver};
+
+    impl ConsensusDriver {
+        pub(in crate::node) fn begin(&self) {
+            self.with_state(Consensus::members_changed);
+        }
+
+        pub(in crate::node) fn turn(&self, ticks: bool) {
+            self.with_state(|consensus| {
+                if ticks {
+                    consensus.on_tick();
+                }
+                consensus.take_events();
+                consensus.process_ready();
+            });
+        }
+
+        pub(in crate::node) fn last(&self) -> Option<crate::raft::Index> {
+            self.with_state(|consensus| consensus.core.last().index)
+        }
+
+        pub(in crate::node) fn own(&self) -> Option<crate::node::Member> {
+            self.with_state(|consensus| consensus.own.clone())
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Collects the status of the node, its database and its cluster, for `/status` and `/metrics`.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use super::{Handle, HandleInner};
+use crate::command::{Statement, Value};
+use crate::db::{connection, wal};
+use crate::node::shared::RaftView;
+use crate::node::clocks;
+use crate::node::status::{Cluster, DatabaseStatus, Status};
+use crate::os;
+
+/// Pragmas that describe the database rather than a connection.
+const FIGURES: &[&str] = &["compile_options", "freelist_count", "page_count", "page_size"];
+
+impl Handle {
+    /// The data directory.
+    pub fn folder(&self) -> &Path {
+        &self.inner.monitor.settings.directory
+    }
+
+    /// The time that SQL sees, in Unix milliseconds, and a warning if it is not the machine's.
+    pub(crate) fn sql_time(&self) -> (i64, Option<String>) {
+        let time = self.inner.shared.sql_time();
+        (time, clocks::warning(time, clocks::own()))
+    }
+
+    /// The time of the last applied entry, in Unix milliseconds. It is 0 if none had a time.
+    pub(crate) fn applied_time(&self) -> i64 {
+        self.inner.shared.writer.disk().applied_unix_milliseconds
+    }
+
+    /// The size of the database with the pages in the WAL. `None` if it cannot be read now.
+    pub(crate) fn database_bytes(&self) -> Option<u64> {
+        let asked = ["PRAGMA page_count", "PRAGMA page_size"].map(Statement::plain);
+        let figures = self.inner.query(&asked).ok()?.into_iter().map(|rows| match rows.values[..] {
+            [Value::Integer(number)] => u64::try_from(number).ok(),
+            _ => None,
+        });
+        figures.product()
+    }
+}
+
+impl Status {
+    pub(super) fn of(inner: &HandleInner) -> Self {
+        let raft = inner.shared.consensus.raft();
+        let disk = inner.shared.writer.disk();
+        let database = database_status(inner, disk.foreign_keys);
+        let directory = &inner.monitor.settings.directory;
+        Self {
+            role: raft.role,
+            term: raft.term,
+            membership_index: raft.membership_index,
+            last: raft.last,
+            log_start: disk.log_start,
+            // The published commit index can lag behind the applied index.
+            commit_index: raft.commit.max(disk.applied.index),
+            cluster: Cluster::of(inner, raft),
+            applied: disk.applied,
+            applied_unix_milliseconds: disk.applied_unix_milliseconds,
+            checkpoint: disk.checkpoint,
+            log_bytes: disk.log_bytes,
+            bytes_in_flight: inner.shared.bytes_in_flight(),
+            fault: inner.shared.writer.fault.get().map(|fault| fault.to_string()),
+            disk: inner.shared.writer.disk_space(),
+            read_faults: inner.shared.read_faults.get(),
+            is_caught_up: inner.shared.has_applied_all(),
+            database,
+            directory_bytes: os::folder_bytes(directory),
+            directory: directory.display().to_string(),
+            backups: inner.backups.status(),
+        }
+    }
+}
+
+/// Collects figures from SQLite and the file system. Unavailable values are zero.
+fn database_status(inner: &HandleInner, foreign_keys: bool) -> DatabaseStatus {
+    let path = inner.readers.path();
+    let wal = wal::path_of(&path);
+    let bytes = |path: &Path| std::fs::metadata(path).map_or(0, |metadata| metadata.len());
+    let modified = std::fs::metadata(&path).and_then(|metadata| metadata.modified());
+    let modified = modified.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let mut pragmas = pragmas(inner);
+    let compile_options = pragmas.remove("compile_options").unwrap_or_default();
+    let first = |name: &str| pragmas.get(name).and_then(|texts| texts.first()).cloned();
+    let number = |name: &str| first(name).and_then(|text| text.parse().ok()).unwrap_or(0);
+    let mut writer_pragmas = inner.writer_pragmas.clone();
+    writer_pragmas.insert("foreign_keys", u8::from(foreign_keys).to_string());
+    let (readers_busy, readers_idle) = inner.readers.counts();
+    DatabaseStatus {
+        bytes: bytes(&path),
+        wal_bytes: bytes(&wal),
+        path: path.display().to_string(),
+        modified_unix_milliseconds: modified
+            .and_then(|since| i64::try_from(since.as_millis()).ok())
+            .unwrap_or(0),
+        page_size: number("page_size"),
+        page_count: number("page_count"),
+        freelist_count: number("freelist_count"),
+        version: connection::sqlite_version().to_owned(),
+        compile_options,
+        foreign_keys,
+        writer_pragmas,
+        reader_pragmas: connection::PRAGMAS
+            .iter()
+            .filter_map(|name| Some((*name, first(name)?)))
+            .collect(),
+        readers_open: readers_busy + readers_idle,
+        readers_busy,
+    }
+}
+
+/// Queries pragmas on a read connection, one string per row. Returns an empty map on error.
+fn pragmas(inner: &HandleInner) -> BTreeMap<&'static str, Vec<String>> {
+    let names: Vec<&str> = FIGURES.iter().chain(connection::PRAGMAS).copied().collect();
+    let asked = names.iter().map(|name| Statement::plain(format!("PRAGMA {name}")));
+    let answers = inner.query(&asked.collect::<Vec<_>>()).unwrap_or_default();
+    let texts = answers.into_iter().map(|rows| {
+        let texts = rows.values.into_iter().filter_map(|value| match value {
+            Value::Integer(number) => Some(number.to_string()),
+            Value::Text(text) => Some(text),
+            Value::Null | Value::Real(_) | Value::Blob(_) => None,
+        });
+        texts.collect()
+    });
+    names.into_iter().zip(texts).collect()
+}
+
+impl Cluster {
+    pub(super) fn of(inner: &HandleInner, raft: RaftView) -> Self {
+        let members = raft.membership.members;
+        Self { id: inner.monitor.join_state.own().id.clone(), leader: raft.leader, members }
+    }
+}

@@ -1,0 +1,211 @@
+//! `quorlite takeover` and `quorlite rejoin`: a survivor goes on alone, and the others come back.
+//!
+//! A takeover is the recovery of `peers_file` with one member. It also begins a new timeline,
+//! whose name replaces the cluster's in tags, backups and the archive. So the writes before and
+//! after it are never mixed, even if the old members go on behind a cut link.
+//!
+//! Both commands work on a closed data directory. The running node only checks the request and
+//! records it. The process then starts again, and that start carries it out.
+
+use std::path::PathBuf;
+
+use serde_json::json;
+
+use super::monitor::{IdentityMonitor, ProcessHooks};
+use super::files::{self, RecoveryOrder};
+use super::rules::{self, RecoveryRefusal};
+use crate::node::cluster::membership::Fork;
+use crate::node::handle::Handle;
+use crate::node::settings::TICKS_PER_ELECTION;
+use crate::os::{self, lock};
+
+/// What an operator asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RecoveryCommand {
+    Takeover,
+    Rejoin,
+}
+
+/// A command that is allowed now.
+pub(crate) struct RecoveryPlan {
+    /// What it does, and what may be lost.
+    pub(crate) warning: String,
+    /// The file that gets this node's data.
+    pub(crate) file: Option<PathBuf>,
+    order: RecoveryOrder,
+}
+
+/// How far the last command has come.
+pub(crate) enum RecoveryProgress {
+    Running,
+    Done,
+    Failed(String),
+}
+
+impl IdentityMonitor {
+    /// Lets this node restart its process, which a takeover, a rejoin and a reset need.
+    pub(crate) fn set_process_hooks(&self, process: ProcessHooks) {
+        self.process.get_or_init(|| process);
+    }
+
+    /// Asks the other nodes, and returns what `command` would do. Changes nothing.
+    pub(crate) fn plan(&self, node: &Handle, command: RecoveryCommand) -> Result<RecoveryPlan, RecoveryRefusal> {
+        if *lock(&self.is_ordered) {
+            return Err(RecoveryRefusal::UnderWay);
+        }
+        let process = self.process.get().ok_or(RecoveryRefusal::Embedded)?;
+        let plan = match command {
+            RecoveryCommand::Takeover => self.plan_takeover(node, &process.lacking_flags)?,
+            RecoveryCommand::Rejoin => self.plan_rejoin()?,
+        };
+        if let Some(why) = (process.restart_error)() {
+            return Err(RecoveryRefusal::NoRestart(why));
+        }
+        Ok(plan)
+    }
+
+    fn plan_takeover(&self, node: &Handle, lacking_flags: &[&str]) -> Result<RecoveryPlan, RecoveryRefusal> {
+        if let Some(why) = node.fault().or_else(|| node.damage()) {
+            return Err(RecoveryRefusal::Unhealthy(why));
+        }
+        let has_working_leader = self.has_working_leader(node);
+        let consensus = &self.shared.consensus;
+        let facts = self.facts();
+        let answers = facts.ask(&self.settings.cluster.join, &*self.caller);
+        rules::check_takeover(&facts, &answers)?;
+        // A busy leader may miss a question, and still send its heartbeats.
+        if has_working_leader {
+            return Err(RecoveryRefusal::Majority);
+        }
+        let lacking = consensus.known_commit().saturating_sub(facts.last.1);
+        let mut warning = rules::takeover_warning(&facts, &answers, lacking);
+        warning += " An archive may have the lost writes: before the takeover, save them with \
+                    `quorlite restore --at latest -o FILE`, or afterwards with --timeline.";
+        if !lacking_flags.is_empty() {
+            let flags = lacking_flags.join(" and ");
+            warning += &format!(" It runs without {flags}: add what the others had.");
+        }
+        Ok(RecoveryPlan { warning, file: None, order: RecoveryOrder::Takeover { history: os::random_name() } })
+    }
+
+    /// Whether a leader with a majority is at work. Waits up to an election timeout to be sure.
+    fn has_working_leader(&self, node: &Handle) -> bool {
+        let timeout = self.settings.tick() * TICKS_PER_ELECTION;
+        let silence = || self.shared.consensus.leader_silent_for().unwrap_or(timeout);
+        if node.is_leader() {
+            return node.confirm_lead(timeout).is_ok();
+        }
+        std::thread::sleep(timeout.saturating_sub(silence()) + self.settings.tick());
+        silence() < timeout
+    }
+
+    fn plan_rejoin(&self) -> Result<RecoveryPlan, RecoveryRefusal> {
+        let Self { settings, caller, .. } = self;
+        let facts = self.facts();
+        let answers = facts.ask(&settings.cluster.join, &**caller);
+        let own = &facts.own;
+        let diverged = self.diverged_leader();
+        let ((node, address), prefix) = match &diverged {
+            Some(leader) => (rules::find_leader(&facts, &answers, leader)?, files::LOST_WRITES),
+            None => (rules::check_rejoin(&facts, &answers)?, files::BEFORE_REJOIN),
+        };
+        // This call needs the permissions of a join, and the node still has its data.
+        let admitted = caller.call(&address, "notify", &json!({ "member": own }));
+        admitted.map_err(|why| RecoveryRefusal::NotAdmitted(why.to_string()))?;
+        let file = files::unused_path(&settings.directory, prefix)?;
+        let warning = format!(
+            "Node {} joins the cluster of node {node} and gets its data. The data here is kept as \
+             {}.",
+            own.id,
+            file.display()
+        );
+        let order = RecoveryOrder::Rejoin {
+            id: own.id.clone(),
+            incarnation: own.incarnation.clone(),
+            cluster: facts.membership.cluster.clone(),
+            address,
+            is_listed: diverged.is_some(),
+            file: file.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+        };
+        Ok(RecoveryPlan { warning, file: Some(file), order })
+    }
+
+    /// The leader that has a majority although it lacks committed entries of this node.
+    fn diverged_leader(&self) -> Option<String> {
+        let divergence = self.shared.divergence.get()?;
+        (divergence.has_majority && self.shared.successor.get().is_none())
+            .then_some(divergence.leader)
+    }
+
+    /// Orders a rejoin if the cluster has gone on without committed entries of this node.
+    pub(super) fn rejoin_if_diverged(&self) -> Result<(), RecoveryRefusal> {
+        if self.diverged_leader().is_none() || *lock(&self.is_ordered) {
+            return Ok(());
+        }
+        let process = self.process.get().ok_or(RecoveryRefusal::Embedded)?;
+        // A full disk must not make the node restart again and again.
+        if let Some(Err(why)) = &process.outcome {
+            return Err(RecoveryRefusal::Failed(why.to_string()));
+        }
+        let plan = self.plan_rejoin()?;
+        if let Some(why) = (process.restart_error)() {
+            return Err(RecoveryRefusal::NoRestart(why));
+        }
+        self.order(&plan)
+    }
+
+    /// Says why this node follows no leader, if that lacks committed entries.
+    pub(crate) fn divergence(&self) -> Option<String> {
+        self.shared.divergence.get().map(|divergence| divergence.to_string())
+    }
+
+    /// The alarm of a node that keeps writes which its cluster has lost.
+    pub(crate) fn lost_writes(&self) -> Option<String> {
+        files::lost_writes(&self.settings.directory)
+    }
+
+    /// Durably records the plan, and makes the process start again.
+    pub(crate) fn order(&self, plan: &RecoveryPlan) -> Result<(), RecoveryRefusal> {
+        let process = self.process.get().ok_or(RecoveryRefusal::Embedded)?;
+        let mut is_ordered = lock(&self.is_ordered);
+        if *is_ordered {
+            return Err(RecoveryRefusal::UnderWay);
+        }
+        plan.order.write(&self.settings.directory)?;
+        *is_ordered = true;
+        log::warn!("by order: {} The node starts again for that", plan.warning);
+        (process.restart)();
+        Ok(())
+    }
+
+    /// Returns the progress of the order that this process has taken or carried out.
+    pub(crate) fn order_progress(&self) -> Option<RecoveryProgress> {
+        if *lock(&self.is_ordered) {
+            return Some(RecoveryProgress::Running);
+        }
+        if let Err(why) = self.process.get()?.outcome.as_ref()? {
+            return Some(RecoveryProgress::Failed(why.to_string()));
+        }
+        let is_member = self.facts().listed().is_some_and(|own| !own.is_joining);
+        let is_done =
+            is_member && self.shared.consensus.has_leader() && self.shared.has_applied_all();
+        Some(if is_done { RecoveryProgress::Done } else { RecoveryProgress::Running })
+    }
+
+    /// The name of the timeline that the last takeover began, if there was one.
+    pub(crate) fn timeline_since_takeover(&self) -> Option<String> {
+        let consensus = &self.shared.consensus;
+        consensus.with_raft(|view| Some(view.membership.takeover.as_ref()?.history.clone()))
+    }
+
+    /// The timelines that takeovers have replaced by that of [`Handle::cluster_name`].
+    pub(crate) fn replaced_timelines(&self) -> Vec<String> {
+        self.shared.consensus.with_raft(|view| view.membership.replaced_timelines().to_vec())
+    }
+
+    /// Where the last takeover began this timeline, if there was one.
+    pub(crate) fn fork(&self) -> Option<Fork> {
+        let consensus = &self.shared.consensus;
+        consensus.with_raft(|view| Some(Fork::clone(&view.membership.takeover.as_ref()?.fork)))
+    }
+}

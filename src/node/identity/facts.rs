@@ -1,0 +1,119 @@
+//! The inputs of `decide`: what a node knows of itself, and the `info` answers of its peers.
+
+use std::collections::BTreeMap;
+use std::thread;
+
+use serde_json::{Value, json};
+
+use super::files::Successor;
+use crate::injected_bug::{InjectedBug, planted};
+use crate::node::cluster::membership::{Member, Membership};
+use crate::node::joining::calls::PeerCaller;
+use crate::node::joining::info::{NodeInfo, LastEntry};
+
+/// The answers of other nodes, each with the address that was called.
+pub(in crate::node) type PeerAnswers = Vec<(String, NodeInfo)>;
+
+/// What a node would lose by giving up its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::node) enum LocalData {
+    /// Its cluster was never written to.
+    Empty,
+    /// It holds nothing but what `-auto-restore` has loaded.
+    RestoredBackup,
+    /// Anything else, and every case of doubt.
+    Written,
+}
+
+#[derive(Clone, Debug)]
+pub(in crate::node) struct NodeFacts {
+    pub(super) own: Member,
+    /// Empty until the node is in a cluster.
+    pub(super) membership: Membership,
+    pub(super) last: LastEntry,
+    /// It may have lost entries, and so votes only after it has heard from all voters.
+    pub(super) is_in_doubt: bool,
+    pub(super) local_data: LocalData,
+    /// Its identity file names a cluster.
+    pub(super) is_bound: bool,
+    /// The Raft address of a cluster that has recalled it.
+    pub(super) recalled: Option<String>,
+    pub(super) successor: Option<Successor>,
+    /// The Raft address of a node that says that it has taken over.
+    pub(super) announced_takeover: Option<String>,
+    pub(super) phase: NodePhase,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NodePhase {
+    /// The node serves nobody yet. The log may prove that its cluster never had a second member.
+    Start { was_always_alone: bool },
+    /// The node runs as a follower or a candidate.
+    NotLeading,
+    /// The node runs as the leader. `has_data` is false while its database is empty.
+    Leading { has_data: bool },
+}
+
+impl NodeFacts {
+    /// This node's entry among the members, unless it has none or has been replaced.
+    pub(super) fn listed(&self) -> Option<&Member> {
+        self.entry_of(&self.own)
+    }
+
+    pub(super) fn entry_of(&self, node: &Member) -> Option<&Member> {
+        self.membership.members.get(&node.id).filter(|one| one.incarnation == node.incarnation)
+    }
+
+    pub(super) fn is_starting(&self) -> bool {
+        matches!(self.phase, NodePhase::Start { .. })
+    }
+
+    pub(super) fn is_alone(&self) -> bool {
+        self.membership.members.keys().eq([&self.own.id])
+    }
+
+    /// Asks every node that this one knows of, and those of `join`.
+    pub(super) fn ask(&self, join: &[String], caller: &dyn PeerCaller) -> PeerAnswers {
+        let Membership { cluster, members, takeover, .. } = &self.membership;
+        let mut question = json!({ "cluster": cluster, "raft": self.own.raft_address });
+        if let Some(takeover) = takeover {
+            question["history"] = json!(takeover.history);
+        }
+        if self.successor.is_some() {
+            question["superseded"] = json!(true);
+        }
+        let former = self.membership.left_out().map(|one| &one.raft_address);
+        let successor = self.successor.iter().map(|one| &one.address);
+        let mut questions: BTreeMap<&str, Value> = (former.chain(successor))
+            .chain(self.announced_takeover.iter().chain(join))
+            .map(|address| (address.as_str(), question.clone()))
+            .collect();
+        for member in members.values() {
+            let asked = questions.entry(&member.raft_address).or_insert_with(|| question.clone());
+            // A node that was removed has no claim on anybody.
+            if self.listed().is_some() && !planted(InjectedBug::IgnoresReplicas) {
+                (asked["from"], asked["to"]) = (json!(self.own.id), json!(member.id));
+            }
+        }
+        questions.remove(self.own.raft_address.as_str());
+        ask_all(questions, caller)
+    }
+
+    /// The answers of the other nodes of this node's cluster, whatever their timeline.
+    pub(super) fn in_same_cluster<'a>(&self, answers: &'a PeerAnswers) -> impl Iterator<Item = &'a NodeInfo> {
+        answers.iter().map(|(_, info)| info).filter(|info| {
+            info.cluster.as_ref() == Some(&self.membership.cluster)
+                && info.member.node_id() != self.own.node_id()
+        })
+    }
+}
+
+/// Calls `info` at all addresses at once, and returns the answers that arrive.
+pub(in crate::node) fn ask_all(questions: BTreeMap<&str, Value>, caller: &dyn PeerCaller) -> PeerAnswers {
+    let ask = |address: &str, question| Some((address.to_owned(), caller.ask(address, &question)?));
+    thread::scope(|scope| {
+        let spawn = |(address, question)| scope.spawn(move || ask(address, question));
+        let asked: Vec<_> = questions.into_iter().map(spawn).collect();
+        asked.into_iter().filter_map(|asked| asked.join().ok()?).collect()
+    })
+}

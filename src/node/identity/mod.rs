@@ -1,0 +1,31 @@
+//! Cluster identity: decides which cluster a node is in, at startup and then on a timer.
+//!
+//! * A *wiped member* has lost its disk. Without `-join` it bootstraps a second cluster by mistake.
+//!   Its old cluster *claims* it by calling it by its id, and the leader then *recalls* it.
+//! * A *clone* runs from a copy of another node's data directory.
+//! * A *takeover* lets one survivor continue without a majority. It begins a new timeline, and the
+//!   other members are *superseded*. Stored and sent JSON calls a timeline `history`.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `facts` | what a node knows of itself, as one value |
+//! | `decide` | pure: the action that follows from the facts, the flags and the peers' answers |
+//! | `incoming` | pure: the reaction to another node's `info` or `recall` |
+//! | `startup`, `monitor` | asking the peers and acting, before the node runs and while it runs |
+//! | `commands`, `rules` | `takeover` and `rejoin`: accepting them, and the pure checks |
+//! | `files` | the state on disk |
+//!
+//! `joining` gets a node into the cluster once it is decided that it joins one.
+
+mod commands;
+mod decide;
+pub(super) mod monitor;
+pub(super) mod files;
+mod incoming;
+pub(super) mod facts;
+mod rules;
+pub(super) mod startup;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use commands::{RecoveryProgress, RecoveryCommand};

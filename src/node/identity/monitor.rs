@@ -1,0 +1,296 @@
+//! Keeps checking that a running node is in the right cluster.
+//!
+//! This file gathers the facts, calls the peers and acts. The decisions are in `decide` for the
+//! node's own polls, and in `incoming` for the calls of other nodes.
+
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use super::decide::{IdentityAction, decide};
+use super::files;
+use super::incoming::{self, PeerNotice};
+use super::facts::{PeerAnswers, NodePhase, NodeFacts, LocalData};
+use crate::db::readers::Readers;
+use crate::node::shared::SharedState;
+use crate::node::clocks::is_due;
+use crate::node::cluster::identity_file::IdentityFile;
+use crate::node::directory::StartError;
+use crate::node::directory::forget::EMPTY_BYTES_MAX;
+use crate::node::joining::WarnOnce;
+use crate::node::joining::calls::{PeerCaller, JoinState, MemberRequest};
+use crate::node::joining::error::CallRefusal;
+use crate::node::settings::{Settings, TICKS_PER_ELECTION};
+use crate::os::{self, lock};
+use crate::transport::Own;
+
+/// Interval between questions to nodes that are not members. They may be gone for good.
+const ASK_OTHERS_EVERY: Duration = Duration::from_secs(2);
+
+/// How long a claim from before the start counts. A claimant that still runs repeats it meanwhile.
+const CLAIM_LIFETIME: Duration = Duration::from_secs(6);
+
+/// Interval between two errors about a second cluster, so that they cannot fill the disk.
+const REPORT_EVERY: Duration = Duration::from_mins(1);
+
+/// An error says why an order was dropped. The node then starts as it was.
+pub(crate) type RecoveryOutcome = Result<(), StartError>;
+
+/// What the process around a node knows and can do.
+pub(crate) struct ProcessHooks {
+    /// Makes it stop the node and start again.
+    pub(crate) restart: Box<dyn Fn() + Send + Sync>,
+    /// Tells its supervisor why the node no longer serves.
+    pub(crate) report: fn(&str),
+    /// Says why such a start would fail.
+    pub(crate) restart_error: fn() -> Option<String>,
+    /// The flags that a leader should have, and that this process lacks.
+    pub(crate) lacking_flags: Vec<&'static str>,
+    /// The outcome of the order that this start has carried out.
+    pub(crate) outcome: Option<RecoveryOutcome>,
+}
+
+/// Checks the cluster identity of a running node, and accepts takeovers and rejoins.
+pub(crate) struct IdentityMonitor {
+    pub(super) shared: Arc<SharedState>,
+    readers: Arc<Readers>,
+    own: Arc<Own>,
+    pub(in crate::node) settings: Settings,
+    pub(in crate::node) join_state: JoinState,
+    pub(in crate::node) caller: Arc<dyn PeerCaller + Send>,
+    /// A node inside another program has none.
+    pub(super) process: OnceLock<ProcessHooks>,
+    pub(super) is_ordered: Mutex<bool>,
+    /// The Raft address of a node that has said that it has taken over.
+    announced_takeover: Mutex<Option<String>>,
+    /// The node that had called this one as its member before the start, and the time of the start.
+    claimed_before: Option<(String, Instant)>,
+}
+
+impl IdentityMonitor {
+    pub(in crate::node) fn new(
+        settings: Settings,
+        identity: IdentityFile,
+        caller: Arc<dyn PeerCaller + Send>,
+        (shared, readers, own): (Arc<SharedState>, Arc<Readers>, Arc<Own>),
+    ) -> Self {
+        let join_state = JoinState::new(settings.own_member(&identity), identity);
+        let (process, is_ordered, announced_takeover) = Default::default();
+        if let Some(alarm) = files::lost_writes(&settings.directory) {
+            log::error!("{alarm}");
+        }
+        let claimed_before = files::take_claim(&settings.directory).map(|id| (id, os::now()));
+        Self {
+            shared,
+            readers,
+            own,
+            settings,
+            join_state,
+            caller,
+            process,
+            is_ordered,
+            announced_takeover,
+            claimed_before,
+        }
+    }
+
+    /// Asks the other nodes if there is a reason to, and acts. A healthy cluster makes no call.
+    pub(in crate::node) fn poll(&self, poll_state: &mut PollState) {
+        if let Err(why) = self.rejoin_if_diverged() {
+            poll_state.warnings.log(format!("this node cannot rejoin its cluster: {why}"));
+        }
+        let facts = self.facts();
+        let flags = &self.settings.cluster;
+        if !poll_state.has_noted_claim
+            && let Some(caller) = self.own.missed_by()
+            && facts.local_data != LocalData::Written
+        {
+            files::note_claim(&self.settings.directory, caller);
+            poll_state.has_noted_claim = true;
+        }
+        if !self.should_ask(&facts, poll_state) || facts.membership.members.is_empty() {
+            return;
+        }
+        // Nothing is lost: the node that has taken over repeats its announcement.
+        *lock(&self.announced_takeover) = None;
+        let has_yielded = std::mem::take(&mut poll_state.has_yielded);
+        match decide(&facts, flags, &facts.ask(&flags.join, &*self.caller)) {
+            IdentityAction::Fence(successor) if facts.successor.is_none() => {
+                successor.write(&self.settings.directory);
+                let why = successor.to_string();
+                self.shared.supersede(successor);
+                self.process.get().inspect(|process| (process.report)(&why));
+            }
+            IdentityAction::Reset { yields: true, .. } if !has_yielded => poll_state.has_yielded = true,
+            IdentityAction::Reset { why, .. } => self.restart_to_join(&why),
+            IdentityAction::Recall(nodes) => self.recall(&facts, nodes, &mut poll_state.warnings),
+            IdentityAction::WarnWiped(id) if is_due(&mut poll_state.reported_at, REPORT_EVERY) => log::warn!(
+                "node {id} has lost its data. If no leader is elected, this node may hold the last \
+                 copy: `quorlite takeover` goes on with it"
+            ),
+            IdentityAction::Refuse(why) if is_due(&mut poll_state.reported_at, REPORT_EVERY) => {
+                log::error!("there are two clusters: {why}");
+            }
+            _ => {}
+        }
+    }
+
+    fn should_ask(&self, facts: &NodeFacts, poll_state: &mut PollState) -> bool {
+        let is_superseded = facts.successor.is_some();
+        if !is_superseded && (facts.announced_takeover.is_some() || self.has_silent_peer()) {
+            return true;
+        }
+        let has_left_out = facts.membership.left_out().count() > 0;
+        let may_know_non_members = is_superseded || facts.is_alone() || has_left_out;
+        may_know_non_members && is_due(&mut poll_state.asked_at, ASK_OTHERS_EVERY)
+    }
+
+    fn has_silent_peer(&self) -> bool {
+        let consensus = &self.shared.consensus;
+        if consensus.is_leading() {
+            return consensus.replication.get().has_silent;
+        }
+        let timeout = self.settings.tick() * TICKS_PER_ELECTION;
+        consensus.leader_silent_for().is_none_or(|silence| silence > timeout)
+    }
+
+    fn recall(&self, facts: &NodeFacts, nodes: PeerAnswers, warnings: &mut WarnOnce) {
+        for (address, info) in nodes {
+            let (id, mut question) = (&info.member.id, self.join_state.introduction());
+            question["to"] = json!(info.member.incarnation);
+            if !facts.membership.members.contains_key(id) {
+                question["former"] = json!(id);
+            }
+            match self.caller.call(&address, "recall", &question) {
+                Ok(_) => log::info!("node {id} at {address} has lost its data, and is to rejoin"),
+                Err(why) => warnings.log(format!(
+                    "node {id} at {address} has lost its data, and cannot be recalled: {why}; \
+                     restart it with -join"
+                )),
+            }
+        }
+    }
+
+    fn restart_to_join(&self, why: &str) {
+        let Some(process) = self.process.get() else {
+            return log::error!(
+                "no client has written to this node, and {why}: restart it to join"
+            );
+        };
+        log::warn!("no client has written to this node, and {why}: it restarts to join");
+        (process.restart)();
+    }
+
+    /// Answers a leader that recalls this node.
+    pub(in crate::node) fn answer_recall(&self, question: &Value) -> Result<Value, CallRefusal> {
+        let request = MemberRequest::from_json(question)?;
+        let (leader, own) = (&request.member, self.join_state.own());
+        let (flags, is_claimed) = (&self.settings.cluster, self.claimant().is_some());
+        if !incoming::accepts_recall(&request, own, flags, self.local_data(), is_claimed) {
+            return Err(CallRefusal::NotRecallable);
+        }
+        // No write may arrive between this answer and the restart.
+        self.own.complain_of_cluster(&leader.id, &own.id);
+        self.join_state.identity().recall(&leader.raft_address)?;
+        let why = format!("the cluster at {} calls it as its member", leader.raft_address);
+        self.restart_to_join(&why);
+        Ok(json!({}))
+    }
+
+    /// Records the takeover or the claim that an `info` call reveals.
+    pub(in crate::node) fn note_info_call(&self, question: &Value) {
+        let membership = self.shared.consensus.with_raft(|view| view.membership.clone());
+        match incoming::read_notice(question, &membership, self.local_data()) {
+            Some(PeerNotice::Takeover { address }) => *lock(&self.announced_takeover) = Some(address.to_owned()),
+            Some(PeerNotice::Claim { from, to }) => self.own.complain_of_cluster(from, to),
+            None => {}
+        }
+    }
+
+    /// The error for all clients, if this node is a wiped member of another cluster.
+    pub(crate) fn wiped_member_error(&self) -> Option<String> {
+        let caller = self.claimant()?;
+        incoming::claimed_node_error(caller, self.local_data())
+    }
+
+    /// The id of the node of another cluster that calls this one as its member.
+    fn claimant(&self) -> Option<&str> {
+        if let Some(id) = self.own.missed_by() {
+            return Some(id);
+        }
+        let (id, started_at) = self.claimed_before.as_ref()?;
+        if os::since(*started_at) < CLAIM_LIFETIME { Some(id) } else { None }
+    }
+
+    /// Records that the database is a backup, which a cluster with later writes may replace.
+    pub(crate) fn note_restored(&self) {
+        let Self { shared, own, .. } = self;
+        let changed = shared.writer.disk().changed;
+        // No client has written through this node yet, but another leader may have taken writes.
+        let is_own = shared.consensus.is_leading()
+            && changed.term == shared.consensus.with_raft(|view| view.term);
+        if (is_own || shared.consensus.with_raft(|view| view.membership.is_only(own.id())))
+            && let mut identity = self.join_state.identity()
+            && identity.restored().is_none()
+            && let Err(error) = identity.note_restored(changed.index)
+        {
+            log::warn!("the restored database counts as written to: {error}");
+        }
+    }
+
+    /// Whether no entry has changed the database, and it holds no table.
+    pub(in crate::node) fn is_database_empty(&self) -> bool {
+        let is_small = |file: std::fs::Metadata| file.len() <= EMPTY_BYTES_MAX;
+        self.shared.writer.disk().changed.index == 0
+            && std::fs::metadata(self.readers.path()).is_ok_and(is_small)
+    }
+
+    pub(in crate::node) fn local_data(&self) -> LocalData {
+        let shared = &self.shared;
+        let is_member = shared.consensus.with_raft(|it| !it.membership.members.is_empty());
+        let changed = shared.writer.disk().changed.index;
+        if !is_member || !shared.has_applied_all() {
+            LocalData::Written
+        } else if self.is_database_empty() {
+            if shared.is_restoring() { LocalData::RestoredBackup } else { LocalData::Empty }
+        } else if self.join_state.identity().restored() == Some(changed) {
+            LocalData::RestoredBackup
+        } else {
+            LocalData::Written
+        }
+    }
+
+    pub(super) fn facts(&self) -> NodeFacts {
+        let shared = &self.shared;
+        let raft = shared.consensus.raft();
+        let phase = if shared.consensus.is_leading() {
+            NodePhase::Leading { has_data: !self.is_database_empty() }
+        } else {
+            NodePhase::NotLeading
+        };
+        NodeFacts {
+            own: self.join_state.own().clone(),
+            membership: raft.membership,
+            last: (raft.last.term, raft.last.index),
+            is_in_doubt: raft.is_in_doubt,
+            local_data: self.local_data(),
+            is_bound: self.join_state.cluster().is_some(),
+            recalled: self.join_state.recalled(),
+            successor: shared.successor.get().cloned(),
+            announced_takeover: lock(&self.announced_takeover).clone(),
+            phase,
+        }
+    }
+}
+
+/// What a running node keeps between two polls.
+#[derive(Default)]
+pub(in crate::node) struct PollState {
+    asked_at: Option<Instant>,
+    reported_at: Option<Instant>,
+    /// The last poll has let another node go first.
+    has_yielded: bool,
+    has_noted_claim: bool,
+    warnings: WarnOnce,
+}

@@ -1,0 +1,213 @@
+//! Pure functions that decide from the other nodes' answers whether to allow a takeover or a
+//! rejoin.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use super::files::Successor;
+use super::facts::{PeerAnswers, NodeFacts};
+use crate::node::cluster::membership::{Member, Takeover};
+use crate::node::joining::info::NodeInfo;
+
+/// Why a takeover or a rejoin is refused. Nothing was changed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RecoveryRefusal {
+    #[error("this node is no member of a cluster, so it has nothing to take over")]
+    NoMember,
+    #[error("this node is a cluster of its own already")]
+    Alone,
+    #[error(
+        "a majority of the voters answers, so the cluster needs no takeover; `quorlite remove ID` \
+         removes a lost node"
+    )]
+    Majority,
+    #[error("node {0} answers and has later entries than this one: run the takeover there")]
+    Behind(String),
+    #[error(
+        "node {0} has taken over already: run `quorlite rejoin` here. To go on with the data here \
+         instead, stop node {0} first"
+    )]
+    TakenOver(String),
+    #[error(
+        "this node's database is not sound: {0}. Take over on another node, or stop this one and \
+         run `quorlited rescue`"
+    )]
+    Unhealthy(String),
+    #[error("no node that answers has taken over from this one, so there is nothing to rejoin")]
+    NoSuccessor,
+    #[error(
+        "node {node} has taken over, but no leader answers at {address}: start it. If it is lost, \
+         `quorlite takeover` goes on with the older data here"
+    )]
+    SuccessorAway { node: String, address: String },
+    #[error(
+        "node {0} and this node have both taken over: first run `quorlite takeover` again on the \
+         one whose data is to stay"
+    )]
+    Diverged(String),
+    #[error("the other node would not let this one join: {0}")]
+    NotAdmitted(String),
+    #[error("a takeover or a rejoin is under way on this node")]
+    UnderWay,
+    #[error("this node runs inside another program, which it cannot restart: use raft/peers.json")]
+    Embedded,
+    #[error("this node would not start again, so nothing was done: {0}")]
+    NoRestart(String),
+    #[error("node {0} does not answer as the leader: start the other voters")]
+    NoLeader(String),
+    /// The error of an order that this start has dropped.
+    #[error("{0}")]
+    Failed(String),
+    #[error("{0}")]
+    Files(#[from] io::Error),
+}
+
+impl NodeFacts {
+    /// The takeover that an answer tells of, if it has left this node out.
+    fn foreign_takeover<'a>(&self, info: &'a NodeInfo) -> Option<&'a Takeover> {
+        let own = &self.membership;
+        let takeover = info.takeover.as_ref().filter(|it| own.is_foreign(&it.history))?;
+        // A later recovery by `peers.json` goes on with its timeline, and outranks the takeover.
+        (takeover.since >= own.since || !self.is_replaced_by(takeover)).then_some(takeover)
+    }
+
+    fn is_replaced_by(&self, takeover: &Takeover) -> bool {
+        takeover.replaces.iter().any(|history| history == self.membership.timeline())
+    }
+
+    /// The answer that tells of the latest takeover without this node.
+    pub(super) fn successor_in<'a>(&self, answers: &'a PeerAnswers) -> Option<(Successor, &'a NodeInfo)> {
+        // A new member reads old memberships while it catches up. None of them lists it.
+        self.listed()?;
+        let (takeover, info) = self.latest_foreign_takeover(answers)?;
+        let successor = Successor {
+            node: takeover.node.clone(),
+            address: info.member.raft_address.clone(),
+            since: takeover.since,
+            histories: takeover.replaces.iter().chain([&takeover.history]).cloned().collect(),
+            is_rival: takeover.since == self.membership.since || !self.is_replaced_by(takeover),
+        };
+        Some((successor, info))
+    }
+
+    /// Of the nodes that report this takeover, prefers one that knows a leader. A rejoin needs it.
+    fn latest_foreign_takeover<'a>(
+        &self,
+        answers: &'a PeerAnswers,
+    ) -> Option<(&'a Takeover, &'a NodeInfo)> {
+        let mut reports: Vec<_> =
+            self.in_same_cluster(answers).filter_map(|info| Some((self.foreign_takeover(info)?, info))).collect();
+        let latest = reports.iter().map(|(takeover, _)| takeover.since).max()?;
+        reports.retain(|(takeover, _)| takeover.since == latest);
+        let with_leader = reports.iter().rfind(|(_, info)| info.leader.is_some());
+        with_leader.or(reports.last()).copied()
+    }
+
+    /// The answers of members that share this node's timeline.
+    fn on_same_timeline<'a>(&self, answers: &'a PeerAnswers) -> impl Iterator<Item = &'a NodeInfo> {
+        self.in_same_cluster(answers)
+            .filter(|it| self.entry_of(&it.member).is_some() && self.foreign_takeover(it).is_none())
+    }
+
+    /// The voters whose logs this node cannot compare with its own.
+    fn silent_voters(&self, answers: &PeerAnswers) -> usize {
+        let answering = self.on_same_timeline(answers).map(|info| &info.member).chain([&self.own]);
+        self.membership.voters() - self.count_voters(answering)
+    }
+
+    fn count_voters<'a>(&self, nodes: impl Iterator<Item = &'a Member>) -> usize {
+        let voters = nodes.filter_map(|node| self.entry_of(node)).filter(|one| one.is_voter);
+        voters.map(|one| &one.id).collect::<BTreeSet<_>>().len()
+    }
+}
+
+pub(super) fn check_takeover(facts: &NodeFacts, answers: &PeerAnswers) -> Result<(), RecoveryRefusal> {
+    facts.listed().ok_or(RecoveryRefusal::NoMember)?;
+    let found = facts.successor_in(answers).map(|(successor, _)| successor);
+    if let Some(successor) = found.as_ref().filter(|successor| !successor.is_rival) {
+        return Err(RecoveryRefusal::TakenOver(successor.node.clone()));
+    }
+    let is_out = found.is_some() || facts.successor.is_some();
+    if facts.membership.members.len() == 1 && !is_out {
+        return Err(RecoveryRefusal::Alone);
+    }
+    // A superseded node does not vote. Nor does one in doubt, while any voter is silent.
+    let all_answer = facts.silent_voters(answers) == 0;
+    let votes = |info: &&NodeInfo| !info.superseded && (all_answer || !info.in_doubt);
+    let own = (!is_out && (all_answer || !facts.is_in_doubt)).then_some(&facts.own);
+    let voting = facts.on_same_timeline(answers).filter(votes).map(|info| &info.member);
+    let voting = facts.count_voters(voting.chain(own));
+    // The members may have changed since this node last heard of them.
+    if voting * 2 > facts.membership.voters() || facts.on_same_timeline(answers).any(leads) {
+        return Err(RecoveryRefusal::Majority);
+    }
+    match facts.on_same_timeline(answers).max_by_key(|info| info.last) {
+        Some(best) if best.last > Some(facts.last) => Err(RecoveryRefusal::Behind(best.member.id.clone())),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Says what a takeover does and what it may lose. The log is known to lack `lacking` entries.
+pub(super) fn takeover_warning(facts: &NodeFacts, answers: &PeerAnswers, lacking: u64) -> String {
+    let id = &facts.own.id;
+    let others = facts.membership.members.keys().chain(facts.successor.iter().map(|it| &it.node));
+    let others: BTreeSet<&str> = others.filter(|one| *one != id).map(String::as_str).collect();
+    let others = Vec::from_iter(others).join(", ");
+    let may_split = facts.silent_voters(answers) * 2 > facts.membership.voters();
+    let loss = if let Some(Successor { node, .. }) = &facts.successor {
+        format!("It lacks all writes that node {node} has accepted since its own takeover.")
+    } else if lacking > 0 {
+        format!("It lacks at least {lacking} committed entries, and their writes are lost.")
+    } else if may_split || facts.is_in_doubt || facts.on_same_timeline(answers).any(|it| it.in_doubt) {
+        "Acknowledged writes that have not reached it are lost.".to_owned()
+    } else {
+        "It has every committed write, unless the members were changed without it.".to_owned()
+    };
+    let split = if may_split {
+        " If only the link is cut, the other side accepts writes until the link is back, and \
+         those are lost too: switch it off first."
+    } else {
+        ""
+    };
+    let restored =
+        answers.iter().find(|(_, it)| it.restored && facts.entry_of(&it.member).is_none());
+    let backup = restored.map_or_else(String::new, |(_, NodeInfo { member, .. })| {
+        format!(
+            " Node {} has restored a backup, and will put it aside. If this node was left out \
+             before that backup was made, the backup is newer: then do not take over.",
+            member.id
+        )
+    });
+    format!("Node {id} becomes a cluster of its own, without {others}. {loss}{split}{backup}")
+}
+
+/// Returns the id and the Raft address of `leader`, if it still leads.
+pub(super) fn find_leader(
+    facts: &NodeFacts,
+    answers: &PeerAnswers,
+    leader: &str,
+) -> Result<(String, String), RecoveryRefusal> {
+    let found = facts.in_same_cluster(answers).find(|info| info.member.id == leader && leads(info));
+    let NodeInfo { member, .. } = found.ok_or_else(|| RecoveryRefusal::NoLeader(leader.to_owned()))?;
+    Ok((member.id.clone(), member.raft_address.clone()))
+}
+
+fn leads(info: &NodeInfo) -> bool {
+    info.leader.as_ref() == Some(&info.member.raft_address)
+}
+
+/// Returns the node that has taken over, and the Raft address of its cluster's leader.
+pub(super) fn check_rejoin(
+    facts: &NodeFacts,
+    answers: &PeerAnswers,
+) -> Result<(String, String), RecoveryRefusal> {
+    let (successor, leader) = match facts.successor_in(answers) {
+        Some((found, _)) if found.is_rival => return Err(RecoveryRefusal::Diverged(found.node)),
+        Some((found, info)) if info.superseded => (found, None),
+        Some((found, info)) => (found, info.leader.clone()),
+        None => (facts.successor.clone().ok_or(RecoveryRefusal::NoSuccessor)?, None),
+    };
+    let Successor { node, address, .. } = successor;
+    let Some(leader) = leader else { return Err(RecoveryRefusal::SuccessorAway { node, address }) };
+    Ok((node, leader))
+}

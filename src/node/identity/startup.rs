@@ -1,0 +1,232 @@
+//! Checks the cluster identity before the node runs. No write can arrive meanwhile, and two
+//! starting nodes cannot both reset to join each other.
+//!
+//! A recorded takeover or rejoin is carried out then too. Every step of it can be repeated, so the
+//! start after a crash completes it.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use super::decide::{IdentityAction, decide};
+use super::monitor::RecoveryOutcome;
+use super::files::{self, RecoveryOrder};
+use super::facts::{PeerAnswers, NodePhase, NodeFacts};
+use super::rules;
+use crate::node::cluster::identity_file::IdentityFile;
+use crate::node::cluster::membership::{Fork, Member, Membership, Takeover};
+use crate::node::cluster::peers_file;
+use crate::node::directory::archive_recovery::ArchiveSource;
+use crate::node::directory::{DataDirectory, StartError, forget, start_error};
+use crate::node::joining::calls::PeerCaller;
+use crate::node::rescue;
+use crate::node::settings::Settings;
+use crate::os;
+use crate::storage::lock::DirectoryLock;
+
+/// Returns the directory to start with: this one, or an empty one in its place.
+pub(in crate::node) fn open(
+    settings: &Settings,
+    caller: &dyn PeerCaller,
+    archives: Option<&dyn ArchiveSource>,
+) -> Result<DataDirectory, StartError> {
+    let mut directory = DataDirectory::open_with(settings, archives)?;
+    let facts = NodeFacts::of_directory(&directory, settings)?;
+    match ask_and_decide(&facts, settings, caller) {
+        IdentityAction::Reset { why, .. } => {
+            reset(directory, &why, settings)?;
+            return open(settings, caller, archives);
+        }
+        IdentityAction::Refuse(refusal) => {
+            let named = format!("forget {}`", settings.directory.display());
+            return Err(start_error(refusal.to_string().replace("forget DIR`", &named)));
+        }
+        IdentityAction::Fence(successor) => successor.write(&settings.directory),
+        IdentityAction::Bootstrap => {
+            directory.bootstrap(facts.own)?;
+            log::info!("bootstrapping single new node");
+        }
+        IdentityAction::Join => match facts.recalled {
+            Some(address) => log::info!(
+                "this node rejoins the cluster at {address}, which has called it as its member; if \
+                 that cluster is gone for good, run `quorlited forget DIR`"
+            ),
+            None => log::info!("no members yet: waiting for a cluster to belong to"),
+        },
+        IdentityAction::Serve | IdentityAction::Recall(_) | IdentityAction::WarnWiped(_) => {
+            log_ignored_flags(&facts, settings);
+        }
+    }
+    Ok(directory)
+}
+
+/// Empties the directory if the node would reset, so that a restore finds it unused.
+pub(in crate::node) fn reset_if_unused(settings: &Settings) -> Result<(), StartError> {
+    if !DataDirectory::may_be_unwritten(&settings.directory) {
+        return Ok(());
+    }
+    let directory = DataDirectory::open(settings)?;
+    match ask_and_decide(&NodeFacts::of_directory(&directory, settings)?, settings, &settings.cluster) {
+        IdentityAction::Reset { why, .. } => reset(directory, &why, settings),
+        _ => Ok(()),
+    }
+}
+
+/// A start waits for silent nodes. So it asks only if the node could do harm before its first poll.
+fn ask_and_decide(facts: &NodeFacts, settings: &Settings, caller: &dyn PeerCaller) -> IdentityAction {
+    let needs_no_vote = facts.membership.configuration().is_only_voter(&facts.own.node_id());
+    let has_moved = facts.listed().is_some_and(|own| own.raft_address != settings.raft_address);
+    let asks = needs_no_vote || has_moved;
+    let answers = if asks { facts.ask(&settings.cluster.join, caller) } else { PeerAnswers::new() };
+    decide(facts, &settings.cluster, &answers)
+}
+
+fn reset(directory: DataDirectory, why: &str, settings: &Settings) -> Result<(), StartError> {
+    let recalled = directory.identity.recalled().map(str::to_owned);
+    directory.reset(settings, why)?;
+    let Some(address) = recalled else { return Ok(()) };
+    DataDirectory::open(settings)?.identity.recall(&address).map_err(start_error)
+}
+
+fn log_ignored_flags(facts: &NodeFacts, settings: &Settings) {
+    let flags = &settings.cluster;
+    let own = facts.membership.members.get(&facts.own.id);
+    if own.is_some_and(|own| (own.is_voter || own.is_joining) != flags.is_voter) {
+        let (role, order) =
+            if flags.is_voter { ("a read replica", "promote") } else { ("a voter", "demote") };
+        log::info!(
+            "this node stays {role}: -raft-non-voter counts only for a new member, and quorlite \
+             {order} changes the role"
+        );
+    }
+    let names_others = flags.join.iter().any(|address| *address != settings.raft_address);
+    if facts.is_alone() && names_others && flags.bootstrap_expect == 0 {
+        log::warn!(
+            "this node is the only one of its cluster and goes on as that, because -join reaches \
+             no other cluster; -join is for nodes without data, and this node keeps asking"
+        );
+    }
+}
+
+impl NodeFacts {
+    fn of_directory(directory: &DataDirectory, settings: &Settings) -> Result<Self, StartError> {
+        let (identity, last) = (&directory.identity, directory.log.last());
+        Ok(Self {
+            own: settings.own_member(identity),
+            membership: directory.membership().map(|(_, known)| known.clone()).unwrap_or_default(),
+            last: (last.term, last.index),
+            is_in_doubt: directory.log.hard_state().is_in_doubt(),
+            local_data: directory.local_data()?,
+            is_bound: identity.cluster().is_some(),
+            recalled: identity.recalled().map(str::to_owned),
+            successor: files::successor(&settings.directory).map_err(start_error)?,
+            announced_takeover: None,
+            phase: NodePhase::Start { was_always_alone: directory.was_always_alone() },
+        })
+    }
+}
+
+/// Carries out the order, if there is one. After an error the node must not start.
+pub(in crate::node) fn run_recovery_order(
+    settings: &Settings,
+    caller: &dyn PeerCaller,
+) -> Result<Option<RecoveryOutcome>, StartError> {
+    let folder = &settings.directory;
+    let outcome = match files::order(folder).map_err(start_error)? {
+        None => return Ok(None),
+        Some(RecoveryOrder::Takeover { history }) => {
+            let mut directory = DataDirectory::open(settings)?;
+            let outcome = match alone(&directory, history, settings, caller)? {
+                Ok(forced) => Ok(directory.force(&forced, folder, "a takeover")?),
+                Err(why) => Err(start_error(why)),
+            };
+            files::remove_order(folder).map_err(start_error)?;
+            outcome
+        }
+        Some(RecoveryOrder::Rejoin { id, incarnation, cluster, address, file, is_listed }) => {
+            let outcome = export_and_clear(folder, &incarnation, &folder.join(file))?;
+            if outcome.is_ok() {
+                // A node that is bound to a cluster founds none, whatever its flags say.
+                let mut new = DataDirectory::open(&Settings { id: Some(id), ..settings.clone() })?;
+                if is_listed && new.identity.cluster().is_none() {
+                    // A leader lets only a node that names no cluster take the place of a member.
+                    new.identity.recall(&address).map_err(start_error)?;
+                } else {
+                    new.identity.bind(&cluster).map_err(start_error)?;
+                }
+            }
+            outcome
+        }
+    };
+    if let Err(why) = &outcome {
+        log::error!("the order is dropped, and nothing was changed: {why}");
+    }
+    Ok(Some(outcome))
+}
+
+/// Returns the membership of this node alone, unless the others have come back meanwhile.
+fn alone(
+    directory: &DataDirectory,
+    history: String,
+    settings: &Settings,
+    caller: &dyn PeerCaller,
+) -> Result<Result<Membership, rules::RecoveryRefusal>, StartError> {
+    if let Some(forced) = directory.identity.forced().filter(|it| it.timeline() == history) {
+        return Ok(Ok(forced.clone()));
+    }
+    let facts = NodeFacts::of_directory(directory, settings)?;
+    let answers = facts.ask(&settings.cluster.join, caller);
+    if let Err(why) = rules::check_takeover(&facts, &answers) {
+        return Ok(Err(why));
+    }
+    let diverged = facts.successor_in(&answers).map(|(diverged, _)| diverged);
+    let NodeFacts { own, membership: known, successor, last, .. } = facts;
+    // A takeover that knows of another one outranks it.
+    let outranked = || successor.iter().chain(&diverged);
+    let term = outranked()
+        .fold(directory.log.hard_state().term.max(last.0), |term, it| term.max(it.since));
+    let histories = outranked().flat_map(|it| &it.histories).chain(known.replaced_timelines());
+    let histories: BTreeSet<&str> =
+        histories.map(String::as_str).chain([known.timeline()]).collect();
+    let replaces = histories.into_iter().map(str::to_owned).collect();
+    let since = peers_file::next_since(term);
+    let others = known.members.values().filter(|one| one.id != own.id);
+    let former = others.chain(known.left_out()).cloned().collect();
+    let unix_ms = os::unix_milliseconds();
+    let fork = Box::new(Fork { history: known.timeline().to_owned(), last, unix_ms });
+    let takeover = Some(Takeover { node: own.id.clone(), since, history, replaces, former, fork });
+    let alone = Membership::alone(known.cluster, Member { is_voter: true, ..own });
+    Ok(Ok(Membership { since, takeover, ..alone }))
+}
+
+/// Writes the data of this `incarnation` to `file`, and then empties the directory.
+fn export_and_clear(folder: &Path, incarnation: &str, file: &Path) -> Result<RecoveryOutcome, StartError> {
+    let _lock = DirectoryLock::take(folder).map_err(start_error)?;
+    let identity = IdentityFile::read(folder).map_err(start_error)?;
+    if identity.is_none_or(|identity| identity.incarnation != incarnation) {
+        return Ok(Ok(()));
+    }
+    // After a crash it is not known whether the file has everything.
+    let saved = if file.exists() {
+        Ok(false)
+    } else {
+        rescue::in_place(folder, file).map(|rescued| rescued.is_whole)
+    };
+    let is_whole = match saved {
+        Ok(is_whole) => is_whole,
+        Err(why) => {
+            files::remove_order(folder).map_err(start_error)?;
+            return Ok(Err(StartError(format!(
+                "this node's data cannot be saved: {why}. Make room and run `quorlite rejoin` again. \
+                 To join without that file, stop the node, run `quorlited forget {}`, and start it with -join",
+                folder.display()
+            ))));
+        }
+    };
+    let aside = forget::move_aside(folder)?;
+    log::warn!("this node rejoins; its former data is in {}", file.display());
+    if !is_whole || fs::remove_dir_all(&aside).is_err() {
+        log::warn!("its former files, which may hold more, are in {}", aside.display());
+    }
+    Ok(Ok(()))
+}

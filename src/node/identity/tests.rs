@@ -1,0 +1,214 @@
+//! Tests of the pure functions. The simulation of whole nodes tests the rest.
+
+use serde_json::json;
+
+use super::decide::{IdentityAction, StartRefusal, decide};
+use super::incoming::{PeerNotice, accepts_recall, read_notice};
+use super::facts::{PeerAnswers, NodePhase, NodeFacts, LocalData};
+use super::rules::{RecoveryRefusal, check_takeover, takeover_warning};
+use crate::node::cluster::membership::{Member, Membership, Takeover};
+use crate::node::joining::calls::MemberRequest;
+use crate::node::joining::info::NodeInfo;
+use crate::node::settings::ClusterSettings;
+use crate::raft::{Index, Term};
+
+fn all(answers: &[NodeInfo]) -> PeerAnswers {
+    answers.iter().map(|info| (info.member.raft_address.clone(), info.clone())).collect()
+}
+
+fn member(id: &str) -> Member {
+    let is_voter = id != "replica";
+    let fields = json!({ "id": id, "incarnation": "i", "raft": id, "http": id, "voter": is_voter });
+    serde_json::from_value(fields).unwrap()
+}
+
+/// The view of the first of these members.
+fn view(ids: &[&str]) -> NodeFacts {
+    let members = ids.iter().map(|id| ((*id).to_owned(), member(id))).collect();
+    let membership = Membership { cluster: "c".to_owned(), members, ..Membership::default() };
+    let (own, phase) = (member(ids[0]), NodePhase::NotLeading);
+    let (recalled, successor, announced_takeover, last, local_data) = (None, None, None, (2, 10), LocalData::Written);
+    NodeFacts {
+        own,
+        membership,
+        last,
+        local_data,
+        is_in_doubt: false,
+        is_bound: true,
+        recalled,
+        successor,
+        announced_takeover,
+        phase,
+    }
+}
+
+fn answer(id: &str, last: (Term, Index)) -> NodeInfo {
+    let info =
+        json!({ "member": member(id), "cluster": "c", "members": 2, "version": "", "last": last });
+    NodeInfo::from_json(&info).unwrap()
+}
+
+#[test]
+fn only_a_takeover_that_names_a_history_replaces_it() {
+    let takeover = |history: &str, since, replaces: &[&str]| {
+        let replaces = replaces.iter().map(|one| (*one).to_owned()).collect();
+        let (node, history) = (history.to_owned(), history.to_owned());
+        Some(Takeover { node, since, history, replaces, former: Vec::new(), fork: Box::default() })
+    };
+    let mut own = view(&["a"]);
+    (own.membership.since, own.membership.takeover) = (20, takeover("own", 20, &["c", "old"]));
+    let is_rival = |takeover| {
+        let answers = all(&[NodeInfo { takeover, ..answer("b", (1, 1)) }]);
+        own.successor_in(&answers).map(|(successor, _)| successor.is_rival)
+    };
+    assert_eq!(is_rival(takeover("later", 30, &["c", "own"])), Some(false));
+    assert_eq!(is_rival(takeover("twice", 30, &["c", "once"])), Some(true));
+    assert_eq!(is_rival(takeover("once", 10, &["c"])), Some(true));
+    assert_eq!(is_rival(takeover("old", 10, &["c"])), None);
+}
+
+#[test]
+fn only_the_best_node_of_a_minority_takes_over() {
+    let five = view(&["a", "b", "c", "d", "e"]);
+    let check = |view, answers: &[NodeInfo]| check_takeover(view, &all(answers));
+    assert!(check(&five, &[answer("b", (2, 10))]).is_ok());
+    assert!(check(&five, &[answer("b", (1, 99))]).is_ok(), "the term decides first");
+    assert!(matches!(check(&five, &[answer("b", (2, 11))]), Err(RecoveryRefusal::Behind(_))));
+    let (b, c) = (answer("b", (2, 9)), answer("c", (2, 9)));
+    assert!(matches!(check(&five, &[b.clone(), c]), Err(RecoveryRefusal::Majority)));
+    assert!(check(&five, &[b.clone(), b.clone()]).is_ok(), "one node at two addresses");
+    let leader = NodeInfo { leader: Some("b".to_owned()), ..b };
+    assert!(matches!(check(&five, &[leader]), Err(RecoveryRefusal::Majority)));
+    assert!(matches!(check_takeover(&view(&["a", "replica"]), &vec![]), Err(RecoveryRefusal::Majority)));
+    assert!(matches!(check_takeover(&view(&["a"]), &vec![]), Err(RecoveryRefusal::Alone)));
+    let replaced = NodeFacts { own: Member { incarnation: "j".to_owned(), ..member("a") }, ..five };
+    assert!(matches!(check_takeover(&replaced, &vec![]), Err(RecoveryRefusal::NoMember)));
+}
+
+#[test]
+fn writes_are_called_safe_only_if_the_silent_voters_are_no_majority() {
+    let is_safe = |ids, answers: &[NodeInfo]| takeover_warning(&view(ids), &all(answers), 0).contains("has every");
+    assert!(is_safe(&["a", "b"], &[]));
+    assert!(!is_safe(&["replica", "b"], &[]));
+    assert!(!is_safe(&["a", "b", "c"], &[]));
+    assert!(is_safe(&["a", "b", "c", "d"], &[answer("b", (2, 10))]));
+    assert!(takeover_warning(&view(&["replica", "b"]), &vec![], 7).contains("at least 7"));
+}
+
+/// The answer of a node that is a cluster of its own.
+fn single_node(id: &str, local_data: LocalData) -> NodeInfo {
+    let member = Member { incarnation: format!("of {id}"), ..member(id) };
+    let (unused, restored) = (local_data == LocalData::Empty, local_data == LocalData::RestoredBackup);
+    NodeInfo {
+        member,
+        cluster: Some(id.to_owned()),
+        members: 1,
+        unused,
+        restored,
+        ..answer(id, (1, 1))
+    }
+}
+
+fn joins(address: &str) -> ClusterSettings {
+    ClusterSettings { join: vec![address.to_owned()], is_voter: true, ..Default::default() }
+}
+
+#[test]
+fn a_lone_node_gives_way_to_the_cluster_of_its_flags_only_if_it_is_empty() {
+    let action =
+        |local_data, other: NodeInfo| decide(&NodeFacts { local_data, ..view(&["a"]) }, &joins("b"), &all(&[other]));
+    for local_data in [LocalData::Empty, LocalData::RestoredBackup, LocalData::Written] {
+        let free = NodeInfo { members: 0, ..single_node("b", LocalData::Written) };
+        assert!(matches!(action(local_data, free), IdentityAction::Serve), "b is in no cluster");
+        assert!(matches!(action(local_data, single_node("d", LocalData::Written)), IdentityAction::Serve), "d is not named");
+        match action(local_data, single_node("b", LocalData::Written)) {
+            IdentityAction::Reset { yields: false, .. } => assert_eq!(local_data, LocalData::Empty),
+            IdentityAction::Refuse(StartRefusal::HasData(_)) => assert_ne!(local_data, LocalData::Empty),
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn of_two_unused_nodes_that_name_each_other_one_goes_first() {
+    let yields = [("a", "b"), ("b", "a")].map(|(id, other)| {
+        let own = single_node(id, LocalData::Empty).member;
+        let membership = Membership::alone(id.to_owned(), own.clone());
+        let facts = NodeFacts { own, membership, local_data: LocalData::Empty, ..view(&[id]) };
+        match decide(&facts, &joins(other), &all(&[single_node(other, LocalData::Empty)])) {
+            IdentityAction::Reset { yields, .. } => yields,
+            other => panic!("{other:?}"),
+        }
+    });
+    assert_eq!(yields, [true, false]);
+}
+
+#[test]
+fn only_the_leader_recalls_and_only_a_node_without_data_that_has_a_voters_id() {
+    let recalls = |phase, other: NodeInfo| {
+        let facts = NodeFacts { phase, ..view(&["a", "b", "replica"]) };
+        matches!(decide(&facts, &ClusterSettings::default(), &all(&[other])), IdentityAction::Recall(_))
+    };
+    assert!(recalls(NodePhase::Leading { has_data: false }, single_node("b", LocalData::Empty)));
+    assert!(recalls(NodePhase::Leading { has_data: true }, single_node("b", LocalData::RestoredBackup)));
+    assert!(
+        !recalls(NodePhase::Leading { has_data: false }, single_node("b", LocalData::RestoredBackup)),
+        "a backup is more than nothing"
+    );
+    assert!(!recalls(NodePhase::NotLeading, single_node("b", LocalData::Empty)));
+    assert!(!recalls(NodePhase::Leading { has_data: true }, single_node("b", LocalData::Written)));
+    assert!(!recalls(NodePhase::Leading { has_data: true }, answer("b", (1, 1))));
+    for id in ["d", "replica"] {
+        assert!(!recalls(NodePhase::Leading { has_data: true }, single_node(id, LocalData::Empty)), "{id}");
+    }
+}
+
+#[test]
+fn a_node_that_was_written_to_after_its_recall_keeps_its_data() {
+    for local_data in [LocalData::Empty, LocalData::RestoredBackup, LocalData::Written] {
+        let facts = NodeFacts { local_data, recalled: Some("b".to_owned()), ..view(&["a"]) };
+        let action = decide(&facts, &ClusterSettings::default(), &Vec::new());
+        assert_eq!(matches!(action, IdentityAction::Reset { .. }), local_data != LocalData::Written);
+    }
+}
+
+#[test]
+fn a_copy_of_a_lone_node_is_another_cluster() {
+    let facts = |local_data| NodeFacts { local_data, ..view(&["a"]) };
+    let (member, cluster) = (facts(LocalData::Written).own, Some(facts(LocalData::Written).membership.cluster));
+    let action = |local_data, raft_address: &str| {
+        let member = Member { raft_address: raft_address.to_owned(), ..member.clone() };
+        let info = NodeInfo { member, cluster: cluster.clone(), ..single_node("b", LocalData::Written) };
+        decide(&facts(local_data), &joins("b"), &vec![("b".to_owned(), info)])
+    };
+    assert!(matches!(action(LocalData::Written, &member.raft_address), IdentityAction::Serve), "it is itself");
+    assert!(matches!(action(LocalData::Written, "b"), IdentityAction::Refuse(StartRefusal::HasData(_))));
+    assert!(matches!(action(LocalData::Empty, "b"), IdentityAction::Reset { .. }));
+}
+
+#[test]
+fn a_superseded_caller_claims_only_an_empty_node() {
+    let membership = view(&["a"]).membership;
+    let mut question = json!({ "cluster": "other", "raft": "b:2", "from": "b", "to": "a" });
+    let claim = Some(PeerNotice::Claim { from: "b", to: "a" });
+    assert_eq!(read_notice(&question, &membership, LocalData::RestoredBackup), claim);
+    assert_eq!(read_notice(&question, &Membership::default(), LocalData::Empty), None);
+    question["superseded"] = json!(true);
+    assert_eq!(read_notice(&question, &membership, LocalData::RestoredBackup), None);
+    assert_eq!(read_notice(&question, &membership, LocalData::Empty), claim);
+}
+
+#[test]
+fn a_recall_needs_the_right_incarnation_a_claim_and_no_data() {
+    let accepts = |to: &str, former: Option<&str>, local_data, is_claimed| {
+        let leader = Member { raft_address: "b:2".to_owned(), ..member("b") };
+        let question = json!({ "member": leader, "to": to, "former": former });
+        let request = MemberRequest::from_json(&question).unwrap();
+        accepts_recall(&request, &member("a"), &ClusterSettings::default(), local_data, is_claimed)
+    };
+    assert!(accepts("i", None, LocalData::Empty, true));
+    assert!(accepts("i", Some("a"), LocalData::RestoredBackup, false));
+    assert!(!accepts("i", None, LocalData::Empty, false));
+    assert!(!accepts("j", Some("a"), LocalData::Empty, true));
+    assert!(!accepts("i", Some("a"), LocalData::Written, true));
+}

@@ -1,0 +1,102 @@
+//! The file `left`, which says that this node asked to leave its cluster when it stopped.
+//!
+//! Such a node joins again at its next start. A node that somebody else removed does not. The file
+//! is written before the request, because the response may be lost. It is removed if the response
+//! shows that the request changed nothing.
+//!
+//! The file is empty, unless the node had another role than its flags give it. It then holds
+//! `voter` or `replica`, so that a restart does not undo `promote` or `demote`.
+
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use super::calls::{PeerCaller, JoinHost, JoinState};
+use super::error::LeaveError;
+use crate::node::cluster::changes::ChangeRequest;
+use crate::node::requests::MemberError;
+use crate::os::lock;
+use crate::storage::durable;
+
+const VOTER: &[u8] = b"voter";
+const REPLICA: &[u8] = b"replica";
+
+pub(in crate::node) fn path(directory: &Path) -> PathBuf {
+    directory.join("left")
+}
+
+pub(in crate::node) struct LeaveMarker {
+    path: PathBuf,
+    /// An earlier run wrote the file, and this run has neither joined nor begun to leave.
+    is_returning: Mutex<bool>,
+    /// Whether the file said at the start that this node votes.
+    role: Option<bool>,
+}
+
+impl LeaveMarker {
+    pub(in crate::node) fn read(directory: &Path) -> Self {
+        let path = path(directory);
+        let role = match std::fs::read(&path).as_deref() {
+            Ok(VOTER) => Some(true),
+            Ok(REPLICA) => Some(false),
+            Ok(_) | Err(_) => None,
+        };
+        Self { is_returning: Mutex::new(path.exists()), role, path }
+    }
+
+    /// Whether this node returns as a voter, if its flags do not decide that.
+    pub(super) fn role(&self) -> Option<bool> {
+        if self.is_returning() { self.role } else { None }
+    }
+
+    pub(super) fn is_returning(&self) -> bool {
+        *lock(&self.is_returning)
+    }
+
+    /// Asks the leader to remove this node. After an error this node may still be a member.
+    pub(super) fn leave(
+        &self,
+        join_state: &JoinState,
+        host: &dyn JoinHost,
+        caller: &dyn PeerCaller,
+    ) -> Result<(), LeaveError> {
+        let was_away = std::mem::take(&mut *lock(&self.is_returning));
+        let leader = host.leader().ok_or(LeaveError::NoLeader)?;
+        let membership = host.membership();
+        let leader = membership.members.get(&leader).ok_or(LeaveError::UnlistedLeader)?;
+        let id = join_state.own().id.clone();
+        let listed = membership.members.get(&id).map(|own| own.is_voter || own.is_joining);
+        let role = match listed.or(self.role).filter(|votes| *votes != join_state.own().is_voter) {
+            Some(true) => VOTER,
+            Some(false) => REPLICA,
+            None => b"",
+        };
+        durable::replace(&self.path, role)?;
+        let why = match host.change(ChangeRequest::Remove { id, is_forced: false }) {
+            Ok(()) => return Ok(()),
+            Err(error @ MemberError::Unknown(_)) => return Err(LeaveError::Change(error)),
+            Err(error @ MemberError::Refused(_)) => LeaveError::Change(error),
+            Err(MemberError::NotLeader) => {
+                let answer =
+                    caller.call(&leader.raft_address, "leave", &join_state.introduction())?;
+                match answer.get("leader") {
+                    Some(_) => LeaveError::OtherLeader,
+                    None if answer["absent"] == true => LeaveError::RemovedBefore,
+                    None => return Ok(()),
+                }
+            }
+        };
+        if !was_away {
+            durable::remove(&self.path)?;
+        }
+        Err(why)
+    }
+
+    /// Removes the file of an earlier run.
+    pub(super) fn end(&self) {
+        let mut is_returning = lock(&self.is_returning);
+        if std::mem::take(&mut *is_returning) {
+            log::info!("this node is back in the cluster that it left");
+            durable::remove(&self.path).unwrap_or_else(|error| log::warn!("{error}"));
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Founding goes on after failed attempts, and removed nodes stay out and block nobody.
+
+use super::*;
+use crate::node::joining::discovery::{Discovery, List};
+
+/// A network in which a test decides what becomes of each call.
+struct ScriptedCaller<F>(F);
+
+impl<F: Sync + Fn(&str, &str, &Value) -> Result<Value, JoinError>> PeerCaller for ScriptedCaller<F> {
+    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, JoinError> {
+        self.0(address, name, question)
+    }
+}
+
+struct FixedList(&'static str);
+
+impl List for FixedList {
+    fn addresses(&self) -> Result<Vec<String>, String> {
+        Ok(self.0.split(' ').map(|host| format!("{host}:2")).collect())
+    }
+}
+
+impl World {
+    fn round_through(
+        &self,
+        id: &str,
+        listed: &'static str,
+        call: impl Sync + Fn(&str, &str, &Value) -> Result<Value, JoinError>,
+    ) -> RoundOutcome {
+        let (at, listed) = (self.at(id), FixedList(listed).addresses().unwrap());
+        bootstrap::discovery_round(
+            3,
+            &listed,
+            bootstrap::BootstrapNode { join_state: &at.1.join_state, host: &at, caller: &ScriptedCaller(call) },
+        )
+    }
+
+    /// Runs a founder's round in which the claim to the address `lost` fails.
+    fn fail_claim(&self, id: &str, listed: &'static str, lost: &str) {
+        let round = self.round_through(id, listed, |address, name, question| {
+            if (address, name) == (lost, "claim") {
+                return Err(refused("lost"));
+            }
+            self.at(id).call(address, name, question)
+        });
+        assert_eq!(round, RoundOutcome::Waits(refused("lost")));
+    }
+
+    pub(super) fn of_three() -> Self {
+        let world = Self::of(&["a", "b", "c"]);
+        assert_eq!(world.round("a", 3), RoundOutcome::Done);
+        world
+    }
+
+    fn remove(&self, id: &str) {
+        self.at("a").change(ChangeRequest::Remove { id: id.to_owned(), is_forced: false }).unwrap();
+    }
+
+    fn leave(&self, id: &str) -> Result<(), LeaveError> {
+        let leave = |one: &Joiner<'_>| one.leave_marker.leave(one.join_state, one.host, one.caller);
+        self.joining(id, &settings(&[], 0), leave)
+    }
+
+    fn rediscover(&self, id: &str) {
+        let discovery = Some(Discovery::List(Arc::new(FixedList("a b c"))));
+        self.joined(id, &ClusterSettings { discovery, ..settings(&[], 3) }).unwrap();
+    }
+}
+
+#[test]
+fn founders_whose_claims_failed_give_way_to_a_smaller_id() {
+    for is_discovered in [false, true] {
+        let ids = ["a", "b", "c", "d", "e", "f", "g"];
+        let world = World::of(&ids);
+        world.fail_claim("b", "b d f", "f:2");
+        world.fail_claim("c", "c e g", "g:2");
+        for id in ids {
+            world.restart(id, true);
+        }
+        for id in ids.repeat(2) {
+            if is_discovered {
+                world.discovery_round(id, 3, "a b c d e f g");
+            } else {
+                world.round(id, 7);
+            }
+        }
+        assert_eq!(world.sizes(), [7]);
+    }
+}
+
+#[test]
+fn a_node_stays_bound_while_its_founder_is_silent() {
+    let world = World::of(&["a", "b", "c", "d"]);
+    world.fail_claim("b", "b c d", "d:2");
+    world.restart("b", false);
+    world.round("c", 3);
+    assert!(matches!(world.round("a", 3), RoundOutcome::Waits(JoinError::BoundElsewhere(id)) if id == "c"));
+}
+
+#[test]
+fn a_node_stays_bound_if_its_founder_tries_again_during_the_poll() {
+    let world = World::of(&["a", "b", "c"]);
+    world.fail_claim("a", "a b c", "c:2");
+    world.discovery_round("a", 3, "a");
+    assert_eq!(world.at("a").1.join_state.cluster(), None, "it gave up");
+    world.round_through("b", "a b c", |address, name, question| {
+        if address == "c:2" {
+            world.fail_claim("a", "a b c", "c:2");
+        }
+        world.at("b").call(address, name, question)
+    });
+    assert!(world.at("b").1.join_state.cluster().is_some());
+}
+
+#[test]
+fn a_new_voter_tries_every_member_and_those_with_a_leader_first() {
+    let world = World::of_three();
+    world.start("d");
+    let round = world.round_through("d", "a b c d", |address, name, question| {
+        let mut answer = world.at("d").call(address, name, question)?;
+        if address == "a:2" {
+            answer["leader"] = Value::Null;
+        }
+        Ok(answer)
+    });
+    assert_eq!(round, RoundOutcome::Join(["b:2", "c:2", "a:2"].map(str::to_owned).into()));
+}
+
+#[test]
+fn neither_leaving_nor_discovery_undoes_a_removal() {
+    let world = World::of_three();
+    world.remove("c");
+    assert_eq!(world.leave("c").unwrap_err().to_string(), "it was removed before");
+    world.rediscover("c");
+    assert_eq!(world.sizes(), [2]);
+    world.joined("c", &settings(&["a:2"], 0)).unwrap();
+    assert_eq!(world.sizes(), [3], "-join asks for it");
+}
+
+#[test]
+fn a_node_without_a_leader_has_not_left() {
+    let world = World::of(&["a"]);
+    assert_eq!(world.leave("a").unwrap_err().to_string(), "leader not found");
+    assert!(!LeaveMarker::read(world.at("a").1.directory.path()).is_returning());
+}
+
+#[test]
+fn a_node_that_stops_again_before_it_is_back_still_returns() {
+    let world = World::of_three();
+    world.leave("c").unwrap();
+    world.leave("c").unwrap_err();
+    assert_eq!(world.sizes(), [2]);
+    world.rediscover("c");
+    assert_eq!(world.sizes(), [3]);
+}
+
+#[test]
+fn an_old_directory_never_replaces_its_successor() {
+    let world = World::of_three();
+    let mut question = world.at("c").1.join_state.introduction();
+    world.start("c");
+    world.joined("c", &settings(&["a:2"], 0)).unwrap();
+    world.restart("c", false);
+    for (known, left) in [(false, false), (false, true), (true, false), (true, true)] {
+        (question["known"], question["left"]) = (known.into(), left.into());
+        let ask = |address| world.at("c").call(address, "join", &question);
+        assert!(ask("a:2").unwrap_err().to_string().contains("was removed"), "{question}");
+        assert_eq!(ask("b:2").unwrap()["leader"], "a:2");
+    }
+}

@@ -1,0 +1,246 @@
+//! Records and clears damage, and decides whether to heal pages or to replace the database.
+//!
+//! A node gives up its database only if its own checksums have failed, or a majority holds other
+//! data. Being the leader proves nothing. It waits until a leader without damage can send one.
+
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use super::damage::{self, FailedChecks};
+use super::{PageMismatch, Scrubber, ScrubTotals};
+use crate::db::scrub::{Finding, Slice};
+use crate::node::cluster::membership::Member;
+use crate::node::status::Comparison;
+use crate::raft::Index;
+
+/// Time between two attempts. A peer that has the pages may be starting.
+const HEAL_EVERY: Duration = Duration::from_secs(2);
+
+/// Time for the other followers to apply an entry that this node has skipped.
+const SKIP_SETTLES: Duration = Duration::from_millis(500);
+
+/// Time after a repair that has failed. Each attempt keeps the node from applying entries.
+const REPAIR_AGAIN_AFTER: Duration = Duration::from_mins(1);
+
+impl Scrubber {
+    /// Reads the pages again that a request could not, and publishes those that still fail.
+    pub(super) fn check_unhealed(&mut self) {
+        let mut totals = ScrubTotals::default();
+        for id in self.handle.inner.readers.unhealed().into_iter().take(super::FINDINGS_MAX) {
+            if let Err(why) = self.confirm(Finding::changed(id.page), &mut totals) {
+                let what = why.to_string();
+                totals.findings.push(Finding { page: Some(id.page), table: None, what });
+                totals.failed_checks.add_page(id.page);
+                break;
+            }
+        }
+        if !totals.findings.is_empty() {
+            self.record_damage(&totals.findings, totals.failed_checks);
+        }
+        self.schedule_healing();
+    }
+
+    /// Plans the next attempt, if the node is damaged.
+    pub(super) fn schedule_healing(&mut self) {
+        if self.handle.inner.shared.damage().is_none() {
+            self.heal_at = None;
+        } else if self.heal_at.is_none() {
+            self.heal_at = Some(Instant::now() + HEAL_EVERY);
+        }
+    }
+
+    /// Heals the pages that have failed. If that is not enough, it replaces the database.
+    pub(super) fn heal(&mut self) {
+        self.heal_at = None;
+        let Some(what) = self.handle.inner.shared.damage() else { return };
+        let failed_checks = damage::failed_checks(self.handle.folder(), &self.database_name(), &what);
+        let is_of_pages = failed_checks == FailedChecks { pages: failed_checks.pages.clone(), ..FailedChecks::default() };
+        // The record holds only the first pages, and after a restart nothing else does.
+        let is_complete = (1..damage::PAGES_MAX).contains(&failed_checks.pages.len());
+        let are_healed = !failed_checks.pages.is_empty() && self.has_old_pages(&failed_checks);
+        if is_of_pages && is_complete && are_healed && self.clear_damage(&what, "the pages are healed") {
+            return;
+        }
+        let readers = &self.handle.inner.readers;
+        let has_failed = !readers.unhealed().is_empty() || readers.is_unproven();
+        let has_failed = has_failed || (!failed_checks.pages.is_empty() && !are_healed);
+        let is_wrong = has_failed || failed_checks.differs || self.is_outvoted();
+        if is_wrong && self.has_healthy_leader() && !self.repair_and_report(None) {
+            self.heal_at = Some(Instant::now() + REPAIR_AGAIN_AFTER);
+        }
+    }
+
+    /// Checks that the voters have skipped the same entries. If most of them were put back from
+    /// images, they use terms and indexes again, and Raft takes different logs for equal.
+    pub(super) fn check_skipped(&mut self) {
+        std::thread::sleep(SKIP_SETTLES);
+        let (cluster, shared) = (self.handle.cluster(), &self.handle.inner.shared);
+        let voters = cluster.members.values().filter(|member| member.is_voter);
+        let changed: Vec<_> = voters.map(|voter| self.ask_if_healthy(voter, "changed")).collect();
+        let last = changed.iter().flatten().max().copied().unwrap_or(0);
+        let is_level = shared.wait_applied(last, HEAL_EVERY).is_ok();
+        let own = shared.writer.disk().changed.index;
+        if !is_level || own >= last || shared.damage().is_some() {
+            return;
+        }
+        let what = format!(
+            "other nodes have applied entry {last}, which does not fit the data here (were data \
+             directories put back from images?)"
+        );
+        let differs = is_outvoted(&changed, own + 1);
+        if differs {
+            let finding = Finding { page: None, table: None, what };
+            self.record_damage(&[finding], FailedChecks { differs, ..FailedChecks::default() });
+            self.schedule_healing();
+        } else {
+            log::error!("{what}: compare the nodes with `quorlite diff`, and repair the wrong one");
+        }
+    }
+
+    fn is_outvoted(&mut self) -> bool {
+        let Some(PageMismatch { index, was_checked }) = self.differs_at else { return false };
+        let cluster = self.handle.cluster();
+        let voters = cluster.members.values().filter(|member| member.is_voter);
+        let applied: Vec<_> = voters.map(|voter| self.ask_if_healthy(voter, "applied")).collect();
+        let is_outvoted = is_outvoted(&applied, index);
+        if !is_outvoted && !was_checked {
+            log::error!("no majority has applied entry {index}, so this node keeps its database");
+        }
+        self.differs_at = Some(PageMismatch { index, was_checked: true });
+        is_outvoted
+    }
+
+    fn has_healthy_leader(&self) -> bool {
+        let cluster = self.handle.cluster();
+        let leader = cluster.leader().filter(|leader| leader.id != cluster.id);
+        leader.is_some_and(|leader| self.ask_if_healthy(leader, "applied").is_some())
+    }
+
+    /// Asks a member for a log index. Returns `None` if it does not answer, or is damaged.
+    fn ask_if_healthy(&self, member: &Member, field: &str) -> Option<Index> {
+        let answer = self.handle.monitor().caller.call(&member.raft_address, "sound", &Value::Null);
+        answer.ok()?[field].as_u64()
+    }
+
+    /// Returns a finding if this node differs from the majority, and logs any other problem.
+    pub(in crate::node) fn finding_of(&self, comparison: &Comparison) -> Option<Finding> {
+        let own = self.handle.cluster().id;
+        match comparison {
+            Comparison::Differ { nodes, index } if nodes.contains(&own) => {
+                let what =
+                    format!("after entry {index} the majority of the nodes holds other data");
+                return Some(Finding { page: None, table: None, what });
+            }
+            Comparison::Differ { nodes, index } => log::error!(
+                "after entry {index} the database of {} is not what the majority holds: scrub it, \
+                 and repair it (POST /repair there)",
+                nodes.join(", ")
+            ),
+            Comparison::Split { nodes, index } => log::error!(
+                "after entry {index} the databases of {} differ, and no majority holds the same: \
+                 compare them, and restore a backup if it cannot be told which is right",
+                nodes.join(", ")
+            ),
+            Comparison::Unknown(why) => {
+                log::warn!("the database was not compared with other nodes: {why}");
+            }
+            Comparison::Alone | Comparison::Same { .. } => {}
+        }
+        None
+    }
+
+    /// Clears the damage `what` after a scrub without findings, if that scrub disproves it.
+    pub(super) fn clear_if_disproved(
+        &mut self,
+        what: &str,
+        skipped: &[(String, String)],
+        comparison: &Comparison,
+    ) {
+        let failed_checks = damage::failed_checks(self.handle.folder(), &self.database_name(), what);
+        let members = self.handle.cluster().members.len();
+        if failed_checks.are_covered(skipped, comparison, members) && self.has_old_pages(&failed_checks) {
+            self.clear_damage(what, "the scrub shows that the damage is gone");
+        } else if let Some(sentence) = self.handle.damage() {
+            log::error!("the scrub found nothing new, but does not disprove that {sentence}");
+        }
+    }
+
+    pub(super) fn has_old_pages(&mut self, failed_checks: &FailedChecks) -> bool {
+        let has_all = |slice: &Slice| {
+            failed_checks.pages.iter().try_fold(true, |all, (&page, &sum)| {
+                let is_sound = slice.read(page, 1)?.findings.is_empty();
+                Ok(is_sound && all && (sum == damage::ANY_SUM || slice.has_sum(page, sum)?))
+            })
+        };
+        self.with_slice(has_all).unwrap_or(false)
+    }
+
+    /// Clears the damage `what`, unless something still supports it. Returns whether it has.
+    pub(super) fn clear_damage(&self, what: &str, why: &str) -> bool {
+        let shared = &self.handle.inner.shared;
+        let readers = &self.handle.inner.readers;
+        let is_sound = !readers.is_unproven() && readers.unhealed().is_empty();
+        // The writer reports its own findings as a fault.
+        if !is_sound || shared.writer.fault.get().is_some() {
+            return false;
+        }
+        if shared.damage().as_deref() != Some(what) {
+            return false;
+        }
+        damage::clear(self.handle.folder());
+        shared.set_damage(None);
+        log::warn!("{why} ({what}); check the hardware");
+        true
+    }
+
+    pub(super) fn database_name(&self) -> String {
+        let path = self.handle.inner.readers.path();
+        path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+    }
+
+    pub(super) fn record_damage(&self, findings: &[Finding], new: FailedChecks) {
+        let first: Vec<String> = findings.iter().take(3).map(ToString::to_string).collect();
+        let more = findings.len().saturating_sub(first.len());
+        let mut what = first.join("; ");
+        if more > 0 {
+            what += &format!("; and {more} more");
+        }
+        let (name, known) = (self.database_name(), self.handle.inner.shared.damage());
+        let is_news = known.as_ref() != Some(&what);
+        let mut failed_checks = known
+            .map(|known| damage::failed_checks(self.handle.folder(), &name, &known))
+            .unwrap_or_default();
+        failed_checks.add(new);
+        self.handle.inner.shared.set_damage(Some(what.clone()));
+        let path = self.handle.inner.readers.path();
+        if let Err(error) = damage::write(self.handle.folder(), &name, &what, &failed_checks) {
+            log::error!("cannot record the damage, so a restart will forget it: {error}");
+        }
+        if is_news {
+            let sentence = self.handle.damage().unwrap_or_default();
+            log::error!("{sentence} (file {})", path.display());
+        }
+    }
+}
+
+/// Whether a majority of the voters has applied the entry `index`. Each of them has then found the
+/// pages that the entry was made from.
+fn is_outvoted(voters_applied: &[Option<Index>], index: Index) -> bool {
+    let agreeing = voters_applied.iter().filter(|applied| applied.is_some_and(|at| at >= index));
+    agreeing.count() > voters_applied.len() / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_alone_outvotes_only_a_replica_of_its_own() {
+        assert!(is_outvoted(&[Some(9), Some(7), None], 7));
+        assert!(!is_outvoted(&[Some(9), Some(6), None], 7), "the other follower has refused it");
+        assert!(!is_outvoted(&[Some(9), None], 7));
+        assert!(!is_outvoted(&[Some(9), Some(9), None, None, None], 7));
+        assert!(is_outvoted(&[Some(9)], 7));
+    }
+}

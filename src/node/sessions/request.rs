@@ -1,0 +1,75 @@
+//! A session's request to the writer thread, and the token that identifies its write transaction.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use crate::command::{Asked, with_user};
+use crate::db::calls::{SessionCall, CallResult};
+use crate::db::session::StepError;
+use crate::os;
+use crate::raft::EntryId;
+
+/// A session's call to the writer.
+pub(in crate::node) struct SessionRequest {
+    pub(in crate::node) call: SessionCall,
+    /// `SessionCall::recorded_bytes`, which walks all steps and so is not left to the writer.
+    pub(in crate::node) recorded_bytes: usize,
+    pub(in crate::node) token: Arc<TransactionToken>,
+    /// The last change that the transaction's snapshot holds, if it has read one.
+    pub(in crate::node) read_at: Option<EntryId>,
+    /// The writer fills this each time it runs the call. It counts once the caller has its answer.
+    pub(in crate::node) called: Mutex<Option<CallResult>>,
+}
+
+impl SessionRequest {
+    /// Whether it takes the write lease and keeps it.
+    pub(in crate::node) fn opens(&self) -> bool {
+        let rest = self.call.rest();
+        rest[0].class().begins() && !rest.iter().any(|step| step.class().commits())
+    }
+
+    /// The memory of the rows that the call has returned.
+    pub(in crate::node) fn result_bytes(&self) -> u64 {
+        let called = os::lock(&self.called);
+        called.as_ref().map_or(0, |called| called.results.bytes - self.call.results.bytes)
+    }
+
+    /// Takes the statements for the log entry, and adds their user.
+    pub(in crate::node) fn take_asked(&self) -> Asked {
+        let asked = os::lock(&self.called).as_mut().map(|called| std::mem::take(&mut called.asked));
+        let mut asked = asked.unwrap_or_default();
+        if let Some(user) = &self.token.sender.user {
+            asked.payload = with_user(&asked.payload, user.as_bytes());
+        }
+        asked
+    }
+}
+
+/// Names a write transaction. The writer rolls it back once its session has dropped this.
+#[derive(Debug)]
+pub(in crate::node) struct TransactionToken {
+    pub(in crate::node) sender: SessionClient,
+    /// Why the writer has rolled it back.
+    pub(in crate::node) loss: OnceLock<StepError>,
+}
+
+/// Who sends a session's requests.
+#[derive(Clone, Debug)]
+pub(crate) struct SessionClient {
+    /// `None` if nobody has verified a name.
+    pub(crate) user: Option<String>,
+    /// That of the client, or of the node that forwards its requests.
+    pub(crate) address: SocketAddr,
+}
+
+/// The error for every statement of a transaction that the node has rolled back.
+pub(crate) fn lost(code: &'static str, why: &str) -> StepError {
+    let message = format!(
+        "the transaction was rolled back, and nothing of it was written: {why}; send ROLLBACK, \
+         and run all of it again"
+    );
+    StepError::new(code, &message)
+}
+
+/// The code of a loss that was no time-out.
+pub(crate) const LOST: &str = "TRANSACTION_LOST";

@@ -1,0 +1,37 @@
+//! The permissions, limits and memory of one request of a session.
+
+use std::time::Duration;
+
+use super::request::SessionClient;
+use crate::db::readers::Gone;
+use crate::db::session_step::ResultBudget;
+use crate::memory::{self, Reservation, MemoryTimeout};
+
+/// Smaller results are not charged to the pool.
+const UNCHARGED_BYTES: u64 = 16 << 10;
+
+/// One request of a session, which may hold several batches.
+pub(crate) struct ClientRequestState {
+    pub(crate) sender: SessionClient,
+    pub(crate) may_write: bool,
+    pub(crate) gone: Gone,
+    pub(crate) memory_timeout: MemoryTimeout,
+    pub(crate) query_time_max: Option<Duration>,
+    /// The limit of a statement in the draft; 0 means the default.
+    pub(crate) instructions_max: u64,
+    pub(crate) results: ResultBudget,
+    /// Whether this node has applied all writes that were acknowledged before the request.
+    pub(crate) is_fresh: bool,
+    /// Whether the request has committed anything, so that it must not be sent again.
+    pub(crate) has_committed: bool,
+    /// The memory of the results.
+    pub(crate) held: Option<Reservation>,
+}
+
+impl ClientRequestState {
+    pub(super) fn charge_results(&mut self) {
+        if self.results.bytes > self.held.as_ref().map_or(0, Reservation::bytes) + UNCHARGED_BYTES {
+            self.held = Some(memory::work().record(self.results.bytes));
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! What the consensus thread publishes: its role, its log and its peers' progress.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use super::{SharedValue, elapsed};
+use crate::node::cluster::membership::Membership;
+use crate::os::lock;
+use crate::raft::{EntryId, Index, NodeId, Term};
+
+/// State published by the consensus thread.
+#[derive(Clone, Debug, Default)]
+pub(in crate::node) struct RaftView {
+    pub(in crate::node) role: &'static str,
+    pub(in crate::node) term: Term,
+    pub(in crate::node) leader: Option<NodeId>,
+    pub(in crate::node) commit: Index,
+    pub(in crate::node) last: EntryId,
+    /// See `raft::doubt`.
+    pub(in crate::node) is_in_doubt: bool,
+    pub(in crate::node) membership: Membership,
+    pub(in crate::node) membership_index: Index,
+}
+
+/// Replication progress that limits log compaction. Members that are receiving the whole database
+/// are tracked in `snapshot_transfers` instead.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::node) struct ReplicationState {
+    pub(in crate::node) has_others: bool,
+    /// A member has not answered this leader for an election timeout.
+    pub(in crate::node) has_silent: bool,
+    /// The highest index held by all responsive members.
+    pub(in crate::node) held_by_live: Option<Index>,
+    /// The highest index held by all members.
+    pub(in crate::node) held_by_all: Option<Index>,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::node) struct SharedConsensus {
+    raft: Mutex<RaftView>,
+    /// This node is the leader and has committed an entry of its own term.
+    is_leading: AtomicBool,
+    /// Last contact with the leader, in `elapsed` time; 0 means never.
+    leader_heard_at: AtomicU64,
+    /// The highest commit index that a leader has named.
+    leader_commit: AtomicU64,
+    /// This node's commit index at the last contact.
+    followed: AtomicU64,
+    /// The last contact by which this node had advanced or had lacked nothing, in `elapsed` time.
+    followed_at: AtomicU64,
+    pub(in crate::node) replication: SharedValue<ReplicationState>,
+}
+
+impl SharedConsensus {
+    pub(in crate::node) fn update_raft(
+        &self,
+        is_leading: bool,
+        change: impl FnOnce(&mut RaftView),
+    ) {
+        change(&mut lock(&self.raft));
+        self.is_leading.store(is_leading, Ordering::Release);
+    }
+
+    pub(in crate::node) fn raft(&self) -> RaftView {
+        self.with_raft(RaftView::clone)
+    }
+
+    /// Calls `read` under the lock, which avoids cloning the view.
+    pub(in crate::node) fn with_raft<T>(&self, read: impl FnOnce(&RaftView) -> T) -> T {
+        read(&lock(&self.raft))
+    }
+
+    pub(in crate::node) fn has_leader(&self) -> bool {
+        lock(&self.raft).leader.is_some()
+    }
+
+    pub(in crate::node) fn is_leading(&self) -> bool {
+        self.is_leading.load(Ordering::Acquire)
+    }
+
+    pub(in crate::node) fn note_leader_heard(&self) {
+        self.leader_heard_at.store(elapsed(), Ordering::Release);
+    }
+
+    /// Records the leader's commit index, and this node's own.
+    pub(in crate::node) fn note_leader_commit(&self, commit: Index, own: Index) {
+        let has_advanced = self.followed.load(Ordering::Acquire) != own;
+        if has_advanced || self.leader_commit.load(Ordering::Acquire) <= own {
+            self.followed_at.store(elapsed(), Ordering::Release);
+            self.followed.store(own, Ordering::Release);
+        }
+        self.leader_commit.fetch_max(commit, Ordering::AcqRel);
+    }
+
+    /// The last entry known to be committed, even if this node's log lacks it.
+    pub(in crate::node) fn known_commit(&self) -> Index {
+        self.with_raft(|view| view.commit).max(self.leader_commit.load(Ordering::Acquire))
+    }
+
+    /// How many committed entries the log lacks, and for how long it has gained none of them.
+    pub(in crate::node) fn stall(&self) -> Option<(u64, Duration)> {
+        let own = self.with_raft(|view| view.commit);
+        let lacking = self.leader_commit.load(Ordering::Acquire).saturating_sub(own);
+        (lacking > 0 && own == self.followed.load(Ordering::Acquire)).then(|| {
+            let since = self.followed_at.load(Ordering::Acquire);
+            (lacking, Duration::from_millis(elapsed().saturating_sub(since)))
+        })
+    }
+
+    /// Time since the last contact with the leader; `None` if there was none.
+    pub(in crate::node) fn leader_silent_for(&self) -> Option<Duration> {
+        match self.leader_heard_at.load(Ordering::Acquire) {
+            0 => None,
+            // Round up, because the true duration is never zero.
+            at => Some(Duration::from_millis(elapsed().saturating_sub(at).max(1))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_follower_knows_of_committed_entries_that_it_lacks() {
+        let shared = SharedConsensus::default();
+        let lacking = || shared.stall().map(|(entries, _)| entries);
+        shared.update_raft(false, |view| view.commit = 5);
+        shared.note_leader_commit(5, 5);
+        assert_eq!((shared.known_commit(), lacking()), (5, None));
+        shared.note_leader_commit(9, 5);
+        shared.note_leader_commit(5, 5);
+        assert_eq!((shared.known_commit(), lacking()), (9, Some(4)), "despite a capped heartbeat");
+        shared.update_raft(false, |view| view.commit = 7);
+        assert_eq!((shared.known_commit(), lacking()), (9, None), "it advances");
+        shared.note_leader_commit(9, 7);
+        assert_eq!(lacking(), Some(2));
+    }
+}

@@ -1,0 +1,243 @@
+//! What the writer thread publishes: how far it has saved and applied, and the state of its disk.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::Duration;
+
+use super::{SharedValue, elapsed};
+use crate::db::fault::Fault;
+use crate::db::mark::Standing;
+use crate::node::sessions::request::SessionClient;
+use crate::node::status::DiskStatus;
+use crate::os::{self, lock};
+use crate::raft::{EntryId, Index};
+
+/// How often a waiting thread checks whether the node is stopping.
+const STOP_CHECK_EVERY: Duration = Duration::from_millis(200);
+
+/// State published by the writer thread, as of its last batch.
+#[derive(Clone, Debug, Default)]
+pub(in crate::node) struct DiskView {
+    pub(in crate::node) applied: EntryId,
+    pub(in crate::node) applied_unix_milliseconds: i64,
+    /// The last entry that may have changed the database.
+    pub(in crate::node) changed: EntryId,
+    /// The random seed of the `changed` entry.
+    pub(in crate::node) changed_seed: u64,
+    pub(in crate::node) chain: Option<u64>,
+    /// The text of [`Standing::membership`], which has the lineage.
+    pub(in crate::node) membership: Arc<str>,
+    pub(in crate::node) checkpoint: EntryId,
+    pub(in crate::node) log_start: EntryId,
+    pub(in crate::node) log_bytes: u64,
+    pub(in crate::node) foreign_keys: bool,
+}
+
+impl DiskView {
+    /// Takes what identifies the data, and its settings.
+    pub(in crate::node) fn follow(&mut self, standing: &Standing) {
+        (self.changed, self.changed_seed) = (standing.changed, standing.changed_seed);
+        self.chain = standing.chain;
+        self.foreign_keys = standing.settings.foreign_keys;
+        if *self.membership != standing.membership {
+            self.membership = standing.membership.as_str().into();
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::node) enum NotApplied {
+    TimedOut,
+    Stopping,
+}
+
+/// The transaction that holds the write lease.
+#[derive(Clone, Debug)]
+pub(crate) struct LeaseHolder {
+    pub(crate) sender: SessionClient,
+    /// The time since 1970 at which it got the lease.
+    pub(crate) since: Duration,
+    /// The number of writes that wait, and the users of the first ones.
+    pub(crate) waiting: usize,
+    pub(crate) waiters: Vec<Option<String>>,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::node) struct SharedWriter {
+    pub(in crate::node) changes: ChangeNotifier,
+    pub(in crate::node) lease_holder: SharedValue<Option<LeaseHolder>>,
+    disk: Mutex<DiskView>,
+    /// Signalled when `disk.applied` advances and a thread is waiting.
+    moved: Condvar,
+    /// Waiters on `moved`, so that the writer need not signal when there are none.
+    waiting: AtomicU64,
+    /// When the running sync began or last made progress, in `elapsed` time; 0 if none is running.
+    syncing_since: AtomicU64,
+    /// Recent duration of a sync, in milliseconds.
+    sync_time: AtomicU64,
+    /// The OS id of the writer thread; 0 if unknown.
+    pub(in crate::node) thread: SharedValue<u64>,
+    /// Number of the last `Ready` that the writer has synced. A message would wake the consensus
+    /// thread, which rarely needs the number at once.
+    saved: AtomicU64,
+    /// The database size limit to stamp on entries; 0 if unknown.
+    database_blocks_max: AtomicU64,
+    /// The fault that currently stalls the writer.
+    pub(in crate::node) fault: SharedValue<Option<Fault>>,
+    disk_space: Mutex<DiskStatus>,
+}
+
+impl SharedWriter {
+    pub(in crate::node) fn update_disk(&self, change: impl FnOnce(&mut DiskView)) {
+        let mut disk = lock(&self.disk);
+        let before = disk.changed;
+        change(&mut disk);
+        let has_changed = disk.changed != before;
+        drop(disk);
+        if has_changed {
+            self.changes.add();
+        }
+        if self.waiting.load(Ordering::SeqCst) > 0 {
+            self.moved.notify_all();
+        }
+    }
+
+    pub(in crate::node) fn disk(&self) -> DiskView {
+        lock(&self.disk).clone()
+    }
+
+    pub(in crate::node) fn set_saved(&self, number: u64) {
+        self.saved.store(number, Ordering::Release);
+    }
+
+    pub(in crate::node) fn saved(&self) -> u64 {
+        self.saved.load(Ordering::Acquire)
+    }
+
+    pub(in crate::node) fn set_database_blocks_max(&self, blocks: u64) {
+        self.database_blocks_max.store(blocks, Ordering::Relaxed);
+    }
+
+    pub(in crate::node) fn database_blocks_max(&self) -> u64 {
+        self.database_blocks_max.load(Ordering::Relaxed)
+    }
+
+    pub(in crate::node) fn set_disk_space(&self, disk_space: DiskStatus) {
+        *lock(&self.disk_space) = disk_space;
+    }
+
+    pub(in crate::node) fn disk_space(&self) -> DiskStatus {
+        *lock(&self.disk_space)
+    }
+
+    pub(in crate::node) fn set_syncing(&self, is_syncing: bool) {
+        self.syncing_since.store(if is_syncing { elapsed() } else { 0 }, Ordering::Release);
+    }
+
+    pub(in crate::node) fn set_sync_time(&self, time: Duration) {
+        let milliseconds = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        self.sync_time.store(milliseconds, Ordering::Relaxed);
+    }
+
+    pub(in crate::node) fn sync_time(&self) -> Duration {
+        Duration::from_millis(self.sync_time.load(Ordering::Relaxed))
+    }
+
+    /// How long the writer has waited for the disk without any progress.
+    pub(in crate::node) fn syncing_for(&self) -> Duration {
+        match self.syncing_since.load(Ordering::Acquire) {
+            0 => Duration::ZERO,
+            since => Duration::from_millis(elapsed().saturating_sub(since)),
+        }
+    }
+
+    pub(super) fn wait_applied(
+        &self,
+        index: Index,
+        wait_max: Duration,
+        is_stopping: impl Fn() -> bool,
+    ) -> Result<(), NotApplied> {
+        let deadline = os::now() + wait_max;
+        self.waiting.fetch_add(1, Ordering::SeqCst);
+        let mut disk = lock(&self.disk);
+        let result = loop {
+            let left = deadline.saturating_duration_since(os::now());
+            match disk.applied.index {
+                applied if applied >= index => break Ok(()),
+                _ if is_stopping() => break Err(NotApplied::Stopping),
+                _ if left.is_zero() => break Err(NotApplied::TimedOut),
+                _ => {
+                    let waited = self.moved.wait_timeout(disk, left.min(STOP_CHECK_EVERY));
+                    disk = waited.unwrap_or_else(PoisonError::into_inner).0;
+                }
+            }
+        };
+        drop(disk);
+        self.waiting.fetch_sub(1, Ordering::SeqCst);
+        result
+    }
+
+    pub(in crate::node) fn applied(&self) -> Index {
+        lock(&self.disk).applied.index
+    }
+
+    /// Makes all waiting threads check whether the node is stopping.
+    pub(super) fn wake_all(&self) {
+        self.moved.notify_all();
+    }
+}
+
+/// Counts the changes of the database, and wakes the threads that wait for the next one. The writer
+/// wakes one thread at most, and that one wakes the others.
+#[derive(Debug, Default)]
+pub(crate) struct ChangeNotifier {
+    count: AtomicU64,
+    /// Whether a thread has begun to wait since the last change.
+    is_awaited: AtomicBool,
+    is_ended: AtomicBool,
+    /// The count at which all threads were last woken.
+    notified: Mutex<u64>,
+    moved: Condvar,
+}
+
+impl ChangeNotifier {
+    pub(super) fn add(&self) {
+        self.count.fetch_add(1, Ordering::SeqCst);
+        if self.is_awaited.swap(false, Ordering::SeqCst) {
+            // The thread that set the flag holds the lock until it sleeps.
+            drop(lock(&self.notified));
+            self.moved.notify_one();
+        }
+    }
+
+    pub(in crate::node) fn count(&self) -> u64 {
+        self.count.load(Ordering::SeqCst)
+    }
+
+    /// Waits up to `wait_max` for another count than `seen`. It may return earlier.
+    pub(in crate::node) fn wait(&self, seen: u64, wait_max: Duration) {
+        let mut notified = lock(&self.notified);
+        self.is_awaited.store(true, Ordering::SeqCst);
+        if self.count() == seen && !self.is_ended() {
+            let waited = self.moved.wait_timeout(notified, wait_max);
+            notified = waited.unwrap_or_else(PoisonError::into_inner).0;
+        }
+        let count = self.count();
+        let is_news = std::mem::replace(&mut *notified, count) != count;
+        drop(notified);
+        if is_news {
+            self.moved.notify_all();
+        }
+    }
+
+    /// Ends all waits, now and later, so that they do not hold up the shutdown.
+    pub(crate) fn end(&self) {
+        self.is_ended.store(true, Ordering::SeqCst);
+        drop(lock(&self.notified));
+        self.moved.notify_all();
+    }
+
+    pub(crate) fn is_ended(&self) -> bool {
+        self.is_ended.load(Ordering::SeqCst)
+    }
+}

@@ -1,0 +1,167 @@
+//! Keeps the detached bodies that log entries refer to, because a restart may need them again.
+
+use std::collections::VecDeque;
+use std::fs;
+use std::ops::{RangeBounds, RangeInclusive};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::Sender;
+
+use crate::db::fault::Fault;
+use crate::injected_bug::{InjectedBug, planted};
+use crate::node::bodies::BodyRefs;
+use crate::node::clocks::is_due;
+use crate::node::messages::ScrubTask;
+use crate::os;
+use crate::raft::Index;
+use crate::storage::durable;
+
+/// Interval between requests for a missing body.
+const WANT_EVERY: Duration = Duration::from_secs(5);
+
+/// The writer's view of the bodies.
+pub(super) struct EntryBodies {
+    pub(super) body_refs: Arc<BodyRefs>,
+    /// Entry indexes, their bodies and the bodies' sizes. Each holds a reference.
+    named: VecDeque<(Index, String, u64)>,
+    /// Asks the scrub thread to fetch missing bodies.
+    tasks: Sender<ScrubTask>,
+    wanted_at: Option<Instant>,
+    /// The body that is becoming the database. No entry appended meanwhile may name it.
+    consumed: Option<String>,
+}
+
+/// A file that is to become the database.
+pub(super) enum ConsumedFile {
+    /// The body itself, because no later entry needs it.
+    Body(PathBuf),
+    /// A copy of the body.
+    Copy(PathBuf),
+}
+
+impl ConsumedFile {
+    pub(super) fn path(&self) -> &Path {
+        match self {
+            Self::Body(path) | Self::Copy(path) => path,
+        }
+    }
+}
+
+impl EntryBodies {
+    /// Takes over the bodies in `named`, which must already be claimed.
+    pub(super) fn new(
+        body_refs: Arc<BodyRefs>,
+        named: Vec<(Index, String)>,
+        tasks: Sender<ScrubTask>,
+    ) -> Self {
+        let mut bodies =
+            Self { body_refs, named: VecDeque::new(), tasks, wanted_at: None, consumed: None };
+        bodies.name(named);
+        bodies
+    }
+
+    /// Claims a body for an entry about to be appended. Returns false if the body is missing.
+    pub(super) fn claim(&self, sha256: &str) -> bool {
+        self.consumed.as_deref() != Some(sha256) && self.body_refs.acquire(sha256)
+    }
+
+    /// Records the already claimed bodies of newly appended entries.
+    pub(super) fn name(&mut self, named: Vec<(Index, String)>) {
+        for (index, sha256) in named {
+            let found = self.body_refs.path_of(&sha256).and_then(|path| path.metadata().ok());
+            self.named.push_back((index, sha256, found.map_or(0, |found| found.len())));
+        }
+    }
+
+    /// Bytes of the bodies of the entries in `range`.
+    pub(super) fn bytes_in(&self, range: impl RangeBounds<Index>) -> u64 {
+        self.named.iter().filter(|(index, ..)| range.contains(index)).map(|(.., bytes)| bytes).sum()
+    }
+
+    /// Lists the entries in `range` that have a body.
+    pub(super) fn named_in(&self, range: RangeInclusive<Index>) -> Vec<Index> {
+        self.named.iter().map(|(index, ..)| *index).filter(|index| range.contains(index)).collect()
+    }
+
+    /// Releases the bodies of compacted entries up to `last`.
+    pub(super) fn forget_up_to(&mut self, last: Index) {
+        while let Some((_, sha256, _)) = self.named.pop_front_if(|(index, ..)| *index <= last) {
+            self.body_refs.release(&sha256);
+        }
+    }
+
+    /// Releases the bodies of truncated entries from `first` on.
+    pub(super) fn forget_from(&mut self, first: Index) {
+        while let Some((_, sha256, _)) = self.named.pop_back_if(|(index, ..)| *index >= first) {
+            self.body_refs.release(&sha256);
+        }
+    }
+
+    /// Returns a body's path. A node that holds an entry must hold its body, so a missing or
+    /// corrupt one is requested from the peers.
+    pub(super) fn path(&mut self, sha256: &str) -> Result<PathBuf, Fault> {
+        let path = self.body_refs.path_to_use(sha256);
+        if let Some(path) = path.map_err(|error| Fault::unreadable(&error))? {
+            return Ok(path);
+        }
+        if is_due(&mut self.wanted_at, WANT_EVERY) {
+            // If the queue is full, a later attempt asks again.
+            self.tasks.try_send(ScrubTask::FetchBody(sha256.to_owned())).ok();
+        }
+        Err(Fault::missing_file(sha256))
+    }
+
+    /// Returns the file that entry `index` loads. Copies the body if a later entry needs it too.
+    pub(super) fn consume(&mut self, sha256: &str, index: Index) -> Result<ConsumedFile, Fault> {
+        let path = self.path(sha256)?;
+        if !self.named.iter().any(|(later, name, _)| *later > index && name == sha256) {
+            self.consumed = Some(sha256.to_owned());
+            return Ok(ConsumedFile::Body(path));
+        }
+        // The next start removes a copy that is left over.
+        let copy = durable::temporary_path(&path);
+        fs::copy(path, &copy).map_err(|error| Fault::unwritable(&durable::at(&copy, &error)))?;
+        Ok(ConsumedFile::Copy(copy))
+    }
+
+    /// Cleans up after `consume`. `has_become` says whether the file is now the database.
+    pub(super) fn end_use(&mut self, sha256: &str, used: &ConsumedFile, has_become: bool) {
+        self.consumed = None;
+        let removed = match used {
+            ConsumedFile::Copy(copy) => durable::remove(copy),
+            ConsumedFile::Body(_) if has_become && !planted(InjectedBug::UsedFileStaysBody) => {
+                self.body_refs.consume(sha256)
+            }
+            ConsumedFile::Body(_) => Ok(()),
+        };
+        if let Err(error) = removed {
+            os::die_of_disk(&format!("cannot remove a loaded file from bodies/: {error}"));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    #[test]
+    fn no_entry_can_claim_a_body_while_it_becomes_the_database() {
+        let folder = tempfile::tempdir().unwrap();
+        let body_refs = Arc::new(BodyRefs::open(folder.path(), []).unwrap());
+        let mut staging = body_refs.stage().unwrap();
+        staging.write_all(b"pages").unwrap();
+        let sha256 = body_refs.finish(staging).unwrap().sha256;
+        let (tasks, _) = crossbeam_channel::bounded(1);
+        let mut bodies = EntryBodies::new(body_refs, vec![(1, sha256.clone())], tasks);
+        for has_become in [false, true] {
+            let used = bodies.consume(&sha256, 1).unwrap();
+            assert!(!bodies.claim(&sha256), "it is about to be deleted");
+            bodies.end_use(&sha256, &used, has_become);
+            assert_eq!(bodies.claim(&sha256), !has_become);
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! The writer's housekeeping between batches.
+//!
+//! It carries out orders, watches the disk, and keeps slow readers from growing the WAL without
+//! bound. A limit cancels the oldest backup or read, never a write.
+
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::Sender;
+
+use super::Writer;
+use crate::command::{BLOCK_BYTES, BLOCKS_MAX};
+use crate::db::snapshot;
+use crate::node::bodies::discard;
+use crate::node::clocks::is_due;
+use crate::node::messages::{WriterOrder, ScrubTask};
+use crate::os;
+use crate::raft::{EntryId, Index};
+
+/// Interval between size checks: cheap, yet a fast writer cannot overshoot the limits by much.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+
+/// Longest sleep of an idle writer.
+const IDLE_MAX: Duration = Duration::from_secs(1);
+
+/// Reads that block a checkpoint are cancelled once the WAL has this many times its due size.
+const DUES_BEFORE_READS_END: u64 = 8;
+
+/// Free memory goes back to the OS this often during writes. That takes a few milliseconds.
+const RETURN_MEMORY_EVERY: Duration = Duration::from_secs(2);
+
+/// The same without writes. Reads free memory too, and so do threads that end.
+const RETURN_MEMORY_IDLE_EVERY: Duration = Duration::from_secs(10);
+
+/// Minimum age of a read that is cancelled to limit the WAL.
+const READ_AGE_MIN: Duration = Duration::from_secs(1);
+
+/// Interval between attempts to repair a diverged database.
+const REPAIR_EVERY: Duration = Duration::from_mins(1);
+
+/// Interval between comparisons while waiting to start page replication.
+const COMPARE_EVERY: Duration = Duration::from_secs(10);
+
+pub(super) struct Maintenance {
+    /// How often the thresholds of checkpoints are checked.
+    interval: Duration,
+    checked_at: Instant,
+    /// When a repair was last requested.
+    repaired_at: Option<Instant>,
+    /// When a comparison was last requested.
+    compared_at: Option<Instant>,
+    /// The applied index when memory was last returned.
+    seen_index: Index,
+    returned_at: Instant,
+    /// The scrub thread's task queue.
+    tasks: Sender<ScrubTask>,
+}
+
+impl Maintenance {
+    pub(super) fn new(interval: Duration, applied: EntryId, tasks: Sender<ScrubTask>) -> Self {
+        let now = os::now();
+        Self {
+            interval,
+            checked_at: now,
+            repaired_at: None,
+            compared_at: None,
+            seen_index: applied.index,
+            returned_at: now,
+            tasks,
+        }
+    }
+
+    pub(super) fn ask_for_comparison(&mut self) {
+        if is_due(&mut self.compared_at, COMPARE_EVERY) {
+            self.tasks.try_send(ScrubTask::Compare).ok();
+        }
+    }
+
+    pub(super) fn note_skipped(&self) {
+        // One waiting task covers all entries.
+        if self.tasks.is_empty() {
+            self.tasks.try_send(ScrubTask::Skipped).ok();
+        }
+    }
+
+    /// Asks for `task`, which may replace the database.
+    pub(super) fn ask_for_repair(&mut self, task: ScrubTask) {
+        if is_due(&mut self.repaired_at, REPAIR_EVERY) {
+            // If the queue is full, a later call asks again.
+            self.tasks.try_send(task).ok();
+        }
+    }
+
+    pub(super) fn idle_max(&self) -> Duration {
+        IDLE_MAX.min(self.interval.max(CHECK_EVERY))
+    }
+}
+
+impl Writer {
+    /// Carries out an order that must run between batches.
+    pub(super) fn handle_order(&mut self, order: WriterOrder) {
+        match order {
+            WriterOrder::Pin { .. } | WriterOrder::PinSlice { .. } => self.pin_soon(order),
+            WriterOrder::PinAt(pin) => {
+                self.pins_at.push(pin);
+                self.pin_due();
+            }
+            WriterOrder::ApplyHold(hold) => {
+                // If the caller is gone, the hold ends soon.
+                hold.begun.try_send(self.machine.applied()).ok();
+                self.apply_pause = Some(hold);
+            }
+            WriterOrder::Repair(copy) => {
+                self.receive_snapshot(copy);
+                self.apply_committed();
+            }
+            WriterOrder::Resume => {
+                self.resume();
+                self.apply_committed();
+            }
+            WriterOrder::Checkpoint { trailing, reply } => {
+                self.checkpoints.requests.push((trailing, reply));
+                self.write_back();
+            }
+            WriterOrder::OpenReserve { reply } => {
+                self.open_reserve();
+                // The caller may have timed out.
+                reply.try_send(()).ok();
+            }
+            WriterOrder::GiveUp => self.saver().give_up_waiting(),
+            WriterOrder::Discard(file) => {
+                self.shared.snapshot_transfers.end_incoming();
+                discard(&file);
+            }
+            WriterOrder::Ping { reply } => drop(reply.try_send(())),
+            WriterOrder::AppendBatch(_) | WriterOrder::Run(_) | WriterOrder::Stop => {
+                unreachable!("these are for the log alone")
+            }
+        }
+    }
+
+    /// Runs the periodic checks of disk space, WAL size and checkpoint thresholds.
+    pub(super) fn run_upkeep(&mut self) {
+        if os::since(self.maintenance.checked_at) < CHECK_EVERY {
+            return;
+        }
+        self.maintenance.checked_at = os::now();
+        self.pin_due();
+        self.return_memory();
+        self.shared.unarchived.expire(self.shared.consensus.is_leading());
+        self.saver().bodies.body_refs.expire_peer_refs();
+        if self.machine.take_alarm() {
+            self.shared.note_healed(self.machine.readers().healer().healed());
+            self.maintenance.tasks.try_send(ScrubTask::CorruptRead).ok();
+        }
+        self.check_space();
+        if self.shared.writer.disk_space().is_short {
+            // Writes matter more than an archive without a gap.
+            self.shared.unarchived.give_up(Index::MAX);
+        }
+        self.write_back_if_due();
+        self.end_costly_readers();
+        let consensus = &self.shared.consensus;
+        let term = consensus.is_leading().then(|| consensus.with_raft(|view| view.term));
+        self.sessions.sweep(term, self.shared.writer.disk_space().is_short);
+        self.shrink_if_idle();
+        let log_bytes = self.saver().bytes();
+        self.shared.writer.update_disk(|disk| disk.log_bytes = log_bytes);
+    }
+
+    /// Cancels backups and reads that keep a large WAL from being copied.
+    fn end_costly_readers(&mut self) {
+        let wal = self.machine.wal().unwrap_or_default();
+        // A fully copied WAL has its size from past writes, and ending a reader gains nothing.
+        let bytes = if wal.to_copy == 0 { 0 } else { wal.bytes };
+        self.machine.end_costly_backups(bytes);
+        let bytes = bytes + self.machine.spilled_bytes();
+        // Cancelling reads is pointless while a snapshot for a member also pins the WAL.
+        if bytes > DUES_BEFORE_READS_END * self.wal_bytes_due()
+            && !self.machine.pins().has_member_copy()
+        {
+            self.machine.readers().expel(READ_AGE_MIN);
+        }
+    }
+
+    /// Publishes the database size that the disk allows, rounded down to blocks.
+    pub(super) fn publish_database_bytes_max(&mut self) {
+        let bytes_max = self.machine.bytes_max(self.space.free_bytes_min());
+        let blocks = bytes_max.map_or(0, |bytes| bytes / BLOCK_BYTES);
+        self.shared.writer.set_database_blocks_max(blocks.min(BLOCKS_MAX));
+    }
+
+    /// Returns memory that a burst left in the allocator to the OS, which matters on small
+    /// machines.
+    fn return_memory(&mut self) {
+        let applied = self.machine.applied().index;
+        let has_written = applied != self.maintenance.seen_index;
+        let pause = if has_written { RETURN_MEMORY_EVERY } else { RETURN_MEMORY_IDLE_EVERY };
+        if os::since(self.maintenance.returned_at) > pause {
+            (self.maintenance.seen_index, self.maintenance.returned_at) = (applied, os::now());
+            os::return_memory();
+        }
+    }
+
+    /// Compacts the log up to a load. The mark is at that entry, so earlier ones are not needed.
+    pub(super) fn after_load(&mut self, id: EntryId) {
+        let (unarchived, log) = (&self.shared.unarchived, self.saver().log.reader());
+        // Half of the free space stays for the writes that follow.
+        let space =
+            self.shared.writer.disk_space().free_bytes.saturating_sub(self.space.free_bytes_min()) / 2;
+        unarchived.save(&log, id.index, &self.saver().bodies.body_refs.bodies, space);
+        if unarchived.archived().is_some() && self.shared.consensus.is_leading() {
+            for archive in unarchived.archives() {
+                let connection = snapshot::connect(&self.machine.readers().path());
+                match connection.and_then(|connection| self.machine.pin(connection)) {
+                    Ok(snapshot) => unarchived.set_loaded(archive, snapshot),
+                    Err(fault) => {
+                        log::warn!("cannot pin the loaded database for a backup: {fault}");
+                    }
+                }
+            }
+        }
+        self.compact(id, 0);
+        self.saver().finish_removing();
+    }
+
+    /// Publishes the state of the database and the log for other threads.
+    pub(super) fn publish_state(&self) {
+        let applied = self.machine.applied();
+        let standing = self.machine.standing().clone();
+        let (log_start, log_bytes) = {
+            let saver = self.saver();
+            (saver.log.start(), saver.bytes())
+        };
+        self.shared.writer.update_disk(|disk| {
+            disk.applied = applied;
+            disk.follow(&standing);
+            disk.applied_unix_milliseconds = disk.applied_unix_milliseconds.max(standing.clock);
+            disk.checkpoint = self.checkpoints.last;
+            disk.log_start = log_start;
+            disk.log_bytes = log_bytes;
+        });
+    }
+}

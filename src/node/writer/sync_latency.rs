@@ -1,0 +1,50 @@
+//! Tracks how long recent syncs took.
+//!
+//! An SD card can go from milliseconds to seconds per sync without warning. Election timeouts and
+//! stall detection must allow for that.
+
+use std::time::{Duration, Instant};
+
+/// Half-life of a slow sync's weight. A card's garbage collection makes slow syncs recur.
+const HALF_LIFE: Duration = Duration::from_mins(1);
+
+/// A decaying maximum of sync durations.
+#[derive(Debug, Default)]
+pub(super) struct SyncLatency {
+    pub(super) longest: Duration,
+    /// When `longest` was last set or halved.
+    since: Option<Instant>,
+}
+
+impl SyncLatency {
+    /// Records a sync, or one step of a long sync, that ended at `now`.
+    pub(super) fn note(&mut self, took: Duration, now: Instant) {
+        while let Some(since) = self.since.filter(|since| now >= *since + HALF_LIFE) {
+            self.longest /= 2;
+            self.since = (!self.longest.is_zero()).then_some(since + HALF_LIFE);
+        }
+        if took >= self.longest {
+            self.longest = took;
+            self.since = Some(now);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_sync_counts_for_some_minutes() {
+        let (begin, second) = (Instant::now(), Duration::from_secs(1));
+        let mut pace = SyncLatency::default();
+        pace.note(second / 100, begin);
+        pace.note(8 * second, begin + second);
+        pace.note(second / 100, begin + 30 * second);
+        assert_eq!(pace.longest, 8 * second);
+        pace.note(second / 100, begin + 121 * second);
+        assert_eq!(pace.longest, 2 * second);
+        pace.note(second / 100, begin + 100_000 * second);
+        assert_eq!(pace.longest, second / 100);
+    }
+}

@@ -1,0 +1,132 @@
+//! What the threads `joining`, `ranking` and `restore` and the process do for a simulated node.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crossbeam_channel::bounded;
+use serde_json::json;
+
+use super::clients::propose;
+use super::network::{InFlight, Packet};
+use super::node::ELECTION;
+use super::calls::{SimulatedCaller, NonBlockingHost};
+use super::world::World;
+use crate::node::identity::monitor::PollState;
+use crate::node::identity::files;
+use crate::node::joining::leave::LeaveMarker;
+use crate::node::joining::{Joiner, MembershipWatch};
+use crate::node::messages::ConsensusEvent;
+use crate::node::{Handle, ProcessHooks};
+use crate::os::lock;
+use crate::transport::{Inbox as _, Known};
+
+/// The backup of `-auto-restore`, and the first write of a cluster without one.
+pub(super) const TABLE: &str = "CREATE TABLE IF NOT EXISTS rows(id INTEGER PRIMARY KEY, n, b)";
+
+/// The state of those threads.
+#[derive(Default)]
+pub(super) struct Background {
+    next: u64,
+    poll_state: PollState,
+    watch: MembershipWatch,
+    restarts: Arc<AtomicBool>,
+}
+
+impl Background {
+    pub(super) fn process(&self) -> ProcessHooks {
+        let restarts = Arc::clone(&self.restarts);
+        let restart = Box::new(move || restarts.store(true, Ordering::Relaxed));
+        let (lacking_flags, outcome) = (Vec::new(), None);
+        ProcessHooks { restart, report: |_| (), restart_error: || None, lacking_flags, outcome }
+    }
+}
+
+impl World {
+    pub(super) fn handle(&self, at: usize) -> Option<Handle> {
+        Some(self.nodes[at].running.as_ref()?.parts.handle.clone())
+    }
+
+    pub(super) fn run_background(&mut self, at: usize) {
+        let Some(handle) = self.handle(at) else { return };
+        self.enter(at);
+        lock(&self.call_network.cut).clone_from(&self.cut);
+        let (node, now) = (&mut self.nodes[at], self.now);
+        let background = &mut node.running.as_mut().expect("it runs").background;
+        if background.restarts.load(Ordering::Relaxed) {
+            self.count("restarts in place");
+            return self.kill(at);
+        }
+        if now < background.next {
+            return;
+        }
+        background.next = now + self.random.between(ELECTION / 2, ELECTION);
+        let (join_state, host) = (&handle.inner.monitor.join_state, &NonBlockingHost::of(&handle));
+        let mut flags = node.flags.clone();
+        if handle.cluster().members.is_empty() {
+            flags.join.extend(join_state.recalled());
+        }
+        flags.join.extend(files::rejoins_at(&node.folder).expect("it can be read"));
+        // One attempt at a time, because nothing else happens during a call.
+        let (leave_marker, (_, stop)) = (&LeaveMarker::read(&node.folder), bounded(0));
+        let stop = &stop;
+        let caller = &SimulatedCaller(Arc::clone(&self.call_network), at);
+        let joining = Joiner { leave_marker, settings: &flags, join_state, host, caller, stop };
+        joining.join_or_bootstrap().ok();
+        handle.monitor().poll(&mut background.poll_state);
+        if handle.superseded().is_none() {
+            joining.check_record(&mut background.watch);
+        }
+        if handle.is_caught_up() && !background.restarts.load(Ordering::Relaxed) {
+            files::remove_order(&node.folder).expect("it can be removed");
+        }
+        if handle.is_restoring() && !handle.monitor().is_database_empty() {
+            handle.monitor().note_restored();
+            node.is_restoring = false;
+            handle.end_restoring();
+        } else if handle.is_restoring() {
+            propose(&handle.inner, &json!([TABLE]).to_string());
+        }
+        self.ask_for_rank(at, &handle);
+    }
+
+    fn ask_for_rank(&mut self, at: usize, handle: &Handle) {
+        let Ok(inquiry) = handle.inner.shared.rank_queue.1.try_recv() else { return };
+        let place = self.nodes.iter().position(|node| node.address == inquiry.address);
+        let place = place.filter(|to| !self.cut.contains(&(at, *to)));
+        let report = place.and_then(|to| {
+            self.enter(to);
+            let parts = &mut self.nodes[to].running.as_mut()?.parts;
+            let (reply, report) = bounded(1);
+            parts.handle.inner.events.send(ConsensusEvent::Report { reply }).expect("it runs");
+            parts.consensus.turn(false);
+            report.try_recv().ok()
+        });
+        self.count("priorities asked for");
+        handle.inner.events.send(ConsensusEvent::Reported { from: inquiry.id, report }).expect("it runs");
+    }
+
+    /// Whether the listener of `target` refuses a request, as `Inbound` does.
+    pub(super) fn refuses(&self, target: usize, flight: &InFlight) -> bool {
+        let (Some(from), Some(to)) = (self.handle(flight.from.place), &self.nodes[target].running)
+        else {
+            return true;
+        };
+        let (sender, own) = (&from.inner.own, &to.parts.handle.inner.own);
+        if sender.id() != &flight.from.id || own.cluster().is_empty() {
+            return true;
+        }
+        if sender.cluster() != own.cluster() {
+            own.complain_of_cluster(&flight.from.id, &flight.to);
+            return true;
+        }
+        let (Packet::Message(_, index) | Packet::Append { membership_index: index, .. }) = &flight.packet
+        else {
+            return false;
+        };
+        match to.inbox.knows(&flight.from.id, *index) {
+            Known::Stranger => true,
+            Known::Removed { .. } => false,
+            Known::Member => sender.recovery() < own.recovery(),
+        }
+    }
+}

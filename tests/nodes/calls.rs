@@ -1,0 +1,124 @@
+//! The calls between simulated nodes. They take no time, and a cut link fails them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use crossbeam_channel::bounded;
+use serde_json::Value;
+
+use crate::node::identity::facts::LocalData;
+use crate::node::cluster::changes::ChangeRequest;
+use crate::node::cluster::membership::{Member, Membership};
+use crate::node::joining::calls::{self, PeerCaller, JoinHost};
+use crate::node::joining::error::JoinError;
+use crate::node::joining::info::{NodeInfo, LastEntry};
+use crate::node::messages::ConsensusEvent;
+use crate::node::{Handle, MemberError, Neighbours};
+use crate::os::lock;
+use crate::raft::Index;
+use crate::transport::CallError;
+
+#[derive(Default)]
+pub(super) struct CallNetwork {
+    /// The index and the handle of each running node, by address.
+    pub(super) nodes: Mutex<BTreeMap<String, (usize, Handle)>>,
+    pub(super) cut: Mutex<BTreeSet<(usize, usize)>>,
+    /// Every refusal that a node has sent.
+    pub(super) refusals: Mutex<Vec<String>>,
+}
+
+/// Makes the calls of the node with this index.
+pub(super) struct SimulatedCaller(pub(super) Arc<CallNetwork>, pub(super) usize);
+
+impl PeerCaller for SimulatedCaller {
+    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, JoinError> {
+        let is_whole = |(to, _): &(usize, Handle)| {
+            let cut = lock(&self.0.cut);
+            !cut.contains(&(self.1, *to)) && !cut.contains(&(*to, self.1))
+        };
+        let found = lock(&self.0.nodes).get(address).cloned().filter(is_whole);
+        let (_, handle) =
+            found.ok_or_else(|| CallError::ConnectionRefused { address: address.to_owned() })?;
+        let host = NonBlockingHost::of(&handle);
+        let answer = if name == "join" {
+            let join_state = &handle.inner.monitor.join_state;
+            calls::answer(name, question, join_state, &host).map_err(Into::into)
+        } else {
+            host.0.dispatch(name, question)
+        };
+        answer.map_err(|error| {
+            let (status, text) = (Neighbours::error_status(&*error), error.to_string());
+            lock(&self.0.refusals).push(text.clone());
+            CallError::Refused { status, text }.into()
+        })
+    }
+}
+
+/// A real node whose changes of members do not wait, because no other thread would commit them.
+pub(super) struct NonBlockingHost(Neighbours, Handle);
+
+impl NonBlockingHost {
+    pub(super) fn of(handle: &Handle) -> Self {
+        Self(Neighbours::new(handle.clone()), handle.clone())
+    }
+}
+
+impl JoinHost for NonBlockingHost {
+    fn change(&self, request: ChangeRequest) -> Result<(), MemberError> {
+        let inner = &self.1.inner;
+        if !inner.shared.consensus.is_leading() {
+            return Err(MemberError::NotLeader);
+        }
+        let raft = inner.shared.consensus.raft();
+        if let ChangeRequest::Join { member, cluster, .. } = &request
+            && let Some(listed) = raft.membership.members.get(&member.id)
+            && (listed.node_id(), &listed.raft_address) == (member.node_id(), &member.raft_address)
+            && cluster.as_ref().is_none_or(|cluster| *cluster == raft.membership.cluster)
+            && raft.commit >= raft.membership_index
+        {
+            return Ok(());
+        }
+        inner.events.send(ConsensusEvent::Change { request, reply: bounded(1).0 }).expect("it runs");
+        Err(MemberError::Unknown("it is not committed yet".to_owned()))
+    }
+
+    fn found(&self, _: Membership) -> Result<(), JoinError> {
+        unreachable!("`joining` has a simulation of -bootstrap-expect")
+    }
+
+    fn membership(&self) -> Membership {
+        self.0.membership()
+    }
+
+    fn leader(&self) -> Option<String> {
+        self.0.leader()
+    }
+
+    fn note_address(&self, member: &Member) {
+        self.0.note_address(member);
+    }
+
+    fn set_cluster(&self, cluster: &str) {
+        self.0.set_cluster(cluster);
+    }
+
+    fn info_at(&self, address: &str) -> Option<NodeInfo> {
+        self.0.info_at(address)
+    }
+
+    fn last(&self) -> Option<LastEntry> {
+        self.0.last()
+    }
+
+    fn confirmed(&self, id: &str) -> Index {
+        self.0.confirmed(id)
+    }
+
+    fn local_data(&self) -> LocalData {
+        self.0.local_data()
+    }
+
+    fn wiped_member_error(&self) -> Option<String> {
+        self.0.wiped_member_error()
+    }
+}

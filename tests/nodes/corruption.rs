@@ -1,0 +1,165 @@
+//! Injects corruption: bad pages on any number of nodes, and bad logs, marks and identities.
+//!
+//! One copy of each page is spared, as in a backup. So is one copy of each entry, because only one
+//! log at a time is damaged.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::sync::{Arc, Mutex, Weak};
+
+use super::random::{Random, place};
+use super::world::World;
+use crate::db::mark::Mark;
+use crate::db::readers::Readers;
+use crate::db::{PageId, PageSource};
+use crate::node::cluster::identity_file::IdentityFile;
+use crate::os::lock;
+use crate::raft::Index;
+
+const PAGE_BYTES: usize = 4096;
+
+/// The most pages that one fault damages.
+const PAGES_MAX: u64 = 8;
+
+/// Bytes that no sound page holds.
+const CORRUPT: &[u8] = b"<rotten>";
+
+/// The good copies that the nodes can reach.
+#[derive(Default)]
+pub(super) struct SparePages {
+    /// What each page held before it was damaged.
+    pages: Mutex<BTreeMap<(u32, u32), Vec<u8>>>,
+    peers: Mutex<BTreeMap<usize, Weak<Readers>>>,
+}
+
+/// The node whose log was damaged last, and the entry that it must have again before the next.
+pub(super) type LogLoss = Option<(usize, Index)>;
+
+impl SparePages {
+    /// Makes a node a source of pages, and gives it the others. Every other first answer is
+    /// garbled.
+    pub(super) fn connect(self: &Arc<Self>, at: usize, readers: &Arc<Readers>) {
+        lock(&self.peers).insert(at, Arc::downgrade(readers));
+        let spares = Arc::clone(self);
+        let source: PageSource = Arc::new(move |id, takes| {
+            let Some(good) = spares.find(at, id) else { return };
+            let mut garbled = good.clone();
+            garbled[PAGE_BYTES - CORRUPT.len()..].copy_from_slice(CORRUPT);
+            if id.sum % 2 == 0 || !takes(garbled, "a bad link") {
+                takes(good, "a good copy");
+            }
+        });
+        readers.healer().set_source(Some(source));
+    }
+
+    fn find(&self, asker: usize, id: PageId) -> Option<Vec<u8>> {
+        let peers = lock(&self.peers).clone();
+        let mut others = peers.into_iter().filter(|(at, _)| *at != asker);
+        let of_peer = others.find_map(|(_, peer)| peer.upgrade()?.find_page(id));
+        of_peer.or_else(|| lock(&self.pages).get(&(id.page, id.sum)).cloned())
+    }
+
+    /// Gives a page a few bad bytes, a zeroed sector, an older version or another page's bytes.
+    fn damage_page(&self, database: &Path, random: &mut Random) {
+        let pages = fs::metadata(database).expect("it is there").len() / PAGE_BYTES as u64;
+        // The first pages are the ones that every request reads.
+        let pages = if random.chance(500) { pages.min(PAGES_MAX) } else { pages };
+        let (offset, other) = (random.below(pages), random.below(pages));
+        let page = u32::try_from(offset + 1).expect("it is small");
+        let read = |offset: u64| {
+            let (file, mut bytes) = (File::open(database), vec![0; PAGE_BYTES]);
+            let read = file.and_then(|it| it.read_exact_at(&mut bytes, offset * PAGE_BYTES as u64));
+            read.map(|()| bytes).expect("it can be read")
+        };
+        let (mut bytes, mut spared) = (read(offset), lock(&self.pages));
+        let older = spared.range((page, 0)..(page + 1, 0)).next().map(|(_, old)| old.clone());
+        spared.insert((page, crc32c::crc32c(&bytes).max(1)), bytes.clone());
+        let at = place(random.below((PAGE_BYTES - CORRUPT.len()) as u64));
+        match (random.below(4), older) {
+            (0, Some(older)) => bytes = older,
+            (1, _) => bytes = read(other),
+            (2, _) => bytes[at - at % 512..][..512].fill(0),
+            _ => bytes[at..][..CORRUPT.len()].copy_from_slice(CORRUPT),
+        }
+        overwrite(database, offset * PAGE_BYTES as u64, &bytes);
+    }
+}
+
+/// Asserts that a backup or a snapshot for a member has no damaged byte.
+pub(super) fn assert_intact(bytes: &[u8]) {
+    // The rows are long runs of one letter, so most bytes are passed over at once.
+    let is_corrupt = bytes.split(|byte| *byte == CORRUPT[0]).any(|it| it.starts_with(&CORRUPT[1..]));
+    assert!(!is_corrupt, "a rotten page has left its node");
+}
+
+fn overwrite(path: &Path, offset: u64, bytes: &[u8]) {
+    let file = File::options().write(true).open(path).expect("it opens");
+    let time = file.metadata().and_then(|found| found.modified()).expect("it has a time");
+    file.write_all_at(bytes, offset).and_then(|()| file.set_modified(time)).expect("it is written");
+}
+
+/// Flips a bit before the zeros at a file's end.
+fn flip(path: &Path, random: &mut Random) {
+    let bytes = fs::read(path).unwrap_or_default();
+    if let Some(last) = bytes.iter().rposition(|byte| *byte != 0) {
+        let at = random.below(last as u64 + 1);
+        overwrite(path, at, &[bytes[place(at)] ^ 1]);
+    }
+}
+
+/// Flips a bit in a segment, or erases its end.
+fn damage_log(path: &Path, random: &mut Random) {
+    let bytes = fs::read(path).expect("it can be read");
+    let last = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
+    let at = random.below(last as u64 + 1);
+    let rest = &bytes[place(at)..];
+    let damaged = match at % 4 {
+        0 => vec![0; rest.len()],
+        1 => vec![u8::MAX; rest.len()],
+        _ => vec![rest[0] ^ 1],
+    };
+    overwrite(path, at, &damaged);
+}
+
+impl World {
+    /// Damages the files of a node. Only a start reads the small ones and the whole log.
+    pub(super) fn corrupt(&mut self, at: usize) {
+        if let Some(running) = &self.nodes[at].running
+            && self.random.chance(200)
+        {
+            let cluster = running.parts.handle.inner.shared.consensus.raft().membership.cluster;
+            let is_log_spared = !cluster.is_empty() && self.can_spare_disk() && self.has_all_logs();
+            self.kill(at);
+            let folder = self.nodes[at].folder.clone();
+            if is_log_spared {
+                // A real node has recorded its cluster when it joined.
+                let own = IdentityFile::read(&folder).ok().flatten();
+                own.expect("it has run").bind(&cluster).expect("it is its cluster");
+                let files = fs::read_dir(folder.join("raft")).expect("it is there").flatten();
+                let mut logs: Vec<_> = files.map(|file| file.path()).collect();
+                logs.retain(|path| path.extension().is_some_and(|ending| ending == "log"));
+                logs.sort();
+                damage_log(self.random.pick(&logs).expect("there is a log"), &mut self.random);
+                self.log_loss = Some((at, self.last));
+                self.count("damaged logs");
+            }
+            let small = ["identity", "identity.copy", "db/mark", "db/mark.spare"];
+            flip(&folder.join(small[place(self.random.below(4))]), &mut self.random);
+            self.count("damaged marks and identities");
+        }
+        let folder = self.nodes[at].folder.join("db");
+        let Ok(mark) = Mark::read(&folder) else { return };
+        for _ in 0..self.random.between(1, PAGES_MAX) {
+            self.spares.damage_page(&mark.path(&folder), &mut self.random);
+            self.count("damaged pages");
+        }
+    }
+
+    fn has_all_logs(&self) -> bool {
+        self.log_loss.is_none_or(|(at, last)| {
+            self.nodes[at].running.as_ref().is_some_and(|it| it.parts.writer.applied() > last)
+        })
+    }
+}

@@ -1,0 +1,108 @@
+//! Random faults and operator actions.
+
+use crossbeam_channel::bounded;
+
+use super::node::{ELECTION, Node};
+use super::random::place;
+use super::world::World;
+use crate::node::cluster::changes::ChangeRequest;
+use crate::node::messages::{ConsensusEvent, WriterOrder};
+
+/// How much more likely a deaf leader is at a COMMIT than a partition at any step.
+const AMID_COMMIT: u64 = 100;
+
+impl World {
+    pub(super) fn happens(&mut self, in_a_million: u64) -> bool {
+        self.random.below(1_000_000) < in_a_million
+    }
+
+    /// Delays all messages to a leader that has a COMMIT. Its entry gets out, and it cannot learn
+    /// the outcome. A cut link never does that, because it lets answers through.
+    pub(super) fn disturb_commit(&mut self, at: usize) {
+        if self.now < self.plan.length && self.happens(self.plan.partitions * AMID_COMMIT) {
+            self.nodes[at].deaf_until = self.now + self.random.between(1, 5 * ELECTION);
+            self.count("leaders deaf amid a COMMIT");
+        }
+    }
+
+    /// Whether it is committed that every node votes with its present disk, and one may be lost.
+    pub(super) fn can_spare_disk(&self) -> bool {
+        let ids: Vec<_> = self.nodes.iter().filter_map(Node::endpoint).map(|it| it.id).collect();
+        let mut running = self.nodes.iter().filter_map(|node| node.running.as_ref());
+        let knows = running.any(|running| {
+            let raft = running.parts.handle.inner.shared.consensus.raft();
+            let voters = raft.membership.configuration();
+            raft.commit >= raft.membership_index && ids.iter().all(|id| voters.is_voter(id))
+        });
+        knows && ids.len() == self.nodes.len() && ids.len() >= 3
+    }
+
+    /// Injects faults and operator actions at the rates of the plan.
+    pub(super) fn inject_faults(&mut self) {
+        let at = place(self.random.below(self.nodes.len() as u64));
+        if self.happens(self.plan.kills) && self.nodes[at].running.is_some() {
+            self.count("kills");
+            self.kill(at);
+        }
+        if self.plan.lost_disks > 0 && self.happens(self.plan.lost_disks) && self.can_spare_disk() {
+            self.count("lost disks");
+            self.kill(at);
+            self.nodes[at].wipe();
+        }
+        if self.plan.corruption > 0 && self.happens(self.plan.corruption) {
+            self.corrupt(at);
+        }
+        if self.happens(self.plan.pauses) {
+            self.nodes[at].paused_until = self.now + self.random.between(1, 5 * ELECTION);
+            self.count("pauses");
+        }
+        if self.now >= self.heals_at {
+            self.cut.clear();
+        }
+        if self.happens(self.plan.partitions) {
+            self.heals_at = self.now + self.random.between(1, 10 * ELECTION);
+            let count = self.nodes.len();
+            for from in 0..count {
+                for to in 0..count {
+                    if from != to && self.random.chance(400) {
+                        self.cut.insert((from, to));
+                    }
+                }
+            }
+            self.count("partitions");
+        }
+        if self.happens(self.plan.slow_disks) {
+            self.nodes[at].sync_time = self.random.below(3) * self.random.below(2 * ELECTION);
+            self.count("slow disks");
+        }
+        if self.happens(self.plan.full_disks) {
+            let is_full = self.random.chance(500);
+            self.nodes[at].free_bytes = if is_full { self.random.below(1 << 20) } else { u64::MAX };
+            self.count("full disks");
+        }
+        let happens = [self.plan.checkpoints, self.plan.transfers, self.plan.removals]
+            .map(|rate| self.happens(rate));
+        let trailing = self.random.below(5);
+        let removed = self.random.below(self.nodes.len() as u64).to_string();
+        let Some(running) = &self.nodes[at].running else { return };
+        let inner = &running.parts.handle.inner;
+        let mut done = Vec::new();
+        if happens[0] {
+            let (reply, _) = bounded(1);
+            inner.orders.send(WriterOrder::Checkpoint { trailing, reply }).expect("it runs");
+            done.push("checkpoints");
+        }
+        if happens[1] && inner.shared.consensus.is_leading() {
+            let (reply, _) = bounded(1);
+            inner.events.send(ConsensusEvent::StepDown { to: None, reply }).expect("it runs");
+            done.push("transfers");
+        }
+        if happens[2] && inner.shared.consensus.is_leading() {
+            let (reply, _) = bounded(1);
+            let request = ChangeRequest::Remove { id: removed, is_forced: false };
+            inner.events.send(ConsensusEvent::Change { request, reply }).expect("it runs");
+            done.push("removals");
+        }
+        done.into_iter().for_each(|what| self.count(what));
+    }
+}

@@ -1,0 +1,116 @@
+//! Cluster invariants, checked after every step of a writer.
+//!
+//! * Entries are applied in order. The database itself enforces this.
+//! * All nodes have the same state at the same index, also across restarts.
+//! * An acknowledged row is on every node that has applied its entry.
+//! * The accounts keep their sum, on every node and in every backup.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use rusqlite::Connection;
+
+use super::clients::Clients;
+use super::serializability::{SerialChecker, READ};
+use super::node::Node;
+use crate::raft::Index;
+
+/// Number of indexes whose state is remembered.
+const REMEMBERED: usize = 20_000;
+
+/// Count of rows, their sizes, a sum that depends on which row has which size, and the list's hash.
+type Fingerprint = ((i64, i64, i64), u64);
+
+/// The invariant checker and the states it has observed.
+#[derive(Default)]
+pub(super) struct Invariants {
+    states: BTreeMap<Index, (Fingerprint, usize)>,
+    open: BTreeMap<usize, (PathBuf, Connection)>,
+    /// Number of comparisons with the state of another node or incarnation.
+    pub(super) compared: u64,
+    pub(super) serial: SerialChecker,
+}
+
+impl Invariants {
+    /// Closes the connection to a stopped node's database.
+    pub(super) fn forget(&mut self, place: usize) {
+        self.open.remove(&place);
+    }
+
+    /// Checks a node's state after a step of its writer. `before` was its file before that step.
+    pub(super) fn check(&mut self, node: &Node, before: &Path) {
+        let Some(running) = &node.running else { return };
+        let applied = running.parts.writer.applied();
+        let path = running.parts.handle.inner.readers.path();
+        let file = std::fs::metadata(&path);
+        let names = file.expect("the database exists").nlink();
+        assert_eq!(names, 1, "a checkpoint of node {} would change a loaded file", node.place);
+        let (state, list) = self.ask(node, state_of);
+        self.compare(applied, state, node.place);
+        self.serial.observe(applied, list, path != before);
+    }
+
+    /// Compares the state of a node or its backup with that of all others after the same entry.
+    pub(super) fn compare(&mut self, applied: Index, state: Fingerprint, place: usize) {
+        match self.states.get(&applied) {
+            Some((known, other)) => {
+                assert!(
+                    *known == state,
+                    "after entry {applied} node {other} had {known:?}, and node {place} has {state:?}"
+                );
+                self.compared += 1;
+            }
+            None => drop(self.states.insert(applied, (state, place))),
+        }
+        while self.states.len() > REMEMBERED {
+            self.states.pop_first();
+        }
+    }
+
+    /// Asserts that the node has every acknowledged row up to its applied index.
+    pub(super) fn audit(&mut self, node: &Node, clients: &Clients) {
+        let Some(running) = &node.running else { return };
+        if clients.restores() {
+            return;
+        }
+        let applied = running.parts.writer.applied();
+        let found: BTreeSet<i64> = self.ask(node, |connection| {
+            let Ok(mut all) = connection.prepare("SELECT id FROM rows") else {
+                return BTreeSet::new();
+            };
+            let rows = all.query_map([], |row| row.get(0)).expect("it can be asked");
+            rows.collect::<Result<_, _>>().expect("rows can be read")
+        });
+        for (id, index) in &clients.acknowledged {
+            assert!(
+                *index > applied || found.contains(id),
+                "row {id} was acknowledged as entry {index}, and node {} is at {applied} without it",
+                node.place
+            );
+        }
+    }
+
+    fn ask<T>(&mut self, node: &Node, question: impl FnOnce(&Connection) -> T) -> T {
+        let running = node.running.as_ref().expect("it was asked whether it runs");
+        let path = running.parts.handle.inner.readers.path();
+        let is_open = self.open.get(&node.place).is_some_and(|(known, _)| *known == path);
+        if !is_open {
+            let connection = running.parts.handle.inner.readers.connect();
+            self.open.insert(node.place, (path, connection));
+        }
+        question(&self.open[&node.place].1)
+    }
+}
+
+/// Returns the state and the list of a database, and checks the sum of its accounts.
+pub(super) fn state_of(connection: &Connection) -> (Fingerprint, String) {
+    let sql = "SELECT count(*), ifnull(sum(n), 0), ifnull(sum(id * (n % 1009)), 0) FROM rows";
+    // The tables may not exist yet.
+    let rows = connection.query_row(sql, [], |row| row.try_into()).unwrap_or((-1, 0, 0));
+    let (list, sum): (String, i64) =
+        connection.query_row(READ, [], |row| row.try_into()).unwrap_or_default();
+    assert!(sum == 0, "half a transfer is in the database: the accounts sum to {sum}");
+    ((rows, BuildHasherDefault::<DefaultHasher>::default().hash_one(&list)), list)
+}

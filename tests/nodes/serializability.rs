@@ -1,0 +1,190 @@
+//! Checks what transactions report against the states that the nodes have applied.
+//!
+//! Every transaction reads one list and appends items of its own to it. So the list spells out the
+//! serial order, and each read names the state that it has seen. A restore empties the list.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use crate::raft::Index;
+
+/// The tables of transactions. The restored file has them in the same first state.
+pub(super) const TABLES: [&str; 3] = [
+    "CREATE TABLE IF NOT EXISTS accounts AS SELECT column1 AS id, 0 AS balance \
+     FROM (VALUES (0), (1), (2))",
+    "CREATE TABLE IF NOT EXISTS ballast(id INTEGER PRIMARY KEY, bytes)",
+    "CREATE TABLE IF NOT EXISTS list AS SELECT '' AS items",
+];
+
+/// Returns the list, and the sum of the accounts, which is always 0.
+pub(super) const READ: &str = "SELECT items, (SELECT sum(balance) FROM accounts) FROM list";
+
+/// What a client was told.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TransactionOutcome {
+    Committed,
+    /// It was rolled back or lost, or its client has never sent COMMIT.
+    Absent,
+    Unknown,
+}
+
+/// What a client knows of its transaction.
+#[derive(Debug, Default)]
+pub(super) struct TransactionRecord {
+    pub(super) id: u64,
+    /// The position of the newest state when it began.
+    began: usize,
+    /// As in `SerialChecker`, when it began.
+    acknowledged: (usize, usize),
+    /// Whether the only member has served it. A node that was just removed may be ahead of that.
+    pub(super) is_on_lone_node: bool,
+    /// The list that it has read, without its own items.
+    read: Option<String>,
+    /// The items that it has appended and not taken back.
+    pub(super) own: String,
+    /// The entry that its last answer has waited for, or 0.
+    pub(super) entry: Index,
+    /// Whether it has asked for the right to write. A deposed leader may then show it an old state.
+    pub(super) is_in_draft: bool,
+}
+
+/// Where a transaction is in the serial order.
+struct SerialPosition {
+    /// The first state that holds it.
+    state: usize,
+    /// Its items in that state's list.
+    items: Range<usize>,
+}
+
+#[derive(Default)]
+pub(super) struct SerialChecker {
+    /// Each list that was the newest in the cluster, the oldest first.
+    states: Vec<String>,
+    applied: Index,
+    /// The position of the state with the last acknowledged transaction, and the end of its items.
+    acknowledged: (usize, usize),
+    /// Entries that were applied in one turn with a new file. A restore may have erased them.
+    unseen: Vec<Range<Index>>,
+    positions: BTreeMap<u64, SerialPosition>,
+    ended: BTreeMap<u64, (TransactionRecord, TransactionOutcome)>,
+}
+
+/// The item that step `step` of a transaction appends.
+pub(super) fn item(id: u64, step: usize) -> String {
+    format!("{id}.{step} ")
+}
+
+impl SerialChecker {
+    pub(super) fn begin(&self, id: u64) -> TransactionRecord {
+        let (began, acknowledged) = (self.states.len().saturating_sub(1), self.acknowledged);
+        TransactionRecord { id, began, acknowledged, ..TransactionRecord::default() }
+    }
+
+    /// Takes in a node's list after a turn of its writer. A new file is a restore or a snapshot.
+    pub(super) fn observe(&mut self, applied: Index, list: String, has_new_file: bool) {
+        if applied <= self.applied {
+            return;
+        }
+        let entries = std::mem::replace(&mut self.applied, applied) + 1..applied;
+        let last = self.states.last().map_or("", String::as_str);
+        // No item comes twice, so a list that goes on was not emptied.
+        let before = if has_new_file && !list.starts_with(last) { "" } else { last };
+        assert!(list.starts_with(before), "entry {applied} turns [{before}] into [{list}]");
+        let (state, mut end) = (self.states.len(), before.len());
+        let id_of = |item: &str| item.split('.').next().and_then(|id| id.parse::<u64>().ok());
+        let items: Vec<&str> = list[end..].split_inclusive(' ').collect();
+        let mut ids = Vec::new();
+        for own in items.chunk_by(|one, next| id_of(one) == id_of(next)) {
+            let (id, start) = (id_of(own[0]).expect("it is an item"), end);
+            end += own.concat().len();
+            let earlier = self.positions.insert(id, SerialPosition { state, items: start..end });
+            assert!(earlier.is_none(), "transaction {id} is there twice, or in parts");
+            ids.push(id);
+        }
+        self.unseen.extend(has_new_file.then_some(entries));
+        if has_new_file || self.states.last() != Some(&list) {
+            self.states.push(list);
+        }
+        ids.into_iter().for_each(|id| self.check_transaction(id));
+    }
+
+    /// Checks a list at the moment when a client gets it.
+    pub(super) fn read(&self, record: &mut TransactionRecord, list: &str) {
+        let TransactionRecord { id, own, .. } = &*record;
+        let Some(others) = list.strip_suffix(own.as_str()) else {
+            panic!("transaction {id} does not see its own [{own}] in [{list}]")
+        };
+        if let Some(first) = &record.read {
+            assert!(first == others, "transaction {id} has read two states: [{first}], [{others}]");
+            return;
+        }
+        assert!(
+            self.has_had(record, others, 0),
+            "transaction {id} has read what is not committed: [{others}]"
+        );
+        record.read = Some(others.to_owned());
+        if !record.is_in_draft {
+            self.check_fresh(record);
+        }
+    }
+
+    fn check_fresh(&self, record: &TransactionRecord) {
+        let TransactionRecord { id, read: Some(list), began, .. } = record else { return };
+        let (state, end) = record.acknowledged;
+        let has_acknowledged =
+            || list.starts_with(&self.states[state][..end]) || self.has_had(record, list, state);
+        assert!(
+            self.has_had(record, list, *began) || (record.is_on_lone_node && has_acknowledged()),
+            "transaction {id} has read a state from before it began: [{list}]"
+        );
+    }
+
+    /// Whether `list` was the state between two transactions, at the position `since` or later.
+    fn has_had(&self, record: &TransactionRecord, list: &str, since: usize) -> bool {
+        let follows = |position: &SerialPosition| position.state > since && self.before(position) == list;
+        self.states[since..].iter().rev().any(|state| state == list)
+            || self.positions.values().any(follows)
+            || self.is_unseen(record)
+    }
+
+    fn before(&self, position: &SerialPosition) -> &str {
+        &self.states[position.state][..position.items.start]
+    }
+
+    fn is_unseen(&self, record: &TransactionRecord) -> bool {
+        self.unseen.iter().any(|entries| entries.contains(&record.entry))
+    }
+
+    /// Checks a transaction at the moment when its client learns the outcome.
+    pub(super) fn end(&mut self, record: TransactionRecord, outcome: TransactionOutcome) {
+        let id = record.id;
+        if outcome == TransactionOutcome::Committed {
+            let is_there = record.own.is_empty() || self.positions.contains_key(&id);
+            assert!(
+                is_there || self.is_unseen(&record),
+                "transaction {id} was acknowledged, and no node has it"
+            );
+            self.check_fresh(&record);
+            if let Some(position) = self.positions.get(&id) {
+                self.acknowledged = self.acknowledged.max((position.state, position.items.end));
+            }
+        }
+        self.ended.insert(id, (record, outcome));
+        self.check_transaction(id);
+    }
+
+    /// Compares a transaction in the list with its client's record, once both are known.
+    fn check_transaction(&self, id: u64) {
+        let (Some(position), Some((record, outcome))) = (self.positions.get(&id), self.ended.get(&id))
+        else {
+            return;
+        };
+        assert!(*outcome != TransactionOutcome::Absent, "transaction {id} was rolled back, and it is there");
+        let items = &self.states[position.state][position.items.clone()];
+        assert!(items == record.own, "transaction {id} wrote [{}], not [{items}]", record.own);
+        let before = self.before(position);
+        if let Some(read) = &record.read {
+            assert!(read == before, "transaction {id} read [{read}], and wrote after [{before}]");
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! One request of a session. It does what `Handle::run_steps` does, and polls where that waits.
+
+use std::sync::Arc;
+
+use crossbeam_channel::{Receiver, bounded};
+
+use crate::db::session::SessionStep;
+use crate::db::session_step::ResultBudget;
+use crate::memory::MemoryTimeout;
+use crate::node::handle::HandleInner;
+use crate::node::messages::ConsensusEvent;
+use crate::node::requests::{AnswerReceiver, ProposeError, ReadError};
+use crate::node::sessions::request::{SessionRequest, SessionClient};
+use crate::node::sessions::session::Session;
+use crate::node::sessions::session::{BatchWait, BatchProgress, SessionError, ClientRequestState};
+use crate::raft::Index;
+
+enum Wait {
+    ReadIndex(Receiver<Index>),
+    Applied(Index),
+    Writer(Arc<SessionRequest>, AnswerReceiver),
+}
+
+pub(super) struct PolledRequest {
+    /// The place of the node that runs it.
+    pub(super) at: usize,
+    pub(super) session: Session,
+    pub(super) progress: BatchProgress,
+    request_state: ClientRequestState,
+    wait: Option<Wait>,
+    /// The entry that the writer's last answer has waited for, or 0. `None` without an answer.
+    pub(super) entry: Option<Index>,
+}
+
+impl PolledRequest {
+    pub(super) fn new(at: usize, session: Session, steps: Vec<SessionStep>) -> Self {
+        let request_state = ClientRequestState {
+            sender: SessionClient { user: None, address: ([127, 0, 0, 1], 0).into() },
+            may_write: true,
+            gone: Arc::new(|| false),
+            memory_timeout: MemoryTimeout::DEFAULT,
+            query_time_max: None,
+            instructions_max: 0,
+            results: ResultBudget::default(),
+            is_fresh: false,
+            has_committed: false,
+            held: None,
+        };
+        Self { at, session, progress: BatchProgress::new(steps), request_state, wait: None, entry: None }
+    }
+
+    /// Goes on as far as it can. Returns whether all steps are done.
+    pub(super) fn poll(&mut self, inner: &HandleInner) -> Result<bool, SessionError> {
+        let HandleInner { shared, readers, .. } = inner;
+        while self.end_wait(inner)? {
+            match self.session.advance(&mut self.progress, &mut self.request_state, (shared, readers))? {
+                BatchWait::Nothing => return Ok(true),
+                BatchWait::ReadIndex if !shared.consensus.replication.get().has_others => {
+                    self.request_state.is_fresh = true;
+                }
+                BatchWait::ReadIndex => {
+                    let (reply, index) = bounded(1);
+                    inner.events.send(ConsensusEvent::Read { reply }).expect("it runs");
+                    self.wait = Some(Wait::ReadIndex(index));
+                }
+                BatchWait::Writer(session_request) => match inner.send_session_request(&session_request) {
+                    Ok(answer) => self.wait = Some(Wait::Writer(session_request, answer)),
+                    Err(error) => self.absorb(&session_request, Err(error))?,
+                },
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns whether the session has what it has waited for.
+    fn end_wait(&mut self, inner: &HandleInner) -> Result<bool, SessionError> {
+        match self.wait.take() {
+            None => {}
+            Some(Wait::ReadIndex(index)) => match index.try_recv() {
+                Ok(index) => self.wait = Some(Wait::Applied(index)),
+                Err(error) if error.is_empty() => self.wait = Some(Wait::ReadIndex(index)),
+                Err(_) => return Err(SessionError::Read(ReadError::NotLeader)),
+            },
+            Some(Wait::Applied(index)) if inner.shared.writer.disk().applied.index < index => {
+                self.wait = Some(Wait::Applied(index));
+            }
+            Some(Wait::Applied(_)) => self.request_state.is_fresh = true,
+            Some(Wait::Writer(session_request, answer)) => match answer.try_recv() {
+                Ok(answer) => {
+                    let answer = answer.map(|answer| self.entry = Some(answer.index));
+                    self.absorb(&session_request, answer)?;
+                }
+                Err(oneshot::TryRecvError::Empty) => self.wait = Some(Wait::Writer(session_request, answer)),
+                Err(oneshot::TryRecvError::Disconnected) => return Err(no_answer()),
+            },
+        }
+        Ok(self.wait.is_none())
+    }
+
+    fn absorb(
+        &mut self,
+        session_request: &SessionRequest,
+        answer: Result<(), ProposeError>,
+    ) -> Result<(), SessionError> {
+        self.session.accept_answer((&mut self.progress, &mut self.request_state), session_request, answer)
+    }
+}
+
+/// What a client makes of a connection that has broken.
+pub(super) fn no_answer() -> SessionError {
+    SessionError::Write(ProposeError::OutcomeUnknown("no answer".to_owned()))
+}
