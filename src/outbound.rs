@@ -23,7 +23,7 @@ use ureq::unversioned::transport::{
 use ureq::{Agent, Error, RequestBuilder, Timeout};
 
 use crate::auth::Credentials;
-use crate::os::{self, Eager};
+use crate::os::{self, SpinWait};
 use crate::{proxy, tls};
 
 /// The stack of a thread that resolves a name.
@@ -126,13 +126,13 @@ pub(crate) struct Socket {
     /// The timeouts that are set on the socket. Setting one is a system call.
     read_timeout: Option<Duration>,
     write_timeout: Option<Duration>,
-    eager: Eager,
+    eager: SpinWait,
 }
 
 impl Socket {
     pub(crate) fn new(stream: TcpStream, config: &Config) -> Self {
         let buffers = LazyBuffers::new(config.input_buffer_size(), config.output_buffer_size());
-        let (stream, unsent, eager) = (Arc::new(stream), Vec::new(), Eager::default());
+        let (stream, unsent, eager) = (Arc::new(stream), Vec::new(), SpinWait::default());
         Self { stream, buffers, unsent, read_timeout: None, write_timeout: None, eager }
     }
 

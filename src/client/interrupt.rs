@@ -17,7 +17,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use super::failure::Status;
-use crate::os::{self, family};
+use crate::os::{self, process_tree};
 
 /// Files to remove when the program is interrupted.
 static TEMP_PATHS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
@@ -100,8 +100,8 @@ fn end() {
     let temp_paths = os::lock(&TEMP_PATHS);
     if HAS_COMMAND.load(Ordering::Relaxed) {
         // Only now, so that what earlier commands have left in the background goes on.
-        family::adopt_orphans().ok();
-        family::end_descendants(family::uptime() + COMMAND_GRACE);
+        process_tree::adopt_orphans().ok();
+        process_tree::end_descendants(process_tree::uptime() + COMMAND_GRACE);
     }
     // A folder is registered before its files.
     for path in temp_paths.iter().rev() {

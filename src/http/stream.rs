@@ -13,7 +13,7 @@ use super::encrypted::{self, PLAIN_HTTP_REPLY, TlsAcceptError};
 use super::limits::{LINGER_BYTES_MAX, Limits, WRITE_POLL_EVERY};
 use super::registry::ClientSocket;
 use super::writing::{WriteTimeout, TimedWriter};
-use crate::os::Eager;
+use crate::os::SpinWait;
 use crate::tls::{self, Doorkeeper, Session};
 
 /// The most parts of a write: a head, and a chunk between its size and its end.
@@ -25,7 +25,7 @@ pub(super) struct ClientStream {
     write_timeout: WriteTimeout,
     /// How long `read_idle` waits.
     idle_timeout: Duration,
-    spin: Eager,
+    spin: SpinWait,
     session: Option<Box<Session>>,
 }
 
@@ -35,7 +35,7 @@ impl ClientStream {
         link.socket.set_read_timeout(Some(limits.head_timeout))?;
         link.socket.set_write_timeout(Some(WRITE_POLL_EVERY.min(limits.write_timeout)))?;
         let write_timeout = WriteTimeout::new(limits);
-        Ok(Self { link, write_timeout, idle_timeout: limits.head_timeout, spin: Eager::default(), session: None })
+        Ok(Self { link, write_timeout, idle_timeout: limits.head_timeout, spin: SpinWait::default(), session: None })
     }
 
     /// Performs the TLS handshake. Returns false if it failed, which ends the connection.

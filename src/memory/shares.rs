@@ -1,7 +1,7 @@
 //! Divides the budget. Every limit on memory follows from here.
 
 use super::queue::PoolSize;
-use crate::os::Machine;
+use crate::os::MachineMemory;
 
 const MIB: u64 = 1 << 20;
 
@@ -122,7 +122,7 @@ impl MemoryShares {
 
     /// Divides the given budget, or else three quarters of the machine's memory. The last quarter
     /// is for the kernel's sockets and file cache, and for other programs.
-    pub(crate) fn of(machine: &Machine, needs: BudgetOptions) -> Self {
+    pub(crate) fn of(machine: &MachineMemory, needs: BudgetOptions) -> Self {
         let mut aside = 0;
         loop {
             let shares = Self::beside(aside, machine, needs);
@@ -135,7 +135,7 @@ impl MemoryShares {
 
     /// The largest budget that the machine can keep. Under a limit on the address space, the
     /// stacks of the connections get a third of what the node's own leave.
-    pub(crate) fn bytes_max(machine: &Machine) -> u64 {
+    pub(crate) fn bytes_max(machine: &MachineMemory) -> u64 {
         let Some(limit) = machine.address_bytes else { return machine.bytes };
         let space = limit.saturating_sub(OWN_ADDRESS_BYTES);
         let count = (space / 3 / CONNECTION_ADDRESS_BYTES).clamp(CONNECTIONS_MIN, CONNECTIONS_MAX);
@@ -143,7 +143,7 @@ impl MemoryShares {
     }
 
     /// Divides the budget after setting bytes `aside` for a block that the pool cannot hold.
-    fn beside(aside: u64, machine: &Machine, needs: BudgetOptions) -> Self {
+    fn beside(aside: u64, machine: &MachineMemory, needs: BudgetOptions) -> Self {
         let fixed = machine.program_bytes + IDLE_BYTES + needs.standing_bytes + aside;
         let bytes_min = (fixed + FREE_BYTES_MIN).next_multiple_of(MIB);
         let usual = (machine.bytes / 4 * 3).min(Self::bytes_max(machine));
@@ -229,8 +229,8 @@ impl MemoryShares {
 mod tests {
     use super::*;
 
-    fn machine(mib: u64) -> Machine {
-        Machine { bytes: mib * MIB, address_bytes: None, program_bytes: 16 * MIB }
+    fn machine(mib: u64) -> MachineMemory {
+        MachineMemory { bytes: mib * MIB, address_bytes: None, program_bytes: 16 * MIB }
     }
 
     #[test]
@@ -278,10 +278,10 @@ mod tests {
 
     #[test]
     fn stacks_fit_into_a_limited_address_space() {
-        let machine = Machine { address_bytes: Some(256 * MIB), ..machine(256) };
+        let machine = MachineMemory { address_bytes: Some(256 * MIB), ..machine(256) };
         assert!((64..128).contains(&MemoryShares::of(&machine, BudgetOptions::default()).connections));
         for limit in [128, 192, 256, 1024, 8192].map(|mib| mib * MIB) {
-            let machine = Machine { bytes: limit, address_bytes: Some(limit), ..machine };
+            let machine = MachineMemory { bytes: limit, address_bytes: Some(limit), ..machine };
             let shares = MemoryShares::of(&machine, BudgetOptions::default());
             let stacks = OWN_ADDRESS_BYTES + shares.connections as u64 * CONNECTION_ADDRESS_BYTES;
             assert!(shares.bytes + stacks <= limit, "{shares:?}");

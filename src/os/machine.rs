@@ -18,7 +18,7 @@ const CLIENT_PERCENT: u64 = 18;
 
 /// What the system allows this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Machine {
+pub(crate) struct MachineMemory {
     /// The least of the machine's memory and of the limits by cgroups(7) and `ulimit`.
     pub(crate) bytes: u64,
     /// The limit of `ulimit -v` or `-d`, less the client's code. A thread's whole stack counts for
@@ -28,7 +28,7 @@ pub(crate) struct Machine {
     pub(crate) program_bytes: u64,
 }
 
-impl Machine {
+impl MachineMemory {
     /// Asks the system.
     pub(crate) fn read() -> Self {
         let info = rustix::system::sysinfo();
@@ -104,14 +104,14 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    fn machine(files: &[(&str, &str)], address_bytes: Option<u64>) -> Machine {
+    fn machine(files: &[(&str, &str)], address_bytes: Option<u64>) -> MachineMemory {
         let root = tempfile::tempdir().unwrap();
         for (name, text) in files {
             let path = root.path().join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        Machine::under(root.path(), 512 * MIB, address_bytes)
+        MachineMemory::under(root.path(), 512 * MIB, address_bytes)
     }
 
     #[test]
@@ -159,7 +159,7 @@ mod tests {
                     2000-8000 r-xp 00000000 fe:00 7 /usr/bin/quorlited\n";
         fs::write(own.join("maps"), maps).unwrap();
         std::os::unix::fs::symlink("/usr/bin/quorlited", own.join("exe")).unwrap();
-        let machine = Machine::under(root.path(), MIB, Some(MIB));
+        let machine = MachineMemory::under(root.path(), MIB, Some(MIB));
         let client = 0x6000 * CLIENT_PERCENT / 100;
         assert_eq!(
             (machine.program_bytes, machine.address_bytes),

@@ -3,30 +3,30 @@
 use std::mem::MaybeUninit;
 use std::ptr;
 
-use super::machine::Machine;
+use super::machine::MachineMemory;
 
 /// With less memory than this, all threads share one malloc arena.
 const MEMORY_FOR_POOLS: u64 = 2 << 30;
 
-/// The stack below the caller's frame that [`shed_stack`] leaves for the calls that it makes.
+/// The stack below the caller's frame that [`release_unused_stack`] leaves for the calls that it makes.
 const STACK_BYTES_KEPT: usize = 8 << 10;
 
 /// The process's memory limit: the least of physical memory, cgroups(7) limits, `ulimit` and the
 /// address space.
 pub fn memory_bytes() -> u64 {
-    Machine::read().bytes
+    MachineMemory::read().bytes
 }
 
 /// Limits malloc to one arena if memory is scarce or the address space is limited. Otherwise each
 /// thread's arena reserves 64 MiB of address space and retains freed memory. Call this before
 /// spawning threads.
 pub fn share_memory_if_little() {
-    let machine = Machine::read();
+    let machine = MachineMemory::read();
     share_memory_of(machine.bytes, &machine);
 }
 
 /// Like [`share_memory_if_little`], for a process that may use `bytes`.
-pub(crate) fn share_memory_of(bytes: u64, machine: &Machine) {
+pub(crate) fn share_memory_of(bytes: u64, machine: &MachineMemory) {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     if bytes < MEMORY_FOR_POOLS || machine.address_bytes.is_some() {
         #[expect(unsafe_code, reason = "glibc's only way but for the environment (mallopt(3))")]
@@ -54,7 +54,7 @@ pub fn keep_little_free_memory() {
 
 /// Gives back the part of this thread's stack that only deeper calls have used. Threads of
 /// connections live long, and one deeply nested statement would stay resident in each.
-pub(crate) fn shed_stack() {
+pub(crate) fn release_unused_stack() {
     let (mut attributes, mut bottom, mut bytes) = (MaybeUninit::uninit(), ptr::null_mut(), 0);
     let page = rustix::param::page_size();
     let in_use = (&raw const page).addr().saturating_sub(STACK_BYTES_KEPT) / page * page;

@@ -71,40 +71,40 @@ impl<T> Drop for Worker<T> {
     }
 }
 
-type Work = Box<dyn FnOnce() + Send>;
+type BoxedTask = Box<dyn FnOnce() + Send>;
 
 /// A thread that does slow work for its owner, one piece after the other. It starts with the first
 /// piece, and ends with this handle.
 #[derive(Debug, Default)]
-pub(crate) struct Assistant(Option<Sender<Work>>);
+pub(crate) struct BackgroundQueue(Option<Sender<BoxedTask>>);
 
 /// The result of one piece of work. Dropping it waits for the end of that work.
 #[derive(Debug)]
-pub(crate) struct Aside<T>(Receiver<T>);
+pub(crate) struct BackgroundTask<T>(Receiver<T>);
 
-impl Assistant {
+impl BackgroundQueue {
     /// Starts the work. If there can be no other thread, the caller does it now.
     pub(crate) fn start<T: Send + 'static>(
         &mut self,
         name: &'static str,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Aside<T> {
+    ) -> BackgroundTask<T> {
         if self.0.is_none() && !super::patience(Duration::MAX).is_zero() {
-            let (queue, queued) = unbounded::<Work>();
+            let (queue, queued) = unbounded::<BoxedTask>();
             let thread = super::spawn(name, move || queued.iter().for_each(|work| work()));
             self.0 = thread.is_ok().then_some(queue);
         }
         let (finish, result) = bounded(1);
-        let work: Work = Box::new(move || drop(finish.send(work())));
+        let work: BoxedTask = Box::new(move || drop(finish.send(work())));
         match &self.0 {
             Some(queue) => queue.send(work).unwrap_or_else(|unsent| unsent.0()),
             None => work(),
         }
-        Aside(result)
+        BackgroundTask(result)
     }
 }
 
-impl<T> Aside<T> {
+impl<T> BackgroundTask<T> {
     /// Waits up to `wait_max` for the end of the work, and returns whether it has come.
     pub(crate) fn ends_within(&self, wait_max: Duration) -> bool {
         let mut waiting = Select::new();
@@ -120,7 +120,7 @@ impl<T> Aside<T> {
     }
 }
 
-impl<T> Drop for Aside<T> {
+impl<T> Drop for BackgroundTask<T> {
     fn drop(&mut self) {
         drop(self.0.recv());
     }

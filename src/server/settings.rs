@@ -213,7 +213,7 @@ pub(super) fn install_budget(
     extras: &ExtraConfig,
     parts: &Parts,
 ) -> Result<(), ServerError> {
-    let (machine, needs) = (os::Machine::read(), needs(config, extras, parts));
+    let (machine, needs) = (os::MachineMemory::read(), needs(config, extras, parts));
     let shares = MemoryShares::of(&machine, needs);
     if let Some(asked) = extras.memory_bytes_max.filter(|asked| *asked < shares.bytes_min) {
         let least = shares.bytes_min / MIB;

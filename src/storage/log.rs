@@ -20,7 +20,7 @@ use super::recovery::{self, OpenError, Recovered, Restored};
 use super::segment::{self, Opening, Segment, ZEROS};
 use super::view::Entry;
 use super::watermark::{self, Position, Watermark, WatermarkFile};
-use crate::os::{self, Aside, Assistant};
+use crate::os::{self, BackgroundTask, BackgroundQueue};
 use crate::raft::{EntryId, HardState, Index, Term};
 use crate::stats::{self, Stat};
 
@@ -76,8 +76,8 @@ pub struct Log {
     /// Only the log of a running node has one.
     watermark: Option<WatermarkFile>,
     /// The removal of obsolete segments that is under way.
-    removing: Option<Aside<io::Result<()>>>,
-    assistant: Assistant,
+    removing: Option<BackgroundTask<io::Result<()>>>,
+    assistant: BackgroundQueue,
 }
 
 impl Log {
@@ -131,7 +131,7 @@ impl Log {
             was_garbled: restored.is_garbled,
             watermark: None,
             removing: None,
-            assistant: Assistant::default(),
+            assistant: BackgroundQueue::default(),
         };
         (log, recovered)
     }
@@ -453,7 +453,7 @@ impl Log {
 
     /// Waits until the obsolete segments are gone.
     pub(crate) fn finish_removing(&mut self) -> Result<(), LogError> {
-        self.removing.take().map_or(Ok(()), Aside::wait).map_err(|error| self.failure(error))
+        self.removing.take().map_or(Ok(()), BackgroundTask::wait).map_err(|error| self.failure(error))
     }
 
     fn failure(&mut self, source: io::Error) -> LogError {

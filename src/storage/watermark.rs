@@ -23,7 +23,7 @@ use std::time::Duration;
 use super::durable;
 use super::record::{u32_at, u64_at};
 use super::segment::SECTOR_BYTES;
-use crate::os::{Aside, Assistant};
+use crate::os::{BackgroundTask, BackgroundQueue};
 use crate::raft::{EntryId, Index, Term};
 use crate::stats::{self, Stat};
 
@@ -150,7 +150,7 @@ pub(super) struct WatermarkFile {
     /// Batches since the last sync began, and the term at that time.
     batches: u32,
     synced_term: Term,
-    syncing: Option<Aside<()>>,
+    syncing: Option<BackgroundTask<()>>,
 }
 
 impl WatermarkFile {
@@ -169,7 +169,7 @@ impl WatermarkFile {
     }
 
     /// Notes the end of a batch that has been synced.
-    pub(super) fn note_batch(&mut self, end: Watermark, assistant: &mut Assistant) {
+    pub(super) fn note_batch(&mut self, end: Watermark, assistant: &mut BackgroundQueue) {
         self.latest = Watermark { changed: self.latest.changed, ..end };
         self.write(0);
         self.batches = self.batches.saturating_add(1);

@@ -19,7 +19,7 @@ use super::interfaces::{BodySource, Events, Outbound, PeerStatus, SnapshotSource
 use super::limits::{NAME_BYTES_MAX, SNAPSHOT_KEPT, STACK_BYTES, URGENT_PAUSE};
 use super::own::Own;
 use super::peer::{AppendOrder, Lane, Peer, SnapshotOrder, Urgent};
-use crate::os::{self, Eager};
+use crate::os::{self, SpinWait};
 use crate::raft::{Append, Index, Message, NodeId, Payload, Term};
 use crate::stats::{self, Stat};
 use crate::storage::{Entry, Reader};
@@ -226,7 +226,7 @@ impl Drop for Links {
 
 /// Runs the send loop until the peer is removed or the transport stops.
 fn run_urgent(mut connection: Connection) {
-    let mut eager = Eager::default();
+    let mut eager = SpinWait::default();
     loop {
         match connection.peer.next_urgent(&mut eager) {
             Urgent::Send(message, index) => send(&mut connection, message, index),

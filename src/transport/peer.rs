@@ -234,7 +234,7 @@ impl Peer {
     }
 
     /// Waits for work.
-    pub(super) fn next_urgent(&self, eager: &mut os::Eager) -> Urgent {
+    pub(super) fn next_urgent(&self, eager: &mut os::SpinWait) -> Urgent {
         let poll = |(): &mut ()| {
             let mut state = self.lock();
             let (message, index) =

@@ -190,7 +190,7 @@ pub(super) const UNSAFE: &[&str] = &[
     "db/run/raw.rs",
     "db/run/series.rs",
     "db/export/snapshot.rs",
-    "os/family.rs",
+    "os/process_tree.rs",
     "os/files.rs",
     "os/memory.rs",
     "os/process.rs",

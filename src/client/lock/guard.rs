@@ -21,7 +21,7 @@ use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
 use crate::client::{interrupt, terminal};
-use crate::os::{self, family};
+use crate::os::{self, process_tree};
 
 /// The guard's first argument.
 pub(in crate::client) const GUARD: &str = "--guard-a-lock";
@@ -70,7 +70,7 @@ impl GuardProcess {
     ) -> io::Result<Self> {
         let (socket, theirs) = UnixStream::pair()?;
         fcntl_setfd(&theirs, FdFlags::empty())?;
-        family::adopt_orphans()?;
+        process_tree::adopt_orphans()?;
         let mut signals = SignalsInfo::<WithRawSiginfo>::new(forwarded_signals())?;
         interrupt::leave_signals_alone();
         let numbers = [
@@ -115,7 +115,7 @@ impl GuardProcess {
             return Some(CommandEnd::Status(status));
         }
         // A guard that was killed has left the command's processes to this one.
-        family::end_descendants(Duration::ZERO);
+        process_tree::end_descendants(Duration::ZERO);
         Some(CommandEnd::Killed)
     }
 }
@@ -149,16 +149,16 @@ pub(in crate::client) fn run(arguments: &[OsString]) -> ExitCode {
 }
 
 fn guard(socket: i32, command: &mut Command, [mut end, grace]: [Duration; 2]) -> io::Result<i32> {
-    let socket = Arc::new(UnixStream::from(family::inherited(socket)?));
+    let socket = Arc::new(UnixStream::from(process_tree::inherited(socket)?));
     // A supervisor signals all processes of a service. A handler is not inherited, unlike ignoring.
     for signal in forwarded_signals() {
         signal_hook::flag::register(signal, Arc::default())?;
     }
-    family::adopt_orphans()?;
-    family::die_with_parent(command);
-    let is_due = |end: Duration| family::uptime() + grace >= end;
+    process_tree::adopt_orphans()?;
+    process_tree::die_with_parent(command);
+    let is_due = |end: Duration| process_tree::uptime() + grace >= end;
     let cut = |end: Duration| {
-        family::end_descendants(end.min(family::uptime() + grace));
+        process_tree::end_descendants(end.min(process_tree::uptime() + grace));
         (&*socket).write_all(&[1]).map(|()| 0).or(Ok(0))
     };
     if is_due(end) {
@@ -182,7 +182,7 @@ fn guard(socket: i32, command: &mut Command, [mut end, grace]: [Duration; 2]) ->
     })?;
     let mut is_signalled = false;
     while !is_due(end) {
-        match events.recv_timeout(end.saturating_sub(family::uptime() + grace).min(LOOK_EVERY)) {
+        match events.recv_timeout(end.saturating_sub(process_tree::uptime() + grace).min(LOOK_EVERY)) {
             Ok(GuardEvent::FromClient(number)) if number >= 0 => {
                 end = Duration::from_millis(number.unsigned_abs());
             }
@@ -195,7 +195,7 @@ fn guard(socket: i32, command: &mut Command, [mut end, grace]: [Duration; 2]) ->
                 let signal = status.terminating_signal().map(|signal| SIGNALLED + signal);
                 // A shell that is ended leaves its commands running.
                 if is_signalled || signal.is_some() {
-                    family::end_descendants(end.min(family::uptime() + grace));
+                    process_tree::end_descendants(end.min(process_tree::uptime() + grace));
                 }
                 return Ok(signal.or(status.exit_status()).unwrap_or(0));
             }

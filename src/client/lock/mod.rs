@@ -22,7 +22,7 @@ use super::session::Session;
 use super::terminal;
 use super::values::read_duration;
 use crate::duration;
-use crate::os::family::uptime;
+use crate::os::process_tree::uptime;
 
 /// The shortest lease outlasts an election, and the longest fits the row.
 const LEASES: std::ops::RangeInclusive<Duration> =

@@ -15,7 +15,7 @@ use rustix::process::{Flock, FlockType, fcntl_getlk};
 use crate::client::failure::Failure;
 use crate::db::mirror::beside;
 use crate::os;
-use crate::os::family::uptime;
+use crate::os::process_tree::uptime;
 use crate::storage::durable;
 
 const ENDING: &str = "-mirror";

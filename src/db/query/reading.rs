@@ -105,7 +105,7 @@ impl ReadConnection {
         }
         let ran = run();
         if memory::shares().is_small() && started.elapsed() > DEEP_QUERY {
-            os::shed_stack();
+            os::release_unused_stack();
         }
         if ran.is_ok() && started.elapsed() > LONG_QUERY {
             self.connection.release_memory().map_err(|error| Fault::of(&error))?;

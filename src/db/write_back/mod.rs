@@ -16,7 +16,7 @@ use super::run::sliced_checkpoint::SlicedCheckpoint;
 use super::state_machine::StateMachine;
 use super::write::base::StepChanges;
 use super::write::caching::Flush;
-use crate::os::{self, Aside, Assistant};
+use crate::os::{self, BackgroundTask, BackgroundQueue};
 use crate::storage::durable;
 
 /// A slice writes at least this many pages for each one that entries have changed since the last
@@ -63,15 +63,15 @@ pub(super) struct WriteBack {
     /// Set after a failed checkpoint, whose mark may have to be written before the next
     /// transaction.
     pub(super) pending_mark: Option<Standing>,
-    background: Assistant,
+    background: BackgroundQueue,
 }
 
 enum WriteBackPhase {
     Flushing(Option<Flush>, WriteBackGoal),
-    Marking(Aside<(Marked, Result<Draining, CheckpointError>)>),
+    Marking(BackgroundTask<(Marked, Result<Draining, CheckpointError>)>),
     Copying(Copying),
-    CopyingInBackground(Aside<Copying>),
-    Syncing(Aside<(Marked, Result<Checkpoint, CheckpointError>)>),
+    CopyingInBackground(BackgroundTask<Copying>),
+    Syncing(BackgroundTask<(Marked, Result<Checkpoint, CheckpointError>)>),
 }
 
 struct Copying {

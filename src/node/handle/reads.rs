@@ -32,7 +32,7 @@ use crate::stats::{self, Stat};
 
 thread_local! {
     /// The wait of a connection for its read index.
-    static EAGER: RefCell<os::Eager> = RefCell::default();
+    static EAGER: RefCell<os::SpinWait> = RefCell::default();
 }
 
 const NOT_RECEIVED: &str =

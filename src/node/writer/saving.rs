@@ -45,7 +45,7 @@ pub(super) struct LogSaver {
     /// Bytes appended since free space was last measured.
     pub(super) unseen_bytes: u64,
     pub(super) orders: Receiver<WriterOrder>,
-    spin: os::Eager,
+    spin: os::SpinWait,
     unsaved: VecDeque<AppendBatch>,
     /// Orders that need the database.
     pub(super) database_orders: VecDeque<WriterOrder>,
@@ -111,7 +111,7 @@ impl LogSaver {
             bodies,
             unseen_bytes: 0,
             orders,
-            spin: os::Eager::default(),
+            spin: os::SpinWait::default(),
             unsaved: VecDeque::new(),
             database_orders: VecDeque::new(),
             requests: VecDeque::new(),

@@ -28,11 +28,11 @@ static IS_ALONE: AtomicBool = AtomicBool::new(false);
 
 /// One place at which a thread waits again and again.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Eager {
+pub(crate) struct SpinWait {
     was_short: bool,
 }
 
-impl Eager {
+impl SpinWait {
     /// Records that a request has come to the connection that waits here.
     pub(crate) fn note_request(&self) {
         let own = std::ptr::from_ref(self).addr();
@@ -84,8 +84,8 @@ mod tests {
 
     #[test]
     fn a_long_wait_ends_the_polling() {
-        let mut eager = Eager { was_short: true };
-        eager.wait(&mut (), |()| None, |()| std::thread::sleep(POLL_MAX));
-        assert_eq!(eager.wait(&mut (), |()| Some("polled"), |()| "slept"), "slept");
+        let mut spin = SpinWait { was_short: true };
+        spin.wait(&mut (), |()| None, |()| std::thread::sleep(POLL_MAX));
+        assert_eq!(spin.wait(&mut (), |()| Some("polled"), |()| "slept"), "slept");
     }
 }

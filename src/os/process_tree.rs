@@ -12,7 +12,7 @@ use rustix::process::{self, Pid, Signal, WaitOptions};
 use rustix::time::{ClockId, clock_gettime};
 
 /// Interval between two looks at the processes that are to end.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_EVERY: Duration = Duration::from_millis(10);
 
 /// The time since the boot. Unlike `Instant`, it goes on while the machine is suspended.
 pub(crate) fn uptime() -> Duration {
@@ -63,7 +63,7 @@ pub(crate) fn end_descendants(kill_at: Duration) {
                 process::kill_process(child, Signal::TERM).ok();
             }
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_EVERY);
     }
 }
 
