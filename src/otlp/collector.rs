@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use ureq::Agent;
 use ureq::http::Uri;
 
-use super::grpc::{self, Socket};
+use super::grpc::{self, DeadlineSocket};
 use super::message;
 use crate::tls::{self, Caller, Trust};
 use crate::{outbound, proxy, streams};
@@ -47,11 +47,11 @@ pub(crate) struct Collector {
     first: usize,
 }
 
-enum Failure {
+enum ProtocolFailure {
     /// The endpoint has understood the request. Another protocol would not help.
     Refused(String),
     /// Another protocol may work.
-    Unheard(String),
+    NotDelivered(String),
 }
 
 /// Why the settings of the collector stop the start.
@@ -78,7 +78,7 @@ pub(super) enum PushError {
         "{}. Check that a collector listens at -otlp-endpoint, and that {advice}",
         .reasons.join("; ")
     )]
-    Unheard { reasons: Vec<String>, advice: &'static str },
+    NotDelivered { reasons: Vec<String>, advice: &'static str },
 }
 
 impl Collector {
@@ -109,27 +109,27 @@ impl Collector {
     /// Delivers a request and returns the name of the protocol.
     pub(super) fn send(&mut self, request: &[u8]) -> Result<&'static str, PushError> {
         let mut reasons = Vec::new();
-        for place in (0..PROTOCOLS.len()).cycle().skip(self.first).take(PROTOCOLS.len()) {
-            let (name, path) = PROTOCOLS[place];
+        for index in (0..PROTOCOLS.len()).cycle().skip(self.first).take(PROTOCOLS.len()) {
+            let (name, path) = PROTOCOLS[index];
             match path.map_or_else(|| self.call(request), |path| self.post(path, request)) {
                 Ok(response) => {
-                    self.first = place;
+                    self.first = index;
                     let Some((count, why)) = message::rejected(&response) else { return Ok(name) };
                     return Err(PushError::Rejected { count, why: quote(why) });
                 }
-                Err(Failure::Refused(why)) => return Err(PushError::Refused(why)),
-                Err(Failure::Unheard(why)) if reasons.contains(&why) => {}
-                Err(Failure::Unheard(why)) => reasons.push(why),
+                Err(ProtocolFailure::Refused(why)) => return Err(PushError::Refused(why)),
+                Err(ProtocolFailure::NotDelivered(why)) if reasons.contains(&why) => {}
+                Err(ProtocolFailure::NotDelivered(why)) => reasons.push(why),
             }
         }
         let advice = match self.caller {
             Some(_) => "-otlp-ca-cert and -otlp-cert fit it; if it has no TLS, set -otlp-insecure",
             None => "it has no TLS; if it has, remove -otlp-insecure",
         };
-        Err(PushError::Unheard { reasons, advice })
+        Err(PushError::NotDelivered { reasons, advice })
     }
 
-    fn post(&self, path: &str, request: &[u8]) -> Result<Vec<u8>, Failure> {
+    fn post(&self, path: &str, request: &[u8]) -> Result<Vec<u8>, ProtocolFailure> {
         let post = self.agent.post(format!("{}{}", self.origin, path.trim_start_matches('/')));
         let sent = post.content_type("application/x-protobuf").send(request);
         let mut response = sent.map_err(|error| match error {
@@ -143,14 +143,14 @@ impl Collector {
         match status {
             // Some web applications answer every path with their first page.
             200..300 if response.body().mime_type() != Some("text/html") => Ok(body),
-            401 | 429 => Err(Failure::Refused(why)),
+            401 | 429 => Err(ProtocolFailure::Refused(why)),
             // A gateway in front of a gRPC port may answer with any other status.
-            _ => Err(Failure::Unheard(why)),
+            _ => Err(ProtocolFailure::NotDelivered(why)),
         }
     }
 
-    fn call(&self, request: &[u8]) -> Result<Vec<u8>, Failure> {
-        let socket = Socket::connect(&self.endpoint, REQUEST_MAX)?;
+    fn call(&self, request: &[u8]) -> Result<Vec<u8>, ProtocolFailure> {
+        let socket = DeadlineSocket::connect(&self.endpoint, REQUEST_MAX)?;
         let response = match &self.caller {
             None => grpc::call(socket, "http", &self.endpoint, request),
             Some(caller) => {
@@ -158,13 +158,13 @@ impl Collector {
                 grpc::call(stream, "https", &self.endpoint, request)
             }
         };
-        response?.ok_or_else(|| Failure::Refused(REFUSED_CALL.to_owned()))
+        response?.ok_or_else(|| ProtocolFailure::Refused(REFUSED_CALL.to_owned()))
     }
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for ProtocolFailure {
     fn from(error: io::Error) -> Self {
-        Self::Unheard(match error.kind() {
+        Self::NotDelivered(match error.kind() {
             ErrorKind::TimedOut | ErrorKind::WouldBlock => "it does not answer in time".to_owned(),
             ErrorKind::ConnectionRefused => "it refuses the connection".to_owned(),
             ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {

@@ -49,21 +49,21 @@ pub(super) fn call(
                 stream.write_all(&frame(kind, ACK, echo))?;
             }
             DATA if flags & END_STREAM != 0 => break,
-            DATA => body.extend(unpadded(flags, &payload).ok_or_else(foreign)?),
+            DATA => body.extend(unpadded(flags, &payload).ok_or_else(not_grpc)?),
             HEADERS if flags & END_STREAM != 0 => {
                 return match body.split_first_chunk() {
                     None => Ok(None),
                     Some((head, response)) if *head == prefix(response) => {
                         Ok(Some(response.to_vec()))
                     }
-                    Some(_) => Err(foreign()),
+                    Some(_) => Err(not_grpc()),
                 };
             }
             RST_STREAM => return Ok(None),
             _ => {}
         }
     }
-    Err(foreign())
+    Err(not_grpc())
 }
 
 fn request(scheme: &str, authority: &str, message: &[u8]) -> io::Result<Vec<u8>> {
@@ -113,7 +113,7 @@ fn read_frame(stream: &mut impl Read) -> io::Result<(u8, u8, Vec<u8>)> {
     let mut head = [0; 9];
     stream.read_exact(&mut head)?;
     // No allowed length has a first byte, but the text of HTTP/1 does.
-    let [0, high, low, kind, flags, ..] = head else { return Err(foreign()) };
+    let [0, high, low, kind, flags, ..] = head else { return Err(not_grpc()) };
     let mut payload = vec![0; u16::from_be_bytes([high, low]).into()];
     stream.read_exact(&mut payload)?;
     Ok((kind, flags, payload))
@@ -126,17 +126,17 @@ fn unpadded(flags: u8, payload: &[u8]) -> Option<&[u8]> {
     payload.get(1..payload.len().checked_sub((*payload.first()?).into())?)
 }
 
-fn foreign() -> io::Error {
+fn not_grpc() -> io::Error {
     io::Error::other("its response is not gRPC")
 }
 
 /// A connection with one deadline for all reads and writes, so that a trickle cannot hold it.
-pub(super) struct Socket {
+pub(super) struct DeadlineSocket {
     stream: TcpStream,
     deadline: Instant,
 }
 
-impl Socket {
+impl DeadlineSocket {
     pub(super) fn connect(address: &str, time_max: Duration) -> io::Result<Self> {
         let mut stream = Err(ErrorKind::AddrNotAvailable.into());
         for address in address.to_socket_addrs()? {
@@ -150,14 +150,14 @@ impl Socket {
     }
 }
 
-impl Read for Socket {
+impl Read for DeadlineSocket {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.stream.set_read_timeout(Some(self.left()?))?;
         self.stream.read(buffer)
     }
 }
 
-impl Write for Socket {
+impl Write for DeadlineSocket {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.stream.set_write_timeout(Some(self.left()?))?;
         self.stream.write(bytes)

@@ -32,12 +32,12 @@ pub(crate) use collector::Collector;
 const LAST_PUSH_MAX: Duration = Duration::from_secs(1);
 
 /// The running thread. Dropping this makes a last push.
-pub(crate) struct Pusher {
+pub(crate) struct MetricsPusher {
     _worker: Worker,
-    state: Arc<Mutex<Figures>>,
+    state: Arc<Mutex<PushStatus>>,
 }
 
-impl Pusher {
+impl MetricsPusher {
     /// Starts the thread. It pushes at once, so that a wrong setting shows at the start.
     pub(crate) fn start(
         mut collector: Collector,
@@ -47,7 +47,7 @@ impl Pusher {
     ) -> io::Result<Self> {
         let mut settings = collector.settings();
         settings["interval"] = json!(duration::print(interval));
-        let state = Arc::new(Mutex::new(Figures { settings, ..Figures::default() }));
+        let state = Arc::new(Mutex::new(PushStatus { settings, ..PushStatus::default() }));
         let (shared, started) = (Arc::clone(&state), os::wall_clock());
         let mut push = move || {
             let request = message::request(&node_id, started..os::wall_clock(), &samples());
@@ -80,7 +80,7 @@ impl Pusher {
 }
 
 #[derive(Default)]
-struct Figures {
+struct PushStatus {
     settings: Value,
     pushes: u64,
     failures: u64,
@@ -88,7 +88,7 @@ struct Figures {
     last: Option<Result<&'static str, PushError>>,
 }
 
-impl Figures {
+impl PushStatus {
     /// Records a push. Returns whether it is the first, or begins or ends an outage.
     fn note(&mut self, result: Result<&'static str, PushError>) -> bool {
         let is_ok = result.is_ok();

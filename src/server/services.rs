@@ -15,7 +15,7 @@ use crate::config::Config;
 use crate::extensions::{self, ExtensionMonitor};
 use crate::node::Handle;
 use crate::os::{self, Worker};
-use crate::otlp::{Collector, Pusher};
+use crate::otlp::{Collector, MetricsPusher};
 use crate::{cdc, db};
 
 /// The polling interval.
@@ -27,7 +27,7 @@ pub(super) struct Services {
     _cdc: Option<cdc::CdcThread>,
     _extensions: Option<ExtensionMonitor>,
     /// It stops last, so that its last push counts the work of the others.
-    _metrics: Option<Pusher>,
+    _metrics: Option<MetricsPusher>,
 }
 
 impl Services {
@@ -79,9 +79,9 @@ fn push_metrics(
     every: Duration,
     node: &Handle,
     api: &Arc<Api>,
-) -> io::Result<Pusher> {
+) -> io::Result<MetricsPusher> {
     let (id, source) = (node.cluster().id, Arc::clone(api));
-    let pusher = Pusher::start(to, every, id, move || api::samples(&source))?;
+    let pusher = MetricsPusher::start(to, every, id, move || api::samples(&source))?;
     api.show("otlp_metrics", pusher.status());
     Ok(pusher)
 }
