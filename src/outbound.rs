@@ -1,6 +1,6 @@
 //! What all HTTP clients share: their settings, and how they connect.
 //!
-//! [`Socket`] lies below ureq and TLS. It sends the head and a small body of a request in one
+//! [`CoalescingSocket`] lies below ureq and TLS. It sends the head and a small body of a request in one
 //! packet.
 
 use std::io::{self, ErrorKind, Write as _};
@@ -117,7 +117,7 @@ pub(crate) fn dial(
 
 /// One connection.
 #[derive(Debug)]
-pub(crate) struct Socket {
+pub(crate) struct CoalescingSocket {
     pub(crate) stream: Arc<TcpStream>,
     buffers: LazyBuffers,
     /// Output that leaves before the next read. ureq writes head and body separately, and each
@@ -126,14 +126,14 @@ pub(crate) struct Socket {
     /// The timeouts that are set on the socket. Setting one is a system call.
     read_timeout: Option<Duration>,
     write_timeout: Option<Duration>,
-    eager: SpinWait,
+    spin: SpinWait,
 }
 
-impl Socket {
+impl CoalescingSocket {
     pub(crate) fn new(stream: TcpStream, config: &Config) -> Self {
         let buffers = LazyBuffers::new(config.input_buffer_size(), config.output_buffer_size());
-        let (stream, unsent, eager) = (Arc::new(stream), Vec::new(), SpinWait::default());
-        Self { stream, buffers, unsent, read_timeout: None, write_timeout: None, eager }
+        let (stream, unsent, spin) = (Arc::new(stream), Vec::new(), SpinWait::default());
+        Self { stream, buffers, unsent, read_timeout: None, write_timeout: None, spin }
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -143,7 +143,7 @@ impl Socket {
     }
 }
 
-impl Drop for Socket {
+impl Drop for CoalescingSocket {
     fn drop(&mut self) {
         // No read follows a TLS alert, and the alert tells the peer why the handshake failed.
         if !self.unsent.is_empty() {
@@ -153,7 +153,7 @@ impl Drop for Socket {
     }
 }
 
-impl Transport for Socket {
+impl Transport for CoalescingSocket {
     fn buffers(&mut self) -> &mut dyn Buffers {
         &mut self.buffers
     }
@@ -183,7 +183,7 @@ impl Transport for Socket {
             self.read_timeout = time;
         }
         let count = loop {
-            match self.eager.read(&self.stream, self.buffers.input_append_buf()) {
+            match self.spin.read(&self.stream, self.buffers.input_append_buf()) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 read => break read.map_err(|error| failure(error, timeout))?,
             }
@@ -227,7 +227,7 @@ mod tests {
     fn small_and_large_writes_arrive_in_order_also_without_a_read() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let socket = Socket::new(stream, &config().build());
+        let socket = CoalescingSocket::new(stream, &config().build());
         let mut socket = TransportAdapter::new(socket.boxed(), Arc::new(Instant::now));
         let parts = [vec![1; 100], vec![2; UNSENT_BYTES_MAX], vec![3; 7]];
         parts.iter().for_each(|part| socket.write_all(part).unwrap());

@@ -22,7 +22,7 @@ use super::limits::{
 use super::own::{RECOVERY_HEADER, SECRET_HEADER, Secret};
 use super::rest::REST_HEADER;
 use crate::http;
-use crate::outbound::{self, Socket};
+use crate::outbound::{self, CoalescingSocket};
 use crate::raft::Term;
 use crate::tls::{self, Caller, Layer};
 
@@ -216,20 +216,20 @@ fn of_io(error: &io::Error) -> Failure {
 pub(super) struct Dial;
 
 impl Connector for Dial {
-    type Out = Socket;
+    type Out = CoalescingSocket;
 
     fn connect(
         &self,
         details: &ConnectionDetails<'_>,
         _: Option<()>,
-    ) -> Result<Option<Socket>, Error> {
+    ) -> Result<Option<CoalescingSocket>, Error> {
         // The URL holds an IP address, so there is only one.
         let address = details.addrs.first().ok_or(Error::HostNotFound)?;
         let time = details.timeout.not_zero().map_or(CONNECT_MAX, |time| *time);
         let stream = outbound::dial(address, time, KEEPALIVE_EVERY)?;
         #[cfg(target_os = "linux")]
         socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX))?;
-        let socket = Socket::new(stream, details.config);
+        let socket = CoalescingSocket::new(stream, details.config);
         let stream = Arc::downgrade(&socket.stream);
         (details.register_shutdown)(stream as Weak<dyn ShutdownHandle>)?;
         Ok(Some(socket))

@@ -21,7 +21,7 @@ use ureq::{Error, Timeout};
 
 use super::client::is_socket;
 use crate::os;
-use crate::outbound::Socket;
+use crate::outbound::CoalescingSocket;
 use crate::storage::durable;
 
 /// The state of the request in flight.
@@ -57,7 +57,7 @@ impl SendState {
 pub(super) struct UnixConnector<C>(pub(super) Option<PathBuf>, pub(super) C);
 
 impl<C: Connector> Connector for UnixConnector<C> {
-    type Out = Either<C::Out, Socket>;
+    type Out = Either<C::Out, CoalescingSocket>;
 
     fn connect(
         &self,
@@ -69,7 +69,7 @@ impl<C: Connector> Connector for UnixConnector<C> {
             Some(_) | None => return Ok(self.1.connect(details, chained)?.map(Either::A)),
         };
         let stream = UnixStream::connect(path).map_err(|error| durable::at(path, &error))?;
-        Ok(Some(Either::B(Socket::new(OwnedFd::from(stream).into(), details.config))))
+        Ok(Some(Either::B(CoalescingSocket::new(OwnedFd::from(stream).into(), details.config))))
     }
 }
 
