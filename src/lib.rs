@@ -117,7 +117,7 @@ pub mod node;
 pub mod os;
 mod otlp;
 mod outbound;
-mod past;
+mod restore;
 mod places;
 pub mod proxy;
 pub mod raft;

@@ -14,7 +14,7 @@ use super::encode::errors::ApiError;
 use crate::db::readers::Gone;
 use crate::db::upload::Room;
 use crate::os;
-use crate::past::Point;
+use crate::restore::Point;
 
 /// The folder in the data directory.
 const FOLDER: &str = "scratch";

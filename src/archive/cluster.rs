@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::node::{Handle, ReadError};
 use crate::os;
-use crate::past::index::Setback;
+use crate::restore::index::ClockSetback;
 
 /// Timeout for a majority to confirm this node's leadership.
 const CONFIRM_MAX: Duration = Duration::from_secs(10);
@@ -75,7 +75,7 @@ impl ClockWatch {
     }
 
     /// Records the next reading of the clock. Returns the times that it will show again.
-    pub(super) fn observe(&mut self, now: Self) -> Option<Setback> {
+    pub(super) fn observe(&mut self, now: Self) -> Option<ClockSetback> {
         let passed = os::milliseconds(now.at.saturating_duration_since(self.at));
         let expected = self.last.saturating_add(passed);
         let before = std::mem::replace(self, now);
@@ -84,7 +84,7 @@ impl ClockWatch {
             return None;
         }
         let to = now.last.max(before.first);
-        (to < expected).then_some(Setback { entry: before.entry + 1, from: expected, to })
+        (to < expected).then_some(ClockSetback { entry: before.entry + 1, from: expected, to })
     }
 }
 
@@ -119,10 +119,10 @@ mod tests {
         assert_eq!(clock_watch.observe(look(2 * hour, 2)), None);
         assert_eq!(
             clock_watch.observe(look(hour, 2)),
-            Some(Setback { entry: 8, from: 2 * hour, to: hour })
+            Some(ClockSetback { entry: 8, from: 2 * hour, to: hour })
         );
         assert_eq!(clock_watch.observe(look(9000 * hour, 2)), None, "a step forward");
-        let again = Setback { entry: 8, from: 9001 * hour, to: 9000 * hour };
+        let again = ClockSetback { entry: 8, from: 9001 * hour, to: 9000 * hour };
         assert_eq!(clock_watch.observe(look(2 * hour, 3)), Some(again));
     }
 }

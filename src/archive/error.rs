@@ -4,7 +4,7 @@ use std::io;
 
 use super::cluster::NotLeading;
 use crate::encrypt::WasEncrypted;
-use crate::past::store::ArchiveError;
+use crate::restore::store::ArchiveError;
 use crate::places::PlaceError;
 
 /// Why the log is not archived now. The thread tries again after a pause.

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use crate::past::index::{Index, Run};
-use crate::past::log_file::Defect;
-use crate::past::store::{ArchiveError, Flaw, Store};
+use crate::restore::index::{ArchiveIndex, LogRun};
+use crate::restore::log_file::FileDefect;
+use crate::restore::store::{ArchiveError, ArchiveDamage, ArchiveStore};
 
 /// Removes about `most` files that hold only entries up to `expired`, and forgets them. Returns
 /// how many. The last file stays, and so does the last run, because its leader may still merge it.
 pub(super) fn remove_expired(
-    store: &Store,
-    index: &mut Index,
+    store: &ArchiveStore,
+    index: &mut ArchiveIndex,
     expired: u64,
     most: usize,
 ) -> Result<usize, ArchiveError> {
@@ -46,22 +46,22 @@ pub(super) fn remove_expired(
 }
 
 /// Removes what the leader of an ended run of pieces has stored without getting it into the index.
-fn remove_unlisted(store: &Store, run: &Run) -> Result<(), ArchiveError> {
+fn remove_unlisted(store: &ArchiveStore, run: &LogRun) -> Result<(), ArchiveError> {
     let merged = store.path(&run.merged_file(run.files.end - 1));
     if store.has(&merged)? {
         store.remove(&merged)?;
     }
-    remove_series(store, &Run { files: run.files.end..u32::MAX, ..run.clone() })
+    remove_series(store, &LogRun { files: run.files.end..u32::MAX, ..run.clone() })
 }
 
 /// Removes the pieces that went into this file of a run.
-pub(super) fn remove_pieces(store: &Store, merged: &Run, number: u32) -> Result<(), ArchiveError> {
+pub(super) fn remove_pieces(store: &ArchiveStore, merged: &LogRun, number: u32) -> Result<(), ArchiveError> {
     merged.pieces_of(number).map_or(Ok(()), |pieces| remove_series(store, &pieces))
 }
 
 /// Removes files up to the first missing one. The first goes last, so that an interrupted removal
 /// can be continued.
-fn remove_series(store: &Store, pieces: &Run) -> Result<(), ArchiveError> {
+fn remove_series(store: &ArchiveStore, pieces: &LogRun) -> Result<(), ArchiveError> {
     let mut paths = Vec::new();
     for path in pieces.files.clone().map(|piece| store.path(&pieces.file(piece))) {
         if !store.has(&path)? {
@@ -76,14 +76,14 @@ fn remove_series(store: &Store, pieces: &Run) -> Result<(), ArchiveError> {
 /// index, because the leader does that when it misses the backups. It takes from `backups` those
 /// that an archive cannot do without, and adds those of `redundant` to which its log leads.
 pub(crate) fn prune(
-    store: &Store,
+    store: &ArchiveStore,
     backups: &mut BTreeSet<String>,
     redundant: &BTreeSet<String>,
 ) -> Result<(), ArchiveError> {
     for timeline in store.timelines()? {
         let mut index = match store.index(&timeline)? {
             Ok(index) => index,
-            Err(Flaw::File(_, Defect::Missing)) => continue,
+            Err(ArchiveDamage::File(_, FileDefect::Missing)) => continue,
             Err(damage) => return Err(damage.fatal()),
         };
         for run in &index.runs {
@@ -104,8 +104,8 @@ pub(crate) fn prune(
 
 /// Those of the named backups to which the log leads from a backup that exists.
 fn confirm_redundant(
-    store: &Store,
-    index: &Index,
+    store: &ArchiveStore,
+    index: &ArchiveIndex,
     names: &BTreeSet<String>,
 ) -> Result<Vec<String>, ArchiveError> {
     let mut confirmed = Vec::new();

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::encrypt::EncryptionKeys;
-use crate::past::index::{Base, Index, Proof};
-use crate::past::store::Flaw;
+use crate::restore::index::{BaseBackup, ArchiveIndex, Proof};
+use crate::restore::store::ArchiveDamage;
 use crate::places::Address;
 use crate::{duration, os};
 
@@ -22,9 +22,9 @@ pub(crate) struct ArchiveStatus {
     /// Where the archive is.
     pub(super) settings: Option<ArchiveSettings>,
     /// The index as it is stored. `None` unless this node writes the archive.
-    pub(super) index: Option<Index>,
+    pub(super) index: Option<ArchiveIndex>,
     /// The backups in the catalogue with their timelines. `None` until the catalogue is read.
-    pub(crate) backups: Option<Vec<(String, Base)>>,
+    pub(crate) backups: Option<Vec<(String, BaseBackup)>>,
     /// The entry of the newest backup that retention has begun to remove.
     pub(super) retired: u64,
     /// The later backups of the index that retention has begun to remove. Their log stays.
@@ -74,14 +74,14 @@ impl SharedArchiveStatus {
 
 impl ArchiveStatus {
     /// The catalogue's backups of a timeline, if the catalogue is known.
-    pub(super) fn backups_of(&self, timeline: &str) -> Option<Vec<Base>> {
+    pub(super) fn backups_of(&self, timeline: &str) -> Option<Vec<BaseBackup>> {
         let own = self.backups.as_ref()?.iter().filter(|(of, _)| of == timeline);
         Some(own.map(|(_, base)| base.clone()).collect())
     }
 
     /// Whether the index has this backup, and retention has not begun to remove it.
-    pub(super) fn lists(&self, base: &Base) -> bool {
-        let is_it = |backup: &Base| backup.name == base.name && backup.start == base.start;
+    pub(super) fn lists(&self, base: &BaseBackup) -> bool {
+        let is_it = |backup: &BaseBackup| backup.name == base.name && backup.start == base.start;
         self.index.iter().flat_map(|index| &index.bases).any(is_it)
             && base.entry() > self.retired
             && !self.redundant.contains(&base.name)
@@ -172,14 +172,14 @@ impl ArchiveStatus {
 
     /// Whether a proof has failed because this backup is damaged.
     pub(crate) fn has_failed_proof(&self, name: &str) -> bool {
-        self.index.iter().any(|index| Flaw::is_blamed(index, name))
+        self.index.iter().any(|index| ArchiveDamage::has_failed_proof(index, name))
     }
 
     /// The ranges of entries that cannot be restored: from a break up to the next backup.
     fn gaps(&self) -> Vec<[u64; 2]> {
         let Some(index) = &self.index else { return Vec::new() };
         let gaps = index.breaks.iter().filter_map(|found| {
-            match index.bases.iter().map(Base::entry).find(|entry| *entry >= found.last) {
+            match index.bases.iter().map(BaseBackup::entry).find(|entry| *entry >= found.last) {
                 Some(copied) => (copied > found.first).then(|| [found.first, copied - 1]),
                 None => (!found.is_load).then_some([found.first, self.archived]),
             }
@@ -211,7 +211,7 @@ impl ArchiveStatus {
         json!({
             "timeline": self.timeline(),
             "last_entry": self.archived,
-            "last_copy_entry": newest.map(Base::entry),
+            "last_copy_entry": newest.map(BaseBackup::entry),
             "lag_entries": self.applied.saturating_sub(self.archived),
             "lag": duration::print(self.lag()),
             "gaps": self.gaps(),
@@ -236,7 +236,7 @@ impl ArchiveStatus {
 }
 
 /// The earliest entry from which the log reaches the newest one.
-fn needed(index: &Index) -> u64 {
+fn needed(index: &ArchiveIndex) -> u64 {
     index.breaks.last().map_or(0, |found| found.last).max(index.expired)
 }
 
@@ -261,7 +261,7 @@ mod tests {
 
     #[test]
     fn a_target_that_hangs_or_refuses_the_needed_copy_raises_the_alarm() {
-        let mut status = ArchiveStatus { index: Some(Index::default()), ..ArchiveStatus::default() };
+        let mut status = ArchiveStatus { index: Some(ArchiveIndex::default()), ..ArchiveStatus::default() };
         assert_eq!(status.alarm(), None);
         status.has_backup_failed = true;
         assert!(status.alarm().unwrap().contains("until the next copy"));
@@ -271,8 +271,8 @@ mod tests {
 
     #[test]
     fn a_failed_proof_blames_only_the_copy_that_it_names() {
-        let mut index = Index::parse("t", include_bytes!("../past/index.golden.json")).unwrap();
-        let why = Flaw::BadCopy { name: "1_db".to_owned(), why: "it is cut short".to_owned() };
+        let mut index = ArchiveIndex::parse("t", include_bytes!("../restore/index.golden.json")).unwrap();
+        let why = ArchiveDamage::BadBackup { name: "1_db".to_owned(), why: "it is cut short".to_owned() };
         index.bases[0].proof = Proof::Failed(why.to_string());
         let status = ArchiveStatus { index: Some(index), ..ArchiveStatus::default() };
         assert_eq!(["1_db", "2_db", "1_d"].map(|name| status.has_failed_proof(name)), [true, false, false]);

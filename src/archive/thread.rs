@@ -18,9 +18,9 @@ use super::status::{ArchiveSettings, SharedArchiveStatus};
 use super::writer::{ArchiveWriter, is_garbled};
 use crate::node::Handle;
 use crate::os::{self, Sleeper, Worker};
-use crate::past::Archive;
-use crate::past::index::{Base, Proof, Setback};
-use crate::past::store::{ArchiveError, Store};
+use crate::restore::Archive;
+use crate::restore::index::{BaseBackup, Proof, ClockSetback};
+use crate::restore::store::{ArchiveError, ArchiveStore};
 use crate::places::{Place, Purpose};
 use crate::stop::Stop;
 
@@ -46,11 +46,11 @@ const PROOF_FOLDER: &str = "proof";
 const PROOF_BYTES: u64 = 256 << 20;
 
 /// A running proof and its two backups.
-type RunningProof = (JoinHandle<Result<(), ArchiveError>>, [Base; 2]);
+type RunningProof = (JoinHandle<Result<(), ArchiveError>>, [BaseBackup; 2]);
 
 struct Archiver {
     settings: ArchiveSettings,
-    store: Store,
+    store: ArchiveStore,
     /// The backend of the backups. Only it notices a disk that is full or not mounted.
     target: Box<dyn Place>,
     lookup: TimelineLookup,
@@ -73,7 +73,7 @@ struct Archiver {
     progress: ArchiveProgress,
     clock_watch: ClockWatch,
     /// The steps back of the clock that the index lacks.
-    setbacks: Vec<Setback>,
+    setbacks: Vec<ClockSetback>,
 }
 
 /// Starts the thread, if there is an archive. `folder` is the data directory.
@@ -103,7 +103,7 @@ impl Archiver {
     ) -> io::Result<Self> {
         let (stop, purpose) = (Stop::default(), Purpose::Backup(folder.to_owned()));
         let target = settings.address.open(purpose, &stop).map_err(io::Error::other)?;
-        let store = Store::new(&settings.address, settings.keys.clone(), &stop)
+        let store = ArchiveStore::new(&settings.address, settings.keys.clone(), &stop)
             .map_err(io::Error::other)?;
         let lookup = TimelineLookup::new(&settings, &target.describe(), folder);
         status.with(|status| lookup.key.clone_into(&mut status.key));
@@ -376,7 +376,7 @@ impl Archiver {
 
 fn prove(
     archive: &Archive,
-    pair: &[Base; 2],
+    pair: &[BaseBackup; 2],
     scratch: &Path,
     needed: u64,
 ) -> Result<(), ArchiveError> {
@@ -400,7 +400,7 @@ mod tests {
     use super::*;
     use crate::fields::Fields;
     use crate::node::{Node, test_settings};
-    use crate::past::index::Index;
+    use crate::restore::index::ArchiveIndex;
 
     struct NoPeers;
 
@@ -443,13 +443,13 @@ mod tests {
         }
         archiver.lead().unwrap();
         let timeline = archiver.writer.as_ref().unwrap().index.timeline.clone();
-        let catalogue = |backups: &[Base]| {
+        let catalogue = |backups: &[BaseBackup]| {
             let backups = backups.iter().map(|backup| (timeline.clone(), backup.clone()));
             status.with(|status| status.backups = Some(backups.collect()));
         };
         let store = archiver.store.clone();
         let stored = || store.index(&timeline).unwrap().unwrap().bases;
-        let backups = Index::parse("t", include_bytes!("../past/index.golden.json")).unwrap().bases;
+        let backups = ArchiveIndex::parse("t", include_bytes!("../restore/index.golden.json")).unwrap().bases;
         catalogue(&backups);
         archiver.lead().unwrap();
         assert_eq!(stored(), backups);

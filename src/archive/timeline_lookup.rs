@@ -10,10 +10,10 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use super::status::{ArchiveSettings, SharedArchiveStatus};
-use crate::past::Archive;
-use crate::past::index::Index;
-use crate::past::log_file::Defect;
-use crate::past::store::{ArchiveError, Flaw, Store, TIMELINES};
+use crate::restore::Archive;
+use crate::restore::index::ArchiveIndex;
+use crate::restore::log_file::FileDefect;
+use crate::restore::store::{ArchiveError, ArchiveDamage, ArchiveStore, TIMELINES};
 use crate::places::memory::{Fact, Memory};
 use crate::stop::Stop;
 use crate::{hex, os};
@@ -52,9 +52,9 @@ impl TimelineLookup {
     /// timeline may begin.
     pub(super) fn find(
         &mut self,
-        store: &Store,
+        store: &ArchiveStore,
         prefix: &str,
-    ) -> Result<Option<Index>, ArchiveError> {
+    ) -> Result<Option<ArchiveIndex>, ArchiveError> {
         let is_own = |name: &String| name.starts_with(prefix);
         let has_list = store.has(&store.path(TIMELINES))?;
         let listed = store.timelines()?.into_iter().rfind(is_own);
@@ -62,7 +62,7 @@ impl TimelineLookup {
         let Some(timeline) = listed.clone().or(remembered) else { return Ok(None) };
         let why = match store.index(&timeline)? {
             Ok(index) => return Ok(Some(index)),
-            Err(newer @ Flaw::File(_, Defect::Newer)) => return Err(newer.fatal()),
+            Err(newer @ ArchiveDamage::File(_, FileDefect::Newer)) => return Err(newer.fatal()),
             Err(why) => why,
         };
         // The list is read again, because the target may have gone since it was first read.
@@ -104,7 +104,7 @@ impl SharedArchiveStatus {
     pub(crate) fn open(&self, timeline: &str, stop: &Stop) -> Result<Archive, ArchiveError> {
         let settings = self.with(|status| status.settings.clone());
         let settings = settings.ok_or_else(|| unreadable("this node has none"))?;
-        let store = Store::new(&settings.address, settings.keys, stop).map_err(unreadable)?;
+        let store = ArchiveStore::new(&settings.address, settings.keys, stop).map_err(unreadable)?;
         Ok(Archive::all(&store, Some(timeline), stop)?.remove(0))
     }
 }

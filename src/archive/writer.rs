@@ -17,9 +17,9 @@ use super::expiry;
 use super::timeline_lookup::TimelineLookup;
 use crate::db::lineage::Lineage;
 use crate::node::{Fork, Handle, body_of};
-use crate::past::index::{Base, Break, Index, PIECES_MAX, Proof, Run, Setback, Takeover};
-use crate::past::log_file::{self, Defect, Summary, ZSTD_LEVEL, is_load, time_of};
-use crate::past::store::{ArchiveError, Flaw, Store};
+use crate::restore::index::{BaseBackup, LogBreak, ArchiveIndex, PIECES_MAX, Proof, LogRun, ClockSetback, TakeoverRecord};
+use crate::restore::log_file::{self, FileDefect, LogFileSummary, ZSTD_LEVEL, is_load, time_of};
+use crate::restore::store::{ArchiveError, ArchiveDamage, ArchiveStore};
 use crate::places::throttle::Metered;
 use crate::stop::Stop;
 use crate::storage::Entry;
@@ -52,7 +52,7 @@ const FILES_SEARCHED_MAX: usize = 16;
 #[derive(Clone, Default)]
 struct EntryBuffer {
     bytes: Vec<u8>,
-    summary: Summary,
+    summary: LogFileSummary,
 }
 
 impl EntryBuffer {
@@ -63,7 +63,7 @@ impl EntryBuffer {
 }
 
 pub(super) struct ArchiveWriter {
-    store: Store,
+    store: ArchiveStore,
     node: Handle,
     stop: Stop,
     pub(super) term: u64,
@@ -72,9 +72,9 @@ pub(super) struct ArchiveWriter {
     checked: (Duration, u64),
     /// It must give way to a new writer, which continues from the target's index.
     pub(super) is_orphaned: bool,
-    pub(super) index: Index,
+    pub(super) index: ArchiveIndex,
     /// The index as the target has it.
-    pub(super) saved: Index,
+    pub(super) saved: ArchiveIndex,
     /// The last entry that the target has, or that a recorded gap covers.
     pub(super) archived: u64,
     /// The last entry whose time was looked at, and that time.
@@ -92,7 +92,7 @@ pub(super) struct ArchiveWriter {
 impl ArchiveWriter {
     /// Begins a run behind the last entry of this cluster's timeline, or begins a timeline.
     pub(super) fn open(
-        store: &Store,
+        store: &ArchiveStore,
         node: &Handle,
         lookup: &mut TimelineLookup,
         stop: &Stop,
@@ -110,7 +110,7 @@ impl ArchiveWriter {
         let (mut index, archived) = resumed.unwrap_or_else(|| {
             let timeline = format!("{prefix}{:08x}", os::random_u64() >> 32);
             let (applied, lineage) = node.lineage();
-            (Index { timeline, expired: applied, lineage, ..Index::default() }, applied)
+            (ArchiveIndex { timeline, expired: applied, lineage, ..ArchiveIndex::default() }, applied)
         });
         index.is_encrypted = store.keys.recipients.is_some();
         if index.takeover.is_none() {
@@ -126,7 +126,7 @@ impl ArchiveWriter {
             checked: (Duration::ZERO, archived),
             is_orphaned: false,
             index,
-            saved: Index::default(),
+            saved: ArchiveIndex::default(),
             archived,
             timed: (archived, time),
             open: EntryBuffer::default(),
@@ -168,7 +168,7 @@ impl ArchiveWriter {
         if confirm_lead(&self.node)? != self.term {
             return Err(ArchiveWriteError::NewTerm);
         }
-        let newest = |index: &Index| index.bases.last().map(|base| base.name.clone());
+        let newest = |index: &ArchiveIndex| index.bases.last().map(|base| base.name.clone());
         self.store.put_index(&self.index, newest(&self.index) != newest(&self.saved))?;
         self.saved = self.index.clone();
         Ok(())
@@ -176,7 +176,7 @@ impl ArchiveWriter {
 
     /// Stores one file with the next entries up to `last`, or records that they are gone.
     pub(super) fn send(&mut self, last: u64) -> Result<(), ArchiveWriteError> {
-        let (mut all, mut piece) = (self.open.clone(), Summary::default());
+        let (mut all, mut piece) = (self.open.clone(), LogFileSummary::default());
         let (step, bytes_max) = (memory::scaled(FULL_BYTES), memory::scaled(FILE_BYTES_MAX));
         let mut reached = self.archived;
         while reached < last && all.bytes.len() < bytes_max.max(FULL_BYTES) {
@@ -190,7 +190,7 @@ impl ArchiveWriter {
                 if !all.bytes.is_empty() {
                     self.merge(&all)?;
                 }
-                self.note_break(Break { first: reached + 1, last: first - 1, is_load: false })?;
+                self.note_break(LogBreak { first: reached + 1, last: first - 1, is_load: false })?;
                 self.archived = first - 1;
                 return Ok(());
             }
@@ -198,7 +198,7 @@ impl ArchiveWriter {
                 reached = entry.id.index;
                 let is_load = is_load(entry);
                 if is_load || !self.send_body(entry)? {
-                    self.note_break(Break { first: reached, last: reached, is_load })?;
+                    self.note_break(LogBreak { first: reached, last: reached, is_load })?;
                 }
                 self.follow_time(entry)?;
                 all.push(entry);
@@ -218,11 +218,11 @@ impl ArchiveWriter {
         if is_first || is_due { self.save() } else { Ok(()) }
     }
 
-    fn run(&mut self) -> &mut Run {
+    fn run(&mut self) -> &mut LogRun {
         self.index.runs.last_mut().expect("a writer has a run")
     }
 
-    fn put(&mut self, name: &str, bytes: &[u8], summary: &Summary) -> Result<(), ArchiveWriteError> {
+    fn put(&mut self, name: &str, bytes: &[u8], summary: &LogFileSummary) -> Result<(), ArchiveWriteError> {
         let stored =
             self.store.put_entries(name, &zstd::bulk::compress(bytes, ZSTD_LEVEL)?, summary);
         // The file may have arrived after all. Then its name cannot be used again.
@@ -253,7 +253,7 @@ impl ArchiveWriter {
         if !std::mem::take(&mut self.has_merged_pieces) || !self.store.removes {
             return;
         }
-        let is_merged = |run: &&Run| !run.files.is_empty() && run.pieces_of(0).is_some();
+        let is_merged = |run: &&LogRun| !run.files.is_empty() && run.pieces_of(0).is_some();
         let Some(run) = self.saved.runs.iter().rfind(is_merged) else { return };
         // A later leader could have read an index that still names the pieces.
         if confirm_lead(&self.node).is_ok_and(|term| term == self.term)
@@ -277,9 +277,9 @@ impl ArchiveWriter {
         Ok(body.finish()?.1 == sha256)
     }
 
-    fn note_break(&mut self, found: Break) -> Result<(), ArchiveWriteError> {
+    fn note_break(&mut self, found: LogBreak) -> Result<(), ArchiveWriteError> {
         if !found.is_load && !self.index.breaks.contains(&found) {
-            let Break { first, last, .. } = found;
+            let LogBreak { first, last, .. } = found;
             log::warn!("entries {first} to {last} are gone and were not archived: a copy is due");
         }
         self.index.breaks.retain(|known| known.first != found.first);
@@ -296,13 +296,13 @@ impl ArchiveWriter {
         }
         let Some(to) = time_of(entry) else { return Ok(()) };
         if from.saturating_sub(to) > SETBACK_MIN_MS {
-            self.note_setback(Setback { entry: index, from, to })?;
+            self.note_setback(ClockSetback { entry: index, from, to })?;
         }
         self.timed = (index, to);
         Ok(())
     }
 
-    pub(super) fn note_setback(&mut self, setback: Setback) -> Result<(), ArchiveWriteError> {
+    pub(super) fn note_setback(&mut self, setback: ClockSetback) -> Result<(), ArchiveWriteError> {
         if let Err(place) = self.index.setbacks.binary_search(&setback) {
             self.index.setbacks.insert(place, setback);
         }
@@ -324,18 +324,18 @@ impl ArchiveWriter {
     /// the entry of the newest backup that retention has removed.
     pub(super) fn follow_catalogue(
         &mut self,
-        backups: &[Base],
+        backups: &[BaseBackup],
         retired: u64,
     ) -> Result<(), ArchiveWriteError> {
         let names =
-            |all: &[Base]| -> BTreeSet<_> { all.iter().map(|it| it.name.clone()).collect() };
+            |all: &[BaseBackup]| -> BTreeSet<_> { all.iter().map(|it| it.name.clone()).collect() };
         for backup in backups {
             // The name of a removed backup may be used again.
-            let is_it = |base: &Base| base.name == backup.name && base.start == backup.start;
+            let is_it = |base: &BaseBackup| base.name == backup.name && base.start == backup.start;
             if !self.index.bases.iter().any(is_it) {
                 self.index.forget_base(&backup.name, retired);
                 self.index.bases.push(backup.clone());
-                crate::sorting::by_key(&mut self.index.bases, Base::entry);
+                crate::sorting::by_key(&mut self.index.bases, BaseBackup::entry);
             }
         }
         for name in &(&names(&self.index.bases) - &names(backups)) - &self.uncatalogued {
@@ -349,7 +349,7 @@ impl ArchiveWriter {
     }
 
     /// Records the result of a proof. [`Self::follow_catalogue`] saves it.
-    pub(super) fn note_proof(&mut self, new: &Base, proof: Proof) {
+    pub(super) fn note_proof(&mut self, new: &BaseBackup, proof: Proof) {
         if let Some(base) = self.index.bases.iter_mut().find(|base| *base == new) {
             if let Proof::Failed(why) = &proof {
                 log::error!("the archive has failed its proof: {why}");
@@ -374,22 +374,22 @@ impl ArchiveWriter {
 }
 
 /// Describes the last takeover of this node's cluster, if there was one.
-fn takeover_of(node: &Handle, store: &Store) -> Result<Option<Takeover>, ArchiveError> {
+fn takeover_of(node: &Handle, store: &ArchiveStore) -> Result<Option<TakeoverRecord>, ArchiveError> {
     let Some(Fork { history, last, unix_ms }) = node.monitor().fork() else { return Ok(None) };
     let prefix = format!("{history}-");
     let parent = store.timelines()?.into_iter().rfind(|name| name.starts_with(&prefix));
-    Ok(Some(Takeover { unix_ms, replaces: node.monitor().replaced_timelines(), parent, last }))
+    Ok(Some(TakeoverRecord { unix_ms, replaces: node.monitor().replaced_timelines(), parent, last }))
 }
 
 /// Whether the target returns something else than an index under its name.
-pub(super) fn is_garbled(store: &Store, timeline: &str) -> Result<bool, ArchiveError> {
-    Ok(matches!(store.stored_index(timeline)?, Err(Flaw::File(_, Defect::Checksum))))
+pub(super) fn is_garbled(store: &ArchiveStore, timeline: &str) -> Result<bool, ArchiveError> {
+    Ok(matches!(store.stored_index(timeline)?, Err(ArchiveDamage::File(_, FileDefect::Checksum))))
 }
 
 /// The last time that a timeline has up to the entry `archived`, or 0.
-fn last_time(store: &Store, index: &Index, archived: u64) -> Result<i64, ArchiveError> {
+fn last_time(store: &ArchiveStore, index: &ArchiveIndex, archived: u64) -> Result<i64, ArchiveError> {
     for position in (0..index.file_count()).rev().take(FILES_SEARCHED_MAX) {
-        if let Ok(Summary { time: Some(time), .. }) = store.summary(index, position)? {
+        if let Ok(LogFileSummary { time: Some(time), .. }) = store.summary(index, position)? {
             return Ok(time);
         }
     }
@@ -398,7 +398,7 @@ fn last_time(store: &Store, index: &Index, archived: u64) -> Result<i64, Archive
 }
 
 /// Returns a timeline's index and last entry, or `None` if the node's log does not continue it.
-fn resume(store: &Store, node: &Handle, index: Index) -> Result<Option<(Index, u64)>, ArchiveWriteError> {
+fn resume(store: &ArchiveStore, node: &Handle, index: ArchiveIndex) -> Result<Option<(ArchiveIndex, u64)>, ArchiveWriteError> {
     let mut last = None;
     for position in (0..index.file_count()).rev() {
         match store.summary(&index, position)? {
@@ -414,10 +414,10 @@ fn resume(store: &Store, node: &Handle, index: Index) -> Result<Option<(Index, u
         return Err(ArchiveWriteError::ChangedDuringRead);
     }
     let archived = last.as_ref().map_or(index.expired, |file| file.last);
-    let newest = index.bases.last().map_or(0, Base::entry).max(archived);
+    let newest = index.bases.last().map_or(0, BaseBackup::entry).max(archived);
     let own = node.applied_entries(archived, 0).map_err(ArchiveWriteError::Node)?;
     let own = own.into_iter().find(|own| own.id.index == archived);
-    let differs = |(own, file): (Entry, Summary)| log_file::fingerprint(&own) != file.fingerprint;
+    let differs = |(own, file): (Entry, LogFileSummary)| log_file::fingerprint(&own) != file.fingerprint;
     // The node may have dropped that entry.
     let lineage = node.lineage().1.term_ranges;
     let has_left = index.lineage.term_ranges.last().is_some_and(|noted| {

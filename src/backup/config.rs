@@ -20,7 +20,7 @@ use super::timetable::CronSchedule;
 use crate::encrypt::{Identities, EncryptionKeys, Recipients};
 use crate::fields::expand::{self, EnvLookup};
 use crate::fields::{ConfigError, Fields, forbid};
-use crate::past::{self, Location};
+use crate::restore::{self, TargetLocation};
 use crate::places::{Address, PlaceKind, Purpose};
 use crate::stop::Stop;
 use crate::{archive, duration, os, text};
@@ -85,10 +85,10 @@ pub(crate) enum ConfigFileError {
 
 impl BackupPlan {
     /// The target as a reader names it.
-    pub(super) fn location(&self) -> Location {
-        let mut location = Location::new(self.address.clone());
+    pub(super) fn location(&self) -> TargetLocation {
+        let mut location = TargetLocation::new(self.address.clone());
         (location.label, location.lacks_log) = (self.label.clone(), self.log.is_none());
-        location.given = self.keys.identities.clone();
+        location.given_identities = self.keys.identities.clone();
         location
     }
 
@@ -129,7 +129,7 @@ pub(super) fn parse_each<T>(
     lookup: EnvLookup<'_>,
     mut parse: impl FnMut(usize, Fields) -> Result<T, ConfigError>,
 ) -> Result<Vec<T>, ConfigError> {
-    past::parse_targets(expand::parse(text, lookup)?, |number, mut fields| {
+    restore::parse_targets(expand::parse(text, lookup)?, |number, mut fields| {
         forbid(fields.count("version")?.unwrap_or(0) > VERSION_MAX, "invalid version")?;
         parse(number, fields)
     })

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::config::{self, BackupFrequency};
 use super::restore::config as restore;
-use crate::past::catalogue::Catalogue;
+use crate::restore::catalogue::Catalogue;
 use crate::stop::Stop;
 
 pub(crate) fn configuration(data: &[u8]) {

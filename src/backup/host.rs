@@ -6,7 +6,7 @@ use super::error::BackupError;
 use crate::archive::{self, NotLeading};
 use crate::db::lineage::Lineage;
 use crate::node::{Content, Handle};
-use crate::past::Position;
+use crate::restore::DataVersion;
 
 /// A new leader applies the entries of its predecessor within this time.
 const APPLY_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -37,8 +37,8 @@ pub(super) trait BackupHost: Send {
     fn lineage(&self) -> Lineage;
 
     /// Identifies the data.
-    fn position(&self) -> Position {
-        Position::of(&self.content_tag(), &self.lineage()).unwrap_or_default()
+    fn position(&self) -> DataVersion {
+        DataVersion::of(&self.content_tag(), &self.lineage()).unwrap_or_default()
     }
 
     /// Whether the database has no tables or other schema objects.

@@ -13,7 +13,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::archive::Peers;
 use crate::hex;
-use crate::past::catalogue::Catalogue;
+use crate::restore::catalogue::Catalogue;
 use crate::storage::durable;
 
 /// Name of the file in the data directory.

@@ -74,7 +74,7 @@ pub use thread::Thread;
 
 pub use crate::archive::Peers;
 #[doc(hidden)]
-pub use crate::past::{Archive, Moment, Point, Step, local_time, parse_time};
+pub use crate::restore::{Archive, Moment, Point, Step, local_time, parse_time};
 #[doc(hidden)]
 pub use crate::places::{Copy, Seen};
 #[doc(hidden)]

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use crate::encrypt::Identities;
 use crate::node::Handle;
 use crate::os;
-use crate::past::{ArchiveError, Choice, Copies, Location, Moment, Wish};
+use crate::restore::{ArchiveError, ArchiveSet, BackupCandidates, TargetLocation, Moment, TimelineOptions};
 use crate::stop::Stop;
 use crate::storage::durable;
 
@@ -64,26 +64,26 @@ pub(crate) fn offer_file(path: &Path, wanted: &mut Vec<u32>, offer: OfferPage<'_
 /// the node's last `entry`. It works in the folder `scratch`. Returns why a target could not be
 /// read.
 pub(crate) fn offer_targets(
-    (locations, entry): (&[Location], u64),
+    (locations, entry): (&[TargetLocation], u64),
     (scratch, stop): (&Path, &Stop),
     wanted: &mut Vec<u32>,
     offer: OfferPage<'_>,
 ) -> Vec<ArchiveError> {
     let local = |error: io::Error| ArchiveError::Local(durable::at(scratch, &error).to_string());
     let folder = scratch.join("state");
-    let build = |location: &Location, from_log| -> Result<PathBuf, ArchiveError> {
+    let build = |location: &TargetLocation, from_log| -> Result<PathBuf, ArchiveError> {
         fs::create_dir_all(&folder).map_err(local)?;
         // The checksums tell whether a page is right, whatever its timeline.
         let (one, options) =
-            (std::slice::from_ref(location), Wish { takes_any: true, ..Wish::default() });
+            (std::slice::from_ref(location), TimelineOptions { takes_any: true, ..TimelineOptions::default() });
         if from_log {
             let archive =
-                Choice::open(one, options, stop, &mut drop)?.pick(Moment::Latest, &mut drop)?;
-            let (end, _) = archive.locate_asking(Moment::Latest, |_, _| false)?;
+                ArchiveSet::open(one, options, stop, &mut drop)?.pick(Moment::Latest, &mut drop)?;
+            let (end, _) = archive.locate_confirmed(Moment::Latest, |_, _| false)?;
             return archive.build(entry.min(end.entry), &folder, &mut drop);
         }
         let file = folder.join("copy");
-        Copies::of(one, options, stop)?.fetch(&file)?;
+        BackupCandidates::of(one, options, stop)?.fetch(&file)?;
         Ok(file)
     };
     let archives = locations.iter().filter(|location| !location.lacks_log);
@@ -132,12 +132,12 @@ pub(crate) fn start_page_repair(node: Handle, config: PathBuf, folder: &Path) ->
 /// Returns the pages that are still wanted.
 fn repair_pages(node: &Handle, config: &Path, workspace: (&Path, &Stop), mut wanted: Vec<u32>) -> Vec<u32> {
     let needed = os::folder_bytes(&node.folder().join("db")).saturating_mul(FREE_SPACE_FACTOR);
-    let failures = match Location::read(config, &Identities::default()) {
+    let failures = match TargetLocation::read(config, &Identities::default()) {
         Ok(_) if os::free_bytes(node.folder()).is_ok_and(|free| free < needed) => {
             vec![ArchiveError::Local(format!("that needs {needed} free bytes on the disk"))]
         }
         Ok(targets) => {
-            let locations: Vec<Location> = targets.into_iter().map(|(it, _)| it).collect();
+            let locations: Vec<TargetLocation> = targets.into_iter().map(|(it, _)| it).collect();
             let mut offer = |page, bytes: &[u8]| node.readers().offer_page(page, bytes, "a backup");
             offer_targets((&locations, node.progress().1), workspace, &mut wanted, &mut offer)
         }

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::timetable::civil;
 use crate::fields::{self, ConfigError, Fields};
-use crate::past::catalogue::{Catalogue, Entry};
+use crate::restore::catalogue::{Catalogue, BackupRecord};
 
 /// This many of the newest extra backups stay within the recovery window, whatever `keep` says. It
 /// is more than a person takes around a mistake. Without a limit, a cron job would fill the target.
@@ -74,9 +74,9 @@ impl RetentionPolicy {
 
     /// The backups to remove, oldest first. Never includes the newest or the newest verified
     /// backup.
-    pub(super) fn removable<'c>(&self, catalogue: &'c Catalogue) -> Vec<(&'c Entry, RemovalKind)> {
+    pub(super) fn removable<'c>(&self, catalogue: &'c Catalogue) -> Vec<(&'c BackupRecord, RemovalKind)> {
         let sound = catalogue.taken().rev().filter(|backup| !backup.is_broken);
-        let (extra, scheduled): (Vec<&Entry>, Vec<&Entry>) = sound.partition(|backup| backup.is_extra);
+        let (extra, scheduled): (Vec<&BackupRecord>, Vec<&BackupRecord>) = sound.partition(|backup| backup.is_extra);
         let mut kept = self.retained(&scheduled);
         let log_start = self.log_start(&scheduled, &kept);
         let for_extra = Self { count: self.count.max(EXTRA_BACKUPS_KEPT), ..*self };
@@ -85,7 +85,7 @@ impl RetentionPolicy {
         kept.extend(spared.into_iter().flatten().map(|backup| backup.sequence));
 
         let mut removable = Vec::new();
-        let mut previous: Option<&Entry> = None;
+        let mut previous: Option<&BackupRecord> = None;
         for backup in catalogue.taken() {
             let can_replay =
                 previous.is_some_and(|it| !it.is_broken && it.encrypted_to == backup.encrypted_to);
@@ -103,7 +103,7 @@ impl RetentionPolicy {
     }
 
     /// The sequence numbers of the backups that one of the rules keeps.
-    fn retained(&self, newest_first: &[&Entry]) -> BTreeSet<u64> {
+    fn retained(&self, newest_first: &[&BackupRecord]) -> BTreeSet<u64> {
         let newest = newest_first.iter().take(to_usize(self.count));
         let mut kept: BTreeSet<u64> = newest.map(|backup| backup.sequence).collect();
         let periods: [(u64, PeriodStart); 3] =
@@ -116,7 +116,7 @@ impl RetentionPolicy {
 
     /// The sequence number with which the recovery window begins. It is 0 while the target has
     /// fewer backups or days than are to be kept.
-    fn window_start(&self, newest_first: &[&Entry]) -> u64 {
+    fn window_start(&self, newest_first: &[&BackupRecord]) -> u64 {
         let counted = newest_first.get(to_usize(self.count.saturating_sub(1)));
         let by_count = counted.map_or(0, |backup| backup.sequence);
         if self.daily == 0 {
@@ -128,7 +128,7 @@ impl RetentionPolicy {
 
     /// The sequence number of the backup after the newest one that goes before the recovery window.
     /// The log and the extra backups before it expire. It is 0 if no such backup goes.
-    fn log_start(&self, newest_first: &[&Entry], kept: &BTreeSet<u64>) -> u64 {
+    fn log_start(&self, newest_first: &[&BackupRecord], kept: &BTreeSet<u64>) -> u64 {
         let window_start = self.window_start(newest_first);
         for [newer, older] in newest_first.array_windows() {
             if older.sequence < window_start && !kept.contains(&older.sequence) {
@@ -140,9 +140,9 @@ impl RetentionPolicy {
 }
 
 /// The sequence number of the last backup of each period, the newest first.
-fn last_of_each(newest_first: &[&Entry], period_start: PeriodStart) -> impl Iterator<Item = u64> {
+fn last_of_each(newest_first: &[&BackupRecord], period_start: PeriodStart) -> impl Iterator<Item = u64> {
     let mut seen = BTreeSet::new();
-    let period = move |backup: &Entry| civil(backup.scheduled_at.unwrap_or(backup.taken_at)).map(period_start);
+    let period = move |backup: &BackupRecord| civil(backup.scheduled_at.unwrap_or(backup.taken_at)).map(period_start);
     newest_first.iter().filter(move |backup| seen.insert(period(backup))).map(|backup| backup.sequence)
 }
 
@@ -172,13 +172,13 @@ mod tests {
     fn catalogue(times: &[i64], verified: &[u64]) -> Catalogue {
         let mut catalogue = Catalogue::default();
         for (sequence, taken_at) in (1..).zip(times) {
-            catalogue.finish(Entry {
+            catalogue.finish(BackupRecord {
                 name: format!("c{sequence}"),
                 sequence,
                 is_taken: true,
                 taken_at: *taken_at,
                 is_verified: verified.contains(&sequence),
-                ..Entry::default()
+                ..BackupRecord::default()
             });
         }
         catalogue
@@ -207,7 +207,7 @@ mod tests {
     #[test]
     fn a_broken_copy_pushes_out_no_good_one() {
         let mut all = catalogue(&[1, 2, 3, 4], &[]);
-        all.entries[2].is_broken = true;
+        all.records[2].is_broken = true;
         let removed = RetentionPolicy::parse(json!(2)).unwrap().removable(&all);
         assert_eq!(removed.iter().map(|(entry, _)| entry.sequence).collect::<Vec<_>>(), [1]);
     }
@@ -220,14 +220,14 @@ mod tests {
     #[test]
     fn extra_copies_push_out_only_each_other() {
         let mut all = catalogue(&[0; 20], &[]);
-        all.entries[2..].iter_mut().for_each(|backup| backup.is_extra = true);
+        all.records[2..].iter_mut().for_each(|backup| backup.is_extra = true);
         assert_eq!(removed(json!(2), &all), [(3, RemovalKind::Expired), (4, RemovalKind::Expired)]);
     }
 
     #[test]
     fn an_extra_copy_that_serves_for_the_next_night_counts_for_that_day() {
         let mut all = catalogue(&[3 * HOUR, 14 * HOUR], &[]);
-        all.entries[1].is_extra = true;
+        all.records[1].is_extra = true;
         all.count_newest_as_scheduled(DAY + 3 * HOUR);
         assert_eq!(removed(json!({ "daily": 7 }), &all), []);
     }
@@ -235,15 +235,15 @@ mod tests {
     #[test]
     fn the_log_expires_only_before_the_recovery_window() {
         use RemovalKind::{Expired, Redundant};
-        let golden = Catalogue::parse(include_bytes!("../past/catalogue/golden.json")).unwrap();
-        let log = golden.entries.into_iter().find_map(|backup| backup.log);
+        let golden = Catalogue::parse(include_bytes!("../restore/catalogue/golden.json")).unwrap();
+        let log = golden.records.into_iter().find_map(|backup| backup.log);
         let twice_a_day: Vec<i64> = (0..6).map(|half| half * 12 * HOUR).collect();
         let mut all = catalogue(&twice_a_day, &[]);
-        all.entries.iter_mut().for_each(|backup| backup.log.clone_from(&log));
+        all.records.iter_mut().for_each(|backup| backup.log.clone_from(&log));
         assert_eq!(removed(json!({ "daily": 7 }), &all), [(3, Redundant), (5, Redundant)]);
         let two_days = [(1, Expired), (2, Expired), (3, Expired), (5, Redundant)];
         assert_eq!(removed(json!({ "daily": 2 }), &all), two_days);
-        all.entries[4].encrypted_to = vec!["a new key".to_owned()];
+        all.records[4].encrypted_to = vec!["a new key".to_owned()];
         assert_eq!(removed(json!({ "daily": 7 }), &all), [(3, Redundant)]);
     }
 

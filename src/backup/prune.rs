@@ -10,8 +10,8 @@ use super::config;
 use super::policy::{RetentionPolicy, RemovalKind};
 use crate::encrypt::EncryptionKeys;
 use crate::fields::Fields;
-use crate::past::catalogue::{Catalogue, Entry};
-use crate::past::{ArchiveError, Location, Store};
+use crate::restore::catalogue::{Catalogue, BackupRecord};
+use crate::restore::{ArchiveError, TargetLocation, ArchiveStore};
 use crate::places::{self, Address, CATALOGUE, Place, PlaceError, Purpose, versions};
 use crate::stop::Stop;
 use crate::{archive, os};
@@ -35,7 +35,7 @@ pub(crate) struct PruneReport {
 /// Prunes a target with these other `fields`. Returns `None` if it is not append-only, because
 /// then the leader removes the files.
 pub(crate) fn prune(
-    location: &Location,
+    location: &TargetLocation,
     mut fields: Fields,
     options: PruneOptions,
 ) -> Result<Option<PruneReport>, ArchiveError> {
@@ -62,7 +62,7 @@ pub(crate) fn prune(
         }
         None => return Err(refused(&*backend, "it has no catalogue")),
     };
-    let mut store = Store::new(&address, EncryptionKeys::default(), &stop).map_err(unusable)?;
+    let mut store = ArchiveStore::new(&address, EncryptionKeys::default(), &stop).map_err(unusable)?;
     store.removes &= !options.is_dry_run;
     let RemovableBackups { expired, redundant } = removable;
     let mut backups = expired;
@@ -96,12 +96,12 @@ fn removable(
     let mut names = RemovableBackups::default();
     let Some(keep) = keep else { return Ok(names) };
     let mut rest = all.clone();
-    while let Some(last) = rest.entries.last().map(Entry::position) {
-        let own = rest.of_history(&last);
-        if own.entries.is_empty() {
+    while let Some(last) = rest.records.last().map(BackupRecord::data_version) {
+        let own = rest.of_timeline(&last);
+        if own.records.is_empty() {
             break;
         }
-        rest = Catalogue { entries: own.others.clone(), ..Catalogue::default() };
+        rest = Catalogue { records: own.others.clone(), ..Catalogue::default() };
         let mut present = own.clone();
         for backup in own.taken() {
             if is_stored(backend, backup)? {
@@ -123,7 +123,7 @@ fn removable(
     Ok(names)
 }
 
-fn is_stored(backend: &dyn Place, backup: &Entry) -> Result<bool, PlaceError> {
+fn is_stored(backend: &dyn Place, backup: &BackupRecord) -> Result<bool, PlaceError> {
     // Others may have written the catalogue, so it must not name just any file.
     if backup.name.contains('/') || !backup.name.ends_with(&format!("_{}", backend.name())) {
         return Ok(false);

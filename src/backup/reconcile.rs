@@ -5,9 +5,9 @@
 use super::error::BackupError;
 use super::run::{BackupRunner, may_replace, stamp};
 use super::target::Found;
-use crate::past::catalogue::{Catalogue, Entry, Unreadable};
+use crate::restore::catalogue::{Catalogue, BackupRecord, CatalogueError};
 use crate::stats::{self, Stat};
-use crate::{os, past};
+use crate::{os, restore};
 
 /// An append-only target gets a new backup of an unchanged database after 23 hours. A rule of the
 /// target that removes old files would otherwise remove the last one.
@@ -25,11 +25,11 @@ impl BackupRunner {
             self.target.catalogue().inspect_err(|_| stats::add(Stat::UploadSumsFailed, 1))?;
         let Some(bytes) = read else { return self.without_catalogue() };
         match Catalogue::parse(&bytes) {
-            Ok(catalogue) => Ok(catalogue.of_history(&self.host.position())),
-            Err(Unreadable::Newer) => {
+            Ok(catalogue) => Ok(catalogue.of_timeline(&self.host.position())),
+            Err(CatalogueError::Newer) => {
                 Err(BackupError::NewerCatalogue { target: self.target.describe() })
             }
-            Err(Unreadable::Damaged(why)) => self.replace_damaged(why),
+            Err(CatalogueError::Damaged(why)) => self.replace_damaged(why),
         }
     }
 
@@ -98,8 +98,8 @@ impl BackupRunner {
             self.update(&mut catalogue, |_| ())?;
         }
         let destination = self.target.describe();
-        let begun: Vec<Entry> =
-            catalogue.entries.iter().filter(|entry| !entry.is_taken).cloned().collect();
+        let begun: Vec<BackupRecord> =
+            catalogue.records.iter().filter(|entry| !entry.is_taken).cloned().collect();
         for entry in begun {
             let name = &entry.name;
             let mut cleared = self.target.backend.discard(name);
@@ -139,7 +139,7 @@ impl BackupRunner {
         if let Ok(Some(bytes)) = self.target.catalogue()
             && let Ok(catalogue) = Catalogue::parse(&bytes)
         {
-            self.record_sign_of_life(&mut catalogue.of_history(&self.host.position()));
+            self.record_sign_of_life(&mut catalogue.of_timeline(&self.host.position()));
         }
     }
 
@@ -147,7 +147,7 @@ impl BackupRunner {
     fn record_sign_of_life(&mut self, catalogue: &mut Catalogue) {
         let now = os::unix_milliseconds().unsigned_abs();
         let Some(newest) = catalogue.newest() else { return };
-        let Some(alive_at) = past::sign_of_life(newest, &catalogue.others, now) else { return };
+        let Some(alive_at) = restore::next_alive_at(newest, &catalogue.others, now) else { return };
         if self.check_keys(catalogue).is_err() {
             return;
         }
@@ -170,19 +170,19 @@ impl BackupRunner {
     fn find_completed_upload(
         &mut self,
         catalogue: &Catalogue,
-        begun: &Entry,
-    ) -> Result<Option<Entry>, BackupError> {
+        begun: &BackupRecord,
+    ) -> Result<Option<BackupRecord>, BackupError> {
         let Found::Bytes(stored_bytes) = self.target.find(&begun.name)? else { return Ok(None) };
         let Some(version) = self.target.version(&begun.name)? else { return Ok(None) };
         let all = catalogue.taken().chain(&catalogue.others);
         // Another cluster's begun entry has no version, so the file may be that cluster's.
         let mut of_name = all.filter(|entry| entry.name == begun.name);
-        let is_new = |entry: &Entry| entry.version.as_ref().is_some_and(|known| *known != version);
+        let is_new = |entry: &BackupRecord| entry.version.as_ref().is_some_and(|known| *known != version);
         if !of_name.all(is_new) {
             return Ok(None);
         }
         let (stored_sha256, version) = (self.target.backend.digest(&begun.name)?, Some(version));
-        Ok(Some(Entry { is_taken: true, stored_bytes, stored_sha256, version, ..begun.clone() }))
+        Ok(Some(BackupRecord { is_taken: true, stored_bytes, stored_sha256, version, ..begun.clone() }))
     }
 
     /// Corrects the time of the newest backup, which this process took while the clock was wrong.
@@ -208,7 +208,7 @@ impl BackupRunner {
     }
 
     /// Whether a backup suits the plan, is still stored, and is verified if the plan requires it.
-    pub(super) fn is_usable(&mut self, backup: &Entry) -> Result<bool, BackupError> {
+    pub(super) fn is_usable(&mut self, backup: &BackupRecord) -> Result<bool, BackupError> {
         let age_ms = os::unix_milliseconds().saturating_sub(backup.taken_at);
         if self.plan.is_append_only && age_ms > RENEW_MS {
             return Ok(false);
@@ -236,7 +236,7 @@ impl BackupRunner {
     }
 
     /// Whether the target still holds the very file that was uploaded. True if it cannot tell.
-    pub(super) fn is_stored(&mut self, backup: &Entry) -> Result<bool, BackupError> {
+    pub(super) fn is_stored(&mut self, backup: &BackupRecord) -> Result<bool, BackupError> {
         self.compare(backup).inspect(|is_stored| self.status.record_lookup(backup, *is_stored))
     }
 
@@ -256,13 +256,13 @@ impl BackupRunner {
             return Ok(());
         }
         self.update(catalogue, |now| {
-            for backup in &mut now.entries {
+            for backup in &mut now.records {
                 backup.is_broken |= broken.contains(backup);
             }
         })
     }
 
-    fn compare(&mut self, backup: &Entry) -> Result<bool, BackupError> {
+    fn compare(&mut self, backup: &BackupRecord) -> Result<bool, BackupError> {
         let is_there = match self.target.find(&backup.name)? {
             Found::Unknown => return Ok(true),
             Found::Absent => false,

@@ -11,8 +11,8 @@ use super::error::BackupError;
 use super::policy::{RetentionPolicy, RemovalKind};
 use super::run::BackupRunner;
 use super::target::Found;
-use crate::past;
-use crate::past::catalogue::{Catalogue, Entry};
+use crate::restore;
+use crate::restore::catalogue::{Catalogue, BackupRecord};
 
 impl BackupRunner {
     /// Removes expired backups. Failed removals are retried next time.
@@ -68,7 +68,7 @@ impl BackupRunner {
         let is_complete = missing.is_empty();
         *removed = missing;
         // Nor must backups that were changed.
-        for backup in present.entries.iter_mut().filter(|backup| backup.is_taken) {
+        for backup in present.records.iter_mut().filter(|backup| backup.is_taken) {
             backup.is_broken = !self.is_stored(backup)?;
         }
         for (entry, removal) in keep.removable(&present) {
@@ -102,14 +102,14 @@ impl BackupRunner {
 
     /// Whether the backup is the last base of a diverged timeline, whose archive may have writes
     /// that this cluster lacks.
-    fn anchors_diverged_timeline(&self, backup: &Entry, catalogue: &Catalogue) -> bool {
-        let timeline = |backup: &Entry| backup.log.as_ref().map(|log| log.timeline.clone());
+    fn anchors_diverged_timeline(&self, backup: &BackupRecord, catalogue: &Catalogue) -> bool {
+        let timeline = |backup: &BackupRecord| backup.log.as_ref().map(|log| log.timeline.clone());
         let Some(name) = timeline(backup) else { return false };
         let own = self.status.archive(|log| log.timeline());
         let mut all = catalogue.taken().chain(catalogue.taken_by_others());
         own.is_some_and(|own| own != name)
             && !all.any(|it| it.sequence > backup.sequence && timeline(it).as_ref() == Some(&name))
-            && past::may_outrun(&self.plan.location(), &name, &self.host.position(), &self.stop)
+            && restore::may_be_ahead_of(&self.plan.location(), &name, &self.host.position(), &self.stop)
     }
 
     /// Adds the backups that `prune` or a rule of the target has removed to `removed`.
@@ -152,7 +152,7 @@ impl BackupRunner {
     }
 
     /// Whether the target shows the newest backup. If not, the next run tries the removal again.
-    fn shows(&mut self, newest: &Entry) -> Result<bool, BackupError> {
+    fn shows(&mut self, newest: &BackupRecord) -> Result<bool, BackupError> {
         let is_stored = self.is_stored(newest)?;
         self.has_failed_removal |= !is_stored;
         Ok(is_stored)

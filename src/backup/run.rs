@@ -23,7 +23,7 @@ use super::timetable::civil;
 use crate::archive::NotLeading;
 use crate::node::Content;
 use crate::os;
-use crate::past::catalogue::{Catalogue, Entry};
+use crate::restore::catalogue::{Catalogue, BackupRecord};
 use crate::places::PlaceError;
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
@@ -153,7 +153,7 @@ impl BackupRunner {
         stats::add(Stat::UploadsOk, 1);
         stats::add(Stat::UploadBytes, entry.stored_bytes);
         let place = self.target.describe();
-        let (Entry { name, stored_bytes, .. }, spent) = (&entry, began.elapsed());
+        let (BackupRecord { name, stored_bytes, .. }, spent) = (&entry, began.elapsed());
         let time = crate::duration::print(spent);
         log::info!("completed auto upload of {name} ({stored_bytes} bytes) to {place} in {time}");
         if let Some(lost) = self.status.lost() {
@@ -228,7 +228,7 @@ impl BackupRunner {
     /// Whether the staged backup equals the newest stored one, as after an `UPDATE` of no rows. If
     /// so, updates the stored tag, so that a duplicate does not push an older backup out of
     /// retention.
-    fn is_duplicate(&mut self, new: &Entry, catalogue: &mut Catalogue) -> Result<bool, BackupError> {
+    fn is_duplicate(&mut self, new: &BackupRecord, catalogue: &mut Catalogue) -> Result<bool, BackupError> {
         let same = catalogue.newest().filter(|newest| {
             new.sha256.is_some() && newest.sha256 == new.sha256 && newest.packed == new.packed
         });

@@ -19,7 +19,7 @@ use crate::db::{compress, copy, inventory, load};
 use crate::encrypt::{CHUNK_BYTES, EncryptionKeys};
 use crate::node::Content;
 use crate::os;
-use crate::past::catalogue::Entry;
+use crate::restore::catalogue::BackupRecord;
 use crate::places::Reader;
 use crate::places::throttle::digest;
 use crate::stats::{self, Stat};
@@ -36,7 +36,7 @@ static COPYING: Mutex<()> = Mutex::new(());
 pub(super) struct StagedBackup {
     database: StagedData,
     /// Its entry in the catalogue, as far as that is known before the upload.
-    pub(super) backup: Entry,
+    pub(super) backup: BackupRecord,
     /// Where the log continues the backup, if the log is archived.
     pub(super) start: Option<Start>,
 }
@@ -91,7 +91,7 @@ pub(super) fn stage(
     stop: &Stop,
 ) -> Result<StagedBackup, BackupError> {
     let Content { snapshot, tag } = content;
-    let mut backup = Entry {
+    let mut backup = BackupRecord {
         tag,
         lineage: snapshot.standing().lineage(),
         index: snapshot.at().index,
@@ -100,7 +100,7 @@ pub(super) fn stage(
         bytes: snapshot.bytes(),
         packed: plan.compression.name().to_owned(),
         encrypted_to: plan.keys.short_names(),
-        ..Entry::default()
+        ..BackupRecord::default()
     };
     let start =
         if plan.log.is_some() { Some(Start::of(&snapshot, &stop.goes_on())?) } else { None };

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::target_status::{Gauges, TargetStatus};
 use crate::archive::ArchiveStatus;
 use crate::os;
-use crate::past::{Archive, ArchiveError, inventory};
+use crate::restore::{Archive, ArchiveError, inventory};
 use crate::stop::Stop;
 
 /// The status of automatic backups, to at least one target. Clones are cheap and share their state.

@@ -13,8 +13,8 @@ use super::config::BackupPlan;
 use super::requests::{LookupFailure, PendingLookup, BackupRequests};
 use crate::archive::{SharedArchiveStatus, ArchiveStatus};
 use crate::db::lineage::Lineage;
-use crate::past::Location;
-use crate::past::catalogue::{Catalogue, Entry, moment};
+use crate::restore::TargetLocation;
+use crate::restore::catalogue::{Catalogue, BackupRecord, rfc3339};
 use crate::{duration, os};
 
 /// The upload time that rqlite shows before the first upload.
@@ -60,7 +60,7 @@ pub(super) struct TargetState {
     pub(super) heartbeat_error: Option<String>,
     /// Number of backups that are not encrypted.
     unencrypted: usize,
-    newest: Option<Entry>,
+    newest: Option<BackupRecord>,
     newest_age: Age,
     spent: Duration,
     /// Counts only uploads by this process.
@@ -70,7 +70,7 @@ pub(super) struct TargetState {
     sequence: u64,
     kept: usize,
     /// The newest backup comes first. They have no row counts and no lineage, to save memory.
-    listed: Vec<Entry>,
+    listed: Vec<BackupRecord>,
     /// The names and times of the backups that their last lookup found missing or changed.
     missed: BTreeSet<(String, i64)>,
     /// The names that this cluster's takeovers have replaced.
@@ -111,7 +111,7 @@ impl TargetState {
 }
 
 /// The name alone does not identify a backup, because a newer one may take it.
-fn key(backup: &Entry) -> (String, i64) {
+fn key(backup: &BackupRecord) -> (String, i64) {
     (backup.name.clone(), backup.taken_at)
 }
 
@@ -132,7 +132,7 @@ impl Age {
         Self::Since(os::now(), age)
     }
 
-    fn of(entry: Option<&Entry>) -> Self {
+    fn of(entry: Option<&BackupRecord>) -> Self {
         entry.map_or(Self::Unknown, |entry| Self::At(entry.taken_at))
     }
 
@@ -198,7 +198,7 @@ impl TargetStatus {
     }
 
     /// The target for a reader, with its catalogue if only the nodes have that.
-    pub(super) fn location(&self) -> (Location, Option<Catalogue>) {
+    pub(super) fn location(&self) -> (TargetLocation, Option<Catalogue>) {
         (self.plan.location(), self.with(|state| state.catalogue.clone()))
     }
 
@@ -213,24 +213,24 @@ impl TargetStatus {
         Some(name)
     }
 
-    pub(super) fn newest(&self) -> Option<Entry> {
+    pub(super) fn newest(&self) -> Option<BackupRecord> {
         self.with(|state| state.newest.clone())
     }
 
-    pub(super) fn record_lookup(&self, backup: &Entry, is_stored: bool) {
+    pub(super) fn record_lookup(&self, backup: &BackupRecord, is_stored: bool) {
         self.with(|state| {
             if is_stored { state.missed.remove(&key(backup)) } else { state.missed.insert(key(backup)) }
         });
     }
 
-    pub(super) fn has_missed(&self, backup: &Entry) -> bool {
+    pub(super) fn has_missed(&self, backup: &BackupRecord) -> bool {
         self.with(|state| state.missed.contains(&key(backup)))
     }
 
     /// Updates the status from a freshly read catalogue.
     pub(super) fn record_catalogue(&self, catalogue: &Catalogue) {
         self.with(|state| {
-            let identity = |entry: &Entry| (entry.sequence, entry.taken_at);
+            let identity = |entry: &BackupRecord| (entry.sequence, entry.taken_at);
             if state.newest.as_ref().map(identity) != catalogue.newest().map(identity) {
                 state.newest_age = Age::of(catalogue.newest());
                 state.verified_age = Age::of(catalogue.newest_verified());
@@ -241,7 +241,7 @@ impl TargetStatus {
     }
 
     pub(super) fn record_kept(&self, catalogue: &Catalogue) {
-        let copies = catalogue.taken().filter_map(Entry::base);
+        let copies = catalogue.taken().filter_map(BackupRecord::base);
         self.archive(|log| {
             log.backups = Some(copies.collect());
             log.newest_bytes = catalogue.newest().map_or(0, |newest| newest.bytes);
@@ -255,10 +255,10 @@ impl TargetStatus {
                 catalogue.taken_by_others().partition(|backup| backup.is_before(replaced));
             (state.earlier, state.others) = (earlier.len(), others.len());
             let is_own =
-                |backup: &Entry| catalogue.newest().is_some_and(|it| it.cluster() == backup.cluster());
+                |backup: &BackupRecord| catalogue.newest().is_some_and(|it| it.cluster() == backup.cluster());
             state.diverged = others.iter().filter(|backup| backup.is_left && is_own(backup)).count();
             let listed = earlier.into_iter().chain(catalogue.taken()).rev().take(LISTED_MAX);
-            let brief = |it: Entry| Entry {
+            let brief = |it: BackupRecord| BackupRecord {
                 tables: [].into(),
                 lineage: Lineage::default(),
                 log: None,
@@ -272,7 +272,7 @@ impl TargetStatus {
     }
 
     /// Records a new backup.
-    pub(super) fn record_backup(&self, entry: &Entry, spent: Duration) {
+    pub(super) fn record_backup(&self, entry: &BackupRecord, spent: Duration) {
         self.with(|state| {
             if entry.is_verified {
                 // The age counts from the moment when the snapshot was pinned.
@@ -335,12 +335,12 @@ impl TargetStatus {
     pub(super) fn overview(&self) -> Value {
         let mut all = self.status();
         let (copies, replaced) = self.with(|state| (state.listed.clone(), state.replaced.clone()));
-        let describe = |backup: &Entry| {
+        let describe = |backup: &BackupRecord| {
             let is_blamed = self.archive(|log| log.has_failed_proof(&backup.name));
             let is_broken = backup.is_broken || self.has_missed(backup) || is_blamed;
             json!({
                 "name": backup.name,
-                "taken_at": moment(backup.taken_at),
+                "taken_at": rfc3339(backup.taken_at),
                 "index": backup.index,
                 "stored_bytes": backup.stored_bytes,
                 "verified": backup.is_verified && !is_broken,
@@ -369,15 +369,15 @@ impl TargetStatus {
             let mut all = json!({
                 "upload_destination": *self.destination,
                 "upload_interval": plan.describe_frequency(),
-                "last_upload_time": newest.map_or(NEVER.to_owned(), |it| moment(it.taken_at)),
+                "last_upload_time": newest.map_or(NEVER.to_owned(), |it| rfc3339(it.taken_at)),
                 "last_upload_duration": duration::print(state.spent),
                 "last_index": newest.map_or(0, |newest| newest.index).to_string(),
                 "sequence": state.sequence,
                 "kept": state.kept,
                 "failures": state.failures,
                 "last_error": state.last_error,
-                "running_since": state.running_since.map(moment),
-                "next_due": state.next_due.map(moment),
+                "running_since": state.running_since.map(rfc3339),
+                "next_due": state.next_due.map(rfc3339),
                 "verified_age": state.verified_age.now().map(duration::print),
                 "others": state.others,
                 "warning": state.warning(!recipients.is_empty()),
@@ -421,20 +421,20 @@ mod tests {
         let now = i64::try_from(os::wall_clock().as_millis()).unwrap();
         let mut catalogue = Catalogue::default();
         let hour = Duration::from_secs(3600);
-        let entry = Entry {
+        let entry = BackupRecord {
             is_taken: true,
             is_verified: true,
             taken_at: now - 3_600_000,
-            ..Entry::default()
+            ..BackupRecord::default()
         };
         catalogue.finish(entry.clone());
         board.record_catalogue(&catalogue);
         assert!(board.verified_age().unwrap() >= hour);
-        board.record_backup(&Entry { is_verified: false, ..entry.clone() }, Duration::ZERO);
+        board.record_backup(&BackupRecord { is_verified: false, ..entry.clone() }, Duration::ZERO);
         assert!(board.verified_age().unwrap() >= hour, "one that was not verified does not count");
         board.record_unchanged(&catalogue);
         assert!(board.verified_age().unwrap() < hour);
-        catalogue.finish(Entry { taken_at: now + 9_000_000, tag: "x".to_owned(), ..entry });
+        catalogue.finish(BackupRecord { taken_at: now + 9_000_000, tag: "x".to_owned(), ..entry });
         board.record_catalogue(&catalogue);
         assert_eq!(board.verified_age(), None, "a clock was wrong, and nobody knows by how much");
     }

@@ -14,7 +14,7 @@ use super::run::{BackupOutcome, BackupRunner};
 use super::timetable::{ClockTimes, Timetable};
 use crate::archive::ArchiverHandle;
 use crate::os::{self, Sleeper, Worker};
-use crate::past::catalogue::Catalogue;
+use crate::restore::catalogue::Catalogue;
 use crate::places::memory::{Fact, Memory};
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
@@ -297,7 +297,7 @@ impl BackupScheduler {
         let goal = self.runner.host.position().changed;
         // After a load, the archive first gets the database as the load left it.
         let first = self.take_one(false)?;
-        let is_old = self.status.newest().is_some_and(|copy| copy.position().changed < goal);
+        let is_old = self.status.newest().is_some_and(|copy| copy.data_version().changed < goal);
         if is_old { self.take_one(false) } else { Ok(first) }
     }
 

@@ -10,8 +10,8 @@ use super::stage::{self, StagedBackup};
 use super::target::Found;
 use crate::db::lineage::Lineage;
 use crate::os;
-use crate::past::catalogue::{Catalogue, Entry, Log, moment};
-use crate::past::{shelf, sign_of_life};
+use crate::restore::catalogue::{Catalogue, BackupRecord, LogAnchor, rfc3339};
+use crate::restore::{listing, next_alive_at};
 use crate::places::throttle::{self, Metered};
 use crate::places::{Copy, PlaceError, Seen};
 
@@ -24,7 +24,7 @@ impl BackupRunner {
         &mut self,
         staged: &mut StagedBackup,
         catalogue: &mut Catalogue,
-    ) -> Result<Entry, BackupError> {
+    ) -> Result<BackupRecord, BackupError> {
         let (mut source, packed_bytes) = staged.source(self.plan.compression)?;
         self.check_target_space(catalogue, packed_bytes, staged.backup.bytes)?;
         check_leads(&*self.host, self.term)?;
@@ -35,9 +35,9 @@ impl BackupRunner {
         };
         let stored_bytes = if self.plan.keys.recipients.is_some() { None } else { packed_bytes };
         let begun =
-            Entry { stored_bytes: stored_bytes.unwrap_or(0), ..self.new_entry(staged, catalogue)? };
+            BackupRecord { stored_bytes: stored_bytes.unwrap_or(0), ..self.new_entry(staged, catalogue)? };
         if self.plan.compression == BackupCompression::Gzip {
-            source = Box::new(shelf::attach_label(source, &begun)?);
+            source = Box::new(listing::attach_label(source, &begun)?);
         }
         let mut source = stage::encrypt(source, &self.plan.keys)?;
         self.update(catalogue, |now| now.begin(begun.clone()))?;
@@ -61,7 +61,7 @@ impl BackupRunner {
             None
         });
         let stored_sha256 = Some(stored_sha256);
-        let taken = Entry { is_taken: true, stored_bytes, stored_sha256, version, ..begun };
+        let taken = BackupRecord { is_taken: true, stored_bytes, stored_sha256, version, ..begun };
         self.warn_if_shrunk(catalogue, &taken);
         let is_kept = self.plan.keep.is_some() || self.plan.is_append_only;
         self.update(catalogue, |now| {
@@ -75,7 +75,7 @@ impl BackupRunner {
     }
 
     /// Makes the entry of a backup whose upload begins.
-    fn new_entry(&mut self, staged: &StagedBackup, catalogue: &Catalogue) -> Result<Entry, BackupError> {
+    fn new_entry(&mut self, staged: &StagedBackup, catalogue: &Catalogue) -> Result<BackupRecord, BackupError> {
         let mut backup = staged.backup.clone();
         backup.name = if self.plan.timestamp {
             self.unused_name(catalogue, backup.taken_at)?
@@ -86,11 +86,11 @@ impl BackupRunner {
         let same_data = catalogue.newest().filter(|newest| newest.tag == backup.tag);
         backup.alive_at = same_data.and_then(|newest| newest.alive_at);
         let now = os::unix_milliseconds().unsigned_abs();
-        Ok(Entry {
+        Ok(BackupRecord {
             sequence: catalogue.sequence + 1,
-            log: log.map(|(timeline, start)| Log { timeline, start }),
+            log: log.map(|(timeline, start)| LogAnchor { timeline, start }),
             is_extra: self.plan.timestamp && !self.is_scheduled,
-            alive_at: sign_of_life(&backup, &catalogue.others, now).or(backup.alive_at),
+            alive_at: next_alive_at(&backup, &catalogue.others, now).or(backup.alive_at),
             replaces: self.host.replaced(),
             ..backup
         })
@@ -140,10 +140,10 @@ impl BackupRunner {
 
     /// Whether the database descends from the file that a command prints. True if there is no such
     /// command. A file without a label is read whole, so only for a leader's first upload.
-    fn fetches_own(&self, name: &str, own: Option<&Entry>) -> Result<bool, BackupError> {
+    fn fetches_own(&self, name: &str, own: Option<&BackupRecord>) -> Result<bool, BackupError> {
         let Some(file) = self.target.fetch(name) else { return Ok(true) };
-        if let Some(found) = shelf::read_label(file) {
-            return Ok(self.host.position().continues(&found.position(), false));
+        if let Some(found) = listing::read_label(file) {
+            return Ok(self.host.position().continues(&found.data_version(), false));
         }
         let Some(digest) = own.and_then(|own| own.stored_sha256.as_ref()) else { return Ok(false) };
         if self.sent_tag.is_some() {
@@ -153,7 +153,7 @@ impl BackupRunner {
     }
 
     /// Cleans up after a failed upload. If that fails too, a later run does it.
-    fn abort_upload(&mut self, catalogue: &mut Catalogue, begun: &Entry) {
+    fn abort_upload(&mut self, catalogue: &mut Catalogue, begun: &BackupRecord) {
         let undone = self.target.backend.discard(&begun.name).map_err(BackupError::from);
         let undone =
             undone.and_then(|()| self.update(catalogue, |now| now.forget_begun(begun.sequence)));
@@ -188,7 +188,7 @@ impl BackupRunner {
         let mut number = 1;
         // A removed backup may have had that name, and a stale catalogue would take this one for
         // it.
-        let mut listed = catalogue.entries.iter().chain(&catalogue.others);
+        let mut listed = catalogue.records.iter().chain(&catalogue.others);
         if self.plan.timestamp && listed.any(|backup| stamp(backup.taken_at) > time) {
             number = catalogue.sequence + 1;
             name = format!("{time}_{number}_{plain}");
@@ -201,14 +201,14 @@ impl BackupRunner {
     }
 
     /// Warns if the database is less than half as large as in the previous backup.
-    fn warn_if_shrunk(&self, catalogue: &Catalogue, taken: &Entry) {
+    fn warn_if_shrunk(&self, catalogue: &Catalogue, taken: &BackupRecord) {
         let before = catalogue.newest().filter(|before| taken.bytes < before.bytes / 2);
         let warning = before.map(|before| {
             format!(
                 "the database has shrunk by more than half: {} bytes, {} in the backup before ({})",
                 taken.bytes,
                 before.bytes,
-                moment(before.taken_at)
+                rfc3339(before.taken_at)
             )
         });
         if let Some(warning) = &warning {

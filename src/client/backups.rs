@@ -21,7 +21,7 @@ use super::terminal::warn;
 use super::values::read_duration;
 use crate::backup::{self, PruneOptions};
 use crate::fields::Fields;
-use crate::past::{ArchiveError, Location, Verified, inventory, local_time, verify};
+use crate::restore::{ArchiveError, TargetLocation, VerifiedBackup, inventory, local_time, verify};
 use crate::stop::Stop;
 use crate::{duration, os};
 
@@ -175,14 +175,14 @@ impl VerifyCommand {
                 warn(format_args!("a restore would ask: {text}"));
             }
             self.check_age(&verified)?;
-            let Verified { copy, end, proven_from, .. } = verified;
+            let VerifiedBackup { backup, end, proven_from, .. } = verified;
             let end = end.map(|end| format!("; the log is sound up to {end}")).unwrap_or_default();
             let proof = proven_from.map(|old| format!("; {old} and the log give the same pages"));
-            Ok(format!("{copy} is sound{}{end}", proof.unwrap_or_default()))
+            Ok(format!("{backup} is sound{}{end}", proof.unwrap_or_default()))
         })
     }
 
-    fn check_age(&self, verified: &Verified) -> Result<(), Failure> {
+    fn check_age(&self, verified: &VerifiedBackup) -> Result<(), Failure> {
         let Some(age_max) = self.max_age else { return Ok(()) };
         let since = |time| Duration::from_millis(u64::try_from(time).unwrap_or(0));
         let text = match verified.time {
@@ -225,7 +225,7 @@ fn with_advice(error: ArchiveError) -> ArchiveError {
 fn for_each_target(
     from: Option<&Path>,
     session: &mut Session,
-    mut work: impl FnMut(&Location, Fields) -> Result<String, Failure>,
+    mut work: impl FnMut(&TargetLocation, Fields) -> Result<String, Failure>,
 ) -> Result<(), Failure> {
     let mut targets = point_in_time::targets(from, session)?;
     if targets.len() == 1 {

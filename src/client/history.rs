@@ -10,7 +10,7 @@ use super::point_in_time::ArchiveOptions;
 use super::session::Session;
 use super::terminal::warn;
 use crate::command::history::{TRUNCATED, LEFT_OUT, RepeatFilter, has_changed, is_partial};
-use crate::past::{Archive, Moment, local_time, parse_time};
+use crate::restore::{Archive, Moment, local_time, parse_time};
 
 /// Characters of a statement that a line shows. `--json` shows all.
 const SHOWN_MAX: usize = 200;

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::connection::{ServerResponse, Client, SideEffect};
 use super::failure::Failure;
 use crate::command::history::{has_changed, is_between};
-use crate::past::{Archive, Choice};
+use crate::restore::{Archive, ArchiveSet};
 
 /// Fetches the leader's changes from `entry` backwards. 0 stands for the newest entry.
 pub(super) fn archive_page(entry: u64, client: &mut Client) -> Result<Value, Failure> {
@@ -22,7 +22,7 @@ pub(super) fn writes_timeline(archive_page: &Value, archive: &Archive) -> bool {
 }
 
 /// Leaves only the timelines that the cluster writes. Returns false, and leaves all, if it has none.
-pub(super) fn prefer_own_timelines(archives: &mut Choice, client: &mut Client) -> bool {
+pub(super) fn prefer_own_timelines(archives: &mut ArchiveSet, client: &mut Client) -> bool {
     archive_page(1, client).is_ok_and(|page| archives.prefer(|archive| writes_timeline(&page, archive)))
 }
 

@@ -19,7 +19,7 @@ use super::session::Session;
 use super::sidecar::Sidecar;
 use super::terminal::{Terminal, warn};
 use crate::db::load;
-use crate::past::Moment;
+use crate::restore::Moment;
 use crate::streams;
 
 /// The argument that means the cluster's database. A file of this name is `./live`.

@@ -24,8 +24,8 @@ use crate::db::diff::DiffError;
 use crate::db::revert::{RevertOptions, RevertError, RevertPlan, list_statements};
 use crate::db::rehearse;
 use crate::os;
-use crate::past::revert::{self, Page, Refusal};
-use crate::past::{Archive, ArchiveError, Moment};
+use crate::restore::revert::{self, HistoryPage, RevertRefusal};
+use crate::restore::{Archive, ArchiveError, Moment};
 
 /// How long the archive may take to get an entry. It is six times the usual interval of `log`.
 const WAIT_MAX: Duration = Duration::from_mins(1);
@@ -106,7 +106,7 @@ impl RevertCommand {
         let (entry, terminal) = (self.entry, session.terminal);
         let asks = !self.dry_run && !self.yes && session::is_interactive()?;
         let request = self.request;
-        let revert = revert::Revert { entry, request, choices: self.choices() };
+        let revert = revert::RevertRequest { entry, request, options: self.choices() };
         // After a takeover, this must be the timeline that has the entry itself.
         let mut archive = self.origin.open(Moment::Before(entry + 1), session)?;
         let checked = await_archive(&revert, &mut archive, 0, session)?;
@@ -125,7 +125,7 @@ impl RevertCommand {
                 .and_then(|()| output.flush())
                 .map_err(Failure::from)?;
         }
-        let script = revert.rehearse(&mut planned, &archive, &mut files)?.map_err(Refusal::Mend)?;
+        let script = revert.dry_run(&mut planned, &archive, &mut files)?.map_err(RevertRefusal::Script)?;
         report_later_statements(&planned.plan, report);
         let doubtful = planned.plan.uncertain_statements();
         if files.session.client.fetch("db/history?leader&index=1")?["lists_unchanged"] != true {
@@ -149,7 +149,7 @@ impl RevertCommand {
         })?;
         let received = ResponseBody::of_success(sent.response, SideEffect::Some)?;
         if let Some((_, why)) = received.results()?.failure() {
-            return Err(Refusal::Mend(RevertError::since_preview(why)).into());
+            return Err(RevertRefusal::Script(RevertError::since_preview(why)).into());
         }
         report["reverted"] = json!(true);
         let page = |last| history_page(last, session);
@@ -174,26 +174,26 @@ impl RevertCommand {
     }
 
     fn failure(&self, why: RevertFailure, report: &mut Value) -> Failure {
-        if let RevertFailure::Refused(Refusal::Mend(RevertError::Conflicts { count, first, .. })) = &why {
+        if let RevertFailure::Refused(RevertRefusal::Script(RevertError::Conflicts { count, first, .. })) = &why {
             let listed =
                 first.iter().map(|it| json!({ "name": it.name, "row": it.row, "why": it.why }));
             (report["conflicts"], report["conflict_count"]) = (listed.collect(), json!(count));
         }
-        if let RevertFailure::Refused(Refusal::Mend(RevertError::Hidden(statements))) = &why {
+        if let RevertFailure::Refused(RevertRefusal::Script(RevertError::Hidden(statements))) = &why {
             report["doubtful_statements"] = json!(statements);
         }
         let entry = self.entry;
         match why {
             RevertFailure::Failed(failure) => failure,
-            RevertFailure::Refused(Refusal::Mend(RevertError::File(error))) => unusable(error),
-            RevertFailure::Refused(Refusal::NoEntry { .. } | Refusal::NoRequest(_)) => {
+            RevertFailure::Refused(RevertRefusal::Script(RevertError::File(error))) => unusable(error),
+            RevertFailure::Refused(RevertRefusal::NoEntry { .. } | RevertRefusal::NoRequest(_)) => {
                 Failure::usage(why.to_string())
             }
-            RevertFailure::Refused(Refusal::Behind { .. }) => {
+            RevertFailure::Refused(RevertRefusal::Behind { .. }) => {
                 let way = "See quorlite status auto_backups.log on the leader, and try again";
                 Failure::not_ready(format!("{why}; nothing was changed. {way}"))
             }
-            RevertFailure::Refused(Refusal::Overtaken(_) | Refusal::Unchecked(..)) => {
+            RevertFailure::Refused(RevertRefusal::Overtaken(_) | RevertRefusal::Unchecked(..)) => {
                 Failure::new(Status::Unknown, why.to_string())
             }
             RevertFailure::Refused(_) | RevertFailure::Shared(_) => {
@@ -227,7 +227,7 @@ enum RevertFailure {
     #[error(transparent)]
     Failed(#[from] Failure),
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] RevertRefusal),
     #[error(
         "several requests share it:\n{0}--request NUMBER takes back one of them, and \
          --whole-entry all"
@@ -255,10 +255,10 @@ impl LocalRevertFiles<'_> {
     }
 }
 
-impl revert::Site for LocalRevertFiles<'_> {
+impl revert::RevertHost for LocalRevertFiles<'_> {
     type Error = RevertFailure;
 
-    fn page(&mut self, last: u64) -> Result<Page, RevertFailure> {
+    fn page(&mut self, last: u64) -> Result<HistoryPage, RevertFailure> {
         history_page(last, self.session)
     }
 
@@ -291,9 +291,9 @@ pub(super) fn unusable(error: DiffError) -> Failure {
     Failure::local_file(text)
 }
 
-/// Like [`revert::Revert::reach`], but waits for an archive that is behind.
+/// Like [`revert::Revert::check_archived`], but waits for an archive that is behind.
 fn await_archive(
-    revert: &revert::Revert,
+    revert: &revert::RevertRequest,
     archive: &mut Archive,
     checked: u64,
     session: &mut Session,
@@ -301,14 +301,14 @@ fn await_archive(
     let (deadline, _waiting) =
         (os::now() + WAIT_MAX, session.terminal.spinner("waiting for the archive"));
     loop {
-        match revert.reach(archive, checked, |last| history_page(last, session))? {
-            Err(Refusal::Behind { .. }) if os::now() < deadline => std::thread::sleep(ASK_EVERY),
+        match revert.check_archived(archive, checked, |last| history_page(last, session))? {
+            Err(RevertRefusal::Behind { .. }) if os::now() < deadline => std::thread::sleep(ASK_EVERY),
             reached => return Ok(reached?),
         }
     }
 }
 
-fn history_page(last: u64, session: &mut Session) -> Result<Page, RevertFailure> {
+fn history_page(last: u64, session: &mut Session) -> Result<HistoryPage, RevertFailure> {
     let index = if last == u64::MAX { 0 } else { last };
     let mut page = session.client.fetch(&format!("db/history?leader&index={index}"))?;
     let changes = page.get_mut("changes").and_then(Value::as_array_mut).map(std::mem::take);

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::backup::Board;
 use crate::encrypt::Identities;
-use crate::past::{self, Archive, Choice, Location, Moment, Point, Step, Wish};
+use crate::restore::{self, Archive, ArchiveSet, TargetLocation, Moment, Point, Step, TimelineOptions};
 use crate::stop::Stop;
 
 /// Why an archive cannot give what was asked for. Each variant holds a sentence.
@@ -36,18 +36,18 @@ impl Archive {
     /// Opens the archive that a file of `-auto-backup` or `-auto-restore` names. Without a
     /// `timeline`, it takes the one that was being written at the `moment`.
     pub fn open(file: &Path, timeline: Option<&str>, moment: Moment) -> Result<Self, ArchiveError> {
-        let targets = Location::read(file, &Identities::default()).map_err(released)?;
+        let targets = TargetLocation::read(file, &Identities::default()).map_err(released)?;
         let locations: Vec<_> = targets.into_iter().map(|it| it.0).collect();
         let warn = &mut |text| log::warn!("{text}");
-        let wish = Wish { timeline: timeline.map(str::to_owned), ..Wish::default() };
-        let choice = Choice::open(&locations, wish, &Stop::default(), warn).map_err(released)?;
+        let wish = TimelineOptions { timeline: timeline.map(str::to_owned), ..TimelineOptions::default() };
+        let choice = ArchiveSet::open(&locations, wish, &Stop::default(), warn).map_err(released)?;
         choice.pick(moment, warn).map_err(released)
     }
 
     /// Finds the last entry of the state at `moment`, and says whether the archive ends there.
     /// Fails for a time behind that end, because the archive may lack writes.
     pub fn locate(&self, moment: Moment) -> Result<(Point, bool), ArchiveError> {
-        self.locate_asking(moment, |_, _| false).map_err(released)
+        self.locate_confirmed(moment, |_, _| false).map_err(released)
     }
 
     /// Hands the statements to `visit`, newest first, until it returns false. Where entries are
@@ -92,8 +92,8 @@ impl Board {
     }
 }
 
-fn released(error: impl Into<past::ArchiveError>) -> ArchiveError {
-    use past::ArchiveError as Inner;
+fn released(error: impl Into<restore::ArchiveError>) -> ArchiveError {
+    use restore::ArchiveError as Inner;
     match error.into() {
         Inner::Usage(text) | Inner::Locked(text) => ArchiveError::Usage(text),
         Inner::Target(text) => ArchiveError::Target(text),

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::archive::Peers;
 use crate::backup::target::{self, Context, Found};
 use crate::fields::Fields;
-use crate::past::{Copies, Location, Shelf, Wish};
+use crate::restore::{BackupCandidates, TargetLocation, BackupListing, TimelineOptions};
 use crate::places::{Address, Copy, Guarded, PlaceError, PlaceKind, SILENCE_MAX, Seen};
 
 /// The released traits tell an error as a sentence.
@@ -24,9 +24,9 @@ pub fn open_target(kind: &str, sub: Value, context: &Context) -> Result<Box<dyn 
 
 /// Builds a restore source from the `type` and `sub` fields of a configuration.
 pub fn open_source(kind: &str, sub: Value, context: &Context) -> Result<Box<dyn Source>, String> {
-    let open = |sub| Shelf::new(Location::new(Address::new(kind, sub)), SILENCE_MAX, &context.stop);
+    let open = |sub| BackupListing::new(TargetLocation::new(Address::new(kind, sub)), SILENCE_MAX, &context.stop);
     let shelf = text(Fields::new("in sub", sub).and_then(open))?;
-    Ok(Box::new(Adapter(Copies::new(vec![shelf], Wish::default(), &context.stop))))
+    Ok(Box::new(Adapter(BackupCandidates::new(vec![shelf], TimelineOptions::default(), &context.stop))))
 }
 
 /// A destination for backups.
@@ -269,7 +269,7 @@ impl Target for Adapter<target::BackupTarget> {
     }
 }
 
-impl Source for Adapter<Copies> {
+impl Source for Adapter<BackupCandidates> {
     fn describe(&self) -> String {
         self.0.describe()
     }
@@ -283,7 +283,7 @@ impl Source for Adapter<Copies> {
     }
 
     fn pass_over(&mut self, is_unreadable: bool) -> bool {
-        self.0.pass_over(is_unreadable)
+        self.0.reject(is_unreadable)
     }
 }
 

@@ -32,7 +32,7 @@ use signal_hook::iterator::Signals;
 use crate::config::extras::ExtraConfig;
 use crate::config::{Address, Config, FlagValues};
 use crate::node::{ArchiveSource, Node, SessionLimits, Settings, StartError};
-use crate::past::BackupFile;
+use crate::restore::ConfiguredArchives;
 use crate::tls::Doorkeeper;
 use crate::{api, backup, db, extensions, http, os};
 use error::{failed_to, sentence};
@@ -194,7 +194,7 @@ fn start_node(
     settings: &Settings,
     parts: &Parts,
 ) -> Result<Node, StartError> {
-    let file = config.auto_backup.clone().map(BackupFile);
+    let file = config.auto_backup.clone().map(ConfiguredArchives);
     let archives = file.as_ref().map(|file| file as &dyn ArchiveSource);
     let node = Node::start_with(settings, parts.capture(), archives)?;
     node.handle().set_priority(extras.priority);

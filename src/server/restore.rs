@@ -11,7 +11,7 @@ use super::error::{ServerError, sentence};
 use crate::backup::{Installing, Restore, Stop};
 use crate::config::Config;
 use crate::node::Node;
-use crate::{os, past};
+use crate::{os, restore};
 
 /// Interval between checks for signals.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -42,7 +42,7 @@ pub(super) fn begin(
                 thread.join().map_err(|_| failed("its thread panicked"))?;
                 return outcome.map_err(|why| match &config.auto_restore {
                     Some(file) if why.points_to_backups() => {
-                        failed(format!("{why}\n{}", past::pointer(file)))
+                        failed(format!("{why}\n{}", restore::backups_hint(file)))
                     }
                     _ => failed(why),
                 });

@@ -31,12 +31,12 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     (
         "archive",
         &[
-            "command", "db", "duration", "encrypt", "fields", "memory", "node", "os", "past",
+            "command", "db", "duration", "encrypt", "fields", "memory", "node", "os", "restore",
             "places", "stop", "storage",
         ],
     ),
     (
-        "past",
+        "restore",
         &[
             "command", "db", "encrypt", "fields", "node", "os", "places", "raft", "stats", "stop",
             "storage", "text",
@@ -46,14 +46,14 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
         "backup",
         &[
             "archive", "db", "duration", "encrypt", "fields", "memory", "node", "os", "outbound",
-            "past", "places", "proxy", "released", "tls", "stats", "stop", "storage", "text",
+            "restore", "places", "proxy", "released", "tls", "stats", "stop", "storage", "text",
         ],
     ),
     (
         "released",
         &[
             "api", "archive", "auth", "backup", "command", "config", "db", "encrypt", "fields",
-            "node", "past", "places", "stop", "tls",
+            "node", "restore", "places", "stop", "tls",
         ],
     ),
     ("http", &["os", "tls"]),
@@ -80,7 +80,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     (
         "api",
         &[
-            "auth", "backup", "command", "db", "duration", "encrypt", "http", "memory", "past",
+            "auth", "backup", "command", "db", "duration", "encrypt", "http", "memory", "restore",
             "node", "stats", "stop", "os", "outbound", "text", "tls",
         ],
     ),
@@ -101,7 +101,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
             "memory",
             "os",
             "outbound",
-            "past",
+            "restore",
             "proxy",
             "size",
             "stop",

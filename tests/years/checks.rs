@@ -11,7 +11,7 @@ use super::{DAY, MINUTE};
 use crate::backup::target_status::TargetStatus;
 use crate::db::lineage::Lineage;
 use crate::os;
-use crate::past::{Copies, Wish};
+use crate::restore::{BackupCandidates, TimelineOptions};
 use crate::stop::Stop;
 
 /// Number of fault-free days after which a new backup must exist.
@@ -80,9 +80,9 @@ impl World {
         self.set_clock();
         let path = self.targets[0].disks.data("restored");
         let locations: Vec<_> = from.iter().map(|target| target.location(keys)).collect();
-        let backups = Copies::of(&locations, Wish { timeline, ..Wish::default() }, &Stop::default());
+        let backups = BackupCandidates::of(&locations, TimelineOptions { timeline, ..TimelineOptions::default() }, &Stop::default());
         let fetched = backups.expect("the configuration is good").fetch(&path);
-        fetched.map(|it| (path, it.origin)).map_err(|error| error.to_string())
+        fetched.map(|it| (path, it.ancestry)).map_err(|error| error.to_string())
     }
 
     pub(super) fn check_restores(&mut self) {

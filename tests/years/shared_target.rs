@@ -15,7 +15,7 @@ use crate::backup::run::BackupRunner;
 use crate::db::lineage::Lineage;
 use crate::db::snapshot::{self, Limits, Pins};
 use crate::node::Content;
-use crate::past::catalogue::{Catalogue, Entry};
+use crate::restore::catalogue::{Catalogue, BackupRecord};
 use crate::raft::EntryId;
 
 /// A leader that loses each name to another cluster while it records its upload as begun.
@@ -30,8 +30,8 @@ impl BackupHost for Overtaken {
         for path in files(&self.0).filter(|path| path.to_string_lossy().contains(".upload-")) {
             let catalogue = Catalogue::parse(&fs::read(path).unwrap()).unwrap_or_default();
             for entry in catalogue
-                .of_history(&self.position())
-                .entries
+                .of_timeline(&self.position())
+                .records
                 .iter()
                 .filter(|entry| !entry.is_taken)
             {
@@ -101,8 +101,8 @@ fn a_copy_serves_no_longer_once_it_is_set_aside_or_has_another_rank() {
     let mut runner = runner(folder.path(), false);
     let mut serves = |name: &str, replaces| {
         fs::write(folder.path().join(name), "ours").unwrap();
-        let backup = Entry { name: name.into(), stored_bytes: 4, replaces, ..Entry::default() };
-        runner.is_usable(&Entry { is_verified: true, ..backup }).unwrap()
+        let backup = BackupRecord { name: name.into(), stored_bytes: 4, replaces, ..BackupRecord::default() };
+        runner.is_usable(&BackupRecord { is_verified: true, ..backup }).unwrap()
     };
     assert!(serves("b", Vec::new()));
     assert!(!serves("1_b", Vec::new()));
@@ -117,13 +117,13 @@ fn recovery_neither_removes_nor_adopts_the_file_of_another_cluster() {
         fs::write(folder.path().join("1_b"), "theirs").unwrap();
         let version = runner.target.version("1_b").unwrap();
         let version = if is_taken { version } else { None };
-        let entry = |tag: &str| Entry { name: "1_b".into(), tag: tag.into(), ..Entry::default() };
+        let entry = |tag: &str| BackupRecord { name: "1_b".into(), tag: tag.into(), ..BackupRecord::default() };
         let mut catalogue = Catalogue::default();
-        catalogue.begin(Entry { sequence: 1, is_taken, version, ..entry("they-1-1") });
-        catalogue.begin(Entry { sequence: 2, ..entry("we-1-1") });
+        catalogue.begin(BackupRecord { sequence: 1, is_taken, version, ..entry("they-1-1") });
+        catalogue.begin(BackupRecord { sequence: 2, ..entry("we-1-1") });
         runner.target.save_catalogue(&catalogue.to_bytes(), &mut || Ok(())).unwrap();
         let loaded = runner.load().unwrap();
-        assert_eq!((loaded.entries.len(), loaded.others.len()), (0, 1));
+        assert_eq!((loaded.records.len(), loaded.others.len()), (0, 1));
         assert!(folder.path().join("1_b").exists());
     }
 }

@@ -18,7 +18,7 @@ use crate::chance::Random;
 use crate::encrypt::is_encrypted;
 use crate::fields::Fields;
 use crate::os;
-use crate::past::Location;
+use crate::restore::TargetLocation;
 
 /// The configured backup name.
 const NAME: &str = "app.db";
@@ -148,12 +148,12 @@ impl Target {
     }
 
     /// The target as another machine names it.
-    pub(super) fn location(&self, identity_file: &Path) -> Location {
+    pub(super) fn location(&self, identity_file: &Path) -> TargetLocation {
         let dir = if self.gone == 0 { self.disks.place() } else { self.disks.data("nowhere") };
         let sub = json!({ "dir": dir, "name": NAME });
         let fields = json!({ "type": "file", "sub": sub, "identity_file": identity_file });
         let location =
-            Fields::new("in the file", fields).and_then(|mut it| Location::take(1, &mut it));
+            Fields::new("in the file", fields).and_then(|mut it| TargetLocation::take(1, &mut it));
         location.expect("the configuration is good")
     }
 

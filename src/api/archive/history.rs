@@ -11,7 +11,7 @@ use crate::api::encode::errors::ApiError;
 use crate::api::params::QueryFlag;
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::command::history::{self, is_partial};
-use crate::past::ArchiveError;
+use crate::restore::ArchiveError;
 use crate::stop::Stop;
 
 /// A page ends with the entry that gives it this many statements.

@@ -20,8 +20,8 @@ use crate::db::revert::{RevertOptions, RevertError};
 use crate::db::outcome::StatementResult;
 use crate::db::upload::Room;
 use crate::node::{Accept, Format};
-use crate::past::revert::{self, Page, Planned, Refusal, Revert};
-use crate::past::{Archive, Moment};
+use crate::restore::revert::{self, HistoryPage, PlannedRevert, RevertRefusal, RevertRequest};
+use crate::restore::{Archive, Moment};
 use crate::stop::Stop;
 
 const NO_ENTRY: &str = "name the entry: index=ENTRY";
@@ -37,7 +37,7 @@ const ABANDONED: &str = "the client hung up before the revert began; nothing was
 /// An entry that was rehearsed.
 struct RevertDryRun {
     described: Value,
-    planned: Planned,
+    planned: PlannedRevert,
     /// The file of a script that has worked, or why the entry cannot be taken back.
     script: Result<PathBuf, RevertError>,
 }
@@ -87,7 +87,7 @@ fn apply(call: &RouteCall<'_, '_>) -> Result<Value, ApiError> {
 }
 
 /// Opens the archive, if it has the entry and the database was not loaded since.
-fn open(call: &RouteCall<'_, '_>, stop: &Stop) -> Result<(Revert, Archive), ApiError> {
+fn open(call: &RouteCall<'_, '_>, stop: &Stop) -> Result<(RevertRequest, Archive), ApiError> {
     let (entry, board) = (call.params.index, states::board(call.api)?);
     let timeline = board.own_timeline()?;
     if entry == 0 {
@@ -98,13 +98,13 @@ fn open(call: &RouteCall<'_, '_>, stop: &Stop) -> Result<(Revert, Archive), ApiE
         return Err(ApiError::Text(412, OUTDATED.to_owned()));
     }
     let mut archive = board.archive_of(&timeline, stop)?;
-    let choices = RevertOptions { skip_statements: call.has(QueryFlag::SkipStatements), ..RevertOptions::default() };
-    let revert = Revert { entry, request: call.params.request, choices };
-    revert.reach(&mut archive, 0, |last| page(call.api, last))??;
+    let options = RevertOptions { skip_statements: call.has(QueryFlag::SkipStatements), ..RevertOptions::default() };
+    let revert = RevertRequest { entry, request: call.params.request, options };
+    revert.check_archived(&mut archive, 0, |last| page(call.api, last))??;
     Ok((revert, archive))
 }
 
-fn page(api: &Api, last: u64) -> Result<Page, ApiError> {
+fn page(api: &Api, last: u64) -> Result<HistoryPage, ApiError> {
     api.node.history(last).map_err(ApiError::NotDone)
 }
 
@@ -118,10 +118,10 @@ struct NodeRevertHost<'s> {
     bytes: u64,
 }
 
-impl revert::Site for NodeRevertHost<'_> {
+impl revert::RevertHost for NodeRevertHost<'_> {
     type Error = ApiError;
 
-    fn page(&mut self, last: u64) -> Result<Page, ApiError> {
+    fn page(&mut self, last: u64) -> Result<HistoryPage, ApiError> {
         page(self.api, last)
     }
 
@@ -155,16 +155,16 @@ impl revert::Site for NodeRevertHost<'_> {
 fn rehearse(call: &RouteCall<'_, '_>, guard: &mut ScratchGuard) -> Result<RevertDryRun, ApiError> {
     let (entry, stop) = (call.params.index, Stop::default());
     let (revert, archive) = open(call, &stop)?;
-    archive.locate_asking(Moment::Before(entry), |_, _| false)?;
+    archive.locate_confirmed(Moment::Before(entry), |_, _| false)?;
     let work = |room: &Room| {
         let archive = &archive.leaving(room.reserve);
         let mut host = NodeRevertHost { api: call.api, room, archive, files: 0, bytes: 0 };
         let mut planned = revert.plan(archive, &mut host)?;
-        let script = match revert.rehearse(&mut planned, archive, &mut host)? {
-            Err(error @ RevertError::File(_)) => return Err(Refusal::Mend(error).into()),
+        let script = match revert.dry_run(&mut planned, archive, &mut host)? {
+            Err(error @ RevertError::File(_)) => return Err(RevertRefusal::Script(error).into()),
             tried => tried,
         };
-        let Planned { plan, requests, .. } = &planned;
+        let PlannedRevert { plan, requests, .. } = &planned;
         let described = json!({
             "entry": entry,
             "tag": archive.timeline(),
@@ -190,16 +190,16 @@ fn describe(difference: &Difference) -> Value {
     json!({ "type": difference.kind, "name": difference.name, "change": change, "rows": rows })
 }
 
-impl From<Refusal> for ApiError {
-    fn from(refusal: Refusal) -> Self {
+impl From<RevertRefusal> for ApiError {
+    fn from(refusal: RevertRefusal) -> Self {
         match refusal {
-            Refusal::Mend(RevertError::File(why)) => {
+            RevertRefusal::Script(RevertError::File(why)) => {
                 Self::Text(500, format!("cannot rehearse the revert: {why}"))
             }
-            Refusal::Behind { .. } | Refusal::NoEntry { .. } | Refusal::NoRequest(_) => {
+            RevertRefusal::Behind { .. } | RevertRefusal::NoEntry { .. } | RevertRefusal::NoRequest(_) => {
                 Self::Text(400, format!("{refusal}; nothing was done, so try again"))
             }
-            Refusal::Overtaken(_) | Refusal::Unchecked(..) => Self::Text(500, refusal.to_string()),
+            RevertRefusal::Overtaken(_) | RevertRefusal::Unchecked(..) => Self::Text(500, refusal.to_string()),
             refusal => {
                 Self::Text(409, format!("nothing was changed; cannot revert the entry: {refusal}"))
             }

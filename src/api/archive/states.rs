@@ -26,7 +26,7 @@ use crate::db::readers::{QueryOptions, Readers};
 use crate::db::upload::Room;
 use crate::memory::MemoryJob;
 use crate::node::{Accept, Reading};
-use crate::past::{ArchiveError, Moment, Step};
+use crate::restore::{ArchiveError, Moment, Step};
 use crate::stop::Stop;
 
 const NO_ARCHIVE: &str = "the leader keeps no archive: add \"log\": \"10s\" to the file of \
@@ -134,7 +134,7 @@ fn find_or_build(call: &RouteCall<'_, '_>, moment: Moment, guard: &mut ScratchGu
     let stop = Stop::default();
     let archive = board.archive_of(&timeline, &stop)?;
     let (point, _) =
-        archive.locate_asking(moment, |entry, time| was_idle(call.api, entry, time))?;
+        archive.locate_confirmed(moment, |entry, time| was_idle(call.api, entry, time))?;
     if let Some(state) = guard.find(&timeline, point.entry) {
         return Ok(state);
     }

@@ -12,7 +12,7 @@ use crate::backup::config;
 use crate::encrypt::Identities;
 use crate::fields::expand::EnvLookup;
 use crate::fields::{ConfigError, Fields, forbid};
-use crate::past::{Location, Moment, Shelf, TimeError};
+use crate::restore::{TargetLocation, Moment, BackupListing, TimeError};
 use crate::places::{Purpose, command};
 use crate::stop::Stop;
 
@@ -34,10 +34,10 @@ pub(in crate::backup) struct AutoRestoreConfig {
 /// The database to restore.
 pub(super) enum RestoreGoal {
     /// The newest good backup.
-    NewestBackup(Vec<Shelf>),
+    NewestBackup(Vec<BackupListing>),
     /// A moment of an archive. A time that seems to be in the future must
     /// not keep a node with data from starting, so its error waits until the moment is needed.
-    Moment(Vec<Location>, Result<Moment, TimeError>),
+    Moment(Vec<TargetLocation>, Result<Moment, TimeError>),
 }
 
 pub(in crate::backup) fn parse(
@@ -53,7 +53,7 @@ pub(in crate::backup) fn parse(
     let locations = targets.iter().map(|target| target.location.clone()).collect();
     let goal = match &moments[..] {
         [] => {
-            let open = |target: RestoreTargetConfig| Shelf::new(target.location, target.timeout, stop);
+            let open = |target: RestoreTargetConfig| BackupListing::new(target.location, target.timeout, stop);
             RestoreGoal::NewestBackup(targets.into_iter().map(open).collect::<Result<_, _>>()?)
         }
         [ConfiguredMoment::At(time)] => RestoreGoal::Moment(locations, Moment::read(time)),
@@ -65,7 +65,7 @@ pub(in crate::backup) fn parse(
 
 /// One object of the file.
 struct RestoreTargetConfig {
-    location: Location,
+    location: TargetLocation,
     timeout: Duration,
     continues_on_failure: bool,
     moment: Option<ConfiguredMoment>,
@@ -80,7 +80,7 @@ enum ConfiguredMoment {
 
 impl RestoreTargetConfig {
     fn parse(number: usize, mut fields: Fields, stop: &Stop) -> Result<Self, ConfigError> {
-        let location = Location::take(number, &mut fields)?;
+        let location = TargetLocation::take(number, &mut fields)?;
         // An idle timeout. In rqlite it limits the total time, which large databases exceed.
         let timeout = fields.duration("timeout")?.unwrap_or(TIMEOUT);
         let continues_on_failure = fields.flag("continue_on_failure")?.unwrap_or(false);
@@ -146,7 +146,7 @@ fn commands_in(file: &Path) -> Vec<ConfiguredCommand> {
         let words = command::parse("command", sub.take("command")).ok()??;
         Some(ConfiguredCommand { words, has_fetch: sub.take("fetch").is_some() })
     };
-    let targets = Location::read(file, &Identities::default()).unwrap_or_default();
+    let targets = TargetLocation::read(file, &Identities::default()).unwrap_or_default();
     targets.into_iter().filter_map(|(target, _)| command(target.address.sub)).collect()
 }
 

@@ -26,8 +26,8 @@ use std::{fs, io};
 use self::config::RestoreGoal;
 use crate::backup::config::{ConfigFileError, read_file};
 use crate::db::lineage::Lineage;
-use crate::past::{
-    self, ArchiveError, Choice, Copies, FetchError, Location, Moment, Step, TimeError, Wish,
+use crate::restore::{
+    self, ArchiveError, ArchiveSet, BackupCandidates, FetchError, TargetLocation, Moment, Step, TimeError, TimelineOptions,
 };
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
@@ -142,16 +142,16 @@ impl Restore {
         let is_moment = matches!(plan.goal, RestoreGoal::Moment(..));
         let way = if is_moment { "--at latest" } else { "--newest-copy" };
         let command = format!("{ADVICE} with {way}:");
-        let options = Wish { timeline: plan.timeline, command, takes_any: false };
+        let options = TimelineOptions { timeline: plan.timeline, command, takes_any: false };
         let fetched = match plan.goal {
-            RestoreGoal::NewestBackup(listings) => self.fetch_backup(Copies::new(listings, options, stop)),
+            RestoreGoal::NewestBackup(listings) => self.fetch_backup(BackupCandidates::new(listings, options, stop)),
             RestoreGoal::Moment(locations, Ok(moment)) => self.rebuild(&locations, options, moment, stop),
             RestoreGoal::Moment(_, Err(why)) => Err(why.into()),
         };
         let why = if let Err(AutoRestoreError::Fetch(why)) = &fetched { Some(why) } else { None };
         let needs_user = why.is_some_and(FetchError::needs_user);
         // Diverged timelines must not keep a member with a new disk from its cluster.
-        let is_ambiguous = matches!(why, Some(FetchError::Rivals(_) | FetchError::NoHistory(_)));
+        let is_ambiguous = matches!(why, Some(FetchError::Diverged(_) | FetchError::NoTimeline(_)));
         let may_wait = joins && (is_moment && !plan.continues_on_failure || is_ambiguous);
         stats::add(if fetched.is_ok() { Stat::DownloadsOk } else { Stat::DownloadsFailed }, 1);
         let Err(why) = fetched else { return Ok(Some(self)) };
@@ -169,12 +169,12 @@ impl Restore {
         Ok(None)
     }
 
-    fn fetch_backup(&self, copies: Copies) -> Result<(), AutoRestoreError> {
+    fn fetch_backup(&self, copies: BackupCandidates) -> Result<(), AutoRestoreError> {
         log::info!("auto-restore: fetching {}", copies.describe());
         let staged = self.folder.join(FETCHED);
-        let past::Fetched { bytes, place, origin } = copies.fetch(&staged)?;
+        let restore::FetchedBackup { bytes, place, ancestry } = copies.fetch(&staged)?;
         log::info!("auto-restore: a database of {bytes} bytes was fetched from {place}");
-        Ok(self.keep(&staged, &origin)?)
+        Ok(self.keep(&staged, &ancestry)?)
     }
 
     /// Makes a file the backup that is to be loaded.
@@ -190,8 +190,8 @@ impl Restore {
 
     fn rebuild(
         &self,
-        locations: &[Location],
-        options: Wish,
+        locations: &[TargetLocation],
+        options: TimelineOptions,
         moment: Moment,
         stop: &Stop,
     ) -> Result<(), AutoRestoreError> {
@@ -200,11 +200,11 @@ impl Restore {
         }
         let warn = &mut |text: String| log::warn!("auto-restore: {}", as_fields(&text));
         let is_named = options.timeline.is_some();
-        let archive = Choice::open(locations, options, stop, warn)?.pick(moment, warn)?;
-        let (point, _) = archive.locate_asking(moment, |_, _| false)?;
-        let origin = past::origin(locations, archive.timeline(), point.entry, is_named, stop);
+        let archive = ArchiveSet::open(locations, options, stop, warn)?.pick(moment, warn)?;
+        let (point, _) = archive.locate_confirmed(moment, |_, _| false)?;
+        let origin = restore::ancestry(locations, archive.timeline(), point.entry, is_named, stop);
         archive.others().into_iter().for_each(&mut *warn);
-        let place = archive.origin();
+        let place = archive.at_target();
         log::info!("auto-restore: building the state after {point} from the archive{place}");
         let scratch = self.folder.join(SCRATCH);
         durable::remove_folder(&scratch).and_then(|()| durable::create_folder(&scratch))?;
@@ -212,7 +212,7 @@ impl Restore {
             Step::Skipped(why) => log::error!("{why}; an older one is tried"),
             Step::Reached(point) => log::debug!("auto-restore: at {point}"),
         };
-        let built = archive.rebuild_anywhere(point, &scratch, tell, warn)?;
+        let built = archive.rebuild_with_fallbacks(point, &scratch, tell, warn)?;
         self.keep(&built, &origin)?;
         Ok(durable::remove_folder(&scratch)?)
     }

@@ -27,7 +27,7 @@ pub(super) fn redirected(from: &Uri, response: &ServerResponse) -> Option<Result
     response.header("location").map(|location| resolve(from, location))
 }
 
-/// Resolves a `Location`, which may be relative (RFC 3986, section 4.2).
+/// Resolves a `TargetLocation`, which may be relative (RFC 3986, section 4.2).
 fn resolve(from: &Uri, location: &str) -> Result<Uri, RedirectError> {
     let scheme = from.scheme_str().unwrap_or(Scheme::Http.name());
     let authority = from.authority().map_or("", |authority| authority.as_str());

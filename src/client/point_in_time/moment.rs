@@ -12,7 +12,7 @@ use crate::client::interrupt::TempPath;
 use crate::client::session::Session;
 use crate::client::terminal::show_logged_warnings;
 use crate::db::lineage::Lineage;
-use crate::past::{self, Copies, Fetched, Moment};
+use crate::restore::{self, BackupCandidates, FetchedBackup, Moment};
 use crate::stop::Stop;
 use crate::storage::copies;
 
@@ -36,13 +36,13 @@ impl PastStateOptions {
         &self,
         output: Option<&Path>,
         session: &Session,
-    ) -> Result<(PathBuf, Fetched, TempPath), Failure> {
+    ) -> Result<(PathBuf, FetchedBackup, TempPath), Failure> {
         let locations = self.origin.locations(session)?;
         let folder = output.map(folder_of_new).transpose()?.unwrap_or_else(inspect::scratch_folder);
         let (path, scratch) = scratch_in(&folder)?;
         let file = path.join("copy.db");
         show_logged_warnings();
-        let fetched = Copies::of(&locations, self.origin.timeline_options(), &Stop::default())?.fetch(&file)?;
+        let fetched = BackupCandidates::of(&locations, self.origin.timeline_options(), &Stop::default())?.fetch(&file)?;
         session.terminal.remark(format_args!("the newest sound copy is {}", fetched.place));
         let failed =
             |error| Failure::local(format!("cannot write in {}", folder.display()), &error);
@@ -62,7 +62,7 @@ impl PastStateOptions {
     ) -> Result<Lineage, Failure> {
         let (locations, timeline) = (self.origin.locations(session)?, state.archive.timeline());
         show_logged_warnings();
-        Ok(past::origin(&locations, timeline, state.point.entry, state.is_named, &Stop::default()))
+        Ok(restore::ancestry(&locations, timeline, state.point.entry, state.is_named, &Stop::default()))
     }
 
     /// Adds to a refusal where the user can see what there is.
@@ -75,7 +75,7 @@ impl PastStateOptions {
         let Some(file) = config_file(self.origin.from.as_deref()) else { return failure };
         // A log of cron shows one line for one failure.
         let gap = if failure.text.contains('\n') { "\n" } else { ". " };
-        Failure::new(failure.status, format!("{failure}{gap}{}", past::pointer(&file)))
+        Failure::new(failure.status, format!("{failure}{gap}{}", restore::backups_hint(&file)))
     }
 
     /// Finds the moment; `None` if the options ask for none.

@@ -11,7 +11,7 @@ use crate::client::history::warn_of_shared_entry;
 use crate::client::session::Session;
 use crate::client::terminal::warn;
 use crate::client::{private_folder, live_cluster};
-use crate::past::{Archive, ArchiveError, Choice, Location, Moment, Wish};
+use crate::restore::{Archive, ArchiveError, ArchiveSet, TargetLocation, Moment, TimelineOptions};
 use crate::stop::Stop;
 
 /// The options that name an archive.
@@ -38,21 +38,21 @@ impl ArchiveOptions {
         Self { from: Some(file.to_owned()), timeline: None }
     }
 
-    pub(in crate::client) fn locations(&self, session: &Session) -> Result<Vec<Location>, Failure> {
+    pub(in crate::client) fn locations(&self, session: &Session) -> Result<Vec<TargetLocation>, Failure> {
         let targets = targets(self.from.as_deref(), session)?;
         let locations: Vec<_> = targets.into_iter().map(|(location, _)| location).collect();
-        if locations.iter().any(Location::has_keys) {
+        if locations.iter().any(TargetLocation::has_keys) {
             private_folder::enter()?;
         }
         Ok(locations)
     }
 
-    fn open_all(&self, session: &Session) -> Result<Choice, Failure> {
-        Ok(Choice::open(&self.locations(session)?, self.timeline_options(), &Stop::default(), &mut warn)?)
+    fn open_all(&self, session: &Session) -> Result<ArchiveSet, Failure> {
+        Ok(ArchiveSet::open(&self.locations(session)?, self.timeline_options(), &Stop::default(), &mut warn)?)
     }
 
-    pub(super) fn timeline_options(&self) -> Wish {
-        Wish { timeline: self.timeline.clone(), command: command_line(), takes_any: false }
+    pub(super) fn timeline_options(&self) -> TimelineOptions {
+        TimelineOptions { timeline: self.timeline.clone(), command: command_line(), takes_any: false }
     }
 
     /// Opens the timeline that the live cluster writes, if these targets have it.
@@ -103,7 +103,7 @@ impl ArchiveOptions {
         session.terminal.remark(format_args!(
             "the state after {}{}{end}",
             state.point,
-            state.archive.origin()
+            state.archive.at_target()
         ));
         warn_of_shared_entry(&left_out);
         if left_out.is_empty() {
@@ -121,7 +121,7 @@ impl ArchiveOptions {
         let (archive, terminal) = (self.open(moment, session)?, session.terminal);
         let _waiting = terminal.spinner("searching the archive");
         let was_idle = |entry, time| live_cluster::was_idle(&archive, entry, time, &mut session.client);
-        let (point, is_end) = archive.locate_asking(moment, was_idle)?;
+        let (point, is_end) = archive.locate_confirmed(moment, was_idle)?;
         let is_named = self.timeline.is_some();
         Ok((PastState { archive, point, terminal, is_named, unarchived: None }, is_end))
     }

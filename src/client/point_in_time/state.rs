@@ -13,7 +13,7 @@ use crate::client::local::OnBrokenIndex;
 use crate::client::session::Session;
 use crate::client::terminal::{Terminal, warn};
 use crate::client::{inspect, live_cluster};
-use crate::past::{Archive, ArchiveError, Point, Step};
+use crate::restore::{Archive, ArchiveError, Point, Step};
 use crate::storage::copies;
 
 /// A moment that was found in an archive.
@@ -72,7 +72,7 @@ impl PastState {
             Step::Skipped(why) => warn(format_args!("{why}; an older one is tried")),
             Step::Reached(at) => waiting.set_message(format!("at {at}, {} to go", last - at.entry)),
         };
-        let built = self.archive.rebuild_anywhere(self.point, &path, tell, &mut warn);
+        let built = self.archive.rebuild_with_fallbacks(self.point, &path, tell, &mut warn);
         let built = built.map_err(|error| match error {
             ArchiveError::Local(why) => ArchiveError::Local(format!(
                 "cannot build the state in {}: {why}. Nothing was changed. Make room there, or \

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use crate::client::failure::Failure;
 use crate::client::session::Session;
 use crate::fields::Fields;
-use crate::past::{ArchiveError, FetchError, Location};
+use crate::restore::{ArchiveError, FetchError, TargetLocation};
 
 /// The variable that stands in for `--from`.
 pub(super) const ARCHIVE_VARIABLE: &str = "QUORLITE_ARCHIVE";
@@ -18,11 +18,11 @@ pub(super) fn config_file(from: Option<&Path>) -> Option<PathBuf> {
 pub(in crate::client) fn targets(
     from: Option<&Path>,
     session: &Session,
-) -> Result<Vec<(Location, Fields)>, Failure> {
+) -> Result<Vec<(TargetLocation, Fields)>, Failure> {
     let file = config_file(from).ok_or_else(|| {
         Failure::usage(format!("name the file of -auto-backup with --from, or in {ARCHIVE_VARIABLE}"))
     })?;
-    Ok(Location::read(&file, session.identities()?)?)
+    Ok(TargetLocation::read(&file, session.identities()?)?)
 }
 
 impl From<FetchError> for Failure {

@@ -40,7 +40,7 @@ use super::session::Session;
 use super::sidecar::Sidecar;
 use crate::db::lineage::Lineage;
 use crate::db::upload::Kind;
-use crate::past::{Fetched, Point};
+use crate::restore::{FetchedBackup, Point};
 
 pub(super) use source::RestoreInput;
 pub(super) use table::Confirmations;
@@ -155,24 +155,24 @@ impl RestoreCommand {
         let with_hint = |failure| self.past.with_listing_hint(failure);
         if self.newest_copy {
             let copy = self.past.newest_backup(self.output.as_deref(), session).map_err(with_hint)?;
-            let (file, Fetched { place, origin, .. }, _scratch) = copy;
+            let (file, FetchedBackup { place, ancestry, .. }, _scratch) = copy;
             return match &self.output {
-                Some(output) => self.written(output, json!({ "copy": place }), &origin, session),
-                None => self.restore(&file, place, &origin, session),
+                Some(output) => self.written(output, json!({ "copy": place }), &ancestry, session),
+                None => self.restore(&file, place, &ancestry, session),
             };
         }
         let state = self.past.locate(session).map_err(with_hint)?;
         let state = state.expect("a file is required without a moment").on_broken_index(self.on_broken_index());
-        let (Point { entry, time }, origin) = (state.point, self.past.lineage(&state, session)?);
+        let (Point { entry, time }, ancestry) = (state.point, self.past.lineage(&state, session)?);
         let Some(output) = &self.output else {
             if !self.offline {
                 state.require_cluster(session).map_err(with_hint)?;
             }
             let (file, _scratch) = state.build(&inspect::scratch_folder()).map_err(with_hint)?;
-            return self.restore(&file, format!("the state after entry {entry}"), &origin, session);
+            return self.restore(&file, format!("the state after entry {entry}"), &ancestry, session);
         };
         state.write(output).map_err(with_hint)?;
-        self.written(output, json!({ "entry": entry, "unix_ms": time }), &origin, session)
+        self.written(output, json!({ "entry": entry, "unix_ms": time }), &ancestry, session)
     }
 
     fn written(

@@ -28,7 +28,7 @@ use crate::backup::{PruneOptions, prune};
 use crate::chance::Random;
 use crate::db::lineage::Lineage;
 use crate::fields::Fields;
-use crate::past::{self, Choice, Copies, FetchError, Location, Moment, Wish};
+use crate::restore::{self, ArchiveSet, BackupCandidates, FetchError, TargetLocation, Moment, TimelineOptions};
 use crate::stop::Stop;
 
 /// More than any `keep` here retains, with the extra backups and those that wait for `prune`.
@@ -147,8 +147,8 @@ impl Year {
         let (file, origin) = if is_backup_alone {
             self.count("restores of a copy alone");
             let file = self.scratch().join("copy");
-            let backups = Copies::of(&[self.location()], Wish::default(), &Stop::default());
-            let origin = backups.unwrap().fetch(&file).unwrap().origin;
+            let backups = BackupCandidates::of(&[self.location()], TimelineOptions::default(), &Stop::default());
+            let origin = backups.unwrap().fetch(&file).unwrap().ancestry;
             (file, origin)
         } else {
             self.restore_with_origin(None)
@@ -241,8 +241,8 @@ impl Year {
         assert!(self.production.backups() <= BACKUPS_MAX, "old backups are not removed");
     }
 
-    fn location(&self) -> Location {
-        Location::take(1, &mut Fields::new("in the file", self.plan.clone()).unwrap()).unwrap()
+    fn location(&self) -> TargetLocation {
+        TargetLocation::take(1, &mut Fields::new("in the file", self.plan.clone()).unwrap()).unwrap()
     }
 
     fn scratch(&self) -> PathBuf {
@@ -258,10 +258,10 @@ impl Year {
         moment: Moment,
         timeline: Option<String>,
     ) -> Result<(PathBuf, String, u64), FetchError> {
-        let options = Wish { timeline, ..Wish::default() };
-        let archives = Choice::open(&[self.location()], options, &Stop::default(), &mut drop)?;
+        let options = TimelineOptions { timeline, ..TimelineOptions::default() };
+        let archives = ArchiveSet::open(&[self.location()], options, &Stop::default(), &mut drop)?;
         let archive = archives.pick(moment, &mut drop)?;
-        let entry = archive.locate_asking(moment, |_, _| false)?.0.entry;
+        let entry = archive.locate_confirmed(moment, |_, _| false)?.0.entry;
         Ok((
             archive.build(entry, &self.scratch(), &mut drop)?,
             archive.timeline().to_owned(),
@@ -272,7 +272,7 @@ impl Year {
     fn restore_with_origin(&self, name: Option<String>) -> (PathBuf, Lineage) {
         let is_named = name.is_some();
         let (file, timeline, entry) = self.restore(Moment::Latest, name).unwrap();
-        (file, past::origin(&[self.location()], &timeline, entry, is_named, &Stop::default()))
+        (file, restore::ancestry(&[self.location()], &timeline, entry, is_named, &Stop::default()))
     }
 
     fn version_at(&self, moment: Moment, timeline: Option<String>) -> Result<u64, String> {

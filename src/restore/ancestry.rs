@@ -1,0 +1,91 @@
+//! Computes the ancestry of a restored database: the states that it descends from.
+//!
+//! That is the state which is loaded, and never a later one of the same timeline. Whoever names a
+//! timeline also gives up those that diverged from it, so nobody is asked about them again.
+
+use std::collections::BTreeSet;
+
+use super::location::TargetLocation;
+use super::descent::{self, TimelineStates, StoredState};
+use super::listing::BackupListing;
+use super::contents::TargetContents;
+use crate::db::lineage::{Ancestor, Lineage};
+use crate::stop::Stop;
+
+/// The timelines that a restored database names as given up. Each has named those before it.
+const HEADS_MAX: usize = 32;
+
+/// The ancestry of the state after an entry of a timeline.
+pub(crate) fn ancestry(
+    locations: &[TargetLocation],
+    timeline: &str,
+    entry: u64,
+    is_named: bool,
+    stop: &Stop,
+) -> Lineage {
+    let listings = locations.iter().filter_map(|location| BackupListing::of(location, stop).ok());
+    let states = TargetContents::with_logs(&mut listings.collect::<Vec<_>>(), stop).states;
+    let own = states.iter().filter(|state| state.timeline() == Some(timeline));
+    let Some(end) = own.clone().find(|state| state.is_log) else { return Lineage::default() };
+    let mut loaded = StoredState { data_version: end.data_version.back_to(entry), ..end.clone() };
+    // A later load may have added ancestors. Each load is followed by a backup.
+    let backups = own.filter(|state| !state.is_log && state.backup.index <= entry);
+    if let Some(base) = backups.max_by_key(|state| state.backup.index) {
+        loaded.data_version.lineage.ancestors.clone_from(&base.data_version.lineage.ancestors);
+    }
+    of_state(&states, timeline, &loaded, is_named)
+}
+
+/// The ancestry of the state `loaded`, which belongs to the timeline with this name.
+pub(super) fn of_state(states: &[StoredState], name: &str, loaded: &StoredState, is_named: bool) -> Lineage {
+    let mut timelines = Vec::new();
+    let mut heads = vec![loaded];
+    if let Some(own) = TimelineStates::named(name, states) {
+        timelines = given_up(states, &own, loaded, is_named);
+        for timeline in &timelines {
+            // A restore may later read one target alone.
+            let mut targets = BTreeSet::new();
+            heads.extend(timeline.0.iter().filter(|state| targets.insert(state.target)));
+        }
+        timelines.insert(0, own);
+    }
+    let ancestries: Vec<_> = heads.into_iter().map(StoredState::ancestry).collect();
+    // The last term range of a timeline stands for all of it, as long as a target has that state.
+    let last_ranges = ancestries.iter().filter_map(|all| all.first()).take(HEADS_MAX);
+    let mut ancestors: Vec<Ancestor> = last_ranges.cloned().collect();
+    for timeline in timelines.iter().take(HEADS_MAX) {
+        if let Some(time) = timeline.0.iter().filter_map(|state| state.backup.alive_at).max() {
+            ancestors.push(Ancestor::Alive(timeline.head().data_version.cluster.clone(), time));
+        }
+    }
+    ancestors.extend(ancestries.into_iter().flatten());
+    let mut ancestry = Lineage::default();
+    ancestry.add_ancestors(ancestors);
+    ancestry
+}
+
+/// The other timelines whose place the restored database takes.
+fn given_up<'s>(
+    states: &'s [StoredState],
+    own: &TimelineStates<'s>,
+    loaded: &StoredState,
+    is_named: bool,
+) -> Vec<TimelineStates<'s>> {
+    let mut others = TimelineStates::all(states);
+    others.retain(|other| other.head() != own.head());
+    if is_named {
+        if let Some(later) = others.iter().find(|other| other.outranks(own)) {
+            log::warn!(
+                "the history {} has taken the place of {}, and its writes are left out. To get \
+                 them, give that name as the timeline",
+                later.name(),
+                own.name()
+            );
+        }
+        return others;
+    }
+    let is_newest = matches!(&descent::top_ranked(states)[..], [only] if only.head() == own.head());
+    // Otherwise `loaded` keeps what it has given up itself, through its ancestors.
+    let has_all = loaded.data_version.changed >= own.head().data_version.changed;
+    if is_newest && has_all { others } else { Vec::new() }
+}

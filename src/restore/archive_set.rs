@@ -1,0 +1,347 @@
+//! Opens the archives at all targets, and reads what the planner needs to choose among them.
+//!
+//! The decision itself is in `planner`. This file also words its warnings and refusals.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use super::error::FetchError;
+use super::location::TargetLocation;
+use super::moment::{Moment, Point, local_time};
+use super::descent::StoredState;
+use super::planner::{
+    self, ArchiveFacts, LogSearch, NamedBy, PlanInput, PlanRefusal, PlanWarning, RestorePlan,
+    SearchOutcome,
+};
+use super::reader::Archive;
+use super::rebuild::{Step, clear_folder};
+use super::listing::BackupListing;
+use super::store::ArchiveError;
+use super::contents::{TargetContents, TimelineOptions, diverged_error, open_timelines};
+use super::takeover::ParentArchive;
+use crate::stop::Stop;
+
+/// Receives a warning about a target that is passed over or chosen.
+pub(crate) type WarningSink<'a> = &'a mut dyn FnMut(String);
+
+/// The timelines of each target. There is at least one.
+pub(crate) struct ArchiveSet {
+    locations: Vec<TargetLocation>,
+    /// For each location. A target that does not answer has none.
+    targets: Vec<Vec<Archive>>,
+    options: TimelineOptions,
+    /// Whether the running cluster has named its timelines.
+    is_named_by_cluster: bool,
+    stop: Stop,
+}
+
+/// The planner's input, and the open archives that its ids stand for.
+struct ReadArchives<'a> {
+    input: PlanInput<'a>,
+    archives: Vec<&'a Archive>,
+    parents: BTreeMap<usize, ParentArchive>,
+}
+
+impl ArchiveSet {
+    /// Opens the named timeline, or all that have a backup. Fails only if no target has one.
+    pub(crate) fn open(
+        locations: &[TargetLocation],
+        options: TimelineOptions,
+        stop: &Stop,
+        warn: WarningSink<'_>,
+    ) -> Result<Self, ArchiveError> {
+        let (mut targets, mut failures) = (Vec::new(), Vec::new());
+        let has_log = locations.iter().any(|location| !location.lacks_log);
+        for location in locations {
+            let mut archives = Vec::new();
+            if !has_log || !location.lacks_log {
+                match open_timelines(location, options.timeline.as_deref(), stop) {
+                    Ok(found) => archives = found,
+                    Err(why) => failures.push((&location.label, why)),
+                }
+            }
+            targets.push(archives);
+        }
+        let fatal = if targets.iter().all(Vec::is_empty) { failures.pop() } else { None };
+        // A named timeline is at one target only, so the others are expected to fail.
+        if options.timeline.is_none() || fatal.is_some() {
+            for (label, why) in failures {
+                warn(format!("target {label} is left out, and may have a later state: {why}"));
+            }
+        }
+        if let Some((_, why)) = fatal {
+            return Err(why);
+        }
+        Ok(Self {
+            locations: locations.to_vec(),
+            targets,
+            options,
+            is_named_by_cluster: false,
+            stop: stop.clone(),
+        })
+    }
+
+    pub(crate) fn timelines(&self) -> impl Iterator<Item = &Archive> {
+        self.targets.iter().flatten()
+    }
+
+    /// Keeps the timelines that the running cluster names. If there is none, it keeps all and
+    /// returns false.
+    pub(crate) fn prefer(&mut self, is_wanted: impl Fn(&Archive) -> bool) -> bool {
+        let has_one = self.timelines().any(&is_wanted);
+        if has_one {
+            self.targets.iter_mut().for_each(|archives| archives.retain(&is_wanted));
+            self.is_named_by_cluster = true;
+        }
+        has_one
+    }
+
+    /// Reads the backups of the targets too.
+    fn contents(&self) -> (Vec<BackupListing>, TargetContents) {
+        let open = |(location, all): (&TargetLocation, &Vec<Archive>)| {
+            Some((BackupListing::of(location, &self.stop).ok()?, all.clone()))
+        };
+        let (mut listings, opened): (Vec<_>, _) =
+            self.locations.iter().zip(&self.targets).filter_map(open).unzip();
+        let contents = match self.options.timeline {
+            Some(_) => TargetContents::with_logs(&mut listings, &self.stop),
+            None => TargetContents::read(&mut listings, opened, &self.stop),
+        };
+        (listings, contents)
+    }
+
+    /// Reads the targets, and returns the archive that the planner chooses for `moment`.
+    pub(crate) fn pick(mut self, moment: Moment, warn: WarningSink<'_>) -> Result<Archive, FetchError> {
+        let (listings, contents) =
+            if self.needs_catalogues(moment) { self.contents() } else { Default::default() };
+        if moment == Moment::Latest
+            && self.named_by() == NamedBy::Nobody
+            && !contents.states.is_empty()
+        {
+            // These also have the backups that a stale index lacks.
+            self.targets = contents.archives;
+        }
+        let read = self.read_archives(moment, &contents.states);
+        match planner::plan_restore(&read.input) {
+            Ok(plan) => {
+                let source = read.into_source(plan, warn);
+                Ok(Archive { has_other_targets: self.locations.len() > 1, ..source })
+            }
+            Err(refusal) => Err(read.explain(refusal, &listings, &self.options)),
+        }
+    }
+
+    fn named_by(&self) -> NamedBy<'_> {
+        match &self.options.timeline {
+            Some(name) => NamedBy::User(name),
+            None if self.is_named_by_cluster => NamedBy::Cluster,
+            None => NamedBy::Nobody,
+        }
+    }
+
+    /// The catalogues show backups that are later than a log, and which timelines are drills.
+    fn needs_catalogues(&self, moment: Moment) -> bool {
+        match self.named_by() {
+            NamedBy::Cluster => false,
+            NamedBy::User(_) => moment == Moment::Latest,
+            NamedBy::Nobody => {
+                moment == Moment::Latest || self.targets.iter().any(|archives| archives.len() > 1)
+            }
+        }
+    }
+
+    fn read_archives<'a>(&'a self, moment: Moment, states: &'a [StoredState]) -> ReadArchives<'a> {
+        let archives: Vec<&Archive> = self.timelines().collect();
+        let mut facts = Vec::new();
+        for (target, at_target) in self.targets.iter().enumerate() {
+            for archive in at_target {
+                let last_time = match archives.len() {
+                    1 => Ok(archive.last_backup_time()),
+                    _ => archive.last_time(),
+                };
+                facts.push(ArchiveFacts {
+                    id: facts.len(),
+                    target,
+                    index: &archive.index,
+                    last_time,
+                    search: None,
+                    shared_with_parent: Ok(None),
+                });
+            }
+        }
+        let (named_by, takes_any) = (self.named_by(), self.options.takes_any);
+        let input = PlanInput { moment, named_by, takes_any, states, archives: facts };
+        // A search downloads all the log since a backup, which is too much for every old timeline.
+        let shortlist = planner::shortlist(&input).unwrap_or_default();
+        let ids: Vec<usize> = shortlist.iter().map(|archive| archive.id).collect();
+        let mut read = ReadArchives { input, archives, parents: BTreeMap::new() };
+        if ids.len() > 1 {
+            read.search_logs(&ids);
+        }
+        if let Moment::Before(entry) = moment
+            && self.is_named_by_cluster
+        {
+            read.open_parents(&ids, entry.saturating_sub(1));
+        }
+        read
+    }
+}
+
+impl ReadArchives<'_> {
+    fn search_logs(&mut self, ids: &[usize]) {
+        let moment = self.input.moment;
+        let results: Vec<_> = ids.iter().map(|id| self.archives[*id].search(moment)).collect();
+        let mut intact_ends = Vec::new();
+        if moment == Moment::Latest {
+            intact_ends.extend(results.iter().flatten().map(|(end, _)| *end));
+            intact_ends.dedup();
+        }
+        for (&id, result) in ids.iter().zip(results) {
+            let (archive, facts) = (self.archives[id], &mut self.input.archives[id]);
+            let outcome = match result {
+                Ok((state, is_end)) if is_end => SearchOutcome::EndsAt(state),
+                Ok((state, _)) => SearchOutcome::Reaches(state),
+                Err(error) => {
+                    let passed = intact_ends.iter().copied().filter(|end| archive.is_intact_beyond(*end));
+                    SearchOutcome::Fails { error, intact_beyond: passed.collect() }
+                }
+            };
+            let repeated_time = archive.start_for(moment).err();
+            facts.search =
+                Some(LogSearch { end: archive.end(facts.target), repeated_time, outcome });
+        }
+    }
+
+    fn open_parents(&mut self, ids: &[usize], entry: u64) {
+        for &id in ids {
+            let shared = &mut self.input.archives[id].shared_with_parent;
+            match self.archives[id].parent_with(entry) {
+                Ok(Some(parent)) => {
+                    *shared = Ok(Some(parent.archive.last_shared()));
+                    self.parents.insert(id, parent);
+                }
+                Ok(None) => {}
+                Err(error) => *shared = Err(error),
+            }
+        }
+    }
+
+    /// Prints the warnings of a plan, and returns its source with the fallbacks attached.
+    fn into_source(self, plan: RestorePlan, warn: WarningSink<'_>) -> Archive {
+        for warning in plan.warnings {
+            warn(match warning {
+                PlanWarning::LeftOut { archive, error } => {
+                    format!("{} is left out: {error}", self.archives[archive].target_name())
+                }
+                PlanWarning::IntactButEarlier { archive, end } => {
+                    self.archives[archive].hint_for_end(end)
+                }
+            });
+        }
+        let mut source = if plan.uses_parent {
+            self.parents[&plan.source].archive.clone()
+        } else {
+            self.archives[plan.source].clone()
+        };
+        for (id, state) in plan.fallbacks {
+            source.fallbacks.push((state, self.archives[id].clone()));
+        }
+        source
+    }
+
+    fn explain(&self, refusal: PlanRefusal<'_>, listings: &[BackupListing], options: &TimelineOptions) -> FetchError {
+        match refusal {
+            PlanRefusal::Diverged(diverged) => diverged_error(&diverged, options),
+            PlanRefusal::BackupIsLater { backup, log_end } => {
+                let file = listings[backup.target].backend.locate(&backup.backup.name);
+                let timeline = &log_end.backup.name;
+                let end = Point { entry: log_end.backup.index, time: log_end.backup.taken_at };
+                FetchError::Archive(ArchiveError::Usage(format!(
+                    "the archive ends at {end}, but {file} of {} is later. Get that with restore \
+                     --newest-copy, or the end of the archive with --timeline={timeline} \
+                     --before {}",
+                    local_time(backup.backup.taken_at),
+                    end.entry + 1
+                )))
+            }
+            PlanRefusal::AmbiguousEntry(ids) => {
+                self.ask_to_choose(&ids, "each with entry numbers of its own")
+            }
+            PlanRefusal::Overlapping(ids) => {
+                self.ask_to_choose(&ids, "and not one after the other")
+            }
+            PlanRefusal::NotSharedWithParent(id) => self.parents[&id].not_shared().into(),
+            PlanRefusal::Archive(error) => error.into(),
+        }
+    }
+
+    /// Lists the timelines, and says `why` the user must choose one.
+    fn ask_to_choose(&self, ids: &[usize], why: &str) -> FetchError {
+        let mut lines = String::new();
+        for &id in ids {
+            let from = local_time(self.archives[id].first().time);
+            let to = match &self.input.archives[id].last_time {
+                Ok(time) => local_time(*time),
+                Err(error) => return error.clone().into(),
+            };
+            lines += &format!("\n  {}  from {from} to {to}", self.archives[id].timeline());
+        }
+        FetchError::Diverged(format!(
+            "several clusters have written here, {why}. Choose one with --timeline:{lines}"
+        ))
+    }
+}
+
+impl Archive {
+    /// How messages name its target.
+    pub(crate) fn target_name(&self) -> String {
+        self.store.describe()
+    }
+
+    /// Says which of several targets this is from. Empty if there is only one.
+    pub(crate) fn at_target(&self) -> String {
+        if self.has_other_targets { format!(" at {}", self.target_name()) } else { String::new() }
+    }
+
+    /// Whether it has an intact state that is later than `point`.
+    fn is_intact_beyond(&self, point: Point) -> bool {
+        self.first().time > point.time
+            || self.search(Moment::At(point.time)).is_ok_and(|(_, is_end)| !is_end)
+    }
+
+    fn hint_for_end(&self, end: Point) -> String {
+        let (place, timeline) = (self.target_name(), self.timeline());
+        format!("{place} has the state after {end}: get it with --timeline={timeline}")
+    }
+
+    pub(crate) fn cluster(&self) -> Option<&str> {
+        self.index.cluster()
+    }
+
+    /// Like [`Self::build`], but turns to another target that has the same state if this one
+    /// fails.
+    pub(crate) fn rebuild_with_fallbacks(
+        &self,
+        point: Point,
+        scratch: &Path,
+        on_step: &mut dyn FnMut(Step),
+        warn: WarningSink<'_>,
+    ) -> Result<PathBuf, ArchiveError> {
+        let mut built = self.build(point.entry, scratch, on_step);
+        for (reached, fallback) in &self.fallbacks {
+            let why = match &built {
+                Ok(_) | Err(ArchiveError::Local(_)) => break,
+                Err(why) => why,
+            };
+            if *reached != point || fallback.cluster() != self.cluster() {
+                warn(fallback.hint_for_end(*reached));
+                continue;
+            }
+            warn(format!("{why}; {} is tried instead", fallback.target_name()));
+            clear_folder(scratch)?;
+            let fallback = Self { reserve: self.reserve, reindexes: self.reindexes, ..fallback.clone() };
+            built = fallback.build(point.entry, scratch, on_step);
+        }
+        built
+    }
+}

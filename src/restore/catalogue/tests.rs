@@ -1,0 +1,149 @@
+//! Tests the format of the catalogue, and its changes.
+
+use super::*;
+
+/// In the format of the releases.
+const GOLDEN: &str = include_str!("golden.json");
+
+#[test]
+fn the_format_stays_byte_for_byte() {
+    let catalogue = Catalogue::parse(GOLDEN.as_bytes()).unwrap();
+    assert_eq!(String::from_utf8(catalogue.to_bytes()).unwrap(), GOLDEN);
+    let newest = catalogue.newest().unwrap();
+    assert_eq!((newest.taken_at, newest.is_verified), (1_797_586_920_120, true));
+    let empty = "{\n  \"copies\": [],\n  \"sequence\": 0,\n  \"version\": 1\n}\n";
+    assert_eq!(Catalogue::default().to_bytes(), empty.as_bytes());
+}
+
+#[test]
+fn a_field_that_is_absent_or_of_another_type_has_its_default() {
+    let read = |backup: &Value| {
+        let text = json!({"version": 0, "sequence": "9", "place": 1, "copies": [backup]});
+        Catalogue::parse(text.to_string().as_bytes()).unwrap()
+    };
+    let bare = BackupRecord { name: "a".to_owned(), sequence: 1, ..BackupRecord::default() };
+    let golden: Value = serde_json::from_str(GOLDEN).unwrap();
+    for key in golden["copies"][1].as_object().unwrap().keys().map(String::as_str).chain(["new"]) {
+        for odd in [json!(null), json!(-1.5), json!([1]), json!({"t": "3"})] {
+            let mut backup = json!({key: odd});
+            (backup["name"], backup["sequence"]) = (json!("a"), json!(1));
+            assert_eq!(read(&backup), Catalogue::of(0, vec![bare.clone()]), "{backup}");
+        }
+    }
+    let backup = json!({
+        "name": "a", "sequence": 1, "state": "lost", "taken_at": "soon", "timeline": "t",
+        "tables": {"t": 3, "u": null}, "extra": true,
+    });
+    let tables = BTreeMap::from([("t".to_owned(), 3)]);
+    assert_eq!(read(&backup).records, [BackupRecord { tables, is_extra: true, ..bare }]);
+}
+
+#[test]
+fn what_is_written_is_read_again() {
+    let mut catalogue = Catalogue::default();
+    let first = BackupRecord { name: "a".to_owned(), sequence: 1, ..BackupRecord::default() };
+    catalogue.begin(first.clone());
+    let first = BackupRecord {
+        is_taken: true,
+        is_verified: true,
+        taken_at: 1_700_000_000_123,
+        tables: BTreeMap::from([("t".to_owned(), 3)]),
+        sha256: Some("ab".to_owned()),
+        ..first
+    };
+    catalogue.finish(first.clone());
+    catalogue.begin(BackupRecord { name: "a".to_owned(), sequence: 2, ..BackupRecord::default() });
+    assert_eq!(Catalogue::parse(&catalogue.to_bytes()).unwrap(), catalogue);
+    assert_eq!(catalogue.newest(), Some(&first));
+    catalogue.forget_begun(2);
+    assert_eq!((catalogue.records.len(), catalogue.sequence), (1, 2));
+    catalogue.finish(BackupRecord { name: "a".to_owned(), sequence: 3, is_taken: true, ..first });
+    assert_eq!(catalogue.records.len(), 1, "it has replaced the one of its name");
+}
+
+#[test]
+fn clusters_leave_each_other_s_copies_alone() {
+    let backup = |cluster: &str, sequence: u64, name: &str| BackupRecord {
+        name: name.to_owned(),
+        sequence,
+        is_taken: true,
+        tag: format!("{cluster}-2-{sequence}"),
+        ..BackupRecord::default()
+    };
+    let names = |records: &[BackupRecord]| -> Vec<String> {
+        records.iter().map(|record| record.name.clone()).collect()
+    };
+    let mut place = Catalogue::default();
+    place.finish(backup("a-b", 1, "a1"));
+    place.finish(backup("c", 2, "same"));
+    let seen_by = |cluster: &str, place: &Catalogue| {
+        Catalogue::parse(&place.to_bytes())
+            .unwrap()
+            .of_timeline(&DataVersion::of(&format!("{cluster}-2-99"), &Lineage::default()).unwrap())
+    };
+    let mut first = seen_by("a-b", &place);
+    assert_eq!(
+        (names(&first.records), names(&first.others)),
+        (vec!["a1".into()], vec!["same".into()])
+    );
+    first.begin(backup("a-b", 3, "same"));
+    let mut second = seen_by("c", &first);
+    second.finish(backup("c", 4, "c4"));
+    let mut first = seen_by("a-b", &second);
+    first.rename_other("same", "kept");
+    first.finish(backup("a-b", 3, "same"));
+    assert_eq!(first.newest().map(|newest| newest.sequence), Some(5), "it was stored last");
+    let second = seen_by("c", &first);
+    assert_eq!(
+        (names(&second.records), names(&second.others)),
+        (vec!["kept".into(), "c4".into()], vec!["a1".into(), "same".into()])
+    );
+}
+
+#[test]
+fn what_cannot_be_understood_is_refused() {
+    for text in ["", "{}", "{\"version\":1}", "{\"version\":1,\"copies\":[{}]}"] {
+        Catalogue::parse(text.as_bytes()).unwrap_err();
+    }
+    let newer = Catalogue::parse(b"{\"version\":2,\"copies\":[]}").unwrap_err();
+    assert_eq!(newer, CatalogueError::Newer);
+}
+
+#[test]
+fn a_file_that_may_have_been_replaced_has_no_known_digest() {
+    let text = br#"{"version": 1, "copies": [
+            {"name": "a", "sequence": 1, "state": "taken", "verified": true, "stored_sha256": "1"},
+            {"name": "b", "sequence": 2, "state": "taken", "verified": true, "stored_sha256": "2"},
+            {"name": "b", "sequence": 3, "state": "begun"}]}"#;
+    let found = Catalogue::parse(text).unwrap().files();
+    let digests: Vec<_> = found.iter().map(|backup| backup.stored_sha256.as_deref()).collect();
+    assert_eq!(digests, [Some("1"), None]);
+}
+
+#[test]
+fn a_begun_replacement_does_not_make_the_old_file_look_newer() {
+    let record = |index, is_taken| {
+        let name = "b".to_owned();
+        BackupRecord { name, sequence: index, index, is_taken, ..BackupRecord::default() }
+    };
+    let catalogue = Catalogue::of(9, vec![record(5, true), record(9, false)]);
+    assert_eq!(catalogue.files()[0].index, 5);
+}
+
+#[test]
+fn a_copy_that_was_left_behind_stays_so_when_the_lineage_has_forgotten_it() {
+    let backup = BackupRecord { tag: "c-2-9".into(), lineage: Lineage::parse("2:a:9"), ..BackupRecord::default() };
+    let seen_from = |tag, lineage, catalogue: &Catalogue| {
+        let own = DataVersion::of(tag, &Lineage::parse(lineage)).unwrap();
+        Catalogue::parse(&catalogue.to_bytes()).unwrap().of_timeline(&own)
+    };
+    let stored = Catalogue::of(1, vec![backup]);
+    assert_eq!(seen_from("c-70-900", "70:f:900", &stored).records.len(), 1);
+    let set_back = seen_from("c-3-20", "2:a:5,3:b:20", &stored);
+    assert_eq!(seen_from("c-70-900", "70:f:900", &set_back).others.len(), 1);
+    assert_eq!(
+        seen_from("c-3-20", "2:a:9,3:c:20", &set_back).records.len(),
+        1,
+        "it is taken up again"
+    );
+}

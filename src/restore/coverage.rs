@@ -1,0 +1,132 @@
+//! Finds what an archive covers: its backups, its end, and the spans that can be restored.
+
+use std::ops::RangeInclusive;
+
+use super::catalogue::{BackupRecord, LogAnchor};
+use super::index::BaseBackup;
+use super::log_file::time_of;
+use super::moment::Point;
+use super::descent::{DataVersion, StoredState};
+use super::reader::{Archive, point_of};
+use super::store::ArchiveError;
+use crate::command::{Command, Work};
+use crate::raft::EntryId;
+use crate::storage;
+
+impl Archive {
+    /// Its backups, as far as the index describes them.
+    pub(super) fn backups(&self) -> impl Iterator<Item = BackupRecord> {
+        self.index.bases.iter().map(|base| {
+            let (applied, EntryId { term, index }) =
+                (base.start.standing.applied, base.start.standing.changed);
+            BackupRecord {
+                name: base.name.clone(),
+                is_taken: true,
+                taken_at: base.time,
+                index: applied.index,
+                term: applied.term,
+                tag: format!("{}-{term}-{index}", self.cluster().unwrap_or_default()),
+                stored_sha256: base.sha256.clone(),
+                log: Some(LogAnchor { timeline: self.timeline().to_owned(), start: base.start.clone() }),
+                replaces: self.index.takeover.iter().flat_map(|it| it.replaces.clone()).collect(),
+                lineage: self.index.lineage.clone(),
+                ..BackupRecord::default()
+            }
+        })
+    }
+
+    /// The newest state, as far as it can be read.
+    pub(super) fn end(&self, target: usize) -> StoredState {
+        let backup = self.backups().last().expect("an open archive has a copy");
+        let (lineage, backed_up) = (&self.index.lineage, backup.index);
+        let noted = lineage.term_ranges.last().map(|it| EntryId { term: it.term, index: it.last });
+        let mut changed = backup.data_version().changed.max(noted.unwrap_or_default());
+        let (mut end, mut may_be_later) = (None, false);
+        for data_version in (0..self.index.file_count()).rev() {
+            let Ok(Ok(entries)) = self.store.entries(&self.index, data_version) else {
+                // Whatever the file holds, the cluster must not pass for an empty one.
+                changed.index = changed.index.max(1);
+                let summary = self.store.summary(&self.index, data_version);
+                may_be_later |= !matches!(&summary, Ok(Ok(file)) if file.last <= backed_up);
+                match summary {
+                    Ok(Err(_)) => continue,
+                    Ok(Ok(file)) => end = end.or(file.time.map(|time| (file.last, time))),
+                    Err(_) => {}
+                }
+                break;
+            };
+            let last = entries.last().map_or(0, |entry| entry.id.index);
+            end = end.or(entries.iter().rev().find_map(time_of).map(|time| (last, time)));
+            let found = entries.iter().rfind(|entry| is_change(entry)).map(|entry| entry.id);
+            changed = changed.max(found.unwrap_or_default());
+            if found.is_some() || entries[0].id.index <= backed_up {
+                break;
+            }
+        }
+        let (index, taken_at) = end.filter(|end| end.0 > backed_up).unwrap_or((backed_up, backup.taken_at));
+        let data_version = DataVersion::at(self.cluster().unwrap_or_default(), changed, lineage);
+        let name = self.timeline().to_owned();
+        let backup = BackupRecord { name, index, taken_at, replaces: backup.replaces, ..BackupRecord::default() };
+        StoredState { data_version, is_log: true, may_be_later, ..StoredState::of(target, backup) }
+    }
+
+    /// The spans in which every moment can be restored, the oldest first. It reads little of the
+    /// log, so it finds the files that are missing but not those that are damaged.
+    pub(super) fn spans(
+        &self,
+        end: Point,
+        has_backup: impl Fn(&str) -> bool,
+    ) -> Result<Vec<[Point; 2]>, ArchiveError> {
+        let mut holes = self.lost_entries()?;
+        holes.extend(self.index.breaks.iter().map(|found| found.first..=found.last));
+        holes.push(0..=self.index.expired);
+        let mut spans: Vec<[Point; 2]> = Vec::new();
+        for base in self.index.bases.iter().filter(|base| has_backup(&base.name)) {
+            if spans.last().is_some_and(|[_, last]| last.entry >= base.entry()) {
+                continue;
+            }
+            let later = holes.iter().filter(|hole| *hole.end() > base.entry());
+            let last = later.map(|hole| hole.start().saturating_sub(1).max(base.entry())).min();
+            spans.push([point_of(base), last.map_or(end, |last| self.point_at(last, base))]);
+        }
+        Ok(spans)
+    }
+
+    /// The entries of the files that the target does not show.
+    fn lost_entries(&self) -> Result<Vec<RangeInclusive<u64>>, ArchiveError> {
+        let (Self { store, index, .. }, mut holes) = (self, Vec::new());
+        let listing = store.listing()?;
+        let is_lost = |at: &usize| index.find(*at).is_some_and(|(run, it)| listing.lacks(run, it));
+        let lost: Vec<usize> = (0..index.file_count()).filter(is_lost).collect();
+        for series in lost.chunk_by(|one, next| one + 1 == *next) {
+            // The leader may have merged the pieces since the index was read.
+            if !matches!(store.entries(index, series[0]), Ok(Err(_))) {
+                continue;
+            }
+            let next = Some(series[series.len() - 1] + 1).filter(|at| *at < index.file_count());
+            let summary = |at: Option<usize>| at.and_then(|at| store.summary(index, at).ok()?.ok());
+            let first = summary(series[0].checked_sub(1)).map_or(0, |file| file.last + 1);
+            let last = summary(next).map_or(u64::MAX, |file| file.first - 1);
+            if first <= last {
+                holes.push(first..=last);
+            }
+        }
+        Ok(holes)
+    }
+
+    /// The state after an entry that is not before `base`. Without a key, it has the time of that.
+    fn point_at(&self, entry: u64, base: &BaseBackup) -> Point {
+        let entries = || self.after(entry - 1).ok()?.next().ok()??.ok();
+        let time =
+            if entry > base.entry() { entries().and_then(|all| time_of(&all[0])) } else { None };
+        Point { entry, time: time.unwrap_or(base.time) }
+    }
+}
+
+fn is_change(entry: &storage::Entry) -> bool {
+    entry.command().and_then(|body| Command::decode(body).ok()).is_some_and(|it| match it.work {
+        Work::Pages(pages) => pages.has_changes,
+        Work::Batch(_) | Work::Load { .. } | Work::Script { .. } => true,
+        Work::Read | Work::Begin { .. } => false,
+    })
+}

@@ -1,0 +1,376 @@
+//! Groups stored states into timelines, and decides which is the newest. It does no I/O.
+//!
+//! A *state* is a backup or the end of an archive. A state outranks only the states that it
+//! descends from. A *timeline* is a series of states of one cluster, each of which descends from
+//! those before. It may have several archives, each with a name of its own. Timelines have
+//! *diverged* if none descends from all the others. Only the user can choose among them.
+//!
+//! A restored cluster descends only from the state that it has loaded. It does not outrank a
+//! cluster that was seen alive afterwards. `ranking` compares all timelines with each other.
+
+mod ranking;
+
+use std::cmp::Reverse;
+
+use super::catalogue::BackupRecord;
+use crate::db::lineage::{Ancestor, Lineage, TermRange};
+use crate::raft::EntryId;
+
+pub(crate) use ranking::{idle_restores, newest, top_ranked};
+
+/// A takeover replaces a cluster however long that stays alive.
+const FOR_EVER: u64 = i64::MAX.unsigned_abs();
+
+/// Identifies the data of a state.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DataVersion {
+    /// Empty for a file that says nothing of itself.
+    pub(crate) cluster: String,
+    /// The last entry that changed the data.
+    pub(crate) changed: EntryId,
+    pub(crate) lineage: Lineage,
+}
+
+/// A state that a target holds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct StoredState {
+    /// The number of its target.
+    pub(crate) target: usize,
+    pub(crate) data_version: DataVersion,
+    /// Its `sequence` is 0 unless a catalogue lists it.
+    pub(crate) backup: BackupRecord,
+    /// It is the end of the timeline that `backup` names.
+    pub(crate) is_log: bool,
+    /// A list names it, but the target does not show its file.
+    pub(crate) is_missing: bool,
+    /// A restore has tried it in vain.
+    pub(crate) has_failed: bool,
+    /// The last files of its log cannot be read, so it may have later changes than `position`.
+    pub(crate) may_be_later: bool,
+}
+
+/// States of one cluster, the newest first.
+#[derive(Clone, Debug)]
+pub(crate) struct TimelineStates<'s>(pub(crate) Vec<&'s StoredState>);
+
+/// Orders the states of a timeline, the oldest first. The first field that differs decides.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct StateOrder {
+    last_change: EntryId,
+    last_entry: u64,
+    /// Of equal states, that at the first target is tried first.
+    target: Reverse<usize>,
+    sequence: u64,
+}
+
+impl DataVersion {
+    /// Parses a tag, which is `CLUSTER-TERM-INDEX.SEED`.
+    pub(crate) fn of(tag: &str, lineage: &Lineage) -> Option<Self> {
+        let mut parts = tag.rsplitn(3, '-');
+        let index = parts.next()?.split('.').next()?.parse().ok()?;
+        let changed = EntryId { term: parts.next()?.parse().ok()?, index };
+        Some(Self::at(parts.next()?, changed, lineage))
+    }
+
+    pub(crate) fn at(cluster: &str, changed: EntryId, lineage: &Lineage) -> Self {
+        Self { cluster: cluster.to_owned(), changed, lineage: lineage.clone().up_to(changed) }
+    }
+
+    /// The state of the same timeline after an entry, which need not have changed data.
+    pub(crate) fn back_to(&self, entry: u64) -> Self {
+        if entry >= self.changed.index {
+            return self.clone();
+        }
+        let term_range = self.lineage.term_ranges.iter().find(|term_range| term_range.last >= entry);
+        let term = term_range.map_or(self.changed.term, |term_range| term_range.term);
+        Self::at(&self.cluster, EntryId { term, index: entry }, &self.lineage)
+    }
+
+    fn term_range(&self) -> TermRange {
+        let unnamed = TermRange { term: self.changed.term, id: 0, last: self.changed.index };
+        self.lineage.term_ranges.last().copied().unwrap_or(unnamed)
+    }
+
+    /// Its own term ranges, the newest first.
+    fn term_ranges(&self) -> impl Iterator<Item = TermRange> {
+        [self.term_range()].into_iter().chain(self.lineage.term_ranges.iter().rev().skip(1).copied())
+    }
+
+    /// Whether `old` is an earlier state of the same timeline, or has the same data. Without ids,
+    /// the entry numbers decide. `needs_index_check` says that other evidence speaks against them.
+    pub(crate) fn continues(&self, old: &Self, is_doubted: bool) -> bool {
+        self.cluster == old.cluster && self.includes(old.term_range(), is_doubted)
+    }
+
+    fn includes(&self, term_range: TermRange, is_doubted: bool) -> bool {
+        is_within(term_range, &self.term_ranges().collect::<Vec<_>>(), is_doubted)
+    }
+}
+
+/// Whether a database with the `known` term ranges has all changes of `own`.
+fn is_within(own: TermRange, known: &[TermRange], is_doubted: bool) -> bool {
+    if known.iter().all(|range| range.term > own.term) {
+        // The lineage does not go back that far, so only the entry numbers tell.
+        return !is_doubted && known.iter().any(|range| own.last <= range.last);
+    }
+    known.iter().filter(|range| range.has(&own)).any(|range| {
+        let have_ids = range.id != 0 && own.id != 0;
+        have_ids || range.last == own.last || !is_doubted
+    })
+}
+
+impl StoredState {
+    pub(crate) fn of(target: usize, backup: BackupRecord) -> Self {
+        let data_version = backup.data_version();
+        Self {
+            target,
+            data_version,
+            backup,
+            is_log: false,
+            is_missing: false,
+            has_failed: false,
+            may_be_later: false,
+        }
+    }
+
+    /// The timeline whose log it ends, or whose log continues it.
+    pub(crate) fn timeline(&self) -> Option<&str> {
+        let own = self.is_log.then_some(&self.backup.name);
+        own.or(self.backup.log.as_ref().map(|log| &log.timeline)).map(String::as_str)
+    }
+
+    /// What a database that is restored from it descends from. The last term range comes first.
+    pub(crate) fn ancestry(&self) -> Vec<Ancestor> {
+        let DataVersion { cluster, lineage, .. } = &self.data_version;
+        let mut term_ranges = Vec::new();
+        if !cluster.is_empty() {
+            term_ranges.extend(self.data_version.term_ranges());
+        }
+        let mut own =
+            term_ranges.into_iter().map(|term_range| Ancestor::TermRange(cluster.clone(), term_range));
+        let replaced = self.backup.replaces.iter().map(|it| Ancestor::File(it.clone(), i64::MAX));
+        // A lineage is cut at its end, and a takeover stands for more than an old term range does.
+        let first = own.next().into_iter().chain(replaced);
+        first.chain(own).chain(lineage.ancestors.iter().cloned()).collect()
+    }
+
+    fn order(&self) -> StateOrder {
+        StateOrder {
+            last_change: self.data_version.changed,
+            last_entry: self.backup.index,
+            target: Reverse(self.target),
+            sequence: self.backup.sequence,
+        }
+    }
+
+    /// A cluster that has never changed its data holds nothing.
+    fn has_data(&self) -> bool {
+        self.data_version.changed.index > 0
+    }
+
+    /// Compares by the clock, and within one millisecond by the catalogue.
+    fn is_taken_after(&self, other: &Self) -> bool {
+        if self.backup.taken_at == other.backup.taken_at {
+            return self.backup.sequence > other.backup.sequence;
+        }
+        self.backup.taken_at > other.backup.taken_at
+    }
+
+    /// The time of its last entry if that is known, or else when it was taken.
+    fn entry_time(&self) -> i64 {
+        match &self.backup.log {
+            Some(log) if log.start.standing.clock > 0 => log.start.standing.clock,
+            Some(_) | None => self.backup.taken_at,
+        }
+    }
+
+    /// A catalogue knows the order without a clock.
+    fn is_stored_after(&self, other: &Self) -> bool {
+        if self.target == other.target && self.backup.sequence > 0 && other.backup.sequence > 0 {
+            return self.backup.sequence > other.backup.sequence;
+        }
+        // A log has the times of its entries, and a backup is taken some time after its last one.
+        if self.is_log || other.is_log {
+            return self.entry_time() > other.entry_time();
+        }
+        self.backup.taken_at > other.backup.taken_at
+    }
+
+    fn continues(&self, old: &Self) -> bool {
+        let is_one_log = self.target == old.target
+            && self.timeline().is_some_and(|it| old.timeline() == Some(it));
+        let is_doubted = old.backup.is_left && !self.backup.is_left || old.is_stored_after(self);
+        self.data_version.continues(&old.data_version, is_doubted) || is_one_log
+    }
+
+    /// If a takeover or a restore has put it in the place of all that `old` holds, returns the time
+    /// up to which that took the signs of life of `old` into account.
+    fn succeeds_as_of(&self, old: &TimelineStates<'_>) -> Option<u64> {
+        let head = old.head();
+        let cluster = &head.data_version.cluster;
+        if self.backup.replaces.contains(cluster) {
+            return Some(FOR_EVER);
+        }
+        let (mut term_ranges, mut alive_at, mut loaded_at) = (Vec::new(), 0, None);
+        for ancestor in &self.data_version.lineage.ancestors {
+            match ancestor {
+                Ancestor::TermRange(name, term_range) if name == cluster => term_ranges.push(*term_range),
+                Ancestor::Alive(name, time) if name == cluster => alive_at = alive_at.max(*time),
+                Ancestor::File(name, time) if self.has_loaded_all(old, name, *time) => {
+                    loaded_at = loaded_at.max(Some(time.unsigned_abs()));
+                }
+                Ancestor::TermRange(..) | Ancestor::Alive(..) | Ancestor::File(..) => {}
+            }
+        }
+        let is_doubted = head.backup.is_left || head.is_stored_after(self);
+        if is_within(head.data_version.term_range(), &term_ranges, is_doubted) {
+            return loaded_at.max(Some(alive_at));
+        }
+        loaded_at
+    }
+
+    /// Whether the file that was loaded under this name at this time had all changes of `old`.
+    fn has_loaded_all(&self, old: &TimelineStates<'_>, name: &str, time: i64) -> bool {
+        let head = old.head();
+        if let Some(file) = old.file(name) {
+            return file.data_version.changed >= head.data_version.changed;
+        }
+        // Takeovers name only the cluster, and so does a client of release 0.4.0 for its backups.
+        name == head.data_version.cluster && name != self.data_version.cluster && head.backup.taken_at <= time
+    }
+}
+
+impl<'s> TimelineStates<'s> {
+    /// Groups states into timelines.
+    pub(crate) fn all(states: impl IntoIterator<Item = &'s StoredState>) -> Vec<Self> {
+        let mut states: Vec<&StoredState> = states.into_iter().collect();
+        crate::sorting::by_key(&mut states, |state| Reverse(state.order()));
+        let mut all: Vec<Self> = Vec::new();
+        for state in states {
+            match all.iter_mut().find(|timeline| timeline.leads_back_to(state)) {
+                Some(timeline) => timeline.0.push(state),
+                None => all.push(Self(vec![state])),
+            }
+        }
+        crate::sorting::by_key(&mut all, |timeline| Reverse(timeline.head().backup.taken_at));
+        all
+    }
+
+    /// A lineage is short, so the state that is closest to `old` knows best.
+    fn leads_back_to(&self, old: &StoredState) -> bool {
+        let is_later = |it: &&&StoredState| it.data_version.changed >= old.data_version.changed;
+        self.0.iter().rfind(is_later).is_some_and(|closest| closest.continues(old))
+    }
+
+    pub(crate) fn head(&self) -> &'s StoredState {
+        self.0[0]
+    }
+
+    pub(crate) fn backups(&self) -> impl DoubleEndedIterator<Item = &'s StoredState> {
+        self.0.iter().copied().filter(|state| !state.is_log)
+    }
+
+    /// The ends of its archives, the latest first.
+    pub(crate) fn logs(&self) -> impl Iterator<Item = &'s StoredState> {
+        self.0.iter().copied().filter(|state| state.is_log)
+    }
+
+    /// What the user gives to `--timeline`.
+    pub(crate) fn name(&self) -> String {
+        let log = self.logs().next().and_then(StoredState::timeline);
+        log.map_or_else(|| short_name(self.head()), str::to_owned)
+    }
+
+    /// The states of the timeline with this name, among them those that it shares with diverged
+    /// timelines.
+    pub(crate) fn named(name: &str, states: &'s [StoredState]) -> Option<Self> {
+        let all = Self::all(states);
+        let had_name = |it: &&StoredState| it.timeline() == Some(name) || short_name(it) == name;
+        let exact = all.iter().find(|timeline| timeline.name() == name);
+        let found = exact.or_else(|| all.iter().find(|timeline| timeline.0.iter().any(had_name)))?;
+        let own = states.iter().filter(|it| found.0.contains(it) || found.leads_back_to(it));
+        Self::all(own).into_iter().find(|timeline| timeline.head() == found.head())
+    }
+
+    /// Whether all that `old` holds is part of it, or was given up for it.
+    pub(crate) fn outranks(&self, old: &Self) -> bool {
+        let (head, own) = (old.head(), self.head());
+        if own.has_data() != head.has_data() {
+            return own.has_data();
+        }
+        // Without data or without a cluster's name there is no descent to go by.
+        if !own.has_data() || own.data_version.cluster.is_empty() || head.data_version.cluster.is_empty() {
+            return own.is_taken_after(head);
+        }
+        match self.succeeds_as_of(old) {
+            Some(time) => time >= old.alive_at(),
+            None => self.may_be_restored_from(old),
+        }
+    }
+
+    /// See [`StoredState::succeeds_as_of`].
+    fn succeeds_as_of(&self, old: &Self) -> Option<u64> {
+        self.0.iter().filter_map(|state| state.succeeds_as_of(old)).max()
+    }
+
+    /// Whether it was restored from all of `old`, which was seen alive afterwards.
+    pub(crate) fn is_outlived_by(&self, old: &Self) -> bool {
+        self.succeeds_as_of(old).is_some_and(|time| time < old.alive_at())
+    }
+
+    /// The last sign of life of its cluster, or 0. One from before its newest backup's data is left
+    /// out, because whoever has that data came later.
+    pub(crate) fn alive_at(&self) -> u64 {
+        let newest = self.backups().next().map(|backup| backup.data_version.changed);
+        let current = self.backups().filter(|backup| Some(backup.data_version.changed) == newest);
+        current.filter_map(|state| state.backup.alive_at).max().unwrap_or(0)
+    }
+
+    /// Its backup whose SHA-256 begins like this.
+    fn file(&self, sha256: &str) -> Option<&'s StoredState> {
+        self.backups().find(|state| state.backup.sha256.iter().any(|own| own.starts_with(sha256)))
+    }
+
+    /// Releases up to 0.3.0 did not record a restore. Their cluster counts as restored from an
+    /// earlier one, unless its oldest backup shows that it began without that data.
+    pub(crate) fn may_be_restored_from(&self, old: &Self) -> bool {
+        let Some(first) = self.backups().next_back() else { return false };
+        if self.0.iter().chain(&old.0).any(|state| state.data_version.lineage.is_kept_from_start) {
+            // A later release has begun one of them.
+            return false;
+        }
+        let (cluster, old_cluster) = (&first.data_version.cluster, &old.head().data_version.cluster);
+        if cluster == old_cluster || old_cluster.is_empty() {
+            return false;
+        }
+        let is_replaced = old.0.iter().any(|state| state.backup.replaces.contains(cluster));
+        if is_replaced || !first.is_stored_after(old.head()) {
+            return false;
+        }
+        let old_bytes = old.backups().next().map_or(0, |last| last.backup.bytes);
+        let is_much_smaller = first.backup.bytes > 0 && first.backup.bytes < old_bytes / 2;
+        first.backup.rows() != Some(0) && !is_much_smaller
+    }
+}
+
+fn short_name(state: &StoredState) -> String {
+    let TermRange { id, last, .. } = state.data_version.term_range();
+    format!("{}-{:06x}", state.data_version.cluster, if id == 0 { last } else { id.into() })
+}
+
+/// The sign of life that a running cluster must add to its newest backup, if a cluster that was
+/// restored from it would outrank it otherwise.
+pub(crate) fn next_alive_at(newest: &BackupRecord, others: &[BackupRecord], now: u64) -> Option<u64> {
+    let newest = StoredState::of(0, newest.clone());
+    let own = TimelineStates(vec![&newest]);
+    let foreign = others.iter().filter(|backup| backup.cluster() != newest.backup.cluster());
+    let known =
+        foreign.filter_map(|backup| StoredState::of(0, backup.clone()).succeeds_as_of(&own)).max()?;
+    if known < own.alive_at() || known >= FOR_EVER {
+        return None;
+    }
+    Some(now.max(known + 1))
+}
+
+#[cfg(test)]
+mod tests;

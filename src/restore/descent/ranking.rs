@@ -1,0 +1,128 @@
+//! Finds the newest of several timelines, or those that have diverged.
+//!
+//! An *idle restore* is a cluster that has loaded a state and written nothing, as in a drill. The
+//! timeline that it has loaded from is its *source*. An idle restore holds nothing that its source
+//! lacks, so it has not diverged from the source, nor from a timeline that outranks the source.
+
+use super::{TimelineStates, StoredState};
+use crate::db::lineage::Ancestor;
+
+struct TimelineRanking<'s> {
+    /// The one that was stored last comes first.
+    all: Vec<TimelineStates<'s>>,
+    /// `beats[new][old]` says that the timeline `new` ranks above `old`.
+    beats: Vec<Vec<bool>>,
+    /// The idle restores, each with its source.
+    idle: Vec<(usize, usize)>,
+}
+
+impl<'s> TimelineRanking<'s> {
+    fn of(states: impl IntoIterator<Item = &'s StoredState>) -> Self {
+        let all = TimelineStates::all(states);
+        let (mut beats, mut idle) = (Vec::new(), Vec::new());
+        for (number, new) in all.iter().enumerate() {
+            beats
+                .push(all.iter().map(|old| !std::ptr::eq(new, old) && new.outranks(old)).collect());
+            if let Some(source) = all.iter().position(|old| is_idle_restore(new, old)) {
+                idle.push((number, source));
+            }
+        }
+        let mut ranking = Self { all, beats, idle };
+        // The source of one idle restore may be another.
+        while ranking.lower_idle_restores() {}
+        ranking
+    }
+
+    /// Ranks idle restores below the timelines from which they only seem to have diverged. Returns
+    /// whether anything has changed.
+    fn lower_idle_restores(&mut self) -> bool {
+        let mut has_changed = false;
+        for &(idle, source) in self.idle.iter().rev() {
+            for other in 0..self.all.len() {
+                if other == idle || self.beats[idle][other] || self.beats[other][idle] {
+                    continue;
+                }
+                // Then `idle` is a cluster in use that is only read, and `other` is its drill.
+                let is_outlived = self.all[other].is_outlived_by(&self.all[idle]);
+                if other == source || (self.beats[other][source] && !is_outlived) {
+                    self.beats[other][idle] = true;
+                    has_changed = true;
+                }
+            }
+        }
+        has_changed
+    }
+
+    fn is_beaten(&self, old: usize) -> bool {
+        self.beats.iter().any(|new| new[old])
+    }
+
+    /// The timelines that none beats, and those that only beat each other in a circle.
+    fn best(&self) -> Vec<TimelineStates<'s>> {
+        let count = self.all.len();
+        let mut is_below = vec![false; count];
+        let mut open: Vec<usize> = (0..count).filter(|old| !self.is_beaten(*old)).collect();
+        while let Some(new) = open.pop() {
+            for old in (0..count).filter(|old| self.beats[new][*old]) {
+                if !std::mem::replace(&mut is_below[old], true) {
+                    open.push(old);
+                }
+            }
+        }
+        (0..count).filter(|it| !is_below[*it]).map(|it| self.all[it].clone()).collect()
+    }
+}
+
+/// Whether `new` has written nothing, and `source` can still give all that `new` has loaded.
+fn is_idle_restore(new: &TimelineStates<'_>, source: &TimelineStates<'_>) -> bool {
+    let head = &new.head().data_version;
+    let cluster = &source.head().data_version.cluster;
+    if *cluster == head.cluster || new.0.iter().any(|state| state.may_be_later) {
+        return false;
+    }
+    let mut lineages = new.0.iter().map(|state| &state.data_version.lineage);
+    let unwritten = lineages.find(|lineage| lineage.only_loaded == Some(head.changed.index));
+    let usable = source.0.iter().filter(|state| !state.is_missing && !state.has_failed);
+    let mut positions = usable.map(|state| &state.data_version);
+    match unwritten.and_then(|lineage| lineage.ancestors.first()) {
+        Some(Ancestor::TermRange(name, loaded)) => {
+            name == cluster && positions.any(|position| position.includes(*loaded, false))
+        }
+        Some(Ancestor::File(name, _)) => source
+            .file(name)
+            .is_some_and(|file| positions.any(|it| it.changed >= file.data_version.changed)),
+        Some(Ancestor::Alive(..)) | None => false,
+    }
+}
+
+/// The timelines that no other outranks, the one that was stored last first. If there are several,
+/// they have diverged.
+pub(crate) fn top_ranked(states: &[StoredState]) -> Vec<TimelineStates<'_>> {
+    let listed = TimelineRanking::of(states).best();
+    if listed.len() <= 1 {
+        return listed;
+    }
+    // Whoever removes the backups of a diverged timeline has chosen.
+    let present = TimelineRanking::of(states.iter().filter(|state| !state.is_missing)).best();
+    if present.is_empty() { listed } else { present }
+}
+
+/// The newest timeline, or `None` if there is no state. If timelines have diverged, they are the
+/// error, unless the caller `takes_any`.
+pub(crate) fn newest(
+    states: &[StoredState],
+    takes_any: bool,
+) -> Result<Option<TimelineStates<'_>>, Vec<TimelineStates<'_>>> {
+    let best = top_ranked(states);
+    if best.len() > 1 && !takes_any {
+        return Err(best);
+    }
+    Ok(best.into_iter().next())
+}
+
+/// The idle restores that another timeline ranks above.
+pub(crate) fn idle_restores(states: &[StoredState]) -> Vec<TimelineStates<'_>> {
+    let ranking = TimelineRanking::of(states);
+    let beaten = ranking.idle.iter().filter(|(idle, _)| ranking.is_beaten(*idle));
+    beaten.map(|(idle, _)| ranking.all[*idle].clone()).collect()
+}

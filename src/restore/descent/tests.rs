@@ -1,0 +1,133 @@
+//! Tests the order of states.
+
+use super::*;
+
+/// Makes states of one catalogue from their tags and lineages. Each is named by its number.
+fn stored(backups: &[(&str, &str)]) -> Vec<StoredState> {
+    let backup = |(sequence, (tag, lineage)): (u64, &(&str, &str))| BackupRecord {
+        name: sequence.to_string(),
+        sequence,
+        taken_at: sequence.cast_signed(),
+        tag: (*tag).to_owned(),
+        lineage: Lineage::parse(lineage),
+        sha256: Some(format!("f{sequence}")),
+        ..BackupRecord::default()
+    };
+    (1..).zip(backups).map(|it| StoredState::of(0, backup(it))).collect()
+}
+
+/// The newest state of each timeline that no other outranks.
+fn heads(states: &[StoredState]) -> String {
+    top_ranked(states).iter().map(|timeline| timeline.head().backup.name.as_str()).collect()
+}
+
+#[test]
+fn only_a_descendant_outranks() {
+    let old = ("a-3-30", "born,0:0:0,2:1:5,3:2:30");
+    for (new, expected, case) in [
+        (("a-4-35", "born,0:0:0,2:1:5,3:2:31,4:3:35"), "2", "it goes on"),
+        (("a-2-5", "born,0:0:0,2:1:5"), "1", "an image, unchanged"),
+        (("a-3-8", "born,0:0:0,2:1:5,3:9:8"), "21", "an image, changed"),
+        (("a-3-80", "born,0:0:0,2:1:5,3:9:80"), "21", "it has passed the numbers"),
+        (("a-4-80", "born,0:0:0,2:1:5,3:2:20,4:9:80"), "21", "an image of a running node"),
+        (("a-3-9", "born,0:0:0,2:1:5,3:9:9,a:3:2:30"), "2", "an image, restored"),
+        (("a-90-900", "born,90:9:900"), "2", "many restarts later"),
+        (("b-0-0", ""), "1", "an empty restart"),
+        (("b-2-4", "born,0:0:0,2:7:4"), "21", "it has created its tables"),
+        (("b-2-4", "born,0:0:0,2:7:4,a:3:2:30"), "2", "restored"),
+        (("b-2-4", "born,0:0:0,2:7:4,a:3:2:29"), "21", "restored, and the old one goes on"),
+        (("b-2-4", "born,0:0:0,2:7:4,f1:0"), "2", "its copy was loaded"),
+        (("b-2-4", "born,0:0:0,2:7:4,a:1"), "2", "a backup of the client was loaded"),
+        (("b-2-4", "born,0:0:0,2:7:4,a:0"), "21", "the same, and the old one goes on"),
+        (("b-2-4", "born,0:0:0,2:7:4,f7:9"), "21", "an unknown file was loaded"),
+    ] {
+        assert_eq!(heads(&stored(&[old, new])), expected, "{case}");
+    }
+}
+
+#[test]
+fn copies_of_older_releases_are_ordered_by_what_they_show() {
+    assert_eq!(heads(&stored(&[("a-2-5", ""), ("a-3-30", "")])), "2");
+    assert_eq!(heads(&stored(&[("a-3-30", ""), ("a-3-8", "")])), "21", "it was set back");
+    assert_eq!(heads(&stored(&[("a-3-30", ""), ("b-2-4", ""), ("a-3-40", "")])), "32", "both live");
+    let mut states = stored(&[("a-3-30", ""), ("b-2-4", "")]);
+    (states[0].backup.bytes, states[1].backup.bytes) = (90_000, 80_000);
+    assert_eq!(heads(&states), "2");
+    states[1].backup.bytes = 8_000;
+    assert_eq!(heads(&states), "21", "it lacks most of the data");
+    (states[1].backup.bytes, states[1].backup.is_verified) = (80_000, true);
+    assert_eq!(heads(&states), "21", "it has no rows");
+}
+
+#[test]
+fn a_takeover_outranks_even_the_later_copies_of_what_it_has_replaced() {
+    let tags = ["old-1-1", "mistake-2-2", "new-3-3", "mistake-2-4", "old-1-5"];
+    let mut states = stored(&tags.map(|tag| (tag, "born")));
+    for (at, replaces) in [(1, &["old"][..]), (2, &["old", "mistake"]), (3, &["old"])] {
+        states[at].backup.replaces = replaces.iter().map(ToString::to_string).collect();
+    }
+    states[4].target = 1;
+    assert_eq!(heads(&states), "3");
+    states.remove(2);
+    assert_eq!(heads(&states), "4");
+}
+
+#[test]
+fn a_rival_ends_with_its_files_and_a_name_gives_the_shared_states_too() {
+    let mut states =
+        stored(&[("a-2-5", "2:1:5"), ("a-3-30", "2:1:5,3:2:30"), ("a-3-8", "2:1:5,3:9:8")]);
+    for (name, expected) in [("a-000002", "21"), ("a-000009", "31")] {
+        let timeline = TimelineStates::named(name, &states).unwrap();
+        assert_eq!(timeline.backups().map(|it| it.backup.name.as_str()).collect::<String>(), expected);
+    }
+    assert!(TimelineStates::named("a-000007", &states).is_none());
+    states[1].is_missing = true;
+    assert_eq!(heads(&states), "3");
+}
+
+const PRODUCTION: (&str, &str) = ("a-3-30", "born,0:0:0,2:1:5,3:2:30");
+
+#[test]
+fn a_restore_that_wrote_nothing_is_no_rival() {
+    let behind = ("b-2-3", "born,loaded-3,0:0:0,2:7:3,a:3:2:20");
+    let level = ("b-2-3", "born,loaded-3,0:0:0,2:7:3,a:3:2:30");
+    for (others, expected, case) in [
+        (&[behind][..], "1", "production has later writes"),
+        (&[level], "2", "it may be the successor"),
+        (&[("b-2-4", behind.1)], "21", "it has written"),
+        (&[behind, ("c-2-3", "born,loaded-3,0:0:0,2:8:3,b:2:7:3")], "1", "a drill of a drill"),
+        (&[level, ("c-2-3", level.1)], "3", "two drills of one state"),
+        (&[("c-2-9", "born,0:0:0,2:8:9,a:3:2:30"), level], "2", "production has moved"),
+        (&[("b-2-3", "born,loaded-3,0:0:0,2:7:3,z:3:2:20")], "21", "its source is not here"),
+    ] {
+        assert_eq!(heads(&stored(&[&[PRODUCTION], others].concat())), expected, "{case}");
+    }
+    let mut states = stored(&[PRODUCTION, behind]);
+    states[1].may_be_later = true;
+    assert_eq!(heads(&states), "21", "its log cannot be read");
+}
+
+#[test]
+fn a_restored_cluster_does_not_outrank_one_that_was_seen_alive_afterwards() {
+    for (drill, expected) in [
+        (("b-2-4", "born,0:0:0,2:7:4,a:3:2:30"), "21"),
+        (("b-2-4", "born,0:0:0,2:7:4,a:3:2:30,alive-a:0:0:900"), "21"),
+        (("b-2-4", "born,0:0:0,2:7:4,f1:900"), "21"),
+        (("b-2-3", "born,loaded-3,0:0:0,2:7:3,a:3:2:30"), "1"),
+    ] {
+        let mut states = stored(&[PRODUCTION, drill]);
+        let sign = |states: &[StoredState]| {
+            // The clock of production is behind that of the drill.
+            next_alive_at(&states[0].backup, std::slice::from_ref(&states[1].backup), 5)
+        };
+        assert_eq!(heads(&states), "2", "{drill:?}");
+        states[0].backup.alive_at = sign(&states);
+        assert_eq!((heads(&states).as_str(), sign(&states)), (expected, None), "{drill:?}");
+    }
+}
+
+#[test]
+fn histories_that_outrank_each_other_stay_rivals_of_a_third() {
+    let circle = [("a-2-4", "born,2:1:4,b:2:2:4"), ("b-2-4", "born,2:2:4,a:2:1:4")];
+    assert_eq!(heads(&stored(&[circle[0], circle[1], ("c-2-4", "born,2:3:4")])), "321");
+}

@@ -1,0 +1,127 @@
+//! Decrypts and unpacks a stored backup into a file, and compares its checksum.
+
+use std::fs::File;
+use std::io::{self, Read, Write as _};
+use std::path::{Path, PathBuf};
+
+use super::store::ArchiveError;
+use crate::db::load::LoadError;
+use crate::db::upload::{Kind, Room, Upload};
+use crate::encrypt::{Identities, DecryptionError};
+use crate::places::Reader;
+use crate::places::throttle::Metered;
+use crate::stats::Stat;
+use crate::stop::Stop;
+use crate::storage::durable;
+use crate::streams;
+
+/// Bytes that stay free on the disk while the backup is staged.
+const FREE_BYTES_MIN: u64 = 32 << 20;
+
+const COPY_BYTES: usize = 256 << 10;
+
+/// Why a backup is not restored.
+#[derive(Debug, thiserror::Error)]
+#[error("{why}")]
+pub(crate) struct UnusableBackup {
+    pub(crate) why: String,
+    pub(crate) cause: UnusableCause,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum UnusableCause {
+    Reading,
+    Content,
+    /// The backup may be intact, but no identity opens it.
+    Key,
+    /// It is encrypted in a way that no key of ours can open.
+    Foreign,
+    Node,
+}
+
+impl UnusableBackup {
+    /// The error about the backup that messages call `name`.
+    pub(crate) fn at(self, name: &str) -> ArchiveError {
+        let text = format!("the copy {name}: {self}");
+        match self.cause {
+            UnusableCause::Reading => ArchiveError::Target(text),
+            UnusableCause::Content => ArchiveError::Damaged(text),
+            UnusableCause::Key => ArchiveError::Locked(text),
+            UnusableCause::Foreign => ArchiveError::Usage(text),
+            UnusableCause::Node => ArchiveError::Local(text),
+        }
+    }
+}
+
+/// Decrypts and unpacks a stored backup into `path`, and compares its SHA-256.
+pub(crate) fn download(
+    stream: Reader,
+    path: &Path,
+    sha256: Option<String>,
+    identities: &Identities,
+    stop: &Stop,
+) -> Result<u64, UnusableBackup> {
+    let mut counted = Metered::new(stream, None, stop.clone());
+    counted.counter = Some(Stat::DownloadBytes);
+    let unpacked = match identities.open(&mut counted) {
+        Ok(clear) => Ok(unpack(clear, path)?),
+        // A changed bit in the header looks like another key. The checksum tells them apart.
+        Err(why @ DecryptionError::WrongIdentity) if sha256.is_some() => Err(why),
+        Err(why) => return Err(why.into()),
+    };
+    let found = counted.drain().map_err(LoadError::from)?;
+    if let Some(sha256) = sha256.filter(|sha256| *sha256 != found) {
+        let why = format!(
+            "it has changed since it was stored: its SHA-256 is {found}, and {sha256} in the catalogue"
+        );
+        return Err(UnusableBackup { why, cause: UnusableCause::Content });
+    }
+    Ok(unpacked?)
+}
+
+fn unpack(packed: impl Read, path: &Path) -> Result<u64, UnusableBackup> {
+    let own = |why: String| UnusableBackup { why, cause: UnusableCause::Node };
+    let failed = |error: io::Error| own(durable::at(path, &error).to_string());
+    let folder = path.parent().map(PathBuf::from).unwrap_or_default();
+    let reserve = crate::os::margin(&folder, FREE_BYTES_MIN);
+    let mut upload = Upload::new(packed, Room { folder, reserve })?;
+    if upload.kind() != Kind::Database {
+        let why = "it is no SQLite database".to_owned();
+        return Err(UnusableBackup { why, cause: UnusableCause::Content });
+    }
+    let mut file = File::create(path).map_err(failed)?;
+    let mut buffer = vec![0; COPY_BYTES];
+    let mut bytes = 0;
+    while let count @ 1.. = streams::read(&mut upload, &mut buffer).map_err(LoadError::from)? {
+        file.write_all(&buffer[..count]).map_err(failed)?;
+        bytes += count as u64;
+    }
+    durable::sync_open(&file, path).map_err(|error| own(error.to_string()))?;
+    Ok(bytes)
+}
+
+impl From<DecryptionError> for UnusableBackup {
+    fn from(error: DecryptionError) -> Self {
+        let cause = match error {
+            DecryptionError::Unreadable(_) => UnusableCause::Reading,
+            DecryptionError::Damaged => UnusableCause::Content,
+            DecryptionError::NoIdentity | DecryptionError::WrongIdentity => UnusableCause::Key,
+            DecryptionError::Foreign => UnusableCause::Foreign,
+        };
+        Self { why: format!("it {error}"), cause }
+    }
+}
+
+impl From<LoadError> for UnusableBackup {
+    fn from(error: LoadError) -> Self {
+        let cause = match error {
+            LoadError::Read(error) if DecryptionError::is_damage(&error) => {
+                return DecryptionError::Damaged.into();
+            }
+            LoadError::Read(_) => UnusableCause::Reading,
+            LoadError::NoSpace { .. } => UnusableCause::Node,
+            _ => UnusableCause::Content,
+        };
+        Self { why: error.to_string(), cause }
+    }
+}

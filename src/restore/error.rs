@@ -1,0 +1,72 @@
+//! Why a stored state cannot be chosen or fetched.
+
+use std::io;
+
+use super::catalogue::CatalogueError;
+use super::download::{UnusableCause, UnusableBackup};
+use super::store::ArchiveError;
+use crate::encrypt::KeyError;
+use crate::places::PlaceError;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FetchError {
+    /// Only the user can choose among the timelines that this text lists.
+    #[error("{0}")]
+    Diverged(String),
+    #[error("no history with a copy has the name {0}")]
+    NoTimeline(String),
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    #[error(transparent)]
+    Backend(#[from] PlaceError),
+    #[error(
+        "{place}: the catalogue of the copies is not understood ({why}), so it is not known which \
+         is the newest: name one in sub, as TIME_{name} or {name}"
+    )]
+    Catalogue { place: String, why: CatalogueError, name: String },
+    #[error(
+        "there is no copy at {0}. If it is a disk, mount it. If the catalogue is lost, name a \
+         copy in sub, or ask for the latest state of an archive"
+    )]
+    NoBackup(String),
+    #[error(
+        "fetch prints nothing for {0}. If there is an archive, add \"at\": \"latest\" to the \
+         file. For a copy with a timestamp, give its whole name as \"name\" in sub"
+    )]
+    NothingFetched(String),
+    #[error("the copy at {place}: {unusable}")]
+    Unusable { place: String, unusable: UnusableBackup },
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    /// The local folder is locked, full or broken.
+    #[error(transparent)]
+    Local(#[from] io::Error),
+}
+
+impl FetchError {
+    /// Whether a key or a choice is lacking. The backups may well be intact then.
+    pub(crate) fn needs_user(&self) -> bool {
+        match self {
+            Self::Unusable { unusable, .. } => matches!(unusable.cause, UnusableCause::Key | UnusableCause::Foreign),
+            Self::Key(_) | Self::Diverged(_) | Self::NoTimeline(_) => true,
+            Self::Archive(error) => error.is_locked(),
+            _ => false,
+        }
+    }
+}
+
+impl From<FetchError> for ArchiveError {
+    fn from(error: FetchError) -> Self {
+        let text = error.to_string();
+        match error {
+            FetchError::Archive(error) => error,
+            FetchError::Unusable { place, unusable } => unusable.at(&place),
+            FetchError::Diverged(_) | FetchError::NoTimeline(_) | FetchError::Key(_) => {
+                Self::Usage(text)
+            }
+            FetchError::Backend(_) => Self::Target(text),
+            FetchError::Local(_) => Self::Local(text),
+            _ => Self::Damaged(text),
+        }
+    }
+}

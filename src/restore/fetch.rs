@@ -1,0 +1,264 @@
+//! Downloads, decompresses and checks the newest intact backup of some targets.
+
+use std::path::Path;
+
+use super::download::{UnusableCause, UnusableBackup, download};
+use super::error::FetchError;
+use super::location::TargetLocation;
+use super::ancestry;
+use super::descent::{TimelineStates, StoredState};
+use super::listing::BackupListing;
+use super::store::ArchiveError;
+use super::contents::{TargetContents, TimelineOptions};
+use crate::db::lineage::Lineage;
+use crate::db::load;
+use crate::places::{PlaceKind, Reader};
+use crate::stop::Stop;
+use crate::storage::durable;
+
+/// The backups that are left to try.
+pub(crate) struct BackupCandidates {
+    listings: Vec<BackupListing>,
+    options: TimelineOptions,
+    stop: Stop,
+    /// `None` until the targets are read.
+    contents: Option<TargetContents>,
+    /// The backup that was chosen last.
+    chosen: Option<StoredState>,
+    /// What the chosen backup descends from.
+    ancestry: Lineage,
+}
+
+/// A backup that has passed its checks.
+pub(crate) struct FetchedBackup {
+    pub(crate) bytes: u64,
+    pub(crate) place: String,
+    pub(crate) ancestry: Lineage,
+}
+
+impl BackupCandidates {
+    pub(crate) fn new(listings: Vec<BackupListing>, options: TimelineOptions, stop: &Stop) -> Self {
+        let (stop, ancestry) = (stop.clone(), Lineage::default());
+        Self { listings, options, stop, contents: None, chosen: None, ancestry }
+    }
+
+    /// The backups at the targets of a file of `-auto-backup`.
+    pub(crate) fn of(
+        locations: &[TargetLocation],
+        options: TimelineOptions,
+        stop: &Stop,
+    ) -> Result<Self, ArchiveError> {
+        let mut listings = Vec::new();
+        for (place, location) in (1..).zip(locations) {
+            match BackupListing::of(location, stop) {
+                Ok(listing) => listings.push(listing),
+                Err(why) if listings.is_empty() && place == locations.len() => return Err(why),
+                Err(why) => log::warn!(
+                    "target {} is left out, and may have a newer copy: {why}",
+                    location.label
+                ),
+            }
+        }
+        Ok(Self::new(listings, options, stop))
+    }
+
+    /// How messages name the chosen backup, or else the targets.
+    pub(crate) fn describe(&self) -> String {
+        let plain = self.listings.iter().map(|listing| listing.backend.locate(listing.backend.name()));
+        let chosen =
+            self.chosen.as_ref().map(|it| self.listings[it.target].backend.locate(&it.backup.name));
+        chosen.unwrap_or_else(|| plain.collect::<Vec<_>>().join(" or "))
+    }
+
+    fn contents(&mut self) -> &mut TargetContents {
+        self.contents.get_or_insert_with(|| TargetContents::read(&mut self.listings, Vec::new(), &self.stop))
+    }
+
+    /// Chooses the best backup that is left. It may turn out to be missing. A target that cannot be
+    /// read gives its error once.
+    fn choose(&mut self) -> Result<Option<StoredState>, FetchError> {
+        self.chosen = None;
+        if !self.contents().failures.is_empty() {
+            return Err(self.contents().failures.remove(0).1);
+        }
+        let contents = self.contents.as_mut().expect("it was just read");
+        while let Some(timeline) = contents.choose(&self.options)? {
+            if let Some(best) = timeline.backups().find(|backup| !backup.has_failed) {
+                let is_named = self.options.timeline.is_some();
+                self.ancestry = ancestry::of_state(&contents.states, &timeline.name(), best, is_named);
+                self.chosen = Some(best.clone());
+                break;
+            }
+            let used: Vec<StoredState> = timeline.0.into_iter().cloned().collect();
+            contents.states.retain(|state| !used.contains(state));
+        }
+        Ok(self.chosen.clone())
+    }
+
+    /// Opens the best backup that exists, as it is stored.
+    pub(crate) fn open(&mut self) -> Result<Option<Reader>, FetchError> {
+        while let Some(best) = self.choose()? {
+            let listing = &self.listings[best.target];
+            if let Some(opened) = listing.open(&best.backup.name)? {
+                return Ok(Some(opened));
+            }
+            if best.backup.name != listing.backend.name() {
+                log::warn!("{} is listed in the catalogue but missing", best.backup.name);
+            }
+            self.give_up(false);
+        }
+        Ok(None)
+    }
+
+    /// The expected SHA-256 of the stream that was opened last, if known.
+    pub(crate) fn sha256(&self) -> Option<String> {
+        self.chosen.as_ref()?.backup.stored_sha256.clone()
+    }
+
+    /// Rejects the chosen backup, and returns whether another is left. After a read error
+    /// (`is_unreadable`) a bucket gives no other, because the newest backup may well be intact.
+    pub(crate) fn reject(&mut self, is_unreadable: bool) -> bool {
+        let listing = self.chosen.as_ref().map(|chosen| &self.listings[chosen.target]);
+        self.give_up(is_unreadable && listing.is_some_and(|it| it.backend.kind() == PlaceKind::Bucket))
+    }
+
+    /// Forgets the chosen backup, or its whole target. Returns whether a backup is left.
+    fn give_up(&mut self, is_target: bool) -> bool {
+        let Some(contents) = &mut self.contents else { return false };
+        if let Some(chosen) = &self.chosen {
+            for state in contents.states.iter_mut().filter(|it| it.target == chosen.target) {
+                state.has_failed |= is_target || state.backup == chosen.backup;
+            }
+        }
+        !contents.failures.is_empty() || contents.states.iter().any(|it| !it.is_log && !it.has_failed)
+    }
+
+    /// Fetches the newest intact backup into `path`, in bounded memory. On failure `path` is not
+    /// created.
+    pub(crate) fn fetch(mut self, path: &Path) -> Result<FetchedBackup, FetchError> {
+        let (places, staged, mut first) = (self.describe(), durable::temporary_path(path), None);
+        self.warn_of_empty_targets();
+        loop {
+            let why =
+                match self.open().and_then(|it| it.map(|it| self.check(it, &staged)).transpose()) {
+                    Ok(None) => break,
+                    Ok(Some(bytes)) => {
+                        let place = self.describe();
+                        log::info!("the copy at {place} passed its checks");
+                        self.warn_of_rest();
+                        durable::rename(&staged, path)?;
+                        return Ok(FetchedBackup { bytes, place, ancestry: self.ancestry });
+                    }
+                    Err(why) => why,
+                };
+            // An older backup must not hide that the newest one only lacks its key.
+            if why.needs_user() {
+                return Err(why);
+            }
+            let fault =
+                if let FetchError::Unusable { unusable, .. } = &why { Some(unusable.cause) } else { None };
+            let has_more = match fault {
+                Some(fault) => self.reject(fault == UnusableCause::Reading),
+                None => self.give_up(true),
+            };
+            if fault == Some(UnusableCause::Node) || self.stop.is_set() || !has_more {
+                return Err(first.unwrap_or(why));
+            }
+            match fault {
+                Some(_) => log::error!("{why}; an older one is tried"),
+                None => log::error!("{why}; that target is left out, and may have a newer copy"),
+            }
+            first.get_or_insert(why);
+        }
+        Err(first.unwrap_or(match self.options.timeline {
+            Some(name) => FetchError::NoTimeline(name),
+            None => FetchError::NoBackup(places),
+        }))
+    }
+
+    /// Fetches the best backup into `path`, and no other.
+    pub(super) fn newest(&mut self, path: &Path) -> Result<StoredState, FetchError> {
+        let best = self.choose()?.ok_or_else(|| FetchError::NoBackup(self.describe()))?;
+        let opened = self.listings[best.target].open(&best.backup.name)?;
+        self.check(opened.ok_or_else(|| FetchError::NoBackup(self.describe()))?, path)?;
+        Ok(best)
+    }
+
+    /// Unpacks the chosen backup into `path` and checks it. Returns the bytes of the database.
+    fn check(&self, stream: Reader, path: &Path) -> Result<u64, FetchError> {
+        let target = self.chosen.as_ref().map_or(0, |chosen| chosen.target);
+        let identities = self.listings[target].location.identities()?;
+        let check = || -> Result<u64, UnusableBackup> {
+            let bytes = download(stream, path, self.sha256(), &identities, &self.stop)?;
+            for warning in load::check(path, self.stop.goes_on())? {
+                log::warn!("the database to restore is intact, but: {warning}");
+            }
+            Ok(bytes)
+        };
+        check().map_err(|unusable| FetchError::Unusable { place: self.describe(), unusable })
+    }
+
+    /// A disk that is not mounted looks empty.
+    fn warn_of_empty_targets(&mut self) {
+        self.contents();
+        if self.listings.len() <= 1 {
+            return;
+        }
+        let Some(contents) = &self.contents else { return };
+        for (target, BackupListing { backend, .. }) in self.listings.iter().enumerate() {
+            let mut own = contents.states.iter().filter(|state| state.target == target).peekable();
+            let is_missing = || backend.stat(backend.name()).is_err();
+            if own.peek().is_some() && own.all(|state| state.backup.taken_at == 0) && is_missing() {
+                let backend = backend.locate(backend.name());
+                log::warn!(
+                    "there is no copy at {backend}; if that target is away, it may have a newer one"
+                );
+            }
+        }
+    }
+
+    /// Says what the restored backup leaves out, and what is not known of it.
+    fn warn_of_rest(&self) {
+        let Some((contents, StoredState { backup, .. })) = self.contents.as_ref().zip(self.chosen.as_ref())
+        else {
+            return;
+        };
+        if self.options.takes_any {
+            return;
+        }
+        if backup.tag.is_empty() && backup.sequence == 0 && backup.index != u64::MAX && backup.taken_at > 0
+        {
+            log::warn!(
+                "no catalogue lists {}, so it counts as the newest copy by its name",
+                backup.name
+            );
+        }
+        let all = TimelineStates::all(&contents.states);
+        let own = all.iter().find(|history| history.0.iter().any(|it| it.backup == *backup));
+        if own.is_some_and(|own| all.iter().any(|old| own.may_be_restored_from(old))) {
+            log::warn!(
+                "the copies are of several clusters, and an older release has not recorded whether \
+                 the last one was restored. quorlite backups lists the others"
+            );
+        }
+        let is_unknown = |it: &StoredState| it.data_version.cluster.is_empty() && it.backup.taken_at > 0;
+        if backup.lineage.is_kept_from_start
+            && backup.lineage.ancestors.is_empty()
+            && contents.states.iter().any(is_unknown)
+        {
+            log::warn!(
+                "this cluster began empty, and older files at the target do not say whose copies \
+                 they are. quorlite backups lists them"
+            );
+        }
+        if let Some(timeline) = backup.log.as_ref().map(|log| &log.timeline) {
+            // A cluster with data takes the state of another only by its name.
+            log::warn!(
+                "the archive may have later writes than the copy that is restored. To get them, \
+                 give the client --at latest --timeline={timeline} before anything is written. \
+                 For -auto-restore, add \"at\": \"latest\", \"timeline\": \"{timeline}\" to the \
+                 file and begin with a new data directory"
+            );
+        }
+    }
+}

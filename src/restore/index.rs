@@ -1,0 +1,374 @@
+//! The index of a timeline: its backups, its runs of log files, and its breaks.
+//!
+//! The index does not list each file, so it stays small and is rarely written. The last run may
+//! have more files than the index says.
+//!
+//! A leader has two runs. Its last one has the newest entries in *pieces*. The run before it has
+//! the pieces that were merged: its file N holds those from `N * PIECES_MAX` on.
+
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::db::lineage::Lineage;
+use crate::db::start::Start;
+use crate::fields::lenient;
+
+/// Pieces are merged once there are this many. A reader of the newest state fetches each of them.
+pub(crate) const PIECES_MAX: u32 = 64;
+
+/// Appended to the name of a run of pieces to form that of its merged files.
+pub(super) const MERGED: &str = "-m";
+
+/// The file is written with its keys sorted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct ArchiveIndex {
+    #[serde(skip)]
+    pub(crate) timeline: String,
+    /// Sorted by entry.
+    #[serde(rename = "copies")]
+    pub(crate) bases: Vec<BaseBackup>,
+    pub(crate) runs: Vec<LogRun>,
+    pub(crate) breaks: Vec<LogBreak>,
+    /// Sorted by entry.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) setbacks: Vec<ClockSetback>,
+    /// Retention has given up the entries up to this one.
+    pub(crate) expired: u64,
+    /// Whether the last leader encrypted the log.
+    #[serde(rename = "encrypted", default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_encrypted: bool,
+    #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
+    pub(crate) takeover: Option<TakeoverRecord>,
+    /// The lineage of a state which the log has reached. It is renewed for each term range and each
+    /// load.
+    #[serde(default, skip_serializing_if = "Lineage::is_empty")]
+    pub(crate) lineage: Lineage,
+}
+
+/// The takeover with which a timeline began.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct TakeoverRecord {
+    /// In milliseconds since 1970.
+    pub(crate) unix_ms: i64,
+    /// The clusters whose timelines end with it, whatever they have written since.
+    pub(crate) replaces: Vec<String>,
+    /// The timeline that the node had before, if it is at this target.
+    pub(crate) parent: Option<String>,
+    /// The term and index of the last entry that the node had of that timeline.
+    pub(crate) last: (u64, u64),
+}
+
+/// A backup that entries can be applied to.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct BaseBackup {
+    pub(crate) name: String,
+    /// When the database reached this state, in milliseconds since 1970.
+    #[serde(rename = "unix_ms")]
+    pub(crate) time: i64,
+    /// SHA-256 of the stored file.
+    #[serde(default, deserialize_with = "lenient")]
+    pub(crate) sha256: Option<String>,
+    #[serde(with = "stored_start")]
+    pub(crate) start: Start,
+    #[serde(flatten)]
+    pub(crate) proof: Proof,
+}
+
+/// Whether the backup before this one and the log gave the same pages.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(from = "StoredProof", into = "StoredProof")]
+pub(crate) enum Proof {
+    Untried,
+    Passed,
+    Failed(String),
+}
+
+#[derive(Deserialize, Serialize)]
+struct StoredProof {
+    #[serde(default, deserialize_with = "lenient")]
+    proven: Option<bool>,
+    #[serde(default, deserialize_with = "lenient")]
+    error: Option<String>,
+}
+
+/// The log files of one leader.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct LogRun {
+    pub(crate) name: String,
+    #[serde(with = "pair")]
+    pub(crate) files: Range<u32>,
+}
+
+/// Entries that cannot be replayed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct LogBreak {
+    pub(crate) first: u64,
+    pub(crate) last: u64,
+    /// Whether it is a load. Otherwise the node dropped the entries before they were archived.
+    #[serde(rename = "load")]
+    pub(crate) is_load: bool,
+}
+
+/// A step back of the leader's clock. The times in between occur twice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+pub(crate) struct ClockSetback {
+    /// The first entry after the step.
+    pub(crate) entry: u64,
+    /// The time before that entry, in milliseconds since 1970.
+    pub(crate) from: i64,
+    /// The time of that entry.
+    pub(crate) to: i64,
+}
+
+impl BaseBackup {
+    pub(crate) fn new(name: String, taken_at: i64, sha256: Option<String>, start: Start) -> Self {
+        // A database that no request has reached has no time of its own.
+        let time = if start.standing.clock == 0 { taken_at } else { start.standing.clock };
+        Self { name, time, sha256, start, proof: Proof::Untried }
+    }
+
+    pub(crate) fn entry(&self) -> u64 {
+        self.start.standing.applied.index
+    }
+}
+
+impl From<StoredProof> for Proof {
+    fn from(stored: StoredProof) -> Self {
+        stored.proven.map_or(Self::Untried, |_| stored.error.map_or(Self::Passed, Self::Failed))
+    }
+}
+
+impl From<Proof> for StoredProof {
+    fn from(proof: Proof) -> Self {
+        match proof {
+            Proof::Untried => Self { proven: None, error: None },
+            Proof::Passed => Self { proven: Some(true), error: None },
+            Proof::Failed(why) => Self { proven: Some(false), error: Some(why) },
+        }
+    }
+}
+
+impl LogRun {
+    pub(crate) fn file(&self, number: u32) -> String {
+        format!("{}-{number:08}", self.name)
+    }
+
+    /// The file into which this piece is merged.
+    pub(crate) fn merged_file(&self, piece: u32) -> String {
+        format!("{}{MERGED}-{:08}", self.name, piece / PIECES_MAX)
+    }
+
+    /// The pieces that this file may have been merged from; `None` unless it is a merged one.
+    pub(crate) fn pieces_of(&self, number: u32) -> Option<Self> {
+        let first = number.checked_mul(PIECES_MAX)?;
+        let name = self.name.strip_suffix(MERGED)?.to_owned();
+        Some(Self { name, files: first..first.saturating_add(PIECES_MAX) })
+    }
+}
+
+impl ArchiveIndex {
+    /// The cluster that writes the timeline.
+    pub(super) fn cluster(&self) -> Option<&str> {
+        Some(self.timeline.rsplit_once('-')?.0)
+    }
+
+    /// Whether the timeline began with a takeover that replaced the cluster of `other`.
+    pub(super) fn replaces(&self, other: &Self) -> bool {
+        let mut replaced = self.takeover.iter().flat_map(|takeover| &takeover.replaces);
+        replaced.any(|cluster| other.cluster() == Some(cluster))
+    }
+
+    /// Begins a run at this entry. Its name has the last part of the timeline's, so that it is
+    /// found again if the index is lost.
+    pub(crate) fn begin_run(&mut self, first: u64, random: u64) {
+        let name = format!("{first:020}-{}{:08x}", self.suffix(), random >> 32);
+        self.runs.retain(|run| !run.files.is_empty());
+        self.runs.push(LogRun { name, files: 0..0 });
+    }
+
+    /// Whether [`Self::begin_run`] has made this name.
+    pub(super) fn has_named(&self, run: &str) -> bool {
+        run.split_once('-').is_some_and(|(_, id)| id.starts_with(self.suffix()))
+    }
+
+    fn suffix(&self) -> &str {
+        self.timeline.rsplit('-').next().unwrap_or_default()
+    }
+
+    /// The number of log files in all runs.
+    pub(crate) fn file_count(&self) -> usize {
+        self.runs.iter().map(|run| run.files.len()).sum()
+    }
+
+    /// The name of a log file, by its position among all of them.
+    pub(crate) fn file(&self, position: usize) -> Option<String> {
+        self.find(position).map(|(run, number)| run.file(number))
+    }
+
+    /// The run and the number of a log file.
+    pub(crate) fn find(&self, mut position: usize) -> Option<(&LogRun, u32)> {
+        for run in &self.runs {
+            match run.files.clone().nth(position) {
+                Some(number) => return Some((run, number)),
+                None => position -= run.files.len(),
+            }
+        }
+        None
+    }
+
+    /// Replaces the pieces of the last run by their merged file.
+    pub(crate) fn merge_pieces(&mut self) {
+        let Some(LogRun { name, files }) = self.runs.pop() else { return };
+        let (merged, number) = (format!("{name}{MERGED}"), files.start / PIECES_MAX);
+        match self.runs.last_mut().filter(|run| run.name == merged) {
+            Some(run) => run.files.end = number + 1,
+            None => self.runs.push(LogRun { name: merged, files: number..number + 1 }),
+        }
+        let next = (number + 1) * PIECES_MAX;
+        self.runs.push(LogRun { name, files: next..next });
+    }
+
+    /// Forgets the oldest log file. The last run stays, because its leader may still write.
+    pub(crate) fn forget_first_file(&mut self) {
+        self.runs.iter_mut().find_map(|run| run.files.next());
+        while self.runs.len() > 1 && self.runs[0].files.is_empty() {
+            self.runs.remove(0);
+        }
+    }
+
+    /// Forgets a removed backup. If retention has `retired` it, the log before the next backup
+    /// expires too. If it was lost, that log must stand in for it.
+    pub(crate) fn forget_base(&mut self, name: &str, retired: u64) {
+        let Some(position) = self.bases.iter().position(|base| base.name == name) else { return };
+        if self.bases.remove(position).entry() > retired {
+            return;
+        }
+        self.expired = self.expired.max(self.bases.get(position).map_or(0, BaseBackup::entry));
+        self.breaks.retain(|found| found.last > self.expired);
+        let oldest = self.bases.first().map_or(0, BaseBackup::entry);
+        self.setbacks.retain(|setback| setback.entry > oldest);
+    }
+
+    /// The first break behind entry `from`, up to entry `to`.
+    pub(crate) fn break_between(&self, from: u64, to: u64) -> Option<&LogBreak> {
+        self.breaks.iter().find(|found| from < to && found.last > from && found.first <= to)
+    }
+
+    /// The backups to which the log leads from the backup before, each with that one. Newest first.
+    pub(crate) fn provable(&self, archived: u64) -> impl Iterator<Item = &[BaseBackup; 2]> {
+        self.bases.array_windows().rev().filter(move |[old, new]| {
+            old.entry() >= self.expired
+                && new.entry() <= archived
+                && self.break_between(old.entry(), new.entry()).is_none()
+        })
+    }
+
+    /// Whether the log leads to this backup from the one before, so that no moment needs it. The
+    /// newest backup is never redundant.
+    pub(crate) fn is_redundant(&self, name: &str, archived: u64) -> bool {
+        self.bases.last().is_some_and(|newest| newest.name != name)
+            && self
+                .provable(archived)
+                .any(|[_, new]| new.name == name && !matches!(new.proof, Proof::Failed(_)))
+    }
+
+    /// The newest backup that waits for its proof, and the backup before it.
+    pub(crate) fn unproven(&self, archived: u64) -> Option<&[BaseBackup; 2]> {
+        self.provable(archived).find(|[_, new]| new.proof == Proof::Untried)
+    }
+
+    pub(crate) fn to_json(&self) -> Value {
+        json!(self)
+    }
+
+    pub(crate) fn parse(timeline: &str, bytes: &[u8]) -> Option<Self> {
+        // A `Value` allows a key twice, which a struct would refuse.
+        let value = serde_json::from_slice(bytes).ok()?;
+        let index = Self { timeline: timeline.to_owned(), ..serde_json::from_value(value).ok()? };
+        index.runs.iter().all(|run| is_name(&run.name)).then_some(index)
+    }
+}
+
+/// A range as `[start, end]`.
+mod pair {
+    use std::ops::Range;
+
+    use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
+
+    pub(crate) fn serialize<S: Serializer>(range: &Range<u32>, to: S) -> Result<S::Ok, S::Error> {
+        [range.start, range.end].serialize(to)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(field: D) -> Result<Range<u32>, D::Error> {
+        <[u32; 2]>::deserialize(field).map(|[start, end]| start..end)
+    }
+}
+
+/// A [`Start`] in the form that the database gives it.
+pub(crate) mod stored_start {
+    use serde::de::Error as _;
+    use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
+    use serde_json::Value;
+
+    use crate::db::start::Start;
+
+    pub(crate) fn serialize<S: Serializer>(start: &Start, to: S) -> Result<S::Ok, S::Error> {
+        start.to_json().serialize(to)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(field: D) -> Result<Start, D::Error> {
+        Start::from_json(&Value::deserialize(field)?).ok_or_else(|| D::Error::custom("no start"))
+    }
+}
+
+/// Whether text from the target may become part of a file name.
+pub(crate) fn is_name(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// In the format of the releases.
+    const GOLDEN: &str = include_str!("index.golden.json").trim_ascii_end();
+
+    fn rewritten(text: &str) -> Option<String> {
+        Some(ArchiveIndex::parse("t", text.as_bytes())?.to_json().to_string())
+    }
+
+    #[test]
+    fn the_format_stays_byte_for_byte() {
+        assert_eq!(rewritten(GOLDEN).unwrap(), GOLDEN);
+        let index = ArchiveIndex::parse("t", GOLDEN.as_bytes()).unwrap();
+        assert_eq!(
+            (index.timeline.as_str(), index.file(2).unwrap()),
+            ("t", "01-ab-00000004".into())
+        );
+    }
+
+    #[test]
+    fn only_checksums_and_proofs_may_be_absent_or_of_another_type() {
+        for (from, to, is_read) in [
+            (r#""sha256":null,"#, "", true),
+            (r#""sha256":null"#, r#""sha256":1,"new":1"#, true),
+            (r#""error":null,"#, "", true),
+            (r#""proven":null"#, r#""proven":"yes","error":"ignored""#, true),
+            (r#""proven":false"#, r#""proven":true"#, true),
+            (r#""expired":1,"#, "", false),
+            (r#","load":true"#, "", false),
+            ("01-ab", "../ab", false),
+            ("[2,5]", "[2]", false),
+            ("digest", "other", false),
+        ] {
+            assert!(GOLDEN.contains(from), "{from}");
+            assert_eq!(
+                rewritten(&GOLDEN.replace(from, to)).as_deref(),
+                is_read.then_some(GOLDEN),
+                "{to}"
+            );
+        }
+    }
+}

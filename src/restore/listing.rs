@@ -1,0 +1,338 @@
+//! Finds the backups at one target. The catalogue is a hint, and the files are the truth.
+//!
+//! The catalogue may be stale or lost, so a backup has a label that says what it is. It is the
+//! backup's record of the catalogue, in the extra field of the first gzip header (RFC 1952, section
+//! 2.3.1.1), followed by its CRC-32C. Programs that unpack the backup skip it. Other formats have
+//! no label.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Cursor, Read};
+use std::time::Duration;
+
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+
+use super::catalogue::{Catalogue, BackupRecord};
+use super::error::FetchError;
+use super::location::TargetLocation;
+use super::descent::{DataVersion, StoredState};
+use super::reader::Archive;
+use super::store::ArchiveError;
+use crate::fields::ConfigError;
+use crate::os;
+use crate::places::{
+    self, CATALOGUE, Listed, Place, PlaceError, PlaceKind, Purpose, Reader, SILENCE_MAX, versions,
+};
+use crate::stop::Stop;
+
+/// Digits of the time that begins the name of a timestamped backup: YYYYMMDDhhmmss.
+const TIME_DIGITS: usize = 14;
+
+/// The newest files that no list has are asked for their labels. Each costs a request.
+const LABELS_MAX: usize = 32;
+
+/// The length of a gzip header before its extra field, and the offset of its flags.
+const HEADER_BYTES: usize = 10;
+const FLAGS_AT: usize = 3;
+
+/// The flag for an extra field.
+const HAS_EXTRA: u8 = 4;
+
+/// The id of our part of the field.
+const ID: [u8; 2] = *b"QL";
+
+/// A file with the time and the number in its name.
+type DatedFile<'f> = ((i64, u32), &'f Listed);
+
+pub(crate) struct BackupListing {
+    pub(super) location: TargetLocation,
+    pub(super) backend: Box<dyn Place>,
+    /// A command whose catalogue was with the nodes, and that shows no backups with a timestamp.
+    pub(super) is_single: bool,
+    /// The catalogue, if the nodes keep it.
+    pub(super) known: Option<Catalogue>,
+}
+
+impl BackupListing {
+    pub(crate) fn new(
+        location: TargetLocation,
+        timeout: Duration,
+        stop: &Stop,
+    ) -> Result<Self, ConfigError> {
+        let backend = location.address.open(Purpose::Restore(timeout), stop)?;
+        Ok(Self { location, backend, is_single: false, known: None })
+    }
+
+    /// Opens a target whose `command`, if it has one, stores files and must not be run.
+    pub(crate) fn of(location: &TargetLocation, stop: &Stop) -> Result<Self, ArchiveError> {
+        let readable = location.address.open(Purpose::Archive, stop);
+        let listing = readable.and_then(|_| Self::new(location.clone(), SILENCE_MAX, stop));
+        listing.map_err(|why| ArchiveError::Usage(format!("cannot use the target: {why}")))
+    }
+
+    pub(super) fn open(&self, name: &str) -> Result<Option<Reader>, FetchError> {
+        match places::optional(self.backend.get(name))? {
+            None if self.is_single => Err(FetchError::NothingFetched(name.to_owned())),
+            opened => Ok(opened),
+        }
+    }
+
+    /// Reads the catalogue. The keys may allow reading only the backup.
+    pub(super) fn catalogue(&mut self) -> Result<Catalogue, FetchError> {
+        let is_command = self.backend.kind() == PlaceKind::Command;
+        self.is_single = is_command && !versions::has_versions(&*self.backend);
+        let name = self.backend.name().to_owned();
+        let file = format!("{name}{CATALOGUE}");
+        if self.is_single {
+            return Ok(self.known.clone().unwrap_or_default());
+        }
+        match self.backend.read(&file) {
+            Ok(bytes) => Catalogue::parse(&bytes).map_err(|why| FetchError::Catalogue {
+                place: self.backend.locate(&file),
+                why,
+                name,
+            }),
+            Err(PlaceError::Missing(_) | PlaceError::Denied(_)) => {
+                Ok(self.known.clone().unwrap_or_default())
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// The states of the backups: those of the lists, and those that only a listing shows. The file
+    /// of the configured name is always among them. `has_others` says that it is not the only one.
+    pub(super) fn backups(
+        &mut self,
+        target: usize,
+        (catalogue, archives): (&Catalogue, &[Archive]),
+        has_others: bool,
+    ) -> Vec<StoredState> {
+        let (plain, files) = (self.backend.name().to_owned(), self.list());
+        let names: BTreeSet<&str> = files.iter().map(|file| file.name.as_str()).collect();
+        let is_shown = |name: &str| names.is_empty() || names.contains(name);
+        let mut backups = catalogue.files();
+        backups.retain(|backup| backup.is_taken || is_shown(&backup.name));
+        let is_new = |backups: &[BackupRecord], name: &str| backups.iter().all(|backup| backup.name != name);
+        for backup in archives.iter().flat_map(Archive::backups) {
+            if is_new(&backups, &backup.name) {
+                backups.push(backup);
+            }
+        }
+        let known: BTreeSet<String> = backups.iter().map(|backup| backup.name.clone()).collect();
+        let unknown = files.iter().filter(|file| !known.contains(&file.name));
+        let mut unknown: Vec<_> = unknown
+            .filter_map(|file| Some((file.stored_at, time_of(&file.name, &plain)?, file)))
+            .collect();
+        crate::sorting::by_key(&mut unknown, |(stored_at, time, _)| (*stored_at, *time));
+        let mut unlabelled = Vec::new();
+        for (count, (_, time, file)) in unknown.into_iter().rev().enumerate() {
+            let label = if count < LABELS_MAX { self.label(&file.name) } else { None };
+            match label {
+                Some(backup) => backups.push(backup),
+                None => unlabelled.push((time, file)),
+            }
+        }
+        self.is_single &= backups.is_empty() && unlabelled.is_empty();
+        let may_exist = is_shown(&plain);
+        let is_compared = has_others || !backups.is_empty();
+        if may_exist
+            && is_compared
+            && let Some(found) = self.label(&plain)
+        {
+            relabel(&mut backups, found);
+        }
+        let has_plain = !is_new(&backups, &plain);
+        let mut all: Vec<StoredState> =
+            backups.into_iter().map(|backup| StoredState::of(target, backup)).collect();
+        let now = os::unix_milliseconds();
+        let guessed = by_name(target, &all, (&files, unlabelled), (&plain, now));
+        all.extend(guessed);
+        if !has_plain {
+            let mut last = StoredState::of(target, BackupRecord { name: plain.clone(), ..BackupRecord::default() });
+            // Without any list, the configured name counts as the newest.
+            let has_no_list = all.iter().all(|it| it.data_version.cluster.is_empty());
+            if has_no_list
+                && may_exist
+                && let Some(newest) = all.last()
+            {
+                (last.data_version, last.backup.taken_at) =
+                    (newest.data_version.clone(), newest.backup.taken_at);
+                last.backup.index = u64::MAX;
+            }
+            all.push(last);
+        }
+        for state in &mut all {
+            state.is_missing = !is_shown(&state.backup.name);
+        }
+        all
+    }
+
+    pub(super) fn shows(&self, name: &str) -> bool {
+        self.backend.stat(name).is_ok()
+    }
+
+    /// The bytes of a file, if the backend tells them without a download.
+    pub(super) fn size(&self, name: &str) -> Option<u64> {
+        if self.backend.kind() != PlaceKind::Folder {
+            return None;
+        }
+        self.backend.stat(name).ok()?.bytes
+    }
+
+    /// What a file says of itself.
+    fn label(&self, name: &str) -> Option<BackupRecord> {
+        let (keys, file) = (self.location.identities().ok()?, self.backend.get(name).ok()?);
+        let backup = read_label(keys.open(file).ok()?)?;
+        Some(BackupRecord { name: name.to_owned(), is_taken: true, ..backup })
+    }
+
+    /// The files beside the backups, as far as the backend tells.
+    fn list(&self) -> Vec<Listed> {
+        match self.backend.list("") {
+            Ok(files) => return files.unwrap_or_default(),
+            // The keys need not allow it.
+            Err(PlaceError::Denied(why)) => log::debug!("{why}"),
+            Err(why) => log::warn!("cannot look for copies that no catalogue lists: {why}"),
+        }
+        Vec::new()
+    }
+}
+
+/// Corrects the record of a name that backups take in turn, by the label that is `found` there.
+fn relabel(backups: &mut Vec<BackupRecord>, found: BackupRecord) {
+    let Some(listed) = backups.iter_mut().find(|backup| backup.name == found.name) else {
+        return backups.push(found);
+    };
+    let (new, old) = (found.data_version(), listed.data_version());
+    if new.continues(&old, false) {
+        if (found.index, found.taken_at) != (listed.index, listed.taken_at) {
+            *listed = found;
+        }
+    } else if listed.stored_sha256.is_none() || !old.continues(&new, false) {
+        // The listed backup may have been set aside, or be lost. An older file is damage.
+        backups.push(found);
+    }
+}
+
+/// Places the `unlabelled` files, which only their names describe, behind the last `known` backup.
+/// It takes those that are later than all of these. Those that are older than all are of no known
+/// cluster.
+fn by_name(
+    target: usize,
+    known: &[StoredState],
+    (files, mut unlabelled): (&[Listed], Vec<DatedFile<'_>>),
+    (plain, now): (&str, i64),
+) -> Vec<StoredState> {
+    let last = known.iter().max_by_key(|it| (it.backup.sequence, it.backup.taken_at));
+    let last_taken = known.iter().map(|it| it.backup.taken_at).max();
+    let names: BTreeSet<&String> = known.iter().map(|it| &it.backup.name).collect();
+    let stored = files.iter().filter(|file| names.contains(&file.name));
+    let last_stored = stored.filter_map(|file| file.stored_at).max();
+    let first_taken = known.iter().map(|it| it.backup.taken_at).min().unwrap_or(0);
+    let older: Vec<_> =
+        unlabelled.extract_if(.., |((time, _), _)| *time < first_taken - first_taken % 1000).collect();
+    unlabelled.retain(|((time, _), file)| {
+        // A name has whole seconds. One with a time in the future is from a wrong clock.
+        last_taken.is_none_or(|last| (last - last % 1000..=now).contains(time))
+            && file.stored_at.is_none_or(|stored| Some(stored) > last_stored)
+            // With backups of one name, a file with a time is one that was set aside.
+            && last.is_none_or(|last| last.backup.name != plain)
+    });
+    crate::sorting::by_key(&mut unlabelled, |(time, _)| *time);
+    let place = |((taken_at, number), file): DatedFile<'_>, last: Option<&StoredState>| {
+        let mut state =
+            StoredState::of(target, BackupRecord { name: file.name.clone(), taken_at, ..BackupRecord::default() });
+        let rank = taken_at.unsigned_abs() + u64::from(number);
+        state.data_version.changed.index = rank;
+        if let Some(last) = last {
+            (state.data_version, state.backup.replaces) =
+                (last.data_version.clone(), last.backup.replaces.clone());
+        }
+        state.backup.index = rank;
+        state
+    };
+    // Without a change they outrank nothing, even if a wrong clock has dated another timeline.
+    let older =
+        older.into_iter().map(|file| StoredState { data_version: DataVersion::default(), ..place(file, None) });
+    older.chain(unlabelled.into_iter().map(|file| place(file, last))).collect()
+}
+
+/// The time in the name of a timestamped backup, and its number among those of that second.
+fn time_of(name: &str, plain: &str) -> Option<(i64, u32)> {
+    let prefix = name.strip_suffix(plain)?.strip_suffix('_')?;
+    let (time, number) = prefix.split_once('_').unwrap_or((prefix, "1"));
+    if time.len() != TIME_DIGITS {
+        return None;
+    }
+    let time = DateTime::strptime("%Y%m%d%H%M%S", time).ok()?;
+    Some((TimeZone::UTC.to_timestamp(time).ok()?.as_millisecond(), number.parse().ok()?))
+}
+
+/// Puts the label into a gzip stream whose first header has no flags.
+pub(crate) fn attach_label<R: Read>(mut packed: R, backup: &BackupRecord) -> io::Result<impl Read + use<R>> {
+    let mut head = vec![0; HEADER_BYTES];
+    packed.read_exact(&mut head)?;
+    // A catalogue gives the number, and the names of the tables have no limit.
+    let backup = BackupRecord { sequence: 0, tables: BTreeMap::new(), is_verified: false, ..backup.clone() };
+    let mut text = serde_json::to_vec(&backup)?;
+    text.extend(crc32c::crc32c(&text).to_le_bytes());
+    if let Ok(length) = u16::try_from(text.len() + 4) {
+        head[FLAGS_AT] |= HAS_EXTRA;
+        head.extend([length.to_le_bytes(), ID, (length - 4).to_le_bytes()].concat());
+        head.extend(text);
+    }
+    Ok(Cursor::new(head).chain(packed))
+}
+
+/// Reads the label at the start of a backup that is not encrypted.
+pub(crate) fn read_label(mut backup: impl Read) -> Option<BackupRecord> {
+    let mut head = [0; HEADER_BYTES + 6];
+    backup.read_exact(&mut head).ok()?;
+    let [0x1f, 0x8b, _, HAS_EXTRA, .., first, second, low, high] = head else { return None };
+    let mut field = vec![0; u16::from_le_bytes([low, high]).into()];
+    backup.read_exact(&mut field).ok()?;
+    let (text, sum) = field.split_last_chunk()?;
+    let is_sound = [first, second] == ID && *sum == crc32c::crc32c(text).to_le_bytes();
+    if is_sound { serde_json::from_slice(text).ok() } else { None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_show_the_copies_that_a_stale_catalogue_lacks() {
+        let files = [
+            ("20260101000000_b", 9, "it is older"),
+            ("20260102000000_b", 5, "it is listed"),
+            ("20260103000000_b", 7, "later"),
+            ("20260102000000_2_b", 6, "later"),
+            ("20260103000000_other", 7, "it is of another name"),
+            ("20260104000000_b", 4, "it was stored earlier"),
+            ("20990101000000_b", 9, "its clock was wrong"),
+        ];
+        let listed = files.map(|(name, at, _)| Listed { name: name.into(), stored_at: Some(at) });
+        let unlabelled = listed.iter().filter(|file| file.name != files[1].0);
+        let unlabelled = unlabelled.filter_map(|file| Some((time_of(&file.name, "b")?, file))).collect();
+        let known =
+            BackupRecord { name: files[1].0.into(), taken_at: 1_767_312_000_500, ..BackupRecord::default() };
+        let found = by_name(0, &[StoredState::of(0, known)], (&listed, unlabelled), ("b", 1_800_000_000_000));
+        let names: Vec<&str> = found.iter().map(|state| state.backup.name.as_str()).collect();
+        assert_eq!(found[0].data_version, DataVersion::default());
+        assert_eq!(names, [files[0].0, files[3].0, files[2].0]);
+    }
+
+    #[test]
+    fn a_label_comes_back_and_leaves_the_content_alone() {
+        let backup = BackupRecord { name: "a".into(), tag: "c-2-7.ab".into(), ..BackupRecord::default() };
+        let packed = crate::db::compress::compress(&b"content"[..]).unwrap();
+        let (mut stored, mut content) = (Vec::new(), String::new());
+        attach_label(packed, &backup).unwrap().read_to_end(&mut stored).unwrap();
+        flate2::read::GzDecoder::new(&stored[..]).read_to_string(&mut content).unwrap();
+        assert_eq!((read_label(&stored[..]), content.as_str()), (Some(backup), "content"));
+        let mut changed = stored.clone();
+        changed[memchr::memmem::find(&stored, b"c-2").unwrap()] = b'd';
+        assert_eq!(read_label(&changed[..]), None);
+        (0..100).for_each(|length| assert_eq!(read_label(&stored[..length]), None));
+    }
+}

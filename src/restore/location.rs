@@ -1,0 +1,110 @@
+//! The targets in a file of `-auto-backup` or `-auto-restore`, as far as a reader needs them.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+
+use super::store::{ArchiveError, ArchiveStore};
+use crate::encrypt::{Identities, KeyError, EncryptionKeys};
+use crate::fields::{ConfigError, Fields, expand};
+use crate::places::Address;
+use crate::stop::Stop;
+use crate::text;
+
+/// Each target costs threads, memory and a copy of the database on the disk.
+const TARGETS_MAX: usize = 8;
+
+/// A target to read from.
+#[derive(Clone)]
+pub(crate) struct TargetLocation {
+    pub(crate) address: Address,
+    /// How messages name it among several targets.
+    pub(crate) label: String,
+    /// Whether the file says that the target has backups only.
+    pub(crate) lacks_log: bool,
+    /// They are read only when needed, so that a key can leave the machine after a restore.
+    identity_files: Vec<PathBuf>,
+    /// If there are any, they replace those files.
+    pub(crate) given_identities: Identities,
+}
+
+/// Parses a configuration, which is one target or a list of them. `parse` gets the position too.
+pub(crate) fn parse_targets<T>(
+    value: Value,
+    mut parse: impl FnMut(usize, Fields) -> Result<T, ConfigError>,
+) -> Result<Vec<T>, ConfigError> {
+    let Value::Array(list) = value else {
+        return Ok(vec![parse(1, Fields::new("in the file", value)?)?]);
+    };
+    if !(1..=TARGETS_MAX).contains(&list.len()) {
+        return Err(ConfigError::Rule(format!("the list must have 1 to {TARGETS_MAX} targets")));
+    }
+    let parse = |(number, value)| {
+        Fields::new("in the file", value)
+            .and_then(|fields| parse(number, fields))
+            .map_err(|why| ConfigError::Rule(format!("target {number}: {why}")))
+    };
+    (1..).zip(list).map(parse).collect()
+}
+
+impl TargetLocation {
+    pub(crate) fn new(address: Address) -> Self {
+        let (label, given_identities) = (String::new(), Identities::default());
+        Self { address, label, lacks_log: false, identity_files: Vec::new(), given_identities }
+    }
+
+    pub(crate) fn has_keys(&self) -> bool {
+        !self.given_identities.is_empty() || !self.identity_files.is_empty()
+    }
+
+    /// Reads all targets of a file, each with its other fields. Keys that are `given` replace those
+    /// that the file names.
+    pub(crate) fn read(
+        file: &Path,
+        given: &Identities,
+    ) -> Result<Vec<(Self, Fields)>, ArchiveError> {
+        let one = |number, mut fields: Fields| {
+            let mut location = Self::take(number, &mut fields)?;
+            let has = |name| fields.peek(name).is_some();
+            location.lacks_log = (has("interval") || has("schedule")) && !has("log");
+            if let Some(Ok(mut keys)) =
+                fields.take("encrypt").map(|it| Fields::new("in encrypt", it))
+            {
+                location.identity_files.extend(keys.text("identity_file")?.map(PathBuf::from));
+            }
+            location.given_identities = given.clone();
+            Ok((location, fields))
+        };
+        let read = || {
+            let text = text::read(file).map_err(ConfigError::rule)?;
+            parse_targets(expand::parse(&text, &|name| std::env::var(name).ok())?, one)
+        };
+        read().map_err(|why| {
+            let file = file.display();
+            ArchiveError::Usage(format!("cannot use {file} as the file of -auto-backup: {why}"))
+        })
+    }
+
+    /// Takes the fields `type`, `sub`, `label` and `identity_file` of the target at this position.
+    pub(crate) fn take(number: usize, fields: &mut Fields) -> Result<Self, ConfigError> {
+        let address = Address::take(fields)?;
+        let identity_files = fields.text("identity_file")?.map(PathBuf::from).into_iter().collect();
+        let label = fields.text("label")?.unwrap_or_else(|| number.to_string());
+        Ok(Self { label, identity_files, ..Self::new(address) })
+    }
+
+    pub(crate) fn identities(&self) -> Result<Identities, KeyError> {
+        if self.given_identities.is_empty() {
+            Identities::read(&self.identity_files)
+        } else {
+            Ok(self.given_identities.clone())
+        }
+    }
+
+    pub(crate) fn store(&self, stop: &Stop) -> Result<ArchiveStore, ArchiveError> {
+        let identities = self.identities().map_err(|why| ArchiveError::Usage(why.to_string()))?;
+        let keys = EncryptionKeys { identities, ..EncryptionKeys::default() };
+        ArchiveStore::new(&self.address, keys, stop)
+            .map_err(|why| ArchiveError::Usage(format!("cannot use the target: {why}")))
+    }
+}

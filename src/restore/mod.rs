@@ -1,0 +1,80 @@
+//! Restores a database from what `backup` and `archive` have stored at a target:
+//!
+//! ```text
+//! 20261218100000_NAME        a backup
+//! NAME.catalogue.json        the list of the backups
+//! NAME.log/timelines         the timelines at this target, one a line
+//! NAME.log/TIMELINE.index    its backups, runs and breaks
+//! NAME.log/RUN-00000000      a piece: the entries of one interval
+//! NAME.log/RUN-m-00000000    the entries of up to 64 pieces, which are then removed
+//! NAME.log/TIMELINE.12345    the detached body of entry 12345
+//! ```
+//!
+//! A *timeline* is one sequence of entries. A cluster has one, until a takeover or until its data
+//! is set back by hand. A *run* is the series of files that one leader writes. No other node writes
+//! to it, so a leader that was deposed without knowing it cannot overwrite its successor's entries.
+//! A *break* is a load or a gap: the log cannot be replayed across it, so it makes a backup due.
+//!
+//! A point-in-time restore has three steps. `archive_set` reads the targets, `planner` chooses an
+//! archive without any I/O, and `rebuild` applies its log to a backup.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `catalogue`, `index`, `log_file` | the formats |
+//! | `location`, `store` | the targets of a configuration; the files of an archive |
+//! | `listing` | the backups at a target, also those that its catalogue lacks |
+//! | `coverage` | the end of an archive, and the spans of time that it can restore |
+//! | `contents` | the backups and the ends of the archives at all targets |
+//! | `descent` | which of these states descends from which; pure |
+//! | `ancestry` | what a restored database descends from |
+//! | `fetch`, `download` | getting the newest intact backup; unpacking one |
+//! | `moment` | times as people write them |
+//! | `archive_set`, `planner` | reading the archives; choosing one for a moment |
+//! | `takeover` | opening the timeline from before a takeover |
+//! | `reader`, `rebuild` | finding entries; making the database of a moment |
+//! | `tail` | the end of the archives, for a node that may have lost the end of its log |
+//! | `history`, `revert`, `verify` | the commands of these names |
+//! | `inventory` | the list that `quorlite backups` prints |
+//! | `error` | why no state is fetched |
+
+pub(crate) mod catalogue;
+mod archive_set;
+mod coverage;
+mod download;
+mod error;
+mod fetch;
+mod history;
+pub(crate) mod index;
+mod inventory;
+mod location;
+pub(crate) mod log_file;
+mod moment;
+mod ancestry;
+mod descent;
+mod planner;
+mod reader;
+mod rebuild;
+pub(crate) mod revert;
+pub(crate) mod listing;
+pub(crate) mod store;
+mod contents;
+mod tail;
+mod takeover;
+mod verify;
+
+pub(crate) use archive_set::ArchiveSet;
+pub(crate) use error::FetchError;
+pub(crate) use fetch::{BackupCandidates, FetchedBackup};
+pub(crate) use inventory::{inventory, backups_hint};
+pub(crate) use location::{TargetLocation, parse_targets};
+pub(crate) use moment::TimeError;
+pub use moment::{Moment, Point, local_time, parse_time};
+pub(crate) use ancestry::ancestry;
+pub(crate) use descent::{DataVersion, next_alive_at};
+pub use reader::Archive;
+pub use rebuild::Step;
+pub(crate) use listing::BackupListing;
+pub(crate) use store::{ArchiveError, ArchiveStore};
+pub(crate) use contents::{TimelineOptions, may_be_ahead_of};
+pub(crate) use tail::ConfiguredArchives;
+pub(crate) use verify::{VerifiedBackup, verify};

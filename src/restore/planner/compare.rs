@@ -1,0 +1,141 @@
+//! The planner's second stage: orders the archives of several targets by how well they reach the
+//! moment.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use super::{ArchiveFacts, LogSearch, PlanRefusal, PlanWarning, RestorePlan, SearchOutcome, ids};
+use crate::restore::index::ClockSetback;
+use crate::restore::moment::{Moment, Point};
+use crate::restore::descent::TimelineStates;
+
+/// How good an archive is for the moment. A later variant is better than any earlier one.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum SourceRank {
+    /// The archive that was written last may soon have the moment, so its error helps most.
+    Fails {
+        last_time: i64,
+    },
+    EndsAt(Recency),
+    Reaches(Recency),
+}
+
+/// Orders states by time, and then by entry.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Recency {
+    /// The time that a clock would show which had never gone back.
+    monotonic_time: i64,
+    entry: u64,
+}
+
+/// Makes the best of these archives the source, and the others its fallbacks.
+pub(super) fn best_of<'a>(
+    archives: &[&ArchiveFacts<'_>],
+    moment: Moment,
+) -> Result<RestorePlan, PlanRefusal<'a>> {
+    let ends = archives.iter().map(|archive| &search_of(archive).end);
+    let is_one_timeline = moment == Moment::Latest || TimelineStates::all(ends).len() == 1;
+    let mut setbacks = BTreeSet::new();
+    if is_one_timeline {
+        // An archive that ends before a step back of the clock does not know of it. By itself it
+        // would seem to be the newest, and its times would seem unambiguous.
+        for archive in archives {
+            if let Some(error) = &search_of(archive).repeated_time {
+                return Err(error.clone().into());
+            }
+            setbacks.extend(archive.index.setbacks.iter().copied());
+        }
+    } else {
+        refuse_disagreement(archives, moment)?;
+    }
+    let mut ranked = archives.to_vec();
+    crate::sorting::by_key(&mut ranked, |archive| Reverse(SourceRank::of(archive, &setbacks)));
+    let (best, others) = (ranked[0], &ranked[1..]);
+    if moment == Moment::Latest
+        && let Some(plan) = damaged_but_later(best, others)
+    {
+        return Ok(plan);
+    }
+    Ok(with_fallbacks(best, others))
+}
+
+/// Fails if the archives of different timelines may mean different states by the moment.
+fn refuse_disagreement<'a>(
+    archives: &[&ArchiveFacts<'_>],
+    moment: Moment,
+) -> Result<(), PlanRefusal<'a>> {
+    if matches!(moment, Moment::Before(_)) {
+        return Err(PlanRefusal::AmbiguousEntry(ids(archives)));
+    }
+    let mut states = Vec::new();
+    for archive in archives {
+        if let SearchOutcome::Reaches(state) = search_of(archive).outcome {
+            states.push(state);
+        }
+    }
+    if states.iter().any(|state| *state != states[0]) {
+        return Err(PlanRefusal::Overlapping(ids(archives)));
+    }
+    Ok(())
+}
+
+/// Prefers a damaged archive that goes further than the `best` intact one. The restore then fails
+/// and names the last good moment, instead of losing those writes silently.
+fn damaged_but_later(best: &ArchiveFacts<'_>, others: &[&ArchiveFacts<'_>]) -> Option<RestorePlan> {
+    let SearchOutcome::EndsAt(end) = search_of(best).outcome else { return None };
+    for other in others {
+        if let SearchOutcome::Fails { intact_beyond, .. } = &search_of(other).outcome
+            && intact_beyond.contains(&end)
+        {
+            let warnings = vec![PlanWarning::IntactButEarlier { archive: best.id, end }];
+            return Some(RestorePlan { warnings, ..RestorePlan::new(other.id) });
+        }
+    }
+    None
+}
+
+fn with_fallbacks(best: &ArchiveFacts<'_>, others: &[&ArchiveFacts<'_>]) -> RestorePlan {
+    let mut plan = RestorePlan::new(best.id);
+    if matches!(search_of(best).outcome, SearchOutcome::Fails { .. }) {
+        // Then all fail, and one error is enough.
+        return plan;
+    }
+    for other in others {
+        match &search_of(other).outcome {
+            SearchOutcome::Reaches(state) | SearchOutcome::EndsAt(state) => {
+                plan.fallbacks.push((other.id, *state));
+            }
+            SearchOutcome::Fails { error, .. } => {
+                plan.warnings
+                    .push(PlanWarning::LeftOut { archive: other.id, error: error.clone() });
+            }
+        }
+    }
+    plan
+}
+
+fn search_of<'f>(archive: &'f ArchiveFacts<'_>) -> &'f LogSearch {
+    archive.search.as_ref().expect("the logs on the shortlist were searched")
+}
+
+impl SourceRank {
+    fn of(archive: &ArchiveFacts<'_>, setbacks: &BTreeSet<ClockSetback>) -> Self {
+        match search_of(archive).outcome {
+            SearchOutcome::Reaches(state) => Self::Reaches(Recency::of(state, setbacks)),
+            SearchOutcome::EndsAt(state) => Self::EndsAt(Recency::of(state, setbacks)),
+            SearchOutcome::Fails { .. } => {
+                Self::Fails { last_time: archive.last_time.clone().unwrap_or(0) }
+            }
+        }
+    }
+}
+
+impl Recency {
+    fn of(state: Point, setbacks: &BTreeSet<ClockSetback>) -> Self {
+        let mut monotonic_time = state.time;
+        for step in setbacks.iter().filter(|step| step.entry <= state.entry) {
+            monotonic_time = monotonic_time.saturating_add(step.from.saturating_sub(step.to));
+        }
+        Self { monotonic_time, entry: state.entry }
+    }
+}

@@ -1,0 +1,243 @@
+//! Makes the database of a moment: the newest intact backup before it, plus the log up to it.
+
+use std::fmt::Display;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::download::{UnusableCause, download};
+use super::index::BaseBackup;
+use super::log_file::{FileDefect, is_load};
+use super::moment::{Moment, Point};
+use super::reader::Archive;
+use super::store::{ArchiveError, ArchiveDamage, ArchiveLookup};
+use crate::db::load::{self, LoadError};
+use crate::db::{snapshot, start};
+use crate::encrypt::DecryptionError;
+use crate::node::{Replay, Unapplied, body_of};
+use crate::os;
+use crate::places::throttle::Metered;
+use crate::storage::{Entry, durable};
+
+/// The progress of a restore.
+#[derive(Debug)]
+pub enum Step {
+    /// A backup is unusable for this reason, and an older one is tried.
+    Skipped(String),
+    /// The database has reached this state.
+    Reached(Point),
+}
+
+impl Archive {
+    /// Makes a rebuild fail before its entries leave fewer than `bytes` free on the disk.
+    #[must_use]
+    pub fn leaving(self, bytes: u64) -> Self {
+        Self { reserve: Some(bytes), ..self }
+    }
+
+    /// Builds, checks and syncs the database after `entry`. Returns its file, which is in the empty
+    /// folder `scratch`. The caller removes that folder, also after an error.
+    pub(crate) fn build(
+        &self,
+        entry: u64,
+        scratch: &Path,
+        on_step: &mut dyn FnMut(Step),
+    ) -> Result<PathBuf, ArchiveError> {
+        // Errors must not recommend a backup that has just failed.
+        let (mut unusable, mut sound) = (None, self.clone());
+        for base in self.index.bases.iter().rev().filter(|base| base.entry() <= entry) {
+            if let Some(why) = unusable.take() {
+                on_step(Step::Skipped(why));
+            }
+            match self.begin(base, scratch)? {
+                Ok(mut replay) => {
+                    sound.follow(&mut replay, entry, scratch, on_step)?;
+                    self.check_disk_space(&mut replay, None, scratch)?;
+                    return self.finish(replay);
+                }
+                Err(why) => {
+                    sound.index.bases.retain(|other| other != base);
+                    unusable = Some(why.to_string());
+                }
+            }
+        }
+        let why = unusable.unwrap_or_else(|| "that moment has no copy".to_owned());
+        Err(ArchiveError::Damaged(format!("{why}, and there is no older one. Try a later moment")))
+    }
+
+    /// Builds the newest state from the newest backup, and proves that backup if the log leads to
+    /// it. Returns the backup, the state, and the older backup of the proof.
+    pub(crate) fn verify(
+        &self,
+        scratch: &Path,
+    ) -> Result<(String, Point, Option<String>), ArchiveError> {
+        let newest = self.index.bases.last().expect("an open archive has a copy");
+        let (end, _) = self.search(Moment::Latest)?;
+        clear_folder(scratch)?;
+        let mut replay = self.begin(newest, scratch)?.map_err(ArchiveDamage::fatal)?;
+        self.follow(&mut replay, end.entry, scratch, &mut drop)?;
+        self.finish(replay)?;
+        clear_folder(scratch)?;
+        // The log that leads to the newest backup may still be on its way.
+        let archived = self.archived()?;
+        let pair = self.index.provable(archived).next();
+        let proven = pair.map(|pair| self.prove(pair, scratch).map(|()| pair[0].name.clone()));
+        // After a change of keys, the older backup is not needed, and its key may be gone.
+        let proven = proven.filter(|it| !it.as_ref().is_err_and(ArchiveError::is_locked));
+        Ok((newest.name.clone(), end, proven.transpose()?))
+    }
+
+    /// The last entry of the log files.
+    fn archived(&self) -> Result<u64, ArchiveError> {
+        let Some(position) = self.index.file_count().checked_sub(1) else { return Ok(0) };
+        // A piece may have been merged meanwhile. Damage has been found by now.
+        Ok(self.store.summary(&self.index, position)?.map_or(u64::MAX, |file| file.last))
+    }
+
+    /// Checks that the backup `old` and the log give the pages of the backup `new`.
+    pub(crate) fn prove(&self, [old, new]: &[BaseBackup; 2], scratch: &Path) -> Result<(), ArchiveError> {
+        let mut replay = self.begin(old, scratch)?.map_err(ArchiveDamage::fatal)?;
+        self.follow(&mut replay, new.entry(), scratch, &mut drop)?;
+        let connection = snapshot::connect(&replay.machine().readers().path()).map_err(local)?;
+        let snapshot = replay.machine().pin(connection).map_err(local)?;
+        if start::digest(&snapshot, &self.stop.goes_on()).map_err(local)? == new.start.digest {
+            return Ok(());
+        }
+        let (old, new) = (&old.name, &new.name);
+        Err(ArchiveError::Damaged(format!("{old} and the log do not give the database of {new}")))
+    }
+
+    /// Downloads a backup and opens it for entries.
+    fn begin(&self, base: &BaseBackup, scratch: &Path) -> ArchiveLookup<Replay> {
+        let Some(stream) = self.store.open(&base.name)? else {
+            return Ok(Err(ArchiveDamage::MissingBackup(base.name.clone())));
+        };
+        let copy = scratch.join("copy");
+        let (sha256, keys) = (base.sha256.clone(), &self.store.keys.identities);
+        if let Err(unusable) = download(stream, &copy, sha256, keys, &self.stop) {
+            if unusable.cause != UnusableCause::Content {
+                return Err(unusable.at(&base.name));
+            }
+            return Ok(Err(ArchiveDamage::BadBackup { name: base.name.clone(), why: unusable.why }));
+        }
+        base.start.restore_header(&copy)?;
+        let mut replay = Replay::open(&scratch.join("db")).map_err(local)?;
+        let mut standing = base.start.standing.clone();
+        standing.clock = base.time;
+        replay.machine().install(&copy, standing).map_err(local)?;
+        fs::remove_file(&copy)?;
+        Ok(Ok(replay))
+    }
+
+    /// Applies the log up to entry `last`.
+    fn follow(
+        &self,
+        replay: &mut Replay,
+        last: u64,
+        scratch: &Path,
+        on_step: &mut dyn FnMut(Step),
+    ) -> Result<(), ArchiveError> {
+        let mut cursor = self.after(reached(replay).entry)?;
+        while reached(replay).entry < last {
+            let entries = cursor.next()?.unwrap_or_else(|| Err(cursor.why_missing()));
+            let mut entries = entries.map_err(|why| self.broken_log_error(&why, reached(replay)))?;
+            entries.retain(|entry| entry.id.index <= last);
+            // One body at a time is on the disk.
+            for part in entries.split_inclusive(|entry| body_of(entry).is_some() || is_load(entry))
+            {
+                let body = self.fetch_body(&part[part.len() - 1], scratch)?;
+                self.check_disk_space(replay, body.as_deref().ok(), scratch)?;
+                let applied =
+                    replay.apply(part, &|_| body.clone().map_err(|damage| damage.to_string()));
+                applied.map_err(|unapplied| match unapplied {
+                    Unapplied::Disk(why) => local(why),
+                    Unapplied::Entry(why) => {
+                        let reached = reached(replay);
+                        let next = reached.entry + 1;
+                        self.broken_log_error(&format!("entry {next} cannot be applied: {why}"), reached)
+                    }
+                })?;
+            }
+            on_step(Step::Reached(reached(replay)));
+        }
+        Ok(())
+    }
+
+    /// Looks ahead, because nothing can stop an entry or a checkpoint that has begun.
+    fn check_disk_space(
+        &self,
+        replay: &mut Replay,
+        body: Option<&Path>,
+        scratch: &Path,
+    ) -> Result<(), ArchiveError> {
+        let Some(reserve) = self.reserve else { return Ok(()) };
+        let body = body.and_then(|path| fs::metadata(path).ok()).map_or(0, |found| found.len());
+        // A body goes into the WAL, and from there into the database.
+        let needed =
+            reserve.saturating_add(2 * body + replay.machine().wal().map_err(local)?.to_copy);
+        let free = os::free_bytes(scratch)?;
+        if free < needed { Err(local(LoadError::NoSpace { free, needed })) } else { Ok(()) }
+    }
+
+    /// Downloads the file that an entry needs, if it needs one.
+    pub(super) fn fetch_body(&self, entry: &Entry, scratch: &Path) -> ArchiveLookup<PathBuf> {
+        let Some(sha256) = body_of(entry) else { return Ok(Err(ArchiveDamage::Load)) };
+        let name = self.store.body_path(self.timeline(), entry.id.index);
+        let Some(mut stream) = self.store.open(&name)? else {
+            return Ok(Err(ArchiveDamage::File(name, FileDefect::Missing)));
+        };
+        // Unpacking is a step of its own, so that a broken connection is not taken for damage.
+        let (packed, path) = (scratch.join("packed"), scratch.join("body"));
+        io::copy(&mut stream, &mut File::create(&packed)?).map_err(|error| {
+            let why = format!("cannot fetch {name}: {error}");
+            if os::is_no_room(&error) { local(why) } else { ArchiveError::Target(why) }
+        })?;
+        let clear = match self.store.keys.identities.open(File::open(&packed)?) {
+            Ok(clear) => clear,
+            Err(DecryptionError::Unreadable(error)) => return Err(local(error)),
+            Err(DecryptionError::Damaged | DecryptionError::Foreign) => {
+                return Ok(Err(ArchiveDamage::File(name, FileDefect::Content)));
+            }
+            Err(why) => return Err(ArchiveError::Locked(format!("{name} {why}"))),
+        };
+        let unpacked = zstd::Decoder::new(clear)?;
+        let mut body = Metered::new(unpacked, None, self.stop.clone());
+        match io::copy(&mut body, &mut File::create(&path)?) {
+            Err(error) if error.raw_os_error().is_some() || self.stop.is_set() => Err(local(error)),
+            Ok(_) if body.finish().is_ok_and(|(_, found)| found == sha256) => Ok(Ok(path)),
+            Ok(_) | Err(_) => Ok(Err(ArchiveDamage::File(name, FileDefect::Content))),
+        }
+    }
+
+    fn finish(&self, replay: Replay) -> Result<PathBuf, ArchiveError> {
+        let database = replay.finish().map_err(local)?;
+        let checked = load::examine(&database, self.stop.goes_on()).and_then(|verdict| {
+            if self.reindexes && verdict.index_damage.is_some() {
+                return load::reindex(&database, self.stop.goes_on());
+            }
+            verdict.loadable().map(drop)
+        });
+        checked.map_err(|error| match error {
+            LoadError::Read(_) | LoadError::Stopped => local(error),
+            _ => ArchiveError::Damaged(format!("at that moment {error}. Try an earlier one")),
+        })?;
+        durable::sync_file(&database)?;
+        Ok(database)
+    }
+}
+
+pub(super) fn clear_folder(folder: &Path) -> io::Result<()> {
+    fs::read_dir(folder)?.try_for_each(|found| {
+        let path = found?.path();
+        if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
+    })
+}
+
+fn reached(replay: &mut Replay) -> Point {
+    let standing = replay.machine().standing();
+    Point { entry: standing.applied.index, time: standing.clock }
+}
+
+fn local(error: impl Display) -> ArchiveError {
+    ArchiveError::Local(error.to_string())
+}

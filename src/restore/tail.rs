@@ -1,0 +1,150 @@
+//! Reads the end of the archives for a node that starts, and that may have lost the end of its log.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, bounded};
+
+use super::location::TargetLocation;
+use super::log_file::is_load;
+use super::reader::{Archive, add_later_backups};
+use super::store::{ArchiveError, ArchiveDamage};
+use crate::db::lineage::Lineage;
+use crate::encrypt::Identities;
+use crate::node::{ArchiveSource, TakeEntries, ArchivedTimeline, body_of};
+use crate::os;
+use crate::raft::{EntryId, Index};
+use crate::stop::Stop;
+
+/// The file of `-auto-backup`.
+pub(crate) struct ConfiguredArchives(pub(crate) PathBuf);
+
+/// A target that is being asked in a thread of its own, because it may hang in any call.
+struct PendingTail {
+    label: String,
+    stop: Stop,
+    answer: Receiver<Result<ArchiveTail, ArchiveError>>,
+}
+
+struct ArchiveTail {
+    archive: Archive,
+    last: EntryId,
+    config: PathBuf,
+}
+
+impl ArchiveSource for ConfiguredArchives {
+    fn timelines(&self, cluster: &str, wait_max: Duration) -> Vec<io::Result<Box<dyn ArchivedTimeline>>> {
+        let targets = match TargetLocation::read(&self.0, &Identities::default()) {
+            Ok(targets) => targets.into_iter().filter(|(_, fields)| fields.peek("log").is_some()),
+            Err(why) => return vec![Err(io::Error::other(why))],
+        };
+        let deadline = Instant::now() + wait_max;
+        let asked: Vec<_> = targets.map(|(location, _)| self.ask(location, cluster)).collect();
+        asked.into_iter().map(|pending| pending?.wait(deadline)).collect()
+    }
+}
+
+impl ConfiguredArchives {
+    fn ask(&self, location: TargetLocation, cluster: &str) -> io::Result<PendingTail> {
+        let (reply, answer) = bounded(1);
+        let pending = PendingTail { label: location.label.clone(), stop: Stop::default(), answer };
+        let (prefix, config, stop) = (format!("{cluster}-"), self.0.clone(), pending.stop.clone());
+        let work = move || drop(reply.send(ArchiveTail::open(&location, &prefix, config, &stop)));
+        os::spawn("archive-end", work)?;
+        Ok(pending)
+    }
+}
+
+impl PendingTail {
+    fn wait(self, deadline: Instant) -> io::Result<Box<dyn ArchivedTimeline>> {
+        let why = match self.answer.recv_deadline(deadline) {
+            Ok(Ok(tail)) => return Ok(Box::new(tail)),
+            Ok(Err(why)) => why.to_string(),
+            Err(_) => "it does not answer in time".to_owned(),
+        };
+        self.stop.set();
+        Err(io::Error::other(format!("target {}: {why}", self.label)))
+    }
+}
+
+impl ArchiveTail {
+    /// Opens the newest timeline whose name has this prefix.
+    fn open(
+        location: &TargetLocation,
+        prefix: &str,
+        config: PathBuf,
+        stop: &Stop,
+    ) -> Result<Self, ArchiveError> {
+        let store = location.store(stop)?;
+        let Some(name) = store.timelines()?.into_iter().rfind(|it| it.starts_with(prefix)) else {
+            let why = format!("{} is away, or has no archive of this node", store.describe());
+            return Err(ArchiveError::Target(why));
+        };
+        let mut index = store.index(&name)?.map_err(ArchiveDamage::fatal)?;
+        add_later_backups(&mut index, store.catalogue().unwrap_or_default().taken(), &store)?;
+        let mut last = index.bases.last().map(|it| it.start.standing.applied).unwrap_or_default();
+        let changed = index.lineage.term_ranges.last().map_or(0, |term_range| term_range.term);
+        for position in (0..index.file_count()).rev() {
+            if let Ok(file) = store.summary(&index, position)? {
+                last = last.max(EntryId { term: file.term.unwrap_or(changed), index: file.last });
+                break;
+            }
+        }
+        Ok(Self { archive: Archive::new(&store, index, stop), last, config })
+    }
+
+    fn read_entries(
+        &self,
+        mut reached: Index,
+        scratch: &Path,
+        take: TakeEntries<'_>,
+    ) -> Result<(), ArchiveError> {
+        let mut cursor = self.archive.after(reached)?;
+        while reached < self.last.index {
+            let entries = cursor.next()?.unwrap_or_else(|| Err(cursor.why_missing()));
+            let entries = entries.map_err(ArchiveDamage::fatal)?;
+            for part in entries.split_inclusive(|it| body_of(it).is_some() || is_load(it)) {
+                let last = &part[part.len() - 1];
+                reached = last.id.index;
+                if is_load(last) {
+                    let why = format!("entry {reached} loads a database, which only a copy has");
+                    return Err(ArchiveError::Damaged(why));
+                }
+                let body = match body_of(last) {
+                    Some(_) => Some(self.archive.fetch_body(last, scratch)?.map_err(ArchiveDamage::fatal)?),
+                    None => None,
+                };
+                take(part, body.as_deref())?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl ArchivedTimeline for ArchiveTail {
+    fn last(&self) -> EntryId {
+        self.last
+    }
+
+    fn lineage(&self) -> &Lineage {
+        &self.archive.index.lineage
+    }
+
+    fn restore_command(&self, file: &str) -> String {
+        let Archive { index, store, .. } = &self.archive;
+        let lacks_key = index.is_encrypted && store.keys.identities.is_empty();
+        let key = if lacks_key { " --identity KEY_FILE" } else { "" };
+        let (config, timeline) = (self.config.display(), &index.timeline);
+        format!("quorlite restore --at latest --from {config} --timeline {timeline}{key} -o {file}")
+    }
+
+    fn read(&self, after: Index, scratch: &Path, take: TakeEntries<'_>) -> io::Result<()> {
+        self.read_entries(after, scratch, take).map_err(|why| match why {
+            ArchiveError::Locked(_) => io::Error::other(
+                "it is encrypted, and needs the secret key as \"identity_file\" in \"encrypt\"",
+            ),
+            why => io::Error::other(why),
+        })
+    }
+}

@@ -1,0 +1,92 @@
+//! Opens the timeline from before a takeover, for entries that the new timeline lacks.
+//!
+//! The two sides of a takeover overlap in time. The survivor may have lagged, and the other side
+//! may have gone on writing. They share the entries up to some point, and then use the same numbers
+//! for different entries.
+
+use super::index::is_name;
+use super::reader::Archive;
+use super::store::ArchiveError;
+use crate::raft::EntryId;
+
+/// The timeline for which an earlier one stands in.
+#[derive(Clone)]
+pub(super) struct SuccessorTimeline {
+    timeline: String,
+    /// The last entry that is known to be the same in both.
+    shared: u64,
+}
+
+/// The archive of a timeline from before a takeover.
+pub(super) struct ParentArchive {
+    pub(super) archive: Archive,
+    /// The archive that began with that takeover.
+    child: Archive,
+}
+
+impl ParentArchive {
+    /// The error for an entry that may differ between the two.
+    pub(super) fn not_shared(&self) -> ArchiveError {
+        ArchiveError::Usage(format!(
+            "that moment is before the first copy since a takeover. The timeline from before has \
+             that number, but this cluster may never have had its entry. To use it on purpose, add \
+             --timeline={}. The oldest state since the takeover is {}",
+            self.archive.timeline(),
+            self.child.hint_for(self.child.first())
+        ))
+    }
+}
+
+impl Archive {
+    /// Follows the takeovers back while `entry` is before the first backup, and returns the last
+    /// archive reached. It stops at one that is not known to share the entry.
+    pub(super) fn parent_with(&self, entry: u64) -> Result<Option<ParentArchive>, ArchiveError> {
+        let takeovers = self.index.takeover.as_ref().map_or(0, |it| it.replaces.len());
+        let mut found: Option<ParentArchive> = None;
+        for _ in 0..takeovers {
+            let child = found.as_ref().map_or(self, |parent| &parent.archive);
+            if entry >= child.first().entry || entry > child.last_shared() {
+                break;
+            }
+            let Some((mut archive, last)) = child.parent()? else { break };
+            let end = archive.catch_up()?;
+            if entry > end {
+                break;
+            }
+            let shared = archive.shared_with(last, end)?.min(child.last_shared());
+            archive.successor = Some(SuccessorTimeline { timeline: self.timeline().to_owned(), shared });
+            found = Some(ParentArchive { archive, child: child.clone() });
+        }
+        Ok(found)
+    }
+
+    /// The timeline before its takeover, and the last entry that the survivor had.
+    fn parent(&self) -> Result<Option<(Self, EntryId)>, ArchiveError> {
+        let Some(takeover) = &self.index.takeover else { return Ok(None) };
+        let Some(name) = takeover.parent.as_ref().filter(|it| is_name(it)) else { return Ok(None) };
+        let index = self.store.index(name)?.ok().filter(|index| !index.bases.is_empty());
+        let last = EntryId { term: takeover.last.0, index: takeover.last.1 };
+        Ok(index.map(|index| (Self::new(&self.store, index, &self.stop), last)))
+    }
+
+    /// The last entry up to `end` that a log with this last entry is known to have too, or 0. Two
+    /// logs that have an entry with the same term and index are equal up to it.
+    fn shared_with(&self, last: EntryId, end: u64) -> Result<u64, ArchiveError> {
+        let EntryId { term, index: last } = last;
+        let entries = self.after(last.min(end).saturating_sub(1))?.next()?;
+        let logged = entries.and_then(|entries| Some(entries.ok()?.first()?.id));
+        let backed_up = self.index.bases.iter().map(|base| base.start.standing.applied);
+        let shared = backed_up.chain(logged).filter(|id| id.term == term && id.index <= last);
+        Ok(shared.map(|id| id.index).max().unwrap_or(0))
+    }
+
+    /// The timeline that was asked for. It differs from [`Self::timeline`] for an ancestor.
+    pub(crate) fn stands_for(&self) -> &str {
+        self.successor.as_ref().map_or(self.timeline(), |heir| &heir.timeline)
+    }
+
+    /// The last entry that it can give for the timeline that it [stands for](Self::stands_for).
+    pub(crate) fn last_shared(&self) -> u64 {
+        self.successor.as_ref().map_or(u64::MAX, |heir| heir.shared)
+    }
+}
