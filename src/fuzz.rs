@@ -24,7 +24,7 @@ pub const TARGETS: [(&str, Target); 17] = [
     ("messages", raft::fuzz::messages),
     ("query", api::fuzz::query),
     ("question", node::fuzz::question),
-    ("s3_answer", crate::places::fuzz::answer),
+    ("s3_answer", crate::backends::fuzz::answer),
     ("sql", db::fuzz::sql),
     ("statements", api::fuzz::statements),
     ("upload", db::fuzz::upload),

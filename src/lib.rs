@@ -118,7 +118,7 @@ pub mod os;
 mod otlp;
 mod outbound;
 mod restore;
-mod places;
+mod backends;
 pub mod proxy;
 pub mod raft;
 mod released;

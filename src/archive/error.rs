@@ -5,13 +5,13 @@ use std::io;
 use super::cluster::NotLeading;
 use crate::encrypt::WasEncrypted;
 use crate::restore::store::ArchiveError;
-use crate::places::PlaceError;
+use crate::backends::BackendError;
 
 /// Why the log is not archived now. The thread tries again after a pause.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ArchiveWriteError {
     #[error(transparent)]
-    Backend(#[from] PlaceError),
+    Backend(#[from] BackendError),
     #[error(transparent)]
     Archive(#[from] ArchiveError),
     #[error("the target has {0} bytes free, less than min_free")]

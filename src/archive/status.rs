@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::encrypt::EncryptionKeys;
 use crate::restore::index::{BaseBackup, ArchiveIndex, Proof};
 use crate::restore::store::ArchiveDamage;
-use crate::places::Address;
+use crate::backends::BackendConfig;
 use crate::{duration, os};
 
 /// After this many entries, a scheduled backup is taken even if they changed nothing.
@@ -249,7 +249,7 @@ pub(crate) struct ArchiveSettings {
     pub(crate) expires: bool,
     /// Bytes of disk space to leave free.
     pub(crate) min_free: u64,
-    pub(crate) address: Address,
+    pub(crate) address: BackendConfig,
     pub(crate) keys: EncryptionKeys,
     /// Its position among the node's archives.
     pub(crate) number: usize,

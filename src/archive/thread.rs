@@ -21,7 +21,7 @@ use crate::os::{self, Sleeper, Worker};
 use crate::restore::Archive;
 use crate::restore::index::{BaseBackup, Proof, ClockSetback};
 use crate::restore::store::{ArchiveError, ArchiveStore};
-use crate::places::{Place, Purpose};
+use crate::backends::{StorageBackend, BackendPurpose};
 use crate::stop::Stop;
 
 /// Maximum interval between checks of leadership and of new backups.
@@ -52,7 +52,7 @@ struct Archiver {
     settings: ArchiveSettings,
     store: ArchiveStore,
     /// The backend of the backups. Only it notices a disk that is full or not mounted.
-    target: Box<dyn Place>,
+    target: Box<dyn StorageBackend>,
     lookup: TimelineLookup,
     node: Handle,
     peers: Arc<dyn Peers>,
@@ -101,7 +101,7 @@ impl Archiver {
         peers: Arc<dyn Peers>,
         progress: ArchiveProgress,
     ) -> io::Result<Self> {
-        let (stop, purpose) = (Stop::default(), Purpose::Backup(folder.to_owned()));
+        let (stop, purpose) = (Stop::default(), BackendPurpose::Backup(folder.to_owned()));
         let target = settings.address.open(purpose, &stop).map_err(io::Error::other)?;
         let store = ArchiveStore::new(&settings.address, settings.keys.clone(), &stop)
             .map_err(io::Error::other)?;
@@ -424,7 +424,7 @@ mod tests {
             proves: false,
             expires: true,
             min_free: 0,
-            address: crate::places::Address::new("file", sub),
+            address: crate::backends::BackendConfig::new("file", sub),
             keys: crate::encrypt::EncryptionKeys::default(),
             number: 0,
         };

@@ -14,7 +14,7 @@ use crate::restore::Archive;
 use crate::restore::index::ArchiveIndex;
 use crate::restore::log_file::FileDefect;
 use crate::restore::store::{ArchiveError, ArchiveDamage, ArchiveStore, TIMELINES};
-use crate::places::memory::{Fact, Memory};
+use crate::backends::facts::{TargetFact, TargetFacts};
 use crate::stop::Stop;
 use crate::{hex, os};
 
@@ -27,7 +27,7 @@ const NOT_READY: &str = "the leader has not opened it yet, or it has no copy yet
 pub(super) struct TimelineLookup {
     /// Identifies the target without showing its settings.
     pub(super) key: String,
-    memory: Memory,
+    memory: TargetFacts,
     /// Commands see names without the archive's folder.
     is_flat: bool,
     missed_since: Option<Instant>,
@@ -40,11 +40,11 @@ impl TimelineLookup {
         let address = json!([target, sub.take("command"), sub.take("endpoint")]);
         let key = hex::encode(&Sha256::digest(address.to_string()));
         let is_flat = settings.address.kind == "exec";
-        Self { memory: Memory::new(folder, key.clone()), key, is_flat, missed_since: None }
+        Self { memory: TargetFacts::new(folder, key.clone()), key, is_flat, missed_since: None }
     }
 
     pub(super) fn remember(&mut self, timeline: &str) {
-        self.memory.note(Fact::Timeline, timeline);
+        self.memory.note(TargetFact::Timeline, timeline);
         self.missed_since = None;
     }
 
@@ -58,7 +58,7 @@ impl TimelineLookup {
         let is_own = |name: &String| name.starts_with(prefix);
         let has_list = store.has(&store.path(TIMELINES))?;
         let listed = store.timelines()?.into_iter().rfind(is_own);
-        let remembered = self.memory.get(Fact::Timeline).map(str::to_owned).filter(is_own);
+        let remembered = self.memory.get(TargetFact::Timeline).map(str::to_owned).filter(is_own);
         let Some(timeline) = listed.clone().or(remembered) else { return Ok(None) };
         let why = match store.index(&timeline)? {
             Ok(index) => return Ok(Some(index)),

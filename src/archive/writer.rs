@@ -20,7 +20,7 @@ use crate::node::{Fork, Handle, body_of};
 use crate::restore::index::{BaseBackup, LogBreak, ArchiveIndex, PIECES_MAX, Proof, LogRun, ClockSetback, TakeoverRecord};
 use crate::restore::log_file::{self, FileDefect, LogFileSummary, ZSTD_LEVEL, is_load, time_of};
 use crate::restore::store::{ArchiveError, ArchiveDamage, ArchiveStore};
-use crate::places::throttle::Metered;
+use crate::backends::throttle::MeteredReader;
 use crate::stop::Stop;
 use crate::storage::Entry;
 use crate::{memory, os};
@@ -267,7 +267,7 @@ impl ArchiveWriter {
     fn send_body(&self, entry: &Entry) -> Result<bool, ArchiveWriteError> {
         let Some(sha256) = body_of(entry) else { return Ok(true) };
         let Some(file) = self.node.open_body(&sha256) else { return Ok(false) };
-        let mut body = Metered::new(file, None, self.stop.clone());
+        let mut body = MeteredReader::new(file, None, self.stop.clone());
         let path = self.store.body_path(&self.index.timeline, entry.id.index);
         if self.store.is_append_only && self.store.has(&path)? {
             io::copy(&mut body, &mut io::sink())?;

@@ -21,7 +21,7 @@ use crate::encrypt::{Identities, EncryptionKeys, Recipients};
 use crate::fields::expand::{self, EnvLookup};
 use crate::fields::{ConfigError, Fields, forbid};
 use crate::restore::{self, TargetLocation};
-use crate::places::{Address, PlaceKind, Purpose};
+use crate::backends::{BackendConfig, BackendKind, BackendPurpose};
 use crate::stop::Stop;
 use crate::{archive, duration, os, text};
 
@@ -71,7 +71,7 @@ pub(super) struct BackupPlan {
     pub(super) heartbeat: Option<MonitorHeartbeat>,
     /// The target's name in `/status`, `/metrics` and `/readyz`.
     pub(super) label: String,
-    pub(super) address: Address,
+    pub(super) address: BackendConfig,
 }
 
 /// Why the file of a flag cannot be used.
@@ -148,7 +148,7 @@ pub(super) fn parse(
     let context = || Context { folder: folder.to_owned(), stop: Stop::default() };
     let mut all = parse_each(text, lookup, |_, fields| parse_one(fields, &context()))?;
     let (mut labels, mut locations, mut archives) = (BTreeSet::new(), BTreeSet::new(), 0);
-    let commands = all.iter().filter(|(_, it)| it.backend.kind() == PlaceKind::Command).count();
+    let commands = all.iter().filter(|(_, it)| it.backend.kind() == BackendKind::Command).count();
     for (number, (plan, target)) in (1..).zip(&mut all) {
         if plan.label.is_empty() {
             plan.label = format!("{number}");
@@ -189,11 +189,11 @@ fn parse_one(mut fields: Fields, context: &Context) -> Result<(BackupPlan, Backu
         is_append_only: fields.flag("append_only")?.unwrap_or(false),
         heartbeat: fields.text("heartbeat")?.map(|url| MonitorHeartbeat::new(&url)).transpose()?,
         label: label(&mut fields)?,
-        address: Address::new(&kind, fields.object("sub", "in sub")?),
+        address: BackendConfig::new(&kind, fields.object("sub", "in sub")?),
     };
     let rule = "encrypt belongs beside sub, and identity_file into encrypt";
     forbid(plan.address.sub.peek("encrypt").or(fields.take("identity_file")).is_some(), rule)?;
-    let address = Address { is_append_only: plan.is_append_only, ..plan.address.clone() };
+    let address = BackendConfig { is_append_only: plan.is_append_only, ..plan.address.clone() };
     let target = BackupTarget::new(&address, context)?;
     if plan.is_append_only {
         check_append_only(&plan, &address, context)?;
@@ -245,11 +245,11 @@ fn keys(fields: &mut Fields) -> Result<EncryptionKeys, ConfigError> {
     Ok(EncryptionKeys { recipients: Some(recipients), identities, is_turned_off: false })
 }
 
-fn check_append_only(plan: &BackupPlan, address: &Address, context: &Context) -> Result<(), ConfigError> {
+fn check_append_only(plan: &BackupPlan, address: &BackendConfig, context: &Context) -> Result<(), ConfigError> {
     let rule = "append_only needs \"timestamp\": true, or each copy replaces the one before";
     forbid(!plan.timestamp, rule)?;
     forbid(
-        !address.can_list() || address.open(Purpose::Archive, &context.stop).is_err(),
+        !address.can_list() || address.open(BackendPurpose::Archive, &context.stop).is_err(),
         "append_only needs ways to read and list files: give sub a \"fetch\" command, and a \
          \"list\" command that prints their names",
     )?;
@@ -259,7 +259,7 @@ fn check_append_only(plan: &BackupPlan, address: &Address, context: &Context) ->
 fn log(
     fields: &mut Fields,
     plan: &BackupPlan,
-    address: Address,
+    address: BackendConfig,
     context: &Context,
 ) -> Result<Option<archive::ArchiveSettings>, ConfigError> {
     let (every, proves) = (fields.duration("log")?, fields.flag("prove")?);
@@ -276,7 +276,7 @@ fn log(
     )?;
     forbid(!plan.timestamp, "log needs \"timestamp\": true, or each copy would erase the past")?;
     forbid(plan.vacuum, "log cannot be applied to vacuumed copies: leave out vacuum")?;
-    address.open(Purpose::Archive, &context.stop)?;
+    address.open(BackendPurpose::Archive, &context.stop)?;
     Ok(Some(archive::ArchiveSettings {
         every,
         proves: proves.unwrap_or(true),

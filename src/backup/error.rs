@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use crate::archive::NotLeading;
 use crate::db::load::LoadError;
 use crate::encrypt::WasEncrypted;
-use crate::places::PlaceError;
+use crate::backends::BackendError;
 
 /// The timetable decides when the next attempt is made. In the variants, `target` is a description.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BackupError {
     #[error(transparent)]
-    Backend(#[from] PlaceError),
+    Backend(#[from] BackendError),
     #[error(transparent)]
     NotLeading(#[from] NotLeading),
     #[error(transparent)]
@@ -34,7 +34,7 @@ pub(super) enum BackupError {
     #[error("the catalogue at {target} was written by a newer version of this program")]
     NewerCatalogue { target: String },
     #[error("the catalogue at {target} is damaged ({why}), and cannot be set aside: {error}")]
-    DamagedCatalogue { target: String, why: String, error: PlaceError },
+    DamagedCatalogue { target: String, why: String, error: BackendError },
     #[error("the catalogue at {target} has vanished")]
     VanishedCatalogue { target: String },
     #[error(
@@ -46,7 +46,7 @@ pub(super) enum BackupError {
         "{target} holds a copy that is not known as this cluster's, and it is never replaced: \
          {error}. Move it away, or set \"timestamp\": true"
     )]
-    ForeignBackup { target: String, error: PlaceError },
+    ForeignBackup { target: String, error: BackendError },
     #[error(
         "another node has taken over and has stored {copy} at {target}, so this node has old data \
          and stores no copy there: run `quorlite rejoin` on this node. If this cluster is to go \

@@ -76,7 +76,7 @@ pub use crate::archive::Peers;
 #[doc(hidden)]
 pub use crate::restore::{Archive, Moment, Point, Step, local_time, parse_time};
 #[doc(hidden)]
-pub use crate::places::{Copy, Seen};
+pub use crate::backends::{Copy, Seen};
 #[doc(hidden)]
 pub use crate::released::archive::ArchiveError;
 #[doc(hidden)]
@@ -85,7 +85,7 @@ pub use crate::stop::Stop;
 
 use crate::archive::{self, ArchiveProgress};
 use crate::node::Handle;
-use crate::places::{PART_BYTES, PlaceKind};
+use crate::backends::{PART_BYTES, BackendKind};
 use target_status::TargetStatus;
 use config::BackupPlan;
 use run::BackupRunner;
@@ -119,7 +119,7 @@ impl Configured {
 
     /// The memory that the uploads to all targets hold at once.
     pub(crate) fn part_bytes(&self) -> u64 {
-        let buckets = self.targets.iter().filter(|(_, it)| it.backend.kind() == PlaceKind::Bucket);
+        let buckets = self.targets.iter().filter(|(_, it)| it.backend.kind() == BackendKind::Bucket);
         buckets.count() as u64 * PART_BYTES
     }
 

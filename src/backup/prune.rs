@@ -12,7 +12,7 @@ use crate::encrypt::EncryptionKeys;
 use crate::fields::Fields;
 use crate::restore::catalogue::{Catalogue, BackupRecord};
 use crate::restore::{ArchiveError, TargetLocation, ArchiveStore};
-use crate::places::{self, Address, CATALOGUE, Place, PlaceError, Purpose, versions};
+use crate::backends::{self, BackendConfig, CATALOGUE, StorageBackend, BackendError, BackendPurpose, versions};
 use crate::stop::Stop;
 use crate::{archive, os};
 
@@ -49,13 +49,13 @@ pub(crate) fn prune(
     }
     let as_of =
         options.delay.map(|delay| os::unix_milliseconds().saturating_sub(os::milliseconds(delay)));
-    let (address, stop) = (Address { as_of, ..location.address.clone() }, Stop::default());
-    let backend = address.open(Purpose::Archive, &stop).map_err(unusable)?;
+    let (address, stop) = (BackendConfig { as_of, ..location.address.clone() }, Stop::default());
+    let backend = address.open(BackendPurpose::Archive, &stop).map_err(unusable)?;
     if !backend.can_remove() {
         return Err(unusable("give sub a \"remove\" command"));
     }
     let outdated = versions::outdated(&*backend, as_of)?;
-    let removable = match places::optional(backend.read(&format!("{}{CATALOGUE}", backend.name())))? {
+    let removable = match backends::optional(backend.read(&format!("{}{CATALOGUE}", backend.name())))? {
         Some(bytes) => removable(&*backend, &bytes, keep)?,
         None if as_of.is_some() && versions::has_versions(&*backend) => {
             return Ok(Some(PruneReport::default()));
@@ -87,7 +87,7 @@ struct RemovableBackups {
 
 /// Names the backups that `keep` does not retain. Each timeline counts separately.
 fn removable(
-    backend: &dyn Place,
+    backend: &dyn StorageBackend,
     catalogue: &[u8],
     keep: Option<RetentionPolicy>,
 ) -> Result<RemovableBackups, ArchiveError> {
@@ -123,16 +123,16 @@ fn removable(
     Ok(names)
 }
 
-fn is_stored(backend: &dyn Place, backup: &BackupRecord) -> Result<bool, PlaceError> {
+fn is_stored(backend: &dyn StorageBackend, backup: &BackupRecord) -> Result<bool, BackendError> {
     // Others may have written the catalogue, so it must not name just any file.
     if backup.name.contains('/') || !backup.name.ends_with(&format!("_{}", backend.name())) {
         return Ok(false);
     }
-    let found = places::optional(backend.stat(&backup.name))?;
+    let found = backends::optional(backend.stat(&backup.name))?;
     Ok(found.is_some_and(|found| found.bytes.is_none_or(|bytes| bytes == backup.stored_bytes)))
 }
 
-fn refused(backend: &dyn Place, why: &str) -> ArchiveError {
+fn refused(backend: &dyn StorageBackend, why: &str) -> ArchiveError {
     let backend = backend.describe();
     ArchiveError::Damaged(format!("nothing is removed at {backend}, because {why}. Check the node"))
 }

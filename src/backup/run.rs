@@ -24,7 +24,7 @@ use crate::archive::NotLeading;
 use crate::node::Content;
 use crate::os;
 use crate::restore::catalogue::{Catalogue, BackupRecord};
-use crate::places::PlaceError;
+use crate::backends::BackendError;
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
 
@@ -248,8 +248,8 @@ pub(super) fn check_leads(host: &dyn BackupHost, term: u64) -> Result<(), NotLea
 }
 
 /// [`check_leads`] as the condition of a write.
-pub(super) fn may_replace(host: &dyn BackupHost, term: u64) -> Result<(), PlaceError> {
-    check_leads(host, term).map_err(|why| PlaceError::Changed(why.to_string()))
+pub(super) fn may_replace(host: &dyn BackupHost, term: u64) -> Result<(), BackendError> {
+    check_leads(host, term).map_err(|why| BackendError::Changed(why.to_string()))
 }
 
 /// Formats rqlite's timestamp prefix: `YYYYMMDDHHMMSS`, in UTC.

@@ -20,8 +20,8 @@ use crate::encrypt::{CHUNK_BYTES, EncryptionKeys};
 use crate::node::Content;
 use crate::os;
 use crate::restore::catalogue::BackupRecord;
-use crate::places::Reader;
-use crate::places::throttle::digest;
+use crate::backends::BoxedReader;
+use crate::backends::throttle::digest;
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
 use crate::storage::durable::{self, Temporary};
@@ -50,7 +50,7 @@ enum StagedData {
 }
 
 /// A stream, and its length where that is known.
-type UploadStream = (Reader, Option<u64>);
+type UploadStream = (BoxedReader, Option<u64>);
 
 impl StagedBackup {
     /// Whether it can be sent more than once.
@@ -182,7 +182,7 @@ fn pack(source: impl Read + Send + 'static, bytes: u64, pack: BackupCompression)
 }
 
 /// Encrypts on a thread of its own, beside the upload.
-pub(super) fn encrypt(mut source: Reader, keys: &EncryptionKeys) -> io::Result<Reader> {
+pub(super) fn encrypt(mut source: BoxedReader, keys: &EncryptionKeys) -> io::Result<BoxedReader> {
     let Some(recipients) = keys.recipients.clone() else { return Ok(source) };
     Ok(Box::new(Pipe::start("encrypt", move |sink| {
         let mut writer = recipients.encrypt_into(sink)?;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use super::local_catalogue::{Keeper, ReplicatedCatalogue};
 use crate::archive::Peers;
 use crate::fields::ConfigError;
-use crate::places::memory::{Fact, Memory};
-use crate::places::{
-    self, Address, CATALOGUE, Content, Copy, MayReplace, Place, PlaceError, PlaceKind, Purpose,
-    Put, Reader, Seen,
+use crate::backends::facts::{TargetFact, TargetFacts};
+use crate::backends::{
+    self, BackendConfig, CATALOGUE, FileRole, Copy, MayReplace, StorageBackend, BackendError, BackendKind, BackendPurpose,
+    PutRequest, BoxedReader, Seen,
 };
 use crate::stop::Stop;
 
@@ -35,7 +35,7 @@ pub enum Found {
 }
 
 pub(crate) struct BackupTarget {
-    pub(crate) backend: Box<dyn Place>,
+    pub(crate) backend: Box<dyn StorageBackend>,
     pub(super) context: Context,
     home: CatalogueHome,
     /// Whether there may be a catalogue that this node has no right to read.
@@ -48,24 +48,24 @@ pub(crate) struct BackupTarget {
 enum CatalogueHome {
     Folder,
     /// The credentials may not allow reading it.
-    Bucket(Memory),
+    Bucket(TargetFacts),
     /// A command's real destination is unknown, so the nodes keep the catalogue.
     Nodes(ReplicatedCatalogue),
 }
 
 impl BackupTarget {
-    pub(crate) fn new(address: &Address, context: &Context) -> Result<Self, ConfigError> {
+    pub(crate) fn new(address: &BackendConfig, context: &Context) -> Result<Self, ConfigError> {
         let mut sub = address.sub.clone();
         let command = sub.take("command").unwrap_or_default();
-        let backend = address.open(Purpose::Backup(context.folder.clone()), &context.stop)?;
+        let backend = address.open(BackendPurpose::Backup(context.folder.clone()), &context.stop)?;
         let key =
             format!("{} {command} {:?}", backend.describe().replace("/,", ","), sub.take("endpoint"));
         let home = match backend.kind() {
             // Whoever prunes it must find the catalogue there.
-            PlaceKind::Command if address.is_append_only => CatalogueHome::Folder,
-            PlaceKind::Folder => CatalogueHome::Folder,
-            PlaceKind::Bucket => CatalogueHome::Bucket(Memory::new(&context.folder, backend.describe())),
-            PlaceKind::Command => {
+            BackendKind::Command if address.is_append_only => CatalogueHome::Folder,
+            BackendKind::Folder => CatalogueHome::Folder,
+            BackendKind::Bucket => CatalogueHome::Bucket(TargetFacts::new(&context.folder, backend.describe())),
+            BackendKind::Command => {
                 CatalogueHome::Nodes(ReplicatedCatalogue::new(Keeper::new(&context.folder), backend.name(), &command))
             }
         };
@@ -94,27 +94,27 @@ impl BackupTarget {
         }
     }
 
-    pub(crate) fn find(&self, name: &str) -> Result<Found, PlaceError> {
+    pub(crate) fn find(&self, name: &str) -> Result<Found, BackendError> {
         match self.backend.stat(name) {
             Ok(file) => Ok(file.bytes.map_or(Found::Unknown, Found::Bytes)),
-            Err(PlaceError::Denied(_)) => Ok(Found::Unknown),
-            Err(PlaceError::Missing(_)) => Ok(Found::Absent),
+            Err(BackendError::Denied(_)) => Ok(Found::Unknown),
+            Err(BackendError::Missing(_)) => Ok(Found::Absent),
             Err(error) => Err(error),
         }
     }
 
     /// Opens a file, if the target is a command that can print it. Such a target tells no sizes.
-    pub(super) fn fetch(&self, name: &str) -> Option<Reader> {
-        if self.backend.kind() != PlaceKind::Command {
+    pub(super) fn fetch(&self, name: &str) -> Option<BoxedReader> {
+        if self.backend.kind() != BackendKind::Command {
             return None;
         }
         self.backend.get(name).ok()
     }
 
     /// Identifies the stored version of a backup; `None` if the backend does not tell.
-    pub(crate) fn version(&self, name: &str) -> Result<Option<String>, PlaceError> {
+    pub(crate) fn version(&self, name: &str) -> Result<Option<String>, BackendError> {
         match self.backend.version(name) {
-            Err(PlaceError::Denied(_)) => Ok(None),
+            Err(BackendError::Denied(_)) => Ok(None),
             version => version,
         }
     }
@@ -126,9 +126,9 @@ impl BackupTarget {
         seen: &Seen,
         source: &mut dyn Read,
         may_replace: MayReplace<'_>,
-    ) -> Result<(), PlaceError> {
-        let content = Content::Copy(copy, seen);
-        self.backend.put(Put { name: &copy.name, content, source, may_replace })
+    ) -> Result<(), BackendError> {
+        let content = FileRole::Backup(copy, seen);
+        self.backend.put(PutRequest { name: &copy.name, content, source, may_replace })
     }
 
     pub(super) fn catalogue_name(&self) -> String {
@@ -136,23 +136,23 @@ impl BackupTarget {
     }
 
     /// Reads the catalogue; `None` if there is none yet or reading it is not permitted.
-    pub(crate) fn catalogue(&mut self) -> Result<Option<Vec<u8>>, PlaceError> {
+    pub(crate) fn catalogue(&mut self) -> Result<Option<Vec<u8>>, BackendError> {
         let name = self.catalogue_name();
         let facts = match &mut self.home {
-            CatalogueHome::Folder => return places::optional(self.backend.read(&name)),
+            CatalogueHome::Folder => return backends::optional(self.backend.read(&name)),
             CatalogueHome::Nodes(catalogue) => return Ok(catalogue.newest()?),
             CatalogueHome::Bucket(facts) => facts,
         };
         match self.backend.read(&name) {
             Ok(bytes) => {
-                facts.note(Fact::ReadableCatalogue, "yes");
+                facts.note(TargetFact::ReadableCatalogue, "yes");
                 self.hides_catalogue = false;
                 Ok(Some(bytes))
             }
-            Err(PlaceError::Missing(_)) => Ok(None),
+            Err(BackendError::Missing(_)) => Ok(None),
             // Without list permission, a missing object is also reported as denied. But if it was
             // readable before, starting a new one would lose the list of backups.
-            Err(PlaceError::Denied(why)) if facts.get(Fact::ReadableCatalogue).is_none() => {
+            Err(BackendError::Denied(why)) if facts.get(TargetFact::ReadableCatalogue).is_none() => {
                 if !std::mem::replace(&mut self.hides_catalogue, true) {
                     log::warn!("{why}: older copies are not known, and none is removed");
                 }
@@ -165,7 +165,7 @@ impl BackupTarget {
     /// Whether this node would take a refusal of the catalogue for keys that may only write.
     pub(super) fn has_never_read(&self) -> bool {
         let CatalogueHome::Bucket(facts) = &self.home else { return false };
-        facts.get(Fact::ReadableCatalogue).is_none()
+        facts.get(TargetFact::ReadableCatalogue).is_none()
     }
 
     /// Whether other clusters may keep their backups in the same catalogue.
@@ -178,12 +178,12 @@ impl BackupTarget {
         &self,
         mut bytes: &[u8],
         may_replace: MayReplace<'_>,
-    ) -> Result<(), PlaceError> {
+    ) -> Result<(), BackendError> {
         if let CatalogueHome::Nodes(catalogue) = &self.home {
             may_replace()?;
             return Ok(catalogue.save(bytes)?);
         }
         let (name, source) = (&self.catalogue_name(), &mut bytes);
-        self.backend.put(Put { name, content: Content::Catalogue, source, may_replace })
+        self.backend.put(PutRequest { name, content: FileRole::Catalogue, source, may_replace })
     }
 }

@@ -15,7 +15,7 @@ use super::timetable::{ClockTimes, Timetable};
 use crate::archive::ArchiverHandle;
 use crate::os::{self, Sleeper, Worker};
 use crate::restore::catalogue::Catalogue;
-use crate::places::memory::{Fact, Memory};
+use crate::backends::facts::{TargetFact, TargetFacts};
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
 
@@ -349,11 +349,11 @@ impl BackupScheduler {
 /// The time at which this node first started with the runner's target, which may be `now`.
 fn since(runner: &BackupRunner, now: i64) -> i64 {
     let destination = format!("schedule of {}", runner.target.describe());
-    let mut facts = Memory::new(&runner.target.context.folder, destination);
-    let known = facts.get(Fact::Since).and_then(|since| since.parse().ok());
+    let mut facts = TargetFacts::new(&runner.target.context.folder, destination);
+    let known = facts.get(TargetFact::Since).and_then(|since| since.parse().ok());
     // A time in the future is from a wrong clock.
     let since = known.unwrap_or(now).min(now);
-    facts.note(Fact::Since, &since.to_string());
+    facts.note(TargetFact::Since, &since.to_string());
     since
 }
 

@@ -12,8 +12,8 @@ use crate::db::lineage::Lineage;
 use crate::os;
 use crate::restore::catalogue::{Catalogue, BackupRecord, LogAnchor, rfc3339};
 use crate::restore::{listing, next_alive_at};
-use crate::places::throttle::{self, Metered};
-use crate::places::{Copy, PlaceError, Seen};
+use crate::backends::throttle::{self, MeteredReader};
+use crate::backends::{Copy, BackendError, Seen};
 
 /// Maximum number of catalogue entries when `keep` is not set.
 const REMEMBERED_MAX: usize = 100;
@@ -49,7 +49,7 @@ impl BackupRunner {
             taken_at: begun.taken_at,
             sha256: begun.sha256.clone(),
         };
-        let mut metered = Metered::new(&mut source, self.plan.max_rate, self.stop.clone());
+        let mut metered = MeteredReader::new(&mut source, self.plan.max_rate, self.stop.clone());
         let (host, term) = (&*self.host, self.term);
         let mut still_leads = || may_replace(host, term);
         let sent = self.target.put(&backup, &seen, &mut metered, &mut still_leads);
@@ -122,7 +122,7 @@ impl BackupRunner {
         let may_descend = !is_kept_from_start || !ancestors.is_empty() || !self.host.replaced().is_empty();
         match self.target.backend.set_aside(&name, &kept_as) {
             // Commands that know only one name must go on working after a restore from them.
-            Err(PlaceError::Final(_)) if found == Found::Unknown && may_descend => return Ok(seen),
+            Err(BackendError::Permanent(_)) if found == Found::Unknown && may_descend => return Ok(seen),
             kept => {
                 kept.map_err(|error| BackupError::ForeignBackup { target: destination.clone(), error })?;
             }

@@ -12,7 +12,7 @@ use super::endpoint::CdcEndpoint;
 use crate::db::capture::Wanted;
 use crate::fields::{ConfigError, Fields, expand, forbid};
 use crate::node::Capture;
-use crate::{os, places, text, tls};
+use crate::{os, backends, text, tls};
 
 /// Default size limit of the outbox on disk. It holds millions of small events.
 const QUEUE_BYTES: u64 = 512 << 20;
@@ -128,7 +128,7 @@ fn seconds(fields: &mut Fields, name: &str, default: u64) -> Result<Duration, Co
 fn endpoint(fields: &mut Fields) -> Result<CdcEndpoint, ConfigError> {
     let timeout = seconds(fields, "transmit_timeout", 5)?;
     let trust = trust(fields.section("tls", "in tls")?)?;
-    let command = places::command::parse("command", fields.take("command"))
+    let command = backends::command::parse("command", fields.take("command"))
         .map_err(|_| ConfigError::rule("command must be a non-empty string or array of strings"))?;
     match (fields.required_text("endpoint")?.as_str(), command) {
         ("exec", Some(words)) => Ok(CdcEndpoint::Exec { words, timeout }),

@@ -9,7 +9,7 @@ use ureq::Agent;
 use ureq::http::{StatusCode, Uri};
 
 use crate::fields::ConfigError;
-use crate::places::command::{self, CommandError};
+use crate::backends::command::{self, CommandError};
 use crate::stop::Stop;
 use crate::{outbound, proxy, tls};
 

@@ -19,7 +19,7 @@ const MODULES: &[(&str, &str)] = &[
     ("backup", "store"),
     ("db", "store"),
     ("node", "store"),
-    ("places", "store"),
+    ("backends", "store"),
     ("storage", "store"),
     ("store", "store"),
     ("raft", "raft"),

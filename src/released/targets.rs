@@ -1,4 +1,4 @@
-//! The released traits for targets and sources of backups, on top of [`crate::places`].
+//! The released traits for targets and sources of backups, on top of [`crate::backends`].
 
 use std::io::Read;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use crate::archive::Peers;
 use crate::backup::target::{self, Context, Found};
 use crate::fields::Fields;
 use crate::restore::{BackupCandidates, TargetLocation, BackupListing, TimelineOptions};
-use crate::places::{Address, Copy, Guarded, PlaceError, PlaceKind, SILENCE_MAX, Seen};
+use crate::backends::{BackendConfig, Copy, GuardedReader, BackendError, BackendKind, IDLE_TIMEOUT, Seen};
 
 /// The released traits tell an error as a sentence.
 type Told<T> = Result<T, String>;
@@ -18,13 +18,13 @@ type MayReplace<'a> = &'a mut dyn FnMut() -> Told<()>;
 /// Builds a target from the `type` and `sub` fields of a configuration.
 pub fn open_target(kind: &str, sub: Value, context: &Context) -> Result<Box<dyn Target>, String> {
     let target = Fields::new("in sub", sub)
-        .and_then(|sub| target::BackupTarget::new(&Address::new(kind, sub), context));
+        .and_then(|sub| target::BackupTarget::new(&BackendConfig::new(kind, sub), context));
     Ok(Box::new(Adapter(text(target)?)))
 }
 
 /// Builds a restore source from the `type` and `sub` fields of a configuration.
 pub fn open_source(kind: &str, sub: Value, context: &Context) -> Result<Box<dyn Source>, String> {
-    let open = |sub| BackupListing::new(TargetLocation::new(Address::new(kind, sub)), SILENCE_MAX, &context.stop);
+    let open = |sub| BackupListing::new(TargetLocation::new(BackendConfig::new(kind, sub)), IDLE_TIMEOUT, &context.stop);
     let shelf = text(Fields::new("in sub", sub).and_then(open))?;
     Ok(Box::new(Adapter(BackupCandidates::new(vec![shelf], TimelineOptions::default(), &context.stop))))
 }
@@ -125,7 +125,7 @@ pub trait Target: Send {
         source: &mut dyn Read,
         may_replace: &mut dyn FnMut() -> Result<(), String>,
     ) -> Result<(), String> {
-        self.put(copy, &mut Guarded { source, may_replace: &mut typed(may_replace) })
+        self.put(copy, &mut GuardedReader { source, may_replace: &mut typed(may_replace) })
     }
 
     /// Like [`Self::put_if`], but also fails if the name no longer holds what the caller has
@@ -238,17 +238,17 @@ impl Target for Adapter<target::BackupTarget> {
 
     fn put(&mut self, copy: &Copy, source: &mut dyn Read) -> Told<()> {
         match self.0.backend.kind() {
-            PlaceKind::Bucket => self.put_over(&Seen::Unknown, copy, source, &mut || Ok(())),
-            PlaceKind::Folder | PlaceKind::Command => self.put_if(copy, source, &mut || Ok(())),
+            BackendKind::Bucket => self.put_over(&Seen::Unknown, copy, source, &mut || Ok(())),
+            BackendKind::Folder | BackendKind::Command => self.put_if(copy, source, &mut || Ok(())),
         }
     }
 
     fn put_if(&mut self, copy: &Copy, source: &mut dyn Read, may: MayReplace<'_>) -> Told<()> {
         let seen = match self.0.backend.version(&copy.name) {
             Ok(Some(version)) => Seen::Marked(version),
-            Ok(None) if self.0.backend.kind() == PlaceKind::Folder => Seen::Absent,
-            Err(PlaceError::Missing(_)) => Seen::Absent,
-            Ok(None) | Err(PlaceError::Denied(_)) => Seen::Unknown,
+            Ok(None) if self.0.backend.kind() == BackendKind::Folder => Seen::Absent,
+            Err(BackendError::Missing(_)) => Seen::Absent,
+            Ok(None) | Err(BackendError::Denied(_)) => Seen::Unknown,
             Err(error) => return Err(error.to_string()),
         };
         self.put_over(&seen, copy, source, may)
@@ -291,6 +291,6 @@ fn text<T>(result: Result<T, impl ToString>) -> Told<T> {
     result.map_err(|error| error.to_string())
 }
 
-fn typed(may_replace: MayReplace<'_>) -> impl FnMut() -> Result<(), PlaceError> {
-    move || may_replace().map_err(PlaceError::Changed)
+fn typed(may_replace: MayReplace<'_>) -> impl FnMut() -> Result<(), BackendError> {
+    move || may_replace().map_err(BackendError::Changed)
 }

@@ -8,8 +8,8 @@ use super::store::ArchiveError;
 use crate::db::load::LoadError;
 use crate::db::upload::{Kind, Room, Upload};
 use crate::encrypt::{Identities, DecryptionError};
-use crate::places::Reader;
-use crate::places::throttle::Metered;
+use crate::backends::BoxedReader;
+use crate::backends::throttle::MeteredReader;
 use crate::stats::Stat;
 use crate::stop::Stop;
 use crate::storage::durable;
@@ -55,13 +55,13 @@ impl UnusableBackup {
 
 /// Decrypts and unpacks a stored backup into `path`, and compares its SHA-256.
 pub(crate) fn download(
-    stream: Reader,
+    stream: BoxedReader,
     path: &Path,
     sha256: Option<String>,
     identities: &Identities,
     stop: &Stop,
 ) -> Result<u64, UnusableBackup> {
-    let mut counted = Metered::new(stream, None, stop.clone());
+    let mut counted = MeteredReader::new(stream, None, stop.clone());
     counted.counter = Some(Stat::DownloadBytes);
     let unpacked = match identities.open(&mut counted) {
         Ok(clear) => Ok(unpack(clear, path)?),

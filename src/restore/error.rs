@@ -6,7 +6,7 @@ use super::catalogue::CatalogueError;
 use super::download::{UnusableCause, UnusableBackup};
 use super::store::ArchiveError;
 use crate::encrypt::KeyError;
-use crate::places::PlaceError;
+use crate::backends::BackendError;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FetchError {
@@ -18,7 +18,7 @@ pub(crate) enum FetchError {
     #[error(transparent)]
     Key(#[from] KeyError),
     #[error(transparent)]
-    Backend(#[from] PlaceError),
+    Backend(#[from] BackendError),
     #[error(
         "{place}: the catalogue of the copies is not understood ({why}), so it is not known which \
          is the newest: name one in sub, as TIME_{name} or {name}"

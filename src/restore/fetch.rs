@@ -12,7 +12,7 @@ use super::store::ArchiveError;
 use super::contents::{TargetContents, TimelineOptions};
 use crate::db::lineage::Lineage;
 use crate::db::load;
-use crate::places::{PlaceKind, Reader};
+use crate::backends::{BackendKind, BoxedReader};
 use crate::stop::Stop;
 use crate::storage::durable;
 
@@ -96,7 +96,7 @@ impl BackupCandidates {
     }
 
     /// Opens the best backup that exists, as it is stored.
-    pub(crate) fn open(&mut self) -> Result<Option<Reader>, FetchError> {
+    pub(crate) fn open(&mut self) -> Result<Option<BoxedReader>, FetchError> {
         while let Some(best) = self.choose()? {
             let listing = &self.listings[best.target];
             if let Some(opened) = listing.open(&best.backup.name)? {
@@ -119,7 +119,7 @@ impl BackupCandidates {
     /// (`is_unreadable`) a bucket gives no other, because the newest backup may well be intact.
     pub(crate) fn reject(&mut self, is_unreadable: bool) -> bool {
         let listing = self.chosen.as_ref().map(|chosen| &self.listings[chosen.target]);
-        self.give_up(is_unreadable && listing.is_some_and(|it| it.backend.kind() == PlaceKind::Bucket))
+        self.give_up(is_unreadable && listing.is_some_and(|it| it.backend.kind() == BackendKind::Bucket))
     }
 
     /// Forgets the chosen backup, or its whole target. Returns whether a backup is left.
@@ -185,7 +185,7 @@ impl BackupCandidates {
     }
 
     /// Unpacks the chosen backup into `path` and checks it. Returns the bytes of the database.
-    fn check(&self, stream: Reader, path: &Path) -> Result<u64, FetchError> {
+    fn check(&self, stream: BoxedReader, path: &Path) -> Result<u64, FetchError> {
         let target = self.chosen.as_ref().map_or(0, |chosen| chosen.target);
         let identities = self.listings[target].location.identities()?;
         let check = || -> Result<u64, UnusableBackup> {

@@ -20,8 +20,8 @@ use super::reader::Archive;
 use super::store::ArchiveError;
 use crate::fields::ConfigError;
 use crate::os;
-use crate::places::{
-    self, CATALOGUE, Listed, Place, PlaceError, PlaceKind, Purpose, Reader, SILENCE_MAX, versions,
+use crate::backends::{
+    self, CATALOGUE, ListedFile, StorageBackend, BackendError, BackendKind, BackendPurpose, BoxedReader, IDLE_TIMEOUT, versions,
 };
 use crate::stop::Stop;
 
@@ -42,11 +42,11 @@ const HAS_EXTRA: u8 = 4;
 const ID: [u8; 2] = *b"QL";
 
 /// A file with the time and the number in its name.
-type DatedFile<'f> = ((i64, u32), &'f Listed);
+type DatedFile<'f> = ((i64, u32), &'f ListedFile);
 
 pub(crate) struct BackupListing {
     pub(super) location: TargetLocation,
-    pub(super) backend: Box<dyn Place>,
+    pub(super) backend: Box<dyn StorageBackend>,
     /// A command whose catalogue was with the nodes, and that shows no backups with a timestamp.
     pub(super) is_single: bool,
     /// The catalogue, if the nodes keep it.
@@ -59,19 +59,19 @@ impl BackupListing {
         timeout: Duration,
         stop: &Stop,
     ) -> Result<Self, ConfigError> {
-        let backend = location.address.open(Purpose::Restore(timeout), stop)?;
+        let backend = location.address.open(BackendPurpose::Restore(timeout), stop)?;
         Ok(Self { location, backend, is_single: false, known: None })
     }
 
     /// Opens a target whose `command`, if it has one, stores files and must not be run.
     pub(crate) fn of(location: &TargetLocation, stop: &Stop) -> Result<Self, ArchiveError> {
-        let readable = location.address.open(Purpose::Archive, stop);
-        let listing = readable.and_then(|_| Self::new(location.clone(), SILENCE_MAX, stop));
+        let readable = location.address.open(BackendPurpose::Archive, stop);
+        let listing = readable.and_then(|_| Self::new(location.clone(), IDLE_TIMEOUT, stop));
         listing.map_err(|why| ArchiveError::Usage(format!("cannot use the target: {why}")))
     }
 
-    pub(super) fn open(&self, name: &str) -> Result<Option<Reader>, FetchError> {
-        match places::optional(self.backend.get(name))? {
+    pub(super) fn open(&self, name: &str) -> Result<Option<BoxedReader>, FetchError> {
+        match backends::optional(self.backend.get(name))? {
             None if self.is_single => Err(FetchError::NothingFetched(name.to_owned())),
             opened => Ok(opened),
         }
@@ -79,7 +79,7 @@ impl BackupListing {
 
     /// Reads the catalogue. The keys may allow reading only the backup.
     pub(super) fn catalogue(&mut self) -> Result<Catalogue, FetchError> {
-        let is_command = self.backend.kind() == PlaceKind::Command;
+        let is_command = self.backend.kind() == BackendKind::Command;
         self.is_single = is_command && !versions::has_versions(&*self.backend);
         let name = self.backend.name().to_owned();
         let file = format!("{name}{CATALOGUE}");
@@ -92,7 +92,7 @@ impl BackupListing {
                 why,
                 name,
             }),
-            Err(PlaceError::Missing(_) | PlaceError::Denied(_)) => {
+            Err(BackendError::Missing(_) | BackendError::Denied(_)) => {
                 Ok(self.known.clone().unwrap_or_default())
             }
             Err(error) => Err(error.into()),
@@ -173,7 +173,7 @@ impl BackupListing {
 
     /// The bytes of a file, if the backend tells them without a download.
     pub(super) fn size(&self, name: &str) -> Option<u64> {
-        if self.backend.kind() != PlaceKind::Folder {
+        if self.backend.kind() != BackendKind::Folder {
             return None;
         }
         self.backend.stat(name).ok()?.bytes
@@ -187,11 +187,11 @@ impl BackupListing {
     }
 
     /// The files beside the backups, as far as the backend tells.
-    fn list(&self) -> Vec<Listed> {
+    fn list(&self) -> Vec<ListedFile> {
         match self.backend.list("") {
             Ok(files) => return files.unwrap_or_default(),
             // The keys need not allow it.
-            Err(PlaceError::Denied(why)) => log::debug!("{why}"),
+            Err(BackendError::Denied(why)) => log::debug!("{why}"),
             Err(why) => log::warn!("cannot look for copies that no catalogue lists: {why}"),
         }
         Vec::new()
@@ -220,7 +220,7 @@ fn relabel(backups: &mut Vec<BackupRecord>, found: BackupRecord) {
 fn by_name(
     target: usize,
     known: &[StoredState],
-    (files, mut unlabelled): (&[Listed], Vec<DatedFile<'_>>),
+    (files, mut unlabelled): (&[ListedFile], Vec<DatedFile<'_>>),
     (plain, now): (&str, i64),
 ) -> Vec<StoredState> {
     let last = known.iter().max_by_key(|it| (it.backup.sequence, it.backup.taken_at));
@@ -311,7 +311,7 @@ mod tests {
             ("20260104000000_b", 4, "it was stored earlier"),
             ("20990101000000_b", 9, "its clock was wrong"),
         ];
-        let listed = files.map(|(name, at, _)| Listed { name: name.into(), stored_at: Some(at) });
+        let listed = files.map(|(name, at, _)| ListedFile { name: name.into(), stored_at: Some(at) });
         let unlabelled = listed.iter().filter(|file| file.name != files[1].0);
         let unlabelled = unlabelled.filter_map(|file| Some((time_of(&file.name, "b")?, file))).collect();
         let known =

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::store::{ArchiveError, ArchiveStore};
 use crate::encrypt::{Identities, KeyError, EncryptionKeys};
 use crate::fields::{ConfigError, Fields, expand};
-use crate::places::Address;
+use crate::backends::BackendConfig;
 use crate::stop::Stop;
 use crate::text;
 
@@ -17,7 +17,7 @@ const TARGETS_MAX: usize = 8;
 /// A target to read from.
 #[derive(Clone)]
 pub(crate) struct TargetLocation {
-    pub(crate) address: Address,
+    pub(crate) address: BackendConfig,
     /// How messages name it among several targets.
     pub(crate) label: String,
     /// Whether the file says that the target has backups only.
@@ -48,7 +48,7 @@ pub(crate) fn parse_targets<T>(
 }
 
 impl TargetLocation {
-    pub(crate) fn new(address: Address) -> Self {
+    pub(crate) fn new(address: BackendConfig) -> Self {
         let (label, given_identities) = (String::new(), Identities::default());
         Self { address, label, lacks_log: false, identity_files: Vec::new(), given_identities }
     }
@@ -87,7 +87,7 @@ impl TargetLocation {
 
     /// Takes the fields `type`, `sub`, `label` and `identity_file` of the target at this position.
     pub(crate) fn take(number: usize, fields: &mut Fields) -> Result<Self, ConfigError> {
-        let address = Address::take(fields)?;
+        let address = BackendConfig::take(fields)?;
         let identity_files = fields.text("identity_file")?.map(PathBuf::from).into_iter().collect();
         let label = fields.text("label")?.unwrap_or_else(|| number.to_string());
         Ok(Self { label, identity_files, ..Self::new(address) })

@@ -16,7 +16,7 @@ use crate::db::{snapshot, start};
 use crate::encrypt::DecryptionError;
 use crate::node::{Replay, Unapplied, body_of};
 use crate::os;
-use crate::places::throttle::Metered;
+use crate::backends::throttle::MeteredReader;
 use crate::storage::{Entry, durable};
 
 /// The progress of a restore.
@@ -201,7 +201,7 @@ impl Archive {
             Err(why) => return Err(ArchiveError::Locked(format!("{name} {why}"))),
         };
         let unpacked = zstd::Decoder::new(clear)?;
-        let mut body = Metered::new(unpacked, None, self.stop.clone());
+        let mut body = MeteredReader::new(unpacked, None, self.stop.clone());
         match io::copy(&mut body, &mut File::create(&path)?) {
             Err(error) if error.raw_os_error().is_some() || self.stop.is_set() => Err(local(error)),
             Ok(_) if body.finish().is_ok_and(|(_, found)| found == sha256) => Ok(Ok(path)),

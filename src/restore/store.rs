@@ -13,8 +13,8 @@ use super::index::{ArchiveIndex, MERGED, PIECES_MAX, Proof, LogRun, is_name};
 use super::log_file::{self, BYTES_MAX, FileDefect, EnvelopeContent, LogFileSummary};
 use crate::encrypt::{EncryptionKeys, DecryptionError};
 use crate::fields::ConfigError;
-use crate::places::{
-    self, Address, CATALOGUE, Content, LOG, Place, PlaceError, PlaceKind, Purpose, Put, Reader,
+use crate::backends::{
+    self, BackendConfig, CATALOGUE, FileRole, LOG, StorageBackend, BackendError, BackendKind, BackendPurpose, PutRequest, BoxedReader,
     versions,
 };
 use crate::stop::Stop;
@@ -77,7 +77,7 @@ pub(crate) type ArchiveLookup<T> = Result<OrDamage<T>, ArchiveError>;
 /// The archive's folder at a target.
 #[derive(Clone)]
 pub(crate) struct ArchiveStore {
-    place: Arc<dyn Place>,
+    place: Arc<dyn StorageBackend>,
     pub(crate) keys: EncryptionKeys,
     pub(crate) is_append_only: bool,
     /// Whether files are really removed. Otherwise a removal is only counted.
@@ -86,8 +86,8 @@ pub(crate) struct ArchiveStore {
 }
 
 impl ArchiveStore {
-    pub(crate) fn new(address: &Address, keys: EncryptionKeys, stop: &Stop) -> Result<Self, ConfigError> {
-        let place: Arc<dyn Place> = address.open(Purpose::Archive, stop)?.into();
+    pub(crate) fn new(address: &BackendConfig, keys: EncryptionKeys, stop: &Stop) -> Result<Self, ConfigError> {
+        let place: Arc<dyn StorageBackend> = address.open(BackendPurpose::Archive, stop)?.into();
         let (is_append_only, removes) = (address.is_append_only, place.can_remove());
         Ok(Self { place, keys, is_append_only, removes, removals: Arc::default() })
     }
@@ -114,8 +114,8 @@ impl ArchiveStore {
         self.path(&format!("{timeline}.{entry}"))
     }
 
-    pub(crate) fn open(&self, path: &str) -> Result<Option<Reader>, ArchiveError> {
-        Ok(places::optional(self.place.get(path))?)
+    pub(crate) fn open(&self, path: &str) -> Result<Option<BoxedReader>, ArchiveError> {
+        Ok(backends::optional(self.place.get(path))?)
     }
 
     pub(crate) fn has(&self, path: &str) -> Result<bool, ArchiveError> {
@@ -167,7 +167,7 @@ impl ArchiveStore {
         let mut listing = ArchiveListing::default();
         for folder in [self.path(""), versions::folder(&*self.place)] {
             let files = match self.place.list(&folder) {
-                Err(error @ PlaceError::Temporary(_)) => return Err(error.into()),
+                Err(error @ BackendError::Temporary(_)) => return Err(error.into()),
                 files => files.ok().flatten().unwrap_or_default(),
             };
             let names = files.iter().filter_map(|it| it.name.strip_prefix(&folder));
@@ -182,7 +182,7 @@ impl ArchiveStore {
         let folder = self.path("");
         let is_mounted = || self.place.stat(folder.trim_end_matches('/')).is_ok();
         Ok(matches!(self.place.list(&folder), Ok(Some(_)))
-            && (self.place.kind() != PlaceKind::Folder || is_mounted())
+            && (self.place.kind() != BackendKind::Folder || is_mounted())
             && self.listing()?.timelines.is_empty())
     }
 
@@ -308,7 +308,7 @@ impl ArchiveStore {
     }
 
     fn upload(&self, path: &str, source: &mut dyn Read) -> Result<(), ArchiveError> {
-        let put = Put { name: path, content: Content::Log, source, may_replace: &mut || Ok(()) };
+        let put = PutRequest { name: path, content: FileRole::Log, source, may_replace: &mut || Ok(()) };
         Ok(self.place.put(put)?)
     }
 
@@ -338,8 +338,8 @@ impl ArchiveError {
     }
 }
 
-impl From<PlaceError> for ArchiveError {
-    fn from(error: PlaceError) -> Self {
+impl From<BackendError> for ArchiveError {
+    fn from(error: BackendError) -> Self {
         Self::Target(error.to_string())
     }
 }

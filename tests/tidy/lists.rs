@@ -8,7 +8,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     (
         "cdc",
         &[
-            "auth", "command", "db", "fields", "node", "os", "outbound", "places", "proxy",
+            "auth", "command", "db", "fields", "node", "os", "outbound", "backends", "proxy",
             "stats", "stop", "storage", "text", "tls",
         ],
     ),
@@ -22,7 +22,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("stop", &[]),
     ("encrypt", &["text"]),
     (
-        "places",
+        "backends",
         &[
             "duration", "fields", "memory", "os", "outbound", "proxy", "stats", "stop", "storage",
             "text", "tls",
@@ -32,13 +32,13 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
         "archive",
         &[
             "command", "db", "duration", "encrypt", "fields", "memory", "node", "os", "restore",
-            "places", "stop", "storage",
+            "backends", "stop", "storage",
         ],
     ),
     (
         "restore",
         &[
-            "command", "db", "encrypt", "fields", "node", "os", "places", "raft", "stats", "stop",
+            "command", "db", "encrypt", "fields", "node", "os", "backends", "raft", "stats", "stop",
             "storage", "text",
         ],
     ),
@@ -46,14 +46,14 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
         "backup",
         &[
             "archive", "db", "duration", "encrypt", "fields", "memory", "node", "os", "outbound",
-            "restore", "places", "proxy", "released", "tls", "stats", "stop", "storage", "text",
+            "restore", "backends", "proxy", "released", "tls", "stats", "stop", "storage", "text",
         ],
     ),
     (
         "released",
         &[
             "api", "archive", "auth", "backup", "command", "config", "db", "encrypt", "fields",
-            "node", "restore", "places", "stop", "tls",
+            "node", "restore", "backends", "stop", "tls",
         ],
     ),
     ("http", &["os", "tls"]),
@@ -148,7 +148,7 @@ pub(super) const FENCES: [(&str, &[&str]); 16] = [
             "otlp/",
             "discovery/web.rs",
             "outbound.rs",
-            "places/",
+            "backends/",
             "proxy.rs",
             "tls/",
             "server/setup/",

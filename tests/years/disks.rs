@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use tempfile::TempDir;
 
 use crate::os;
-use crate::places::{Content, Metadata, Place, PlaceError, PlaceKind, Put, Reader};
+use crate::backends::{FileRole, FileMetadata, StorageBackend, BackendError, BackendKind, PutRequest, BoxedReader};
 
 /// The disk's current fault mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,36 +41,36 @@ thread_local! {
 
 /// A backup target that injects faults.
 pub(super) struct FaultyBackend {
-    pub(super) place: Box<dyn Place>,
+    pub(super) place: Box<dyn StorageBackend>,
     pub(super) shared: Arc<Mutex<DiskFaults>>,
 }
 
 impl FaultyBackend {
-    fn read_step(&self) -> Result<(), PlaceError> {
+    fn read_step(&self) -> Result<(), BackendError> {
         if os::lock(&self.shared).mode == DiskMode::Capped {
-            return Err(PlaceError::Denied("the cap on downloads is used up".to_owned()));
+            return Err(BackendError::Denied("the cap on downloads is used up".to_owned()));
         }
         self.step(false)
     }
 
-    fn step(&self, writes: bool) -> Result<(), PlaceError> {
+    fn step(&self, writes: bool) -> Result<(), BackendError> {
         let mut shared = os::lock(&self.shared);
         if let Some(left) = &mut shared.power {
             if *left == 0 {
-                return Err(PlaceError::Temporary("there is no power".to_owned()));
+                return Err(BackendError::Temporary("there is no power".to_owned()));
             }
             *left -= 1;
         }
         if writes && shared.mode == DiskMode::ReadOnly {
-            return Err(PlaceError::Temporary("the disk is read-only".to_owned()));
+            return Err(BackendError::Temporary("the disk is read-only".to_owned()));
         }
         shared.has_written |= writes;
         Ok(())
     }
 }
 
-impl Place for FaultyBackend {
-    fn kind(&self) -> PlaceKind {
+impl StorageBackend for FaultyBackend {
+    fn kind(&self) -> BackendKind {
         self.place.kind()
     }
 
@@ -86,59 +86,59 @@ impl Place for FaultyBackend {
         self.place.name()
     }
 
-    fn probe(&self) -> Result<(), PlaceError> {
+    fn probe(&self) -> Result<(), BackendError> {
         self.step(true)?;
         self.place.probe()
     }
 
-    fn check(&self) -> Result<(), PlaceError> {
+    fn check(&self) -> Result<(), BackendError> {
         self.step(false)?;
         self.place.check()
     }
 
-    fn stat(&self, name: &str) -> Result<Metadata, PlaceError> {
+    fn stat(&self, name: &str) -> Result<FileMetadata, BackendError> {
         self.step(false)?;
         self.place.stat(name)
     }
 
-    fn discard(&self, name: &str) -> Result<(), PlaceError> {
+    fn discard(&self, name: &str) -> Result<(), BackendError> {
         self.step(true)?;
         self.place.discard(name)
     }
 
-    fn version(&self, name: &str) -> Result<Option<String>, PlaceError> {
+    fn version(&self, name: &str) -> Result<Option<String>, BackendError> {
         self.step(false)?;
         self.place.version(name)
     }
 
-    fn digest(&self, name: &str) -> Result<Option<String>, PlaceError> {
+    fn digest(&self, name: &str) -> Result<Option<String>, BackendError> {
         self.step(false)?;
         self.place.digest(name)
     }
 
-    fn set_aside(&self, name: &str, kept_as: &str) -> Result<(), PlaceError> {
+    fn set_aside(&self, name: &str, kept_as: &str) -> Result<(), BackendError> {
         self.step(true)?;
         self.place.set_aside(name, kept_as)
     }
 
-    fn get(&self, name: &str) -> Result<Reader, PlaceError> {
+    fn get(&self, name: &str) -> Result<BoxedReader, BackendError> {
         self.read_step()?;
         self.place.get(name)
     }
 
-    fn read(&self, name: &str) -> Result<Vec<u8>, PlaceError> {
+    fn read(&self, name: &str) -> Result<Vec<u8>, BackendError> {
         self.read_step()?;
         self.place.read(name)
     }
 
-    fn list(&self, prefix: &str) -> Result<Option<Vec<crate::places::Listed>>, PlaceError> {
+    fn list(&self, prefix: &str) -> Result<Option<Vec<crate::backends::ListedFile>>, BackendError> {
         self.step(false)?;
         self.place.list(prefix)
     }
 
-    fn put(&self, put: Put<'_>) -> Result<(), PlaceError> {
+    fn put(&self, put: PutRequest<'_>) -> Result<(), BackendError> {
         self.step(true)?;
-        let Put { name, content: content @ Content::Copy(..), source, may_replace } = put else {
+        let PutRequest { name, content: content @ FileRole::Backup(..), source, may_replace } = put else {
             return self.place.put(put);
         };
         let mode = os::lock(&self.shared).mode;
@@ -149,10 +149,10 @@ impl Place for FaultyBackend {
             }
             may_replace()
         };
-        self.place.put(Put { name, content, source: &mut Limited { source, left }, may_replace })
+        self.place.put(PutRequest { name, content, source: &mut Limited { source, left }, may_replace })
     }
 
-    fn remove(&self, name: &str) -> Result<(), PlaceError> {
+    fn remove(&self, name: &str) -> Result<(), BackendError> {
         self.step(true)?;
         self.place.remove(name)
     }

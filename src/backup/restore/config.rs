@@ -13,7 +13,7 @@ use crate::encrypt::Identities;
 use crate::fields::expand::EnvLookup;
 use crate::fields::{ConfigError, Fields, forbid};
 use crate::restore::{TargetLocation, Moment, BackupListing, TimeError};
-use crate::places::{Purpose, command};
+use crate::backends::{BackendPurpose, command};
 use crate::stop::Stop;
 
 /// Default idle timeout of a source.
@@ -94,7 +94,7 @@ impl RestoreTargetConfig {
         )?;
         fields.finish()?;
         if moment.is_some() {
-            location.address.open(Purpose::Archive, stop)?;
+            location.address.open(BackendPurpose::Archive, stop)?;
         }
         Ok(Self { location, timeout, continues_on_failure, moment, timeline })
     }

@@ -1,0 +1,134 @@
+//! A failed request to an object store: its class and its message.
+//!
+//! The protocols need finer classes than the users of a backend, who get a [`BackendError`].
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use crate::duration;
+use crate::backends::BackendError;
+
+/// Characters of a service's message that are shown.
+const MESSAGE_MAX: usize = 300;
+
+/// The class of a failure, which decides what the caller does next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::backends) enum BucketErrorKind {
+    /// A later retry may succeed.
+    Transient,
+    /// There is no such object or upload.
+    Missing,
+    /// There is no such bucket.
+    NoBucket,
+    /// The credentials lack permission.
+    Denied,
+    /// A precondition failed: the object has changed.
+    Changed,
+    /// The service says that it lacks a feature that the request uses.
+    Unsupported,
+    /// Any other failure. It is not retried.
+    Permanent,
+    /// The service may still be working on the request, so the upload must not be aborted.
+    Unknown,
+}
+
+/// A failed request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::backends) struct BucketError {
+    pub(in crate::backends) kind: BucketErrorKind,
+    /// The service's error code; empty if there is none.
+    pub(in crate::backends) code: String,
+    /// The message, without a final period.
+    pub(in crate::backends) text: String,
+}
+
+impl BucketError {
+    pub(in crate::backends) fn new(kind: BucketErrorKind, text: String) -> Self {
+        Self { kind, code: String::new(), text }
+    }
+
+    pub(in crate::backends) fn local(text: impl Display) -> Self {
+        Self::new(BucketErrorKind::Permanent, text.to_string())
+    }
+
+    /// A permanent failure of the operation that `context` names.
+    pub(in crate::backends) fn of(context: &str, why: impl Display) -> Self {
+        Self::new(BucketErrorKind::Permanent, format!("{context}: {why}"))
+    }
+
+    /// A connection error or timeout.
+    pub(in crate::backends) fn of_connection(context: &str, host: &str, error: &ureq::Error) -> Self {
+        let why = match error {
+            ureq::Error::Timeout(ureq::Timeout::Connect | ureq::Timeout::Resolve) => {
+                format!("{host} cannot be reached: the connection timed out")
+            }
+            ureq::Error::Timeout(_) => format!("{host} stopped responding"),
+            ureq::Error::HostNotFound => format!("there is no host {host}"),
+            ureq::Error::ConnectProxyFailed(why) => format!("the proxy does not connect: {why}"),
+            error => format!("{host}: {error}"),
+        };
+        // A clock that is far off fails in TLS, before the service can say so.
+        let is_of_time = why.contains("not valid yet") || why.contains("expired");
+        let hint = is_of_time.then_some("check the clock of this machine");
+        Self::transient(format!("{context}: {why}")).advise(hint)
+    }
+
+    pub(in crate::backends) fn transient(text: String) -> Self {
+        Self::new(BucketErrorKind::Transient, text)
+    }
+
+    /// An error response, quoted in the service's own words.
+    pub(in crate::backends) fn of_service(
+        context: &str,
+        kind: BucketErrorKind,
+        status: u16,
+        code: &str,
+        message: &str,
+    ) -> Self {
+        let said = match (code, message.trim_end_matches('.')) {
+            ("", "") => format!("it answered {status}"),
+            ("", message) => format!("it answered {status}: {message}"),
+            (code, "") => format!("{code} ({status})"),
+            (code, message) => format!("{code} ({status}): {message}"),
+        };
+        Self { kind, code: code.to_owned(), text: format!("{context}: {said}") }
+    }
+
+    /// Adds advice for the operator to the message.
+    pub(in crate::backends) fn advise(mut self, hint: Option<&str>) -> Self {
+        if let Some(hint) = hint {
+            self.text = format!("{}; {hint}", self.text);
+        }
+        self
+    }
+
+    pub(in crate::backends) fn is_transient(&self) -> bool {
+        self.kind == BucketErrorKind::Transient
+    }
+
+    /// Adds the number of attempts and their total time to the message.
+    pub(in crate::backends) fn after(mut self, attempts: u32, time: Duration) -> Self {
+        if attempts > 1 {
+            let time = duration::print(Duration::from_secs(time.as_secs()));
+            self.text = format!("{} (tried {attempts} times in {time})", self.text);
+        }
+        self
+    }
+}
+
+impl From<BucketError> for BackendError {
+    fn from(BucketError { kind, text, .. }: BucketError) -> Self {
+        match kind {
+            BucketErrorKind::Missing => Self::Missing(text),
+            BucketErrorKind::Denied => Self::Denied(text),
+            BucketErrorKind::Changed => Self::Changed(text),
+            BucketErrorKind::Transient | BucketErrorKind::Unknown => Self::Temporary(text),
+            BucketErrorKind::NoBucket | BucketErrorKind::Unsupported | BucketErrorKind::Permanent => Self::Permanent(text),
+        }
+    }
+}
+
+/// Shortens a service's words. Control characters could inject terminal escapes into the log.
+pub(in crate::backends) fn printable(words: &str) -> String {
+    words.chars().take(MESSAGE_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
+}

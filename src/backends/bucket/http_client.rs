@@ -1,0 +1,233 @@
+//! Sends and retries the HTTP requests of an object store.
+//!
+//! Every phase has a timeout, and shutdown cancels the request. Messages never show a URL, because
+//! it may hold a signature or the secret name of an upload.
+
+use std::io::{self, Read};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use ureq::{Agent, SendBody, http};
+
+use super::failure::BucketError;
+use crate::fields::ConfigError;
+use crate::os::{self, Worker};
+use crate::backends::BackendPurpose;
+use crate::stop::Stop;
+use crate::{outbound, proxy, streams, tls};
+
+/// Timeout for resolving a host, and for connecting to it.
+const CONNECT_MAX: Duration = Duration::from_secs(10);
+
+/// Idle timeout of a connection.
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Timeout for the service to assemble the parts of a large object.
+pub(in crate::backends) const COMPLETE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Minimum upload rate in bytes per second. Slower requests time out.
+const RATE_MIN: u64 = 16 << 10;
+
+/// Maximum attempts per request.
+pub(in crate::backends) const ATTEMPTS_MAX: u32 = 5;
+
+/// Delay before the first retry. It doubles for each further retry.
+const PAUSE: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(15);
+
+/// Interval between checks for shutdown.
+const STOP_POLL_EVERY: Duration = Duration::from_millis(100);
+
+/// Size limit of a buffered response. A list of 1,000 uploads needs half of it.
+pub(in crate::backends) const ANSWER_BYTES_MAX: u64 = 2 << 20;
+
+/// An HTTP client that knows no service's protocol.
+#[derive(Clone)]
+pub(in crate::backends) struct BucketHttpClient {
+    agent: Agent,
+    stall_timeout: Duration,
+    /// Whether a catalogue that was cut short is asked for again. A restore fails instead.
+    pub(super) rereads: bool,
+    pub(in crate::backends) stop: Stop,
+}
+
+/// A request that is ready to be sent.
+#[derive(Clone, Copy)]
+pub(in crate::backends) struct BucketRequest<'a> {
+    /// Prefix of error messages, such as "cannot store s3://bucket/key".
+    pub(in crate::backends) context: &'a str,
+    pub(in crate::backends) method: &'a str,
+    pub(in crate::backends) url: &'a str,
+    pub(in crate::backends) headers: &'a [(&'a str, &'a str)],
+    pub(in crate::backends) body: &'a [u8],
+    /// Idle timeout of this request, if longer than the client's.
+    pub(in crate::backends) idle_timeout: Duration,
+}
+
+impl<'a> BucketRequest<'a> {
+    /// A request without headers or body.
+    pub(in crate::backends) fn new(context: &'a str, method: &'a str, url: &'a str) -> Self {
+        Self { context, method, url, headers: &[], body: &[], idle_timeout: Duration::ZERO }
+    }
+}
+
+impl BucketHttpClient {
+    /// Fails if the CA certificates are unusable. `None` uses the system's.
+    pub(in crate::backends) fn new(
+        authorities: Option<PathBuf>,
+        purpose: &BackendPurpose,
+        stop: &Stop,
+    ) -> Result<Self, ConfigError> {
+        let (stall_timeout, rereads) = match purpose {
+            BackendPurpose::Restore(timeout) => (*timeout, false),
+            BackendPurpose::Backup(_) | BackendPurpose::Archive => (IDLE_TIMEOUT, true),
+        };
+        let trust = tls::Trust { authorities, ..Default::default() };
+        let config = outbound::config()
+            .timeout_resolve(Some(CONNECT_MAX))
+            .timeout_connect(Some(CONNECT_MAX))
+            .timeout_send_request(Some(stall_timeout))
+            .timeout_per_read(Some(stall_timeout))
+            .timeout_per_write(Some(stall_timeout))
+            .build();
+        let agent = outbound::agent(config, &trust).map_err(ConfigError::rule)?;
+        Ok(Self { agent, stall_timeout, rereads, stop: stop.clone() })
+    }
+
+    /// Runs `attempt`, retrying transient failures with backoff. Returns the last result.
+    pub(in crate::backends) fn retry<T>(
+        &self,
+        mut attempt: impl FnMut() -> Result<T, BucketError>,
+    ) -> Result<T, BucketError> {
+        let began = Instant::now();
+        for count in 1..=ATTEMPTS_MAX {
+            match attempt() {
+                Err(failure) if failure.is_transient() && count < ATTEMPTS_MAX => {
+                    log::debug!("{}; trying again", failure.text);
+                    self.pause(count - 1)?;
+                }
+                Err(failure) => return Err(failure.after(count, began.elapsed())),
+                Ok(done) => return Ok(done),
+            }
+        }
+        unreachable!("the last attempt returns")
+    }
+
+    /// Sleeps before a retry that follows `earlier` ones, or fails early on shutdown.
+    pub(in crate::backends) fn pause(&self, earlier: u32) -> Result<(), BucketError> {
+        let until = Instant::now() + os::backoff(PAUSE, PAUSE_MAX, earlier);
+        while Instant::now() < until {
+            self.stop.check().map_err(BucketError::local)?;
+            std::thread::sleep(STOP_POLL_EVERY);
+        }
+        Ok(())
+    }
+
+    /// Sends a request once, and returns the response whatever its status.
+    pub(in crate::backends) fn send(&self, call: &BucketRequest<'_>) -> Result<BucketResponse, BucketError> {
+        let invalid = |_| BucketError::of(call.context, "endpoint and key do not form a valid URL");
+        let url: http::Uri = call.url.parse().map_err(invalid)?;
+        let mut request = http::Request::builder().method(call.method).uri(&url);
+        for (name, value) in call.headers {
+            request = request.header(*name, *value);
+        }
+        if !matches!(call.method, "PUT" | "POST") {
+            return self.run(call, &url, request.body(SendBody::none()));
+        }
+        let mut body = StoppableBody { left: call.body, stop: &self.stop };
+        let request = request.header("content-length", call.body.len());
+        self.run(call, &url, request.body(SendBody::from_reader(&mut body)))
+    }
+
+    fn run(
+        &self,
+        call: &BucketRequest<'_>,
+        url: &http::Uri,
+        request: http::Result<http::Request<SendBody<'_>>>,
+    ) -> Result<BucketResponse, BucketError> {
+        let bytes = u64::try_from(call.body.len()).unwrap_or(u64::MAX);
+        let stall_timeout = call.idle_timeout.max(self.stall_timeout);
+        let request = request.map_err(|error| BucketError::of(call.context, error))?;
+        let request = self
+            .agent
+            .configure_request(request)
+            .proxy(proxy::find(url).map_err(BucketError::local)?)
+            .timeout_send_body(Some(self.stall_timeout + Duration::from_secs(bytes / RATE_MIN)))
+            // This timeout also applies while waiting for the response headers.
+            .timeout_per_read(Some(stall_timeout))
+            .timeout_recv_response(Some(stall_timeout))
+            // Only a download may take unlimited time.
+            .timeout_recv_body((call.method != "GET").then_some(COMPLETE_TIMEOUT))
+            .build();
+        let answer = self.agent.run(request);
+        self.stop.check().map_err(BucketError::local)?;
+        let host = url.authority().map(ToString::to_string).unwrap_or_default();
+        let answer = answer.map_err(|error| BucketError::of_connection(call.context, &host, &error))?;
+        let (head, body) = answer.into_parts();
+        Ok(BucketResponse { status: head.status.as_u16(), headers: head.headers, body })
+    }
+
+    /// Makes a shutdown abort this client's requests, until the returned worker is dropped.
+    pub(in crate::backends) fn abort_on_shutdown(&self) -> Option<Worker> {
+        let (agent, stop) = (self.agent.clone(), self.stop.clone());
+        let watch = Worker::spawn("backup end", Duration::ZERO, move |sleeper| {
+            while sleeper.sleep(STOP_POLL_EVERY) {
+                if stop.is_set() {
+                    return agent.shutdown();
+                }
+            }
+        });
+        let tell = |error| log::debug!("shutdown will have to wait for the object store: {error}");
+        watch.map_err(tell).ok()
+    }
+}
+
+/// A response whose body is still unread.
+pub(in crate::backends) struct BucketResponse {
+    pub(in crate::backends) status: u16,
+    pub(in crate::backends) headers: http::HeaderMap,
+    body: ureq::Body,
+}
+
+impl BucketResponse {
+    pub(in crate::backends) fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+
+    pub(in crate::backends) fn length(&self) -> Option<u64> {
+        self.header("content-length")?.parse().ok()
+    }
+
+    pub(in crate::backends) fn into_reader(self) -> impl Read + Send + 'static {
+        self.body.into_reader()
+    }
+
+    /// Reads the body, truncated to `bytes_max`.
+    pub(in crate::backends) fn bytes(self, bytes_max: u64) -> io::Result<Vec<u8>> {
+        streams::start(self.body.into_reader(), bytes_max)
+    }
+
+    /// Reads the body as text, truncated to `ANSWER_BYTES_MAX`.
+    pub(in crate::backends) fn text(self) -> io::Result<String> {
+        Ok(String::from_utf8_lossy(&self.bytes(ANSWER_BYTES_MAX)?).into_owned())
+    }
+
+    /// Like [`Self::text`], but a read error is a transient failure.
+    pub(in crate::backends) fn whole_text(self, context: &str) -> Result<String, BucketError> {
+        let cut = |error| BucketError::transient(format!("{context}: its answer was cut short: {error}"));
+        self.text().map_err(cut)
+    }
+}
+
+/// A request body that fails on shutdown.
+struct StoppableBody<'a> {
+    left: &'a [u8],
+    stop: &'a Stop,
+}
+
+impl Read for StoppableBody<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.stop.check()?;
+        self.left.read(buffer)
+    }
+}

@@ -1,0 +1,21 @@
+//! What all object stores share. `s3` and `gcs` add only their protocols.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `object_store` | a bucket as a backend; the names of objects |
+//! | `transfer` | reading an object; reading a backup in parts, for an upload |
+//! | `http_client`, `failure` | sending and retrying a request; its errors |
+
+mod failure;
+mod object_store;
+#[cfg(test)]
+pub(super) mod tests;
+mod transfer;
+mod http_client;
+
+pub(super) use failure::{BucketError, BucketErrorKind, printable};
+pub(super) use object_store::{ObjectKeys, ListingPage, ObjectStore};
+pub(crate) use transfer::PART_BYTES;
+pub(super) use transfer::{ResumeRange, check_total, fill, reserve};
+pub(crate) use http_client::IDLE_TIMEOUT;
+pub(super) use http_client::{ATTEMPTS_MAX, BucketResponse, COMPLETE_TIMEOUT, BucketRequest, BucketHttpClient};

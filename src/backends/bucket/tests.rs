@@ -1,0 +1,65 @@
+//! A service for tests that gives prepared responses.
+
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpListener;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use crate::os;
+
+/// The metadata of an S3 upload. In a response, this stands for the last one that was sent.
+pub(in crate::backends) const TOKEN: &str = "x-amz-meta-quorlite-upload: ";
+
+pub(in crate::backends) struct Script {
+    pub(in crate::backends) url: String,
+    heads: Arc<Mutex<Vec<String>>>,
+}
+
+impl Script {
+    pub(in crate::backends) fn new(answers: &[(&str, &str)]) -> Self {
+        Self::slow(Duration::ZERO, answers)
+    }
+
+    /// Each answer is a status with its headers, and a body. The last one comes after `silence`.
+    pub(in crate::backends) fn slow(silence: Duration, answers: &[(&str, &str)]) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let script = Self { url, heads: Arc::default() };
+        let heads = Arc::clone(&script.heads);
+        let answers: Vec<_> = answers.iter().map(|&(a, b)| (a.to_owned(), b.to_owned())).collect();
+        let serve = move || {
+            let mut token = String::new();
+            for (at, (status, body)) in answers.iter().enumerate() {
+                let mut reader = BufReader::new(listener.accept().unwrap().0);
+                let mut head = String::new();
+                while reader.read_line(&mut head).unwrap() > 2 {}
+                let value = |name| head.lines().find_map(|line| line.strip_prefix(name));
+                let length = value("content-length: ").map_or(0, |it| it.parse().unwrap());
+                io::copy(&mut reader.by_ref().take(length), &mut io::sink()).unwrap();
+                token = value(TOKEN).map_or(token, |it| format!("{TOKEN}{it}"));
+                os::lock(&heads).push(head);
+                if at + 1 == answers.len() {
+                    std::thread::sleep(silence);
+                }
+                let (status, length) = (status.replace(TOKEN, &token), body.len());
+                let answer = format!(
+                    "HTTP/1.1 {status}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
+                );
+                // The client may have disconnected.
+                reader.get_mut().write_all(answer.as_bytes()).ok();
+            }
+        };
+        drop(os::spawn("service", serve).unwrap());
+        script
+    }
+
+    /// The request line and the headers of each request so far.
+    pub(in crate::backends) fn heads(&self) -> Vec<String> {
+        os::lock(&self.heads).clone()
+    }
+
+    pub(in crate::backends) fn methods(&self) -> String {
+        let heads = self.heads();
+        heads.iter().filter_map(|head| head.split(' ').next()).collect::<Vec<_>>().join(" ")
+    }
+}

@@ -1,0 +1,162 @@
+//! Moves the bytes of an object in both directions.
+//!
+//! A download resumes after a broken connection. An upload reads its source part by part, so that
+//! it can repeat a part with bounded memory.
+
+use std::io::{self, Read};
+
+use super::failure::{BucketError, BucketErrorKind};
+use super::http_client::BucketResponse;
+use crate::memory::{self, Reservation};
+use crate::backends::backend::{FileMetadata, BoxedReader};
+
+/// Maximum number of consecutive resumes without progress.
+const RESUMES_MAX: u32 = 5;
+
+/// The memory that an upload holds at once. Google demands a multiple of 256 KiB and recommends
+/// this size. S3 demands at least 5 MiB.
+pub(crate) const PART_BYTES: u64 = 8 << 20;
+
+/// The part buffer grows in steps of this size, so that small backups use little memory.
+const READ_BYTES: u64 = 1 << 20;
+
+/// The remainder of an interrupted download.
+#[derive(Clone, Copy)]
+pub(in crate::backends) struct ResumeRange<'a> {
+    /// The request fails with [`BucketErrorKind::Changed`] if the object has another version.
+    pub(in crate::backends) version: &'a str,
+    /// The value of the `Range` header.
+    pub(in crate::backends) range: &'a str,
+}
+
+/// Requests an object or its rest, with retries.
+type GetObject = Box<dyn Fn(Option<ResumeRange<'_>>) -> Result<BucketResponse, BucketError> + Send>;
+
+/// A resumable reader of an object.
+struct ResumableDownload {
+    get: GetObject,
+    context: String,
+    /// Describes the version being read.
+    metadata: FileMetadata,
+    read: u64,
+    /// The checksum of the bytes read.
+    crc32c: u32,
+    body: Box<dyn Read + Send>,
+    /// Number of resumes since the last progress.
+    resumes: u32,
+}
+
+/// Starts a download. `get` retries by itself, and `describe` reads the first response.
+pub(in crate::backends) fn download(
+    context: String,
+    describe: fn(&BucketResponse) -> FileMetadata,
+    get: impl Fn(Option<ResumeRange<'_>>) -> Result<BucketResponse, BucketError> + Send + 'static,
+) -> Result<BoxedReader, BucketError> {
+    let (answer, get) = (get(None)?, Box::new(get));
+    let (metadata, body) = (describe(&answer), Box::new(answer.into_reader()));
+    Ok(Box::new(ResumableDownload { get, context, metadata, read: 0, crc32c: 0, body, resumes: 0 }))
+}
+
+impl ResumableDownload {
+    /// Adds the bytes just read to the checksum, and compares it if they are the last.
+    fn check(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let Some(expected) = self.metadata.crc32c else { return Ok(()) };
+        self.crc32c = crc32c::crc32c_append(self.crc32c, bytes);
+        let is_over = bytes.is_empty() || self.metadata.bytes == Some(self.read);
+        if is_over && self.crc32c != expected {
+            let why = "its CRC32C shows that it was corrupted in transit; try again";
+            return Err(io::Error::other(format!("{}: {why}", self.context)));
+        }
+        Ok(())
+    }
+
+    /// Requests the rest of the same version after an error, if possible.
+    fn recover(&mut self, error: &io::Error) -> io::Result<()> {
+        let can_resume = self.metadata.bytes.is_some() && self.metadata.version.is_some();
+        if !can_resume || self.resumes >= RESUMES_MAX {
+            let text = format!("{}: it broke off after {} bytes: {error}", self.context, self.read);
+            return Err(io::Error::new(error.kind(), text));
+        }
+        self.resumes += 1;
+        log::info!("{}: resuming at byte {} after: {error}", self.context, self.read);
+        let range = &format!("bytes={}-", self.read);
+        let rest = self.metadata.version.as_deref().map(|version| ResumeRange { version, range });
+        let why = match (self.get)(rest) {
+            Ok(answer) if begins_at(&answer) == Some(self.read) => {
+                self.body = Box::new(answer.into_reader());
+                return Ok(());
+            }
+            Ok(_) => "the service cannot resume the download",
+            Err(failure) if failure.kind != BucketErrorKind::Changed => {
+                return Err(io::Error::other(failure.text));
+            }
+            Err(_) => "it was replaced while it was read; try again",
+        };
+        Err(io::Error::other(format!("{}: {why}", self.context)))
+    }
+}
+
+impl Read for ResumableDownload {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if buffer.is_empty() || self.metadata.bytes == Some(self.read) {
+            return Ok(0);
+        }
+        loop {
+            let error = match self.body.read(buffer) {
+                Ok(0) if self.metadata.bytes.is_some() => {
+                    io::Error::new(io::ErrorKind::UnexpectedEof, "it ended too early")
+                }
+                Ok(count) => {
+                    self.read += count as u64;
+                    self.resumes = 0;
+                    self.check(&buffer[..count])?;
+                    return Ok(count);
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => return Err(error),
+                Err(error) => error,
+            };
+            self.recover(&error)?;
+        }
+    }
+}
+
+/// The start offset of a partial response.
+fn begins_at(answer: &BucketResponse) -> Option<u64> {
+    if answer.status != 206 {
+        return None;
+    }
+    let range = answer.header("content-range")?;
+    range.strip_prefix("bytes ")?.split_once('-')?.0.parse().ok()
+}
+
+/// Waits until the memory budget has room for a part of `bytes`.
+pub(in crate::backends) fn reserve(bytes: u64) -> Result<Option<Reservation>, BucketError> {
+    memory::reserve(bytes).map_err(BucketError::local)
+}
+
+/// Reads until `part` holds `bytes`. Returns whether the source has ended.
+pub(in crate::backends) fn fill(
+    part: &mut Vec<u8>,
+    source: &mut dyn Read,
+    bytes: u64,
+) -> Result<bool, BucketError> {
+    while (part.len() as u64) < bytes {
+        let wanted = READ_BYTES.min(bytes - part.len() as u64);
+        let read = source.take(wanted).read_to_end(part);
+        let read = read.map_err(|error| BucketError::of("cannot read the copy to store", error))?;
+        if (read as u64) < wanted {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Fails if a backup does not have the length that was announced.
+pub(in crate::backends) fn check_total(
+    context: &str,
+    expected: Option<u64>,
+    bytes: u64,
+) -> Result<(), BucketError> {
+    let Some(expected) = expected.filter(|expected| *expected != bytes) else { return Ok(()) };
+    Err(BucketError::of(context, format!("the copy should have {expected} bytes but has {bytes}")))
+}

@@ -1,0 +1,295 @@
+//! The type `exec`: an operator's commands, such as `age`, `rclone` or `ssh`.
+//!
+//! A file is stored if `command` reads all of its stdin and exits with status 0. `fetch` prints a
+//! file, or nothing if there is none. `remove` removes one. `list` prints the names of all.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `program` | starting a command; its errors; the shell for a command that is one string |
+//! | `pipes` | its three streams |
+
+mod pipes;
+mod program;
+
+use std::collections::BTreeSet;
+use std::io::{self, BufRead as _, BufReader, Read};
+use std::time::Duration;
+
+use serde_json::Value;
+
+use self::program::{CommandFailure, ExternalCommand, Variables};
+use super::backend::{
+    FileRole, GuardedReader, LOG, ListedFile, FileMetadata, StorageBackend, BackendError, BackendKind, BackendPurpose, PutRequest, BoxedReader,
+    VERSIONS, optional,
+};
+use crate::fields::{ConfigError, Fields, forbid};
+use crate::stop::Stop;
+
+pub(crate) use self::program::CommandError;
+
+/// The default name of backups.
+const NAME_DEFAULT: &str = "quorlite.sqlite";
+
+/// Appended to the name of backups, these are the subfolders whose files get flat names.
+const SUBFOLDERS: [&str; 2] = [LOG, VERSIONS];
+
+/// Default time that a command may stall. A hung command must not block all later backups.
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3600);
+
+/// Ends the output of a `list` that never ends. It is enough for a million long paths.
+const LIST_BYTES_MAX: u64 = 256 << 20;
+
+const NO_COMMAND: &str = "command is missing in sub";
+
+const NO_FETCH: &str = "there must be a way to read files: give sub a \"fetch\" command that prints \
+                        the file $QUORLITE_BACKUP_NAME, or nothing if there is none";
+
+pub(super) struct CommandBackend {
+    name: String,
+    purpose: BackendPurpose,
+    /// Stores a file. In a restore without `fetch`, it prints the backup instead.
+    command: Option<ExternalCommand>,
+    fetch: Option<ExternalCommand>,
+    remove: Option<ExternalCommand>,
+    list: Option<ExternalCommand>,
+}
+
+impl CommandBackend {
+    pub(super) fn new(mut sub: Fields, purpose: BackendPurpose, stop: &Stop) -> Result<Self, ConfigError> {
+        let command = parse("command", sub.take("command"))?;
+        let fetch = parse("fetch", sub.take("fetch"))?;
+        let list = parse("list", sub.take("list"))?;
+        let (mut remove, mut name, mut timeout) = (None, None, TIMEOUT_DEFAULT);
+        let mut prints_backup = false;
+        match purpose {
+            BackendPurpose::Archive if fetch.is_none() => return Err(ConfigError::rule(NO_FETCH)),
+            BackendPurpose::Restore(idle) => (timeout, prints_backup) = (idle, fetch.is_none()),
+            BackendPurpose::Archive | BackendPurpose::Backup(_) => {}
+        }
+        if !prints_backup {
+            remove = parse("remove", sub.take("remove"))?;
+            timeout = sub.duration("timeout")?.unwrap_or(timeout);
+            name = sub.non_empty_text("name")?;
+        }
+        sub.finish()?;
+        let needs_command = prints_backup || matches!(purpose, BackendPurpose::Backup(_));
+        forbid(needs_command && command.is_none(), NO_COMMAND)?;
+        let [command, fetch, remove, list] = [command, fetch, remove, list]
+            .map(|words| words.map(|words| ExternalCommand { words, timeout, stop: stop.clone() }));
+        let name = name.unwrap_or_else(|| NAME_DEFAULT.to_owned());
+        Ok(Self { name, purpose, command, fetch, remove, list })
+    }
+
+    /// The command that prints the one backup of a restore without `fetch`.
+    fn printing(&self) -> Option<&ExternalCommand> {
+        let prints_backup = matches!(self.purpose, BackendPurpose::Restore(_)) && self.fetch.is_none();
+        if prints_backup { self.command.as_ref() } else { None }
+    }
+
+    /// Names a file without the archive's folder, so that the commands need not create one.
+    fn variable(&self, name: &str) -> (&'static str, String) {
+        let flat = name.strip_prefix(&self.name).map(|rest| rest.replace('/', "."));
+        ("QUORLITE_BACKUP_NAME", flat.map_or(name.to_owned(), |rest| self.name.clone() + &rest))
+    }
+
+    /// The name of the file in a line of `list`. It undoes [`Self::variable`].
+    fn listed(&self, line: &str) -> Option<String> {
+        let last = line.rsplit('/').next().filter(|last| !last.is_empty())?;
+        // The configured name may have folders of its own.
+        let base = self.name.rsplit('/').next()?;
+        let Some(rest) = last.strip_prefix(base) else { return Some(last.to_owned()) };
+        let nested = SUBFOLDERS.iter().find_map(|folder| {
+            Some(format!("{folder}/{}", rest.strip_prefix(folder)?.strip_prefix('.')?))
+        });
+        Some(format!("{}{}", self.name, nested.as_deref().unwrap_or(rest)))
+    }
+}
+
+impl StorageBackend for CommandBackend {
+    fn kind(&self) -> BackendKind {
+        BackendKind::Command
+    }
+
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn locate(&self, name: &str) -> String {
+        match self.printing() {
+            Some(program) => format!("the output of {}", program.name()),
+            None => format!("the output of fetch for {name}"),
+        }
+    }
+
+    fn describe(&self) -> String {
+        format!("exec:{}, name:{}", self.command.as_ref().map_or("", ExternalCommand::name), self.name)
+    }
+
+    fn can_remove(&self) -> bool {
+        self.remove.is_some()
+    }
+
+    /// Tells only whether the file is missing, and only with `fetch`. Its size needs a download.
+    fn stat(&self, name: &str) -> Result<FileMetadata, BackendError> {
+        if self.fetch.is_some() {
+            self.get(name)?;
+        }
+        Ok(FileMetadata::default())
+    }
+
+    fn version(&self, _name: &str) -> Result<Option<String>, BackendError> {
+        Ok(None)
+    }
+
+    fn get(&self, name: &str) -> Result<BoxedReader, BackendError> {
+        if let Some(program) = self.printing() {
+            return program.output(&[]);
+        }
+        let fetch = self.fetch.as_ref().ok_or_else(|| BackendError::Permanent(NO_FETCH.to_owned()))?;
+        let mut output = BufReader::new(fetch.output(&[self.variable(name)])?);
+        match output.fill_buf() {
+            Ok([]) => Err(BackendError::Missing(format!("fetch prints nothing for {name}"))),
+            Ok(_) => Ok(Box::new(output)),
+            Err(error) => Err(BackendError::Temporary(format!(
+                "cannot fetch {name}: {error} (for a file that does not exist, the command must \
+                 print nothing and succeed)"
+            ))),
+        }
+    }
+
+    fn list(&self, prefix: &str) -> Result<Option<Vec<ListedFile>>, BackendError> {
+        // A restore without `fetch` can read only one file.
+        if self.printing().is_some() {
+            return Ok(None);
+        }
+        let Some(list) = &self.list else { return Ok(None) };
+        let mut output = Vec::new();
+        let read = list.output(&[])?.take(LIST_BYTES_MAX).read_to_end(&mut output);
+        read.map_err(|error| BackendError::Temporary(format!("cannot list the files: {error}")))?;
+        if output.len() as u64 == LIST_BYTES_MAX {
+            let text = format!("{} prints too much: let it list only one folder", list.name());
+            return Err(BackendError::Permanent(text));
+        }
+        let output = String::from_utf8_lossy(&output);
+        let names: BTreeSet<_> = output.lines().filter_map(|line| self.listed(line)).collect();
+        let is_wanted =
+            |name: &String| name.strip_prefix(prefix).is_some_and(|it| !it.contains('/'));
+        let files =
+            names.into_iter().filter(is_wanted).map(|name| ListedFile { name, stored_at: None });
+        Ok(Some(files.collect()))
+    }
+
+    fn put(&self, put: PutRequest<'_>) -> Result<(), BackendError> {
+        let PutRequest { name, content, source, may_replace } = put;
+        let store =
+            self.command.as_ref().ok_or_else(|| BackendError::Permanent(NO_COMMAND.to_owned()))?;
+        let mut variables = vec![self.variable(name)];
+        if let FileRole::Backup(copy, _) = content {
+            variables.push(("QUORLITE_BACKUP_INDEX", copy.index.to_string()));
+            variables.push(("QUORLITE_BACKUP_TAG", copy.tag.clone()));
+            variables.extend(copy.bytes.map(|bytes| ("QUORLITE_BACKUP_BYTES", bytes.to_string())));
+            variables.extend(copy.sha256.clone().map(|sha256| ("QUORLITE_BACKUP_SHA256", sha256)));
+        }
+        store.run_on(&variables, &mut GuardedReader { source, may_replace })
+    }
+
+    /// Stores the file once more. Commands that ignore the name would overwrite it while it is
+    /// read.
+    fn set_aside(&self, name: &str, kept_as: &str) -> Result<(), BackendError> {
+        match (&self.command, optional(self.get(kept_as))?) {
+            (Some(store), None) => store.run_on(&[self.variable(kept_as)], &mut self.get(name)?),
+            _ => Err(BackendError::Permanent("the commands ignore $QUORLITE_BACKUP_NAME".to_owned())),
+        }
+    }
+
+    /// A plain `rm` fails for a missing file. The archive looks for the file first. A backup is
+    /// large, so it is looked for only after a failure.
+    fn remove(&self, name: &str) -> Result<(), BackendError> {
+        let Some(remove) = &self.remove else { return Ok(()) };
+        let run = || remove.run_on(&[self.variable(name)], &mut io::empty());
+        if self.purpose == BackendPurpose::Archive {
+            let exists = optional(self.stat(name))?.is_some();
+            return if exists { run() } else { Ok(()) };
+        }
+        run().or_else(|error| match self.stat(name) {
+            Err(BackendError::Missing(_)) => Ok(()),
+            _ => Err(error),
+        })
+    }
+}
+
+impl ExternalCommand {
+    fn output(&self, variables: Variables<'_>) -> Result<BoxedReader, BackendError> {
+        let started = pipes::start(self, variables);
+        Ok(Box::new(started.map_err(|error| self.failed(&CommandFailure::NotStarted(error).into()))?))
+    }
+
+    fn run_on(&self, variables: Variables<'_>, source: &mut dyn Read) -> Result<(), BackendError> {
+        pipes::feed(self, variables, source).map_err(|error| self.failed(&error))
+    }
+
+    fn failed(&self, error: &CommandError) -> BackendError {
+        BackendError::Temporary(format!("{} {error}", self.name()))
+    }
+}
+
+/// Parses a command into its argv. The value is an array, or a string for the shell.
+pub(crate) fn parse(name: &str, value: Option<Value>) -> Result<Option<Vec<String>>, ConfigError> {
+    let wrong = || ConfigError::wrong(name, "in sub", "a non-empty string or array of strings");
+    let words: Vec<String> = match value {
+        None => return Ok(None),
+        Some(Value::String(text)) if !text.trim().is_empty() => program::shell_words(&text),
+        Some(words) => serde_json::from_value(words).map_err(|_| wrong())?,
+    };
+    if words.first().is_none_or(String::is_empty) { Err(wrong()) } else { Ok(Some(words)) }
+}
+
+/// Runs a command on `input`. It must read all of it and exit with status 0.
+pub(crate) fn feed(
+    words: &[String],
+    input: &mut dyn Read,
+    timeout: Duration,
+    stop: &Stop,
+) -> Result<(), CommandError> {
+    pipes::feed(&ExternalCommand { words: words.to_vec(), timeout, stop: stop.clone() }, &[], input)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn listed_names_get_their_folders_back() {
+        let list = |command: Option<&str>, prefix| {
+            let mut sub = json!({"name": "db", "fetch": "true"});
+            command.into_iter().for_each(|command| sub["list"] = json!(command));
+            let sub = Fields::new("in sub", sub).unwrap();
+            let files =
+                CommandBackend::new(sub, BackendPurpose::Archive, &Stop::default()).unwrap().list(prefix);
+            files.map(|it| it.map(|it| it.into_iter().map(|file| file.name).collect::<Vec<_>>()))
+        };
+        let all = Some(r"printf 'db.log.1.gz\r\n/a/db.lists.c.2\n\nfolder/\n1_db\ndb.logs\ndb'");
+        for (prefix, expected) in [
+            ("", &["1_db", "db", "db.logs"][..]),
+            ("db.log/", &["db.log/1.gz"]),
+            ("db.lists/c.", &["db.lists/c.2"]),
+            ("db.lists/i.", &[]),
+        ] {
+            assert_eq!(list(all, prefix).unwrap().unwrap(), expected);
+        }
+        assert_eq!(list(None, ""), Ok(None));
+        assert!(matches!(list(Some("echo db; false"), ""), Err(BackendError::Temporary(_))));
+    }
+
+    #[test]
+    fn a_command_is_words_or_a_text_for_a_shell() {
+        let words = |value| parse("command", Some(value));
+        assert_eq!(words(json!("a | b")).unwrap().unwrap().last().unwrap(), "a | b");
+        assert_eq!(words(json!(["a", "b c"])).unwrap().unwrap(), ["a", "b c"]);
+        for value in [json!(""), json!(" "), json!([]), json!([""]), json!([1]), json!(1)] {
+            assert!(words(value.clone()).is_err(), "{value}");
+        }
+    }
+}

@@ -1,0 +1,341 @@
+//! Feeds a command's stdin, or reads its stdout, and kills its process group if it stalls.
+//!
+//! A command treats EOF as the end of the backup. Its input must therefore stay open until
+//! everything is sent or the command is dead, even if the node is killed. So a second process, the
+//! guard, also holds the pipe open. The guard is a small shell script that leads the command's
+//! process group and kills the group when the node disappears.
+//!
+//! The output counts as complete only if the command exits with status 0.
+
+use std::fs::OpenOptions;
+use std::io::{self, ErrorKind, PipeWriter, Read, Write as _};
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, ChildStdout, Command, Stdio};
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use rustix::io::ioctl_fionread;
+use rustix::process::Pid;
+
+use super::program::{CommandFailure, CommandError, ExternalCommand, StderrTail, Variables, kill};
+use crate::stop::Stop;
+use crate::{os, streams};
+
+/// Interval between checks of the command's progress.
+const POLL_EVERY: Duration = Duration::from_millis(10);
+
+/// Bytes written at a time.
+const FEED_BYTES: usize = 64 << 10;
+
+/// The guard's script. It reads one line when everything is sent, and then closes the command's
+/// input. It reads a second line when the command has exited. On early EOF it kills the whole
+/// group, itself included, so that no process lives to see the input close.
+const GUARD: &str = "{ read -r sent && exec >&- && read -r ended; } || kill -KILL 0";
+
+/// Bytes read at a time.
+const PIECE_BYTES: usize = 128 << 10;
+
+/// Pieces read ahead.
+const PIECES_MAX: usize = 4;
+
+/// Interval between checks for shutdown.
+const STOP_POLL_EVERY: Duration = Duration::from_millis(100);
+
+/// A running command, in a process group of its own.
+struct InputProcess {
+    guard: Child,
+    process: Child,
+    input: Option<PipeWriter>,
+    stderr: StderrTail,
+    watchdog: Watchdog,
+}
+
+/// A watchdog that kills the command on timeout or shutdown. Dropping it stops the watchdog.
+struct Watchdog {
+    _running: Sender<()>,
+    ended_for: Arc<Mutex<Option<CommandFailure>>>,
+    waits_since: LastProgress,
+}
+
+/// When the command last made progress; `None` while it has nothing to read.
+type LastProgress = Arc<Mutex<Option<Instant>>>;
+
+/// Runs the program on all of `source`. It must read everything and exit with status 0.
+pub(super) fn feed(
+    program: &ExternalCommand,
+    variables: Variables<'_>,
+    source: &mut dyn Read,
+) -> Result<(), CommandError> {
+    InputProcess::start(program, variables).map_err(CommandFailure::NotStarted)?.feed(source)
+}
+
+impl InputProcess {
+    fn start(program: &ExternalCommand, variables: Variables<'_>) -> io::Result<Self> {
+        let (output, input) = io::pipe()?;
+        let mut guard = guard(&input).map_err(|error| {
+            io::Error::new(error.kind(), format!("sh (needed to supervise it): {error}"))
+        })?;
+        let group = Pid::from_child(&guard);
+        let started = program.spawn(variables, output.into(), Stdio::null(), Some(group));
+        let watchdog = || Watchdog::start(group, program.timeout, program.stop.clone());
+        match started.and_then(|started| Ok((started, watchdog()?))) {
+            Ok(((process, stderr), watchdog)) => {
+                Ok(Self { guard, process, input: Some(input), stderr, watchdog })
+            }
+            Err(error) => {
+                kill(group);
+                guard.wait()?;
+                Err(error)
+            }
+        }
+    }
+
+    /// On failure the process group is killed.
+    fn feed(mut self, source: &mut dyn Read) -> Result<(), CommandError> {
+        let fed = self.send(source).and_then(|()| self.await_reading());
+        match &fed {
+            Ok(()) => self.tell_guard(),
+            // The command has exited, or is about to.
+            Err(error) if error.kind() == ErrorKind::BrokenPipe => {}
+            Err(_) => kill(self.group()),
+        }
+        drop(self.input.take());
+        let status = self.process.wait().map_err(CommandFailure::Broken)?;
+        let ended_for = os::lock(&self.watchdog.ended_for).take();
+        let cause = match (ended_for, fed) {
+            (Some(cause), _) => cause,
+            (None, _) if !status.success() => CommandFailure::Failed(status),
+            (None, Ok(())) => {
+                self.tell_guard();
+                self.guard.wait().map_err(CommandFailure::Broken)?;
+                return Ok(());
+            }
+            (None, Err(error)) if error.kind() == ErrorKind::BrokenPipe => CommandFailure::Unread,
+            (None, Err(error)) => CommandFailure::Broken(error),
+        };
+        kill(self.group());
+        // Reap the guard only after the kill: until then its process group ID cannot be reused.
+        self.guard.wait().map_err(CommandFailure::Broken)?;
+        Err(CommandError { cause, said: self.stderr.tail() })
+    }
+
+    fn send(&mut self, source: &mut dyn Read) -> io::Result<()> {
+        let Some(input) = &mut self.input else { return Ok(()) };
+        let mut buffer = vec![0; FEED_BYTES];
+        while let count @ 1.. = source.read(&mut buffer)? {
+            self.watchdog.waits(true);
+            input.write_all(&buffer[..count])?;
+            self.watchdog.waits(false);
+        }
+        Ok(())
+    }
+
+    /// Sends the guard one of its two lines. If the guard is gone, so is the command.
+    fn tell_guard(&mut self) {
+        if let Some(Err(error)) = self.guard.stdin.as_mut().map(|input| input.write_all(b"\n")) {
+            log::debug!("the command's guard is gone: {error}");
+        }
+    }
+
+    fn group(&self) -> Pid {
+        Pid::from_child(&self.guard)
+    }
+
+    /// Waits until the pipe is empty, because the command could exit with bytes unread.
+    fn await_reading(&mut self) -> io::Result<()> {
+        let Some(input) = &self.input else { return Ok(()) };
+        let mut left = u64::MAX;
+        loop {
+            let has_ended = self.process.try_wait()?.is_some();
+            let before = std::mem::replace(&mut left, ioctl_fionread(input)?);
+            if left != before {
+                self.watchdog.waits(true);
+            }
+            if left == 0 {
+                return Ok(());
+            }
+            if has_ended {
+                return Err(ErrorKind::BrokenPipe.into());
+            }
+            thread::sleep(POLL_EVERY);
+        }
+    }
+}
+
+impl Watchdog {
+    fn start(group: Pid, timeout: Duration, stop: Stop) -> io::Result<Self> {
+        let (running, ended) = bounded::<()>(0);
+        let ended_for = Arc::new(Mutex::new(None));
+        let verdict = Arc::clone(&ended_for);
+        let waits_since = LastProgress::default();
+        let since = Arc::clone(&waits_since);
+        os::spawn("backup-watch", move || {
+            while ended.recv_timeout(POLL_EVERY) == Err(RecvTimeoutError::Timeout) {
+                let late = os::lock(&since).is_some_and(|since| since.elapsed() > timeout);
+                let why = if stop.is_set() {
+                    CommandFailure::Stopping
+                } else if late {
+                    CommandFailure::Stalled
+                } else {
+                    continue;
+                };
+                *os::lock(&verdict) = Some(why);
+                kill(group);
+                return;
+            }
+        })?;
+        Ok(Self { _running: running, ended_for, waits_since })
+    }
+
+    /// Restarts the timeout when waiting for the command; suspends it when waiting for the source.
+    fn waits(&self, for_command: bool) {
+        *os::lock(&self.waits_since) = for_command.then(Instant::now);
+    }
+}
+
+/// Starts a guard that holds this input open.
+fn guard(input: &PipeWriter) -> io::Result<Child> {
+    let mut command = Command::new("sh");
+    command.args(["-c", GUARD]).stdin(Stdio::piped()).stdout(input.try_clone()?);
+    command.stderr(Stdio::null()).process_group(0).spawn()
+}
+
+/// A reader of the running command's stdout. Dropping it early kills the command.
+pub(super) struct OutputProcess {
+    program: ExternalCommand,
+    child: Child,
+    pieces: Receiver<io::Result<Vec<u8>>>,
+    piece: io::Cursor<Vec<u8>>,
+    stderr: StderrTail,
+    has_ended: bool,
+}
+
+/// A thread reads the pipe, because a process that has left the group may hold it open for ever.
+pub(super) fn start(program: &ExternalCommand, variables: Variables<'_>) -> io::Result<OutputProcess> {
+    // Reading fails, as under nohup. A command that stores would take EOF for an empty backup.
+    let no_input = OpenOptions::new().write(true).open("/dev/null")?;
+    let (mut child, stderr) = program.spawn(variables, no_input.into(), Stdio::piped(), None)?;
+    let stdout = child.stdout.take();
+    let (send, pieces) = bounded(PIECES_MAX);
+    let (program, piece) = (program.clone(), io::Cursor::default());
+    let output = OutputProcess { program, child, pieces, piece, stderr, has_ended: false };
+    os::spawn("restore-read", move || stdout.into_iter().for_each(|stdout| forward_output(stdout, &send)))?;
+    Ok(output)
+}
+
+fn forward_output(mut stdout: ChildStdout, pieces: &Sender<io::Result<Vec<u8>>>) {
+    loop {
+        let mut piece = vec![0; PIECE_BYTES];
+        match streams::read(&mut stdout, &mut piece) {
+            Ok(0) => return,
+            Ok(count) => piece.truncate(count),
+            Err(error) => return drop(pieces.send(Err(error))),
+        }
+        if pieces.send(Ok(piece)).is_err() {
+            return;
+        }
+    }
+}
+
+impl OutputProcess {
+    /// The next piece of output; `None` after the command has exited successfully.
+    fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let began = Instant::now();
+        loop {
+            match self.pieces.recv_timeout(STOP_POLL_EVERY) {
+                Ok(piece) => return piece.map(Some),
+                Err(RecvTimeoutError::Disconnected) => return self.end().map(|()| None),
+                Err(RecvTimeoutError::Timeout) => {}
+            }
+            self.check(began)?;
+        }
+    }
+
+    fn check(&self, began: Instant) -> io::Result<()> {
+        let silence = began.elapsed();
+        let why = if self.program.stop.is_set() {
+            CommandFailure::Stopping
+        } else if silence >= self.program.timeout {
+            CommandFailure::Silent(silence)
+        } else {
+            return Ok(());
+        };
+        Err(io::Error::new(ErrorKind::TimedOut, format!("{} {why}", self.program.name())))
+    }
+
+    /// Waits for the exit after EOF. Only the status shows whether the output was complete.
+    fn end(&mut self) -> io::Result<()> {
+        let began = Instant::now();
+        let status = loop {
+            match self.child.try_wait()? {
+                Some(status) => break status,
+                None => self.check(began)?,
+            }
+            thread::sleep(STOP_POLL_EVERY.min(self.program.timeout) / 10);
+        };
+        self.has_ended = true;
+        if status.success() {
+            return Ok(());
+        }
+        let error = CommandError { cause: CommandFailure::Failed(status), said: self.stderr.tail() };
+        Err(io::Error::other(format!("{} {error}", self.program.name())))
+    }
+}
+
+impl Read for OutputProcess {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let count = self.piece.read(buffer)?;
+            if count > 0 || buffer.is_empty() || self.has_ended {
+                return Ok(count);
+            }
+            match self.next()? {
+                Some(piece) => self.piece = io::Cursor::new(piece),
+                None => return Ok(0),
+            }
+        }
+    }
+}
+
+impl Drop for OutputProcess {
+    fn drop(&mut self) {
+        if !self.has_ended {
+            kill(Pid::from_child(&self.child));
+            self.child.wait().ok();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn run(script: &str, bytes: usize, timeout: u64) -> Result<(), CommandError> {
+        let words = ["sh", "-c", script].map(str::to_owned).into();
+        let program =
+            ExternalCommand { words, timeout: Duration::from_millis(timeout), stop: Stop::default() };
+        feed(&program, &[], &mut io::repeat(7).take(bytes as u64))
+    }
+
+    #[test]
+    fn a_command_goes_well_only_when_it_has_read_everything() {
+        const LONG: u64 = 60_000;
+        for bytes in [0, 10, 1 << 20] {
+            run(&format!("test $(wc -c) = {bytes}"), bytes, LONG).unwrap();
+            let failed = run("cat >/dev/null; echo no space >&2; exit 3", bytes, LONG)
+                .unwrap_err()
+                .to_string();
+            assert_eq!(failed, "failed: exit status 3; it said: no space");
+        }
+        for bytes in [10, 1 << 20] {
+            let unread = run("exit 0", bytes, LONG).unwrap_err().to_string();
+            assert!(unread.contains("has not read all"), "{unread}");
+            let hung = run("sleep 600", bytes, 50).unwrap_err().to_string();
+            assert!(hung.contains("longer than its timeout"), "{hung}");
+        }
+        let hung = run("cat >/dev/null; sleep 600", 10, 50).unwrap_err().to_string();
+        assert!(hung.contains("longer than its timeout"), "{hung}");
+    }
+}

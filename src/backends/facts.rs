@@ -1,0 +1,112 @@
+//! Remembers facts about backup targets in a small file in the data directory.
+//!
+//! Without them, an unmounted disk or a briefly unreadable catalogue would look like a new target.
+
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::{fs, io};
+
+use serde_json::{Map, Value, json};
+
+use crate::os;
+use crate::storage::durable;
+
+/// Name of the file in the data directory.
+const FILE_NAME: &str = "backup-places.json";
+
+/// The backup thread and the archive's thread share the file.
+static WRITING: Mutex<()> = Mutex::new(());
+
+/// An observation about a target.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum TargetFact {
+    /// The mount point of the target's file system.
+    Mount,
+    /// "yes" if the target was on a different file system than the data directory.
+    OwnDisk,
+    /// "yes" if the catalogue has ever been readable.
+    ReadableCatalogue,
+    /// The timeline that this cluster has at the target.
+    Timeline,
+    /// When this node first had the target, in milliseconds since 1970.
+    Since,
+}
+
+impl TargetFact {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Mount => "mount",
+            Self::OwnDisk => "own_disk",
+            Self::ReadableCatalogue => "readable_catalogue",
+            Self::Timeline => "timeline",
+            Self::Since => "since",
+        }
+    }
+}
+
+/// The stored facts about one target.
+pub(crate) struct TargetFacts {
+    pub(super) file: PathBuf,
+    target: String,
+    known: Map<String, Value>,
+}
+
+impl TargetFacts {
+    /// Loads the facts about `target` from the data directory `folder`.
+    pub(crate) fn new(folder: &Path, target: String) -> Self {
+        let mut memory = Self { file: folder.join(FILE_NAME), target, known: Map::new() };
+        memory.known = memory.read().remove(&memory.target).map(facts).unwrap_or_default();
+        memory
+    }
+
+    pub(crate) fn get(&self, fact: TargetFact) -> Option<&str> {
+        self.known.get(fact.name())?.as_str()
+    }
+
+    /// Stores a fact durably. A failure is only logged.
+    pub(crate) fn note(&mut self, fact: TargetFact, value: &str) {
+        if self.get(fact) == Some(value) {
+            return;
+        }
+        self.known.insert(fact.name().to_owned(), json!(value));
+        let _writing = os::lock(&WRITING);
+        let mut all = self.read();
+        all.insert(self.target.clone(), Value::Object(self.known.clone()));
+        let text = format!("{:#}\n", Value::Object(all));
+        if let Err(error) = durable::replace(&self.file, text.as_bytes()) {
+            log::warn!("cannot save the state of the backup target: {error}");
+        }
+    }
+
+    fn read(&self) -> Map<String, Value> {
+        let read = fs::read(&self.file).and_then(|text| Ok(serde_json::from_slice(&text)?));
+        if let Some(error) = read.as_ref().err().filter(|it| it.kind() != io::ErrorKind::NotFound) {
+            log::warn!("{} cannot be read and will be recreated: {error}", self.file.display());
+        }
+        facts(read.unwrap_or_default())
+    }
+}
+
+fn facts(value: Value) -> Map<String, Value> {
+    if let Value::Object(facts) = value { facts } else { Map::new() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn places_are_remembered_apart_and_a_damaged_file_is_none() {
+        let folder = tempfile::tempdir().unwrap();
+        let memory = |target: &str| TargetFacts::new(folder.path(), target.to_owned());
+        memory("a").note(TargetFact::Mount, "/mnt");
+        memory("b").note(TargetFact::ReadableCatalogue, "yes");
+        assert_eq!(memory("a").get(TargetFact::Mount), Some("/mnt"));
+        assert_eq!(memory("a").get(TargetFact::ReadableCatalogue), None);
+        assert_eq!(memory("b").get(TargetFact::Mount), None);
+        fs::write(memory("a").file, "{\"a\": [").unwrap();
+        assert_eq!(memory("a").get(TargetFact::Mount), None);
+        memory("a").note(TargetFact::Mount, "/media");
+        assert_eq!(memory("a").get(TargetFact::Mount), Some("/media"));
+    }
+}

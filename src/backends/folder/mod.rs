@@ -1,0 +1,416 @@
+//! The type `file`: a folder on a local or network disk.
+//!
+//! A backup is written to a temporary file, synced and renamed, so a file with the final name is
+//! always complete. The temporary file is locked, because another cluster may use the same name.
+//!
+//! `METADATA.json` describes the newest backup in rqlite's format. A reader can protect a backup
+//! from removal with a shared `flock`.
+//!
+//! Other users may write to the folder. Every write therefore creates a new file with an
+//! unguessable name, so that it follows no symlink and no other process has the file open.
+
+mod mount;
+mod rename;
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Read};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use rustix::fs::{FlockOperation, OFlags, flock};
+use rustix::io::Errno;
+use serde_json::json;
+
+use self::mount::MountCheck;
+use super::backend::{
+    CATALOGUE, FileRole, Copy, MayReplace, FileMetadata, StorageBackend, BackendError, BackendKind, BackendPurpose, PutRequest,
+    BoxedReader, Seen, VERSIONS, optional,
+};
+use super::{ListedFile, throttle};
+use crate::fields::{ConfigError, Fields, forbid};
+use crate::os;
+use crate::stats::{self, Stat};
+use crate::stop::Stop;
+use crate::storage::copies;
+use crate::storage::durable::{self, Temporary};
+
+/// Name prefix of temporary files.
+const UNFINISHED: &str = ".upload-";
+
+/// Name of the file that tests whether the folder is writable.
+const PROBE: &str = "touch";
+
+/// rqlite's name for the file that describes the newest backup.
+const METADATA: &str = "METADATA.json";
+
+/// Permissions of backups, which are as sensitive as the database.
+const MODE: u32 = 0o600;
+
+/// Permissions of the archive's folder. The log is as sensitive as the database.
+const LOG_FOLDER_MODE: u32 = 0o700;
+
+pub(super) struct FolderBackend {
+    folder: PathBuf,
+    name: String,
+    purpose: BackendPurpose,
+    /// Makes the names of temporary files unique to this process.
+    token: String,
+    stop: Stop,
+    /// Only a node that stores backups watches the disk.
+    disk: Option<Mutex<MountCheck>>,
+}
+
+impl FolderBackend {
+    pub(super) fn new(sub: Fields, purpose: BackendPurpose, stop: &Stop) -> Result<Self, ConfigError> {
+        let (folder, name, disk);
+        if let BackendPurpose::Backup(data) = &purpose {
+            (folder, name) = folder_and_name(sub)?;
+            disk = Some(Mutex::new(MountCheck::new(&folder, data)));
+        } else {
+            let path = path(sub)?;
+            name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            (folder, disk) = (path.parent().unwrap_or(&path).to_owned(), None);
+        }
+        Ok(Self { folder, name, purpose, token: os::random_name(), stop: stop.clone(), disk })
+    }
+
+    /// Fails if the backup has a journal or WAL, which SQLite would apply to its replacement.
+    /// Another program has the backup open, or was killed while it did.
+    fn check_no_journal(&self, name: &str) -> Result<(), BackendError> {
+        for ending in ["-journal", "-wal"] {
+            let path = self.path(&format!("{name}{ending}"));
+            if fs::symlink_metadata(&path).is_ok_and(|found| found.len() > 0) {
+                return Err(BackendError::Permanent(format!(
+                    "{} belongs to the copy that is to be replaced: open that with sqlite3 once, \
+                     or remove the file",
+                    path.display()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.join(name)
+    }
+
+    fn unfinished(&self, name: &str) -> PathBuf {
+        self.folder.join(format!("{UNFINISHED}{}-{name}", self.token))
+    }
+
+    /// Removes the abandoned temporary files whose final name matches `is_it`.
+    fn discard_where(&self, is_it: impl Fn(&str) -> bool) -> Result<(), BackendError> {
+        let entries: io::Result<Vec<_>> = fs::read_dir(&self.folder).and_then(Iterator::collect);
+        let is_meant = |entry: &&fs::DirEntry| {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let token_and_name = name.strip_prefix(UNFINISHED).and_then(|it| it.split_once('-'));
+            token_and_name.is_some_and(|(_, of)| is_it(of))
+        };
+        let entries = entries.map_err(|error| durable::at(&self.folder, &error))?;
+        for path in entries.iter().filter(is_meant).map(fs::DirEntry::path) {
+            match lock(&path) {
+                Ok(_lock) => copies::remove(&path)?,
+                Err(why) => log::debug!("skipping an upload that is still running: {why}"),
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces a file atomically, through the temporary file `unfinished`.
+    fn replace(&self, unfinished: PathBuf, put: PutRequest<'_>) -> Result<(), BackendError> {
+        let PutRequest { name, content, source, may_replace } = put;
+        let unfinished = Temporary::new(unfinished);
+        let _lock = self.write(&unfinished, source)?;
+        may_replace()?;
+        if let FileRole::Backup(..) = content {
+            self.check_no_journal(name)?;
+        }
+        rename::rename_over(content.seen(), &unfinished, &self.path(name))?;
+        unfinished.keep();
+        Ok(())
+    }
+
+    fn write(&self, path: &Path, source: &mut dyn Read) -> io::Result<File> {
+        // An earlier attempt of this process may have left the file.
+        fs::remove_file(path).ok();
+        let made = OpenOptions::new().write(true).create_new(true).mode(MODE).open(path);
+        let mut file = made.map_err(|error| durable::at(path, &error))?;
+        copies::share(&file, &self.folder);
+        // Some file systems have no locks. There, only its unique name protects the file.
+        flock(&file, FlockOperation::NonBlockingLockExclusive).ok();
+        let copied = io::copy(source, &mut file);
+        stats::add(Stat::WrittenBackups, file.metadata().map_or(0, |metadata| metadata.len()));
+        copied.map_err(|error| durable::at(path, &error))?;
+        durable::sync_open(&file, path)?;
+        Ok(file)
+    }
+
+    /// A failure is not fatal: the backup is stored, and only rqlite uses the metadata.
+    fn write_metadata(&self, copy: &Copy) {
+        // Nothing is overwritten at an append-only target.
+        if self.path(&format!("{}{VERSIONS}", self.name)).is_dir() {
+            return;
+        }
+        let metadata = json!({
+            "id": copy.index.to_string(),
+            "timestamp": copy.taken_at,
+            "name": self.locate(&copy.name),
+        });
+        let text = metadata.to_string();
+        let (source, may_replace): (_, MayReplace<'_>) = (&mut text.as_bytes(), &mut || Ok(()));
+        let put = PutRequest { name: METADATA, content: FileRole::Catalogue, source, may_replace };
+        if let Err(error) = self.put(put) {
+            log::warn!("the backup is stored, but writing METADATA.json failed: {error}");
+        }
+    }
+
+    fn put_log(&self, put: PutRequest<'_>) -> Result<(), BackendError> {
+        if let Some(folder) = self.path(put.name).parent().filter(|folder| !folder.exists()) {
+            match DirBuilder::new().mode(LOG_FOLDER_MODE).create(folder) {
+                // Another writer was faster.
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+                made => made?,
+            }
+            copies::share_folder(folder, &self.folder);
+            copies::sync_folder_of(folder)?;
+        }
+        // With this name, the next start removes the file if a crash leaves it.
+        self.replace(self.path(&format!("{UNFINISHED}{}-{}", os::random_name(), self.name)), put)
+    }
+
+    /// Only a restore follows links, because there the operator has named the file.
+    fn open_file(&self, name: &str) -> Result<File, BackendError> {
+        let path = self.path(name);
+        let is_restore = matches!(self.purpose, BackendPurpose::Restore(_));
+        let opened = if is_restore { File::open(&path) } else { open(&path) };
+        opened.map_err(|error| self.read_error(name, &error))
+    }
+
+    fn read_error(&self, name: &str, error: &io::Error) -> BackendError {
+        // An archive must not take a disk that is away for the end of the log.
+        let is_missing = error.kind() == io::ErrorKind::NotFound
+            && (self.purpose != BackendPurpose::Archive || self.folder.is_dir());
+        let text = self.unreadable(name, error);
+        if is_missing { BackendError::Missing(text) } else { BackendError::Temporary(text) }
+    }
+
+    /// Lists the regular files of a subfolder, which is empty or ends with a slash.
+    fn files(&self, subfolder: &str, start: &str) -> io::Result<Vec<ListedFile>> {
+        let mut files = Vec::new();
+        for entry in fs::read_dir(self.path(subfolder))? {
+            let entry = entry?;
+            let Ok(name) = entry.file_name().into_string() else { continue };
+            if !name.starts_with(start) || name.starts_with(UNFINISHED) {
+                continue;
+            }
+            match entry.metadata() {
+                Ok(file) if file.is_file() => {
+                    let time = jiff::Timestamp::try_from(file.modified()?).ok();
+                    let stored_at = time.map(jiff::Timestamp::as_millisecond);
+                    files.push(ListedFile { name: format!("{subfolder}{name}"), stored_at });
+                }
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                // It is no file, or was removed meanwhile.
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Ok(files)
+    }
+
+    fn unreadable(&self, name: &str, error: &io::Error) -> String {
+        format!("cannot read {}: {error}", self.locate(name))
+    }
+}
+
+impl StorageBackend for FolderBackend {
+    fn kind(&self) -> BackendKind {
+        BackendKind::Folder
+    }
+
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn locate(&self, name: &str) -> String {
+        self.path(name).display().to_string()
+    }
+
+    fn describe(&self) -> String {
+        format!("dir:{}, file:{}", self.folder.display(), self.name)
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        os::free_bytes(&self.folder).ok()
+    }
+
+    fn probe(&self) -> Result<(), BackendError> {
+        let Some(mut disk) = self.disk.as_ref().map(os::lock) else { return Ok(()) };
+        disk.create_folder()?;
+        disk.check()?;
+        let catalogue = format!("{}{CATALOGUE}", self.name);
+        self.discard_where(|name| {
+            name.ends_with(&self.name) || [METADATA, PROBE, &catalogue].contains(&name)
+        })?;
+        let probe = self.unfinished(PROBE);
+        let file = self.write(&probe, &mut io::empty())?;
+        fs::remove_file(&probe)?;
+        drop(file);
+        disk.warn_if_unsafe();
+        Ok(())
+    }
+
+    fn check(&self) -> Result<(), BackendError> {
+        self.disk.as_ref().map_or(Ok(()), |disk| os::lock(disk).check())
+    }
+
+    fn stat(&self, name: &str) -> Result<FileMetadata, BackendError> {
+        let path = self.path(name);
+        match fs::symlink_metadata(&path) {
+            Ok(found) => {
+                let version = Some(rename::version_of(&found));
+                Ok(FileMetadata { bytes: Some(found.len()), version, crc32c: None })
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Err(BackendError::Missing(self.unreadable(name, &error)))
+            }
+            Err(error) => Err(durable::at(&path, &error).into()),
+        }
+    }
+
+    fn version(&self, name: &str) -> Result<Option<String>, BackendError> {
+        Ok(rename::version(&self.path(name))?)
+    }
+
+    fn digest(&self, name: &str) -> Result<Option<String>, BackendError> {
+        let path = self.path(name);
+        let read = open(&path).and_then(|mut file| throttle::digest(&mut file, &self.stop));
+        Ok(Some(read.map_err(|error| durable::at(&path, &error))?))
+    }
+
+    /// Takes a shared lock, which keeps retention from removing a backup.
+    fn get(&self, name: &str) -> Result<BoxedReader, BackendError> {
+        let file = self.open_file(name)?;
+        if matches!(self.purpose, BackendPurpose::Restore(_)) {
+            flock(&file, FlockOperation::LockShared)
+                .map_err(|error| BackendError::Temporary(self.unreadable(name, &error.into())))?;
+        } else {
+            // Not every file system has locks.
+            flock(&file, FlockOperation::NonBlockingLockShared).ok();
+        }
+        Ok(Box::new(file))
+    }
+
+    /// Takes no lock, because retention removes only backups.
+    fn read(&self, name: &str) -> Result<Vec<u8>, BackendError> {
+        let read = crate::streams::start(self.open_file(name)?, u64::MAX);
+        read.map_err(|error| BackendError::Temporary(self.unreadable(name, &error)))
+    }
+
+    fn list(&self, prefix: &str) -> Result<Option<Vec<ListedFile>>, BackendError> {
+        let (subfolder, start) = prefix.split_at(prefix.rfind('/').map_or(0, |at| at + 1));
+        let files = self.files(subfolder, start).map_err(|error| match error.kind() {
+            io::ErrorKind::PermissionDenied => {
+                BackendError::Denied(self.unreadable(subfolder, &error))
+            }
+            _ if self.purpose == BackendPurpose::Archive && !self.folder.is_dir() => {
+                BackendError::Temporary(format!(
+                    "{} does not exist: mount its disk, or correct dir",
+                    self.folder.display()
+                ))
+            }
+            _ => self.read_error(subfolder, &error),
+        });
+        Ok(Some(optional(files)?.unwrap_or_default()))
+    }
+
+    fn put(&self, put: PutRequest<'_>) -> Result<(), BackendError> {
+        let name = put.name;
+        match put.content {
+            FileRole::Backup(copy, _) => {
+                self.check_no_journal(name)?;
+                self.replace(self.unfinished(name), put)?;
+                self.write_metadata(copy);
+                Ok(())
+            }
+            FileRole::Catalogue => self.replace(self.unfinished(name), put),
+            FileRole::Log | FileRole::Appended => self.put_log(put).map_err(|error| {
+                let text = format!("cannot store {}: {error}", self.locate(name));
+                let is_taken = matches!(error, BackendError::Changed(_));
+                if is_taken { BackendError::Changed(text) } else { BackendError::Temporary(text) }
+            }),
+        }
+    }
+
+    fn set_aside(&self, name: &str, kept_as: &str) -> Result<(), BackendError> {
+        self.check_no_journal(name)?;
+        let (from, to) = (self.path(name), self.path(kept_as));
+        if fs::symlink_metadata(&to).is_ok() {
+            return Err(BackendError::Changed(format!("{} is in the way", to.display())));
+        }
+        rename::rename_over(&Seen::Absent, &from, &to)
+    }
+
+    fn discard(&self, name: &str) -> Result<(), BackendError> {
+        self.discard_where(|of| of == name)
+    }
+
+    fn remove(&self, name: &str) -> Result<(), BackendError> {
+        let path = self.path(name);
+        if self.purpose == BackendPurpose::Archive {
+            return Ok(copies::remove(&path)?);
+        }
+        // The name comes from the catalogue, which other users may have written.
+        if name.contains('/') {
+            let folder = self.folder.display();
+            return Err(BackendError::Permanent(format!("{name} is no name of a backup in {folder}")));
+        }
+        let _lock = lock(&path)?;
+        Ok(copies::remove(&path)?)
+    }
+}
+
+/// Reads the settings of a folder to store backups in.
+fn folder_and_name(mut sub: Fields) -> Result<(PathBuf, String), ConfigError> {
+    let (folder, name) = (sub.required_text("dir")?, sub.required_text("name")?);
+    sub.finish()?;
+    let is_relative = Path::new(&folder).is_relative();
+    forbid(is_relative, &format!("dir in sub must be an absolute path: {folder}"))?;
+    let is_path = name.contains('/') || name == "." || name == "..";
+    forbid(is_path, &format!("name in sub must be a plain file name: {name}"))?;
+    Ok((folder.into(), name))
+}
+
+/// Reads the path of a backup to read, which may also be given in one piece.
+fn path(mut sub: Fields) -> Result<PathBuf, ConfigError> {
+    let path = match (sub.text("dir")?, sub.text("name")?) {
+        (Some(folder), Some(name)) => Path::new(&folder).join(name),
+        (None, None) => PathBuf::from(sub.required_text("path")?),
+        _ => return Err(ConfigError::rule("dir and name must both be given in sub, or path")),
+    };
+    sub.finish()?;
+    forbid(!path.is_absolute(), "the path in sub must be absolute")?;
+    Ok(path)
+}
+
+/// Opens a regular file for reading, without following a symlink or blocking on a FIFO.
+fn open(path: &Path) -> io::Result<File> {
+    let flags = i32::try_from((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits()).unwrap_or(0);
+    let file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
+    if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is no file")) }
+}
+
+/// Locks a file before its removal, so that no reader starts on it.
+fn lock(path: &Path) -> Result<Option<File>, BackendError> {
+    let Some(file) = durable::optional(path, open(path))? else { return Ok(None) };
+    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        Err(Errno::WOULDBLOCK) => {
+            Err(BackendError::Temporary(format!("{} is being read", path.display())))
+        }
+        // Some file systems have no locks, so no reader can hold one either.
+        Ok(()) | Err(_) => Ok(Some(file)),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,105 @@
+//! Notices that the disk of a folder is not mounted.
+//!
+//! The folder is created only at startup, and not if it used to be on a separate disk. That disk
+//! must be unmounted, and files under the bare mount point would be no real backups.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+use crate::backends::BackendError;
+use crate::backends::facts::{TargetFact, TargetFacts};
+use crate::storage::{copies, durable};
+
+/// Permissions of the folder, if the node creates it.
+const FOLDER_MODE: u32 = 0o755;
+
+pub(super) struct MountCheck {
+    folder: PathBuf,
+    /// The data directory. Backups should be on a different disk.
+    data: PathBuf,
+    /// Remembers across restarts which file system the folder was on.
+    facts: TargetFacts,
+}
+
+impl MountCheck {
+    pub(super) fn new(folder: &Path, data: &Path) -> Self {
+        let facts = TargetFacts::new(data, folder.display().to_string());
+        Self { folder: folder.to_owned(), data: data.to_owned(), facts }
+    }
+
+    /// Creates the folder, unless it exists or its disk is away.
+    pub(super) fn create_folder(&self) -> io::Result<()> {
+        if !self.folder.exists() && !self.is_unmounted()? {
+            let made = DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(&self.folder);
+            made.map_err(|error| durable::at(&self.folder, &error))?;
+            let shown = self.folder.display();
+            log::info!("the folder for backups was not there and is made: {shown}");
+        }
+        Ok(())
+    }
+
+    /// Fails if the folder or its disk is away. Otherwise remembers the disk.
+    pub(super) fn check(&mut self) -> Result<(), BackendError> {
+        let shown = self.folder.display();
+        if !self.folder.exists() {
+            return Err(BackendError::Temporary(format!(
+                "the folder {shown} is not there: mount its disk, or make it"
+            )));
+        }
+        if self.is_unmounted()? {
+            return Err(BackendError::Temporary(format!(
+                "{shown} was on another disk before: mount it; if copies are to go to this disk \
+                 from now on, remove {} and start again",
+                self.facts.file.display()
+            )));
+        }
+        self.facts.note(TargetFact::Mount, &mount_of(&self.folder)?.to_string_lossy());
+        if self.is_on_own_disk()? {
+            self.facts.note(TargetFact::OwnDisk, "yes");
+        }
+        Ok(())
+    }
+
+    pub(super) fn warn_if_unsafe(&self) {
+        let shown = self.folder.display();
+        if !copies::can_sync(&self.folder) {
+            log::warn!("backups in {shown}: {}", copies::NOT_SYNCED);
+        }
+        if self.facts.get(TargetFact::OwnDisk).is_none() {
+            log::warn!(
+                "backups in {shown} are on the file system of the data directory: one disk failure \
+                 can destroy both. If you expected a separate disk there, it is not mounted"
+            );
+        }
+    }
+
+    /// Whether the folder is on another file system than the data.
+    fn is_on_own_disk(&self) -> io::Result<bool> {
+        let device = |path: &Path| fs::metadata(path).map(|found| found.dev());
+        let own = device(&self.folder).map_err(|error| durable::at(&self.folder, &error))?;
+        Ok(device(&self.data).is_ok_and(|data| data != own))
+    }
+
+    /// Whether the disk that used to hold the folder is not mounted.
+    fn is_unmounted(&self) -> io::Result<bool> {
+        let mut there = self.folder.ancestors().filter(|folder| folder.exists());
+        let mount = mount_of(there.next().unwrap_or(Path::new("/")))?;
+        let was_mounted =
+            |known: &str| Path::new(known) != mount && Path::new(known).starts_with(&mount);
+        let is_below = self.facts.get(TargetFact::Mount).is_some_and(was_mounted);
+        let was_apart = self.facts.get(TargetFact::OwnDisk).is_some();
+        Ok(is_below || was_apart && self.folder.exists() && !self.is_on_own_disk()?)
+    }
+}
+
+/// The mount point of the file system that holds this folder.
+fn mount_of(folder: &Path) -> io::Result<PathBuf> {
+    let device = |path: &Path| fs::metadata(path).map(|found| found.dev());
+    let whole = fs::canonicalize(folder).map_err(|error| durable::at(folder, &error))?;
+    let own = device(&whole)?;
+    let on_it =
+        whole.ancestors().take_while(|folder| device(folder).is_ok_and(|found| found == own));
+    Ok(on_it.last().unwrap_or(&whole).to_owned())
+}

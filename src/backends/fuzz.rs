@@ -1,0 +1,14 @@
+//! Fuzz target for the responses of object stores.
+
+use super::bucket::BucketErrorKind;
+use super::{gcs, s3};
+
+pub(crate) fn answer(data: &[u8]) {
+    s3::fuzz::answer(data);
+    let Some((status, body)) = data.split_first() else { return };
+    let (status, body) = (300 + u16::from(*status), String::from_utf8_lossy(body));
+    let text = gcs::failure::of_answer("asked", status, &body).text;
+    assert!(!text.contains(char::is_control), "{text:?}");
+    let kind = gcs::failure::of_token("asked", status, &body, None).kind;
+    assert!(matches!(kind, BucketErrorKind::Permanent | BucketErrorKind::Transient), "a token says nothing of an object");
+}

@@ -1,0 +1,87 @@
+//! Classifies the error responses of the storage and of the token service, and adds advice.
+
+use std::time::Duration;
+
+use jiff::fmt::rfc2822::DateTimeParser;
+use serde_json::Value;
+
+use crate::duration;
+use crate::backends::bucket::{BucketError, BucketErrorKind, printable};
+
+/// A smaller difference between the clocks may be only the delay of the request.
+const SKEW_SECONDS_MIN: u64 = 120;
+
+const SET_CLOCK: &str = "set it (with NTP, for example)";
+
+/// An error response of the storage.
+pub(in crate::backends) fn of_answer(context: &str, status: u16, body: &str) -> BucketError {
+    let (reason, message) = match serde_json::from_str::<Value>(body) {
+        Ok(json) => {
+            (words(&json["error"]["errors"][0]["reason"]), words(&json["error"]["message"]))
+        }
+        Err(_) if body.trim_start().starts_with('<') => (String::new(), String::new()),
+        // Downloads report their errors as plain text.
+        Err(_) => (String::new(), printable(body.trim())),
+    };
+    let (kind, hint) = match (status, reason.as_str()) {
+        _ if is_transient(status) => (BucketErrorKind::Transient, None),
+        (403, "rateLimitExceeded" | "userRateLimitExceeded") => (BucketErrorKind::Transient, None),
+        (300..=399, _) => (BucketErrorKind::Permanent, Some("a redirect is not followed: correct the endpoint")),
+        (400, _) if message.contains("CRC32C") => {
+            (BucketErrorKind::Permanent, Some("the data was corrupted in transit"))
+        }
+        (401, _) => (BucketErrorKind::Permanent, Some("the endpoint accepts no token of this service account")),
+        (403, "" | "forbidden" | "insufficientPermissions") => {
+            (BucketErrorKind::Denied, Some("check the roles of the service account"))
+        }
+        // A missing object has the same status and reason.
+        (404, _) if message.starts_with("The specified bucket does not exist") => {
+            (BucketErrorKind::NoBucket, Some("make the bucket first, or correct its name"))
+        }
+        (404, _) => (BucketErrorKind::Missing, None),
+        (412, _) => (BucketErrorKind::Changed, None),
+        _ => (BucketErrorKind::Permanent, None),
+    };
+    BucketError::of_service(context, kind, status, &reason, &message).advise(hint)
+}
+
+/// An error response of the token service. It never means that an object is missing or hidden.
+pub(in crate::backends) fn of_token(
+    context: &str,
+    status: u16,
+    body: &str,
+    clock: Option<&str>,
+) -> BucketError {
+    let json: Value = serde_json::from_str(body).unwrap_or_default();
+    let (code, message) = (words(&json["error"]), words(&json["error_description"]));
+    if is_transient(status) {
+        return BucketError::of_service(context, BucketErrorKind::Transient, status, &code, &message);
+    }
+    let hint = match (code.as_str(), clock) {
+        ("", _) => "check token_uri in the key file",
+        ("invalid_grant", Some(clock)) => clock,
+        _ if message.contains("timeframe") => {
+            &format!("the clock of this machine is wrong: {SET_CLOCK}")
+        }
+        _ => "the key or its account may be deleted or disabled: put a new key at credentials_path",
+    };
+    BucketError::of_service(context, BucketErrorKind::Permanent, status, &code, &message).advise(Some(hint))
+}
+
+/// Says how far `now`, in seconds since 1970, is from a response's `Date`; `None` if it is close.
+pub(super) fn wrong_clock(now: u64, date: &str) -> Option<String> {
+    let theirs =
+        u64::try_from(DateTimeParser::new().parse_timestamp(date).ok()?.as_second()).ok()?;
+    let skew = Some(now.abs_diff(theirs)).filter(|&skew| skew >= SKEW_SECONDS_MIN)?;
+    let skew = duration::print(Duration::from_secs(skew));
+    let side = if now > theirs { "ahead" } else { "behind" };
+    Some(format!("the clock of this machine is {skew} {side}: {SET_CLOCK}"))
+}
+
+fn is_transient(status: u16) -> bool {
+    matches!(status, 408 | 429 | 500..=599)
+}
+
+fn words(value: &Value) -> String {
+    printable(value.as_str().unwrap_or_default())
+}

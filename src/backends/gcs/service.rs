@@ -1,0 +1,151 @@
+//! The operations on objects, as requests of the JSON API. An object's version is its generation.
+
+use std::io::Read;
+use std::sync::atomic::Ordering;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+
+use super::client::{GcsClient, JSON};
+use super::settings::encode;
+use super::upload::{ABSENT, GcsUpload};
+use crate::fields::whole;
+use crate::backends::bucket::{
+    BucketResponse, BucketError, COMPLETE_TIMEOUT, ObjectKeys, BucketErrorKind, ListingPage, BucketRequest, ResumeRange, ObjectStore, BucketHttpClient,
+};
+use crate::backends::backend::{FileRole, FileMetadata, Seen};
+
+/// rqlite's metadata field for the Raft index of a backup.
+const INDEX_FIELD: &str = "rqlite-auto-backup-id";
+
+/// Maximum requests for one copy inside the bucket. Within a storage class, one is enough.
+const REWRITES_MAX: u32 = 10_000;
+
+impl ObjectStore for GcsClient {
+    fn keys(&self) -> &ObjectKeys {
+        &self.settings.keys
+    }
+
+    fn http(&self) -> &BucketHttpClient {
+        &self.http
+    }
+
+    /// Creates the bucket if it is missing.
+    fn prepare(&self) -> Result<(), BucketError> {
+        let (context, url) = (self.keys().context("look at", ""), self.settings.bucket_url());
+        if !self.is_prepared.load(Ordering::Relaxed)
+            && let Err(failure) = self.ask(&BucketRequest::new(&context, "GET", &url))
+        {
+            match (failure.kind, &self.settings.project) {
+                // The roles for objects do not include reading their bucket's metadata.
+                (BucketErrorKind::Denied, _) => {}
+                (BucketErrorKind::Missing | BucketErrorKind::NoBucket, Some(project)) => self.create_bucket(project)?,
+                _ => return Err(failure),
+            }
+        }
+        self.is_prepared.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn stat_object(&self, key: &str) -> Result<FileMetadata, BucketError> {
+        let object = self.resource(&self.keys().context("look at", key), key)?;
+        let version = whole(&object["generation"]).map(|generation| generation.to_string());
+        Ok(FileMetadata { bytes: whole(&object["size"]), version, crc32c: None })
+    }
+
+    fn duplicate(&self, from: &str, to: &str) -> Result<(), BucketError> {
+        let context = self.keys().context("keep a copy of", from);
+        let first = self.settings.rewrite_url(from, to);
+        let mut url = first.clone();
+        for _ in 0..REWRITES_MAX {
+            let request = BucketRequest::new(&context, "POST", &url);
+            let state = self.ask(&BucketRequest { idle_timeout: COMPLETE_TIMEOUT, ..request })?;
+            if state["done"] == true {
+                return Ok(());
+            }
+            let Some(token) = state["rewriteToken"].as_str() else { break };
+            url = format!("{first}?rewriteToken={}", encode(token));
+        }
+        Err(BucketError::of(&context, "the service does not finish the copy"))
+    }
+
+    fn delete(&self, key: &str, context: &str) -> Result<BucketResponse, BucketError> {
+        let url = self.settings.object_url(key);
+        self.http.retry(|| self.send_once(&BucketRequest::new(context, "DELETE", &url)))
+    }
+
+    fn get_once(&self, key: &str, context: &str, rest: Option<ResumeRange<'_>>) -> Result<BucketResponse, BucketError> {
+        let url = format!("{}?alt=media", self.settings.object_url(key));
+        let request = BucketRequest::new(context, "GET", &url);
+        let Some(ResumeRange { version, range }) = rest else { return self.send_once(&request) };
+        let url = format!("{url}&ifGenerationMatch={}", encode(version));
+        self.send_once(&BucketRequest { url: &url, headers: &[("range", range)], ..request })
+    }
+
+    fn metadata(answer: &BucketResponse) -> FileMetadata {
+        // Google unpacks an object with `Content-Encoding: gzip` on its way. Then ranges are
+        // ignored, and the checksum is that of other bytes.
+        let is_packed = |header| answer.header(header) == Some("gzip");
+        if is_packed("x-goog-stored-content-encoding") && !is_packed("content-encoding") {
+            return FileMetadata { bytes: answer.length(), version: None, crc32c: None };
+        }
+        let stored = || answer.header("x-goog-stored-content-length")?.parse().ok();
+        let version = answer.header("x-goog-generation").map(str::to_owned);
+        FileMetadata { bytes: answer.length().or_else(stored), version, crc32c: checksum(answer) }
+    }
+
+    fn page(&self, start: &str, context: &str, token: Option<&str>) -> Result<ListingPage, BucketError> {
+        let url = self.settings.list_url(start, token);
+        let page = self.ask(&BucketRequest::new(context, "GET", &url))?;
+        let text = |value: &Value| value.as_str().map(str::to_owned);
+        let items = page["items"].as_array().into_iter().flatten();
+        let objects = items.filter_map(|it| Some((text(&it["name"])?, text(&it["timeCreated"]))));
+        Ok(ListingPage { objects: objects.collect(), next: text(&page["nextPageToken"]) })
+    }
+
+    fn put_document(&self, key: &str, context: &str, mut body: &[u8]) -> Result<(), BucketError> {
+        GcsUpload::new(self, key, context, "application/json").run(&mut body)
+    }
+
+    fn upload(&self, key: &str, content: FileRole<'_>, from: &mut dyn Read) -> Result<(), BucketError> {
+        let context = self.keys().context("store", key);
+        let mut upload = GcsUpload::new(self, key, &context, "application/octet-stream");
+        if let FileRole::Backup(copy, _) = content {
+            upload.resource["metadata"][INDEX_FIELD] = json!(copy.index.to_string());
+            upload.resource["metadata"]["quorlite-tag"] = json!(copy.tag);
+            upload.bytes = copy.bytes;
+        }
+        upload.generation = match content.seen() {
+            Seen::Unknown => None,
+            Seen::Absent => Some(ABSENT),
+            Seen::Marked(generation) => Some(generation),
+        };
+        upload.run(from)
+    }
+}
+
+impl GcsClient {
+    fn create_bucket(&self, project: &str) -> Result<(), BucketError> {
+        let bucket = &self.settings.bucket;
+        let context = format!("cannot create the missing bucket {bucket} in project {project}");
+        let url = format!("{}?project={}", self.settings.buckets_url(), encode(project));
+        let body = json!({"name": bucket}).to_string();
+        let request = BucketRequest::new(&context, "POST", &url);
+        match self.ask(&BucketRequest { headers: JSON, body: body.as_bytes(), ..request }) {
+            Ok(_) => log::info!("created the bucket {bucket} in project {project}"),
+            // An earlier attempt may have succeeded although its response was lost.
+            Err(failure) if failure.code == "conflict" => log::debug!("{}", failure.text),
+            Err(failure) => return Err(failure),
+        }
+        Ok(())
+    }
+}
+
+/// The CRC32C of a download. The hashes come in one header or in several.
+fn checksum(answer: &BucketResponse) -> Option<u32> {
+    let headers = answer.headers.get_all("x-goog-hash").iter();
+    let mut hashes = headers.filter_map(|it| it.to_str().ok()).flat_map(|it| it.split(','));
+    let text = hashes.find_map(|hash| hash.trim().strip_prefix("crc32c="))?;
+    Some(u32::from_be_bytes(STANDARD.decode(text).ok()?.try_into().ok()?))
+}

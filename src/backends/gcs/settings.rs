@@ -1,0 +1,87 @@
+//! Parses the configuration: rqlite's fields, plus `ca_cert`. Builds the URLs of the JSON API.
+
+use std::path::PathBuf;
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
+
+use crate::fields::{ConfigError, Fields, forbid};
+use crate::backends::bucket::ObjectKeys;
+
+/// The default endpoint.
+const ENDPOINT: &str = "https://storage.googleapis.com";
+
+/// A key is one segment of a URL, so its slashes are encoded too.
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+/// The location and credentials of a bucket.
+#[derive(Clone)]
+pub(super) struct GcsSettings {
+    /// Without a final slash.
+    endpoint: String,
+    /// The project in which a missing bucket is created.
+    pub(super) project: Option<String>,
+    pub(super) bucket: String,
+    /// A leading slash is part of a key, as in rqlite.
+    pub(super) keys: ObjectKeys,
+    /// The key file of the service account.
+    pub(super) credentials: PathBuf,
+    /// CA certificates to verify the service with; `None` uses the system's.
+    pub(super) authorities: Option<PathBuf>,
+}
+
+impl GcsSettings {
+    pub(super) fn new(mut sub: Fields) -> Result<Self, ConfigError> {
+        let endpoint = sub.non_empty_text("endpoint")?;
+        let project = sub.non_empty_text("project_id")?;
+        let authorities = sub.non_empty_text("ca_cert")?.map(PathBuf::from);
+        let bucket = sub.required_text("bucket")?;
+        let path = sub.required_text("name")?;
+        let credentials = sub.required_text("credentials_path")?.into();
+        sub.finish()?;
+        let endpoint = endpoint.as_deref().unwrap_or(ENDPOINT).trim_end_matches('/').to_owned();
+        let rule = "endpoint must be like https://HOST[:PORT] or http://HOST[:PORT]";
+        forbid(!is_url(&endpoint), rule)?;
+        let rule = "bucket must be a plain name: omit gs://, and put folders in name";
+        forbid(bucket.contains('/'), rule)?;
+        forbid(path.ends_with('/'), "name must end with the name of the copy, not with a slash")?;
+        let keys = ObjectKeys { bucket: format!("gs://{bucket}"), path };
+        Ok(Self { endpoint, project, bucket, keys, credentials, authorities })
+    }
+
+    pub(super) fn buckets_url(&self) -> String {
+        format!("{}/storage/v1/b", self.endpoint)
+    }
+
+    pub(super) fn bucket_url(&self) -> String {
+        format!("{}/{}", self.buckets_url(), encode(&self.bucket))
+    }
+
+    pub(super) fn object_url(&self, key: &str) -> String {
+        format!("{}/o/{}", self.bucket_url(), encode(key))
+    }
+
+    /// Asks for few fields, so that a page of long keys fits into a response.
+    pub(super) fn list_url(&self, prefix: &str, token: Option<&str>) -> String {
+        let (prefix, fields) = (encode(prefix), encode("items(name,timeCreated),nextPageToken"));
+        let page = token.map(|token| format!("&pageToken={}", encode(token))).unwrap_or_default();
+        format!("{}/o?delimiter=%2F&prefix={prefix}&fields={fields}{page}", self.bucket_url())
+    }
+
+    pub(super) fn rewrite_url(&self, from: &str, to: &str) -> String {
+        format!("{}/rewriteTo/b/{}/o/{}", self.object_url(from), encode(&self.bucket), encode(to))
+    }
+
+    pub(super) fn upload_url(&self, query: &str) -> String {
+        format!("{}/upload/storage/v1/b/{}/o?{query}", self.endpoint, encode(&self.bucket))
+    }
+}
+
+/// Encodes one segment of a path, or one value of a query.
+pub(super) fn encode(text: &str) -> PercentEncode<'_> {
+    utf8_percent_encode(text, ENCODED)
+}
+
+/// Whether `text` is an HTTP URL without a query. A password in it would show in messages.
+pub(super) fn is_url(text: &str) -> bool {
+    crate::outbound::web_url(text).is_some() && !text.contains(['@', '?', '#'])
+}

@@ -1,0 +1,83 @@
+//! Storage backends for backups and archives: a folder, a command, an S3 or a GCS bucket.
+//!
+//! A [`StorageBackend`] stores named files and has no policy. A [`BackendConfig`] opens one.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `backend` | the interface; its errors |
+//! | `versions` | lists at a backend where no file may be replaced |
+//! | `folder` | a folder on a local or network disk |
+//! | `command` | an operator's commands, and running them |
+//! | `s3`, `gcs`, `bucket` | the two object stores; what they share |
+//! | `facts` | facts about a backend that survive restarts |
+//! | `throttle` | counting, hashing and pacing a stream |
+
+mod bucket;
+pub(crate) mod command;
+mod folder;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
+mod gcs;
+pub(crate) mod facts;
+mod backend;
+mod s3;
+pub(crate) mod throttle;
+pub(crate) mod versions;
+
+pub(crate) use bucket::{PART_BYTES, IDLE_TIMEOUT};
+#[cfg(test)]
+pub(crate) use backend::FileMetadata;
+pub(crate) use backend::{
+    CATALOGUE, FileRole, GuardedReader, LOG, ListedFile, MayReplace, StorageBackend, BackendError, BackendKind, BackendPurpose,
+    PutRequest, BoxedReader, optional,
+};
+pub use backend::{Copy, Seen};
+
+use self::versions::VersionedBackend;
+use crate::fields::{ConfigError, Fields};
+use crate::stop::Stop;
+
+/// Each thread opens a backend for itself, so that it has connections of its own.
+#[derive(Clone)]
+pub(crate) struct BackendConfig {
+    /// The fields `type` and `sub` of a configuration.
+    pub(crate) kind: String,
+    pub(crate) sub: Fields,
+    /// Whether no file may be replaced or removed.
+    pub(crate) is_append_only: bool,
+    /// Hides the versions of lists that arrived after this time, in milliseconds since 1970.
+    pub(crate) as_of: Option<i64>,
+}
+
+impl BackendConfig {
+    pub(crate) fn new(kind: &str, sub: Fields) -> Self {
+        Self { kind: kind.to_owned(), sub, is_append_only: false, as_of: None }
+    }
+
+    /// Takes the fields `type` and `sub`.
+    pub(crate) fn take(fields: &mut Fields) -> Result<Self, ConfigError> {
+        Ok(Self::new(&fields.word("type")?, fields.object("sub", "in sub")?))
+    }
+
+    /// Builds the backend, without connecting to it.
+    pub(crate) fn open(&self, purpose: BackendPurpose, stop: &Stop) -> Result<Box<dyn StorageBackend>, ConfigError> {
+        let sub = self.sub.clone();
+        let backend: Box<dyn StorageBackend> = match self.kind.as_str() {
+            "file" => Box::new(folder::FolderBackend::new(sub, purpose, stop)?),
+            "exec" => Box::new(command::CommandBackend::new(sub, purpose, stop)?),
+            "s3" => Box::new(s3::S3Client::new(sub, &purpose, stop)?),
+            "gcs" => Box::new(gcs::GcsClient::new(sub, &purpose, stop)?),
+            kind => {
+                return Err(ConfigError::Rule(format!(
+                    "unsupported storage type \"{kind}\": file, exec, s3 or gcs is needed"
+                )));
+            }
+        };
+        Ok(Box::new(VersionedBackend::new(backend, self.is_append_only, self.as_of)))
+    }
+
+    /// Whether the backend has a way to list its files.
+    pub(crate) fn can_list(&self) -> bool {
+        self.kind != "exec" || self.sub.peek("list").is_some()
+    }
+}

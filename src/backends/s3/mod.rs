@@ -1,0 +1,24 @@
+//! The type `s3`: a bucket of any S3-compatible service.
+//!
+//! Permission to create objects is enough for backups. Checking uploads, reading the catalogue,
+//! removing backups and aborting stale uploads happen only where the credentials allow it.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `settings` | the configuration; finding keys outside it |
+//! | `service` | the operations on objects |
+//! | `upload` | conditional and multipart uploads; copying inside the bucket |
+//! | `client` | signing and sending a request; error responses |
+//! | `xml` | XML parsing |
+
+mod client;
+#[cfg(any(test, fuzzing))]
+pub(super) mod fuzz;
+mod service;
+mod settings;
+#[cfg(test)]
+mod tests;
+mod upload;
+mod xml;
+
+pub(super) use client::S3Client;

@@ -1,0 +1,100 @@
+//! The operations on objects, as S3 requests.
+
+use std::io::Read;
+
+use rusty_s3::Method;
+
+use super::client::{S3Request, S3Client};
+use super::upload::{COPY_BYTES_MAX, S3Upload};
+use crate::backends::bucket::{BucketResponse, BucketError, ObjectKeys, BucketErrorKind, ListingPage, ResumeRange, ObjectStore, BucketHttpClient};
+use crate::backends::backend::{FileRole, FileMetadata};
+
+/// rqlite's metadata header for the Raft index of a backup.
+const INDEX_HEADER: &str = "x-amz-meta-x-rqlite-auto-backup-id";
+
+impl ObjectStore for S3Client {
+    fn keys(&self) -> &ObjectKeys {
+        &self.settings.keys
+    }
+
+    fn http(&self) -> &BucketHttpClient {
+        &self.http
+    }
+
+    fn stat_object(&self, key: &str) -> Result<FileMetadata, BucketError> {
+        Ok(Self::metadata(&self.head(key)?))
+    }
+
+    fn metadata(answer: &BucketResponse) -> FileMetadata {
+        let version = answer.header("etag").map(str::to_owned);
+        FileMetadata { bytes: answer.length(), version, crc32c: None }
+    }
+
+    fn duplicate(&self, from: &str, to: &str) -> Result<(), BucketError> {
+        self.copy(from, to, COPY_BYTES_MAX)
+    }
+
+    fn abort_uploads(&self, key: &str) {
+        S3Upload::new(self, key, "").remove_leftovers();
+    }
+
+    fn delete(&self, key: &str, context: &str) -> Result<BucketResponse, BucketError> {
+        self.send(&S3Request::new(context, Method::Delete, Some(key)))
+    }
+
+    fn get_once(&self, key: &str, context: &str, rest: Option<ResumeRange<'_>>) -> Result<BucketResponse, BucketError> {
+        let call = S3Request::new(context, Method::Get, Some(key));
+        let Some(ResumeRange { version, range }) = rest else { return self.send_once(&call) };
+        self.send_once(&S3Request { headers: &[("if-match", version), ("range", range)], ..call })
+    }
+
+    /// Asks for no `encoding-type`, because some services confirm it and then do not encode.
+    fn page(&self, start: &str, context: &str, token: Option<&str>) -> Result<ListingPage, BucketError> {
+        let mut query = Vec::from_iter(token.map(|token| ("continuation-token", token)));
+        query.extend([("delimiter", "/"), ("list-type", "2"), ("prefix", start)]);
+        let root = self.ask(&S3Request { query: &query, ..S3Request::new(context, Method::Get, None) })?;
+        let is_last = root.value("IsTruncated") != Some("true");
+        let next = root.exact("NextContinuationToken").filter(|next| !is_last && !next.is_empty());
+        if root.name() != "ListBucketResult" || !is_last && next.is_none() {
+            let why = "the answer is not one of ListObjectsV2; check the endpoint";
+            return Err(BucketError::of(context, why));
+        }
+        let objects = root.all("Contents").filter_map(|object| {
+            Some((object.exact("Key")?.to_owned(), object.value("LastModified").map(str::to_owned)))
+        });
+        Ok(ListingPage { objects: objects.collect(), next: next.map(str::to_owned) })
+    }
+
+    fn put_document(&self, key: &str, context: &str, body: &[u8]) -> Result<(), BucketError> {
+        let headers = &[("content-type", "application/json")];
+        self.send(&S3Request { headers, body, ..S3Request::new(context, Method::Put, Some(key)) }).map(drop)
+    }
+
+    fn upload(&self, key: &str, content: FileRole<'_>, from: &mut dyn Read) -> Result<(), BucketError> {
+        let context = self.keys().context("store", key);
+        let mut upload = S3Upload { seen: content.seen(), ..S3Upload::new(self, key, &context) };
+        let FileRole::Backup(copy, _) = content else { return upload.run(from).map(drop) };
+        let index = copy.index.to_string();
+        let headers = [
+            ("content-type", "application/octet-stream"),
+            ("x-amz-meta-quorlite-tag", copy.tag.as_str()),
+            (INDEX_HEADER, index.as_str()),
+        ];
+        (upload.headers, upload.bytes) = (&headers, copy.bytes);
+        let bytes = upload.run(from)?;
+        // If the object cannot be inspected, as with create-only keys, trust the successful upload.
+        // The service has verified its checksums.
+        match upload.is_there(bytes) {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(BucketError::local(format!(
+                "{} does not match the copy that was just uploaded",
+                self.settings.keys.locate(key)
+            ))),
+            Err(failure) if failure.kind == BucketErrorKind::Denied || failure.is_transient() => {
+                log::debug!("the copy is stored but could not be checked: {}", failure.text);
+                Ok(())
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+}

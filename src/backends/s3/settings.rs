@@ -1,0 +1,230 @@
+//! Parses the S3 configuration: rqlite's fields, plus `ca_cert` for self-hosted services.
+//!
+//! Credentials come from the configuration, the environment or a file, in this order. They are
+//! re-read for each request, so keys can be rotated while the node runs.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use rusty_s3::{Bucket, UrlStyle};
+
+use crate::fields::expand::EnvLookup;
+use crate::fields::{ConfigError, Fields, forbid};
+use crate::backends::bucket::{BucketError, ObjectKeys};
+use crate::text;
+
+/// The percent-encoding of a key, as in a URL path.
+const PLAIN: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
+
+/// The default region.
+const REGION: &str = "us-east-1";
+
+/// The location and credentials of a bucket.
+#[derive(Clone, Debug)]
+pub(super) struct S3Settings {
+    pub(super) bucket: Bucket,
+    /// No key has a leading slash.
+    pub(super) keys: ObjectKeys,
+    /// `None` uses the environment or the credentials file.
+    credentials: Option<S3Credentials>,
+    /// CA certificates to verify the service with; `None` uses the system's.
+    pub(super) authorities: Option<PathBuf>,
+}
+
+impl S3Settings {
+    pub(super) fn new(mut sub: Fields) -> Result<Self, ConfigError> {
+        let id = sub.non_empty_text("access_key_id")?;
+        let secret = sub.non_empty_text("secret_access_key")?;
+        let endpoint = sub.text("endpoint")?.unwrap_or_default();
+        let region = sub.non_empty_text("region")?;
+        let name = sub.required_text("bucket")?;
+        let path = sub.required_text("path")?;
+        let wants_path_style = sub.flag("force_path_style")?.unwrap_or_default();
+        let authorities = sub.non_empty_text("ca_cert")?.map(PathBuf::from);
+        sub.finish()?;
+        let rule = "access_key_id and secret_access_key must both be given, or neither";
+        forbid(id.is_some() != secret.is_some(), rule)?;
+        let credentials =
+            id.zip(secret).map(|(id, secret)| S3Credentials { id, secret, token: None });
+        let path = path.trim_start_matches('/').to_owned();
+        let rule = "path must end with the name of the copy, not with a slash";
+        forbid(path.is_empty() || path.ends_with('/'), rule)?;
+        let variable = |name| std::env::var(name).ok().filter(|text: &String| !text.is_empty());
+        let region = region
+            .or_else(|| variable("AWS_REGION"))
+            .or_else(|| variable("AWS_DEFAULT_REGION"))
+            .unwrap_or_else(|| REGION.to_owned());
+        let bucket = bucket(&endpoint, region, name, wants_path_style)?;
+        let keys = ObjectKeys { bucket: format!("s3://{}", bucket.name()), path };
+        Ok(Self { bucket, keys, credentials, authorities })
+    }
+
+    /// The configured credentials, or else the current ones from the environment.
+    pub(super) fn credentials(&self) -> Result<S3Credentials, BucketError> {
+        match &self.credentials {
+            Some(credentials) => Ok(credentials.clone()),
+            None => find_credentials(&|name| std::env::var(name).ok()),
+        }
+    }
+
+    /// The value of the `x-amz-copy-source` header for this key.
+    pub(super) fn copy_source(&self, key: &str) -> String {
+        format!("{}/{}", self.bucket.name(), utf8_percent_encode(key, PLAIN))
+    }
+}
+
+fn bucket(
+    endpoint: &str,
+    region: String,
+    name: String,
+    wants_path_style: bool,
+) -> Result<Bucket, ConfigError> {
+    let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
+    let url = match endpoint {
+        "" => format!("https://s3.{region}.{domain}"),
+        text if text.contains("://") => text.to_owned(),
+        text => format!("https://{text}"),
+    };
+    let uri: ureq::http::Uri =
+        url.parse().map_err(|_| ConfigError::rule("endpoint is not a valid URL"))?;
+    let host = uri.host().unwrap_or_default();
+    let is_address = host.starts_with('[') || host.parse::<std::net::IpAddr>().is_ok();
+    let is_local = host == "localhost";
+    // Virtual-host style needs a single DNS label; otherwise no certificate would match.
+    let is_label = name.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-');
+    let is_in_path = wants_path_style || is_address || is_local || !is_label;
+    let style = if is_in_path { UrlStyle::Path } else { UrlStyle::VirtualHost };
+    let parsed = url
+        .parse()
+        .map_err(|error| ConfigError::Rule(format!("endpoint is not a valid URL: {error}")))?;
+    Bucket::new(parsed, style, name, region).map_err(|error| {
+        ConfigError::Rule(format!(
+            "endpoint must be like https://HOST[:PORT] or http://HOST[:PORT]: {error}"
+        ))
+    })
+}
+
+/// S3 access keys.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct S3Credentials {
+    /// The access key ID.
+    pub(super) id: String,
+    pub(super) secret: String,
+    /// The session token of temporary credentials.
+    pub(super) token: Option<String>,
+}
+
+/// Hides all fields to keep them out of logs.
+impl fmt::Debug for S3Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Credentials")
+    }
+}
+
+/// Reads the standard AWS variables, then the credentials file. The error lists both.
+fn find_credentials(variable: EnvLookup<'_>) -> Result<S3Credentials, BucketError> {
+    let set = |name: &str| variable(name).filter(|text| !text.is_empty());
+    if let (Some(id), Some(secret)) = (set("AWS_ACCESS_KEY_ID"), set("AWS_SECRET_ACCESS_KEY")) {
+        return Ok(S3Credentials { id, secret, token: set("AWS_SESSION_TOKEN") });
+    }
+    let profile = set("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
+    let file = set("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from);
+    let file = file.or_else(|| Some(Path::new(&set("HOME")?).join(".aws/credentials")));
+    let looked = "there are no keys: access_key_id and secret_access_key are empty in the \
+                  configuration, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY are not both set";
+    let hint = "instance and container roles are not supported";
+    let none = |why: &str| BucketError::local(format!("{looked}, and {why}; {hint}"));
+    let file = file.ok_or_else(|| none("HOME is not set to locate a credentials file"))?;
+    let shown = file.display();
+    let text = text::read(&file).map_err(|why| none(&format!("{shown} cannot be read ({why})")))?;
+    of_profile(&text, &profile)
+        .ok_or_else(|| none(&format!("{shown} has none for profile {profile}")))
+}
+
+/// Parses the keys in the section `[profile]`.
+fn of_profile(text: &str, profile: &str) -> Option<S3Credentials> {
+    let (mut is_inside, mut id, mut secret, mut token) = (false, None, None, None);
+    for line in text.split(['\n', '\r']).map(str::trim) {
+        if let Some(name) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+            is_inside = name.trim() == profile;
+        } else if is_inside
+            && !line.starts_with(['#', ';'])
+            && let Some((name, value)) = line.split_once('=')
+        {
+            let value = Some(value.trim().to_owned()).filter(|value| !value.is_empty());
+            match name.trim() {
+                "aws_access_key_id" => id = value,
+                "aws_secret_access_key" => secret = value,
+                "aws_session_token" => token = value,
+                _ => {}
+            }
+        }
+    }
+    Some(S3Credentials { id: id?, secret: secret?, token })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    fn url(endpoint: &str, region: &str, name: &str, forced: bool) -> String {
+        let bucket = bucket(endpoint, region.to_owned(), name.to_owned(), forced).unwrap();
+        bucket.object_url("a/b c").to_string()
+    }
+
+    #[test]
+    fn buckets_are_addressed_as_their_services_want_it() {
+        for (endpoint, name, forced, expected) in [
+            ("", "b", false, "https://b.s3.eu-west-1.amazonaws.com/a/b%20c"),
+            ("", "b", true, "https://s3.eu-west-1.amazonaws.com/b/a/b%20c"),
+            ("", "b.c", false, "https://s3.eu-west-1.amazonaws.com/b.c/a/b%20c"),
+            ("minio.lan:9000", "b", false, "https://b.minio.lan:9000/a/b%20c"),
+            ("http://minio.lan:9000", "b", true, "http://minio.lan:9000/b/a/b%20c"),
+            ("http://10.0.0.1:9000/", "b", false, "http://10.0.0.1:9000/b/a/b%20c"),
+            ("https://[::1]:9000", "b", false, "https://[::1]:9000/b/a/b%20c"),
+            ("http://localhost:9000/x", "b", false, "http://localhost:9000/x/b/a/b%20c"),
+        ] {
+            assert_eq!(url(endpoint, "eu-west-1", name, forced), expected, "{endpoint}");
+        }
+        let china = url("", "cn-north-1", "b", true);
+        assert!(china.starts_with("https://s3.cn-north-1.amazonaws.com.cn/"), "{china}");
+        for endpoint in ["ftp://a", "http://", "http://a b"] {
+            assert!(bucket(endpoint, String::new(), "b".to_owned(), true).is_err(), "{endpoint}");
+        }
+    }
+
+    #[test]
+    fn the_environment_comes_before_the_file_and_the_sentence_names_both() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("keys");
+        let path = file.to_str().unwrap().to_owned();
+        let found = |more: &[(&str, &str)]| {
+            let variable = |name: &str| {
+                let known = more.iter().find(|(known, _)| *known == name);
+                let file = (name == "AWS_SHARED_CREDENTIALS_FILE").then(|| path.clone());
+                known.map(|(_, value)| (*value).to_owned()).or(file)
+            };
+            find_credentials(&variable)
+        };
+        let error = found(&[("AWS_ACCESS_KEY_ID", "only")]).unwrap_err().text;
+        assert!(error.contains("AWS_SECRET_ACCESS_KEY") && error.contains(&path), "{error}");
+        let text = "[default]\naws_access_key_id = one\n# aws_secret_access_key = no\n\
+                    aws_secret_access_key=a=b\n[ other ]\naws_access_key_id=two\n\
+                    aws_secret_access_key=c\naws_session_token=t\n[half]\naws_access_key_id=x\n";
+        fs::write(&file, text).unwrap();
+        let keys = |id: &str, secret: &str, token: Option<&str>| S3Credentials {
+            id: id.to_owned(),
+            secret: secret.to_owned(),
+            token: token.map(str::to_owned),
+        };
+        assert_eq!(found(&[]), Ok(keys("one", "a=b", None)));
+        assert_eq!(found(&[("AWS_PROFILE", "other")]), Ok(keys("two", "c", Some("t"))));
+        assert!(found(&[("AWS_PROFILE", "half")]).unwrap_err().text.contains("profile half"));
+        let set = [("AWS_ACCESS_KEY_ID", "e"), ("AWS_SECRET_ACCESS_KEY", "f")];
+        assert_eq!(found(&set), Ok(keys("e", "f", None)));
+    }
+}

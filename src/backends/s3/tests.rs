@@ -1,0 +1,225 @@
+//! Tests the answers that only some services give, or only seldom.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::client::S3Client;
+use super::upload::S3Upload;
+use crate::fields::Fields;
+use crate::os;
+use crate::backends::bucket::tests::{Script, TOKEN};
+use crate::backends::bucket::{BucketError, BucketErrorKind};
+use crate::backends::{FileRole, ListedFile, StorageBackend as _, BackendError, BackendPurpose, PutRequest, Seen};
+use crate::stop::Stop;
+
+/// Idle timeout of all requests but those that join or copy.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+
+type Answer<'a> = (&'a str, &'a str);
+
+const DONE: Answer<'_> = ("200 OK", "<Result><ETag>e</ETag></Result>");
+const BEGUN: Answer<'_> = ("200 OK", "<Result><UploadId>id</UploadId></Result>");
+const ABSENT: Answer<'_> = ("404 No", "");
+const DENIED: Answer<'_> = ("403 No", "<Error><Code>AccessDenied</Code></Error>");
+const TAKEN: Answer<'_> = ("412 No", "<Error><Code>PreconditionFailed</Code></Error>");
+const CONFLICT: Answer<'_> = ("409 No", "<Error><Code>ConditionalRequestConflict</Code></Error>");
+
+/// Two objects that are as long as the upload.
+const OLD: Answer<'_> = ("200 OK\r\netag: \"old\"\r\nx-amz-meta-note: a", "copy");
+const OTHER: Answer<'_> = ("200 OK\r\netag: \"other\"", "copy");
+
+fn client(script: &Script, stop: &Stop) -> S3Client {
+    let sub = json!({
+        "access_key_id": "a", "secret_access_key": "b", "bucket": "c", "path": "x/db",
+        "endpoint": script.url,
+    });
+    S3Client::new(Fields::new("in sub", sub).unwrap(), &BackendPurpose::Restore(SILENCE_MAX), stop).unwrap()
+}
+
+fn old() -> Seen {
+    Seen::Marked("\"old\"".to_owned())
+}
+
+fn ours() -> String {
+    format!("200 OK\r\n{TOKEN}")
+}
+
+fn put(script: &Script, seen: &Seen) -> Result<(), BucketErrorKind> {
+    let client = client(script, &Stop::default());
+    let upload = S3Upload { seen, ..S3Upload::new(&client, "db", "cannot store") };
+    upload.run(&mut &b"copy"[..]).map(drop).map_err(|failure| failure.kind)
+}
+
+/// Adds the answers that begin a multipart upload.
+fn begun<'a>(rest: &[Answer<'a>]) -> Vec<Answer<'a>> {
+    [&[DENIED, BEGUN], rest].concat()
+}
+
+fn join(script: &Script, seen: &Seen, stop: &Stop) -> Result<(), BucketErrorKind> {
+    let client = client(script, stop);
+    let upload = S3Upload { seen, ..S3Upload::new(&client, "db", "cannot store") };
+    upload.in_parts(|_| Ok(vec!["tag".to_owned()])).map_err(|failure| failure.kind)
+}
+
+#[test]
+fn the_answer_may_come_later_than_any_other() {
+    let script = Script::slow(SILENCE_MAX * 3 / 2, &begun(&[DONE]));
+    assert_eq!(join(&script, &Seen::Unknown, &Stop::default()), Ok(()));
+    assert_eq!(script.methods(), "GET POST POST");
+}
+
+#[test]
+fn what_a_gateway_no_longer_waits_for_goes_on() {
+    let busy = ("500 Error", "<Error><Code>InternalError</Code></Error>");
+    let script = Script::new(&begun(&[("504 Timeout", "<html>"), OLD, busy, (&ours(), "")]));
+    assert_eq!(join(&script, &Seen::Unknown, &Stop::default()), Ok(()));
+    assert_eq!(script.methods(), "GET POST POST HEAD POST HEAD", "nothing is aborted");
+}
+
+#[test]
+fn a_node_that_stops_neither_waits_for_it_nor_takes_it_back() {
+    let (script, stop) = (Script::slow(Duration::from_secs(600), &begun(&[DONE])), Stop::default());
+    let (script, stopping) = (std::sync::Arc::new(script), stop.clone());
+    let watched = std::sync::Arc::clone(&script);
+    let wait = move || {
+        while watched.heads().len() < 3 {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        stopping.set();
+    };
+    drop(os::spawn("stop", wait).unwrap());
+    assert_eq!(join(&script, &Seen::Unknown, &stop), Err(BucketErrorKind::Unknown));
+}
+
+#[test]
+fn a_condition_is_dropped_only_if_it_is_unsupported_and_the_name_is_free() {
+    let worded = ("400 Bad", "<Error><Message>If-None-Match is not supported</Message></Error>");
+    let coded = ("501 No", "<Error><Code>NotImplemented</Code></Error>");
+    let corrupt = ("400 Bad", "<Error><Code>BadDigest</Code></Error>");
+    for (answers, expected) in [
+        (&[worded, ABSENT, DONE][..], Ok(())),
+        (&[coded, DENIED, DONE], Ok(())),
+        (&[coded, OTHER], Err(BucketErrorKind::Changed)),
+        (&[corrupt], Err(BucketErrorKind::Permanent)),
+    ] {
+        let (whole, parts) = (Script::new(answers), begun(&[&[ABSENT], answers].concat()));
+        let parts = Script::new(&parts);
+        assert_eq!(put(&whole, &Seen::Absent), expected);
+        assert_eq!(join(&parts, &Seen::Absent, &Stop::default()), expected);
+        if expected.is_ok() {
+            for script in [whole, parts] {
+                assert!(!script.heads().last().unwrap().contains("if-none-match"));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_bare_etag_is_tried_only_if_the_object_is_the_same() {
+    for (answers, expected) in [
+        (&[TAKEN, OLD, DONE][..], Ok(())),
+        (&[TAKEN, OLD, TAKEN, OTHER], Err(BucketErrorKind::Changed)),
+        (&[TAKEN, OLD, TAKEN, OLD], Err(BucketErrorKind::Changed)),
+        (&[TAKEN, OTHER], Err(BucketErrorKind::Changed)),
+        (&[TAKEN, DENIED], Err(BucketErrorKind::Changed)),
+        (&[ABSENT, ABSENT], Err(BucketErrorKind::Changed)),
+    ] {
+        let (whole, parts) = (Script::new(answers), begun(&[&[OLD], answers].concat()));
+        let parts = Script::new(&parts);
+        assert_eq!(put(&whole, &old()), expected);
+        assert_eq!(join(&parts, &old(), &Stop::default()), expected);
+        for heads in [&whole.heads()[..], &parts.heads()[3..]] {
+            assert!(heads[0].contains("if-match: \"old\"\r"), "{heads:?}");
+            assert!(heads.get(2).is_none_or(|head| head.contains("if-match: old\r")), "{heads:?}");
+        }
+    }
+}
+
+#[test]
+fn parts_are_not_joined_over_another_object_even_if_conditions_are_ignored() {
+    for seen in [Seen::Absent, old()] {
+        let script = Script::new(&begun(&[OTHER, DENIED]));
+        assert_eq!(join(&script, &seen, &Stop::default()), Err(BucketErrorKind::Changed));
+        assert_eq!(script.methods(), "GET POST HEAD DELETE");
+    }
+}
+
+#[test]
+fn a_conflict_repeats_a_put_but_ends_a_multipart_upload() {
+    let script = Script::new(&[CONFLICT, DONE]);
+    assert_eq!(put(&script, &Seen::Absent), Ok(()));
+    assert!(script.heads()[1].contains("if-none-match: *"));
+    let script = Script::new(&begun(&[ABSENT, CONFLICT, DONE]));
+    assert_eq!(join(&script, &Seen::Absent, &Stop::default()), Err(BucketErrorKind::Transient));
+    assert_eq!(script.methods(), "GET POST HEAD POST DELETE");
+}
+
+#[test]
+fn an_appended_file_is_ours_only_by_its_token() {
+    let append = |answers: &[Answer<'_>]| {
+        let script = Script::new(answers);
+        let (name, source, may_replace) = ("db.log/1", &mut &b"copy"[..], &mut || Ok(()));
+        let put = PutRequest { name, content: FileRole::Appended, source, may_replace };
+        let stored = client(&script, &Stop::default()).put(put);
+        assert!(script.heads()[0].contains("if-none-match: *"));
+        stored
+    };
+    for refusal in [TAKEN, DENIED] {
+        assert_eq!(append(&[refusal, (&ours(), "copy")]), Ok(()));
+        assert!(matches!(append(&[refusal, OTHER]), Err(BackendError::Changed(_))));
+    }
+    assert!(matches!(append(&[DENIED, ABSENT]), Err(BackendError::Denied(_))));
+}
+
+#[test]
+fn a_listing_has_all_pages_or_fails() {
+    let page = |inner: &str| format!("<ListBucketResult>{inner}</ListBucketResult>");
+    let key = |name: &str| format!("<Contents><Key>x/db.log/{name}</Key></Contents>");
+    let more = "<IsTruncated>true</IsTruncated>";
+    let first = page(&format!(
+        "{more}<NextContinuationToken>a+b</NextContinuationToken><Contents>\
+         <Key>x/db.log/a&amp;+%41 </Key><LastModified>1970-01-01T00:00:01.5Z</LastModified></Contents>"
+    ));
+    let last = page(&["", "deeper/c", "b"].map(key).concat());
+    let list = |second: Answer<'_>| {
+        let script = Script::new(&[("200 OK", &first), second]);
+        let listed = client(&script, &Stop::default()).list("db.log/");
+        assert!(script.heads()[1].contains("continuation-token=a%2Bb"));
+        listed
+    };
+    let file = |name, stored_at| ListedFile { name: format!("db.log/{name}"), stored_at };
+    let expected = vec![file("a&+%41 ", Some(1500)), file("b", None)];
+    assert_eq!(list(("200 OK", &last)), Ok(Some(expected)));
+    assert!(matches!(list(DENIED), Err(BackendError::Denied(_))));
+    for endless_or_wrong in [&first, &page(more), "<html/>"] {
+        assert!(matches!(list(("200 OK", endless_or_wrong)), Err(BackendError::Permanent(_))));
+    }
+}
+
+fn copy(answers: &[Answer<'_>], bytes_max: u64) -> (Result<(), BucketError>, Script) {
+    let script = Script::new(&[&[OLD], answers].concat());
+    (client(&script, &Stop::default()).copy("db", "kept", bytes_max), script)
+}
+
+#[test]
+fn a_large_object_is_copied_in_parts_of_one_version() {
+    let (copied, script) = copy(&begun(&[DONE, DONE, OLD, DONE]), 3);
+    assert_eq!(copied, Ok(()));
+    let heads = script.heads();
+    assert!(heads[2].contains("x-amz-meta-note: a"), "{heads:?}");
+    assert!(heads[3].contains("range: bytes=0-2") && heads[4].contains("range: bytes=3-3"));
+    let (copied, script) = copy(&begun(&[DONE, DONE, OTHER, DONE]), 3);
+    assert_eq!(copied.unwrap_err().kind, BucketErrorKind::Changed);
+    assert!(script.methods().ends_with("HEAD DELETE"));
+}
+
+#[test]
+fn a_copy_can_fail_after_its_status() {
+    let refused = ("200 OK", "\n<Error xmlns=\"x\"><Code>InvalidRequest</Code></Error>");
+    for (answers, bytes_max) in [(vec![refused], 4), (begun(&[refused, DONE]), 3)] {
+        assert_eq!(copy(&answers, bytes_max).0.unwrap_err().code, "InvalidRequest");
+    }
+    let (copied, script) = copy(&[("200 OK", " "), DONE], 4);
+    assert_eq!((copied, script.methods().as_str()), (Ok(()), "HEAD PUT PUT"));
+}

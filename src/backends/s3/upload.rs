@@ -1,0 +1,398 @@
+//! Creates an object with a single PUT or in parts, from a stream or from another object.
+//!
+//! The object appears only when the last request succeeds. Parts of interrupted uploads are removed
+//! before the next multipart upload, if the credentials allow it.
+//!
+//! One part at a time is buffered for retries. Services accept 10,000 parts of 5 MiB to 5 GiB, and
+//! some (Cloudflare R2) require all but the last to be equal. If the length is known, parts are
+//! equal and as small as possible. Otherwise, as with compression, they grow after the first 39
+//! GiB.
+//!
+//! An upload must not replace an object of another writer. Services differ. Ceph and DigitalOcean
+//! Spaces match an ETag only without its quotes. Others refuse conditions, or ignore them when they
+//! join parts. So the client also checks with a HEAD request.
+
+use std::io::Read;
+use std::time::Instant;
+
+use quick_xml::escape::escape;
+use rusty_s3::Method;
+
+use super::client::{CONFLICT, S3Request, S3Client};
+use super::xml::XmlElement;
+use crate::os;
+use crate::backends::Seen;
+use crate::backends::bucket::{
+    ATTEMPTS_MAX, BucketResponse, BucketError, COMPLETE_TIMEOUT, BucketErrorKind, check_total, fill, reserve,
+};
+
+/// The metadata that tells the object of one upload from all others.
+const TOKEN_HEADER: &str = "x-amz-meta-quorlite-upload";
+
+/// The smallest part size. A smaller backup is sent in a single PUT.
+const PART_BYTES_MIN: u64 = crate::backends::PART_BYTES;
+
+/// The largest part that services accept.
+const PART_BYTES_MAX: u64 = 5 << 30;
+
+/// Maximum number of parts in an upload.
+const PARTS_MAX: u64 = 10_000;
+
+/// The largest object of most services.
+const OBJECT_BYTES_MAX: u64 = 5 << 40;
+
+/// Number of equal parts at the start of an upload of unknown length.
+const EQUAL_PARTS: u64 = 5_000;
+
+/// Number of later parts between doublings of the size. This fits 6 TiB into `PARTS_MAX` parts.
+const PARTS_A_SIZE: u64 = 500;
+
+pub(super) const SOURCE_HEADER: &str = "x-amz-copy-source";
+
+/// The most bytes that one request copies. Amazon allows 5 GB, but a request is silent meanwhile.
+pub(super) const COPY_BYTES_MAX: u64 = 1 << 30;
+
+pub(super) struct S3Upload<'a> {
+    pub(super) client: &'a S3Client,
+    pub(super) key: &'a str,
+    /// Lower case.
+    pub(super) headers: &'a [(&'a str, &'a str)],
+    /// The upload fails if the key no longer holds this.
+    pub(super) seen: &'a Seen,
+    /// Prefix of error messages, such as "cannot store s3://bucket/key".
+    pub(super) context: &'a str,
+    /// The value of [`TOKEN_HEADER`].
+    pub(super) token: String,
+    /// The length, if known in advance.
+    pub(super) bytes: Option<u64>,
+}
+
+impl<'a> S3Upload<'a> {
+    pub(super) fn new(client: &'a S3Client, key: &'a str, context: &'a str) -> Self {
+        let token = os::random_name();
+        Self { client, key, headers: &[], seen: &Seen::Unknown, context, token, bytes: None }
+    }
+
+    /// Uploads all of `source` and returns the number of bytes.
+    pub(super) fn run(&self, source: &mut dyn Read) -> Result<u64, BucketError> {
+        let _memory = reserve(self.bytes.unwrap_or(u64::MAX).min(PART_BYTES_MIN))?;
+        let mut part = Vec::new();
+        let mut read_part = |part: &mut Vec<u8>, number| {
+            let bytes =
+                part_bytes(number, self.bytes).map_err(|why| BucketError::of(self.context, why))?;
+            debug_assert!(bytes >= PART_BYTES_MIN, "services refuse smaller parts");
+            fill(part, source, bytes)
+        };
+        let mut is_last = read_part(&mut part, 1)?;
+        let mut sent = part.len() as u64;
+        if is_last {
+            check_total(self.context, self.bytes, sent)?;
+            self.commit(|condition| self.put(&part, condition))?;
+            return Ok(sent);
+        }
+        self.in_parts(|id| {
+            let (mut part, mut tags) = (part, Vec::new());
+            while !part.is_empty() {
+                let number = tags.len() as u64 + 1;
+                tags.push(self.send_part(id, number, &part)?);
+                part.clear();
+                is_last = is_last || read_part(&mut part, number + 1)?;
+                sent += part.len() as u64;
+            }
+            check_total(self.context, self.bytes, sent).map(|()| tags)
+        })?;
+        Ok(sent)
+    }
+
+    /// Makes the object from the parts that `send` stores under an upload's ID. It returns ETags.
+    pub(super) fn in_parts(
+        &self,
+        send: impl FnOnce(&str) -> Result<Vec<String>, BucketError>,
+    ) -> Result<(), BucketError> {
+        self.remove_leftovers();
+        let id = self.begin()?;
+        let joined = send(&id).and_then(|tags| {
+            self.check_unchanged()?;
+            self.commit(|condition| self.complete(&id, &tags, condition))
+        });
+        match &joined {
+            Err(failure) if failure.kind == BucketErrorKind::Unknown => self.client.mark_completing(&id),
+            Err(_) => self.abort(&id),
+            Ok(()) => {}
+        }
+        joined
+    }
+
+    /// A request about the object.
+    fn call<'c>(&'c self, method: Method, query: &'c [(&str, &str)], body: &'c [u8]) -> S3Request<'c> {
+        S3Request { query, body, ..S3Request::new(self.context, method, Some(self.key)) }
+    }
+
+    fn put(&self, body: &[u8], condition: Precondition<'_>) -> Result<(), BucketError> {
+        let call = S3Request { headers: &self.headers(condition), ..self.call(Method::Put, &[], body) };
+        self.client.send(&call).map(drop)
+    }
+
+    fn headers<'b>(&'b self, condition: Precondition<'b>) -> Vec<(&'b str, &'b str)> {
+        let mut headers = self.headers.to_vec();
+        headers.push((TOKEN_HEADER, &self.token));
+        headers.extend(condition);
+        headers.sort_unstable();
+        headers
+    }
+
+    fn begin(&self) -> Result<String, BucketError> {
+        let call = self.call(Method::Post, &[("uploads", "")], &[]);
+        let answer = self.client.send(&S3Request { headers: &self.headers(None), ..call })?;
+        let root = XmlElement::parse(&answer.whole_text(self.context)?);
+        let id = root.and_then(|root| root.value("UploadId").map(str::to_owned));
+        id.ok_or_else(|| BucketError::of(self.context, "no UploadId in the response"))
+    }
+
+    fn send_part(&self, id: &str, number: u64, body: &[u8]) -> Result<String, BucketError> {
+        let number = number.to_string();
+        let query = [("partNumber", number.as_str()), ("uploadId", id)];
+        let answer = self.client.send(&self.call(Method::Put, &query, body))?;
+        let tag = answer.header("etag").map(str::to_owned);
+        tag.ok_or_else(|| BucketError::local(format!("{}: no ETag for part {number}", self.context)))
+    }
+
+    /// Completes the multipart upload.
+    ///
+    /// This can take minutes, and the service continues even if the response is lost or a proxy
+    /// times out. In that case, checks for the object and repeats the idempotent request for up to
+    /// [`COMPLETE_TIMEOUT`]. Fails with [`BucketErrorKind::Unknown`] if the service may still be working.
+    fn complete(&self, id: &str, tags: &[String], condition: Precondition<'_>) -> Result<(), BucketError> {
+        let parts = (1_u64..).zip(tags).map(|(number, tag)| {
+            let tag = escape(tag.as_str());
+            format!("<Part><PartNumber>{number}</PartNumber><ETag>{tag}</ETag></Part>")
+        });
+        let parts: String = parts.collect();
+        let body = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
+        let query = [("uploadId", id)];
+        let call = self.call(Method::Post, &query, body.as_bytes());
+        let call = S3Request { headers: condition.as_slice(), idle_timeout: COMPLETE_TIMEOUT, ..call };
+        let (began, mut may_go_on) = (Instant::now(), false);
+        for count in 1.. {
+            let Err(failure) = self.client.ask_once(&call) else { return Ok(()) };
+            if self.client.http.stop.is_set() {
+                return Err(BucketError { kind: BucketErrorKind::Unknown, ..failure });
+            }
+            // An error without a code is a proxy's, so the service may still be working.
+            may_go_on |= failure.is_transient() && failure.code.is_empty();
+            // An earlier attempt may have succeeded although its response was lost.
+            if (may_go_on || count > 1) && self.object_state() == ObjectState::Ours {
+                return Ok(());
+            }
+            // After a conflict these parts can never be joined. The caller must begin anew.
+            if !failure.is_transient() || failure.code == CONFLICT {
+                return Err(failure);
+            }
+            let is_over =
+                if may_go_on { began.elapsed() >= COMPLETE_TIMEOUT } else { count >= ATTEMPTS_MAX };
+            let kind = if may_go_on { BucketErrorKind::Unknown } else { failure.kind };
+            if is_over {
+                return Err(BucketError { kind, ..failure }.after(count, began.elapsed()));
+            }
+            log::debug!("{}; trying again", failure.text);
+            self.client.http.pause(count - 1).map_err(|stopping| BucketError { kind, ..stopping })?;
+        }
+        unreachable!("attempts end with their time")
+    }
+
+    /// Whether the object's length and metadata match this upload. Fails if the HEAD request does.
+    pub(super) fn is_there(&self, bytes: u64) -> Result<bool, BucketError> {
+        let answer = self.client.head(self.key)?;
+        let mut notes = self.headers.iter().filter(|(name, _)| name.starts_with("x-amz-meta-"));
+        let is_this = notes.all(|(name, value)| answer.header(name).is_none_or(|is| is == *value));
+        Ok(is_this && answer.length().is_none_or(|length| length == bytes))
+    }
+
+    /// Aborts a multipart upload. If that fails, the next upload tries again.
+    fn abort(&self, id: &str) {
+        let query = [("uploadId", id)];
+        let call = S3Request::new("cannot end an upload", Method::Delete, Some(self.key));
+        if let Err(failure) = self.client.send_once(&S3Request { query: &query, ..call }) {
+            log::debug!("parts of an upload are left at the service: {}", failure.text);
+        }
+    }
+
+    /// Aborts unfinished uploads of this key, whose parts cost money and appear in no object
+    /// listing. Without permission, leaves them to the bucket's lifecycle rules. Uploads of other
+    /// keys may belong to another cluster and are left alone.
+    pub(super) fn remove_leftovers(&self) {
+        let query = [("prefix", self.key), ("uploads", "")];
+        let call = S3Request::new("cannot list uploads", Method::Get, None);
+        let listed = self.client.send_once(&S3Request { query: &query, ..call });
+        let listed = listed.and_then(|answer| answer.whole_text("cannot list uploads"));
+        let root = match listed {
+            Ok(text) => XmlElement::parse(&text),
+            Err(failure) => return log::debug!("{}", failure.text),
+        };
+        for upload in root.iter().flat_map(|root| root.all("Upload")) {
+            if upload.exact("Key") == Some(self.key)
+                && let Some(id) = upload.value("UploadId")
+                && !self.client.may_be_completing(id)
+            {
+                log::info!("aborting an unfinished upload of {}", self.key);
+                self.abort(id);
+            }
+        }
+    }
+
+    /// Calls `send`, which makes the object appear, with a condition that the service understands.
+    pub(super) fn commit(
+        &self,
+        send: impl Fn(Precondition<'_>) -> Result<(), BucketError>,
+    ) -> Result<(), BucketError> {
+        let mut condition = match self.seen {
+            Seen::Unknown => None,
+            Seen::Absent => Some(("if-none-match", "*")),
+            Seen::Marked(tag) => Some(("if-match", tag.as_str())),
+        };
+        loop {
+            let Err(failure) = send(condition) else { return Ok(()) };
+            // Keys that may not overwrite get a 403. `If-Match` gets a 404 if the object is gone.
+            let may_be_taken = matches!(
+                failure.kind,
+                BucketErrorKind::Changed | BucketErrorKind::Denied | BucketErrorKind::Missing | BucketErrorKind::Unsupported
+            );
+            if !may_be_taken {
+                return Err(failure);
+            }
+            let Some((name, value)) = condition else { return Err(failure) };
+            condition = match (self.object_state(), failure.kind) {
+                (ObjectState::Ours, _) => return Ok(()),
+                (ObjectState::Other, _) => return Err(BucketError { kind: BucketErrorKind::Changed, ..failure }),
+                // Only after a HEAD request, because a strict service might ignore a bare ETag.
+                (ObjectState::Same, BucketErrorKind::Changed) if value.starts_with('"') => {
+                    Some((name, value.trim_matches('"')))
+                }
+                (ObjectState::Same | ObjectState::Unknown, BucketErrorKind::Unsupported) => None,
+                (ObjectState::Same | ObjectState::Unknown, _) => return Err(failure),
+            };
+            log::debug!("{}; trying with the condition {condition:?}", failure.text);
+        }
+    }
+
+    /// Fails if the name is known to hold something else than what was seen.
+    fn check_unchanged(&self) -> Result<(), BucketError> {
+        if *self.seen == Seen::Unknown || self.object_state() != ObjectState::Other {
+            return Ok(());
+        }
+        let text = format!("{}: another writer has changed it meanwhile", self.context);
+        Err(BucketError::new(BucketErrorKind::Changed, text))
+    }
+
+    pub(super) fn object_state(&self) -> ObjectState {
+        let now = match self.client.head(self.key) {
+            Ok(answer) if answer.header(TOKEN_HEADER) == Some(&self.token) => return ObjectState::Ours,
+            Ok(answer) => Seen::Marked(answer.header("etag").unwrap_or_default().to_owned()),
+            Err(failure) if failure.kind == BucketErrorKind::Missing => Seen::Absent,
+            Err(_) => return ObjectState::Unknown,
+        };
+        if now == *self.seen { ObjectState::Same } else { ObjectState::Other }
+    }
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a copy of more than 5 TiB cannot be one object")]
+pub(super) struct ObjectTooLarge;
+
+/// The size of part `number`, counted from 1. Fails if the backup is too large for one object.
+pub(super) fn part_bytes(number: u64, total: Option<u64>) -> Result<u64, ObjectTooLarge> {
+    match total {
+        Some(total) if total > OBJECT_BYTES_MAX => Err(ObjectTooLarge),
+        Some(total) => Ok(PART_BYTES_MIN.max(total.div_ceil(PARTS_MAX))),
+        None if number > PARTS_MAX => Err(ObjectTooLarge),
+        None if number <= EQUAL_PARTS => Ok(PART_BYTES_MIN),
+        None => {
+            let doubled = (number - EQUAL_PARTS).div_ceil(PARTS_A_SIZE);
+            Ok((PART_BYTES_MIN << doubled).min(PART_BYTES_MAX))
+        }
+    }
+}
+
+/// A precondition header.
+pub(super) type Precondition<'a> = Option<(&'a str, &'a str)>;
+
+/// What the name of an upload holds now.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ObjectState {
+    /// The object of this upload. An attempt has succeeded although its response was lost.
+    Ours,
+    /// What was seen before the upload.
+    Same,
+    Other,
+    Unknown,
+}
+
+impl S3Client {
+    /// Copies the object `from` to `to`, in parts if it has more than `bytes_max`.
+    pub(super) fn copy(&self, from: &str, to: &str, bytes_max: u64) -> Result<(), BucketError> {
+        let context = &self.settings.keys.context("keep a copy of", from);
+        let source = &self.settings.copy_source(from);
+        let call = S3Request { idle_timeout: COMPLETE_TIMEOUT, ..S3Request::new(context, Method::Put, Some(to)) };
+        let original = self.head(from)?;
+        let Some(bytes) = original.length().filter(|&bytes| bytes > bytes_max) else {
+            let call = S3Request { headers: &[(SOURCE_HEADER, source)], ..call };
+            return self.ask(&call).map(drop);
+        };
+        let upload = S3Upload { headers: &notes(&original), ..S3Upload::new(self, to, context) };
+        let step = bytes_max.max(bytes.div_ceil(PARTS_MAX));
+        upload.in_parts(|id| {
+            let tags = (0..bytes.div_ceil(step)).map(|at| {
+                let range = format!("bytes={}-{}", at * step, bytes.min((at + 1) * step) - 1);
+                let number = (at + 1).to_string();
+                let query = &[("partNumber", number.as_str()), ("uploadId", id)];
+                let headers = &[(SOURCE_HEADER, &**source), ("x-amz-copy-source-range", &range)];
+                let done = self.ask(&S3Request { query, headers, ..call.clone() })?;
+                let tag = done.value("ETag").map(str::to_owned);
+                tag.ok_or_else(|| BucketError::local(format!("{context}: no ETag for part {number}")))
+            });
+            let tags = tags.collect::<Result<_, _>>()?;
+            // The parts must be of one object, and not every service takes a condition for them.
+            if self.head(from)?.header("etag") != original.header("etag") {
+                let text = format!("{context}: another writer has changed it meanwhile");
+                return Err(BucketError::new(BucketErrorKind::Changed, text));
+            }
+            Ok(tags)
+        })
+    }
+}
+
+/// The type and metadata of an object. A copy in parts does not inherit them.
+fn notes(object: &BucketResponse) -> Vec<(&str, &str)> {
+    let names = object.headers.keys().map(ureq::http::HeaderName::as_str);
+    let is_note = |name: &&str| *name == "content-type" || name.starts_with("x-amz-meta-");
+    let names = names.filter(is_note).filter(|name| *name != TOKEN_HEADER);
+    names.filter_map(|name| Some((name, object.header(name)?))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_copy_up_to_the_largest_object_fits_into_the_parts() {
+        let whole = |total: Option<u64>| {
+            let sizes = (1..=PARTS_MAX).map(|number| part_bytes(number, total).unwrap());
+            let (mut sum, mut needed) = (0, 0);
+            for size in sizes {
+                assert!(size <= PART_BYTES_MAX, "{total:?}: {size}");
+                needed += u64::from(sum < total.unwrap_or(OBJECT_BYTES_MAX));
+                sum += size;
+            }
+            (sum, needed)
+        };
+        for total in [1, PART_BYTES_MIN, 100 << 30, OBJECT_BYTES_MAX] {
+            let (sum, needed) = whole(Some(total));
+            assert!(sum >= total && needed <= PARTS_MAX, "{total}: {sum} {needed}");
+        }
+        assert_eq!(part_bytes(1, Some(100 << 30)).unwrap(), 10_737_419);
+        assert!(whole(None).0 >= OBJECT_BYTES_MAX, "{}", whole(None).0);
+        assert_eq!(part_bytes(EQUAL_PARTS, None), Ok(PART_BYTES_MIN));
+        assert_eq!(part_bytes(EQUAL_PARTS + 1, None), Ok(2 * PART_BYTES_MIN));
+        assert!(part_bytes(1, Some(OBJECT_BYTES_MAX + 1)).is_err());
+    }
+}

@@ -1,0 +1,236 @@
+//! Keeps the lists of a target at a backend where no file may be replaced.
+//!
+//! The catalogue, the timelines and each index change over time. At an append-only backend, each
+//! change is a new file, and the highest number counts:
+//!
+//! ```text
+//! NAME.catalogue.json        NAME.lists/catalogue.0000000001
+//! NAME.log/timelines         NAME.lists/timelines.0000000001
+//! NAME.log/TIMELINE.index    NAME.lists/TIMELINE.index.0000000001
+//! ```
+//!
+//! Everybody looks for versions first, so a reader need not be told what kind of backend it reads.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::backend::{
+    CATALOGUE, FileRole, LOG, ListedFile, FileMetadata, StorageBackend, BackendError, BackendKind, PutRequest, BoxedReader, VERSIONS,
+};
+
+pub(super) struct VersionedBackend {
+    backend: Box<dyn StorageBackend>,
+    is_append_only: bool,
+    as_of: Option<i64>,
+    /// The backend cannot be listed, and has shown no first version.
+    is_plain: AtomicBool,
+}
+
+impl VersionedBackend {
+    pub(super) fn new(backend: Box<dyn StorageBackend>, is_append_only: bool, as_of: Option<i64>) -> Self {
+        Self { backend, is_append_only, as_of, is_plain: AtomicBool::new(false) }
+    }
+
+    /// The common beginning of the versions of a file; `None` unless it is a list.
+    fn prefix(&self, name: &str) -> Option<String> {
+        let rest = name.strip_prefix(self.backend.name())?;
+        let is_list = |name: &&str| *name == "timelines" || name.ends_with(".index");
+        let list = match rest {
+            CATALOGUE => "catalogue",
+            _ => rest.strip_prefix(LOG)?.strip_prefix('/').filter(is_list)?,
+        };
+        Some(format!("{}{list}.", folder(&*self.backend)))
+    }
+
+    /// Lists the versions with their numbers, the oldest first.
+    fn versions(&self, prefix: &str) -> Result<BTreeMap<u64, ListedFile>, BackendError> {
+        let why = match self.backend.list(prefix) {
+            Ok(Some(files)) => {
+                let number = |file: &ListedFile| file.name.strip_prefix(prefix)?.parse().ok();
+                return Ok(files.into_iter().filter_map(|it| Some((number(&it)?, it))).collect());
+            }
+            Ok(None) => "sub has no \"list\" command".to_owned(),
+            Err(error @ BackendError::Temporary(_)) => return Err(error),
+            Err(error) => error.to_string(),
+        };
+        // The plain file would be outdated. The first version stays for this check.
+        let has_versions = || self.backend.stat(&numbered(prefix, 1)).is_ok();
+        if self.is_append_only || !self.is_plain.load(Ordering::Relaxed) && has_versions() {
+            return Err(BackendError::Permanent(format!(
+                "{} is append-only, and cannot be used without listing its files: {why}",
+                self.describe()
+            )));
+        }
+        self.is_plain.store(true, Ordering::Relaxed);
+        Ok(BTreeMap::new())
+    }
+
+    /// Gets the current content of a file, although its version may be replaced and removed
+    /// meanwhile.
+    fn fetch<T>(
+        &self,
+        name: &str,
+        get: impl Fn(&str) -> Result<T, BackendError>,
+    ) -> Result<T, BackendError> {
+        let current = self.current(name)?;
+        match get(&current) {
+            Err(BackendError::Missing(_)) if current != name => get(&self.current(name)?),
+            got => got,
+        }
+    }
+
+    /// The name under which the current content of a file is stored.
+    fn current(&self, name: &str) -> Result<String, BackendError> {
+        let Some(prefix) = self.prefix(name) else { return Ok(name.to_owned()) };
+        let mut versions = self.versions(&prefix)?.into_values();
+        let newest = versions.rfind(|file| is_known_at(file, self.as_of));
+        Ok(newest.map_or_else(|| name.to_owned(), |file| file.name))
+    }
+}
+
+pub(crate) fn folder(backend: &dyn StorageBackend) -> String {
+    format!("{}{VERSIONS}/", backend.name())
+}
+
+fn numbered(prefix: &str, number: u64) -> String {
+    format!("{prefix}{number:010}")
+}
+
+fn is_known_at(file: &ListedFile, time: Option<i64>) -> bool {
+    time.is_none_or(|time| file.stored_at.is_some_and(|stored_at| stored_at <= time))
+}
+
+/// Whether the lists at this backend have versions.
+pub(crate) fn has_versions(backend: &dyn StorageBackend) -> bool {
+    backend.list(&folder(backend)).is_ok_and(|files| files.is_some_and(|files| !files.is_empty()))
+}
+
+/// Names the files that a version of the time `as_of` has replaced, but for the first
+/// version of each list.
+pub(crate) fn outdated(backend: &dyn StorageBackend, as_of: Option<i64>) -> Result<Vec<String>, BackendError> {
+    let (folder, own) = (folder(backend), backend.name());
+    let mut lists = BTreeMap::<_, BTreeMap<u64, _>>::new();
+    let files = backend.list(&folder)?.unwrap_or_default();
+    for file in files.iter().filter(|file| is_known_at(file, as_of)) {
+        if let Some((list, number)) = file.name[folder.len()..].rsplit_once('.')
+            && let Ok(number) = number.parse()
+        {
+            lists.entry(list).or_default().insert(number, file.name.clone());
+        }
+    }
+    let mut names = Vec::new();
+    for (list, mut versions) in lists {
+        let plain = match list {
+            "catalogue" => format!("{own}{CATALOGUE}"),
+            _ => format!("{own}{LOG}/{list}"),
+        };
+        if backend.list(&plain)?.into_iter().flatten().any(|file| file.name == plain) {
+            names.push(plain);
+        }
+        versions.pop_last();
+        versions.remove(&1);
+        names.extend(versions.into_values());
+    }
+    Ok(names)
+}
+
+impl StorageBackend for VersionedBackend {
+    fn kind(&self) -> BackendKind {
+        self.backend.kind()
+    }
+
+    fn name(&self) -> &str {
+        self.backend.name()
+    }
+
+    fn locate(&self, name: &str) -> String {
+        self.backend.locate(name)
+    }
+
+    fn describe(&self) -> String {
+        self.backend.describe()
+    }
+
+    fn can_remove(&self) -> bool {
+        !self.is_append_only && self.backend.can_remove()
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        self.backend.free_bytes()
+    }
+
+    fn probe(&self) -> Result<(), BackendError> {
+        self.backend.probe()
+    }
+
+    fn check(&self) -> Result<(), BackendError> {
+        self.backend.check()
+    }
+
+    fn stat(&self, name: &str) -> Result<FileMetadata, BackendError> {
+        self.backend.stat(&self.current(name)?)
+    }
+
+    fn version(&self, name: &str) -> Result<Option<String>, BackendError> {
+        self.backend.version(name)
+    }
+
+    fn digest(&self, name: &str) -> Result<Option<String>, BackendError> {
+        self.backend.digest(name)
+    }
+
+    fn get(&self, name: &str) -> Result<BoxedReader, BackendError> {
+        self.fetch(name, |name| self.backend.get(name))
+    }
+
+    fn read(&self, name: &str) -> Result<Vec<u8>, BackendError> {
+        self.fetch(name, |name| self.backend.read(name))
+    }
+
+    fn list(&self, prefix: &str) -> Result<Option<Vec<ListedFile>>, BackendError> {
+        self.backend.list(prefix)
+    }
+
+    fn put(&self, put: PutRequest<'_>) -> Result<(), BackendError> {
+        let PutRequest { name, content, source, may_replace } = put;
+        let Some(prefix) = self.prefix(name) else {
+            let is_new = self.is_append_only && matches!(content, FileRole::Log);
+            let content = if is_new { FileRole::Appended } else { content };
+            return self.backend.put(PutRequest { name, content, source, may_replace });
+        };
+        let older = self.versions(&prefix)?;
+        if older.is_empty() && !self.is_append_only {
+            return self.backend.put(PutRequest { name, content, source, may_replace });
+        }
+        let next = numbered(&prefix, older.keys().last().map_or(1, |last| last.saturating_add(1)));
+        self.backend.put(PutRequest { name: &next, content: FileRole::Appended, source, may_replace })?;
+        if self.can_remove() {
+            let stale = older.range(2..).map(|(_, file)| file.name.as_str());
+            let removed = [name].into_iter().chain(stale).try_for_each(|it| self.backend.remove(it));
+            removed.unwrap_or_else(|why| log::debug!("an old version of a list stays: {why}"));
+        }
+        Ok(())
+    }
+
+    fn set_aside(&self, name: &str, kept_as: &str) -> Result<(), BackendError> {
+        // The next version takes nothing away.
+        if self.prefix(name).is_some() && (self.is_append_only || self.current(name)? != name) {
+            return Ok(());
+        }
+        self.backend.set_aside(name, kept_as)
+    }
+
+    fn discard(&self, name: &str) -> Result<(), BackendError> {
+        self.backend.discard(name)
+    }
+
+    fn remove(&self, name: &str) -> Result<(), BackendError> {
+        if !self.is_append_only {
+            return self.backend.remove(name);
+        }
+        match super::optional(self.backend.stat(name))? {
+            Some(_) => Err(BackendError::Permanent(format!("{} is append-only", self.describe()))),
+            None => Ok(()),
+        }
+    }
+}
