@@ -64,21 +64,21 @@ impl<In: Transport> Connector<In> for Forwarding {
             register_shutdown: details.register_shutdown.clone(),
             ..*details
         })?;
-        let words = Words::of(details.uri, proxy);
-        Ok(Some(Either::B(Forwarded { inner, words: Some(words) })))
+        let proxy_head = ProxyHead::of(details.uri, proxy);
+        Ok(Some(Either::B(Forwarded { inner, proxy_head: Some(proxy_head) })))
     }
 }
 
 /// The additions that a proxy needs in a request head.
 #[derive(Clone, PartialEq, Eq)]
-struct Words {
+struct ProxyHead {
     /// `http://host:port`, before the path.
     origin: String,
     /// The `Proxy-Authorization` header line, or empty.
     user: String,
 }
 
-impl Words {
+impl ProxyHead {
     fn of(uri: &Uri, proxy: &Proxy) -> Self {
         let authority = uri.authority().map_or("", |authority| authority.as_str());
         let names = (proxy.username(), proxy.password());
@@ -102,7 +102,7 @@ impl Words {
 pub struct Forwarded {
     inner: Box<dyn Transport>,
     /// Consumed by the first write.
-    words: Option<Words>,
+    proxy_head: Option<ProxyHead>,
 }
 
 impl fmt::Debug for Forwarded {
@@ -117,10 +117,10 @@ impl Transport for Forwarded {
     }
 
     fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
-        let Some(words) = self.words.take() else {
+        let Some(proxy_head) = self.proxy_head.take() else {
             return self.inner.transmit_output(amount, timeout);
         };
-        let head = words.put_into(&self.inner.buffers().output()[..amount]);
+        let head = proxy_head.put_into(&self.inner.buffers().output()[..amount]);
         for piece in head.chunks(self.inner.buffers().output().len()) {
             self.inner.buffers().output()[..piece.len()].copy_from_slice(piece);
             self.inner.transmit_output(piece.len(), timeout)?;
@@ -209,7 +209,7 @@ mod tests {
         let uri = "http://db.example:4001/status?pretty".parse().unwrap();
         let proxy = Proxy::new("http://me:se%20same@proxy:3128").unwrap();
         let head = b"GET /status?pretty HTTP/1.1\r\nhost: db.example:4001\r\n\r\n{}";
-        let sent = String::from_utf8(Words::of(&uri, &proxy).put_into(head)).unwrap();
+        let sent = String::from_utf8(ProxyHead::of(&uri, &proxy).put_into(head)).unwrap();
         let expected = "GET http://db.example:4001/status?pretty HTTP/1.1\r\n\
             Proxy-Authorization: Basic bWU6c2Ugc2FtZQ==\r\nhost: db.example:4001\r\n\r\n{}";
         assert_eq!(sent, expected);
