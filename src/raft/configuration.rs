@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::flaw::{Flaw, planted};
+use super::flaw::{RaftBug, planted};
 use super::types::{Index, NodeId};
 
 /// The members of a cluster, as the protocol knows them.
@@ -68,7 +68,7 @@ impl Configuration {
     }
 
     fn counted(&self) -> impl Iterator<Item = &NodeId> {
-        let learners = planted(Flaw::LearnerCounts).then_some(&self.learners);
+        let learners = planted(RaftBug::LearnerCounts).then_some(&self.learners);
         self.voters.iter().chain(learners.into_iter().flatten())
     }
 
@@ -114,7 +114,7 @@ impl Configurations {
     /// Drops the configurations after `index`. Returns whether there were any.
     pub(super) fn truncate_after(&mut self, index: Index) -> bool {
         let before = self.0.len();
-        while self.0.len() > 1 && self.index() > index && !planted(Flaw::ConfigurationNotRolledBack)
+        while self.0.len() > 1 && self.index() > index && !planted(RaftBug::ConfigurationNotRolledBack)
         {
             self.0.pop();
         }

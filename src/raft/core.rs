@@ -6,15 +6,15 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::configuration::{Configuration, Configurations};
-use super::doubt::Hearsay;
-use super::durable::{Before, Held, Saving, UNWRITTEN};
-use super::flaw::{Flaw, planted};
+use super::doubt::PeerLogs;
+use super::durable::{PendingInstall, HeldMessage, UnsavedReady, UNWRITTEN};
+use super::flaw::{RaftBug, planted};
 use super::message::{Content, Message, Payload};
-use super::progress::Progress;
-use super::random::Random;
-use super::reads::Reads;
+use super::progress::PeerProgress;
+use super::random::SplitMix;
+use super::reads::PendingReads;
 use super::ready::Ready;
-use super::shape::Shape;
+use super::log_terms::LogTerms;
 use super::types::{EntryId, HardState, Index, NodeId, Term};
 
 /// The stored state and the settings that a node starts with.
@@ -85,7 +85,7 @@ pub enum Refusal {
 
 /// A leadership transfer in progress.
 #[derive(Clone, Debug)]
-pub(super) struct Transfer {
+pub(super) struct LeaderTransfer {
     pub(super) to: NodeId,
     pub(super) ticks: u32,
     pub(super) is_asked: bool,
@@ -101,7 +101,7 @@ pub struct Core {
     pub(super) id: NodeId,
     pub(super) hard_state: HardState,
     pub(super) role: Role,
-    pub(super) log: Shape,
+    pub(super) log: LogTerms,
     pub(super) configurations: Configurations,
     /// Last index on this node's disk.
     pub(super) saved: Index,
@@ -113,23 +113,23 @@ pub struct Core {
     pub(super) election_ticks: u32,
     pub(super) heartbeat_ticks: u32,
     /// Replaces `heartbeat_ticks` between a leader's heartbeats if it is larger.
-    pub(super) rest_ticks: u32,
-    pub(super) random: Random,
+    pub(super) quiescent_ticks: u32,
+    pub(super) random: SplitMix,
     /// Ticks since a leader was heard, or since the campaign began.
     pub(super) elapsed_ticks: u32,
     /// The node campaigns when `elapsed_ticks` reaches this value.
-    pub(super) patience_ticks: u32,
+    pub(super) timeout_ticks: u32,
     /// Ticks since the last heartbeat was sent.
     pub(super) heartbeat_elapsed: u32,
-    pub(super) peers: BTreeMap<NodeId, Progress>,
-    pub(super) transfer: Option<Transfer>,
-    pub(super) reads: Reads,
-    pub(super) held: VecDeque<Held>,
-    pub(super) saving: VecDeque<Saving>,
+    pub(super) peers: BTreeMap<NodeId, PeerProgress>,
+    pub(super) transfer: Option<LeaderTransfer>,
+    pub(super) reads: PendingReads,
+    pub(super) held_messages: VecDeque<HeldMessage>,
+    pub(super) saving: VecDeque<UnsavedReady>,
     /// The lowest truncation point since the last `Ready` with entries; `Index::MAX` if none.
     pub(super) cut: Index,
     /// The state before each snapshot install that is not saved yet.
-    pub(super) before: VecDeque<Before>,
+    pub(super) pending_installs: VecDeque<PendingInstall>,
     /// The number of the next `Ready` that has to be saved.
     pub(super) number: u64,
     /// The number of the `Ready` that holds the latest hard state, or `UNWRITTEN`.
@@ -140,15 +140,15 @@ pub struct Core {
     /// Whether this node would be unable to write as leader.
     pub(super) is_unfit: bool,
     /// Whether this node should lead only if no other can.
-    pub(super) is_reluctant: bool,
+    pub(super) is_low_priority: bool,
     /// This node has refused a pre-vote for an older log since it last heard from a leader.
-    pub(super) is_needed: bool,
+    pub(super) has_newer_log: bool,
     /// Ticks that a sync takes on this node's disk.
     pub(super) disk_ticks: u32,
     /// The elections that this node has started since it last heard from a leader.
-    pub(super) vain_campaigns: u32,
+    pub(super) failed_campaigns: u32,
     pub(super) is_removed: bool,
-    pub(super) hearsay: Hearsay,
+    pub(super) peer_logs: PeerLogs,
     /// The highest `commit_once_durable` handed to the driver.
     pub(super) released: Index,
     pub(super) ready: Ready,
@@ -157,7 +157,7 @@ pub struct Core {
 impl Core {
     /// Creates a follower that knows no leader (Raft paper, section 5.2).
     pub fn new(start: Start) -> Self {
-        let log = Shape::new(start.log_start, start.terms);
+        let log = LogTerms::new(start.log_start, start.terms);
         let saved = log.last().index;
         assert!(start.commit <= saved, "the database stands for entries that the log lacks");
         let mut configurations = start.configurations.into_iter();
@@ -178,33 +178,33 @@ impl Core {
             agreed: 0,
             election_ticks: start.election_ticks,
             heartbeat_ticks: start.heartbeat_ticks,
-            rest_ticks: 0,
-            random: Random::new(start.seed),
+            quiescent_ticks: 0,
+            random: SplitMix::new(start.seed),
             elapsed_ticks: 0,
-            patience_ticks: 0,
+            timeout_ticks: 0,
             heartbeat_elapsed: 0,
             peers: BTreeMap::new(),
             transfer: None,
-            reads: Reads::default(),
-            held: VecDeque::new(),
+            reads: PendingReads::default(),
+            held_messages: VecDeque::new(),
             saving: VecDeque::new(),
             cut: Index::MAX,
-            before: VecDeque::new(),
+            pending_installs: VecDeque::new(),
             number: 1,
             hard_state_number: 0,
             saved_number: 0,
             failures: 0,
             is_unfit: false,
-            is_reluctant: false,
-            is_needed: false,
+            is_low_priority: false,
+            has_newer_log: false,
             disk_ticks: 0,
-            vain_campaigns: 0,
+            failed_campaigns: 0,
             is_removed: false,
-            hearsay: Hearsay::default(),
+            peer_logs: PeerLogs::default(),
             released: start.commit,
             ready: Ready::default(),
         };
-        core.draw_patience();
+        core.randomize_timeout();
         core
     }
 
@@ -213,7 +213,7 @@ impl Core {
         if self.hard_state_number == UNWRITTEN {
             self.save_hard_state();
         }
-        if self.is_leader() { self.tick_leader() } else { self.tick_waiting() }
+        if self.is_leader() { self.tick_leader() } else { self.tick_election() }
     }
 
     /// Handles a message from another node.
@@ -223,23 +223,23 @@ impl Core {
             return;
         }
         match message.payload {
-            Payload::PreVote { last } => self.pre_vote_asked(from, message.term, last),
+            Payload::PreVote { last } => self.handle_pre_vote(from, message.term, last),
             Payload::PreVoteReply { granted } => {
-                self.pre_vote_answered(from, message.term, granted);
+                self.handle_pre_vote_reply(from, message.term, granted);
             }
-            Payload::Vote { last, .. } => self.vote_asked(from, last),
-            Payload::VoteReply { granted } => self.vote_answered(from, granted),
-            Payload::Heartbeat { commit, round } => self.heartbeat(from, commit, round),
+            Payload::Vote { last, .. } => self.handle_vote(from, last),
+            Payload::VoteReply { granted } => self.handle_vote_reply(from, granted),
+            Payload::Heartbeat { commit, round } => self.handle_heartbeat(from, commit, round),
             Payload::HeartbeatReply { round, matched, last } => {
-                self.heartbeat_answered(from, round, matched, last);
+                self.handle_heartbeat_reply(from, round, matched, last);
             }
             Payload::Append { prev, entries, commit, round } => {
-                self.append_asked(from, prev, entries, commit, round);
+                self.handle_append(from, prev, entries, commit, round);
             }
-            Payload::Appended { matched, round } => self.appended(from, matched, round),
-            Payload::Refused { prev, hint, round } => self.append_refused(from, prev, hint, round),
+            Payload::Appended { matched, round } => self.handle_appended(from, matched, round),
+            Payload::Refused { prev, hint, round } => self.handle_refused(from, prev, hint, round),
             Payload::Snapshot { last, configuration } => {
-                self.snapshot_offered(from, last, configuration);
+                self.handle_snapshot(from, last, configuration);
             }
             Payload::TimeoutNow => self.campaign_now(),
         }
@@ -255,7 +255,7 @@ impl Core {
             Payload::Vote { is_transfer, .. }
                 if message.term > own
                 // A node that hears from its leader ignores vote requests (thesis, 4.2.3).
-                && !is_transfer && self.hears_leader() =>
+                && !is_transfer && self.has_live_leader() =>
             {
                 return false;
             }
@@ -266,24 +266,24 @@ impl Core {
             self.become_follower(message.term, leader);
             return true;
         }
-        if message.term < own && planted(Flaw::OlderTermsCount) {
+        if message.term < own && planted(RaftBug::OlderTermsCount) {
             return !message.payload.is_from_leader();
         }
         if message.term < own {
             // Reply, so that a stale leader or candidate learns the current term.
-            self.answer_older(from, &message.payload);
+            self.answer_stale(from, &message.payload);
             return false;
         }
         if message.payload.is_from_leader() {
             assert!(!self.is_leader(), "two leaders in term {own}: {from} and this node");
-            self.hear_leader(from);
+            self.note_leader(from);
         }
         true
     }
 
     /// Replies to a stale message with the current term and otherwise empty values. The sender may
     /// be leader again by now, with restarted round numbers.
-    fn answer_older(&mut self, from: &NodeId, payload: &Payload) {
+    fn answer_stale(&mut self, from: &NodeId, payload: &Payload) {
         let round = 0;
         let answer = match payload {
             Payload::Vote { .. } => Payload::VoteReply { granted: false },
@@ -301,10 +301,10 @@ impl Core {
 
     /// Forgets the entries up to `start`, which a checkpoint covers.
     pub fn compacted_to(&mut self, start: EntryId) {
-        for before in &mut self.before {
-            if start.index > before.log.start().index {
-                before.log.compact_to(start);
-                before.configurations.compact_to(start.index);
+        for install in &mut self.pending_installs {
+            if start.index > install.log.start().index {
+                install.log.compact_to(start);
+                install.configurations.compact_to(start.index);
             }
         }
         if start.index <= self.log.start().index {
@@ -326,7 +326,7 @@ impl Core {
 
     /// Takes the driver's work that has accumulated since the last call, if there is any.
     pub fn take_ready(&mut self) -> Option<Ready> {
-        self.settle_doubt();
+        self.resolve_doubt();
         self.start_round_if_due();
         self.replicate();
         self.check_invariants();
@@ -354,7 +354,7 @@ impl Core {
                 std::mem::replace(&mut self.cut, Index::MAX)
             };
             let last = self.log.last().index;
-            self.saving.push_back(Saving { number: self.number, last, cut });
+            self.saving.push_back(UnsavedReady { number: self.number, last, cut });
             self.number += 1;
         }
         Some(ready)
@@ -426,7 +426,7 @@ impl Core {
 
     /// On a leader: whether `peer` denied holding acknowledged entries within an election timeout.
     pub fn is_forgetful(&self, peer: &str) -> bool {
-        self.peers.get(peer).is_some_and(|progress| progress.forgetful_ticks > 0)
+        self.peers.get(peer).is_some_and(|progress| progress.lost_log_ticks > 0)
     }
 
     /// Ticks since the leader was heard; 0 on a leader.

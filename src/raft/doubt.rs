@@ -16,12 +16,12 @@
 use std::collections::BTreeMap;
 
 use super::core::Core;
-use super::flaw::{Flaw, planted};
+use super::flaw::{RaftBug, planted};
 use super::types::{EntryId, HardState, Index, NodeId, Term};
 
 /// What a node has learned about the logs of its peers since it started.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Hearsay {
+pub(super) struct PeerLogs {
     /// The highest commit index that a leader has named.
     commit: Index,
     /// The last committed entry whose term a leader has named too.
@@ -41,41 +41,41 @@ impl Core {
     }
 
     /// Notes a leader's commit index, and an entry of its log.
-    pub(super) fn hear_commit(&mut self, commit: Index, entry: EntryId) {
-        self.hearsay.commit = self.hearsay.commit.max(commit);
+    pub(super) fn note_commit(&mut self, commit: Index, entry: EntryId) {
+        self.peer_logs.commit = self.peer_logs.commit.max(commit);
         if entry.index <= commit {
-            self.hearsay.committed = self.hearsay.committed.max(entry);
+            self.peer_logs.committed = self.peer_logs.committed.max(entry);
         }
     }
 
     /// Notes the commit index of an append that matches. The leader then counts on no lost entry,
     /// because an append begins after all that the leader takes this node to hold.
-    pub(super) fn hear_fitting_append(&mut self, commit: Index) {
-        if self.hearsay.target.0 < self.term() {
-            self.hearsay.target = (self.term(), commit);
+    pub(super) fn note_matching_append(&mut self, commit: Index) {
+        if self.peer_logs.target.0 < self.term() {
+            self.peer_logs.target = (self.term(), commit);
         }
     }
 
     /// Notes the log of a node that asks for a pre-vote for `term`.
-    pub(super) fn hear_log(&mut self, from: &NodeId, term: Term, last: EntryId) {
+    pub(super) fn note_peer_log(&mut self, from: &NodeId, term: Term, last: EntryId) {
         // With an older term, the sender may have led since it asked.
         if self.is_in_doubt() && term > self.term() && self.configuration().is_voter(from) {
-            self.hearsay.logs.insert(from.clone(), (term - 1, last));
+            self.peer_logs.logs.insert(from.clone(), (term - 1, last));
         }
     }
 
     pub(super) fn note_vote_in_doubt(&mut self) {
-        self.hearsay.voted = self.term();
+        self.peer_logs.voted = self.term();
     }
 
     /// Whether nothing that this node may have lost speaks against a leader of `term` whose log
     /// ends at `last`.
     pub(super) fn may_support(&self, term: Term, last: EntryId) -> bool {
-        let has_committed = last.index >= self.hearsay.commit && last >= self.hearsay.committed;
+        let has_committed = last.index >= self.peer_logs.commit && last >= self.peer_logs.committed;
         let is_newest =
-            || self.survey().is_some_and(|(used, newest)| term > used && last >= newest);
-        (has_committed || planted(Flaw::VotesForOlderLogs))
-            && (!self.is_in_doubt() || is_newest() || planted(Flaw::VotesInDoubt))
+            || self.newest_of_voters().is_some_and(|(used, newest)| term > used && last >= newest);
+        (has_committed || planted(RaftBug::VotesForOlderLogs))
+            && (!self.is_in_doubt() || is_newest() || planted(RaftBug::VotesInDoubt))
     }
 
     pub(super) fn may_campaign(&self) -> bool {
@@ -85,28 +85,28 @@ impl Core {
     /// The last term in which this node can have voted, and the newest log of the other voters.
     /// `None` until all have reported. A lost entry may have added voters, so one must have
     /// reported.
-    fn survey(&self) -> Option<(Term, EntryId)> {
+    fn newest_of_voters(&self) -> Option<(Term, EntryId)> {
         let mut found = None;
         for voter in self.configuration().voters().iter().filter(|id| **id != self.id) {
-            let (term, last) = *self.hearsay.logs.get(voter)?;
-            let (used, newest) = found.unwrap_or((self.hearsay.voted, last));
+            let (term, last) = *self.peer_logs.logs.get(voter)?;
+            let (used, newest) = found.unwrap_or((self.peer_logs.voted, last));
             found = Some((used.max(term), newest.max(last)));
         }
         found
     }
 
     /// Ends the doubt if the saved log is known to lack nothing. The vote of this term stays used.
-    pub(super) fn settle_doubt(&mut self) {
+    pub(super) fn resolve_doubt(&mut self) {
         if !self.is_in_doubt() {
             return;
         }
         let (term, held) = (self.term(), self.agreed.min(self.saved));
-        let (target_term, target) = self.hearsay.target;
+        let (target_term, target) = self.peer_logs.target;
         let has_caught_up = target_term == term
             && ((held >= target && self.log.term_at(held) == Some(term))
-                || planted(Flaw::DoubtEndsEarly));
+                || planted(RaftBug::DoubtEndsEarly));
         let saved = EntryId { term: self.log.term_at(self.saved).unwrap_or(0), index: self.saved };
-        if let Some((used, newest)) = self.survey()
+        if let Some((used, newest)) = self.newest_of_voters()
             && saved >= newest
         {
             if used > term {

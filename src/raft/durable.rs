@@ -6,9 +6,9 @@
 
 use super::configuration::Configurations;
 use super::core::{Core, Role};
-use super::flaw::{Flaw, planted};
+use super::flaw::{RaftBug, planted};
 use super::message::{Message, Payload};
-use super::shape::Shape;
+use super::log_terms::LogTerms;
 use super::types::{EntryId, Index, NodeId};
 
 /// Replaces a `Ready` number when writing the hard state failed. The next tick retries.
@@ -16,7 +16,7 @@ pub(super) const UNWRITTEN: u64 = u64::MAX;
 
 /// A message that waits until the state that it promises is durable.
 #[derive(Clone, Debug)]
-pub(super) struct Held {
+pub(super) struct HeldMessage {
     pub(super) to: NodeId,
     pub(super) message: Message,
     /// The number of the `Ready` whose hard state must be saved first.
@@ -27,7 +27,7 @@ pub(super) struct Held {
 
 /// A `Ready` that the driver is saving.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Saving {
+pub(super) struct UnsavedReady {
     pub(super) number: u64,
     /// The last log index as of this `Ready`, lowered by later truncations.
     pub(super) last: Index,
@@ -37,8 +37,8 @@ pub(super) struct Saving {
 
 /// The state that a snapshot replaces. It is kept until the snapshot is durable.
 #[derive(Clone, Debug)]
-pub(super) struct Before {
-    pub(super) log: Shape,
+pub(super) struct PendingInstall {
+    pub(super) log: LogTerms,
     pub(super) configurations: Configurations,
     /// The number of the `Ready` that installs the snapshot.
     pub(super) number: u64,
@@ -57,10 +57,10 @@ impl Core {
         while let Some(saving) = self.saving.pop_front_if(|saving| saving.number <= number) {
             self.saved = self.saved.max(saving.last);
         }
-        while let Some(before) = self.before.pop_front_if(|before| before.number <= number) {
+        while let Some(install) = self.pending_installs.pop_front_if(|install| install.number <= number) {
             // A snapshot covers only committed entries.
-            self.saved = self.saved.max(before.last);
-            self.commit = self.commit.max(before.last);
+            self.saved = self.saved.max(install.last);
+            self.commit = self.commit.max(install.last);
         }
         self.count_own_vote();
         self.advance_commit();
@@ -82,18 +82,18 @@ impl Core {
         // After an unsaved truncation, the logs in memory and on disk diverge earlier.
         let cuts = self.saving.drain(..).map(|saving| saving.cut);
         let end = cuts.fold(last.index.min(self.cut), Index::min);
-        let was_alone = self.is_all_by_itself();
+        let was_alone = self.is_only_member();
         self.undo_install();
         self.drop_after(end.max(self.commit));
         self.ready.entries.clear();
         self.released = 0;
         self.ready.install = None;
-        self.held.clear();
+        self.held_messages.clear();
         if self.hard_state_number > self.saved_number {
             self.ready.hard_state = None;
             self.hard_state_number = UNWRITTEN;
         }
-        let is_alone = was_alone && self.is_all_by_itself();
+        let is_alone = was_alone && self.is_only_member();
         if self.is_leader() && !is_alone && !self.keeps_term() {
             self.step_down();
         } else if matches!(self.role, Role::Candidate { .. }) {
@@ -101,22 +101,22 @@ impl Core {
         }
     }
 
-    fn is_all_by_itself(&self) -> bool {
+    fn is_only_member(&self) -> bool {
         let configuration = self.configuration();
         configuration.is_only_voter(&self.id) && configuration.learners().is_empty()
     }
 
     fn keeps_term(&self) -> bool {
-        planted(Flaw::PlaceGivenAgain) && self.configuration().is_only_voter(&self.id)
+        planted(RaftBug::PlaceGivenAgain) && self.configuration().is_only_voter(&self.id)
     }
 
     /// Restores the log from before the first unsaved snapshot. Only its committed part is known to
     /// match the leader's log.
     fn undo_install(&mut self) {
-        if let Some(before) = self.before.pop_front() {
-            self.before.clear();
-            self.log = before.log;
-            self.configurations = before.configurations;
+        if let Some(install) = self.pending_installs.pop_front() {
+            self.pending_installs.clear();
+            self.log = install.log;
+            self.configurations = install.configurations;
             self.agreed = self.commit;
         }
     }
@@ -124,7 +124,7 @@ impl Core {
     pub(super) fn save_hard_state(&mut self) {
         self.ready.hard_state = Some(self.hard_state.clone());
         self.hard_state_number = self.number;
-        for held in self.held.iter_mut().filter(|held| held.hard_state == UNWRITTEN) {
+        for held in self.held_messages.iter_mut().filter(|held| held.hard_state == UNWRITTEN) {
             held.hard_state = self.number;
         }
     }
@@ -144,22 +144,22 @@ impl Core {
         debug_assert!(*to != self.id, "a node sends nothing to itself");
         let hard_state = self.hard_state_number;
         let is_vote = matches!(message.payload, Payload::VoteReply { .. });
-        let is_hasty = (planted(Flaw::VoteNotSynced) && is_vote)
-            || (planted(Flaw::AcknowledgesBeforeSync) && index > 0);
-        if is_hasty || (hard_state <= self.saved_number && index <= self.saved) {
+        let skips_sync = (planted(RaftBug::VoteNotSynced) && is_vote)
+            || (planted(RaftBug::AcknowledgesBeforeSync) && index > 0);
+        if skips_sync || (hard_state <= self.saved_number && index <= self.saved) {
             self.ready.messages.push((to.clone(), message));
         } else {
-            self.held.push_back(Held { to: to.clone(), message, hard_state, index });
+            self.held_messages.push_back(HeldMessage { to: to.clone(), message, hard_state, index });
         }
     }
 
     /// Sends the held messages whose state is now durable.
     pub(super) fn release_held(&mut self) {
-        for held in std::mem::take(&mut self.held) {
+        for held in std::mem::take(&mut self.held_messages) {
             if held.hard_state <= self.saved_number && held.index <= self.saved {
                 self.ready.messages.push((held.to, held.message));
             } else {
-                self.held.push_back(held);
+                self.held_messages.push_back(held);
             }
         }
     }
@@ -172,9 +172,9 @@ impl Core {
         self.saved = self.saved.min(index);
         self.agreed = self.agreed.min(index);
         self.released = self.released.min(index);
-        self.held.retain(|held| held.index <= index);
+        self.held_messages.retain(|held| held.index <= index);
         for saving in &mut self.saving {
-            if !planted(Flaw::StaleCallback) {
+            if !planted(RaftBug::StaleCallback) {
                 saving.last = saving.last.min(index);
             }
         }

@@ -8,9 +8,9 @@
 use std::collections::BTreeSet;
 
 use super::core::{Core, Role};
-use super::flaw::{Flaw, planted};
+use super::flaw::{RaftBug, planted};
 use super::message::{Content, Message, Payload};
-use super::progress::Progress;
+use super::progress::PeerProgress;
 use super::types::{EntryId, HardState, NodeId, Term};
 
 /// Heartbeat intervals between the campaigns of successive voters when the leader's process is
@@ -25,10 +25,10 @@ const SYNCS_PER_VOTE: u32 = 2;
 
 /// Multiplies the election timeout of a node that cannot write. This gives the other nodes time for
 /// two elections. If none has won by then, none is a better choice.
-const UNFIT_PATIENCE: u32 = 4;
+const UNFIT_TIMEOUT_FACTOR: u32 = 4;
 
 /// The same for a node that should lead only if no other can. It comes before an unfit one.
-const RELUCTANT_PATIENCE: u32 = 3;
+const LOW_PRIORITY_TIMEOUT_FACTOR: u32 = 3;
 
 impl Core {
     /// Reports that the leader's process has died, which cuts the election timeout short. The
@@ -44,7 +44,7 @@ impl Core {
         let wait = rank.saturating_mul(HEARTBEATS_PER_RANK * self.heartbeat_ticks);
         // Skip the period in which this node refuses votes.
         self.elapsed_ticks = self.election_ticks;
-        self.patience_ticks = self.election_ticks.saturating_add(wait);
+        self.timeout_ticks = self.election_ticks.saturating_add(wait);
     }
 
     /// Sets whether this node would be unable to write as leader. An unfit node campaigns later
@@ -59,8 +59,8 @@ impl Core {
 
     /// Sets whether this node campaigns later than the others, unless its log is newer than that of
     /// a candidate. It still accepts a transfer.
-    pub(crate) fn set_reluctant(&mut self, is_reluctant: bool) {
-        self.is_reluctant = is_reluctant;
+    pub(crate) fn set_low_priority(&mut self, is_low_priority: bool) {
+        self.is_low_priority = is_low_priority;
     }
 
     /// Sets how long a sync takes on this node's disk. Elections allow time for saving votes.
@@ -99,30 +99,30 @@ impl Core {
     }
 
     /// Whether this node refuses votes because it knows a live leader.
-    pub(super) fn hears_leader(&self) -> bool {
-        if planted(Flaw::NoStickiness) {
+    pub(super) fn has_live_leader(&self) -> bool {
+        if planted(RaftBug::NoStickiness) {
             return false;
         }
         self.is_leader() || (self.leader().is_some() && self.elapsed_ticks < self.election_ticks)
     }
 
-    pub(super) fn hear_leader(&mut self, from: &NodeId) {
+    pub(super) fn note_leader(&mut self, from: &NodeId) {
         if let Role::Follower { leader: Some(leader) } = &self.role {
             assert!(leader == from, "two leaders in one term: {leader} and {from}");
         } else {
-            if std::mem::take(&mut self.vain_campaigns) > 1 {
-                self.draw_patience();
+            if std::mem::take(&mut self.failed_campaigns) > 1 {
+                self.randomize_timeout();
             }
             self.follow(Some(from.clone()));
         }
         self.elapsed_ticks = 0;
-        self.is_needed = false;
+        self.has_newer_log = false;
     }
 
-    pub(super) fn draw_patience(&mut self) {
+    pub(super) fn randomize_timeout(&mut self) {
         let ticks = self.election_ticks + self.random.below(self.election_ticks.max(1));
-        let doublings = self.vain_campaigns.saturating_sub(1).min(DOUBLINGS_MAX);
-        self.patience_ticks = ticks.saturating_mul(1 << doublings);
+        let doublings = self.failed_campaigns.saturating_sub(1).min(DOUBLINGS_MAX);
+        self.timeout_ticks = ticks.saturating_mul(1 << doublings);
     }
 
     /// Whether this node has voted in an election that has no known winner yet.
@@ -136,7 +136,7 @@ impl Core {
         }
     }
 
-    pub(super) fn tick_waiting(&mut self) {
+    pub(super) fn tick_election(&mut self) {
         let is_electing = self.is_electing();
         // A vote counts only once it is durable, so the timeout starts then.
         if is_electing && self.hard_state_number > self.saved_number {
@@ -150,21 +150,21 @@ impl Core {
         let waits_for_disk = matches!(self.role, Role::Candidate { .. });
         let syncs = if is_electing { SYNCS_PER_VOTE.saturating_mul(self.disk_ticks) } else { 0 };
         let factor = if self.is_unfit {
-            UNFIT_PATIENCE
-        } else if self.is_reluctant && !self.is_needed {
-            RELUCTANT_PATIENCE
+            UNFIT_TIMEOUT_FACTOR
+        } else if self.is_low_priority && !self.has_newer_log {
+            LOW_PRIORITY_TIMEOUT_FACTOR
         } else {
             1
         };
-        let patience = self.patience_ticks.saturating_mul(factor).saturating_add(syncs);
-        if (is_alone && !waits_for_disk) || self.elapsed_ticks >= patience {
+        let timeout = self.timeout_ticks.saturating_mul(factor).saturating_add(syncs);
+        if (is_alone && !waits_for_disk) || self.elapsed_ticks >= timeout {
             self.pre_campaign();
         }
     }
 
     fn pre_campaign(&mut self) {
         self.elapsed_ticks = 0;
-        self.draw_patience();
+        self.randomize_timeout();
         self.leave_leadership();
         self.agreed = 0;
         self.role = Role::PreCandidate { granted: BTreeSet::from([self.id.clone()]) };
@@ -177,23 +177,23 @@ impl Core {
         self.count_pre_votes();
     }
 
-    pub(super) fn pre_vote_asked(&mut self, from: &NodeId, term: Term, last: EntryId) {
-        if planted(Flaw::PreVoteBumpsTerm) && term > self.hard_state.term {
+    pub(super) fn handle_pre_vote(&mut self, from: &NodeId, term: Term, last: EntryId) {
+        if planted(RaftBug::PreVoteBumpsTerm) && term > self.hard_state.term {
             self.become_follower(term, None);
         }
         let own = self.hard_state.term;
-        let is_free = !self.is_removed && !self.hears_leader();
-        self.hear_log(from, term, last);
+        let is_free = !self.is_removed && !self.has_live_leader();
+        self.note_peer_log(from, term, last);
         let is_fit = self.is_up_to_date(last) && self.may_support(term, last);
         let granted = term > own && is_free && is_fit;
-        self.is_needed |= is_free && !self.is_up_to_date(last);
+        self.has_newer_log |= is_free && !self.is_up_to_date(last);
         let payload = Payload::PreVoteReply { granted };
         // A refusal carries this node's term. A sender with an older term needs it to ever win.
         let message = Message { term: if granted { term } else { own }, payload };
         self.send_message(from, message, 0);
     }
 
-    pub(super) fn pre_vote_answered(&mut self, from: &NodeId, term: Term, is_granted: bool) {
+    pub(super) fn handle_pre_vote_reply(&mut self, from: &NodeId, term: Term, is_granted: bool) {
         let asked = self.hard_state.term + 1;
         if let Role::PreCandidate { granted } = &mut self.role
             && is_granted
@@ -232,9 +232,9 @@ impl Core {
         let term = self.hard_state.term + 1;
         self.enter_term(HardState { term, vote: Some(self.id.clone()) });
         self.role = Role::Candidate { granted: BTreeSet::new(), is_transfer };
-        self.vain_campaigns = self.vain_campaigns.saturating_add(1);
+        self.failed_campaigns = self.failed_campaigns.saturating_add(1);
         self.elapsed_ticks = 0;
-        self.draw_patience();
+        self.randomize_timeout();
         let last = self.log.last();
         for to in self.other_voters() {
             self.send(&to, Payload::Vote { last, is_transfer });
@@ -245,13 +245,13 @@ impl Core {
         let is_saved = self.hard_state_number <= self.saved_number;
         if is_saved && matches!(self.role, Role::Candidate { .. }) {
             let own = self.id.clone();
-            self.vote_answered(&own, true);
+            self.handle_vote_reply(&own, true);
         }
     }
 
-    pub(super) fn vote_asked(&mut self, from: &NodeId, last: EntryId) {
+    pub(super) fn handle_vote(&mut self, from: &NodeId, last: EntryId) {
         let is_free = self.hard_state.vote.as_ref().is_none_or(|vote| vote == from);
-        let is_free = is_free || self.is_in_doubt() || planted(Flaw::TwoVotesATerm);
+        let is_free = is_free || self.is_in_doubt() || planted(RaftBug::TwoVotesATerm);
         let may_lead = matches!(self.role, Role::Follower { leader: None }) && !self.is_removed;
         let is_fit = self.is_up_to_date(last) && self.may_support(self.term(), last);
         let granted = is_free && may_lead && is_fit;
@@ -267,7 +267,7 @@ impl Core {
         self.send(from, Payload::VoteReply { granted });
     }
 
-    pub(super) fn vote_answered(&mut self, from: &NodeId, is_granted: bool) {
+    pub(super) fn handle_vote_reply(&mut self, from: &NodeId, is_granted: bool) {
         let Role::Candidate { granted, .. } = &mut self.role else { return };
         if is_granted {
             granted.insert(from.clone());
@@ -275,29 +275,29 @@ impl Core {
         if let Role::Candidate { granted, .. } = &self.role
             && self.configuration().is_majority(|id| granted.contains(id))
         {
-            self.lead();
+            self.become_leader();
         }
     }
 
     /// Whether a log ending at `last` is at least as up to date as ours (Raft paper, 5.4.1).
     fn is_up_to_date(&self, last: EntryId) -> bool {
         // `EntryId` compares by term first, then by index.
-        last >= self.log.last() || planted(Flaw::VotesForOlderLogs)
+        last >= self.log.last() || planted(RaftBug::VotesForOlderLogs)
     }
 
-    fn lead(&mut self) {
+    fn become_leader(&mut self) {
         debug_assert!(matches!(self.role, Role::Candidate { .. }), "only a candidate is elected");
         let last = self.log.last().index;
-        let first = if planted(Flaw::NoNoop) { 0 } else { last + 1 };
+        let first = if planted(RaftBug::NoNoop) { 0 } else { last + 1 };
         self.role = Role::Leader { first };
-        self.vain_campaigns = 0;
+        self.failed_campaigns = 0;
         self.agreed = 0;
         self.heartbeat_elapsed = self.heartbeat_ticks;
-        if !planted(Flaw::OldProgressCounts) {
+        if !planted(RaftBug::OldProgressCounts) {
             self.peers.clear();
         }
         self.refresh_peers();
-        if !planted(Flaw::NoNoop) {
+        if !planted(RaftBug::NoNoop) {
             self.push(self.hard_state.term, Content::Noop);
         }
         self.start_round();
@@ -306,12 +306,12 @@ impl Core {
     pub(super) fn tick_leader(&mut self) {
         for progress in self.peers.values_mut() {
             progress.silent_ticks = progress.silent_ticks.saturating_add(1);
-            progress.forgetful_ticks = progress.forgetful_ticks.saturating_sub(1);
-            if let Some(sent) = &mut progress.on_its_way {
+            progress.lost_log_ticks = progress.lost_log_ticks.saturating_sub(1);
+            if let Some(sent) = &mut progress.in_flight {
                 sent.ticks = sent.ticks.saturating_add(1);
             }
         }
-        if !self.hears_majority() && !planted(Flaw::NoCheckQuorum) {
+        if !self.has_active_quorum() && !planted(RaftBug::NoCheckQuorum) {
             self.become_follower(self.hard_state.term, None);
             return;
         }
@@ -331,17 +331,17 @@ impl Core {
     }
 
     /// Sets a longer time between heartbeats, or 0 for the usual one.
-    pub(crate) fn set_rest_ticks(&mut self, ticks: u32) {
-        self.rest_ticks = ticks;
+    pub(crate) fn set_quiescent_ticks(&mut self, ticks: u32) {
+        self.quiescent_ticks = ticks;
     }
 
     /// On a leader: the ticks until the next heartbeat.
     pub(crate) fn ticks_to_heartbeat(&self) -> u32 {
-        self.heartbeat_ticks.max(self.rest_ticks).saturating_sub(self.heartbeat_elapsed)
+        self.heartbeat_ticks.max(self.quiescent_ticks).saturating_sub(self.heartbeat_elapsed)
     }
 
     /// Whether a majority has been heard within an election timeout (thesis, 6.2).
-    fn hears_majority(&self) -> bool {
+    fn has_active_quorum(&self) -> bool {
         let is_heard = |id: &NodeId| {
             let peer = self.peers.get(id);
             *id == self.id || peer.is_some_and(|peer| peer.silent_ticks < self.election_ticks)
@@ -358,10 +358,10 @@ impl Core {
             self.enter_term(HardState { term, vote });
         }
         if leader.is_some() {
-            self.vain_campaigns = 0;
+            self.failed_campaigns = 0;
         }
         self.elapsed_ticks = 0;
-        self.draw_patience();
+        self.randomize_timeout();
         self.follow(leader);
     }
 
@@ -375,13 +375,13 @@ impl Core {
         self.leave_leadership();
         self.hard_state = hard_state;
         // Held messages of an older term are obsolete.
-        self.held.clear();
+        self.held_messages.clear();
         self.agreed = 0;
         self.save_hard_state();
     }
 
     fn leave_leadership(&mut self) {
-        if !planted(Flaw::OldProgressCounts) {
+        if !planted(RaftBug::OldProgressCounts) {
             self.peers.clear();
         }
         self.transfer = None;
@@ -405,7 +405,7 @@ impl Core {
         let configuration = self.configurations.latest();
         self.peers.retain(|id, _| configuration.contains(id));
         for id in configuration.members().filter(|id| **id != self.id) {
-            self.peers.entry(id.clone()).or_insert_with(|| Progress::new(last));
+            self.peers.entry(id.clone()).or_insert_with(|| PeerProgress::new(last));
         }
     }
 }

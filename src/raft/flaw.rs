@@ -4,7 +4,7 @@
 /// A bug that can be injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(test), expect(dead_code, reason = "nobody plants them"))]
-pub(super) enum Flaw {
+pub(super) enum RaftBug {
     /// A vote is promised before it is on the disk.
     VoteNotSynced,
     /// A log is acknowledged before it is on the disk.
@@ -89,7 +89,7 @@ pub(super) enum Flaw {
 
 /// Always false outside of unit tests.
 #[cfg(not(test))]
-pub(super) const fn planted(_: Flaw) -> bool {
+pub(super) const fn planted(_: RaftBug) -> bool {
     false
 }
 
@@ -100,19 +100,19 @@ pub(super) use planting::{plant, planted};
 mod planting {
     use std::cell::Cell;
 
-    use super::Flaw;
+    use super::RaftBug;
 
     std::thread_local! {
-        static PLANTED: Cell<Option<Flaw>> = const { Cell::new(None) };
+        static PLANTED: Cell<Option<RaftBug>> = const { Cell::new(None) };
     }
 
     /// Whether `flaw` is injected in this thread.
-    pub(in crate::raft) fn planted(flaw: Flaw) -> bool {
+    pub(in crate::raft) fn planted(flaw: RaftBug) -> bool {
         PLANTED.get() == Some(flaw)
     }
 
     /// Sets or clears the injected bug for this thread.
-    pub(in crate::raft) fn plant(flaw: Option<Flaw>) {
+    pub(in crate::raft) fn plant(flaw: Option<RaftBug>) {
         PLANTED.set(flaw);
     }
 }

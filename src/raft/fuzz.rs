@@ -15,9 +15,9 @@ const NAMES: [&str; 5] = ["a", "b", "c", "l", "x"];
 const SMALL_MAX: u8 = 247;
 
 /// The remaining input. Reading past its end yields zeros.
-struct Story<'a>(&'a [u8]);
+struct RaftInput<'a>(&'a [u8]);
 
-impl Story<'_> {
+impl RaftInput<'_> {
     fn byte(&mut self) -> u8 {
         self.0.split_off_first().copied().unwrap_or(0)
     }
@@ -108,24 +108,24 @@ fn member() -> Core {
 }
 
 pub(crate) fn messages(data: &[u8]) {
-    let mut story = Story(data);
+    let mut input = RaftInput(data);
     let mut core = member();
     let mut unsaved = 0;
-    while !story.0.is_empty() {
+    while !input.0.is_empty() {
         let committed =
             EntryId { term: core.term_at(core.commit()).unwrap_or(0), index: core.commit() };
-        match story.byte() % 16 {
+        match input.byte() % 16 {
             0 | 1 => core.tick(),
             2 => core.propose().map_or((), drop),
             3 => core.read(unsaved),
-            4 => core.reconfigure(story.configuration()).map_or((), drop),
-            5 => core.transfer(&story.other()).unwrap_or_default(),
-            6 => core.not_delivered(&story.other()),
+            4 => core.reconfigure(input.configuration()).map_or((), drop),
+            5 => core.transfer(&input.other()).unwrap_or_default(),
+            6 => core.not_delivered(&input.other()),
             7 => core.saved(unsaved),
             8 => core.compacted_to(committed),
             _ => {
-                let from = story.other();
-                let message = Message { term: story.number(), payload: story.payload() };
+                let from = input.other();
+                let message = Message { term: input.number(), payload: input.payload() };
                 if !core.is_impossible(&from, &message) {
                     core.step(&from, message);
                 }

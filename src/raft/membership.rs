@@ -2,8 +2,8 @@
 //! the correction of 2015: a leader commits an entry of its own term before any change.
 
 use super::configuration::Configuration;
-use super::core::{Core, Refusal, Transfer};
-use super::flaw::{Flaw, planted};
+use super::core::{Core, Refusal, LeaderTransfer};
+use super::flaw::{RaftBug, planted};
 use super::message::{Content, Payload};
 use super::types::{EntryId, HardState, NodeId, Term};
 
@@ -14,13 +14,13 @@ impl Core {
     /// Proposes a configuration. It is in force as soon as it is in the log (thesis, 4.1).
     pub fn reconfigure(&mut self, to: Configuration) -> Result<EntryId, Refusal> {
         self.check_leads()?;
-        let is_too_early = !self.is_established() && !planted(Flaw::ConfigurationTooEarly);
+        let is_too_early = !self.is_established() && !planted(RaftBug::ConfigurationTooEarly);
         let is_pending = self.configuration_index() > self.commit;
-        if is_too_early || (is_pending && !planted(Flaw::TwoConfigurations)) {
+        if is_too_early || (is_pending && !planted(RaftBug::TwoConfigurations)) {
             return Err(Refusal::Pending);
         }
         let changed = self.configuration().voters_changed(&to);
-        if to.voters().is_empty() || (changed > 1 && !planted(Flaw::TwoVotersAtOnce)) {
+        if to.voters().is_empty() || (changed > 1 && !planted(RaftBug::TwoVotersAtOnce)) {
             return Err(Refusal::Unsafe);
         }
         Ok(self.push(self.hard_state.term, Content::Configuration(to)))
@@ -52,7 +52,7 @@ impl Core {
         if *to == self.id || !self.configuration().is_voter(to) {
             return Err(Refusal::NoSuchVoter);
         }
-        self.transfer = Some(Transfer { to: to.clone(), ticks: 0, is_asked: false });
+        self.transfer = Some(LeaderTransfer { to: to.clone(), ticks: 0, is_asked: false });
         self.hand_over_if_ready();
         Ok(())
     }
@@ -117,7 +117,7 @@ mod tests {
         let ticks_to_campaign = |is_asked_with_older_log| {
             let mut a = core("a");
             a.found(Configuration::new(["a", "b", "c"].map(str::to_owned), [])).unwrap();
-            a.set_reluctant(true);
+            a.set_low_priority(true);
             if is_asked_with_older_log {
                 let payload = Payload::PreVote { last: EntryId::default() };
                 a.step(&"b".to_owned(), super::super::Message { term: 2, payload });

@@ -74,7 +74,7 @@ mod election;
 mod flaw;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
-mod impossible;
+mod validation;
 mod invariants;
 mod membership;
 mod message;
@@ -83,7 +83,7 @@ mod random;
 mod reads;
 mod ready;
 mod replication;
-mod shape;
+mod log_terms;
 mod types;
 
 #[cfg(test)]

@@ -3,19 +3,19 @@
 //! At most one append is in flight to a peer. The next append takes the entries proposed in the
 //! meantime. So a slow peer or link causes larger appends, never a queue.
 
-use super::flaw::{Flaw, planted};
+use super::flaw::{RaftBug, planted};
 use super::types::Index;
 
 /// The replication state of one peer. Invariant: `matched < next`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Progress {
+pub(super) struct PeerProgress {
     /// The peer's log is durable and matches this log up to this index.
     pub(super) matched: Index,
     /// The first entry to send next.
     pub(super) next: Index,
-    pub(super) mode: Mode,
+    pub(super) mode: ReplicationMode,
     /// The append in flight.
-    pub(super) on_its_way: Option<OnItsWay>,
+    pub(super) in_flight: Option<InflightAppend>,
     /// Ticks since the peer's last reply.
     pub(super) silent_ticks: u32,
     /// The latest round that the peer has answered.
@@ -23,11 +23,11 @@ pub(super) struct Progress {
     /// The leader's round when `matched` last rose. An answer to a later round is newer than that.
     pub(super) matched_round: u64,
     /// Ticks for which the peer is still reported to have lost acknowledged entries.
-    pub(super) forgetful_ticks: u32,
+    pub(super) lost_log_ticks: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Mode {
+pub(super) enum ReplicationMode {
     /// Single-entry appends search for the point where the logs diverge.
     Probe,
     /// The logs match, so appends carry all available entries.
@@ -37,13 +37,13 @@ pub(super) enum Mode {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct OnItsWay {
+pub(super) struct InflightAppend {
     pub(super) prev: Index,
     pub(super) last: Index,
     pub(super) ticks: u32,
 }
 
-impl OnItsWay {
+impl InflightAppend {
     /// Whether a reply belongs to this append. A reply that only confirms `prev` may belong to the
     /// previous one. Accepting it would cause an endless chain of duplicate appends and replies.
     fn is_answered_by(&self, matched: Index) -> bool {
@@ -51,40 +51,40 @@ impl OnItsWay {
     }
 }
 
-impl Progress {
+impl PeerProgress {
     /// The initial state of a peer when the leader's log ends at `last`.
     pub(super) fn new(last: Index) -> Self {
         Self {
             matched: 0,
             next: last + 1,
-            mode: Mode::Probe,
-            on_its_way: None,
+            mode: ReplicationMode::Probe,
+            in_flight: None,
             silent_ticks: 0,
             round: 0,
             matched_round: 0,
-            forgetful_ticks: 0,
+            lost_log_ticks: 0,
         }
     }
 
-    pub(super) fn heard(&mut self, round: u64) {
+    pub(super) fn note_reply(&mut self, round: u64) {
         self.silent_ticks = 0;
         self.round = self.round.max(round);
     }
 
     /// Handles a successful append reply. A delayed reply never lowers `matched`.
     pub(super) fn appended(&mut self, mut matched: Index) {
-        if let Some(sent) = self.on_its_way
-            && planted(Flaw::SentIsMatched)
+        if let Some(sent) = self.in_flight
+            && planted(RaftBug::SentIsMatched)
         {
             matched = matched.max(sent.last);
         }
-        let least = if planted(Flaw::MatchedGoesBack) { 0 } else { self.matched };
+        let least = if planted(RaftBug::MatchedGoesBack) { 0 } else { self.matched };
         self.matched = least.max(matched);
-        if self.mode != Mode::Snapshot {
+        if self.mode != ReplicationMode::Snapshot {
             self.next = self.next.max(self.matched + 1);
-            if self.on_its_way.is_some_and(|sent| sent.is_answered_by(matched)) {
-                self.mode = Mode::Replicate;
-                self.on_its_way = None;
+            if self.in_flight.is_some_and(|sent| sent.is_answered_by(matched)) {
+                self.mode = ReplicationMode::Replicate;
+                self.in_flight = None;
                 // The driver may have sent, or the peer saved, fewer entries than allowed.
                 self.next = self.matched + 1;
             }
@@ -94,37 +94,37 @@ impl Progress {
     /// Handles a heartbeat reply from a peer whose log ends at `last`. An append counts as lost if
     /// none of it has arrived after `timeout` ticks. A peer that reports a lower `matched` than
     /// before has restarted, and needs a probe to learn how far its log matches.
-    pub(super) fn reported(&mut self, matched: Index, last: Index, patience: u32) {
+    pub(super) fn reported(&mut self, matched: Index, last: Index, timeout: u32) {
         let knows_less = matched < self.matched;
         self.matched = self.matched.max(matched);
         self.next = self.next.max(self.matched + 1);
-        let Some(sent) = self.on_its_way else {
-            if knows_less && self.mode == Mode::Replicate && !planted(Flaw::RestartNotProbed) {
-                self.mode = Mode::Probe;
+        let Some(sent) = self.in_flight else {
+            if knows_less && self.mode == ReplicationMode::Replicate && !planted(RaftBug::RestartNotProbed) {
+                self.mode = ReplicationMode::Probe;
             }
             return;
         };
         if self.matched >= sent.last && sent.last > sent.prev {
             self.appended(self.matched);
-        } else if sent.ticks >= patience && last <= sent.prev {
-            self.on_its_way = None;
+        } else if sent.ticks >= timeout && last <= sent.prev {
+            self.in_flight = None;
         }
     }
 
     /// Starts anew with a peer that has lost acknowledged entries. Its log may match up to
     /// `common`.
-    pub(super) fn start_over(&mut self, common: Index, forgetful_ticks: u32) {
-        let mode = if self.mode == Mode::Snapshot { Mode::Snapshot } else { Mode::Probe };
-        *self = Self { mode, round: self.round, forgetful_ticks, ..Self::new(common) };
+    pub(super) fn start_over(&mut self, common: Index, lost_log_ticks: u32) {
+        let mode = if self.mode == ReplicationMode::Snapshot { ReplicationMode::Snapshot } else { ReplicationMode::Probe };
+        *self = Self { mode, round: self.round, lost_log_ticks, ..Self::new(common) };
     }
 
     /// Handles an append rejected at `prev`; `common` is the last index that may match.
     pub(super) fn refused(&mut self, prev: Index, common: Index) {
-        let is_about_this = self.on_its_way.is_some_and(|sent| sent.prev == prev);
+        let is_about_this = self.in_flight.is_some_and(|sent| sent.prev == prev);
         // Ignore replies to older appends.
-        if is_about_this && prev > self.matched && self.mode != Mode::Snapshot {
-            self.mode = Mode::Probe;
-            self.on_its_way = None;
+        if is_about_this && prev > self.matched && self.mode != ReplicationMode::Snapshot {
+            self.mode = ReplicationMode::Probe;
+            self.in_flight = None;
             self.next = common.min(prev - 1).max(self.matched) + 1;
         }
     }

@@ -7,13 +7,13 @@
 use std::collections::VecDeque;
 
 use super::core::{Core, Role};
-use super::flaw::{Flaw, planted};
+use super::flaw::{RaftBug, planted};
 use super::message::Payload;
 use super::types::{Index, NodeId};
 
 /// The leader's pending reads. The round numbers continue across terms until a restart.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Reads {
+pub(super) struct PendingReads {
     /// The last round that was sent.
     round: u64,
     /// The last round that a majority has answered.
@@ -24,7 +24,7 @@ pub(super) struct Reads {
     noted: VecDeque<(u64, Index, u64)>,
 }
 
-impl Reads {
+impl PendingReads {
     pub(super) fn round(&self) -> u64 {
         self.round
     }
@@ -41,9 +41,9 @@ impl Core {
     pub fn read(&mut self, name: u64) {
         if !self.is_leader() {
             self.ready.reads_refused.push(name);
-        } else if planted(Flaw::ReadWithoutRound) && self.is_established() {
+        } else if planted(RaftBug::ReadWithoutRound) && self.is_established() {
             self.ready.reads.push((name, self.commit));
-        } else if self.is_established() || planted(Flaw::ReadBeforeNoop) {
+        } else if self.is_established() || planted(RaftBug::ReadBeforeNoop) {
             self.note_read(name);
             self.confirm_reads();
         } else {
@@ -53,7 +53,7 @@ impl Core {
 
     fn note_read(&mut self, name: u64) {
         debug_assert!(self.is_leader(), "only a leader gives a read its index");
-        let later = u64::from(!planted(Flaw::ReadWithOldRound));
+        let later = u64::from(!planted(RaftBug::ReadWithOldRound));
         self.reads.noted.push_back((name, self.commit, self.reads.round + later));
     }
 
@@ -79,7 +79,7 @@ impl Core {
         let mut voters: Vec<_> = voters.map(|(id, peer)| (peer.silent_ticks, id)).collect();
         voters.sort_unstable();
         let chosen = voters.into_iter().take(enough).map(|(_, id)| id.clone()).collect();
-        self.ask(chosen);
+        self.send_heartbeats(chosen);
     }
 
     /// Asks all peers if reads are still waiting for a round at the next tick.
@@ -92,13 +92,13 @@ impl Core {
     /// Sends a heartbeat to all peers.
     pub(super) fn start_round(&mut self) {
         self.heartbeat_elapsed = 0;
-        self.ask(self.peers.keys().cloned().collect());
+        self.send_heartbeats(self.peers.keys().cloned().collect());
     }
 
-    fn ask(&mut self, whom: Vec<NodeId>) {
+    fn send_heartbeats(&mut self, peers: Vec<NodeId>) {
         self.reads.round += 1;
         let round = self.reads.round;
-        for to in whom {
+        for to in peers {
             self.send(&to, Payload::Heartbeat { commit: self.commit, round });
         }
         self.confirm_reads();

@@ -2,12 +2,12 @@
 
 use super::configuration::{Configuration, Configurations};
 use super::core::{Core, Refusal, Role};
-use super::durable::Before;
-use super::flaw::{Flaw, planted};
+use super::durable::PendingInstall;
+use super::flaw::{RaftBug, planted};
 use super::message::{Content, Head, Payload};
-use super::progress::{Mode, OnItsWay};
+use super::progress::{ReplicationMode, InflightAppend};
 use super::ready::{Append, Install};
-use super::shape::Shape;
+use super::log_terms::LogTerms;
 use super::types::{EntryId, Index, NodeId};
 
 impl Core {
@@ -23,7 +23,7 @@ impl Core {
     /// Checks that [`Self::propose`] would succeed now.
     pub fn check_leads(&self) -> Result<(), Refusal> {
         match &self.role {
-            Role::Leader { .. } if planted(Flaw::TransferKeepsProposing) => Ok(()),
+            Role::Leader { .. } if planted(RaftBug::TransferKeepsProposing) => Ok(()),
             Role::Leader { .. } if self.transfer.is_some() => Err(Refusal::Transferring),
             Role::Leader { .. } => Ok(()),
             _ => Err(Refusal::NotLeader),
@@ -33,17 +33,17 @@ impl Core {
     /// Reports that the append to `to` failed or that its outcome is unknown.
     pub fn not_delivered(&mut self, to: &NodeId) {
         if let Some(progress) = self.peers.get_mut(to) {
-            progress.on_its_way = None;
+            progress.in_flight = None;
         }
     }
 
     /// Reports the end of a snapshot transfer. `sent` is its last entry, or `None` on failure.
     pub fn snapshot_ended(&mut self, to: &NodeId, sent: Option<EntryId>) {
         if let Some(progress) = self.peers.get_mut(to)
-            && progress.mode == Mode::Snapshot
+            && progress.mode == ReplicationMode::Snapshot
         {
-            progress.mode = Mode::Probe;
-            progress.on_its_way = None;
+            progress.mode = ReplicationMode::Probe;
+            progress.in_flight = None;
             // If the transfer failed or is already outdated, `replicate` requests another one.
             let next = sent.map_or(progress.next, |last| last.index + 1);
             progress.next = next.max(progress.matched + 1);
@@ -59,10 +59,10 @@ impl Core {
         let start = self.log.start().index;
         let term = self.hard_state.term;
         for (id, progress) in &mut self.peers {
-            if progress.on_its_way.is_some() || progress.mode == Mode::Snapshot {
+            if progress.in_flight.is_some() || progress.mode == ReplicationMode::Snapshot {
                 continue;
             }
-            let is_due = progress.mode == Mode::Probe || progress.next <= last;
+            let is_due = progress.mode == ReplicationMode::Probe || progress.next <= last;
             if !is_due {
                 continue;
             }
@@ -70,15 +70,15 @@ impl Core {
             let prev = progress.next - 1;
             let Some(prev_term) = self.log.term_at(prev) else {
                 debug_assert!(prev < start, "a member's log is not longer than this one");
-                progress.mode = Mode::Snapshot;
+                progress.mode = ReplicationMode::Snapshot;
                 self.ready.snapshots.push(id.clone());
                 continue;
             };
             let to = match progress.mode {
-                Mode::Probe => last.min(prev + 1),
-                Mode::Replicate | Mode::Snapshot => last,
+                ReplicationMode::Probe => last.min(prev + 1),
+                ReplicationMode::Replicate | ReplicationMode::Snapshot => last,
             };
-            progress.on_its_way = Some(OnItsWay { prev, last: to, ticks: 0 });
+            progress.in_flight = Some(InflightAppend { prev, last: to, ticks: 0 });
             self.ready.appends.push(Append {
                 to: id.clone(),
                 term,
@@ -93,13 +93,13 @@ impl Core {
     /// Appends that have not been answered for an election timeout are sent again.
     pub(super) fn resend_overdue(&mut self) {
         for progress in self.peers.values_mut() {
-            if progress.on_its_way.is_some_and(|sent| sent.ticks >= self.election_ticks) {
-                progress.on_its_way = None;
+            if progress.in_flight.is_some_and(|sent| sent.ticks >= self.election_ticks) {
+                progress.in_flight = None;
             }
         }
     }
 
-    pub(super) fn append_asked(
+    pub(super) fn handle_append(
         &mut self,
         from: &NodeId,
         prev: EntryId,
@@ -109,22 +109,22 @@ impl Core {
     ) {
         let end = prev.index + entries.len() as u64;
         let start = self.log.start().index;
-        self.hear_commit(commit, prev);
+        self.note_commit(commit, prev);
         if prev.index > start && !self.log.holds(prev) {
             let hint = self.log.last_common(prev.index - 1, prev.term);
             self.send(from, Payload::Refused { prev: prev.index, hint, round });
             return;
         }
-        if planted(Flaw::TruncatesAlways) && prev.index.max(start) >= self.commit {
+        if planted(RaftBug::TruncatesAlways) && prev.index.max(start) >= self.commit {
             self.drop_after(prev.index.max(start).min(self.log.last().index));
         }
         for (index, head) in (prev.index + 1..).zip(entries) {
             // Compacted entries were committed, so they are the same on every node.
             if index > start {
-                self.take_in(EntryId { term: head.term, index }, head.content);
+                self.accept_entry(EntryId { term: head.term, index }, head.content);
             }
         }
-        self.hear_fitting_append(commit);
+        self.note_matching_append(commit);
         let matched = end.max(start);
         self.agreed = self.agreed.max(matched);
         self.leader_commit = self.leader_commit.max(commit.min(matched));
@@ -134,7 +134,7 @@ impl Core {
 
     /// Adds an entry from the leader. Only a conflict truncates the log, because a delayed append
     /// may end before entries that have been acknowledged since.
-    fn take_in(&mut self, id: EntryId, content: Content) {
+    fn accept_entry(&mut self, id: EntryId, content: Content) {
         if self.log.holds(id) {
             return;
         }
@@ -146,7 +146,7 @@ impl Core {
 
     /// Advances to the leader's commit index, as far as the local log matches and is durable.
     pub(super) fn follow_commit(&mut self) {
-        let durable = if planted(Flaw::CommitsUnsynced) { Index::MAX } else { self.saved };
+        let durable = if planted(RaftBug::CommitsUnsynced) { Index::MAX } else { self.saved };
         self.commit = self.commit.max(self.followed().min(durable));
     }
 
@@ -154,11 +154,11 @@ impl Core {
         self.leader_commit.min(self.agreed)
     }
 
-    pub(super) fn heartbeat(&mut self, from: &NodeId, commit: Index, round: u64) {
-        if planted(Flaw::HeartbeatBeyondMatched) {
+    pub(super) fn handle_heartbeat(&mut self, from: &NodeId, commit: Index, round: u64) {
+        if planted(RaftBug::HeartbeatBeyondMatched) {
             self.agreed = self.agreed.max(commit.min(self.log.last().index));
         }
-        self.hear_commit(commit, EntryId::default());
+        self.note_commit(commit, EntryId::default());
         // The entries after `agreed` may conflict with the leader's.
         self.leader_commit = self.leader_commit.max(commit.min(self.agreed));
         self.follow_commit();
@@ -167,31 +167,31 @@ impl Core {
         self.send(from, Payload::HeartbeatReply { round, matched, last });
     }
 
-    pub(super) fn heartbeat_answered(
+    pub(super) fn handle_heartbeat_reply(
         &mut self,
         from: &NodeId,
         round: u64,
         matched: Index,
         last: Index,
     ) {
-        let patience = 2 * self.heartbeat_ticks;
+        let timeout = 2 * self.heartbeat_ticks;
         let Some(progress) = self.peers.get_mut(from) else { return };
-        progress.heard(round);
+        progress.note_reply(round);
         if matched > progress.matched {
             progress.matched_round = self.reads.round();
         }
-        progress.reported(matched, last, patience);
-        self.note_lack(from, last.saturating_add(1), last, round);
+        progress.reported(matched, last, timeout);
+        self.note_missing_entry(from, last.saturating_add(1), last, round);
         self.advance_commit();
         self.confirm_reads();
         self.hand_over_if_ready();
     }
 
-    pub(super) fn appended(&mut self, from: &NodeId, matched: Index, round: u64) {
+    pub(super) fn handle_appended(&mut self, from: &NodeId, matched: Index, round: u64) {
         let last = self.log.last().index;
         let Some(progress) = self.peers.get_mut(from) else { return };
         assert!(matched <= last, "{from} holds entry {matched} of this term, which ends at {last}");
-        progress.heard(round);
+        progress.note_reply(round);
         if matched > progress.matched {
             progress.matched_round = self.reads.round();
         }
@@ -201,30 +201,30 @@ impl Core {
         self.hand_over_if_ready();
     }
 
-    pub(super) fn append_refused(&mut self, from: &NodeId, prev: Index, hint: EntryId, round: u64) {
+    pub(super) fn handle_refused(&mut self, from: &NodeId, prev: Index, hint: EntryId, round: u64) {
         let Some(progress) = self.peers.get_mut(from) else { return };
-        progress.heard(round);
+        progress.note_reply(round);
         let common = self.log.last_common(hint.index, hint.term).index;
         // A hint before the log's start must be kept, so that the peer gets a snapshot.
         let common = if hint.index < self.log.start().index { hint.index } else { common };
         progress.refused(prev, common);
-        self.note_lack(from, prev, common, round);
+        self.note_missing_entry(from, prev, common, round);
         self.confirm_reads();
     }
 
     /// Handles an answer to `round` that shows that a peer lacks the entry `lacked`. If the peer
     /// had acknowledged that entry before the round began, its disk has lost it.
-    fn note_lack(&mut self, from: &NodeId, lacked: Index, common: Index, round: u64) {
+    fn note_missing_entry(&mut self, from: &NodeId, lacked: Index, common: Index, round: u64) {
         let Some(progress) = self.peers.get_mut(from) else { return };
         let is_lost = (1..=progress.matched).contains(&lacked) && round > progress.matched_round;
         // The next append must name every commit that rests on the lost entries.
         let is_counted_on = self.commit < self.released.min(progress.matched);
-        if is_lost && !is_counted_on && !planted(Flaw::LossNotBelieved) {
+        if is_lost && !is_counted_on && !planted(RaftBug::LossNotBelieved) {
             progress.start_over(common.min(lacked - 1), self.election_ticks);
         }
     }
 
-    pub(super) fn snapshot_offered(
+    pub(super) fn handle_snapshot(
         &mut self,
         from: &NodeId,
         last: EntryId,
@@ -249,24 +249,24 @@ impl Core {
         debug_assert!(!self.is_leader(), "a leader never replaces its log");
         debug_assert!(last.index > self.commit, "a snapshot takes no committed entry away");
         let configurations = Configurations::new(last.index, configuration.clone());
-        let log = std::mem::replace(&mut self.log, Shape::new(last, []));
+        let log = std::mem::replace(&mut self.log, LogTerms::new(last, []));
         let configurations = std::mem::replace(&mut self.configurations, configurations);
-        if planted(Flaw::StateWithoutConfiguration) {
+        if planted(RaftBug::StateWithoutConfiguration) {
             self.configurations = configurations.clone();
         }
-        match self.before.back_mut() {
+        match self.pending_installs.back_mut() {
             // The driver has not taken the previous snapshot yet, so this one replaces it.
             Some(before) if before.number == self.number => before.last = last.index,
             _ => {
                 let (number, last) = (self.number, last.index);
-                self.before.push_back(Before { log, configurations, number, last });
+                self.pending_installs.push_back(PendingInstall { log, configurations, number, last });
             }
         }
         self.saved = self.commit;
         for saving in &mut self.saving {
             saving.last = saving.last.min(self.commit);
         }
-        self.held.retain(|held| held.index == 0);
+        self.held_messages.retain(|held| held.index == 0);
         self.agreed = last.index;
         self.leader_commit = self.leader_commit.max(last.index);
         self.ready.entries.clear();
@@ -276,11 +276,11 @@ impl Core {
     /// Commits the last entry that a majority holds, if it is of this term (Raft paper, section
     /// 5.4.2). This node must hold the entry too, or it could not apply it.
     pub(super) fn advance_commit(&mut self) {
-        let is_hasty = planted(Flaw::CountsItselfUnsynced);
-        let own = if is_hasty { self.log.last().index } else { self.saved };
+        let skips_sync = planted(RaftBug::CountsItselfUnsynced);
+        let own = if skips_sync { self.log.last().index } else { self.saved };
         let held = self.held_by_majority(own).min(own);
         let is_own = self.log.term_at(held) == Some(self.hard_state.term);
-        let counted = if is_own || planted(Flaw::CommitsOldTerms) { held } else { 0 };
+        let counted = if is_own || planted(RaftBug::CommitsOldTerms) { held } else { 0 };
         // An earlier `commit_once_durable` stays valid even if the membership has changed.
         let promised = if self.saved >= self.released { self.released } else { 0 };
         let commit = counted.max(promised);

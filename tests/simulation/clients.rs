@@ -59,7 +59,7 @@ impl World {
         let begin = self.now;
         let answer = Answer::Unknown;
         let operation = Operation { client, key, call, answer, begin, end: 0 };
-        let floor = self.laws.acknowledged();
+        let floor = self.invariants.acknowledged();
         self.clients[number].waits_for = Some((name, operation, floor));
         self.note(|| format!("client {client} asks {to}: {call:?} of {key} as {name}"));
         self.at(self.plan.timeout() * 3, Event::GiveUp { client: number, name });
@@ -104,14 +104,14 @@ impl World {
         node.log.insert(id.index, Entry { term: id.term, content: Content::Command, command });
         node.waiting.insert(id.index, (id.term, name));
         self.settle(to);
-        if super::planted(super::Flaw::AcknowledgesProposed) {
+        if super::planted(super::RaftBug::AcknowledgesProposed) {
             self.answer(to, name, Answer::Done);
         }
     }
 
     /// Records that a call was rejected and will never take effect.
     pub(super) fn refused(&mut self, name: u64) {
-        self.laws.refused(name);
+        self.invariants.refused(name);
         self.finish(name, None, None);
     }
 
@@ -124,7 +124,7 @@ impl World {
             }
         }
         if !matches!(answer, Answer::Unknown | Answer::Found(_)) {
-            self.laws.acknowledge(applied);
+            self.invariants.acknowledge(applied);
         }
         self.finish(name, Some(answer), Some(from));
     }

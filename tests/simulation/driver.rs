@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::super::flaw::{Flaw, planted};
+use super::super::flaw::{RaftBug, planted};
 use super::super::message::{Content, Head, Message, Payload};
 use super::super::ready::{Append, Ready};
 use super::super::types::{EntryId, EntryKind, Index, NodeId};
@@ -39,7 +39,7 @@ impl World {
                 body.is_none_or(|body| node.disk.bodies.contains(&body))
             };
             let held = entries.iter().take_while(|entry| is_held(entry)).count();
-            let lacks = held < entries.len() && !planted(Flaw::BodyNotHeld);
+            let lacks = held < entries.len() && !planted(RaftBug::BodyNotHeld);
             if lacks {
                 heads.truncate(held);
                 if held == 0 {
@@ -259,7 +259,7 @@ impl World {
     fn serve_reads(&mut self, id: &NodeId) {
         let node = self.node(id);
         let applied =
-            if planted(Flaw::ReadsTooEarly) { Index::MAX } else { node.state.applied.index };
+            if planted(RaftBug::ReadsTooEarly) { Index::MAX } else { node.state.applied.index };
         let (due, wait): (Vec<_>, Vec<_>) =
             node.readable.drain(..).partition(|(_, index)| *index <= applied);
         node.readable = wait;
@@ -281,7 +281,7 @@ impl World {
         let node = self.node(id);
         let state = node.state.clone();
         let applied = state.applied.index;
-        if !planted(Flaw::CompactsTooEarly) {
+        if !planted(RaftBug::CompactsTooEarly) {
             node.disk.checkpoint = state;
         }
         let Some(start) = node.disk.compact(applied, trailing) else { return };
@@ -314,7 +314,7 @@ impl World {
         let is_alone = node.core().configuration().members().count() == 1;
         if is_alone && node.leads() {
             let term = node.core().term();
-            self.laws.forget(term, last.index);
+            self.invariants.forget(term, last.index);
         }
         for (_, name) in lost.into_values() {
             self.answer(id, name, Answer::Unknown);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::super::flaw::{Flaw, planted};
+use super::super::flaw::{RaftBug, planted};
 use super::super::types::{EntryId, HardState, NodeId};
 use super::disk::Disk;
 use super::node::Node;
@@ -123,7 +123,7 @@ impl World {
             self.lose_entries(&id);
             let disk = &mut self.node(&id).disk;
             disk.hard_state = HardState::in_doubt(disk.hard_state.term);
-            self.laws.forget_vote(&id);
+            self.invariants.forget_vote(&id);
         }
         let delay = self.random.below(4 * self.plan.timeout());
         self.at(delay, Event::Restart { machine });
@@ -193,7 +193,7 @@ impl World {
         if self.nodes[&id].is_up() {
             self.node(&id).crash(0);
         }
-        if planted(Flaw::OldIdentity) {
+        if planted(RaftBug::OldIdentity) {
             self.node(&id).disk = Disk::default();
             self.restart(machine);
             return;

@@ -10,8 +10,8 @@ mod clients;
 mod disk;
 mod driver;
 mod faults;
-mod flaws;
-mod laws;
+mod injected_bugs;
+mod invariants;
 #[path = "../checker/linear.rs"]
 mod linear;
 mod machine;
@@ -22,5 +22,5 @@ mod plan;
 mod runs;
 mod world;
 
-use super::flaw::{Flaw, planted};
+use super::flaw::{RaftBug, planted};
 use crate::chance as random;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::super::configuration::Configuration;
 use super::super::core::{Core, Start};
-use super::super::flaw::{Flaw, planted};
+use super::super::flaw::{RaftBug, planted};
 use super::super::types::{EntryId, HardState, Index, NodeId, Term};
 use super::disk::{Disk, Write};
 use super::machine::{Entry, Machine};
@@ -110,12 +110,12 @@ impl Node {
     /// Starts the node from its disk.
     pub(super) fn boot(&mut self, plan: &Plan, seed: u64) {
         self.life += 1;
-        if planted(Flaw::ForgetsVote) {
+        if planted(RaftBug::ForgetsVote) {
             self.disk.hard_state.vote = None;
         }
         self.state = self.disk.checkpoint.clone();
         self.commit = self.state.applied.index;
-        if planted(Flaw::AppliesTwice)
+        if planted(RaftBug::AppliesTwice)
             && let Some(term) = self.disk.term_at(self.commit.saturating_sub(1))
             && self.commit > self.disk.start.index
         {

@@ -91,7 +91,7 @@ impl World {
         node.log.insert(id.index, Entry { term: id.term, content, command: None });
         self.note(|| format!("{leader} changes members to {to:?} at {id:?}"));
         self.count("changes of members");
-        self.laws.check_change(leader, (&before, at), to, term);
+        self.invariants.check_change(leader, (&before, at), to, term);
         self.settle(leader);
     }
 

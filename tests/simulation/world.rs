@@ -10,7 +10,7 @@ use super::super::message::Content;
 use super::super::types::{EntryId, HardState, NodeId};
 use super::clients::Client;
 use super::disk::Disk;
-use super::laws::Laws;
+use super::invariants::Invariants;
 use super::linear::Operation;
 use super::machine::{Entry, Machine};
 use super::network::{Cuts, Packet};
@@ -101,7 +101,7 @@ pub(super) struct World {
     pub(super) machines: Vec<NodeId>,
     pub(super) cuts: Cuts,
     pub(super) is_healing: bool,
-    pub(super) laws: Laws,
+    pub(super) invariants: Invariants,
     pub(super) clients: Vec<Client>,
     pub(super) history: Vec<Operation>,
     pub(super) counts: BTreeMap<&'static str, u64>,
@@ -127,7 +127,7 @@ impl World {
             machines: Vec::new(),
             cuts: Cuts::default(),
             is_healing: false,
-            laws: Laws::default(),
+            invariants: Invariants::default(),
             history: Vec::new(),
             counts: BTreeMap::new(),
             trace: 0,
@@ -147,7 +147,7 @@ impl World {
         let entry = Entry { term: 1, content: Content::Configuration(members), command: None };
         let mut checkpoint = Machine::default();
         checkpoint.apply(first, &entry);
-        self.laws.found(first, &entry, checkpoint.digest);
+        self.invariants.found(first, &entry, checkpoint.digest);
         for machine in 0..super::random::place(self.plan.voters + self.plan.spares) {
             let is_voter = (machine as u64) < self.plan.voters;
             let disk = match is_voter {

@@ -163,7 +163,7 @@ impl Consensus {
         self.run_slept_ticks();
         if self.state.ticks.next.is_none_or(|next| os::now() >= next) {
             self.state.ticks.quiet = self.state.ticks.quiet.saturating_add(1);
-            self.core.set_rest_ticks(if self.may_rest() { TICKS_PER_REST } else { 0 });
+            self.core.set_quiescent_ticks(if self.may_rest() { TICKS_PER_REST } else { 0 });
             self.on_tick();
             self.state.ticks.next = Some(os::now() + self.tick);
         }

@@ -84,7 +84,7 @@ impl Consensus {
     /// Asks the voters that are due, and takes the next step of a hand-over. Called on every tick.
     pub(super) fn follow_priorities(&mut self) {
         let priority = self.shared.priority();
-        self.core.set_reluctant(priority == 0);
+        self.core.set_low_priority(priority == 0);
         self.handover.ranking.tick();
         self.handover.demotion_ticks = self.handover.demotion_ticks.map(|it| it.saturating_add(1));
         self.query_ranks(priority);

@@ -33,10 +33,10 @@ impl Core {
             return true;
         }
         let is_answer = message.term == own && self.peers.contains_key(from);
-        let is_usurped = message.payload.is_from_leader()
+        let is_second_leader = message.payload.is_from_leader()
             && message.term == own
             && self.leader().is_some_and(|leader| leader != from);
-        let says_too_much = match &message.payload {
+        let is_inconsistent = match &message.payload {
             Payload::Append { prev, entries, .. } => {
                 !is_in_order(*prev, entries, message.term) || self.contradicts(*prev, entries)
             }
@@ -48,7 +48,7 @@ impl Core {
             Payload::Refused { round, .. } => is_answer && *round > self.reads.round(),
             _ => false,
         };
-        is_usurped || says_too_much
+        is_second_leader || is_inconsistent
     }
 
     /// Whether `message` shows that the log of a current leader lacks a committed entry. `known` is
@@ -121,7 +121,7 @@ mod tests {
         Payload::Append { prev, entries: terms.iter().map(entry).collect(), commit: 0, round: 0 }
     }
 
-    fn copy(last: EntryId) -> Payload {
+    fn snapshot(last: EntryId) -> Payload {
         Payload::Snapshot { last, configuration: Configuration::default() }
     }
 
@@ -144,7 +144,7 @@ mod tests {
             ("b", 3, heartbeat(), false),
             ("c", 3, heartbeat(), true),
             ("c", 3, append(id(5, 2), &[]), true),
-            ("c", 3, copy(id(9, 3)), true),
+            ("c", 3, snapshot(id(9, 3)), true),
             ("c", 2, heartbeat(), false),
             ("b", 3, append(id(2, 2), &[]), true),
             ("b", 3, append(id(2, 1), &[2]), true),
@@ -152,8 +152,8 @@ mod tests {
             ("b", 3, append(id(3, 1), &[3, 2]), true),
             ("b", 3, append(id(3, 1), &[4]), true),
             ("b", 3, append(id(Index::MAX, 3), &[3]), true),
-            ("b", 3, copy(id(9, 4)), true),
-            ("b", 3, copy(id(Index::MAX, 3)), true),
+            ("b", 3, snapshot(id(9, 4)), true),
+            ("b", 3, snapshot(id(Index::MAX, 3)), true),
             ("b", 3, append(id(3, 1), &[3, 3]), false),
             ("c", 4 + TERMS_AHEAD_MAX, heartbeat(), true),
             ("c", 4, heartbeat(), false),
@@ -172,8 +172,8 @@ mod tests {
             (append(id(2, 1), &[4]), id(0, 0), true),
             (append(id(1, 4), &[]), id(0, 0), true),
             (append(id(9, 1), &[]), id(4, 2), true),
-            (copy(id(4, 4)), id(5, 2), true),
-            (copy(id(9, 4)), id(5, 2), false),
+            (snapshot(id(4, 4)), id(5, 2), true),
+            (snapshot(id(9, 4)), id(5, 2), false),
         ] {
             let message = Message { term: 4, payload };
             assert_eq!(core.lacks_committed(&message, known), lacks, "{message:?}, {known:?}");

@@ -4,57 +4,57 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-use super::super::flaw::{Flaw, plant};
+use super::super::flaw::{RaftBug, plant};
 use super::runs::run;
 
 /// Each bug must be found within this many seeds.
 const SEEDS_MAX: u64 = 2500;
 
-const FLAWS: &[Flaw] = &[
-    Flaw::VoteNotSynced,
-    Flaw::AcknowledgesBeforeSync,
-    Flaw::VotesForOlderLogs,
-    Flaw::TwoVotesATerm,
-    Flaw::PreVoteBumpsTerm,
-    Flaw::NoCheckQuorum,
-    Flaw::NoStickiness,
-    Flaw::CommitsOldTerms,
-    Flaw::NoNoop,
-    Flaw::CountsItselfUnsynced,
-    Flaw::CommitsUnsynced,
-    Flaw::TruncatesAlways,
-    Flaw::StaleCallback,
-    Flaw::HeartbeatBeyondMatched,
-    Flaw::OlderTermsCount,
-    Flaw::SentIsMatched,
-    Flaw::MatchedGoesBack,
-    Flaw::OldProgressCounts,
-    Flaw::ReadWithoutRound,
-    Flaw::ReadWithOldRound,
-    Flaw::ReadBeforeNoop,
-    Flaw::LearnerCounts,
-    Flaw::ConfigurationTooEarly,
-    Flaw::TwoConfigurations,
-    Flaw::TwoVotersAtOnce,
-    Flaw::ConfigurationNotRolledBack,
-    Flaw::StateWithoutConfiguration,
-    Flaw::TransferKeepsProposing,
-    Flaw::PlaceGivenAgain,
-    Flaw::RestartNotProbed,
-    Flaw::LossNotBelieved,
-    Flaw::VotesInDoubt,
-    Flaw::DoubtEndsEarly,
-    Flaw::AppliesTwice,
-    Flaw::OldIdentity,
-    Flaw::ForgetsVote,
-    Flaw::BodyNotHeld,
-    Flaw::CompactsTooEarly,
-    Flaw::ReadsTooEarly,
-    Flaw::AcknowledgesProposed,
+const FLAWS: &[RaftBug] = &[
+    RaftBug::VoteNotSynced,
+    RaftBug::AcknowledgesBeforeSync,
+    RaftBug::VotesForOlderLogs,
+    RaftBug::TwoVotesATerm,
+    RaftBug::PreVoteBumpsTerm,
+    RaftBug::NoCheckQuorum,
+    RaftBug::NoStickiness,
+    RaftBug::CommitsOldTerms,
+    RaftBug::NoNoop,
+    RaftBug::CountsItselfUnsynced,
+    RaftBug::CommitsUnsynced,
+    RaftBug::TruncatesAlways,
+    RaftBug::StaleCallback,
+    RaftBug::HeartbeatBeyondMatched,
+    RaftBug::OlderTermsCount,
+    RaftBug::SentIsMatched,
+    RaftBug::MatchedGoesBack,
+    RaftBug::OldProgressCounts,
+    RaftBug::ReadWithoutRound,
+    RaftBug::ReadWithOldRound,
+    RaftBug::ReadBeforeNoop,
+    RaftBug::LearnerCounts,
+    RaftBug::ConfigurationTooEarly,
+    RaftBug::TwoConfigurations,
+    RaftBug::TwoVotersAtOnce,
+    RaftBug::ConfigurationNotRolledBack,
+    RaftBug::StateWithoutConfiguration,
+    RaftBug::TransferKeepsProposing,
+    RaftBug::PlaceGivenAgain,
+    RaftBug::RestartNotProbed,
+    RaftBug::LossNotBelieved,
+    RaftBug::VotesInDoubt,
+    RaftBug::DoubtEndsEarly,
+    RaftBug::AppliesTwice,
+    RaftBug::OldIdentity,
+    RaftBug::ForgetsVote,
+    RaftBug::BodyNotHeld,
+    RaftBug::CompactsTooEarly,
+    RaftBug::ReadsTooEarly,
+    RaftBug::AcknowledgesProposed,
 ];
 
 /// Returns the first seed that finds the bug, and the failure message.
-fn find(flaw: Flaw) -> Option<(u64, String)> {
+fn find(flaw: RaftBug) -> Option<(u64, String)> {
     plant(Some(flaw));
     let found = (1..=SEEDS_MAX).find_map(|seed| Some((seed, run(seed, None).err()?)));
     plant(None);
@@ -67,10 +67,10 @@ fn every_planted_mistake_is_found() {
     let begin = Instant::now();
     // Names such as `NoNoop,TwoVotesATerm` limit the search.
     let names = std::env::var("SIMULATE_FLAWS").ok();
-    let is_wanted = |flaw: &&Flaw| {
+    let is_wanted = |flaw: &&RaftBug| {
         names.as_ref().is_none_or(|names| names.split(',').any(|name| name == format!("{flaw:?}")))
     };
-    let flaws: Vec<Flaw> = FLAWS.iter().filter(is_wanted).copied().collect();
+    let flaws: Vec<RaftBug> = FLAWS.iter().filter(is_wanted).copied().collect();
     let next = AtomicUsize::new(0);
     let found = Mutex::new(Vec::new());
     let work = || {

@@ -14,7 +14,7 @@ use super::world::World;
 
 /// The global history of a run, against which invariants are checked.
 #[derive(Debug, Default)]
-pub(super) struct Laws {
+pub(super) struct Invariants {
     leaders: BTreeMap<Term, NodeId>,
     /// The hash of the log up to and including each entry.
     chains: BTreeMap<EntryId, u64>,
@@ -46,7 +46,7 @@ pub(super) struct Before {
     hears: bool,
 }
 
-impl Laws {
+impl Invariants {
     pub(super) fn found(&mut self, first: EntryId, entry: &Entry, digest: u64) {
         self.chains.insert(first, entry.hash(0));
         self.committed.push(first);
@@ -117,7 +117,7 @@ impl World {
         let (term, commit, last) = (core.term(), core.commit(), core.last().index);
         assert!(commit <= last, "{id} has committed {commit} of a log that ends at {last}");
         assert!(core.log_start().index <= last, "{id}: a log that ends before it begins");
-        assert!(core.held.len() < 5000, "{id} holds messages back without end");
+        assert!(core.held_messages.len() < 5000, "{id} holds messages back without end");
         self.trace = super::random::chain(self.trace, term ^ (commit << 20) ^ (last << 40));
         if core.is_leader() && node.led != term {
             node.led = term;
@@ -129,7 +129,7 @@ impl World {
             self.check_leadership(id, term);
         }
         self.check_progress(id);
-        let committed = self.laws.committed.len() as Index;
+        let committed = self.invariants.committed.len() as Index;
         if commit > committed {
             let node = &self.nodes[id];
             let core = node.core.as_ref().expect("it is up");
@@ -149,15 +149,15 @@ impl World {
     fn check_leadership(&mut self, id: &NodeId, term: Term) {
         self.note(|| format!("{id} leads term {term}"));
         self.count("elections won");
-        let leader = self.laws.leaders.entry(term).or_insert_with(|| id.clone());
+        let leader = self.invariants.leaders.entry(term).or_insert_with(|| id.clone());
         assert!(leader == id, "two leaders in term {term}: {leader} and {id}");
         let core = self.nodes[id].core.as_ref().expect("it leads");
         let from = core.log_start().index;
         // A leader of an outdated term may lack entries committed in later terms.
-        let is_latest = self.laws.leaders.last_key_value().is_some_and(|(last, _)| *last == term);
-        let to = if is_latest { self.laws.committed.len() as Index } else { 0 };
+        let is_latest = self.invariants.leaders.last_key_value().is_some_and(|(last, _)| *last == term);
+        let to = if is_latest { self.invariants.committed.len() as Index } else { 0 };
         for index in from.max(1)..=to {
-            let committed = self.laws.committed_at(index).expect("it is in the range");
+            let committed = self.invariants.committed_at(index).expect("it is in the range");
             let own = core.term_at(index);
             assert!(own == Some(committed.term), "{id} leads and has {own:?} for {committed:?}");
         }
@@ -170,7 +170,7 @@ impl World {
     fn check_progress(&mut self, id: &NodeId) {
         let core = self.nodes[id].core.as_ref().expect("it is up");
         // Entries acknowledged to an older leader may have been replaced since.
-        let is_latest = self.laws.leaders.last_key_value().is_some_and(|(t, _)| *t == core.term());
+        let is_latest = self.invariants.leaders.last_key_value().is_some_and(|(t, _)| *t == core.term());
         if !core.is_leader() || !is_latest {
             return;
         }
@@ -203,7 +203,7 @@ impl World {
     /// Records a commit. It must end in an entry of `term` and be durable on a majority.
     fn extend(&mut self, id: &NodeId, commit: Index, majorities: &[Configuration], term: Term) {
         let core = self.nodes[id].core.as_ref().expect("it is up");
-        let known = self.laws.committed.len() as Index;
+        let known = self.invariants.committed.len() as Index;
         let top = core.term_at(commit);
         assert!(top == Some(term), "{id} commits {commit} of {top:?} by counting in term {term}");
         for index in known + 1..=commit {
@@ -218,14 +218,14 @@ impl World {
                 is_majority,
                 "{id} commits {entry:?}, which no majority of {majorities:?} holds"
             );
-            self.laws.committed.push(entry);
+            self.invariants.committed.push(entry);
         }
     }
 
     /// Checks the commit index before a completed write allows entries to be applied.
     pub(super) fn check_commit(&mut self, id: &NodeId, pending: &Pending) {
         let commit = pending.commit.max(pending.once_durable);
-        if commit > self.laws.committed.len() as Index {
+        if commit > self.invariants.committed.len() as Index {
             self.extend(id, commit, std::slice::from_ref(&pending.configuration), pending.term);
         }
     }
@@ -283,7 +283,7 @@ impl World {
         if let (Some(vote), true) = (vote, is_same) {
             let is_durable = durable.vote.as_ref() == Some(vote) || durable.is_in_doubt();
             assert!(is_durable, "{id} votes for {vote}, and its disk has {durable:?}");
-            let first = self.laws.votes.entry((id.clone(), message.term)).or_insert(vote.clone());
+            let first = self.invariants.votes.entry((id.clone(), message.term)).or_insert(vote.clone());
             assert!(first == vote, "{id} votes for {first} and {vote} in term {}", message.term);
         }
         let matched = match &message.payload {
@@ -302,7 +302,7 @@ impl World {
         let node = &self.nodes[id];
         let disk = &node.disk;
         let new = disk.hard_state.clone();
-        let old = self.laws.hard_states.entry(id.clone()).or_default();
+        let old = self.invariants.hard_states.entry(id.clone()).or_default();
         let is_kept = old.term < new.term || (old.term == new.term && keeps_vote(old, &new));
         assert!(is_kept, "the disk of {id} goes from {old:?} to {new:?}");
         *old = new;
@@ -310,7 +310,7 @@ impl World {
         for (index, entry) in &disk.log {
             let at = EntryId { term: entry.term, index: *index };
             assert!(prev.index + 1 == *index, "the log of {id} has a gap before {index}");
-            self.laws.appended(id, prev, at, entry);
+            self.invariants.appended(id, prev, at, entry);
             prev = at;
         }
         let applied = disk.checkpoint.applied.index;
@@ -328,15 +328,15 @@ impl World {
     /// Checks that an entry is applied once, in order, with its body, and identically on all nodes.
     pub(super) fn check_applied(&mut self, id: &NodeId, at: EntryId) {
         let node = &self.nodes[id];
-        let committed = self.laws.committed_at(at.index);
+        let committed = self.invariants.committed_at(at.index);
         assert!(committed == Some(at), "{id} applies {at:?}, and {committed:?} is committed");
         let digest = node.state.digest;
-        let known = *self.laws.digests.entry(at.index).or_insert(digest);
+        let known = *self.invariants.digests.entry(at.index).or_insert(digest);
         assert!(known == digest, "{id} is in another state at {at:?} than others were");
         let Some(command) = &node.disk.log[&at.index].command else { return };
-        let place = *self.laws.placed.entry(command.name).or_insert(at.index);
+        let place = *self.invariants.placed.entry(command.name).or_insert(at.index);
         assert!(place == at.index, "{} is applied at {place} and at {at:?}", command.name);
-        let is_refused = self.laws.refused.contains(&command.name);
+        let is_refused = self.invariants.refused.contains(&command.name);
         assert!(!is_refused, "{} was refused, and {id} applies it", command.name);
         let body = command.body.is_none_or(|body| node.disk.bodies.contains(&body));
         assert!(body, "{id} applies {at:?} and lacks its body");

@@ -9,7 +9,7 @@ use super::types::{EntryId, Index, Term};
 /// * `start.index <= last`
 /// * The runs ascend in index and term. The first begins at `start.index + 1`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Shape {
+pub(super) struct LogTerms {
     /// The last compacted entry; index 0 if there is none.
     start: EntryId,
     /// First index of each run, and the run's term.
@@ -17,14 +17,14 @@ pub(super) struct Shape {
     last: Index,
 }
 
-impl Shape {
+impl LogTerms {
     /// A log that begins after `start` and holds one entry for each of `terms`.
     pub(super) fn new(start: EntryId, terms: impl IntoIterator<Item = Term>) -> Self {
-        let mut shape = Self { start, runs: Vec::new(), last: start.index };
+        let mut log = Self { start, runs: Vec::new(), last: start.index };
         for term in terms {
-            shape.push(term);
+            log.push(term);
         }
-        shape
+        log
     }
 
     /// Appends an entry and returns its ID.
@@ -108,23 +108,23 @@ impl Shape {
 mod tests {
     use super::*;
 
-    fn terms(shape: &Shape) -> Vec<Option<Term>> {
-        (0..=shape.last + 1).map(|index| shape.term_at(index)).collect()
+    fn terms(log: &LogTerms) -> Vec<Option<Term>> {
+        (0..=log.last + 1).map(|index| log.term_at(index)).collect()
     }
 
     #[test]
     fn runs_give_the_terms_that_were_pushed() {
-        let shape = Shape::new(EntryId::default(), [1, 1, 2, 4, 4]);
-        assert_eq!(terms(&shape), [Some(0), Some(1), Some(1), Some(2), Some(4), Some(4), None]);
-        assert_eq!(shape.last(), EntryId { term: 4, index: 5 });
-        assert!(!shape.holds(EntryId { term: 1, index: 3 }), "another term stands there");
+        let log = LogTerms::new(EntryId::default(), [1, 1, 2, 4, 4]);
+        assert_eq!(terms(&log), [Some(0), Some(1), Some(1), Some(2), Some(4), Some(4), None]);
+        assert_eq!(log.last(), EntryId { term: 4, index: 5 });
+        assert!(!log.holds(EntryId { term: 1, index: 3 }), "another term stands there");
     }
 
     #[test]
     fn the_last_common_entry_skips_whole_terms() {
-        let shape = Shape::new(EntryId { term: 1, index: 2 }, [1, 3, 3, 6]);
+        let log = LogTerms::new(EntryId { term: 1, index: 2 }, [1, 3, 3, 6]);
         let common = |index, term| {
-            let EntryId { term, index } = shape.last_common(index, term);
+            let EntryId { term, index } = log.last_common(index, term);
             (index, term)
         };
         assert_eq!(common(9, 9), (6, 6), "the other log goes on");
@@ -136,14 +136,14 @@ mod tests {
 
     #[test]
     fn truncation_and_compaction_keep_the_middle() {
-        let mut shape = Shape::new(EntryId::default(), [1, 1, 2, 4, 4]);
-        shape.truncate_after(4);
-        shape.compact_to(EntryId { term: 1, index: 2 });
-        assert_eq!(terms(&shape), [None, None, Some(1), Some(2), Some(4), None]);
-        assert_eq!(shape.push(4), EntryId { term: 4, index: 5 });
-        shape.compact_to(EntryId { term: 4, index: 9 });
-        assert_eq!(shape.last(), EntryId { term: 4, index: 9 });
-        assert_eq!(shape.push(5), EntryId { term: 5, index: 10 });
-        assert_eq!(shape.term_at(10), Some(5));
+        let mut log = LogTerms::new(EntryId::default(), [1, 1, 2, 4, 4]);
+        log.truncate_after(4);
+        log.compact_to(EntryId { term: 1, index: 2 });
+        assert_eq!(terms(&log), [None, None, Some(1), Some(2), Some(4), None]);
+        assert_eq!(log.push(4), EntryId { term: 4, index: 5 });
+        log.compact_to(EntryId { term: 4, index: 9 });
+        assert_eq!(log.last(), EntryId { term: 4, index: 9 });
+        assert_eq!(log.push(5), EntryId { term: 5, index: 10 });
+        assert_eq!(log.term_at(10), Some(5));
     }
 }
