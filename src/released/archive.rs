@@ -39,9 +39,9 @@ impl Archive {
         let targets = TargetLocation::read(file, &Identities::default()).map_err(released)?;
         let locations: Vec<_> = targets.into_iter().map(|it| it.0).collect();
         let warn = &mut |text| log::warn!("{text}");
-        let wish = TimelineOptions { timeline: timeline.map(str::to_owned), ..TimelineOptions::default() };
-        let choice = ArchiveSet::open(&locations, wish, &Stop::default(), warn).map_err(released)?;
-        choice.pick(moment, warn).map_err(released)
+        let options = TimelineOptions { timeline: timeline.map(str::to_owned), ..TimelineOptions::default() };
+        let archives = ArchiveSet::open(&locations, options, &Stop::default(), warn).map_err(released)?;
+        archives.pick(moment, warn).map_err(released)
     }
 
     /// Finds the last entry of the state at `moment`, and says whether the archive ends there.

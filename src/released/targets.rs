@@ -12,8 +12,8 @@ use crate::restore::{BackupCandidates, TargetLocation, BackupListing, TimelineOp
 use crate::backends::{BackendConfig, Copy, GuardedReader, BackendError, BackendKind, IDLE_TIMEOUT, Seen};
 
 /// The released traits tell an error as a sentence.
-type Told<T> = Result<T, String>;
-type MayReplace<'a> = &'a mut dyn FnMut() -> Told<()>;
+type TextResult<T> = Result<T, String>;
+type MayReplace<'a> = &'a mut dyn FnMut() -> TextResult<()>;
 
 /// Builds a target from the `type` and `sub` fields of a configuration.
 pub fn open_target(kind: &str, sub: Value, context: &Context) -> Result<Box<dyn Target>, String> {
@@ -25,8 +25,8 @@ pub fn open_target(kind: &str, sub: Value, context: &Context) -> Result<Box<dyn 
 /// Builds a restore source from the `type` and `sub` fields of a configuration.
 pub fn open_source(kind: &str, sub: Value, context: &Context) -> Result<Box<dyn Source>, String> {
     let open = |sub| BackupListing::new(TargetLocation::new(BackendConfig::new(kind, sub)), IDLE_TIMEOUT, &context.stop);
-    let shelf = text(Fields::new("in sub", sub).and_then(open))?;
-    Ok(Box::new(Adapter(BackupCandidates::new(vec![shelf], TimelineOptions::default(), &context.stop))))
+    let listing = text(Fields::new("in sub", sub).and_then(open))?;
+    Ok(Box::new(Adapter(BackupCandidates::new(vec![listing], TimelineOptions::default(), &context.stop))))
 }
 
 /// A destination for backups.
@@ -188,35 +188,35 @@ impl Target for Adapter<target::BackupTarget> {
         self.0.attach(peers);
     }
 
-    fn probe(&mut self) -> Told<()> {
+    fn probe(&mut self) -> TextResult<()> {
         text(self.0.backend.probe())
     }
 
-    fn check(&mut self) -> Told<()> {
+    fn check(&mut self) -> TextResult<()> {
         text(self.0.backend.check())
     }
 
-    fn find(&mut self, name: &str) -> Told<Found> {
+    fn find(&mut self, name: &str) -> TextResult<Found> {
         text(self.0.find(name))
     }
 
-    fn discard(&mut self, name: &str) -> Told<()> {
+    fn discard(&mut self, name: &str) -> TextResult<()> {
         text(self.0.backend.discard(name))
     }
 
-    fn mark(&mut self, name: &str) -> Told<Option<String>> {
+    fn mark(&mut self, name: &str) -> TextResult<Option<String>> {
         text(self.0.version(name))
     }
 
-    fn digest(&mut self, name: &str) -> Told<Option<String>> {
+    fn digest(&mut self, name: &str) -> TextResult<Option<String>> {
         text(self.0.backend.digest(name))
     }
 
-    fn set_aside(&mut self, name: &str, kept_as: &str) -> Told<()> {
+    fn set_aside(&mut self, name: &str, kept_as: &str) -> TextResult<()> {
         text(self.0.backend.set_aside(name, kept_as))
     }
 
-    fn catalogue(&mut self) -> Told<Option<Vec<u8>>> {
+    fn catalogue(&mut self) -> TextResult<Option<Vec<u8>>> {
         text(self.0.catalogue())
     }
 
@@ -228,22 +228,22 @@ impl Target for Adapter<target::BackupTarget> {
         self.0.is_shared()
     }
 
-    fn save_catalogue(&mut self, catalogue: &[u8]) -> Told<()> {
+    fn save_catalogue(&mut self, catalogue: &[u8]) -> TextResult<()> {
         self.save_catalogue_if(catalogue, &mut || Ok(()))
     }
 
-    fn save_catalogue_if(&mut self, catalogue: &[u8], may: MayReplace<'_>) -> Told<()> {
+    fn save_catalogue_if(&mut self, catalogue: &[u8], may: MayReplace<'_>) -> TextResult<()> {
         text(self.0.save_catalogue(catalogue, &mut typed(may)))
     }
 
-    fn put(&mut self, copy: &Copy, source: &mut dyn Read) -> Told<()> {
+    fn put(&mut self, copy: &Copy, source: &mut dyn Read) -> TextResult<()> {
         match self.0.backend.kind() {
             BackendKind::Bucket => self.put_over(&Seen::Unknown, copy, source, &mut || Ok(())),
             BackendKind::Folder | BackendKind::Command => self.put_if(copy, source, &mut || Ok(())),
         }
     }
 
-    fn put_if(&mut self, copy: &Copy, source: &mut dyn Read, may: MayReplace<'_>) -> Told<()> {
+    fn put_if(&mut self, copy: &Copy, source: &mut dyn Read, may: MayReplace<'_>) -> TextResult<()> {
         let seen = match self.0.backend.version(&copy.name) {
             Ok(Some(version)) => Seen::Marked(version),
             Ok(None) if self.0.backend.kind() == BackendKind::Folder => Seen::Absent,
@@ -260,11 +260,11 @@ impl Target for Adapter<target::BackupTarget> {
         copy: &Copy,
         source: &mut dyn Read,
         may: MayReplace<'_>,
-    ) -> Told<()> {
+    ) -> TextResult<()> {
         text(self.0.put(copy, seen, source, &mut typed(may)))
     }
 
-    fn remove(&mut self, name: &str) -> Told<()> {
+    fn remove(&mut self, name: &str) -> TextResult<()> {
         text(self.0.backend.remove(name))
     }
 }
@@ -274,7 +274,7 @@ impl Source for Adapter<BackupCandidates> {
         self.0.describe()
     }
 
-    fn open(&mut self) -> Told<Option<Box<dyn Read + Send>>> {
+    fn open(&mut self) -> TextResult<Option<Box<dyn Read + Send>>> {
         text(self.0.open())
     }
 
@@ -287,7 +287,7 @@ impl Source for Adapter<BackupCandidates> {
     }
 }
 
-fn text<T>(result: Result<T, impl ToString>) -> Told<T> {
+fn text<T>(result: Result<T, impl ToString>) -> TextResult<T> {
     result.map_err(|error| error.to_string())
 }
 
