@@ -18,7 +18,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use serde_json::Value;
 
-use self::raft_db::Effect;
+use self::raft_db::EntryEffect;
 use crate::backup::Restore;
 use crate::config::{self, Config};
 use crate::db::{load, mark};
@@ -42,7 +42,7 @@ const FINGERPRINT: &str = "clean_snapshot";
 const BLANK_BYTES: u64 = 4096;
 
 /// rqlite takes a snapshot at its stop only if the database has changed since the last one.
-const WAY_OUT: &str = "start rqlited, wait until it is ready, execute \"CREATE TABLE moving_out(x); \
+const FLUSH_ADVICE: &str = "start rqlited, wait until it is ready, execute \"CREATE TABLE moving_out(x); \
                        DROP TABLE moving_out\", stop it with SIGTERM and adopt again";
 
 /// Both programs obey this file, and rename it.
@@ -96,10 +96,10 @@ pub(super) enum AdoptError {
         "{0} is not adopted: {1}. Adopt another node's directory, or restore a backup of the \
          running rqlite"
     )]
-    Unsound(PathBuf, load::LoadError),
+    Corrupt(PathBuf, load::LoadError),
     #[error(
         "{0} is not adopted: {DATABASE} shows no trace of writes that rqlite has logged. To have \
-         them applied, {WAY_OUT}"
+         them applied, {FLUSH_ADVICE}"
     )]
     Behind(PathBuf),
     #[error("failed to load extensions: {0}")]
@@ -141,10 +141,10 @@ pub fn adopt(arguments: &[OsString]) -> (u8, String) {
         [word] if config::is_path(word) => Path::new(word),
         _ => return (2, USAGE.to_owned()),
     };
-    take_over(directory).unwrap_or_else(|error| (1, format!("{error}\n")))
+    adopt_directory(directory).unwrap_or_else(|error| (1, format!("{error}\n")))
 }
 
-fn take_over(directory: &Path) -> Result<(u8, String), AdoptError> {
+fn adopt_directory(directory: &Path) -> Result<(u8, String), AdoptError> {
     let log = lock_log(directory)?;
     let _lock = DirectoryLock::take(directory)?;
     if is_used(directory) {
@@ -180,11 +180,11 @@ fn copy(directory: &Path, scratch: &Path, log: &File) -> Result<(u8, String), Ad
     let is_snapshot = has_fingerprint(directory, &database)?;
     let warnings = load::absorb_wal(&database)
         .and_then(|()| load::check(&database, || true))
-        .map_err(|why| AdoptError::Unsound(directory.join(DATABASE), why))?;
+        .map_err(|why| AdoptError::Corrupt(directory.join(DATABASE), why))?;
     let bytes = fs::metadata(&database)?.len();
     let snapshot = newest_snapshot(directory);
     let effect = raft_db::effect_after(log, snapshot.map_or(0, |(entry, _)| entry));
-    let has_writes = effect == Some(Effect::Write);
+    let has_writes = effect == Some(EntryEffect::Write);
     // rqlite begins with a blank database whenever it has to restore its snapshot or has none.
     let is_behind = if is_snapshot {
         has_writes
@@ -196,7 +196,7 @@ fn copy(directory: &Path, scratch: &Path, log: &File) -> Result<(u8, String), Ad
     }
     Restore::adopt(directory, &database, &state_of_log(directory)?.unwrap_or_default())?;
     let doubt = own_doubt(had_wal, is_snapshot, effect);
-    let mut doubts = Vec::from_iter(doubt.map(|why| format!("{why}. To be sure, {WAY_OUT}.")));
+    let mut doubts = Vec::from_iter(doubt.map(|why| format!("{why}. To be sure, {FLUSH_ADVICE}.")));
     doubts.extend(cluster_doubt(snapshot));
     Ok((if doubts.is_empty() { 0 } else { DOUBTFUL }, report(directory, bytes, &warnings, &doubts)))
 }
@@ -261,19 +261,19 @@ fn newest_snapshot(directory: &Path) -> Option<(u64, usize)> {
 }
 
 /// Why the copy may lack writes that this node has taken.
-fn own_doubt(had_wal: bool, is_snapshot: bool, effect: Option<Effect>) -> Option<&'static str> {
+fn own_doubt(had_wal: bool, is_snapshot: bool, effect: Option<EntryEffect>) -> Option<&'static str> {
     Some(match effect {
         _ if had_wal => {
             "rqlite's WAL was not empty, so it may not have stopped cleanly. The rows in the WAL \
              are in the copy, but its log may hold more"
         }
         None => "rqlite's log is damaged or incomplete, and may hold writes that the copy lacks",
-        Some(Effect::Write) => "rqlite's log has writes that no snapshot shows to be applied",
-        Some(Effect::Members) => {
+        Some(EntryEffect::Write) => "rqlite's log has writes that no snapshot shows to be applied",
+        Some(EntryEffect::Members) => {
             "The members have changed since the last snapshot, so another node may have later writes"
         }
-        Some(Effect::Nothing) if is_snapshot => return None,
-        Some(Effect::Nothing) => {
+        Some(EntryEffect::Nothing) if is_snapshot => return None,
+        Some(EntryEffect::Nothing) => {
             "No checksum shows that the database is that of the last snapshot (rqlite notes one \
              since version 9.2.1)"
         }

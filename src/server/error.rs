@@ -7,7 +7,7 @@ use std::fmt::Display;
 #[error("{0}")]
 pub struct ServerError(pub(crate) String);
 
-pub(super) fn sentence(error: impl Display) -> ServerError {
+pub(super) fn to_error(error: impl Display) -> ServerError {
     ServerError(error.to_string())
 }
 

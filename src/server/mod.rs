@@ -4,9 +4,9 @@
 
 mod adopt;
 mod error;
-mod lan;
-mod nodes;
-mod parts;
+mod addresses;
+mod peers;
+mod components;
 mod pending;
 mod program;
 mod restart;
@@ -35,13 +35,13 @@ use crate::node::{ArchiveSource, Node, SessionLimits, Settings, StartError};
 use crate::restore::ConfiguredArchives;
 use crate::tls::Doorkeeper;
 use crate::{api, backup, db, extensions, http, os};
-use error::{failed_to, sentence};
-use nodes::Others;
-use parts::Parts;
-use pending::Pending;
-use services::Services;
-use setup::{Desk, Setup};
-use socket::Socket;
+use error::{failed_to, to_error};
+use peers::BackupPeers;
+use components::Components;
+use pending::PendingSettings;
+use services::BackgroundServices;
+use setup::{SetupHandler, SetupFolder};
+use socket::UnixSocketServer;
 
 pub use crate::released::server::{run, run_with_flags};
 pub use adopt::adopt;
@@ -53,17 +53,17 @@ const GRACE: Duration = Duration::from_secs(10);
 
 /// Runs a node until SIGTERM or SIGINT, and starts the program again if the node asks for that.
 pub(crate) fn serve_and_restart(config: &Config, flags: &FlagValues) -> Result<(), ServerError> {
-    let mut queued = restart::inherited().map_err(sentence)?;
+    let mut queued = restart::inherited().map_err(to_error)?;
     match serve(config, flags, Some(&mut queued))? {
-        End::Restart => Err(restart::again(&queued)),
-        End::Stop if queued.is_empty() => Ok(()),
-        End::Stop => Err(sentence("a signal has ended the restart: the queued writes are lost")),
+        AfterStop::Restart => Err(restart::exec_self(&queued)),
+        AfterStop::Stop if queued.is_empty() => Ok(()),
+        AfterStop::Stop => Err(to_error("a signal has ended the restart: the queued writes are lost")),
     }
 }
 
 /// What follows the node's stop.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum AfterStop {
     Stop,
     /// A start has work to do: a takeover, a rejoin, or joining another cluster.
     Restart,
@@ -81,95 +81,95 @@ pub(crate) fn serve(
     given: &Config,
     flags: &FlagValues,
     queued: Option<&mut Vec<api::UnwrittenBatch>>,
-) -> Result<End, ServerError> {
+) -> Result<AfterStop, ServerError> {
     let extras = &extras(flags)?;
     let (may_restart, mut none) = (queued.is_some(), Vec::new());
     let queued = queued.unwrap_or(&mut none);
     let mut signals = catch_signals()?;
     let restart = restarter(&signals, may_restart);
     let has_new_flags = restart::watch_flags(given);
-    let Some(config) = &prepare(given, &mut signals)? else { return Ok(End::Stop) };
+    let Some(config) = &prepare(given, &mut signals)? else { return Ok(AfterStop::Stop) };
     // Files and addresses first: they are the commonest reasons not to start.
-    let mut parts = Parts::read(config)?;
-    let pending = Pending::new(config, flags, parts.backup_board());
-    let limits = set_up_resources(config, extras, &parts)?;
-    let listener = bind(&config.http_address, limits.clone(), parts.api_tls.clone())?;
-    let nodes_listener = bind(&config.raft_address, settings::nodes(), parts.node_tls.clone())?;
-    let ordered = prepare_directory(config, &parts)?;
+    let mut components = Components::read(config)?;
+    let pending = PendingSettings::new(config, flags, components.backup_board());
+    let limits = set_up_resources(config, extras, &components)?;
+    let listener = bind(&config.http_address, limits.clone(), components.api_tls.clone())?;
+    let nodes_listener = bind(&config.raft_address, settings::nodes(), components.node_tls.clone())?;
+    let ordered = prepare_directory(config, &components)?;
     let stop = backup::Stop::default();
     let restore = restore::begin(config, &mut signals, &stop)?;
     if stop.is_set() {
         log::info!("received a signal before the node started, shutting down");
-        return Ok(End::Stop);
+        return Ok(AfterStop::Stop);
     }
-    let settings = settings::node(config, &parts, restore.is_some());
-    let mut node = start_node(config, extras, &settings, &parts).map_err(sentence)?;
+    let settings = settings::node(config, &components, restore.is_some());
+    let mut node = start_node(config, extras, &settings, &components).map_err(to_error)?;
     if may_restart {
         node.handle().monitor().set_process_hooks(restart::process(config, restart.clone(), ordered));
     }
-    let started = api::start(node.handle(), listener.tally(), settings::api(config, &parts));
-    let (api, queue) = started.map_err(sentence)?;
+    let started = api::start(node.handle(), listener.tally(), settings::api(config, &components));
+    let (api, queue) = started.map_err(to_error)?;
     queue.inherit(std::mem::take(queued));
     api.share_connections(limits.connections_max, !extras.names_connections);
     let api = Arc::new(api);
-    let socket = Socket::serve(extras, limits, parts.users.as_ref(), &api)?;
-    let desk = Desk::of(config, node.handle(), &api, &pending).map(Arc::new);
-    let nodes_server = nodes::serve(nodes_listener, config, &parts, &node, &api, desk.clone())?;
-    backup::prepare_log(parts.backups.as_ref(), &node.handle());
-    let others = Arc::new(Others { node: node.handle(), api: Arc::clone(&api) });
-    let services = Services::start(config, &mut parts, &node.handle(), &api).map_err(sentence)?;
-    let mut looks = vec![Some(pending.watched(&api)), parts.watched()];
-    let front = desk.clone().map_or(api as Arc<dyn http::Handler>, |desk| desk);
-    let server = listener.start("api", front).map_err(sentence)?;
-    node.join(&settings).map_err(sentence)?;
-    parts.start_backups(node.handle(), others).map_err(sentence)?;
-    let healing = start_healing(config, &node).map_err(sentence)?;
+    let socket = UnixSocketServer::serve(extras, limits, components.users.as_ref(), &api)?;
+    let setup_api = SetupHandler::of(config, node.handle(), &api, &pending).map(Arc::new);
+    let nodes_server = peers::serve(nodes_listener, config, &components, &node, &api, setup_api.clone())?;
+    backup::prepare_log(components.backups.as_ref(), &node.handle());
+    let others = Arc::new(BackupPeers { node: node.handle(), api: Arc::clone(&api) });
+    let services = BackgroundServices::start(config, &mut components, &node.handle(), &api).map_err(to_error)?;
+    let mut poll_tasks = vec![Some(pending.poll_task(&api)), components.poll_task()];
+    let front = setup_api.clone().map_or(api as Arc<dyn http::Handler>, |setup_api| setup_api);
+    let server = listener.start("api", front).map_err(to_error)?;
+    node.join(&settings).map_err(to_error)?;
+    components.start_backups(node.handle(), others).map_err(to_error)?;
+    let page_repair = start_page_repair(config, &node).map_err(to_error)?;
     let restore = restore::install(restore, &node)?;
     announce(config);
-    let watchdog = supervisor::report(&node.handle(), config).map_err(sentence)?;
-    looks.extend([desk.map(Desk::watched), lan::watched(given, config, restart)]);
-    let files = services::poll(looks.into_iter().flatten().collect()).map_err(sentence)?;
+    let watchdog = supervisor::report(&node.handle(), config).map_err(to_error)?;
+    poll_tasks.extend([setup_api.map(SetupHandler::poll_task), addresses::poll_task(given, config, restart)]);
+    let files = services::poll(poll_tasks.into_iter().flatten().collect()).map_err(to_error)?;
 
-    let mut end = wait_for_end(&mut signals, &parts, &node, || may_restart && has_new_flags());
+    let mut end = wait_for_end(&mut signals, &components, &node, || may_restart && has_new_flags());
     // systemd would end a service that says that it stops.
-    if end == End::Stop {
+    if end == AfterStop::Stop {
         supervisor::stopping(watchdog);
     }
     services::end_polling(files);
     let restored = restore::end(restore);
-    let backups = parts.running_backups.take().and_then(backup::ReloadingBackups::end);
+    let backups = components.running_backups.take().and_then(backup::ReloadingBackups::end);
     let started =
-        StartedServer { node, socket, server, queue, backups, services, healing, nodes_server };
+        StartedServer { node, socket, server, queue, backups, services, page_repair, nodes_server };
     *queued = started.shut_down(&mut signals, &mut end);
-    restored.map(|()| last_word(end, &mut signals))
+    restored.map(|()| confirm_restart(end, &mut signals))
 }
 
 /// The components that must stop in a certain order.
 struct StartedServer {
     node: Node,
-    socket: Option<Socket>,
+    socket: Option<UnixSocketServer>,
     server: http::Server,
     queue: api::QueueThread,
     backups: Option<backup::Thread>,
-    services: Services,
-    healing: Option<backup::BackupRepairThread>,
+    services: BackgroundServices,
+    page_repair: Option<backup::BackupRepairThread>,
     nodes_server: http::Server,
 }
 
 impl StartedServer {
     /// Returns the queued writes for the next process. A signal may turn a restart into a stop.
-    fn shut_down(mut self, signals: &mut Signals, end: &mut End) -> Vec<api::UnwrittenBatch> {
+    fn shut_down(mut self, signals: &mut Signals, end: &mut AfterStop) -> Vec<api::UnwrittenBatch> {
         // The next leader may be stopping too, so this one completes the archive first.
-        settle(self.backups.as_mut(), signals, end);
-        if *end == End::Stop {
+        drain_archives(self.backups.as_mut(), signals, end);
+        if *end == AfterStop::Stop {
             self.node.hand_over();
         }
         self.node.handle().changes().end();
         drop(self.socket);
         self.server.shutdown(GRACE);
-        let queued = self.queue.end(*end == End::Restart);
-        settle(self.backups.as_mut(), signals, end);
-        drop((self.backups, self.services, self.healing));
+        let queued = self.queue.end(*end == AfterStop::Restart);
+        drain_archives(self.backups.as_mut(), signals, end);
+        drop((self.backups, self.services, self.page_repair));
         self.node.stop();
         self.nodes_server.shutdown(Duration::ZERO);
         queued
@@ -180,10 +180,10 @@ impl StartedServer {
 fn set_up_resources(
     config: &Config,
     extras: &ExtraConfig,
-    parts: &Parts,
+    components: &Components,
 ) -> Result<http::Limits, ServerError> {
     // SQLite takes its allocator only before its first use.
-    settings::install_budget(config, extras, parts)?;
+    settings::install_budget(config, extras, components)?;
     check_sqlite();
     Ok(settings::clients(config, extras, os::raise_files_max()))
 }
@@ -192,11 +192,11 @@ fn start_node(
     config: &Config,
     extras: &ExtraConfig,
     settings: &Settings,
-    parts: &Parts,
+    components: &Components,
 ) -> Result<Node, StartError> {
     let file = config.auto_backup.clone().map(ConfiguredArchives);
     let archives = file.as_ref().map(|file| file as &dyn ArchiveSource);
-    let node = Node::start_with(settings, parts.capture(), archives)?;
+    let node = Node::start_with(settings, components.capture(), archives)?;
     node.handle().set_priority(extras.priority);
     let ExtraConfig { idle_max, blocking_idle_max, blocking_max, .. } = *extras;
     node.handle().limit_sessions(SessionLimits { idle_max, blocking_idle_max, blocking_max });
@@ -211,14 +211,14 @@ fn prepare(config: &Config, signals: &mut Signals) -> Result<Option<Config>, Ser
     }
     if rustix::fs::access(&config.folder, Access::EXEC_OK) == Err(Errno::ACCESS) {
         let folder = config.folder.display();
-        return Err(sentence(format!(
+        return Err(to_error(format!(
             "{folder} is closed to this user: give it to the node's user with chown -R"
         )));
     }
-    adopt::check_start(config).map_err(sentence)?;
+    adopt::check_start(config).map_err(to_error)?;
     keep_private(&config.folder);
-    Setup::make_way(&config.folder).map_err(sentence)?;
-    lan::settle(config, signals)
+    SetupFolder::set_unused_data_aside(&config.folder).map_err(to_error)?;
+    addresses::resolve(config, signals)
 }
 
 /// Returns a function that ends [`wait_for_end`] with a restart, if this process may restart.
@@ -230,50 +230,50 @@ fn restarter(signals: &Signals, may_restart: bool) -> impl Fn() + Clone + Send +
 fn catch_signals() -> Result<Signals, ServerError> {
     // If SIGHUP is already ignored, as under nohup, keep ignoring it.
     let hangup = Some(SIGHUP).filter(|&signal| !os::is_ignored(signal));
-    let signals = Signals::new([SIGINT, SIGTERM].into_iter().chain(hangup)).map_err(sentence)?;
-    os::outlive_file_limits().map_err(sentence)?;
+    let signals = Signals::new([SIGINT, SIGTERM].into_iter().chain(hangup)).map_err(to_error)?;
+    os::outlive_file_limits().map_err(to_error)?;
     Ok(signals)
 }
 
 /// Does what must precede a restore. Returns the outcome of a takeover or rejoin, if one was due.
 fn prepare_directory(
     config: &Config,
-    parts: &Parts,
+    components: &Components,
 ) -> Result<Option<Result<(), StartError>>, ServerError> {
     extensions::load(&config.extensions, &config.folder).map_err(failed_to("load extensions"))?;
     restore::check_command(config)?;
-    let ordered = supervisor::patiently(|| Node::run_recovery_order(&settings::node(config, parts, false)));
-    let ordered = ordered.map_err(sentence)?;
+    let ordered = supervisor::with_watchdog(|| Node::run_recovery_order(&settings::node(config, components, false)));
+    let ordered = ordered.map_err(to_error)?;
     if config.auto_restore.is_some() && restore::joins(config) {
-        Node::reset_if_unused(&settings::node(config, parts, false)).map_err(sentence)?;
+        Node::reset_if_unused(&settings::node(config, components, false)).map_err(to_error)?;
     }
     Ok(ordered)
 }
 
 /// A signal during the shutdown cancels a restart.
-fn last_word(end: End, signals: &mut Signals) -> End {
-    if end == End::Restart && signals.pending().all(|signal| signal == SIGHUP) {
-        return End::Restart;
+fn confirm_restart(end: AfterStop, signals: &mut Signals) -> AfterStop {
+    if end == AfterStop::Restart && signals.pending().all(|signal| signal == SIGHUP) {
+        return AfterStop::Restart;
     }
     log::info!("Quorlite has stopped; for scripts: rqlite server stopped");
-    End::Stop
+    AfterStop::Stop
 }
 
-fn start_healing(config: &Config, node: &Node) -> std::io::Result<Option<backup::BackupRepairThread>> {
+fn start_page_repair(config: &Config, node: &Node) -> std::io::Result<Option<backup::BackupRepairThread>> {
     let start = |file| backup::start_page_repair(node.handle(), file, &config.folder);
     config.auto_backup.clone().map(start).transpose()
 }
 
 /// Waits until the archive can restore all writes so far. Another SIGINT or SIGTERM ends the wait.
-fn settle(backups: Option<&mut backup::Thread>, signals: &mut Signals, end: &mut End) {
+fn drain_archives(backups: Option<&mut backup::Thread>, signals: &mut Signals, end: &mut AfterStop) {
     let Some(backups) = backups else { return };
     let mut asked = None;
     // The archive ends its own wait when nothing moves.
     backups.drain(&mut || {
-        supervisor::ask_for_time(&mut asked);
+        supervisor::extend_timeout(&mut asked);
         let is_signalled = signals.pending().any(|signal| signal != SIGHUP);
         if is_signalled {
-            *end = End::Stop;
+            *end = AfterStop::Stop;
         }
         is_signalled
     });
@@ -282,40 +282,40 @@ fn settle(backups: Option<&mut backup::Thread>, signals: &mut Signals, end: &mut
 /// Blocks until SIGINT or SIGTERM, or until the node closes `signals`. Reloads files on SIGHUP.
 fn wait_for_end(
     signals: &mut Signals,
-    parts: &Parts,
+    components: &Components,
     node: &Node,
     has_new_flags: impl Fn() -> bool,
-) -> End {
+) -> AfterStop {
     // `init` sends no signal to a node that does not hold the directory yet.
     if has_new_flags() {
-        return End::Restart;
+        return AfterStop::Restart;
     }
     for signal in signals {
         if signal == SIGHUP {
             log::info!("received signal \"hangup\", reading files again");
-            parts.read_again();
+            components.read_again();
             if has_new_flags() {
                 node.hand_over();
-                return End::Restart;
+                return AfterStop::Restart;
             }
             continue;
         }
         let name = if signal == SIGINT { "interrupt" } else { "terminated" };
         log::info!("received signal \"{name}\", shutting down");
-        return End::Stop;
+        return AfterStop::Stop;
     }
-    End::Restart
+    AfterStop::Restart
 }
 
 fn bind(
     address: &Address,
     limits: http::Limits,
-    doorkeeper: Option<Arc<Doorkeeper>>,
+    acceptor: Option<Arc<Doorkeeper>>,
 ) -> Result<http::Listener, ServerError> {
     let listener = http::Listener::bind(&address.to_string(), limits);
     let listener = listener.map_err(failed_to(format!("listen on {address}")))?;
-    Ok(match doorkeeper {
-        Some(doorkeeper) => listener.encrypted(doorkeeper),
+    Ok(match acceptor {
+        Some(acceptor) => listener.encrypted(acceptor),
         None => listener,
     })
 }

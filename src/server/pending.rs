@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 
 use serde_json::json;
 
-use super::services::Look;
-use super::setup::Setup;
+use super::services::PollTask;
+use super::setup::SetupFolder;
 use crate::api::Api;
 use crate::backup::Board;
 use crate::config::{Config, FlagValues, remembered};
@@ -15,9 +15,9 @@ use crate::os;
 use crate::text::Digest;
 
 /// For each flag without its dash, a message that says what to do.
-pub(super) type Reasons = BTreeMap<String, String>;
+pub(super) type PendingReasons = BTreeMap<String, String>;
 
-pub(super) struct Pending {
+pub(super) struct PendingSettings {
     /// The files that only a start reads, each with its flag and its contents at that time.
     files: Vec<(&'static str, PathBuf, Digest)>,
     folder: PathBuf,
@@ -26,16 +26,16 @@ pub(super) struct Pending {
     backups: Option<Board>,
 }
 
-impl Pending {
+impl PendingSettings {
     pub(super) fn new(config: &Config, flags: &FlagValues, backups: Option<Board>) -> Arc<Self> {
         let read = |(flag, path): (_, PathBuf)| Digest::of(&path).map(|it| (flag, path, it));
         let files = remembered::files_of_a_start(flags).filter_map(read).collect();
-        let (folder, flags) = (config.folder.clone(), Setup::flags_in(&config.folder));
+        let (folder, flags) = (config.folder.clone(), SetupFolder::flags_in(&config.folder));
         Arc::new(Self { files, folder, flags, backups })
     }
 
     /// Applies what needs no restart, and returns what is left.
-    pub(super) fn after_reload(&self) -> Reasons {
+    pub(super) fn after_reload(&self) -> PendingReasons {
         let mut all = self.changed_files();
         if let Some(Err(why)) = self.backups.as_ref().map(Board::reload) {
             all.insert("auto-backup".to_owned(), why.to_string());
@@ -52,8 +52,8 @@ impl Pending {
     }
 
     /// Shows the changed files in `/status`, and logs each once.
-    pub(super) fn watched(self: Arc<Self>, api: &Api) -> Look {
-        let known = Arc::new(Mutex::new(Reasons::new()));
+    pub(super) fn poll_task(self: Arc<Self>, api: &Api) -> PollTask {
+        let known = Arc::new(Mutex::new(PendingReasons::new()));
         let shown = Arc::clone(&known);
         api.show("restart_needed", move || json!(*os::lock(&shown)));
         Box::new(move || {
@@ -65,8 +65,8 @@ impl Pending {
         })
     }
 
-    fn changed_files(&self) -> Reasons {
-        let mut all = Reasons::new();
+    fn changed_files(&self) -> PendingReasons {
+        let mut all = PendingReasons::new();
         for (flag, path, then) in &self.files {
             if Digest::of(path).as_ref() != Some(then) {
                 let why = format!(
@@ -76,7 +76,7 @@ impl Pending {
                 all.insert((*flag).to_owned(), why);
             }
         }
-        if self.flags.is_some() && Setup::flags_in(&self.folder) != self.flags {
+        if self.flags.is_some() && SetupFolder::flags_in(&self.folder) != self.flags {
             let why = "setup/flags has changed: send SIGHUP, or restart the node";
             all.insert(remembered::FLAGS.to_owned(), why.to_owned());
         }

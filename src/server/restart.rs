@@ -6,8 +6,8 @@ use std::os::fd::AsFd as _;
 
 use rustix::fs::{MemfdFlags, memfd_create};
 
-use super::parts::Parts;
-use super::setup::Setup;
+use super::components::Components;
+use super::setup::SetupFolder;
 use super::{ServerError, socket, supervisor};
 use crate::api::UnwrittenBatch;
 use crate::config::extras::ExtraConfig;
@@ -29,12 +29,12 @@ pub(super) fn command_line() -> Result<(Parsed, FlagValues), Failure> {
 
 /// Returns a test of whether the remembered flags have changed, and allow a start.
 pub(super) fn watch_flags(config: &Config) -> impl Fn() -> bool + use<> {
-    let (folder, started) = (config.folder.clone(), Setup::flags_in(&config.folder));
+    let (folder, started) = (config.folder.clone(), SetupFolder::flags_in(&config.folder));
     move || {
-        if Setup::flags_in(&folder).is_none_or(|now| Some(&now) == started.as_ref()) {
+        if SetupFolder::flags_in(&folder).is_none_or(|now| Some(&now) == started.as_ref()) {
             return false;
         }
-        let obstacle = obstacle();
+        let obstacle = restart_error();
         match &obstacle {
             Some(why) => log::error!("the remembered flags are not taken up: {why}"),
             None => log::info!("the remembered flags have changed: restarting"),
@@ -52,18 +52,18 @@ pub(super) fn process(
     let flags =
         [("-auto-backup", config.auto_backup.is_some()), ("-cdc-config", config.cdc.is_some())];
     let lacking_flags = flags.into_iter().filter(|(_, has)| !has).map(|(flag, _)| flag).collect();
-    let (restart, report) = (Box::new(stop), supervisor::tell_status);
+    let (restart, report) = (Box::new(stop), supervisor::notify_status);
     ProcessHooks { restart, report, restart_error, lacking_flags, outcome }
 }
 
 /// Reads the files that a start reads. The running node may have outlived a mistake in them.
-fn obstacle() -> Option<String> {
+fn restart_error() -> Option<String> {
     let read = command_line().and_then(|(parsed, flags)| Ok((parsed, ExtraConfig::new(&flags)?)));
     let (config, extras) = match read {
         Ok((Parsed::Start(config), extras)) => (config, extras),
         other => return other.err().map(|failure| failure.text),
     };
-    let checked = Parts::check(*config).and_then(|it| socket::check(&extras, it.users.as_ref()));
+    let checked = Components::check(*config).and_then(|it| socket::check(&extras, it.users.as_ref()));
     checked.err().map(|why| why.0)
 }
 
@@ -79,7 +79,7 @@ pub(super) fn inherited() -> io::Result<Vec<UnwrittenBatch>> {
     Ok(serde_json::from_slice(&json)?)
 }
 
-fn hand_on(queued: &[UnwrittenBatch]) -> io::Result<()> {
+fn pass_queue(queued: &[UnwrittenBatch]) -> io::Result<()> {
     let mut file = File::from(memfd_create(QUEUE, MemfdFlags::CLOEXEC)?);
     file.write_all(&serde_json::to_vec(queued)?)?;
     file.rewind()?;
@@ -87,9 +87,9 @@ fn hand_on(queued: &[UnwrittenBatch]) -> io::Result<()> {
 }
 
 /// Returns only if it fails.
-pub(super) fn again(queued: &[UnwrittenBatch]) -> ServerError {
+pub(super) fn exec_self(queued: &[UnwrittenBatch]) -> ServerError {
     if !queued.is_empty() {
-        hand_on(queued).unwrap_or_else(|error| log::error!("the queued writes are lost: {error}"));
+        pass_queue(queued).unwrap_or_else(|error| log::error!("the queued writes are lost: {error}"));
     }
     let program = std::env::current_exe().ok().filter(|path| path.exists());
     let error = os::exec(&program.unwrap_or_else(|| RUNNING.into()), std::env::args_os());

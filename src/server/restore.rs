@@ -7,14 +7,14 @@ use crossbeam_channel::{RecvTimeoutError, bounded};
 use signal_hook::consts::SIGHUP;
 use signal_hook::iterator::Signals;
 
-use super::error::{ServerError, sentence};
+use super::error::{ServerError, to_error};
 use crate::backup::{Installing, Restore, Stop};
 use crate::config::Config;
 use crate::node::Node;
 use crate::{os, restore};
 
 /// Interval between checks for signals.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// Fails if the restore would run the command that stores the backups.
 pub(super) fn check_command(config: &Config) -> Result<(), ServerError> {
@@ -35,9 +35,9 @@ pub(super) fn begin(
     let seen = stop.clone();
     let (send, outcome) = bounded(1);
     let work = move || drop(send.send(Restore::begin_as(joins, file.as_deref(), &folder, &seen)));
-    let thread = os::spawn("restore-fetch", work).map_err(sentence)?;
+    let thread = os::spawn("restore-fetch", work).map_err(to_error)?;
     loop {
-        match outcome.recv_timeout(LOOK_EVERY) {
+        match outcome.recv_timeout(POLL_EVERY) {
             Ok(outcome) => {
                 thread.join().map_err(|_| failed("its thread panicked"))?;
                 return outcome.map_err(|why| match &config.auto_restore {
@@ -62,7 +62,7 @@ pub(super) fn install(
     node: &Node,
 ) -> Result<Option<Installing>, ServerError> {
     let Some(restore) = restore else { return Ok(None) };
-    restore.install(node.handle(), Stop::default()).map(Some).map_err(sentence)
+    restore.install(node.handle(), Stop::default()).map(Some).map_err(to_error)
 }
 
 /// Whether the node may become part of a cluster that another node leads.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::parts::Parts;
+use super::components::Components;
 use crate::api::{self, Api};
 use crate::config::Config;
 use crate::extensions::{self, ExtensionMonitor};
@@ -19,10 +19,10 @@ use crate::otlp::{Collector, MetricsPusher};
 use crate::{cdc, db};
 
 /// The polling interval.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// Dropping this stops the threads.
-pub(super) struct Services {
+pub(super) struct BackgroundServices {
     _activity: Worker,
     _cdc: Option<cdc::CdcThread>,
     _extensions: Option<ExtensionMonitor>,
@@ -30,22 +30,22 @@ pub(super) struct Services {
     _metrics: Option<MetricsPusher>,
 }
 
-impl Services {
+impl BackgroundServices {
     pub(super) fn start(
         config: &Config,
-        parts: &mut Parts,
+        components: &mut Components,
         node: &Handle,
         api: &Arc<Api>,
     ) -> io::Result<Self> {
-        if let Some(service) = &parts.discovery {
+        if let Some(service) = &components.discovery {
             let status = Arc::clone(&service.status);
             api.show("disco", move || os::lock(&status).clone());
         }
-        let pushed = parts.collector.take().zip(config.otlp.as_ref().map(|otlp| otlp.interval));
+        let pushed = components.collector.take().zip(config.otlp.as_ref().map(|otlp| otlp.interval));
         let has_extensions = !config.extensions.is_empty();
         Ok(Self {
             _activity: api::record_activity(api)?,
-            _cdc: parts.cdc.take().map(|cdc| deliver_changes(cdc, node, api)).transpose()?,
+            _cdc: components.cdc.take().map(|cdc| deliver_changes(cdc, node, api)).transpose()?,
             _extensions: has_extensions.then(|| watch_extensions(config, node, api)).transpose()?,
             _metrics: pushed.map(|(to, every)| push_metrics(to, every, node, api)).transpose()?,
         })
@@ -87,13 +87,13 @@ fn push_metrics(
 }
 
 /// Checks whether something has changed, and acts on it.
-pub(super) type Look = Box<dyn Fn() + Send>;
+pub(super) type PollTask = Box<dyn Fn() + Send>;
 
 /// Starts the thread that polls.
-pub(super) fn poll(all: Vec<Look>) -> io::Result<Worker> {
+pub(super) fn poll(all: Vec<PollTask>) -> io::Result<Worker> {
     Worker::spawn("files", Duration::MAX, move |sleeper| {
-        while sleeper.sleep(LOOK_EVERY) {
-            all.iter().for_each(|look| look());
+        while sleeper.sleep(POLL_EVERY) {
+            all.iter().for_each(|task| task());
         }
     })
 }

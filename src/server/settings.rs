@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::ServerError;
-use super::parts::Parts;
+use super::components::Components;
 use crate::backup::Configured;
 use crate::config::extras::ExtraConfig;
 use crate::config::{Also, Config, DiskLimits, Queue, Secret};
@@ -30,7 +30,7 @@ const CDC_BYTES: u64 = 2 * MIB;
 /// old content, the new content and the compressed result. The compressor needs memory too.
 const ARCHIVE_BYTES: u64 = 4 * MIB;
 
-pub(super) fn node(config: &Config, parts: &Parts, restores: bool) -> node::Settings {
+pub(super) fn node(config: &Config, components: &Components, restores: bool) -> node::Settings {
     let DiskLimits { free_bytes_min, reserve_bytes } =
         config.disk.on_disk_of(os::disk_bytes(&config.folder));
     node::Settings {
@@ -56,7 +56,7 @@ pub(super) fn node(config: &Config, parts: &Parts, restores: bool) -> node::Sett
         },
         scrub: node::ScrubSettings { interval: config.scrub.interval, rate: config.scrub.rate },
         disk: node::DiskLimits { free_bytes_min, reserve_bytes },
-        cluster: cluster(config, parts),
+        cluster: cluster(config, components),
     }
 }
 
@@ -74,18 +74,18 @@ const HEADERS_BYTES_MIN: usize = 16 << 10;
 pub(super) fn clients(config: &Config, extras: &ExtraConfig, files_max: usize) -> http::Limits {
     let readers = config.readers_max.unwrap_or(0) * FILES_PER_READER;
     let others = FILES_OF_OUR_OWN + readers + memory::shares().node_connections();
-    let room = files_max.saturating_sub(others).max(files_max / 4);
+    let available = files_max.saturating_sub(others).max(files_max / 4);
     let covered = if extras.names_connections { usize::MAX } else { memory::shares().connections };
     let asked = config.limits.connections_max.min(covered);
-    if asked > room {
+    if asked > available {
         log::warn!(
-            "only {room} connections of clients are taken at a time rather than {asked}, because \
+            "only {available} connections of clients are taken at a time rather than {asked}, because \
              this process may have no more than {files_max} files open (ulimit -n)"
         );
     }
     let usual = http::Limits::default();
     http::Limits {
-        connections_max: asked.min(room),
+        connections_max: asked.min(available),
         connections_per_address_max: config.limits.connections_per_address_max,
         headers_bytes_max: memory::scaled(usual.headers_bytes_max).max(HEADERS_BYTES_MIN),
         ..usual
@@ -98,17 +98,17 @@ pub(super) fn nodes() -> http::Limits {
     http::Limits { connections_max: max, connections_per_address_max: max, ..usual }
 }
 
-fn cluster(config: &Config, parts: &Parts) -> node::ClusterSettings {
+fn cluster(config: &Config, components: &Components) -> node::ClusterSettings {
     // The node recognises itself in the join list by its advertised address.
     let called = |address| {
         if address == &config.raft_address { &config.raft_advertised } else { address }
     };
-    let new_id = super::lan::new_id(config);
+    let new_id = super::addresses::new_id(config);
     let config = &config.cluster;
     let join = config.join.iter().map(|address| called(address).to_string());
     node::ClusterSettings {
         join: join.chain(config.join_urls.iter().cloned()).collect(),
-        discovery: parts.discovery.as_ref().map(|service| service.discovery.clone()),
+        discovery: components.discovery.as_ref().map(|service| service.discovery.clone()),
         new_id,
         waits_for_names: config.waits_for_names,
         join_attempts: config.join_attempts,
@@ -123,8 +123,8 @@ fn cluster(config: &Config, parts: &Parts) -> node::ClusterSettings {
         reap_replicas_after: config.reap_replicas_after,
         connect_timeout: config.connect_timeout,
         secret: config.secret.as_ref().map(secret),
-        tls: parts.caller.clone(),
-        join_as: parts.join_as.clone(),
+        tls: components.caller.clone(),
+        join_as: components.join_as.clone(),
     }
 }
 
@@ -137,7 +137,7 @@ fn secret(secret: &Secret) -> transport::Secret {
     }
 }
 
-pub(super) fn api(config: &Config, parts: &Parts) -> api::Settings {
+pub(super) fn api(config: &Config, components: &Components) -> api::Settings {
     let Queue { capacity, batch_size, timeout, transaction } = config.queue;
     let tls = &config.http_tls;
     let is_guarded = config.users.file.is_some() || tls.identity.is_some();
@@ -168,10 +168,10 @@ pub(super) fn api(config: &Config, parts: &Parts) -> api::Settings {
             write_time_max: config.limits.write_time_max,
             result_bytes_max: config.limits.result_bytes_max.unwrap_or(0),
         },
-        caller: parts.caller.clone(),
-        users: parts.users.clone(),
+        caller: components.caller.clone(),
+        users: components.users.clone(),
         store: store(config),
-        backups: parts.backup_board(),
+        backups: components.backup_board(),
     }
 }
 
@@ -211,9 +211,9 @@ fn store(config: &Config) -> BTreeMap<&'static str, Value> {
 pub(super) fn install_budget(
     config: &Config,
     extras: &ExtraConfig,
-    parts: &Parts,
+    components: &Components,
 ) -> Result<(), ServerError> {
-    let (machine, needs) = (os::MachineMemory::read(), needs(config, extras, parts));
+    let (machine, needs) = (os::MachineMemory::read(), needs(config, extras, components));
     let shares = MemoryShares::of(&machine, needs);
     if let Some(asked) = extras.memory_bytes_max.filter(|asked| *asked < shares.bytes_min) {
         let least = shares.bytes_min / MIB;
@@ -255,11 +255,11 @@ pub(super) fn install_budget(
     Ok(())
 }
 
-fn needs(config: &Config, extras: &ExtraConfig, parts: &Parts) -> BudgetOptions {
-    let backups = parts.backups.as_ref();
+fn needs(config: &Config, extras: &ExtraConfig, components: &Components) -> BudgetOptions {
+    let backups = components.backups.as_ref();
     let archive = backups.map_or(0, |backups| backups.archives() as u64 * ARCHIVE_BYTES);
-    let cdc = if parts.cdc.is_some() { CDC_BYTES } else { 0 };
-    let hash = parts.users.as_ref().map_or(0, |users| users.hash_bytes());
+    let cdc = if components.cdc.is_some() { CDC_BYTES } else { 0 };
+    let hash = components.users.as_ref().map_or(0, |users| users.hash_bytes());
     BudgetOptions {
         bytes: extras.memory_bytes_max,
         is_encrypted: config.http_tls.identity.is_some(),

@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::error::{failed_to, sentence};
+use super::error::{failed_to, to_error};
 use super::{GRACE, ServerError};
 use crate::api::Api;
 use crate::auth::{Credentials, Users};
@@ -15,20 +15,20 @@ use crate::config::extras::{ExtraConfig, SocketFlags};
 use crate::http::{self, Handler, Reply, Request};
 
 /// A socket that serves. Its file goes with it.
-pub(super) struct Socket {
+pub(super) struct UnixSocketServer {
     path: PathBuf,
     server: Option<http::Server>,
 }
 
 /// The user of clients that do not log in.
-type User = (Arc<Users>, String);
+type SocketUser = (Arc<Users>, String);
 
-struct Local {
+struct UnixSocketHandler {
     api: Arc<Api>,
-    user: Option<User>,
+    user: Option<SocketUser>,
 }
 
-impl Handler for Local {
+impl Handler for UnixSocketHandler {
     fn answer(&self, request: &mut Request<'_>) -> Reply {
         // No web page can reach this socket, and its clients make a host's name up.
         request.headers.retain(|(name, _)| !name.eq_ignore_ascii_case("Host"));
@@ -46,7 +46,7 @@ impl Handler for Local {
     }
 }
 
-impl Socket {
+impl UnixSocketServer {
     pub(super) fn serve(
         extras: &ExtraConfig,
         limits: http::Limits,
@@ -60,12 +60,12 @@ impl Socket {
         // The umask keeps everybody out until the mode is set.
         let listener = http::Listener::bind_unix(path, limits).map_err(failed)?;
         fs::set_permissions(path, Permissions::from_mode(*mode)).map_err(failed)?;
-        let server = listener.start("local", Arc::new(Local { api: Arc::clone(api), user }));
+        let server = listener.start("local", Arc::new(UnixSocketHandler { api: Arc::clone(api), user }));
         Ok(Some(Self { path: path.clone(), server: Some(server.map_err(failed)?) }))
     }
 }
 
-impl Drop for Socket {
+impl Drop for UnixSocketServer {
     fn drop(&mut self) {
         // The next start removes what stays.
         fs::remove_file(&self.path).ok();
@@ -83,10 +83,10 @@ pub(super) fn check(extras: &ExtraConfig, users: Option<&Arc<Users>>) -> Result<
     checked.map(drop).map_err(failed_to(format!("listen on {}", path.display())))
 }
 
-fn find_user(name: &str, users: Option<&Arc<Users>>) -> Result<User, ServerError> {
-    let users = users.ok_or_else(|| sentence("-http-socket-user needs -auth"))?;
+fn find_user(name: &str, users: Option<&Arc<Users>>) -> Result<SocketUser, ServerError> {
+    let users = users.ok_or_else(|| to_error("-http-socket-user needs -auth"))?;
     if users.voucher(name).is_none() {
-        return Err(sentence(format!("-http-socket-user: the file of -auth has no user {name:?}")));
+        return Err(to_error(format!("-http-socket-user: the file of -auth has no user {name:?}")));
     }
     Ok((Arc::clone(users), name.to_owned()))
 }

@@ -15,10 +15,10 @@ use crate::node::{Dead, Handle, Pulse};
 use crate::os::Worker;
 
 /// Health checks per watchdog timeout, so that three may be late on a busy machine.
-const LOOKS_PER_DEADLINE: u32 = 4;
+const CHECKS_PER_DEADLINE: u32 = 4;
 
 /// The check interval divided by this is the time that each thread has to respond.
-const WAITS_PER_LOOK: u32 = 3;
+const WAITS_PER_CHECK: u32 = 3;
 
 /// The time that a waiting node asks for. It covers the rest of a stop, as the unit's timeout does.
 const MORE_MICROSECONDS: u32 = 90_000_000;
@@ -29,27 +29,27 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 /// Reports readiness, and starts the watchdog thread if the supervisor asks for it.
 pub(super) fn report(node: &Handle, config: &Config) -> io::Result<Option<Worker>> {
     let status = format!("serving at {}://{}", config.http_tls.scheme(), config.http_advertised);
-    tell(&[NotifyState::Ready, NotifyState::Status(&status)]);
-    node.superseded().inspect(|why| tell_status(why));
-    let (mut pulse, mut is_well) = (Pulse::of(node), true);
+    notify(&[NotifyState::Ready, NotifyState::Status(&status)]);
+    node.superseded().inspect(|why| notify_status(why));
+    let (mut pulse, mut is_healthy) = (Pulse::of(node), true);
     watchdog(move |every| {
-        let felt = pulse.feel(every / WAITS_PER_LOOK);
-        match felt {
-            Ok(()) => tell(&[NotifyState::Watchdog]),
-            Err(dead) if is_well => complain(dead, &status),
+        let health = pulse.feel(every / WAITS_PER_CHECK);
+        match health {
+            Ok(()) => notify(&[NotifyState::Watchdog]),
+            Err(dead) if is_healthy => report_stall(dead, &status),
             Err(_) => {}
         }
-        is_well = felt.is_ok();
+        is_healthy = health.is_ok();
     })
 }
 
 /// Calls `check` at the interval that the supervisor asks for, until the result is dropped.
-fn watchdog(mut look: impl FnMut(Duration) + Send + 'static) -> io::Result<Option<Worker>> {
+fn watchdog(mut check: impl FnMut(Duration) + Send + 'static) -> io::Result<Option<Worker>> {
     let deadline = sd_notify::watchdog_enabled().filter(|time| !time.is_zero());
-    let Some(every) = deadline.map(|time| time / LOOKS_PER_DEADLINE) else { return Ok(None) };
+    let Some(every) = deadline.map(|time| time / CHECKS_PER_DEADLINE) else { return Ok(None) };
     let worker = Worker::spawn("watchdog", Duration::ZERO, move |sleeper| {
         while sleeper.sleep(every) {
-            look(every);
+            check(every);
         }
     });
     worker.map(Some)
@@ -57,39 +57,39 @@ fn watchdog(mut look: impl FnMut(Duration) + Send + 'static) -> io::Result<Optio
 
 /// Reports shutdown and ends the watchdog. From then on only the supervisor's stop timeout applies.
 pub(super) fn stopping(_watchdog: Option<Worker>) {
-    tell(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
+    notify(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
 }
 
 /// Sets the line that `systemctl status` shows.
-pub(super) fn tell_status(line: &str) {
-    tell(&[NotifyState::Status(line)]);
+pub(super) fn notify_status(line: &str) {
+    notify(&[NotifyState::Status(line)]);
 }
 
 /// Puts off the supervisor's stop timeout, unless it was `asked` a moment ago.
-pub(super) fn ask_for_time(asked: &mut Option<Instant>) {
+pub(super) fn extend_timeout(asked: &mut Option<Instant>) {
     if asked.is_none_or(|then| then.elapsed() >= ASK_EVERY) {
         *asked = Some(Instant::now());
-        tell(&[NotifyState::ExtendTimeoutUsec(MORE_MICROSECONDS)]);
+        notify(&[NotifyState::ExtendTimeoutUsec(MORE_MICROSECONDS)]);
     }
 }
 
 /// Runs long work before the node starts. After a restart in place, the watchdog is armed already.
-pub(super) fn patiently<T>(work: impl FnOnce() -> T) -> T {
-    let _reassuring = watchdog(|_| tell(&[NotifyState::Watchdog]));
+pub(super) fn with_watchdog<T>(work: impl FnOnce() -> T) -> T {
+    let _keepalive = watchdog(|_| notify(&[NotifyState::Watchdog]));
     work()
 }
 
 /// Reports a stall, once per episode, so that the log explains the restart that may follow.
-fn complain(dead: Dead, status: &str) {
+fn report_stall(dead: Dead, status: &str) {
     let why = match dead {
         Dead::Consensus => "the consensus thread does not answer",
         Dead::Writer => "the writer thread stands still and does not answer",
     };
     log::error!("{why}; unless that ends soon, the supervisor will restart this process");
-    tell(&[NotifyState::Status(&format!("{status}, but {why}"))]);
+    notify(&[NotifyState::Status(&format!("{status}, but {why}"))]);
 }
 
-fn tell(what: &[NotifyState<'_>]) {
+fn notify(what: &[NotifyState<'_>]) {
     if let Err(error) = send(what) {
         log::warn!("the supervisor cannot be told ({what:?}): {error}");
     }

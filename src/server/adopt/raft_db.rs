@@ -24,15 +24,15 @@ const LENGTH_DELIMITED: usize = 2;
 
 /// What an entry means for a copy that ends before it. A later variant outweighs an earlier one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Effect {
+pub(super) enum EntryEffect {
     Nothing,
     Members,
     Write,
 }
 
 /// The weightiest effect of the entries after `snapshot`; `None` unless all can be read.
-pub(super) fn effect_after(file: &File, snapshot: u64) -> Option<Effect> {
-    let log = Bolt::open(file)?;
+pub(super) fn effect_after(file: &File, snapshot: u64) -> Option<EntryEffect> {
+    let log = BoltFile::open(file)?;
     let mut bucket = None;
     log.walk(log.root.checked_mul(log.page_bytes)?, |key, at, _| {
         bucket = (key == b"logs").then_some(at);
@@ -42,7 +42,7 @@ pub(super) fn effect_after(file: &File, snapshot: u64) -> Option<Effect> {
         0 => bucket? + 16,
         page => page.checked_mul(log.page_bytes)?,
     };
-    let (mut effect, mut later) = (Effect::Nothing, None);
+    let (mut effect, mut later) = (EntryEffect::Nothing, None);
     log.walk(root, |key, at, bytes| {
         let index = u64::from_be_bytes(key.try_into().ok()?);
         if later.is_some_and(|later| index.checked_add(1) != Some(later)) {
@@ -51,23 +51,23 @@ pub(super) fn effect_after(file: &File, snapshot: u64) -> Option<Effect> {
         if index > snapshot {
             effect = effect.max(match bytes {
                 ..=READ_BYTES_MAX => effect_of(&log.read(at, bytes)?)?,
-                _ => Effect::Write,
+                _ => EntryEffect::Write,
             });
         }
         later = Some(index);
-        Some(effect != Effect::Write && index.saturating_sub(1) > snapshot)
+        Some(effect != EntryEffect::Write && index.saturating_sub(1) > snapshot)
     })?;
     let is_whole = later.is_none_or(|first| first.saturating_sub(1) <= snapshot);
-    (is_whole || effect == Effect::Write).then_some(effect)
+    (is_whole || effect == EntryEffect::Write).then_some(effect)
 }
 
-struct Bolt<'a> {
+struct BoltFile<'a> {
     file: &'a File,
     page_bytes: u64,
     root: u64,
 }
 
-impl<'a> Bolt<'a> {
+impl<'a> BoltFile<'a> {
     /// Both heads must be sound: the older one alone would hide the last write.
     fn open(file: &'a File) -> Option<Self> {
         let log = Self { file, page_bytes: 0, root: 0 };
@@ -130,7 +130,7 @@ impl<'a> Bolt<'a> {
     }
 }
 
-fn effect_of(mut entry: &[u8]) -> Option<Effect> {
+fn effect_of(mut entry: &[u8]) -> Option<EntryEffect> {
     let (mut kind, mut command) = (None, None);
     for _ in 0x80..*entry.split_off_first()? {
         match (scalar(&mut entry)?, scalar(&mut entry)?) {
@@ -141,13 +141,13 @@ fn effect_of(mut entry: &[u8]) -> Option<Effect> {
     }
     Some(match (kind?, command?) {
         // Raft's no-op and barrier, and rqlite's query and no-op.
-        ([1 | 4], _) | ([0], [8, 1 | 3, ..]) => Effect::Nothing,
-        ([2 | 3 | 5], _) => Effect::Members,
+        ([1 | 4], _) | ([0], [8, 1 | 3, ..]) => EntryEffect::Nothing,
+        ([2 | 3 | 5], _) => EntryEffect::Members,
         // A request to `/db/request`, which may be a strong read.
         ([0], [8, 6, request @ ..]) if only_selects(request, &[2, 1, 2, 1]) == Some(true) => {
-            Effect::Nothing
+            EntryEffect::Nothing
         }
-        _ => Effect::Write,
+        _ => EntryEffect::Write,
     })
 }
 

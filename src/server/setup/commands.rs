@@ -11,18 +11,18 @@ use std::time::{Duration, Instant};
 use rustix::fs::Mode;
 use rustix::process::{Signal, geteuid, kill_process, umask};
 
-use super::calls;
-use super::contents::{self, Contents, holder};
-use super::desk::{ASK_NEW_TOKEN, ASK_TOKEN, Files, Grant};
-use super::token::{Secret, TOKEN_NAME, Token, digest};
+use super::requests;
+use super::contents::{self, DirectoryContents, lock_holder};
+use super::handler::{NEW_TOKEN_PATH, TOKEN_PATH, SetupFiles, SetupGrant};
+use super::token::{TokenSecret, TOKEN_NAME, JoinToken, digest};
 use super::{
     AUTHORITY, AUTHORITY_KEY, CERTIFICATE, CLIENT, FLAGS, FRESH, MEMBERS, NODE_NAME, PASSWORD,
-    SECRET, SETUP, SHARED, Setup, SetupError, USERS,
+    SECRET, SETUP, SHARED, SetupFolder, SetupError, USERS,
 };
 use crate::config::extras::ExtraConfig;
 use crate::config::{self, Config, Parsed, remembered};
-use crate::server::lan;
-use crate::server::parts::Parts;
+use crate::server::addresses;
+use crate::server::components::Components;
 use crate::storage::durable;
 use crate::{os, tls};
 
@@ -38,7 +38,7 @@ const RESERVED: &str = "-join -bootstrap-expect -disco-mode -auth -join-as -http
                         -http-verify-client -node-cert -node-key -node-ca-cert -version";
 
 /// How long a running node may take to restart and, after `join`, to become a member.
-const TAKE_UP_MAX: Duration = Duration::from_secs(60);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node that has not held its directory for so long has not survived its restart.
 const GONE_AFTER: Duration = Duration::from_secs(15);
@@ -61,7 +61,7 @@ pub(in crate::server) fn set_up(command: &OsStr, arguments: &[OsString]) -> (u8,
     umask(Mode::RWXG | Mode::RWXO);
     // A token in the place of the directory must not become a name that others can read.
     let is_directory =
-        |word: &OsString| config::is_path(word) && Token::parse(&word.to_string_lossy()).is_err();
+        |word: &OsString| config::is_path(word) && JoinToken::parse(&word.to_string_lossy()).is_err();
     let done = match words.as_slice() {
         [directory] if is_init && is_directory(directory) => {
             init(Path::new(directory), &flags, !switches.is_empty())
@@ -75,28 +75,28 @@ pub(in crate::server) fn set_up(command: &OsStr, arguments: &[OsString]) -> (u8,
 }
 
 fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, SetupError> {
-    let job = Job::begin(directory, flags)?;
-    let is_new = Setup::of(&job.directory).is_none();
+    let job = SetupJob::begin(directory, flags)?;
+    let is_new = SetupFolder::of(&job.directory).is_none();
     if renews && is_new {
         return Err(SetupError::NotSetUp(job.directory));
     }
-    if renews && holder(&job.directory).is_none() {
+    if renews && lock_holder(&job.directory).is_none() {
         return Err(SetupError::NotRunning(job.directory));
     }
-    if is_new && Contents::of(&job.directory)?.has_peers {
+    if is_new && DirectoryContents::of(&job.directory)?.has_peers {
         return Err(SetupError::HasPeers(job.directory));
     }
-    let own = lan::settled_now(&job.config).ok_or(SetupError::NoAddress)?.http_advertised;
+    let own = addresses::resolve_now(&job.config).ok_or(SetupError::NoAddress)?.http_advertised;
     let setup = job.write(new_files, None)?;
     let mut notes = job.repair_note();
     let mut grant = None;
-    if holder(&job.directory).is_some() {
+    if lock_holder(&job.directory).is_some() {
         // A refusal shows that the node serves with the set-up, as an answer does.
         let answer = job.await_node(&setup, |answer| match answer {
             Ok(_) | Err(SetupError::Refused(_)) => Ok(answer),
             Err(why) => Err(why),
         })?;
-        match if renews { calls::own_node(&setup, ASK_NEW_TOKEN) } else { answer } {
+        match if renews { requests::own_node(&setup, NEW_TOKEN_PATH) } else { answer } {
             Ok(answer) => {
                 notes += &pending_notes(&answer, flags)?;
                 grant = Some(answer);
@@ -117,9 +117,9 @@ fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, Setu
     };
     let addresses =
         grant.map_or_else(last_seen, |it| it.members.into_iter().map(|(_, http)| http).collect());
-    let secret = Secret::parse(&setup.read(SECRET)?);
+    let secret = TokenSecret::parse(&setup.read(SECRET)?);
     let secret = secret.ok_or_else(|| SetupError::Damaged(setup.0.join(SECRET)))?.bytes;
-    let token = Token { authority: digest(&setup.read(AUTHORITY)?), secret, addresses };
+    let token = JoinToken { authority: digest(&setup.read(AUTHORITY)?), secret, addresses };
     writeln!(io::stdout(), "{}", token.text())?;
     if !setup.members().is_empty() && flags.iter().any(|flag| flag == "-fk=true") {
         notes += "-fk counts once this node leads; to enforce foreign keys now, run: quorlite \
@@ -137,13 +137,13 @@ fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, Setu
 
 fn join(token: &OsStr, directory: &Path, flags: &[String]) -> Result<String, SetupError> {
     let token = read_token(token)?;
-    let job = Job::begin(directory, flags)?;
+    let job = SetupJob::begin(directory, flags)?;
     if job.config.auto_restore.is_some() && flags.iter().any(|it| it.starts_with("-auto-restore="))
     {
         return Err(SetupError::Reserved("-auto-restore".to_owned()));
     }
-    let contents = Contents::of(&job.directory)?;
-    match Setup::of(&job.directory) {
+    let contents = DirectoryContents::of(&job.directory)?;
+    match SetupFolder::of(&job.directory) {
         Some(setup) if digest(&setup.read(AUTHORITY)?) != token.authority => {
             return Err(SetupError::OtherCluster(job.directory));
         }
@@ -152,12 +152,12 @@ fn join(token: &OsStr, directory: &Path, flags: &[String]) -> Result<String, Set
         }
         Some(_) | None => {}
     }
-    let Grant { members, files, .. } = calls::admission(&token)?;
+    let SetupGrant { members, files, .. } = requests::request_join(&token)?;
     let members: String = members.iter().map(|(raft, http)| format!("{raft} {http}\n")).collect();
     let setup = job.write(|| Ok(files), Some(&members))?;
     let mut notes = job.repair_note();
-    if holder(&job.directory).is_some() {
-        let has_joined = |grant: Grant| (grant.members.len() > 1).then_some(grant);
+    if lock_holder(&job.directory).is_some() {
+        let has_joined = |grant: SetupGrant| (grant.members.len() > 1).then_some(grant);
         let own = job.await_node(&setup, |answer| has_joined(answer?).ok_or(SetupError::Alone))?;
         notes += &pending_notes(&own, flags)?;
     }
@@ -165,7 +165,7 @@ fn join(token: &OsStr, directory: &Path, flags: &[String]) -> Result<String, Set
 }
 
 /// Fails if the running node has not applied one of the `given` flags, and warns of any other.
-fn pending_notes(own: &Grant, given: &[String]) -> Result<String, SetupError> {
+fn pending_notes(own: &SetupGrant, given: &[String]) -> Result<String, SetupError> {
     let Some(pending) = &own.pending else {
         let note = "warning: the node runs an older release, which reads an edited file of \
                     -auto-backup only at its start: restart it\n";
@@ -177,22 +177,22 @@ fn pending_notes(own: &Grant, given: &[String]) -> Result<String, SetupError> {
     }
 }
 
-fn read_token(word: &OsStr) -> Result<Token, SetupError> {
+fn read_token(word: &OsStr) -> Result<JoinToken, SetupError> {
     let source: Box<dyn io::Read> = match File::open(word) {
         _ if word == "-" => Box::new(io::stdin()),
         Ok(file) => Box::new(file),
         Err(error) => {
             let text = word.to_string_lossy();
             let is_path = text.contains('/') && !text.starts_with(TOKEN_NAME);
-            return if is_path { Err(SetupError::TokenFile(error)) } else { Token::parse(&text) };
+            return if is_path { Err(SetupError::TokenFile(error)) } else { JoinToken::parse(&text) };
         }
     };
-    Token::parse(&io::read_to_string(source.take(TOKEN_BYTES_MAX)).map_err(SetupError::TokenFile)?)
+    JoinToken::parse(&io::read_to_string(source.take(TOKEN_BYTES_MAX)).map_err(SetupError::TokenFile)?)
 }
 
 /// Reads the files that the flags name, and checks that this box has their addresses.
 fn check_start(config: &Config) -> Result<(), SetupError> {
-    Parts::check(config.clone()).map_err(|why| SetupError::NoStart(why.to_string()))?;
+    Components::check(config.clone()).map_err(|why| SetupError::NoStart(why.to_string()))?;
     let hosts = [&config.http_address, &config.raft_address].map(|it| it.host.parse::<IpAddr>());
     hosts.into_iter().flatten().try_for_each(|host| {
         let refused = |error| SetupError::NoStart(format!("cannot listen on {host}: {error}"));
@@ -201,7 +201,7 @@ fn check_start(config: &Config) -> Result<(), SetupError> {
 }
 
 /// The shared files of a new cluster.
-fn new_files() -> Result<Files, SetupError> {
+fn new_files() -> Result<SetupFiles, SetupError> {
     let (certificate, key) = tls::new_authority()?;
     let (admin, node) = (os::random_name(), os::random_name());
     let users = format!(
@@ -213,7 +213,7 @@ fn new_files() -> Result<Files, SetupError> {
         (AUTHORITY_KEY, key),
         (USERS, users),
         (PASSWORD, admin + "\n"),
-        (SECRET, Secret::after(None).text()),
+        (SECRET, TokenSecret::after(None).text()),
     ];
     Ok(files.map(|(name, text)| (name.to_owned(), text)).into())
 }
@@ -239,7 +239,7 @@ fn read_damaged(path: &Path) -> io::Result<String> {
 }
 
 /// A command whose flags are checked, and that has written nothing yet.
-struct Job {
+struct SetupJob {
     directory: PathBuf,
     /// The text of the file of flags.
     flags: String,
@@ -249,7 +249,7 @@ struct Job {
     config: Config,
 }
 
-impl Job {
+impl SetupJob {
     fn begin(directory: &Path, given: &[String]) -> Result<Self, SetupError> {
         let directory = std::path::absolute(directory)?;
         // The node must be able to read the files, and root must not follow that user's links.
@@ -264,7 +264,7 @@ impl Job {
         let path = directory.join(SETUP).join(FLAGS);
         path.try_exists().map_err(|error| durable::at(&path, &error))?;
         let old_flags =
-            if Setup::of(&directory).is_some() { Some(read_damaged(&path)?) } else { None };
+            if SetupFolder::of(&directory).is_some() { Some(read_damaged(&path)?) } else { None };
         let repaired = old_flags.as_ref().map(|old| remembered::repaired(old, &first_flags()));
         let mut flags = repaired.unwrap_or_else(first_flags);
         for new in given {
@@ -297,18 +297,18 @@ impl Job {
     /// Creates the set-up from `shared`, or updates it.
     fn write(
         &self,
-        shared: impl FnOnce() -> Result<Files, SetupError>,
+        shared: impl FnOnce() -> Result<SetupFiles, SetupError>,
         members: Option<&str>,
-    ) -> Result<Setup, SetupError> {
+    ) -> Result<SetupFolder, SetupError> {
         durable::create_folder(&self.directory)?;
-        let old = Setup::of(&self.directory);
+        let old = SetupFolder::of(&self.directory);
         // Two commands at once each build their own folder, and only one rename succeeds.
-        let draft = Setup(self.directory.join(format!("{SETUP}.{}.new", std::process::id())));
+        let draft = SetupFolder(self.directory.join(format!("{SETUP}.{}.new", std::process::id())));
         if old.is_none() {
             durable::create_folder(&draft.0)?;
             let files = shared()?;
             for name in SHARED {
-                draft.write(name, files.get(name).ok_or(SetupError::Stranger)?)?;
+                draft.write(name, files.get(name).ok_or(SetupError::NotAMember)?)?;
             }
             draft.certify(&[])?;
             draft.write(FRESH, "")?;
@@ -316,7 +316,7 @@ impl Job {
         let written = old.as_ref().unwrap_or(&draft);
         members.map(|lines| written.write(MEMBERS, lines)).transpose()?;
         written.write(FLAGS, &self.flags)?;
-        let setup = Setup(self.directory.join(SETUP));
+        let setup = SetupFolder(self.directory.join(SETUP));
         if old.is_none() {
             durable::rename(&draft.0, &setup.0)?;
         }
@@ -329,8 +329,8 @@ impl Job {
             }
         }
         // A running node knows its address better: its command line may override the flags.
-        if setup.local_address().is_none() || holder(&self.directory).is_none() {
-            setup.point_client(&self.config.http_address)?;
+        if setup.local_address().is_none() || lock_holder(&self.directory).is_none() {
+            setup.write_client_config(&self.config.http_address)?;
         }
         Ok(setup)
     }
@@ -338,31 +338,31 @@ impl Job {
     /// Makes the running node apply the set-up, and waits until `judge` accepts its answer.
     fn await_node<T>(
         &self,
-        setup: &Setup,
-        judge: impl Fn(Result<Grant, SetupError>) -> Result<T, SetupError>,
+        setup: &SetupFolder,
+        judge: impl Fn(Result<SetupGrant, SetupError>) -> Result<T, SetupError>,
     ) -> Result<T, SetupError> {
-        if let Some(process) = holder(&self.directory) {
+        if let Some(process) = lock_holder(&self.directory) {
             // If the signal is not allowed, the wait ends with the advice to restart.
             kill_process(process, Signal::HUP).ok();
         }
         let (began, mut seen) = (Instant::now(), Instant::now());
         let why = loop {
             std::thread::sleep(ASK_EVERY);
-            if holder(&self.directory).is_some() {
+            if lock_holder(&self.directory).is_some() {
                 seen = Instant::now();
             }
-            match judge(calls::own_node(setup, ASK_TOKEN)) {
+            match judge(requests::own_node(setup, TOKEN_PATH)) {
                 Ok(accepted) => return Ok(accepted),
-                Err(_) if began.elapsed() < TAKE_UP_MAX && seen.elapsed() < GONE_AFTER => {}
+                Err(_) if began.elapsed() < RESTART_TIMEOUT && seen.elapsed() < GONE_AFTER => {}
                 Err(why) => break why,
             }
         };
-        let has_failed = matches!(why, SetupError::OldFlags) || holder(&self.directory).is_none();
+        let has_failed = matches!(why, SetupError::OldFlags) || lock_holder(&self.directory).is_none();
         if let Some(old) = self.old_flags.as_ref().filter(|old| has_failed && **old != self.flags) {
             setup.write(FLAGS, old)?;
-            return Err(SetupError::FlagsTakenBack(self.directory.clone()));
+            return Err(SetupError::FlagsRolledBack(self.directory.clone()));
         }
-        Err(SetupError::NotTakenUp(self.directory.clone(), Box::new(why)))
+        Err(SetupError::NotApplied(self.directory.clone(), Box::new(why)))
     }
 
     fn repair_note(&self) -> String {
@@ -375,9 +375,9 @@ impl Job {
         )
     }
 
-    fn report(&self, setup: &Setup) -> String {
+    fn report(&self, setup: &SetupFolder) -> String {
         let (directory, folder) = (self.directory.display(), setup.0.display());
-        let state = match holder(&self.directory) {
+        let state = match lock_holder(&self.directory) {
             Some(_) => "its node is running".to_owned(),
             None => {
                 format!("start its node with systemctl start quorlite, or: quorlited {directory}")

@@ -8,7 +8,7 @@ use std::path::Path;
 use rustix::process::Pid;
 use serde_json::Value;
 
-use super::{FRESH, Setup, SetupError};
+use super::{FRESH, SetupFolder, SetupError};
 use crate::node::{EMPTY_BYTES_MAX, may_write};
 use crate::raft::EntryKind;
 use crate::storage::{Kind, inspect};
@@ -19,13 +19,13 @@ const OTHER_DATA: [&str; 2] = ["raft.db", "restore/copy"];
 /// How often the kernel's list of locks is read. It may skip a line while other locks change.
 const LOCK_READS: usize = 5;
 
-pub(super) struct Contents {
+pub(super) struct DirectoryContents {
     pub(super) has_data: bool,
     /// Whether the node's cluster has other members.
     pub(super) has_peers: bool,
 }
 
-impl Contents {
+impl DirectoryContents {
     pub(super) fn of(directory: &Path) -> io::Result<Self> {
         let is_large = |file: fs::DirEntry| {
             let name = file.file_name();
@@ -63,13 +63,13 @@ impl Contents {
 
 /// Whether a node has run here, but alone and without a write, as that of a package does.
 pub(super) fn is_unused(directory: &Path) -> io::Result<bool> {
-    let Contents { has_data, has_peers } = Contents::of(directory)?;
+    let DirectoryContents { has_data, has_peers } = DirectoryContents::of(directory)?;
     Ok(!has_data && !has_peers && directory.join("identity").exists())
 }
 
 /// Fails if the node would not start with the id `wanted`.
 pub(super) fn check_id(directory: &Path, wanted: Option<&str>) -> Result<(), SetupError> {
-    let begins_anew = Setup::of(directory).is_none_or(|setup| setup.0.join(FRESH).exists());
+    let begins_anew = SetupFolder::of(directory).is_none_or(|setup| setup.0.join(FRESH).exists());
     match (first_line(&directory.join("identity"))["id"].as_str(), wanted) {
         (Some(id), Some(wanted)) if id != wanted && !(begins_anew && is_unused(directory)?) => {
             Err(SetupError::OtherId(id.to_owned()))
@@ -86,7 +86,7 @@ fn first_line(path: &Path) -> Value {
 
 /// The process that holds the directory's lock. The kernel is asked, because the number in the file
 /// may be that of a process that has ended, or of one in a container.
-pub(super) fn holder(directory: &Path) -> Option<Pid> {
+pub(super) fn lock_holder(directory: &Path) -> Option<Pid> {
     let path = directory.join("lock");
     let (named, inode) = (fs::read_to_string(&path).ok()?, fs::metadata(&path).ok()?.ino());
     let holds = |line: &str| {

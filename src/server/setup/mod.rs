@@ -12,10 +12,10 @@
 //! | `handler` | a running node's answers, and its list of members |
 //! | `contents` | what a directory holds already, and who runs in it |
 
-mod calls;
+mod requests;
 mod commands;
 mod contents;
-mod desk;
+mod handler;
 mod token;
 
 use std::collections::BTreeSet;
@@ -28,7 +28,7 @@ use crate::storage::durable;
 use crate::{node, tls};
 
 pub(super) use commands::set_up;
-pub(super) use desk::Desk;
+pub(super) use handler::SetupHandler;
 
 const AUTHORITY: &str = "ca.pem";
 const CERTIFICATE: &str = "node.pem";
@@ -46,9 +46,9 @@ const FRESH: &str = "fresh";
 const NODE_NAME: &str = "node.quorlite.internal";
 
 /// The folder with the files of a set-up.
-pub(super) struct Setup(PathBuf);
+pub(super) struct SetupFolder(PathBuf);
 
-impl Setup {
+impl SetupFolder {
     /// Returns `None` unless `init` or `join` has run on this data directory.
     pub(super) fn of(directory: &Path) -> Option<Self> {
         let folder = directory.join(SETUP);
@@ -62,7 +62,7 @@ impl Setup {
 
     /// At the first start, moves an unused cluster of one aside. A joining box would serve it while
     /// the others are away, and a founder would skip `-auto-restore` for it.
-    pub(super) fn make_way(directory: &Path) -> Result<(), SetupError> {
+    pub(super) fn set_unused_data_aside(directory: &Path) -> Result<(), SetupError> {
         let fresh = directory.join(SETUP).join(FRESH);
         if Self::of(directory).is_none() || !fresh.exists() {
             return Ok(());
@@ -77,7 +77,7 @@ impl Setup {
     /// Makes the certificate and the client's file fit the addresses that the node has now.
     pub(super) fn refresh(&self, config: &Config) -> Result<(), SetupError> {
         self.certify(&[&config.http_address, &config.http_advertised])?;
-        self.point_client(&config.http_address)
+        self.write_client_config(&config.http_address)
     }
 
     fn certify(&self, addresses: &[&Address]) -> Result<(), SetupError> {
@@ -96,7 +96,7 @@ impl Setup {
     }
 
     /// Writes the client's file, or corrects its host and keeps what the operator has added.
-    fn point_client(&self, listener: &Address) -> Result<(), SetupError> {
+    fn write_client_config(&self, listener: &Address) -> Result<(), SetupError> {
         let mut address = listener.clone();
         if address.host.is_empty() || address.is_unspecified() {
             "localhost".clone_into(&mut address.host);
@@ -163,7 +163,7 @@ pub(in crate::server) enum SetupError {
         "the token is cut or mistyped: copy all of the line that quorlited init prints, or give a \
          file that holds it"
     )]
-    Garbled,
+    MalformedToken,
     #[error("the token is from a newer release: upgrade this box")]
     Newer,
     #[error("cannot read the file of the token: {0}")]
@@ -192,9 +192,9 @@ pub(in crate::server) enum SetupError {
     )]
     NotAdmitted(String),
     #[error("it does not answer ({0}): is its node running?")]
-    Silent(ureq::Error),
+    Unreachable(ureq::Error),
     #[error("it is not a member of the token's cluster, and was told no secret")]
-    Stranger,
+    NotAMember,
     /// The words of a member.
     #[error("{0}")]
     Refused(String),
@@ -212,7 +212,7 @@ pub(in crate::server) enum SetupError {
         "{0} is set up, but its running node does not serve with the set-up yet. Read its log, \
          and restart it (systemctl restart quorlite). The reason: {1}"
     )]
-    NotTakenUp(PathBuf, Box<SetupError>),
+    NotApplied(PathBuf, Box<SetupError>),
     #[error("the flags are remembered, but not in effect: {0}")]
     NotInEffect(String),
     #[error("it runs with other flags than the remembered ones")]
@@ -221,7 +221,7 @@ pub(in crate::server) enum SetupError {
         "the node in {0} could not start with the new flags, so they are not remembered. Its log \
          says why. If it has stopped, start it again (systemctl restart quorlite)"
     )]
-    FlagsTakenBack(PathBuf),
+    FlagsRolledBack(PathBuf),
     #[error("a node could not start with these flags, so nothing was changed: {0}")]
     NoStart(String),
     #[error("{0} is not set up, so it has no token to replace: is the name right?")]

@@ -16,7 +16,7 @@ const PREFIX: &str = "quorlite1.";
 /// 128 bits cannot be guessed, so wrong attempts need no delay.
 const SECRET_BYTES: usize = 16;
 
-pub(super) struct Token {
+pub(super) struct JoinToken {
     pub(super) authority: [u8; 32],
     pub(super) secret: [u8; SECRET_BYTES],
     pub(super) addresses: Vec<String>,
@@ -24,12 +24,12 @@ pub(super) struct Token {
 
 /// The secret of the token. Of two, the greater one counts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Secret {
+pub(super) struct TokenSecret {
     generation: u64,
     pub(super) bytes: [u8; SECRET_BYTES],
 }
 
-impl Token {
+impl JoinToken {
     pub(super) fn text(&self) -> String {
         let addresses = self.addresses.join(",");
         let mut bytes = [&self.authority[..], &self.secret, addresses.as_bytes()].concat();
@@ -40,13 +40,13 @@ impl Token {
     pub(super) fn parse(text: &str) -> Result<Self, SetupError> {
         // A terminal or a mail may have folded the line.
         let text: String = text.split_whitespace().collect();
-        let (version, rest) = text.split_once('.').ok_or(SetupError::Garbled)?;
+        let (version, rest) = text.split_once('.').ok_or(SetupError::MalformedToken)?;
         let number = version.strip_prefix(TOKEN_NAME).and_then(|it| it.parse::<u8>().ok());
         if number.is_some_and(|it| it > 1) {
             return Err(SetupError::Newer);
         }
         if !text.starts_with(PREFIX) {
-            return Err(SetupError::Garbled);
+            return Err(SetupError::MalformedToken);
         }
         let read = || {
             let bytes = URL_SAFE_NO_PAD.decode(rest).ok()?;
@@ -57,11 +57,11 @@ impl Token {
             let token = Self { authority: *authority, secret: *secret, addresses };
             (crc32c::crc32c(bytes).to_be_bytes() == *sum).then_some(token)
         };
-        read().ok_or(SetupError::Garbled)
+        read().ok_or(SetupError::MalformedToken)
     }
 }
 
-impl Secret {
+impl TokenSecret {
     /// Returns a random secret that outranks `old`.
     pub(super) fn after(old: Option<Self>) -> Self {
         let mut bytes = [0; SECRET_BYTES];

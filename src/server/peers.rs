@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::error::{ServerError, sentence};
-use super::parts::Parts;
+use super::error::{ServerError, to_error};
+use super::components::Components;
 use super::settings;
-use super::setup::Desk;
+use super::setup::SetupHandler;
 use crate::api::forward::Gate;
 use crate::auth::{CLOSED, Credentials, Needed, Permission, Users, Verdict};
 use crate::config::Config;
@@ -38,49 +38,49 @@ const LEAVING_REPLICA: &[Permission] =
 pub(super) fn serve(
     listener: Listener,
     config: &Config,
-    parts: &Parts,
+    components: &Components,
     node: &Node,
     api: &Arc<api::Api>,
-    desk: Option<Arc<Desk>>,
+    setup_api: Option<Arc<SetupHandler>>,
 ) -> Result<Server, ServerError> {
     api.count_nodes(listener.tally());
-    let nodes = Nodes {
+    let nodes = PeerHandler {
         inbound: node.inbound(),
         neighbours: node.neighbours(),
         api: Arc::clone(api),
-        users: parts.users.clone(),
-        board: parts.backup_board(),
-        keeper: backup::Keeper::new(&config.folder),
+        users: components.users.clone(),
+        board: components.backup_board(),
+        local_catalogue: backup::Keeper::new(&config.folder),
         outbox: node.handle().outbox(),
-        desk,
+        setup_api,
     };
     let neighbours = node.neighbours();
     let admits = move |request: &Request<'_>| neighbours.admits(request.header(SECRET_HEADER));
     let inner = Gate::new(Arc::clone(api), Arc::new(admits), Arc::new(nodes));
-    let marked = Marked { inner, hosts: settings::hosts_of_nodes(config) };
-    listener.start("node", Arc::new(marked)).map_err(sentence)
+    let marked = RaftPortGuard { inner, hosts: settings::hosts_of_nodes(config) };
+    listener.start("node", Arc::new(marked)).map_err(to_error)
 }
 
 /// The handler for all requests on the Raft address except forwarded ones.
-struct Nodes {
+struct PeerHandler {
     inbound: Arc<Inbound>,
     neighbours: Arc<node::Neighbours>,
     api: Arc<api::Api>,
     users: Option<Arc<Users>>,
     /// The status of backups, and their catalogue.
     board: Option<backup::Board>,
-    keeper: backup::Keeper,
+    local_catalogue: backup::Keeper,
     outbox: Option<Arc<Outbox>>,
-    desk: Option<Arc<Desk>>,
+    setup_api: Option<Arc<SetupHandler>>,
 }
 
 /// Lets the backup thread reach the other nodes.
-pub(super) struct Others {
+pub(super) struct BackupPeers {
     pub(super) node: node::Handle,
     pub(super) api: Arc<api::Api>,
 }
 
-impl backup::Peers for Others {
+impl backup::Peers for BackupPeers {
     fn others(&self) -> Vec<String> {
         let cluster = self.node.cluster();
         let others = cluster.members.into_iter().filter(|(id, _)| *id != cluster.id);
@@ -93,11 +93,11 @@ impl backup::Peers for Others {
 }
 
 /// Headers that browsers send and nodes do not.
-const OF_BROWSERS: [&str; 2] = ["Origin", "Sec-Fetch-Site"];
+const BROWSER_HEADERS: [&str; 2] = ["Origin", "Sec-Fetch-Site"];
 
 /// Marks each response as coming from the Raft address. Also rejects browsers, because a web site
 /// could make a local browser pose as a node.
-struct Marked {
+struct RaftPortGuard {
     inner: Gate,
     /// Allowed host names. Checked only for GET and HEAD, where browsers may not identify
     /// themselves. Other methods are exempt, because a node may be configured to join under any
@@ -105,10 +105,10 @@ struct Marked {
     hosts: api::Hosts,
 }
 
-impl Handler for Marked {
+impl Handler for RaftPortGuard {
     fn answer(&self, request: &mut Request<'_>) -> Reply {
         let fetches = matches!(request.method, Method::Get | Method::Head);
-        let is_browser = OF_BROWSERS.iter().any(|name| request.header(name).is_some());
+        let is_browser = BROWSER_HEADERS.iter().any(|name| request.header(name).is_some());
         if fetches && !self.hosts.admit(request) {
             return transport::marked(text(403, api::REFUSAL_OF_HOST));
         }
@@ -120,7 +120,7 @@ impl Handler for Marked {
     }
 }
 
-impl Handler for Nodes {
+impl Handler for PeerHandler {
     fn answer(&self, request: &mut Request<'_>) -> Reply {
         match request.path.strip_prefix("/node/").map(str::to_owned) {
             Some(name) => self.answer_question(&name, request),
@@ -129,7 +129,7 @@ impl Handler for Nodes {
     }
 }
 
-impl Nodes {
+impl PeerHandler {
     fn answer_question(&self, name: &str, request: &mut Request<'_>) -> Reply {
         if !self.neighbours.admits(request.header(SECRET_HEADER)) {
             return text(403, "the secret of this cluster (-cluster-secret) does not match");
@@ -151,9 +151,9 @@ impl Nodes {
 
     fn answer_to(&self, name: &str, question: &Value) -> Result<Value, Box<dyn Error>> {
         let mut answer = match name {
-            "backups" => backup::answer(self.board.as_ref(), &self.keeper, question),
+            "backups" => backup::answer(self.board.as_ref(), &self.local_catalogue, question),
             "cdc" => cdc::answer(self.outbox.as_deref(), question)?,
-            "token" if let Some(desk) = &self.desk => desk.exchange(question)?,
+            "token" if let Some(setup_api) = &self.setup_api => setup_api.exchange(question)?,
             "overview" => api::own_report(&self.api),
             _ => self.neighbours.dispatch(name, question)?,
         };

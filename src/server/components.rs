@@ -5,8 +5,8 @@
 use std::io;
 use std::sync::Arc;
 
-use super::error::{ServerError, failed_to, sentence};
-use super::services::Look;
+use super::error::{ServerError, failed_to, to_error};
+use super::services::PollTask;
 use crate::auth::{Credentials, Users};
 use crate::backup::{Board, Configured, Peers, ReloadingBackups};
 use crate::cdc;
@@ -17,7 +17,7 @@ use crate::otlp::Collector;
 use crate::tls::{Caller, Demands, Doorkeeper, Trust};
 
 /// The loaded files.
-pub(super) struct Parts {
+pub(super) struct Components {
     /// Accepts TLS on the HTTP address.
     pub(super) api_tls: Option<Arc<Doorkeeper>>,
     /// Accepts TLS on the Raft address.
@@ -39,14 +39,14 @@ pub(super) struct Parts {
     pub(super) collector: Option<Collector>,
 }
 
-impl Parts {
+impl Components {
     pub(super) fn read(config: &Config) -> Result<Self, ServerError> {
         let backups = config.auto_backup.as_ref().map(|it| Configured::read(it, &config.folder));
         let backups = backups.transpose().map_err(failed_to("start auto-backups"))?;
-        let api_tls = doorkeeper(&config.http_tls, false)?;
-        let node_tls = doorkeeper(&config.node_tls, true)?;
+        let api_tls = acceptor(&config.http_tls, false)?;
+        let node_tls = acceptor(&config.node_tls, true)?;
         let caller = if node_tls.is_some() {
-            Some(Arc::new(Caller::new(trust(&config.node_tls)).map_err(sentence)?))
+            Some(Arc::new(Caller::new(trust(&config.node_tls)).map_err(to_error)?))
         } else {
             None
         };
@@ -83,7 +83,7 @@ impl Parts {
     }
 
     /// Follows the users file. Certificates need no polling: handshakes check for changed files.
-    pub(super) fn watched(&self) -> Option<Look> {
+    pub(super) fn poll_task(&self) -> Option<PollTask> {
         let users = self.users.clone()?;
         Some(Box::new(move || users.reload_if_changed()))
     }
@@ -93,15 +93,15 @@ impl Parts {
         self.users.iter().for_each(|users| users.read_again());
         self.running_backups.iter().for_each(ReloadingBackups::read_again);
         self.caller.iter().for_each(|caller| caller.reload());
-        self.api_tls.iter().chain(&self.node_tls).for_each(|doorkeeper| doorkeeper.reload());
+        self.api_tls.iter().chain(&self.node_tls).for_each(|acceptor| acceptor.reload());
     }
 
     /// Fails as a start would.
     pub(super) fn check(mut config: Config) -> Result<Self, ServerError> {
         // That one would begin to answer on the network.
         config.cluster.discovery.take_if(|wanted| wanted.mode == DiscoveryMode::Lan);
-        let parts = Self::read(&config)?;
-        super::restore::check_command(&config).map(|()| parts)
+        let components = Self::read(&config)?;
+        super::restore::check_command(&config).map(|()| components)
     }
 
     /// The backup status. Available only until `backups` is taken to start them.
@@ -139,7 +139,7 @@ fn trust(tls: &Tls) -> Trust {
     }
 }
 
-fn doorkeeper(tls: &Tls, warns: bool) -> Result<Option<Arc<Doorkeeper>>, ServerError> {
+fn acceptor(tls: &Tls, warns: bool) -> Result<Option<Arc<Doorkeeper>>, ServerError> {
     let Some(identity) = tls.identity.clone() else { return Ok(None) };
     let demands = Demands {
         certificate: identity.certificate,
@@ -149,5 +149,5 @@ fn doorkeeper(tls: &Tls, warns: bool) -> Result<Option<Arc<Doorkeeper>>, ServerE
         common_name: tls.client_common_name.clone(),
         warns,
     };
-    Doorkeeper::new(demands).map(|keeper| Some(Arc::new(keeper))).map_err(sentence)
+    Doorkeeper::new(demands).map(|keeper| Some(Arc::new(keeper))).map_err(to_error)
 }

@@ -12,21 +12,21 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use subtle::ConstantTimeEq as _;
 
-use super::token::{Secret, digest};
-use super::{AUTHORITY, AUTHORITY_KEY, FLAGS, MEMBERS, SECRET, SHARED, Setup, SetupError};
+use super::token::{TokenSecret, digest};
+use super::{AUTHORITY, AUTHORITY_KEY, FLAGS, MEMBERS, SECRET, SHARED, SetupFolder, SetupError};
 use crate::api::Api;
 use crate::config::Config;
 use crate::http::{Handler, Method, Reply, Request};
 use crate::node::{Handle, Member};
-use crate::server::nodes::text;
-use crate::server::pending::{Pending, Reasons};
-use crate::server::services::Look;
+use crate::server::peers::text;
+use crate::server::pending::{PendingSettings, PendingReasons};
+use crate::server::services::PollTask;
 use crate::{hex, os};
 
-pub(super) const ASK_AUTHORITY: &str = "/setup/ca";
-pub(super) const ASK_JOIN: &str = "/setup/join";
-pub(super) const ASK_TOKEN: &str = "/setup/token";
-pub(super) const ASK_NEW_TOKEN: &str = "/setup/new-token";
+pub(super) const AUTHORITY_PATH: &str = "/setup/ca";
+pub(super) const JOIN_PATH: &str = "/setup/join";
+pub(super) const TOKEN_PATH: &str = "/setup/token";
+pub(super) const NEW_TOKEN_PATH: &str = "/setup/new-token";
 
 /// A request holds one secret in hexadecimal digits.
 const PROOF_BYTES_MAX: u64 = 64;
@@ -35,39 +35,39 @@ const PROOF_BYTES_MAX: u64 = 64;
 const ASK_MAX: Duration = Duration::from_secs(3);
 
 /// The texts of files by their names.
-pub(super) type Files = BTreeMap<String, String>;
+pub(super) type SetupFiles = BTreeMap<String, String>;
 
 /// The answer to a box that has shown a secret.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Grant {
+pub(super) struct SetupGrant {
     /// The Raft and HTTP address of each member, beginning with the one that answers.
     pub(super) members: Vec<(String, String)>,
-    pub(super) files: Files,
+    pub(super) files: SetupFiles,
     /// For the box's own commands, the settings that are not in effect. Release 0.4.0 does not
     /// tell them.
     #[serde(default)]
-    pub(super) pending: Option<Reasons>,
+    pub(super) pending: Option<PendingReasons>,
 }
 
 /// Wraps the API of a node that was set up, and passes all other requests on to it.
-pub(in crate::server) struct Desk {
-    setup: Setup,
+pub(in crate::server) struct SetupHandler {
+    setup: SetupFolder,
     node: Handle,
     api: Arc<Api>,
     own: (String, String),
     /// The remembered flags of this start.
     flags: String,
-    pending: Arc<Pending>,
+    pending: Arc<PendingSettings>,
     /// Held while the file of the secret is compared and replaced.
     storing: Mutex<()>,
 }
 
-impl Handler for Desk {
+impl Handler for SetupHandler {
     fn answer(&self, request: &mut Request<'_>) -> Reply {
         if request.method != Method::Post {
             return self.api.answer(request);
         }
-        let paths = [ASK_AUTHORITY, ASK_JOIN, ASK_TOKEN, ASK_NEW_TOKEN];
+        let paths = [AUTHORITY_PATH, JOIN_PATH, TOKEN_PATH, NEW_TOKEN_PATH];
         let Some(path) = paths.into_iter().find(|path| *path == request.path) else {
             return self.api.answer(request);
         };
@@ -75,11 +75,11 @@ impl Handler for Desk {
         // An unreadable body is a wrong secret.
         request.body.by_ref().take(PROOF_BYTES_MAX).read_to_string(&mut proof).ok();
         let answer = match path {
-            ASK_AUTHORITY => self.setup.read(AUTHORITY).map(|pem| pem.trim_end().to_owned()),
+            AUTHORITY_PATH => self.setup.read(AUTHORITY).map(|pem| pem.trim_end().to_owned()),
             _ => self.grant(path, &hex::decode(&proof).unwrap_or_default()),
         };
         match answer {
-            Ok(answer) if path == ASK_JOIN => {
+            Ok(answer) if path == JOIN_PATH => {
                 log::info!("{} has shown the token, and has got the keys", request.peer.ip());
                 text(200, &answer)
             }
@@ -91,15 +91,15 @@ impl Handler for Desk {
     }
 }
 
-impl Desk {
+impl SetupHandler {
     pub(in crate::server) fn of(
         config: &Config,
         node: Handle,
         api: &Arc<Api>,
-        pending: &Arc<Pending>,
+        pending: &Arc<PendingSettings>,
     ) -> Option<Self> {
         let own = (config.raft_advertised.to_string(), config.http_advertised.to_string());
-        let (setup, api) = (Setup::of(&config.folder)?, Arc::clone(api));
+        let (setup, api) = (SetupFolder::of(&config.folder)?, Arc::clone(api));
         let flags = setup.read(FLAGS).unwrap_or_default();
         let pending = Arc::clone(pending);
         Some(Self { setup, node, api, own, flags, pending, storing: Mutex::default() })
@@ -109,9 +109,9 @@ impl Desk {
         let check = |right: &[u8]| {
             if bool::from(right.ct_eq(proof)) { Ok(()) } else { Err(SetupError::WrongSecret) }
         };
-        let mut pending = Reasons::new();
-        if path == ASK_JOIN {
-            check(&self.agree()?.bytes)?;
+        let mut pending = PendingReasons::new();
+        if path == JOIN_PATH {
+            check(&self.sync_secret()?.bytes)?;
         } else {
             check(&digest(&self.setup.read(AUTHORITY_KEY)?))?;
             // The command has just changed them, and waits for the restart.
@@ -124,17 +124,17 @@ impl Desk {
                            them as they are: run quorlite execute 'PRAGMA foreign_keys=OFF'";
                 pending.insert("fk".to_owned(), why.to_owned());
             }
-            let old = self.agree()?;
-            if path == ASK_NEW_TOKEN {
-                self.store(Some(Secret::after(Some(old))))?;
-                self.agree()?;
+            let old = self.sync_secret()?;
+            if path == NEW_TOKEN_PATH {
+                self.store(Some(TokenSecret::after(Some(old))))?;
+                self.sync_secret()?;
             }
         }
         let others = self.others().into_iter().map(|it| (it.raft_address, it.http_address));
         let files = SHARED.iter().map(|name| Ok(((*name).to_owned(), self.setup.read(name)?)));
         let files = files.collect::<Result<_, SetupError>>()?;
         let members = [self.own.clone()].into_iter().chain(others).collect();
-        Ok(json!(Grant { members, files, pending: Some(pending) }).to_string())
+        Ok(json!(SetupGrant { members, files, pending: Some(pending) }).to_string())
     }
 
     fn others(&self) -> Vec<Member> {
@@ -143,14 +143,14 @@ impl Desk {
     }
 
     /// Gives this node's secret to all members, and takes a newer one. Needs a majority.
-    fn agree(&self) -> Result<Secret, SetupError> {
+    fn sync_secret(&self) -> Result<TokenSecret, SetupError> {
         let (question, cluster) = (json!(self.store(None)?.text()), self.node.cluster());
         let ask = |member: &Member| {
             if member.id == cluster.id {
                 return Some(());
             }
             let answer = self.api.ask_within(&member.raft_address, "token", &question, ASK_MAX);
-            self.store(Some(Secret::parse(answer.ok()?.as_str()?)?)).ok().map(drop)
+            self.store(Some(TokenSecret::parse(answer.ok()?.as_str()?)?)).ok().map(drop)
         };
         let answered = std::thread::scope(|scope| {
             let start = |member| scope.spawn(move || ask(member).is_some() && member.is_voter);
@@ -167,22 +167,22 @@ impl Desk {
     }
 
     /// Stores `offered` if it is newer, and returns the secret that counts.
-    fn store(&self, offered: Option<Secret>) -> Result<Secret, SetupError> {
+    fn store(&self, offered: Option<TokenSecret>) -> Result<TokenSecret, SetupError> {
         let _storing = os::lock(&self.storing);
-        let stored = self.setup.read(SECRET).ok().and_then(|text| Secret::parse(&text));
+        let stored = self.setup.read(SECRET).ok().and_then(|text| TokenSecret::parse(&text));
         let newest = stored.max(offered);
         let newest = newest.ok_or_else(|| SetupError::Damaged(self.setup.0.join(SECRET)))?;
         self.setup.write(SECRET, &newest.text()).map(|()| newest)
     }
 
-    /// Answers another member's [`Self::agree`].
+    /// Answers another member's [`Self::sync_secret`].
     pub(in crate::server) fn exchange(&self, question: &Value) -> Result<Value, SetupError> {
-        Ok(json!(self.store(question.as_str().and_then(Secret::parse))?.text()))
+        Ok(json!(self.store(question.as_str().and_then(TokenSecret::parse))?.text()))
     }
 
     /// Follows the membership. The list stays when the node is alone, so that it never founds a
     /// second cluster. A new member gets the secret, which may have changed since its `join`.
-    pub(in crate::server) fn watched(self: Arc<Self>) -> Look {
+    pub(in crate::server) fn poll_task(self: Arc<Self>) -> PollTask {
         let known = Mutex::new(String::new());
         Box::new(move || {
             let line =
@@ -193,7 +193,7 @@ impl Desk {
                 && *known != lines
                 && self.setup.write(MEMBERS, &lines).is_ok()
                 && self.node.cluster().leader.is_some()
-                && self.agree().is_ok()
+                && self.sync_secret().is_ok()
             {
                 *known = lines;
             }
