@@ -5,8 +5,8 @@
 use std::cmp::Ordering;
 
 pub(crate) fn by<T>(items: &mut Vec<T>, compare: impl Fn(&T, &T) -> Ordering) {
-    let places = order(items.len(), &|one, other| compare(&items[one], &items[other]));
-    arrange(items, &places);
+    let indices = order(items.len(), &|one, other| compare(&items[one], &items[other]));
+    arrange(items, &indices);
 }
 
 /// Computes each key once.
@@ -18,14 +18,14 @@ pub(crate) fn by_key<T, K: Ord>(items: &mut Vec<T>, key: impl FnMut(&T) -> K) {
 }
 
 fn order(count: usize, compare: &dyn Fn(usize, usize) -> Ordering) -> Vec<usize> {
-    let mut places: Vec<usize> = (0..count).collect();
-    places.sort_by(|one, other| compare(*one, *other));
-    places
+    let mut indices: Vec<usize> = (0..count).collect();
+    indices.sort_by(|one, other| compare(*one, *other));
+    indices
 }
 
-fn arrange<T>(items: &mut Vec<T>, places: &[usize]) {
+fn arrange<T>(items: &mut Vec<T>, indices: &[usize]) {
     let mut unplaced: Vec<_> = items.drain(..).map(Some).collect();
-    items.extend(places.iter().filter_map(|place| unplaced[*place].take()));
+    items.extend(indices.iter().filter_map(|index| unplaced[*index].take()));
 }
 
 #[cfg(test)]
