@@ -24,7 +24,7 @@ use crate::backends::BoxedReader;
 use crate::backends::throttle::digest;
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
-use crate::storage::durable::{self, Temporary};
+use crate::storage::durable::{self, TemporaryPath};
 
 /// zstd's default compression level.
 const ZSTD_LEVEL: i32 = 3;
@@ -75,12 +75,12 @@ impl StagedBackup {
 }
 
 /// Names a temporary file, and removes any that a crash left under this name.
-fn temporary(folder: &Path, name: &str, plan: &BackupPlan) -> io::Result<Temporary> {
+fn temporary(folder: &Path, name: &str, plan: &BackupPlan) -> io::Result<TemporaryPath> {
     // A label may be no valid name of a file.
     let target = crc32c::crc32c(plan.label.as_bytes());
     let path = folder.join(format!("{name}-{target:08x}.{}", durable::TEMPORARY));
     durable::unlink(&path)?;
-    Ok(Temporary::with_warning(path, "cannot remove a temporary backup file"))
+    Ok(TemporaryPath::with_warning(path, "cannot remove a temporary backup file"))
 }
 
 /// Prepares a snapshot for upload, with temporary files in `folder`. A failure leaves none behind.
@@ -125,7 +125,7 @@ pub(super) fn stage(
 }
 
 /// Writes the copy to a file, and vacuums it if the plan says so.
-fn write(snapshot: Snapshot, plan: &BackupPlan, folder: &Path, stop: &Stop) -> io::Result<Temporary> {
+fn write(snapshot: Snapshot, plan: &BackupPlan, folder: &Path, stop: &Stop) -> io::Result<TemporaryPath> {
     let scratch = temporary(folder, "auto-backup", plan)?;
     copy::copy(&snapshot, &scratch, stop.goes_on())?;
     // Release the snapshot early, so that SQLite can reset the WAL.

@@ -23,7 +23,7 @@ use super::sql::splitter::{Splitter, Statements};
 use super::write::apply::{Applier, Task};
 use crate::command::{Batch, Stamp, Statement};
 use crate::raft::EntryId;
-use crate::storage::fuzz::Scratch;
+use crate::storage::fuzz::FuzzFolder;
 use crate::text::Utf8;
 
 pub(crate) fn mark(data: &[u8]) {
@@ -98,7 +98,7 @@ fn unpack(source: impl Read, room: &Room) -> Result<(Kind, Vec<u8>), LoadError> 
 }
 
 pub(crate) fn upload(data: &[u8]) {
-    let folder = Scratch::new();
+    let folder = FuzzFolder::new();
     let room = Room { folder: folder.path().to_owned(), reserve: 0 };
     let is_packed = may_be_file(data) && !data.starts_with(MAGIC_PREFIX);
     // With several defects in a compressed file, read sizes decide which is found first.

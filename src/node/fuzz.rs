@@ -13,7 +13,7 @@ use super::joining::calls::{self, JoinHost, JoinState};
 use super::joining::error::JoinError;
 use super::joining::permissions::{self, Reach};
 use super::requests::MemberError;
-use crate::storage::fuzz::Scratch;
+use crate::storage::fuzz::FuzzFolder;
 
 fn member(id: &str, is_voter: bool) -> Member {
     Member {
@@ -89,7 +89,7 @@ pub(crate) fn question(data: &[u8]) {
         return;
     };
     let reach = permissions::reach(name, &question, &known());
-    let folder = Scratch::new();
+    let folder = FuzzFolder::new();
     let identity = IdentityFile::create(folder.path(), "1".to_owned(), Some("i1".to_owned()));
     let join_state = JoinState::new(member("1", true), identity.expect("there is room for it"));
     let host = RecordingHost(RefCell::default());

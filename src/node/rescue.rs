@@ -103,7 +103,7 @@ fn write(directory: &Path, file: &Path, scratch: &RescueScratch) -> Result<Rescu
     let found = Salvage::read(&directory.join(LOG), &scratch.folder.join(LOG), checkpoint);
     let found = found.map_err(start_error)?;
     // A database from the leader may have replaced the whole log.
-    let is_replaced = found.is_elsewhere() && replay.machine().standing().begins_log;
+    let is_replaced = found.misses_checkpoint() && replay.machine().standing().begins_log;
     let stopped = apply_all(&mut replay, &found.log, directory)?;
     let log_damage = if is_replaced { found.garbled } else { found.loss.or(found.garbled) };
     let applied = replay.machine().applied();

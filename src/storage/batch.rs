@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
-use super::record::{self, Header, Kind, Place};
+use super::record::{self, Header, Kind, RecordContext};
 use crate::memory;
 use crate::raft::EntryId;
 
@@ -24,7 +24,7 @@ const BUFFER_BYTES_KEPT: usize = 1 << 20;
 
 /// Why a batch was not written.
 #[derive(Debug)]
-pub(super) enum Failed {
+pub(super) enum BatchError {
     /// A write failed.
     Write(io::Error),
     /// An intermediate sync failed.
@@ -32,7 +32,7 @@ pub(super) enum Failed {
 }
 
 /// Writes to a file and syncs after every `STEP_BYTES`.
-struct Steps<'a> {
+struct SyncingWriter<'a> {
     file: &'a File,
     at: u64,
     /// Bytes written since the last sync.
@@ -40,17 +40,17 @@ struct Steps<'a> {
     on_step: &'a mut dyn FnMut(),
 }
 
-impl Steps<'_> {
-    fn write(&mut self, mut bytes: &[u8]) -> Result<(), Failed> {
+impl SyncingWriter<'_> {
+    fn write(&mut self, mut bytes: &[u8]) -> Result<(), BatchError> {
         while !bytes.is_empty() {
             if self.unsynced == memory::scaled(STEP_BYTES) {
-                self.file.sync_data().map_err(Failed::Sync)?;
+                self.file.sync_data().map_err(BatchError::Sync)?;
                 self.unsynced = 0;
                 (self.on_step)();
             }
             let count = bytes.len().min(memory::scaled(STEP_BYTES) - self.unsynced);
             let (step, rest) = bytes.split_at(count);
-            self.file.write_all_at(step, self.at).map_err(Failed::Write)?;
+            self.file.write_all_at(step, self.at).map_err(BatchError::Write)?;
             self.at += count as u64;
             self.unsynced += count;
             bytes = rest;
@@ -60,7 +60,7 @@ impl Steps<'_> {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Batch {
+pub(super) struct RecordBatch {
     /// The records, without the shared bodies.
     buffer: Vec<u8>,
     /// The large bodies, each with its position in `buffer`.
@@ -70,21 +70,21 @@ pub(super) struct Batch {
     chain: u32,
 }
 
-impl Batch {
+impl RecordBatch {
     /// Adds a record, copying its body.
-    pub(super) fn push(&mut self, kind: Kind, id: EntryId, body: &[u8], place: Place) {
-        let header = Header::new(kind, id, body, place);
+    pub(super) fn push(&mut self, kind: Kind, id: EntryId, body: &[u8], context: RecordContext) {
+        let header = Header::new(kind, id, body, context);
         record::push(&mut self.buffer, &header, body);
         self.chain = header.checksum;
     }
 
     /// Adds a record, sharing its body if it is long.
-    pub(super) fn push_shared(&mut self, kind: Kind, id: EntryId, body: &Arc<[u8]>, place: Place) {
+    pub(super) fn push_shared(&mut self, kind: Kind, id: EntryId, body: &Arc<[u8]>, context: RecordContext) {
         if body.len() < SHARED_BYTES_MIN {
-            self.push(kind, id, body, place);
+            self.push(kind, id, body, context);
             return;
         }
-        let header = Header::new(kind, id, body, place);
+        let header = Header::new(kind, id, body, context);
         self.buffer.extend_from_slice(&header.encode());
         self.shared.push((self.buffer.len(), Arc::clone(body)));
         self.shared_bytes += body.len() as u64;
@@ -99,15 +99,15 @@ impl Batch {
         file: &File,
         offset: u64,
         on_step: &mut dyn FnMut(),
-    ) -> Result<(), Failed> {
-        let mut steps = Steps { file, at: offset, unsynced: 0, on_step };
+    ) -> Result<(), BatchError> {
+        let mut writer = SyncingWriter { file, at: offset, unsynced: 0, on_step };
         let mut from = 0;
         for (to, body) in &self.shared {
-            steps.write(&self.buffer[from..*to])?;
-            steps.write(body)?;
+            writer.write(&self.buffer[from..*to])?;
+            writer.write(body)?;
             from = *to;
         }
-        steps.write(&self.buffer[from..])
+        writer.write(&self.buffer[from..])
     }
 
     /// Drops the records and frees excess buffer capacity.

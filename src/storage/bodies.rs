@@ -67,7 +67,7 @@ impl Bodies {
 
     /// The path of a body; `None` if it does not exist or the name is invalid.
     pub fn path_of(&self, sha256: &str) -> Option<PathBuf> {
-        let path = self.place_of(sha256)?;
+        let path = self.path_for(sha256)?;
         path.is_file().then_some(path)
     }
 
@@ -92,7 +92,7 @@ impl Bodies {
 
     /// Removes a body if it exists.
     pub fn remove(&self, sha256: &str) -> io::Result<()> {
-        let path = self.place_of(sha256).ok_or_else(|| not_held(sha256))?;
+        let path = self.path_for(sha256).ok_or_else(|| not_held(sha256))?;
         durable::remove(&path)
     }
 
@@ -118,7 +118,7 @@ impl Bodies {
         Ok(freed)
     }
 
-    fn place_of(&self, sha256: &str) -> Option<PathBuf> {
+    fn path_for(&self, sha256: &str) -> Option<PathBuf> {
         is_name(sha256).then(|| self.folder.join(sha256))
     }
 }

@@ -21,13 +21,13 @@ const PIECE_BYTES_MIN: u64 = 256 << 10;
 const PIECES_MAX: u64 = 1024;
 
 /// The path of a file that is removed on drop, so that a failure does not leave the disk full.
-pub(crate) struct Temporary {
+pub(crate) struct TemporaryPath {
     path: PathBuf,
     is_kept: bool,
     warning: Option<&'static str>,
 }
 
-impl Temporary {
+impl TemporaryPath {
     pub(crate) fn new(path: PathBuf) -> Self {
         Self { path, is_kept: false, warning: None }
     }
@@ -43,7 +43,7 @@ impl Temporary {
     }
 }
 
-impl Deref for Temporary {
+impl Deref for TemporaryPath {
     type Target = Path;
 
     fn deref(&self) -> &Path {
@@ -51,7 +51,7 @@ impl Deref for Temporary {
     }
 }
 
-impl Drop for Temporary {
+impl Drop for TemporaryPath {
     fn drop(&mut self) {
         if !self.is_kept
             && let Err(error) = unlink(&self.path)
@@ -65,7 +65,7 @@ impl Drop for Temporary {
 /// Replaces the contents of `path`. After a crash it holds either the old or the new bytes. An
 /// error leaves the old file in place, unless only the directory sync failed.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temporary = Temporary::new(temporary_path(path));
+    let temporary = TemporaryPath::new(temporary_path(path));
     write_synced(&temporary, bytes).map_err(|error| at(&temporary, &error))?;
     rename(&temporary, path)?;
     temporary.keep();
@@ -139,7 +139,7 @@ pub fn sync_open(file: &File, path: &Path) -> io::Result<()> {
 
 /// Like [`sync_open`], but writes piece by piece. A sync of the log then waits for one piece, and
 /// not for all of this file.
-pub(crate) fn sync_gently(file: &File) -> io::Result<()> {
+pub(crate) fn sync_in_pieces(file: &File) -> io::Result<()> {
     let length = file.metadata()?.len();
     let piece = PIECE_BYTES_MIN.max(length / PIECES_MAX);
     for start in (0..length.div_ceil(piece)).map(|number| number * piece) {
@@ -224,9 +224,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("part");
         fs::write(&path, "").unwrap();
-        Temporary::new(path.clone()).keep();
+        TemporaryPath::new(path.clone()).keep();
         assert!(path.exists());
-        drop(Temporary::new(path.clone()));
+        drop(TemporaryPath::new(path.clone()));
         assert!(!path.exists());
     }
 

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::record::{self, Header, Kind, Place};
+use super::record::{self, Header, Kind, RecordContext};
 use super::{Entry, Log, OpenError, Options, inspect};
 use crate::os;
 use crate::raft::{EntryId, EntryKind, HardState};
@@ -40,9 +40,9 @@ const OPTIONS: Options =
     Options { segment_bytes: 1 << 10, ahead_bytes: 256, recent_bytes_max: 1 << 10 };
 
 /// A temporary directory that is removed on drop.
-pub(crate) struct Scratch(PathBuf);
+pub(crate) struct FuzzFolder(PathBuf);
 
-impl Scratch {
+impl FuzzFolder {
     pub(crate) fn new() -> Self {
         // Names of the same length and only of digits reach the same code when they are encoded.
         let path = std::env::temp_dir().join(format!("quorlite-fuzz-{:020}", os::random_u64()));
@@ -55,14 +55,14 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for FuzzFolder {
     fn drop(&mut self) {
         fs::remove_dir_all(&self.0).ok();
     }
 }
 
 pub(crate) fn log(data: &[u8]) {
-    let folder = Scratch::new();
+    let folder = FuzzFolder::new();
     for (sequence, bytes) in (1..).zip(segments(data)) {
         let name = format!("{sequence:010}-{:020}.log", 1);
         fs::write(folder.path().join(name), bytes).expect("there is room for a file");
@@ -81,7 +81,7 @@ pub(crate) fn log(data: &[u8]) {
 
 /// Everything that a log holds.
 #[derive(Debug, PartialEq)]
-struct Held {
+struct LogContents {
     hard_state: HardState,
     start: EntryId,
     entries: Vec<Entry>,
@@ -89,7 +89,7 @@ struct Held {
 }
 
 /// Reads the whole log. If it does not open, checks that no file changed and returns `None`.
-fn read(folder: &Path) -> Option<Held> {
+fn read(folder: &Path) -> Option<LogContents> {
     let before = contents(folder);
     let (log, recovered) = match Log::open(folder, OPTIONS) {
         Ok(opened) => opened,
@@ -110,7 +110,7 @@ fn read(folder: &Path) -> Option<Held> {
     let is_membership = |entry: &&Entry| entry.kind == EntryKind::Membership;
     let memberships: Vec<Entry> = entries.iter().filter(is_membership).cloned().collect();
     assert_eq!(memberships, recovered.memberships, "the memberships");
-    Some(Held { hard_state: recovered.hard_state, start: recovered.start, entries, memberships })
+    Some(LogContents { hard_state: recovered.hard_state, start: recovered.start, entries, memberships })
 }
 
 fn contents(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
@@ -161,8 +161,8 @@ fn segments(data: &[u8]) -> Vec<Vec<u8>> {
         let mut body: Vec<u8> = (0..length).map_while(|_| next()).collect();
         let synced = if first & SYNCED != 0 { file.len() as u64 } else { 0 };
         let chained = if first & BAD_CHAIN != 0 { !chain } else { chain };
-        let place = Place { salt: SALT, synced, chain: chained };
-        let header = Header::new(kind, id, &body, place);
+        let context = RecordContext { salt: SALT, synced, chain: chained };
+        let header = Header::new(kind, id, &body, context);
         if first & BAD_BODY != 0
             && let Some(byte) = body.first_mut()
         {
@@ -188,7 +188,7 @@ fn begin(file: &mut Vec<u8>, chain: &mut u32, previous: EntryId) {
         (Kind::Head, previous, 0, body.as_slice()),
         (Kind::HardState, EntryId { term: previous.term, index: 0 }, SALT, b""),
     ] {
-        let header = Header::new(kind, id, body, Place { salt, synced: 0, chain: *chain });
+        let header = Header::new(kind, id, body, RecordContext { salt, synced: 0, chain: *chain });
         record::push(file, &header, body);
         *chain = header.checksum;
     }

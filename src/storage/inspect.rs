@@ -12,8 +12,8 @@ use std::vec::IntoIter;
 use super::durable;
 use super::record::{self, Flaw, Header, Kind};
 use super::segment;
-use super::watermark::{Position, Stored};
-use super::window::Window;
+use super::watermark::{SegmentOffset, StoredWatermark};
+use super::window::SegmentWindow;
 use crate::raft::EntryId;
 
 /// Bytes of a segment read at a time.
@@ -63,8 +63,8 @@ pub struct Record {
 /// Iterates over the pieces of all segments. After an error it skips to the next segment.
 pub struct Pieces {
     segments: IntoIter<(u64, PathBuf)>,
-    open: Option<Open>,
-    watermark: Position,
+    open: Option<SegmentInspector>,
+    watermark: SegmentOffset,
     /// Checksum that the next record repeats; `None` if it is not known.
     chain: Option<u32>,
 }
@@ -72,15 +72,15 @@ pub struct Pieces {
 /// Returns an iterator over the log in `folder`.
 pub fn inspect(folder: &Path) -> io::Result<Pieces> {
     // It is read first, so that it is not ahead of the files of a running node.
-    let watermark = Stored::read(folder)?.watermark().synced;
+    let watermark = StoredWatermark::read(folder)?.watermark().synced;
     let segments = segment::list(folder)?.into_iter();
     Ok(Pieces { segments, open: None, watermark, chain: None })
 }
 
 /// The segment being inspected.
-struct Open {
+struct SegmentInspector {
     path: PathBuf,
-    window: Window<File>,
+    window: SegmentWindow<File>,
     length: u64,
     salt: u32,
     offset: u64,
@@ -111,7 +111,7 @@ impl Iterator for Pieces {
             let is_last = self.segments.as_slice().is_empty();
             let synced =
                 if sequence == self.watermark.sequence { self.watermark.offset } else { 0 };
-            match Open::new(path.clone(), is_last, synced) {
+            match SegmentInspector::new(path.clone(), is_last, synced) {
                 Ok(open) => self.open = Some(open),
                 // Dropped by the running node since the folder was listed.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -121,11 +121,11 @@ impl Iterator for Pieces {
     }
 }
 
-impl Open {
+impl SegmentInspector {
     fn new(path: PathBuf, is_last: bool, synced: u64) -> io::Result<Self> {
         let file = File::open(&path)?;
         let length = file.metadata()?.len();
-        let mut window = Window::new(file, length, WINDOW_BYTES);
+        let mut window = SegmentWindow::new(file, length, WINDOW_BYTES);
         // A damaged head becomes the first piece. Without its salt, no later header is valid.
         let salt = window.head()?.map_or(0, |head| head.salt);
         Ok(Self { path, window, length, salt, offset: 0, is_last, synced, torn: None })
@@ -148,7 +148,7 @@ impl Open {
             Err(flaw) => (None, Some(flaw)),
         };
         let record = header.map(|header| self.record(&header)).transpose()?;
-        let condition = self.judge(flaw)?;
+        let condition = self.classify(flaw)?;
         *chain = header.map(|header| header.checksum);
         self.offset = self.end_of(header.as_ref())?;
         let bytes = self.offset.min(self.length) - offset;
@@ -180,7 +180,7 @@ impl Open {
         Ok(Record { kind, id, synced, body_bytes, body })
     }
 
-    fn judge(&mut self, flaw: Option<Flaw>) -> io::Result<Condition> {
+    fn classify(&mut self, flaw: Option<Flaw>) -> io::Result<Condition> {
         let Some(flaw) = flaw else {
             return Ok(self.torn.map_or(Condition::Good, Condition::Torn));
         };

@@ -11,15 +11,15 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::batch::{Batch, Failed};
+use super::batch::{RecordBatch, BatchError};
 use super::durable;
 use super::options::Options;
 use super::reader::{ReadError, Reader};
-use super::record::{ALIGNMENT, Kind, Place};
-use super::recovery::{self, OpenError, Recovered, Restored};
-use super::segment::{self, Opening, Segment, ZEROS};
-use super::view::Entry;
-use super::watermark::{self, Position, Watermark, WatermarkFile};
+use super::record::{ALIGNMENT, Kind, RecordContext};
+use super::recovery::{self, OpenError, Recovered, ReplayedLog};
+use super::segment::{self, NewSegment, Segment, ZEROS};
+use super::index::Entry;
+use super::watermark::{self, SegmentOffset, Watermark, WatermarkFile};
 use crate::os::{self, BackgroundTask, BackgroundQueue};
 use crate::raft::{EntryId, HardState, Index, Term};
 use crate::stats::{self, Stat};
@@ -31,7 +31,7 @@ const SMALL_BATCHES: u64 = 8;
 const ZEROS_AT_ONCE: usize = 4 << 10;
 
 /// `give_back` does not replace a segment smaller than this.
-const WORTH_BYTES: u64 = 1 << 20;
+const REPLACED_BYTES_MIN: u64 = 1 << 20;
 
 /// Why a batch could not be saved.
 #[derive(Debug, thiserror::Error)]
@@ -67,7 +67,7 @@ pub struct Log {
     blank_end: u64,
     /// Checksum of the last record that is synced.
     chain: u32,
-    batch: Batch,
+    batch: RecordBatch,
     /// The latest hard state, buffered or synced.
     hard_state: HardState,
     /// Set by the first failure that leaves the disk's contents unknown.
@@ -77,7 +77,7 @@ pub struct Log {
     watermark: Option<WatermarkFile>,
     /// The removal of obsolete segments that is under way.
     removing: Option<BackgroundTask<io::Result<()>>>,
-    assistant: BackgroundQueue,
+    background: BackgroundQueue,
 }
 
 impl Log {
@@ -91,7 +91,7 @@ impl Log {
     /// # Errors
     /// `Damaged` and `Version` need an operator. `Io` may be temporary.
     pub fn open(folder: &Path, options: Options) -> Result<(Self, Recovered), OpenError> {
-        Ok(Self::of(folder, options, recovery::restore(folder, 0)?))
+        Ok(Self::of(folder, options, recovery::replay_log(folder, 0)?))
     }
 
     /// Opens a log that must exist and reach from `checkpoint` on. Returns `None` if it does not.
@@ -102,36 +102,36 @@ impl Log {
         if !Self::is_in(folder)? {
             return Ok(None);
         }
-        let restored = recovery::restore(folder, checkpoint.unwrap_or(0))?;
-        let fits = checkpoint.is_none_or(|index| restored.view.start.index <= index);
-        Ok(fits.then(|| Self::of(folder, Options::default(), restored)))
+        let replayed = recovery::replay_log(folder, checkpoint.unwrap_or(0))?;
+        let fits = checkpoint.is_none_or(|index| replayed.log_index.start.index <= index);
+        Ok(fits.then(|| Self::of(folder, Options::default(), replayed)))
     }
 
-    fn of(folder: &Path, options: Options, restored: Restored) -> (Self, Recovered) {
+    fn of(folder: &Path, options: Options, replayed: ReplayedLog) -> (Self, Recovered) {
         let recovered = Recovered {
-            hard_state: restored.hard_state.clone(),
-            start: restored.view.start,
-            last: restored.view.last,
-            terms: restored.view.terms.iter().copied().collect(),
-            memberships: restored.memberships,
-            cut: restored.cut,
+            hard_state: replayed.hard_state.clone(),
+            start: replayed.log_index.start,
+            last: replayed.log_index.last,
+            terms: replayed.log_index.terms.iter().copied().collect(),
+            memberships: replayed.memberships,
+            cut: replayed.cut,
         };
-        let segment = restored.view.segments.back().expect("a restored log has a segment");
+        let segment = replayed.log_index.segments.back().expect("a restored log has a segment");
         let log = Self {
             folder: folder.to_owned(),
             options,
             segment: Arc::clone(segment),
-            reader: Reader::new(restored.view),
-            end: restored.end,
-            blank_end: restored.blank_end,
-            chain: restored.chain,
-            batch: Batch::default(),
-            hard_state: restored.hard_state,
+            reader: Reader::new(replayed.log_index),
+            end: replayed.end,
+            blank_end: replayed.blank_end,
+            chain: replayed.chain,
+            batch: RecordBatch::default(),
+            hard_state: replayed.hard_state,
             has_failed: false,
-            was_garbled: restored.is_garbled,
+            was_garbled: replayed.is_garbled,
             watermark: None,
             removing: None,
-            assistant: BackgroundQueue::default(),
+            background: BackgroundQueue::default(),
         };
         (log, recovered)
     }
@@ -162,7 +162,7 @@ impl Log {
     }
 
     fn synced_end(&self) -> Watermark {
-        let synced = Position { sequence: self.segment.sequence, offset: self.end };
+        let synced = SegmentOffset { sequence: self.segment.sequence, offset: self.end };
         let (term, last) = (self.hard_state.term, self.last().index);
         Watermark { synced, term, last, ..Watermark::default() }
     }
@@ -173,10 +173,10 @@ impl Log {
     /// When its index is not the one after the last, or its body exceeds `BODY_BYTES_MAX`.
     pub fn append(&mut self, entry: &Entry) {
         let offset = self.end + self.batch.bytes();
-        self.batch.push_shared(Kind::Entry(entry.kind), entry.id, &entry.body, self.place());
-        let mut view = self.reader.lock();
-        view.push(entry.id, offset);
-        view.keep_recent(entry.clone());
+        self.batch.push_shared(Kind::Entry(entry.kind), entry.id, &entry.body, self.record_context());
+        let mut log_index = self.reader.lock();
+        log_index.push(entry.id, offset);
+        log_index.keep_recent(entry.clone());
     }
 
     /// Buffers a new hard state.
@@ -217,13 +217,13 @@ impl Log {
         debug_assert!(end.is_multiple_of(ALIGNMENT as u64), "records are aligned");
         match self.batch.write(&self.segment.file, self.end, on_step) {
             Ok(()) => {}
-            Err(Failed::Write(error)) => return Err(self.abandon(error)),
-            Err(Failed::Sync(error)) => return Err(self.failure(error)),
+            Err(BatchError::Write(error)) => return Err(self.abandon(error)),
+            Err(BatchError::Sync(error)) => return Err(self.failure(error)),
         }
         stats::add_blocks(Stat::WrittenLog, self.end, end);
         if end > self.blank_end {
             self.blank_end = end;
-            self.write_ahead();
+            self.preallocate();
         }
         self.segment.file.sync_data().map_err(|error| self.failure(error))?;
         self.end = end;
@@ -231,7 +231,7 @@ impl Log {
         self.batch.clear();
         let synced = self.synced_end();
         if let Some(watermark) = &mut self.watermark {
-            watermark.note_batch(synced, &mut self.assistant);
+            watermark.note_batch(synced, &mut self.background);
         }
         self.reader.lock().shrink_recent(self.options.recent_bytes_max);
         if self.end >= self.options.segment_bytes {
@@ -248,12 +248,12 @@ impl Log {
     /// # Panics
     /// If the log does not hold `start`.
     pub fn compact(&mut self, start: EntryId) -> Result<(), LogError> {
-        self.compact_aside(start).and_then(|()| self.finish_removing())
+        self.compact_in_background(start).and_then(|()| self.finish_removing())
     }
 
     /// Like [`Self::compact`], but another thread removes the files, which takes a sync for each. A
     /// later call reports its failure.
-    pub(crate) fn compact_aside(&mut self, start: EntryId) -> Result<(), LogError> {
+    pub(crate) fn compact_in_background(&mut self, start: EntryId) -> Result<(), LogError> {
         if start.index <= self.start().index {
             return Ok(());
         }
@@ -280,7 +280,7 @@ impl Log {
     /// a new segment so that the current one can be removed too.
     pub fn give_back(&mut self) -> Result<(), LogError> {
         self.sync()?;
-        if self.start() == self.last() && self.end >= WORTH_BYTES {
+        if self.start() == self.last() && self.end >= REPLACED_BYTES_MIN {
             self.roll()?;
         }
         self.remove_dead_segments()
@@ -338,9 +338,9 @@ impl Log {
 
     /// Bytes of the segments from the one numbered `first` on, without the one being written.
     fn sealed_bytes(&self, first: u64) -> u64 {
-        let view = self.reader.lock();
+        let log_index = self.reader.lock();
         let numbers = first..self.segment.sequence;
-        let sealed = view.segments.iter().filter(|segment| numbers.contains(&segment.sequence));
+        let sealed = log_index.segments.iter().filter(|segment| numbers.contains(&segment.sequence));
         sealed.map(|segment| segment.file.metadata().map_or(0, |found| found.len())).sum()
     }
 
@@ -352,16 +352,16 @@ impl Log {
     }
 
     fn buffer(&mut self, kind: Kind, id: EntryId, body: &[u8]) {
-        self.batch.push(kind, id, body, self.place());
+        self.batch.push(kind, id, body, self.record_context());
     }
 
-    fn place(&self) -> Place {
-        Place { salt: self.segment.salt, synced: self.end, chain: self.batch.chain(self.chain) }
+    fn record_context(&self) -> RecordContext {
+        RecordContext { salt: self.segment.salt, synced: self.end, chain: self.batch.chain(self.chain) }
     }
 
     /// Zero-fills after the records, unless the batch is too large for that to pay off. Errors are
     /// ignored because the records are already written.
-    fn write_ahead(&mut self) {
+    fn preallocate(&mut self) {
         if self.batch.bytes() > self.options.ahead_bytes / SMALL_BATCHES {
             return;
         }
@@ -394,28 +394,28 @@ impl Log {
         if let Err(error) = cut.and_then(|()| self.segment.file.sync_all()) {
             return self.failure(error);
         }
-        match recovery::restore(&self.folder, 0) {
-            Ok(restored) => self.adopt(restored),
+        match recovery::replay_log(&self.folder, 0) {
+            Ok(replayed) => self.adopt(replayed),
             Err(error) => return self.failure(io::Error::other(error)),
         }
         LogError::Full { path: self.segment.path.clone(), source: error }
     }
 
-    fn adopt(&mut self, restored: Restored) {
-        let segment = restored.view.segments.back().expect("a restored log has a segment");
+    fn adopt(&mut self, replayed: ReplayedLog) {
+        let segment = replayed.log_index.segments.back().expect("a restored log has a segment");
         self.segment = Arc::clone(segment);
-        self.end = restored.end;
-        self.blank_end = restored.blank_end;
-        self.chain = restored.chain;
-        self.hard_state = restored.hard_state;
+        self.end = replayed.end;
+        self.blank_end = replayed.blank_end;
+        self.chain = replayed.chain;
+        self.hard_state = replayed.hard_state;
         self.batch.clear();
-        *self.reader.lock() = restored.view;
+        *self.reader.lock() = replayed.log_index;
     }
 
     /// Starts a new segment. Keeps using the current one if the disk is full.
     fn roll(&mut self) -> Result<(), LogError> {
         debug_assert!(self.batch.is_empty(), "a segment is sealed only between batches");
-        let opening = Opening {
+        let opening = NewSegment {
             sequence: self.segment.sequence + 1,
             previous: self.last(),
             chain: self.chain,
@@ -446,7 +446,7 @@ impl Log {
         let dead: Vec<_> = std::iter::from_fn(|| self.reader.lock().take_dead_segment()).collect();
         if !dead.is_empty() {
             let remove = || dead.into_iter().try_for_each(|dead| durable::remove(&dead.path));
-            self.removing = Some(self.assistant.start("compaction", remove));
+            self.removing = Some(self.background.start("compaction", remove));
         }
         Ok(())
     }

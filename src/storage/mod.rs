@@ -109,7 +109,7 @@ mod reader;
 mod record;
 mod recovery;
 mod segment;
-mod view;
+mod index;
 mod window;
 
 pub use log::{Log, LogError};
@@ -117,4 +117,4 @@ pub use options::Options;
 pub use reader::{ReadError, Reader};
 pub use record::{BODY_BYTES_MAX, Flaw, Kind};
 pub use recovery::{Cut, OpenError, Recovered};
-pub use view::Entry;
+pub use index::Entry;

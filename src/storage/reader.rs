@@ -12,8 +12,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::record::{Flaw, Kind};
-use super::view::{Entry, Span, View, bytes_in_memory};
-use super::window::Window;
+use super::index::{Entry, EntrySpan, LogIndex, bytes_in_memory};
+use super::window::SegmentWindow;
 use crate::os;
 use crate::raft::{EntryId, Index, Term};
 
@@ -23,7 +23,7 @@ const WINDOW_BYTES: usize = 64 << 10;
 /// A cloneable view of the log for the threads that do not own it.
 #[derive(Clone, Debug)]
 pub struct Reader {
-    view: Arc<Mutex<View>>,
+    log_index: Arc<Mutex<LogIndex>>,
 }
 
 /// Why an entry could not be read.
@@ -62,8 +62,8 @@ pub enum ReadError {
 }
 
 impl Reader {
-    pub(super) fn new(view: View) -> Self {
-        Self { view: Arc::new(Mutex::new(view)) }
+    pub(super) fn new(log_index: LogIndex) -> Self {
+        Self { log_index: Arc::new(Mutex::new(log_index)) }
     }
 
     /// The entry at `index`.
@@ -76,25 +76,25 @@ impl Reader {
     ///
     /// Returns at least one entry, however large, unless `from` is past the log's end.
     pub fn entries(&self, from: Index, bytes_max: usize) -> Result<Vec<Entry>, ReadError> {
-        let mut batch = Batch { entries: Vec::new(), next: from, bytes_left: bytes_max };
+        let mut batch = EntryCollector { entries: Vec::new(), next: from, bytes_left: bytes_max };
         while !batch.is_full() {
             let span = {
-                let view = self.lock();
-                if batch.next <= view.start.index {
+                let log_index = self.lock();
+                if batch.next <= log_index.start.index {
                     // The log may be compacted between two spans. Keep the entries read so far.
                     if batch.entries.is_empty() {
-                        return Err(ReadError::Compacted { start: view.start });
+                        return Err(ReadError::Compacted { start: log_index.start });
                     }
                     break;
                 }
-                if let Some(recent) = view.recent_from(batch.next) {
+                if let Some(recent) = log_index.recent_from(batch.next) {
                     batch.take_recent(recent);
                     break;
                 }
-                if batch.next > view.last.index {
+                if batch.next > log_index.last.index {
                     break;
                 }
-                view.span(batch.next).expect("every live entry is behind an anchor")
+                log_index.span(batch.next).expect("every live entry is behind an anchor")
             };
             batch.take_span(&span).inspect_err(|_| self.note_unreadable(batch.next..=span.last))?;
         }
@@ -123,10 +123,10 @@ impl Reader {
 
     /// The entries that could last not be read, while the log still holds the first of them.
     pub(crate) fn unreadable(&self) -> Option<RangeInclusive<Index>> {
-        let mut view = self.lock();
-        let held = view.start.index + 1..=view.last.index;
-        view.unreadable.take_if(|entries| !held.contains(entries.start()));
-        view.unreadable.clone()
+        let mut log_index = self.lock();
+        let held = log_index.start.index + 1..=log_index.last.index;
+        log_index.unreadable.take_if(|entries| !held.contains(entries.start()));
+        log_index.unreadable.clone()
     }
 
     /// Bytes of entries in memory.
@@ -134,25 +134,25 @@ impl Reader {
         self.lock().recent_bytes
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, View> {
-        os::lock(&self.view)
+    pub(super) fn lock(&self) -> MutexGuard<'_, LogIndex> {
+        os::lock(&self.log_index)
     }
 }
 
 /// Entries being gathered, in order.
-struct Batch {
+struct EntryCollector {
     entries: Vec<Entry>,
     next: Index,
     bytes_left: usize,
 }
 
-impl Batch {
+impl EntryCollector {
     const fn is_full(&self) -> bool {
         !self.entries.is_empty() && self.bytes_left == 0
     }
 
     /// Charges for an entry, and returns whether it fits. The first one always does.
-    fn make_room(&mut self, body_bytes: usize) -> bool {
+    fn charge(&mut self, body_bytes: usize) -> bool {
         let bytes = bytes_in_memory(body_bytes);
         let fits = bytes <= self.bytes_left || self.entries.is_empty();
         self.bytes_left = self.bytes_left.saturating_sub(bytes);
@@ -167,7 +167,7 @@ impl Batch {
 
     fn take_recent<'a>(&mut self, recent: impl Iterator<Item = &'a Entry>) {
         for entry in recent {
-            if !self.make_room(entry.body.len()) {
+            if !self.charge(entry.body.len()) {
                 break;
             }
             self.add(entry.clone());
@@ -175,10 +175,10 @@ impl Batch {
     }
 
     /// Reads entries from one segment, scanning from an anchor at or before `next`.
-    fn take_span(&mut self, span: &Span) -> Result<(), ReadError> {
+    fn take_span(&mut self, span: &EntrySpan) -> Result<(), ReadError> {
         let segment = &span.anchor.segment;
         let io = |source| ReadError::Io { path: segment.path.clone(), source };
-        let mut window = Window::new(&segment.file, u64::MAX, WINDOW_BYTES);
+        let mut window = SegmentWindow::new(&segment.file, u64::MAX, WINDOW_BYTES);
         let mut offset = span.anchor.offset;
         let mut index = span.anchor.index;
         while index <= span.last && !self.is_full() {
@@ -189,7 +189,7 @@ impl Batch {
                     return Err(damaged(Flaw::Order));
                 }
                 if index >= self.next {
-                    if !self.make_room(header.body_bytes) {
+                    if !self.charge(header.body_bytes) {
                         return Ok(());
                     }
                     let body = window.body(offset, &header).map_err(io)?.map_err(damaged)?;

@@ -130,10 +130,10 @@ impl Header {
     ///
     /// # Panics
     /// If the body exceeds `BODY_BYTES_MAX`. Callers reject such bodies much earlier.
-    pub(super) fn new(kind: Kind, id: EntryId, body: &[u8], place: Place) -> Self {
+    pub(super) fn new(kind: Kind, id: EntryId, body: &[u8], context: RecordContext) -> Self {
         assert!(body.len() <= BODY_BYTES_MAX, "a body of {} bytes is too long", body.len());
         let body_checksum = body_checksum(body);
-        let (Place { salt, synced, chain }, body_bytes) = (place, body.len());
+        let (RecordContext { salt, synced, chain }, body_bytes) = (context, body.len());
         let mut header = Self { kind, id, body_bytes, synced, chain, body_checksum, checksum: 0 };
         let bytes = header.encode();
         header.checksum = crc32c::crc32c_append(salt, &bytes[..HEADER_BYTES - 4]);
@@ -196,7 +196,7 @@ impl Header {
 
 /// The header inputs that depend on the record's position in the log.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct RecordContext {
     pub(super) salt: u32,
     pub(super) synced: u64,
     pub(super) chain: u32,
@@ -231,25 +231,25 @@ pub(super) fn u64_at(bytes: &[u8], offset: usize) -> u64 {
 mod tests {
     use super::*;
 
-    const PLACE: Place = Place { salt: 7, synced: 104, chain: 9 };
+    const CONTEXT: RecordContext = RecordContext { salt: 7, synced: 104, chain: 9 };
 
     #[test]
     fn every_kind_comes_back() {
         for kind in Kind::ALL {
-            let header = Header::new(kind, EntryId { term: 3, index: 4 }, b"body", PLACE);
-            assert_eq!(Header::decode(&header.encode(), PLACE.salt), Some(header));
+            let header = Header::new(kind, EntryId { term: 3, index: 4 }, b"body", CONTEXT);
+            assert_eq!(Header::decode(&header.encode(), CONTEXT.salt), Some(header));
         }
     }
 
     #[test]
     fn a_flipped_bit_or_another_salt_is_noticed() {
         let id = EntryId { term: 3, index: 4 };
-        let bytes = Header::new(Kind::HardState, id, b"n1", PLACE).encode();
-        assert_eq!(Header::decode(&bytes, PLACE.salt + 1), None);
+        let bytes = Header::new(Kind::HardState, id, b"n1", CONTEXT).encode();
+        assert_eq!(Header::decode(&bytes, CONTEXT.salt + 1), None);
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes;
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Header::decode(&flipped, PLACE.salt), None, "bit {bit}");
+            assert_eq!(Header::decode(&flipped, CONTEXT.salt), None, "bit {bit}");
         }
     }
 
@@ -257,7 +257,7 @@ mod tests {
     fn records_end_at_multiples_of_eight() {
         for length in 0..32 {
             let body = vec![1; length];
-            let header = Header::new(Kind::Head, EntryId::default(), &body, PLACE);
+            let header = Header::new(Kind::Head, EntryId::default(), &body, CONTEXT);
             let mut bytes = Vec::new();
             push(&mut bytes, &header, &body);
             assert_eq!(bytes.len() as u64, header.record_bytes());

@@ -11,10 +11,10 @@ use std::sync::Arc;
 
 use super::durable;
 use super::record::{Flaw, Header, Kind};
-use super::segment::{self, Opening, Segment, VERSION};
-use super::view::{Entry, View};
-use super::watermark::{Position, Stored};
-use super::window::{Checked, Window};
+use super::segment::{self, NewSegment, Segment, VERSION};
+use super::index::{Entry, LogIndex};
+use super::watermark::{SegmentOffset, StoredWatermark};
+use super::window::{RecordResult, SegmentWindow};
 use crate::raft::{EntryId, EntryKind, HardState, Index};
 
 /// Bytes of a segment read at a time.
@@ -89,8 +89,8 @@ impl From<io::Error> for OpenError {
 
 /// The recovered log and its write position.
 #[derive(Debug, Default)]
-pub(super) struct Restored {
-    pub(super) view: View,
+pub(super) struct ReplayedLog {
+    pub(super) log_index: LogIndex,
     pub(super) hard_state: HardState,
     pub(super) memberships: Vec<Entry>,
     pub(super) cut: Option<Cut>,
@@ -100,7 +100,7 @@ pub(super) struct Restored {
     /// The log is known to have been synced up to this entry.
     checkpoint: Index,
     /// And up to this position.
-    watermark: Position,
+    watermark: SegmentOffset,
     /// No power cut erases the watermark. A broken end of the log is then damage too.
     is_watermark_erased: bool,
     /// The end of the last segment's records, all of which are synced.
@@ -113,23 +113,23 @@ pub(super) struct Restored {
 
 /// Reads all segments, or creates the first one if there is none. A log that ends before
 /// `checkpoint` or before its watermark is damaged.
-pub(super) fn restore(folder: &Path, checkpoint: Index) -> Result<Restored, OpenError> {
+pub(super) fn replay_log(folder: &Path, checkpoint: Index) -> Result<ReplayedLog, OpenError> {
     durable::create_folder(folder)?;
     durable::sweep(folder)?;
     // A crash may have happened between a rename and its directory sync.
     durable::sync_folder(folder)?;
     let segments = segment::list(folder)?;
-    let stored = Stored::read(folder)?;
-    let (watermark, is_watermark_erased) = (stored.watermark().synced, stored == Stored::Erased);
-    let mut restored = Restored {
+    let stored = StoredWatermark::read(folder)?;
+    let (watermark, is_watermark_erased) = (stored.watermark().synced, stored == StoredWatermark::Erased);
+    let mut replayed = ReplayedLog {
         checkpoint,
         watermark,
         is_watermark_erased,
         is_garbled: is_watermark_erased,
-        ..Restored::default()
+        ..ReplayedLog::default()
     };
     if segments.is_empty() {
-        restored.begin(folder)?;
+        replayed.begin(folder)?;
     }
     let count = segments.len();
     let mut expected = segments.first().map(|(sequence, _)| *sequence);
@@ -138,20 +138,20 @@ pub(super) fn restore(folder: &Path, checkpoint: Index) -> Result<Restored, Open
             return Err(OpenError::Damaged { path, offset: 0, flaw: Flaw::Gap });
         }
         expected = sequence.checked_add(1);
-        restored.replay(sequence, path, position + 1 == count)?;
+        replayed.replay(sequence, path, position + 1 == count)?;
     }
-    let start = restored.view.start.index;
-    restored.memberships.retain(|entry| entry.id.index > start);
-    Ok(restored)
+    let start = replayed.log_index.start.index;
+    replayed.memberships.retain(|entry| entry.id.index > start);
+    Ok(replayed)
 }
 
-impl Restored {
+impl ReplayedLog {
     fn begin(&mut self, folder: &Path) -> io::Result<()> {
         let (previous, hard_state) = (EntryId::default(), &self.hard_state);
-        let opening = Opening { sequence: 1, previous, chain: 0, hard_state };
+        let opening = NewSegment { sequence: 1, previous, chain: 0, hard_state };
         let (segment, length, chain) = Segment::create(folder, opening)?;
-        self.view.reset(previous);
-        self.view.add_segment(Arc::new(segment));
+        self.log_index.reset(previous);
+        self.log_index.add_segment(Arc::new(segment));
         self.end = length;
         self.blank_end = length;
         self.chain = chain;
@@ -163,31 +163,31 @@ impl Restored {
         let damaged = |offset, flaw| OpenError::Damaged { path: path.clone(), offset, flaw };
         let file = OpenOptions::new().read(true).write(true).open(&path).map_err(at)?;
         let length = file.metadata().map_err(at)?.len();
-        let head = Window::new(&file, length, WINDOW_BYTES).head().map_err(at)?;
+        let head = SegmentWindow::new(&file, length, WINDOW_BYTES).head().map_err(at)?;
         let head = head.map_err(|flaw| damaged(0, flaw))?;
         if head.version > VERSION {
             return Err(OpenError::Version { path, version: head.version });
         }
-        if self.view.segments.is_empty() {
-            self.view.reset(head.header.id);
-        } else if head.header.chain != self.chain || head.header.id != self.view.last {
+        if self.log_index.segments.is_empty() {
+            self.log_index.reset(head.header.id);
+        } else if head.header.chain != self.chain || head.header.id != self.log_index.last {
             return Err(damaged(0, Flaw::Chain));
         }
         let segment = Arc::new(Segment { sequence, path: path.clone(), file, salt: head.salt });
-        self.view.add_segment(Arc::clone(&segment));
+        self.log_index.add_segment(Arc::clone(&segment));
         self.chain = head.header.checksum;
         self.end = head.header.record_bytes();
 
-        let mut window = Window::new(&segment.file, length, WINDOW_BYTES);
-        let flaw = self.walk(&mut window, head.salt).map_err(at)?;
+        let mut window = SegmentWindow::new(&segment.file, length, WINDOW_BYTES);
+        let flaw = self.replay_records(&mut window, head.salt).map_err(at)?;
         let is_blank = flaw == Flaw::Blank && window.is_blank(self.end).map_err(at)?;
         // The first hard state cannot be torn: it was synced before the file got its name.
         let is_damaged = if self.end == head.header.record_bytes() {
             true
         } else if is_last {
             // Only the last segment can have a torn tail.
-            let ends_too_early = self.view.last.index < self.checkpoint
-                || Position { sequence, offset: self.end } < self.watermark;
+            let ends_too_early = self.log_index.last.index < self.checkpoint
+                || SegmentOffset { sequence, offset: self.end } < self.watermark;
             if ends_too_early {
                 true
             } else if is_blank {
@@ -206,7 +206,7 @@ impl Restored {
         if is_last {
             self.is_garbled |=
                 !is_blank && !window.lacks_sector(self.end, head.salt).map_err(at)?;
-            self.settle(&segment, length, is_blank).map_err(at)?;
+            self.truncate_and_sync(&segment, length, is_blank).map_err(at)?;
         }
         Ok(())
     }
@@ -215,7 +215,7 @@ impl Restored {
     ///
     /// A killed process may have left data only in the page cache, and the next record will claim
     /// that it is synced. The sync also keeps truncated bytes from reappearing after new ones.
-    fn settle(&mut self, segment: &Segment, length: u64, is_blank: bool) -> io::Result<()> {
+    fn truncate_and_sync(&mut self, segment: &Segment, length: u64, is_blank: bool) -> io::Result<()> {
         self.blank_end = length;
         if !is_blank {
             segment.file.set_len(self.end)?;
@@ -226,14 +226,14 @@ impl Restored {
     }
 
     /// Replays records up to the first flaw, and leaves `self.end` at its offset.
-    fn walk(&mut self, window: &mut Window<&File>, salt: u32) -> io::Result<Flaw> {
+    fn replay_records(&mut self, window: &mut SegmentWindow<&File>, salt: u32) -> io::Result<Flaw> {
         loop {
             let header = match window.header(self.end, salt)? {
                 Ok(header) if header.chain == self.chain => header,
                 Ok(_) => return Ok(Flaw::Chain),
                 Err(flaw) => return Ok(flaw),
             };
-            if let Err(flaw) = self.take(window, &header)? {
+            if let Err(flaw) = self.replay_record(window, &header)? {
                 return Ok(flaw);
             }
             self.end += header.record_bytes();
@@ -242,12 +242,12 @@ impl Restored {
     }
 
     /// Replays the record at `self.end` if it is intact and valid at this position.
-    fn take(&mut self, window: &mut Window<&File>, header: &Header) -> Checked<()> {
+    fn replay_record(&mut self, window: &mut SegmentWindow<&File>, header: &Header) -> RecordResult<()> {
         let id = header.id;
         if let Err(flaw) = window.check_body(self.end, header)? {
             return Ok(Err(flaw));
         }
-        let last = self.view.last.index;
+        let last = self.log_index.last.index;
         match header.kind {
             Kind::HardState => {
                 let read = |body: Arc<[u8]>| segment::hard_state_from(id, &body).ok_or(Flaw::Order);
@@ -255,16 +255,16 @@ impl Restored {
                 return Ok(hard_state.map(|found| self.hard_state = found));
             }
             Kind::Truncate if id.index <= last => {
-                self.view.truncate(id);
+                self.log_index.truncate(id);
                 self.memberships.retain(|entry| entry.id.index <= id.index);
             }
-            Kind::Compact if id.index <= last => self.view.compact(id),
+            Kind::Compact if id.index <= last => self.log_index.compact(id),
             Kind::Reset => {
-                self.view.reset(id);
+                self.log_index.reset(id);
                 self.memberships.clear();
             }
             Kind::Entry(kind) if id.index.checked_sub(1) == Some(last) => {
-                self.view.push(id, self.end);
+                self.log_index.push(id, self.end);
                 if kind == EntryKind::Membership {
                     let body = window.body(self.end, header)?;
                     return Ok(body.map(|body| self.memberships.push(Entry { id, kind, body })));

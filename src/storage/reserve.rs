@@ -63,7 +63,7 @@ impl Reserve {
         if self.is_held || self.bytes == 0 {
             return Ok(());
         }
-        if let Err(error) = take_up(&self.path, self.bytes) {
+        if let Err(error) = allocate(&self.path, self.bytes) {
             fs::remove_file(&self.path).ok();
             return Err(durable::at(&self.path, &error));
         }
@@ -80,7 +80,7 @@ impl Reserve {
 }
 
 /// Creates a fully allocated file.
-fn take_up(path: &Path, bytes: u64) -> io::Result<()> {
+fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).open(path)?;
     match fallocate(&file, FallocateFlags::empty(), 0, bytes) {
         Ok(()) => Ok(()),

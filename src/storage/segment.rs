@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use super::durable;
-use super::record::{self, HEADER_BYTES, Header, Kind, Place};
+use super::record::{self, HEADER_BYTES, Header, Kind, RecordContext};
 use crate::raft::{EntryId, HardState};
 use crate::stats::{self, Stat};
 
@@ -59,7 +59,7 @@ pub(super) struct Segment {
 
 /// The parameters of a new segment.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Opening<'a> {
+pub(super) struct NewSegment<'a> {
     pub(super) sequence: u64,
     /// The entry before the segment's first.
     pub(super) previous: EntryId,
@@ -69,7 +69,7 @@ pub(super) struct Opening<'a> {
 }
 
 /// A parsed segment head.
-pub(super) struct Head {
+pub(super) struct SegmentHead {
     pub(super) header: Header,
     pub(super) version: u32,
     pub(super) salt: u32,
@@ -80,7 +80,7 @@ impl Segment {
     ///
     /// # Errors
     /// An error leaves no segment behind, except a failed directory sync (kind `Other`).
-    pub(super) fn create(folder: &Path, opening: Opening<'_>) -> io::Result<(Self, u64, u32)> {
+    pub(super) fn create(folder: &Path, opening: NewSegment<'_>) -> io::Result<(Self, u64, u32)> {
         let path = folder.join(file_name(opening.sequence, opening.previous.index + 1));
         let temporary = durable::temporary_path(&path);
         let salt = random_salt()?;
@@ -113,18 +113,18 @@ fn random_salt() -> io::Result<u32> {
     Ok(u32::from_le_bytes(bytes))
 }
 
-fn opening_bytes(opening: Opening<'_>, salt: u32) -> (Vec<u8>, u32) {
+fn opening_bytes(opening: NewSegment<'_>, salt: u32) -> (Vec<u8>, u32) {
     let mut body = [0; HEAD_BODY_BYTES];
     body[..8].copy_from_slice(&HEAD_TEXT);
     body[8..12].copy_from_slice(&VERSION.to_le_bytes());
     body[12..].copy_from_slice(&salt.to_le_bytes());
-    let place = Place { salt: 0, synced: 0, chain: opening.chain };
-    let head = Header::new(Kind::Head, opening.previous, &body, place);
+    let context = RecordContext { salt: 0, synced: 0, chain: opening.chain };
+    let head = Header::new(Kind::Head, opening.previous, &body, context);
     let mut bytes = Vec::new();
     record::push(&mut bytes, &head, &body);
     let (id, vote) = hard_state_parts(opening.hard_state);
-    let place = Place { salt, synced: 0, chain: head.checksum };
-    let second = Header::new(Kind::HardState, id, vote, place);
+    let context = RecordContext { salt, synced: 0, chain: head.checksum };
+    let second = Header::new(Kind::HardState, id, vote, context);
     record::push(&mut bytes, &second, vote);
     (bytes, second.checksum)
 }

@@ -39,7 +39,7 @@ const BATCHES_PER_SYNC: u32 = 32;
 
 /// A position in the log's files. It never decreases, even if entries are dropped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Position {
+pub(super) struct SegmentOffset {
     pub(super) sequence: u64,
     pub(super) offset: u64,
 }
@@ -47,7 +47,7 @@ pub(super) struct Position {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Watermark {
     /// The end of the synced records.
-    pub(super) synced: Position,
+    pub(super) synced: SegmentOffset,
     /// The term of the hard state there.
     pub(super) term: Term,
     /// The last entry there.
@@ -60,15 +60,15 @@ pub(crate) struct Watermark {
 
 /// What the file holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stored {
-    Sound(Watermark),
+pub(crate) enum StoredWatermark {
+    Valid(Watermark),
     /// An older release has written the log, or a power cut has torn both sectors.
     Unknown,
     /// Bytes that never change are gone. The log's end was written with them, and may be gone too.
     Erased,
 }
 
-impl Stored {
+impl StoredWatermark {
     pub(crate) fn read(folder: &Path) -> io::Result<Self> {
         let path = folder.join(NAME);
         match fs::read(&path) {
@@ -80,7 +80,7 @@ impl Stored {
     fn of(bytes: &[u8]) -> Self {
         let sectors = || bytes.chunks(SECTOR_BYTES).filter_map(|it| it.strip_prefix(&MAGIC));
         match sectors().filter_map(Watermark::decode).max() {
-            Some(watermark) => Self::Sound(watermark),
+            Some(watermark) => Self::Valid(watermark),
             None if sectors().next().is_some() => Self::Unknown,
             None => Self::Erased,
         }
@@ -89,7 +89,7 @@ impl Stored {
     /// The watermark, or one that every log reaches.
     pub(crate) fn watermark(self) -> Watermark {
         match self {
-            Self::Sound(watermark) => watermark,
+            Self::Valid(watermark) => watermark,
             Self::Unknown | Self::Erased => Watermark::default(),
         }
     }
@@ -104,7 +104,7 @@ impl Watermark {
 
     /// Records that the log in `folder` once reached `last`. From then on it counts as damaged.
     pub(crate) fn record_loss(folder: &Path, last: EntryId) -> io::Result<()> {
-        let synced = Position { sequence: u64::MAX, offset: 0 };
+        let synced = SegmentOffset { sequence: u64::MAX, offset: 0 };
         Self { synced, term: last.term, last: last.index, ..Self::default() }.store(folder)
     }
 
@@ -113,7 +113,7 @@ impl Watermark {
     }
 
     fn encode(&self) -> [u8; SECTOR_BYTES] {
-        let Self { synced: Position { sequence, offset }, term, last, changed, is_final } = *self;
+        let Self { synced: SegmentOffset { sequence, offset }, term, last, changed, is_final } = *self;
         let fields = [sequence, offset, term, last, changed.term, changed.index, is_final.into()];
         let fields = fields.map(u64::to_le_bytes);
         let checksum = crc32c::crc32c(fields.as_flattened()).to_le_bytes();
@@ -133,7 +133,7 @@ impl Watermark {
         }
         let field = |number: usize| u64_at(bytes, number * size_of::<u64>());
         Some(Self {
-            synced: Position { sequence: field(0), offset: field(1) },
+            synced: SegmentOffset { sequence: field(0), offset: field(1) },
             term: field(2),
             last: field(3),
             changed: EntryId { term: field(4), index: field(5) },
@@ -156,7 +156,7 @@ pub(super) struct WatermarkFile {
 impl WatermarkFile {
     pub(super) fn create(folder: &Path, latest: Watermark) -> io::Result<Self> {
         // A sound file is overwritten, which needs no space on the disk.
-        if !matches!(Stored::read(folder)?, Stored::Sound(_)) {
+        if !matches!(StoredWatermark::read(folder)?, StoredWatermark::Valid(_)) {
             latest.store(folder)?;
         }
         let path = folder.join(NAME);
@@ -169,7 +169,7 @@ impl WatermarkFile {
     }
 
     /// Notes the end of a batch that has been synced.
-    pub(super) fn note_batch(&mut self, end: Watermark, assistant: &mut BackgroundQueue) {
+    pub(super) fn note_batch(&mut self, end: Watermark, background: &mut BackgroundQueue) {
         self.latest = Watermark { changed: self.latest.changed, ..end };
         self.write(0);
         self.batches = self.batches.saturating_add(1);
@@ -180,7 +180,7 @@ impl WatermarkFile {
             stats::add_blocks(Stat::WrittenLog, 0, SECTOR_BYTES as u64);
             (self.batches, self.synced_term) = (0, end.term);
             let file = Arc::clone(&self.file);
-            self.syncing = Some(assistant.start("compaction", move || drop(file.sync_data())));
+            self.syncing = Some(background.start("compaction", move || drop(file.sync_data())));
         }
     }
 
@@ -210,20 +210,20 @@ mod tests {
     #[test]
     fn a_torn_sector_is_passed_over_and_an_erased_file_is_noticed() {
         let at = |offset| Watermark {
-            synced: Position { sequence: 2, offset },
+            synced: SegmentOffset { sequence: 2, offset },
             term: 3,
             last: 9,
             changed: EntryId { term: 1, index: 7 },
             is_final: true,
         };
         let mut bytes = [at(800).encode(), at(400).encode()].concat();
-        assert_eq!(Stored::of(&bytes), Stored::Sound(at(800)));
+        assert_eq!(StoredWatermark::of(&bytes), StoredWatermark::Valid(at(800)));
         bytes[20] ^= 1;
-        assert_eq!(Stored::of(&bytes), Stored::Sound(at(400)));
-        assert_eq!(Stored::of(&bytes[..SECTOR_BYTES + 30]), Stored::Unknown);
+        assert_eq!(StoredWatermark::of(&bytes), StoredWatermark::Valid(at(400)));
+        assert_eq!(StoredWatermark::of(&bytes[..SECTOR_BYTES + 30]), StoredWatermark::Unknown);
         for byte in [0, u8::MAX] {
             bytes.fill(byte);
-            assert_eq!(Stored::of(&bytes), Stored::Erased);
+            assert_eq!(StoredWatermark::of(&bytes), StoredWatermark::Erased);
         }
     }
 }

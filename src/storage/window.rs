@@ -10,17 +10,17 @@ use std::sync::Arc;
 
 use super::durable;
 use super::record::{self, Flaw, HEADER_BYTES, Header, Kind};
-use super::segment::{HEAD_BODY_BYTES, HEAD_BYTES, HEAD_TEXT, Head, SECTOR_BYTES, ZEROS};
+use super::segment::{HEAD_BODY_BYTES, HEAD_BYTES, HEAD_TEXT, SegmentHead, SECTOR_BYTES, ZEROS};
 
 /// The least that Linux reads at once, so one bad sector makes this much unreadable.
 const BLOCK_BYTES: u64 = 4096;
 
 /// The outer error is a failed read. The inner one is a flaw in the bytes that were read.
-pub(super) type Checked<T> = io::Result<Result<T, Flaw>>;
+pub(super) type RecordResult<T> = io::Result<Result<T, Flaw>>;
 
 /// A sliding read buffer over a file. Only `body` allocates more than `capacity`, and it takes the
 /// length from a verified header.
-pub(super) struct Window<F> {
+pub(super) struct SegmentWindow<F> {
     file: F,
     /// The offset that this reader treats as the end of the file.
     end: u64,
@@ -33,7 +33,7 @@ pub(super) struct Window<F> {
     bad_end: u64,
 }
 
-impl<F: Borrow<File>> Window<F> {
+impl<F: Borrow<File>> SegmentWindow<F> {
     pub(super) const fn new(file: F, end: u64, capacity: usize) -> Self {
         Self { file, end, bytes: Vec::new(), at: 0, capacity, passes_bad_blocks: false, bad_end: 0 }
     }
@@ -95,7 +95,7 @@ impl<F: Borrow<File>> Window<F> {
     }
 
     /// The header at `offset`, if it is valid and its body lies inside the file.
-    pub(super) fn header(&mut self, offset: u64, salt: u32) -> Checked<Header> {
+    pub(super) fn header(&mut self, offset: u64, salt: u32) -> RecordResult<Header> {
         let rest = self.end.saturating_sub(offset);
         let header = self.bare_header(offset, salt)?;
         Ok(header.and_then(|header| {
@@ -104,7 +104,7 @@ impl<F: Borrow<File>> Window<F> {
     }
 
     /// The header at `offset`, even if its body extends past the end of the file.
-    fn bare_header(&mut self, offset: u64, salt: u32) -> Checked<Header> {
+    fn bare_header(&mut self, offset: u64, salt: u32) -> RecordResult<Header> {
         let bytes = self.slice(offset, HEADER_BYTES)?;
         if bytes.iter().all(|&byte| byte == 0) {
             return Ok(Err(Flaw::Blank));
@@ -116,7 +116,7 @@ impl<F: Borrow<File>> Window<F> {
     }
 
     /// Verifies a body and its padding, one window at a time.
-    pub(super) fn check_body(&mut self, offset: u64, header: &Header) -> Checked<()> {
+    pub(super) fn check_body(&mut self, offset: u64, header: &Header) -> RecordResult<()> {
         let end = offset + header.record_bytes();
         let mut at = offset + HEADER_BYTES as u64;
         let mut checksum = 0;
@@ -134,7 +134,7 @@ impl<F: Borrow<File>> Window<F> {
     }
 
     /// Reads a body into a new allocation and verifies it.
-    pub(super) fn body(&mut self, offset: u64, header: &Header) -> Checked<Arc<[u8]>> {
+    pub(super) fn body(&mut self, offset: u64, header: &Header) -> RecordResult<Arc<[u8]>> {
         let at = offset + HEADER_BYTES as u64;
         let body: Arc<[u8]> = if header.body_bytes <= self.capacity {
             self.slice(at, header.body_bytes)?.into()
@@ -152,7 +152,7 @@ impl<F: Borrow<File>> Window<F> {
     }
 
     /// Reads the head, which holds the salt for all later records.
-    pub(super) fn head(&mut self) -> Checked<Head> {
+    pub(super) fn head(&mut self) -> RecordResult<SegmentHead> {
         let header = match self.header(0, 0)? {
             Ok(header) => header,
             Err(flaw) => return Ok(Err(flaw)),
@@ -168,19 +168,19 @@ impl<F: Borrow<File>> Window<F> {
             return Ok(Err(Flaw::Order));
         }
         let (version, salt) = (record::u32_at(body, 8), record::u32_at(body, 12));
-        Ok(Ok(Head { header, version, salt }))
+        Ok(Ok(SegmentHead { header, version, salt }))
     }
 
     /// The header at `offset`, if one flipped bit is all that is wrong with it. Two valid headers
     /// differ in many bits, so there is at most one.
-    pub(super) fn righted_header(&mut self, offset: u64, salt: u32) -> io::Result<Option<Header>> {
+    pub(super) fn corrected_header(&mut self, offset: u64, salt: u32) -> io::Result<Option<Header>> {
         let Some(bytes) = self.header_bytes(offset)? else { return Ok(None) };
-        let righted = (0..HEADER_BYTES * 8).find_map(|bit| {
+        let corrected = (0..HEADER_BYTES * 8).find_map(|bit| {
             let mut bytes = bytes;
             bytes[bit / 8] ^= 1 << (bit % 8);
             Header::decode(&bytes, salt)
         });
-        Ok(righted.filter(|header| offset + header.record_bytes() <= self.end))
+        Ok(corrected.filter(|header| offset + header.record_bytes() <= self.end))
     }
 
     fn header_bytes(&mut self, offset: u64) -> io::Result<Option<[u8; HEADER_BYTES]>> {

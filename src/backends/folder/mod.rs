@@ -33,7 +33,7 @@ use crate::os;
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
 use crate::storage::copies;
-use crate::storage::durable::{self, Temporary};
+use crate::storage::durable::{self, TemporaryPath};
 
 /// Name prefix of temporary files.
 const UNFINISHED: &str = ".upload-";
@@ -120,7 +120,7 @@ impl FolderBackend {
     /// Replaces a file atomically, through the temporary file `unfinished`.
     fn replace(&self, unfinished: PathBuf, put: PutRequest<'_>) -> Result<(), BackendError> {
         let PutRequest { name, content, source, may_replace } = put;
-        let unfinished = Temporary::new(unfinished);
+        let unfinished = TemporaryPath::new(unfinished);
         let _lock = self.write(&unfinished, source)?;
         may_replace()?;
         if let FileRole::Backup(..) = content {

@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 
 use crate::client::screen;
-use crate::storage::durable::Temporary;
+use crate::storage::durable::TemporaryPath;
 
 /// The file, in the home folder.
 const FILE_NAME: &str = ".quorlite_history";
@@ -76,7 +76,7 @@ impl LineHistory {
         let opened = options.write(true).create(true).truncate(true).mode(MODE).open(&aside);
         let lines = entries[surplus..].iter().map(|entry| escape(entry) + "\n");
         let mut file = opened?;
-        let aside = Temporary::new(aside.into());
+        let aside = TemporaryPath::new(aside.into());
         file.write_all(lines.collect::<String>().as_bytes())?;
         fs::rename(&*aside, &path).map(|()| aside.keep())
     }

@@ -13,7 +13,7 @@ use super::pages::{Journal, Pages};
 use super::snapshot::Snapshot;
 use crate::os;
 use crate::stats::{self, Stat};
-use crate::storage::durable::{self, Temporary};
+use crate::storage::durable::{self, TemporaryPath};
 
 const COPY_BYTES: usize = 256 << 10;
 
@@ -44,7 +44,7 @@ pub fn vacuum(
     }
     let [copy, vacuumed] = ["copy", "vacuumed"].map(|step| {
         let path = folder.join(format!("{name}-{step}.{}", durable::TEMPORARY));
-        Temporary::with_warning(path, "a temporary file stays until the next start")
+        TemporaryPath::with_warning(path, "a temporary file stays until the next start")
     });
     write_pages(Pages::new(snapshot, Journal::Delete)?, &copy, &mut goes_on)?;
     copy::vacuum_into(&copy, &vacuumed, goes_on)?;

@@ -85,7 +85,7 @@ impl SumsVerifier<'_> {
         {
             return Ok(saved);
         }
-        let temporary = durable::Temporary::new(durable::temporary_path(&path));
+        let temporary = durable::TemporaryPath::new(durable::temporary_path(&path));
         // A node must start on a full disk.
         self.compute_and_save(&temporary).or_else(|_| self.compute(None))
     }

@@ -323,7 +323,7 @@ impl StateMachine {
         let (at, stored) = (self.position()?, self.base.cache.version().stored);
         Ok(WriteBackPhase::Marking(self.write_back.background.start("checkpoint", move || {
             drop(flushed);
-            let draining = durable::sync_gently(stored.wal())
+            let draining = durable::sync_in_pieces(stored.wal())
                 .map_err(CheckpointError::Sync)
                 .and_then(|()| marked.begin(&standing, (at.frames, at.copied)));
             (marked, draining)
@@ -340,7 +340,7 @@ impl StateMachine {
         let (mut marked, standing) = (self.marked.duplicate(), standing.clone());
         let stored = self.base.cache.version().stored;
         WriteBackPhase::Syncing(self.write_back.background.start("checkpoint", move || {
-            let done = durable::sync_gently(stored.main())
+            let done = durable::sync_in_pieces(stored.main())
                 .map_err(CheckpointError::Sync)
                 .and_then(|()| marked.end(&standing, &draining, copied));
             (marked, done)

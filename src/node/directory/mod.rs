@@ -32,7 +32,7 @@ use crate::stats::{self, Stat};
 use crate::storage::lock::DirectoryLock;
 use crate::storage::outbox::Outbox;
 use crate::storage::reserve::Reserve;
-use crate::storage::watermark::Stored;
+use crate::storage::watermark::StoredWatermark;
 use crate::storage::{Entry, Log, Options, durable};
 use crate::transport::NAME_BYTES_MAX;
 
@@ -105,7 +105,7 @@ impl DataDirectory {
             Log::open(&folder, Options::default()).map_err(start_error)?;
         }
         let mut machine = opening::open_database(settings, identity.as_ref())?;
-        let watermark = Stored::read(&folder).map_err(start_error)?.watermark();
+        let watermark = StoredWatermark::read(&folder).map_err(start_error)?.watermark();
         let standing = machine.standing();
         let start = opening::LogOpener {
             settings,

@@ -79,7 +79,7 @@ impl LogOpener<'_> {
             Err(error @ OpenError::Io(_)) => Some(error),
             Err(error @ OpenError::Version { .. }) => return Err(start_error(error)),
         };
-        match (Salvage::beside(&folder, standing.applied), failure) {
+        match (Salvage::begin(&folder, standing.applied), failure) {
             (Ok(found), Some(error)) if !found.has_bad_blocks => {
                 found.discard(&folder).map_err(start_error)?;
                 Err(start_error(error))

@@ -31,7 +31,7 @@ impl LogSaver {
         let start = self.log.start();
         let index = last.max(start.index);
         let term = self.log.term_at(index).unwrap_or(start.term);
-        or_die(self.log.compact_aside(EntryId { term, index }));
+        or_die(self.log.compact_in_background(EntryId { term, index }));
         let start = self.log.start();
         self.send_event(ConsensusEvent::Compacted { start });
         self.bodies.forget_up_to(start.index);

@@ -75,19 +75,19 @@ impl Gap {
 }
 
 /// The events of an entry, or of one part of a large entry, as one line of JSON.
-pub(super) type Group = (Position, String);
+pub(super) type EventGroup = (Position, String);
 
 /// A file of groups.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Segment {
+pub(super) struct OutboxSegment {
     pub(super) last: Position,
     pub(super) bytes: u64,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Files(pub(super) PathBuf);
+pub(super) struct OutboxFiles(pub(super) PathBuf);
 
-impl Files {
+impl OutboxFiles {
     /// Returns the covered position and the gaps, or `None` in a new folder.
     pub(super) fn read_state(&self) -> io::Result<Option<(Position, Vec<Gap>)>> {
         let path = self.0.join("state");
@@ -122,7 +122,7 @@ impl Files {
     }
 
     /// Lists the segments, the oldest first.
-    pub(super) fn segments(&self) -> io::Result<Vec<Segment>> {
+    pub(super) fn segments(&self) -> io::Result<Vec<OutboxSegment>> {
         let mut segments = Vec::new();
         for file in fs::read_dir(&self.0)? {
             let file = file?;
@@ -130,14 +130,14 @@ impl Files {
             if let Some(last) =
                 name.to_string_lossy().strip_suffix(".zst").and_then(Position::parse)
             {
-                segments.push(Segment { last, bytes: file.metadata()?.len() });
+                segments.push(OutboxSegment { last, bytes: file.metadata()?.len() });
             }
         }
         segments.sort_unstable_by_key(|segment| segment.last);
         Ok(segments)
     }
 
-    pub(super) fn write_segment(&self, last: Position, groups: &[Group]) -> io::Result<Segment> {
+    pub(super) fn write_segment(&self, last: Position, groups: &[EventGroup]) -> io::Result<OutboxSegment> {
         let mut packer = zstd::Encoder::new(Vec::new(), LEVEL)?;
         packer.include_checksum(true)?;
         for (position, group) in groups {
@@ -145,11 +145,11 @@ impl Files {
         }
         let packed = packer.finish()?;
         durable::replace(&self.path_of(last), &packed)?;
-        Ok(Segment { last, bytes: packed.len() as u64 })
+        Ok(OutboxSegment { last, bytes: packed.len() as u64 })
     }
 
     /// Returns `None` if the segment is missing or damaged. Other errors may pass.
-    pub(super) fn read_segment(&self, last: Position) -> io::Result<Option<Vec<Group>>> {
+    pub(super) fn read_segment(&self, last: Position) -> io::Result<Option<Vec<EventGroup>>> {
         let Some(packed) = durable::read(&self.path_of(last))? else { return Ok(None) };
         Ok(unpack(&packed).filter(|groups| groups.last().is_some_and(|group| group.0 == last)))
     }
@@ -159,7 +159,7 @@ impl Files {
     }
 }
 
-fn unpack(packed: &[u8]) -> Option<Vec<Group>> {
+fn unpack(packed: &[u8]) -> Option<Vec<EventGroup>> {
     let text = String::from_utf8(zstd::decode_all(packed).ok()?).ok()?;
     let group = |line: &str| {
         let (position, group) = line.split_once(' ')?;

@@ -17,7 +17,7 @@ use std::{fs, io};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
-use self::files::{Files, Group, Segment};
+use self::files::{OutboxFiles, EventGroup, OutboxSegment};
 use super::durable;
 use crate::memory;
 use crate::os::{self, lock};
@@ -74,13 +74,13 @@ pub struct Backlog {
 /// The writer thread adds groups, and the delivery thread removes them.
 #[derive(Debug)]
 pub struct Outbox {
-    files: Files,
+    files: OutboxFiles,
     free_bytes_min: u64,
     bytes_max: u64,
     state: Mutex<Undelivered>,
     /// The content of the file `delivered`. Its own lock keeps the writer from waiting for a sync.
     recorded: Mutex<Position>,
-    news: (Sender<()>, Receiver<()>),
+    wakeup: (Sender<()>, Receiver<()>),
 }
 
 #[derive(Debug, Default)]
@@ -89,11 +89,11 @@ struct Undelivered {
     /// Every group up to here is delivered, held, or in a gap.
     covered: Position,
     gaps: Vec<Gap>,
-    segments: VecDeque<Segment>,
+    segments: VecDeque<OutboxSegment>,
     /// The groups of the segment that was read last.
-    unpacked: Vec<Group>,
+    unpacked: Vec<EventGroup>,
     /// The groups after the last segment.
-    recent: Vec<Group>,
+    recent: Vec<EventGroup>,
     recent_bytes: usize,
 }
 
@@ -103,7 +103,7 @@ impl Outbox {
         let Opening { applied, last, had_events, bytes_max, free_bytes_min } = opening;
         durable::create_folder(folder)?;
         durable::sweep(folder)?;
-        let files = Files(folder.to_owned());
+        let files = OutboxFiles(folder.to_owned());
         // Positions behind the log come from lost entries, and new entries will take their place.
         let end = Position::end_of(last);
         let recorded = files.read_delivered();
@@ -125,7 +125,7 @@ impl Outbox {
             bytes_max,
             state,
             recorded: recorded.into(),
-            news: bounded(1),
+            wakeup: bounded(1),
         };
         outbox.confirm(recorded);
         outbox.jump_to(applied);
@@ -191,7 +191,7 @@ impl Outbox {
             return Ok(Err(gap));
         }
         let end = gap.map_or(state.covered, |gap| gap.after).max(after);
-        let Some(last) = segment else { return Ok(Ok(cut(&state.recent, (after, end), count))) };
+        let Some(last) = segment else { return Ok(Ok(next_batch(&state.recent, (after, end), count))) };
         if state.unpacked.last().is_none_or(|group| group.0 != last) {
             let Some(groups) = self.files.read_segment(last)? else {
                 log::error!("{} is missing or damaged", self.files.path_of(last).display());
@@ -201,7 +201,7 @@ impl Outbox {
             };
             state.unpacked = groups;
         }
-        Ok(Ok(Batch { is_full: true, ..cut(&state.unpacked, (after, end.min(last)), count) }))
+        Ok(Ok(Batch { is_full: true, ..next_batch(&state.unpacked, (after, end.min(last)), count) }))
     }
 
     /// Drops everything up to a position that the endpoint has confirmed.
@@ -229,22 +229,22 @@ impl Outbox {
 
     /// Waits until a group is added, [`Self::wake`] is called, or the time is over.
     pub fn wait(&self, time: Duration) {
-        self.news.1.recv_timeout(time).ok();
+        self.wakeup.1.recv_timeout(time).ok();
     }
 
     /// Ends the current or the next [`Self::wait`].
     pub fn wake(&self) {
-        self.news.0.try_send(()).ok();
+        self.wakeup.0.try_send(()).ok();
     }
 
     fn write(&self, state: &mut Undelivered) -> io::Result<()> {
         debug_assert!(state.recent.is_sorted_by(|a, b| a.0 < b.0), "groups are in stream order");
         // On a full disk, the new segment needs the space first.
-        self.shed(state)?;
+        self.evict_oldest(state)?;
         if let Some((last, _)) = state.recent.last() {
             state.segments.push_back(self.files.write_segment(*last, &state.recent)?);
             (state.recent, state.recent_bytes) = (Vec::new(), 0);
-            self.shed(state)?;
+            self.evict_oldest(state)?;
         }
         self.files.write_state(state.covered, &state.gaps)?;
         while let Some(segment) = state.segments.pop_front_if(|segment| segment.bytes == 0) {
@@ -255,10 +255,10 @@ impl Outbox {
 
     /// Empties the oldest segments until the rest takes at most half of the available space. An
     /// empty file stands for its gap until the state is saved.
-    fn shed(&self, state: &mut Undelivered) -> io::Result<()> {
+    fn evict_oldest(&self, state: &mut Undelivered) -> io::Result<()> {
         let mut bytes = state.disk_bytes();
-        let room = os::free_bytes(&self.files.0).unwrap_or(u64::MAX).saturating_add(bytes);
-        let share = room.saturating_sub(self.free_bytes_min) / 2;
+        let space = os::free_bytes(&self.files.0).unwrap_or(u64::MAX).saturating_add(bytes);
+        let share = space.saturating_sub(self.free_bytes_min) / 2;
         let bytes_max = self.bytes_max.min(share.max(DISK_BYTES_MIN));
         for segment in &mut state.segments {
             if bytes <= bytes_max && segment.bytes > 0 {
@@ -288,7 +288,7 @@ impl Undelivered {
 }
 
 /// Takes the first groups behind `after` and up to `end` that fit into a batch.
-fn cut(all: &[Group], (after, end): (Position, Position), count: usize) -> Batch {
+fn next_batch(all: &[EventGroup], (after, end): (Position, Position), count: usize) -> Batch {
     let rest = &all[all.partition_point(|group| group.0 <= after)..];
     let (mut groups, mut bytes, mut through) = (Vec::new(), 0, after);
     for (position, group) in rest.iter().take_while(|group| group.0 <= end) {

@@ -18,17 +18,17 @@ use super::options::Options;
 use super::record::{ALIGNMENT, Flaw, Header, Kind};
 use super::recovery::OpenError;
 use super::segment::{self, HEAD_BYTES, VERSION};
-use super::view::{Entry, bytes_in_memory};
-use super::watermark::{self, Position, Stored};
-use super::window::Window;
+use super::index::{Entry, bytes_in_memory};
+use super::watermark::{self, SegmentOffset, StoredWatermark};
+use super::window::SegmentWindow;
 use crate::memory;
 use crate::raft::{EntryId, EntryKind, HardState, Index, Term};
 
 /// The folder in which the new log is written.
-const MENDING: &str = "mending";
+const REBUILDING: &str = "mending";
 
 /// The committed new segment, until it has replaced the old ones.
-const MENDED: &str = "mended";
+const REBUILT: &str = "mended";
 
 /// The folder for the segments of the last damaged log.
 pub(crate) const DAMAGED: &str = "damaged";
@@ -63,7 +63,7 @@ pub(crate) struct Salvage {
     /// The last entry that the old log is known to have had. `None` if nothing shows its end.
     pub(crate) known_end: Option<Index>,
     /// The end of the last intact record.
-    reached: Position,
+    reached: SegmentOffset,
     /// The log ends with a broken record, which a power cut may have left.
     has_broken_end: bool,
     checkpoint: EntryId,
@@ -78,15 +78,15 @@ pub(crate) struct Salvage {
 
 impl Salvage {
     /// Begins to rebuild the log in `folder`. [`Self::replace`] or [`Self::discard`] must follow.
-    pub(crate) fn beside(folder: &Path, checkpoint: EntryId) -> Result<Self, OpenError> {
-        remove_folder(&folder.join(MENDING))?;
-        Self::read(folder, &folder.join(MENDING), checkpoint)
+    pub(crate) fn begin(folder: &Path, checkpoint: EntryId) -> Result<Self, OpenError> {
+        remove_folder(&folder.join(REBUILDING))?;
+        Self::read(folder, &folder.join(REBUILDING), checkpoint)
     }
 
     /// Reads the log in `folder`, and writes what follows `checkpoint` to a new log in `into`.
     pub(crate) fn read(folder: &Path, into: &Path, checkpoint: EntryId) -> Result<Self, OpenError> {
-        let segments = match folder.join(MENDED) {
-            mended if mended.exists() => vec![(1, mended)],
+        let segments = match folder.join(REBUILT) {
+            rebuilt if rebuilt.exists() => vec![(1, rebuilt)],
             _ if folder.is_dir() => segment::list(folder)?,
             _ => Vec::new(),
         };
@@ -102,7 +102,7 @@ impl Salvage {
             membership: None,
             has_bad_blocks: false,
             known_end: None,
-            reached: Position::default(),
+            reached: SegmentOffset::default(),
             has_broken_end: false,
             checkpoint,
             end: 0,
@@ -111,14 +111,14 @@ impl Salvage {
             unsynced_bytes: 0,
         };
         for (place, (sequence, path)) in segments.iter().enumerate() {
-            salvage.reached = Position { sequence: *sequence, offset: 0 };
+            salvage.reached = SegmentOffset { sequence: *sequence, offset: 0 };
             salvage.read_segment(path, place + 1 == segments.len())?;
         }
         let (end, at) = (salvage.end, checkpoint.index);
         if segments.is_empty() {
-            salvage.lose(format!("{} holds no log", folder.display()));
-        } else if salvage.is_elsewhere() {
-            salvage.lose(format!(
+            salvage.note_loss(format!("{} holds no log", folder.display()));
+        } else if salvage.misses_checkpoint() {
+            salvage.note_loss(format!(
                 "the log in {} ends at entry {end}, and does not hold entry {at} of term {}, at \
                  which the database stands",
                 folder.display(),
@@ -126,9 +126,9 @@ impl Salvage {
             ));
         }
         // The watermark belongs to the segments that `REBUILT` replaces.
-        if !folder.join(MENDED).exists() {
+        if !folder.join(REBUILT).exists() {
             let last = segments.last().map_or(folder, |(_, path)| path);
-            salvage.compare(Stored::read(folder)?, last);
+            salvage.compare(StoredWatermark::read(folder)?, last);
         }
         salvage.note_term(checkpoint.term);
         salvage.log.sync().map_err(io::Error::other)?;
@@ -136,19 +136,19 @@ impl Salvage {
     }
 
     /// Compares the end of the old log, which is in the file `last`, with its watermark.
-    fn compare(&mut self, stored: Stored, last: &Path) {
+    fn compare(&mut self, stored: StoredWatermark, last: &Path) {
         let (path, offset) = (last.display(), self.reached.offset);
         let watermark = match stored {
-            Stored::Sound(watermark) => watermark,
-            Stored::Unknown => return,
-            Stored::Erased if self.has_broken_end => {
+            StoredWatermark::Valid(watermark) => watermark,
+            StoredWatermark::Unknown => return,
+            StoredWatermark::Erased if self.has_broken_end => {
                 (self.known_end, self.is_vote_known) = (Some(self.end), false);
-                self.lose(format!(
+                self.note_loss(format!(
                     "{path} is damaged at byte {offset}, and its watermark is erased"
                 ));
                 return;
             }
-            Stored::Erased => {
+            StoredWatermark::Erased => {
                 self.garbled.get_or_insert_with(|| format!("the watermark of {path} is erased"));
                 return;
             }
@@ -162,14 +162,14 @@ impl Salvage {
         self.is_vote_known = false;
         let place = format!("{path} is damaged at byte {offset}: synced records are missing");
         if self.log.last().index < watermark.last {
-            self.lose(format!("{place}, up to entry {}", watermark.last));
+            self.note_loss(format!("{place}, up to entry {}", watermark.last));
         } else {
             self.damage.get_or_insert(place);
         }
     }
 
     /// Whether the old log does not lead to the checkpoint.
-    pub(crate) const fn is_elsewhere(&self) -> bool {
+    pub(crate) const fn misses_checkpoint(&self) -> bool {
         self.end < self.checkpoint.index || self.is_foreign
     }
 
@@ -177,26 +177,26 @@ impl Salvage {
     pub(crate) fn replace(mut self, folder: &Path, hard_state: &HardState) -> io::Result<()> {
         self.log.set_hard_state(hard_state);
         self.log.sync().map_err(io::Error::other)?;
-        let segments = segment::list(&folder.join(MENDING))?;
+        let segments = segment::list(&folder.join(REBUILDING))?;
         let [(_, only)] = &segments[..] else {
             return Err(io::Error::other("there is no room on the disk to mend the log"));
         };
         remove_folder(&folder.join(DAMAGED))?;
-        durable::rename(only, &folder.join(MENDED))?;
+        durable::rename(only, &folder.join(REBUILT))?;
         finish(folder)
     }
 
     /// Removes the new log, and leaves `folder` as it was.
     pub(crate) fn discard(self, folder: &Path) -> io::Result<()> {
         drop(self);
-        remove_folder(&folder.join(MENDING))
+        remove_folder(&folder.join(REBUILDING))
     }
 
     fn read_segment(&mut self, path: &Path, is_last: bool) -> Result<(), OpenError> {
         let at = |error| OpenError::Io(durable::at(path, &error));
         let file = File::open(path).map_err(at)?;
         let length = file.metadata().map_err(at)?.len();
-        let mut window = Window::new(file, length, WINDOW_BYTES).past_bad_blocks();
+        let mut window = SegmentWindow::new(file, length, WINDOW_BYTES).past_bad_blocks();
         let salt = match window.head().map_err(at)? {
             Ok(head) if head.version > VERSION => {
                 return Err(OpenError::Version { path: path.to_owned(), version: head.version });
@@ -225,7 +225,7 @@ impl Salvage {
 
     fn read_records(
         &mut self,
-        window: &mut Window<File>,
+        window: &mut SegmentWindow<File>,
         salt: u32,
         path: &Path,
         is_last: bool,
@@ -233,7 +233,7 @@ impl Salvage {
         let (mut offset, mut synced) = (HEAD_BYTES, 0);
         loop {
             let header = match window.header(offset, salt)? {
-                Err(Flaw::Header) => window.righted_header(offset, salt)?.ok_or(Flaw::Header),
+                Err(Flaw::Header) => window.corrected_header(offset, salt)?.ok_or(Flaw::Header),
                 header => header,
             };
             // A sector that was written to the wrong place holds valid records.
@@ -266,7 +266,7 @@ impl Salvage {
                     if body.is_ok() {
                         self.reached.offset = offset + header.record_bytes();
                     }
-                    self.take(&header, body, path, offset)?;
+                    self.replay_record(&header, body, path, offset)?;
                     (offset, synced) = (offset + header.record_bytes(), header.synced);
                 }
                 Err(flaw) => {
@@ -287,7 +287,7 @@ impl Salvage {
     }
 
     /// Replays a record whose header is valid.
-    fn take(
+    fn replay_record(
         &mut self,
         header: &Header,
         body: Result<Arc<[u8]>, Flaw>,
@@ -316,8 +316,8 @@ impl Salvage {
                 match entry {
                     _ if id.index <= self.checkpoint.index => self.end_at(id, path, offset),
                     Ok(entry) if self.is_next(id) => self.append(&entry)?,
-                    Ok(_) => self.lose(place(path, offset, Flaw::Order)),
-                    Err(flaw) => self.lose(place(path, offset, flaw)),
+                    Ok(_) => self.note_loss(place(path, offset, Flaw::Order)),
+                    Err(flaw) => self.note_loss(place(path, offset, flaw)),
                 }
                 self.end = id.index;
             }
@@ -357,7 +357,7 @@ impl Salvage {
         if id.index <= checkpoint.index {
             self.is_foreign = id.index == checkpoint.index && id.term != checkpoint.term;
         } else if self.log.term_at(id.index) != Some(id.term) {
-            return self.lose(place(path, offset, Flaw::Gap));
+            return self.note_loss(place(path, offset, Flaw::Gap));
         }
         self.loss = None;
         self.log.truncate_from(id.index.max(checkpoint.index) + 1);
@@ -374,10 +374,10 @@ impl Salvage {
     fn skip(&mut self, path: &Path, offset: u64, flaw: Flaw) {
         self.chain = None;
         self.is_vote_known = false;
-        self.lose(place(path, offset, flaw));
+        self.note_loss(place(path, offset, flaw));
     }
 
-    fn lose(&mut self, place: String) {
+    fn note_loss(&mut self, place: String) {
         self.damage.get_or_insert_with(|| place.clone());
         self.loss.get_or_insert(place);
     }
@@ -393,23 +393,23 @@ fn place(path: &Path, offset: u64, flaw: Flaw) -> String {
 
 /// Lets a committed new segment replace the old ones, if there is one.
 pub(crate) fn finish(folder: &Path) -> io::Result<()> {
-    let (mended, aside) = (folder.join(MENDED), folder.join(DAMAGED));
-    if mended.exists() {
+    let (rebuilt, aside) = (folder.join(REBUILT), folder.join(DAMAGED));
+    if rebuilt.exists() {
         durable::create_folder(&aside)?;
         for (_, path) in segment::list(folder)? {
             durable::rename(&path, &aside.join(path.file_name().unwrap_or_default()))?;
         }
         durable::unlink(&folder.join(watermark::NAME))?;
         durable::sync_folder(folder)?;
-        durable::rename(&mended, &first_segment(folder, &mended)?)?;
+        durable::rename(&rebuilt, &first_segment(folder, &rebuilt)?)?;
     }
-    remove_folder(&folder.join(MENDING))
+    remove_folder(&folder.join(REBUILDING))
 }
 
 /// The path under which the segment at `path` begins the log in `folder`.
 fn first_segment(folder: &Path, path: &Path) -> io::Result<PathBuf> {
     let file = File::open(path).map_err(|error| durable::at(path, &error))?;
-    let head = Window::new(file, HEAD_BYTES, WINDOW_BYTES).head()?;
+    let head = SegmentWindow::new(file, HEAD_BYTES, WINDOW_BYTES).head()?;
     let head = head.map_err(|flaw| io::Error::other(place(path, 0, flaw)))?;
     Ok(folder.join(segment::file_name(1, head.header.id.index + 1)))
 }

@@ -44,7 +44,7 @@ impl Written {
     /// Salvages the log while a file has other bytes or none. Returns whether nothing was lost.
     fn is_whole_with(&self, (path, good): &(PathBuf, Vec<u8>), bad: Option<&[u8]>) -> bool {
         bad.map_or_else(|| fs::remove_file(path), |bad| fs::write(path, bad)).unwrap();
-        let salvage = Salvage::beside(self.folder.path(), CHECKPOINT).unwrap();
+        let salvage = Salvage::begin(self.folder.path(), CHECKPOINT).unwrap();
         fs::write(path, good).unwrap();
         let kept = salvage.log.entries(CHECKPOINT.index + 1, usize::MAX).unwrap();
         let mut before = CHECKPOINT;
@@ -125,10 +125,10 @@ fn a_crash_while_the_logs_are_exchanged_leaves_the_new_one() {
     let written = Written::new();
     let folder = written.folder.path();
     let hard_state = HardState::in_doubt(3);
-    Salvage::beside(folder, CHECKPOINT).unwrap().replace(folder, &hard_state).unwrap();
+    Salvage::begin(folder, CHECKPOINT).unwrap().replace(folder, &hard_state).unwrap();
     for moved in 0..=written.files.len() {
         let (_, new) = segment::list(folder).unwrap().remove(0);
-        fs::rename(new, folder.join(MENDED)).unwrap();
+        fs::rename(new, folder.join(REBUILT)).unwrap();
         for (path, bytes) in &written.files[moved..] {
             fs::write(path, bytes).unwrap();
         }

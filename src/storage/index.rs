@@ -58,13 +58,13 @@ pub(super) struct Anchor {
 
 /// Consecutive entries in one segment, from the anchor's entry up to `last`.
 #[derive(Debug)]
-pub(super) struct Span {
+pub(super) struct EntrySpan {
     pub(super) anchor: Anchor,
     pub(super) last: Index,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct View {
+pub(super) struct LogIndex {
     /// The last compacted entry.
     pub(super) start: EntryId,
     /// The last entry; `start` if the log is empty.
@@ -83,7 +83,7 @@ pub(super) struct View {
     pub(super) unreadable: Option<RangeInclusive<Index>>,
 }
 
-impl View {
+impl LogIndex {
     /// Drops all entries and continues after `id`.
     pub(super) fn reset(&mut self, id: EntryId) {
         self.start = id;
@@ -216,11 +216,11 @@ impl View {
 
     /// The span that contains the uncached entry `index`. It ends before the cached entries,
     /// because some of those may not be in the file yet.
-    pub(super) fn span(&self, index: Index) -> Option<Span> {
+    pub(super) fn span(&self, index: Index) -> Option<EntrySpan> {
         let anchors = self.anchors.partition_point(|anchor| anchor.index <= index);
         let anchor = self.anchors.get(anchors.checked_sub(1)?)?.clone();
         let last = self.anchors.get(anchors).map_or(self.last.index, |next| next.index - 1);
         let last = self.recent.front().map_or(last, |first| last.min(first.id.index - 1));
-        Some(Span { anchor, last })
+        Some(EntrySpan { anchor, last })
     }
 }
