@@ -31,7 +31,7 @@ pub(crate) fn from_fn(read: impl FnMut(&mut [u8]) -> io::Result<usize>) -> impl 
 
 /// Saves a read error, which the reader's user would wrap or discard, and returns one of the same
 /// kind.
-pub(crate) fn set_aside(error: io::Error, saved: &mut Option<io::Error>) -> io::Error {
+pub(crate) fn save_error(error: io::Error, saved: &mut Option<io::Error>) -> io::Error {
     let kind = error.kind();
     if kind != io::ErrorKind::Interrupted {
         *saved = Some(error);
@@ -40,9 +40,9 @@ pub(crate) fn set_aside(error: io::Error, saved: &mut Option<io::Error>) -> io::
 }
 
 /// A reader that keeps a permit until it is dropped.
-pub(crate) struct Holding<R, P>(pub(crate) R, pub(crate) P);
+pub(crate) struct ReaderWithPermit<R, P>(pub(crate) R, pub(crate) P);
 
-impl<R: Read, P> Read for Holding<R, P> {
+impl<R: Read, P> Read for ReaderWithPermit<R, P> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.0.read(buffer)
     }

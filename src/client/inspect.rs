@@ -219,7 +219,7 @@ impl FileCheck<'_> {
         // The upload's read error is more specific than the SQL runner's.
         let mut unread = None;
         let read =
-            |to: &mut [u8]| upload.read(to).map_err(|it| streams::set_aside(it, &mut unread));
+            |to: &mut [u8]| upload.read(to).map_err(|it| streams::save_error(it, &mut unread));
         let rehearsed = rehearse::rehearse(&mut streams::from_fn(read), &path);
         if let Some(error) = unread {
             return Err(LoadError::from(error).into());

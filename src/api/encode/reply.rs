@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crate::error_code::{self, ErrorCode};
 use crate::http::{Content, Push, Reply};
-use crate::streams::Holding;
+use crate::streams::ReaderWithPermit;
 
 /// The JSON content type, spelled as in rqlite.
 pub(in crate::api) const JSON: &str = "application/json; charset=utf-8";
@@ -88,7 +88,7 @@ pub(in crate::api) fn holding(reply: Reply, permit: impl Send + 'static) -> Repl
     let content = match reply.content {
         content @ (Content::Empty | Content::Bytes(_)) => content,
         Content::Stream { length, source } => {
-            Content::Stream { length, source: Box::new(Holding(source, permit)) }
+            Content::Stream { length, source: Box::new(ReaderWithPermit(source, permit)) }
         }
         Content::Pushed(make) => Content::Pushed(Box::new(move |outlet| {
             let _permit = permit;

@@ -378,7 +378,7 @@ impl Read for RequestBodyReader<'_> {
             return Ok(count);
         }
         let read = self.inner.read(buffer);
-        let count = read.map_err(|error| streams::set_aside(error, &mut self.failed))?;
+        let count = read.map_err(|error| streams::save_error(error, &mut self.failed))?;
         self.read += count as u64;
         self.is_whole |= self.length.map_or(count == 0, |length| self.read >= length);
         if self.is_whole && self.effect == SideEffect::Some {

@@ -126,10 +126,10 @@ fn with_progress((mut reader, length): OpenedBody, tally: Rc<RefCell<UploadReadS
     let (mut progress, mut waiting) = (Some(terminal.progress("sending", length)), None);
     let body = streams::from_fn(move |buffer| {
         let UploadReadState { bytes, read_error } = &mut *tally.borrow_mut();
-        let count = reader.read(buffer).map_err(|error| streams::set_aside(error, read_error))?;
+        let count = reader.read(buffer).map_err(|error| streams::save_error(error, read_error))?;
         if count == 0 && !buffer.is_empty() && length > Some(*bytes) {
             let short = io::Error::new(io::ErrorKind::UnexpectedEof, "it has become shorter");
-            return Err(streams::set_aside(short, read_error));
+            return Err(streams::save_error(short, read_error));
         }
         progress.as_ref().inspect(|progress| progress.add(count as u64));
         *bytes += count as u64;

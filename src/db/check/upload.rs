@@ -77,7 +77,7 @@ impl<'a> Upload<'a> {
         let source_error = Arc::new(Mutex::new(None));
         let noted = Arc::clone(&source_error);
         let mut source = streams::from_fn(move |buffer| {
-            source.read(buffer).map_err(|error| streams::set_aside(error, &mut os::lock(&noted)))
+            source.read(buffer).map_err(|error| streams::save_error(error, &mut os::lock(&noted)))
         });
         let packed_head = streams::start(&mut source, ZSTD.len() as u64)
             .map_err(|error| LoadError::Read(os::lock(&source_error).take().unwrap_or(error)))?;

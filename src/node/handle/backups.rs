@@ -23,7 +23,7 @@ use crate::node::requests::{Backup, BackupError, BackupHead, Content, Format};
 use crate::node::status::BackupsStatus;
 use crate::os;
 use crate::raft::EntryId;
-use crate::streams::Holding;
+use crate::streams::ReaderWithPermit;
 
 /// Disk space kept free for the log while a vacuumed copy is made.
 const FREE_BYTES_MIN: u64 = 32 << 20;
@@ -122,7 +122,7 @@ impl Handle {
         let (id, length) = (snapshot.at(), Some(snapshot.bytes()));
         let tag = tag(self, snapshot.standing(), &format, false);
         let source = Pages::uniform(snapshot, journal, offset).map_err(failed)?;
-        Ok(Some(Backup { id, tag, length, source: Box::new(Holding(source, slot)) }))
+        Ok(Some(Backup { id, tag, length, source: Box::new(ReaderWithPermit(source, slot)) }))
     }
 
     /// Returns a backup's metadata without making the backup.
@@ -177,7 +177,7 @@ pub(super) fn start(
     } else {
         (length, source)
     };
-    let source = Box::new(Holding(source, slot));
+    let source = Box::new(ReaderWithPermit(source, slot));
     Ok((Backup { id, tag, length, source }, chain))
 }
 
