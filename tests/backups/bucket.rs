@@ -1,4 +1,4 @@
-//! A real S3 server that checks signatures, behind a proxy (`Door`) that injects faults.
+//! A real S3 server that checks signatures, behind a proxy (`FaultProxy`) that injects faults.
 //!
 //! The proxy forwards each request on a new connection unless a fault rule matches. It leaves the
 //! `Host` header unchanged, because the signature covers it.
@@ -29,7 +29,7 @@ const START_MAX: Duration = Duration::from_secs(30);
 pub(crate) struct Bucket {
     process: Child,
     root: TempDir,
-    pub(crate) door: Door,
+    pub(crate) proxy: FaultProxy,
 }
 
 /// A fault to inject into a request.
@@ -56,7 +56,7 @@ struct Rule {
 }
 
 /// The proxy that injects faults.
-pub(crate) struct Door {
+pub(crate) struct FaultProxy {
     pub(crate) address: SocketAddr,
     shared: Arc<Shared>,
 }
@@ -90,7 +90,7 @@ impl Bucket {
         let process = process.expect("the S3 server can be run");
         let server = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         eventually("the S3 server listens", START_MAX, || TcpStream::connect(server).ok());
-        Self { process, root, door: Door::to(server) }
+        Self { process, root, proxy: FaultProxy::to(server) }
     }
 
     /// Returns the `sub` object of a backup configuration for this path.
@@ -98,7 +98,7 @@ impl Bucket {
         json!({
             "access_key_id": ID,
             "secret_access_key": SECRET,
-            "endpoint": format!("http://{}", self.door.address),
+            "endpoint": format!("http://{}", self.proxy.address),
             "region": "us-east-1",
             "bucket": BUCKET,
             "path": path,
@@ -145,12 +145,12 @@ impl Drop for Bucket {
     }
 }
 
-impl Door {
+impl FaultProxy {
     fn to(server: SocketAddr) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("there is a port");
         let address = listener.local_addr().expect("it is bound");
         let shared = Arc::new(Shared::default());
-        let door = Self { address, shared: Arc::clone(&shared) };
+        let proxy = Self { address, shared: Arc::clone(&shared) };
         start(move || {
             for caller in listener.incoming() {
                 let (caller, shared) = (caller.expect("a connection"), Arc::clone(&shared));
@@ -158,7 +158,7 @@ impl Door {
                 start(move || drop(serve(caller, server, &shared)));
             }
         });
-        door
+        proxy
     }
 
     /// Switches the proxy to TLS as `localhost`. Returns the certificate in PEM.

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup};
+use crate::backups::test_target::{TestTarget, WAIT_MAX, await_backup};
 use crate::support::faults::{Fault, Faults};
 use crate::support::server::{Options, Server};
 use crate::support::{database, eventually};
@@ -11,8 +11,8 @@ const YEAR: i32 = 365 * 24 * 3600;
 
 #[test]
 fn years_forth_and_back_cost_no_write_and_no_backup() {
-    let (shelf, faults) = (Shelf::new(), Faults::prepare());
-    let config = shelf.config(&json!({ "timestamp": true, "keep": 2 }));
+    let (target, faults) = (TestTarget::new(), Faults::prepare());
+    let config = target.config(&json!({ "timestamp": true, "keep": 2 }));
     let mut server = Options::default()
         .flags(&["-auto-backup", &config])
         .environment(faults.environment("one"))
@@ -22,13 +22,13 @@ fn years_forth_and_back_cost_no_write_and_no_backup() {
         faults.begin("one", Fault::Clock(years * YEAR));
         server.execute(&[&format!("INSERT INTO t(turn) VALUES({turn})")]);
         await_backup(&server);
-        let catalogue = shelf.catalogue();
+        let catalogue = target.catalogue();
         let copies = catalogue["copies"].as_array().expect("a list");
         let newest = copies.iter().max_by_key(|copy| copy["sequence"].as_u64());
         let name = newest.expect("there is one")["name"].as_str().expect("it has a name");
-        let copy = database::open(&shelf.unpack(name));
+        let copy = database::open(&target.unpack(name));
         assert_eq!(database::rows(&copy, "SELECT turn FROM t").len(), turn + 1, "{years} years");
-        assert!(shelf.copies().len() <= 2, "{:?}", shelf.copies());
+        assert!(target.backups().len() <= 2, "{:?}", target.backups());
         if turn % 2 == 1 {
             server.restart();
         }

@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, counter, server, status};
+use crate::backups::test_target::{TestTarget, WAIT_MAX, await_backup, counter, server, status};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
@@ -26,8 +26,8 @@ fn is_leader(server: &Server) -> bool {
 
 #[test]
 fn only_the_leader_takes_backups_and_the_next_goes_on() {
-    let shelf = Shelf::new();
-    let config = shelf.config(&json!({ "timestamp": true, "keep": 3 }));
+    let target = TestTarget::new();
+    let config = target.config(&json!({ "timestamp": true, "keep": 3 }));
     let mut nodes = cluster(&config);
     nodes[0].execute(&["INSERT INTO t(v) VALUES(1)"]);
     await_backup(&nodes[0]);
@@ -36,13 +36,13 @@ fn only_the_leader_takes_backups_and_the_next_goes_on() {
         let reply = follower.get("/readyz?backup_max_age=1h");
         assert_eq!(reply.status(), 200, "{}", reply.text());
     }
-    let before = shelf.copies();
+    let before = target.backups();
     nodes[0].kill9();
     let leader = new_leader(&nodes[1..]);
     eventually("it looks and finds nothing new", WAIT_MAX, || {
         (counter(leader, "num_uploads_skipped_id") >= 3).then_some(())
     });
-    assert_eq!((shelf.copies(), counter(leader, "num_uploads_ok")), (before, 0));
+    assert_eq!((target.backups(), counter(leader, "num_uploads_ok")), (before, 0));
     let sequence = status(leader)["sequence"].as_u64();
     leader.execute(&["INSERT INTO t(v) VALUES(2)"]);
     let shown = await_backup(leader);
@@ -57,15 +57,15 @@ fn new_leader(nodes: &[Server]) -> &Server {
 
 #[test]
 fn every_node_knows_what_commands_were_handed() {
-    let shelf = Shelf::new();
-    fs::create_dir(shelf.folder()).expect("it can be made");
-    let folder = shelf.folder().display().to_string();
+    let target = TestTarget::new();
+    fs::create_dir(target.folder()).expect("it can be made");
+    let folder = target.folder().display().to_string();
     let sub = json!({
         "command": format!("cat > {folder}/$QUORLITE_BACKUP_NAME"),
         "remove": format!("rm {folder}/$QUORLITE_BACKUP_NAME"),
     });
     let more = json!({ "timestamp": true, "keep": 2 });
-    let mut nodes = cluster(&shelf.exec_config(&sub, &more));
+    let mut nodes = cluster(&target.exec_config(&sub, &more));
     nodes[0].execute(&["INSERT INTO t(v) VALUES(1)"]);
     await_backup(&nodes[0]);
     let known = |node: &Server| -> Value {
@@ -83,6 +83,6 @@ fn every_node_knows_what_commands_were_handed() {
         await_backup(leader);
     }
     eventually("the first leader's copies are removed too", WAIT_MAX, || {
-        (shelf.copies().len() == 2).then_some(())
+        (target.backups().len() == 2).then_some(())
     });
 }

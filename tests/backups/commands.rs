@@ -7,7 +7,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, server, status, unpack};
+use crate::backups::test_target::{TestTarget, WAIT_MAX, await_backup, server, status, unpack};
 use crate::support::server::Server;
 use crate::support::{database, eventually};
 
@@ -22,15 +22,15 @@ fn await_failure(server: &Server) -> String {
 
 #[test]
 fn a_command_is_handed_the_copy_and_told_what_it_is() {
-    let shelf = Shelf::new();
-    let (out, told) = (shelf.beside("out.gz"), shelf.beside("told"));
+    let target = TestTarget::new();
+    let (out, told) = (target.beside("out.gz"), target.beside("told"));
     let command = format!("env > {} && cat > {}", told.display(), out.display());
     let sub = json!({ "command": ["sh", "-c", command], "name": "n.gz" });
-    let server = server(&shelf.exec_config(&sub, &json!({})));
+    let server = server(&target.exec_config(&sub, &json!({})));
     server.execute(&["INSERT INTO t(v) VALUES('one')"]);
     let shown = await_backup(&server);
     assert_eq!(shown["upload_destination"], "exec:sh, name:n.gz");
-    let unpacked = unpack(&out, &shelf.beside("unpacked"));
+    let unpacked = unpack(&out, &target.beside("unpacked"));
     let copy = database::open(&unpacked);
     assert_eq!(database::rows(&copy, "SELECT v FROM t"), ["Text(\"one\")"]);
     let told = fs::read_to_string(told).expect("it is there");
@@ -59,8 +59,8 @@ fn commands_that_fail_or_do_not_read_or_hang_are_failures() {
         (json!({ "command": "sleep 600", "timeout": "200ms" }), "longer than its timeout"),
         (json!({ "command": ["/nowhere/at/all"] }), "cannot be started"),
     ] {
-        let shelf = Shelf::new();
-        let server = server(&shelf.exec_config(&sub, &json!({})));
+        let target = TestTarget::new();
+        let server = server(&target.exec_config(&sub, &json!({})));
         let error = await_failure(&server);
         assert!(error.contains(expected), "{sub}: {error}");
         server.execute(&["INSERT INTO t(v) VALUES(1)"]);
@@ -69,11 +69,11 @@ fn commands_that_fail_or_do_not_read_or_hang_are_failures() {
 
 #[test]
 fn a_command_ends_with_the_server() {
-    let shelf = Shelf::new();
-    let id = shelf.beside("id");
+    let target = TestTarget::new();
+    let id = target.beside("id");
     let command = format!("echo $$ > {0}.new && mv {0}.new {0}; sleep 600 & wait", id.display());
     let sub = json!({ "command": command });
-    let mut server = server(&shelf.exec_config(&sub, &json!({})));
+    let mut server = server(&target.exec_config(&sub, &json!({})));
     let id = eventually("the command runs", WAIT_MAX, || fs::read_to_string(&id).ok());
     assert!(server.terminate(Signal::TERM).success());
     let path = format!("/proc/{}", id.trim());
@@ -83,8 +83,8 @@ fn a_command_ends_with_the_server() {
 #[test]
 fn a_command_never_takes_a_part_for_the_whole() {
     for signal in [Signal::TERM, Signal::KILL] {
-        let shelf = Shelf::new();
-        let (copy, id) = (shelf.beside("copy"), shelf.beside("id"));
+        let target = TestTarget::new();
+        let (copy, id) = (target.beside("copy"), target.beside("id"));
         // Every process of the pipeline must be killed, not only the first.
         let command = format!(
             "echo $$ > {}; cat | cat > {1}.new && mv {1}.new {1}",
@@ -93,10 +93,10 @@ fn a_command_never_takes_a_part_for_the_whole() {
         );
         let sub = json!({ "command": command });
         let more = json!({ "interval": "1s", "compress": "none", "max_rate": "100K" });
-        let mut server = server(&shelf.exec_config(&sub, &more));
+        let mut server = server(&target.exec_config(&sub, &more));
         server.execute(&["INSERT INTO t(v) VALUES(randomblob(3000000))"]);
         eventually("a part is there", WAIT_MAX, || {
-            let part = fs::metadata(shelf.beside("copy.new")).ok()?;
+            let part = fs::metadata(target.beside("copy.new")).ok()?;
             (part.len() > 100_000).then_some(())
         });
         // Until now, a whole backup of the empty table could have replaced this file.
@@ -114,22 +114,22 @@ fn a_command_never_takes_a_part_for_the_whole() {
 
 #[test]
 fn another_command_has_no_copy_yet() {
-    let shelf = Shelf::new();
-    let sub = |name: &str| json!({ "command": format!("cat > {}", shelf.beside(name).display()) });
-    let mut server = server(&shelf.exec_config(&sub("old"), &json!({})));
+    let target = TestTarget::new();
+    let sub = |name: &str| json!({ "command": format!("cat > {}", target.beside(name).display()) });
+    let mut server = server(&target.exec_config(&sub("old"), &json!({})));
     let before = await_backup(&server)["sequence"].as_u64();
-    shelf.exec_config(&sub("new"), &json!({}));
+    target.exec_config(&sub("new"), &json!({}));
     server.restart();
     eventually("the copy is at the new place too", WAIT_MAX, || {
         (status(&server)["sequence"].as_u64() > before).then_some(())
     });
-    unpack(&shelf.beside("new"), &shelf.beside("unpacked"));
+    unpack(&target.beside("new"), &target.beside("unpacked"));
 }
 
 #[test]
 fn it_is_shown_since_when_one_is_running() {
-    let shelf = Shelf::new();
-    let server = server(&shelf.exec_config(&json!({ "command": "sleep 600" }), &json!({})));
+    let target = TestTarget::new();
+    let server = server(&target.exec_config(&json!({ "command": "sleep 600" }), &json!({})));
     let since = eventually("one is running", WAIT_MAX, || {
         status(&server)["running_since"].as_str().map(str::to_owned)
     });
@@ -138,21 +138,21 @@ fn it_is_shown_since_when_one_is_running() {
 
 #[test]
 fn old_copies_are_removed_by_a_command_also_after_a_restart() {
-    let shelf = Shelf::new();
-    fs::create_dir(shelf.folder()).expect("it can be made");
-    let folder = shelf.folder().display().to_string();
+    let target = TestTarget::new();
+    fs::create_dir(target.folder()).expect("it can be made");
+    let folder = target.folder().display().to_string();
     let sub = json!({
         "command": format!("cat > {folder}/${{QUORLITE_BACKUP_NAME}}"),
         "remove": format!("rm {folder}/${{QUORLITE_BACKUP_NAME}}"),
     });
     let more: Value = json!({ "timestamp": true, "keep": { "count": 2 } });
-    let mut server = server(&shelf.exec_config(&sub, &more));
+    let mut server = server(&target.exec_config(&sub, &more));
     await_backup(&server);
     server.restart();
     for turn in 0..3 {
         server.execute(&[&format!("INSERT INTO t(v) VALUES({turn})")]);
         await_backup(&server);
     }
-    eventually("two are left", WAIT_MAX, || (shelf.copies().len() == 2).then_some(()));
+    eventually("two are left", WAIT_MAX, || (target.backups().len() == 2).then_some(()));
     assert_eq!(status(&server)["sequence"].as_u64(), Some(4));
 }

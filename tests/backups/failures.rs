@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, counter, server, status};
+use crate::backups::test_target::{TestTarget, WAIT_MAX, await_backup, counter, server, status};
 use crate::support::disk::Disk;
 use crate::support::eventually;
 
 #[test]
 fn a_file_in_the_way_is_an_error_until_it_goes() {
-    let shelf = Shelf::new();
-    fs::write(shelf.folder(), "in the way").expect("a file can be written");
-    let server = server(&shelf.config(&json!({ "interval": "1h" })));
+    let target = TestTarget::new();
+    fs::write(target.folder(), "in the way").expect("a file can be written");
+    let server = server(&target.config(&json!({ "interval": "1h" })));
     assert!(server.log().contains("automatic backups have nowhere to go yet"), "it starts");
     let shown = eventually("three failures", WAIT_MAX, || {
         let shown = status(&server);
@@ -24,22 +24,22 @@ fn a_file_in_the_way_is_an_error_until_it_goes() {
     assert!(server.log().contains("failed to upload to dir:"));
     assert!(counter(&server, "num_uploads_fail") >= 2 && counter(&server, "num_sum_get_fail") >= 2);
     server.execute(&["INSERT INTO t(v) VALUES(1)"]);
-    fs::remove_file(shelf.folder()).expect("it is there");
-    fs::create_dir(shelf.folder()).expect("it can be made");
+    fs::remove_file(target.folder()).expect("it is there");
+    fs::create_dir(target.folder()).expect("it can be made");
     let shown = eventually("a backup", WAIT_MAX, || {
         let shown = status(&server);
         (shown["failures"] == 0).then_some(shown)
     });
     assert_eq!(shown["last_error"], json!(null));
-    assert_eq!(shelf.copies(), ["b.gz"]);
+    assert_eq!(target.backups(), ["b.gz"]);
 }
 
 #[test]
 fn failures_are_retried_with_pauses_that_grow() {
-    let shelf = Shelf::new();
-    fs::write(shelf.folder(), "in the way").expect("a file can be written");
+    let target = TestTarget::new();
+    fs::write(target.folder(), "in the way").expect("a file can be written");
     let begin = std::time::Instant::now();
-    let server = server(&shelf.config(&json!({ "interval": "1h" })));
+    let server = server(&target.config(&json!({ "interval": "1h" })));
     eventually("some failures", WAIT_MAX, || {
         (status(&server)["failures"].as_u64() >= Some(4)).then_some(())
     });
@@ -50,29 +50,29 @@ fn failures_are_retried_with_pauses_that_grow() {
 
 #[test]
 fn a_folder_that_is_missing_is_a_failure_until_it_is_there_again() {
-    let shelf = Shelf::new();
-    let server = server(&shelf.config(&json!({})));
+    let target = TestTarget::new();
+    let server = server(&target.config(&json!({})));
     assert!(server.log().contains("the folder for backups was not there and is made"));
     await_backup(&server);
     // Simulates an unmounted disk. Recreating the folder would write to a different disk.
-    fs::remove_dir_all(shelf.folder()).expect("it is there");
+    fs::remove_dir_all(target.folder()).expect("it is there");
     let error = eventually("a failure", WAIT_MAX, || {
         status(&server)["last_error"].as_str().map(str::to_owned)
     });
     assert!(error.contains("is not there: mount its disk"), "{error}");
-    assert!(!shelf.folder().exists(), "it is not made anew");
-    fs::create_dir(shelf.folder()).expect("it can be made");
+    assert!(!target.folder().exists(), "it is not made anew");
+    fs::create_dir(target.folder()).expect("it can be made");
     await_backup(&server);
-    eventually("the copy is there again", WAIT_MAX, || (shelf.copies() == ["b.gz"]).then_some(()));
+    eventually("the copy is there again", WAIT_MAX, || (target.backups() == ["b.gz"]).then_some(()));
 }
 
 #[test]
 fn a_full_disk_leaves_the_old_copy_and_nothing_else() {
     let Some(disk) = Disk::mount(8) else { return };
-    let shelf = Shelf::new();
+    let target = TestTarget::new();
     let folder = disk.path().join("copies");
     let sub = json!({ "dir": folder, "name": "b" });
-    let server = server(&shelf.config(&json!({ "sub": sub, "compress": "none" })));
+    let server = server(&target.config(&json!({ "sub": sub, "compress": "none" })));
     await_backup(&server);
     let old = fs::read(folder.join("b")).expect("it is there");
     server.execute(&["INSERT INTO t(v) VALUES(randomblob(3000000))"]);
@@ -96,11 +96,11 @@ fn a_full_disk_leaves_the_old_copy_and_nothing_else() {
 #[test]
 fn keeping_less_makes_room_on_a_full_disk() {
     let Some(disk) = Disk::mount(8) else { return };
-    let shelf = Shelf::new();
+    let target = TestTarget::new();
     let sub = json!({ "dir": disk.path().join("copies"), "name": "b" });
     let config = |keep: u32| {
         let more = json!({ "sub": sub, "compress": "none", "timestamp": true, "keep": keep });
-        shelf.config(&more)
+        target.config(&more)
     };
     let mut server = server(&config(3));
     server.execute(&["INSERT INTO t(v) VALUES(randomblob(2200000))"]);
@@ -123,8 +123,8 @@ fn keeping_less_makes_room_on_a_full_disk() {
 
 #[test]
 fn retries_do_not_copy_the_database_again() {
-    let shelf = Shelf::new();
-    let server = server(&shelf.exec_config(&json!({ "command": "exit 1" }), &json!({})));
+    let target = TestTarget::new();
+    let server = server(&target.exec_config(&json!({ "command": "exit 1" }), &json!({})));
     server.execute(&["INSERT INTO t(v) VALUES(randomblob(3000000))"]);
     let begun = status(&server)["failures"].as_u64().expect("a number");
     eventually("more failures", WAIT_MAX, || {
@@ -137,9 +137,9 @@ fn retries_do_not_copy_the_database_again() {
 
 #[test]
 fn no_room_for_the_staged_copy_is_said_before_any_work() {
-    let shelf = Shelf::new();
+    let target = TestTarget::new();
     let sub = json!({ "command": "cat >/dev/null" });
-    let server = server(&shelf.exec_config(&sub, &json!({ "min_free": "9000T" })));
+    let server = server(&target.exec_config(&sub, &json!({ "min_free": "9000T" })));
     let shown = eventually("a failure", WAIT_MAX, || {
         let shown = status(&server);
         (shown["failures"].as_u64() >= Some(1)).then_some(shown)
@@ -152,10 +152,10 @@ fn no_room_for_the_staged_copy_is_said_before_any_work() {
 
 #[test]
 fn a_copy_that_was_cut_short_is_listed_as_broken_also_after_a_restart() {
-    let shelf = Shelf::new();
-    let mut server = server(&shelf.config(&json!({ "timestamp": true })));
+    let target = TestTarget::new();
+    let mut server = server(&target.config(&json!({ "timestamp": true })));
     let name = await_backup(&server)["last_name"].as_str().expect("a name").to_owned();
-    fs::write(shelf.folder().join(&name), [0; 10]).expect("a file can be written");
+    fs::write(target.folder().join(&name), [0; 10]).expect("a file can be written");
     for _ in 0..2 {
         await_backup(&server);
         let all = server.get("/overview").json();

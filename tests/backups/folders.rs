@@ -8,35 +8,35 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rustix::fs::{FlockOperation, flock};
 use serde_json::{Value, json};
 
-use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, counter, server, status};
+use crate::backups::test_target::{TestTarget, WAIT_MAX, await_backup, counter, server, status};
 use crate::support::server::Server;
 use crate::support::{StopOnDrop, database, eventually};
 
 #[test]
 fn a_backup_is_taken_verified_described_and_restored() {
-    let shelf = Shelf::new();
-    let server = server(&shelf.config(&json!({})));
+    let target = TestTarget::new();
+    let server = server(&target.config(&json!({})));
     server.execute(&["INSERT INTO t(v) VALUES('one'), ('two')"]);
     let shown = await_backup(&server);
-    assert_eq!(shelf.names(), ["METADATA.json", "b.gz", "b.gz.catalogue.json"]);
-    let folder = shelf.folder().display().to_string();
+    assert_eq!(target.names(), ["METADATA.json", "b.gz", "b.gz.catalogue.json"]);
+    let folder = target.folder().display().to_string();
     assert_eq!(shown["upload_destination"], format!("dir:{folder}, file:b.gz"));
     assert_eq!(shown["upload_interval"], "100ms");
     assert_eq!(shown["last_verified"], true, "{shown}");
-    let file = fs::metadata(shelf.folder().join("b.gz")).expect("it is there");
+    let file = fs::metadata(target.folder().join("b.gz")).expect("it is there");
     assert_eq!(file.permissions().mode() & 0o777, 0o600);
     assert_eq!(counter(&server, "last_upload_bytes"), file.len());
     assert!(counter(&server, "num_uploads_ok") >= 1 && counter(&server, "num_uploads_fail") == 0);
 
-    let metadata = fs::read(shelf.folder().join("METADATA.json")).expect("it is there");
+    let metadata = fs::read(target.folder().join("METADATA.json")).expect("it is there");
     let metadata: Value = serde_json::from_slice(&metadata).expect("it is JSON");
     assert_eq!(metadata["id"], shown["last_index"]);
     assert_eq!(metadata["name"], format!("{folder}/b.gz"));
-    let entry = &shelf.catalogue()["copies"][0];
+    let entry = &target.catalogue()["copies"][0];
     assert_eq!((&entry["verified"], &entry["tables"]), (&json!(true), &json!({ "t": 2 })));
-    let unpacked = shelf.unpack("b.gz");
+    let unpacked = target.unpack("b.gz");
     assert_eq!(database::rows(&database::open(&unpacked), "SELECT v FROM t").len(), 2);
-    let sum = Command::new("sha256sum").arg(shelf.folder().join("b.gz")).output();
+    let sum = Command::new("sha256sum").arg(target.folder().join("b.gz")).output();
     let sum = String::from_utf8(sum.expect("sha256sum runs").stdout).expect("text");
     assert!(sum.starts_with(entry["stored_sha256"].as_str().expect("a digest")), "{sum}");
 
@@ -44,7 +44,7 @@ fn a_backup_is_taken_verified_described_and_restored() {
     for name in ["uploader_verified_age_seconds", "uploader_num_uploads_ok_total"] {
         assert!(metrics.contains(&format!("quorlite_{name} ")), "{name}");
     }
-    restore(&shelf.folder().join("b.gz"), &[("one", 1), ("two", 1)]);
+    restore(&target.folder().join("b.gz"), &[("one", 1), ("two", 1)]);
 }
 
 /// Restores a backup into a fresh server with `quorlite restore`.
@@ -67,13 +67,13 @@ fn restore(copy: &std::path::Path, expected: &[(&str, i64)]) {
 
 #[test]
 fn without_a_change_nothing_is_taken_even_after_a_restart() {
-    let shelf = Shelf::new();
-    let mut server = server(&shelf.config(&json!({ "timestamp": true })));
+    let target = TestTarget::new();
+    let mut server = server(&target.config(&json!({ "timestamp": true })));
     await_backup(&server);
     // A write that changes nothing does not trigger a backup either.
     let reply = server.post("/db/execute", &json!(["INSERT INTO nowhere VALUES(1)"]));
     assert!(reply.text().contains("no such table"), "{}", reply.text());
-    let before = shelf.copies();
+    let before = target.backups();
     for sql in [
         "UPDATE t SET v = 1 WHERE id < 0",
         "CREATE TABLE IF NOT EXISTS t (n)",
@@ -86,42 +86,42 @@ fn without_a_change_nothing_is_taken_even_after_a_restart() {
     eventually("five more looks", WAIT_MAX, || {
         (counter(&server, "num_uploads_skipped") >= skipped + 5).then_some(())
     });
-    assert_eq!(shelf.copies(), before);
+    assert_eq!(target.backups(), before);
     server.restart();
     eventually("five looks after the restart", WAIT_MAX, || {
         (counter(&server, "num_uploads_skipped_id") >= 5).then_some(())
     });
-    assert_eq!((shelf.copies(), counter(&server, "num_uploads_ok")), (before.clone(), 0));
+    assert_eq!((target.backups(), counter(&server, "num_uploads_ok")), (before.clone(), 0));
 
     // A deleted backup is replaced even if the database has not changed.
-    fs::remove_file(shelf.folder().join(&before[0])).expect("it is there");
-    eventually("another copy", WAIT_MAX, || (!shelf.copies().is_empty()).then_some(()));
+    fs::remove_file(target.folder().join(&before[0])).expect("it is there");
+    eventually("another copy", WAIT_MAX, || (!target.backups().is_empty()).then_some(()));
 }
 
 #[test]
 fn old_copies_go_and_those_that_are_read_stay() {
-    let shelf = Shelf::new();
-    let server = server(&shelf.config(&json!({ "timestamp": true, "keep": 2 })));
+    let target = TestTarget::new();
+    let server = server(&target.config(&json!({ "timestamp": true, "keep": 2 })));
     await_backup(&server);
-    let first = shelf.copies().remove(0);
+    let first = target.backups().remove(0);
     let digits = first.strip_suffix("_b.gz").expect("a time before the name");
     assert!(digits.len() >= 14 && digits.starts_with("20"), "{first}");
-    let reader = fs::File::open(shelf.folder().join(&first)).expect("it is there");
+    let reader = fs::File::open(target.folder().join(&first)).expect("it is there");
     flock(&reader, FlockOperation::LockShared).expect("it can be locked");
     for turn in 0..4 {
         server.execute(&[&format!("INSERT INTO t(v) VALUES({turn})")]);
         await_backup(&server);
     }
     eventually("the copies between are removed", WAIT_MAX, || {
-        (shelf.copies().len() == 3 && status(&server)["kept"] == 3).then_some(())
+        (target.backups().len() == 3 && status(&server)["kept"] == 3).then_some(())
     });
-    assert!(shelf.copies().contains(&first), "it is being read");
+    assert!(target.backups().contains(&first), "it is being read");
     drop(reader);
     eventually("it goes without another write", WAIT_MAX, || {
-        (shelf.copies().len() == 2 && status(&server)["kept"] == 2).then_some(())
+        (target.backups().len() == 2 && status(&server)["kept"] == 2).then_some(())
     });
-    assert!(!shelf.copies().contains(&first));
-    let listed = shelf.catalogue();
+    assert!(!target.backups().contains(&first));
+    let listed = target.catalogue();
     let listed: Vec<&str> = listed["copies"]
         .as_array()
         .expect("a list")
@@ -130,14 +130,14 @@ fn old_copies_go_and_those_that_are_read_stay() {
         .collect();
     let mut sorted = listed.clone();
     sorted.sort_unstable();
-    assert_eq!(sorted, shelf.copies());
+    assert_eq!(sorted, target.backups());
 }
 
 #[test]
 fn copies_stand_at_one_moment_while_writes_go_on() {
-    let shelf = Shelf::new();
+    let target = TestTarget::new();
     let more = json!({ "timestamp": true, "vacuum": true, "no_compress": true });
-    let server = server(&shelf.config(&more));
+    let server = server(&target.config(&more));
     server.execute(&["CREATE TABLE a (n)", "CREATE TABLE z (n)"]);
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -150,13 +150,13 @@ fn copies_stand_at_one_moment_while_writes_go_on() {
             }
         });
         eventually("copies while writes go on", WAIT_MAX, || {
-            (shelf.copies().len() >= 8).then_some(())
+            (target.backups().len() >= 8).then_some(())
         });
     });
     await_backup(&server);
     let mut compared = 0;
-    for name in shelf.copies() {
-        let path = shelf.folder().join(&name);
+    for name in target.backups() {
+        let path = target.folder().join(&name);
         database::assert_sound(&path);
         let sql = "SELECT (SELECT count(*) FROM a) - (SELECT count(*) FROM z)";
         let copy = database::open(&path);
@@ -176,23 +176,23 @@ fn copies_are_packed_and_streamed_as_asked() {
         (json!({ "compress": "none", "verify": false }), b"SQLite format 3"),
         (json!({ "verify": false }), &[0x1f, 0x8b]),
     ] {
-        let shelf = Shelf::new();
-        let server = server(&shelf.config(&more));
+        let target = TestTarget::new();
+        let server = server(&target.config(&more));
         server.execute(&["INSERT INTO t(v) VALUES('one')"]);
         let shown = await_backup(&server);
         assert_eq!(shown["last_verified"], more["verify"] != false, "{more}");
-        let bytes = fs::read(shelf.folder().join("b.gz")).expect("it is there");
+        let bytes = fs::read(target.folder().join("b.gz")).expect("it is there");
         assert!(bytes.starts_with(magic), "{more}: {:?}", &bytes[..16]);
         if more["verify"] == false {
-            restore(&shelf.folder().join("b.gz"), &[("one", 1)]);
+            restore(&target.folder().join("b.gz"), &[("one", 1)]);
         }
     }
 }
 
 #[test]
 fn a_database_that_shrinks_by_half_is_told_of() {
-    let shelf = Shelf::new();
-    let server = server(&shelf.config(&json!({ "vacuum": true })));
+    let target = TestTarget::new();
+    let server = server(&target.config(&json!({ "vacuum": true })));
     server.execute(&["INSERT INTO t(v) VALUES(zeroblob(1000000))"]);
     await_backup(&server);
     server.execute(&["DELETE FROM t"]);
@@ -203,9 +203,9 @@ fn a_database_that_shrinks_by_half_is_told_of() {
 
 #[test]
 fn a_rate_is_kept() {
-    let shelf = Shelf::new();
+    let target = TestTarget::new();
     let more = json!({ "interval": "1s", "max_rate": "100K", "compress": "none" });
-    let server = server(&shelf.config(&more));
+    let server = server(&target.config(&more));
     server.execute(&["INSERT INTO t(v) VALUES(randomblob(150000))"]);
     let shown = await_backup(&server);
     let spent = shown["last_upload_duration"].as_str().expect("a duration");
@@ -215,15 +215,15 @@ fn a_rate_is_kept() {
 
 #[test]
 fn probes_see_how_old_the_last_backup_is() {
-    let shelf = Shelf::new();
-    let with = server(&shelf.config(&json!({ "verify": false })));
+    let target = TestTarget::new();
+    let with = server(&target.config(&json!({ "verify": false })));
     await_backup(&with);
     let reply = with.get("/readyz?backup_max_age=26h");
     assert_eq!(reply.status(), 503, "none is verified");
     assert!(reply.text().ends_with("\n[+]backup not ok: there is no verified backup of known age"));
     drop(with);
 
-    let with = server(&shelf.config(&json!({})));
+    let with = server(&target.config(&json!({})));
     await_backup(&with);
     let reply = with.get("/readyz?backup_max_age=26h");
     assert_eq!((reply.status(), reply.text().ends_with("\n[+]backup ok")), (200, true));

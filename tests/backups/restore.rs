@@ -78,12 +78,12 @@ fn a_new_node_begins_with_the_object_and_never_takes_it_again() {
     put(&sub, &copy("db.gz", None), &pack("gzip", &folder.path().join("made.sqlite"))).unwrap();
     // The restore must retry after a temporary S3 error.
     let slow = Fault::Answer(503, error("SlowDown", "x"));
-    bucket.door.spoil(&["GET"], 1, slow);
+    bucket.proxy.spoil(&["GET"], 1, slow);
     let mut server = prepared(&json!({"version": 1, "type": "s3", "sub": sub}));
     server.start();
     assert_is_restored(&server);
     assert!(counter(&server, "downloader", "download_bytes") > 500_000);
-    let asked = bucket.door.count(&["GET"]);
+    let asked = bucket.proxy.count(&["GET"]);
     server.execute(&["DELETE FROM t WHERE a > 10"]);
     server.restart();
     assert_eq!(server.value("SELECT count(*) FROM t"), json!(10));
@@ -93,7 +93,7 @@ fn a_new_node_begins_with_the_object_and_never_takes_it_again() {
     server.kill9();
     server.start();
     assert_eq!(server.query("SELECT * FROM sqlite_schema"), json!([]));
-    assert_eq!(bucket.door.count(&["GET"]), asked, "the service is asked at the first start only");
+    assert_eq!(bucket.proxy.count(&["GET"]), asked, "the service is asked at the first start only");
 }
 
 #[test]
@@ -286,6 +286,6 @@ fn a_node_that_gives_up_its_unused_cluster_still_restores() {
     ]);
     server.spawn();
     let has_fetched = || server.log().contains("bytes was fetched from").then_some(());
-    eventually("the copy is fetched", super::shelf::WAIT_MAX, has_fetched);
+    eventually("the copy is fetched", super::test_target::WAIT_MAX, has_fetched);
     assert!(server.log().contains("it starts as a new node"), "{}", server.log());
 }

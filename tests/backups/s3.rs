@@ -70,7 +70,7 @@ fn copies_of_every_size_come_back_as_they_were() {
         assert_eq!(bucket.file(&format!("a b/{name}")).metadata().unwrap().len(), bytes as u64);
     }
     assert_eq!(bucket.parts(), 0, "no parts are left");
-    assert_eq!(bucket.door.count(&["PUT", "partNumber=3"]), 2, "large ones went in parts");
+    assert_eq!(bucket.proxy.count(&["PUT", "partNumber=3"]), 2, "large ones went in parts");
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn keys_that_may_only_create_are_enough() {
     let bucket = Bucket::start();
     let denied = || Fault::Answer(403, error("AccessDenied", "Access Denied."));
     for words in [&["HEAD"][..], &["GET"], &["DELETE"]] {
-        bucket.door.spoil(words, u32::MAX, denied());
+        bucket.proxy.spoil(words, u32::MAX, denied());
     }
     let mut target = open_target("s3", bucket.sub("db"), &context()).unwrap();
     assert_eq!(target.catalogue(), Ok(None));

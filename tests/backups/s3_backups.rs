@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::backups::bucket::{Bucket, Fault, ID, SECRET, error};
 use crate::backups::restore::{self, digest};
 use crate::backups::s3;
-use crate::backups::shelf::{await_backup, counter, status};
+use crate::backups::test_target::{await_backup, counter, status};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
@@ -63,7 +63,7 @@ fn forty_megabytes_go_up_in_parts_and_come_back_as_they_were() {
     let shown = await_backup(&source);
     assert_eq!(shown["upload_destination"], "s3://copies/nightly/db.gz");
     assert_eq!(shown["last_verified"], true, "{shown}");
-    assert!(bucket.door.count(&["PUT", "partNumber=5"]) >= 1, "it went in parts");
+    assert!(bucket.proxy.count(&["PUT", "partNumber=5"]) >= 1, "it went in parts");
     assert_eq!(bucket.names(), ["nightly/db.gz", "nightly/db.gz.catalogue.json"]);
     let copy = restored(&sub);
     assert_eq!(digest(&copy), digest(&source));
@@ -87,13 +87,13 @@ fn a_catalogue_that_may_not_be_read_for_a_moment_is_not_begun_anew() {
     };
     let before = listed();
     let denied = Fault::Answer(403, error("AccessDenied", "x"));
-    bucket.door.spoil(&["GET", "catalogue.json"], u32::MAX, denied);
+    bucket.proxy.spoil(&["GET", "catalogue.json"], u32::MAX, denied);
     source.restart();
     source.execute(&["INSERT INTO t VALUES(2)"]);
     eventually("the denial shows", WAIT_MAX, || {
         status(&source)["last_error"].as_str()?.contains("AccessDenied").then_some(())
     });
-    bucket.door.mend();
+    bucket.proxy.mend();
     await_backup(&source);
     assert_eq!(listed(), before + 1, "older copies are still known");
 }
@@ -112,7 +112,7 @@ fn a_leader_that_begins_while_reads_are_refused_keeps_the_catalogue() {
     let has_read = || fs::read_to_string(second.directory().join("backup-places.json")).ok();
     eventually("the follower reads", WAIT_MAX, || has_read()?.contains("readable").then_some(()));
     let before = fs::read(bucket.file("db.gz.catalogue.json")).expect("it is there");
-    bucket.door.spoil(
+    bucket.proxy.spoil(
         &["GET", "catalogue.json"],
         u32::MAX,
         Fault::Answer(403, error("AccessDenied", "x")),
@@ -179,7 +179,7 @@ fn the_newest_of_several_copies_is_restored_and_old_ones_go() {
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn a_service_that_refuses_is_shown_without_keys_and_recovers() {
     let bucket = Bucket::start();
-    bucket.door.spoil(&["PUT"], u32::MAX, Fault::Answer(403, error("AccessDenied", "No.")));
+    bucket.proxy.spoil(&["PUT"], u32::MAX, Fault::Answer(403, error("AccessDenied", "No.")));
     let source = server(&bucket.sub("db"), &json!({}));
     source.execute(&["CREATE TABLE t(a)"]);
     let shown = eventually("a failure is shown", WAIT_MAX, || {
@@ -188,7 +188,7 @@ fn a_service_that_refuses_is_shown_without_keys_and_recovers() {
     });
     assert!(shown.to_string().contains("AccessDenied (403): No"), "{shown}");
     assert!(counter(&source, "num_uploads_fail") >= 1);
-    bucket.door.mend();
+    bucket.proxy.mend();
     await_backup(&source);
     let (log, status) = (source.log(), source.get("/status").text());
     for secret in [ID, SECRET, "X-Amz-Signature"] {
@@ -235,7 +235,7 @@ fn keys_and_the_proxy_come_from_the_environment() {
         ("AWS_ACCESS_KEY_ID", ID.to_owned()),
         ("AWS_SECRET_ACCESS_KEY", SECRET.to_owned()),
         ("AWS_REGION", "us-east-1".to_owned()),
-        ("HTTP_PROXY", format!("http://{}", bucket.door.address)),
+        ("HTTP_PROXY", format!("http://{}", bucket.proxy.address)),
         ("NAME_OF_IT", "db".to_owned()),
     ];
     let variables = variables.map(|(name, value)| (name.to_owned(), value));
@@ -248,5 +248,5 @@ fn keys_and_the_proxy_come_from_the_environment() {
     server.change_flags(&[&flag, &path]);
     server.start();
     assert_eq!(server.value("SELECT count(*) FROM t"), json!(2000));
-    assert!(bucket.door.count(&["GET http://s3.nowhere.example/"]) >= 1);
+    assert!(bucket.proxy.count(&["GET http://s3.nowhere.example/"]) >= 1);
 }

@@ -17,18 +17,18 @@ fn slow_down() -> Fault {
 fn a_service_that_fails_for_a_while_is_asked_again() {
     let bucket = Bucket::start();
     let (sub, noise) = (bucket.sub("db"), noise(LARGE));
-    bucket.door.spoil(&["POST", "uploads"], 1, slow_down());
-    bucket.door.spoil(&["PUT", "partNumber=1"], 1, Fault::CutRequest(5_000_000));
-    bucket.door.spoil(&["PUT", "partNumber=2"], 1, Fault::Answer(500, String::new()));
-    bucket.door.spoil(&["PUT", "partNumber=3"], 1, Fault::CutAnswer(0));
-    bucket.door.spoil(&["POST", "uploadId"], 1, Fault::Answer(200, error("InternalError", "x")));
-    bucket.door.spoil(&["HEAD"], 1, Fault::Answer(429, String::new()));
+    bucket.proxy.spoil(&["POST", "uploads"], 1, slow_down());
+    bucket.proxy.spoil(&["PUT", "partNumber=1"], 1, Fault::CutRequest(5_000_000));
+    bucket.proxy.spoil(&["PUT", "partNumber=2"], 1, Fault::Answer(500, String::new()));
+    bucket.proxy.spoil(&["PUT", "partNumber=3"], 1, Fault::CutAnswer(0));
+    bucket.proxy.spoil(&["POST", "uploadId"], 1, Fault::Answer(200, error("InternalError", "x")));
+    bucket.proxy.spoil(&["HEAD"], 1, Fault::Answer(429, String::new()));
     put(&sub, &copy("db", None), &noise).unwrap();
     assert!(read(&sub).unwrap().unwrap() == noise, "the copy is whole");
     for words in [&["POST", "uploads"][..], &["partNumber=1"], &["partNumber=2"], &["HEAD"]] {
-        assert_eq!(bucket.door.count(words), 2, "{words:?}");
+        assert_eq!(bucket.proxy.count(words), 2, "{words:?}");
     }
-    assert_eq!(bucket.door.count(&["POST", "uploadId"]), 2);
+    assert_eq!(bucket.proxy.count(&["POST", "uploadId"]), 2);
     assert_eq!(bucket.parts(), 0, "no parts are left");
 }
 
@@ -38,7 +38,7 @@ fn the_lost_answer_to_the_last_request_is_no_failure() {
     let bucket = Bucket::start();
     let (sub, noise) = (bucket.sub("db"), noise(LARGE));
     let lost = Fault::AnswerAfter(502, "<html>a proxy</html>".to_owned());
-    bucket.door.spoil(&["POST", "uploadId"], 1, lost);
+    bucket.proxy.spoil(&["POST", "uploadId"], 1, lost);
     put(&sub, &copy("db", None), &noise).unwrap();
     assert!(read(&sub).unwrap().unwrap() == noise, "the copy is whole");
 }
@@ -56,15 +56,15 @@ fn an_upload_that_fails_leaves_nothing_and_the_old_copy_stays() {
         (&["POST", "uploads"], Fault::Answer(403, error("RequestTimeTooSkewed", "x")), "clock"),
         (&["POST", "uploads"], Fault::Answer(307, String::new()), "not followed"),
     ] {
-        bucket.door.spoil(words, u32::MAX, fault);
+        bucket.proxy.spoil(words, u32::MAX, fault);
         let error = put(&sub, &copy("db", None), &noise).unwrap_err();
         assert!(error.contains(expected), "{error}");
-        bucket.door.mend();
+        bucket.proxy.mend();
         assert_eq!(bucket.parts(), 0, "no parts are left after: {error}");
         assert_eq!(read(&sub).unwrap().unwrap(), b"old", "{error}");
     }
     // Permanent errors are not retried.
-    assert_eq!(bucket.door.count(&["partNumber=2"]), 1 + 5 + 1);
+    assert_eq!(bucket.proxy.count(&["partNumber=2"]), 1 + 5 + 1);
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn an_upload_that_fails_leaves_nothing_and_the_old_copy_stays() {
 fn a_service_that_stands_still_is_given_up_and_asked_again() {
     let bucket = Bucket::start();
     let sub = bucket.sub("db");
-    bucket.door.spoil(&["PUT"], 1, Fault::Stall(Duration::from_secs(600)));
+    bucket.proxy.spoil(&["PUT"], 1, Fault::Stall(Duration::from_secs(600)));
     let began = Instant::now();
     put(&sub, &copy("db", None), b"copy").unwrap();
     let took = began.elapsed();
@@ -86,16 +86,16 @@ fn a_transfer_that_breaks_goes_on_where_it_was() {
     let bucket = Bucket::start();
     let (sub, noise) = (bucket.sub("db"), noise(LARGE));
     put(&sub, &copy("db", None), &noise).unwrap();
-    bucket.door.spoil(&["GET", "/db?"], 1, slow_down());
+    bucket.proxy.spoil(&["GET", "/db?"], 1, slow_down());
     for _ in 0..3 {
-        bucket.door.spoil(&["GET", "/db?"], 1, Fault::CutAnswer(3_000_000));
+        bucket.proxy.spoil(&["GET", "/db?"], 1, Fault::CutAnswer(3_000_000));
     }
-    bucket.door.spoil(&["GET", "/db?"], 2, slow_down());
-    bucket.door.spoil(&["GET", "/db?"], 1, Fault::CutAnswer(0));
+    bucket.proxy.spoil(&["GET", "/db?"], 2, slow_down());
+    bucket.proxy.spoil(&["GET", "/db?"], 1, Fault::CutAnswer(0));
     assert!(read(&sub).unwrap().unwrap() == noise, "the copy is whole");
-    assert_eq!(bucket.door.count(&["GET", "/db?"]), 8);
+    assert_eq!(bucket.proxy.count(&["GET", "/db?"]), 8);
     // A download that makes no progress is abandoned.
-    bucket.door.spoil(&["GET", "/db?"], u32::MAX, Fault::CutAnswer(0));
+    bucket.proxy.spoil(&["GET", "/db?"], u32::MAX, Fault::CutAnswer(0));
     let error = read(&sub).unwrap_err();
     assert!(error.contains("broke off after 0 bytes"), "{error}");
 }
@@ -106,9 +106,9 @@ fn an_object_that_is_replaced_in_between_is_not_mixed_with_the_new_one() {
     let bucket = Bucket::start();
     let (sub, noise) = (bucket.sub("db"), noise(LARGE));
     put(&sub, &copy("db", None), &noise).unwrap();
-    bucket.door.spoil(&["GET", "/db?"], 1, Fault::CutAnswer(3_000_000));
+    bucket.proxy.spoil(&["GET", "/db?"], 1, Fault::CutAnswer(3_000_000));
     // S3 rejects the resumed download because the ETag no longer matches.
-    bucket.door.spoil(&["GET", "/db?"], 1, Fault::Answer(412, error("PreconditionFailed", "x")));
+    bucket.proxy.spoil(&["GET", "/db?"], 1, Fault::Answer(412, error("PreconditionFailed", "x")));
     let error = read(&sub).unwrap_err();
     assert!(error.contains("replaced while it was read"), "{error}");
 }
@@ -119,11 +119,11 @@ fn what_a_crash_has_left_is_removed_before_the_next_upload_of_the_same() {
     let bucket = Bucket::start();
     let (sub, noise) = (bucket.sub("x/db"), noise(LARGE));
     // Leave an upload neither completed nor aborted, as a crash would.
-    bucket.door.spoil(&["POST", "uploadId"], 1, Fault::Answer(400, error("InvalidPart", "x")));
-    bucket.door.spoil(&["DELETE", "uploadId"], 1, Fault::Answer(403, error("AccessDenied", "x")));
+    bucket.proxy.spoil(&["POST", "uploadId"], 1, Fault::Answer(400, error("InvalidPart", "x")));
+    bucket.proxy.spoil(&["DELETE", "uploadId"], 1, Fault::Answer(403, error("AccessDenied", "x")));
     put(&sub, &copy("1_db", None), &noise).unwrap_err();
     assert_eq!(bucket.parts(), 3);
-    let line = bucket.door.last(&["POST", "uploadId="]);
+    let line = bucket.proxy.last(&["POST", "uploadId="]);
     let id = line.split("uploadId=").nth(1).unwrap().split(['&', ' ']).next().unwrap().to_owned();
     let upload =
         |key: &str, id: &str| format!("<Upload><Key>{key}</Key><UploadId>{id}</UploadId></Upload>");
@@ -134,11 +134,11 @@ fn what_a_crash_has_left_is_removed_before_the_next_upload_of_the_same() {
         listed.concat()
     );
     // The test server cannot list multipart uploads, so the proxy fakes the list.
-    bucket.door.spoil(&["GET", "uploads"], 1, Fault::Answer(200, listed));
+    bucket.proxy.spoil(&["GET", "uploads"], 1, Fault::Answer(200, listed));
     put(&sub, &copy("1_db", None), &noise).unwrap();
     assert_eq!(bucket.parts(), 0, "no parts are left");
-    assert_eq!(bucket.door.count(&["DELETE"]), 2, "what may be another cluster's is left alone");
-    assert!(bucket.door.last(&["GET", "uploads"]).contains("prefix=x%2F1_db"), "it is asked for");
+    assert_eq!(bucket.proxy.count(&["DELETE"]), 2, "what may be another cluster's is left alone");
+    assert!(bucket.proxy.last(&["GET", "uploads"]).contains("prefix=x%2F1_db"), "it is asked for");
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn what_a_crash_has_left_is_removed_before_the_next_upload_of_the_same() {
 fn a_bucket_that_is_gone_is_not_an_empty_one() {
     let bucket = Bucket::start();
     let gone = Fault::Answer(404, error("NoSuchBucket", "The specified bucket does not exist."));
-    bucket.door.spoil(&["/"], u32::MAX, gone);
+    bucket.proxy.spoil(&["/"], u32::MAX, gone);
     let error = read(&bucket.sub("db")).unwrap_err();
     assert!(error.contains("make the bucket"), "{error}");
 }
@@ -155,12 +155,12 @@ fn a_bucket_that_is_gone_is_not_an_empty_one() {
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn a_service_with_a_certificate_of_its_own_is_trusted_by_name_only() {
     let bucket = Bucket::start();
-    let certificate = bucket.door.encrypt();
+    let certificate = bucket.proxy.encrypt();
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("ca.pem");
     std::fs::write(&path, certificate).unwrap();
     let mut sub = bucket.sub("db");
-    let port = bucket.door.address.port();
+    let port = bucket.proxy.address.port();
     sub["endpoint"] = format!("localhost:{port}").into();
     let error = put(&sub, &copy("db", None), b"x").unwrap_err();
     assert!(error.contains("certificate"), "{error}");

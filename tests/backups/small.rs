@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::json;
 
-use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, counter, server, status};
+use crate::backups::test_target::{TestTarget, WAIT_MAX, await_backup, counter, server, status};
 use crate::client::backup::crashes::has_strace;
 use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::disk::Disk;
@@ -14,11 +14,11 @@ use crate::support::server::Options;
 use crate::support::{database, eventually};
 
 /// The rows of table `t` in the newest copy.
-fn newest_rows(shelf: &Shelf, config: &str) -> i64 {
-    let file = shelf.beside("newest.db");
+fn newest_rows(target: &TestTarget, config: &str) -> i64 {
+    let file = target.beside("newest.db");
     fs::remove_file(&file).ok();
     let words = ["restore", "--from", config, "--newest-copy", "-o", "newest.db"];
-    let ran = quorlite_alone(&shelf.beside(""), &words).run();
+    let ran = quorlite_alone(&target.beside(""), &words).run();
     assert_eq!(ran.status, Some(0), "{ran:?}");
     let count = database::open(&file).query_row("SELECT count(*) FROM t", [], |row| row.get(0));
     count.expect("it has the table")
@@ -26,8 +26,8 @@ fn newest_rows(shelf: &Shelf, config: &str) -> i64 {
 
 #[test]
 fn a_database_of_one_megabyte_does_everything_on_a_disk_of_32() {
-    let (Some(disk), shelf) = (Disk::mount(32), Shelf::new()) else { return };
-    let config = shelf.config(&json!({
+    let (Some(disk), target) = (Disk::mount(32), TestTarget::new()) else { return };
+    let config = target.config(&json!({
         "timestamp": true, "keep": 2, "log": "100ms", "interval": "1s", "min_free": null
     }));
     let options = Options::default().directory(&disk.path().join("node"));
@@ -50,8 +50,8 @@ fn a_database_of_one_megabyte_does_everything_on_a_disk_of_32() {
 
 #[test]
 fn a_box_that_was_off_at_the_time_of_its_first_backup_takes_it_at_the_next_start() {
-    let (shelf, faults) = (Shelf::new(), Faults::prepare());
-    let config = shelf.config(&json!({ "interval": null, "schedule": "15 3 29 2 *" }));
+    let (target, faults) = (TestTarget::new(), Faults::prepare());
+    let config = target.config(&json!({ "interval": null, "schedule": "15 3 29 2 *" }));
     let options = Options::default().environment(faults.environment("one"));
     let mut server = options.flags(&["-auto-backup", &config]).start();
     server.execute(&["CREATE TABLE t AS SELECT 1 v"]);
@@ -59,26 +59,26 @@ fn a_box_that_was_off_at_the_time_of_its_first_backup_takes_it_at_the_next_start
     faults.begin("one", Fault::Clock(8 * 366 * 86_400));
     server.start();
     eventually("a backup", WAIT_MAX, || (counter(&server, "num_uploads_ok") == 1).then_some(()));
-    assert_eq!(newest_rows(&shelf, &config), 1);
+    assert_eq!(newest_rows(&target, &config), 1);
 }
 
 #[test]
 fn neither_a_stale_catalogue_nor_a_verified_copy_hides_a_later_one() {
-    let shelf = Shelf::new();
-    let mut server = server(&shelf.config(&json!({ "timestamp": true })));
+    let target = TestTarget::new();
+    let mut server = server(&target.config(&json!({ "timestamp": true })));
     await_backup(&server);
     server.kill9();
-    let catalogue = shelf.folder().join("b.gz.catalogue.json");
+    let catalogue = target.folder().join("b.gz.catalogue.json");
     let stale = fs::read(&catalogue).unwrap();
-    let config = shelf.config(&json!({ "timestamp": true, "verify": false }));
+    let config = target.config(&json!({ "timestamp": true, "verify": false }));
     server.start();
     server.execute(&["INSERT INTO t(v) VALUES('later')"]);
     await_backup(&server);
     let rows = server.value("SELECT count(*) FROM t");
     server.kill9();
-    assert_eq!(newest_rows(&shelf, &config), rows);
+    assert_eq!(newest_rows(&target, &config), rows);
     fs::write(&catalogue, stale).unwrap();
-    assert_eq!(newest_rows(&shelf, &config), rows);
+    assert_eq!(newest_rows(&target, &config), rows);
 }
 
 #[test]
@@ -86,8 +86,8 @@ fn files_are_published_where_there_are_no_modes_links_or_careful_renames() {
     if !has_strace() {
         return;
     }
-    let shelf = Shelf::new();
-    let config = shelf.config(&json!({ "timestamp": true, "log": "50ms" }));
+    let target = TestTarget::new();
+    let config = target.config(&json!({ "timestamp": true, "log": "50ms" }));
     let server = server(&config);
     await_backup(&server);
     // exFAT through FUSE, a share and `rclone mount` each refuse some of these calls.
@@ -104,11 +104,11 @@ fn files_are_published_where_there_are_no_modes_links_or_careful_renames() {
         ("copy.db", &["restore", "--from", &config, "--newest-copy"]),
     ] {
         let mut command = Command::new("strace");
-        command.args(["-f", "-qq", "-o", "/dev/null"]).current_dir(shelf.beside(""));
+        command.args(["-f", "-qq", "-o", "/dev/null"]).current_dir(target.beside(""));
         command.args(refusals.into_iter().chain(careful).map(|it| format!("--inject={it}")));
         command.args([env!("CARGO_BIN_EXE_quorlite"), "-H", &server.http().to_string()]);
         let ran = command.args(words).args(["-o", file]).output().unwrap();
         assert!(ran.status.success(), "{words:?}: {ran:?}");
-        database::assert_sound(&shelf.beside(file));
+        database::assert_sound(&target.beside(file));
     }
 }

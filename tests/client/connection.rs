@@ -10,7 +10,7 @@ mod tls;
 use std::path::Path;
 
 use crate::client::fake::{Fake, reply};
-use crate::client::program::{Ran, quorlite_alone};
+use crate::client::program::{RunOutput, quorlite_alone};
 
 /// Starts a fake server that reports `name` as the leader.
 fn named(name: &'static str) -> Fake {
@@ -27,7 +27,7 @@ fn port(fake: &Fake) -> String {
 }
 
 /// Runs the client with a clean environment plus these variables.
-fn run(home: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> Ran {
+fn run(home: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> RunOutput {
     let call = quorlite_alone(home, arguments);
     environment.iter().fold(call, |call, (name, value)| call.environment(name, value)).run()
 }

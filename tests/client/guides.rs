@@ -13,7 +13,7 @@ use super::program::quorlite_alone;
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::cluster::logs::bring_lost_writes_back;
 use crate::support::server::{Options, Server};
-use crate::support::{eventually, rot};
+use crate::support::{eventually, corrupt};
 
 const IDS: &str = "SELECT group_concat(id ORDER BY id) FROM t";
 
@@ -49,7 +49,7 @@ fn the_first_command_starts_a_node() {
 }
 
 /// A node with an archive. After the backup `good.db`, row 2 was deleted and row 9 was added.
-struct Mishap {
+struct Incident {
     server: Server,
     /// The line that names the archive.
     export: String,
@@ -57,7 +57,7 @@ struct Mishap {
     moment: String,
 }
 
-impl Mishap {
+impl Incident {
     fn new() -> Self {
         let mut server = Options::default().build();
         let config = server.scratch().join("backup.json").display().to_string();
@@ -101,7 +101,7 @@ impl Mishap {
         self.server.restart();
         self.server.post_bytes("/snapshot", b"");
         self.server.kill9();
-        assert_eq!(rot::flip_text(&rot::database_in(self.server.directory()), "needle"), 1);
+        assert_eq!(corrupt::flip_text(&corrupt::database_in(self.server.directory()), "needle"), 1);
         self.server.start();
         self.server.post_bytes("/scrub?wait", b"");
         assert!(!self.server.is_ready(), "the node knows of the damage");
@@ -118,8 +118,8 @@ impl Mishap {
 
 /// Lets `what` happen, runs its command, and checks which rows there are afterwards.
 fn rescue(what: &str, command: &str) {
-    let mut mishap = Mishap::new();
-    let mut entry = mishap.entry_with("DELETE FROM t");
+    let mut incident = Incident::new();
+    let mut entry = incident.entry_with("DELETE FROM t");
     // The machine whose disk is lost holds the target of this test, so it must outlast the command.
     let mut lost = None;
     let expected = match what {
@@ -127,34 +127,34 @@ fn rescue(what: &str, command: &str) {
         "a table is wrong; no archive" => "1,2,3",
         "all is wrong since some time" | "all is wrong; no archive" => "1,2,3",
         "the wrong file was restored" => {
-            mishap.mend("restore FILE", &entry);
+            incident.mend("restore FILE", &entry);
             "1,3,9"
         }
         "a revert was wrong" => {
-            mishap.mend("revert ENTRY", &entry);
-            entry = mishap.entry_with("revert of entry");
+            incident.mend("revert ENTRY", &entry);
+            entry = incident.entry_with("revert of entry");
             "1,3,9"
         }
         "you do not know what changed" => "1,3,9",
         "every disk is lost" | "the same, without a log" => {
-            mishap.server.kill9();
-            lost = Some(std::mem::replace(&mut mishap.server, Server::fresh()));
+            incident.server.kill9();
+            lost = Some(std::mem::replace(&mut incident.server, Server::fresh()));
             "1,3,9"
         }
         "a lone node has a bad page" => {
-            mishap.rot_a_page();
+            incident.rot_a_page();
             "1,3,9"
         }
         "a backup has a broken index" => {
-            mishap.break_the_index_of_the_backup();
+            incident.break_the_index_of_the_backup();
             "1,2,3"
         }
         _ => panic!("no test lets this happen: {what}"),
     };
-    let printed = mishap.mend(command, &entry);
+    let printed = incident.mend(command, &entry);
     assert!(!command.starts_with("diff") || printed.contains("1 row removed: 2"), "{printed}");
-    assert_eq!(mishap.server.value(IDS), expected, "{what}: {printed}");
-    assert_eq!(mishap.server.value("SELECT * FROM quiet"), "needle", "{what}");
+    assert_eq!(incident.server.value(IDS), expected, "{what}: {printed}");
+    assert_eq!(incident.server.value("SELECT * FROM quiet"), "needle", "{what}");
     drop(lost);
 }
 

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::client::program::{quorlite, quorlite_alone};
-use crate::client::pseudo::Pseudo;
+use crate::client::pty::Pty;
 use crate::support::server::Options;
 
 #[test]
@@ -32,7 +32,7 @@ fn what_was_hashed_lets_the_same_password_in() {
 #[test]
 fn on_a_terminal_it_is_typed_twice_and_never_shown() {
     let home = tempfile::tempdir().unwrap();
-    let mut terminal = Pseudo::start(home.path(), &["hash-password"]);
+    let mut terminal = Pty::start(home.path(), &["hash-password"]);
     terminal.expect("Password: ");
     terminal.press("sesame\r");
     terminal.expect("The same again: ");
@@ -40,7 +40,7 @@ fn on_a_terminal_it_is_typed_twice_and_never_shown() {
     terminal.expect("$argon2id$");
     terminal.ends(0);
     assert!(!terminal.text().contains("sesame"));
-    let mut terminal = Pseudo::start(home.path(), &["hash-password"]);
+    let mut terminal = Pty::start(home.path(), &["hash-password"]);
     terminal.expect("Password: ");
     terminal.press("sesame\r");
     terminal.expect("The same again: ");

@@ -8,7 +8,7 @@ use std::process::Command;
 use rusqlite::types::Value;
 use rusqlite::{Connection, OpenFlags};
 
-use crate::client::program::{Ran, Running, quorlite};
+use crate::client::program::{RunOutput, Running, quorlite};
 use crate::support::disk::Disk;
 use crate::support::eventually;
 use crate::support::server::{START_MAX, Server};
@@ -210,7 +210,7 @@ fn only_copy(path: &Path, word: &str) -> PathBuf {
     copies(path, word).pop().expect(word)
 }
 
-fn once(server: &Server, path: &Path) -> Ran {
+fn once(server: &Server, path: &Path) -> RunOutput {
     quorlite(server, &["mirror", "--once", path.to_str().unwrap()]).run()
 }
 

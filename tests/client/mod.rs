@@ -16,7 +16,7 @@ mod node;
 #[cfg(test)]
 mod once;
 pub(crate) mod program;
-mod pseudo;
+mod pty;
 mod restore;
 #[cfg(test)]
 mod sessions;

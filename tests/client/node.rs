@@ -6,18 +6,18 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::client::fake::{Fake, reply};
-use crate::client::program::{Ran, quorlite, quorlite_alone};
+use crate::client::program::{RunOutput, quorlite, quorlite_alone};
 use crate::support::server::{Options, PROGRAM, Server, free_port};
 
 /// A node that never becomes ready, because the cluster it waits for does not exist.
-struct Lonely {
+struct UnreadyNode {
     process: Child,
     port: u16,
     home: tempfile::TempDir,
 }
 
-impl Lonely {
-    fn start() -> Lonely {
+impl UnreadyNode {
+    fn start() -> UnreadyNode {
         let home = tempfile::tempdir().expect("a folder can be made");
         let (port, raft) = (free_port(), free_port());
         let mut command = Command::new(PROGRAM);
@@ -26,17 +26,17 @@ impl Lonely {
         command.args(["-bootstrap-expect", "3", "-join", "127.0.0.1:1"]).arg(home.path().join("n"));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let process = command.spawn().expect("the server starts");
-        Lonely { process, port, home }
+        UnreadyNode { process, port, home }
     }
 
-    fn quorlite(&self, arguments: &[&str]) -> Ran {
+    fn quorlite(&self, arguments: &[&str]) -> RunOutput {
         let port = self.port.to_string();
         let all = [&["-H", "127.0.0.1", "-p", &port], arguments].concat();
         quorlite_alone(self.home.path(), &all).run()
     }
 }
 
-impl Drop for Lonely {
+impl Drop for UnreadyNode {
     fn drop(&mut self) {
         self.process.kill().expect("it runs");
         self.process.wait().expect("it can be waited for");
@@ -139,18 +139,18 @@ fn readiness_is_told_by_word_and_status() {
     quorlite(&server, &["ready", "--sync", "--noleader"]).run().fails(2, "cannot be used with");
     quorlite(&server, &["ready", "--wait", "-1s"]).run().fails(2, "");
 
-    let lonely = Lonely::start();
+    let unready = UnreadyNode::start();
     // `--wait` covers the time until the node listens.
-    assert_eq!(lonely.quorlite(&["ready", "--noleader", "--wait", "30s"]).expect(), "ready\n");
-    let ran = lonely.quorlite(&["ready"]);
+    assert_eq!(unready.quorlite(&["ready", "--noleader", "--wait", "30s"]).expect(), "ready\n");
+    let ran = unready.quorlite(&["ready"]);
     assert_eq!((ran.status, ran.stdout.as_str()), (Some(4), "not ready\n"));
     assert_eq!(ran.stderr, "quorlite: leader does not exist\n");
     let began = Instant::now();
-    let ran = lonely.quorlite(&["ready", "--wait", "500ms"]);
+    let ran = unready.quorlite(&["ready", "--wait", "500ms"]);
     assert_eq!((ran.status, ran.stdout.as_str()), (Some(4), "not ready\n"));
     assert!(began.elapsed() >= Duration::from_millis(300), "it waits");
-    lonely.quorlite(&["leader"]).fails(4, "leader not found");
-    lonely.quorlite(&["stepdown"]).fails(4, "leader not found");
+    unready.quorlite(&["leader"]).fails(4, "leader not found");
+    unready.quorlite(&["stepdown"]).fails(4, "leader not found");
 }
 
 #[test]

@@ -22,7 +22,7 @@ pub(crate) struct Call {
 
 /// The result of a run.
 #[derive(Debug)]
-pub(crate) struct Ran {
+pub(crate) struct RunOutput {
     pub(crate) status: Option<i32>,
     pub(crate) stdout: String,
     pub(crate) stderr: String,
@@ -72,7 +72,7 @@ impl Call {
     }
 
     /// Runs the client until it exits.
-    pub(crate) fn run(mut self) -> Ran {
+    pub(crate) fn run(mut self) -> RunOutput {
         let (stdin, stdout, stderr) = (Stdio::piped(), Stdio::piped(), Stdio::piped());
         let mut child = self.command.stdin(stdin).stdout(stdout).stderr(stderr).spawn();
         let child = child.as_mut().expect("the client starts");
@@ -91,7 +91,7 @@ impl Call {
             .expect("the client prints UTF-8");
         writer.expect("threads are there").join().expect("writing ends");
         let status = child.wait().expect("it can be waited for").code();
-        Ran { status, stdout, stderr }
+        RunOutput { status, stdout, stderr }
     }
 }
 
@@ -115,7 +115,7 @@ impl Drop for Running {
     }
 }
 
-impl Ran {
+impl RunOutput {
     /// Asserts success and returns standard output.
     pub(crate) fn expect(self) -> String {
         assert_eq!(self.status, Some(0), "{}{}", self.stdout, self.stderr);

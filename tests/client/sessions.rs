@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::client::fake::{Fake, reply};
-use crate::client::program::{Ran, command, quorlite, quorlite_alone};
+use crate::client::program::{RunOutput, command, quorlite, quorlite_alone};
 use crate::support::server::{Options, Server};
 use crate::support::{database, eventually};
 
@@ -275,7 +275,7 @@ fn without_sessions(
     refusal: (&'static str, &'static str),
     more: &[&str],
     input: &str,
-) -> (Ran, usize) {
+) -> (RunOutput, usize) {
     let fake = Fake::start(move |head| match head.contains("/v3/") {
         true => reply(refusal.0, &[], refusal.1.as_bytes()),
         false => reply("200 OK", &[], br#"{"results":[{},{},{}]}"#),

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::spaces::Spaces;
+use super::namespaces::Namespaces;
 use crate::support::eventually;
 
 const ENTER: &str = r#"set -e
@@ -44,7 +44,7 @@ exec 2>&1
 const PATIENCE: Duration = Duration::from_secs(120);
 
 struct Boxes {
-    spaces: Spaces,
+    namespaces: Namespaces,
     folder: tempfile::TempDir,
     /// The last token and public key that a command has printed.
     token: String,
@@ -53,9 +53,9 @@ struct Boxes {
 
 impl Boxes {
     fn new() -> Option<Self> {
-        let (spaces, folder) = (Spaces::make(3)?, tempfile::tempdir().unwrap());
+        let (namespaces, folder) = (Namespaces::make(3)?, tempfile::tempdir().unwrap());
         fs::create_dir(folder.path().join("nas")).unwrap();
-        let boxes = Self { spaces, folder, token: String::new(), key: String::new() };
+        let boxes = Self { namespaces, folder, token: String::new(), key: String::new() };
         (1..=3).for_each(|number| boxes.renew(number));
         Some(boxes)
     }
@@ -90,7 +90,7 @@ impl Boxes {
         }
         let line = |other| match other == number {
             true => format!("127.0.1.1 box{other}\n"),
-            false => format!("{} box{other}\n", self.spaces.address(other)),
+            false => format!("{} box{other}\n", self.namespaces.address(other)),
         };
         let hosts = format!("127.0.0.1 localhost\n{}", (1..=3).map(line).collect::<String>());
         fs::write(root.join("etc/hosts"), hosts).unwrap();
@@ -100,7 +100,7 @@ impl Boxes {
 
     fn attempt(&self, number: usize, typed: &str) -> (bool, String) {
         let typed = typed.replace("TOKEN", &self.token).replace("KEY", &self.key);
-        let prefix = self.spaces.prefix(number);
+        let prefix = self.namespaces.prefix(number);
         let mut command = Command::new(&prefix[0]);
         command.args(&prefix[1..]).args([
             "unshare",
@@ -195,7 +195,7 @@ fn a_running_box_follows_its_address() {
     let Some(mut boxes) = Boxes::new() else { return };
     boxes.step(1);
     boxes.step(2);
-    let (old, new) = (boxes.spaces.address(1), format!("{}0", boxes.spaces.address(1)));
+    let (old, new) = (boxes.namespaces.address(1), format!("{}0", boxes.namespaces.address(1)));
     boxes.run(1, &format!("ip addr del {old}/24 dev eth0 && ip addr add {new}/24 dev eth0"));
     boxes.await_three(2, &format!("{new}:4002"));
     let curl =

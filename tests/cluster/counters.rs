@@ -16,7 +16,7 @@ fn leader_and_replica() -> Cluster {
     assert_eq!(cluster.node(1).request("POST", "/snapshot", b"").status(), 200, "a checkpoint");
     cluster.add_node();
     cluster.node_mut(2).join = vec![cluster.node(1).advertised];
-    cluster.node_mut(2).recipe.flags.push("-raft-non-voter".to_owned());
+    cluster.node_mut(2).launch_options.flags.push("-raft-non-voter".to_owned());
     cluster.spawn(2);
     cluster.await_all_ready(COUNTED_MAX);
     cluster
@@ -60,7 +60,7 @@ fn a_member_joins_restarts_moves_and_is_reaped() {
 
     cluster.kill9(2);
     cluster.kill9(1);
-    cluster.node_mut(1).recipe.flags = vec!["-raft-reap-read-only-node-timeout=1ms".to_owned()];
+    cluster.node_mut(1).launch_options.flags = vec!["-raft-reap-read-only-node-timeout=1ms".to_owned()];
     cluster.spawn(1);
     await_more(&cluster, 1, "store.nodes_reaped_ok", 0);
 }

@@ -15,9 +15,9 @@ use crate::support::eventually;
 use crate::support::server::Options;
 
 /// A folder with `twice.so`.
-struct Built(TempDir);
+struct BuiltExtension(TempDir);
 
-impl Built {
+impl BuiltExtension {
     fn new() -> Self {
         let built = Self(tempfile::tempdir().expect("a folder can be made"));
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/twice.c");
@@ -61,7 +61,7 @@ const SCHEMA: &str =
 
 #[test]
 fn files_folders_and_archives_are_loaded() {
-    let built = Built::new();
+    let built = BuiltExtension::new();
     built.pack().unwrap();
     for (source, form) in
         [("twice.so", ""), ("", "vacuum"), ("a.zip", "fmt=sql"), ("a.tar.gz", "compress")]
@@ -80,7 +80,7 @@ fn files_folders_and_archives_are_loaded() {
 
 #[test]
 fn the_client_checks_a_dump_with_the_extension() {
-    let built = Built::new();
+    let built = BuiltExtension::new();
     let server = Options::default().flags(&["-extensions-path", built.path("")]).start();
     fs::write(built.path("a.sql"), format!("{SCHEMA};")).unwrap();
     let restore = |extensions| {
@@ -109,7 +109,7 @@ fn a_virtual_table_of_an_extension_is_dumped_without_it() {
 
 #[test]
 fn a_bad_file_ends_the_start_with_its_reason() {
-    let built = Built::new();
+    let built = BuiltExtension::new();
     let good = fs::read(built.path("twice.so")).unwrap();
     let mut foreign = good.clone();
     foreign[18] = if cfg!(target_arch = "arm") { 62 } else { 40 };
@@ -131,13 +131,13 @@ fn a_bad_file_ends_the_start_with_its_reason() {
 
 #[test]
 fn a_node_without_the_extension_keeps_the_data_and_refuses_to_change_it() {
-    let built = Built::new();
+    let built = BuiltExtension::new();
     let flags = vec!["-extensions-path", built.path("twice.so")];
     let mut cluster = Cluster::start(Plan { flags: flags.clone(), ..Plan::steady() }).unwrap();
     let first = cluster.leader();
     let bare = cluster.others(first)[0];
     cluster.kill9(bare);
-    cluster.node_mut(bare).recipe.flags.retain(|flag| !flags.contains(&flag.as_str()));
+    cluster.node_mut(bare).launch_options.flags.retain(|flag| !flags.contains(&flag.as_str()));
     cluster.node(first).execute(&[SCHEMA]);
     cluster.spawn(bare);
     cluster.await_all_ready(CONVERGE_MAX);

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::cluster::links::Links;
-use crate::cluster::node::{Node, Recipe};
-use crate::cluster::spaces::Spaces;
+use crate::cluster::node::{Node, LaunchOptions};
+use crate::cluster::namespaces::Namespaces;
 use crate::support::disk::Disk;
 use crate::support::faults::{Fault, Faults};
 use crate::support::golden::say;
@@ -28,12 +28,12 @@ const SPACE_PORTS: (u16, u16) = (4001, 4002);
 
 /// The kind of network between the nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Between {
+pub(crate) enum NetworkKind {
     /// Proxies on loopback.
     #[default]
     Links,
     /// Network namespaces.
-    Spaces,
+    Namespaces,
     /// Plain loopback, where connections to a dead node are refused immediately.
     Nothing,
 }
@@ -42,7 +42,7 @@ pub(crate) enum Between {
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) nodes: usize,
-    pub(crate) between: Between,
+    pub(crate) network: NetworkKind,
     /// Flags of every node.
     pub(crate) flags: Vec<&'static str>,
     /// Whether disk and clock faults can be injected.
@@ -59,11 +59,11 @@ pub(crate) struct Plan {
 
 impl Default for Plan {
     fn default() -> Self {
-        let (nodes, between, flags) = (3, Between::Links, Vec::new());
+        let (nodes, network, flags) = (3, NetworkKind::Links, Vec::new());
         let (has_faults, has_power_cuts) = (false, false);
         Self {
             nodes,
-            between,
+            network,
             flags,
             has_faults,
             megabytes: 0,
@@ -90,7 +90,7 @@ pub(crate) struct Cluster {
     /// Nodes whose disks are full.
     full: BTreeSet<usize>,
     links: Option<Links>,
-    spaces: Option<Spaces>,
+    namespaces: Option<Namespaces>,
     faults: Option<Faults>,
     /// One per node if the plan has power cuts.
     power: Vec<PowerCut>,
@@ -129,26 +129,26 @@ impl Cluster {
         let place =
             if plan.is_on_disk { env!("CARGO_TARGET_TMPDIR").into() } else { std::env::temp_dir() };
         let home = tempfile::tempdir_in(place).expect("a temporary directory can be made");
-        let (mut links, mut spaces) = (None, None);
-        match plan.between {
-            Between::Links => links = Some(Links::new(plan.seed)),
+        let (mut links, mut namespaces) = (None, None);
+        match plan.network {
+            NetworkKind::Links => links = Some(Links::new(plan.seed)),
             // Two spare namespaces for nodes that join later.
-            Between::Spaces => spaces = Some(Spaces::make(plan.nodes + 2)?),
-            Between::Nothing => {}
+            NetworkKind::Namespaces => namespaces = Some(Namespaces::make(plan.nodes + 2)?),
+            NetworkKind::Nothing => {}
         }
         let faults = plan.has_faults.then(Faults::prepare);
         let (nodes, disks, full) = (Vec::new(), Vec::new(), BTreeSet::new());
         let (power, random) = (Vec::new(), Random(plan.seed));
-        Some(Self { nodes, disks, full, links, spaces, faults, power, random, plan, home })
+        Some(Self { nodes, disks, full, links, namespaces, faults, power, random, plan, home })
     }
 
     /// Adds a node without starting it and returns its number.
     pub(crate) fn add_node(&mut self) -> usize {
         let number = self.nodes.len() + 1;
         let loopback = || SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
-        let (http, raft) = match &self.spaces {
-            Some(spaces) => {
-                (spaces.socket(number, SPACE_PORTS.0), spaces.socket(number, SPACE_PORTS.1))
+        let (http, raft) = match &self.namespaces {
+            Some(namespaces) => {
+                (namespaces.socket(number, SPACE_PORTS.0), namespaces.socket(number, SPACE_PORTS.1))
             }
             None => (loopback(), loopback()),
         };
@@ -158,16 +158,16 @@ impl Cluster {
         }
         let election = ["-raft-election-timeout", self.plan.election_timeout];
         let flags = election.iter().chain(&self.plan.flags).map(|&flag| flag.to_owned()).collect();
-        node.recipe = Recipe { flags, ..Recipe::default() };
-        if let Some(spaces) = &self.spaces {
-            node.recipe.prefix = spaces.prefix(number);
+        node.launch_options = LaunchOptions { flags, ..LaunchOptions::default() };
+        if let Some(namespaces) = &self.namespaces {
+            node.launch_options.prefix = namespaces.prefix(number);
         }
         if let Some(faults) = &self.faults {
-            node.recipe.environment.extend(faults.environment(&node.id()));
+            node.launch_options.environment.extend(faults.environment(&node.id()));
         }
         if self.plan.has_power_cuts {
             let power = PowerCut::prepare();
-            node.recipe.environment.extend(power.environment());
+            node.launch_options.environment.extend(power.environment());
             self.power.push(power);
         }
         if self.plan.megabytes > 0 {
@@ -183,8 +183,8 @@ impl Cluster {
         self.links.as_ref().expect("the plan has links")
     }
 
-    pub(crate) fn spaces(&self) -> &Spaces {
-        self.spaces.as_ref().expect("the plan has namespaces")
+    pub(crate) fn namespaces(&self) -> &Namespaces {
+        self.namespaces.as_ref().expect("the plan has namespaces")
     }
 
     /// Injects a disk or clock fault into a node.
@@ -247,7 +247,7 @@ impl Cluster {
 
     /// Assigns new addresses that the node uses from its next start.
     pub(crate) fn move_node(&mut self, number: usize) {
-        assert!(self.spaces.is_none(), "nodes in namespaces stay where they are");
+        assert!(self.namespaces.is_none(), "nodes in namespaces stay where they are");
         let loopback = || SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
         let (http, raft) = (loopback(), loopback());
         let advertised = self.links().add(number, raft);
@@ -324,8 +324,8 @@ impl Cluster {
         if let Some(links) = &self.links {
             links.heal();
         }
-        if let Some(spaces) = &self.spaces {
-            spaces.heal();
+        if let Some(namespaces) = &self.namespaces {
+            namespaces.heal();
         }
     }
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use crate::cluster::harness::{Between, Cluster, Plan};
+use crate::cluster::harness::{NetworkKind, Cluster, Plan};
 use crate::support::eventually;
 use crate::support::writes::Writes;
 
@@ -36,7 +36,7 @@ fn bytes_sent(pid: u32) -> f64 {
 /// The limits are upper bounds on counts, so a slow machine only takes longer to meet them.
 #[test]
 fn an_idle_cluster_sends_little_and_seldom_wakes() {
-    let Some(mut cluster) = Cluster::start(Plan { between: Between::Spaces, ..Plan::steady() })
+    let Some(mut cluster) = Cluster::start(Plan { network: NetworkKind::Namespaces, ..Plan::steady() })
     else {
         return;
     };
@@ -63,7 +63,7 @@ fn an_idle_cluster_sends_little_and_seldom_wakes() {
 
 #[test]
 fn an_idle_cluster_writes_nothing() {
-    let plan = Plan { between: Between::Nothing, is_on_disk: true, ..Plan::steady() };
+    let plan = Plan { network: NetworkKind::Nothing, is_on_disk: true, ..Plan::steady() };
     let Some(mut cluster) = Cluster::start(plan) else { return };
     cluster.node(1).execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES(1)"]);
     cluster.converge(crate::cluster::harness::CONVERGE_MAX);

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::cluster::harness::{Between, CONVERGE_MAX, Cluster, Plan};
-use crate::cluster::story::{Story, seed};
+use crate::cluster::harness::{NetworkKind, CONVERGE_MAX, Cluster, Plan};
+use crate::cluster::scenario::{Scenario, seed};
 use crate::cluster::workload::Workload;
 use crate::support::golden::say;
 use crate::support::{Random, environment_number};
@@ -17,69 +17,69 @@ const FAILOVER_MAX: Duration = Duration::from_millis(3_500);
 
 #[test]
 fn one_node_under_load_agrees_with_its_clients() {
-    let Some(mut story) = Story::begin("one node", Plan { nodes: 1, ..Plan::default() }) else {
+    let Some(mut scenario) = Scenario::begin("one node", Plan { nodes: 1, ..Plan::default() }) else {
         return;
     };
     for _ in 0..5 {
-        let milliseconds = story.random.below(400);
-        story.pass(milliseconds);
-        story.kill9(1);
-        story.spawn(1);
+        let milliseconds = scenario.random.below(400);
+        scenario.pass(milliseconds);
+        scenario.kill9(1);
+        scenario.spawn(1);
     }
-    story.end();
+    scenario.end();
 }
 
 #[test]
 fn leaders_and_followers_are_killed() {
-    let Some(mut story) = Story::begin("kills", Plan::default()) else { return };
+    let Some(mut scenario) = Scenario::begin("kills", Plan::default()) else { return };
     for turn in 0..6 {
-        let leader = story.cluster.leader();
-        let others = story.cluster.others(leader);
+        let leader = scenario.cluster.leader();
+        let others = scenario.cluster.others(leader);
         let victim = if turn % 2 == 0 { leader } else { others[turn / 2 % others.len()] };
-        story.kill9(victim);
+        scenario.kill9(victim);
         if turn % 3 != 2 {
-            story.await_writes(20);
+            scenario.await_writes(20);
         }
-        let milliseconds = story.random.below(600);
-        story.pass(milliseconds);
-        story.spawn(victim);
+        let milliseconds = scenario.random.below(600);
+        scenario.pass(milliseconds);
+        scenario.spawn(victim);
     }
-    story.end();
+    scenario.end();
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn two_of_five_are_killed_and_the_others_go_on() {
-    let Some(mut story) = Story::begin("kills of five", Plan { nodes: 5, ..Plan::default() })
+    let Some(mut scenario) = Scenario::begin("kills of five", Plan { nodes: 5, ..Plan::default() })
     else {
         return;
     };
     for _ in 0..3 {
-        let leader = story.cluster.leader();
-        let other = story.cluster.others(leader)[0];
-        story.kill9(leader);
-        story.kill9(other);
-        story.await_writes(50);
-        story.spawn(leader);
-        story.spawn(other);
+        let leader = scenario.cluster.leader();
+        let other = scenario.cluster.others(leader)[0];
+        scenario.kill9(leader);
+        scenario.kill9(other);
+        scenario.await_writes(50);
+        scenario.spawn(leader);
+        scenario.spawn(other);
     }
-    story.end();
+    scenario.end();
 }
 
 #[test]
 fn all_are_killed_at_once_again_and_again() {
-    let Some(mut story) = Story::begin("all killed", Plan::default()) else { return };
+    let Some(mut scenario) = Scenario::begin("all killed", Plan::default()) else { return };
     for _ in 0..4 {
-        let milliseconds = 300 + story.random.below(1_500);
-        story.pass(milliseconds);
+        let milliseconds = 300 + scenario.random.below(1_500);
+        scenario.pass(milliseconds);
         for number in 1..=3 {
-            story.kill9(number);
+            scenario.kill9(number);
         }
         for number in 1..=3 {
-            story.spawn(number);
+            scenario.spawn(number);
         }
     }
-    story.end();
+    scenario.end();
 }
 
 /// Cuts the power of single nodes and of all at once. Unsynced data may be lost.
@@ -89,66 +89,66 @@ fn the_power_fails_on_some_and_on_all() {
     let flags =
         vec!["-raft-snap", "200", "-raft-snap-int", "50ms", "-raft-snap-wal-size", "100000"];
     let plan = Plan { has_power_cuts: true, flags, ..Plan::default() };
-    let Some(mut story) = Story::begin("power cuts", plan) else { return };
+    let Some(mut scenario) = Scenario::begin("power cuts", plan) else { return };
     let mut sectors = 0;
     for turn in 0..6 {
-        let milliseconds = 200 + story.random.below(800);
-        story.pass(milliseconds);
-        let leader = story.cluster.leader();
+        let milliseconds = 200 + scenario.random.below(800);
+        scenario.pass(milliseconds);
+        let leader = scenario.cluster.leader();
         let victims = match turn % 3 {
             0 => vec![leader],
-            1 => vec![story.cluster.others(leader)[0], leader],
+            1 => vec![scenario.cluster.others(leader)[0], leader],
             _ => vec![1, 2, 3],
         };
         for &victim in &victims {
-            sectors += story.kill9(victim);
+            sectors += scenario.kill9(victim);
         }
         for &victim in &victims {
-            story.spawn(victim);
+            scenario.spawn(victim);
         }
-        story.await_writes(20);
+        scenario.await_writes(20);
     }
     say(&format!("power cuts damaged {sectors} sectors"));
     assert!(sectors > 0, "nothing was damaged: does the library see the writes?");
-    story.end();
+    scenario.end();
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn nodes_stand_still_longer_than_an_election_takes() {
-    let Some(mut story) = Story::begin("pauses", Plan::default()) else { return };
+    let Some(mut scenario) = Scenario::begin("pauses", Plan::default()) else { return };
     for turn in 0..5 {
-        let leader = story.cluster.leader();
-        let victim = if turn < 4 { leader } else { story.cluster.others(leader)[0] };
-        story.cluster.node_mut(victim).pause();
-        story.await_writes(20);
+        let leader = scenario.cluster.leader();
+        let victim = if turn < 4 { leader } else { scenario.cluster.others(leader)[0] };
+        scenario.cluster.node_mut(victim).pause();
+        scenario.await_writes(20);
         // Pause until clients have returned to this node. On resume it then sees their requests
         // before it notices how much time has passed.
-        let milliseconds = 2_500 + story.random.below(1_000);
-        story.pass(milliseconds);
-        story.cluster.node_mut(victim).resume();
-        story.pass(300);
+        let milliseconds = 2_500 + scenario.random.below(1_000);
+        scenario.pass(milliseconds);
+        scenario.cluster.node_mut(victim).resume();
+        scenario.pass(300);
     }
-    story.end();
+    scenario.end();
 }
 
 #[test]
 fn a_rolling_restart_is_hardly_noticed() {
-    let Some(mut story) = Story::begin("rolling restart", Plan::default()) else { return };
+    let Some(mut scenario) = Scenario::begin("rolling restart", Plan::default()) else { return };
     for number in 1..=3 {
-        let status = story.cluster.node_mut(number).terminate();
+        let status = scenario.cluster.node_mut(number).terminate();
         assert!(status.success(), "n{number} ended with {status}");
-        story.await_writes(20);
-        story.spawn(number);
-        story.cluster.await_all_ready(CONVERGE_MAX);
+        scenario.await_writes(20);
+        scenario.spawn(number);
+        scenario.cluster.await_all_ready(CONVERGE_MAX);
     }
-    story.end();
+    scenario.end();
 }
 
 /// Measures the time from killing the leader until another node acknowledges a write.
 #[test]
 fn another_leader_is_soon_found() {
-    let plan = Plan { between: Between::Nothing, seed: seed(), ..Plan::steady() };
+    let plan = Plan { network: NetworkKind::Nothing, seed: seed(), ..Plan::steady() };
     let Some(mut cluster) = Cluster::start(plan) else { return };
     cluster.node(cluster.leader()).execute(&["CREATE TABLE t (n)"]);
     let mut random = Random(seed());

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
-use crate::cluster::story::seed;
+use crate::cluster::scenario::seed;
 use crate::support::client::Client;
 use crate::support::faults::Fault;
 use crate::support::golden::say;
@@ -26,7 +26,7 @@ fn insert(cluster: &Cluster, leader: usize, bytes: u64) {
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn a_restarted_follower_applies_all_that_is_in_its_log() {
-    let plan = Plan { between: crate::cluster::harness::Between::Nothing, ..Plan::steady() };
+    let plan = Plan { network: crate::cluster::harness::NetworkKind::Nothing, ..Plan::steady() };
     let Some(mut cluster) = Cluster::start(plan) else { return };
     cluster.node(cluster.leader()).execute(&["CREATE TABLE large (b)"]);
     let mut random = Random(seed());

@@ -129,7 +129,7 @@ impl Drop for Links {
 }
 
 /// One direction of one connection.
-struct Way {
+struct LinkDirection {
     from: Option<usize>,
     to: Option<usize>,
     source: TcpStream,
@@ -186,8 +186,8 @@ impl Shared {
         let is_echoed = one_in > 0 && self.below(one_in) == 0;
         let said = is_echoed.then(|| Arc::new(Mutex::new(Vec::new())));
         let to = Some(node);
-        let there = Way { from, to, source: near, sink: far, said: said.clone() };
-        let back = Way { from: to, to: from, source: far_again, sink: near_again, said: None };
+        let there = LinkDirection { from, to, source: near, sink: far, said: said.clone() };
+        let back = LinkDirection { from: to, to: from, source: far_again, sink: near_again, said: None };
         let shared = Arc::clone(&self);
         start(move || shared.carry(back));
         if let Some(said) = said {
@@ -205,7 +205,7 @@ impl Shared {
     }
 
     /// Copies bytes in one direction until either end closes.
-    fn carry(&self, mut way: Way) {
+    fn carry(&self, mut way: LinkDirection) {
         way.source.set_nodelay(true).ok();
         way.source.set_read_timeout(Some(Duration::from_millis(100))).ok();
         let mut bytes = vec![0; 64 << 10];
@@ -240,7 +240,7 @@ impl Shared {
     }
 
     /// Delays `count` bytes as the rule requires. Returns false if they must be dropped.
-    fn hold(&self, way: &Way, count: usize, is_new: bool) -> bool {
+    fn hold(&self, way: &LinkDirection, count: usize, is_new: bool) -> bool {
         let rule = self.rule(way.from, way.to);
         if is_new && !rule.delay_max.is_zero() {
             let longest = u64::try_from(rule.delay_max.as_micros()).expect("a short time");

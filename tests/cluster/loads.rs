@@ -7,7 +7,7 @@ use rusqlite::Connection;
 use serde_json::json;
 
 use crate::cluster::harness::{Cluster, Plan};
-use crate::cluster::story::{Story, seed};
+use crate::cluster::scenario::{Scenario, seed};
 use crate::support::client::Client;
 use crate::support::golden::say;
 use crate::support::{StopOnDrop, database, eventually};
@@ -76,12 +76,12 @@ fn assert_whole(bytes: &[u8], target: &str, path: &std::path::Path) {
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn backups_and_loads_go_on_while_nodes_die() {
-    let Some(mut story) = Story::begin("backups", Plan::default()) else { return };
-    let leader = story.cluster.leader();
+    let Some(mut scenario) = Scenario::begin("backups", Plan::default()) else { return };
+    let leader = scenario.cluster.leader();
     let fill = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 4000)
         INSERT INTO bulk SELECT randomblob(1000) FROM n";
-    story.cluster.node(leader).execute(&["CREATE TABLE texts (n)", "CREATE TABLE bulk (b)", fill]);
-    let addresses: Vec<_> = story.cluster.nodes.iter().map(|node| node.http).collect();
+    scenario.cluster.node(leader).execute(&["CREATE TABLE texts (n)", "CREATE TABLE bulk (b)", fill]);
+    let addresses: Vec<_> = scenario.cluster.nodes.iter().map(|node| node.http).collect();
     let scratch = tempfile::tempdir().expect("a temporary directory can be made");
     let disturbance = Disturbance {
         is_over: AtomicBool::new(false),
@@ -91,14 +91,14 @@ fn backups_and_loads_go_on_while_nodes_die() {
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| disturbance.run(&addresses, scratch.path()));
         let end = StopOnDrop(&disturbance.is_over);
-        story.pass(2_000);
+        scenario.pass(2_000);
         for turn in 0..4 {
-            let leader = story.cluster.leader();
-            let victim = if turn % 2 == 0 { leader } else { story.cluster.others(leader)[0] };
-            story.kill9(victim);
-            story.await_writes(20);
-            story.spawn(victim);
-            story.pass(1_500);
+            let leader = scenario.cluster.leader();
+            let victim = if turn % 2 == 0 { leader } else { scenario.cluster.others(leader)[0] };
+            scenario.kill9(victim);
+            scenario.await_writes(20);
+            scenario.spawn(victim);
+            scenario.pass(1_500);
         }
         eventually("some backups and loads succeed", SLOW_MAX, || {
             let is_enough = disturbance.backups.load(Ordering::Relaxed) >= 3
@@ -110,7 +110,7 @@ fn backups_and_loads_go_on_while_nodes_die() {
     });
     let (backups, loads) = (disturbance.backups.into_inner(), disturbance.loads.into_inner());
     say(&format!("backups: {backups} copies were whole, {loads} texts were loaded"));
-    story.end();
+    scenario.end();
 }
 
 /// Returns a backup of the leader's database with the epoch changed.
@@ -210,30 +210,30 @@ fn new_members_get_what_was_loaded_before_a_restart() {
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn a_long_statement_causes_no_election() {
-    let Some(story) = Story::begin("long index", Plan::default()) else { return };
-    let leader = story.cluster.leader();
-    story.cluster.node(leader).execute(&[
+    let Some(scenario) = Scenario::begin("long index", Plan::default()) else { return };
+    let leader = scenario.cluster.leader();
+    scenario.cluster.node(leader).execute(&[
         "CREATE TABLE slow (n INTEGER)",
         &format!(
             "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {SLOW_ROWS})
              INSERT INTO slow SELECT i FROM n"
         ),
     ]);
-    let term = story.cluster.term();
+    let term = scenario.cluster.term();
     let sql = "CREATE INDEX long_one ON slow(length(hex(hex(zeroblob(400000 + n)))))";
     let begin = Instant::now();
     let took = std::thread::scope(|scope| {
         let index = scope.spawn(|| {
-            let mut client = Client::connect_within(story.cluster.node(leader).http, SLOW_MAX)?;
+            let mut client = Client::connect_within(scenario.cluster.node(leader).http, SLOW_MAX)?;
             let body = json!([sql]).to_string();
             client.request("POST", "/db/execute?timeout=240s", &[], body.as_bytes())
         });
         while !index.is_finished() {
-            for node in &story.cluster.nodes {
+            for node in &scenario.cluster.nodes {
                 let reply = node.get("/db/query?level=none&q=SELECT%20n%20FROM%20counter");
                 assert!(reply.is_success(), "a read meanwhile: {}", reply.text());
             }
-            assert_eq!(story.cluster.leader(), leader, "another leads");
+            assert_eq!(scenario.cluster.leader(), leader, "another leads");
             std::thread::sleep(Duration::from_millis(100));
         }
         let reply = index.join().expect("no panic").expect("it is answered");
@@ -245,10 +245,10 @@ fn a_long_statement_causes_no_election() {
     eventually("the followers have it too", SLOW_MAX, || {
         let sql = "SELECT count(*) FROM sqlite_schema WHERE name = 'long_one'";
         let found = |node: &crate::cluster::node::Node| node.rows(sql) == json!([[1]]);
-        story.cluster.nodes.iter().all(found).then_some(())
+        scenario.cluster.nodes.iter().all(found).then_some(())
     });
-    assert_eq!(story.cluster.term(), term, "an election because of a long statement");
-    // `Story::end` checks every index, which would take as long as building this one.
-    story.cluster.node(leader).execute(&["DROP INDEX long_one"]);
-    story.end();
+    assert_eq!(scenario.cluster.term(), term, "an election because of a long statement");
+    // `Scenario::end` checks every index, which would take as long as building this one.
+    scenario.cluster.node(leader).execute(&["DROP INDEX long_one"]);
+    scenario.end();
 }

@@ -7,10 +7,10 @@ use std::process::Command;
 
 use serde_json::json;
 
-use crate::client::program::{Ran, quorlite_alone};
+use crate::client::program::{RunOutput, quorlite_alone};
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::support::faults::Fault;
-use crate::support::{eventually, rot};
+use crate::support::{eventually, corrupt};
 
 /// Rows that fill several blocks of the log.
 const ROWS: usize = 30;
@@ -54,7 +54,7 @@ fn await_rows(cluster: &Cluster, number: usize, rows: usize) {
 }
 
 fn segment(cluster: &Cluster, number: usize) -> PathBuf {
-    rot::last_segment_in(cluster.node(number).directory())
+    corrupt::last_segment_in(cluster.node(number).directory())
 }
 
 fn cut_in_half(path: &Path) {
@@ -76,8 +76,8 @@ fn a_leader_or_follower_with_a_damaged_log_heals_and_counts_again() {
         cluster.kill9(victim);
         let path = segment(&cluster, victim);
         match kind {
-            "last record" => assert!(rot::flip_text(&path, &row(kind, ROWS - 1)) > 0),
-            "middle" => assert!(rot::flip_text(&path, &row(kind, ROWS / 2)) > 0),
+            "last record" => assert!(corrupt::flip_text(&path, &row(kind, ROWS - 1)) > 0),
+            "middle" => assert!(corrupt::flip_text(&path, &row(kind, ROWS / 2)) > 0),
             "shortened" => cut_in_half(&path),
             "missing" => fs::remove_file(&path).unwrap(),
             _ => cluster.begin_fault(victim, Fault::BadBlock(path.metadata().unwrap().ino())),
@@ -133,7 +133,7 @@ fn stop_with_two_copies(cluster: &mut Cluster) -> [usize; 3] {
 fn erase_half(cluster: &Cluster, number: usize, byte: u8) {
     // Later entries hold the row too, but not its statement.
     let statement = format!("VALUES('{}", row(TWO_COPIES, ROWS / 2));
-    rot::erase_log_from(cluster.node(number).directory(), &statement, byte);
+    corrupt::erase_log_from(cluster.node(number).directory(), &statement, byte);
 }
 
 fn start_without_electing(cluster: &mut Cluster, victim: usize, lagging: usize) {
@@ -149,7 +149,7 @@ fn start_without_electing(cluster: &mut Cluster, victim: usize, lagging: usize) 
     assert!(cluster.node(victim).said().contains(IN_DOUBT), "{}", cluster.node(victim).said());
 }
 
-fn client(cluster: &Cluster, number: usize, words: &[&str]) -> Ran {
+fn client(cluster: &Cluster, number: usize, words: &[&str]) -> RunOutput {
     let host = cluster.node(number).http.to_string();
     quorlite_alone(cluster.scratch(), &[&["-H", &host], words].concat()).run()
 }
@@ -161,12 +161,12 @@ fn a_node_that_has_lost_entries_elects_nobody_who_lacks_them() {
         let [leader, victim, lagging] = stop_with_two_copies(&mut cluster);
         let path = segment(&cluster, victim);
         match kind {
-            "flipped" => assert!(rot::flip_text(&path, &row(TWO_COPIES, ROWS / 2)) > 0),
+            "flipped" => assert!(corrupt::flip_text(&path, &row(TWO_COPIES, ROWS / 2)) > 0),
             "zeros" => erase_half(&cluster, victim, 0),
             "0xFF" => erase_half(&cluster, victim, u8::MAX),
             _ => {
                 erase_half(&cluster, victim, 0);
-                rot::overwrite(&path.with_file_name("watermark"), 0, &[0; 1024]);
+                corrupt::overwrite(&path.with_file_name("watermark"), 0, &[0; 1024]);
             }
         }
         start_without_electing(&mut cluster, victim, lagging);
@@ -204,7 +204,7 @@ fn two_of_three_elect_a_leader_after_a_power_cut_that_tears_their_last_write() {
         // Only a later sector of the next batch has reached the disk.
         let path = segment(&cluster, number);
         let used = fs::read(&path).unwrap().iter().rposition(|byte| *byte != 0).unwrap();
-        rot::overwrite(&path, used.next_multiple_of(512) + 1024, &[7; 512]);
+        corrupt::overwrite(&path, used.next_multiple_of(512) + 1024, &[7; 512]);
         cluster.spawn(number);
     }
     fill(&cluster, "after the cut");
@@ -277,10 +277,10 @@ fn a_leader_that_cannot_read_an_entry_or_its_body_sends_the_database() {
         }
         let leader = cluster.leader();
         if kind == "record" {
-            assert!(rot::flip_text(&segment(&cluster, leader), &row(kind, ROWS / 2)) > 0);
+            assert!(corrupt::flip_text(&segment(&cluster, leader), &row(kind, ROWS / 2)) > 0);
         } else {
             for body in fs::read_dir(cluster.node(leader).directory().join("bodies")).unwrap() {
-                rot::flip(&body.unwrap().path(), 50);
+                corrupt::flip(&body.unwrap().path(), 50);
             }
         }
         cluster.spawn(lagging);

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::cluster::harness::{Between, Cluster, Plan};
-use crate::cluster::story::Story;
+use crate::cluster::harness::{NetworkKind, Cluster, Plan};
+use crate::cluster::scenario::Scenario;
 use crate::support::disk::Disk;
 use crate::support::faults::Fault;
 use crate::support::{Random, eventually};
@@ -22,26 +22,26 @@ fn full_disk(name: &'static str, is_leader: bool) {
     if !may_mount() {
         return;
     }
-    let Some(mut story) = Story::begin(name, Plan { megabytes: MEGABYTES, ..Plan::default() })
+    let Some(mut scenario) = Scenario::begin(name, Plan { megabytes: MEGABYTES, ..Plan::default() })
     else {
         return;
     };
-    let leader = story.cluster.leader();
-    let victim = if is_leader { leader } else { story.cluster.others(leader)[0] };
-    story.cluster.fill_disk(victim);
+    let leader = scenario.cluster.leader();
+    let victim = if is_leader { leader } else { scenario.cluster.others(leader)[0] };
+    scenario.cluster.fill_disk(victim);
     // The cluster continues under a leader that has disk space.
-    story.await_writes(200);
+    scenario.await_writes(200);
     let reply =
-        story.cluster.node(victim).get("/db/query?level=none&q=SELECT%20n%20FROM%20counter");
+        scenario.cluster.node(victim).get("/db/query?level=none&q=SELECT%20n%20FROM%20counter");
     assert!(reply.is_success(), "a full node reads: {}", reply.text());
     if is_leader {
-        let now = story.cluster.other_leader(victim);
+        let now = scenario.cluster.other_leader(victim);
         assert_ne!(now, victim, "a leader that cannot write leads on");
     }
-    story.pass(2_000);
-    story.await_writes(50);
-    story.cluster.release_disk(victim);
-    story.end();
+    scenario.pass(2_000);
+    scenario.await_writes(50);
+    scenario.cluster.release_disk(victim);
+    scenario.end();
 }
 
 #[test]
@@ -63,28 +63,28 @@ fn all_disks_are_full_and_then_are_not() {
         return;
     }
     let plan = Plan { megabytes: MEGABYTES, ..Plan::default() };
-    let Some(mut story) = Story::begin("all disks full", plan) else { return };
+    let Some(mut scenario) = Scenario::begin("all disks full", plan) else { return };
     for number in 1..=3 {
-        story.cluster.fill_disk(number);
+        scenario.cluster.fill_disk(number);
     }
     // Writes succeed until the space already allocated to files is used up.
-    let is_refused = || !story.cluster.try_write(1, "INSERT INTO log(id) SELECT 0 WHERE 0");
+    let is_refused = || !scenario.cluster.try_write(1, "INSERT INTO log(id) SELECT 0 WHERE 0");
     let body =
         json!([format!("INSERT INTO counter SELECT 0 WHERE '{}' = ''", "x".repeat(200_000))]);
     eventually("writes are refused", Duration::from_secs(90), || {
         let reply =
-            story.cluster.node(1).try_request("POST", "/db/execute", body.to_string().as_bytes());
+            scenario.cluster.node(1).try_request("POST", "/db/execute", body.to_string().as_bytes());
         (!reply.is_ok_and(|reply| reply.is_success()) && is_refused()).then_some(())
     });
     for number in 1..=3 {
         let reply =
-            story.cluster.node(number).get("/db/query?level=none&q=SELECT%20n%20FROM%20counter");
+            scenario.cluster.node(number).get("/db/query?level=none&q=SELECT%20n%20FROM%20counter");
         assert!(reply.is_success(), "a full node reads: {}", reply.text());
     }
     for number in 1..=3 {
-        story.cluster.release_disk(number);
+        scenario.cluster.release_disk(number);
     }
-    story.end();
+    scenario.end();
 }
 
 fn with_faults() -> Plan {
@@ -94,48 +94,48 @@ fn with_faults() -> Plan {
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn the_leaders_disk_stands_still() {
-    let Some(story) = Story::begin("stalled disk", with_faults()) else { return };
+    let Some(scenario) = Scenario::begin("stalled disk", with_faults()) else { return };
     for _ in 0..2 {
-        let leader = story.cluster.leader();
-        story.cluster.begin_fault(leader, Fault::Stall);
+        let leader = scenario.cluster.leader();
+        scenario.cluster.begin_fault(leader, Fault::Stall);
         // Either another node takes over, or the followers commit without the leader's disk.
-        story.await_writes(30);
-        story.pass(3_000);
-        story.await_writes(30);
-        story.cluster.end_fault(leader);
-        story.pass(500);
+        scenario.await_writes(30);
+        scenario.pass(3_000);
+        scenario.await_writes(30);
+        scenario.cluster.end_fault(leader);
+        scenario.pass(500);
     }
-    story.end();
+    scenario.end();
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn a_followers_disk_stands_still() {
-    let Some(story) = Story::begin("stalled follower", with_faults()) else { return };
-    let leader = story.cluster.leader();
-    let follower = story.cluster.others(leader)[0];
-    let term = story.cluster.term();
-    story.cluster.begin_fault(follower, Fault::Stall);
-    story.await_writes(100);
-    story.pass(3_000);
-    story.await_writes(50);
-    story.cluster.end_fault(follower);
-    assert_eq!(story.cluster.term(), term, "an election because of a follower's disk");
-    story.end();
+    let Some(scenario) = Scenario::begin("stalled follower", with_faults()) else { return };
+    let leader = scenario.cluster.leader();
+    let follower = scenario.cluster.others(leader)[0];
+    let term = scenario.cluster.term();
+    scenario.cluster.begin_fault(follower, Fault::Stall);
+    scenario.await_writes(100);
+    scenario.pass(3_000);
+    scenario.await_writes(50);
+    scenario.cluster.end_fault(follower);
+    assert_eq!(scenario.cluster.term(), term, "an election because of a follower's disk");
+    scenario.end();
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn slow_disks_only_slow_down() {
-    let Some(story) = Story::begin("slow disks", with_faults()) else { return };
-    let term = story.cluster.term();
+    let Some(scenario) = Scenario::begin("slow disks", with_faults()) else { return };
+    let term = scenario.cluster.term();
     for number in 1..=3 {
-        story.cluster.begin_fault(number, Fault::Slow(150));
+        scenario.cluster.begin_fault(number, Fault::Slow(150));
     }
-    story.await_writes(30);
-    story.pass(3_000);
-    assert_eq!(story.cluster.term(), term, "an election because of slow disks");
-    story.end();
+    scenario.await_writes(30);
+    scenario.pass(3_000);
+    assert_eq!(scenario.cluster.term(), term, "an election because of slow disks");
+    scenario.end();
 }
 
 /// A sync on an SD card can take seconds, while the election timeout is one second.
@@ -168,46 +168,46 @@ fn disks_that_are_slower_than_an_election_are_written_to() {
 /// A failed sync cannot be retried safely, so the process exits and the other nodes continue.
 #[test]
 fn the_leaders_disk_breaks() {
-    let Some(mut story) = Story::begin("broken disk", with_faults()) else { return };
-    let leader = story.cluster.leader();
-    story.cluster.begin_fault(leader, Fault::Fail);
-    let status = story.cluster.node_mut(leader).await_end(Duration::from_secs(90));
+    let Some(mut scenario) = Scenario::begin("broken disk", with_faults()) else { return };
+    let leader = scenario.cluster.leader();
+    scenario.cluster.begin_fault(leader, Fault::Fail);
+    let status = scenario.cluster.node_mut(leader).await_end(Duration::from_secs(90));
     assert!(!status.success(), "a node whose disk is broken ended with {status}");
-    story.workload.is_reborn(&story.cluster, leader);
-    story.await_writes(50);
-    let said = story.cluster.node(leader).said();
+    scenario.workload.is_reborn(&scenario.cluster, leader);
+    scenario.await_writes(50);
+    let said = scenario.cluster.node(leader).said();
     assert!(said.contains("sync"), "it does not say what was wrong");
-    story.end();
+    scenario.end();
 }
 
 /// One wrong clock does not set the time in SQL back, even when the leader changes.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn clocks_are_set_and_nobody_minds() {
-    let Some(story) = Story::begin("clocks", with_faults()) else { return };
-    let mut random = Random(story.cluster.term());
-    let leader = story.cluster.leader();
-    story.cluster.node(leader).execute(&["CREATE TABLE moment (id INTEGER PRIMARY KEY, at TEXT)"]);
+    let Some(scenario) = Scenario::begin("clocks", with_faults()) else { return };
+    let mut random = Random(scenario.cluster.term());
+    let leader = scenario.cluster.leader();
+    scenario.cluster.node(leader).execute(&["CREATE TABLE moment (id INTEGER PRIMARY KEY, at TEXT)"]);
     let insert = "INSERT INTO moment(at) VALUES(strftime('%Y-%m-%d %H:%M:%f', 'now'))";
     // A leader that notices its wrong clock hands over, and refuses writes while it does.
     let write = |number, what| {
         eventually(what, Duration::from_secs(90), || {
-            story.cluster.try_write(number, insert).then_some(())
+            scenario.cluster.try_write(number, insert).then_some(())
         });
     };
     for seconds in [-3600, 3600, -86_400, 0] {
         write(leader, "a write before the clock is set");
-        story.cluster.begin_fault(leader, Fault::Clock(seconds));
+        scenario.cluster.begin_fault(leader, Fault::Clock(seconds));
         write(leader, "a write after the clock was set");
-        story.pass(500 + random.below(1_000));
-        story.await_writes(20);
+        scenario.pass(500 + random.below(1_000));
+        scenario.await_writes(20);
     }
     // Hand leadership to a node whose clock was never changed.
-    let leader = story.cluster.leader_instead_of(leader);
+    let leader = scenario.cluster.leader_instead_of(leader);
     write(leader, "a write after all");
     let sql = "SELECT count(*) FROM moment a JOIN moment b ON a.id < b.id AND a.at > b.at";
-    assert_eq!(story.cluster.node(leader).rows(sql), json!([[0]]), "time went back");
-    story.end();
+    assert_eq!(scenario.cluster.node(leader).rows(sql), json!([[0]]), "time went back");
+    scenario.end();
 }
 
 /// Returns the current year as seen by a write.
@@ -240,7 +240,7 @@ fn the_only_voter_accepts_its_new_time_while_its_replica_is_down() {
     let Some(mut cluster) = Cluster::start(Plan { nodes: 1, ..with_faults() }) else { return };
     let replica = cluster.add_node();
     cluster.node_mut(replica).join = vec![cluster.node(1).advertised];
-    cluster.node_mut(replica).recipe.flags.push("-raft-non-voter".to_owned());
+    cluster.node_mut(replica).launch_options.flags.push("-raft-non-voter".to_owned());
     cluster.spawn(replica);
     cluster.await_all_ready(Duration::from_secs(90));
     cluster.node(1).execute(&["CREATE TABLE time (year TEXT)"]);
@@ -256,33 +256,33 @@ fn the_only_voter_accepts_its_new_time_while_its_replica_is_down() {
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn a_clock_that_is_years_ahead_does_not_lead_and_can_be_undone() {
-    let Some(mut story) = Story::begin("years ahead", with_faults()) else { return };
-    let wrong = story.cluster.leader();
-    story.cluster.node(wrong).execute(&["CREATE TABLE time (year TEXT)"]);
-    let before = year(&story.cluster, wrong);
-    story.cluster.begin_fault(wrong, Fault::Clock(10 * 365 * 86_400));
-    assert!(year(&story.cluster, wrong) <= before + 1, "it was believed at once");
-    let leader = story.cluster.other_leader(wrong);
-    assert!(year(&story.cluster, leader) <= before + 1, "the next one has its time");
+    let Some(mut scenario) = Scenario::begin("years ahead", with_faults()) else { return };
+    let wrong = scenario.cluster.leader();
+    scenario.cluster.node(wrong).execute(&["CREATE TABLE time (year TEXT)"]);
+    let before = year(&scenario.cluster, wrong);
+    scenario.cluster.begin_fault(wrong, Fault::Clock(10 * 365 * 86_400));
+    assert!(year(&scenario.cluster, wrong) <= before + 1, "it was believed at once");
+    let leader = scenario.cluster.other_leader(wrong);
+    assert!(year(&scenario.cluster, leader) <= before + 1, "the next one has its time");
     // Make all clocks equally wrong, which no node can detect. Then correct them.
     for number in 1..=3 {
-        story.kill9(number);
-        story.cluster.begin_fault(number, Fault::Clock(10 * 365 * 86_400));
-        story.spawn(number);
+        scenario.kill9(number);
+        scenario.cluster.begin_fault(number, Fault::Clock(10 * 365 * 86_400));
+        scenario.spawn(number);
     }
-    story.cluster.await_all_ready(Duration::from_secs(60));
-    assert!(year(&story.cluster, 1) > before + 8, "nothing else was to be believed");
+    scenario.cluster.await_all_ready(Duration::from_secs(60));
+    assert!(year(&scenario.cluster, 1) > before + 8, "nothing else was to be believed");
     for number in 1..=3 {
-        story.cluster.end_fault(number);
+        scenario.cluster.end_fault(number);
     }
     eventually("an operator sets the time back", Duration::from_secs(60), || {
-        let reply = story.cluster.node(1).request("POST", "/clock", b"");
-        (reply.status() == 200 && year(&story.cluster, 2) <= before + 1).then_some(())
+        let reply = scenario.cluster.node(1).request("POST", "/clock", b"");
+        (reply.status() == 200 && year(&scenario.cluster, 2) <= before + 1).then_some(())
     });
-    let leader = story.cluster.leader();
-    story.cluster.leader_instead_of(leader);
-    assert!(year(&story.cluster, leader) <= before + 1, "also for the next leader");
-    story.end();
+    let leader = scenario.cluster.leader();
+    scenario.cluster.leader_instead_of(leader);
+    assert!(year(&scenario.cluster, leader) <= before + 1, "also for the next leader");
+    scenario.end();
 }
 
 #[test]
@@ -321,8 +321,8 @@ fn faults_reach_the_process() {
 /// Checks only that a cluster works on addresses other than loopback.
 #[test]
 fn a_cluster_over_a_bridge_is_a_cluster() {
-    let plan = Plan { between: Between::Spaces, ..Plan::default() };
-    let Some(story) = Story::begin("bridge of namespaces", plan) else { return };
-    story.pass(1_000);
-    story.end();
+    let plan = Plan { network: NetworkKind::Namespaces, ..Plan::default() };
+    let Some(scenario) = Scenario::begin("bridge of namespaces", plan) else { return };
+    scenario.pass(1_000);
+    scenario.end();
 }

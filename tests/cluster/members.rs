@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::cluster::harness::{Between, Cluster, Plan};
-use crate::cluster::story::Story;
+use crate::cluster::harness::{NetworkKind, Cluster, Plan};
+use crate::cluster::scenario::Scenario;
 use crate::support::eventually;
 
 /// Timeout for a membership change to reach all nodes.
@@ -37,65 +37,65 @@ fn remove(cluster: &Cluster, asked: usize, id: &str) {
 
 #[test]
 fn members_come_and_go_under_load() {
-    let Some(mut story) = Story::begin("members", Plan::steady()) else { return };
-    let leader = story.cluster.leader();
-    let followers = story.cluster.others(leader);
+    let Some(mut scenario) = Scenario::begin("members", Plan::steady()) else { return };
+    let leader = scenario.cluster.leader();
+    let followers = scenario.cluster.others(leader);
     // One joins through a follower, one through the leader.
-    let fourth = story.add(followers[0], &[]);
-    let fifth = story.add(leader, &[]);
+    let fourth = scenario.add(followers[0], &[]);
+    let fifth = scenario.add(leader, &[]);
     eventually("all five vote", KNOWN_MAX, || {
-        let known = members(&story.cluster, followers[1]);
+        let known = members(&scenario.cluster, followers[1]);
         (known.len() == 5 && known.iter().all(|(_, _, votes)| *votes)).then_some(())
     });
-    assert_eq!(ids(&story.cluster, fourth), ["n1", "n2", "n3", "n4", "n5"], "to the newest");
-    story.await_writes(50);
+    assert_eq!(ids(&scenario.cluster, fourth), ["n1", "n2", "n3", "n4", "n5"], "to the newest");
+    scenario.await_writes(50);
     // A follower is removed through a follower, then the leader.
-    remove(&story.cluster, followers[1], &story.cluster.node(followers[0]).id());
-    story.cluster.node_mut(followers[0]).retire();
-    story.await_writes(50);
-    let leader = story.cluster.leader();
-    remove(&story.cluster, leader, &story.cluster.node(leader).id());
-    let next = story.cluster.other_leader(leader);
-    story.cluster.node_mut(leader).retire();
-    story.await_writes(50);
-    assert_eq!(ids(&story.cluster, next).len(), 3, "{:?}", ids(&story.cluster, next));
+    remove(&scenario.cluster, followers[1], &scenario.cluster.node(followers[0]).id());
+    scenario.cluster.node_mut(followers[0]).retire();
+    scenario.await_writes(50);
+    let leader = scenario.cluster.leader();
+    remove(&scenario.cluster, leader, &scenario.cluster.node(leader).id());
+    let next = scenario.cluster.other_leader(leader);
+    scenario.cluster.node_mut(leader).retire();
+    scenario.await_writes(50);
+    assert_eq!(ids(&scenario.cluster, next).len(), 3, "{:?}", ids(&scenario.cluster, next));
     // After this kill the quorum depends on the new members.
     let still = [followers[1], fourth, fifth];
     let victim = still.into_iter().find(|number| ![leader, next].contains(number));
     let victim = victim.expect("two follow");
-    story.kill9(victim);
-    story.await_writes(50);
-    story.end();
+    scenario.kill9(victim);
+    scenario.await_writes(50);
+    scenario.end();
 }
 
 /// A removal must leave a live quorum, even if another node has only just died.
 #[test]
 fn a_node_that_the_others_need_is_not_removed() {
-    let Some(mut story) = Story::begin("needed", Plan::default()) else { return };
-    let leader = story.cluster.leader();
-    let others = story.cluster.others(leader);
-    story.kill9(others[0]);
-    let body = json!({ "id": story.cluster.node(others[1]).id() }).to_string();
-    let reply = story.cluster.node(leader).request("DELETE", "/remove", body.as_bytes());
+    let Some(mut scenario) = Scenario::begin("needed", Plan::default()) else { return };
+    let leader = scenario.cluster.leader();
+    let others = scenario.cluster.others(leader);
+    scenario.kill9(others[0]);
+    let body = json!({ "id": scenario.cluster.node(others[1]).id() }).to_string();
+    let reply = scenario.cluster.node(leader).request("DELETE", "/remove", body.as_bytes());
     assert_eq!(reply.status(), 500, "{}", reply.text());
     assert!(reply.text().contains("the cluster would stop"), "{}", reply.text());
-    story.await_writes(20);
-    remove(&story.cluster, leader, &story.cluster.node(others[0]).id());
-    remove(&story.cluster, leader, &story.cluster.node(others[1]).id());
-    story.await_writes(20);
-    assert_eq!(ids(&story.cluster, leader).len(), 1, "the last of them goes on alone");
+    scenario.await_writes(20);
+    remove(&scenario.cluster, leader, &scenario.cluster.node(others[0]).id());
+    remove(&scenario.cluster, leader, &scenario.cluster.node(others[1]).id());
+    scenario.await_writes(20);
+    assert_eq!(ids(&scenario.cluster, leader).len(), 1, "the last of them goes on alone");
     for number in others {
-        story.cluster.node_mut(number).retire();
+        scenario.cluster.node_mut(number).retire();
     }
-    story.end();
+    scenario.end();
 }
 
 /// In the first pass nodes send the secret without requiring it. In the second they require it.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn a_secret_is_given_to_a_running_cluster_node_by_node() {
-    let Some(mut story) = Story::begin("secret", Plan::default()) else { return };
-    let file = story.cluster.scratch().join("secret");
+    let Some(mut scenario) = Scenario::begin("secret", Plan::default()) else { return };
+    let file = scenario.cluster.scratch().join("secret");
     fs::write(&file, "what all nodes know").expect("the folder is there");
     let file = file.display().to_string();
     for flags in [
@@ -103,215 +103,215 @@ fn a_secret_is_given_to_a_running_cluster_node_by_node() {
         &["-cluster-secret", &file],
     ] {
         for number in 1..=3 {
-            let status = story.cluster.node_mut(number).terminate();
+            let status = scenario.cluster.node_mut(number).terminate();
             assert!(status.success(), "n{number} ended with {status}");
-            story.cluster.node_mut(number).recipe.flags =
+            scenario.cluster.node_mut(number).launch_options.flags =
                 flags.iter().map(|&flag| flag.to_owned()).collect();
-            story.spawn(number);
-            story.cluster.await_all_ready(KNOWN_MAX);
-            story.await_writes(20);
+            scenario.spawn(number);
+            scenario.cluster.await_all_ready(KNOWN_MAX);
+            scenario.await_writes(20);
         }
     }
     // A node with the wrong secret is cut off and reports why.
-    let away = story.cluster.others(story.cluster.leader())[0];
-    story.kill9(away);
+    let away = scenario.cluster.others(scenario.cluster.leader())[0];
+    scenario.kill9(away);
     let other = format!("{file}-old");
     fs::write(&other, "what nobody knows any more").expect("the folder is there");
-    story.cluster.node_mut(away).recipe.flags = vec!["-cluster-secret".to_owned(), other];
-    story.spawn(away);
+    scenario.cluster.node_mut(away).launch_options.flags = vec!["-cluster-secret".to_owned(), other];
+    scenario.spawn(away);
     eventually("it says so", KNOWN_MAX, || {
-        story.cluster.node(away).said().contains("because it sends another secret").then_some(())
+        scenario.cluster.node(away).said().contains("because it sends another secret").then_some(())
     });
-    story.kill9(away);
-    story.cluster.node_mut(away).recipe.flags = vec!["-cluster-secret".to_owned(), file];
-    story.spawn(away);
-    story.end();
+    scenario.kill9(away);
+    scenario.cluster.node_mut(away).launch_options.flags = vec!["-cluster-secret".to_owned(), file];
+    scenario.spawn(away);
+    scenario.end();
 }
 
 /// The node does not know that it was removed, so it campaigns.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn a_removed_node_disturbs_nobody() {
-    let Some(mut story) = Story::begin("removed", Plan::default()) else { return };
-    let leader = story.cluster.leader();
-    let others = story.cluster.others(leader);
+    let Some(mut scenario) = Scenario::begin("removed", Plan::default()) else { return };
+    let leader = scenario.cluster.leader();
+    let others = scenario.cluster.others(leader);
     let gone = others[0];
-    story.kill9(gone);
-    remove(&story.cluster, others[1], &story.cluster.node(gone).id());
-    let term = story.cluster.term();
-    story.cluster.node_mut(gone).join = Vec::new();
-    story.spawn(gone);
+    scenario.kill9(gone);
+    remove(&scenario.cluster, others[1], &scenario.cluster.node(gone).id());
+    let term = scenario.cluster.term();
+    scenario.cluster.node_mut(gone).join = Vec::new();
+    scenario.spawn(gone);
     // Wait until the removed node has had time to search for its former peers.
-    story.pass(7_000);
-    story.await_writes(50);
-    assert_eq!(ids(&story.cluster, leader).len(), 2, "it has come back by itself");
-    let now = [leader, others[1]].map(|number| story.cluster.role(number));
+    scenario.pass(7_000);
+    scenario.await_writes(50);
+    assert_eq!(ids(&scenario.cluster, leader).len(), 2, "it has come back by itself");
+    let now = [leader, others[1]].map(|number| scenario.cluster.role(number));
     let terms: Vec<u64> = now.into_iter().flatten().map(|(_, term)| term).collect();
     assert_eq!(terms, [term, term], "a removed node has caused an election");
-    story.cluster.node_mut(gone).retire();
-    story.end();
+    scenario.cluster.node_mut(gone).retire();
+    scenario.end();
 }
 
 #[test]
 fn a_read_replica_follows_and_never_leads() {
-    let Some(mut story) = Story::begin("replica", Plan::default()) else { return };
-    let leader = story.cluster.leader();
-    let replica = story.add(story.cluster.others(leader)[0], &["-raft-non-voter"]);
-    let listed = members(&story.cluster, leader);
+    let Some(mut scenario) = Scenario::begin("replica", Plan::default()) else { return };
+    let leader = scenario.cluster.leader();
+    let replica = scenario.add(scenario.cluster.others(leader)[0], &["-raft-non-voter"]);
+    let listed = members(&scenario.cluster, leader);
     let votes: Vec<bool> = listed.iter().map(|(_, _, votes)| *votes).collect();
     assert_eq!(votes, [true, true, true, false], "{listed:?}");
-    let body = json!({ "id": story.cluster.node(replica).id() }).to_string();
-    let reply = story.cluster.node(leader).request("POST", "/leader?wait", body.as_bytes());
+    let body = json!({ "id": scenario.cluster.node(replica).id() }).to_string();
+    let reply = scenario.cluster.node(leader).request("POST", "/leader?wait", body.as_bytes());
     assert_eq!(reply.status(), 500, "leadership for a replica: {}", reply.text());
     // The replica is not part of the quorum, so it cannot help one of three voters commit.
-    let others = story.cluster.others(leader);
+    let others = scenario.cluster.others(leader);
     let voters: Vec<usize> = others.into_iter().filter(|number| *number != replica).collect();
     for &number in &voters {
-        story.kill9(number);
+        scenario.kill9(number);
     }
-    story.pass(2_500);
+    scenario.pass(2_500);
     let write = "UPDATE counter SET n = n + 1";
-    assert!(!story.cluster.try_write(leader, write), "written without a majority of voters");
-    assert!(story.cluster.node(replica).get("/db/query?level=none&q=SELECT%201").is_success());
+    assert!(!scenario.cluster.try_write(leader, write), "written without a majority of voters");
+    assert!(scenario.cluster.node(replica).get("/db/query?level=none&q=SELECT%201").is_success());
     for &number in &voters {
-        story.spawn(number);
+        scenario.spawn(number);
     }
-    story.cluster.await_all_ready(KNOWN_MAX);
-    story.kill9(replica);
-    story.await_writes(20);
-    story.end();
+    scenario.cluster.await_all_ready(KNOWN_MAX);
+    scenario.kill9(replica);
+    scenario.await_writes(20);
+    scenario.end();
 }
 
 #[test]
 fn leadership_is_handed_on_under_load() {
-    let Some(story) = Story::begin("transfers", Plan::steady()) else { return };
+    let Some(scenario) = Scenario::begin("transfers", Plan::steady()) else { return };
     for turn in 0..6 {
-        let leader = story.cluster.leader();
-        let others = story.cluster.others(leader);
+        let leader = scenario.cluster.leader();
+        let others = scenario.cluster.others(leader);
         // Send the request to each of the three nodes in turn.
         let asked = [leader, others[0], others[1]][turn % 3];
-        story.cluster.transfer(asked, others[turn % 2]);
-        story.await_writes(20);
+        scenario.cluster.transfer(asked, others[turn % 2]);
+        scenario.await_writes(20);
     }
-    story.end();
+    scenario.end();
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn nodes_move_one_by_one() {
-    let Some(mut story) = Story::begin("moves", Plan::default()) else { return };
+    let Some(mut scenario) = Scenario::begin("moves", Plan::default()) else { return };
     for number in 1..=3 {
-        let asked = story.cluster.others(number)[0];
-        let address = story.cluster.node(asked).advertised;
-        let status = story.cluster.node_mut(number).terminate();
+        let asked = scenario.cluster.others(number)[0];
+        let address = scenario.cluster.node(asked).advertised;
+        let status = scenario.cluster.node_mut(number).terminate();
         assert!(status.success(), "n{number} ended with {status}");
-        story.await_writes(20);
-        story.cluster.move_node(number);
-        story.cluster.node_mut(number).join = vec![address];
-        story.spawn(number);
-        story.cluster.await_all_ready(KNOWN_MAX);
-        let moved = story.cluster.node(number).advertised.to_string();
+        scenario.await_writes(20);
+        scenario.cluster.move_node(number);
+        scenario.cluster.node_mut(number).join = vec![address];
+        scenario.spawn(number);
+        scenario.cluster.await_all_ready(KNOWN_MAX);
+        let moved = scenario.cluster.node(number).advertised.to_string();
         eventually("the new address is known", KNOWN_MAX, || {
-            let known = members(&story.cluster, asked);
+            let known = members(&scenario.cluster, asked);
             known.iter().any(|(_, address, _)| *address == moved).then_some(())
         });
     }
-    assert_eq!(ids(&story.cluster, 1), ["n1", "n2", "n3"], "nobody twice");
-    story.end();
+    assert_eq!(ids(&scenario.cluster, 1), ["n1", "n2", "n3"], "nobody twice");
+    scenario.end();
 }
 
 /// Every node always starts with the same join list, which includes its own address.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn members_are_started_as_ever_and_never_give_up() {
-    let Some(mut story) = Story::begin("restarts", Plan::default()) else { return };
-    let list: Vec<_> = story.cluster.nodes.iter().map(|node| node.advertised).collect();
-    for node in &mut story.cluster.nodes {
+    let Some(mut scenario) = Scenario::begin("restarts", Plan::default()) else { return };
+    let list: Vec<_> = scenario.cluster.nodes.iter().map(|node| node.advertised).collect();
+    for node in &mut scenario.cluster.nodes {
         (node.join, node.join_attempts) = (list.clone(), 1);
     }
     for away in [None, Some(3)] {
         for number in 1..=3 {
-            story.kill9(number);
+            scenario.kill9(number);
         }
         let back: Vec<usize> = (1..=3).filter(|number| Some(*number) != away).collect();
-        back.iter().for_each(|number| story.spawn(*number));
-        story.cluster.await_all_ready(KNOWN_MAX);
-        story.await_writes(20);
+        back.iter().for_each(|number| scenario.spawn(*number));
+        scenario.cluster.await_all_ready(KNOWN_MAX);
+        scenario.await_writes(20);
     }
     // A member that reaches no peer keeps waiting after its join attempt fails.
     for number in 1..=2 {
-        story.kill9(number);
+        scenario.kill9(number);
     }
-    story.spawn(3);
-    story.pass(2_000);
-    assert_eq!(story.cluster.node_mut(3).ended(), None, "a member has given up");
-    story.end();
+    scenario.spawn(3);
+    scenario.pass(2_000);
+    assert_eq!(scenario.cluster.node_mut(3).ended(), None, "a member has given up");
+    scenario.end();
 }
 
 /// Two nodes change address. Only the third can be elected, so it must learn their new addresses.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn a_majority_that_has_moved_is_found_again() {
-    let Some(mut story) = Story::begin("two moved", Plan::default()) else { return };
-    let leader = story.cluster.leader();
-    let moved = story.cluster.others(leader);
+    let Some(mut scenario) = Scenario::begin("two moved", Plan::default()) else { return };
+    let leader = scenario.cluster.leader();
+    let moved = scenario.cluster.others(leader);
     for &number in &moved {
-        story.kill9(number);
+        scenario.kill9(number);
     }
     // This entry reaches only the leader's log.
-    story.cluster.try_write(leader, "UPDATE counter SET n = n + 1");
-    story.kill9(leader);
+    scenario.cluster.try_write(leader, "UPDATE counter SET n = n + 1");
+    scenario.kill9(leader);
     for number in moved {
-        story.cluster.move_node(number);
-        story.cluster.node_mut(number).join = Vec::new();
-        story.spawn(number);
+        scenario.cluster.move_node(number);
+        scenario.cluster.node_mut(number).join = Vec::new();
+        scenario.spawn(number);
     }
-    story.spawn(leader);
-    story.cluster.await_all_ready(KNOWN_MAX);
+    scenario.spawn(leader);
+    scenario.cluster.await_all_ready(KNOWN_MAX);
     let expected: Vec<String> =
-        story.cluster.nodes.iter().map(|node| node.advertised.to_string()).collect();
+        scenario.cluster.nodes.iter().map(|node| node.advertised.to_string()).collect();
     eventually("everybody is listed where it is", KNOWN_MAX, || {
-        let known = members(&story.cluster, leader);
+        let known = members(&scenario.cluster, leader);
         let known: Vec<String> = known.into_iter().map(|(_, address, _)| address).collect();
         (known == expected).then_some(())
     });
-    story.end();
+    scenario.end();
 }
 
 #[test]
 fn all_nodes_move_at_once() {
-    let Some(mut story) = Story::begin("all moved", Plan::default()) else { return };
+    let Some(mut scenario) = Scenario::begin("all moved", Plan::default()) else { return };
     for number in 1..=3 {
-        story.kill9(number);
-        story.cluster.move_node(number);
-        story.cluster.node_mut(number).join = Vec::new();
+        scenario.kill9(number);
+        scenario.cluster.move_node(number);
+        scenario.cluster.node_mut(number).join = Vec::new();
     }
-    let peers: Vec<Value> = story
+    let peers: Vec<Value> = scenario
         .cluster
         .nodes
         .iter()
         .map(|node| json!({ "id": node.id(), "address": node.advertised.to_string(), "non_voter": false }))
         .collect();
     for number in 1..=3 {
-        let path = story.cluster.node(number).directory().join("raft/peers.json");
+        let path = scenario.cluster.node(number).directory().join("raft/peers.json");
         fs::write(path, Value::from(peers.clone()).to_string()).expect("the folder is there");
-        story.spawn(number);
+        scenario.spawn(number);
     }
-    story.cluster.await_all_ready(KNOWN_MAX);
-    let listed = members(&story.cluster, 1);
-    for node in &story.cluster.nodes {
+    scenario.cluster.await_all_ready(KNOWN_MAX);
+    let listed = members(&scenario.cluster, 1);
+    for node in &scenario.cluster.nodes {
         let expected = (node.id(), node.advertised.to_string(), true);
         assert!(listed.contains(&expected), "{expected:?} is not in {listed:?}");
         let left = node.directory().join("raft/peers.json");
         assert!(!left.exists(), "it would be carried out again: {}", left.display());
     }
-    story.end();
+    scenario.end();
 }
 
 /// One node finds a recovery file while the other two are alive. The history must not fork.
 #[test]
 fn members_set_by_hand_on_some_nodes_make_no_second_majority() {
-    let plan = Plan { between: Between::Nothing, ..Plan::default() };
+    let plan = Plan { network: NetworkKind::Nothing, ..Plan::default() };
     let Some(mut cluster) = Cluster::start(plan) else { return };
     let recovered = cluster.leader();
     eventually("all three vote", KNOWN_MAX, || {
@@ -356,43 +356,43 @@ fn members_set_by_hand_on_some_nodes_make_no_second_majority() {
 /// Two of three nodes are lost permanently. The third continues alone with all its data.
 #[test]
 fn the_last_of_three_goes_on_alone() {
-    let Some(mut story) = Story::begin("alone", Plan::default()) else { return };
-    let leader = story.cluster.leader();
-    for number in story.cluster.others(leader) {
-        story.cluster.node_mut(number).retire();
+    let Some(mut scenario) = Scenario::begin("alone", Plan::default()) else { return };
+    let leader = scenario.cluster.leader();
+    for number in scenario.cluster.others(leader) {
+        scenario.cluster.node_mut(number).retire();
     }
-    story.kill9(leader);
-    let node = story.cluster.node(leader);
+    scenario.kill9(leader);
+    let node = scenario.cluster.node(leader);
     let peers = json!([{ "id": node.id(), "address": node.advertised.to_string() }]);
     let path = node.directory().join("raft/peers.json");
     fs::write(path, peers.to_string()).expect("the folder is there");
-    story.cluster.node_mut(leader).join = Vec::new();
-    story.spawn(leader);
-    story.cluster.await_all_ready(KNOWN_MAX);
-    assert_eq!(ids(&story.cluster, leader), [story.cluster.node(leader).id()]);
-    story.end();
+    scenario.cluster.node_mut(leader).join = Vec::new();
+    scenario.spawn(leader);
+    scenario.cluster.await_all_ready(KNOWN_MAX);
+    assert_eq!(ids(&scenario.cluster, leader), [scenario.cluster.node(leader).id()]);
+    scenario.end();
 }
 
 #[test]
 fn a_node_without_its_disk_comes_back_under_its_name() {
-    let Some(mut story) = Story::begin("wiped", Plan::default()) else { return };
+    let Some(mut scenario) = Scenario::begin("wiped", Plan::default()) else { return };
     for _ in 0..2 {
-        let leader = story.cluster.leader();
-        let asked = story.cluster.others(leader)[0];
-        let address = story.cluster.node(asked).advertised;
-        story.kill9(leader);
-        story.cluster.node_mut(leader).wipe();
-        story.await_writes(20);
-        story.cluster.node_mut(leader).join = vec![address];
-        story.spawn(leader);
-        story.cluster.await_all_ready(KNOWN_MAX);
+        let leader = scenario.cluster.leader();
+        let asked = scenario.cluster.others(leader)[0];
+        let address = scenario.cluster.node(asked).advertised;
+        scenario.kill9(leader);
+        scenario.cluster.node_mut(leader).wipe();
+        scenario.await_writes(20);
+        scenario.cluster.node_mut(leader).join = vec![address];
+        scenario.spawn(leader);
+        scenario.cluster.await_all_ready(KNOWN_MAX);
         eventually("it is a voter again, once", KNOWN_MAX, || {
-            let known = members(&story.cluster, asked);
+            let known = members(&scenario.cluster, asked);
             let votes = known.iter().filter(|(_, _, votes)| *votes).count();
             (known.len() == 3 && votes == 3).then_some(())
         });
     }
-    story.end();
+    scenario.end();
 }
 
 /// The log is compacted while the follower is down.
@@ -400,30 +400,30 @@ fn a_node_without_its_disk_comes_back_under_its_name() {
 fn a_follower_that_stayed_away_too_long_gets_a_snapshot() {
     let flags =
         vec!["-raft-snap", "100", "-raft-snap-int", "100ms", "-raft-snap-wal-size", "100000"];
-    let Some(mut story) = Story::begin("snapshot", Plan { flags, ..Plan::steady() }) else {
+    let Some(mut scenario) = Scenario::begin("snapshot", Plan { flags, ..Plan::steady() }) else {
         return;
     };
-    let leader = story.cluster.leader();
-    story.cluster.node(leader).execute(&["CREATE TABLE bulk (b BLOB)"]);
+    let leader = scenario.cluster.leader();
+    scenario.cluster.node(leader).execute(&["CREATE TABLE bulk (b BLOB)"]);
     for _ in 0..2 {
-        let leader = story.cluster.leader();
-        let away = story.cluster.others(leader)[0];
-        story.kill9(away);
+        let leader = scenario.cluster.leader();
+        let away = scenario.cluster.others(leader)[0];
+        scenario.kill9(away);
         for _ in 0..10 {
             let insert = "INSERT INTO bulk VALUES(randomblob(1000000))";
-            story.cluster.node(leader).execute(&[insert]);
+            scenario.cluster.node(leader).execute(&[insert]);
         }
-        story.await_writes(300);
-        for number in story.cluster.others(away) {
-            story.cluster.node(number).request("POST", "/snapshot?trailing_logs=1", b"");
+        scenario.await_writes(300);
+        for number in scenario.cluster.others(away) {
+            scenario.cluster.node(number).request("POST", "/snapshot?trailing_logs=1", b"");
         }
-        story.spawn(away);
+        scenario.spawn(away);
         // Kill the follower again during the snapshot transfer.
-        let milliseconds = story.random.below(400);
-        story.pass(milliseconds);
-        story.kill9(away);
-        story.spawn(away);
-        story.cluster.await_all_ready(KNOWN_MAX);
+        let milliseconds = scenario.random.below(400);
+        scenario.pass(milliseconds);
+        scenario.kill9(away);
+        scenario.spawn(away);
+        scenario.cluster.await_all_ready(KNOWN_MAX);
     }
-    story.end();
+    scenario.end();
 }

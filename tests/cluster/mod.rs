@@ -2,7 +2,7 @@
 //!
 //! `workload` runs the clients, and `history` and `checker` check their records. `harness`, `node`,
 //! `links` and `spaces` provide the cluster. The other files hold scenarios ("stories"). Each
-//! starts a healthy cluster, injects faults and calls [`story::Story::end`], which compares the
+//! starts a healthy cluster, injects faults and calls [`story::Scenario::end`], which compares the
 //! nodes with each other and with the clients' records.
 
 pub(crate) mod harness;
@@ -10,13 +10,13 @@ mod history;
 mod links;
 pub(crate) mod node;
 mod sockets;
-mod spaces;
-mod story;
+mod namespaces;
+mod scenario;
 #[cfg(test)]
 mod watching;
 mod workload;
 
-mod alike;
+mod determinism;
 #[cfg(test)]
 mod boxes;
 mod changes;
@@ -25,26 +25,26 @@ mod discovery;
 mod extensions;
 mod idle;
 #[cfg(test)]
-mod judged;
+mod disk_faults;
 mod kills;
 mod large;
 mod loads;
 #[cfg(test)]
 pub(crate) mod logs;
-mod loners;
+mod single_nodes;
 mod machines;
 mod members;
 mod partitions;
 #[cfg(test)]
 mod recipes;
 mod roles;
-mod room;
-mod rot;
+mod disk_space;
+mod corruption;
 mod script;
 mod sessions;
 #[cfg(test)]
 mod setup;
 mod slow;
-mod strangers;
+mod bad_peers;
 mod takeover;
 mod torture;

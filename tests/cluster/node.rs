@@ -27,7 +27,7 @@ const LOG_LINES_SHOWN: usize = 40;
 
 /// How a process is started.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Recipe {
+pub(crate) struct LaunchOptions {
     /// A wrapper command that precedes the program.
     pub(crate) prefix: Vec<String>,
     /// Extra environment variables.
@@ -44,7 +44,7 @@ pub(crate) struct Node {
     pub(crate) raft: SocketAddr,
     /// The Raft address advertised to other nodes.
     pub(crate) advertised: SocketAddr,
-    pub(crate) recipe: Recipe,
+    pub(crate) launch_options: LaunchOptions,
     /// Addresses passed to `-join` at each start, if any.
     pub(crate) join: Vec<SocketAddr>,
     pub(crate) join_attempts: u32,
@@ -64,7 +64,7 @@ impl Node {
             http,
             raft,
             advertised: raft,
-            recipe: Recipe::default(),
+            launch_options: LaunchOptions::default(),
             join: Vec::new(),
             join_attempts: 100,
             directory: home.join(format!("n{number}")),
@@ -104,7 +104,7 @@ impl Node {
     }
 
     fn command(&self) -> Command {
-        let mut words: Vec<&str> = self.recipe.prefix.iter().map(String::as_str).collect();
+        let mut words: Vec<&str> = self.launch_options.prefix.iter().map(String::as_str).collect();
         words.push(PROGRAM);
         let mut command = Command::new(words[0]);
         command.args(&words[1..]).args(["-node-id", &self.id()]);
@@ -117,8 +117,8 @@ impl Node {
             command.args(["-join-attempts", &self.join_attempts.to_string()]);
             command.args(["-join-interval", "200ms"]);
         }
-        command.args(&self.recipe.flags).arg(&self.directory);
-        for (name, value) in &self.recipe.environment {
+        command.args(&self.launch_options.flags).arg(&self.directory);
+        for (name, value) in &self.launch_options.environment {
             command.env(name, value);
         }
         command

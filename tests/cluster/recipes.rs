@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::client::program::{Call, quorlite_alone};
-use crate::cluster::harness::{Between, CONVERGE_MAX, Cluster, Plan};
+use crate::cluster::harness::{NetworkKind, CONVERGE_MAX, Cluster, Plan};
 use crate::cluster::links::Rule;
 use crate::support::eventually;
 
@@ -100,7 +100,7 @@ fn commands_under_one_lock_never_overlap() {
 
 #[test]
 fn a_follower_vouches_for_the_user_of_its_socket() {
-    let plan = Plan { between: Between::Nothing, ..Plan::steady() };
+    let plan = Plan { network: NetworkKind::Nothing, ..Plan::steady() };
     let mut cluster = Cluster::start(plan).expect("it needs nothing");
     let (users, home) = (cluster.scratch().join("users.json"), cluster.scratch().to_owned());
     let hash = quorlite::auth::hash("secret", quorlite::auth::Scheme::Argon2id).unwrap();
@@ -118,7 +118,7 @@ fn a_follower_vouches_for_the_user_of_its_socket() {
             "-http-socket",
             &socket(number),
         ];
-        cluster.node_mut(number).recipe.flags.extend(flags.map(str::to_owned));
+        cluster.node_mut(number).launch_options.flags.extend(flags.map(str::to_owned));
         cluster.spawn(number);
     }
     cluster.await_all_ready(CONVERGE_MAX);

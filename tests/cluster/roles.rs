@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::harness::{Between, Cluster, Plan};
+use super::harness::{NetworkKind, Cluster, Plan};
 use super::links::Rule;
-use crate::client::program::{Ran, quorlite_alone};
+use crate::client::program::{RunOutput, quorlite_alone};
 use crate::support::eventually;
 use crate::support::hrana::Stream;
 
 const WAIT_MAX: Duration = Duration::from_secs(180);
 
-fn quorlite(cluster: &Cluster, asked: usize, arguments: &[&str]) -> Ran {
+fn quorlite(cluster: &Cluster, asked: usize, arguments: &[&str]) -> RunOutput {
     let (home, port) = (
         tempfile::tempdir().expect("a folder can be made"),
         cluster.node(asked).http.port().to_string(),
@@ -27,14 +27,14 @@ fn add(cluster: &mut Cluster, flags: &[&str]) {
     let (number, first) = (cluster.add_node(), cluster.node(1).advertised);
     let node = cluster.node_mut(number);
     node.join = vec![first];
-    node.recipe.flags.extend(flags.iter().map(|&flag| flag.to_owned()));
+    node.launch_options.flags.extend(flags.iter().map(|&flag| flag.to_owned()));
     cluster.spawn(number);
     cluster.await_all_ready(WAIT_MAX);
 }
 
 fn restart(cluster: &mut Cluster, number: usize, flags: &[&str]) {
     assert!(cluster.node_mut(number).terminate().success(), "it stops cleanly");
-    cluster.node_mut(number).recipe.flags.extend(flags.iter().map(|&flag| flag.to_owned()));
+    cluster.node_mut(number).launch_options.flags.extend(flags.iter().map(|&flag| flag.to_owned()));
     cluster.spawn(number);
     cluster.await_all_ready(WAIT_MAX);
 }
@@ -66,7 +66,7 @@ fn promote(cluster: &Cluster, asked: usize, id: &str) {
 
 #[test]
 fn two_nodes_swap_their_roles_and_keep_them_across_restarts() {
-    let plan = Plan { nodes: 1, between: Between::Nothing, ..Plan::steady() };
+    let plan = Plan { nodes: 1, network: NetworkKind::Nothing, ..Plan::steady() };
     let Some(mut cluster) = Cluster::start(plan) else { return };
     add(&mut cluster, &["-raft-non-voter"]);
     quorlite(&cluster, 2, &["demote", "n1"]).fails(1, "n1 is the only voter");
@@ -93,7 +93,7 @@ fn two_nodes_swap_their_roles_and_keep_them_across_restarts() {
 
 #[test]
 fn a_node_that_leaves_at_each_stop_returns_in_its_role() {
-    let plan = Plan { nodes: 1, between: Between::Nothing, ..Plan::steady() };
+    let plan = Plan { nodes: 1, network: NetworkKind::Nothing, ..Plan::steady() };
     let Some(mut cluster) = Cluster::start(plan) else { return };
     add(&mut cluster, &["-raft-cluster-remove-shutdown", "-raft-non-voter"]);
     add(&mut cluster, &["-raft-cluster-remove-shutdown"]);
@@ -110,7 +110,7 @@ fn a_node_that_leaves_at_each_stop_returns_in_its_role() {
 #[test]
 fn a_hand_over_waits_for_a_transaction_and_fails_no_write() {
     let flags = vec!["-raft-priority", "0"];
-    let plan = Plan { nodes: 1, between: Between::Nothing, flags, ..Plan::steady() };
+    let plan = Plan { nodes: 1, network: NetworkKind::Nothing, flags, ..Plan::steady() };
     let Some(mut cluster) = Cluster::start(plan) else { return };
     cluster.node(1).execute(&["CREATE TABLE t(a)"]);
     let mut stream = Stream::to(cluster.node(1).http);
@@ -168,7 +168,7 @@ fn a_preferred_voter_leads_only_once_it_reaches_all() {
 
 #[test]
 fn priority_zero_leads_if_it_alone_has_the_newest_entries_and_then_hands_over() {
-    let plan = Plan { nodes: 2, between: Between::Nothing, ..Plan::default() };
+    let plan = Plan { nodes: 2, network: NetworkKind::Nothing, ..Plan::default() };
     let Some(mut cluster) = Cluster::start(plan) else { return };
     add(&mut cluster, &["-raft-priority", "0"]);
     await_roles(&cluster, &[true; 3]);

@@ -23,7 +23,7 @@ const SERVER: &str = env!("CARGO_BIN_EXE_quorlited");
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// One box: a data directory, its ports, and its node if it runs.
-struct Place {
+struct SetupNode {
     scratch: tempfile::TempDir,
     http: String,
     raft: String,
@@ -32,20 +32,20 @@ struct Place {
 }
 
 /// The exit code, standard output and standard error.
-type Ran = (Option<i32>, String, String);
+type RunOutput = (Option<i32>, String, String);
 
-fn ran(command: &mut Command) -> Ran {
+fn ran(command: &mut Command) -> RunOutput {
     let output = command.output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (output.status.code(), text(output.stdout), text(output.stderr))
 }
 
-fn done((code, out, err): Ran) -> String {
+fn done((code, out, err): RunOutput) -> String {
     assert_eq!(code, Some(0), "{err}");
     out.trim().to_owned()
 }
 
-impl Place {
+impl SetupNode {
     fn new() -> Self {
         let [http, raft] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
         Self {
@@ -112,10 +112,10 @@ impl Place {
     }
 
     fn joined(token: &str) -> Self {
-        let mut place = Self::new();
-        done(ran(&mut place.set_up("join", &[token])));
-        place.start();
-        place
+        let mut node = Self::new();
+        done(ran(&mut node.set_up("join", &[token])));
+        node.start();
+        node
     }
 
     fn kill(&mut self) {
@@ -143,14 +143,14 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for SetupNode {
     fn drop(&mut self) {
         self.kill();
     }
 }
 
-fn founded() -> (Place, String) {
-    let mut first = Place::new();
+fn founded() -> (SetupNode, String) {
+    let mut first = SetupNode::new();
     let token = first.init();
     first.start();
     (first, token)
@@ -160,10 +160,10 @@ fn founded() -> (Place, String) {
 fn bad_tokens_and_boxes_that_are_off_get_a_sentence() {
     let (mut first, token) = founded();
     assert_eq!((token.lines().count(), first.init()), (1, token.clone()));
-    let second = Place::new();
+    let second = SetupNode::new();
     second.refuses(&token[..token.len() - 5], "cut or mistyped");
     second.refuses(&token[3..], "cut or mistyped");
-    let mut other = Place::new();
+    let mut other = SetupNode::new();
     other.http.clone_from(&first.http);
     second.refuses(&other.init(), "not a member of the token's cluster");
     other.refuses(&token, "set up for another cluster");
@@ -182,7 +182,7 @@ fn bad_tokens_and_boxes_that_are_off_get_a_sentence() {
 
 #[test]
 fn a_host_that_shows_the_right_authority_without_its_key_gets_no_secret() {
-    let (first, impostor, second) = (Place::new(), Place::new(), Place::new());
+    let (first, impostor, second) = (SetupNode::new(), SetupNode::new(), SetupNode::new());
     let (token, _) = (first.init(), impostor.init());
     let pem = impostor.read("setup/node.pem");
     let chain = vec![CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()];
@@ -212,7 +212,7 @@ fn a_host_that_shows_the_right_authority_without_its_key_gets_no_secret() {
 #[test]
 fn a_replaced_token_fails_also_on_a_member_that_was_off() {
     let (mut first, old) = founded();
-    let (mut second, mut third) = (Place::joined(&old), Place::joined(&old));
+    let (mut second, mut third) = (SetupNode::joined(&old), SetupNode::joined(&old));
     second.await_voters(3);
     first.kill();
     let new = done(ran(&mut second.server(&["init", "-new-token"])));
@@ -220,7 +220,7 @@ fn a_replaced_token_fails_also_on_a_member_that_was_off() {
     third.kill();
     first.spawn(&[]);
     first.await_line("HTTP API available");
-    let fourth = Place::new();
+    let fourth = SetupNode::new();
     fourth.refuses(&old, "a majority must confirm");
     third.start();
     fourth.refuses(&old, "was replaced");
@@ -230,20 +230,20 @@ fn a_replaced_token_fails_also_on_a_member_that_was_off() {
 #[test]
 fn init_secures_a_node_with_data_and_join_refuses_it() {
     let (_other, token) = founded();
-    let mut lone = Place::new();
+    let mut lone = SetupNode::new();
     lone.start_plain();
     lone.client(&["execute", "CREATE TABLE kept AS SELECT 7 AS n"]);
     lone.refuses(&token, "holds data");
     lone.kill();
     lone.refuses(&token, "holds data");
     lone.start_plain();
-    let second = Place::joined(&lone.init());
+    let second = SetupNode::joined(&lone.init());
     assert_eq!(second.client(&["query", "-f", "csv", "SELECT n FROM kept"]), "n\n7");
 }
 
 #[test]
 fn init_refuses_a_member_of_a_cluster_that_it_has_not_made() {
-    let (mut first, mut second) = (Place::new(), Place::new());
+    let (mut first, mut second) = (SetupNode::new(), SetupNode::new());
     first.start_plain();
     let (http, raft) = (second.http.clone(), second.raft.clone());
     second.spawn(&["-http-addr", &http, "-raft-addr", &raft, "-join", &first.raft]);
@@ -255,11 +255,11 @@ fn init_refuses_a_member_of_a_cluster_that_it_has_not_made() {
 #[test]
 fn a_founder_without_its_data_waits_for_the_others() {
     let (mut first, token) = founded();
-    let mut others = [Place::joined(&token), Place::joined(&token)];
+    let mut others = [SetupNode::joined(&token), SetupNode::joined(&token)];
     first.client(&["execute", "CREATE TABLE kept AS SELECT 7 AS n"]);
     first.await_voters(3);
     others[0].await_voters(3);
-    others.iter_mut().for_each(Place::kill);
+    others.iter_mut().for_each(SetupNode::kill);
     first.kill();
     done(ran(&mut first.server(&["forget"])));
     first.spawn(&[]);
@@ -274,7 +274,7 @@ fn a_founder_without_its_data_waits_for_the_others() {
 #[test]
 fn a_box_that_has_run_alone_serves_nothing_while_its_cluster_is_away() {
     let (mut first, token) = founded();
-    let mut second = Place::new();
+    let mut second = SetupNode::new();
     second.start_plain();
     second.kill();
     done(ran(&mut second.set_up("join", &[&token])));
@@ -285,7 +285,7 @@ fn a_box_that_has_run_alone_serves_nothing_while_its_cluster_is_away() {
 
 #[test]
 fn a_running_empty_node_restores_and_takes_an_id_from_init() {
-    let mut old = Place::new();
+    let mut old = SetupNode::new();
     old.start_plain();
     old.client(&["execute", "CREATE TABLE kept AS SELECT 7 AS n"]);
     let (folder, file) = (old.scratch.path(), old.scratch.path().join("restore.json"));
@@ -295,10 +295,10 @@ fn a_running_empty_node_restores_and_takes_an_id_from_init() {
     let (code, _, err) = ran(&mut old.set_up("init", &["-node-id", "new"]));
     assert!(code == Some(1) && err.contains("an id never changes"), "{err}");
 
-    let mut first = Place::new();
+    let mut first = SetupNode::new();
     first.start_plain();
     let flags = ["-node-id", "new", "-auto-restore", file.to_str().unwrap()];
-    let second = Place::joined(&done(ran(&mut first.set_up("init", &flags))));
+    let second = SetupNode::joined(&done(ran(&mut first.set_up("init", &flags))));
     assert_eq!(second.client(&["query", "-f", "csv", "SELECT n FROM kept"]), "n\n7");
     first.await_voters(2);
     first.kill();
@@ -329,7 +329,7 @@ fn without_a_secret_a_node_gives_only_its_authority() {
 
 #[test]
 fn a_flag_at_the_start_overrides_and_the_client_follows() {
-    let mut first = Place::new();
+    let mut first = SetupNode::new();
     done(ran(&mut first.set_up("init", &["-node-id", "kept"])));
     let moved = format!("127.0.0.1:{}", free_port());
     first.spawn(&["-http-addr", &moved]);
@@ -342,14 +342,14 @@ fn a_flag_at_the_start_overrides_and_the_client_follows() {
 fn boxes_in_1970_and_today_join_each_other() {
     let faults = Faults::prepare();
     let today = i32::try_from(quorlite::os::wall_clock().as_secs()).unwrap_or(i32::MAX);
-    let (mut first, mut third) = (Place::new(), Place::new());
+    let (mut first, mut third) = (SetupNode::new(), SetupNode::new());
     first.environment = faults.environment("old").into();
     third.environment = faults.environment("old").into();
     faults.begin("old", Fault::Clock(-today));
     let token = first.init();
     first.start();
     first.await_line("1970");
-    let second = Place::joined(&token);
+    let second = SetupNode::joined(&token);
     done(ran(&mut third.set_up("join", &[&second.init()])));
     third.start();
     third.await_voters(3);
@@ -372,13 +372,13 @@ fn repeating_mends_a_kill_at_each_step() {
     let (_first, token) = founded();
     for (command, words) in [("init", &[][..]), ("join", &[token.as_str()])] {
         let is_last = |nth: &usize| {
-            let mut place = Place::new();
-            let has_survived = survives(&place.set_up(command, words), *nth);
-            done(ran(&mut place.set_up(command, words)));
+            let mut node = SetupNode::new();
+            let has_survived = survives(&node.set_up(command, words), *nth);
+            done(ran(&mut node.set_up(command, words)));
             let names = |path: &Path| fs::read_dir(path).unwrap().count();
-            assert_eq!(names(&place.data()), 2, "only setup and client.conf");
-            place.spawn(&["-join="]);
-            place.client(&["ready", "--wait", "2m"]);
+            assert_eq!(names(&node.data()), 2, "only setup and client.conf");
+            node.spawn(&["-join="]);
+            node.client(&["ready", "--wait", "2m"]);
             has_survived
         };
         assert!((1..30).find(is_last).unwrap() > 8, "{command} was killed at each file");
@@ -395,7 +395,7 @@ fn mistakes_in_flags_and_names_change_nothing() {
         assert!(code == Some(1) && err.contains("nothing was changed"), "{err}");
         assert_eq!(first.read("setup/flags"), flags);
     }
-    let other = Place::new();
+    let other = SetupNode::new();
     let (code, _, err) = ran(&mut other.set_up("init", &["-new-token"]));
     assert!(code == Some(1) && err.contains("no token to replace"), "{err}");
     let (code, _, err) = ran(&mut other.server(&["-join", &token]));
@@ -405,10 +405,10 @@ fn mistakes_in_flags_and_names_change_nothing() {
 
 #[test]
 fn init_remembers_no_bad_flags_of_the_socket() {
-    let place = Place::new();
+    let node = SetupNode::new();
     for (mode, why) in [("rw", "octal"), ("600", "need -http-socket")] {
-        let (code, _, err) = ran(&mut place.set_up("init", &["-http-socket-mode", mode]));
-        assert!(code == Some(1) && err.contains(why) && !place.data().exists(), "{err}");
+        let (code, _, err) = ran(&mut node.set_up("init", &["-http-socket-mode", mode]));
+        assert!(code == Some(1) && err.contains(why) && !node.data().exists(), "{err}");
     }
 }
 

@@ -70,7 +70,7 @@ fn a_new_member_on_a_slow_link_is_sent_one_copy() {
     assert!(said.contains("store not ready"), "it says how much has come: {said:?}");
     assert_eq!(copies_sent(&cluster), json!(1));
     // The backup limits would also abort the digest computation.
-    cluster.node_mut(newcomer).recipe.flags.clear();
+    cluster.node_mut(newcomer).launch_options.flags.clear();
     cluster.kill9(newcomer);
     cluster.spawn(newcomer);
     cluster.converge(CONVERGE_MAX);
@@ -83,7 +83,7 @@ fn a_new_member_on_a_slow_link_is_sent_one_copy() {
 #[test]
 fn a_large_entry_arrives_over_a_link_that_breaks() {
     let Some((mut cluster, replica)) = begin(&[], 0) else { return };
-    cluster.node_mut(replica).recipe.flags.push("-raft-non-voter=true".to_owned());
+    cluster.node_mut(replica).launch_options.flags.push("-raft-non-voter=true".to_owned());
     cluster.spawn(replica);
     cluster.await_all_ready(ARRIVAL_MAX);
     let slow = Rule { bytes_per_second: 1_500_000, ..Rule::default() };
@@ -104,7 +104,7 @@ fn a_large_entry_arrives_over_a_link_that_breaks() {
 #[ignore = "long: scripts/check --all runs it"]
 fn a_restarted_leader_has_the_log_that_others_lack() {
     let Some((mut cluster, replica)) = begin(&[], 1) else { return };
-    cluster.node_mut(replica).recipe.flags.push("-raft-non-voter=true".to_owned());
+    cluster.node_mut(replica).launch_options.flags.push("-raft-non-voter=true".to_owned());
     cluster.spawn(replica);
     cluster.converge(CONVERGE_MAX);
     cluster.kill9(replica);

@@ -7,15 +7,15 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::backups::shelf::Shelf;
-use crate::client::program::{Ran, quorlite_alone};
+use crate::backups::test_target::TestTarget;
+use crate::client::program::{RunOutput, quorlite_alone};
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::cluster::links::Rule;
 use crate::support::eventually;
 
 const ALL: &str = "SELECT name FROM t ORDER BY name";
 
-fn quorlite(cluster: &Cluster, number: usize, words: &[&str]) -> Ran {
+fn quorlite(cluster: &Cluster, number: usize, words: &[&str]) -> RunOutput {
     let address = cluster.node(number).http.to_string();
     quorlite_alone(cluster.scratch(), &[&["-H", &address], words].concat()).run()
 }
@@ -182,9 +182,9 @@ fn a_voter_behind_a_cut_link_stops_and_the_histories_stay_apart() {
     for number in [1, 2] {
         cluster.add_node();
         let flags = ["-auto-backup", &archive].map(str::to_owned);
-        cluster.node_mut(number).recipe.flags.extend(flags);
+        cluster.node_mut(number).launch_options.flags.extend(flags);
     }
-    cluster.node_mut(2).recipe.flags.push("-raft-non-voter".to_owned());
+    cluster.node_mut(2).launch_options.flags.push("-raft-non-voter".to_owned());
     cluster.node_mut(2).join = vec![cluster.node(1).advertised];
     cluster.spawn(1);
     cluster.spawn(2);
@@ -230,7 +230,7 @@ fn two_takeovers_stop_both_nodes_until_one_is_chosen() {
     for number in [1, 2] {
         cluster.kill9(number);
         let flags = ["-cdc-config".to_owned(), cdc.display().to_string()];
-        cluster.node_mut(number).recipe.flags.extend(flags);
+        cluster.node_mut(number).launch_options.flags.extend(flags);
         cluster.spawn(number);
     }
     cluster.converge(CONVERGE_MAX);
@@ -333,7 +333,7 @@ fn takeover_keeps_queued_writes_and_refuses_a_restart_that_would_fail() {
     fs::write(&users, all).unwrap();
     cluster.kill9(1);
     cluster.kill9(2);
-    cluster.node_mut(2).recipe.flags.extend(["-auth".to_owned(), users.display().to_string()]);
+    cluster.node_mut(2).launch_options.flags.extend(["-auth".to_owned(), users.display().to_string()]);
     cluster.spawn(2);
     let queued = br#"["INSERT INTO t VALUES ('a')", "INSERT INTO t VALUES ('b')"]"#;
     eventually("writes are queued", CONVERGE_MAX, || {
@@ -358,11 +358,11 @@ fn takeover_keeps_queued_writes_and_refuses_a_restart_that_would_fail() {
 #[test]
 fn backups_from_before_two_takeovers_are_listed_and_kept_without_a_warning() {
     let mut cluster = voters(2);
-    let shelf = Shelf::new();
-    let config = shelf.config(&json!({ "timestamp": true, "keep": 1 }));
+    let test_target = TestTarget::new();
+    let config = test_target.config(&json!({ "timestamp": true, "keep": 1 }));
     for number in [1, 2] {
         cluster.kill9(number);
-        cluster.node_mut(number).recipe.flags.extend(["-auto-backup".to_owned(), config.clone()]);
+        cluster.node_mut(number).launch_options.flags.extend(["-auto-backup".to_owned(), config.clone()]);
         cluster.spawn(number);
     }
     // Waits for the leader's list of one current copy and `earlier` ones. Returns their names.
@@ -387,7 +387,7 @@ fn backups_from_before_two_takeovers_are_listed_and_kept_without_a_warning() {
         insert(&cluster, 2, &format!("round {round}"));
     }
     let earlier = await_list(&cluster, 2);
-    fs::remove_file(shelf.folder().join(&earlier[0])).expect("keep has left it");
+    fs::remove_file(test_target.folder().join(&earlier[0])).expect("keep has left it");
     assert_eq!(await_list(&cluster, 1), earlier[1..]);
-    assert!(shelf.copies().contains(&earlier[1]));
+    assert!(test_target.backups().contains(&earlier[1]));
 }

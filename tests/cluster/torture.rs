@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::cluster::harness::{Cluster, Plan};
 use crate::cluster::links::Rule;
-use crate::cluster::story::{Story, seed};
+use crate::cluster::scenario::{Scenario, seed};
 use crate::support::disk::Disk;
 use crate::support::environment_number;
 use crate::support::faults::Fault;
@@ -62,18 +62,18 @@ impl Tally {
 }
 
 /// Picks a random node.
-fn any(story: &mut Story) -> usize {
-    let nodes = story.cluster.nodes.len() as u64;
-    1 + usize::try_from(story.random.below(nodes)).expect("small")
+fn any(scenario: &mut Scenario) -> usize {
+    let nodes = scenario.cluster.nodes.len() as u64;
+    1 + usize::try_from(scenario.random.below(nodes)).expect("small")
 }
 
-fn disturb_a_link(story: &mut Story) {
-    let (from, to) = (any(story), any(story));
+fn disturb_a_link(scenario: &mut Scenario) {
+    let (from, to) = (any(scenario), any(scenario));
     if from == to {
         return;
     }
-    let milliseconds = story.random.below(300);
-    let rule = match story.random.below(5) {
+    let milliseconds = scenario.random.below(300);
+    let rule = match scenario.random.below(5) {
         0 | 1 => Rule { is_cut: true, ..Rule::default() },
         2 => Rule { is_refused: true, ..Rule::default() },
         3 => Rule {
@@ -83,114 +83,114 @@ fn disturb_a_link(story: &mut Story) {
         },
         _ => Rule { bytes_per_second: 20_000 + 1_000 * milliseconds, ..Rule::default() },
     };
-    story.cluster.links().set(from, to, rule);
-    if story.random.below(2) == 0 {
-        story.cluster.links().set(to, from, rule);
+    scenario.cluster.links().set(from, to, rule);
+    if scenario.random.below(2) == 0 {
+        scenario.cluster.links().set(to, from, rule);
     }
 }
 
 /// Kills one, two or all nodes and restarts them later.
-fn kill_some(story: &mut Story, tally: &mut Tally) {
-    let nodes = story.cluster.nodes.len();
-    let count = [1, 1, 1, 2, nodes][usize::try_from(story.random.below(5)).expect("small")];
-    let first = any(story);
+fn kill_some(scenario: &mut Scenario, tally: &mut Tally) {
+    let nodes = scenario.cluster.nodes.len();
+    let count = [1, 1, 1, 2, nodes][usize::try_from(scenario.random.below(5)).expect("small")];
+    let first = any(scenario);
     let victims: Vec<usize> = (0..count).map(|step| 1 + (first - 1 + step) % nodes).collect();
     for &victim in &victims {
-        story.kill9(victim);
+        scenario.kill9(victim);
         tally.kills += 1;
     }
-    let milliseconds = story.random.below(1_500);
-    story.pass(milliseconds);
+    let milliseconds = scenario.random.below(1_500);
+    scenario.pass(milliseconds);
     for &victim in &victims {
-        story.spawn(victim);
+        scenario.spawn(victim);
     }
 }
 
-fn disk_fault(story: &mut Story) {
-    let number = any(story);
-    match story.random.below(4) {
-        0 => story.cluster.begin_fault(number, Fault::Stall),
-        1 => story.cluster.begin_fault(number, Fault::Fail),
-        2 => story.cluster.begin_fault(number, Fault::Slow(100)),
-        _ => story.cluster.fill_disk(number),
+fn disk_fault(scenario: &mut Scenario) {
+    let number = any(scenario);
+    match scenario.random.below(4) {
+        0 => scenario.cluster.begin_fault(number, Fault::Stall),
+        1 => scenario.cluster.begin_fault(number, Fault::Fail),
+        2 => scenario.cluster.begin_fault(number, Fault::Slow(100)),
+        _ => scenario.cluster.fill_disk(number),
     }
 }
 
 /// Wipes a node and rejoins it. The cluster must be healthy, or a majority could lose data.
-fn lose_a_disk(story: &mut Story) {
-    story.cluster.heal_network();
-    let number = any(story);
-    let asked = story.cluster.others(number)[0];
-    let address = story.cluster.node(asked).advertised;
-    story.kill9(number);
-    story.cluster.node_mut(number).wipe();
-    story.cluster.node_mut(number).join = vec![address];
-    story.spawn(number);
+fn lose_a_disk(scenario: &mut Scenario) {
+    scenario.cluster.heal_network();
+    let number = any(scenario);
+    let asked = scenario.cluster.others(number)[0];
+    let address = scenario.cluster.node(asked).advertised;
+    scenario.kill9(number);
+    scenario.cluster.node_mut(number).wipe();
+    scenario.cluster.node_mut(number).join = vec![address];
+    scenario.spawn(number);
 }
 
-fn one_fault(story: &mut Story, tally: &mut Tally) {
-    match story.random.below(16) {
-        0..=4 => kill_some(story, tally),
+fn one_fault(scenario: &mut Scenario, tally: &mut Tally) {
+    match scenario.random.below(16) {
+        0..=4 => kill_some(scenario, tally),
         5..=6 => {
-            let number = any(story);
-            if story.cluster.node(number).is_running() {
-                story.cluster.node_mut(number).pause();
+            let number = any(scenario);
+            if scenario.cluster.node(number).is_running() {
+                scenario.cluster.node_mut(number).pause();
                 tally.pauses += 1;
             }
         }
         7..=10 => {
-            disturb_a_link(story);
+            disturb_a_link(scenario);
             tally.cuts += 1;
         }
         11..=12 => {
-            disk_fault(story);
+            disk_fault(scenario);
             tally.disks += 1;
         }
         13 => {
-            let number = any(story);
-            let hours = i32::try_from(story.random.below(5)).expect("small") - 2;
-            story.cluster.begin_fault(number, Fault::Clock(hours * 3600));
+            let number = any(scenario);
+            let hours = i32::try_from(scenario.random.below(5)).expect("small") - 2;
+            scenario.cluster.begin_fault(number, Fault::Clock(hours * 3600));
             tally.clocks += 1;
         }
         14 => {
-            let (asked, target) = (any(story), any(story));
-            if story.cluster.node(asked).is_running() {
-                let body = json!({ "id": story.cluster.node(target).id() }).to_string();
+            let (asked, target) = (any(scenario), any(scenario));
+            if scenario.cluster.node(asked).is_running() {
+                let body = json!({ "id": scenario.cluster.node(target).id() }).to_string();
                 // The transfer is allowed to fail.
                 let _asked =
-                    story.cluster.node(asked).try_request("POST", "/leader", body.as_bytes());
+                    scenario.cluster.node(asked).try_request("POST", "/leader", body.as_bytes());
                 tally.transfers += 1;
             }
         }
         _ => {
-            let number = any(story);
-            if story.cluster.node(number).is_running() {
+            let number = any(scenario);
+            if scenario.cluster.node(number).is_running() {
                 let target = "/snapshot?trailing_logs=5";
-                let _asked = story.cluster.node(number).try_request("POST", target, b"");
+                let _asked = scenario.cluster.node(number).try_request("POST", target, b"");
             }
         }
     }
 }
 
 fn round(cluster: Cluster, number: u64, tally: &mut Tally) -> Cluster {
-    let mut story = Story::go_on("torture", cluster, seed().wrapping_mul(7_919) + number);
+    let mut scenario = Scenario::go_on("torture", cluster, seed().wrapping_mul(7_919) + number);
     for _ in 0..FAULTS {
-        one_fault(&mut story, tally);
-        let milliseconds = story.random.below(1_500);
-        story.pass(milliseconds);
+        one_fault(&mut scenario, tally);
+        let milliseconds = scenario.random.below(1_500);
+        scenario.pass(milliseconds);
         // Most faults end before the round does.
-        if story.random.below(2) == 0 {
-            story.heal();
+        if scenario.random.below(2) == 0 {
+            scenario.heal();
         }
     }
-    story.heal();
-    story.cluster.await_all_ready(READY_MAX);
+    scenario.heal();
+    scenario.cluster.await_all_ready(READY_MAX);
     if number % 3 == 2 {
-        lose_a_disk(&mut story);
+        lose_a_disk(&mut scenario);
         tally.wipes += 1;
-        story.cluster.await_all_ready(READY_MAX);
+        scenario.cluster.await_all_ready(READY_MAX);
     }
-    let (cluster, written) = story.end();
+    let (cluster, written) = scenario.end();
     tally.rounds += 1;
     tally.written += written;
     cluster

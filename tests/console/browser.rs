@@ -53,7 +53,7 @@ fn check_network(errors: &str) {
 
 /// Chromium drops its requests, even on loopback, when an interface of the machine changes. The
 /// tests of partitions cause that. Only then does a story begin again.
-pub(crate) fn story(tell: fn()) {
+pub(crate) fn scenario(tell: fn()) {
     eventually("the machine's interfaces stay as they are", PATIENCE, || {
         match catch_unwind(tell) {
             Ok(()) => Some(()),

@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::{Value, json};
 
 use crate::console::PATIENCE;
-use crate::console::browser::{Browser, story};
+use crate::console::browser::{Browser, scenario};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
@@ -121,7 +121,7 @@ fn the_last_hour_has_the_writes_from_before_the_first_look() {
 #[test]
 #[ignore = "needs chromedriver"]
 fn the_page_of_a_replica_names_each_trouble() {
-    story(|| {
+    scenario(|| {
         let mut leader = leader_with_duties(None);
         let Some(browser) = Browser::open(&format!("http://{}/", leader.http())) else { return };
         browser.sees("The cluster is up");

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::console::browser::{Browser, ENTER, story};
+use crate::console::browser::{Browser, ENTER, scenario};
 use crate::console::{after_an_accident, replica_of, with_users};
 use crate::support::server::{Options, Server};
 
@@ -12,7 +12,7 @@ const ENDLESS: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 F
 #[test]
 #[ignore = "needs chromedriver"]
 fn data_is_text_exact_or_visibly_cut() {
-    story(|| {
+    scenario(|| {
         let mut server = Server::fresh();
         let Some(browser) = Browser::open(&format!("http://{}/", server.http())) else { return };
         browser.sees("The node runs alone");
@@ -101,7 +101,7 @@ fn semicolons_end_only_statements(browser: &Browser) {
 #[test]
 #[ignore = "needs chromedriver"]
 fn an_admin_restores_a_download_and_a_reader_is_never_refused() {
-    story(|| {
+    scenario(|| {
         let server = with_users(&["ready"]);
         server.execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES (1)"]);
         let open =
@@ -149,7 +149,7 @@ fn an_admin_restores_a_download_and_a_reader_is_never_refused() {
 #[test]
 #[ignore = "needs chromedriver"]
 fn a_user_who_signs_out_leaves_no_password_and_no_text() {
-    story(|| {
+    scenario(|| {
         let server = with_users(&["ready", "ui"]);
         let url = format!("http://root:root@{}/console/sign-in", server.http());
         let Some(browser) = Browser::open(&url) else { return };
@@ -169,7 +169,7 @@ fn a_user_who_signs_out_leaves_no_password_and_no_text() {
 #[test]
 #[ignore = "needs chromedriver"]
 fn a_password_in_the_address_does_not_undo_signing_out() {
-    story(|| {
+    scenario(|| {
         let server = with_users(&["ready"]);
         let url = format!("http://root:root@{}/console/#query", server.http());
         let Some(browser) = Browser::open(&url) else { return };
@@ -185,7 +185,7 @@ fn a_password_in_the_address_does_not_undo_signing_out() {
 #[test]
 #[ignore = "needs chromedriver"]
 fn the_timeline_of_a_follower_brings_the_customers_back() {
-    story(|| {
+    scenario(|| {
         let (leader, entry) = after_an_accident(Options::default());
         let follower = replica_of(&leader);
         let url = format!("http://{}/console/#timeline", follower.http());
@@ -221,7 +221,7 @@ fn the_timeline_of_a_follower_brings_the_customers_back() {
 #[test]
 #[ignore = "needs chromedriver"]
 fn the_timeline_reverts_an_entry() {
-    story(|| {
+    scenario(|| {
         let (server, entry) = after_an_accident(Options::default());
         server.execute(&["INSERT INTO customers VALUES ('ann')"]);
         let url = format!("http://{}/console/#timeline", server.http());
@@ -240,7 +240,7 @@ fn the_timeline_reverts_an_entry() {
 #[test]
 #[ignore = "needs chromedriver"]
 fn a_revert_shows_the_later_statement_that_it_may_undo() {
-    story(|| {
+    scenario(|| {
         let (server, entry) = after_an_accident(Options::default());
         server.execute(&["DELETE FROM customers WHERE rowid = 1"]);
         let url = format!("http://{}/console/#timeline", server.http());
@@ -258,7 +258,7 @@ fn a_revert_shows_the_later_statement_that_it_may_undo() {
 #[test]
 #[ignore = "needs chromedriver"]
 fn no_data_is_lost_without_a_warning() {
-    story(|| {
+    scenario(|| {
         let server = Options::default().flags(&["-fk"]).start();
         server.execute(&[
             "CREATE TABLE pa (a PRIMARY KEY); INSERT INTO pa VALUES (1)",

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::console::browser::{Browser, ENTER, story};
+use crate::console::browser::{Browser, ENTER, scenario};
 use crate::support::server::{Options, Server};
 
 const NUMBERS: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)";
@@ -53,7 +53,7 @@ fn text_can_be_kept_from_running_in_a_spreadsheet() {
 #[test]
 #[ignore = "needs chromedriver"]
 fn sorted_pages_have_each_row_once() {
-    story(|| {
+    scenario(|| {
         let server = Server::fresh();
         let rows = format!("{NUMBERS} SELECT i AS id, i % 2 AS odd FROM n LIMIT 250");
         server.execute(&[
@@ -90,7 +90,7 @@ fn sorted_pages_have_each_row_once() {
 #[test]
 #[ignore = "needs chromedriver"]
 fn a_filter_finds_each_kind_of_value_and_is_never_sql() {
-    story(|| {
+    scenario(|| {
         let server = Server::fresh();
         server.execute(&[
             "CREATE TABLE t (id INTEGER PRIMARY KEY, \"a\"\"?\", code TEXT NOT NULL DEFAULT 'none',
@@ -129,7 +129,7 @@ fn a_filter_finds_each_kind_of_value_and_is_never_sql() {
 #[test]
 #[ignore = "needs chromedriver"]
 fn a_file_is_whole_or_missing_and_repeats_no_write() {
-    story(|| {
+    scenario(|| {
         let leader = Server::fresh();
         leader.execute(&["CREATE TABLE t (a)"]);
         let join = leader.raft().to_string();

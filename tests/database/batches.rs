@@ -2,7 +2,7 @@
 
 use quorlite::command::Batch;
 
-use crate::database::support::{Database, Dice, batch, show, statement};
+use crate::database::support::{Database, Random, batch, show, statement};
 
 const SCHEMA: &[&str] = &[
     "CREATE TABLE parent(id INTEGER PRIMARY KEY, n UNIQUE)",
@@ -18,16 +18,16 @@ const SCHEMA: &[&str] = &[
     "CREATE VIRTUAL TABLE docs USING fts5(body)",
 ];
 
-fn random_statement(dice: &mut Dice) -> String {
+fn random_statement(random: &mut Random) -> String {
     let conflict =
-        dice.pick(&["", "", "OR ROLLBACK", "OR FAIL", "OR IGNORE", "OR REPLACE", "OR ABORT"]);
-    let (a, b) = (dice.roll(9), dice.roll(15));
-    match dice.roll(22) {
+        random.pick(&["", "", "OR ROLLBACK", "OR FAIL", "OR IGNORE", "OR REPLACE", "OR ABORT"]);
+    let (a, b) = (random.below(9), random.below(15));
+    match random.below(22) {
         0..4 => format!("INSERT {conflict} INTO parent VALUES({a}, {b})"),
         4 => format!("INSERT {conflict} INTO parent(n) VALUES({a}),({b}),({a})"),
         5..8 => format!(
             "INSERT {conflict} INTO child(p, q) VALUES({a}, {})",
-            dice.pick(&["NULL", "1", "2"])
+            random.pick(&["NULL", "1", "2"])
         ),
         8 => format!("INSERT {conflict} INTO strict VALUES({a}, {b}),({b}, {a})"),
         9 => format!("UPDATE {conflict} parent SET n = n + {a} WHERE id < {b}"),
@@ -39,7 +39,7 @@ fn random_statement(dice: &mut Dice) -> String {
         13 => format!(
             "UPDATE strict SET a = {b} WHERE b = {a}; INSERT INTO notes(x) VALUES(random())"
         ),
-        14 => dice
+        14 => random
             .pick(&[
                 "BEGIN",
                 "COMMIT",
@@ -52,17 +52,17 @@ fn random_statement(dice: &mut Dice) -> String {
             .to_owned(),
         15 => format!(
             "PRAGMA {}",
-            dice.pick(&[
+            random.pick(&[
                 "foreign_keys=ON",
                 "foreign_keys=0",
                 "defer_foreign_keys=1",
                 "user_version=7"
             ])
         ),
-        16 => dice
+        16 => random
             .pick(&["SELECT * FROM missing", "INSERT INTO parent VALUES(1)", "nonsense", ";"])
             .to_owned(),
-        17 => format!("CREATE TABLE {} extra{}(a)", dice.pick(&["", "IF NOT EXISTS"]), a % 3),
+        17 => format!("CREATE TABLE {} extra{}(a)", random.pick(&["", "IF NOT EXISTS"]), a % 3),
         18 => format!("DROP TABLE extra{}", a % 3),
         19 => format!(
             "BEGIN; INSERT INTO child(p) VALUES({b}); INSERT INTO parent VALUES({b}, 'n{b}'); COMMIT"
@@ -72,9 +72,9 @@ fn random_statement(dice: &mut Dice) -> String {
     }
 }
 
-fn random_request(dice: &mut Dice) -> Batch {
-    let statements = (0..1 + dice.roll(4)).map(|_| statement(&random_statement(dice))).collect();
-    let (transaction, returns_rows) = (dice.roll(3) == 0, dice.roll(2) == 0);
+fn random_request(random: &mut Random) -> Batch {
+    let statements = (0..1 + random.below(4)).map(|_| statement(&random_statement(random))).collect();
+    let (transaction, returns_rows) = (random.below(3) == 0, random.below(2) == 0);
     Batch { statements, transaction, returns_rows, qualify_columns: false, instructions_max: 0 }
 }
 
@@ -86,8 +86,8 @@ fn marked(request: &Batch) -> Batch {
 }
 
 fn compare(seed: u64, foreign_keys: &str) {
-    let mut dice = Dice(seed);
-    let requests: Vec<Batch> = (0..60).map(|_| random_request(&mut dice)).collect();
+    let mut random = Random(seed);
+    let requests: Vec<Batch> = (0..60).map(|_| random_request(&mut random)).collect();
     let (mut together, mut apart) = (Database::new(), Database::new());
     for database in [&mut together, &mut apart] {
         database.execute(SCHEMA);
@@ -95,7 +95,7 @@ fn compare(seed: u64, foreign_keys: &str) {
     }
     let mut rest = requests.as_slice();
     while !rest.is_empty() {
-        let (now, later) = rest.split_at((1 + dice.roll(20)).min(rest.len()));
+        let (now, later) = rest.split_at((1 + random.below(20)).min(rest.len()));
         rest = later;
         let batched = together.apply(now);
         for (request, batched) in now.iter().zip(batched) {

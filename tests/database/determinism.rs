@@ -2,7 +2,7 @@
 
 use quorlite::command::Batch;
 
-use crate::database::support::{Database, Dice, batch, show};
+use crate::database::support::{Database, Random, batch, show};
 
 /// Requests that use every source of nondeterminism.
 fn entries() -> Vec<Batch> {
@@ -43,16 +43,16 @@ fn entries() -> Vec<Batch> {
 }
 
 fn run(entries: &[Batch], seed: u64, batch_max: usize) -> (Vec<Vec<String>>, Vec<String>) {
-    let mut dice = Dice(seed);
+    let mut random = Random(seed);
     let mut database = Database::new();
     let mut shown = Vec::new();
     let mut rest = entries;
     while !rest.is_empty() {
-        let (now, later) = rest.split_at((1 + dice.roll(batch_max)).min(rest.len()));
+        let (now, later) = rest.split_at((1 + random.below(batch_max)).min(rest.len()));
         let applied = database.apply(now);
         shown.extend(applied.iter().map(|applied| without_ids(show(&applied.outcomes))));
         rest = later;
-        if seed != 0 && dice.roll(6) == 0 {
+        if seed != 0 && random.below(6) == 0 {
             database.reopen();
         }
     }

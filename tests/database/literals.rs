@@ -4,7 +4,7 @@ use quorlite::command::Stamp;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
-use crate::database::support::{Database, Dice, show};
+use crate::database::support::{Database, Random, show};
 
 /// After the largest row id, SQLite would choose new ones at random.
 const SCHEMA: &str = "
@@ -22,18 +22,18 @@ const EDGES: &str = "0 -0 0.0 -0.0 007 1. 1.e2 .5 -.5 1e 1e+ 1e999 -9.0e+999 1e-
     1_000 0x10 -0x10 1e1-1 12ab NULL null NULLL TRUE '' '''' 'a''b' '1' '1.50' '1e3' ';' '?' \
     '\u{feff}a' '\u{e9}\u{ffff}\u{1f600}' 'a\r\nb' 'a'||'b' x'' X'00fF' x'0' x'0g' x'ff''00' \"i\" 'open";
 
-fn literal(dice: &mut Dice) -> String {
+fn literal(random: &mut Random) -> String {
     let mut digits = |most: usize| -> String {
-        (0..=dice.roll(most)).map(|_| dice.roll(10).to_string()).collect()
+        (0..=random.below(most)).map(|_| random.below(10).to_string()).collect()
     };
     let (whole, long, fraction, exponent) = (digits(3), digits(24), digits(30), digits(3));
-    let (sign, edges) = (dice.pick(&["", "-"]), EDGES.split(' ').collect::<Vec<_>>());
-    match dice.roll(6) {
+    let (sign, edges) = (random.pick(&["", "-"]), EDGES.split(' ').collect::<Vec<_>>());
+    match random.below(6) {
         0 => format!("{sign}{long}"),
         1 => format!("{sign}{whole}.{fraction}"),
-        2 => format!("{sign}{long}.{whole}e{}{exponent}", dice.pick(&["", "-", "+"])),
+        2 => format!("{sign}{long}.{whole}e{}{exponent}", random.pick(&["", "-", "+"])),
         3 => format!("{sign}{whole}.{fraction}E-{exponent}"),
-        _ => dice.pick(&edges).to_owned(),
+        _ => random.pick(&edges).to_owned(),
     }
 }
 
@@ -95,12 +95,12 @@ fn compare(schema: &str, statements: &[String]) {
 
 #[test]
 fn joined_rows_have_the_values_of_plain_sqlite() {
-    let (plain, mut dice) = (Connection::open_in_memory().unwrap(), Dice(3));
+    let (plain, mut random) = (Connection::open_in_memory().unwrap(), Random(3));
     let is_plain = |it: &String| {
         it.parse::<f64>().is_ok() && !it.contains("-.") && !it.starts_with(['+', '.'])
             || it.ends_with('\'') && !it.contains('|')
     };
-    let values = std::iter::repeat_with(|| literal(&mut dice)).filter(is_plain);
+    let values = std::iter::repeat_with(|| literal(&mut random)).filter(is_plain);
     let values = values.filter(|value| plain.prepare(&format!("VALUES({value})")).is_ok());
     let rows =
         values.map(|value| format!("INSERT INTO t VALUES({},NULL);", [&*value; 5].join(",")));
@@ -114,7 +114,7 @@ fn joined_rows_have_the_values_of_plain_sqlite() {
 
 #[test]
 fn an_odd_row_among_its_like_ends_as_in_plain_sqlite() {
-    let mut dice = Dice(4);
+    let mut random = Random(4);
     for table in [
         "(a INTEGER PRIMARY KEY AUTOINCREMENT, b NOT NULL DEFAULT 3 CHECK(b > 0))",
         "(a INTEGER PRIMARY KEY, b REFERENCES t)",
@@ -126,10 +126,10 @@ fn an_odd_row_among_its_like_ends_as_in_plain_sqlite() {
                 let row =
                     |values: String| format!("INSERT {conflict} INTO t(a,b) VALUES({values});");
                 let mut rows: Vec<String> = (1..=801).map(|a| row(format!("{a},1"))).collect();
-                let at = 1 + dice.roll(800);
+                let at = 1 + random.below(800);
                 let odd = odd.replace("next", &(at + 2).to_string());
                 rows[at] = row(odd.replace('@', &(at + 1).to_string()));
-                if dice.roll(2) == 0 {
+                if random.below(2) == 0 {
                     rows.push("INSERT INTO seen VALUES(changes(), last_insert_rowid());".into());
                 } else if conflict == "OR IGNORE" {
                     rows.extend_from_within(..300);
@@ -153,7 +153,7 @@ fn a_parent_takes_rows_before_it_has_its_unique_index() {
 fn every_value_and_every_error_is_that_of_plain_sqlite() {
     for (seed, encoding) in [(1, "UTF-8"), (2, "UTF-16be")] {
         let schema = format!("PRAGMA encoding='{encoding}'; {SCHEMA}");
-        let (plain, mut dice) = (Connection::open_in_memory().unwrap(), Dice(seed));
+        let (plain, mut random) = (Connection::open_in_memory().unwrap(), Random(seed));
         plain.execute_batch(&schema).unwrap();
         let [mut asked, mut loaded] = [(); 2].map(|()| {
             let mut db = Database::new();
@@ -166,7 +166,7 @@ fn every_value_and_every_error_is_that_of_plain_sqlite() {
         });
         let mut dump = String::new();
         for _ in 0..4000 {
-            let (value, table) = (literal(&mut dice), dice.pick(&["t", "t", "exact"]));
+            let (value, table) = (literal(&mut random), random.pick(&["t", "t", "exact"]));
             let sql = format!("INSERT INTO {table} VALUES({});\n", [&*value; 5].join(","));
             let answer = asked.execute(&[&sql]).remove(0);
             match plain.execute_batch(&sql) {

@@ -176,10 +176,10 @@ fn show_value(value: &Value) -> String {
 }
 
 /// A SplitMix64 generator for randomized tests.
-pub(crate) struct Dice(pub u64);
+pub(crate) struct Random(pub u64);
 
-impl Dice {
-    pub(crate) fn roll(&mut self, sides: usize) -> usize {
+impl Random {
+    pub(crate) fn below(&mut self, sides: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut bits = self.0;
         bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -188,6 +188,6 @@ impl Dice {
     }
 
     pub(crate) fn pick<'a>(&mut self, from: &[&'a str]) -> &'a str {
-        from[self.roll(from.len())]
+        from[self.below(from.len())]
     }
 }

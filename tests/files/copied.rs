@@ -40,10 +40,10 @@ fn a_copy_opens_after_loads_vacuums_crashes_and_partial_checkpoints() {
     let mut node = Node::start(home.path());
     assert_copies_are_judged(home.path(), "a new database");
     node.apply("CREATE TABLE t(a INTEGER PRIMARY KEY, b)");
-    let (mut reader, mut dice) = (None, 1_u64);
+    let (mut reader, mut random) = (None, 1_u64);
     for step in 0..150 {
-        dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        match (dice >> 33) % 9 {
+        random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        match (random >> 33) % 9 {
             0 | 1 => node.apply("INSERT INTO t(b) VALUES(randomblob(30000)), (1), (2)"),
             2 => node.apply("UPDATE t SET b = randomblob(900) WHERE a % 2"),
             3 => node.writer.execute_batch("DELETE FROM t WHERE a % 3; VACUUM").unwrap(),

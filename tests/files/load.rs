@@ -200,8 +200,8 @@ fn what_is_neither_is_refused() {
 }
 
 /// An upload whose client disconnects.
-struct Breaks<'a>(&'a [u8]);
-impl Read for Breaks<'_> {
+struct BrokenUpload<'a>(&'a [u8]);
+impl Read for BrokenUpload<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self.0.read(buffer)? {
             0 => Err(io::Error::new(io::ErrorKind::ConnectionReset, "client gone")),
@@ -228,7 +228,7 @@ fn broken_gzip_is_told_from_a_broken_upload() {
     assert!(words.iter().any(|word| sentence.contains(word)), "{sentence}");
     assert!(refuse(&gzip(&good)).contains("neither a SQLite database"), "packed twice");
 
-    let error = load(home.path(), Breaks(&good[..good.len() / 2])).unwrap_err();
+    let error = load(home.path(), BrokenUpload(&good[..good.len() / 2])).unwrap_err();
     assert!(
         matches!(&error, LoadError::Read(inner) if inner.to_string() == "client gone"),
         "{error}"

@@ -19,9 +19,9 @@ fn nobody() -> String {
 
 #[test]
 fn a_refused_connection_is_followed_by_a_look_for_another_leader() {
-    let fake = Fake::start(|_, talk| {
-        talk.request();
-        talk.answer("200 OK", "", "done");
+    let fake = Fake::start(|_, connection| {
+        connection.request();
+        connection.answer("200 OK", "", "done");
     });
     let dead = nobody();
     let looks = Cell::new(0);
@@ -51,9 +51,9 @@ fn an_answer_that_is_lost_is_an_unknown_outcome_and_never_asked_for_again() {
     let endings: [&str; 3] =
         ["", "HTTP/1.1 200 OK\r\nContent-Le", "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf"];
     for ending in endings {
-        let fake = Fake::start(move |_, talk| {
-            talk.request();
-            talk.say(ending);
+        let fake = Fake::start(move |_, connection| {
+            connection.request();
+            connection.say(ending);
         });
         let terms = Terms { retries: 5, ..terms(Duration::from_secs(30)) };
         let outgoing =
@@ -69,8 +69,8 @@ fn an_answer_that_is_lost_is_an_unknown_outcome_and_never_asked_for_again() {
 
 #[test]
 fn silence_ends_with_the_clients_timeout_as_an_unknown_outcome() {
-    let fake = Fake::start(|_, talk| {
-        talk.request();
+    let fake = Fake::start(|_, connection| {
+        connection.request();
         sleep(Duration::from_secs(60));
     });
     let began = Instant::now();
@@ -90,8 +90,8 @@ fn silence_ends_with_the_clients_timeout_as_an_unknown_outcome() {
 
 #[test]
 fn waiting_ends_when_nobody_wants_the_answer() {
-    let fake = Fake::start(|_, talk| {
-        talk.request();
+    let fake = Fake::start(|_, connection| {
+        connection.request();
         sleep(Duration::from_secs(60));
     });
     let began = Instant::now();
@@ -107,14 +107,14 @@ fn waiting_ends_when_nobody_wants_the_answer() {
 
 #[test]
 fn a_node_that_does_not_lead_is_believed_and_the_next_one_is_asked() {
-    let wrong = Fake::start(|_, talk| {
-        while talk.request().is_some() {
-            talk.refuse();
+    let wrong = Fake::start(|_, connection| {
+        while connection.request().is_some() {
+            connection.refuse();
         }
     });
-    let right = Fake::start(|_, talk| {
-        talk.request();
-        talk.answer("200 OK", "", "done");
+    let right = Fake::start(|_, connection| {
+        connection.request();
+        connection.answer("200 OK", "", "done");
     });
     let looks = Cell::new(0);
     let find = || {
@@ -146,15 +146,15 @@ fn a_node_that_becomes_the_leader_meanwhile_answers_by_itself() {
 fn a_failed_connection_is_not_used_again_and_a_good_one_is() {
     let gate = Arc::new(std::sync::Barrier::new(2));
     let late = Arc::clone(&gate);
-    let fake = Fake::start(move |number, talk| {
-        while let Some(seen) = talk.request() {
+    let fake = Fake::start(move |number, connection| {
+        while let Some(seen) = connection.request() {
             if number == 0 && seen.body == b"stall" {
                 // Late bytes of this answer must never reach the next request.
                 late.wait();
-                talk.answer("200 OK", "", "late");
+                connection.answer("200 OK", "", "late");
                 return;
             }
-            talk.answer("200 OK", "", &format!("{number}"));
+            connection.answer("200 OK", "", &format!("{number}"));
         }
     });
     let forwarder = Forwarder::default();
@@ -176,10 +176,10 @@ fn a_failed_connection_is_not_used_again_and_a_good_one_is() {
 #[test]
 fn a_connection_that_the_leader_closed_at_rest_costs_nothing() {
     let (sender, closed) = std::sync::mpsc::channel();
-    let fake = Fake::start(move |_, talk| {
-        talk.request();
-        talk.answer("200 OK", "", "once");
-        talk.stream.get_ref().shutdown(Shutdown::Both).unwrap();
+    let fake = Fake::start(move |_, connection| {
+        connection.request();
+        connection.answer("200 OK", "", "once");
+        connection.stream.get_ref().shutdown(Shutdown::Both).unwrap();
         sender.send(()).unwrap();
     });
     let forwarder = Forwarder::default();
@@ -192,9 +192,9 @@ fn a_connection_that_the_leader_closed_at_rest_costs_nothing() {
 
 #[test]
 fn an_answer_without_a_length_is_not_believed() {
-    let fake = Fake::start(|_, talk| {
-        talk.request();
-        talk.say("HTTP/1.1 200 OK\r\n\r\n{\"results\":[]");
+    let fake = Fake::start(|_, connection| {
+        connection.request();
+        connection.say("HTTP/1.1 200 OK\r\n\r\n{\"results\":[]");
     });
     let passed = execute(&Forwarder::default(), "[]", &|| Lookup::There(fake.leader()));
     assert_eq!(fate(&passed), Some(Fate::Unknown), "{}", why(passed));
@@ -218,11 +218,11 @@ impl Read for Broken {
 fn an_upload_that_the_client_cuts_is_cut_for_the_leader_too() {
     let (sender, cut) = std::sync::mpsc::channel();
     let sender = std::sync::Mutex::new(sender);
-    let fake = Fake::start(move |_, talk| {
-        talk.head();
-        talk.say("HTTP/1.1 100 Continue\r\n\r\n");
+    let fake = Fake::start(move |_, connection| {
+        connection.head();
+        connection.say("HTTP/1.1 100 Continue\r\n\r\n");
         let end = loop {
-            match talk.chunk() {
+            match connection.chunk() {
                 Ok(Some(_)) => {}
                 Ok(None) => break "whole",
                 Err(_) => break "cut",
@@ -242,18 +242,18 @@ fn an_upload_that_the_client_cuts_is_cut_for_the_leader_too() {
 
 #[test]
 fn a_stream_is_untouched_until_the_leader_asks_for_it_and_can_be_sent_elsewhere() {
-    let wrong = Fake::start(|_, talk| {
-        talk.head();
-        talk.refuse();
+    let wrong = Fake::start(|_, connection| {
+        connection.head();
+        connection.refuse();
     });
-    let right = Fake::start(|_, talk| {
-        talk.head();
-        talk.say("HTTP/1.1 100 Continue\r\n\r\n");
+    let right = Fake::start(|_, connection| {
+        connection.head();
+        connection.say("HTTP/1.1 100 Continue\r\n\r\n");
         let mut bytes = 0;
-        while let Ok(Some(count)) = talk.chunk() {
+        while let Ok(Some(count)) = connection.chunk() {
             bytes += count;
         }
-        talk.answer("200 OK", "", &bytes.to_string());
+        connection.answer("200 OK", "", &bytes.to_string());
     });
     let looks = Cell::new(0);
     let find = || {
@@ -268,12 +268,12 @@ fn a_stream_is_untouched_until_the_leader_asks_for_it_and_can_be_sent_elsewhere(
     assert_eq!(answered(passed).2, "1000000");
 
     // Rejected after part of the stream was consumed: it had no effect but cannot be retried.
-    let late = Fake::start(|_, talk| {
-        talk.head();
-        talk.say("HTTP/1.1 100 Continue\r\n\r\n");
-        assert!(matches!(talk.chunk(), Ok(Some(_))));
-        talk.refuse();
-        while let Ok(Some(_)) = talk.chunk() {}
+    let late = Fake::start(|_, connection| {
+        connection.head();
+        connection.say("HTTP/1.1 100 Continue\r\n\r\n");
+        assert!(matches!(connection.chunk(), Ok(Some(_))));
+        connection.refuse();
+        while let Ok(Some(_)) = connection.chunk() {}
     });
     let mut stream = body.as_slice();
     let find = || Lookup::There(late.leader());
@@ -286,12 +286,12 @@ fn a_stream_is_untouched_until_the_leader_asks_for_it_and_can_be_sent_elsewhere(
 fn a_connection_that_breaks_within_a_request_has_done_nothing() {
     // The body exceeds the socket buffers, and the leader does not read it.
     let body = "x".repeat(16 << 20);
-    let broken = Fake::start(|_, talk| {
-        talk.head();
+    let broken = Fake::start(|_, connection| {
+        connection.head();
     });
-    let right = Fake::start(|_, talk| {
-        let seen = talk.request().expect("the whole request");
-        talk.answer("200 OK", "", &seen.body.len().to_string());
+    let right = Fake::start(|_, connection| {
+        let seen = connection.request().expect("the whole request");
+        connection.answer("200 OK", "", &seen.body.len().to_string());
     });
     let looks = Cell::new(0);
     let find = || {
@@ -302,10 +302,10 @@ fn a_connection_that_breaks_within_a_request_has_done_nothing() {
     assert_eq!(length, body.len().to_string());
 
     // Repeat with a streamed body, which cannot be sent again.
-    let broken = Fake::start(|_, talk| {
-        talk.head();
-        talk.say("HTTP/1.1 100 Continue\r\n\r\n");
-        assert!(matches!(talk.chunk(), Ok(Some(_))));
+    let broken = Fake::start(|_, connection| {
+        connection.head();
+        connection.say("HTTP/1.1 100 Continue\r\n\r\n");
+        assert!(matches!(connection.chunk(), Ok(Some(_))));
     });
     let outgoing = Outgoing { method: &Method::Post, path: "/db/load", query: "", headers: &[] };
     let terms = Terms { is_transfer: true, ..terms(Duration::from_secs(30)) };
@@ -318,10 +318,10 @@ fn a_connection_that_breaks_within_a_request_has_done_nothing() {
 
 #[test]
 fn an_upload_whose_answer_is_lost_is_an_unknown_outcome() {
-    let fake = Fake::start(|_, talk| {
-        talk.head();
-        talk.say("HTTP/1.1 100 Continue\r\n\r\n");
-        while let Ok(Some(_)) = talk.chunk() {}
+    let fake = Fake::start(|_, connection| {
+        connection.head();
+        connection.say("HTTP/1.1 100 Continue\r\n\r\n");
+        while let Ok(Some(_)) = connection.chunk() {}
     });
     let outgoing = Outgoing { method: &Method::Post, path: "/db/load", query: "", headers: &[] };
     let terms = Terms { is_transfer: true, retries: 4, ..terms(Duration::from_secs(30)) };

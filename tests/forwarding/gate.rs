@@ -24,14 +24,14 @@ impl Handler for Messages {
 }
 
 /// The leader of a single-node cluster, with its Raft listener.
-struct Leading {
+struct RealLeader {
     _server: Server,
     queue: QueueThread,
     node: Node,
     raft: SocketAddr,
 }
 
-impl Leading {
+impl RealLeader {
     fn start(directory: &Path) -> Self {
         let node = Node::start(&node::Settings {
             directory: directory.to_owned(),
@@ -105,7 +105,7 @@ impl Leading {
 
 /// Forwards a request to the node and returns the response's status, headers and body.
 fn forward(
-    leading: &Leading,
+    leading: &RealLeader,
     method: &Method,
     target: (&str, &str),
     upload: Upload<'_>,
@@ -123,7 +123,7 @@ fn forward(
 #[test]
 fn a_leader_answers_what_is_forwarded_and_lets_in_nothing_else() {
     let directory = tempfile::tempdir().unwrap();
-    let leading = Leading::start(directory.path());
+    let leading = RealLeader::start(directory.path());
     let post = |target, body: &[u8]| {
         forward(&leading, &Method::Post, target, Upload::Bytes(body, None), "s3")
     };
@@ -186,7 +186,7 @@ fn a_leader_answers_what_is_forwarded_and_lets_in_nothing_else() {
 #[test]
 fn queued_requests_with_other_credentials_are_another_batch() {
     let directory = tempfile::tempdir().unwrap();
-    let leading = Leading::start(directory.path());
+    let leading = RealLeader::start(directory.path());
     let mut client = crate::support::client::Client::connect(leading.raft).unwrap();
     let mut post = |target: &str, who: &str, body: &str| {
         let headers = [("X-Quorlite-Secret", "s3"), ("Authorization", who)];

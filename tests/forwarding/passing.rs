@@ -9,12 +9,12 @@ use crate::forwarding::support::{Fake, answered, execute, header, terms};
 
 #[test]
 fn the_request_arrives_as_it_was_with_the_clients_credentials() {
-    let fake = Fake::start(|_, talk| {
-        talk.request();
+    let fake = Fake::start(|_, connection| {
+        connection.request();
         let headers = "Content-Type: application/json; charset=utf-8\r\n\
             X-RQLITE-SERVED-BY: leader.example:4001\r\nDate: never\r\nServer: other\r\n\
             X-QUORLITE-RAFT-INDEX: 7\r\n";
-        talk.answer("200 OK", headers, "{\"results\":[{}]}");
+        connection.answer("200 OK", headers, "{\"results\":[{}]}");
     });
     let secret = SecretHeader { name: "x-quorlite-secret", value: "s3".to_owned() };
     let forwarder = Forwarder::new(Some(secret));
@@ -46,8 +46,8 @@ fn the_request_arrives_as_it_was_with_the_clients_credentials() {
 
 #[test]
 fn every_status_and_method_passes() {
-    let fake = Fake::start(|_, talk| {
-        while let Some(seen) = talk.request() {
+    let fake = Fake::start(|_, connection| {
+        while let Some(seen) = connection.request() {
             let is_head = seen.head.starts_with("HEAD");
             let status = match &seen.head {
                 head if head.contains("/301") => "301 Moved Permanently",
@@ -57,11 +57,11 @@ fn every_status_and_method_passes() {
                 _ => "200 OK",
             };
             if is_head || status.starts_with("304") {
-                talk.say(&format!(
+                connection.say(&format!(
                     "HTTP/1.1 {status}\r\nETag: \"a\"\r\nContent-Length: 77\r\n\r\n"
                 ));
             } else {
-                talk.answer(status, "", &String::from_utf8(seen.body).unwrap());
+                connection.answer(status, "", &String::from_utf8(seen.body).unwrap());
             }
         }
     });
@@ -90,9 +90,9 @@ fn every_status_and_method_passes() {
 
 #[test]
 fn odd_queries_arrive_meaning_the_same() {
-    let fake = Fake::start(|_, talk| {
-        while talk.request().is_some() {
-            talk.answer("200 OK", "", "");
+    let fake = Fake::start(|_, connection| {
+        while connection.request().is_some() {
+            connection.answer("200 OK", "", "");
         }
     });
     let forwarder = Forwarder::default();

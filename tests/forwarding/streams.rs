@@ -17,12 +17,12 @@ const LARGE: u64 = 200 << 20;
 const RESIDENT_MAX_KB: u64 = 40 << 10;
 
 /// A follower's handler that streams every request to one leader.
-struct Front {
+struct FollowerHandler {
     forwarder: Forwarder,
     leader: Leader,
 }
 
-impl Front {
+impl FollowerHandler {
     fn start(leader: Leader) -> (Server, SocketAddr) {
         let front = Self { forwarder: Forwarder::new(None), leader };
         let listener =
@@ -32,7 +32,7 @@ impl Front {
     }
 }
 
-impl Handler for Front {
+impl Handler for FollowerHandler {
     fn answer(&self, request: &mut Request<'_>) -> Reply {
         let Request { method, path, query, headers, body, .. } = request;
         let outgoing = Outgoing { method, path, query, headers };
@@ -84,13 +84,13 @@ fn connect(address: SocketAddr) -> TcpStream {
 #[test]
 fn a_large_answer_passes_with_its_length_and_is_not_held() {
     alone(|| {
-        let fake = Fake::start(|_, talk| {
-            talk.head();
-            talk.say(&format!("HTTP/1.1 200 OK\r\nContent-Length: {LARGE}\r\nETag: \"t\"\r\n\r\n"));
+        let fake = Fake::start(|_, connection| {
+            connection.head();
+            connection.say(&format!("HTTP/1.1 200 OK\r\nContent-Length: {LARGE}\r\nETag: \"t\"\r\n\r\n"));
             let mut source = io::repeat(b'd').take(LARGE);
-            drop(io::copy(&mut source, talk.stream.get_mut()));
+            drop(io::copy(&mut source, connection.stream.get_mut()));
         });
-        let (_server, address) = Front::start(fake.leader());
+        let (_server, address) = FollowerHandler::start(fake.leader());
         let mut client = connect(address);
         client
             .write_all(b"GET /db/backup HTTP/1.1\r\nHost: f\r\nConnection: close\r\n\r\n")
@@ -108,16 +108,16 @@ fn a_large_answer_passes_with_its_length_and_is_not_held() {
 #[test]
 fn a_large_upload_passes_and_is_not_held() {
     alone(|| {
-        let fake = Fake::start(|_, talk| {
-            talk.head();
-            talk.say("HTTP/1.1 100 Continue\r\n\r\n");
+        let fake = Fake::start(|_, connection| {
+            connection.head();
+            connection.say("HTTP/1.1 100 Continue\r\n\r\n");
             let mut bytes = 0;
-            while let Ok(Some(count)) = talk.chunk() {
+            while let Ok(Some(count)) = connection.chunk() {
                 bytes += count;
             }
-            talk.answer("200 OK", "", &bytes.to_string());
+            connection.answer("200 OK", "", &bytes.to_string());
         });
-        let (_server, address) = Front::start(fake.leader());
+        let (_server, address) = FollowerHandler::start(fake.leader());
         let mut client = connect(address);
         let head = format!(
             "POST /db/load HTTP/1.1\r\nHost: f\r\nContent-Length: {LARGE}\r\nConnection: close\r\n\r\n"
@@ -142,12 +142,12 @@ fn an_answer_that_is_cut_is_cut_for_the_client_too() {
     ];
     for (framing, body) in scripts {
         let body = body.to_vec();
-        let fake = Fake::start(move |_, talk| {
-            talk.head();
-            talk.say(&format!("HTTP/1.1 200 OK\r\n{framing}\r\n"));
-            drop(talk.stream.get_mut().write_all(&body));
+        let fake = Fake::start(move |_, connection| {
+            connection.head();
+            connection.say(&format!("HTTP/1.1 200 OK\r\n{framing}\r\n"));
+            drop(connection.stream.get_mut().write_all(&body));
         });
-        let (_server, address) = Front::start(fake.leader());
+        let (_server, address) = FollowerHandler::start(fake.leader());
         let mut client = connect(address);
         client.write_all(b"GET /db/backup HTTP/1.1\r\nHost: f\r\n\r\n").unwrap();
         let head = read_head(&mut client);
@@ -162,19 +162,19 @@ fn an_answer_that_is_cut_is_cut_for_the_client_too() {
 
 #[test]
 fn an_answer_before_the_end_of_an_upload_stops_the_upload() {
-    let fake = Fake::start(|_, talk| {
-        talk.head();
-        talk.say("HTTP/1.1 100 Continue\r\n\r\n");
-        assert!(matches!(talk.chunk(), Ok(Some(_))));
-        talk.answer("400 Bad Request", "Connection: close\r\n", "no SQLite file");
+    let fake = Fake::start(|_, connection| {
+        connection.head();
+        connection.say("HTTP/1.1 100 Continue\r\n\r\n");
+        assert!(matches!(connection.chunk(), Ok(Some(_))));
+        connection.answer("400 Bad Request", "Connection: close\r\n", "no SQLite file");
         // Discard input for a while, as the real listener does.
         for _ in 0..200 {
-            if !matches!(talk.chunk(), Ok(Some(_))) {
+            if !matches!(connection.chunk(), Ok(Some(_))) {
                 return;
             }
         }
     });
-    let (_server, address) = Front::start(fake.leader());
+    let (_server, address) = FollowerHandler::start(fake.leader());
     let mut client = connect(address);
     let head = format!("POST /db/load HTTP/1.1\r\nHost: f\r\nContent-Length: {LARGE}\r\n\r\n");
     client.write_all(head.as_bytes()).unwrap();

@@ -11,7 +11,7 @@ use quorlite::http::{Content, Method};
 
 /// A request as the scripted leader received it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct ReceivedRequest {
     pub(crate) head: String,
     pub(crate) body: Vec<u8>,
 }
@@ -19,18 +19,18 @@ pub(crate) struct Seen {
 /// A scripted leader that records its requests.
 pub(crate) struct Fake {
     pub(crate) address: SocketAddr,
-    seen: Arc<Mutex<Vec<Seen>>>,
+    seen: Arc<Mutex<Vec<ReceivedRequest>>>,
 }
 
 /// One connection of a scripted leader.
-pub(crate) struct Talk {
+pub(crate) struct FakeConnection {
     pub(crate) stream: BufReader<TcpStream>,
-    seen: Arc<Mutex<Vec<Seen>>>,
+    seen: Arc<Mutex<Vec<ReceivedRequest>>>,
 }
 
 impl Fake {
     /// Runs `script` for each connection, with its number from 0.
-    pub(crate) fn start(script: impl Fn(usize, &mut Talk) + Send + Sync + 'static) -> Self {
+    pub(crate) fn start(script: impl Fn(usize, &mut FakeConnection) + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("the test can go on");
         let address = listener.local_addr().expect("the test can go on");
         let seen = Arc::new(Mutex::new(Vec::new()));
@@ -40,10 +40,10 @@ impl Fake {
         let accept = move || {
             for (number, stream) in listener.incoming().enumerate() {
                 let Ok(stream) = stream else { return };
-                let mut talk = Talk { stream: BufReader::new(stream), seen: Arc::clone(&kept) };
+                let mut connection = FakeConnection { stream: BufReader::new(stream), seen: Arc::clone(&kept) };
                 let script = Arc::clone(&script);
                 let talking = thread::Builder::new().name("talk".to_owned());
-                drop(talking.spawn(move || script(number, &mut talk)).expect("a thread"));
+                drop(talking.spawn(move || script(number, &mut connection)).expect("a thread"));
             }
         };
         drop(accepting.spawn(accept).expect("a thread"));
@@ -55,7 +55,7 @@ impl Fake {
     }
 
     /// The requests whose heads came in, in order.
-    pub(crate) fn seen(&self) -> Vec<Seen> {
+    pub(crate) fn seen(&self) -> Vec<ReceivedRequest> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
@@ -64,7 +64,7 @@ pub(crate) fn leader_at(raft_address: &str) -> Leader {
     Leader { raft_address: raft_address.to_owned(), http_address: "leader.example:4001".to_owned() }
 }
 
-impl Talk {
+impl FakeConnection {
     /// Reads a head; `None` when the connection ended instead.
     pub(crate) fn head(&mut self) -> Option<String> {
         let mut head = String::new();
@@ -73,13 +73,13 @@ impl Talk {
                 return None;
             }
         }
-        let seen = Seen { head: head.clone(), body: Vec::new() };
+        let seen = ReceivedRequest { head: head.clone(), body: Vec::new() };
         self.seen.lock().unwrap_or_else(PoisonError::into_inner).push(seen);
         Some(head)
     }
 
     /// Reads a head and its body, if that has a length.
-    pub(crate) fn request(&mut self) -> Option<Seen> {
+    pub(crate) fn request(&mut self) -> Option<ReceivedRequest> {
         let head = self.head()?;
         let length = header(&head, "content-length").and_then(|value| value.parse().ok());
         let mut body = vec![0; length.unwrap_or(0)];

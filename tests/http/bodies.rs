@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use quorlite::http::{Count, Limits};
 
-use super::support::{SOON, patient, quick, story};
+use super::support::{SOON, patient, quick, with_listener};
 
 const CHUNKED: &[u8] = b"POST /echo HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n\
     5\r\nhello\r\n1;x=y\r\n \r\nA\r\n0123456789\r\n0\r\nTrailer: t\r\n\r\n";
@@ -15,7 +15,7 @@ const SIZED: &[u8] =
 
 #[test]
 fn both_framings_give_the_same_body_also_byte_by_byte() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         for request in [CHUNKED, SIZED] {
             let mut peer = node.connect();
             peer.send(request);
@@ -31,7 +31,7 @@ fn both_framings_give_the_same_body_also_byte_by_byte() {
 /// A statement whose end is missing must not run.
 #[test]
 fn a_body_cut_at_any_byte_is_never_taken_for_whole() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         for request in [CHUNKED, SIZED] {
             for cut in 0..request.len() {
                 let mut peer = node.connect();
@@ -64,7 +64,7 @@ fn malformed_chunks_are_an_error() {
         "5\r\nhello\r\n0\r\nno trailer\r\n\r\n",
         "5\r\nhello\r\n0\r\nT: a\nb\r\n\r\n",
     ];
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         let head = "POST /echo HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n";
         let smuggled = "GET /marker HTTP/1.1\r\nHost: a\r\n\r\n";
         let endless = format!("0\r\n{}", "T: t\r\n".repeat(2000));
@@ -82,7 +82,7 @@ fn malformed_chunks_are_an_error() {
 /// These clients announce a body and never send it.
 #[test]
 fn silent_bodies_do_not_delay_others() {
-    story(Limits { head_timeout: SOON, ..quick() }, |node| {
+    with_listener(Limits { head_timeout: SOON, ..quick() }, |node| {
         let mut silent: Vec<_> = (0..64).map(|_| node.connect()).collect();
         for peer in &mut silent {
             peer.send(b"POST /refuse HTTP/1.1\r\nHost: a\r\nContent-Length: 5000\r\n\r\n");
@@ -98,7 +98,7 @@ fn silent_bodies_do_not_delay_others() {
 #[test]
 fn slow_bodies_are_cut_and_steady_ones_are_not() {
     let limits = Limits { body_rate_min: 200, ..quick() };
-    story(limits, |node| {
+    with_listener(limits, |node| {
         let head = b"POST /echo HTTP/1.1\r\nHost: a\r\nContent-Length: 1000\r\n\r\n";
         let mut still = node.connect();
         still.send(head);
@@ -128,7 +128,7 @@ fn slow_bodies_are_cut_and_steady_ones_are_not() {
 /// The server drains a body that the handler did not read, or closes the connection.
 #[test]
 fn unread_bodies_never_become_requests() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         let smuggled = "GET /marker HTTP/1.1\r\nHost: a\r\n\r\n";
         let mut peer = node.connect();
         for length in [smuggled.len(), 60_000] {
@@ -158,7 +158,7 @@ fn unread_bodies_never_become_requests() {
 #[test]
 fn a_refusal_reaches_a_client_that_is_still_sending() {
     let limits = Limits { linger: SOON, ..patient() };
-    story(limits, |node| {
+    with_listener(limits, |node| {
         let mut peer = node.connect();
         peer.send(b"POST /refuse HTTP/1.1\r\nHost: a\r\nContent-Length: 8000000\r\n\r\n");
         for _ in 0..80 {
@@ -173,7 +173,7 @@ fn a_refusal_reaches_a_client_that_is_still_sending() {
 /// Upgrades are unsupported, so `Content-Length` still delimits the body.
 #[test]
 fn an_upgrade_is_ignored() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         let mut peer = node.connect();
         peer.send(
             b"POST /echo HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\
@@ -188,7 +188,7 @@ fn an_upgrade_is_ignored() {
 /// `100 Continue` is sent only when the handler reads the body.
 #[test]
 fn continue_is_sent_by_the_first_read_of_the_body() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         let head = |path: &str| {
             format!(
                 "POST {path} HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n"
@@ -210,7 +210,7 @@ fn continue_is_sent_by_the_first_read_of_the_body() {
 
 #[test]
 fn large_bodies_pass_whole() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         let body: Vec<u8> = (0..3_000_000_u32).map(|at| at.to_le_bytes()[0]).collect();
         let mut peer = node.connect();
         let head =

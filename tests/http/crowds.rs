@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use quorlite::http::{Count, Limits};
 
-use super::support::{Node, Peer, SOON, patient, resident_bytes, story};
+use super::support::{Node, Peer, SOON, patient, resident_bytes, with_listener};
 
 /// Every one of many simultaneous keep-alive connections gets a response.
 #[test]
 fn a_burst_of_connections_is_answered_whole() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         for crowd in [40, 40, 40, 400] {
             let mut peers: Vec<Peer> = (0..crowd).map(|_| node.connect()).collect();
             let start = Instant::now();
@@ -31,7 +31,7 @@ fn a_burst_of_connections_is_answered_whole() {
 #[test]
 fn thousands_of_silent_connections_make_room_for_a_real_one() {
     let limits = Limits { connections_max: 200, connections_per_address_max: 200, ..patient() };
-    story(limits, |node| {
+    with_listener(limits, |node| {
         let mut silent = Vec::new();
         for at in 0..3000 {
             let mut peer = node.connect();
@@ -54,7 +54,7 @@ fn thousands_of_silent_connections_make_room_for_a_real_one() {
 #[test]
 fn the_longest_idle_connection_goes_first_and_none_at_work() {
     let limits = Limits { connections_max: 3, connections_per_address_max: 3, ..patient() };
-    story(limits, |node| {
+    with_listener(limits, |node| {
         let mut working = node.connect();
         working.get("/hold");
         super::support::eventually("it is at work", || node.count(Count::Requests) == 1);
@@ -82,7 +82,7 @@ fn beyond_the_limits_with_all_at_work_the_answer_is_503() {
     for (all, of_one) in [(4, 100), (100, 4)] {
         let limits =
             Limits { connections_max: all, connections_per_address_max: of_one, ..patient() };
-        story(limits, |node| {
+        with_listener(limits, |node| {
             let mut working: Vec<Peer> = (0..4).map(|_| node.connect()).collect();
             for peer in &mut working {
                 peer.get("/hold");
@@ -103,7 +103,7 @@ fn beyond_the_limits_with_all_at_work_the_answer_is_503() {
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn pipelined_requests_have_back_pressure() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         const REQUESTS: usize = 300_000;
         let request = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n";
         let mut peer = node.connect();
@@ -143,7 +143,7 @@ fn count_replies(peer: &mut Peer, wanted: usize) {
 /// Clients that connect and reset at once.
 #[test]
 fn a_storm_of_resets_passes() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         let barrier = Barrier::new(4);
         std::thread::scope(|scope| {
             for _ in 0..4 {
@@ -171,7 +171,7 @@ fn reset(peer: Peer) {
 
 #[test]
 fn requests_on_many_connections_do_not_mix() {
-    story(patient(), |node: &Node| {
+    with_listener(patient(), |node: &Node| {
         let start = Instant::now();
         std::thread::scope(|scope| {
             for client in 0..8 {

@@ -24,7 +24,7 @@ fn accepting_survives_running_out_of_descriptors() {
     }
     let _turn = take_turn();
     for limit in [32, 33] {
-        let mut node = Served::start("accepting_survives_running_out_of_descriptors", limit);
+        let mut node = ChildServer::start("accepting_survives_running_out_of_descriptors", limit);
         let mut idle: Vec<Peer> = (0..60).map(|_| Peer::connect(node.address)).collect();
         node.assert_well("60 idle connections");
         idle.clear();
@@ -57,7 +57,7 @@ fn accepting_survives_running_out_of_threads() {
         return serve_as_child(patient(), Resource::Nproc, 1);
     }
     let _turn = take_turn();
-    let mut node = Served::start("accepting_survives_running_out_of_threads", 1);
+    let mut node = ChildServer::start("accepting_survives_running_out_of_threads", 1);
     // The only thread may still be on its way back to the pool.
     let mut first = node.hold();
     let start = Instant::now();
@@ -101,12 +101,12 @@ fn peek(peer: &Peer) -> Option<usize> {
 }
 
 /// The parent's handle to the child.
-struct Served {
+struct ChildServer {
     child: Child,
     address: SocketAddr,
 }
 
-impl Served {
+impl ChildServer {
     fn start(test: &str, limit: u32) -> Self {
         // The child may run as a user who cannot enter the folder of this binary.
         let mut command = Command::new("/proc/self/exe");
@@ -157,7 +157,7 @@ impl Served {
     }
 }
 
-impl Drop for Served {
+impl Drop for ChildServer {
     fn drop(&mut self) {
         drop(self.child.stdin.take());
         self.child.wait().expect("it ends when its input does");

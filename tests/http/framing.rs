@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use quorlite::http::{Count, Limits};
 
-use super::support::{Node, SOON, patient, quick, story};
+use super::support::{Node, SOON, patient, quick, with_listener};
 
 /// A request that would count as executed if the bytes before it were misread.
 const SMUGGLED: &str = "GET /marker HTTP/1.1\r\nHost: a\r\n\r\n";
@@ -64,7 +64,7 @@ fn nothing_is_smuggled_behind_doubtful_framing() {
         ": empty",
         "X y",
     ];
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         for framing in framings {
             let head = format!("POST /echo HTTP/1.1\r\nHost: a\r\n{framing}\r\n\r\n");
             assert_refused(node, &format!("{head}{SMUGGLED}"), &[400]);
@@ -77,7 +77,7 @@ fn nothing_is_smuggled_behind_doubtful_framing() {
 
 #[test]
 fn other_refusals_have_their_own_status() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         let with =
             |header: &str| format!("POST / HTTP/1.1\r\nHost: a\r\n{header}\r\n\r\n{SMUGGLED}");
         assert_refused(node, &with("Transfer-Encoding: gzip, chunked"), &[501]);
@@ -119,7 +119,7 @@ fn malformed_heads_are_refused() {
         "\x16\x03\x01\x02\x00\x01\x00\x01",
         "\n",
     ];
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         for head in heads {
             assert_refused(node, head, &[400]);
         }
@@ -128,7 +128,7 @@ fn malformed_heads_are_refused() {
 
 #[test]
 fn what_the_standard_allows_is_taken() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         let mut peer = node.connect();
         for (request, expected) in [
             ("\r\nGET /about?a=1?b HTTP/1.1\r\nHost: a\r\n\r\n", "GET /about a=1?b 127.0.0.1"),
@@ -148,7 +148,7 @@ fn what_the_standard_allows_is_taken() {
 /// HTTP/2 without TLS, and versions that do not exist.
 #[test]
 fn other_versions_are_told_so_and_leave_nothing_behind() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         for _ in 0..50 {
             assert_refused(node, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &[505]);
         }
@@ -162,7 +162,7 @@ fn other_versions_are_told_so_and_leave_nothing_behind() {
 /// Size limits of the request head.
 #[test]
 fn heads_beyond_the_limits_are_refused() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         let line = format!("GET /{} HTTP/1.1\r\nHost: a\r\n\r\n", "a".repeat(9000));
         assert_refused(node, &line, &[414]);
         let many = format!("GET / HTTP/1.1\r\nHost: a\r\n{}\r\n", "X: y\r\n".repeat(100));
@@ -181,7 +181,7 @@ fn heads_beyond_the_limits_are_refused() {
 
 #[test]
 fn an_endless_line_is_cut() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         let mut peer = node.connect();
         let piece = vec![b'a'; 1 << 20];
         let start = Instant::now();
@@ -197,7 +197,7 @@ fn an_endless_line_is_cut() {
 /// Heads that come byte by byte, or half, or not at all.
 #[test]
 fn slow_heads_are_cut_at_the_deadline() {
-    story(quick(), |node| {
+    with_listener(quick(), |node| {
         let mut peers: Vec<_> = (0..200).map(|_| node.connect()).collect();
         let start = Instant::now();
         let head = b"GET /marker HTTP/1.1\r\nHost: a\r\nX: yyyyyyyyyyyyyyyyyyyyyyyyy";
@@ -227,7 +227,7 @@ fn slow_heads_are_cut_at_the_deadline() {
 
 #[test]
 fn an_idle_connection_is_closed_later_than_a_slow_head() {
-    story(quick(), |node| {
+    with_listener(quick(), |node| {
         let mut peer = node.connect();
         peer.get("/");
         assert_eq!(peer.read_reply().status, 200);
@@ -243,7 +243,7 @@ fn an_idle_connection_is_closed_later_than_a_slow_head() {
 /// Lengths too large to allocate, on a path that does not read the body.
 #[test]
 fn announced_lengths_cost_nothing() {
-    story(Limits { linger: Duration::from_millis(50), ..patient() }, |node| {
+    with_listener(Limits { linger: Duration::from_millis(50), ..patient() }, |node| {
         for length in ["1000000000", "60000000000", "4611686018427387904", "9223372036854775813"] {
             let head =
                 format!("POST /refuse HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n");

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use quorlite::http::Count;
 
-use super::support::{SOON, patient, quick, story};
+use super::support::{SOON, patient, quick, with_listener};
 
 const OLD: &str = "HTTP/1.0\r\n\r\n";
 const NEW: &str = "HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
@@ -14,7 +14,7 @@ const NEW: &str = "HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
 /// A backup that failed half way must not look like one that worked.
 #[test]
 fn a_reply_whose_source_fails_never_looks_complete() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         let mut asked = 0;
         for offset in [0, 1, 4096, 20_000, 65_535, 65_536, 65_537, 131_072, 199_999] {
             for how in ["fail", "panic"] {
@@ -40,7 +40,7 @@ fn a_reply_whose_source_fails_never_looks_complete() {
 
 #[test]
 fn whole_sources_arrive_whole_in_every_framing() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         for bytes in [0, 1, 65_536, 200_000] {
             for framing in [format!("&length={bytes}"), String::new()] {
                 for version in [NEW, OLD] {
@@ -61,7 +61,7 @@ fn whole_sources_arrive_whole_in_every_framing() {
 /// A large body is never held in memory, whatever the client says it prefers.
 #[test]
 fn streams_are_not_buffered() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         let length = 300_000_000_u64;
         for head in [
             format!("GET /stream?bytes={length} {OLD}"),
@@ -85,7 +85,7 @@ fn streams_are_not_buffered() {
 /// No response size stalls on a TCP delayed ACK.
 #[test]
 fn replies_of_any_size_come_at_once() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         let mut peer = node.connect();
         for size in [10, 500, 1000, 4000, 9000, 20_000, 40_000, 200_000] {
             let mut is_quick = || {
@@ -106,7 +106,7 @@ fn replies_of_any_size_come_at_once() {
 /// A disconnect is detected, and a pipelining or waiting client is not mistaken for one.
 #[test]
 fn a_client_that_left_is_seen_by_its_handler() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         let mut staying = node.connect();
         staying.send(
             b"GET /watch?ms=300 HTTP/1.1\r\nHost: a\r\n\r\nGET /about HTTP/1.1\r\nHost: a\r\n\
@@ -129,7 +129,7 @@ fn a_client_that_left_is_seen_by_its_handler() {
 
 #[test]
 fn a_client_that_only_stops_sending_gets_its_answer() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         let mut peer = node.connect();
         peer.get("/sleep?ms=100");
         peer.half_close();
@@ -140,7 +140,7 @@ fn a_client_that_only_stops_sending_gets_its_answer() {
 /// A client that never reads holds its thread and body source only until the write timeout.
 #[test]
 fn clients_that_do_not_read_are_cut() {
-    story(quick(), |node| {
+    with_listener(quick(), |node| {
         let mut peers: Vec<_> = (0..16).map(|_| node.connect()).collect();
         for peer in &mut peers {
             peer.get("/stream?bytes=100000000");
@@ -158,7 +158,7 @@ fn clients_that_do_not_read_are_cut() {
 /// A header value cannot inject another header.
 #[test]
 fn a_header_with_a_line_end_is_not_sent() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         let mut peer = node.connect();
         peer.get("/header");
         let reply = peer.read_reply();
@@ -171,7 +171,7 @@ fn a_header_with_a_line_end_is_not_sent() {
 #[test]
 fn a_panic_is_a_500_and_nothing_worse() {
     std::panic::set_hook(Box::new(|_| {}));
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         for _ in 0..1000 {
             let reply = node.exchange(b"GET /panic HTTP/1.1\r\nHost: a\r\n\r\n").only();
             assert_eq!((reply.status, reply.closes()), (500, true));
@@ -193,7 +193,7 @@ fn a_panic_is_a_500_and_nothing_worse() {
 /// HEAD has the head of GET and no body, for every kind of content.
 #[test]
 fn head_is_get_without_a_body() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         for target in ["/", "/bytes?n=100000", "/stream?bytes=9&length=9", "/stream?bytes=9"] {
             let undated = |head: &str| {
                 let lines = head.lines().skip(1).filter(|line| !line.starts_with("Date: "));
@@ -212,7 +212,7 @@ fn head_is_get_without_a_body() {
 /// The `Server` header names only this product.
 #[test]
 fn replies_name_us_and_no_library() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         for request in [format!("GET / {NEW}"), "rubbish\r\n\r\n".to_owned()] {
             let head = node.exchange(request.as_bytes()).only().head;
             assert!(head.contains("Server: quorlite\r\n"), "{head}");
@@ -223,7 +223,7 @@ fn replies_name_us_and_no_library() {
 
 #[test]
 fn connections_live_as_long_as_both_sides_want() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         let closing = |request: &str| node.exchange(request.as_bytes()).only().closes();
         assert!(closing("GET / HTTP/1.1\r\nHost: a\r\nConnection: x, Close\r\n\r\n"));
         assert!(closing("GET / HTTP/1.0\r\n\r\n"));

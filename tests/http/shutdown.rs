@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use quorlite::http::{Count, Limits, Listener};
 
-use super::support::{Node, SOON, patient, story, take_turn};
+use super::support::{Node, SOON, patient, with_listener, take_turn};
 
 /// Shutdown finishes active requests, closes idle connections and aborts hung ones.
 #[test]
@@ -125,7 +125,7 @@ fn addresses_are_taken_in_every_form() {
 
 #[test]
 fn an_address_in_use_is_named() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         let address = node.address.to_string();
         let error = Listener::bind(&address, Limits::default()).err().expect("it is in use");
         assert!(error.to_string().contains(&address), "{error}");
@@ -136,7 +136,7 @@ fn an_address_in_use_is_named() {
 
 #[test]
 fn threads_carry_the_listeners_name() {
-    story(patient(), |node| {
+    with_listener(patient(), |node| {
         node.assert_well();
         let tasks = std::fs::read_dir("/proc/self/task").expect("Linux has it");
         let names: Vec<String> = tasks

@@ -230,7 +230,7 @@ pub(crate) fn take_turn() -> MutexGuard<'static, ()> {
 }
 
 /// Runs a test on a new node and checks the node's health afterwards.
-pub(crate) fn story(limits: Limits, tell: impl FnOnce(&Node)) {
+pub(crate) fn with_listener(limits: Limits, tell: impl FnOnce(&Node)) {
     let _turn = take_turn();
     let node = Node::start(limits);
     let before = resident_bytes();

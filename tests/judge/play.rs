@@ -59,7 +59,7 @@ impl fmt::Display for Tally {
     }
 }
 
-struct Game<'a> {
+struct SeedRun<'a> {
     seed: u64,
     subject: &'a mut dyn Subject,
     tally: &'a mut Tally,
@@ -76,19 +76,19 @@ pub(super) fn play(seed: u64, subject: &mut dyn Subject, tally: &mut Tally) {
     let truth = &folder.path().join("truth");
     let (generator, plain) = (Generator::new(seed), Plain::new(truth));
     tally.seeds += 1;
-    let mut game = Game { seed, subject, tally, generator, plain, truth, history: Vec::new() };
-    files::make(&mut game.generator, truth);
-    game.subject.restore(&fs::read(truth).unwrap());
+    let mut seed_run = SeedRun { seed, subject, tally, generator, plain, truth, history: Vec::new() };
+    files::make(&mut seed_run.generator, truth);
+    seed_run.subject.restore(&fs::read(truth).unwrap());
     // SQLite cannot change the page size in WAL mode, and ROLLBACK TO fails on a stale header.
     let renew = "PRAGMA journal_mode=DELETE; BEGIN IMMEDIATE; COMMIT";
     Connection::open(truth).unwrap().execute_batch(renew).unwrap();
     for _ in 0..ROUNDS {
-        game.round();
+        seed_run.round();
     }
-    game.copies();
+    seed_run.copies();
 }
 
-impl Game<'_> {
+impl SeedRun<'_> {
     fn round(&mut self) {
         let count = 1 + self.generator.below(WRITES_AT_ONCE_MAX);
         let requests = (0..count).map(|_| self.generator.write()).collect();
@@ -172,7 +172,7 @@ impl Game<'_> {
     }
 }
 
-impl Drop for Game<'_> {
+impl Drop for SeedRun<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             if std::env::var_os("JUDGE_SHOW").is_some() {

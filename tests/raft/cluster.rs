@@ -8,7 +8,7 @@ use quorlite::raft::{
 };
 
 use crate::raft::show;
-use crate::raft::words::{Words, entry};
+use crate::raft::arguments::{ScriptArguments, entry};
 
 /// Minimum election timeout.
 const ELECTION_TICKS: u32 = 10;
@@ -51,7 +51,7 @@ impl Cluster {
     }
 
     pub(crate) fn command(&mut self, line: &str) {
-        let words = Words(line.split(' ').collect());
+        let words = ScriptArguments(line.split(' ').collect());
         match words.at(0) {
             "start" => self.start(&words),
             "node" => self.start_one(&words),
@@ -76,7 +76,7 @@ impl Cluster {
     }
 
     /// Runs a command that addresses a single core.
-    fn ask(&mut self, words: &Words<'_>) {
+    fn ask(&mut self, words: &ScriptArguments<'_>) {
         let id = words.at(1).split("->").next().expect("there is a first part").to_owned();
         let told = match words.at(0) {
             "tick" => {
@@ -135,7 +135,7 @@ impl Cluster {
         self.say(&id, &told);
     }
 
-    fn start(&mut self, words: &Words<'_>) {
+    fn start(&mut self, words: &ScriptArguments<'_>) {
         let voters: Vec<NodeId> = words.at(1).split(',').map(str::to_owned).collect();
         let learners = words.names("learners");
         let members = Configuration::new(voters, learners);
@@ -151,7 +151,7 @@ impl Cluster {
         }
     }
 
-    fn start_one(&mut self, words: &Words<'_>) {
+    fn start_one(&mut self, words: &ScriptArguments<'_>) {
         let number = |key| words.value(key).map_or(0, |text| text.parse().expect("a number"));
         let start = words.value("start").map_or(EntryId::default(), entry);
         let terms: Vec<Term> =
@@ -274,7 +274,7 @@ impl Cluster {
         self.settle(to);
     }
 
-    fn cut(&mut self, words: &Words<'_>) {
+    fn cut(&mut self, words: &ScriptArguments<'_>) {
         if words.at(1).contains("->") {
             self.cut.insert(words.link());
             return;

@@ -23,7 +23,7 @@
 
 mod cluster;
 mod show;
-mod words;
+mod arguments;
 
 use std::path::Path;
 

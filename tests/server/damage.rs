@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::support::server::{Options, Server, run};
-use crate::support::{Random, rot};
+use crate::support::{Random, corrupt};
 
 /// Bytes flipped in an ordinary test run, one at a time.
 const FLIPS: u64 = 400;
@@ -216,8 +216,8 @@ fn killed_after_a_checkpoint() -> Server {
 #[test]
 fn a_damaged_record_that_a_checkpoint_covers_costs_nothing() {
     let mut server = killed_after_a_checkpoint();
-    let path = rot::last_segment_in(server.directory());
-    assert!(rot::flip_text(&path, "row 15.") > 0);
+    let path = corrupt::last_segment_in(server.directory());
+    assert!(corrupt::flip_text(&path, "row 15.") > 0);
     let mut bytes = std::fs::read(&path).unwrap();
     bytes[..512].fill(0);
     std::fs::write(&path, bytes).unwrap();
@@ -239,7 +239,7 @@ fn a_damaged_record_that_a_checkpoint_covers_costs_nothing() {
 #[test]
 fn a_single_node_that_has_lost_an_entry_stops_and_its_advice_keeps_the_rest() {
     let mut server = killed_after_a_checkpoint();
-    assert!(rot::flip_text(&rot::last_segment_in(server.directory()), "row 25.") > 0);
+    assert!(corrupt::flip_text(&corrupt::last_segment_in(server.directory()), "row 25.") > 0);
     for _ in 0..2 {
         assert!(!server.start_or_end(), "it starts without an acknowledged write");
     }

@@ -199,7 +199,7 @@ fn the_reserve_is_given_up_when_needed_and_taken_up_again() {
 
 /// The results of one writer thread.
 #[derive(Default)]
-struct Seen {
+struct WriterResults {
     /// The value written for each acknowledged id.
     done: BTreeMap<i64, i64>,
     refused: u64,
@@ -208,8 +208,8 @@ struct Seen {
 }
 
 /// Writes rows with verifiable content until `stop` is set.
-fn load(server: &Server, writer: i64, stop: &AtomicBool) -> Seen {
-    let mut seen = Seen::default();
+fn load(server: &Server, writer: i64, stop: &AtomicBool) -> WriterResults {
+    let mut seen = WriterResults::default();
     let mut client = server.client();
     let mut id = writer * 1_000_000;
     while !stop.load(Ordering::Relaxed) {
@@ -249,7 +249,7 @@ fn read(server: &Server, stop: &AtomicBool, reads: &AtomicU64) -> Duration {
 }
 
 /// Asserts that every acknowledged row is intact. Returns the number of rows.
-fn check(server: &Server, seen: &[Seen], when: &str) -> usize {
+fn check(server: &Server, seen: &[WriterResults], when: &str) -> usize {
     let rows = server.query("SELECT id, CAST(rtrim(b, 'x') AS INTEGER) FROM t");
     let rows: BTreeMap<i64, i64> = rows
         .as_array()
@@ -303,7 +303,7 @@ fn a_disk_is_filled_and_freed_under_load_and_nothing_is_lost() {
             std::thread::sleep(Duration::from_millis(500));
         }
         drop(stop);
-        let seen: Vec<Seen> =
+        let seen: Vec<WriterResults> =
             writers.into_iter().map(|one| one.join().expect("no panic")).collect();
         (seen, reader.join().expect("no panic"))
     });

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::client::program::quorlite;
 use crate::support::eventually;
-use crate::support::rot;
+use crate::support::corrupt;
 use crate::support::server::{Options, Server};
 
 /// Disables the scrub rate limit.
@@ -37,9 +37,9 @@ fn scrub(server: &Server) -> Value {
 }
 
 fn rot_needle(server: &Server) {
-    let path = rot::database_in(server.directory());
-    assert_eq!(rot::flip_text(&path, NEEDLE), 1, "the row is in the main file");
-    assert_eq!(rot::count_text(&path, NEEDLE), 0, "it is another one now");
+    let path = corrupt::database_in(server.directory());
+    assert_eq!(corrupt::flip_text(&path, NEEDLE), 1, "the row is in the main file");
+    assert_eq!(corrupt::count_text(&path, NEEDLE), 0, "it is another one now");
 }
 
 /// Asserts that the node treats and reports its database as damaged.
@@ -110,13 +110,13 @@ fn a_flipped_bit_is_found_named_and_remembered_until_the_database_is_another() {
 #[test]
 fn a_verdict_is_lifted_only_when_the_page_has_its_old_bytes() {
     let mut server = with_rows(&FAST);
-    let path = rot::database_in(server.directory());
+    let path = corrupt::database_in(server.directory());
     quorlite(&server, &["backup", "good.db"]).run().expect();
     scrub(&server);
     rot_needle(&server);
     scrub(&server);
     assert_known(&server);
-    assert_eq!(rot::flip_text(&path, &NEEDLE.replace("again", "agaio")), 1);
+    assert_eq!(corrupt::flip_text(&path, &NEEDLE.replace("again", "agaio")), 1);
     scrub(&server);
     assert!(server.is_ready(), "{}", server.log());
     server.restart();
@@ -176,7 +176,7 @@ fn a_look_with_plain_sqlite_after_a_crash_costs_no_write() {
         server.get("/db/digest");
         server.execute(&["UPDATE in_the_wal SET a = 2"]);
         server.kill9();
-        let file = rusqlite::Connection::open(rot::database_in(server.directory())).unwrap();
+        let file = rusqlite::Connection::open(corrupt::database_in(server.directory())).unwrap();
         file.execute_batch(if writes { "DELETE FROM busy" } else { "SELECT * FROM busy" }).unwrap();
         drop(file);
         assert_eq!(server.start_or_end(), !writes, "{}", server.log());
@@ -192,7 +192,7 @@ fn a_look_with_plain_sqlite_after_a_crash_costs_no_write() {
 fn another_program_cannot_checkpoint_behind_the_checksums() {
     let server = with_rows(&FAST);
     server.execute(&["CREATE TABLE in_the_wal AS SELECT 1 AS a"]);
-    let file = rusqlite::Connection::open(rot::database_in(server.directory())).unwrap();
+    let file = rusqlite::Connection::open(corrupt::database_in(server.directory())).unwrap();
     let is_busy =
         file.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get::<_, bool>(0));
     assert!(is_busy.unwrap());
@@ -238,12 +238,12 @@ fn a_malformed_page_is_found_without_checksums_and_its_table_named() {
     let mut server = with_rows(&FAST);
     server.terminate(rustix::process::Signal::TERM);
     std::fs::remove_file(server.directory().join("db/sums")).expect("checksums were kept");
-    let path = rot::database_in(server.directory());
+    let path = corrupt::database_in(server.directory());
     let bytes = std::fs::read(&path).expect("it can be read");
     let page = bytes.chunks(4096).position(|page| page.windows(9).any(|text| text == b"1000 and "));
     let at = page.expect("the row is there") * 4096;
     // Corrupt the cell count, so that SQLite reads garbage as a cell.
-    rot::flip(&path, at + 3);
+    corrupt::flip(&path, at + 3);
     // This is the mark of an older release, which has no seal.
     let folder = server.directory().join("db");
     quorlite::db::mark::Mark::read(&folder).unwrap().write(&folder).unwrap();
@@ -348,9 +348,9 @@ fn neither_rescue_nor_undo_passes_a_damaged_page_off_as_sound() {
 fn a_page_is_never_healed_by_checksums_that_are_unproven() {
     let mut server = with_rows(&FAST);
     server.kill9();
-    let path = rot::database_in(server.directory());
+    let path = corrupt::database_in(server.directory());
     std::fs::remove_file(server.directory().join("db/sums")).unwrap();
-    rot::flip(&path, 15);
+    corrupt::flip(&path, 15);
     let before = std::fs::read(&path).unwrap();
     assert!(!server.start_or_stall(), "{}", server.log());
     assert!(std::fs::read(&path).unwrap() == before, "{}", server.log());
@@ -363,7 +363,7 @@ fn the_advice_for_a_damaged_file_without_its_time_keeps_every_row() {
     server.execute(&["INSERT INTO busy(v) VALUES('later')"]);
     server.terminate(rustix::process::Signal::TERM);
     rot_needle(&server);
-    let path = rot::database_in(server.directory());
+    let path = corrupt::database_in(server.directory());
     let touch = |options: &[&str]| {
         let status = std::process::Command::new("touch").args(options).arg(&path).status();
         assert!(status.expect("touch runs").success());

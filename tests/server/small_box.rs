@@ -63,13 +63,13 @@ const DOWNLOADS: [&str; 5] =
     ["/db/backup", "/db/backup?compress", "/db/backup?fmt=sql", "/db/backup?vacuum", "/db/digest"];
 
 /// A request, and the rows that it adds to `acks`.
-struct Asked {
+struct PlannedRequest {
     target: String,
     body: Option<String>,
     rows: u64,
 }
 
-fn choose(random: &mut Random, request: u64) -> Asked {
+fn choose(random: &mut Random, request: u64) -> PlannedRequest {
     let mut any = |texts: &[&'static str]| {
         texts[usize::try_from(random.below(texts.len() as u64)).expect("it is small")]
     };
@@ -90,16 +90,16 @@ fn choose(random: &mut Random, request: u64) -> Asked {
         32 => (form, "\";\",".repeat(size / 10) + "\";\"", 0),
         33 => (form, format!("[\"SELECT ?\"{}]", ",1".repeat(size / 2)), 0),
         34 => (form, format!("\"SELECT 1 IN (0{})\"", ",1234".repeat(size / 5)), 0),
-        35 => return Asked { target: download.to_owned(), body: None, rows: 0 },
-        36..=37 => return Asked { target: "/status?".to_owned(), body: None, rows: 0 },
-        _ => return Asked { target: "/readyz?".to_owned(), body: None, rows: 0 },
+        35 => return PlannedRequest { target: download.to_owned(), body: None, rows: 0 },
+        36..=37 => return PlannedRequest { target: "/status?".to_owned(), body: None, rows: 0 },
+        _ => return PlannedRequest { target: "/readyz?".to_owned(), body: None, rows: 0 },
     };
-    Asked { target: target.to_owned(), body: Some(format!("[{body}]")), rows }
+    PlannedRequest { target: target.to_owned(), body: Some(format!("[{body}]")), rows }
 }
 
 /// What the clients have seen.
 #[derive(Default)]
-struct Seen {
+struct ClientResults {
     /// The rows of each acknowledged request.
     written: BTreeMap<u64, u64>,
     /// The rows of each write that may or may not have happened.
@@ -110,10 +110,10 @@ struct Seen {
     statuses: BTreeMap<u16, u64>,
 }
 
-fn client(node: &Server, seed: u64, requests: std::ops::Range<u64>) -> Seen {
-    let (mut random, mut seen, mut connection) = (Random(seed), Seen::default(), None);
+fn client(node: &Server, seed: u64, requests: std::ops::Range<u64>) -> ClientResults {
+    let (mut random, mut seen, mut connection) = (Random(seed), ClientResults::default(), None);
     for request in requests {
-        let Asked { target, body, rows } = choose(&mut random, request);
+        let PlannedRequest { target, body, rows } = choose(&mut random, request);
         let connect =
             || Client::connect_within(node.http(), SILENCE_MAX).expect("the node listens");
         let mut client = connection.take().unwrap_or_else(connect);
@@ -159,7 +159,7 @@ fn start(budget: u64, disk: Option<&Disk>, leader: Option<&Server>) -> Server {
 
 /// Every acknowledged write is on this node once, and can be read. No refused one is there.
 /// Any other is there once and whole, or not at all.
-fn check_rows(node: &Server, seen: &Seen) {
+fn check_rows(node: &Server, seen: &ClientResults) {
     let ask = |sql: &str| node.post("/db/query?level=none", &json!([sql]));
     let counts = ask("SELECT request, count(*) FROM acks GROUP BY 1").json();
     let number = |value: &Value| value.as_u64().expect("it is a number");
@@ -184,14 +184,14 @@ fn judge(budgets: &[u64], disk_megabytes: u32, clients: u64, requests: u64) {
     }
     let leader = &nodes[0];
     leader.execute(&SCHEMA);
-    let mut seen = Seen::default();
+    let mut seen = ClientResults::default();
     std::thread::scope(|scope| {
         let spawn = |(number, node)| {
             let requests = number * requests..(number + 1) * requests;
             scope.spawn(move || client(node, seed * 1000 + number, requests))
         };
         for client in (0..clients).zip(nodes.iter().cycle()).map(spawn).collect::<Vec<_>>() {
-            let Seen { written, doubtful, refused, statuses } =
+            let ClientResults { written, doubtful, refused, statuses } =
                 client.join().expect("no client panics");
             seen.written.extend(written);
             seen.doubtful.extend(doubtful);

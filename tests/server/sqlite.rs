@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::support::database;
 use crate::support::eventually;
-use crate::support::rot;
+use crate::support::corrupt;
 use crate::support::server::{Options, Server};
 
 #[test]
@@ -79,7 +79,7 @@ fn a_node_that_cannot_apply_its_log_takes_a_restore() {
     send(&server, "INSERT INTO t VALUES('only in the log')");
     send(&server, "PRAGMA foreign_keys=ON");
     server.kill9();
-    assert_eq!(rot::flip_text(&rot::database_in(server.directory()), "this will rot"), 1);
+    assert_eq!(corrupt::flip_text(&corrupt::database_in(server.directory()), "this will rot"), 1);
     assert!(!server.start_or_stall());
     let patience = std::time::Duration::from_secs(120);
     eventually("it leads and is stuck", patience, || {

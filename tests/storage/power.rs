@@ -7,7 +7,7 @@ use quorlite::storage::{Entry, Log, Options};
 const SECTOR: usize = 512;
 
 /// A synced state of the log. The states before and after a batch bound the result of a cut.
-struct Promise {
+struct SyncedState {
     synced: Vec<Entry>,
     hard_state: HardState,
 }
@@ -50,7 +50,7 @@ fn write_batch(log: &mut Log, random: &mut Random, held: &mut Vec<Entry>, term: 
     state
 }
 
-fn check(folder: &std::path::Path, promise: &Promise, after: &Promise, seed: u64) {
+fn check(folder: &std::path::Path, promise: &SyncedState, after: &SyncedState, seed: u64) {
     let options = Options { ahead_bytes: 1000, ..Options::default() };
     let (mut log, recovered) = open(folder, options.clone());
     let held = entries(&log);
@@ -85,12 +85,12 @@ fn nothing_synced_is_lost_and_nothing_changed_by_any_power_cut() {
         let ahead_bytes = if seed % 2 == 0 { 0 } else { 8 << 10 };
         let (mut log, _) = open(&folder, Options { ahead_bytes, ..Options::default() });
         let mut held = Vec::new();
-        let mut before = Promise { synced: Vec::new(), hard_state: HardState::default() };
+        let mut before = SyncedState { synced: Vec::new(), hard_state: HardState::default() };
         for term in 1..=10 {
             let (name, old) = only_file(&image(&folder));
             let hard_state = write_batch(&mut log, &mut random, &mut held, term);
             let (_, new) = only_file(&image(&folder));
-            let after = Promise { synced: held.clone(), hard_state };
+            let after = SyncedState { synced: held.clone(), hard_state };
             for _ in 0..8 {
                 let bytes = torn(&old, &new, &mut random);
                 restore(cut.path(), &[(name.clone(), bytes)].into());

@@ -11,7 +11,7 @@ pub(crate) mod hrana;
 pub(crate) mod memory;
 mod names;
 pub(crate) mod ports;
-pub(crate) mod rot;
+pub(crate) mod corrupt;
 pub(crate) mod server;
 pub(crate) mod skipping;
 pub(crate) mod synced;

@@ -11,13 +11,13 @@ use super::Random;
 
 /// A kind of change to a directory entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Deed {
+pub(super) enum NameChangeKind {
     Made,
     Removed,
     Renamed,
 }
 
-impl Deed {
+impl NameChangeKind {
     /// Converts the kind field of a journal record.
     pub(super) fn of(kind: u64) -> Option<Self> {
         match kind {
@@ -32,7 +32,7 @@ impl Deed {
 /// An unsynced change to a directory entry.
 pub(super) struct Change {
     pub(super) sequence: u64,
-    pub(super) deed: Deed,
+    pub(super) change_kind: NameChangeKind,
     pub(super) path: PathBuf,
     /// Where a renamed file was before.
     pub(super) before: PathBuf,
@@ -74,7 +74,7 @@ pub(super) fn take_back<Folder>(
 
 fn undo(change: &Change, kept: &Path) {
     let path = &change.path;
-    if change.deed == Deed::Made {
+    if change.change_kind == NameChangeKind::Made {
         // The parent folder may have been removed already.
         if path.is_dir() {
             fs::remove_dir_all(path).ok()
@@ -83,7 +83,7 @@ fn undo(change: &Change, kept: &Path) {
         };
         return;
     }
-    if change.deed == Deed::Renamed {
+    if change.change_kind == NameChangeKind::Renamed {
         fs::rename(path, &change.before)
             .unwrap_or_else(|error| panic!("{} back: {error}", path.display()));
     }

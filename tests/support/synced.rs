@@ -15,7 +15,7 @@ use std::process::Command;
 use std::time::UNIX_EPOCH;
 
 use super::Random;
-use super::names::{self, Change, Deed, Loss};
+use super::names::{self, Change, NameChangeKind, Loss};
 
 /// Sector size in bytes.
 const SECTOR: u64 = 512;
@@ -53,11 +53,11 @@ impl Unsynced {
         let (kind, offset, length) = (number(head, 0), number(head, 3), number(head, 4));
         let writes = self.writes.entry(identity).or_default();
         let names = self.names.entry(identity).or_default();
-        if let Some(deed) = Deed::of(kind) {
+        if let Some(change_kind) = NameChangeKind::of(kind) {
             let middle = usize::try_from(length).expect("a path is short");
             let path = |bytes: &[u8]| PathBuf::from(OsStr::from_bytes(bytes));
             let (path, before) = (path(&old[..middle]), path(&old[middle..]));
-            names.push(Change { sequence, deed, path, before, kept: offset });
+            names.push(Change { sequence, change_kind, path, before, kept: offset });
         } else if kind == 3 {
             writes.retain(|write| write.sequence >= offset);
             names.retain(|change| change.sequence >= offset);

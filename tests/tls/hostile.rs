@@ -9,15 +9,15 @@ use serde_json::json;
 use crate::support::eventually;
 use crate::support::server::Server;
 use crate::tls::certificates::Authority;
-use crate::tls::visitor::Visitor;
+use crate::tls::tls_client::TestTlsClient;
 
 const SOON: Duration = Duration::from_secs(60);
 
 /// The authority owns the certificate files, and the server warns when those are gone.
-fn server() -> (Server, Visitor, Authority) {
+fn server() -> (Server, TestTlsClient, Authority) {
     let authority = Authority::new();
-    let visitor = Visitor::new(&authority, None);
-    (visitor.start(&authority.vouch("server", |_| {}).flags("http")), visitor, authority)
+    let tls_client = TestTlsClient::new(&authority, None);
+    (tls_client.start(&authority.vouch("server", |_| {}).flags("http")), tls_client, authority)
 }
 
 /// Sends bytes and reads until the connection is closed or reset.
@@ -48,12 +48,12 @@ fn hello(record: [u8; 2], version: [u8; 2]) -> Vec<u8> {
 
 #[test]
 fn plain_http_is_told_that_this_port_speaks_https() {
-    let (server, visitor, _authority) = server();
+    let (server, tls_client, _authority) = server();
     let answer = exchange(server.http(), b"GET /readyz HTTP/1.1\r\nHost: x\r\n\r\n");
     let answer = String::from_utf8_lossy(&answer);
     assert!(answer.starts_with("HTTP/1.1 400 Bad Request\r\n"), "{answer}");
     assert!(answer.ends_with("this port speaks HTTPS: the request was plain HTTP"), "{answer}");
-    assert_eq!(visitor.get(&server, "/readyz").status, 200);
+    assert_eq!(tls_client.get(&server, "/readyz").status, 200);
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn tls_at_a_plain_port_is_refused() {
 
 #[test]
 fn old_versions_and_garbage_are_refused() {
-    let (server, visitor, _authority) = server();
+    let (server, tls_client, _authority) = server();
     for version in [[3, 0], [3, 1], [3, 2]] {
         let answer = exchange(server.http(), &hello([3, 1], version));
         // Expect a fatal alert, either protocol_version or handshake_failure.
@@ -85,7 +85,7 @@ fn old_versions_and_garbage_are_refused() {
         let mut stream = TcpStream::connect(server.http()).unwrap();
         stream.write_all(bytes).ok();
         drop(stream);
-        visitor.get(&server, "/readyz?noleader");
+        tls_client.get(&server, "/readyz?noleader");
     }
     let log = server.log();
     assert!(!log.contains("panicked") && !log.contains("WARN"), "{log}");
@@ -93,7 +93,7 @@ fn old_versions_and_garbage_are_refused() {
 
 #[test]
 fn stalled_handshakes_hold_nobody_up_and_are_cut() {
-    let (server, visitor, _authority) = server();
+    let (server, tls_client, _authority) = server();
     let begin = Instant::now();
     let half = &hello([3, 1], [3, 3])[..30];
     let mut stalled: Vec<TcpStream> = (0..500)
@@ -108,7 +108,7 @@ fn stalled_handshakes_hold_nobody_up_and_are_cut() {
     let mut slowest = Duration::ZERO;
     for _ in 0..20 {
         let asked = Instant::now();
-        assert_eq!(visitor.get(&server, "/readyz").status, 200);
+        assert_eq!(tls_client.get(&server, "/readyz").status, 200);
         slowest = slowest.max(asked.elapsed());
     }
     assert!(slowest < Duration::from_secs(5), "{slowest:?}");
@@ -120,18 +120,18 @@ fn stalled_handshakes_hold_nobody_up_and_are_cut() {
     }
     assert!(begin.elapsed() < SOON, "{:?}", begin.elapsed());
     eventually("the connections are gone", SOON, || {
-        let vars = visitor.get(&server, "/debug/vars").json();
+        let vars = tls_client.get(&server, "/debug/vars").json();
         (vars["listener"]["connections_open"].as_u64()? < 5).then_some(())
     });
 }
 
 #[test]
 fn a_reply_that_is_cut_has_no_clean_end() {
-    let (mut server, visitor, _authority) = server();
+    let (mut server, tls_client, _authority) = server();
     let fill = "WITH RECURSIVE c(i) AS (VALUES(1) UNION ALL SELECT i+1 FROM c WHERE i<640) \
                 INSERT INTO t SELECT randomblob(65536) FROM c";
-    visitor.post(&server, "/db/execute", &json!(["CREATE TABLE t (x)", fill]));
-    let mut line = visitor.connect(server.http()).unwrap();
+    tls_client.post(&server, "/db/execute", &json!(["CREATE TABLE t (x)", fill]));
+    let mut line = tls_client.connect(server.http()).unwrap();
     write!(line, "GET /db/backup HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
     line.flush().unwrap();
     let mut begin = [0; 100_000];

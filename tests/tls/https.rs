@@ -5,15 +5,15 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::json;
 
-use crate::client::program::{Ran, quorlite};
+use crate::client::program::{RunOutput, quorlite};
 use crate::support::server::{Server, free_port, run};
 use crate::tls::certificates::{Authority, Identity, text};
-use crate::tls::visitor::Visitor;
+use crate::tls::tls_client::TestTlsClient;
 
-fn server(authority: &Authority) -> (Server, Visitor) {
+fn server(authority: &Authority) -> (Server, TestTlsClient) {
     let identity = authority.vouch("server", |_| {});
-    let visitor = Visitor::new(authority, None);
-    (visitor.start(&identity.flags("http")), visitor)
+    let tls_client = TestTlsClient::new(authority, None);
+    (tls_client.start(&identity.flags("http")), tls_client)
 }
 
 fn curl(authority: &Authority, server: &Server, arguments: &[&str]) -> Output {
@@ -57,36 +57,36 @@ fn curl_speaks_to_it_by_every_protocol_it_has() {
 #[test]
 fn a_client_chooses_http_1_or_is_refused() {
     let authority = Authority::new();
-    let (server, visitor) = server(&authority);
+    let (server, tls_client) = server(&authority);
     for (offered, chosen) in [
         (&["h2", "http/1.1"][..], Some("http/1.1")),
         (&["http/1.1"], Some("http/1.1")),
         (&["http/1.0"], Some("http/1.0")),
         (&[], None),
     ] {
-        let line = visitor.offering(offered).connect(server.http()).unwrap();
+        let line = tls_client.offering(offered).connect(server.http()).unwrap();
         assert_eq!(line.conn.alpn_protocol(), chosen.map(str::as_bytes), "{offered:?}");
     }
-    let refused = visitor.offering(&["h2"]).connect(server.http()).unwrap_err();
+    let refused = tls_client.offering(&["h2"]).connect(server.http()).unwrap_err();
     assert!(refused.to_string().contains("NoApplicationProtocol"), "{refused}");
-    assert_eq!(visitor.get(&server, "/readyz").status, 200);
+    assert_eq!(tls_client.get(&server, "/readyz").status, 200);
 }
 
 #[test]
 fn addresses_and_counts_tell_of_it() {
     let authority = Authority::new();
-    let (server, visitor) = server(&authority);
+    let (server, tls_client) = server(&authority);
     let url = format!("https://{}", server.http());
-    let nodes = visitor.get(&server, "/nodes").json();
+    let nodes = tls_client.get(&server, "/nodes").json();
     let node = nodes.as_object().unwrap().values().next().unwrap();
     assert_eq!(node["api_addr"], url);
-    assert_eq!(visitor.get(&server, "/leader").json()["api_addr"], url);
-    let status = visitor.get(&server, "/status").json();
+    assert_eq!(tls_client.get(&server, "/leader").json()["api_addr"], url);
+    let status = tls_client.get(&server, "/status").json();
     assert_eq!(status["cluster"]["https"], "true");
     assert_eq!(status["http"]["tls"]["enabled"], "true");
     assert_eq!(status["http"]["tls"]["client_auth"], "NoClientCert");
     assert!(!status.to_string().contains("PRIVATE KEY"));
-    let vars = visitor.get(&server, "/debug/vars").json();
+    let vars = tls_client.get(&server, "/debug/vars").json();
     assert!(vars["listener"]["tls_handshakes"].as_u64().unwrap() >= 3, "{vars}");
     assert!(vars["http"]["tls_cert_fetched"].as_u64().unwrap() >= 3, "{vars}");
     assert!(
@@ -100,8 +100,8 @@ fn addresses_and_counts_tell_of_it() {
 #[test]
 fn requests_follow_each_other_on_one_connection() {
     let authority = Authority::new();
-    let (server, visitor) = server(&authority);
-    let mut line = visitor.connect(server.http()).unwrap();
+    let (server, tls_client) = server(&authority);
+    let mut line = tls_client.connect(server.http()).unwrap();
     let one = "GET /readyz?noleader HTTP/1.1\r\nHost: x\r\n\r\n";
     // Send three requests in one TLS record, then one request at one byte per record.
     line.write_all(one.repeat(3).as_bytes()).unwrap();
@@ -120,9 +120,9 @@ fn requests_follow_each_other_on_one_connection() {
 #[test]
 fn the_client_does_over_https_what_it_does_in_clear() {
     let authority = Authority::new();
-    let (server, visitor) = server(&authority);
+    let (server, tls_client) = server(&authority);
     let ca = text(&authority.path());
-    let run = |arguments: &[&str]| -> Ran {
+    let run = |arguments: &[&str]| -> RunOutput {
         quorlite(&server, &[&["-s", "https", "-c", &ca], arguments].concat()).run()
     };
     run(&["execute", "CREATE TABLE t (x BLOB)"]).expect();
@@ -130,7 +130,7 @@ fn the_client_does_over_https_what_it_does_in_clear() {
                 INSERT INTO t SELECT randomblob(65536) FROM c";
     run(&["execute", fill]).expect();
     let sum = "SELECT count(*) || ' ' || sum(length(x)) FROM t";
-    let whole = visitor.value(&server, sum);
+    let whole = tls_client.value(&server, sum);
     assert_eq!(whole, json!("160 10485760"));
     assert!(run(&["query", sum]).expect().contains("160 10485760"));
     let copy = server.scratch().join("copy.db");
@@ -138,7 +138,7 @@ fn the_client_does_over_https_what_it_does_in_clear() {
     assert!(copy.metadata().unwrap().len() > 10 << 20);
     run(&["execute", "DELETE FROM t"]).expect();
     run(&["restore", "--yes", copy.to_str().unwrap()]).expect();
-    visitor.await_value(&server, sum, &whole);
+    tls_client.await_value(&server, sum, &whole);
     let call = quorlite(&server, &["-s", "https", "-c", &ca, "--batch"]);
     let shown = call.input(format!("{sum};\n.quit\n")).run().expect();
     assert!(shown.contains("160 10485760"), "{shown}");

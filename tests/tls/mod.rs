@@ -1,10 +1,10 @@
 //! Tests TLS on real servers and clusters, with certificates generated for each test.
 
-mod callers;
+mod client_certificates;
 mod certificates;
 mod hostile;
 mod https;
 mod nodes;
 mod otlp;
 mod reload;
-mod visitor;
+mod tls_client;

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::support::eventually;
 use crate::support::server::{Server, free_port, run};
 use crate::tls::certificates::{Authority, Identity, text};
-use crate::tls::visitor::{Answer, Visitor};
+use crate::tls::tls_client::{Answer, TestTlsClient};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -33,10 +33,10 @@ fn joining(server: &Server, mut flags: Vec<String>) -> Vec<String> {
 }
 
 /// Three nodes, of which the first leads.
-fn cluster(authority: &Authority, visitor: &Visitor, more: &[&str]) -> [Server; 3] {
+fn cluster(authority: &Authority, tls_client: &TestTlsClient, more: &[&str]) -> [Server; 3] {
     let start = |name: &str, first: Option<&Server>| {
         let flags = flags(authority, &authority.vouch(name, |_| {}), more);
-        visitor.start(&match first {
+        tls_client.start(&match first {
             None => flags,
             Some(first) => joining(first, flags),
         })
@@ -45,14 +45,14 @@ fn cluster(authority: &Authority, visitor: &Visitor, more: &[&str]) -> [Server; 
     let (second, third) = (start("n2", Some(&first)), start("n3", Some(&first)));
     let nodes = [first, second, third];
     for node in &nodes {
-        await_voters(visitor, node, 3);
+        await_voters(tls_client, node, 3);
     }
     nodes
 }
 
-fn await_voters(visitor: &Visitor, node: &Server, count: usize) {
+fn await_voters(tls_client: &TestTlsClient, node: &Server, count: usize) {
     eventually(&format!("{count} voters"), SOON, || {
-        let found = visitor.get(node, "/nodes").json();
+        let found = tls_client.get(node, "/nodes").json();
         let reachable = |node: &Value| node["reachable"] == true && node["voter"] == true;
         (found.as_object()?.values().filter(|node| reachable(node)).count() == count).then_some(())
     });
@@ -80,44 +80,44 @@ const MUTUAL: [&str; 1] = ["-node-verify-client"];
 #[test]
 fn a_cluster_does_through_tls_all_that_one_does_in_clear() {
     let authority = Authority::new();
-    let visitor = Visitor::new(&authority, None);
-    let [first, second, third] = cluster(&authority, &visitor, &MUTUAL);
+    let tls_client = TestTlsClient::new(&authority, None);
+    let [first, second, third] = cluster(&authority, &tls_client, &MUTUAL);
     // Write through a follower and check every node.
-    assert!(is_done(&visitor.post(&second, "/db/execute?timeout=60s", &fill(10))));
+    assert!(is_done(&tls_client.post(&second, "/db/execute?timeout=60s", &fill(10))));
     let whole = json!("160 10485760");
     for node in [&first, &second, &third] {
-        visitor.await_value(node, SUM, &whole);
+        tls_client.await_value(node, SUM, &whole);
     }
     // Back up through one follower and restore through the other.
-    let copy = visitor.get(&second, "/db/backup");
+    let copy = tls_client.get(&second, "/db/backup");
     assert!(copy.status == 200 && copy.body.starts_with(b"SQLite format 3\0"), "{}", copy.head);
     let served = copy.head.to_ascii_lowercase();
     assert!(served.contains(&format!("served-by: {}", first.raft())), "{served}");
-    assert!(is_done(&visitor.post(&second, "/db/execute", &json!(["DELETE FROM t"]))));
-    let loaded = visitor.ask(third.http(), "POST", "/db/load?timeout=60s", &copy.body).unwrap();
+    assert!(is_done(&tls_client.post(&second, "/db/execute", &json!(["DELETE FROM t"]))));
+    let loaded = tls_client.ask(third.http(), "POST", "/db/load?timeout=60s", &copy.body).unwrap();
     assert!(is_done(&loaded), "{loaded:?}");
     for node in [&first, &second, &third] {
-        visitor.await_value(node, SUM, &whole);
+        tls_client.await_value(node, SUM, &whole);
     }
     // Each node lists the others with https URLs and redirects clients to them.
     for node in [&first, &second, &third] {
-        let nodes = visitor.get(node, "/nodes").json();
+        let nodes = tls_client.get(node, "/nodes").json();
         for found in nodes.as_object().unwrap().values() {
             let address = found["api_addr"].as_str().unwrap();
             assert!(address.starts_with("https://127.0.0.1:"), "{address}");
         }
     }
-    let sent = visitor.post(&third, "/db/execute?redirect", &json!(["SELECT 1"]));
+    let sent = tls_client.post(&third, "/db/execute?redirect", &json!(["SELECT 1"]));
     let location = format!("https://{}/db/execute?redirect", first.http());
     assert_eq!(sent.status, 301);
     assert!(sent.head.contains(&location), "{}", sent.head);
     // A late joiner gets a snapshot. 204 means that the load left nothing to checkpoint.
-    assert!(matches!(visitor.post(&first, "/snapshot", &json!({})).status, 200 | 204));
+    assert!(matches!(tls_client.post(&first, "/snapshot", &json!({})).status, 200 | 204));
     let identity = authority.vouch("n4", |_| {});
-    let late = visitor.start(&joining(&second, flags(&authority, &identity, &MUTUAL)));
-    await_voters(&visitor, &late, 4);
-    visitor.await_value(&late, SUM, &whole);
-    let vars = visitor.get(&first, "/debug/vars").json();
+    let late = tls_client.start(&joining(&second, flags(&authority, &identity, &MUTUAL)));
+    await_voters(&tls_client, &late, 4);
+    tls_client.await_value(&late, SUM, &whole);
+    let vars = tls_client.get(&first, "/debug/vars").json();
     assert!(vars["transport"]["snapshots_sent"].as_u64().unwrap() >= 1, "{vars}");
     for node in [&first, &second, &third, &late] {
         assert!(!node.log().contains("was not let in"), "{}", node.log());
@@ -127,33 +127,33 @@ fn a_cluster_does_through_tls_all_that_one_does_in_clear() {
 #[test]
 fn a_new_leader_is_found_and_called_through_tls() {
     let authority = Authority::new();
-    let visitor = Visitor::new(&authority, None);
-    let [mut first, second, third] = cluster(&authority, &visitor, &MUTUAL);
-    assert!(is_done(&visitor.post(&third, "/db/execute", &json!(["CREATE TABLE t (x)"]))));
+    let tls_client = TestTlsClient::new(&authority, None);
+    let [mut first, second, third] = cluster(&authority, &tls_client, &MUTUAL);
+    assert!(is_done(&tls_client.post(&third, "/db/execute", &json!(["CREATE TABLE t (x)"]))));
     first.kill9();
     for (at, node) in [&second, &third].into_iter().enumerate() {
         let insert = json!([["INSERT INTO t VALUES(?)", at]]);
         eventually("a write through each of the others", SOON, || {
-            is_done(&visitor.post(node, "/db/execute", &insert)).then_some(())
+            is_done(&tls_client.post(node, "/db/execute", &insert)).then_some(())
         });
     }
     first.start();
-    visitor.await_value(&first, "SELECT count(DISTINCT x) FROM t", &json!(2));
+    tls_client.await_value(&first, "SELECT count(DISTINCT x) FROM t", &json!(2));
 }
 
 #[test]
 fn nodes_tell_the_scheme_of_their_own_api_only() {
     let authority = Authority::new();
-    let visitor = Visitor::new(&authority, None);
+    let tls_client = TestTlsClient::new(&authority, None);
     let (one, two) = (authority.vouch("n1", |_| {}), authority.vouch("n2", |_| {}));
     let ca = ["-node-ca-cert".to_owned(), text(&authority.path())];
-    let first = visitor.start(&flags(&authority, &one, &[]));
+    let first = tls_client.start(&flags(&authority, &one, &[]));
     // The second node serves its API over plain HTTP.
     let plain: Vec<String> = joining(&first, [two.flags("node"), ca.to_vec()].concat());
     let plain: Vec<&str> = plain.iter().map(String::as_str).collect();
     let second = crate::support::server::Options::default().flags(&plain).start();
-    await_voters(&visitor, &first, 2);
-    for nodes in [visitor.get(&first, "/nodes").json(), second.get("/nodes").json()] {
+    await_voters(&tls_client, &first, 2);
+    for nodes in [tls_client.get(&first, "/nodes").json(), second.get("/nodes").json()] {
         let address = |server: &Server| nodes[server.raft().to_string()]["api_addr"].clone();
         assert_eq!(address(&first), format!("https://{}", first.http()));
         assert_eq!(address(&second), format!("http://{}", second.http()));
@@ -182,10 +182,10 @@ fn fails_to_join(server: &Server, flags: &[String]) -> String {
 #[test]
 fn who_has_no_good_certificate_does_not_get_in() {
     let (authority, other) = (Authority::new(), Authority::new());
-    let visitor = Visitor::new(&authority, None);
+    let tls_client = TestTlsClient::new(&authority, None);
     let more = ["-node-verify-client", "-node-verify-common-name", "member"];
     let member = authority.vouch("member", |_| {});
-    let first = visitor.start(&flags(&authority, &member, &more));
+    let first = tls_client.start(&flags(&authority, &member, &more));
     let none = fails_to_join(&first, &[]);
     assert!(
         none.contains("it speaks TLS, and this node does not (-node-cert, -node-key)"),
@@ -209,7 +209,7 @@ fn who_has_no_good_certificate_does_not_get_in() {
     assert!(log.contains("it refuses the certificate of this end"), "{log}");
     // The existing node logs the rejection and keeps running.
     assert!(first.log().contains("was not let in by TLS: "), "{}", first.log());
-    assert_eq!(visitor.get(&first, "/nodes").json().as_object().unwrap().len(), 1);
+    assert_eq!(tls_client.get(&first, "/nodes").json().as_object().unwrap().len(), 1);
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn a_node_with_tls_does_not_join_one_in_clear() {
 #[test]
 fn the_name_of_nodes_is_checked_or_replaced_or_not_looked_at() {
     let authority = Authority::new();
-    let visitor = Visitor::new(&authority, None);
+    let tls_client = TestTlsClient::new(&authority, None);
     let elsewhere = |params: &mut CertificateParams| {
         params.subject_alt_names = vec![SanType::DnsName("nodes.internal".try_into().unwrap())];
     };
@@ -236,8 +236,8 @@ fn the_name_of_nodes_is_checked_or_replaced_or_not_looked_at() {
         flags.extend(["-node-ca-cert".to_owned(), text(&authority.path())]);
         flags.extend(more.iter().map(|&flag| flag.to_owned()));
         match first {
-            None => (visitor.start(&flags), flags),
-            Some(first) => (visitor.start(&joining(first, flags.clone())), flags),
+            None => (tls_client.start(&flags), flags),
+            Some(first) => (tls_client.start(&joining(first, flags.clone())), flags),
         }
     };
     let named = ["-node-verify-server-name", "nodes.internal"];
@@ -245,7 +245,7 @@ fn the_name_of_nodes_is_checked_or_replaced_or_not_looked_at() {
     let (second, _) = start("n2", Some(&first), &named);
     let (third, _) = start("n3", Some(&second), &["-node-no-verify"]);
     for node in [&first, &second, &third] {
-        await_voters(&visitor, node, 3);
+        await_voters(&tls_client, node, 3);
     }
     flags.truncate(flags.len() - 2);
     let log = fails_to_join(&first, &flags);
@@ -258,9 +258,9 @@ fn the_name_of_nodes_is_checked_or_replaced_or_not_looked_at() {
 #[test]
 fn all_certificates_are_exchanged_while_the_cluster_runs() {
     let (old, new) = (Authority::new(), Authority::new());
-    let visitor = Visitor::new(&old, None);
-    let nodes = cluster(&old, &visitor, &MUTUAL);
-    assert!(is_done(&visitor.post(&nodes[1], "/db/execute", &json!(["CREATE TABLE t (x)"]))));
+    let tls_client = TestTlsClient::new(&old, None);
+    let nodes = cluster(&old, &tls_client, &MUTUAL);
+    assert!(is_done(&tls_client.post(&nodes[1], "/db/execute", &json!(["CREATE TABLE t (x)"]))));
     // First make all nodes trust both CAs, then switch them to certificates of the new CA.
     let both = [&old, &new].map(|one| fs::read_to_string(one.path()).unwrap()).concat();
     fs::write(old.path(), both).unwrap();
@@ -284,21 +284,21 @@ fn all_certificates_are_exchanged_while_the_cluster_runs() {
     // A restarted node now trusts only the new CA, as all nodes eventually will.
     let [first, second, mut third] = nodes;
     third.kill9();
-    let visitor = Visitor::new(&new, None);
-    third.change_ready(visitor.looks());
+    let tls_client = TestTlsClient::new(&new, None);
+    third.change_ready(tls_client.looks());
     third.start();
-    await_voters(&visitor, &first, 3);
-    assert!(is_done(&visitor.post(&third, "/db/execute", &json!(["INSERT INTO t VALUES(1)"]))));
+    await_voters(&tls_client, &first, 3);
+    assert!(is_done(&tls_client.post(&third, "/db/execute", &json!(["INSERT INTO t VALUES(1)"]))));
     for node in [&first, &second, &third] {
-        visitor.await_value(node, "SELECT count(*) FROM t", &json!(1));
+        tls_client.await_value(node, "SELECT count(*) FROM t", &json!(1));
     }
 }
 
 #[test]
 fn noise_at_the_port_for_nodes_does_no_harm() {
     let authority = Authority::new();
-    let visitor = Visitor::new(&authority, None);
-    let [first, second, _third] = cluster(&authority, &visitor, &MUTUAL);
+    let tls_client = TestTlsClient::new(&authority, None);
+    let [first, second, _third] = cluster(&authority, &tls_client, &MUTUAL);
     let mut stalled = Vec::new();
     for at in 0..100 {
         let mut stream = TcpStream::connect(first.raft()).unwrap();
@@ -312,7 +312,7 @@ fn noise_at_the_port_for_nodes_does_no_harm() {
         stalled.push(stream);
     }
     let begin = Instant::now();
-    assert!(is_done(&visitor.post(&second, "/db/execute", &json!(["CREATE TABLE t (x)"]))));
+    assert!(is_done(&tls_client.post(&second, "/db/execute", &json!(["CREATE TABLE t (x)"]))));
     assert!(begin.elapsed() < Duration::from_secs(10), "{:?}", begin.elapsed());
     let mut plain = TcpStream::connect(first.raft()).unwrap();
     plain.write_all(b"GET /nodes HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
@@ -320,5 +320,5 @@ fn noise_at_the_port_for_nodes_does_no_harm() {
     plain.read_to_string(&mut answer).unwrap();
     assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
     // The Raft port rejects a client without a certificate.
-    visitor.ask(first.raft(), "POST", "/node/info", b"{}").expect_err("it shows no certificate");
+    tls_client.ask(first.raft(), "POST", "/node/info", b"{}").expect_err("it shows no certificate");
 }

@@ -9,14 +9,14 @@ use rustix::process::Signal;
 
 use crate::support::eventually;
 use crate::tls::certificates::{Authority, Identity, text};
-use crate::tls::visitor::Visitor;
+use crate::tls::tls_client::TestTlsClient;
 
 /// Timeout for the server to notice a changed file.
 const SOON: Duration = Duration::from_secs(30);
 
 /// Returns the certificate that the server at `address` presents.
-fn shown(visitor: &Visitor, address: SocketAddr) -> Vec<u8> {
-    let line = visitor.connect(address).expect("it is trusted");
+fn shown(tls_client: &TestTlsClient, address: SocketAddr) -> Vec<u8> {
+    let line = tls_client.connect(address).expect("it is trusted");
     line.conn.peer_certificates().expect("servers show one")[0].to_vec()
 }
 
@@ -31,31 +31,31 @@ fn a_new_certificate_is_shown_and_a_bad_one_is_not() {
     let authority = Authority::new();
     let identity = authority.vouch("server", |_| {});
     let (second, third) = (authority.vouch("second", |_| {}), authority.vouch("third", |_| {}));
-    let visitor = Visitor::new(&authority, None);
-    let server = visitor.start(&identity.flags("http"));
-    let mut line = visitor.connect(server.http()).unwrap();
-    assert_eq!(shown(&visitor, server.http()), identity.chain);
+    let tls_client = TestTlsClient::new(&authority, None);
+    let server = tls_client.start(&identity.flags("http"));
+    let mut line = tls_client.connect(server.http()).unwrap();
+    assert_eq!(shown(&tls_client, server.http()), identity.chain);
 
     replace(&identity, &second);
     eventually("the second certificate is shown", SOON, || {
-        (shown(&visitor, server.http()) == second.chain).then_some(())
+        (shown(&tls_client, server.http()) == second.chain).then_some(())
     });
     // Try a mismatched key, an empty file and a missing file.
     fs::copy(&third.key, &identity.key).unwrap();
     eventually("the bad pair is refused", SOON, || {
-        assert_eq!(shown(&visitor, server.http()), second.chain);
+        assert_eq!(shown(&tls_client, server.http()), second.chain);
         server.log().contains("it is not the key of").then_some(())
     });
     fs::write(&identity.certificate, "").unwrap();
     eventually("the empty file is refused", SOON, || {
-        assert_eq!(shown(&visitor, server.http()), second.chain);
+        assert_eq!(shown(&tls_client, server.http()), second.chain);
         server.log().contains("it holds no certificate (PEM)").then_some(())
     });
     fs::remove_file(&identity.key).unwrap();
-    assert_eq!(shown(&visitor, server.http()), second.chain);
+    assert_eq!(shown(&tls_client, server.http()), second.chain);
     replace(&identity, &third);
     eventually("the third certificate is shown", SOON, || {
-        (shown(&visitor, server.http()) == third.chain).then_some(())
+        (shown(&tls_client, server.http()) == third.chain).then_some(())
     });
     // The connection opened before the reloads still works.
     line.write_all(b"GET /readyz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
@@ -74,9 +74,9 @@ fn a_signal_has_all_read_again_at_once() {
     let mut flags = identity.flags("http");
     flags.extend(["-http-verify-client", "-http-ca-cert"].map(str::to_owned));
     flags.push(text(&authorities));
-    let visitor = Visitor::new(&authority, Some(&good));
-    let server = visitor.start(&flags);
-    let stranger = Visitor::new(&authority, Some(&caller));
+    let tls_client = TestTlsClient::new(&authority, Some(&good));
+    let server = tls_client.start(&flags);
+    let stranger = TestTlsClient::new(&authority, Some(&caller));
     stranger.ask(server.http(), "GET", "/readyz", b"").expect_err("its authority is unknown");
     fs::copy(other.path(), &authorities).unwrap();
     server.signal(Signal::HUP);
@@ -84,5 +84,5 @@ fn a_signal_has_all_read_again_at_once() {
         server.log().contains("were read again").then_some(())
     });
     assert_eq!(stranger.get(&server, "/readyz").status, 200);
-    visitor.ask(server.http(), "GET", "/readyz", b"").expect_err("its authority is gone");
+    tls_client.ask(server.http(), "GET", "/readyz", b"").expect_err("its authority is gone");
 }

@@ -9,7 +9,7 @@ use quorlite::raft::{EntryKind, Payload};
 
 use crate::transport::proxy::Proxy;
 use crate::transport::raw::{self, Frame, u64s};
-use crate::transport::support::{Node, Told, body, heartbeat, is_same, noise};
+use crate::transport::support::{Node, RecordedEvent, body, heartbeat, is_same, noise};
 
 const MIB: usize = 1 << 20;
 
@@ -20,8 +20,8 @@ fn pair() -> (Node, Node, Proxy) {
     (a, b, proxy)
 }
 
-fn held(to: &Node, sha256: &str) -> Told {
-    Told::BodyHeld(to.id.clone(), sha256.to_owned())
+fn held(to: &Node, sha256: &str) -> RecordedEvent {
+    RecordedEvent::BodyHeld(to.id.clone(), sha256.to_owned())
 }
 
 fn load(sha256: &str) -> Vec<u8> {
@@ -35,10 +35,10 @@ fn a_body_is_handed_over_and_told_once_it_is_there() {
     for bytes in [0, 1, MIB - 1, MIB, 3 * MIB + 17] {
         let sha256 = body(&a, bytes);
         assert!(a.links.hand_body(&b.id, &sha256));
-        assert_eq!(a.wait_for(|told| matches!(told, Told::BodyHeld(..))), held(&b, &sha256));
-        let came = b.wait_for(|told| matches!(told, Told::BodyCame(..)));
-        assert_eq!(came, Told::BodyCame(sha256.clone(), bytes as u64));
-        assert!(is_same(&b.ears.bodies.path_of(&sha256).unwrap(), &noise(bytes)));
+        assert_eq!(a.wait_for(|told| matches!(told, RecordedEvent::BodyHeld(..))), held(&b, &sha256));
+        let came = b.wait_for(|told| matches!(told, RecordedEvent::BodyCame(..)));
+        assert_eq!(came, RecordedEvent::BodyCame(sha256.clone(), bytes as u64));
+        assert!(is_same(&b.recorder.bodies.path_of(&sha256).unwrap(), &noise(bytes)));
         // A second transfer only asks whether the peer has the body.
         let before = a.links.status()[0].bytes_sent;
         assert!(a.links.hand_body(&b.id, &sha256));
@@ -58,7 +58,7 @@ fn a_broken_connection_costs_no_more_than_a_piece() {
     assert_eq!(proxy.cuts(), 1);
     let passed = proxy.passed();
     assert!(passed < 14 * MIB as u64, "{passed} bytes were sent for 12 MiB");
-    assert!(is_same(&b.ears.bodies.path_of(&sha256).unwrap(), &noise(12 * MIB)));
+    assert!(is_same(&b.recorder.bodies.path_of(&sha256).unwrap(), &noise(12 * MIB)));
     assert_eq!(b.files(), 1);
 }
 
@@ -70,14 +70,14 @@ fn what_is_altered_on_the_way_is_sent_again() {
     assert!(a.links.hand_body(&b.id, &sha256));
     a.wait_for(|told| *told == held(&b, &sha256));
     assert!(a.links.status()[0].last_error.as_ref().unwrap().contains("altered on its way"));
-    assert!(is_same(&b.ears.bodies.path_of(&sha256).unwrap(), &noise(4 * MIB)));
+    assert!(is_same(&b.recorder.bodies.path_of(&sha256).unwrap(), &noise(4 * MIB)));
 }
 
 #[test]
 fn a_body_that_is_not_what_its_name_says_never_arrives() {
     let (a, b, _proxy) = pair();
     let sha256 = body(&a, 2 * MIB);
-    let path = a.ears.bodies.path_of(&sha256).unwrap();
+    let path = a.recorder.bodies.path_of(&sha256).unwrap();
     let mut bytes = noise(2 * MIB);
     bytes[MIB + 3] ^= 4;
     fs::write(path, bytes).unwrap();
@@ -89,8 +89,8 @@ fn a_body_that_is_not_what_its_name_says_never_arrives() {
     }
     assert!(a.links.status()[0].last_error.as_ref().unwrap().contains("it was altered"));
     assert_eq!(b.files(), 0, "nothing is left of it");
-    assert!(!b.heard().iter().any(|told| matches!(told, Told::BodyCame(..))));
-    assert!(!a.heard().iter().any(|told| matches!(told, Told::BodyHeld(..))));
+    assert!(!b.heard().iter().any(|told| matches!(told, RecordedEvent::BodyCame(..))));
+    assert!(!a.heard().iter().any(|told| matches!(told, RecordedEvent::BodyHeld(..))));
 }
 
 #[test]
@@ -101,14 +101,14 @@ fn an_append_that_names_a_body_arrives_after_it() {
     proxy.cut_after(2 * MIB as u64);
     loop {
         assert!(a.append(&b, 0, 3));
-        let told = a.wait_for(|told| matches!(told, Told::AppendEnded(_) | Told::Answer(..)));
-        if matches!(told, Told::Answer(..)) {
+        let told = a.wait_for(|told| matches!(told, RecordedEvent::AppendEnded(_) | RecordedEvent::Answer(..)));
+        if matches!(told, RecordedEvent::Answer(..)) {
             break;
         }
     }
     let told = b.heard();
-    assert_eq!(told[0], Told::BodyCame(sha256, 5 * MIB as u64));
-    let Told::Message(_, message, entries) = &told[1] else { panic!("{told:?}") };
+    assert_eq!(told[0], RecordedEvent::BodyCame(sha256, 5 * MIB as u64));
+    let RecordedEvent::Message(_, message, entries) = &told[1] else { panic!("{told:?}") };
     assert_eq!(*entries, a.log.entries(1, 1 << 20).unwrap());
     assert!(matches!(message.payload, Payload::Append { .. }));
     assert_eq!((told.len(), proxy.cuts()), (2, 1));
@@ -118,12 +118,12 @@ fn an_append_that_names_a_body_arrives_after_it() {
 fn a_large_entry_that_was_lost_goes_in_pieces_where_they_are_taken() {
     for takes_pieces in [true, false] {
         let (mut a, b, proxy) = pair();
-        b.ears.takes_pieces.store(takes_pieces, Ordering::Relaxed);
+        b.recorder.takes_pieces.store(takes_pieces, Ordering::Relaxed);
         a.write(3, EntryKind::Command, &[&noise(8 * MIB)]);
         let deliver = || {
             assert!(a.append(&b, 0, 1));
-            let told = a.wait_for(|told| matches!(told, Told::AppendEnded(_) | Told::Answer(..)));
-            matches!(told, Told::Answer(..))
+            let told = a.wait_for(|told| matches!(told, RecordedEvent::AppendEnded(_) | RecordedEvent::Answer(..)));
+            matches!(told, RecordedEvent::Answer(..))
         };
         proxy.cut_after(5 * MIB as u64);
         assert!(!deliver(), "it is lost as a whole");
@@ -136,8 +136,8 @@ fn a_large_entry_that_was_lost_goes_in_pieces_where_they_are_taken() {
         assert_eq!(attempts, 2);
         let is_sent_once = proxy.passed() - passed < 10 * MIB as u64;
         assert_eq!(is_sent_once, takes_pieces, "what has come in pieces stays");
-        let told = b.wait_for(|told| matches!(told, Told::Message(..)));
-        let Told::Message(_, _, entries) = told else { panic!("{told:?}") };
+        let told = b.wait_for(|told| matches!(told, RecordedEvent::Message(..)));
+        let RecordedEvent::Message(_, _, entries) = told else { panic!("{told:?}") };
         assert!(entries == a.log.entries(1, 1).unwrap(), "the entry is as it was");
     }
 }
@@ -148,7 +148,7 @@ fn a_body_that_was_used_up_is_not_asked_for_again() {
     let sha256 = "0123456789abcdef".repeat(4);
     a.write(3, EntryKind::Command, &[&load(&sha256)]);
     assert!(a.append(&b, 0, 1));
-    a.wait_for(|told| matches!(told, Told::AppendEnded(_)));
+    a.wait_for(|told| matches!(told, RecordedEvent::AppendEnded(_)));
     assert_eq!(b.heard(), [], "nobody has the body: the entry may not come");
     b.write(3, EntryKind::Command, &[&load(&sha256)]);
     assert!(a.append(&b, 0, 1));
@@ -166,15 +166,15 @@ fn appends_and_heartbeats_go_on_while_a_body_is_handed_over() {
     loop {
         a.links.send(&b.id, heartbeat(appends), 0);
         assert!(a.append(&b, 0, 1));
-        let told = a.wait_for(|told| matches!(told, Told::AppendEnded(_) | Told::BodyHeld(..)));
+        let told = a.wait_for(|told| matches!(told, RecordedEvent::AppendEnded(_) | RecordedEvent::BodyHeld(..)));
         if told == held(&b, &sha256) {
             break;
         }
         appends += 1;
     }
     assert!(appends >= 10, "{appends} appends went between the pieces");
-    let is_heartbeat = |told: &Told| {
-        matches!(told, Told::Message(_, message, _)
+    let is_heartbeat = |told: &RecordedEvent| {
+        matches!(told, RecordedEvent::Message(_, message, _)
             if matches!(message.payload, Payload::Heartbeat { .. }))
     };
     let heartbeats = b.heard().iter().filter(|told| is_heartbeat(told)).count();

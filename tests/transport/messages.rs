@@ -7,7 +7,7 @@ use quorlite::raft::{Append, Content, EntryId, EntryKind, Head, Message, Payload
 use quorlite::storage::Entry;
 
 use crate::transport::proxy::Proxy;
-use crate::transport::support::{Node, PATIENCE, SOON, Told, heartbeat};
+use crate::transport::support::{Node, PATIENCE, SOON, RecordedEvent, heartbeat};
 
 fn pair() -> (Node, Node) {
     let (mut a, mut b) = (Node::new("a/1"), Node::new("b/1"));
@@ -45,12 +45,12 @@ fn messages_go_both_ways_and_answers_come_back_with_them() {
 #[test]
 fn an_answer_that_takes_too_long_is_not_waited_for() {
     let (a, b) = pair();
-    b.ears.is_silent.store(true, Ordering::Relaxed);
+    b.recorder.is_silent.store(true, Ordering::Relaxed);
     a.links.send(&b.id, heartbeat(1), 0);
     a.links.send(&b.id, Message { term: 3, payload: Payload::TimeoutNow }, 0);
     b.message();
     assert_eq!(b.message().1.payload, Payload::TimeoutNow);
-    let is_wrong = |told: &Told| matches!(told, Told::Answer(..) | Told::Unreachable(..));
+    let is_wrong = |told: &RecordedEvent| matches!(told, RecordedEvent::Answer(..) | RecordedEvent::Unreachable(..));
     let told = a.heard();
     assert!(!told.iter().any(is_wrong), "it says that there is none yet: {told:?}");
 }
@@ -58,7 +58,7 @@ fn an_answer_that_takes_too_long_is_not_waited_for() {
 #[test]
 fn a_newer_heartbeat_takes_the_place_of_an_older_one() {
     let (a, b) = pair();
-    b.ears.delay_millis.store(80, Ordering::Relaxed);
+    b.recorder.delay_millis.store(80, Ordering::Relaxed);
     for round in 1..=50 {
         a.links.send(&b.id, heartbeat(round), 0);
     }
@@ -94,25 +94,25 @@ fn an_append_carries_what_is_in_memory_and_reads_the_rest() {
     assert!(matches!(&heads[3].content, Content::Configuration(all) if all.is_voter("b/1")));
     assert_eq!(heads[4], Head { term: 4, content: Content::Noop });
     assert_eq!(a.answer().payload, Payload::Appended { matched: 6, round: 5 });
-    assert_eq!(a.wait_for(|told| matches!(told, Told::AppendEnded(_))), ended(&b));
+    assert_eq!(a.wait_for(|told| matches!(told, RecordedEvent::AppendEnded(_))), ended(&b));
 
     // An append carries entries only up to `last`, and none if it is just a probe.
     assert!(a.links.append(Append { last: 2, ..append.clone() }, entries[1..].to_vec(), 0));
     assert_eq!(b.message().2, entries[1..2]);
-    a.wait_for(|told| matches!(told, Told::AppendEnded(_)));
+    a.wait_for(|told| matches!(told, RecordedEvent::AppendEnded(_)));
     assert!(a.links.append(Append { last: 1, ..append }, Vec::new(), 0));
     assert_eq!(b.message().2, []);
 }
 
-fn ended(to: &Node) -> Told {
-    Told::AppendEnded(to.id.clone())
+fn ended(to: &Node) -> RecordedEvent {
+    RecordedEvent::AppendEnded(to.id.clone())
 }
 
 #[test]
 fn one_append_at_a_time_and_never_one_that_another_leader_wrote() {
     let (mut a, b) = pair();
     a.write(3, EntryKind::Command, &[b"1", b"2"]);
-    b.ears.delay_millis.store(2_000, Ordering::Relaxed);
+    b.recorder.delay_millis.store(2_000, Ordering::Relaxed);
     assert!(a.append(&b, 0, 2));
     assert!(!a.append(&b, 0, 2), "one is on its way");
     a.wait_for(|told| *told == ended(&b));
@@ -124,7 +124,7 @@ fn one_append_at_a_time_and_never_one_that_another_leader_wrote() {
         let append = Append { to, term: 2, prev, last, commit: 0, round: 0 };
         assert!(a.links.append(append, recent, 0));
         a.wait_for(|told| *told == ended(&b));
-        assert!(!b.heard().iter().any(|told| matches!(told, Told::Message(..))), "not sent");
+        assert!(!b.heard().iter().any(|told| matches!(told, RecordedEvent::Message(..))), "not sent");
     };
     append(2, Vec::new());
     append(2, a.log.entries(2, 1000).unwrap());
@@ -153,7 +153,7 @@ fn a_process_that_is_gone_is_noticed_at_once_and_its_return_too() {
     a.answer();
     b.die();
     let began = Instant::now();
-    let is_refused = |told: &Told| matches!(told, Told::Unreachable(_, true));
+    let is_refused = |told: &RecordedEvent| matches!(told, RecordedEvent::Unreachable(_, true));
     a.links.send(&b.id, heartbeat(2), 0);
     a.wait_for(is_refused);
     assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
@@ -164,7 +164,7 @@ fn a_process_that_is_gone_is_noticed_at_once_and_its_return_too() {
 
     b.come_back();
     a.links.send(&b.id, heartbeat(3), 0);
-    a.wait_for(|told| *told == Told::Reachable(b.id.clone()));
+    a.wait_for(|told| *told == RecordedEvent::Reachable(b.id.clone()));
     a.answer();
     a.links.probe(&b.id);
     a.links.send(&b.id, heartbeat(4), 0);
@@ -197,8 +197,8 @@ fn failing_appends_end_after_a_pause_that_the_return_of_the_peer_cuts_short() {
     assert!((0..10).any(|_| time_to_return() < Duration::from_millis(600)), "it waits the pause");
     assert!(a.append(&b, 0, 1));
     assert_eq!(
-        b.wait_for(|told| matches!(told, Told::Message(_, _, entries) if entries.len() == 1)),
-        Told::Message(a.id.clone(), b_append(), a.log.entries(1, 1000).unwrap())
+        b.wait_for(|told| matches!(told, RecordedEvent::Message(_, _, entries) if entries.len() == 1)),
+        RecordedEvent::Message(a.id.clone(), b_append(), a.log.entries(1, 1000).unwrap())
     );
 }
 
@@ -221,7 +221,7 @@ fn a_slow_peer_delays_nobody_else() {
     for round in 0..100 {
         a.links.send(&c.id, heartbeat(round), 0);
         a.links.send(&b.id, heartbeat(round), 0);
-        a.wait_for(|told| matches!(told, Told::Answer(from, _) if *from == b.id));
+        a.wait_for(|told| matches!(told, RecordedEvent::Answer(from, _) if *from == b.id));
         assert!(a.append(&b, 0, 1));
         a.wait_for(|told| *told == ended(&b));
     }
@@ -238,7 +238,7 @@ fn peers_come_and_go_and_move_and_threads_end_promptly() {
     a.answer();
     assert!(proxy.passed() > 0, "it goes by the new address");
     // Removing a peer aborts its hanging requests.
-    b.ears.delay_millis.store(60_000, Ordering::Relaxed);
+    b.recorder.delay_millis.store(60_000, Ordering::Relaxed);
     let began = Instant::now();
     a.links.send(&b.id, heartbeat(2), 0);
     a.links.append(

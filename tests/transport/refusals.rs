@@ -11,7 +11,7 @@ use quorlite::transport::{CallError, Known, SECRET_HEADER, Secret, call, marked}
 use serde_json::json;
 
 use crate::transport::raw::{self, Frame, Posted, u64s};
-use crate::transport::support::{Node, PATIENCE, Told, heartbeat, noise};
+use crate::transport::support::{Node, PATIENCE, RecordedEvent, heartbeat, noise};
 
 const PATHS: [&str; 3] = ["/raft/message", "/raft/body", "/raft/snapshot"];
 
@@ -74,13 +74,13 @@ fn whoever_does_not_belong_here_is_told_so() {
         let posted = post(&node, &frame);
         assert_eq!((posted.status, posted.text().as_str()), (status, text));
     }
-    *node.ears.known.lock().unwrap() = Known::Stranger;
+    *node.recorder.known.lock().unwrap() = Known::Stranger;
     let posted = post(&node, &beat(&node));
     assert_eq!(
         (posted.status, posted.text().as_str()),
         (403, "x/1 is not a member of this cluster")
     );
-    *node.ears.known.lock().unwrap() = Known::Removed { index: 77 };
+    *node.recorder.known.lock().unwrap() = Known::Removed { index: 77 };
     assert_eq!(post(&node, &beat(&node)).frame(), (raw::REMOVED, 77));
     let fresh = Node::with("b/1", "", None);
     let posted = post(&fresh, &beat(&fresh));
@@ -96,11 +96,11 @@ fn a_removed_node_hears_of_it() {
     let (mut a, b) = (Node::new("a/1"), Node::new("b/1"));
     let at_b = b.address.clone();
     a.meets(&[(&b, &at_b)]);
-    *b.ears.known.lock().unwrap() = Known::Removed { index: 12 };
+    *b.recorder.known.lock().unwrap() = Known::Removed { index: 12 };
     a.links.send(&b.id, heartbeat(1), 0);
     assert_eq!(
-        a.wait_for(|told| matches!(told, Told::Removed(..))),
-        Told::Removed(b.id.clone(), 12)
+        a.wait_for(|told| matches!(told, RecordedEvent::Removed(..))),
+        RecordedEvent::Removed(b.id.clone(), 12)
     );
     assert_eq!(b.heard(), []);
 }
@@ -128,7 +128,7 @@ fn only_who_knows_the_secret_is_heard() {
     }
     let text = "refused (403): the secret between the nodes is missing or wrong";
     assert_eq!(status().as_deref(), Some(text));
-    assert!(!foe.heard().iter().any(|told| matches!(told, Told::Answer(..))));
+    assert!(!foe.heard().iter().any(|told| matches!(told, RecordedEvent::Answer(..))));
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn large_messages_are_read_one_at_a_time_and_small_ones_meanwhile() {
     };
     assert_eq!(raw::post(&node, PATHS[0], &beat(&node).bytes()).status, 200);
     slow.write_all(&large[5000..]).unwrap();
-    node.wait_for(|told| matches!(told, Told::Message(_, _, entries) if entries.len() == 1));
+    node.wait_for(|told| matches!(told, RecordedEvent::Message(_, _, entries) if entries.len() == 1));
     // The slot is free again once the first request has been answered.
     node.wait_until(|| raw::post(&node, PATHS[0], &large).status == 200);
 }
@@ -189,9 +189,9 @@ fn entry(bytes: usize) -> Vec<u8> {
 }
 
 /// A web server that is not a Quorlite node.
-struct Web;
+struct ForeignServer;
 
-impl Handler for Web {
+impl Handler for ForeignServer {
     fn answer(&self, request: &mut Request<'_>) -> Reply {
         let text = |status, text: &str| Reply {
             status,
@@ -215,7 +215,7 @@ impl Handler for Web {
 fn a_call_tells_apart_why_there_is_no_answer() {
     let server = Listener::bind("127.0.0.1:0", Limits::default()).unwrap();
     let address = server.local_address().to_string();
-    let server = server.start("web", std::sync::Arc::new(Web)).unwrap();
+    let server = server.start("web", std::sync::Arc::new(ForeignServer)).unwrap();
     let secret = Secret::new(b"something secret");
     let ask = |address: &str, name: &str| {
         let way = quorlite::transport::Way { secret: Some(&secret), ..Default::default() };

@@ -10,7 +10,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::transport::proxy::Proxy;
 use crate::transport::raw::{self, Frame, Posted, u64s};
-use crate::transport::support::{Node, Told, is_same, noise};
+use crate::transport::support::{Node, RecordedEvent, is_same, noise};
 
 const MIB: usize = 1 << 20;
 const LAST: EntryId = EntryId { term: 3, index: 30 };
@@ -19,20 +19,20 @@ fn pair(bytes: usize) -> (Node, Node, Proxy) {
     let (mut a, b) = (Node::new("a/1"), Node::new("b/1"));
     let proxy = Proxy::to(&b.address);
     a.meets(&[(&b, &proxy.address)]);
-    *a.ears.state.lock().expect("nobody panics holding it") = noise(bytes).into();
+    *a.recorder.state.lock().expect("nobody panics holding it") = noise(bytes).into();
     (a, b, proxy)
 }
 
 fn ended(node: &Node) -> Option<EntryId> {
-    match node.wait_for(|told| matches!(told, Told::SnapshotEnded(..))) {
-        Told::SnapshotEnded(_, sent) => sent,
+    match node.wait_for(|told| matches!(told, RecordedEvent::SnapshotEnded(..))) {
+        RecordedEvent::SnapshotEnded(_, sent) => sent,
         told => panic!("{told:?}"),
     }
 }
 
 fn came(node: &Node) -> ReceivedSnapshot {
-    match node.wait_for(|told| matches!(told, Told::SnapshotCame(..))) {
-        Told::SnapshotCame(from, 3, snapshot) if from == "a/1" => snapshot,
+    match node.wait_for(|told| matches!(told, RecordedEvent::SnapshotCame(..))) {
+        RecordedEvent::SnapshotCame(from, 3, snapshot) if from == "a/1" => snapshot,
         told => panic!("{told:?}"),
     }
 }
@@ -76,11 +76,11 @@ fn broken_connections_and_altered_bytes_cost_no_more_than_a_piece() {
 #[test]
 fn a_source_that_ends_early_makes_no_snapshot() {
     let (a, b, _proxy) = pair(3 * MIB);
-    a.ears.state_breaks_at.store(2 * MIB as u64 + 5, Ordering::Relaxed);
+    a.recorder.state_breaks_at.store(2 * MIB as u64 + 5, Ordering::Relaxed);
     a.links.snapshot(&b.id, 3, 0);
     assert_eq!(ended(&a), None);
     assert_eq!(b.heard(), []);
-    a.ears.state_breaks_at.store(u64::MAX, Ordering::Relaxed);
+    a.recorder.state_breaks_at.store(u64::MAX, Ordering::Relaxed);
     a.links.snapshot(&b.id, 3, 0);
     assert_eq!(ended(&a), Some(LAST));
     came(&b);
@@ -108,7 +108,7 @@ fn a_leader_that_steps_down_stops_sending() {
     a.links.snapshot(&b.id, 3, 0);
     b.wait_until(|| b.files() == 1);
     a.links.withdraw();
-    a.wait_until(|| Arc::strong_count(&a.ears.open_states) == 1);
+    a.wait_until(|| Arc::strong_count(&a.recorder.open_states) == 1);
     // The proxy still passes on the bytes that the kernel has buffered.
     a.wait_until(|| {
         let passed = proxy.passed();
@@ -116,9 +116,9 @@ fn a_leader_that_steps_down_stops_sending() {
         proxy.passed() == passed
     });
     assert!(proxy.passed() < 12 * MIB as u64, "{} bytes of 24 MiB", proxy.passed());
-    assert!(!a.heard().iter().any(|told| matches!(told, Told::SnapshotEnded(..))));
+    assert!(!a.heard().iter().any(|told| matches!(told, RecordedEvent::SnapshotEnded(..))));
     assert!(a.links.status()[0].snapshot.is_none());
-    assert_eq!(Arc::strong_count(&a.ears.open_states), 1, "the copy is closed");
+    assert_eq!(Arc::strong_count(&a.recorder.open_states), 1, "the copy is closed");
 }
 
 #[test]
@@ -132,8 +132,8 @@ fn a_leader_that_is_elected_again_goes_on_where_it_was() {
     std::thread::sleep(Duration::from_millis(200));
     a.links.snapshot(&b.id, 5, 7);
     assert_eq!(ended(&a), Some(LAST));
-    let told = b.wait_for(|told| matches!(told, Told::SnapshotCame(..)));
-    let Told::SnapshotCame(_, term, snapshot) = told else { panic!("{told:?}") };
+    let told = b.wait_for(|told| matches!(told, RecordedEvent::SnapshotCame(..)));
+    let RecordedEvent::SnapshotCame(_, term, snapshot) = told else { panic!("{told:?}") };
     assert_eq!(term, 5, "it comes from the leader of this term");
     assert!(is_same(&snapshot.path, &noise(16 * MIB)));
     assert!(proxy.passed() < 18 * MIB as u64, "{} bytes for 16 MiB", proxy.passed());
@@ -199,5 +199,5 @@ fn a_newer_state_takes_the_place_of_an_older_one() {
     assert_eq!(piece(&node, 2, 0, b"abcdef").frame(), (raw::HAVE, 6), "twice is once");
     assert_eq!(end(&node, 2, &Sha256::digest(b"abcdef")).status, 200);
     assert_eq!(node.files(), 1);
-    assert!(matches!(&node.heard()[..], [Told::SnapshotCame(_, 3, state)] if state.bytes == 6));
+    assert!(matches!(&node.heard()[..], [RecordedEvent::SnapshotCame(_, 3, state)] if state.bytes == 6));
 }

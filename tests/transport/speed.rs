@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 
 use quorlite::raft::EntryKind;
 
-use crate::transport::support::{Node, Told, heartbeat, noise};
+use crate::transport::support::{Node, RecordedEvent, heartbeat, noise};
 
 fn pair() -> (Node, Node) {
     let (mut a, b) = (Node::new("a/1"), Node::new("b/1"));
     let at_b = b.address.clone();
     a.meets(&[(&b, &at_b)]);
     for node in [&a, &b] {
-        node.ears.is_forgetful.store(true, Ordering::Relaxed);
+        node.recorder.is_forgetful.store(true, Ordering::Relaxed);
     }
     (a, b)
 }
@@ -57,13 +57,13 @@ fn appends_one_after_the_other() {
 fn bytes_of_a_snapshot() {
     let (a, b) = pair();
     for node in [&a, &b] {
-        node.ears.is_forgetful.store(false, Ordering::Relaxed);
+        node.recorder.is_forgetful.store(false, Ordering::Relaxed);
     }
     let bytes = 400 << 20;
-    *a.ears.state.lock().unwrap() = noise(bytes).into();
+    *a.recorder.state.lock().unwrap() = noise(bytes).into();
     let began = Instant::now();
     a.links.snapshot(&b.id, 3, 0);
-    a.wait_for(|told| matches!(told, Told::SnapshotEnded(_, Some(_))));
+    a.wait_for(|told| matches!(told, RecordedEvent::SnapshotEnded(_, Some(_))));
     let took = began.elapsed();
     eprintln!("{} MB/s", bytes as f64 / 1e6 / took.as_secs_f64());
     assert!(took < Duration::from_secs(20), "{took:?}");

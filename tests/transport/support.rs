@@ -30,7 +30,7 @@ pub(crate) const CLUSTER: &str = "c1";
 
 /// An event from the node's own links or from a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Told {
+pub(crate) enum RecordedEvent {
     Answer(NodeId, Message),
     AppendEnded(NodeId),
     SnapshotEnded(NodeId, Option<EntryId>),
@@ -44,8 +44,8 @@ pub(crate) enum Told {
 }
 
 /// A fake node behind the transport, which supplies data and records events.
-pub(crate) struct Ears {
-    told: Sender<Told>,
+pub(crate) struct RecordingNode {
+    told: Sender<RecordedEvent>,
     pub(crate) known: Mutex<Known>,
     pub(crate) is_silent: AtomicBool,
     pub(crate) delay_millis: AtomicU64,
@@ -62,9 +62,9 @@ pub(crate) struct Ears {
     pub(crate) is_forgetful: AtomicBool,
 }
 
-impl Ears {
-    fn tell(&self, told: Told) {
-        if !self.is_forgetful.load(Ordering::Relaxed) || matches!(told, Told::Answer(..)) {
+impl RecordingNode {
+    fn tell(&self, told: RecordedEvent) {
+        if !self.is_forgetful.load(Ordering::Relaxed) || matches!(told, RecordedEvent::Answer(..)) {
             self.told.send(told).expect("it works on this machine");
         }
     }
@@ -94,31 +94,31 @@ impl Ears {
     }
 }
 
-impl Events for Ears {
+impl Events for RecordingNode {
     fn received(&self, from: &NodeId, message: Message) {
-        self.tell(Told::Answer(from.clone(), message));
+        self.tell(RecordedEvent::Answer(from.clone(), message));
     }
     fn append_ended(&self, to: &NodeId) {
-        self.tell(Told::AppendEnded(to.clone()));
+        self.tell(RecordedEvent::AppendEnded(to.clone()));
     }
     fn snapshot_ended(&self, to: &NodeId, sent: Option<EntryId>) {
-        self.tell(Told::SnapshotEnded(to.clone(), sent));
+        self.tell(RecordedEvent::SnapshotEnded(to.clone(), sent));
     }
     fn body_held(&self, to: &NodeId, sha256: &str) {
-        self.tell(Told::BodyHeld(to.clone(), sha256.to_owned()));
+        self.tell(RecordedEvent::BodyHeld(to.clone(), sha256.to_owned()));
     }
     fn reachable(&self, to: &NodeId) {
-        self.tell(Told::Reachable(to.clone()));
+        self.tell(RecordedEvent::Reachable(to.clone()));
     }
     fn unreachable(&self, to: &NodeId, is_refused: bool) {
-        self.tell(Told::Unreachable(to.clone(), is_refused));
+        self.tell(RecordedEvent::Unreachable(to.clone(), is_refused));
     }
     fn removed(&self, by: &NodeId, membership_index: Index) {
-        self.tell(Told::Removed(by.clone(), membership_index));
+        self.tell(RecordedEvent::Removed(by.clone(), membership_index));
     }
 }
 
-impl Inbox for Ears {
+impl Inbox for RecordingNode {
     fn knows(&self, _: &NodeId, _: Index) -> Known {
         *self.known.lock().expect("nobody panics holding it")
     }
@@ -128,7 +128,7 @@ impl Inbox for Ears {
     }
     fn deliver(&self, from: NodeId, message: Message, entries: Vec<Entry>, reply: Sender<Message>) {
         self.answer(&reply, &message);
-        self.tell(Told::Message(from, message, entries));
+        self.tell(RecordedEvent::Message(from, message, entries));
         if self.is_silent.load(Ordering::Relaxed) {
             // Keep the reply channel open, like a node that is still writing.
             std::mem::forget(reply);
@@ -146,7 +146,7 @@ impl Inbox for Ears {
     }
     fn body_received(&self, path: PathBuf, sha256: &str, bytes: u64) -> io::Result<()> {
         assert_eq!(self.bodies.path_of(sha256), Some(path), "it lies where it was received");
-        self.tell(Told::BodyCame(sha256.to_owned(), bytes));
+        self.tell(RecordedEvent::BodyCame(sha256.to_owned(), bytes));
         Ok(())
     }
     fn snapshot_received(
@@ -158,7 +158,7 @@ impl Inbox for Ears {
     ) {
         let payload = Payload::Appended { matched: snapshot.last.index, round: 0 };
         reply.send(Message { term, payload }).expect("it works on this machine");
-        self.tell(Told::SnapshotCame(from, term, snapshot));
+        self.tell(RecordedEvent::SnapshotCame(from, term, snapshot));
     }
 }
 
@@ -174,7 +174,7 @@ impl io::Read for Source {
     }
 }
 
-impl SnapshotSource for Ears {
+impl SnapshotSource for RecordingNode {
     fn open(&self) -> io::Result<SnapshotStream> {
         let state = Arc::clone(&self.state.lock().expect("nobody panics holding it"));
         let bytes = state.len() as u64;
@@ -190,7 +190,7 @@ impl SnapshotSource for Ears {
     }
 }
 
-impl BodySource for Ears {
+impl BodySource for RecordingNode {
     fn open(&self, sha256: &str) -> io::Result<(u64, File)> {
         let path = self.bodies.path_of(sha256).ok_or(io::ErrorKind::NotFound)?;
         let file = File::open(path)?;
@@ -202,10 +202,10 @@ pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) address: String,
     pub(crate) own: Arc<Own>,
-    pub(crate) ears: Arc<Ears>,
+    pub(crate) recorder: Arc<RecordingNode>,
     pub(crate) links: Links,
     pub(crate) log: Log,
-    told: Receiver<Told>,
+    told: Receiver<RecordedEvent>,
     server: Option<Server>,
     folder: TempDir,
 }
@@ -221,7 +221,7 @@ impl Node {
         let (log, _) = Log::open(&folder.path().join("raft"), Options::default())
             .expect("it works on this machine");
         let (sender, told) = unbounded();
-        let ears = Arc::new(Ears {
+        let recorder = Arc::new(RecordingNode {
             told: sender,
             known: Mutex::new(Known::Member),
             is_silent: AtomicBool::new(false),
@@ -236,15 +236,15 @@ impl Node {
         let secret = secret.map(|secret| Secret::new(secret.as_bytes()));
         let own = Arc::new(Own::new(id.to_owned(), secret));
         own.set_cluster(cluster);
-        let links = links(&own, log.reader(), &ears);
+        let links = links(&own, log.reader(), &recorder);
         let address = format!("127.0.0.1:{}", crate::support::ports::free_port());
-        let server = serve(&address, &own, log.reader(), &ears);
+        let server = serve(&address, &own, log.reader(), &recorder);
         let (server, address) = server.expect("it works on this machine");
         Self {
             id: id.to_owned(),
             address,
             own,
-            ears,
+            recorder,
             links,
             log,
             told,
@@ -265,7 +265,7 @@ impl Node {
     }
 
     pub(crate) fn come_back(&mut self) {
-        let served = serve(&self.address, &self.own, self.log.reader(), &self.ears);
+        let served = serve(&self.address, &self.own, self.log.reader(), &self.recorder);
         self.server = Some(served.expect("it works on this machine").0);
     }
 
@@ -288,7 +288,7 @@ impl Node {
     }
 
     /// Waits for the next event that matches `is_wanted` and skips the others.
-    pub(crate) fn wait_for(&self, is_wanted: impl Fn(&Told) -> bool) -> Told {
+    pub(crate) fn wait_for(&self, is_wanted: impl Fn(&RecordedEvent) -> bool) -> RecordedEvent {
         let until = Instant::now() + PATIENCE;
         loop {
             let left = until.saturating_duration_since(Instant::now());
@@ -300,20 +300,20 @@ impl Node {
     }
 
     /// Drains the events recorded so far.
-    pub(crate) fn heard(&self) -> Vec<Told> {
+    pub(crate) fn heard(&self) -> Vec<RecordedEvent> {
         self.told.try_iter().collect()
     }
 
     pub(crate) fn answer(&self) -> Message {
-        match self.wait_for(|told| matches!(told, Told::Answer(..))) {
-            Told::Answer(_, message) => message,
+        match self.wait_for(|told| matches!(told, RecordedEvent::Answer(..))) {
+            RecordedEvent::Answer(_, message) => message,
             told => panic!("{told:?}"),
         }
     }
 
     pub(crate) fn message(&self) -> (NodeId, Message, Vec<Entry>) {
-        match self.wait_for(|told| matches!(told, Told::Message(..))) {
-            Told::Message(from, message, entries) => (from, message, entries),
+        match self.wait_for(|told| matches!(told, RecordedEvent::Message(..))) {
+            RecordedEvent::Message(from, message, entries) => (from, message, entries),
             told => panic!("{told:?}"),
         }
     }
@@ -341,20 +341,20 @@ impl Node {
     }
 }
 
-fn links(own: &Arc<Own>, log: Reader, ears: &Arc<Ears>) -> Links {
+fn links(own: &Arc<Own>, log: Reader, recorder: &Arc<RecordingNode>) -> Links {
     let (source, bodies): (Arc<dyn SnapshotSource>, Arc<dyn BodySource>) =
-        (Arc::<Ears>::clone(ears), Arc::<Ears>::clone(ears));
-    Links::new(Arc::clone(own), log, source, bodies, Arc::<Ears>::clone(ears))
+        (Arc::<RecordingNode>::clone(recorder), Arc::<RecordingNode>::clone(recorder));
+    Links::new(Arc::clone(own), log, source, bodies, Arc::<RecordingNode>::clone(recorder))
 }
 
 fn serve(
     address: &str,
     own: &Arc<Own>,
     log: Reader,
-    ears: &Arc<Ears>,
+    recorder: &Arc<RecordingNode>,
 ) -> io::Result<(Server, String)> {
-    let inbox: Arc<dyn Inbox> = Arc::<Ears>::clone(ears);
-    let inbound = Inbound::new(Arc::clone(own), log, inbox, ears.bodies.clone());
+    let inbox: Arc<dyn Inbox> = Arc::<RecordingNode>::clone(recorder);
+    let inbound = Inbound::new(Arc::clone(own), log, inbox, recorder.bodies.clone());
     let listener = Listener::bind(address, Limits::default())?;
     let address = listener.local_address().to_string();
     Ok((listener.start("peers", Arc::new(inbound))?, address))
@@ -366,7 +366,7 @@ pub(crate) fn heartbeat(round: u64) -> Message {
 
 /// Stores a body of this length on the node and returns its SHA-256.
 pub(crate) fn body(node: &Node, bytes: usize) -> String {
-    let mut staging = node.ears.bodies.stage().expect("it works on this machine");
+    let mut staging = node.recorder.bodies.stage().expect("it works on this machine");
     io::Write::write_all(&mut staging, &noise(bytes)).expect("it works on this machine");
     staging.finish().expect("it works on this machine").sha256
 }

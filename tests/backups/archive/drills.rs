@@ -4,9 +4,9 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::rivals::{LATEST, names, on, restore_file, write};
+use super::diverged_timelines::{LATEST, names, on, restore_file, write};
 use super::{after, archiving, assert_refused, await_archived, contents, fields, restored};
-use crate::backups::shelf::Shelf;
+use crate::backups::test_target::TestTarget;
 use crate::support::server::{Options, Server};
 
 /// Adds a row that only the log has, and returns the contents.
@@ -17,57 +17,57 @@ fn write_to_log(server: &Server) -> Vec<String> {
 }
 
 /// Starts a cluster with `-auto-restore`, which backs up to the same target.
-fn start_restored(shelf: &Shelf, more: &Value) -> Server {
-    let ([flag, file], config) = (restore_file(shelf, more), shelf.beside("backup.json"));
+fn start_restored(target: &TestTarget, more: &Value) -> Server {
+    let ([flag, file], config) = (restore_file(target, more), target.beside("backup.json"));
     let server =
         Options::default().flags(&[&flag, &file, "-auto-backup", config.to_str().unwrap()]).start();
-    on(&server, shelf, &["backups", "now"]);
+    on(&server, target, &["backups", "now"]);
     server
 }
 
 #[test]
 fn the_advice_after_the_restore_of_a_copy_brings_the_log_back() {
-    let shelf = Shelf::new();
-    let old = archiving(&shelf.config(&fields()));
-    write(&old, &shelf);
+    let target = TestTarget::new();
+    let old = archiving(&target.config(&fields()));
+    write(&old, &target);
     let lost = write_to_log(&old);
     drop(old);
-    let new = start_restored(&shelf, &json!({}));
+    let new = start_restored(&target, &json!({}));
     assert_ne!(contents(&new), lost);
-    assert_eq!(restored(&shelf, &LATEST), Ok(lost.clone()));
+    assert_eq!(restored(&target, &LATEST), Ok(lost.clone()));
     let log = new.log();
     let advice = log.split_once("give the client ").unwrap().1.split(' ').take(3);
-    on(&new, &shelf, &["restore"].into_iter().chain(advice).collect::<Vec<_>>());
+    on(&new, &target, &["restore"].into_iter().chain(advice).collect::<Vec<_>>());
     assert_eq!(contents(&new), lost);
-    let now = write(&new, &shelf);
-    assert_eq!(restored(&shelf, &LATEST), Ok(now));
+    let now = write(&new, &target);
+    assert_eq!(restored(&target, &LATEST), Ok(now));
 }
 
 #[test]
 fn no_way_of_restoring_claims_writes_that_it_has_not_loaded() {
     for way in ["newest copy", "moment", "copy by HTTP", "client's backup"] {
-        let shelf = Shelf::new();
-        let (config, saved) = (shelf.config(&fields()), shelf.beside("saved.db"));
+        let target = TestTarget::new();
+        let (config, saved) = (target.config(&fields()), target.beside("saved.db"));
         let old = archiving(&config);
-        write(&old, &shelf);
-        on(&old, &shelf, &["backup", "-o", saved.to_str().unwrap()]);
-        let copy = crate::backups::shelf::status(&old)["last_name"].take();
-        let copy = fs::read(shelf.folder().join(copy.as_str().unwrap())).unwrap();
+        write(&old, &target);
+        on(&old, &target, &["backup", "-o", saved.to_str().unwrap()]);
+        let copy = crate::backups::test_target::status(&old)["last_name"].take();
+        let copy = fs::read(target.folder().join(copy.as_str().unwrap())).unwrap();
         let next = (await_archived(&old) + 1).to_string();
         let lost = write_to_log(&old);
         drop(old);
         let new = Options::default().flags(&["-auto-backup", &config]).start();
         match way {
-            "newest copy" => on(&new, &shelf, &["restore", "--newest-copy"]),
-            "moment" => on(&new, &shelf, &["restore", "--before", &next]),
+            "newest copy" => on(&new, &target, &["restore", "--newest-copy"]),
+            "moment" => on(&new, &target, &["restore", "--before", &next]),
             "copy by HTTP" => new.post_bytes("/db/load", &copy).text(),
-            _ => on(&new, &shelf, &["restore", saved.to_str().unwrap()]),
+            _ => on(&new, &target, &["restore", saved.to_str().unwrap()]),
         };
-        on(&new, &shelf, &["backups", "now"]);
-        assert_eq!(restored(&shelf, &LATEST), Ok(lost.clone()), "{way}");
-        let now = write(&new, &shelf);
-        let (_, question) = restored(&shelf, &LATEST).unwrap_err();
-        let by_name = |name| restored(&shelf, &["--at", "latest", "--timeline", name]).unwrap();
+        on(&new, &target, &["backups", "now"]);
+        assert_eq!(restored(&target, &LATEST), Ok(lost.clone()), "{way}");
+        let now = write(&new, &target);
+        let (_, question) = restored(&target, &LATEST).unwrap_err();
+        let by_name = |name| restored(&target, &["--at", "latest", "--timeline", name]).unwrap();
         let offered: Vec<_> = names(&question).into_iter().map(by_name).collect();
         assert_eq!(offered, [now, lost], "{way}");
     }
@@ -75,20 +75,20 @@ fn no_way_of_restoring_claims_writes_that_it_has_not_loaded() {
 
 #[test]
 fn a_drill_that_wrote_nothing_raises_no_question() {
-    let shelf = Shelf::new();
-    let production = archiving(&shelf.config(&fields()));
-    write(&production, &shelf);
-    drop(start_restored(&shelf, &json!({ "at": "latest" })));
-    let (earlier, entry) = (write(&production, &shelf), await_archived(&production));
+    let target = TestTarget::new();
+    let production = archiving(&target.config(&fields()));
+    write(&production, &target);
+    drop(start_restored(&target, &json!({ "at": "latest" })));
+    let (earlier, entry) = (write(&production, &target), await_archived(&production));
     let time = jiff::Timestamp::now().to_string();
     // The next entry must have a later millisecond.
     std::thread::sleep(std::time::Duration::from_millis(2));
-    let now = write(&production, &shelf);
+    let now = write(&production, &target);
     drop(production);
-    assert_eq!(restored(&shelf, &LATEST), Ok(now.clone()));
-    assert_eq!(restored(&shelf, &["--newest-copy"]), Ok(now));
-    assert_eq!(after(&shelf, entry), Ok(earlier.clone()));
-    assert_eq!(restored(&shelf, &["--at", &time]), Ok(earlier));
+    assert_eq!(restored(&target, &LATEST), Ok(now.clone()));
+    assert_eq!(restored(&target, &["--newest-copy"]), Ok(now));
+    assert_eq!(after(&target, entry), Ok(earlier.clone()));
+    assert_eq!(restored(&target, &["--at", &time]), Ok(earlier));
 }
 
 #[test]
@@ -98,27 +98,27 @@ fn a_drill_does_not_outrank_an_idle_cluster_that_is_alive() {
     drill_beside_idle_cluster(|production, _| write_to_log(production));
 }
 
-fn drill_beside_idle_cluster(last_write: fn(&Server, &Shelf) -> Vec<String>) {
-    let shelf = Shelf::new();
-    let production = archiving(&shelf.config(&fields()));
-    let timeline = crate::backups::shelf::status(&production)["log"]["timeline"].take();
-    let real = last_write(&production, &shelf);
-    let drill = start_restored(&shelf, &json!({ "at": "latest" }));
-    write(&drill, &shelf);
+fn drill_beside_idle_cluster(last_write: fn(&Server, &TestTarget) -> Vec<String>) {
+    let target = TestTarget::new();
+    let production = archiving(&target.config(&fields()));
+    let timeline = crate::backups::test_target::status(&production)["log"]["timeline"].take();
+    let real = last_write(&production, &target);
+    let drill = start_restored(&target, &json!({ "at": "latest" }));
+    write(&drill, &target);
     let time = jiff::Timestamp::now().to_string();
     // The next entry must have a later millisecond.
     std::thread::sleep(std::time::Duration::from_millis(2));
-    write(&drill, &shelf);
+    write(&drill, &target);
     drop(drill);
-    on(&production, &shelf, &["backups", "now"]);
+    on(&production, &target, &["backups", "now"]);
     drop(production);
     for moment in [&["--newest-copy"][..], &["--at", &time]] {
-        assert_refused(restored(&shelf, moment), 2, &["--timeline="]);
+        assert_refused(restored(&target, moment), 2, &["--timeline="]);
     }
-    let (_, question) = restored(&shelf, &LATEST).unwrap_err();
+    let (_, question) = restored(&target, &LATEST).unwrap_err();
     assert!(names(&question).contains(&timeline.as_str().unwrap()), "{question}");
-    let new = start_restored(&shelf, &json!({ "at": "latest", "timeline": timeline }));
+    let new = start_restored(&target, &json!({ "at": "latest", "timeline": timeline }));
     assert_eq!(contents(&new), real);
-    let now = write(&new, &shelf);
-    assert_eq!(restored(&shelf, &LATEST), Ok(now));
+    let now = write(&new, &target);
+    assert_eq!(restored(&target, &LATEST), Ok(now));
 }

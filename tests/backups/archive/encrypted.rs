@@ -11,14 +11,14 @@ use super::{
     after, archiving, assert_refused, await_archived, await_copy, await_log, client, commands,
     contents, fields, log_files, restored,
 };
-use crate::backups::shelf::{Shelf, WAIT_MAX, status};
+use crate::backups::test_target::{TestTarget, WAIT_MAX, status};
 use crate::support::server::{Options, Server};
 use crate::support::{database, eventually, skipping};
 
 /// Makes a key beside the shelf. Returns the public key and the file of the secret one.
-pub(super) fn keygen(shelf: &Shelf, name: &str) -> (String, String) {
-    let file = shelf.beside(name).display().to_string();
-    let (code, public, said) = client(shelf, &["keygen", "-o", &file]);
+pub(super) fn keygen(target: &TestTarget, name: &str) -> (String, String) {
+    let file = target.beside(name).display().to_string();
+    let (code, public, said) = client(target, &["keygen", "-o", &file]);
     assert_eq!(code, 0, "{said}");
     (public.trim().to_owned(), file)
 }
@@ -34,11 +34,11 @@ pub(super) fn files_in(folder: &Path) -> Vec<std::path::PathBuf> {
     found.flat_map(|path| if path.is_dir() { files_in(&path) } else { vec![path] }).collect()
 }
 
-fn restore_file(shelf: &Shelf, more: &Value) -> String {
-    let mut config = json!({ "type": "file", "sub": { "dir": shelf.folder(), "name": "b.gz" } });
+fn restore_file(target: &TestTarget, more: &Value) -> String {
+    let mut config = json!({ "type": "file", "sub": { "dir": target.folder(), "name": "b.gz" } });
     config.as_object_mut().expect("fields").extend(more.as_object().expect("fields").clone());
-    fs::write(shelf.beside("restore.json"), config.to_string()).expect("it is written");
-    shelf.beside("restore.json").display().to_string()
+    fs::write(target.beside("restore.json"), config.to_string()).expect("it is written");
+    target.beside("restore.json").display().to_string()
 }
 
 fn refusal(flag: &str, file: &str) -> String {
@@ -54,10 +54,10 @@ fn await_copies(server: &Server, count: u64) {
 
 #[test]
 fn a_node_with_only_the_public_key_leaves_nothing_in_clear() {
-    let shelf = Shelf::new();
-    let (public, key) = keygen(&shelf, "key");
+    let target = TestTarget::new();
+    let (public, key) = keygen(&target, "key");
     let more = json!({ "encrypt": { "recipients": [public] }, "interval": "300ms", "keep": 50 });
-    let mut server = archiving(&shelf.config(&with(&more)));
+    let mut server = archiving(&target.config(&with(&more)));
     server.execute(&["CREATE TABLE hidden_name (v)", "INSERT INTO hidden_name VALUES('hidden')"]);
     let (first, state) = (await_archived(&server), contents(&server));
     await_copy(&server, first);
@@ -74,33 +74,33 @@ fn a_node_with_only_the_public_key_leaves_nothing_in_clear() {
     assert_eq!(server.get("/readyz?backup_max_age=1h").status(), 200);
     assert_eq!(server.post_bytes(&format!("/db/archive/state?before={first}"), b"").status(), 409);
 
-    for path in files_in(&shelf.folder()) {
+    for path in files_in(&target.folder()) {
         let bytes = fs::read(&path).unwrap_or_default();
         let has = |word: &[u8]| memchr::memmem::find(&bytes, word).is_some();
         let is_list = bytes.len() < 100_000 && std::str::from_utf8(&bytes).is_ok();
         assert!(!has(b"hidden") && (is_list || has(b"age-encryption.org/v1")), "{path:?}");
     }
-    assert_refused(after(&shelf, first), 2, &["is encrypted", "--identity"]);
+    assert_refused(after(&target, first), 2, &["is encrypted", "--identity"]);
     let (before, host) = ((first + 1).to_string(), server.http().to_string());
-    let other = keygen(&shelf, "other").1;
+    let other = keygen(&target, "other").1;
     assert_refused(
-        restored(&shelf, &["--at", "latest", "--identity", &other]),
+        restored(&target, &["--at", "latest", "--identity", &other]),
         2,
         &["another key"],
     );
-    assert_eq!(restored(&shelf, &["--before", &before, "--identity", &key]), Ok(state.clone()));
-    let (code, said, _) = client(&shelf, &["verify", "--identity", &key, "--max-age", "1h"]);
+    assert_eq!(restored(&target, &["--before", &before, "--identity", &key]), Ok(state.clone()));
+    let (code, said, _) = client(&target, &["verify", "--identity", &key, "--max-age", "1h"]);
     assert!(code == 0 && said.contains("give the same pages"), "{said}");
 
-    let file = restore_file(&shelf, &json!({ "before": first + 1, "continue_on_failure": true }));
+    let file = restore_file(&target, &json!({ "before": first + 1, "continue_on_failure": true }));
     assert!(refusal("-auto-restore", &file).contains("\"identity_file\""));
-    let file = restore_file(&shelf, &json!({ "before": first + 1, "identity_file": key }));
+    let file = restore_file(&target, &json!({ "before": first + 1, "identity_file": key }));
     let mut empty = Options::default().flags(&["-auto-restore", &file]).start();
     assert_eq!(contents(&empty), state);
     let words = ["restore", "--yes", "--before", &before, "--identity", &key, "-H", &host];
-    assert_eq!(client(&shelf, &words).0, 0);
+    assert_eq!(client(&target, &words).0, 0);
     assert_eq!(contents(&server), state);
-    assert!(!shelf.beside("cache").exists());
+    assert!(!target.beside("cache").exists());
     // The key can leave the machine once it has its data.
     fs::remove_file(key).unwrap();
     empty.restart();
@@ -111,12 +111,12 @@ fn stock_programs_open_a_scheduled_copy() {
     if Command::new("age").arg("--version").output().is_err() {
         return skipping::skip("age is not installed");
     }
-    let shelf = Shelf::new();
-    let (public, key) = keygen(&shelf, "key");
+    let target = TestTarget::new();
+    let (public, key) = keygen(&target, "key");
     let more = json!({ "encrypt": { "recipients": public } });
-    let server = crate::backups::shelf::server(&shelf.config(&more));
-    crate::backups::shelf::await_backup(&server);
-    let (copy, clear) = (shelf.folder().join("b.gz"), shelf.beside("clear.db"));
+    let server = crate::backups::test_target::server(&target.config(&more));
+    crate::backups::test_target::await_backup(&server);
+    let (copy, clear) = (target.folder().join("b.gz"), target.beside("clear.db"));
     let line = format!("age -d -i {key} {} | gunzip > {}", copy.display(), clear.display());
     assert!(Command::new("sh").args(["-c", &line]).status().unwrap().success());
     assert_eq!(database::contents(&clear), contents(&server));
@@ -124,12 +124,12 @@ fn stock_programs_open_a_scheduled_copy() {
 
 #[test]
 fn keys_can_change_and_clear_files_never_follow_by_mistake() {
-    let shelf = Shelf::new();
-    let ((old, old_key), (new, new_key)) = (keygen(&shelf, "old"), keygen(&shelf, "new"));
-    let mut server = archiving(&shelf.config(&fields()));
+    let target = TestTarget::new();
+    let ((old, old_key), (new, new_key)) = (keygen(&target, "old"), keygen(&target, "new"));
+    let mut server = archiving(&target.config(&fields()));
     let mut states = Vec::new();
     for (count, public, key) in [(2, old, &old_key), (3, new, &new_key)] {
-        shelf
+        target
             .config(&with(&json!({ "encrypt": { "recipients": [public], "identity_file": key } })));
         server.restart();
         await_copies(&server, count);
@@ -141,56 +141,56 @@ fn keys_can_change_and_clear_files_never_follow_by_mistake() {
         log["not_proven_because"].as_str().is_some_and(|why| why.contains("lacks"))
     });
     for (before, state, key) in &states {
-        assert_eq!(restored(&shelf, &["--before", before, "--identity", key]).as_ref(), Ok(state));
+        assert_eq!(restored(&target, &["--before", before, "--identity", key]).as_ref(), Ok(state));
     }
 
-    assert_eq!(client(&shelf, &["verify", "--identity", &new_key]).0, 0);
+    assert_eq!(client(&target, &["verify", "--identity", &new_key]).0, 0);
 
-    shelf.config(&fields());
+    target.config(&fields());
     server.restart();
-    let files = log_files(&shelf);
+    let files = log_files(&target);
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     await_log(&server, "a refusal", |log| log["alarm"].to_string().contains("nothing is sent in"));
-    assert_eq!((log_files(&shelf), shelf.catalogue()["sequence"].take()), (files, json!(3)));
-    shelf.config(&with(&json!({ "encrypt": false })));
+    assert_eq!((log_files(&target), target.catalogue()["sequence"].take()), (files, json!(3)));
+    target.config(&with(&json!({ "encrypt": false })));
     server.restart();
     await_copies(&server, 4);
 }
 
 #[test]
 fn a_damaged_or_renamed_file_never_gives_a_wrong_state() {
-    let shelf = Shelf::new();
-    let (public, key) = keygen(&shelf, "key");
+    let target = TestTarget::new();
+    let (public, key) = keygen(&target, "key");
     let more = json!({ "encrypt": { "recipients": [public] }, "interval": "200ms" });
-    let mut server = archiving(&shelf.config(&with(&more)));
+    let mut server = archiving(&target.config(&with(&more)));
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     await_copy(&server, await_archived(&server));
     let state = contents(&server);
     server.terminate(Signal::TERM);
-    let mut copies = shelf.copies();
+    let mut copies = target.backups();
     copies.retain(|name| name.ends_with("_b.gz"));
-    copies.sort_by_key(|name| fs::metadata(shelf.folder().join(name)).unwrap().modified().unwrap());
+    copies.sort_by_key(|name| fs::metadata(target.folder().join(name)).unwrap().modified().unwrap());
     let [.., older, newest] = &copies[..] else { panic!("{copies:?}") };
-    let (older, newest) = (shelf.folder().join(older), shelf.folder().join(newest));
+    let (older, newest) = (target.folder().join(older), target.folder().join(newest));
     let sound = fs::read(&newest).unwrap();
     let flipped = |at: usize| [&sound[..at], &[sound[at] ^ 1], &sound[at + 1..]].concat();
     let (cut, end) = (sound[..sound.len() - 20].to_vec(), sound.len() - 1);
     for bad in [cut, flipped(3), flipped(40), flipped(end), fs::read(older).unwrap()] {
         fs::write(&newest, bad).unwrap();
-        assert_eq!(restored(&shelf, &["--at", "latest", "--identity", &key]), Ok(state.clone()));
-        assert_eq!(client(&shelf, &["verify", "--identity", &key]).0, 7);
+        assert_eq!(restored(&target, &["--at", "latest", "--identity", &key]), Ok(state.clone()));
+        assert_eq!(client(&target, &["verify", "--identity", &key]).0, 7);
     }
-    let logs = log_files(&shelf);
+    let logs = log_files(&target);
     for file in &logs[1..] {
         fs::copy(&logs[0], file).unwrap();
     }
-    assert_refused(restored(&shelf, &["--at", "latest", "--identity", &key]), 7, &["another file"]);
+    assert_refused(restored(&target, &["--at", "latest", "--identity", &key]), 7, &["another file"]);
 }
 
 #[test]
 fn a_node_does_not_start_with_unusable_keys() {
-    let shelf = Shelf::new();
-    let ((public, key), (_, other)) = (keygen(&shelf, "key"), keygen(&shelf, "other"));
+    let target = TestTarget::new();
+    let ((public, key), (_, other)) = (keygen(&target, "key"), keygen(&target, "other"));
     for (encrypt, words) in [
         (json!(true), "must be like"),
         (json!({ "identity_file": key }), "recipients"),
@@ -200,17 +200,17 @@ fn a_node_does_not_start_with_unusable_keys() {
         (json!({ "recipients": [public], "identity_file": other }), "belongs to"),
         (json!({ "recipients": [public], "identity_file": "/no/key" }), "cannot read"),
     ] {
-        let said = refusal("-auto-backup", &shelf.config(&json!({ "encrypt": encrypt })));
+        let said = refusal("-auto-backup", &target.config(&json!({ "encrypt": encrypt })));
         assert!(said.contains(words) && !said.contains("AGE-SECRET-KEY-1"), "{said}");
     }
 }
 
 #[test]
 fn a_fetch_that_does_not_undo_the_command_stops_the_archive() {
-    let shelf = Shelf::new();
-    let mut sub = commands(&shelf);
+    let target = TestTarget::new();
+    let mut sub = commands(&target);
     sub["command"] = json!(sub["command"].as_str().unwrap().replace("cat >", "gzip >"));
-    let server = Options::default().flags(&["-auto-backup", &shelf.exec_config(&sub, &fields())]);
+    let server = Options::default().flags(&["-auto-backup", &target.exec_config(&sub, &fields())]);
     let server = server.start();
     for _ in 0..10 {
         server.execute(&["CREATE TABLE IF NOT EXISTS t (v)", "INSERT INTO t VALUES(1)"]);
@@ -218,5 +218,5 @@ fn a_fetch_that_does_not_undo_the_command_stops_the_archive() {
         assert_eq!(server.get("/readyz?backup_max_age=1h").status(), 503);
         std::thread::sleep(std::time::Duration::from_millis(60));
     }
-    assert_eq!(shelf.names().iter().filter(|name| name.ends_with(".index")).count(), 1);
+    assert_eq!(target.names().iter().filter(|name| name.ends_with(".index")).count(), 1);
 }

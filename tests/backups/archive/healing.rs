@@ -1,9 +1,9 @@
 //! A single node takes damaged pages from its own backups, and keeps every write.
 
 use super::{archiving, await_archived, client, contents, fields};
-use crate::backups::shelf::{Shelf, WAIT_MAX};
+use crate::backups::test_target::{TestTarget, WAIT_MAX};
 use crate::support::server::Server;
-use crate::support::{eventually, hurry, rot};
+use crate::support::{eventually, hurry, corrupt};
 
 const NEEDLE: &str = "a row that no copy has, but only the log";
 
@@ -14,14 +14,14 @@ fn rot_after_writes(server: &mut Server) -> Vec<String> {
     server.execute(&["CREATE TABLE later AS SELECT 1 AS a"]);
     let before = contents(server);
     server.terminate(rustix::process::Signal::TERM);
-    assert_eq!(rot::flip_text(&rot::database_in(server.directory()), NEEDLE), 1);
+    assert_eq!(corrupt::flip_text(&corrupt::database_in(server.directory()), NEEDLE), 1);
     before
 }
 
 #[test]
 fn the_node_heals_by_itself() {
-    let shelf = Shelf::new();
-    let mut server = archiving(&shelf.config(&fields()));
+    let target = TestTarget::new();
+    let mut server = archiving(&target.config(&fields()));
     let before = rot_after_writes(&mut server);
     server.spawn();
     eventually("the row can be read again", WAIT_MAX, || {
@@ -36,15 +36,15 @@ fn the_node_heals_by_itself() {
 
 #[test]
 fn the_client_brings_the_page_from_an_archive_that_the_node_cannot_read() {
-    let shelf = Shelf::new();
-    let config = shelf.config(&fields());
+    let target = TestTarget::new();
+    let config = target.config(&fields());
     let mut server = archiving(&config);
     let before = rot_after_writes(&mut server);
     server.change_flags(&[]);
     server.start();
     let port = server.http().port().to_string();
     let (status, _, said) =
-        client(&shelf, &["-H", "127.0.0.1", "-p", &port, "repair", "--from", &config]);
+        client(&target, &["-H", "127.0.0.1", "-p", &port, "repair", "--from", &config]);
     assert_eq!(status, 0, "{said}");
     assert_eq!(contents(&server), before);
 }

@@ -9,9 +9,9 @@ use std::time::Duration;
 use rusqlite::Connection;
 use serde_json::json;
 
-use super::truth::{self, State, TABLES, WORDS};
+use super::oracle::{self, State, TABLES, WORDS};
 use super::{applied, await_archived, await_copy, client, fields};
-use crate::backups::shelf::Shelf;
+use crate::backups::test_target::TestTarget;
 use crate::support::golden::say;
 use crate::support::server::{Options, Server};
 use crate::support::{Random, database, environment_number};
@@ -92,7 +92,7 @@ type Tally = BTreeMap<Question, (u32, u32)>;
 
 struct History {
     random: Random,
-    shelf: Shelf,
+    target: TestTarget,
     server: Server,
     plain: Connection,
     /// The truth after each entry.
@@ -102,7 +102,7 @@ struct History {
     /// An earlier backup.
     file: Vec<u8>,
     serial: u64,
-    story: Vec<String>,
+    scenario: Vec<String>,
 }
 
 #[test]
@@ -124,18 +124,18 @@ fn every_way_back_is_exact_or_changes_nothing() {
 
 impl History {
     fn begin(seed: u64) -> Self {
-        let shelf = Shelf::new();
-        let server = Options::default().flags(&["-auto-backup", &shelf.config(&fields())]).start();
+        let target = TestTarget::new();
+        let server = Options::default().flags(&["-auto-backup", &target.config(&fields())]).start();
         let mut history = Self {
             random: Random(seed),
             plain: Connection::open_in_memory().unwrap(),
-            shelf,
+            target,
             server,
             states: BTreeMap::new(),
             entries: Vec::new(),
             file: Vec::new(),
             serial: 0,
-            story: vec![format!("HISTORY_FIRST={seed}")],
+            scenario: vec![format!("HISTORY_FIRST={seed}")],
         };
         for sql in SCHEMAS {
             let sql = history.pick(sql);
@@ -154,7 +154,7 @@ impl History {
     }
 
     fn go_on(&mut self) {
-        let (folder, away) = (self.shelf.folder(), self.shelf.beside("away"));
+        let (folder, away) = (self.target.folder(), self.target.beside("away"));
         let is_away = self.random.below(12) == 0;
         if is_away {
             fs::rename(&folder, &away).unwrap();
@@ -171,7 +171,7 @@ impl History {
             let backup = self.backup();
             let file = std::mem::replace(&mut self.file, backup);
             assert_eq!(self.server.post_bytes("/db/load", &file).status(), 200);
-            self.story.push("a load".to_owned());
+            self.scenario.push("a load".to_owned());
             self.adopt(&file);
             await_copy(&self.server, applied(&self.server));
         }
@@ -205,7 +205,7 @@ impl History {
         for ((entry, is_done), sql) in in_order {
             assert_eq!(self.plain.execute_batch(sql).is_ok(), *is_done, "{sql}");
             self.states.insert(*entry, State::of(&self.plain));
-            self.story.push(format!("{entry}: {sql}"));
+            self.scenario.push(format!("{entry}: {sql}"));
         }
         // Times have whole milliseconds.
         std::thread::sleep(Duration::from_millis(2));
@@ -219,7 +219,7 @@ impl History {
     }
 
     fn open(&self, file: &[u8]) -> Connection {
-        let path = self.shelf.beside("live.db");
+        let path = self.target.beside("live.db");
         fs::remove_file(&path).ok();
         fs::write(&path, file).unwrap();
         database::open(&path)
@@ -255,8 +255,8 @@ impl History {
 
     fn run(&mut self, words: &[&str]) -> bool {
         let port = self.server.http().port().to_string();
-        let (status, shown, said) = client(&self.shelf, &[&["-p", &port], words].concat());
-        self.story.push(format!("{words:?}: status {status}\n{shown}{said}"));
+        let (status, shown, said) = client(&self.target, &[&["-p", &port], words].concat());
+        self.scenario.push(format!("{words:?}: status {status}\n{shown}{said}"));
         assert!([0, 1, 2, 7].contains(&status));
         status == 0
     }
@@ -269,7 +269,7 @@ impl History {
         } else {
             (["--before".to_owned(), entry.to_string()], self.before(entry).clone())
         };
-        let path = self.shelf.beside("moment.db");
+        let path = self.target.beside("moment.db");
         fs::remove_file(&path).ok();
         let is_done = self.run(&["restore", "-o", path.to_str().unwrap(), &moment[0], &moment[1]]);
         assert!(is_done, "the archive has every moment");
@@ -306,12 +306,12 @@ impl History {
         }
         let expected = expected.expect("later writes conflict, so it must refuse");
         assert!(found.is(&expected), "found {found:?}\nexpected {expected:?}");
-        truth::assert_usable(&result, "afterwards");
+        oracle::assert_usable(&result, "afterwards");
         let is_enforced = database::rows(&self.plain, "PRAGMA foreign_keys") == ["Integer(1)"];
-        assert!(!is_enforced || truth::orphans(&result).is_empty(), "a sale has no customer");
+        assert!(!is_enforced || oracle::orphans(&result).is_empty(), "a sale has no customer");
         if question != Question::Revert {
             assert!(
-                truth::columns(&self.plain).is_subset(&truth::columns(&result)),
+                oracle::columns(&self.plain).is_subset(&oracle::columns(&result)),
                 "a column is gone"
             );
         }
@@ -328,7 +328,7 @@ impl History {
 impl Drop for History {
     fn drop(&mut self) {
         if std::thread::panicking() || std::env::var_os("HISTORY_SHOW").is_some() {
-            say(&self.story.join("\n"));
+            say(&self.scenario.join("\n"));
         }
     }
 }

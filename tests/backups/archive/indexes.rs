@@ -6,7 +6,7 @@ use rusqlite::Connection;
 use serde_json::{Value, json};
 
 use super::{applied, assert_refused, await_archived, await_copy, client, fields, restored};
-use crate::backups::shelf::{Shelf, WAIT_MAX, status};
+use crate::backups::test_target::{TestTarget, WAIT_MAX, status};
 use crate::support::server::{Options, Server};
 use crate::support::{database, eventually};
 
@@ -16,8 +16,8 @@ const ROWS: &str = "CREATE TABLE t(a, b); INSERT INTO t VALUES(1, 5), (2, 6), (3
 const WORDS: [&str; 2] = ["row 1 missing from index i", "restore --reindex"];
 
 /// Makes a database whose indexes `i` and `j` hold column `a`, whatever their SQL says.
-fn file(shelf: &Shelf, name: &str, [i, j]: [&str; 2]) -> String {
-    let path = shelf.beside(name);
+fn file(target: &TestTarget, name: &str, [i, j]: [&str; 2]) -> String {
+    let path = target.beside(name);
     database::create(&path, ROWS);
     let sql = format!(
         "PRAGMA writable_schema=ON;
@@ -27,10 +27,10 @@ fn file(shelf: &Shelf, name: &str, [i, j]: [&str; 2]) -> String {
     path.to_str().expect("it is text").to_owned()
 }
 
-fn run(shelf: &Shelf, server: &Server, words: &[&str]) -> (i32, String) {
+fn run(target: &TestTarget, server: &Server, words: &[&str]) -> (i32, String) {
     let port = server.http().port().to_string();
     let (status, _, said) =
-        client(shelf, &[&["-q", "-H", "127.0.0.1", "-p", &port], words].concat());
+        client(target, &[&["-q", "-H", "127.0.0.1", "-p", &port], words].concat());
     (status, said)
 }
 
@@ -47,17 +47,17 @@ fn assert_mended(server: &Server) {
 
 #[test]
 fn a_file_is_refused_alike_until_its_indexes_are_built_anew() {
-    let (shelf, server) = (Shelf::new(), Server::fresh());
+    let (target, server) = (TestTarget::new(), Server::fresh());
     let other = "CREATE INDEX j ON t(a)";
-    let bad = file(&shelf, "bad.db", ["CREATE INDEX i ON t(b)", other]);
+    let bad = file(&target, "bad.db", ["CREATE INDEX i ON t(b)", other]);
     let bytes = fs::read(&bad).unwrap();
     for way in [&[][..], &["--dry-run"], &["--no-verify"], &["--table", "t"]] {
-        assert_says(run(&shelf, &server, &[&["restore", &bad], way].concat()), 7, &WORDS);
+        assert_says(run(&target, &server, &[&["restore", &bad], way].concat()), 7, &WORDS);
     }
-    assert_says(run(&shelf, &server, &["restore", &bad, "--reindex", "--dry-run"]), 0, &[]);
-    let twice = file(&shelf, "twice.db", ["CREATE UNIQUE INDEX i ON t(b)", other]);
+    assert_says(run(&target, &server, &["restore", &bad, "--reindex", "--dry-run"]), 0, &[]);
+    let twice = file(&target, "twice.db", ["CREATE UNIQUE INDEX i ON t(b)", other]);
     assert_says(
-        run(&shelf, &server, &["restore", &twice, "--reindex"]),
+        run(&target, &server, &["restore", &twice, "--reindex"]),
         7,
         &["rows repeat", "t.b"],
     );
@@ -65,7 +65,7 @@ fn a_file_is_refused_alike_until_its_indexes_are_built_anew() {
     for way in [&["--table", "t", "--yes"][..], &[], &["--delta"]] {
         server.execute(&["DROP TABLE IF EXISTS t"]);
         let words = [&["restore", &bad, "--reindex"], way].concat();
-        assert_says(run(&shelf, &server, &words), 0, &["a copy with new indexes is used"]);
+        assert_says(run(&target, &server, &words), 0, &["a copy with new indexes is used"]);
         assert_mended(&server);
     }
     assert_eq!(fs::read(&bad).unwrap(), bytes, "the file stays as it is");
@@ -73,25 +73,25 @@ fn a_file_is_refused_alike_until_its_indexes_are_built_anew() {
 
 #[test]
 fn backups_of_a_broken_index_are_kept_and_say_so() {
-    let shelf = Shelf::new();
-    let server = Options::default().flags(&["-auto-backup", &shelf.config(&fields())]).start();
+    let target = TestTarget::new();
+    let server = Options::default().flags(&["-auto-backup", &target.config(&fields())]).start();
     // SQLite cannot judge the indexes of a table while one of them needs an unknown function.
-    let bad = file(&shelf, "bad.db", ["CREATE INDEX i ON t(b)", "CREATE INDEX j ON t(mine(a))"]);
-    assert_says(run(&shelf, &server, &["restore", &bad]), 0, &[]);
+    let bad = file(&target, "bad.db", ["CREATE INDEX i ON t(b)", "CREATE INDEX j ON t(mine(a))"]);
+    assert_says(run(&target, &server, &["restore", &bad]), 0, &[]);
     await_copy(&server, applied(&server));
     server.execute(&["DROP INDEX j"]);
     let before = (await_archived(&server) + 1).to_string();
-    assert_refused(restored(&shelf, &["--before", &before]), 7, &WORDS);
-    restored(&shelf, &["--before", &before, "--reindex"]).unwrap();
+    assert_refused(restored(&target, &["--before", &before]), 7, &WORDS);
+    restored(&target, &["--before", &before, "--reindex"]).unwrap();
 
-    let copy = shelf.beside("copy.gz").to_str().unwrap().to_owned();
-    let taken = run(&shelf, &server, &["backup", "--compress", "-o", &copy]);
+    let copy = target.beside("copy.gz").to_str().unwrap().to_owned();
+    let taken = run(&target, &server, &["backup", "--compress", "-o", &copy]);
     assert_says(taken, 0, &["kept, but not verified", WORDS[0], WORDS[1]]);
     let sidecar: Value =
         serde_json::from_slice(&fs::read(format!("{copy}.json")).unwrap()).unwrap();
     assert_eq!(sidecar["verified"], json!(false));
 
-    let (mut server, plain) = (server, Shelf::new());
+    let (mut server, plain) = (server, TestTarget::new());
     server.change_flags(&["-auto-backup", &plain.config(&json!({}))]);
     server.restart();
     eventually("a backup", WAIT_MAX, || (status(&server)["last_verified"] == false).then_some(()));
@@ -99,8 +99,8 @@ fn backups_of_a_broken_index_are_kept_and_say_so() {
     let scheduled = plain.folder().join("b.gz");
     for source in [&[copy.as_str()][..], &[scheduled.to_str().unwrap()], &["--before", &before]] {
         let fresh = Server::fresh();
-        assert_says(run(&shelf, &fresh, &[&["restore"], source].concat()), 7, &WORDS);
-        assert_says(run(&shelf, &fresh, &[&["restore", "--reindex"], source].concat()), 0, &[]);
+        assert_says(run(&target, &fresh, &[&["restore"], source].concat()), 7, &WORDS);
+        assert_says(run(&target, &fresh, &[&["restore", "--reindex"], source].concat()), 0, &[]);
         assert_mended(&fresh);
     }
     server.execute(&["REINDEX"]);

@@ -9,9 +9,9 @@ use std::fs;
 
 use rusqlite::Connection;
 
-use super::shops::{SHOPS, Shop};
+use super::sample_apps::{SAMPLE_APPS, SampleApp};
 use super::{applied, await_archived, await_copy, client, fields, run_client};
-use crate::backups::shelf::Shelf;
+use crate::backups::test_target::TestTarget;
 use crate::support::golden::say;
 use crate::support::server::{Options, Server};
 use crate::support::{Random, database, environment_number};
@@ -39,13 +39,13 @@ enum Outcome {
 
 struct Trial {
     random: Random,
-    shelf: Shelf,
+    target: TestTarget,
     server: Server,
     /// Plain SQLite with the mistake, and without it.
     real: Connection,
     truth: Connection,
     serial: u64,
-    story: Vec<String>,
+    scenario: Vec<String>,
 }
 
 #[test]
@@ -54,17 +54,17 @@ fn a_mistake_is_taken_back_as_if_it_had_never_happened() {
     let mut tally = BTreeMap::<String, BTreeMap<Outcome, u32>>::new();
     for seed in first..first + environment_number("MISTAKE_SEEDS", 16) {
         let (place, mut trial) = (usize::try_from(seed).unwrap(), Trial::begin(seed));
-        let (shop, round) = (&SHOPS[place % SHOPS.len()], place / SHOPS.len());
-        let (kind, outcome) = trial.play(shop, shop.mistakes[round % shop.mistakes.len()]);
+        let (app, round) = (&SAMPLE_APPS[place % SAMPLE_APPS.len()], place / SAMPLE_APPS.len());
+        let (kind, outcome) = trial.play(app, app.mistakes[round % app.mistakes.len()]);
         *tally
-            .entry(format!("{kind} in {}", shop.name))
+            .entry(format!("{kind} in {}", app.name))
             .or_default()
             .entry(outcome)
             .or_default() += 1;
         if outcome == Outcome::Wrong
             || outcome != Outcome::AtOnce && std::env::var_os("MISTAKE_SHOW").is_some()
         {
-            say(&format!("MISTAKE_FIRST={seed}: {outcome:?}\n{}", trial.story.join("\n")));
+            say(&format!("MISTAKE_FIRST={seed}: {outcome:?}\n{}", trial.scenario.join("\n")));
         }
     }
     tally.iter().for_each(|(kind, counts)| say(&format!("{kind}: {counts:?}")));
@@ -74,14 +74,14 @@ fn a_mistake_is_taken_back_as_if_it_had_never_happened() {
 
 impl Trial {
     fn begin(seed: u64) -> Self {
-        let shelf = Shelf::new();
+        let target = TestTarget::new();
         let server =
-            Options::default().flags(&["-fk", "-auto-backup", &shelf.config(&fields())]).start();
+            Options::default().flags(&["-fk", "-auto-backup", &target.config(&fields())]).start();
         let [real, truth] = [(); 2].map(|()| Connection::open_in_memory().unwrap());
         for plain in [&real, &truth] {
             plain.execute_batch("PRAGMA foreign_keys=ON").unwrap();
         }
-        Self { random: Random(seed), shelf, server, real, truth, serial: 100, story: Vec::new() }
+        Self { random: Random(seed), target, server, real, truth, serial: 100, scenario: Vec::new() }
     }
 
     fn fill(&mut self, template: &str) -> String {
@@ -109,15 +109,15 @@ impl Trial {
         }
         if is_apart {
             self.server.execute(&[sql]);
-            self.story.push(sql.to_owned());
+            self.scenario.push(sql.to_owned());
         }
         is_apart
     }
 
-    fn play(&mut self, shop: &Shop, mistake: &str) -> (&'static str, Outcome) {
+    fn play(&mut self, app: &SampleApp, mistake: &str) -> (&'static str, Outcome) {
         await_copy(&self.server, 0);
-        assert!(self.write(&expanded(shop.schema)));
-        self.story.clear();
+        assert!(self.write(&expanded(app.schema)));
+        self.scenario.clear();
         let (mistake, sizes) = (self.fill(mistake), self.sizes());
         self.real.execute_batch(&mistake).unwrap();
         self.server.execute(&[&mistake]);
@@ -125,11 +125,11 @@ impl Trial {
         let mut shrunk = self.sizes();
         shrunk.retain(|table, rows| *rows < sizes[table]);
         let restores = mistake.starts_with("DELETE") && self.random.below(2) == 0;
-        self.story.push(format!("the mistake: {mistake}"));
-        let migrates = self.random.below(6) == 0 && !restores && self.write(shop.migration);
-        while self.story.len() <= LATER_WRITES {
-            let place = usize::try_from(self.random.below(shop.writes.len() as u64)).unwrap();
-            let sql = self.fill(shop.writes[place]);
+        self.scenario.push(format!("the mistake: {mistake}"));
+        let migrates = self.random.below(6) == 0 && !restores && self.write(app.migration);
+        while self.scenario.len() <= LATER_WRITES {
+            let place = usize::try_from(self.random.below(app.writes.len() as u64)).unwrap();
+            let sql = self.fill(app.writes[place]);
             // A restore cannot tell a later deletion from the mistake.
             if !(restores && sql.starts_with("DELETE")) {
                 self.write(&sql);
@@ -163,16 +163,16 @@ impl Trial {
         loop {
             let given: Vec<&str> = words.iter().map(String::as_str).collect();
             let (status, _, said) = match std::env::var("MISTAKE_CLIENT") {
-                Ok(program) => run_client(&program, &self.shelf, &given),
-                Err(_) => client(&self.shelf, &given),
+                Ok(program) => run_client(&program, &self.target, &given),
+                Err(_) => client(&self.target, &given),
             };
-            self.story.push(format!("{:?}: {said}", &words[2..]));
-            let path = self.shelf.beside("live.db");
+            self.scenario.push(format!("{:?}: {said}", &words[2..]));
+            let path = self.target.beside("live.db");
             fs::write(&path, self.server.get("/db/backup?fmt=delete").body).unwrap();
             let found = rows(&database::open(&path), is_restore);
             let expected = rows(if status == 0 { &self.truth } else { &self.real }, is_restore);
             if found != expected || status > 1 {
-                self.story.push(format!(
+                self.scenario.push(format!(
                     "{:#?}",
                     Vec::from_iter(found.symmetric_difference(&expected).take(8))
                 ));

@@ -10,11 +10,11 @@ mod groups;
 #[cfg(test)]
 mod healing;
 #[cfg(test)]
-mod hidden;
+mod no_op_writes;
 #[cfg(test)]
 mod histories;
 mod indexes;
-mod lives;
+mod lifecycle;
 #[cfg(test)]
 mod mistakes;
 mod moments;
@@ -26,18 +26,18 @@ mod outages;
 mod reload;
 mod revert;
 #[cfg(test)]
-mod rivals;
+mod diverged_timelines;
 #[cfg(test)]
-mod setbacks;
+mod clock_setbacks;
 #[cfg(test)]
-mod shops;
+mod sample_apps;
 #[cfg(test)]
 mod shortened;
 #[cfg(test)]
 mod stale;
 mod stops;
 #[cfg(test)]
-mod truth;
+mod oracle;
 
 use std::fs;
 use std::path::PathBuf;
@@ -45,7 +45,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::backups::shelf::{Shelf, WAIT_MAX, status};
+use crate::backups::test_target::{TestTarget, WAIT_MAX, status};
 use crate::support::server::{Options, Server};
 use crate::support::{database, eventually, ports};
 
@@ -56,9 +56,9 @@ fn fields() -> Value {
 
 /// Commands that keep files in the shelf's folder. Files beside it change them: `waits` holds a
 /// copy back, `fails` makes `fetch` fail, and `hides` makes it print nothing.
-fn commands(shelf: &Shelf) -> Value {
-    fs::create_dir_all(shelf.folder()).expect("it can be made");
-    let begin = format!("cd {} && f=$QUORLITE_BACKUP_NAME", shelf.folder().display());
+fn commands(target: &TestTarget) -> Value {
+    fs::create_dir_all(target.folder()).expect("it can be made");
+    let begin = format!("cd {} && f=$QUORLITE_BACKUP_NAME", target.folder().display());
     let wait = "case $f in *.log.*) ;; *) while [ -e ../waits ]; do sleep 0.05; done;; esac";
     let print = "[ ! -e ../fails ] && { [ -e ../hides ] || [ ! -e $f ] || cat $f; }";
     json!({
@@ -105,32 +105,32 @@ fn contents(server: &Server) -> Vec<String> {
 }
 
 /// Runs the client on the shelf's archive. Returns its status, standard output and standard error.
-fn client(shelf: &Shelf, words: &[&str]) -> (i32, String, String) {
-    run_client(env!("CARGO_BIN_EXE_quorlite"), shelf, words)
+fn client(target: &TestTarget, words: &[&str]) -> (i32, String, String) {
+    run_client(env!("CARGO_BIN_EXE_quorlite"), target, words)
 }
 
-fn run_client(program: &str, shelf: &Shelf, words: &[&str]) -> (i32, String, String) {
+fn run_client(program: &str, target: &TestTarget, words: &[&str]) -> (i32, String, String) {
     let mut command = Command::new(program);
-    command.args(words).env("QUORLITE_ARCHIVE", shelf.beside("backup.json")).stdin(Stdio::null());
+    command.args(words).env("QUORLITE_ARCHIVE", target.beside("backup.json")).stdin(Stdio::null());
     // Some moments make the client ask the cluster. Without `-H`, nobody answers.
     command.env("QUORLITE_HOST", format!("127.0.0.1:{}", ports::free_port()));
-    let ran = command.env("XDG_CACHE_HOME", shelf.beside("cache")).output().expect("it runs");
+    let ran = command.env("XDG_CACHE_HOME", target.beside("cache")).output().expect("it runs");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     (ran.status.code().expect("it exits"), text(&ran.stdout), text(&ran.stderr))
 }
 
 /// Restores a moment into a file. Returns its contents, or the status and the message.
-fn restored(shelf: &Shelf, moment: &[&str]) -> Result<Vec<String>, (i32, String)> {
-    let path = shelf.beside("restored.db");
+fn restored(target: &TestTarget, moment: &[&str]) -> Result<Vec<String>, (i32, String)> {
+    let path = target.beside("restored.db");
     fs::remove_file(&path).ok();
     let words = [&["restore", "-o", path.to_str().expect("it is text")], moment].concat();
-    let (status, _, said) = client(shelf, &words);
+    let (status, _, said) = client(target, &words);
     assert_eq!(path.exists(), status == 0, "{said}");
     if status == 0 { Ok(database::contents(&path)) } else { Err((status, said)) }
 }
 
-fn after(shelf: &Shelf, entry: u64) -> Result<Vec<String>, (i32, String)> {
-    restored(shelf, &["--before", &(entry + 1).to_string()])
+fn after(target: &TestTarget, entry: u64) -> Result<Vec<String>, (i32, String)> {
+    restored(target, &["--before", &(entry + 1).to_string()])
 }
 
 #[track_caller]
@@ -140,8 +140,8 @@ fn assert_refused(result: Result<Vec<String>, (i32, String)>, status: i32, words
 }
 
 /// The archive's log files, in order.
-fn log_files(shelf: &Shelf) -> Vec<PathBuf> {
-    let all = fs::read_dir(shelf.folder().join("b.gz.log")).expect("there is an archive").flatten();
+fn log_files(target: &TestTarget) -> Vec<PathBuf> {
+    let all = fs::read_dir(target.folder().join("b.gz.log")).expect("there is an archive").flatten();
     let logs = all.filter(|file| file.file_name().to_string_lossy().starts_with("0000000000"));
     let mut files: Vec<PathBuf> = logs.map(|file| file.path()).collect();
     files.sort();

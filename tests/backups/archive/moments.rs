@@ -11,14 +11,14 @@ use super::{
 use crate::backups::bucket::Bucket;
 use crate::backups::gcs::Mock;
 use crate::backups::restore;
-use crate::backups::shelf::Shelf;
+use crate::backups::test_target::TestTarget;
 use crate::support::server::Options;
 use crate::support::{Random, environment_number};
 
 #[test]
 fn every_entry_of_a_mixed_workload_is_restored_as_it_was() {
-    let shelf = Shelf::new();
-    let server = archiving(&shelf.config(&fields()));
+    let target = TestTarget::new();
+    let server = archiving(&target.config(&fields()));
     server.execute(&[
         "CREATE VIRTUAL TABLE f USING fts5(v)",
         "CREATE TRIGGER a AFTER INSERT ON t BEGIN INSERT INTO f VALUES(datetime('subsec')); END",
@@ -52,14 +52,14 @@ fn every_entry_of_a_mixed_workload_is_restored_as_it_was() {
     }
     await_archived(&server);
     for (entry, state) in states {
-        assert_eq!(after(&shelf, entry), Ok(state), "entry {entry}");
+        assert_eq!(after(&target, entry), Ok(state), "entry {entry}");
     }
 }
 
 #[test]
 fn a_delete_is_found_looked_behind_and_taken_back() {
-    let shelf = Shelf::new();
-    let (config, users) = (shelf.config(&fields()), shelf.beside("users.json"));
+    let target = TestTarget::new();
+    let (config, users) = (target.config(&fields()), target.beside("users.json"));
     fs::write(&users, r#"[{"username": "ann", "password": "p", "perms": ["all"]}]"#).unwrap();
     let flags = ["-auto-backup", &config, "-auth", users.to_str().unwrap()];
     let server = Options::default().flags(&flags).login("ann", "p").start();
@@ -72,7 +72,7 @@ fn a_delete_is_found_looked_behind_and_taken_back() {
     let host = server.http().to_string();
     let run = |words: &[&str]| {
         let (status, output, said) =
-            client(&shelf, &[words, &["-H", &host, "-u", "ann:p"]].concat());
+            client(&target, &[words, &["-H", &host, "-u", "ann:p"]].concat());
         assert_eq!(status, 0, "{words:?}: {said}");
         output
     };
@@ -92,21 +92,21 @@ fn a_delete_is_found_looked_behind_and_taken_back() {
     run(&["restore", "--before", entry]);
     assert_eq!(contents(&server), before);
 
-    assert_refused(restored(&shelf, &["--at", "2001-01-01"]), 2, &["before the first copy"]);
-    assert_refused(restored(&shelf, &["--at", "2999-01-01"]), 2, &["in the future"]);
+    assert_refused(restored(&target, &["--at", "2001-01-01"]), 2, &["before the first copy"]);
+    assert_refused(restored(&target, &["--at", "2999-01-01"]), 2, &["in the future"]);
 }
 
 /// Archives some writes at a target, and starts a new cluster from its log.
 fn go_through(kind: &str, sub: &Value) {
-    let (shelf, mut more) = (Shelf::new(), fields());
+    let (target, mut more) = (TestTarget::new(), fields());
     (more["type"], more["sub"]) = (json!(kind), sub.clone());
-    let server = archiving(&shelf.config(&more));
+    let server = archiving(&target.config(&more));
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     let (entry, state) = (await_archived(&server), contents(&server));
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     await_archived(&server);
-    assert_eq!(restored(&shelf, &["--at", "latest"]), Ok(contents(&server)), "{kind}");
-    assert_refused(after(&shelf, 999), 2, &["the archive ends at"]);
+    assert_eq!(restored(&target, &["--at", "latest"]), Ok(contents(&server)), "{kind}");
+    assert_refused(after(&target, 999), 2, &["the archive ends at"]);
     let config = json!({ "type": kind, "sub": sub, "before": entry + 1 });
     let [flag, path] = restore::flags(server.scratch(), &config);
     assert_eq!(contents(&Options::default().flags(&[&flag, &path]).start()), state, "{kind}");
@@ -134,13 +134,13 @@ fn commands_hold_an_archive() {
 fn a_bucket_holds_an_archive_with_one_request_for_a_write() {
     let bucket = Bucket::start();
     go_through("s3", &bucket.sub("a/db.gz"));
-    let (shelf, mut more) = (Shelf::new(), fields());
+    let (target, mut more) = (TestTarget::new(), fields());
     (more["type"], more["sub"]) = (json!("s3"), bucket.sub("counted.gz"));
-    let server = archiving(&shelf.config(&more));
+    let server = archiving(&target.config(&more));
     let requests = [(); 4].map(|()| {
         server.execute(&["INSERT INTO t DEFAULT VALUES"]);
         await_archived(&server);
-        bucket.door.count(&["counted.gz.log/0"])
+        bucket.proxy.count(&["counted.gz.log/0"])
     });
     assert_eq!(requests[3] - requests[1], 2);
 }

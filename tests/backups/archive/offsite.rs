@@ -14,7 +14,7 @@ use super::{
     after, applied, archiving, assert_refused, await_archived, await_copy, client, commands,
     contents, fields, log_files, restored,
 };
-use crate::backups::shelf::{Shelf, WAIT_MAX, status};
+use crate::backups::test_target::{TestTarget, WAIT_MAX, status};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
@@ -23,7 +23,7 @@ fn json_in(path: &str) -> Value {
 }
 
 /// Joins configurations to a list, which becomes the file of the `home` shelf.
-fn list(home: &Shelf, configs: [String; 2]) -> String {
+fn list(home: &TestTarget, configs: [String; 2]) -> String {
     let path = home.beside("backup.json");
     fs::write(&path, json!(configs.map(|it| json_in(&it))).to_string()).expect("it is written");
     path.display().to_string()
@@ -46,45 +46,45 @@ fn write(server: &Server) -> u64 {
 
 #[test]
 fn an_entry_is_sent_twice_at_most_and_the_files_stay_few() {
-    let shelf = Shelf::new();
-    let mut sub = commands(&shelf);
+    let target = TestTarget::new();
+    let mut sub = commands(&target);
     let counting = sub["command"].as_str().unwrap().replace("cat >", "echo $f >> ../sent && cat >");
     (sub["command"], sub["name"]) = (json!(counting), json!("b"));
-    let server = archiving(&shelf.exec_config(&sub, &with(&json!({ "log": "10ms" }))));
+    let server = archiving(&target.exec_config(&sub, &with(&json!({ "log": "10ms" }))));
     let states: Vec<_> = (0..140).map(|_| (write(&server), contents(&server))).collect();
-    let sent = fs::read_to_string(shelf.beside("sent")).unwrap();
+    let sent = fs::read_to_string(target.beside("sent")).unwrap();
     let mut sent: Vec<&str> = sent.lines().filter(|name| name.starts_with("b.log.0000")).collect();
     let (count, merged) = (sent.len(), sent.iter().filter(|name| name.contains("-m-")).count());
     sent.sort_unstable();
     sent.dedup();
     assert_eq!((sent.len(), merged), (count, 2), "no file is replaced");
-    let left = shelf.names().iter().filter(|name| name.starts_with("b.log.0000")).count();
+    let left = target.names().iter().filter(|name| name.starts_with("b.log.0000")).count();
     assert_eq!(left, count - 128);
     for (entry, state) in states.into_iter().step_by(31) {
-        assert_eq!(after(&shelf, entry), Ok(state));
+        assert_eq!(after(&target, entry), Ok(state));
     }
 }
 
 #[test]
 fn a_reader_finds_the_pieces_that_were_merged_after_it_began() {
-    let shelf = Shelf::new();
-    let config = shelf.config(&with(&json!({ "log": "10ms" })));
+    let target = TestTarget::new();
+    let config = target.config(&with(&json!({ "log": "10ms" })));
     let server = archiving(&config);
     let (entry, state) = (write(&server), contents(&server));
     let moment = quorlite::backup::Moment::Latest;
     let archive = quorlite::backup::Archive::open(Path::new(&config), None, moment).unwrap();
-    let piece = log_files(&shelf).pop().unwrap();
+    let piece = log_files(&target).pop().unwrap();
     while piece.exists() {
         write(&server);
     }
-    fs::create_dir(shelf.beside("scratch")).unwrap();
-    let built = archive.rebuild(entry, &shelf.beside("scratch"), &mut drop).unwrap();
+    fs::create_dir(target.beside("scratch")).unwrap();
+    let built = archive.rebuild(entry, &target.beside("scratch"), &mut drop).unwrap();
     assert_eq!(crate::support::database::contents(&built), state);
 }
 
 #[test]
 fn a_target_that_is_away_holds_up_neither_the_other_nor_a_restore() {
-    let (usb, vault) = (Shelf::new(), Shelf::new());
+    let (usb, vault) = (TestTarget::new(), TestTarget::new());
     let (public, key) = keygen(&usb, "key");
     let secret = with(&json!({ "label": "vault", "encrypt": { "recipients": [public] } }));
     let config = list(&usb, [usb.config(&with(&json!({ "label": "usb" }))), vault.config(&secret)]);
@@ -124,7 +124,7 @@ fn a_target_that_is_away_holds_up_neither_the_other_nor_a_restore() {
     let (code, _, said) = client(&usb, &["restore", "--before", &before, "-o", &file]);
     assert!(code == 0 && said.contains(&usb.folder().display().to_string()), "{said}");
     // The other target stands in for copies that are all damaged.
-    for name in usb.copies().iter().filter(|name| name.ends_with("_b.gz")) {
+    for name in usb.backups().iter().filter(|name| name.ends_with("_b.gz")) {
         fs::write(usb.folder().join(name), "damaged").unwrap();
     }
     assert_eq!(restored(&usb, &["--before", &before, "--identity", &key]), Ok(missed_state));
@@ -132,7 +132,7 @@ fn a_target_that_is_away_holds_up_neither_the_other_nor_a_restore() {
 
 #[test]
 fn a_stale_target_does_not_stand_in_for_a_later_one_that_is_damaged() {
-    let (stale, later) = (Shelf::new(), Shelf::new());
+    let (stale, later) = (TestTarget::new(), TestTarget::new());
     let config = list(&stale, [stale.config(&fields()), later.config(&fields())]);
     let mut server = archiving(&config);
     ["1", "2"].iter().for_each(|label| await_target(&server, label));
@@ -151,7 +151,7 @@ fn a_stale_target_does_not_stand_in_for_a_later_one_that_is_damaged() {
 
 #[test]
 fn a_new_node_takes_the_newest_sound_copy_of_all_targets() {
-    let (slow, quick) = (Shelf::new(), Shelf::new());
+    let (slow, quick) = (TestTarget::new(), TestTarget::new());
     let each = json!({ "timestamp": true });
     let config = list(&slow, [slow.config(&each), quick.config(&each)]);
     let mut server = Options::default().flags(&["-auto-backup", &config]).start();
@@ -170,7 +170,7 @@ fn a_new_node_takes_the_newest_sound_copy_of_all_targets() {
     server.terminate(Signal::TERM);
     fs::rename(slow.beside("away"), slow.folder()).unwrap();
     let source =
-        |it: &Shelf| json!({ "type": "file", "sub": { "dir": it.folder(), "name": "b.gz" } });
+        |it: &TestTarget| json!({ "type": "file", "sub": { "dir": it.folder(), "name": "b.gz" } });
     let file = slow.beside("restore.json").display().to_string();
     fs::write(&file, json!([source(&slow), source(&quick)]).to_string()).unwrap();
     let fresh = Options::default().flags(&["-auto-restore", &file]).start();
@@ -184,13 +184,13 @@ fn a_new_node_takes_the_newest_sound_copy_of_all_targets() {
     let log = Options::default().flags(&["-auto-restore", &file]).start().log();
     assert!(log.contains("if that target is away"), "{log}");
     fs::rename(quick.beside("away"), quick.folder()).unwrap();
-    quick.copies().iter().for_each(|name| fs::write(quick.folder().join(name), "bad").unwrap());
+    quick.backups().iter().for_each(|name| fs::write(quick.folder().join(name), "bad").unwrap());
     assert_eq!(contents(&Options::default().flags(&["-auto-restore", &file]).start()), old);
 }
 
 #[test]
 fn the_latest_state_is_never_older_than_a_copy_at_another_target() {
-    let (logged, copied) = (Shelf::new(), Shelf::new());
+    let (logged, copied) = (TestTarget::new(), TestTarget::new());
     let config = list(&logged, [logged.config(&fields()), copied.config(&json!({}))]);
     let mut server = archiving(&config);
     await_target(&server, "1");
@@ -208,24 +208,24 @@ fn the_latest_state_is_never_older_than_a_copy_at_another_target() {
 
 #[test]
 fn no_reader_runs_the_command_that_stores() {
-    let shelf = Shelf::new();
-    fs::write(shelf.beside("copy"), "precious").unwrap();
-    let sub = json!({ "command": format!("dd of={}", shelf.beside("copy").display()) });
-    shelf.exec_config(&sub, &json!({ "append_only": true }));
+    let target = TestTarget::new();
+    fs::write(target.beside("copy"), "precious").unwrap();
+    let sub = json!({ "command": format!("dd of={}", target.beside("copy").display()) });
+    target.exec_config(&sub, &json!({ "append_only": true }));
     for words in [&["verify"][..], &["prune"], &["restore", "--newest-copy", "--yes"]] {
-        let (code, _, said) = client(&shelf, words);
+        let (code, _, said) = client(&target, words);
         assert!(code == 2 && said.contains("\"fetch\""), "{said}");
     }
-    assert_eq!(fs::read(shelf.beside("copy")).unwrap(), b"precious");
+    assert_eq!(fs::read(target.beside("copy")).unwrap(), b"precious");
 }
 
 #[test]
 fn each_of_two_commands_keeps_its_own_copies() {
-    let shelves = [Shelf::new(), Shelf::new()];
-    let config = |shelf: &Shelf, keep| {
-        shelf.exec_config(&commands(shelf), &json!({ "timestamp": true, "keep": keep }))
+    let targets = [TestTarget::new(), TestTarget::new()];
+    let config = |target: &TestTarget, keep| {
+        target.exec_config(&commands(target), &json!({ "timestamp": true, "keep": keep }))
     };
-    let config = list(&shelves[0], [config(&shelves[0], 2), config(&shelves[1], 3)]);
+    let config = list(&targets[0], [config(&targets[0], 2), config(&targets[1], 3)]);
     let mut server = Options::default().flags(&["-auto-backup", &config]).start();
     for _ in 0..5 {
         server.execute(&["CREATE TABLE IF NOT EXISTS t (v)", "INSERT INTO t VALUES(random())"]);
@@ -237,22 +237,22 @@ fn each_of_two_commands_keeps_its_own_copies() {
         });
         server.restart();
     }
-    assert_eq!(shelves.map(|shelf| shelf.copies().len()), [2, 3]);
+    assert_eq!(targets.map(|target| target.backups().len()), [2, 3]);
 }
 
 #[test]
 fn an_append_only_target_only_grows_until_it_is_pruned() {
-    let shelf = Shelf::new();
-    let mut server = archiving(&shelf.config(&fields()));
+    let target = TestTarget::new();
+    let mut server = archiving(&target.config(&fields()));
     write(&server);
-    shelf.config(&with(&json!({ "append_only": true, "keep": 2, "interval": "150ms" })));
+    target.config(&with(&json!({ "append_only": true, "keep": 2, "interval": "150ms" })));
     server.restart();
     let (mut seen, mut states) = (BTreeMap::new(), Vec::new());
     for round in 0..5 {
         states.push((write(&server), contents(&server)));
         await_copy(&server, states[round].0);
         server.terminate(Signal::TERM);
-        let files = files_in(&shelf.folder()).into_iter();
+        let files = files_in(&target.folder()).into_iter();
         let now: BTreeMap<_, _> =
             files.map(|path| (path.clone(), fs::read(path).unwrap())).collect();
         assert!(
@@ -262,36 +262,36 @@ fn an_append_only_target_only_grows_until_it_is_pruned() {
         seen = now;
         server.start();
     }
-    assert_eq!(after(&shelf, states[0].0), Ok(states[0].1.clone()));
-    let copies = || shelf.copies().iter().filter(|name| name.ends_with("_b.gz")).count();
+    assert_eq!(after(&target, states[0].0), Ok(states[0].1.clone()));
+    let copies = || target.backups().iter().filter(|name| name.ends_with("_b.gz")).count();
     for words in [&["prune", "--dry-run"][..], &["prune", "--delay", "24h"]] {
-        assert_eq!(client(&shelf, words).0, 0);
+        assert_eq!(client(&target, words).0, 0);
         assert!(seen.keys().all(|path| path.exists()), "{words:?}");
     }
-    let (code, said, warned) = client(&shelf, &["prune"]);
+    let (code, said, warned) = client(&target, &["prune"]);
     assert_eq!((code, copies()), (0, 2), "{said}{warned}");
-    assert!(!shelf.folder().join("b.gz.catalogue.json").exists());
+    assert!(!target.folder().join("b.gz.catalogue.json").exists());
     assert_eq!(
-        client(&shelf, &["history", "--from", &shelf.beside("backup.json").to_string_lossy()]).0,
+        client(&target, &["history", "--from", &target.beside("backup.json").to_string_lossy()]).0,
         0
     );
-    assert!(files_in(&shelf.folder()).len() < seen.len() * 2 / 3);
+    assert!(files_in(&target.folder()).len() < seen.len() * 2 / 3);
     eventually("the leader misses them", WAIT_MAX, || (status(&server)["kept"] == 2).then_some(()));
     states.push((write(&server), contents(&server)));
     for (entry, state) in states.split_off(3) {
-        assert_eq!(after(&shelf, entry), Ok(state));
+        assert_eq!(after(&target, entry), Ok(state));
     }
-    assert_eq!(after(&shelf, states[0].0).unwrap_err().0, 2);
-    assert_eq!(client(&shelf, &["verify"]).0, 0);
+    assert_eq!(after(&target, states[0].0).unwrap_err().0, 2);
+    assert_eq!(client(&target, &["verify"]).0, 0);
     assert_eq!(server.get("/readyz?backup_max_age=1h").status(), 200);
 }
 
 #[test]
 fn the_heartbeat_follows_good_backups_only() {
-    let (shelf, monitor) = (Shelf::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let (target, monitor) = (TestTarget::new(), TcpListener::bind("127.0.0.1:0").unwrap());
     let url = format!("http://{}/ping/token", monitor.local_addr().unwrap());
-    let sub = json!({ "command": format!("cat > /dev/null; [ -e {} ]", shelf.beside("works").display()) });
-    let config = shelf.exec_config(&sub, &json!({ "heartbeat": url }));
+    let sub = json!({ "command": format!("cat > /dev/null; [ -e {} ]", target.beside("works").display()) });
+    let config = target.exec_config(&sub, &json!({ "heartbeat": url }));
     let server = Options::default().flags(&["-auto-backup", &config]).start();
     server.execute(&["CREATE TABLE t (v)"]);
     eventually("failures", WAIT_MAX, || {
@@ -299,7 +299,7 @@ fn the_heartbeat_follows_good_backups_only() {
     });
     monitor.set_nonblocking(true).unwrap();
     assert!(monitor.accept().is_err());
-    fs::write(shelf.beside("works"), "").unwrap();
+    fs::write(target.beside("works"), "").unwrap();
     let (mut call, _) = eventually("a call", WAIT_MAX, || monitor.accept().ok());
     let first = BufReader::new(&call).lines().next().unwrap().unwrap();
     assert_eq!(first, "GET /ping/token HTTP/1.1");
@@ -309,7 +309,7 @@ fn the_heartbeat_follows_good_backups_only() {
 
 #[test]
 fn a_label_may_be_any_line_of_text() {
-    let (usb, other) = (Shelf::new(), Shelf::new());
+    let (usb, other) = (TestTarget::new(), TestTarget::new());
     let label = "K\u{fc}che / \"USB\"";
     let config =
         list(&usb, [usb.config(&with(&json!({ "label": label }))), other.config(&fields())]);

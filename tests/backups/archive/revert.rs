@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::Value;
 
 use super::{applied, archiving, await_archived, client, contents, fields};
-use crate::backups::shelf::{Shelf, WAIT_MAX};
+use crate::backups::test_target::{TestTarget, WAIT_MAX};
 use crate::support::eventually;
 use crate::support::server::Server;
 
@@ -25,8 +25,8 @@ fn mistake(server: &Server) -> String {
     applied(server).to_string()
 }
 
-fn revert(shelf: &Shelf, server: &Server, words: &[&str]) -> (i32, String, String) {
-    client(shelf, &[&["-H", &server.http().to_string(), "revert"], words].concat())
+fn revert(target: &TestTarget, server: &Server, words: &[&str]) -> (i32, String, String) {
+    client(target, &[&["-H", &server.http().to_string(), "revert"], words].concat())
 }
 
 fn count(server: &Server, table: &str) -> Value {
@@ -35,8 +35,8 @@ fn count(server: &Server, table: &str) -> Value {
 
 #[test]
 fn the_customers_come_back_while_others_write() {
-    let shelf = Shelf::new();
-    let server = archiving(&shelf.config(&fields()));
+    let target = TestTarget::new();
+    let server = archiving(&target.config(&fields()));
     let (entry, is_done) = (mistake(&server), AtomicBool::new(false));
     let write = || {
         let rounds = (0..ROWS_MAX).take_while(|_| !is_done.load(Ordering::Relaxed));
@@ -44,46 +44,46 @@ fn the_customers_come_back_while_others_write() {
     };
     let ((status, shown, said), written) = std::thread::scope(|scope| {
         let writers = [(); WRITERS].map(|()| scope.spawn(write));
-        let ran = revert(&shelf, &server, &[&entry]);
+        let ran = revert(&target, &server, &[&entry]);
         is_done.store(true, Ordering::Relaxed);
         (ran, writers.map(|writer| writer.join().unwrap()).iter().sum::<usize>())
     });
     assert!(status == 0 && shown.contains("2 rows added: 1, 2"), "{shown}{said}");
     assert_eq!(["customers", "notes", "t"].map(|table| count(&server, table)), [2, 0, written]);
-    let (status, _, said) = revert(&shelf, &server, &[&entry]);
+    let (status, _, said) = revert(&target, &server, &[&entry]);
     assert!(status == 1 && said.contains("customers, row 2: it is back already"), "{said}");
 }
 
 #[test]
 fn a_dry_run_and_a_refusal_change_nothing() {
-    let shelf = Shelf::new();
-    let server = archiving(&shelf.config(&fields()));
+    let target = TestTarget::new();
+    let server = archiving(&target.config(&fields()));
     let entry = mistake(&server);
-    assert_eq!(revert(&shelf, &server, &[&entry, "--dry-run"]).0, 0);
-    assert_eq!(revert(&shelf, &server, &["99999"]).0, 2);
+    assert_eq!(revert(&target, &server, &[&entry, "--dry-run"]).0, 0);
+    assert_eq!(revert(&target, &server, &["99999"]).0, 2);
     server.execute(&["INSERT INTO customers(name) VALUES ('ann')"]);
     let expected = contents(&server);
-    let (status, shown, _) = revert(&shelf, &server, &[&entry, "--json"]);
+    let (status, shown, _) = revert(&target, &server, &[&entry, "--json"]);
     let report: Value = serde_json::from_str(&shown).unwrap();
     assert!(status == 1 && report["conflicts"][0]["row"] == "1", "{report}");
     assert_eq!(contents(&server), expected);
 
     server.execute(&["DELETE FROM customers"]);
     let entry = await_archived(&server).to_string();
-    let copy = shelf.beside("copy.db");
+    let copy = target.beside("copy.db");
     std::fs::write(&copy, server.get("/db/backup").body).unwrap();
     assert_eq!(
-        client(&shelf, &["-H", &server.http().to_string(), "restore", copy.to_str().unwrap()]).0,
+        client(&target, &["-H", &server.http().to_string(), "restore", copy.to_str().unwrap()]).0,
         0
     );
-    let (status, _, said) = revert(&shelf, &server, &[&entry]);
+    let (status, _, said) = revert(&target, &server, &[&entry]);
     assert!(status == 1 && said.contains("has replaced the whole database since"), "{said}");
 }
 
 #[test]
 fn the_history_shows_that_a_column_is_another_one() {
-    let shelf = Shelf::new();
-    let server = archiving(&shelf.config(&fields()));
+    let target = TestTarget::new();
+    let server = archiving(&target.config(&fields()));
     server.execute(&[
         "CREATE TABLE goods (id INTEGER PRIMARY KEY, price)",
         "INSERT INTO goods VALUES (1, 1), (2, 2)",
@@ -92,18 +92,18 @@ fn the_history_shows_that_a_column_is_another_one() {
     let entry = applied(&server).to_string();
     server.execute(&["ALTER TABLE goods DROP price", "ALTER TABLE goods ADD price"]);
     let migration = applied(&server).to_string();
-    let (status, _, said) = revert(&shelf, &server, &[&entry]);
+    let (status, _, said) = revert(&target, &server, &[&entry]);
     assert!(status == 1 && said.contains("column price was dropped"), "{said}");
-    assert_eq!(revert(&shelf, &server, &[&entry, "--same-columns", "--dry-run"]).0, 0);
-    assert_eq!(revert(&shelf, &server, &[&migration]).0, 0);
-    let (status, _, said) = revert(&shelf, &server, &[&entry]);
+    assert_eq!(revert(&target, &server, &[&entry, "--same-columns", "--dry-run"]).0, 0);
+    assert_eq!(revert(&target, &server, &[&migration]).0, 0);
+    let (status, _, said) = revert(&target, &server, &[&entry]);
     assert!(status == 0 && count(&server, "goods") == 2, "{said}");
 }
 
 #[test]
 fn a_new_customer_with_a_reused_id_gets_no_old_orders() {
-    let shelf = Shelf::new();
-    let server = archiving(&shelf.config(&fields()));
+    let target = TestTarget::new();
+    let server = archiving(&target.config(&fields()));
     server.execute(&[
         "CREATE TABLE customers (id INTEGER PRIMARY KEY, name)",
         "CREATE TABLE orders (id INTEGER PRIMARY KEY, customer REFERENCES customers)",
@@ -119,19 +119,19 @@ fn a_new_customer_with_a_reused_id_gets_no_old_orders() {
         "CREATE VIRTUAL TABLE words USING fts5(word)",
         "CREATE TRIGGER feed AFTER INSERT ON orders BEGIN INSERT INTO words VALUES(new.id); END",
     ]);
-    let (status, _, said) = revert(&shelf, &server, &[&entry]);
+    let (status, _, said) = revert(&target, &server, &[&entry]);
     assert!(status == 1 && said.contains("feed: the trigger is newer"), "{said}");
     server.execute(&["DROP TRIGGER feed"]);
-    let (status, _, said) = revert(&shelf, &server, &[&entry]);
+    let (status, _, said) = revert(&target, &server, &[&entry]);
     assert!(status == 1 && said.contains("customers, row 3"), "{said}");
-    assert_eq!(revert(&shelf, &server, &[&entry, "--same-parents"]).0, 0);
+    assert_eq!(revert(&target, &server, &[&entry, "--same-parents"]).0, 0);
     assert_eq!(count(&server, "orders"), 2);
 }
 
 #[test]
 fn one_request_of_a_shared_entry_is_taken_back() {
-    let shelf = Shelf::new();
-    let server = archiving(&shelf.config(&fields()));
+    let target = TestTarget::new();
+    let server = archiving(&target.config(&fields()));
     let mut written = 0;
     let shared = eventually("two requests share an entry", WAIT_MAX, || {
         std::thread::scope(|scope| {
@@ -145,10 +145,10 @@ fn one_request_of_a_shared_entry_is_taken_back() {
         changes.as_array()?.iter().find(|change| change["request"] == 2).cloned()
     });
     let (entry, sql) = (shared["entry"].to_string(), shared["sql"].as_str().unwrap());
-    let (status, _, said) = revert(&shelf, &server, &[&entry]);
+    let (status, _, said) = revert(&target, &server, &[&entry]);
     assert!(status == 1 && said.contains(&format!("request 2: {sql}\n")), "{said}");
-    assert_eq!(revert(&shelf, &server, &[&entry, "--request", "99"]).0, 2);
-    let (status, _, said) = revert(&shelf, &server, &[&entry, "--request", "2", "-y"]);
+    assert_eq!(revert(&target, &server, &[&entry, "--request", "99"]).0, 2);
+    let (status, _, said) = revert(&target, &server, &[&entry, "--request", "2", "-y"]);
     assert!(status == 0 && count(&server, "t") == written - 1, "{said}");
     server.execute(&[sql]);
     let reverted = server.post_bytes(&format!("/db/archive/revert?index={entry}&request=1"), b"");

@@ -8,8 +8,8 @@ use super::encrypted::{keygen, with};
 use super::{
     applied, archiving, await_archived, await_copy, client, commands, contents, fields, restored,
 };
-use crate::backups::shelf::{Shelf, status};
-use crate::support::rot;
+use crate::backups::test_target::{TestTarget, status};
+use crate::support::corrupt;
 use crate::support::server::{Server, run};
 
 const FIRST_LOST: &str = "row 5.";
@@ -36,7 +36,7 @@ fn lose_rows(server: &mut Server, byte: u8, watermark: Watermark) -> Vec<String>
     await_archived(server);
     let before = contents(server);
     server.kill9();
-    rot::erase_log_from(server.directory(), FIRST_LOST, byte);
+    corrupt::erase_log_from(server.directory(), FIRST_LOST, byte);
     match watermark {
         Watermark::Current => {}
         Watermark::Behind => fs::write(path, old).unwrap(),
@@ -51,27 +51,27 @@ fn refusal(server: &mut Server) -> String {
     server.log().lines().rfind(|line| line.contains("To keep all")).unwrap().to_owned()
 }
 
-fn follow(advice: &str, server: &mut Server, shelf: &Shelf) {
-    let advice = advice.replace("rescued.db", shelf.beside("rescued.db").to_str().unwrap());
+fn follow(advice: &str, server: &mut Server, target: &TestTarget) {
+    let advice = advice.replace("rescued.db", target.beside("rescued.db").to_str().unwrap());
     let commands: Vec<Vec<&str>> =
         advice.split('`').skip(1).step_by(2).map(|words| words.split(' ').collect()).collect();
     if commands[0][0] == "quorlited" {
         assert_eq!(run(&commands[0][1..]).0, Some(3), "{advice}");
     } else {
-        let (status, _, said) = client(shelf, &commands[0][1..]);
+        let (status, _, said) = client(target, &commands[0][1..]);
         assert_eq!(status, 0, "{advice}: {said}");
     }
     assert_eq!(run(&commands[1][1..]).0, Some(0), "{advice}");
     server.start();
     let host = server.http().to_string();
-    let (status, _, said) = client(shelf, &[&["-H", &host], &commands[2][1..]].concat());
+    let (status, _, said) = client(target, &[&["-H", &host], &commands[2][1..]].concat());
     assert_eq!(status, 0, "{said}");
 }
 
 #[test]
 fn the_node_takes_what_it_has_lost_and_goes_on_with_its_timeline() {
-    let shelf = Shelf::new();
-    let mut server = archiving(&shelf.config(&fields()));
+    let target = TestTarget::new();
+    let mut server = archiving(&target.config(&fields()));
     let timeline = status(&server)["log"]["timeline"].take();
     for watermark in [Watermark::Current, Watermark::Behind, Watermark::Erased] {
         for byte in [0, u8::MAX] {
@@ -83,23 +83,23 @@ fn the_node_takes_what_it_has_lost_and_goes_on_with_its_timeline() {
     await_archived(&server);
     assert_eq!(server.log().matches("are read from the archive").count(), 6);
     assert_eq!(status(&server)["log"]["timeline"], timeline);
-    assert_eq!(restored(&shelf, &["--at", "latest"]), Ok(contents(&server)));
+    assert_eq!(restored(&target, &["--at", "latest"]), Ok(contents(&server)));
 }
 
 #[test]
 fn a_large_change_comes_back_with_its_body() {
-    let shelf = Shelf::new();
-    let config = shelf.config(&fields());
+    let target = TestTarget::new();
+    let config = target.config(&fields());
     let mut server = archiving(&config);
     server.post_bytes("/snapshot", b"");
     // A large change causes a checkpoint, which the power cut must precede.
-    let image = shelf.beside("image");
-    super::rivals::copy_folder(server.directory(), &image);
+    let image = target.beside("image");
+    super::diverged_timelines::copy_folder(server.directory(), &image);
     server.execute(&["INSERT INTO t(v) VALUES(randomblob(6000000))"]);
     await_archived(&server);
     let digest = server.get("/db/digest").json()["digest"].take();
     server.kill9();
-    super::rivals::copy_folder(&image, server.directory());
+    super::diverged_timelines::copy_folder(&image, server.directory());
     server.start();
     assert_eq!(server.get("/db/digest").json()["digest"], digest, "{}", server.log());
 }
@@ -107,24 +107,24 @@ fn a_large_change_comes_back_with_its_body() {
 #[test]
 fn without_the_key_the_node_stops_and_both_ways_out_keep_every_row() {
     for watermark in [Watermark::Current, Watermark::Behind] {
-        let shelf = Shelf::new();
-        let (public, key) = keygen(&shelf, "key");
+        let target = TestTarget::new();
+        let (public, key) = keygen(&target, "key");
         let mut more = json!({ "encrypt": { "recipients": [public] } });
-        let mut server = archiving(&shelf.config(&with(&more)));
+        let mut server = archiving(&target.config(&with(&more)));
         await_archived(&server);
         server.kill9();
         server.start();
         let before = lose_rows(&mut server, 0, watermark);
         let advice = refusal(&mut server);
         assert!(advice.contains("identity_file"), "{advice}");
-        fs::rename(shelf.folder(), shelf.beside("away")).unwrap();
+        fs::rename(target.folder(), target.beside("away")).unwrap();
         refusal(&mut server);
-        fs::rename(shelf.beside("away"), shelf.folder()).unwrap();
+        fs::rename(target.beside("away"), target.folder()).unwrap();
         if let Watermark::Current = watermark {
-            follow(&advice.replace("KEY_FILE", &key), &mut server, &shelf);
+            follow(&advice.replace("KEY_FILE", &key), &mut server, &target);
         } else {
             more["encrypt"]["identity_file"] = json!(key);
-            shelf.config(&with(&more));
+            target.config(&with(&more));
             server.start();
         }
         assert_eq!(contents(&server), before, "{watermark:?}");
@@ -133,22 +133,22 @@ fn without_the_key_the_node_stops_and_both_ways_out_keep_every_row() {
 
 #[test]
 fn a_target_that_is_away_stops_only_a_node_that_knows_of_a_loss() {
-    let shelf = Shelf::new();
-    let mut sub = commands(&shelf);
-    let hang = format!("while [ -e {} ]; do sleep 0.1; done", shelf.beside("hangs").display());
+    let target = TestTarget::new();
+    let mut sub = commands(&target);
+    let hang = format!("while [ -e {} ]; do sleep 0.1; done", target.beside("hangs").display());
     sub["fetch"] = json!(format!("{hang}; {}", sub["fetch"].as_str().unwrap()));
-    let mut server = archiving(&shelf.exec_config(&sub, &fields()));
+    let mut server = archiving(&target.exec_config(&sub, &fields()));
     for trouble in ["fails", "hides", "hangs"] {
         server.kill9();
-        fs::write(shelf.beside(trouble), "").unwrap();
+        fs::write(target.beside(trouble), "").unwrap();
         server.start();
-        fs::remove_file(shelf.beside(trouble)).unwrap();
+        fs::remove_file(target.beside(trouble)).unwrap();
         await_archived(&server);
     }
     let before = lose_rows(&mut server, 0, Watermark::Current);
-    fs::write(shelf.beside("fails"), "").unwrap();
+    fs::write(target.beside("fails"), "").unwrap();
     assert!(refusal(&mut server).contains("start the node again"));
-    fs::remove_file(shelf.beside("fails")).unwrap();
+    fs::remove_file(target.beside("fails")).unwrap();
     server.start();
     assert_eq!(contents(&server), before);
 }
@@ -156,42 +156,42 @@ fn a_target_that_is_away_stops_only_a_node_that_knows_of_a_loss() {
 #[test]
 fn a_node_that_has_lost_more_than_the_archive_has_stops_and_its_advice_keeps_the_most() {
     for (is_archived, rows) in [(true, 10), (false, 5)] {
-        let shelf = Shelf::new();
-        let mut server = archiving(&shelf.config(&with(&json!({ "log": "1h" }))));
+        let target = TestTarget::new();
+        let mut server = archiving(&target.config(&with(&json!({ "log": "1h" }))));
         insert_rows(&server);
         if is_archived {
             let (status, _, said) =
-                client(&shelf, &["-H", &server.http().to_string(), "backups", "now"]);
+                client(&target, &["-H", &server.http().to_string(), "backups", "now"]);
             assert_eq!(status, 0, "{said}");
             await_copy(&server, applied(&server));
         }
-        fs::rename(shelf.folder(), shelf.beside("away")).unwrap();
+        fs::rename(target.folder(), target.beside("away")).unwrap();
         server.execute(&["INSERT INTO t(v) VALUES('in no archive')"]);
         server.kill9();
-        fs::rename(shelf.beside("away"), shelf.folder()).unwrap();
-        rot::erase_log_from(server.directory(), FIRST_LOST, 0);
+        fs::rename(target.beside("away"), target.folder()).unwrap();
+        corrupt::erase_log_from(server.directory(), FIRST_LOST, 0);
         assert_eq!(run(&["log", server.directory().to_str().unwrap()]).0, Some(3));
-        follow(&refusal(&mut server), &mut server, &shelf);
+        follow(&refusal(&mut server), &mut server, &target);
         assert_eq!(server.value("SELECT count(*) FROM t"), rows);
     }
 }
 
 #[test]
 fn a_broken_end_beside_an_erased_watermark_is_no_power_cut() {
-    let shelf = Shelf::new();
-    let mut server = archiving(&shelf.config(&fields()));
+    let target = TestTarget::new();
+    let mut server = archiving(&target.config(&fields()));
     for byte in [0, u8::MAX] {
         insert_rows(&server);
         await_archived(&server);
         let before = contents(&server);
         server.kill9();
-        let log = rot::last_segment_in(server.directory());
-        let inside = rot::places_of(&log, FIRST_LOST).pop().unwrap();
-        rot::overwrite(&log, inside, &vec![byte; fs::read(&log).unwrap().len() - inside]);
+        let log = corrupt::last_segment_in(server.directory());
+        let inside = corrupt::offsets_of(&log, FIRST_LOST).pop().unwrap();
+        corrupt::overwrite(&log, inside, &vec![byte; fs::read(&log).unwrap().len() - inside]);
         fs::write(server.directory().join("raft/watermark"), [byte; 1024]).unwrap();
-        fs::rename(shelf.folder(), shelf.beside("away")).unwrap();
+        fs::rename(target.folder(), target.beside("away")).unwrap();
         assert!(refusal(&mut server).contains("start the node again"));
-        fs::rename(shelf.beside("away"), shelf.folder()).unwrap();
+        fs::rename(target.beside("away"), target.folder()).unwrap();
         server.start();
         assert_eq!(contents(&server), before, "{byte}");
     }

@@ -10,28 +10,28 @@ use serde_json::{Value, json};
 use super::{
     archiving, await_archived, client, commands, contents, fields, fill_file, log_files, restored,
 };
-use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, server, status};
+use crate::backups::test_target::{TestTarget, WAIT_MAX, await_backup, server, status};
 use crate::support::{Random, eventually};
 
 const LATEST: [&str; 2] = ["--at", "latest"];
 
 /// The catalogue, the timelines and the index, with their contents.
-fn lists(shelf: &Shelf) -> BTreeMap<PathBuf, Vec<u8>> {
-    let log = fs::read_dir(shelf.folder().join("b.gz.log")).unwrap().flatten().map(|it| it.path());
+fn lists(target: &TestTarget) -> BTreeMap<PathBuf, Vec<u8>> {
+    let log = fs::read_dir(target.folder().join("b.gz.log")).unwrap().flatten().map(|it| it.path());
     let log = log.filter(|path| {
         path.ends_with("timelines") || path.extension().is_some_and(|it| it == "index")
     });
-    let all = log.chain([shelf.folder().join("b.gz.catalogue.json")]);
+    let all = log.chain([target.folder().join("b.gz.catalogue.json")]);
     all.filter_map(|path| Some((path.clone(), fs::read(path).ok()?))).collect()
 }
 
 /// The rounds draw an earlier version of each list, and lose some files of the log.
 #[test]
 fn with_stale_lists_and_lost_pieces_the_latest_state_is_exact_or_refused() {
-    let (shelf, mut random, mut versions) = (Shelf::new(), Random(40), Vec::new());
-    let mut server = archiving(&shelf.config(&fields()));
+    let (target, mut random, mut versions) = (TestTarget::new(), Random(40), Vec::new());
+    let mut server = archiving(&target.config(&fields()));
     for step in 0..30 {
-        versions.push(lists(&shelf));
+        versions.push(lists(&target));
         match step {
             4 | 12 | 22 => server.restart(),
             7 | 8 | 15 => drop(fill_file(&server)),
@@ -42,9 +42,9 @@ fn with_stale_lists_and_lost_pieces_the_latest_state_is_exact_or_refused() {
     }
     let truth = contents(&server);
     server.terminate(Signal::TERM);
-    let (files, mut outcomes) = (log_files(&shelf), BTreeMap::<&str, u32>::new());
+    let (files, mut outcomes) = (log_files(&target), BTreeMap::<&str, u32>::new());
     for round in 0..60 {
-        for path in lists(&shelf).keys() {
+        for path in lists(&target).keys() {
             let old = versions[random.place(versions.len())].get(path);
             old.inspect(|old| fs::write(path, old).unwrap());
         }
@@ -52,7 +52,7 @@ fn with_stale_lists_and_lost_pieces_the_latest_state_is_exact_or_refused() {
         let first = random.place(files.len() - 1);
         let lost = &files[first..(first + round % 2 * (round % 7)).min(files.len() - 1)];
         lost.iter().for_each(|file| fs::rename(file, file.with_extension("gone")).unwrap());
-        let outcome = match restored(&shelf, &LATEST) {
+        let outcome = match restored(&target, &LATEST) {
             Ok(found) => (found == truth).then_some("exact"),
             Err((status, said)) => {
                 (status == 7 && !lost.is_empty() && said.contains("good moment"))
@@ -60,9 +60,9 @@ fn with_stale_lists_and_lost_pieces_the_latest_state_is_exact_or_refused() {
             }
         };
         let outcome = outcome.unwrap_or_else(|| {
-            panic!("round {round} without {lost:?}: {:?}", restored(&shelf, &LATEST))
+            panic!("round {round} without {lost:?}: {:?}", restored(&target, &LATEST))
         });
-        assert!(outcome == "exact" || client(&shelf, &["verify"]).0 == 7, "round {round}");
+        assert!(outcome == "exact" || client(&target, &["verify"]).0 == 7, "round {round}");
         *outcomes.entry(outcome).or_default() += 1;
         lost.iter().for_each(|file| fs::rename(file.with_extension("gone"), file).unwrap());
     }
@@ -72,24 +72,24 @@ fn with_stale_lists_and_lost_pieces_the_latest_state_is_exact_or_refused() {
     server.start();
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     await_archived(&server);
-    assert_eq!(restored(&shelf, &LATEST), Ok(contents(&server)));
+    assert_eq!(restored(&target, &LATEST), Ok(contents(&server)));
     assert_eq!(status(&server)["log"]["gaps"], json!([]));
 }
 
 #[test]
 fn the_spans_of_the_list_end_where_a_file_is_lost() {
-    let shelf = Shelf::new();
-    let server = archiving(&shelf.config(&fields()));
+    let target = TestTarget::new();
+    let server = archiving(&target.config(&fields()));
     let write = || {
         server.execute(&["INSERT INTO t DEFAULT VALUES"]);
         await_archived(&server)
     };
-    let (good, lost) = (write(), (write(), log_files(&shelf).pop().unwrap()).1);
+    let (good, lost) = (write(), (write(), log_files(&target).pop().unwrap()).1);
     write();
-    client(&shelf, &["-H", &server.http().to_string(), "backups", "now"]);
+    client(&target, &["-H", &server.http().to_string(), "backups", "now"]);
     let end = write();
     fs::remove_file(lost).unwrap();
-    let listed: Value = serde_json::from_str(&client(&shelf, &["backups", "--json"]).1).unwrap();
+    let listed: Value = serde_json::from_str(&client(&target, &["backups", "--json"]).1).unwrap();
     let log = &listed["targets"][0]["histories"][0]["log"];
     assert_eq!(
         [&log[0]["first_entry"], &log[0]["last_entry"], &log[1]["last_entry"]],
@@ -99,30 +99,30 @@ fn the_spans_of_the_list_end_where_a_file_is_lost() {
 
 #[test]
 fn an_archive_that_a_rule_has_emptied_begins_anew() {
-    let shelf = Shelf::new();
-    let server = archiving(&shelf.config(&json!({ "log": "50ms", "timestamp": true })));
+    let target = TestTarget::new();
+    let server = archiving(&target.config(&json!({ "log": "50ms", "timestamp": true })));
     await_backup(&server);
-    let copies = shelf.names().into_iter().map(|name| shelf.folder().join(name));
-    for file in log_files(&shelf).into_iter().chain(lists(&shelf).into_keys()).chain(copies) {
+    let copies = target.names().into_iter().map(|name| target.folder().join(name));
+    for file in log_files(&target).into_iter().chain(lists(&target).into_keys()).chain(copies) {
         fs::remove_file(file).ok();
     }
     eventually("the archive", WAIT_MAX, || {
-        (restored(&shelf, &LATEST) == Ok(contents(&server))).then_some(())
+        (restored(&target, &LATEST) == Ok(contents(&server))).then_some(())
     });
 }
 
 #[test]
 fn copies_behind_commands_are_found_without_the_catalogue_of_the_lost_machine() {
-    let shelf = Shelf::new();
-    let mut sub = commands(&shelf);
-    sub["list"] = json!(format!("ls {}", shelf.folder().display()));
-    let server = server(&shelf.exec_config(&sub, &json!({ "timestamp": true })));
+    let target = TestTarget::new();
+    let mut sub = commands(&target);
+    sub["list"] = json!(format!("ls {}", target.folder().display()));
+    let server = server(&target.exec_config(&sub, &json!({ "timestamp": true })));
     for value in 0..3 {
         server.execute(&[&format!("INSERT INTO t(v) VALUES({value})")]);
         await_backup(&server);
     }
     let truth = contents(&server);
     drop(server);
-    assert_eq!(client(&shelf, &["verify"]).0, 0);
-    assert_eq!(restored(&shelf, &["--newest-copy"]), Ok(truth));
+    assert_eq!(client(&target, &["verify"]).0, 0);
+    assert_eq!(restored(&target, &["--newest-copy"]), Ok(truth));
 }

@@ -10,16 +10,16 @@ use super::{
     after, applied, archiving, await_archived, await_copy, commands, contents, fields, restored,
 };
 use crate::backups::restore;
-use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, server, status};
+use crate::backups::test_target::{TestTarget, WAIT_MAX, await_backup, server, status};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
 /// A configuration whose copies wait until the file `waits` is removed.
-fn held_back(shelf: &Shelf) -> String {
+fn held_back(target: &TestTarget) -> String {
     let mut more = fields();
     more["log"] = json!("1000h");
-    fs::write(shelf.beside("waits"), "").expect("it can be written");
-    shelf.exec_config(&commands(shelf), &more)
+    fs::write(target.beside("waits"), "").expect("it can be written");
+    target.exec_config(&commands(target), &more)
 }
 
 fn await_waiting(server: &Server) {
@@ -29,8 +29,8 @@ fn await_waiting(server: &Server) {
 #[test]
 fn a_cluster_that_is_stopped_during_its_first_copy_loses_no_write() {
     for others in [0, 2] {
-        let shelf = Shelf::new();
-        let config = held_back(&shelf);
+        let target = TestTarget::new();
+        let config = held_back(&target);
         let mut nodes = vec![server(&config)];
         let join = nodes[0].raft().to_string();
         for id in ["2", "3"].into_iter().take(others) {
@@ -47,18 +47,18 @@ fn a_cluster_that_is_stopped_during_its_first_copy_loses_no_write() {
             let has_heard = || node.log().contains("shutting down").then_some(());
             eventually("it has the signal", WAIT_MAX, has_heard);
         }
-        fs::remove_file(shelf.beside("waits")).unwrap();
+        fs::remove_file(target.beside("waits")).unwrap();
         for node in &mut nodes {
             assert!(node.wait(WAIT_MAX).success());
         }
-        assert_eq!(restored(&shelf, &["--at", "latest"]), Ok(state), "{}", nodes[0].log());
+        assert_eq!(restored(&target, &["--at", "latest"]), Ok(state), "{}", nodes[0].log());
     }
 }
 
 #[test]
 fn a_second_signal_ends_the_wait_with_an_error_in_the_log() {
-    let shelf = Shelf::new();
-    let mut server = server(&held_back(&shelf));
+    let target = TestTarget::new();
+    let mut server = server(&held_back(&target));
     server.signal(Signal::TERM);
     await_waiting(&server);
     assert!(server.terminate(Signal::TERM).success());
@@ -67,12 +67,12 @@ fn a_second_signal_ends_the_wait_with_an_error_in_the_log() {
 
 #[test]
 fn a_node_asks_systemd_for_time_as_long_as_it_waits() {
-    let shelf = Shelf::new();
-    let socket = UnixDatagram::bind(shelf.beside("notify")).unwrap();
+    let target = TestTarget::new();
+    let socket = UnixDatagram::bind(target.beside("notify")).unwrap();
     socket.set_read_timeout(Some(WAIT_MAX)).unwrap();
-    let variables = [("NOTIFY_SOCKET".to_owned(), shelf.beside("notify").display().to_string())];
+    let variables = [("NOTIFY_SOCKET".to_owned(), target.beside("notify").display().to_string())];
     let mut server = Options::default()
-        .flags(&["-auto-backup", &held_back(&shelf)])
+        .flags(&["-auto-backup", &held_back(&target)])
         .environment(variables)
         .start();
     server.execute(&["CREATE TABLE t(a)"]);
@@ -84,18 +84,18 @@ fn a_node_asks_systemd_for_time_as_long_as_it_waits() {
     });
     let later: Vec<String> = said.skip_while(|it| !it.contains("STOPPING")).take(3).collect();
     assert_eq!(later[1..], ["EXTEND_TIMEOUT_USEC=90000000\n"; 2]);
-    fs::remove_file(shelf.beside("waits")).unwrap();
+    fs::remove_file(target.beside("waits")).unwrap();
     assert!(server.wait(WAIT_MAX).success());
 }
 
 #[test]
 fn the_log_before_a_load_waits_on_disk_for_the_target() {
-    let shelf = Shelf::new();
-    let mut server = archiving(&shelf.config(&fields()));
+    let target = TestTarget::new();
+    let mut server = archiving(&target.config(&fields()));
     let small = server.get("/db/backup").body;
     await_archived(&server);
-    fs::rename(shelf.folder(), shelf.beside("away")).unwrap();
-    fs::write(shelf.folder(), "no folder").unwrap();
+    fs::rename(target.folder(), target.beside("away")).unwrap();
+    fs::write(target.folder(), "no folder").unwrap();
     for _ in 0..24 {
         server.execute(&["REPLACE INTO t VALUES(0, randomblob(800000))"]);
     }
@@ -106,12 +106,12 @@ fn the_log_before_a_load_waits_on_disk_for_the_target() {
     assert_eq!(server.post_bytes("/db/load", &small).status(), 200);
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     server.kill9();
-    fs::remove_file(shelf.folder()).unwrap();
-    fs::rename(shelf.beside("away"), shelf.folder()).unwrap();
+    fs::remove_file(target.folder()).unwrap();
+    fs::rename(target.beside("away"), target.folder()).unwrap();
     server.start();
     await_copy(&server, entry + 1);
     await_archived(&server);
-    assert_eq!(after(&shelf, entry), Ok(state));
+    assert_eq!(after(&target, entry), Ok(state));
     let saved = server.directory().join("raft/unarchived");
     eventually("it is removed", WAIT_MAX, || {
         (fs::read_dir(&saved).ok()?.count() == 0).then_some(())
@@ -120,26 +120,26 @@ fn the_log_before_a_load_waits_on_disk_for_the_target() {
 
 #[test]
 fn copies_go_on_after_a_crash_whose_leftovers_cannot_be_removed() {
-    let shelf = Shelf::new();
-    let mut sub = commands(&shelf);
+    let target = TestTarget::new();
+    let mut sub = commands(&target);
     sub["fetch"].take();
-    fs::write(shelf.beside("waits"), "").unwrap();
-    let mut server = server(&shelf.exec_config(&sub, &json!({ "timestamp": true, "keep": 2 })));
-    eventually("an upload runs", WAIT_MAX, || shelf.names().pop());
+    fs::write(target.beside("waits"), "").unwrap();
+    let mut server = server(&target.exec_config(&sub, &json!({ "timestamp": true, "keep": 2 })));
+    eventually("an upload runs", WAIT_MAX, || target.names().pop());
     server.kill9();
     sub["remove"] = json!("false");
-    shelf.exec_config(&sub, &json!({ "timestamp": true, "keep": 2 }));
-    fs::remove_file(shelf.beside("waits")).unwrap();
+    target.exec_config(&sub, &json!({ "timestamp": true, "keep": 2 }));
+    fs::remove_file(target.beside("waits")).unwrap();
     server.start();
     await_backup(&server);
 }
 
 #[test]
 fn a_restore_never_runs_the_command_that_stores() {
-    let shelf = Shelf::new();
-    let copy = shelf.beside("copy");
+    let target = TestTarget::new();
+    let copy = target.beside("copy");
     let mut sub = json!({ "command": ["tee", copy] });
-    let config = shelf.exec_config(&sub, &json!({}));
+    let config = target.exec_config(&sub, &json!({}));
     let mut source = server(&config);
     await_backup(&source);
     let (stored, state) = (fs::read(&copy).unwrap(), contents(&source));

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::Mock;
 use crate::backups::restore::{self, digest};
-use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, server};
+use crate::backups::test_target::{TestTarget, WAIT_MAX, await_backup, server};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
@@ -27,11 +27,11 @@ fn stamped(mock: &Mock) -> Vec<Vec<u8>> {
 
 #[test]
 fn the_newest_of_several_copies_is_restored_and_old_ones_go() {
-    let (mock, shelf) = (Mock::start(), Shelf::new());
+    let (mock, target) = (Mock::start(), TestTarget::new());
     mock.google().lacks_bucket = true;
     let sub = mock.sub("a b+c/%?#\u{e4}/db.gz");
     let config = json!({"type": "gcs", "sub": sub, "timestamp": true, "keep": 2});
-    let source = server(&shelf.config(&config));
+    let source = server(&target.config(&config));
     for round in 0..3 {
         source.execute(&[&format!("CREATE TABLE t{round}(a)")]);
         assert_eq!(await_backup(&source)["last_verified"], true);
@@ -42,7 +42,7 @@ fn the_newest_of_several_copies_is_restored_and_old_ones_go() {
 
 #[test]
 fn an_object_of_rqlite_is_restored_and_then_kept() {
-    let (mock, shelf, folder) = (Mock::start(), Shelf::new(), tempfile::tempdir().unwrap());
+    let (mock, target, folder) = (Mock::start(), TestTarget::new(), tempfile::tempdir().unwrap());
     let mut packer = GzEncoder::new(Vec::new(), Compression::fast());
     packer.write_all(&restore::database(folder.path())).unwrap();
     let packed = packer.finish().unwrap();
@@ -51,7 +51,7 @@ fn an_object_of_rqlite_is_restored_and_then_kept() {
     let mut sub = mock.sub("/a/db.gz");
     sub["project_id"] = json!("project");
     assert_eq!(restored(&sub).value("SELECT count(*) FROM t"), json!(2000));
-    let source = server(&shelf.config(&json!({"type": "gcs", "sub": sub})));
+    let source = server(&target.config(&json!({"type": "gcs", "sub": sub})));
     for round in 0..2 {
         source.execute(&[&format!("CREATE TABLE t{round}(a)")]);
         assert_eq!(await_backup(&source)["upload_destination"], "gs://copies//a/db.gz");

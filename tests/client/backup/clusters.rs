@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::crashes::has_strace;
 use super::{assert_described, folder, names, said, sidecar, text};
 use crate::client::fake::{Fake, reply};
-use crate::client::program::{PROGRAM, Ran, quorlite, quorlite_alone};
+use crate::client::program::{PROGRAM, RunOutput, quorlite, quorlite_alone};
 use crate::support::database;
 use crate::support::server::Server;
 
@@ -33,7 +33,7 @@ fn lose(server: &mut Server) {
     server.execute(&[SCHEMA]);
 }
 
-fn backup(server: &Server, path: &Path, options: &[&str]) -> Ran {
+fn backup(server: &Server, path: &Path, options: &[&str]) -> RunOutput {
     quorlite(server, &[&["backup", "-o", text(path)][..], options].concat()).run()
 }
 

@@ -19,7 +19,7 @@ use crate::support::skipping::skip;
 const KILLS: u32 = 40;
 
 /// A server, an old backup of its database, and the expected bytes of the new backup.
-struct Scene {
+struct CrashFixture {
     server: Server,
     folder: PathBuf,
     path: PathBuf,
@@ -28,8 +28,8 @@ struct Scene {
     new: Vec<u8>,
 }
 
-impl Scene {
-    fn new(rows: u32) -> Scene {
+impl CrashFixture {
+    fn new(rows: u32) -> CrashFixture {
         let server = Server::fresh();
         server.execute(&["CREATE TABLE a (x)"]);
         let folder = folder(&server, "scene");
@@ -40,7 +40,7 @@ impl Scene {
         fill(&server, rows);
         let new = server.get("/db/backup").body;
         assert!(new.len() > old.len(), "they can be told apart");
-        Scene { server, folder, path, old, old_sidecar, new }
+        CrashFixture { server, folder, path, old, old_sidecar, new }
     }
 
     /// Puts the old backup back.
@@ -74,46 +74,46 @@ impl Scene {
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn a_kill_at_any_moment_leaves_the_old_backup_or_the_new_one() {
-    let scene = Scene::new(12_000);
-    let arguments = scene.arguments();
+    let fixture = CrashFixture::new(12_000);
+    let arguments = fixture.arguments();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let began = Instant::now();
-    assert_eq!(spawn(&scene.folder, &arguments).wait().unwrap().code(), Some(0));
+    assert_eq!(spawn(&fixture.folder, &arguments).wait().unwrap().code(), Some(0));
     let whole = began.elapsed();
     let (mut replaced, mut unfinished) = (0, 0);
     for kill in 0..KILLS {
-        scene.reset();
-        let mut child = spawn(&scene.folder, &arguments);
+        fixture.reset();
+        let mut child = spawn(&fixture.folder, &arguments);
         std::thread::sleep(whole * kill / KILLS);
         child.kill().unwrap();
         child.wait().unwrap();
-        replaced += u32::from(scene.assert_whole(&format!("kill {kill}")));
-        unfinished += u32::from(scene.folder.join(".app.db.part").exists());
+        replaced += u32::from(fixture.assert_whole(&format!("kill {kill}")));
+        unfinished += u32::from(fixture.folder.join(".app.db.part").exists());
     }
     let sql = [&arguments[..], &["--fmt", "sql"]].concat();
     for kill in 0..KILLS / 4 {
-        scene.reset();
-        let mut child = spawn(&scene.folder, &sql);
+        fixture.reset();
+        let mut child = spawn(&fixture.folder, &sql);
         std::thread::sleep(whole * kill / 5);
         child.kill().unwrap();
         child.wait().unwrap();
-        assert_described(&scene.path, "while a text is looked into");
+        assert_described(&fixture.path, "while a text is looked into");
     }
     assert!(unfinished > 0, "no kill came in the middle of a transfer");
     assert!(replaced < KILLS, "every kill came too late");
-    scene.assert_goes_on("after the kills");
+    fixture.assert_goes_on("after the kills");
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn an_interrupt_at_any_moment_leaves_nothing_behind() {
-    let scene = Scene::new(12_000);
-    let arguments = scene.arguments();
+    let fixture = CrashFixture::new(12_000);
+    let arguments = fixture.arguments();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     for form in [&[][..], &["--fmt", "sql"], &["--compress"]] {
         let arguments = [&arguments[..], form].concat();
         let began = Instant::now();
-        assert_eq!(spawn(&scene.folder, &arguments).wait().unwrap().code(), Some(0));
+        assert_eq!(spawn(&fixture.folder, &arguments).wait().unwrap().code(), Some(0));
         let whole = began.elapsed();
         let mut interrupted = 0;
         // If the machine's speed has changed since, more signals come at earlier and later moments.
@@ -122,8 +122,8 @@ fn an_interrupt_at_any_moment_leaves_nothing_behind() {
             if moment >= 15 && interrupted > 3 {
                 break;
             }
-            scene.reset();
-            let mut child = spawn(&scene.folder, &arguments);
+            fixture.reset();
+            let mut child = spawn(&fixture.folder, &arguments);
             std::thread::sleep(delay);
             let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw).unwrap();
             // The client may have exited already.
@@ -132,22 +132,22 @@ fn an_interrupt_at_any_moment_leaves_nothing_behind() {
             // A signal that arrives before the handler is installed kills the client.
             assert!(matches!(status, Some(0 | 9) | None), "{form:?} {moment}: {status:?}");
             interrupted += u32::from(status == Some(9));
-            let left = names(&scene.folder);
+            let left = names(&fixture.folder);
             let is_clean = left == ["app.db", "app.db.json"] || left == ["app.db"];
             assert!(is_clean, "{form:?} {moment}: {left:?}");
-            assert_described(&scene.path, "interrupted");
-            let found = fs::read(&scene.path).unwrap();
-            assert!(status == Some(0) || found == scene.old || sidecar(&scene.path).is_some());
+            assert_described(&fixture.path, "interrupted");
+            let found = fs::read(&fixture.path).unwrap();
+            assert!(status == Some(0) || found == fixture.old || sidecar(&fixture.path).is_some());
         }
         assert!(interrupted > 3, "{form:?}: only {interrupted} were interrupted");
     }
 }
 
 /// Runs the client with an strace injection. Returns the exit status (`None` if killed) and stderr.
-fn traced(scene: &Scene, inject: &str) -> (Option<i32>, String) {
+fn traced(fixture: &CrashFixture, inject: &str) -> (Option<i32>, String) {
     let mut command = Command::new("strace");
     command.args(["-f", "-qq", "-o", "/dev/null", "-e", &format!("inject={inject}")]);
-    command.arg(PROGRAM).args(scene.arguments()).current_dir(&scene.folder);
+    command.arg(PROGRAM).args(fixture.arguments()).current_dir(&fixture.folder);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("strace starts");
     let said = said(&mut child);
@@ -169,7 +169,7 @@ fn a_kill_at_each_step_of_publishing_leaves_the_old_backup_or_the_new_one() {
     if !has_strace() {
         return;
     }
-    let scene = Scene::new(100);
+    let fixture = CrashFixture::new(100);
     let mut outcomes = Vec::new();
     // A run syncs the backup and the sidecar once each and the folder three times. It removes a
     // scratch folder and the old sidecar, and renames three times.
@@ -177,17 +177,17 @@ fn a_kill_at_each_step_of_publishing_leaves_the_old_backup_or_the_new_one() {
         [("fsync", 5), ("unlink", 2), ("rename", 3), ("ftruncate", 1), ("flock", 2)]
     {
         for when in 1..=times {
-            scene.reset();
+            fixture.reset();
             let inject = format!("{call}:signal=KILL:when={when}");
-            let (status, said) = traced(&scene, &inject);
+            let (status, said) = traced(&fixture, &inject);
             assert_eq!((status, said.as_str()), (None, ""), "{inject}");
-            outcomes.push(scene.assert_whole(&inject));
+            outcomes.push(fixture.assert_whole(&inject));
             // The next run recognizes the leftovers and does not rename them aside.
-            scene.assert_goes_on(&inject);
+            fixture.assert_goes_on(&inject);
         }
     }
     assert!(outcomes.contains(&true) && outcomes.contains(&false), "{outcomes:?}");
-    scene.assert_goes_on("after the kills");
+    fixture.assert_goes_on("after the kills");
 }
 
 #[test]
@@ -195,8 +195,8 @@ fn a_failure_at_each_step_is_told_and_cleaned_up() {
     if !has_strace() {
         return;
     }
-    let scene = Scene::new(100);
-    fs::set_permissions(&scene.path, fs::Permissions::from_mode(0o640)).unwrap();
+    let fixture = CrashFixture::new(100);
+    fs::set_permissions(&fixture.path, fs::Permissions::from_mode(0o640)).unwrap();
     let mut replaced = 0;
     for (inject, says) in [
         ("fsync:error=EIO:when=1", ".app.db.part: Input/output error"),
@@ -213,20 +213,20 @@ fn a_failure_at_each_step_is_told_and_cleaned_up() {
         ("flock:error=ENOLCK:when=1", ".app.db.part: No locks available"),
         ("fstatfs,statfs:error=EIO", "free space"),
     ] {
-        scene.reset();
-        let (status, said) = traced(&scene, inject);
+        fixture.reset();
+        let (status, said) = traced(&fixture, inject);
         assert_eq!(status, Some(8), "{inject}: {said}");
         assert!(said.contains(says) && said.contains("app.db"), "{inject}: {said}");
-        replaced += u32::from(scene.assert_whole(inject));
-        let left = names(&scene.folder);
+        replaced += u32::from(fixture.assert_whole(inject));
+        let left = names(&fixture.folder);
         let is_clean = left.iter().all(|name| ["app.db", "app.db.json"].contains(&name.as_str()));
         assert!(is_clean, "{inject}: {left:?}");
     }
     assert_eq!(replaced, 3);
-    scene.reset();
-    let (status, said) = traced(&scene, "fchmod:error=EPERM");
+    fixture.reset();
+    let (status, said) = traced(&fixture, "fchmod:error=EPERM");
     assert_eq!(status, Some(0), "a share with fixed modes: {said}");
-    scene.assert_goes_on("after the failures");
+    fixture.assert_goes_on("after the failures");
 }
 
 #[test]
@@ -234,12 +234,12 @@ fn a_folder_that_cannot_be_synced_has_its_backups_all_the_same() {
     if !has_strace() {
         return;
     }
-    let scene = Scene::new(100);
+    let fixture = CrashFixture::new(100);
     // The first two syncs are for files, the rest for the folder.
-    let (status, said) = traced(&scene, "fsync:error=EINVAL:when=3+");
+    let (status, said) = traced(&fixture, "fsync:error=EINVAL:when=3+");
     assert_eq!(status, Some(0), "{said}");
     assert_eq!(said.matches("cannot sync folders").count(), 1, "{said}");
-    assert!(scene.assert_whole("not synced"));
+    assert!(fixture.assert_whole("not synced"));
 }
 
 #[test]
@@ -247,14 +247,14 @@ fn a_signal_while_it_is_published_says_so() {
     if !has_strace() {
         return;
     }
-    let scene = Scene::new(100);
+    let fixture = CrashFixture::new(100);
     // The second rename gives the backup its final name.
-    let (status, said) = traced(&scene, "rename:signal=INT:when=2");
-    assert!(scene.assert_whole("interrupted while it is published"));
+    let (status, said) = traced(&fixture, "rename:signal=INT:when=2");
+    assert!(fixture.assert_whole("interrupted while it is published"));
     let is_done = status == Some(0) && said.contains("verified");
     let is_said = status == Some(9) && said.contains("app.db is written, but a signal");
     assert!(is_done || is_said, "{status:?}: {said}");
-    assert_eq!(names(&scene.folder), ["app.db", "app.db.json"]);
+    assert_eq!(names(&fixture.folder), ["app.db", "app.db.json"]);
 }
 
 #[test]
@@ -341,11 +341,11 @@ fn what_must_stay_free_stays_so_while_the_copy_is_looked_into() {
 
 #[test]
 fn an_unfinished_copy_in_the_way_costs_no_time() {
-    let scene = Scene::new(10);
-    fs::write(scene.folder.join(".app.db.part"), vec![1; 4 << 20]).unwrap();
-    fs::write(scene.folder.join(".app.db.json.part"), "rest").unwrap();
+    let fixture = CrashFixture::new(10);
+    fs::write(fixture.folder.join(".app.db.part"), vec![1; 4 << 20]).unwrap();
+    fs::write(fixture.folder.join(".app.db.json.part"), "rest").unwrap();
     let began = Instant::now();
-    scene.assert_goes_on("leftovers");
+    fixture.assert_goes_on("leftovers");
     assert!(began.elapsed() < Duration::from_secs(10));
-    assert!(!Path::new(&scene.folder).join(".app.db.part").exists());
+    assert!(!Path::new(&fixture.folder).join(".app.db.part").exists());
 }

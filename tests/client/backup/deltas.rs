@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{assert_described, fill, names};
 use crate::client::fake::{Fake, reply};
-use crate::client::program::{Ran, quorlite, quorlite_alone};
+use crate::client::program::{RunOutput, quorlite, quorlite_alone};
 use crate::support::server::{Options, Server};
 
 const CHANGE: &str = "UPDATE big SET b = randomblob(1000) WHERE id % 400 = 0";
@@ -33,7 +33,7 @@ pub(super) fn pair() -> [Server; 2] {
 }
 
 /// Asserts success and `words` on standard error. Returns the JSON report.
-fn report(ran: Ran, words: &str) -> Value {
+fn report(ran: RunOutput, words: &str) -> Value {
     assert!(ran.stderr.contains(words), "{words} in {}", ran.stderr);
     serde_json::from_str(&ran.expect()).expect("the report is JSON")
 }
@@ -65,7 +65,7 @@ fn sized(status: &str, body: &[u8]) -> Vec<u8> {
     reply(status, &[("Content-Length", &body.len().to_string())], body)
 }
 
-fn against(fake: &Fake, home: &Server, arguments: &[&str]) -> Ran {
+fn against(fake: &Fake, home: &Server, arguments: &[&str]) -> RunOutput {
     let host = fake.address.to_string();
     quorlite_alone(home.scratch(), &[&["-H", &host], arguments].concat()).run()
 }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{Stalled, assert_described, fill, folder, names, sidecar, text};
 use crate::client::fake::{Fake, reply};
-use crate::client::program::{Call, Ran, command, quorlite, quorlite_alone};
+use crate::client::program::{Call, RunOutput, command, quorlite, quorlite_alone};
 use crate::support::eventually;
 use crate::support::server::Server;
 use crate::support::skipping::skip;
@@ -19,13 +19,13 @@ use crate::support::skipping::skip;
 const SECRET: &str = "swordfish-in-clear";
 
 /// A server with a secret, the key `key`, and the folders `out` and `tmp`.
-struct Scene {
+struct EncryptionFixture {
     server: Server,
     public: String,
 }
 
-impl Scene {
-    fn new() -> Scene {
+impl EncryptionFixture {
+    fn new() -> EncryptionFixture {
         let server = Server::fresh();
         fill(&server, 600);
         server
@@ -33,7 +33,7 @@ impl Scene {
         folder(&server, "out");
         folder(&server, "tmp");
         let public = keygen(server.scratch(), "key");
-        Scene { server, public }
+        EncryptionFixture { server, public }
     }
 
     /// `KEY` in `line` stands for the public key.
@@ -43,7 +43,7 @@ impl Scene {
         quorlite(&self.server, &words).environment("TMPDIR", text(&self.at("tmp")))
     }
 
-    fn run(&self, line: &str) -> Ran {
+    fn run(&self, line: &str) -> RunOutput {
         let ran = self.call(line).run();
         assert_eq!(names(&self.at("tmp")), [""; 0], "{line} leaves nothing");
         ran
@@ -103,11 +103,11 @@ fn the_program_age_opens_every_form() {
     if Command::new("age").arg("--version").output().is_err() {
         return skip("age is not installed");
     }
-    let scene = Scene::new();
-    assert_eq!(scene.shell("age-keygen -y key"), format!("{}\n", scene.public).as_bytes());
-    scene.shell("age-keygen -o theirs && age-keygen -y theirs > list");
-    let database = scene.server.get("/db/backup").body;
-    let dump = scene.server.get("/db/backup?fmt=sql").body;
+    let fixture = EncryptionFixture::new();
+    assert_eq!(fixture.shell("age-keygen -y key"), format!("{}\n", fixture.public).as_bytes());
+    fixture.shell("age-keygen -o theirs && age-keygen -y theirs > list");
+    let database = fixture.server.get("/db/backup").body;
+    let dump = fixture.server.get("/db/backup?fmt=sql").body;
     for (line, expected) in [
         ("q backup $R out/a && age -d -i key out/a", &database),
         ("q backup $R --no-verify out/b && age -d -i theirs out/b", &database),
@@ -117,123 +117,123 @@ fn the_program_age_opens_every_form() {
         ("q dump $R | age -d -i theirs", &dump),
         ("q dump $R -o out/d && age -d -i key out/d", &dump),
     ] {
-        let opened = scene.shell(&format!("R=\"--recipient $KEY --recipient list\"; {line}"));
+        let opened = fixture.shell(&format!("R=\"--recipient $KEY --recipient list\"; {line}"));
         assert!(opened == *expected, "{line}");
     }
-    scene.shell("q backup - | age -R list > x && q restore --identity theirs x");
-    scene.shell("q dump | age -a -R list > armored");
-    scene.run("restore --identity theirs armored").fails(7, "age -d");
+    fixture.shell("q backup - | age -R list > x && q restore --identity theirs x");
+    fixture.shell("q dump | age -a -R list > armored");
+    fixture.run("restore --identity theirs armored").fails(7, "age -d");
 }
 
 #[test]
 fn the_target_reveals_nothing_and_retention_needs_no_secret_key() {
-    let scene = Scene::new();
+    let fixture = EncryptionFixture::new();
     let dump = "dump vault --if-changed --exit-unchanged -o out/a";
-    scene.run(dump).expect();
-    let other = keygen(scene.server.scratch(), "other");
+    fixture.run(dump).expect();
+    let other = keygen(fixture.server.scratch(), "other");
     for recipients in ["--recipient KEY".to_owned(), format!("--recipient KEY --recipient {other}")]
     {
-        scene.run(&format!("{dump} {recipients}")).expect();
-        scene.run(&format!("{dump} {recipients}")).fails(10, "unchanged");
+        fixture.run(&format!("{dump} {recipients}")).expect();
+        fixture.run(&format!("{dump} {recipients}")).fails(10, "unchanged");
     }
-    assert_eq!(names(&scene.at("out")), ["a", "a.json"]);
-    for file in [scene.read("out/a"), scene.read("out/a.json")] {
+    assert_eq!(names(&fixture.at("out")), ["a", "a.json"]);
+    for file in [fixture.read("out/a"), fixture.read("out/a.json")] {
         assert!(!holds(&file, SECRET) && !holds(&file, "vault"), "something is in clear");
     }
-    assert_described(&scene.at("out/a"), "encrypted");
-    assert_eq!(sidecar(&scene.at("out/a")).unwrap()["verified"], true);
-    let before = scene.read("out/a");
-    scene.run(dump).fails(2, "a clear copy would replace it");
-    assert!(scene.read("out/a") == before, "it stays");
+    assert_described(&fixture.at("out/a"), "encrypted");
+    assert_eq!(sidecar(&fixture.at("out/a")).unwrap()["verified"], true);
+    let before = fixture.read("out/a");
+    fixture.run(dump).fails(2, "a clear copy would replace it");
+    assert!(fixture.read("out/a") == before, "it stays");
 
     let stranger = Server::fresh();
-    let target = scene.at("out/a");
+    let target = fixture.at("out/a");
     let ran = quorlite(&stranger, &["backup", "--recipient", &other, text(&target)]).run();
     assert!(ran.stderr.contains("a.of-another-cluster-"), "{}", ran.stderr);
 
-    let series = folder(&scene.server, "series");
+    let series = folder(&fixture.server, "series");
     for old in ["1999", "2000"] {
-        scene.run(&format!("backup --recipient KEY series/{old}")).expect();
+        fixture.run(&format!("backup --recipient KEY series/{old}")).expect();
     }
-    scene.run("backup --recipient KEY --keep 1 series/%Y").expect();
+    fixture.run("backup --recipient KEY --keep 1 series/%Y").expect();
     assert_eq!(names(&series).len(), 2, "{:?}", names(&series));
 }
 
 #[test]
 fn every_reader_takes_an_identity() {
-    let scene = Scene::new();
-    scene.run("backup --recipient KEY out/a").expect();
-    scene.run("backup --recipient KEY --compress out/z").expect();
-    keygen(scene.server.scratch(), "other");
+    let fixture = EncryptionFixture::new();
+    fixture.run("backup --recipient KEY out/a").expect();
+    fixture.run("backup --recipient KEY --compress out/z").expect();
+    keygen(fixture.server.scratch(), "other");
     for (line, input) in [
         ("restore out/a", Vec::new()),
         ("restore out/z --reindex", Vec::new()),
         ("restore out/a --delta", Vec::new()),
         ("restore out/a --no-verify", Vec::new()),
         ("restore out/z --table vault", Vec::new()),
-        ("restore -", scene.read("out/z")),
+        ("restore -", fixture.read("out/z")),
         ("boot out/a", Vec::new()),
         ("--batch", b".restore out/a\n".to_vec()),
         ("--batch", b".boot out/a\n".to_vec()),
     ] {
-        scene.server.execute(&["DELETE FROM vault"]);
-        scene.call(&format!("{line} --identity other --identity key")).input(input).run().expect();
-        assert_eq!((scene.secrets(), names(&scene.at("tmp")).len()), (json!(1), 0), "{line}");
+        fixture.server.execute(&["DELETE FROM vault"]);
+        fixture.call(&format!("{line} --identity other --identity key")).input(input).run().expect();
+        assert_eq!((fixture.secrets(), names(&fixture.at("tmp")).len()), (json!(1), 0), "{line}");
     }
-    let query = scene.call("query --in out/z").input("SELECT * FROM vault");
+    let query = fixture.call("query --in out/z").input("SELECT * FROM vault");
     assert!(query.environment("QUORLITE_IDENTITY", "other:key").run().expect().contains(SECRET));
-    fs::write(scene.at("out/config"), "--identity=../key\n").unwrap();
-    let diff = scene.call("diff --json out/a out/z").environment("QUORLITE_CONFIG", "out/config");
+    fs::write(fixture.at("out/config"), "--identity=../key\n").unwrap();
+    let diff = fixture.call("diff --json out/a out/z").environment("QUORLITE_CONFIG", "out/config");
     assert!(diff.run().expect().contains("\"equal\":true"), "they are equal");
-    let report = scene.run("--identity key restore --dry-run out/a").expect();
+    let report = fixture.run("--identity key restore --dry-run out/a").expect();
     assert!(report.contains("database, encrypted") && report.contains("says a.json"), "{report}");
 }
 
 #[test]
 fn bad_keys_and_damaged_files_change_nothing() {
-    let scene = Scene::new();
+    let fixture = EncryptionFixture::new();
     for (line, status, words) in [
         ("--recipient KEYx", 2, "typing error"),
         ("--recipient key", 2, "a secret key is given"),
         ("--recipient missing", 8, "cannot read the keys"),
         ("--recipient KEY --delta", 2, "omit --delta"),
     ] {
-        scene.run(&format!("backup out/a {line}")).fails(status, words);
+        fixture.run(&format!("backup out/a {line}")).fails(status, words);
     }
-    let inside = scene.call("backup --recipient KEY out/a").environment("TMPDIR", "out");
+    let inside = fixture.call("backup --recipient KEY out/a").environment("TMPDIR", "out");
     inside.run().fails(2, "set TMPDIR to a folder outside");
-    assert_eq!(names(&scene.at("out")), [""; 0]);
+    assert_eq!(names(&fixture.at("out")), [""; 0]);
 
-    scene.run("backup --recipient KEY out/a").expect();
-    scene.run("backup --recipient KEY out/b").expect();
-    scene.server.execute(&["DELETE FROM vault"]);
-    keygen(scene.server.scratch(), "other");
-    scene.run("restore out/a").fails(2, "out/a is encrypted. Name the file");
-    scene.run("restore out/a --identity other").fails(2, "encrypted to another key");
-    scene.run("restore out/a --identity missing").fails(8, "cannot read the keys");
-    scene.run("restore out/a --identity out/a.json").fails(2, "holds no secret key");
-    let good = scene.read("out/a");
+    fixture.run("backup --recipient KEY out/a").expect();
+    fixture.run("backup --recipient KEY out/b").expect();
+    fixture.server.execute(&["DELETE FROM vault"]);
+    keygen(fixture.server.scratch(), "other");
+    fixture.run("restore out/a").fails(2, "out/a is encrypted. Name the file");
+    fixture.run("restore out/a --identity other").fails(2, "encrypted to another key");
+    fixture.run("restore out/a --identity missing").fails(8, "cannot read the keys");
+    fixture.run("restore out/a --identity out/a.json").fails(2, "holds no secret key");
+    let good = fixture.read("out/a");
     let mut flipped = good.clone();
     *flipped.last_mut().unwrap() ^= 1;
     for bad in [&flipped[..], &good[..good.len() - 1], &good[..good.len() / 2], &good[..40]] {
-        fs::write(scene.at("bad"), bad).unwrap();
+        fs::write(fixture.at("bad"), bad).unwrap();
         for line in ["restore bad", "restore --no-verify -", "boot bad", "diff bad live"] {
-            let ran = scene.call(&format!("{line} --identity key")).input(bad).run();
+            let ran = fixture.call(&format!("{line} --identity key")).input(bad).run();
             ran.fails(7, "is damaged or cut short");
         }
     }
-    fs::copy(scene.at("out/a"), scene.at("out/b")).unwrap();
+    fs::copy(fixture.at("out/a"), fixture.at("out/b")).unwrap();
     for line in ["restore out/b", "query --in out/b VALUES(1)"] {
-        scene.run(&format!("{line} --identity key")).fails(7, "is not the file that out/b.json");
+        fixture.run(&format!("{line} --identity key")).fails(7, "is not the file that out/b.json");
     }
     for line in ["script out/a", "import out/a vault"] {
-        scene.run(line).fails(7, "quorlite restore --identity");
+        fixture.run(line).fails(7, "quorlite restore --identity");
     }
     for route in ["/db/load", "/boot"] {
-        let reply = scene.server.post_bytes(route, &good[..2000]);
+        let reply = fixture.server.post_bytes(route, &good[..2000]);
         assert!(reply.status() == 400 && holds(&reply.body, "the file is encrypted"), "{route}");
     }
-    assert_eq!(scene.secrets(), 0);
+    assert_eq!(fixture.secrets(), 0);
 }
 
 #[test]
@@ -261,8 +261,8 @@ fn a_killed_backup_leaves_no_clear_byte() {
 
 #[test]
 fn a_broken_transfer_is_repeated_or_never_opens() {
-    let scene = Scene::new();
-    let copy = scene.server.get("/db/backup").body;
+    let fixture = EncryptionFixture::new();
+    let copy = fixture.server.get("/db/backup").body;
     let whole = reply("200 OK", &[("Content-Length", &copy.len().to_string())], &copy);
     let count = AtomicUsize::new(0);
     let fake = Fake::start(move |_| match count.fetch_add(1, Ordering::Relaxed) {
@@ -270,9 +270,9 @@ fn a_broken_transfer_is_repeated_or_never_opens() {
         _ => whole[..whole.len() - 9].to_vec(),
     });
     let backup = format!("q backup -H {} --recipient $KEY", fake.address);
-    scene.shell(&format!("{backup} out/a; {backup} - > cut; [ $? = 3 ]"));
-    assert_described(&scene.at("out/a"), "the second attempt");
-    scene.run("restore --identity key out/a").expect();
+    fixture.shell(&format!("{backup} out/a; {backup} - > cut; [ $? = 3 ]"));
+    assert_described(&fixture.at("out/a"), "the second attempt");
+    fixture.run("restore --identity key out/a").expect();
     // It is cut short or empty, depending on how far the encryption had come.
-    scene.run("restore --identity key cut").fails(7, "");
+    fixture.run("restore --identity key cut").fails(7, "");
 }

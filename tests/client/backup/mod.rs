@@ -4,7 +4,7 @@ mod clusters;
 pub(crate) mod crashes;
 mod deltas;
 mod encrypted;
-mod lies;
+mod bad_responses;
 mod loads;
 mod options;
 mod ranges;

@@ -9,12 +9,12 @@ use std::time::{Duration, SystemTime};
 use serde_json::{Value, json};
 
 use super::{folder, names, sidecar, text};
-use crate::client::program::{Ran, command, quorlite};
+use crate::client::program::{RunOutput, command, quorlite};
 use crate::support::server::Server;
 
 const PATTERN: &str = "app-%Y%m%d-%H%M%S.db";
 
-fn backup(server: &Server, folder: &Path, options: &[&str]) -> Ran {
+fn backup(server: &Server, folder: &Path, options: &[&str]) -> RunOutput {
     let pattern = folder.join(PATTERN);
     quorlite(server, &[&["backup", "-o", text(&pattern), "--json"][..], options].concat()).run()
 }

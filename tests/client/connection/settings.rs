@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use super::{named, port, run};
 use crate::client::fake::{Fake, reply};
 use crate::client::program::command;
-use crate::client::pseudo::Pseudo;
+use crate::client::pty::Pty;
 use crate::support::server::Server;
 
 /// A file that only its owner can read.
@@ -283,7 +283,7 @@ fn a_password_is_asked_for_on_a_terminal_and_not_shown() {
     let home = tempfile::tempdir().unwrap();
     let fake = named("a");
     let asked = |typed: &str| {
-        let mut terminal = Pseudo::start(home.path(), &["-p", &port(&fake), "-u", "me", "leader"]);
+        let mut terminal = Pty::start(home.path(), &["-p", &port(&fake), "-u", "me", "leader"]);
         terminal.expect("Password of me: ");
         terminal.press(typed);
         terminal

@@ -61,14 +61,14 @@ fn write(home: &Path, name: &str, text: &str) -> PathBuf {
 }
 
 /// A TLS server that sends the same response to every request.
-struct Secure {
+struct FakeTlsServer {
     address: SocketAddr,
     heads: Arc<Mutex<Vec<String>>>,
 }
 
-impl Secure {
+impl FakeTlsServer {
     /// Starts the server. If `clients` is given, it requires a client certificate from that CA.
-    fn start(identity: &Identity, clients: Option<&Authority>, answer: Vec<u8>) -> Secure {
+    fn start(identity: &Identity, clients: Option<&Authority>, answer: Vec<u8>) -> FakeTlsServer {
         let provider = Arc::new(ring::default_provider());
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
@@ -109,11 +109,11 @@ impl Secure {
             }
         };
         quorlite::os::spawn("secure", serve).expect("threads are there");
-        Secure { address, heads }
+        FakeTlsServer { address, heads }
     }
 
-    fn plain(identity: &Identity) -> Secure {
-        Secure::start(identity, None, reply("200 OK", &[], &leader("safe")))
+    fn plain(identity: &Identity) -> FakeTlsServer {
+        FakeTlsServer::start(identity, None, reply("200 OK", &[], &leader("safe")))
     }
 
     /// Returns the client options to reach this server, followed by `more`.
@@ -129,7 +129,7 @@ fn a_server_is_trusted_by_its_authority_or_blindly() {
     let authority = Authority::new();
     let path = authority.file(home.path(), "ca.pem");
     let path = path.to_str().unwrap();
-    let server = Secure::plain(&authority.vouch(|_| {}));
+    let server = FakeTlsServer::plain(&authority.vouch(|_| {}));
     let mut port = String::new();
     for more in [&["-c", path, "leader"][..], &["-i", "leader"], &["-i", "-c", path, "leader"]] {
         assert_eq!(run(home.path(), &server.options(&mut port, more), &[]).expect(), "safe x\n");
@@ -145,7 +145,7 @@ fn a_server_is_trusted_by_its_authority_or_blindly() {
     let key = KeyPair::generate().unwrap();
     let certificate = params.self_signed(&key).unwrap();
     let path = write(home.path(), "self.pem", &certificate.pem());
-    let server = Secure::plain(&Identity { certificate, key });
+    let server = FakeTlsServer::plain(&Identity { certificate, key });
     let more = ["-c", path.to_str().unwrap(), "leader"];
     assert_eq!(run(home.path(), &server.options(&mut port, &more), &[]).expect(), "safe x\n");
     run(home.path(), &server.options(&mut port, &["leader"]), &[]).fails(3, "cannot be trusted");
@@ -172,7 +172,7 @@ fn a_server_that_cannot_be_trusted_is_told_nothing() {
         (&future, &["-c", good], "its certificate is not valid yet"),
         (&renamed, &["-c", good], "its certificate is for another name"),
     ] {
-        let server = Secure::plain(identity);
+        let server = FakeTlsServer::plain(identity);
         let mut port = String::new();
         for command in ["leader", "stepdown"] {
             let more = [more, &["-u", "me:sesame", command]].concat();
@@ -204,7 +204,7 @@ fn clients_show_a_certificate_where_it_is_wanted() {
     }
     let [(mine, key), (strange, other)] = files.try_into().unwrap();
     let answer = reply("200 OK", &[], &leader("safe"));
-    let server = Secure::start(&authority.vouch(|_| {}), Some(&authority), answer);
+    let server = FakeTlsServer::start(&authority.vouch(|_| {}), Some(&authority), answer);
     let mut port = String::new();
     let mut run = |more: &[&str]| {
         run(home.path(), &server.options(&mut port, &[&["-c", ca], more].concat()), &[])
@@ -255,7 +255,7 @@ fn the_wrong_scheme_is_guessed() {
     let ran = run(home.path(), &["-s", "https", "-i", "-p", &port, "leader"], &[]);
     ran.fails(3, "does not speak TLS (perhaps -s http)");
     assert!(plain.unwrap().join().unwrap() > 0);
-    let server = Secure::plain(&Authority::new().vouch(|_| {}));
+    let server = FakeTlsServer::plain(&Authority::new().vouch(|_| {}));
     let port = server.address.port().to_string();
     let ran = run(home.path(), &["-p", &port, "leader"], &[]);
     ran.fails(3, "does not speak HTTP (perhaps -s https)");
@@ -268,13 +268,13 @@ fn what_was_asked_by_https_is_not_repeated_in_clear() {
     let target = named("clear");
     let location = format!("http://{}/leader", target.address);
     let answer = reply("301 M", &[("Location", &location)], b"");
-    let server = Secure::start(&authority.vouch(|_| {}), None, answer);
+    let server = FakeTlsServer::start(&authority.vouch(|_| {}), None, answer);
     let mut port = String::new();
     let options = server.options(&mut port, &["-i", "-u", "me:sesame", "leader"]);
     run(home.path(), &options, &[]).fails(3, "is not repeated in clear");
     assert!(target.heads().is_empty());
     // A redirect from http to https is allowed.
-    let safe = Secure::plain(&authority.vouch(|_| {}));
+    let safe = FakeTlsServer::plain(&authority.vouch(|_| {}));
     let location = format!("https://{}/leader", safe.address);
     let fake = Fake::start(move |_| reply("301 M", &[("Location", &location)], b""));
     let port = super::port(&fake);
@@ -290,7 +290,7 @@ fn a_dump_of_the_system_asks_nobody_in_clear_either() {
     let url = format!("http://{}", clear.address);
     let nodes = format!("{{\"a\":{{\"api_addr\":\"{url}\"}},\"b\":{{\"api_addr\":\"odd\"}}}}");
     let answer = reply("200 OK", &[], nodes.as_bytes());
-    let server = Secure::start(&Authority::new().vouch(|_| {}), None, answer);
+    let server = FakeTlsServer::start(&Authority::new().vouch(|_| {}), None, answer);
     let mut port = String::new();
     let options = server.options(&mut port, &["-i", "-u", "me:sesame", "--batch"]);
     quorlite_alone(home.path(), &options).input(".sysdump all\n").run().expect();

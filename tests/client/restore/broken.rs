@@ -114,7 +114,7 @@ fn a_server_that_dies_in_the_middle_has_taken_nothing() {
     assert_eq!(digest(&server), before);
 }
 
-fn restore_to(address: SocketAddr, home: &Path, name: &str) -> crate::client::program::Ran {
+fn restore_to(address: SocketAddr, home: &Path, name: &str) -> crate::client::program::RunOutput {
     let port = address.port().to_string();
     quorlite_alone(home, &["-H", "127.0.0.1", "-p", &port, "restore", "--no-verify", name]).run()
 }

@@ -1,6 +1,6 @@
 //! Tests of `restore`: a valid file replaces the database, and an invalid one changes nothing.
 
-mod asking;
+mod confirmation;
 mod bad;
 mod broken;
 mod cluster;
@@ -21,7 +21,7 @@ use rusqlite::Connection;
 use serde_json::{Value, json};
 
 use crate::client::fake::{Fake, reply};
-use crate::client::program::{Ran, quorlite, quorlite_alone};
+use crate::client::program::{RunOutput, quorlite, quorlite_alone};
 use crate::support::database;
 use crate::support::server::Server;
 
@@ -85,7 +85,7 @@ fn put_database(server: &Server, name: &str, sql: &str) -> Vec<u8> {
     database::create(&server.scratch().join(name), sql)
 }
 
-fn restore(server: &Server, arguments: &[&str]) -> Ran {
+fn restore(server: &Server, arguments: &[&str]) -> RunOutput {
     let all: Vec<&str> = std::iter::once("restore").chain(arguments.iter().copied()).collect();
     quorlite(server, &all).run()
 }

@@ -17,9 +17,9 @@ const OWNERS: &str = "SELECT group_concat(name || ':' || what ORDER BY what)
                       FROM orders JOIN customers c ON c.id = customer";
 
 /// A server whose database has changed since the backup `file`.
-struct Day(Server);
+struct RowsFixture(Server);
 
-impl Day {
+impl RowsFixture {
     fn new() -> Self {
         Self(Server::fresh())
     }
@@ -63,44 +63,44 @@ fn words(options: &str) -> Vec<&str> {
 
 #[test]
 fn a_reused_key_gets_no_children_of_another_row() {
-    let day = Day::new();
+    let fixture = RowsFixture::new();
     let both = "--table customers --table orders --only-missing";
     let reuse = "PRAGMA foreign_keys=ON; DELETE FROM customers WHERE id > 1;
                  INSERT INTO customers(name) VALUES('zed')";
-    day.begin(SHOP, reuse);
-    day.refuses(both, "row 2 of customers differs");
-    day.write("INSERT INTO orders VALUES(9, 2, 'z')");
+    fixture.begin(SHOP, reuse);
+    fixture.refuses(both, "row 2 of customers differs");
+    fixture.write("INSERT INTO orders VALUES(9, 2, 'z')");
     for options in ["--table orders --only-missing", "--table orders", "--table customers"] {
-        day.refuses(options, "customers, row 2: a row of orders may get the wrong parent");
+        fixture.refuses(options, "customers, row 2: a row of orders may get the wrong parent");
     }
-    day.write(
+    fixture.write(
         "BEGIN; PRAGMA defer_foreign_keys=ON; UPDATE customers SET id = 1000 WHERE id = 2;
          UPDATE orders SET customer = 1000 WHERE customer = 2; COMMIT",
     );
-    day.restores(both);
-    assert_eq!(day.0.value(OWNERS), "ann:a,declan:d,fiona:f,zed:z");
+    fixture.restores(both);
+    assert_eq!(fixture.0.value(OWNERS), "ann:a,declan:d,fiona:f,zed:z");
 
-    day.begin(SHOP, "DELETE FROM orders WHERE id = 3");
+    fixture.begin(SHOP, "DELETE FROM orders WHERE id = 3");
     let reuse = "REPLACE INTO customers VALUES(3, 'zed')";
-    day.stops_after("--table orders --only-missing", reuse, "wrong parent");
+    fixture.stops_after("--table orders --only-missing", reuse, "wrong parent");
 }
 
 #[test]
 fn an_updated_parent_matters_only_if_its_children_differ() {
-    let day = Day::new();
-    day.begin(SHOP, "UPDATE customers SET name = 'x'; INSERT INTO customers VALUES(4, 'y')");
-    day.restores("--table customers");
-    day.write("UPDATE customers SET name = 'fi' WHERE id = 1; DELETE FROM orders WHERE id = 2");
-    day.restores("--table customers --table orders --only-missing");
-    day.write("DELETE FROM orders");
-    day.refuses("--table orders", "give --same-rows");
-    day.restores("--table orders --trust-keys customers");
-    assert_eq!(day.0.value(OWNERS), "ann:a,declan:d,fi:f");
+    let fixture = RowsFixture::new();
+    fixture.begin(SHOP, "UPDATE customers SET name = 'x'; INSERT INTO customers VALUES(4, 'y')");
+    fixture.restores("--table customers");
+    fixture.write("UPDATE customers SET name = 'fi' WHERE id = 1; DELETE FROM orders WHERE id = 2");
+    fixture.restores("--table customers --table orders --only-missing");
+    fixture.write("DELETE FROM orders");
+    fixture.refuses("--table orders", "give --same-rows");
+    fixture.restores("--table orders --trust-keys customers");
+    assert_eq!(fixture.0.value(OWNERS), "ann:a,declan:d,fi:f");
 }
 
 #[test]
 fn rows_without_a_key_come_back_once() {
-    let day = Day::new();
+    let fixture = RowsFixture::new();
     let saved =
         "CREATE TABLE t(v, w); INSERT INTO t(v) VALUES('a'), ('b'), ('b'), ('c'), ('d'), ('e')";
     let (missing, all) =
@@ -111,32 +111,32 @@ fn rows_without_a_key_come_back_once() {
         ("DELETE FROM t WHERE v = 'a'; UPDATE t SET v = 'x' WHERE v = 'd'; VACUUM", "abbcex"),
         ("DELETE FROM t WHERE v > 'a'; ALTER TABLE t DROP w", "abbcde"),
     ] {
-        day.begin(saved, since);
-        day.restores(missing);
-        assert_eq!(day.0.value(all), expected, "{since}");
-        restore(&day.0, &words(missing));
-        assert_eq!(day.0.value(all), expected, "twice after {since}");
+        fixture.begin(saved, since);
+        fixture.restores(missing);
+        assert_eq!(fixture.0.value(all), expected, "{since}");
+        restore(&fixture.0, &words(missing));
+        assert_eq!(fixture.0.value(all), expected, "twice after {since}");
     }
-    day.begin(saved, "DELETE FROM t WHERE v > 'c'; INSERT INTO t(v) VALUES('f')");
-    day.refuses(missing, "if no old row has changed, add --same-rows");
-    day.restores("--table t --only-missing --same-rows -y");
-    assert_eq!(day.0.value(all), "abbcdef");
+    fixture.begin(saved, "DELETE FROM t WHERE v > 'c'; INSERT INTO t(v) VALUES('f')");
+    fixture.refuses(missing, "if no old row has changed, add --same-rows");
+    fixture.restores("--table t --only-missing --same-rows -y");
+    assert_eq!(fixture.0.value(all), "abbcdef");
 
-    day.begin(saved, "DELETE FROM t WHERE rowid < 3; INSERT INTO t(v) VALUES('f'), ('g')");
-    day.stops_after(missing, "INSERT INTO t(v) VALUES('b')", "since the preview");
-    day.stops_after("--table t", "VACUUM", "since the preview");
-    day.restores("--table t");
-    assert_eq!(day.0.value(all), "abbcde");
+    fixture.begin(saved, "DELETE FROM t WHERE rowid < 3; INSERT INTO t(v) VALUES('f'), ('g')");
+    fixture.stops_after(missing, "INSERT INTO t(v) VALUES('b')", "since the preview");
+    fixture.stops_after("--table t", "VACUUM", "since the preview");
+    fixture.restores("--table t");
+    assert_eq!(fixture.0.value(all), "abbcde");
 
     let since = "ALTER TABLE t ADD n; UPDATE t SET n = v; DELETE FROM t WHERE v < 'c'; VACUUM";
-    day.begin(saved, since);
-    day.restores("--table t");
-    assert_eq!(day.0.value("SELECT group_concat(v || n) || count(*) FROM t"), "cc,dd,ee6");
+    fixture.begin(saved, since);
+    fixture.restores("--table t");
+    assert_eq!(fixture.0.value("SELECT group_concat(v || n) || count(*) FROM t"), "cc,dd,ee6");
 }
 
 #[test]
 fn rows_come_back_into_the_columns_that_both_sides_have() {
-    let day = Day::new();
+    let fixture = RowsFixture::new();
     let since = "ALTER TABLE customers ADD bought DEFAULT 0;
         CREATE UNIQUE INDEX names ON customers(name);
         CREATE TRIGGER counts AFTER INSERT ON orders
@@ -144,44 +144,44 @@ fn rows_come_back_into_the_columns_that_both_sides_have() {
         INSERT INTO orders(customer) VALUES(1); DELETE FROM customers WHERE id = 2";
     let all = "SELECT group_concat(name || bought ORDER BY id) FROM customers";
     for options in ["--table customers --only-missing", "--table customers"] {
-        day.begin(SHOP, since);
-        day.restores(options);
-        day.write("INSERT INTO orders(customer) VALUES(1)");
-        assert_eq!(day.0.value(all), "fiona2,declan0,ann0");
+        fixture.begin(SHOP, since);
+        fixture.restores(options);
+        fixture.write("INSERT INTO orders(customer) VALUES(1)");
+        assert_eq!(fixture.0.value(all), "fiona2,declan0,ann0");
     }
-    day.write("UPDATE customers SET name = 'x' WHERE id = 1");
-    day.restores("--table customers --trust-keys customers");
-    assert_eq!(day.0.value(all), "fiona2,declan0,ann0");
+    fixture.write("UPDATE customers SET name = 'x' WHERE id = 1");
+    fixture.restores("--table customers --trust-keys customers");
+    assert_eq!(fixture.0.value(all), "fiona2,declan0,ann0");
 
-    day.write("DELETE FROM customers WHERE id = 2; ALTER TABLE customers RENAME name TO called");
-    day.refuses("--table customers --only-missing", "rename it back");
+    fixture.write("DELETE FROM customers WHERE id = 2; ALTER TABLE customers RENAME name TO called");
+    fixture.refuses("--table customers --only-missing", "rename it back");
     let trusting = "--table customers --trust-keys customers";
-    day.refuses(trusting, "trigger counts would fail: no such column: bought");
-    day.write("DROP TRIGGER counts; CREATE VIEW v AS SELECT called FROM customers");
-    day.refuses(&format!("{trusting} --dry-run"), "view v would fail");
-    day.write("ALTER TABLE customers RENAME called TO name");
-    day.restores("--table customers --only-missing");
-    assert_eq!(day.0.value(all), "fiona2,declan0,ann0");
+    fixture.refuses(trusting, "trigger counts would fail: no such column: bought");
+    fixture.write("DROP TRIGGER counts; CREATE VIEW v AS SELECT called FROM customers");
+    fixture.refuses(&format!("{trusting} --dry-run"), "view v would fail");
+    fixture.write("ALTER TABLE customers RENAME called TO name");
+    fixture.restores("--table customers --only-missing");
+    assert_eq!(fixture.0.value(all), "fiona2,declan0,ann0");
 }
 
 #[test]
 fn a_parent_that_cannot_be_compared_gets_no_children() {
-    let day = Day::new();
+    let fixture = RowsFixture::new();
     let reuse = "DELETE FROM orders WHERE id = 3; REPLACE INTO customers VALUES(3, 'zed')";
     for (rename, parent) in [("name TO n", "customers"), ("id TO k", "customers"), ("TO c", "c")] {
-        day.begin(SHOP, &format!("{reuse}; ALTER TABLE customers RENAME {rename}"));
-        day.refuses("--table orders --only-missing", "cannot be compared");
+        fixture.begin(SHOP, &format!("{reuse}; ALTER TABLE customers RENAME {rename}"));
+        fixture.refuses("--table orders --only-missing", "cannot be compared");
         if parent == "customers" {
-            day.write("INSERT INTO orders VALUES(9, 3, 'z')");
-            day.refuses("--table customers", "cannot be compared");
+            fixture.write("INSERT INTO orders VALUES(9, 3, 'z')");
+            fixture.refuses("--table customers", "cannot be compared");
         }
-        day.restores(&format!("--table orders --only-missing --trust-keys {parent}"));
+        fixture.restores(&format!("--table orders --only-missing --trust-keys {parent}"));
     }
 }
 
 #[test]
 fn no_value_comes_back_under_a_name_that_has_passed_on() {
-    let day = Day::new();
+    let fixture = RowsFixture::new();
     let saved = "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, a, b);
                  INSERT INTO t VALUES(1, 1, 2), (2, 3, 4), (3, 5, 6)";
     for migration in [
@@ -191,22 +191,22 @@ fn no_value_comes_back_under_a_name_that_has_passed_on() {
         "ALTER TABLE t ADD z; UPDATE t SET z = b * 100; ALTER TABLE t DROP b;
          ALTER TABLE t RENAME z TO b",
     ] {
-        day.begin(saved, &format!("DELETE FROM t WHERE id = 2; {migration}"));
-        day.refuses("--table t --only-missing", "may be another column");
-        day.restores("--table t --only-missing --same-columns");
+        fixture.begin(saved, &format!("DELETE FROM t WHERE id = 2; {migration}"));
+        fixture.refuses("--table t --only-missing", "may be another column");
+        fixture.restores("--table t --only-missing --same-columns");
     }
-    day.begin(saved, "DELETE FROM t WHERE id = 2; ALTER TABLE t RENAME TO u");
-    day.write("CREATE TABLE t(id INTEGER PRIMARY KEY, a, b)");
-    day.refuses("--table t --only-missing", "u has more of the file's rows");
-    day.write("ALTER TABLE t RENAME TO v; ALTER TABLE u RENAME TO t");
-    day.restores("--table t --only-missing");
+    fixture.begin(saved, "DELETE FROM t WHERE id = 2; ALTER TABLE t RENAME TO u");
+    fixture.write("CREATE TABLE t(id INTEGER PRIMARY KEY, a, b)");
+    fixture.refuses("--table t --only-missing", "u has more of the file's rows");
+    fixture.write("ALTER TABLE t RENAME TO v; ALTER TABLE u RENAME TO t");
+    fixture.restores("--table t --only-missing");
 }
 
 #[test]
 fn a_table_that_a_cascade_has_emptied_is_named() {
-    let day = Day::new();
-    day.begin(SHOP, "DELETE FROM orders; DELETE FROM customers");
-    let ran = restore(&day.0, &words("--table customers"));
+    let fixture = RowsFixture::new();
+    fixture.begin(SHOP, "DELETE FROM orders; DELETE FROM customers");
+    let ran = restore(&fixture.0, &words("--table customers"));
     assert!(ran.status == Some(0) && ran.stderr.contains("--table orders --only-m"), "{ran:?}");
 }
 
@@ -232,7 +232,7 @@ const FOUND: &str = "SELECT group_concat(rowid) FROM words('fog')";
 
 #[test]
 fn an_index_that_triggers_fill_finds_the_rows() {
-    let day = Day::new();
+    let fixture = RowsFixture::new();
     let since = "INSERT INTO a VALUES(4, 'fog four'); DELETE FROM a WHERE id < 3";
     for (options, when, old) in [
         ("", "", "1,2"),
@@ -240,19 +240,19 @@ fn an_index_that_triggers_fill_finds_the_rows() {
         (", content=a, content_rowid=id", "", "1,2"),
         (", content=a, content_rowid=id", "WHEN ROW.id > 1", "2"),
     ] {
-        day.begin(&articles(options, when), since);
-        let logged = day.0.value("SELECT count(*) FROM log");
-        day.restores("--table a --only-missing");
-        assert_eq!(day.0.value(FOUND), format!("{old},4"), "{options}");
-        day.write("DELETE FROM a WHERE id = 2");
-        day.restores("--table a");
-        assert_eq!(day.0.value(FOUND), old, "{options}");
-        assert_eq!(day.0.value("SELECT count(*) FROM log"), logged);
-        day.write("INSERT INTO a VALUES(5, 'fog'); DROP TABLE a");
-        day.restores("--table a");
-        assert_eq!(day.0.value(FOUND), old, "{options}");
-        day.write("INSERT INTO words(words) VALUES('integrity-check')");
-        quorlite(&day.0, &["diff", "file", "live", "--table", "a"])
+        fixture.begin(&articles(options, when), since);
+        let logged = fixture.0.value("SELECT count(*) FROM log");
+        fixture.restores("--table a --only-missing");
+        assert_eq!(fixture.0.value(FOUND), format!("{old},4"), "{options}");
+        fixture.write("DELETE FROM a WHERE id = 2");
+        fixture.restores("--table a");
+        assert_eq!(fixture.0.value(FOUND), old, "{options}");
+        assert_eq!(fixture.0.value("SELECT count(*) FROM log"), logged);
+        fixture.write("INSERT INTO a VALUES(5, 'fog'); DROP TABLE a");
+        fixture.restores("--table a");
+        assert_eq!(fixture.0.value(FOUND), old, "{options}");
+        fixture.write("INSERT INTO words(words) VALUES('integrity-check')");
+        quorlite(&fixture.0, &["diff", "file", "live", "--table", "a"])
             .run()
             .fails(0, "no differences");
     }
@@ -260,95 +260,95 @@ fn an_index_that_triggers_fill_finds_the_rows() {
 
 #[test]
 fn an_index_that_triggers_cannot_mend_is_named() {
-    let day = Day::new();
+    let fixture = RowsFixture::new();
     let saved = articles("", "")
         + "CREATE TABLE b(body);
            CREATE TRIGGER too AFTER INSERT ON b BEGIN INSERT INTO words VALUES(new.body); END";
-    day.begin(&saved, "DELETE FROM a; DROP TABLE a");
-    day.refuses("--table a", "index words right; add --table b --table words");
-    day.restores("--table a --table b --table words");
-    assert_eq!(day.0.value(FOUND), "1,2");
+    fixture.begin(&saved, "DELETE FROM a; DROP TABLE a");
+    fixture.refuses("--table a", "index words right; add --table b --table words");
+    fixture.restores("--table a --table b --table words");
+    assert_eq!(fixture.0.value(FOUND), "1,2");
 
-    day.begin(&articles("", ""), "DELETE FROM words WHERE rowid = 1; DELETE FROM a WHERE id = 2");
-    day.restores("--table a --table words --only-missing");
-    assert_eq!(day.0.value(FOUND), "1,2");
+    fixture.begin(&articles("", ""), "DELETE FROM words WHERE rowid = 1; DELETE FROM a WHERE id = 2");
+    fixture.restores("--table a --table words --only-missing");
+    assert_eq!(fixture.0.value(FOUND), "1,2");
 
     for options in ["", ", content=''"] {
-        day.begin(&articles(options, ""), "INSERT INTO a VALUES(4, 'fog'); DROP TABLE a");
-        day.refuses("--table a --only-missing", "leave out --only-missing");
-        day.restores("--table a --table words");
-        assert_eq!(day.0.value(FOUND), "1,2");
+        fixture.begin(&articles(options, ""), "INSERT INTO a VALUES(4, 'fog'); DROP TABLE a");
+        fixture.refuses("--table a --only-missing", "leave out --only-missing");
+        fixture.restores("--table a --table words");
+        assert_eq!(fixture.0.value(FOUND), "1,2");
     }
 
     let plain = "CREATE TABLE a(id INTEGER PRIMARY KEY, body); INSERT INTO a VALUES(7, 'fog')";
-    day.begin(plain, &format!("DROP TABLE a; {}", articles("", "")));
-    day.restores("--table a");
-    day.write("INSERT INTO a VALUES(8, 'fog')");
-    assert_eq!(day.0.value(FOUND), "7,8");
-    day.write("ALTER TABLE a RENAME body TO text");
-    day.refuses("--table a", "drop it and its triggers");
-    day.write("DROP TRIGGER put; DROP TRIGGER take; DROP TABLE words");
-    day.restores("--table a");
+    fixture.begin(plain, &format!("DROP TABLE a; {}", articles("", "")));
+    fixture.restores("--table a");
+    fixture.write("INSERT INTO a VALUES(8, 'fog')");
+    assert_eq!(fixture.0.value(FOUND), "7,8");
+    fixture.write("ALTER TABLE a RENAME body TO text");
+    fixture.refuses("--table a", "drop it and its triggers");
+    fixture.write("DROP TRIGGER put; DROP TRIGGER take; DROP TABLE words");
+    fixture.restores("--table a");
 }
 
 #[test]
 fn an_index_that_the_application_fills_gets_no_other_rows() {
-    let day = Day::new();
+    let fixture = RowsFixture::new();
     let saved = "CREATE TABLE a(id INTEGER PRIMARY KEY, body);
         CREATE VIRTUAL TABLE words USING fts5(body, content=a, content_rowid=id);
         INSERT INTO a VALUES(1, 'fog'), (2, 'fog in a draft'); INSERT INTO words(rowid, body) VALUES(1, 'fog')";
-    day.begin(saved, "DELETE FROM a WHERE id = 2");
-    day.restores("--table a --only-missing");
-    assert_eq!(day.0.value(FOUND), "1");
-    day.write("DELETE FROM a; INSERT INTO words(words) VALUES('delete-all')");
-    day.refuses("--table a", "restore --table it with its table");
-    day.restores("--table a --table words");
-    assert_eq!(day.0.value(FOUND), "1");
+    fixture.begin(saved, "DELETE FROM a WHERE id = 2");
+    fixture.restores("--table a --only-missing");
+    assert_eq!(fixture.0.value(FOUND), "1");
+    fixture.write("DELETE FROM a; INSERT INTO words(words) VALUES('delete-all')");
+    fixture.refuses("--table a", "restore --table it with its table");
+    fixture.restores("--table a --table words");
+    assert_eq!(fixture.0.value(FOUND), "1");
 }
 
 #[test]
 fn a_healed_orphan_does_not_hide_a_new_one_without_row_ids() {
-    let day = Day::new();
+    let fixture = RowsFixture::new();
     let saved = "CREATE TABLE u(id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO u VALUES(1);
         CREATE TABLE m(u REFERENCES u PRIMARY KEY) WITHOUT ROWID; INSERT INTO m VALUES(1)";
-    day.begin(saved, "DELETE FROM u; INSERT INTO u VALUES(2); INSERT INTO m VALUES(2)");
-    day.refuses("--table u", "m, row 2: it would have no parent 2 in u");
+    fixture.begin(saved, "DELETE FROM u; INSERT INTO u VALUES(2); INSERT INTO m VALUES(2)");
+    fixture.refuses("--table u", "m, row 2: it would have no parent 2 in u");
 }
 
 #[test]
 fn a_balance_follows_the_rows_that_come_back_or_its_trigger_is_named() {
-    let day = Day::new();
+    let fixture = RowsFixture::new();
     let saved = "CREATE TABLE a(id INTEGER PRIMARY KEY, sum); INSERT INTO a VALUES(1, 0), (2, 0);
         CREATE TABLE m(id INTEGER PRIMARY KEY AUTOINCREMENT, a REFERENCES a ON DELETE CASCADE, n);
         CREATE TRIGGER paid AFTER INSERT ON m BEGIN UPDATE a SET sum = sum + new.n WHERE id = new.a; END;
         CREATE TRIGGER back AFTER DELETE ON m BEGIN UPDATE a SET sum = sum - old.n WHERE id = old.a; END;
         INSERT INTO m(a, n) VALUES(1, 600), (2, 400)";
-    let sums = || day.0.value("SELECT group_concat(sum) FROM a");
+    let sums = || fixture.0.value("SELECT group_concat(sum) FROM a");
     let since = "DELETE FROM m; INSERT INTO m(a, n) VALUES(1, 5)";
     for (options, expected) in [("--table m --only-missing", "605,400"), ("--table m", "600,400")] {
-        day.begin(saved, since);
-        day.restores(&format!("{options} --same-rows"));
+        fixture.begin(saved, since);
+        fixture.restores(&format!("{options} --same-rows"));
         assert_eq!(sums(), expected);
     }
-    day.begin(saved, &format!("{since}; DELETE FROM a WHERE id = 2"));
-    day.refuses("--table a --only-missing --same-rows", "the trigger paid keeps a.sum");
-    day.restores("--table a --table m --only-missing --same-rows");
+    fixture.begin(saved, &format!("{since}; DELETE FROM a WHERE id = 2"));
+    fixture.refuses("--table a --only-missing --same-rows", "the trigger paid keeps a.sum");
+    fixture.restores("--table a --table m --only-missing --same-rows");
     assert_eq!(sums(), "605,400");
 }
 
 #[test]
 fn a_file_in_another_encoding_gives_its_rows() {
-    let day = Day::new();
-    day.begin(SHOP, "DELETE FROM orders; DELETE FROM customers WHERE id = 2");
-    std::fs::remove_file(day.0.scratch().join("file")).unwrap();
-    put_database(&day.0, "file", &format!("PRAGMA encoding='UTF-16le'; {SHOP}"));
-    day.restores("--table customers --table orders --only-missing");
-    assert_eq!(day.0.value(OWNERS), "ann:a,declan:d,fiona:f");
+    let fixture = RowsFixture::new();
+    fixture.begin(SHOP, "DELETE FROM orders; DELETE FROM customers WHERE id = 2");
+    std::fs::remove_file(fixture.0.scratch().join("file")).unwrap();
+    put_database(&fixture.0, "file", &format!("PRAGMA encoding='UTF-16le'; {SHOP}"));
+    fixture.restores("--table customers --table orders --only-missing");
+    assert_eq!(fixture.0.value(OWNERS), "ann:a,declan:d,fiona:f");
 }
 
 #[test]
 fn a_mirror_follows_and_other_derived_data_is_named() {
-    let day = Day::new();
+    let fixture = RowsFixture::new();
     let saved = |put: &str, take: &str| {
         format!(
             "CREATE TABLE m(id INTEGER PRIMARY KEY AUTOINCREMENT, up, n DEFAULT 0); CREATE TABLE a(id PRIMARY KEY, n);
@@ -360,14 +360,14 @@ fn a_mirror_follows_and_other_derived_data_is_named() {
         )
     };
     let (since, options) = ("DELETE FROM m WHERE id = 2", "--table m --only-missing");
-    day.begin(&saved("INSERT INTO c VALUES(new.id, 1)", "DELETE FROM c WHERE id = old.id"), since);
-    day.restores(options);
-    assert_eq!(day.0.value("SELECT sum(n) FROM c"), 2);
+    fixture.begin(&saved("INSERT INTO c VALUES(new.id, 1)", "DELETE FROM c WHERE id = old.id"), since);
+    fixture.restores(options);
+    assert_eq!(fixture.0.value("SELECT sum(n) FROM c"), 2);
     for (put, take) in [
         ("INSERT INTO v VALUES(0, 1)", "INSERT INTO v VALUES(0, -1)"),
         ("UPDATE m SET n = n + 1 WHERE id = new.up", "UPDATE m SET n = n - 1 WHERE id = old.up"),
     ] {
-        day.begin(&saved(put, take), since);
-        day.refuses(options, "the trigger take keeps");
+        fixture.begin(&saved(put, take), since);
+        fixture.refuses(options, "the trigger take keeps");
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{digest, put_database, restore};
 use crate::client::program::quorlite;
-use crate::client::pseudo::Pseudo;
+use crate::client::pty::Pty;
 use crate::support::server::Server;
 
 const SHOP: &str = "
@@ -26,9 +26,9 @@ fn shop() -> Server {
 }
 
 /// Starts the client on a terminal, and waits for its question.
-pub(super) fn asked(server: &Server, words: &[&str]) -> Pseudo {
+pub(super) fn asked(server: &Server, words: &[&str]) -> Pty {
     let node = server.http().to_string();
-    let mut terminal = Pseudo::start(server.scratch(), &[&["-H", &node], words].concat());
+    let mut terminal = Pty::start(server.scratch(), &[&["-H", &node], words].concat());
     terminal.expect("Go on? [y/N]");
     terminal
 }

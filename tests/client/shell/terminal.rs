@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use rustix::process::Signal;
 
 use crate::client::fake::{Fake, reply};
-use crate::client::pseudo::Pseudo;
+use crate::client::pty::Pty;
 use crate::support::eventually;
 use crate::support::server::{Server, free_port};
 
@@ -18,14 +18,14 @@ const UP: &str = "\x1b[A";
 
 /// A shell session that has shown its first prompt.
 struct Session {
-    terminal: Pseudo,
+    terminal: Pty,
     prompt: String,
 }
 
 impl Session {
     fn start(server: &Server) -> Session {
         let port = server.http().port().to_string();
-        let terminal = Pseudo::start(server.scratch(), &["-p", &port]);
+        let terminal = Pty::start(server.scratch(), &["-p", &port]);
         let mut session = Session { terminal, prompt: format!("{}> ", server.http()) };
         session.expect_prompt();
         session
@@ -245,7 +245,7 @@ fn the_prompt_names_the_node_in_use() {
         false => Vec::new(),
     });
     let (port, next) = (dying.address.port().to_string(), server.http().to_string());
-    let mut terminal = Pseudo::start(server.scratch(), &["-p", &port, "-a", &next]);
+    let mut terminal = Pty::start(server.scratch(), &["-p", &port, "-a", &next]);
     terminal.expect(&format!("{}> ", dying.address));
     terminal.press("SELECT 7 AS n\r");
     terminal.expect("| 7 |\n");
@@ -257,7 +257,7 @@ fn the_prompt_names_the_node_in_use() {
 #[test]
 fn a_person_is_told_that_nothing_can_be_reached() {
     let home = tempfile::tempdir().unwrap();
-    let mut terminal = Pseudo::start(home.path(), &["-p", &free_port().to_string()]);
+    let mut terminal = Pty::start(home.path(), &["-p", &free_port().to_string()]);
     terminal.expect("ERR! no host available to perform the request\n");
     terminal.ends(3);
 }

@@ -1,6 +1,6 @@
 //! Tests of the client: query, execute, script, schema, tables, import.
 
-mod ends;
+mod exit_statuses;
 mod foreign_keys;
 mod imports;
 #[cfg(test)]

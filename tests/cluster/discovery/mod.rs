@@ -18,15 +18,15 @@ use crate::support::skipping::skip;
 const WAIT_MAX: Duration = Duration::from_secs(90);
 
 /// An outside server, killed on drop.
-struct Outside(Child);
+struct ExternalServer(Child);
 
-impl Outside {
+impl ExternalServer {
     fn start(line: &str) -> Self {
         Self(command(line).spawn().expect("it is installed"))
     }
 }
 
-impl Drop for Outside {
+impl Drop for ExternalServer {
     fn drop(&mut self) {
         self.0.kill().and_then(|()| self.0.wait()).expect("one's own child can be ended");
     }

@@ -2,18 +2,18 @@
 
 use std::fs;
 
-use super::{Outside, await_cluster, await_line, needs, spawned, status};
-use crate::cluster::spaces::Spaces;
+use super::{ExternalServer, await_cluster, await_line, needs, spawned, status};
+use crate::cluster::namespaces::Namespaces;
 use crate::support::server::{Options, Server};
 
 /// Runs a node in a namespace. Its name server is in the first one.
-fn inside(spaces: &Spaces, place: usize, folder: &str, flags: &str) -> Options {
+fn inside(namespaces: &Namespaces, place: usize, folder: &str, flags: &str) -> Options {
     let file = format!("{folder}/resolv{place}");
     if !fs::exists(&file).expect("the folder is ours") {
-        let text = format!("nameserver {}\nsearch test\n", spaces.address(1));
+        let text = format!("nameserver {}\nsearch test\n", namespaces.address(1));
         fs::write(&file, text).expect("the folder is ours");
     }
-    let prefix = spaces.prefix(place);
+    let prefix = namespaces.prefix(place);
     let mut starter: Vec<&str> = prefix.iter().map(String::as_str).collect();
     // `ip netns exec` gives the command mounts of its own.
     starter.extend(["sh", "-c", r#"mount --bind "$0" /etc/resolv.conf && exec "$@""#, &file]);
@@ -23,16 +23,16 @@ fn inside(spaces: &Spaces, place: usize, folder: &str, flags: &str) -> Options {
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn nodes_wait_for_their_names_and_find_each_other() {
-    let Some(spaces) = Spaces::make(4).filter(|_| needs("dnsmasq")) else { return };
+    let Some(namespaces) = Namespaces::make(4).filter(|_| needs("dnsmasq")) else { return };
     let scratch = tempfile::tempdir().unwrap();
     let folder = scratch.path().to_str().unwrap();
     let start = |place: usize, port: u16, flags: &str| {
         let flags = format!(
             "-http-addr 0.0.0.0:{port}1 -raft-addr 0.0.0.0:{port}2 -raft-adv-addr n{place}.test:{port}2 {flags}"
         );
-        spawned(inside(&spaces, place, folder, &flags))
+        spawned(inside(&namespaces, place, folder, &flags))
     };
-    let mut dnsmasq = spaces.prefix(1).join(" ");
+    let mut dnsmasq = namespaces.prefix(1).join(" ");
     dnsmasq += " dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --local=/test/";
     let mut nodes = vec![start(4, 500, "-disco-mode dns-srv -raft-non-voter")];
     for place in 1..=3 {
@@ -42,15 +42,15 @@ fn nodes_wait_for_their_names_and_find_each_other() {
     // The answer with these names is too long for a datagram.
     let long = format!("{}.", "x".repeat(60)).repeat(3);
     for place in 1..=4 {
-        let (ip, target) = (spaces.address(place), format!("{long}n{place}.test"));
+        let (ip, target) = (namespaces.address(place), format!("{long}n{place}.test"));
         dnsmasq += &format!(" --host-record=n{place}.test,rqlite.test,{target},{ip}");
         dnsmasq += &format!(" --srv-host=_rqlite._tcp.rqlite.test,{target},5002");
     }
     nodes.iter().for_each(|node| await_line(node, "cannot look up"));
-    let _server = Outside::start(&dnsmasq);
-    await_cluster(&[1, 2, 3].map(|place| spaces.socket(place, 4001)), 3);
-    await_cluster(&[1, 2, 3, 4].map(|place| spaces.socket(place, 5001)), 3);
-    let shown = status(spaces.socket(4, 5001)).unwrap()["disco"].take();
+    let _server = ExternalServer::start(&dnsmasq);
+    await_cluster(&[1, 2, 3].map(|place| namespaces.socket(place, 4001)), 3);
+    await_cluster(&[1, 2, 3, 4].map(|place| namespaces.socket(place, 5001)), 3);
+    let shown = status(namespaces.socket(4, 5001)).unwrap()["disco"].take();
     assert_eq!(shown["mode"], "dns-srv");
     assert_eq!(shown["last_addresses"].as_array().unwrap().len(), 4);
 }
@@ -58,14 +58,14 @@ fn nodes_wait_for_their_names_and_find_each_other() {
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn boards_with_one_command_line_find_each_other_wherever_they_move() {
-    let Some(spaces) = Spaces::make(6) else { return };
+    let Some(namespaces) = Namespaces::make(6) else { return };
     let scratch = tempfile::tempdir().unwrap();
     let folder = scratch.path().to_str().unwrap();
     fs::write(scratch.path().join("ours"), "the secret of the cluster").unwrap();
     fs::write(scratch.path().join("theirs"), "the secret of a stranger").unwrap();
     let board = |place, secret: &str| {
         let flags = "-http-addr 0.0.0.0:4001 -raft-addr 0.0.0.0:4002 -disco-mode lan";
-        inside(&spaces, place, folder, &format!("{flags} -cluster-secret {folder}/{secret}"))
+        inside(&namespaces, place, folder, &format!("{flags} -cluster-secret {folder}/{secret}"))
     };
     let stranger = spawned(board(1, "theirs").flags(&["-http-addr=:5001", "-raft-addr=:5002"]));
     await_line(&stranger, "1 of 3 nodes are here");
@@ -75,8 +75,8 @@ fn boards_with_one_command_line_find_each_other_wherever_they_move() {
         let start =
             |(place, disk): (_, &std::path::PathBuf)| spawned(board(place, "ours").directory(disk));
         let _nodes: Vec<Server> = places.into_iter().zip(&disks).map(start).collect();
-        await_cluster(&places.map(|place| spaces.socket(place, 4001)), 3);
-        let seen = status(spaces.socket(1, 5001)).unwrap()["disco"]["last_addresses"].take();
-        assert_eq!(seen, serde_json::json!([spaces.socket(1, 5002).to_string()]));
+        await_cluster(&places.map(|place| namespaces.socket(place, 4001)), 3);
+        let seen = status(namespaces.socket(1, 5001)).unwrap()["disco"]["last_addresses"].take();
+        assert_eq!(seen, serde_json::json!([namespaces.socket(1, 5002).to_string()]));
     }
 }

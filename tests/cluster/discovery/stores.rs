@@ -9,12 +9,12 @@ use base64::engine::general_purpose::STANDARD;
 use quorlite::{http, os};
 use serde_json::{Value, json};
 
-use super::{Outside, WAIT_MAX, await_all, await_line, command, needs, spawned, status};
+use super::{ExternalServer, WAIT_MAX, await_all, await_line, command, needs, spawned, status};
 use crate::support::eventually;
 use crate::support::server::{Options, Server, free_port};
 
 /// `serve` starts the store, and `stop` ends it.
-fn story<T>(mode: &str, config: &Value, serve: impl FnOnce() -> T, stop: impl FnOnce(T)) {
+fn scenario<T>(mode: &str, config: &Value, serve: impl FnOnce() -> T, stop: impl FnOnce(T)) {
     let config = config.to_string();
     let flags = ["-disco-mode", mode, "-disco-config", &config];
     let mut nodes: Vec<_> = (0..3).map(|_| spawned(Options::default().flags(&flags))).collect();
@@ -60,7 +60,7 @@ fn nodes_meet_in_etcd_with_tls_and_a_user() {
         "tls_config": { "ca_pem": STANDARD.encode(made.cert.pem()) },
     });
     let serve = || {
-        let etcd = Outside::start(&format!(
+        let etcd = ExternalServer::start(&format!(
             "etcd --data-dir {folder}/data --bcrypt-cost 4 --listen-peer-urls http://{peers} \
              --listen-client-urls https://{clients} --advertise-client-urls https://{clients} \
              --cert-file {folder}/cert --key-file {folder}/key"
@@ -73,7 +73,7 @@ fn nodes_meet_in_etcd_with_tls_and_a_user() {
         });
         etcd
     };
-    story("etcd-kv", &config, serve, drop);
+    scenario("etcd-kv", &config, serve, drop);
 }
 
 /// The revision and the value of the only key.
@@ -115,11 +115,11 @@ fn nodes_meet_in_consul() {
              -server-port {server} -serf-lan-port {gossip} -serf-wan-port -1 -dns-port -1 \
              -grpc-port -1"
         );
-        return story("consul-kv", &config, || Outside::start(&line), drop);
+        return scenario("consul-kv", &config, || ExternalServer::start(&line), drop);
     }
     let serve = || {
         let listener = http::Listener::bind(&address, http::Limits::default()).unwrap();
         listener.start("consul", Arc::new(Mock::default())).unwrap()
     };
-    story("consul-kv", &config, serve, |mock| mock.shutdown(std::time::Duration::ZERO));
+    scenario("consul-kv", &config, serve, |mock| mock.shutdown(std::time::Duration::ZERO));
 }

@@ -5,15 +5,15 @@ use std::process::Command;
 
 use serde_json::json;
 
-use super::{PATIENCE, Place, done, founded, ran};
+use super::{PATIENCE, SetupNode, done, founded, ran};
 use crate::support::eventually;
 
-fn refusal(place: &mut Place) -> String {
-    let (http, raft) = (place.http.clone(), place.raft.clone());
-    place.spawn(&["-http-addr", &http, "-raft-addr", &raft]);
-    let end = eventually("the refusal", PATIENCE, || place.node.as_mut()?.try_wait().unwrap());
+fn refusal(node: &mut SetupNode) -> String {
+    let (http, raft) = (node.http.clone(), node.raft.clone());
+    node.spawn(&["-http-addr", &http, "-raft-addr", &raft]);
+    let end = eventually("the refusal", PATIENCE, || node.node.as_mut()?.try_wait().unwrap());
     assert!(!end.success());
-    fs::read_to_string(place.scratch.path().join("log")).unwrap()
+    fs::read_to_string(node.scratch.path().join("log")).unwrap()
 }
 
 #[test]
@@ -42,29 +42,29 @@ fn a_node_with_incomplete_flags_does_not_start_until_init_has_repaired_them() {
 
 #[test]
 fn init_fails_for_a_flag_that_the_running_node_does_not_take_up() {
-    let mut place = Place::new();
-    let file = place.scratch.path().join("cdc.json");
+    let mut node = SetupNode::new();
+    let file = node.scratch.path().join("cdc.json");
     let cdc = ["-cdc-config", file.to_str().unwrap()];
     fs::write(&file, r#"{"endpoint": "stdout"}"#).unwrap();
-    done(ran(&mut place.set_up("init", &cdc)));
-    place.spawn(&["-raft-priority", "1"]);
-    place.client(&["ready", "--wait", "2m"]);
+    done(ran(&mut node.set_up("init", &cdc)));
+    node.spawn(&["-raft-priority", "1"]);
+    node.client(&["ready", "--wait", "2m"]);
     fs::write(&file, r#"{"endpoint": "stdout", "row_ids_only": true}"#).unwrap();
-    place.await_line("only a start reads the file of -cdc-config");
-    assert!(place.client(&["status", "restart_needed"]).contains("cdc.json has changed"));
+    node.await_line("only a start reads the file of -cdc-config");
+    assert!(node.client(&["status", "restart_needed"]).contains("cdc.json has changed"));
     let priority = ["-raft-priority", "2"];
     for (flag, why) in [(cdc, "cdc.json has changed"), (priority, "command line overrides")] {
-        let (code, _, err) = ran(&mut place.set_up("init", &flag));
+        let (code, _, err) = ran(&mut node.set_up("init", &flag));
         assert!(code == Some(1) && err.contains(why) && err.contains("restart the node"), "{err}");
     }
-    place.kill();
-    place.start();
-    done(ran(&mut place.set_up("init", &[cdc, priority].concat())));
+    node.kill();
+    node.start();
+    done(ran(&mut node.set_up("init", &[cdc, priority].concat())));
 }
 
 #[test]
 fn keys_in_the_file_of_a_follower_alone_give_no_clear_backup() {
-    let (mut leader, mut follower) = (Place::new(), Place::new());
+    let (mut leader, mut follower) = (SetupNode::new(), SetupNode::new());
     let [its, own] = [&leader, &follower].map(|it| it.scratch.path().join("backup.json"));
     let sub = json!({ "dir": leader.scratch.path().join("target"), "name": "b.gz" });
     let mut config = json!({ "type": "file", "interval": "1000h", "timestamp": true, "sub": sub });
@@ -92,14 +92,14 @@ fn keys_in_the_file_of_a_follower_alone_give_no_clear_backup() {
 
 #[test]
 fn init_says_how_to_turn_foreign_keys_off() {
-    let mut place = Place::new();
-    done(ran(&mut place.set_up("init", &["-fk"])));
-    place.start();
-    place.client(&["execute", "CREATE TABLE t(id INTEGER PRIMARY KEY, parent REFERENCES t)"]);
-    let (code, _, err) = ran(&mut place.set_up("init", &["-fk=false"]));
+    let mut node = SetupNode::new();
+    done(ran(&mut node.set_up("init", &["-fk"])));
+    node.start();
+    node.client(&["execute", "CREATE TABLE t(id INTEGER PRIMARY KEY, parent REFERENCES t)"]);
+    let (code, _, err) = ran(&mut node.set_up("init", &["-fk=false"]));
     assert_eq!(code, Some(1), "{err}");
-    place.client(&["ready", "--wait", "2m"]);
-    place.client(&["execute", err.rsplit('\'').nth(1).unwrap()]);
-    place.client(&["execute", "INSERT INTO t VALUES(1, 2)"]);
-    done(ran(&mut place.set_up("init", &["-fk=false"])));
+    node.client(&["ready", "--wait", "2m"]);
+    node.client(&["execute", err.rsplit('\'').nth(1).unwrap()]);
+    node.client(&["execute", "INSERT INTO t VALUES(1, 2)"]);
+    done(ran(&mut node.set_up("init", &["-fk=false"])));
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::{ALL, fill, insert, names_in, quorlite, take_over};
-use crate::client::program::Ran;
+use crate::client::program::RunOutput;
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::support::eventually;
 
@@ -20,9 +20,9 @@ fn start(mut plan: Value) -> Cluster {
     fs::write(&config, plan.to_string()).expect("it is written");
     for number in [1, 2] {
         cluster.add_node();
-        cluster.node_mut(number).recipe.flags.extend(["-auto-backup", &config].map(str::to_owned));
+        cluster.node_mut(number).launch_options.flags.extend(["-auto-backup", &config].map(str::to_owned));
     }
-    cluster.node_mut(2).recipe.flags.push("-raft-non-voter".to_owned());
+    cluster.node_mut(2).launch_options.flags.push("-raft-non-voter".to_owned());
     cluster.node_mut(2).join = vec![cluster.node(1).advertised];
     cluster.spawn(1);
     cluster.spawn(2);
@@ -33,7 +33,7 @@ fn config(cluster: &Cluster) -> String {
     cluster.scratch().join("backups.json").display().to_string()
 }
 
-fn with_target(cluster: &Cluster, number: usize, words: &[&str]) -> Ran {
+fn with_target(cluster: &Cluster, number: usize, words: &[&str]) -> RunOutput {
     quorlite(cluster, number, &[words, &["--from", &config(cluster)]].concat())
 }
 

@@ -97,7 +97,7 @@ fn play(seed: u64, sessions: usize, errors: &mut BTreeSet<String>) {
         (plain, Stream::to(server.http()))
     };
     let (mut pairs, mut random): (Vec<_>, _) = ((0..sessions).map(open).collect(), Random(seed));
-    let (mut holder, mut story) = (None, Vec::new());
+    let (mut holder, mut transcript) = (None, Vec::new());
     for _ in 0..600 {
         let place = random.place(sessions);
         // Where SQLite would refuse a second writer, ours would wait.
@@ -110,7 +110,7 @@ fn play(seed: u64, sessions: usize, errors: &mut BTreeSet<String>) {
         if sql == "BEGIN IMMEDIATE" && !plain.is_autocommit() {
             continue;
         }
-        story.push(format!("{place}: {sql}"));
+        transcript.push(format!("{place}: {sql}"));
         let results = stream.send(&[execute(&sql), json!({"type": "get_autocommit"})]).unwrap();
         let ours = match results[0]["error"]["message"].as_str() {
             Some(message) => Err(first_words(message)),
@@ -122,7 +122,7 @@ fn play(seed: u64, sessions: usize, errors: &mut BTreeSet<String>) {
             found,
             expected,
             "seed {seed}:\n{}",
-            story[story.len().saturating_sub(40)..].join("\n")
+            transcript[transcript.len().saturating_sub(40)..].join("\n")
         );
         errors.extend(expected.0.err());
         let is_writing = plain.transaction_state(Some("main")).unwrap() == TransactionState::Write;

@@ -169,7 +169,7 @@ pub(super) fn covers(permissions: &[&str], needed: &[&str]) -> bool {
 }
 
 /// The credentials that a caller presents.
-pub(super) struct Claim {
+pub(super) struct CredentialsCase {
     pub(super) what: &'static str,
     /// Values of the `Authorization` headers.
     pub(super) headers: Vec<String>,
@@ -180,9 +180,9 @@ pub(super) struct Claim {
 }
 
 /// Returns valid and invalid variants of a user's credentials.
-pub(super) fn claims(person: &Person) -> Vec<Claim> {
+pub(super) fn claims(person: &Person) -> Vec<CredentialsCase> {
     let Person { name, password, .. } = person;
-    let claim = |what, headers: &[String], is_right, is_guess| Claim {
+    let claim = |what, headers: &[String], is_right, is_guess| CredentialsCase {
         what,
         headers: headers.to_vec(),
         is_right,
@@ -202,8 +202,8 @@ pub(super) fn claims(person: &Person) -> Vec<Claim> {
 }
 
 /// Returns credentials that identify no user.
-pub(super) fn nonsense() -> Vec<Claim> {
-    let claim = |what, header: &str| Claim {
+pub(super) fn nonsense() -> Vec<CredentialsCase> {
+    let claim = |what, header: &str| CredentialsCase {
         what,
         headers: vec![header.to_owned()],
         is_right: false,

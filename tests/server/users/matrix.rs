@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use serde_json::json;
 
 use super::cases::{
-    Claim, FORWARDED, NEEDS, PERMISSIONS, Person, claims, covers, nonsense, people,
+    CredentialsCase, FORWARDED, NEEDS, PERMISSIONS, Person, claims, covers, nonsense, people,
 };
 use super::{FREE_FAILURES, prepared, reload, root, stranger, user};
 use crate::support::client::{Client, Reply};
@@ -18,7 +18,7 @@ use crate::support::golden::say;
 use crate::support::server::Server;
 
 /// A client that switches to a new source address before its failed logins are throttled.
-struct Asker {
+struct RotatingClient {
     address: SocketAddr,
     prefix: &'static str,
     client: Client,
@@ -26,12 +26,12 @@ struct Asker {
     cases: usize,
 }
 
-impl Asker {
+impl RotatingClient {
     fn new(address: SocketAddr, prefix: &'static str) -> Self {
         Self { address, prefix, client: stranger(address), guesses: 0, cases: 0 }
     }
 
-    fn ask(&mut self, method: &str, path: &str, claim: &Claim) -> Reply {
+    fn ask(&mut self, method: &str, path: &str, claim: &CredentialsCase) -> Reply {
         if self.guesses == FREE_FAILURES {
             self.client = stranger(self.address);
             self.guesses = 0;
@@ -47,7 +47,7 @@ impl Asker {
     }
 
     /// Asserts that the request is authorized exactly if `may` is true.
-    fn expect(&mut self, method: &str, path: &str, claim: &Claim, may: bool) {
+    fn expect(&mut self, method: &str, path: &str, claim: &CredentialsCase, may: bool) {
         let reply = self.ask(method, path, claim);
         let is_known = NEEDS.iter().any(|row| (row.0, row.1) == (method, path));
         let wanted = if !may {
@@ -84,14 +84,14 @@ fn assert_table_is_complete(server: &Server) {
 }
 
 /// Returns a client for each listener that checks permissions independently.
-fn askers(leader: &Server, follower: &Server) -> impl Iterator<Item = Asker> {
+fn askers(leader: &Server, follower: &Server) -> impl Iterator<Item = RotatingClient> {
     let places = [(leader.http(), ""), (follower.http(), ""), (leader.raft(), "/forward")];
     // Each connects only when its turn comes, because the server closes a silent connection.
-    places.into_iter().map(|(address, prefix)| Asker::new(address, prefix))
+    places.into_iter().map(|(address, prefix)| RotatingClient::new(address, prefix))
 }
 
-fn is_asked(asker: &Asker, path: &str) -> bool {
-    asker.prefix.is_empty() || FORWARDED.contains(&path)
+fn is_asked(client: &RotatingClient, path: &str) -> bool {
+    client.prefix.is_empty() || FORWARDED.contains(&path)
 }
 
 /// Returns every route, plus an unsupported method for each path.
@@ -120,22 +120,22 @@ fn every_route_asks_for_its_permission_of_everybody_everywhere() {
     assert_table_is_complete(&follower);
 
     let mut cases = 0;
-    for mut asker in askers(&leader, &follower) {
+    for mut client in askers(&leader, &follower) {
         for (method, path, needs) in rows() {
-            if !is_asked(&asker, path) {
+            if !is_asked(&client, path) {
                 continue;
             }
             for person in &people {
                 for claim in claims(person) {
                     let may = needs.is_empty() || claim.is_right && person.may(needs, &[]);
-                    asker.expect(method, path, &claim, may);
+                    client.expect(method, path, &claim, may);
                 }
             }
             for claim in nonsense() {
-                asker.expect(method, path, &claim, needs.is_empty());
+                client.expect(method, path, &claim, needs.is_empty());
             }
         }
-        cases += asker.cases;
+        cases += client.cases;
     }
     cases += everybody(&leader, &leader_file, &follower, &follower_file);
     say(&format!("authorization matrix: {cases} cases, all as they should be"));
@@ -156,19 +156,19 @@ fn everybody(
         entries.extend([root(), user("*", "ignored", &[everybodys])]);
         reload(leader, leader_file, &entries, number);
         reload(follower, follower_file, &entries, number);
-        for mut asker in askers(leader, follower) {
-            let asked: Vec<_> = NEEDS.iter().filter(|row| is_asked(&asker, row.1)).collect();
+        for mut client in askers(leader, follower) {
+            let asked: Vec<_> = NEEDS.iter().filter(|row| is_asked(&client, row.1)).collect();
             for (method, path, needs) in asked {
                 // A user's own permission combines with the one granted to `*`.
                 for person in people.iter().filter(|one| one.name.starts_with("only ")) {
                     let claim = &claims(person)[0];
-                    asker.expect(method, path, claim, person.may(needs, &[everybodys]));
+                    client.expect(method, path, claim, person.may(needs, &[everybodys]));
                 }
                 for claim in claims(&people[0]).iter().skip(2).chain(&nonsense()) {
-                    asker.expect(method, path, claim, covers(&[everybodys], needs));
+                    client.expect(method, path, claim, covers(&[everybodys], needs));
                 }
             }
-            cases += asker.cases;
+            cases += client.cases;
         }
     }
     cases

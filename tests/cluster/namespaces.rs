@@ -1,7 +1,7 @@
 //! Packet-level fault injection with one network namespace per node, all on one bridge.
 //!
 //! A filter on the receiver drops all or a random share of the packets from another node. Client
-//! traffic is never affected. Needs root, `ip` and `nft`; [`Spaces::make`] reports what is missing.
+//! traffic is never affected. Needs root, `ip` and `nft`; [`Namespaces::make`] reports what is missing.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Command, Stdio};
@@ -13,7 +13,7 @@ use crate::support::skipping::skip;
 static MADE: AtomicU32 = AtomicU32::new(0);
 
 /// The network of one cluster, removed on drop.
-pub(crate) struct Spaces {
+pub(crate) struct Namespaces {
     /// Prefix of the namespace and interface names.
     name: String,
     /// Third octet of the IP addresses.
@@ -21,14 +21,14 @@ pub(crate) struct Spaces {
     nodes: usize,
 }
 
-impl Spaces {
+impl Namespaces {
     /// Creates the network. Prints the reason and returns `None` if that is not permitted.
     pub(crate) fn make(nodes: usize) -> Option<Self> {
         let number = std::process::id().wrapping_mul(8) + MADE.fetch_add(1, Ordering::Relaxed);
         let subnet = u8::try_from(number % 250).expect("below 250");
-        let spaces = Self { name: format!("ql{}", number % 1_000_000), subnet, nodes };
-        match spaces.set_up() {
-            Ok(()) => Some(spaces),
+        let namespaces = Self { name: format!("ql{}", number % 1_000_000), subnet, nodes };
+        match namespaces.set_up() {
+            Ok(()) => Some(namespaces),
             Err(why) => {
                 skip(&format!("no network namespaces here (needs root, ip, nft): {why}"));
                 None
@@ -120,7 +120,7 @@ impl Spaces {
     }
 }
 
-impl Drop for Spaces {
+impl Drop for Namespaces {
     fn drop(&mut self) {
         for node in 0..=self.nodes {
             run("ip", &["netns", "del", &self.space(node)]).ok();

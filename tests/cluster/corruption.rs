@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 use crate::client::program::quorlite_alone;
 use crate::cluster::harness::{Cluster, Plan};
 use crate::cluster::node::Node;
-use crate::cluster::story::Story;
+use crate::cluster::scenario::Scenario;
 use crate::support::eventually;
-use crate::support::rot;
+use crate::support::corrupt;
 
 const NEEDLE: &str = "a row that nobody will ever write again";
 
@@ -34,7 +34,7 @@ fn plant(cluster: &Cluster) {
         eventually("the row is in the main file", WORK_MAX, || {
             let has_it = has_table(node, "quiet");
             node.request("POST", "/snapshot", b"");
-            (has_it && rot::count_text(&rot::database_in(node.directory()), NEEDLE) == 1)
+            (has_it && corrupt::count_text(&corrupt::database_in(node.directory()), NEEDLE) == 1)
                 .then_some(())
         });
     }
@@ -47,8 +47,8 @@ fn has_table(node: &Node, name: &str) -> bool {
 }
 
 fn rot(cluster: &Cluster, number: usize) {
-    let path = rot::database_in(cluster.node(number).directory());
-    assert_eq!(rot::flip_text(&path, NEEDLE), 1, "the row is in the main file");
+    let path = corrupt::database_in(cluster.node(number).directory());
+    assert_eq!(corrupt::flip_text(&path, NEEDLE), 1, "the row is in the main file");
 }
 
 /// Returns a node's scrub status.
@@ -98,26 +98,26 @@ fn rot_unseen(cluster: &Cluster, number: usize) {
 
 #[test]
 fn three_nodes_with_other_damaged_pages_heal_each_other_under_load() {
-    let Some(story) =
-        Story::begin("rot everywhere", Plan { flags: plan().flags, ..Plan::steady() })
+    let Some(scenario) =
+        Scenario::begin("rot everywhere", Plan { flags: plan().flags, ..Plan::steady() })
     else {
         return;
     };
-    plant(&story.cluster);
+    plant(&scenario.cluster);
     let texts = [NEEDLE, "111 and some more text", "333 and some more text"];
-    for (node, text) in story.cluster.nodes.iter().zip(texts) {
-        assert_eq!(rot::flip_text(&rot::database_in(node.directory()), text), 1);
+    for (node, text) in scenario.cluster.nodes.iter().zip(texts) {
+        assert_eq!(corrupt::flip_text(&corrupt::database_in(node.directory()), text), 1);
     }
     for (number, text) in (1..).zip(texts) {
-        let found = scrub(&story.cluster, number);
+        let found = scrub(&scenario.cluster, number);
         assert_eq!(found["findings"], json!([]), "{found}");
-        let node = story.cluster.node(number);
-        assert_eq!(rot::count_text(&rot::database_in(node.directory()), text), 1);
-        assert_eq!(known(&story.cluster, number)["pages_healed"], 1);
+        let node = scenario.cluster.node(number);
+        assert_eq!(corrupt::count_text(&corrupt::database_in(node.directory()), text), 1);
+        assert_eq!(known(&scenario.cluster, number)["pages_healed"], 1);
         assert!(node.is_ready() && !node.said().contains("exchanged"), "{}", node.said());
     }
-    story.await_writes(50);
-    story.end();
+    scenario.await_writes(50);
+    scenario.end();
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn a_leader_whose_disk_keeps_failing_lets_another_lead() {
     let worn = cluster.node(cluster.leader());
     worn.execute(&["CREATE TABLE large AS SELECT randomblob(600000)"]);
     plant(&cluster);
-    rot::overwrite(&rot::database_in(worn.directory()), 4096, &vec![0; 120 * 4096]);
+    corrupt::overwrite(&corrupt::database_in(worn.directory()), 4096, &vec![0; 120 * 4096]);
     assert_eq!(scrub(&cluster, worn.number)["findings"], json!([]));
     let leader = cluster.node(cluster.other_leader(worn.number));
     let port = leader.http.port().to_string();
@@ -185,7 +185,7 @@ fn members_without_their_databases_keep_their_logs_and_wait_for_a_sound_leader()
         cluster.kill9(number);
     }
     for number in victims {
-        std::fs::remove_file(rot::database_in(cluster.node(number).directory())).unwrap();
+        std::fs::remove_file(corrupt::database_in(cluster.node(number).directory())).unwrap();
         cluster.spawn(number);
         eventually("it runs", WORK_MAX, || known(&cluster, number)["damage"].as_str().map(drop));
         let read = cluster.node(number).get("/db/query?level=none&q=SELECT%20*%20FROM%20quiet");
@@ -236,11 +236,11 @@ fn a_node_whose_page_nobody_has_any_more_takes_the_leaders_database() {
     rot(&cluster, victim);
     cluster.node(leader).execute(&["UPDATE quiet SET v = upper(v) WHERE id = 500"]);
     for number in cluster.others(victim) {
-        let file = rot::database_in(cluster.node(number).directory());
+        let file = corrupt::database_in(cluster.node(number).directory());
         eventually("the old page is gone", WORK_MAX, || {
             // With the log in place, the leader sends its database only to a node that asks.
             cluster.node(number).request("POST", "/snapshot?trailing_logs=1000", b"");
-            (rot::count_text(&file, "500 AND SOME MORE") == 1).then_some(())
+            (corrupt::count_text(&file, "500 AND SOME MORE") == 1).then_some(())
         });
     }
     cluster.node(leader).execute(&["CREATE TABLE over_the_old_frames AS SELECT zeroblob(99999)"]);
@@ -270,7 +270,7 @@ fn sound_followers_keep_their_pages_when_only_the_leader_has_others() {
             node.said().contains("no majority has applied entry").then_some(())
         });
         assert_not_served(&cluster, number);
-        assert_eq!(rot::count_text(&rot::database_in(node.directory()), NEEDLE), 1);
+        assert_eq!(corrupt::count_text(&corrupt::database_in(node.directory()), NEEDLE), 1);
         assert!(!node.said().contains("exchanged"), "{}", node.said());
     }
     // This is what the message advises.
@@ -279,7 +279,7 @@ fn sound_followers_keep_their_pages_when_only_the_leader_has_others() {
     let file = cluster.scratch().join("rescued.db");
     let paths = [cluster.node(sound).directory(), &file].map(|path| path.to_str().unwrap());
     let (_, _, said) = crate::support::server::run(&["rescue", paths[0], paths[1]]);
-    assert!(file.exists() && rot::count_text(&file, NEEDLE) == 1, "{said}");
+    assert!(file.exists() && corrupt::count_text(&file, NEEDLE) == 1, "{said}");
 }
 
 #[test]
@@ -304,128 +304,128 @@ fn a_follower_gives_way_to_a_majority_that_has_applied_the_entry() {
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn a_bit_that_no_checksum_shows_is_found_by_comparing_and_repaired() {
-    let Some(mut story) =
-        Story::begin("rot while down", Plan { flags: plan().flags, ..Plan::steady() })
+    let Some(mut scenario) =
+        Scenario::begin("rot while down", Plan { flags: plan().flags, ..Plan::steady() })
     else {
         return;
     };
-    plant(&story.cluster);
-    let victim = story.cluster.others(story.cluster.leader())[0];
-    story.cluster.node_mut(victim).terminate();
-    rot_unseen(&story.cluster, victim);
-    story.spawn(victim);
-    story.cluster.await_all_ready(WORK_MAX);
+    plant(&scenario.cluster);
+    let victim = scenario.cluster.others(scenario.cluster.leader())[0];
+    scenario.cluster.node_mut(victim).terminate();
+    rot_unseen(&scenario.cluster, victim);
+    scenario.spawn(victim);
+    scenario.cluster.await_all_ready(WORK_MAX);
     let differs = eventually("a comparison is made", WORK_MAX, || {
-        let found = scrub(&story.cluster, victim);
+        let found = scrub(&scenario.cluster, victim);
         (found["comparison"]["result"] != "unknown").then_some(found)
     });
-    let id = story.cluster.node(victim).id();
+    let id = scenario.cluster.node(victim).id();
     assert_eq!(differs["comparison"]["result"], "differ", "{differs}");
     assert_eq!(differs["comparison"]["nodes"], json!([id]), "{differs}");
-    await_sound(&story.cluster, victim);
-    story.end();
+    await_sound(&scenario.cluster, victim);
+    scenario.end();
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn a_repair_outlives_a_kill_and_a_change_of_leader() {
-    let Some(mut story) = Story::begin("repair and kills", plan()) else { return };
-    plant(&story.cluster);
-    let leader = story.cluster.leader();
-    let victim = story.cluster.others(leader)[0];
+    let Some(mut scenario) = Scenario::begin("repair and kills", plan()) else { return };
+    plant(&scenario.cluster);
+    let leader = scenario.cluster.leader();
+    let victim = scenario.cluster.others(leader)[0];
     for turn in 0..4 {
-        let begun = story.cluster.node(victim).request("POST", "/repair", b"");
+        let begun = scenario.cluster.node(victim).request("POST", "/repair", b"");
         assert_eq!(begun.status(), 202, "{}", begun.text());
         if turn % 2 == 0 {
-            let milliseconds = story.random.below(60);
-            story.pass(milliseconds);
-            story.kill9(victim);
-            story.spawn(victim);
+            let milliseconds = scenario.random.below(60);
+            scenario.pass(milliseconds);
+            scenario.kill9(victim);
+            scenario.spawn(victim);
         } else {
-            let now = story.cluster.leader();
-            story.kill9(now);
-            story.spawn(now);
+            let now = scenario.cluster.leader();
+            scenario.kill9(now);
+            scenario.spawn(now);
         }
         eventually("nothing is repaired any more", WORK_MAX, || {
-            (known(&story.cluster, victim)["repairing"] == false).then_some(())
+            (known(&scenario.cluster, victim)["repairing"] == false).then_some(())
         });
-        story.cluster.await_all_ready(WORK_MAX);
-        story.await_writes(20);
+        scenario.cluster.await_all_ready(WORK_MAX);
+        scenario.await_writes(20);
     }
-    story.end();
+    scenario.end();
 }
 
 /// A node applies nothing while it awaits repair, so as leader it could acknowledge no writes.
 #[test]
 fn a_node_that_awaits_its_database_lets_others_lead() {
-    let Some(mut story) = Story::begin("repair without a leader", plan()) else { return };
+    let Some(mut scenario) = Scenario::begin("repair without a leader", plan()) else { return };
     // When the leader's process dies, the node with the lowest id campaigns first.
     let (victim, last) = (1, 3);
-    if story.cluster.leader() != last {
-        story.cluster.transfer(story.cluster.leader(), last);
+    if scenario.cluster.leader() != last {
+        scenario.cluster.transfer(scenario.cluster.leader(), last);
     }
-    story.cluster.node_mut(last).pause();
-    let begun = story.cluster.node(victim).request("POST", "/repair", b"");
+    scenario.cluster.node_mut(last).pause();
+    let begun = scenario.cluster.node(victim).request("POST", "/repair", b"");
     assert_eq!(begun.status(), 202, "{}", begun.text());
     eventually("it applies nothing", WORK_MAX, || {
-        story.cluster.node(victim).said().contains("is to be exchanged").then_some(())
+        scenario.cluster.node(victim).said().contains("is to be exchanged").then_some(())
     });
-    story.kill9(last);
-    story.await_writes(50);
+    scenario.kill9(last);
+    scenario.await_writes(50);
     eventually("it is repaired by another", WORK_MAX, || {
-        (known(&story.cluster, victim)["repairing"] == false).then_some(())
+        (known(&scenario.cluster, victim)["repairing"] == false).then_some(())
     });
-    assert_eq!(known(&story.cluster, victim)["last_repair_failure"], Value::Null);
-    story.end();
+    assert_eq!(known(&scenario.cluster, victim)["last_repair_failure"], Value::Null);
+    scenario.end();
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn a_body_with_a_flipped_bit_is_fetched_again() {
     let flags = vec!["-raft-snap", "1000000", "-raft-snap-wal-size", "0"];
-    let Some(mut story) = Story::begin("rot of a body", Plan { flags, ..Plan::steady() }) else {
+    let Some(mut scenario) = Scenario::begin("rot of a body", Plan { flags, ..Plan::steady() }) else {
         return;
     };
-    let leader = story.cluster.leader();
+    let leader = scenario.cluster.leader();
     // The changes of this load are too large for one log entry.
     let text = "CREATE TABLE loaded (v); INSERT INTO loaded VALUES(randomblob(6000000));";
-    let load = story.cluster.node(leader).request("POST", "/db/load", text.as_bytes());
+    let load = scenario.cluster.node(leader).request("POST", "/db/load", text.as_bytes());
     assert_eq!(load.status(), 200, "{}", load.text());
-    let victim = story.cluster.others(leader)[0];
+    let victim = scenario.cluster.others(leader)[0];
     eventually("the follower has it", WORK_MAX, || {
-        has_table(story.cluster.node(victim), "loaded").then_some(())
+        has_table(scenario.cluster.node(victim), "loaded").then_some(())
     });
-    story.kill9(victim);
-    let bodies = std::fs::read_dir(story.cluster.node(victim).directory().join("bodies"));
+    scenario.kill9(victim);
+    let bodies = std::fs::read_dir(scenario.cluster.node(victim).directory().join("bodies"));
     let body = bodies.expect("the folder is there").next().expect("a body is kept");
-    rot::flip(&body.expect("it can be read").path(), 50);
-    story.spawn(victim);
-    story.cluster.await_all_ready(WORK_MAX);
-    let has_said = |what: &str| story.cluster.node(victim).said().contains(what);
+    corrupt::flip(&body.expect("it can be read").path(), 50);
+    scenario.spawn(victim);
+    scenario.cluster.await_all_ready(WORK_MAX);
+    let has_said = |what: &str| scenario.cluster.node(victim).said().contains(what);
     assert!(has_said("is damaged: its SHA-256 does not match its name"));
     // The body may arrive before the peer's response to the request for it.
     eventually("another hands it over", WORK_MAX, || has_said("hands over body").then_some(()));
-    story.end();
+    scenario.end();
 }
 
 #[test]
 fn a_node_whose_identity_is_lost_twice_refuses_and_joins_again_as_new() {
-    let Some(mut story) =
-        Story::begin("rot of an identity", Plan { flags: plan().flags, ..Plan::steady() })
+    let Some(mut scenario) =
+        Scenario::begin("rot of an identity", Plan { flags: plan().flags, ..Plan::steady() })
     else {
         return;
     };
-    let leader = story.cluster.leader();
-    let victim = story.cluster.others(leader)[0];
-    story.kill9(victim);
-    let directory = story.cluster.node(victim).directory().to_owned();
+    let leader = scenario.cluster.leader();
+    let victim = scenario.cluster.others(leader)[0];
+    scenario.kill9(victim);
+    let directory = scenario.cluster.node(victim).directory().to_owned();
     for name in ["identity", "identity.copy"] {
-        rot::flip(&directory.join(name), 30);
+        corrupt::flip(&directory.join(name), 30);
     }
-    story.cluster.spawn(victim);
-    let status = story.cluster.node_mut(victim).await_end(WORK_MAX);
+    scenario.cluster.spawn(victim);
+    let status = scenario.cluster.node_mut(victim).await_end(WORK_MAX);
     assert!(!status.success(), "it starts without an identity");
-    let said = story.cluster.node(victim).said();
+    let said = scenario.cluster.node(victim).said();
     assert!(said.contains("identity is damaged") && said.contains("quorlited forget"), "{said}");
 
     let forget = std::process::Command::new(env!("CARGO_BIN_EXE_quorlited"))
@@ -434,10 +434,10 @@ fn a_node_whose_identity_is_lost_twice_refuses_and_joins_again_as_new() {
         .output()
         .expect("it can be run");
     assert!(forget.status.success(), "{}", String::from_utf8_lossy(&forget.stderr));
-    assert!(rot::last_segment_in(&directory.join("forgotten-1")).exists(), "nothing is deleted");
-    let address = story.cluster.node(leader).advertised;
-    story.cluster.node_mut(victim).join = vec![address];
-    story.spawn(victim);
-    story.cluster.await_all_ready(WORK_MAX);
-    story.end();
+    assert!(corrupt::last_segment_in(&directory.join("forgotten-1")).exists(), "nothing is deleted");
+    let address = scenario.cluster.node(leader).advertised;
+    scenario.cluster.node_mut(victim).join = vec![address];
+    scenario.spawn(victim);
+    scenario.cluster.await_all_ready(WORK_MAX);
+    scenario.end();
 }

@@ -15,7 +15,7 @@ const WRITES_MIN: u64 = 100;
 const WRITES_MAX_TIME: Duration = Duration::from_secs(120);
 
 /// A cluster under load.
-pub(crate) struct Story {
+pub(crate) struct Scenario {
     pub(crate) cluster: Cluster,
     pub(crate) workload: Workload,
     pub(crate) random: Random,
@@ -27,15 +27,15 @@ pub(crate) fn seed() -> u64 {
     environment_number("CLUSTER_SEED", 1)
 }
 
-impl Story {
+impl Scenario {
     /// Starts the cluster and workload. Prints the reason and returns `None` if the plan cannot
     /// run.
     pub(crate) fn begin(name: &'static str, plan: Plan) -> Option<Self> {
         let begin = Instant::now();
         let seed = seed();
         let cluster = Cluster::start(Plan { seed, ..plan })?;
-        let story = Self::go_on(name, cluster, seed);
-        Some(Self { begin, ..story })
+        let scenario = Self::go_on(name, cluster, seed);
+        Some(Self { begin, ..scenario })
     }
 
     /// Starts a new workload on an existing cluster.
@@ -107,7 +107,7 @@ impl Story {
         let address = self.cluster.node(asked).advertised;
         let node = self.cluster.node_mut(number);
         node.join = vec![address];
-        node.recipe.flags.extend(flags.iter().map(|&flag| flag.to_owned()));
+        node.launch_options.flags.extend(flags.iter().map(|&flag| flag.to_owned()));
         self.spawn(number);
         self.cluster.await_all_ready(WRITES_MAX_TIME);
         number

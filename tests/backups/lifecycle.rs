@@ -10,14 +10,14 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::backups::restore::flags;
-use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, server, status, unpack};
+use crate::backups::test_target::{TestTarget, WAIT_MAX, await_backup, server, status, unpack};
 use crate::support::faults::{Fault, Faults};
 use crate::support::server::{Options, Server};
 use crate::support::{database, eventually};
 
 /// Returns the values of table `t` in a backup.
-fn values(shelf: &Shelf, name: &str) -> Vec<String> {
-    let copy = database::open(&shelf.unpack(name));
+fn values(target: &TestTarget, name: &str) -> Vec<String> {
+    let copy = database::open(&target.unpack(name));
     database::rows(&copy, "SELECT v FROM t ORDER BY id")
 }
 
@@ -28,60 +28,60 @@ fn insert(server: &Server, value: &str) -> Value {
 
 #[test]
 fn a_new_cluster_keeps_the_copy_of_the_one_before() {
-    let shelf = Shelf::new();
-    let mut server = server(&shelf.config(&json!({})));
+    let target = TestTarget::new();
+    let mut server = server(&target.config(&json!({})));
     insert(&server, "precious");
     server.kill9();
     fs::remove_dir_all(server.directory()).expect("the data is lost");
     server.start();
     server.execute(&["CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, v)"]);
     await_backup(&server);
-    let copies = shelf.copies();
+    let copies = target.backups();
     let kept = copies.iter().find(|name| *name != "b.gz").expect("it has another name");
-    assert_eq!(values(&shelf, kept), [r#"Text("precious")"#]);
+    assert_eq!(values(&target, kept), [r#"Text("precious")"#]);
     assert!(server.log().contains(&format!("it is kept as {kept}")), "{}", server.log());
     for value in ["one", "two", "three"] {
         insert(&server, value);
     }
-    assert_eq!(shelf.copies(), copies, "its own copy is replaced as ever");
+    assert_eq!(target.backups(), copies, "its own copy is replaced as ever");
     // A new machine restores from this name, so it must hold the newest backup.
-    assert_eq!(values(&shelf, "b.gz").len(), 3);
+    assert_eq!(values(&target, "b.gz").len(), 3);
 }
 
 #[test]
 fn a_copy_whose_time_has_changed_is_known_by_its_content() {
-    let shelf = Shelf::new();
-    let server = server(&shelf.config(&json!({})));
+    let target = TestTarget::new();
+    let server = server(&target.config(&json!({})));
     insert(&server, "one");
     // Shifts the modification time, as FAT does when daylight saving time begins.
-    let path = shelf.folder().join("b.gz");
+    let path = target.folder().join("b.gz");
     let file = fs::File::options().write(true).open(&path).expect("it is there");
     let hour = std::time::Duration::from_secs(3600);
     let time = file.metadata().and_then(|found| found.modified()).expect("it has a time");
     file.set_modified(time + hour).expect("it can be set");
     insert(&server, "two");
-    assert_eq!(shelf.copies(), ["b.gz"], "it was replaced as ever");
+    assert_eq!(target.backups(), ["b.gz"], "it was replaced as ever");
 }
 
 #[test]
 fn a_file_that_nobody_knows_is_kept_as_well() {
-    let shelf = Shelf::new();
-    fs::create_dir(shelf.folder()).expect("it can be made");
-    fs::write(shelf.folder().join("b.gz"), "of rqlite").expect("it can be written");
-    let server = server(&shelf.config(&json!({})));
+    let target = TestTarget::new();
+    fs::create_dir(target.folder()).expect("it can be made");
+    fs::write(target.folder().join("b.gz"), "of rqlite").expect("it can be written");
+    let server = server(&target.config(&json!({})));
     insert(&server, "one");
     insert(&server, "two");
-    let copies = shelf.copies();
+    let copies = target.backups();
     assert_eq!(copies.len(), 2, "{copies:?}");
     let kept = copies.iter().find(|name| *name != "b.gz").expect("it has another name");
-    assert_eq!(fs::read(shelf.folder().join(kept)).expect("it is there"), b"of rqlite");
+    assert_eq!(fs::read(target.folder().join(kept)).expect("it is there"), b"of rqlite");
 }
 
 #[test]
 fn a_leader_that_was_paused_replaces_no_newer_copy() {
-    let shelf = Shelf::new();
+    let target = TestTarget::new();
     // The rate limit makes a backup take several seconds.
-    let config = shelf.config(&json!({ "max_rate": "60K", "compress": "none" }));
+    let config = target.config(&json!({ "max_rate": "60K", "compress": "none" }));
     let first = server(&config);
     let join = first.raft().to_string();
     let others = ["2", "3"].map(|id| {
@@ -90,7 +90,7 @@ fn a_leader_that_was_paused_replaces_no_newer_copy() {
     });
     first.execute(&["INSERT INTO t(v) VALUES(hex(randomblob(100000)))"]);
     let is_sending = || {
-        let names = shelf.names();
+        let names = target.names();
         names.iter().any(|name| name.starts_with(".upload-") && name.ends_with("-b.gz"))
     };
     eventually("the copy is sent", WAIT_MAX, || is_sending().then_some(()));
@@ -102,13 +102,13 @@ fn a_leader_that_was_paused_replaces_no_newer_copy() {
         others.iter().find(leads)
     });
     insert(leader, "newer");
-    let copy = || fs::read(shelf.folder().join("b.gz")).expect("it is there");
+    let copy = || fs::read(target.folder().join("b.gz")).expect("it is there");
     let newer = copy();
     first.signal(Signal::CONT);
     eventually("it gives up", WAIT_MAX, || first.log().contains("failed to upload").then_some(()));
     await_backup(leader);
     assert!(copy() == newer, "the newer copy has been replaced");
-    let found = database::open(&shelf.folder().join("b.gz"));
+    let found = database::open(&target.folder().join("b.gz"));
     assert_eq!(database::rows(&found, "SELECT v FROM t WHERE id=2"), [r#"Text("newer")"#]);
 }
 
@@ -119,11 +119,11 @@ fn copy_all(from: &Path, to: &Path) {
 
 #[test]
 fn a_data_directory_that_was_put_back_is_not_taken_for_what_came_after() {
-    let shelf = Shelf::new();
-    let mut server = server(&shelf.config(&json!({ "timestamp": true })));
+    let target = TestTarget::new();
+    let mut server = server(&target.config(&json!({ "timestamp": true })));
     insert(&server, "monday");
     server.terminate(Signal::TERM);
-    let saved = shelf.beside("saved");
+    let saved = target.beside("saved");
     copy_all(server.directory(), &saved);
     server.start();
     let friday = insert(&server, "friday");
@@ -134,20 +134,20 @@ fn a_data_directory_that_was_put_back_is_not_taken_for_what_came_after() {
     let again = insert(&server, "monday again");
     assert_eq!(again["last_index"], friday["last_index"], "the numbers come again");
     let name = again["last_name"].as_str().expect("a name");
-    assert_eq!(values(&shelf, name), [r#"Text("monday")"#, r#"Text("monday again")"#]);
+    assert_eq!(values(&target, name), [r#"Text("monday")"#, r#"Text("monday again")"#]);
 }
 
 #[test]
 fn a_clock_that_is_behind_at_boot_keeps_no_backup_away() {
-    let (shelf, faults) = (Shelf::new(), Faults::prepare());
-    let config = shelf.config(&json!({}));
+    let (target, faults) = (TestTarget::new(), Faults::prepare());
+    let config = target.config(&json!({}));
     let mut server = Options::default()
         .flags(&["-auto-backup", &config])
         .environment(faults.environment("one"))
         .start();
     server.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY, v)"]);
     await_backup(&server);
-    shelf.config(&json!({ "interval": "24h" }));
+    target.config(&json!({ "interval": "24h" }));
     let due = |server: &Server| -> Option<i64> {
         let due: jiff::Timestamp = status(server)["next_due"].as_str()?.parse().ok()?;
         Some(due.as_second())
@@ -171,22 +171,22 @@ fn a_clock_that_is_behind_at_boot_keeps_no_backup_away() {
 }
 
 /// Changes the rows in a backup and leaves it a valid database.
-fn alter(shelf: &Shelf, name: &str) {
-    let unpacked = shelf.unpack(name);
+fn alter(target: &TestTarget, name: &str) {
+    let unpacked = target.unpack(name);
     database::open(&unpacked).execute_batch("UPDATE t SET v='9000'").expect("it can be changed");
     let packed = Command::new("gzip").args(["-c", unpacked.to_str().expect("text")]).output();
-    fs::write(shelf.folder().join(name), packed.expect("gzip runs").stdout).expect("written");
+    fs::write(target.folder().join(name), packed.expect("gzip runs").stdout).expect("written");
 }
 
 #[test]
 fn an_altered_copy_is_not_restored_but_the_one_before() {
-    let shelf = Shelf::new();
-    let server = server(&shelf.config(&json!({ "timestamp": true })));
+    let target = TestTarget::new();
+    let server = server(&target.config(&json!({ "timestamp": true })));
     insert(&server, "1000");
     let newest = insert(&server, "2000")["last_name"].as_str().expect("a name").to_owned();
     drop(server);
-    alter(&shelf, &newest);
-    let sub = json!({ "dir": shelf.folder(), "name": "b.gz" });
+    alter(&target, &newest);
+    let sub = json!({ "dir": target.folder(), "name": "b.gz" });
     let restoring = || {
         let mut server = Options::default().build();
         let [flag, path] = flags(server.scratch(), &json!({ "type": "file", "sub": sub }));
@@ -198,7 +198,7 @@ fn an_altered_copy_is_not_restored_but_the_one_before() {
     assert_eq!(fresh.query("SELECT v FROM t"), json!([["1000"]]));
     assert!(fresh.log().contains("it has changed since it was stored"), "{}", fresh.log());
 
-    fs::write(shelf.folder().join("b.gz.catalogue.json"), "{\"version\"").expect("written");
+    fs::write(target.folder().join("b.gz.catalogue.json"), "{\"version\"").expect("written");
     let mut fresh = restoring();
     assert!(!fresh.start_or_end(), "nobody knows which copy is the newest");
     assert!(fresh.log().contains("is not understood"), "{}", fresh.log());
@@ -206,46 +206,46 @@ fn an_altered_copy_is_not_restored_but_the_one_before() {
 
 #[test]
 fn disks_that_are_used_in_turn_keep_their_own_lists() {
-    let shelf = Shelf::new();
-    let disks = ["a", "b"].map(|name| shelf.beside(name));
+    let target = TestTarget::new();
+    let disks = ["a", "b"].map(|name| target.beside(name));
     let mount = |disk: &Path| {
-        fs::remove_file(shelf.folder()).ok();
-        symlink(disk, shelf.folder()).expect("a link can be made");
+        fs::remove_file(target.folder()).ok();
+        symlink(disk, target.folder()).expect("a link can be made");
     };
     disks.iter().for_each(|disk| fs::create_dir(disk).expect("it can be made"));
     mount(&disks[0]);
-    let server = server(&shelf.config(&json!({ "timestamp": true, "keep": 2 })));
+    let server = server(&target.config(&json!({ "timestamp": true, "keep": 2 })));
     for turn in 0..4 {
         mount(&disks[turn % 2]);
         for copy in 0..3 {
             insert(&server, &format!("{turn}.{copy}"));
         }
         let copies = eventually("old ones are removed", WAIT_MAX, || {
-            let copies = shelf.copies();
+            let copies = target.backups();
             (copies.len() == 2).then_some(copies)
         });
-        let listed = shelf.catalogue()["copies"].as_array().map(Vec::len);
+        let listed = target.catalogue()["copies"].as_array().map(Vec::len);
         assert_eq!(listed, Some(copies.len()), "turn {turn}");
     }
 }
 
 #[test]
 fn a_disk_that_was_not_mounted_at_boot_is_missed() {
-    let shelf = Shelf::new();
+    let target = TestTarget::new();
     let device = |path: &Path| fs::metadata(path).expect("it is there").dev();
     let places = ["/dev/shm", env!("CARGO_TARGET_TMPDIR")].map(Path::new);
     let other = places.into_iter().find(|place| device(place) != device(&std::env::temp_dir()));
     let disk = tempfile::tempdir_in(other.expect("there is a second file system"))
         .expect("a folder can be made");
-    symlink(disk.path(), shelf.folder()).expect("a link can be made");
-    let mut server = server(&shelf.config(&json!({})));
+    symlink(disk.path(), target.folder()).expect("a link can be made");
+    let mut server = server(&target.config(&json!({})));
     assert_ne!(device(disk.path()), device(server.directory()), "these are two file systems");
     insert(&server, "one");
     server.terminate(Signal::TERM);
-    let below = shelf.beside("below");
+    let below = target.beside("below");
     fs::create_dir(&below).expect("it can be made");
-    fs::remove_file(shelf.folder()).expect("the disk goes");
-    symlink(&below, shelf.folder()).expect("a link can be made");
+    fs::remove_file(target.folder()).expect("the disk goes");
+    symlink(&below, target.folder()).expect("a link can be made");
     server.start();
     server.execute(&["INSERT INTO t(v) VALUES('two')"]);
     let why = eventually("it is missed", WAIT_MAX, || {
@@ -253,8 +253,8 @@ fn a_disk_that_was_not_mounted_at_boot_is_missed() {
     });
     assert!(why.contains("was on another disk before: mount it"), "{why}");
     assert_eq!(fs::read_dir(&below).expect("it is there").count(), 0, "no copy went there");
-    fs::remove_file(shelf.folder()).expect("a link can be removed");
-    symlink(disk.path(), shelf.folder()).expect("the disk comes");
+    fs::remove_file(target.folder()).expect("a link can be removed");
+    symlink(disk.path(), target.folder()).expect("the disk comes");
     await_backup(&server);
-    unpack(&shelf.folder().join("b.gz"), &shelf.beside("unpacked"));
+    unpack(&target.folder().join("b.gz"), &target.beside("unpacked"));
 }

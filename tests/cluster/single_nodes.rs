@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::cluster::harness::{Between, Cluster, Plan};
+use crate::cluster::harness::{NetworkKind, Cluster, Plan};
 use crate::support::eventually;
 
 const WAIT_MAX: Duration = Duration::from_secs(120);
@@ -13,7 +13,7 @@ const WAIT_MAX: Duration = Duration::from_secs(120);
 const WRITE: [&str; 2] = ["CREATE TABLE t (n)", "INSERT INTO t VALUES(1)"];
 
 fn plan(nodes: usize) -> Plan {
-    Plan { nodes, between: Between::Nothing, ..Plan::default() }
+    Plan { nodes, network: NetworkKind::Nothing, ..Plan::default() }
 }
 
 /// Starts nodes without flags, so that each is a cluster of its own.
@@ -48,7 +48,7 @@ fn restart_with_list(cluster: &mut Cluster, number: usize) {
     let node = cluster.node_mut(number);
     node.kill9();
     node.join = all;
-    node.recipe.flags.extend(["-bootstrap-expect", "3"].map(str::to_owned));
+    node.launch_options.flags.extend(["-bootstrap-expect", "3"].map(str::to_owned));
     cluster.spawn(number);
     let started = "node HTTP API available";
     eventually("it has started again", WAIT_MAX, || {
@@ -145,7 +145,7 @@ fn a_founder_with_a_new_disk_serves_nobody_while_its_peer_has_no_majority() {
 
 #[test]
 fn an_old_copy_does_not_take_the_place_of_an_original_that_is_off() {
-    let plan = Plan { nodes: 3, between: Between::Nothing, ..Plan::steady() };
+    let plan = Plan { nodes: 3, network: NetworkKind::Nothing, ..Plan::steady() };
     let mut cluster = Cluster::start(plan).expect("it needs nothing");
     let leader = cluster.leader();
     let [original, third] = cluster.others(leader)[..] else { panic!("there are three") };
@@ -197,7 +197,7 @@ fn a_founder_that_has_restored_a_backup_gives_way_to_its_cluster() {
     let file = restore_file(&cluster);
     (1..=3).for_each(|number| _ = cluster.kill9(number));
     cluster.node_mut(1).wipe();
-    cluster.node_mut(1).recipe.flags.extend(["-auto-restore".to_owned(), file]);
+    cluster.node_mut(1).launch_options.flags.extend(["-auto-restore".to_owned(), file]);
     cluster.spawn(1);
     await_line(&cluster, 1, "the database was restored");
     // It must know after a restart too that its data is only a backup.
@@ -219,7 +219,7 @@ fn a_replica_with_the_last_copy_stops_its_empty_voter_and_takes_over() {
     cluster.node(1).execute(&WRITE);
     let replica = cluster.add_node();
     cluster.node_mut(replica).join = vec![cluster.node(1).advertised];
-    cluster.node_mut(replica).recipe.flags.push("-raft-non-voter".to_owned());
+    cluster.node_mut(replica).launch_options.flags.push("-raft-non-voter".to_owned());
     cluster.spawn(replica);
     await_row(&mut cluster, &[replica]);
     cluster.kill9(1);
@@ -240,7 +240,7 @@ fn a_node_that_waits_for_its_cluster_answers_no_read() {
     let mut cluster = Cluster::prepare(plan(2)).expect("it needs nothing");
     let (away, number) = (cluster.add_node(), cluster.add_node());
     cluster.node_mut(number).join = vec![cluster.node(away).advertised];
-    cluster.node_mut(number).recipe.flags.extend(["-bootstrap-expect", "2"].map(str::to_owned));
+    cluster.node_mut(number).launch_options.flags.extend(["-bootstrap-expect", "2"].map(str::to_owned));
     cluster.spawn(number);
     await_line(&cluster, number, "node HTTP API available");
     for target in ["/db/query?level=none&q=SELECT+n+FROM+t", "/db/backup?noleader"] {

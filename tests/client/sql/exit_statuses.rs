@@ -10,7 +10,7 @@ use crate::client::program::{PROGRAM, command, quorlite, quorlite_alone};
 use crate::support::server::Server;
 
 /// Runs the client against a server that always sends `answer`.
-fn against(answer: &'static [u8], arguments: &[&str], input: &str) -> crate::client::program::Ran {
+fn against(answer: &'static [u8], arguments: &[&str], input: &str) -> crate::client::program::RunOutput {
     let fake = Fake::start(move |_| answer.to_vec());
     let home = tempfile::tempdir().expect("a temporary directory can be made");
     let port = fake.address.port().to_string();
@@ -24,7 +24,7 @@ fn says(
     header: &'static str,
     arguments: &[&str],
     input: &str,
-) -> crate::client::program::Ran {
+) -> crate::client::program::RunOutput {
     let headers: Vec<(&str, &str)> = header.split_once(": ").into_iter().collect();
     let answer = reply("200 OK", &headers, json.as_bytes()).leak();
     against(answer, arguments, input)

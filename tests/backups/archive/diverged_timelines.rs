@@ -11,27 +11,27 @@ use super::{
     archiving, assert_refused, await_archived, client, commands, contents, fields, restored,
 };
 use crate::backups::restore::flags;
-use crate::backups::shelf::Shelf;
+use crate::backups::test_target::TestTarget;
 use crate::support::server::{Options, Server, run};
 
 pub(super) const LATEST: [&str; 2] = ["--at", "latest"];
 
-pub(super) fn on(server: &Server, shelf: &Shelf, words: &[&str]) -> String {
+pub(super) fn on(server: &Server, test_target: &TestTarget, words: &[&str]) -> String {
     let (status, output, said) =
-        client(shelf, &[&["-H", &server.http().to_string()], words].concat());
+        client(test_target, &[&["-H", &server.http().to_string()], words].concat());
     assert_eq!(status, 0, "{words:?}: {said}");
     output
 }
 
 /// Adds a row, stores everything, and returns the contents.
-pub(super) fn write(server: &Server, shelf: &Shelf) -> Vec<String> {
+pub(super) fn write(server: &Server, test_target: &TestTarget) -> Vec<String> {
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
-    on(server, shelf, &["backups", "now"]);
+    on(server, test_target, &["backups", "now"]);
     contents(server)
 }
 
-fn listed(shelf: &Shelf) -> Value {
-    serde_json::from_str(&client(shelf, &["backups", "--json"]).1).unwrap()
+fn listed(test_target: &TestTarget) -> Value {
+    serde_json::from_str(&client(test_target, &["backups", "--json"]).1).unwrap()
 }
 
 /// The names in a question, the history that was stored last first.
@@ -40,8 +40,8 @@ pub(super) fn names(question: &str) -> Vec<&str> {
 }
 
 /// Archives a cluster, loses it, and returns its contents and a new cluster with an empty table.
-fn after_empty_restart(shelf: &Shelf) -> (Vec<String>, Server) {
-    let config = shelf.config(&fields());
+fn after_empty_restart(test_target: &TestTarget) -> (Vec<String>, Server) {
+    let config = test_target.config(&fields());
     let old = archiving(&config);
     old.execute(&["INSERT INTO t DEFAULT VALUES"]);
     await_archived(&old);
@@ -50,10 +50,10 @@ fn after_empty_restart(shelf: &Shelf) -> (Vec<String>, Server) {
     (lost, archiving(&config))
 }
 
-pub(super) fn restore_file(shelf: &Shelf, more: &Value) -> [String; 2] {
-    let mut config = json!({ "type": "file", "sub": { "dir": shelf.folder(), "name": "b.gz" } });
+pub(super) fn restore_file(test_target: &TestTarget, more: &Value) -> [String; 2] {
+    let mut config = json!({ "type": "file", "sub": { "dir": test_target.folder(), "name": "b.gz" } });
     config.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-    flags(&shelf.beside(""), &config)
+    flags(&test_target.beside(""), &config)
 }
 
 pub(super) fn copy_folder(from: &Path, to: &Path) {
@@ -63,108 +63,108 @@ pub(super) fn copy_folder(from: &Path, to: &Path) {
 
 #[test]
 fn after_an_empty_restart_the_printed_command_brings_the_rows_back_and_ends_the_question() {
-    let shelf = Shelf::new();
-    let (lost, new) = after_empty_restart(&shelf);
-    assert_refused(restored(&shelf, &["--newest-copy"]), 2, &["--timeline=", "quorlite backups"]);
-    let (status, _, said) = client(&shelf, &["verify"]);
+    let test_target = TestTarget::new();
+    let (lost, new) = after_empty_restart(&test_target);
+    assert_refused(restored(&test_target, &["--newest-copy"]), 2, &["--timeline=", "quorlite backups"]);
+    let (status, _, said) = client(&test_target, &["verify"]);
     assert!(status == 0 && said.contains("a restore would ask"), "{said}");
-    assert_eq!(listed(&shelf)["has_rivals"], true);
+    assert_eq!(listed(&test_target)["has_rivals"], true);
     let host = new.http().to_string();
     let (status, _, question) =
-        client(&shelf, &["-H", &host, "restore", "--at", "latest", "--yes"]);
+        client(&test_target, &["-H", &host, "restore", "--at", "latest", "--yes"]);
     let command = question.lines().rfind(|line| line.contains("--timeline=")).unwrap();
     assert!(status == 2 && names(&question).len() == 2, "{question}");
     let words: Vec<&str> = command.split_whitespace().collect();
-    assert_eq!((words[0], client(&shelf, &words[1..]).0), ("quorlite", 0));
+    assert_eq!((words[0], client(&test_target, &words[1..]).0), ("quorlite", 0));
     assert_eq!(contents(&new), lost);
-    let now = write(&new, &shelf);
-    assert_eq!(restored(&shelf, &LATEST), Ok(now.clone()));
-    assert_eq!(restored(&shelf, &["--newest-copy"]), Ok(now));
-    let histories = listed(&shelf)["targets"][0]["histories"].take();
+    let now = write(&new, &test_target);
+    assert_eq!(restored(&test_target, &LATEST), Ok(now.clone()));
+    assert_eq!(restored(&test_target, &["--newest-copy"]), Ok(now));
+    let histories = listed(&test_target)["targets"][0]["histories"].take();
     assert_eq!([&histories[0]["rank"], &histories[1]["rank"]], ["newest", "earlier"]);
 }
 
 #[test]
 fn a_question_shows_no_password() {
-    let shelf = Shelf::new();
-    drop(after_empty_restart(&shelf));
+    let test_target = TestTarget::new();
+    drop(after_empty_restart(&test_target));
     for login in [&["-u", "ann:s3cret"][..], &["--user=ann:s3cret"], &["-quann:s3cret"]] {
-        let (_, said) = restored(&shelf, &[login, &LATEST].concat()).unwrap_err();
+        let (_, said) = restored(&test_target, &[login, &LATEST].concat()).unwrap_err();
         assert!(said.contains("--timeline=") && !said.contains("s3cret"), "{said}");
     }
 }
 
 #[test]
 fn auto_restore_stops_at_rivals_but_a_member_with_a_new_disk_joins() {
-    let shelf = Shelf::new();
-    let (lost, new) = after_empty_restart(&shelf);
+    let test_target = TestTarget::new();
+    let (lost, new) = after_empty_restart(&test_target);
     let mut question = String::new();
     for more in [json!({ "continue_on_failure": true }), json!({ "at": "latest" })] {
-        let ([flag, file], folder) = (restore_file(&shelf, &more), shelf.beside("node"));
+        let ([flag, file], folder) = (restore_file(&test_target, &more), test_target.beside("node"));
         let addresses = ["-http-addr", "127.0.0.1:0", "-raft-addr", "localhost:0"];
         let (status, _, said) =
             run(&[&addresses[..], &[&flag, &file, folder.to_str().unwrap()]].concat());
         assert!(status == Some(1) && said.contains("quorlite backups --from"), "{said}");
         question = said;
     }
-    let ([flag, file], join) = (restore_file(&shelf, &json!({})), new.raft().to_string());
+    let ([flag, file], join) = (restore_file(&test_target, &json!({})), new.raft().to_string());
     let joining = ["-node-id", "2", "-bootstrap-expect", "2", "-join", &join, &flag, &file];
     drop(Options::default().flags(&joining).start());
     drop(new);
     let name = question.rsplit_once("\"timeline\": \"").unwrap().1.split('"').next().unwrap();
-    let [flag, file] = restore_file(&shelf, &json!({ "at": "latest", "timeline": name }));
+    let [flag, file] = restore_file(&test_target, &json!({ "at": "latest", "timeline": name }));
     let third =
-        Options::default().flags(&[&flag, &file, "-auto-backup", &shelf.config(&fields())]).start();
+        Options::default().flags(&[&flag, &file, "-auto-backup", &test_target.config(&fields())]).start();
     assert_eq!(contents(&third), lost);
-    let now = write(&third, &shelf);
-    assert_eq!(restored(&shelf, &LATEST), Ok(now));
+    let now = write(&third, &test_target);
+    assert_eq!(restored(&test_target, &LATEST), Ok(now));
 }
 
 #[test]
 fn each_way_of_restoring_makes_a_descendant_and_an_unknown_file_does_not() {
-    let shelf = Shelf::new();
-    let config = shelf.config(&fields());
-    let (written, saved) = (shelf.beside("written.db"), shelf.beside("saved.db"));
+    let test_target = TestTarget::new();
+    let config = test_target.config(&fields());
+    let (written, saved) = (test_target.beside("written.db"), test_target.beside("saved.db"));
     let (written, saved) = (written.to_str().unwrap(), saved.to_str().unwrap());
     let mut server = archiving(&config);
-    write(&server, &shelf);
+    write(&server, &test_target);
     for way in ["auto", "auto latest", "latest", "newest copy", "copy", "client's backup", "-o"] {
-        on(&server, &shelf, &["backup", "-o", saved]);
+        on(&server, &test_target, &["backup", "-o", saved]);
         drop(server);
         let [flag, file] = restore_file(
-            &shelf,
+            &test_target,
             &if way == "auto" { json!({}) } else { json!({ "at": "latest" }) },
         );
         let all = ["-auto-backup", &config, &flag, &file];
         server =
             Options::default().flags(&all[..if way.starts_with("auto") { 4 } else { 2 }]).start();
-        let newest = listed(&shelf)["targets"][0]["histories"][0]["copies"][0]["name"].take();
-        let newest = shelf.folder().join(newest.as_str().unwrap());
+        let newest = listed(&test_target)["targets"][0]["histories"][0]["copies"][0]["name"].take();
+        let newest = test_target.folder().join(newest.as_str().unwrap());
         match way {
-            "latest" => on(&server, &shelf, &["restore", "--at", "latest"]),
-            "newest copy" => on(&server, &shelf, &["restore", "--newest-copy", "--delta"]),
+            "latest" => on(&server, &test_target, &["restore", "--at", "latest"]),
+            "newest copy" => on(&server, &test_target, &["restore", "--newest-copy", "--delta"]),
             "copy" => server.post_bytes("/db/load", &fs::read(newest).unwrap()).text(),
-            "client's backup" => on(&server, &shelf, &["boot", saved]),
+            "client's backup" => on(&server, &test_target, &["boot", saved]),
             "-o" => {
-                on(&server, &shelf, &["restore", "--at", "latest", "-o", written]);
+                on(&server, &test_target, &["restore", "--at", "latest", "-o", written]);
                 if rustix::fs::setxattr(saved, "user.test", b"", rustix::fs::XattrFlags::empty())
                     .is_err()
                 {
                     eprintln!("this file system has no extended attributes");
                     return;
                 }
-                on(&server, &shelf, &["restore", written])
+                on(&server, &test_target, &["restore", written])
             }
             _ => String::new(),
         };
-        let now = write(&server, &shelf);
-        assert_eq!(restored(&shelf, &LATEST), Ok(now), "{way}");
+        let now = write(&server, &test_target);
+        assert_eq!(restored(&test_target, &LATEST), Ok(now), "{way}");
     }
     drop(server);
     let server = Options::default().flags(&["-auto-backup", &config]).start();
-    server.post_bytes("/db/load", &crate::backups::restore::database(&shelf.beside("")));
-    write(&server, &shelf);
-    assert_refused(restored(&shelf, &LATEST), 2, &["--timeline="]);
+    server.post_bytes("/db/load", &crate::backups::restore::database(&test_target.beside("")));
+    write(&server, &test_target);
+    assert_refused(restored(&test_target, &LATEST), 2, &["--timeline="]);
 }
 
 #[test]
@@ -174,25 +174,25 @@ fn an_image_that_is_put_back_replaces_and_outranks_nothing() {
         json!({ "interval": "1000h", "timestamp": true, "keep": 1 }),
         fields(),
     ] {
-        let (shelf, moment) =
-            (Shelf::new(), if more["log"].is_null() { &["--newest-copy"][..] } else { &LATEST });
-        let mut server = Options::default().flags(&["-auto-backup", &shelf.config(&more)]).start();
+        let (test_target, moment) =
+            (TestTarget::new(), if more["log"].is_null() { &["--newest-copy"][..] } else { &LATEST });
+        let mut server = Options::default().flags(&["-auto-backup", &test_target.config(&more)]).start();
         server.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY, v DEFAULT (random()))"]);
-        write(&server, &shelf);
+        write(&server, &test_target);
         server.terminate(Signal::TERM);
-        copy_folder(server.directory(), &shelf.beside("image"));
+        copy_folder(server.directory(), &test_target.beside("image"));
         server.start();
-        let last_night = write(&server, &shelf);
+        let last_night = write(&server, &test_target);
         server.kill9();
-        copy_folder(&shelf.beside("image"), server.directory());
+        copy_folder(&test_target.beside("image"), server.directory());
         server.start();
-        on(&server, &shelf, &["backups", "now"]);
-        assert_eq!(restored(&shelf, moment), Ok(last_night.clone()), "{more}");
+        on(&server, &test_target, &["backups", "now"]);
+        assert_eq!(restored(&test_target, moment), Ok(last_night.clone()), "{more}");
         // The numbers of its entries pass those of the history that was left.
-        (0..4).for_each(|_| drop(write(&server, &shelf)));
-        let now = write(&server, &shelf);
-        let (_, question) = restored(&shelf, moment).unwrap_err();
-        let by_name = |name| restored(&shelf, &[moment, &["--timeline", name]].concat()).unwrap();
+        (0..4).for_each(|_| drop(write(&server, &test_target)));
+        let now = write(&server, &test_target);
+        let (_, question) = restored(&test_target, moment).unwrap_err();
+        let by_name = |name| restored(&test_target, &[moment, &["--timeline", name]].concat()).unwrap();
         assert_eq!(
             names(&question).into_iter().map(by_name).collect::<Vec<_>>(),
             [now, last_night]
@@ -203,24 +203,24 @@ fn an_image_that_is_put_back_replaces_and_outranks_nothing() {
 
 #[test]
 fn backups_now_tells_how_each_target_has_fared_and_the_list_is_the_same_without_a_node() {
-    let shelf = Shelf::new();
+    let test_target = TestTarget::new();
     let target = |label, folder: &Path| {
         json!({
             "label": label, "type": "file", "schedule": "15 3 29 2 *", "timestamp": true, "log": "1h",
             "min_free": 0, "sub": { "dir": folder, "name": "b.gz" },
         })
     };
-    let (away, config) = (shelf.beside("away"), shelf.beside("backup.json"));
-    fs::write(&config, json!([target("usb", &shelf.folder()), target("nas", &away)]).to_string())
+    let (away, config) = (test_target.beside("away"), test_target.beside("backup.json"));
+    fs::write(&config, json!([target("usb", &test_target.folder()), target("nas", &away)]).to_string())
         .unwrap();
     let server = archiving(config.to_str().unwrap());
     let follower = Options::default()
         .flags(&["-node-id", "2", "-raft-non-voter", "-join", &server.raft().to_string()])
         .start();
     server.execute(&["INSERT INTO t VALUES(1, 1), (2, 2)"]);
-    assert_eq!(on(&follower, &shelf, &["backups", "now"]).matches(": taken, 2").count(), 2);
-    assert_eq!(on(&server, &shelf, &["backups", "now"]).matches(": unchanged, 2").count(), 2);
-    let found = listed(&shelf);
+    assert_eq!(on(&follower, &test_target, &["backups", "now"]).matches(": taken, 2").count(), 2);
+    assert_eq!(on(&server, &test_target, &["backups", "now"]).matches(": unchanged, 2").count(), 2);
+    let found = listed(&test_target);
     assert_eq!(found, follower.get("/backups").json());
     let history = &found["targets"][1]["histories"][0];
     assert_eq!(
@@ -230,12 +230,12 @@ fn backups_now_tells_how_each_target_has_fared_and_the_list_is_the_same_without_
     assert_eq!(history["log"][0]["last_entry"], super::applied(&server));
     let newest = away.join(history["copies"][0]["name"].as_str().unwrap());
     fs::write(&newest, "cut").unwrap();
-    assert!(client(&shelf, &["backups"]).1.contains(" broken "));
+    assert!(client(&test_target, &["backups"]).1.contains(" broken "));
     fs::remove_file(&newest).unwrap();
-    assert!(client(&shelf, &["backups"]).1.contains(" missing "));
-    fs::rename(&away, shelf.beside("gone")).unwrap();
+    assert!(client(&test_target, &["backups"]).1.contains(" missing "));
+    fs::rename(&away, test_target.beside("gone")).unwrap();
     let (status, output, said) =
-        client(&shelf, &["-H", &server.http().to_string(), "backups", "now"]);
+        client(&test_target, &["-H", &server.http().to_string(), "backups", "now"]);
     assert!(
         status == 1 && output.starts_with("target usb") && said.contains("target nas: the folder"),
         "{said}"
@@ -244,73 +244,73 @@ fn backups_now_tells_how_each_target_has_fared_and_the_list_is_the_same_without_
 
 #[test]
 fn keep_leaves_the_copy_that_the_log_of_a_rival_begins_with() {
-    let shelf = Shelf::new();
+    let test_target = TestTarget::new();
     let more = json!({ "interval": "1000h", "timestamp": true, "keep": 2, "log": "50ms" });
-    let mut server = archiving(&shelf.config(&more));
-    write(&server, &shelf);
+    let mut server = archiving(&test_target.config(&more));
+    write(&server, &test_target);
     server.terminate(Signal::TERM);
-    copy_folder(server.directory(), &shelf.beside("image"));
+    copy_folder(server.directory(), &test_target.beside("image"));
     server.start();
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     await_archived(&server);
     let lost = contents(&server);
     server.kill9();
-    copy_folder(&shelf.beside("image"), server.directory());
+    copy_folder(&test_target.beside("image"), server.directory());
     server.start();
-    (0..4).for_each(|_| drop(write(&server, &shelf)));
-    let (_, question) = restored(&shelf, &LATEST).unwrap_err();
-    assert_eq!(restored(&shelf, &["--at", "latest", "--timeline", names(&question)[1]]), Ok(lost));
+    (0..4).for_each(|_| drop(write(&server, &test_target)));
+    let (_, question) = restored(&test_target, &LATEST).unwrap_err();
+    assert_eq!(restored(&test_target, &["--at", "latest", "--timeline", names(&question)[1]]), Ok(lost));
 }
 
 #[test]
 fn a_command_with_fetch_keeps_the_file_of_a_lost_cluster() {
     for pack in ["gzip", "zstd"] {
-        let shelf = Shelf::new();
+        let test_target = TestTarget::new();
         let more = json!({ "interval": "1000h", "compress": pack });
-        let config = shelf.exec_config(&commands(&shelf), &more);
+        let config = test_target.exec_config(&commands(&test_target), &more);
         let mut old = Options::default().flags(&["-auto-backup", &config]).start();
         old.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY, v DEFAULT (random()))"]);
-        write(&old, &shelf);
+        write(&old, &test_target);
         old.restart();
-        write(&old, &shelf);
-        let [name] = &shelf.copies()[..] else { panic!("{:?}", shelf.copies()) };
-        let only = fs::read(shelf.folder().join(name)).unwrap();
+        write(&old, &test_target);
+        let [name] = &test_target.backups()[..] else { panic!("{:?}", test_target.backups()) };
+        let only = fs::read(test_target.folder().join(name)).unwrap();
         drop(old);
         let new = Options::default().flags(&["-auto-backup", &config]).start();
         new.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY)"]);
-        write(&new, &shelf);
-        write(&new, &shelf);
-        let [kept, _] = &shelf.copies()[..] else { panic!("{:?}", shelf.copies()) };
-        assert!(fs::read(shelf.folder().join(kept)).unwrap() == only, "{pack}");
+        write(&new, &test_target);
+        write(&new, &test_target);
+        let [kept, _] = &test_target.backups()[..] else { panic!("{:?}", test_target.backups()) };
+        assert!(fs::read(test_target.folder().join(kept)).unwrap() == only, "{pack}");
     }
 }
 
 #[test]
 fn the_name_of_a_history_gives_no_log_that_ends_before_its_last_copy() {
-    let shelf = Shelf::new();
+    let test_target = TestTarget::new();
     let target = |label: &str, mut more: Value| {
         (more["type"], more["label"]) = (json!("file"), json!(label));
         (more["interval"], more["timestamp"]) = (json!("1000h"), json!(true));
-        more["sub"] = json!({ "dir": shelf.beside(label), "name": "b.gz" });
+        more["sub"] = json!({ "dir": test_target.beside(label), "name": "b.gz" });
         more
     };
     let (usb, nas) = (target("usb", json!({ "log": "50ms" })), target("nas", json!({})));
-    let path = shelf.beside("backup.json");
+    let path = test_target.beside("backup.json");
     let configure = |targets: Value| fs::write(&path, targets.to_string()).unwrap();
     configure(json!([usb, nas]));
     let mut server = Options::default().flags(&["-auto-backup", path.to_str().unwrap()]).start();
     server.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY)"]);
-    write(&server, &shelf);
+    write(&server, &test_target);
     configure(json!([nas]));
     server.restart();
-    let last = write(&server, &shelf);
+    let last = write(&server, &test_target);
     configure(json!([usb, nas]));
-    let name = |at: usize| listed(&shelf)["targets"][at]["histories"][0]["name"].take();
+    let name = |at: usize| listed(&test_target)["targets"][at]["histories"][0]["name"].take();
     let latest = ["--at", "latest", "--timeline", name(0).as_str().unwrap()].map(str::to_owned);
     let latest: Vec<&str> = latest.iter().map(String::as_str).collect();
-    assert_refused(restored(&shelf, &latest), 2, &["is later", "--newest-copy"]);
+    assert_refused(restored(&test_target, &latest), 2, &["is later", "--newest-copy"]);
     let own = name(1);
-    fs::remove_dir_all(shelf.beside("usb")).unwrap();
-    assert_eq!(client(&shelf, &["backups"]).0, 3);
-    assert_eq!(restored(&shelf, &["--newest-copy", "--timeline", own.as_str().unwrap()]), Ok(last));
+    fs::remove_dir_all(test_target.beside("usb")).unwrap();
+    assert_eq!(client(&test_target, &["backups"]).0, 3);
+    assert_eq!(restored(&test_target, &["--newest-copy", "--timeline", own.as_str().unwrap()]), Ok(last));
 }

@@ -3,7 +3,7 @@
 //! In the SQL, `?` is a number from 1 to 12, and `#` is one that never repeats. `n` has the numbers
 //! up to 30. A column `stamp` is a time, and `audit` is a log.
 
-pub(super) struct Shop {
+pub(super) struct SampleApp {
     pub(super) name: &'static str,
     pub(super) schema: &'static str,
     pub(super) mistakes: &'static [&'static str],
@@ -12,10 +12,10 @@ pub(super) struct Shop {
     pub(super) migration: &'static str,
 }
 
-pub(super) const SHOPS: [Shop; 4] = [MUSIC, TRADE, FILMS, BANK];
+pub(super) const SAMPLE_APPS: [SampleApp; 4] = [MUSIC, TRADE, FILMS, BANK];
 
 /// Integer keys without AUTOINCREMENT, and no cascades.
-const MUSIC: Shop = Shop {
+const MUSIC: SampleApp = SampleApp {
     name: "music",
     schema: "
     CREATE TABLE artist(id INTEGER PRIMARY KEY, name TEXT);
@@ -64,7 +64,7 @@ const MUSIC: Shop = Shop {
 };
 
 /// Keys of text and of two columns, and a stock that the application counts.
-const TRADE: Shop = Shop {
+const TRADE: SampleApp = SampleApp {
     name: "trade",
     schema: "
     CREATE TABLE client(code TEXT PRIMARY KEY, company, contact, fax);
@@ -104,7 +104,7 @@ const TRADE: Shop = Shop {
 };
 
 /// Each table has a trigger for its time of change.
-const FILMS: Shop = Shop {
+const FILMS: SampleApp = SampleApp {
     name: "films",
     schema: "
     CREATE TABLE actor(id INTEGER NOT NULL, first, last, stamp DEFAULT 0, PRIMARY KEY(id));
@@ -147,7 +147,7 @@ const FILMS: Shop = Shop {
 };
 
 /// Triggers keep a balance, a counter, a total that they compute anew, and a log.
-const BANK: Shop = Shop {
+const BANK: SampleApp = SampleApp {
     name: "bank",
     schema: "
     CREATE TABLE account(id INTEGER PRIMARY KEY, owner, balance DEFAULT 0, moves DEFAULT 0, stamp DEFAULT 0);

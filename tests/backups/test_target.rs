@@ -16,11 +16,11 @@ use crate::support::{database, eventually};
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// A temporary backup target.
-pub(crate) struct Shelf {
+pub(crate) struct TestTarget {
     home: TempDir,
 }
 
-impl Shelf {
+impl TestTarget {
     pub(crate) fn new() -> Self {
         Self { home: tempfile::tempdir().expect("a temporary directory can be made") }
     }
@@ -55,7 +55,7 @@ impl Shelf {
     }
 
     /// Lists the backups in sorted order, without the JSON metadata files.
-    pub(crate) fn copies(&self) -> Vec<String> {
+    pub(crate) fn backups(&self) -> Vec<String> {
         let mut names = self.names();
         names.retain(|name| !name.ends_with(".json"));
         names

@@ -66,9 +66,9 @@ fn nodes_that_differ_hold_the_same() {
     for (number, own) in (1..).zip(ENVIRONMENTS) {
         let node = cluster.node_mut(number);
         let own = own.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        node.recipe.environment.extend(own);
+        node.launch_options.environment.extend(own);
         if number == 3 {
-            node.recipe.prefix = vec!["prlimit".to_owned(), "--as=1500000000".to_owned()];
+            node.launch_options.prefix = vec!["prlimit".to_owned(), "--as=1500000000".to_owned()];
         }
         cluster.kill9(number);
         cluster.spawn(number);

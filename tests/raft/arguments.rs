@@ -2,9 +2,9 @@
 
 use quorlite::raft::{Configuration, EntryId, NodeId};
 
-pub(crate) struct Words<'a>(pub(crate) Vec<&'a str>);
+pub(crate) struct ScriptArguments<'a>(pub(crate) Vec<&'a str>);
 
-impl Words<'_> {
+impl ScriptArguments<'_> {
     pub(crate) fn at(&self, place: usize) -> &str {
         self.0.get(place).unwrap_or_else(|| panic!("{:?}: too short", self.0))
     }

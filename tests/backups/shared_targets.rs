@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::json;
 
-use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, server, status};
+use crate::backups::test_target::{TestTarget, WAIT_MAX, await_backup, server, status};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
@@ -18,44 +18,44 @@ fn await_failure(server: &Server, words: &str) {
 
 #[test]
 fn an_empty_node_never_takes_the_place_of_the_only_copy() {
-    let shelf = Shelf::new();
-    let config = shelf.config(&json!({}));
+    let target = TestTarget::new();
+    let config = target.config(&json!({}));
     let old = server(&config);
     old.execute(&["INSERT INTO t(v) VALUES('precious')"]);
     await_backup(&old);
     drop(old);
-    let copy = fs::read(shelf.folder().join("b.gz")).expect("it is there");
+    let copy = fs::read(target.folder().join("b.gz")).expect("it is there");
     let new = Options::default().flags(&["-auto-backup", &config]).start();
     await_failure(&new, "this database holds nothing, and there is a copy of another one at dir:");
     // Backups made by rqlite have no catalogue.
-    fs::remove_file(shelf.folder().join("b.gz.catalogue.json")).expect("it is there");
+    fs::remove_file(target.folder().join("b.gz.catalogue.json")).expect("it is there");
     drop(new);
     let new = Options::default().flags(&["-auto-backup", &config]).start();
     await_failure(&new, "load it with quorlite restore");
-    assert!(fs::read(shelf.folder().join("b.gz")).is_ok_and(|bytes| bytes == copy));
+    assert!(fs::read(target.folder().join("b.gz")).is_ok_and(|bytes| bytes == copy));
     new.execute(&["CREATE TABLE other (n)"]);
     await_backup(&new);
-    assert!(fs::read(shelf.folder().join("b.gz")).is_ok_and(|bytes| bytes != copy));
+    assert!(fs::read(target.folder().join("b.gz")).is_ok_and(|bytes| bytes != copy));
 }
 
 #[test]
 fn a_command_is_not_handed_an_empty_database_that_may_replace_another() {
-    let shelf = Shelf::new();
-    fs::write(shelf.beside("b.gz"), "precious").expect("a file can be written");
-    let sub = json!({ "command": format!("cat > {}", shelf.beside("b.gz").display()) });
-    let config = shelf.exec_config(&sub, &json!({}));
+    let target = TestTarget::new();
+    fs::write(target.beside("b.gz"), "precious").expect("a file can be written");
+    let sub = json!({ "command": format!("cat > {}", target.beside("b.gz").display()) });
+    let config = target.exec_config(&sub, &json!({}));
     let server = Options::default().flags(&["-auto-backup", &config]).start();
     std::thread::sleep(std::time::Duration::from_secs(2));
     assert_eq!(status(&server)["failures"], 0);
-    assert!(fs::read(shelf.beside("b.gz")).is_ok_and(|bytes| bytes == b"precious"));
+    assert!(fs::read(target.beside("b.gz")).is_ok_and(|bytes| bytes == b"precious"));
     server.execute(&["CREATE TABLE t (n)"]);
     await_backup(&server);
 }
 
 #[test]
 fn clusters_at_one_place_remove_only_their_own_copies() {
-    let shelf = Shelf::new();
-    let config = shelf.config(&json!({ "timestamp": true, "keep": 2 }));
+    let target = TestTarget::new();
+    let config = target.config(&json!({ "timestamp": true, "keep": 2 }));
     // The clusters take turns. Nothing locks the catalogue, so overlapping backups can lose an entry.
     let [first, second] = [(); 2].map(|()| {
         let server = server(&config);
@@ -71,33 +71,33 @@ fn clusters_at_one_place_remove_only_their_own_copies() {
     for server in [&first, &second] {
         let shown = eventually("two copies of each are left", WAIT_MAX, || {
             let shown = status(server);
-            (shown["kept"] == 2 && shelf.copies().len() == 4).then_some(shown)
+            (shown["kept"] == 2 && target.backups().len() == 4).then_some(shown)
         });
         let warning = shown["warning"].as_str().expect("a warning");
         assert!(warning.contains("another cluster writes to this place"), "{warning}");
     }
-    let catalogue = shelf.catalogue();
+    let catalogue = target.catalogue();
     let mut listed: Vec<_> = catalogue["copies"].as_array().expect("a list").iter().collect();
-    listed.retain(|copy| shelf.copies().iter().any(|name| copy["name"] == name.as_str()));
+    listed.retain(|copy| target.backups().iter().any(|name| copy["name"] == name.as_str()));
     assert_eq!(listed.len(), 4, "{catalogue}");
 }
 
 #[test]
 fn the_warning_ends_when_the_copies_of_the_other_cluster_are_deleted() {
-    let shelf = Shelf::new();
-    let config = shelf.config(&json!({ "timestamp": true }));
+    let target = TestTarget::new();
+    let config = target.config(&json!({ "timestamp": true }));
     await_backup(&server(&config));
-    let theirs = shelf.copies();
+    let theirs = target.backups();
     let new = server(&config);
     assert_eq!(await_backup(&new)["others"], theirs.len());
-    fs::rename(shelf.folder(), shelf.beside("away")).expect("it can be moved");
+    fs::rename(target.folder(), target.beside("away")).expect("it can be moved");
     await_failure(&new, "mount its disk");
-    fs::rename(shelf.beside("away"), shelf.folder()).expect("it can be moved");
+    fs::rename(target.beside("away"), target.folder()).expect("it can be moved");
     assert!(await_backup(&new)["warning"].is_string(), "a target that was away forgets nothing");
     for name in &theirs {
-        fs::remove_file(shelf.folder().join(name)).expect("it is still there");
+        fs::remove_file(target.folder().join(name)).expect("it is still there");
     }
     let shown = await_backup(&new);
     assert_eq!((&shown["others"], &shown["warning"]), (&json!(0), &json!(null)));
-    assert_eq!(shown["kept"], shelf.catalogue()["copies"].as_array().expect("a list").len());
+    assert_eq!(shown["kept"], target.catalogue()["copies"].as_array().expect("a list").len());
 }

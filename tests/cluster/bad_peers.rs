@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::cluster::harness::{Cluster, Plan};
-use crate::cluster::story::{Story, seed};
+use crate::cluster::scenario::{Scenario, seed};
 use crate::support::{Random, eventually};
 
 /// Timeout for a node that cannot start to exit.
@@ -23,7 +23,7 @@ fn refused(cluster: &mut Cluster, number: usize, join: &str) -> String {
     let flags = ["-join-attempts", "2", "-join-interval", "100ms", "-join", join];
     let node = cluster.node_mut(number);
     node.join = Vec::new();
-    node.recipe.flags = flags.iter().map(|&flag| flag.to_owned()).collect();
+    node.launch_options.flags = flags.iter().map(|&flag| flag.to_owned()).collect();
     cluster.spawn(number);
     let status = cluster.node_mut(number).await_end(ENDS_MAX);
     assert!(!status.success(), "joining {join:?} ended with {status}");
@@ -59,26 +59,26 @@ fn joining_nonsense_is_refused_with_a_reason() {
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn a_name_that_is_taken_is_no_second_member() {
-    let Some(mut story) = Story::begin("name taken", Plan::steady()) else { return };
-    let leader = story.cluster.leader();
-    let followers = story.cluster.others(leader);
-    let copied = story.cluster.node(followers[0]).id();
-    let address = story.cluster.node(followers[1]).advertised;
-    let number = story.cluster.add_node();
-    let node = story.cluster.node_mut(number);
+    let Some(mut scenario) = Scenario::begin("name taken", Plan::steady()) else { return };
+    let leader = scenario.cluster.leader();
+    let followers = scenario.cluster.others(leader);
+    let copied = scenario.cluster.node(followers[0]).id();
+    let address = scenario.cluster.node(followers[1]).advertised;
+    let number = scenario.cluster.add_node();
+    let node = scenario.cluster.node_mut(number);
     node.join = vec![address];
-    node.recipe.flags = ["-node-id", &copied].map(str::to_owned).to_vec();
-    story.spawn(number);
+    node.launch_options.flags = ["-node-id", &copied].map(str::to_owned).to_vec();
+    scenario.spawn(number);
     // The new node may be rejected or replace the old one. Either way there are three members.
-    story.pass(4_000);
-    story.await_writes(50);
-    let listed = story.cluster.node(leader).ask("/nodes?ver=2")["nodes"].clone();
+    scenario.pass(4_000);
+    scenario.await_writes(50);
+    let listed = scenario.cluster.node(leader).ask("/nodes?ver=2")["nodes"].clone();
     assert_eq!(listed.as_array().map(Vec::len), Some(3), "{listed}");
-    story.cluster.node_mut(number).retire();
+    scenario.cluster.node_mut(number).retire();
     // The original owner of the id rejoins.
-    story.kill9(followers[0]);
-    story.cluster.node_mut(followers[0]).join = vec![address];
-    story.end();
+    scenario.kill9(followers[0]);
+    scenario.cluster.node_mut(followers[0]).join = vec![address];
+    scenario.end();
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn a_node_with_data_does_not_join_another_cluster() {
         let said = refused(&mut one, 1, &other.node(1).advertised.to_string());
         assert!(said.contains("has data, but -join names another cluster"), "{said}");
         let nobody = format!("127.0.0.1:{}", crate::support::server::free_port());
-        one.node_mut(1).recipe.flags = vec!["-join".to_owned(), nobody];
+        one.node_mut(1).launch_options.flags = vec!["-join".to_owned(), nobody];
         one.spawn(1);
         one.await_all_ready(ENDS_MAX);
         assert_eq!(one.node(1).rows("SELECT n FROM t"), json!([[1]]), "its own data");
@@ -104,15 +104,15 @@ fn a_node_with_data_does_not_join_another_cluster() {
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn messages_of_another_cluster_change_nothing() {
-    let Some(story) = Story::begin("two clusters", Plan::default()) else { return };
+    let Some(scenario) = Scenario::begin("two clusters", Plan::default()) else { return };
     let mut other = start(3);
     other.node(other.leader()).execute(&["CREATE TABLE t (n)"]);
     let (term, before) = (other.term(), other.converge(ENDS_MAX));
-    let leader = story.cluster.leader();
-    let lost = story.cluster.others(leader)[0];
+    let leader = scenario.cluster.leader();
+    let lost = scenario.cluster.others(leader)[0];
     let all = [1, 2, 3];
     for number in all {
-        story.cluster.links().set(
+        scenario.cluster.links().set(
             number,
             lost,
             crate::cluster::links::Rule {
@@ -121,26 +121,26 @@ fn messages_of_another_cluster_change_nothing() {
             },
         );
     }
-    story.pass(100);
-    story.cluster.links().retarget(lost, other.node(lost).raft);
-    story.cluster.links().heal();
-    story.pass(3_000);
-    story.await_writes(50);
+    scenario.pass(100);
+    scenario.cluster.links().retarget(lost, other.node(lost).raft);
+    scenario.cluster.links().heal();
+    scenario.pass(3_000);
+    scenario.await_writes(50);
     assert_eq!(other.converge(ENDS_MAX)["digest"], before["digest"], "the other cluster's data");
     assert_eq!(other.term(), term, "the other cluster's term");
-    story.cluster.links().retarget(lost, story.cluster.node(lost).raft);
-    story.end();
+    scenario.cluster.links().retarget(lost, scenario.cluster.node(lost).raft);
+    scenario.end();
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn bytes_without_sense_cost_nothing() {
-    let Some(story) = Story::begin("strange bytes", Plan::steady()) else { return };
+    let Some(scenario) = Scenario::begin("strange bytes", Plan::steady()) else { return };
     let mut random = Random(seed());
-    let term = story.cluster.term();
+    let term = scenario.cluster.term();
     for turn in 0..300 {
         let number = 1 + usize::try_from(random.below(3)).expect("small");
-        let address = story.cluster.node(number).raft;
+        let address = scenario.cluster.node(number).raft;
         let Ok(mut stream) = TcpStream::connect(address) else { panic!("n{number} is gone") };
         let length = random.below(3_000);
         let noise: Vec<u8> =
@@ -158,9 +158,9 @@ fn bytes_without_sense_cost_nothing() {
         let text = String::from_utf8_lossy(&answer[..count]).into_owned();
         assert!(!text.starts_with("HTTP/1.1 2") || path == "/", "{path} took it: {text}");
     }
-    story.await_writes(50);
-    assert_eq!(story.cluster.term(), term, "an election because of noise");
-    story.end();
+    scenario.await_writes(50);
+    assert_eq!(scenario.cluster.term(), term, "an election because of noise");
+    scenario.end();
 }
 
 #[test]

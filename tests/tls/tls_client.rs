@@ -22,7 +22,7 @@ pub(crate) type Line = StreamOwned<ClientConnection, TcpStream>;
 
 /// A client that trusts one CA and may present a certificate.
 #[derive(Clone)]
-pub(crate) struct Visitor(pub(crate) Arc<ClientConfig>);
+pub(crate) struct TestTlsClient(pub(crate) Arc<ClientConfig>);
 
 /// An HTTP response.
 #[derive(Debug)]
@@ -38,15 +38,15 @@ impl Answer {
     }
 }
 
-impl Visitor {
-    pub(crate) fn new(authority: &Authority, identity: Option<&Identity>) -> Visitor {
+impl TestTlsClient {
+    pub(crate) fn new(authority: &Authority, identity: Option<&Identity>) -> TestTlsClient {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from(authority.der())).expect("it is an authority");
         let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
             .expect("ring knows them")
             .with_root_certificates(roots);
-        Visitor(Arc::new(match identity {
+        TestTlsClient(Arc::new(match identity {
             None => builder.with_no_client_auth(),
             Some(identity) => {
                 let key = PrivateKeyDer::Pkcs8(identity.secret.clone().into());
@@ -57,11 +57,11 @@ impl Visitor {
     }
 
     /// Returns a client that offers these ALPN protocols.
-    pub(crate) fn offering(&self, protocols: &[&str]) -> Visitor {
+    pub(crate) fn offering(&self, protocols: &[&str]) -> TestTlsClient {
         let mut config = (*self.0).clone();
         config.alpn_protocols =
             protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
-        Visitor(Arc::new(config))
+        TestTlsClient(Arc::new(config))
     }
 
     /// Connects and completes the handshake.
@@ -122,9 +122,9 @@ impl Visitor {
 
     /// Returns a readiness probe that uses this client.
     pub(crate) fn looks(&self) -> crate::support::server::Ready {
-        let visitor = self.clone();
+        let tls_client = self.clone();
         Arc::new(move |address| {
-            visitor.ask(address, "GET", "/readyz", b"").is_ok_and(|answer| answer.status == 200)
+            tls_client.ask(address, "GET", "/readyz", b"").is_ok_and(|answer| answer.status == 200)
         })
     }
 

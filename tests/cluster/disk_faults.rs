@@ -12,12 +12,12 @@ use rusqlite::Connection;
 use serde_json::{Value, json};
 
 use crate::client::program::quorlite_alone;
-use crate::cluster::harness::{Between, Cluster, Plan};
-use crate::cluster::story::seed;
+use crate::cluster::harness::{NetworkKind, Cluster, Plan};
+use crate::cluster::scenario::seed;
 use crate::support::client::Reply;
 use crate::support::faults::Fault;
 use crate::support::golden::say;
-use crate::support::{Random, database, environment_number, eventually, hurry, rot, server};
+use crate::support::{Random, database, environment_number, eventually, hurry, corrupt, server};
 
 const HEAL_MAX: Duration = Duration::from_secs(120);
 
@@ -48,7 +48,7 @@ const READ: &str = "SELECT group_concat(id || v || length(replace(long, 'x', '')
     || (SELECT group_concat(id) FROM t INDEXED BY by_v WHERE v > '') FROM t";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Harm {
+enum DiskFault {
     Flipped,
     Zeroed,
     Older,
@@ -79,7 +79,7 @@ enum Outcome {
     LastWriteDropped,
 }
 
-struct Court {
+struct FaultFixture {
     cluster: Cluster,
     truth: Connection,
     random: Random,
@@ -92,7 +92,7 @@ struct Court {
     ends: u32,
 }
 
-impl Harm {
+impl DiskFault {
     /// `older` is what the file held some writes ago.
     fn inflict(self, path: &Path, older: &[u8], random: &mut Random) {
         let bytes = fs::read(path).unwrap_or_default();
@@ -104,45 +104,45 @@ impl Harm {
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(1, |last| last + 1);
         let (at, page) = (random.place(used), random.place(used.div_ceil(PAGE_BYTES)));
         match self {
-            Self::Flipped => rot::flip(path, at),
+            Self::Flipped => corrupt::flip(path, at),
             Self::Zeroed => {
                 let at = at - at % SECTOR_BYTES;
-                rot::overwrite(path, at, &vec![0; SECTOR_BYTES.min(bytes.len() - at)]);
+                corrupt::overwrite(path, at, &vec![0; SECTOR_BYTES.min(bytes.len() - at)]);
             }
             Self::Older => {
                 let mut both = pages.iter().zip(older.chunks(PAGE_BYTES)).enumerate();
                 if let Some((page, (_, old))) = both.rfind(|(_, (new, old))| *new != old) {
-                    rot::overwrite(path, page * PAGE_BYTES, old);
+                    corrupt::overwrite(path, page * PAGE_BYTES, old);
                 }
             }
             Self::Misplaced => {
                 let other = pages[at / PAGE_BYTES];
-                rot::overwrite(
+                corrupt::overwrite(
                     path,
                     page * PAGE_BYTES,
                     &other[..other.len().min(pages[page].len())],
                 );
             }
-            Self::Shortened => rot::shorten(path, at),
+            Self::Shortened => corrupt::shorten(path, at),
             Self::Missing => fs::remove_file(path).unwrap(),
             Self::Unreadable => unreachable!("the preloaded library does that"),
         }
     }
 }
 
-impl Court {
+impl FaultFixture {
     fn open(nodes: usize) -> Option<Self> {
-        let (flags, between) = (vec!["-scrub-rate", "0"], Between::Nothing);
-        let plan = Plan { nodes, flags, between, has_faults: true, ..Plan::default() };
+        let (flags, network) = (vec!["-scrub-rate", "0"], NetworkKind::Nothing);
+        let plan = Plan { nodes, flags, network, has_faults: true, ..Plan::default() };
         let (cluster, truth) = (Cluster::start(plan)?, Connection::open_in_memory().unwrap());
         truth.execute_batch(SCHEMA).unwrap();
         cluster.node(cluster.leader()).execute(&[SCHEMA]);
         let (random, outcome) = (Random(seed()), Outcome::HealedOrNoEffect);
         // A follower may lack the table for a moment.
         let (states, writes) = (vec![Value::Null], Vec::new());
-        let mut court = Self { cluster, truth, random, states, writes, outcome, ends: 0 };
-        court.await_truth_everywhere();
-        Some(court)
+        let mut fixture = Self { cluster, truth, random, states, writes, outcome, ends: 0 };
+        fixture.await_truth_everywhere();
+        Some(fixture)
     }
 
     fn pick<T: Copy>(&mut self, all: &[T]) -> T {
@@ -156,7 +156,7 @@ impl Court {
     fn file(&self, number: usize, name: &str) -> PathBuf {
         let directory = self.cluster.node(number).directory();
         if name == "log" {
-            return rot::last_segment_in(directory);
+            return corrupt::last_segment_in(directory);
         }
         let mark = fs::read_to_string(directory.join("db/mark")).unwrap_or_default();
         let mark: Value =
@@ -294,19 +294,19 @@ impl Court {
 
     /// Returns the file that was harmed.
     fn trial(&mut self) -> &'static str {
-        use Harm::{Flipped, Misplaced, Missing, Older, Shortened, Unreadable, Zeroed};
+        use DiskFault::{Flipped, Misplaced, Missing, Older, Shortened, Unreadable, Zeroed};
         let name = self.pick(&FILES);
-        let harm = self.pick(&[Flipped, Zeroed, Older, Misplaced, Shortened, Missing, Unreadable]);
+        let fault = self.pick(&[Flipped, Zeroed, Older, Misplaced, Shortened, Missing, Unreadable]);
         let when = self.pick(&[When::Running, When::Stopped, When::Killed]);
         // A disk does not unlink an open file. An older mark is an older data directory.
-        let harm = match (harm, when) {
+        let fault = match (fault, when) {
             (Missing, When::Running) => Zeroed,
             (Older, _) if name == "db/mark" => Flipped,
-            _ => harm,
+            _ => fault,
         };
         let leader = self.cluster.leader();
         let victim = self.pick(&[leader, *self.cluster.others(leader).first().unwrap_or(&leader)]);
-        say(&format!("{harm:?} in {name} of node {victim}, {when:?}; node {leader} leads"));
+        say(&format!("{fault:?} in {name} of node {victim}, {when:?}; node {leader} leads"));
         let older = fs::read(self.file(victim, name)).unwrap_or_default();
         self.prepare(victim);
         let (path, last_write) = (self.file(victim, name), self.writes.pop().unwrap());
@@ -316,9 +316,9 @@ impl Court {
             When::Stopped => drop(self.cluster.node_mut(victim).terminate()),
             When::Killed => drop(self.cluster.kill9(victim)),
         }
-        match (harm, path.metadata()) {
+        match (fault, path.metadata()) {
             (Unreadable, Ok(file)) => self.cluster.begin_fault(victim, Fault::BadBlock(file.ino())),
-            (_, Ok(_)) => harm.inflict(&path, &older, &mut self.random),
+            (_, Ok(_)) => fault.inflict(&path, &older, &mut self.random),
             (_, Err(_)) => {}
         }
         if when != When::Running {
@@ -366,10 +366,10 @@ fn read_file(file: &Path) -> Value {
 
 #[test]
 fn no_fault_of_one_disk_gives_a_wrong_answer_spreads_or_needs_a_human() {
-    Court::open(3).iter_mut().for_each(Court::sit);
+    FaultFixture::open(3).iter_mut().for_each(FaultFixture::sit);
 }
 
 #[test]
 fn a_single_node_heals_a_fault_of_its_disk_or_says_the_way_out() {
-    Court::open(1).iter_mut().for_each(Court::sit);
+    FaultFixture::open(1).iter_mut().for_each(FaultFixture::sit);
 }

@@ -20,7 +20,7 @@ const OLD_SIDECAR: &str = r#"{"sequence": 1, "sha256": ""}"#;
 const TEXT: &[u8] = b"PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\nCREATE TABLE t(a);\nCOMMIT;\n";
 
 /// A bad response and the expected outcome for the client.
-struct Lie {
+struct BadResponse {
     name: &'static str,
     options: &'static [&'static str],
     answer: Vec<u8>,
@@ -56,31 +56,31 @@ fn good(folder: &Path) -> Vec<u8> {
 }
 
 /// Runs a backup against a server that sends this response. Returns the number of requests.
-fn tell(lie: &Lie) -> usize {
+fn tell(bad: &BadResponse) -> usize {
     let folder = tempfile::tempdir().expect("a temporary directory can be made");
     let (path, described) = (folder.path().join("app.db"), folder.path().join("app.db.json"));
     fs::write(&path, "the old backup").expect("it can be written");
     fs::write(&described, OLD_SIDECAR).expect("it can be written");
-    let answer = lie.answer.clone();
+    let answer = bad.answer.clone();
     let fake = Fake::start(move |_| answer.clone());
     let port = fake.address.port().to_string();
-    let arguments = [&["-p", &port, "backup", "-o", text(&path)][..], lie.options].concat();
+    let arguments = [&["-p", &port, "backup", "-o", text(&path)][..], bad.options].concat();
     let ran = quorlite_alone(folder.path(), &arguments).run();
-    assert_eq!((ran.status, ran.stdout.as_str()), (Some(lie.status), ""), "{}: {ran:?}", lie.name);
-    assert!(ran.stderr.contains(lie.says), "{}: {}", lie.name, ran.stderr);
-    assert_eq!(names(folder.path()), ["app.db", "app.db.json"], "{}", lie.name);
+    assert_eq!((ran.status, ran.stdout.as_str()), (Some(bad.status), ""), "{}: {ran:?}", bad.name);
+    assert!(ran.stderr.contains(bad.says), "{}: {}", bad.name, ran.stderr);
+    assert_eq!(names(folder.path()), ["app.db", "app.db.json"], "{}", bad.name);
     let found = fs::read(&path).expect("it is there");
-    assert_eq!(found, b"the old backup", "{}", lie.name);
-    assert_eq!(fs::read(&described).expect("it is there"), OLD_SIDECAR.as_bytes(), "{}", lie.name);
+    assert_eq!(found, b"the old backup", "{}", bad.name);
+    assert_eq!(fs::read(&described).expect("it is there"), OLD_SIDECAR.as_bytes(), "{}", bad.name);
     fake.heads().len()
 }
 
 fn tell_all(
     status: i32,
-    lies: Vec<(&'static str, &'static [&'static str], Vec<u8>, &'static str)>,
+    bad_responses: Vec<(&'static str, &'static [&'static str], Vec<u8>, &'static str)>,
 ) {
-    for (name, options, answer, says) in lies {
-        let requests = tell(&Lie { name, options, answer, status, says });
+    for (name, options, answer, says) in bad_responses {
+        let requests = tell(&BadResponse { name, options, answer, status, says });
         assert_eq!(requests, if status == 3 { 2 } else { 1 }, "{name}");
     }
 }
@@ -210,16 +210,16 @@ fn an_announced_digest_is_kept() {
 
 #[test]
 fn refusals_have_their_statuses() {
-    let lies: [(&str, i32, &str); 5] = [
+    let bad_responses: [(&str, i32, &str); 5] = [
         ("500 Internal Server Error", 1, "no luck"),
         ("507 Insufficient Storage", 1, "no luck"),
         ("401 Unauthorized", 5, "no luck"),
         ("403 Forbidden", 5, "no luck"),
         ("503 Service Unavailable", 4, "no luck"),
     ];
-    for (name, status, says) in lies {
+    for (name, status, says) in bad_responses {
         let answer = reply(name, &[("Content-Length", "7")], b"no luck");
-        tell(&Lie { name, options: &[], answer, status, says });
+        tell(&BadResponse { name, options: &[], answer, status, says });
     }
 }
 
@@ -277,7 +277,7 @@ fn a_server_that_knows_no_age_is_not_believed() {
     let good = good(folder.path());
     let age = &["--from", "any", "--max-age", "1s"];
     let answer = sized(&good, good.len(), &[]);
-    let requests = tell(&Lie { name: "age", options: age, answer, status: 1, says: "no bound" });
+    let requests = tell(&BadResponse { name: "age", options: age, answer, status: 1, says: "no bound" });
     assert_eq!(requests, 1);
     let answer = sized(&good, good.len(), &[("X-QUORLITE-RAFT-INDEX", "7")]);
     let fake = Fake::start(move |_| answer.clone());

@@ -4,19 +4,19 @@ use std::fs;
 
 use serde_json::json;
 
-use super::rivals::write;
+use super::diverged_timelines::write;
 use super::{
     after, applied, archiving, assert_refused, await_archived, await_copy, await_log, contents,
     fields, fill_file, log_files,
 };
-use crate::backups::shelf::{Shelf, WAIT_MAX, status};
+use crate::backups::test_target::{TestTarget, WAIT_MAX, status};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
 #[test]
 fn the_next_leader_sends_what_a_missing_target_did_not_get() {
-    let shelf = Shelf::new();
-    let config = shelf.config(&fields());
+    let target = TestTarget::new();
+    let config = target.config(&fields());
     let mut first = archiving(&config);
     let join = first.raft().to_string();
     let others = ["2", "3"].map(|id| {
@@ -26,7 +26,7 @@ fn the_next_leader_sends_what_a_missing_target_did_not_get() {
         (first.get("/nodes").text().matches("\"voter\":true").count() == 3).then_some(())
     });
     await_archived(&first);
-    fs::rename(shelf.folder(), shelf.beside("away")).unwrap();
+    fs::rename(target.folder(), target.beside("away")).unwrap();
     first.execute(&["INSERT INTO t DEFAULT VALUES"]);
     let (entry, state) = (applied(&first), contents(&first));
     await_log(&first, "an alarm", |log| log["alarm"].is_string());
@@ -35,18 +35,18 @@ fn the_next_leader_sends_what_a_missing_target_did_not_get() {
         node.post_bytes("/snapshot", b"");
     }
     first.kill9();
-    fs::rename(shelf.beside("away"), shelf.folder()).unwrap();
+    fs::rename(target.beside("away"), target.folder()).unwrap();
     let writes = |node: &&Server| status(node)["log"]["timeline"].is_string();
     let leader = eventually("another archives", WAIT_MAX, || others.iter().find(writes));
     await_archived(leader);
     assert_eq!(status(leader)["log"]["gaps"], json!([]));
-    assert_eq!(after(&shelf, entry), Ok(state));
+    assert_eq!(after(&target, entry), Ok(state));
 }
 
 #[test]
 fn entries_that_are_gone_become_a_gap_with_a_copy_behind_it() {
-    let shelf = Shelf::new();
-    let config = shelf.config(&fields());
+    let target = TestTarget::new();
+    let config = target.config(&fields());
     let mut server = archiving(&config);
     let good = await_archived(&server);
     server.kill9();
@@ -63,64 +63,64 @@ fn entries_that_are_gone_become_a_gap_with_a_copy_behind_it() {
     server.start();
     await_copy(&server, lost);
     assert_eq!(status(&server)["log"]["gaps"][0][0], good + 1);
-    assert_refused(after(&shelf, lost), 7, &["never archived", "The next one is"]);
+    assert_refused(after(&target, lost), 7, &["never archived", "The next one is"]);
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
-    assert_eq!(after(&shelf, await_archived(&server)), Ok(contents(&server)));
+    assert_eq!(after(&target, await_archived(&server)), Ok(contents(&server)));
 }
 
 #[test]
 fn the_log_goes_with_the_copies_that_need_it() {
-    let (shelf, mut more) = (Shelf::new(), fields());
+    let (target, mut more) = (TestTarget::new(), fields());
     (more["interval"], more["keep"]) = (json!("100ms"), json!(2));
-    let server = archiving(&shelf.config(&more));
+    let server = archiving(&target.config(&more));
     let entries = [(); 4].map(|()| {
         let entry = fill_file(&server);
         await_copy(&server, entry);
         entry
     });
-    eventually("one file is left", WAIT_MAX, || (log_files(&shelf).len() == 1).then_some(()));
+    eventually("one file is left", WAIT_MAX, || (log_files(&target).len() == 1).then_some(()));
     let newest = status(&server)["last_name"].take();
     await_log(&server, "that file is enough", |log| log["proven"] == newest);
-    assert_refused(after(&shelf, entries[0]), 2, &["before the first copy"]);
-    assert_eq!(after(&shelf, entries[3]), Ok(contents(&server)));
+    assert_refused(after(&target, entries[0]), 2, &["before the first copy"]);
+    assert_eq!(after(&target, entries[3]), Ok(contents(&server)));
 }
 
 #[test]
 fn restores_do_not_push_the_past_out() {
-    let (shelf, mut more) = (Shelf::new(), fields());
+    let (target, mut more) = (TestTarget::new(), fields());
     more["keep"] = json!(2);
-    let server = archiving(&shelf.config(&more));
+    let server = archiving(&target.config(&more));
     let (entry, state) = (await_archived(&server), contents(&server));
     for _ in 0..4 {
         server.post_bytes("/db/load", &server.get("/db/backup").body);
         await_copy(&server, applied(&server));
     }
-    assert_eq!(after(&shelf, entry), Ok(state));
+    assert_eq!(after(&target, entry), Ok(state));
 }
 
 #[test]
 fn backups_now_does_not_push_the_past_out() {
-    let (shelf, mut more) = (Shelf::new(), fields());
+    let (target, mut more) = (TestTarget::new(), fields());
     more["keep"] = json!({ "daily": 7, "weekly": 4, "monthly": 12 });
-    let server = archiving(&shelf.config(&more));
+    let server = archiving(&target.config(&more));
     let mut moments = Vec::new();
     for _ in 0..20 {
         server.execute(&["INSERT INTO t DEFAULT VALUES"]);
         moments.push((applied(&server), contents(&server)));
-        write(&server, &shelf);
+        write(&server, &target);
     }
-    assert!(shelf.catalogue()["copies"].as_array().unwrap().len() < 20, "some have gone");
+    assert!(target.catalogue()["copies"].as_array().unwrap().len() < 20, "some have gone");
     for (entry, state) in moments {
-        assert_eq!(after(&shelf, entry), Ok(state));
+        assert_eq!(after(&target, entry), Ok(state));
     }
 }
 
 #[test]
 fn the_late_index_of_a_former_leader_hides_no_entries() {
-    let shelf = Shelf::new();
-    let mut server = archiving(&shelf.config(&fields()));
+    let target = TestTarget::new();
+    let mut server = archiving(&target.config(&fields()));
     let timeline = status(&server)["log"]["timeline"].take();
-    let index = shelf.folder().join(format!("b.gz.log/{}.index", timeline.as_str().unwrap()));
+    let index = target.folder().join(format!("b.gz.log/{}.index", timeline.as_str().unwrap()));
     server.kill9();
     let late = index.with_extension("late");
     fs::copy(&index, &late).unwrap();
@@ -128,5 +128,5 @@ fn the_late_index_of_a_former_leader_hides_no_entries() {
     await_archived(&server);
     fs::rename(late, index).unwrap();
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
-    assert_eq!(after(&shelf, await_archived(&server)), Ok(contents(&server)));
+    assert_eq!(after(&target, await_archived(&server)), Ok(contents(&server)));
 }

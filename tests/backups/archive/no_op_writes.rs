@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{applied, await_archived, await_copy, client, fields};
-use crate::backups::shelf::Shelf;
+use crate::backups::test_target::TestTarget;
 use crate::support::hrana::Stream;
 use crate::support::server::{Options, Server};
 
@@ -11,16 +11,16 @@ const LOCK_ALL: &str = "UPDATE users SET active = 0";
 const LOCK: &str = "UPDATE users SET active = 0 WHERE id = ?";
 
 /// A node on which a mistake has happened.
-struct Mishap {
+struct Incident {
     server: Server,
-    shelf: Shelf,
+    target: TestTarget,
     entry: String,
 }
 
-impl Mishap {
+impl Incident {
     fn of(mistake: &str, flags: &[&str]) -> Self {
-        let shelf = Shelf::new();
-        let config = shelf.config(&fields());
+        let target = TestTarget::new();
+        let config = target.config(&fields());
         let server =
             Options::default().flags(&[flags, &["-auto-backup", &config]].concat()).start();
         server.execute(&[
@@ -29,12 +29,12 @@ impl Mishap {
         ]);
         await_copy(&server, 0);
         server.execute(&[mistake]);
-        Self { entry: applied(&server).to_string(), server, shelf }
+        Self { entry: applied(&server).to_string(), server, target }
     }
 
     fn run(&self, words: &[&str]) -> (i32, String) {
         let host = self.server.http().to_string();
-        let (code, shown, said) = client(&self.shelf, &[&["-H", &host], words].concat());
+        let (code, shown, said) = client(&self.target, &[&["-H", &host], words].concat());
         (code, shown + &said)
     }
 
@@ -51,8 +51,8 @@ impl Mishap {
 
 #[test]
 fn the_intended_update_stays_whichever_way_it_came() {
-    let mishap = Mishap::of(LOCK_ALL, &[]);
-    let (server, lock) = (&mishap.server, |id: &str| LOCK.replace('?', id));
+    let incident = Incident::of(LOCK_ALL, &[]);
+    let (server, lock) = (&incident.server, |id: &str| LOCK.replace('?', id));
     server.execute(&[&lock("1")]);
     server.post("/db/request", &json!([[LOCK, 2]]));
     server.post("/db/execute?queue&wait", &json!([[lock(":id"), { "id": 3 }]]));
@@ -68,34 +68,34 @@ fn the_intended_update_stays_whichever_way_it_came() {
     server.post("/db/execute?transaction", &json!([[LOCK, 8], "nonsense"]));
     server.post("/db/execute", &json!([[LOCK, 99]]));
     await_archived(server);
-    let config = mishap.shelf.beside("backup.json");
+    let config = incident.target.beside("backup.json");
     for words in [&["history"][..], &["history", "--from", config.to_str().unwrap()]] {
-        let (_, listed) = mishap.run(words);
+        let (_, listed) = incident.run(words);
         assert!(listed.contains("WHERE id = 1  -- changed nothing"), "{listed}");
     }
-    mishap.revert(&[], 0, "WHERE id = ? [5]");
-    assert_eq!(mishap.active(), "789");
-    assert_eq!(mishap.run(&["revert", &applied(server).to_string()]).0, 0);
-    mishap.revert(&["--reset-columns"], 0, "");
-    assert_eq!(mishap.active(), "123456789");
+    incident.revert(&[], 0, "WHERE id = ? [5]");
+    assert_eq!(incident.active(), "789");
+    assert_eq!(incident.run(&["revert", &applied(server).to_string()]).0, 0);
+    incident.revert(&["--reset-columns"], 0, "");
+    assert_eq!(incident.active(), "123456789");
 }
 
 #[test]
 fn the_intended_delete_is_named_once_and_the_advice_leads_to_the_right_rows() {
-    let (mishap, meant) = (Mishap::of("DELETE FROM users", &[]), "DELETE FROM users WHERE id = 7");
-    (0..3).for_each(|_| mishap.server.execute(&[meant]));
-    assert_eq!(mishap.run(&["history"]).1.matches("WHERE id = ?").count(), 1);
-    mishap.revert(&[], 1, "DELETE FROM users WHERE id = ?\n--skip-statements");
-    assert_eq!(mishap.active(), "");
-    mishap.revert(&["--skip-statements"], 0, "DELETE FROM users WHERE id = ?");
-    mishap.server.execute(&[meant]);
-    assert_eq!(mishap.active(), "12345689");
+    let (incident, meant) = (Incident::of("DELETE FROM users", &[]), "DELETE FROM users WHERE id = 7");
+    (0..3).for_each(|_| incident.server.execute(&[meant]));
+    assert_eq!(incident.run(&["history"]).1.matches("WHERE id = ?").count(), 1);
+    incident.revert(&[], 1, "DELETE FROM users WHERE id = ?\n--skip-statements");
+    assert_eq!(incident.active(), "");
+    incident.revert(&["--skip-statements"], 0, "DELETE FROM users WHERE id = ?");
+    incident.server.execute(&[meant]);
+    assert_eq!(incident.active(), "12345689");
 }
 
 #[test]
 fn the_routes_keep_what_is_certain_and_name_what_the_log_lacks() {
-    let mishap = Mishap::of(LOCK_ALL, &["-history-no-parameters"]);
-    let Mishap { server, entry, .. } = &mishap;
+    let incident = Incident::of(LOCK_ALL, &["-history-no-parameters"]);
+    let Incident { server, entry, .. } = &incident;
     server.post("/db/execute", &json!([LOCK.replace('?', "1"), [LOCK, 2]]));
     let long = format!("/* {} */ {}", "x".repeat(5000), LOCK.replace('?', "3"));
     server.post_bytes("/db/load", long.as_bytes());
@@ -104,9 +104,9 @@ fn the_routes_keep_what_is_certain_and_name_what_the_log_lacks() {
     let preview = post("preview?").json();
     let count = |key: &str| preview[key].as_array().unwrap().len();
     assert_eq!(["kept_statements", "doubtful_statements"].map(count), [1, 2], "{preview}");
-    assert_eq!((post("revert?").status(), mishap.active()), (409, json!("")));
+    assert_eq!((post("revert?").status(), incident.active()), (409, json!("")));
     assert_eq!(
-        (post("revert?skip_statements&").status(), mishap.active()),
+        (post("revert?skip_statements&").status(), incident.active()),
         (200, json!("23456789"))
     );
 }
@@ -130,48 +130,48 @@ fn a_write_under_another_name_is_named() {
             "ALTER TABLE f RENAME TO users; ALTER TABLE users RENAME en TO active",
         ],
     ] {
-        let mishap = Mishap::of(LOCK_ALL, &[]);
-        mishap.server.execute(&[rename, back]);
-        mishap.revert(&["--dry-run"], 0, "");
-        mishap.server.execute(&[rename]);
-        mishap.server.execute(&[write]);
-        mishap.revert(&[], 1, "rename it back");
-        mishap.server.execute(&[back]);
-        mishap.revert(&[], 1, write);
-        mishap.revert(&["--skip-statements"], 0, write);
-        mishap.server.execute(&[rename, write, back]);
-        assert_eq!(mishap.active(), "13456789");
+        let incident = Incident::of(LOCK_ALL, &[]);
+        incident.server.execute(&[rename, back]);
+        incident.revert(&["--dry-run"], 0, "");
+        incident.server.execute(&[rename]);
+        incident.server.execute(&[write]);
+        incident.revert(&[], 1, "rename it back");
+        incident.server.execute(&[back]);
+        incident.revert(&[], 1, write);
+        incident.revert(&["--skip-statements"], 0, write);
+        incident.server.execute(&[rename, write, back]);
+        assert_eq!(incident.active(), "13456789");
     }
 }
 
 #[test]
 fn a_wrong_value_that_was_saved_again_can_be_reset_after_the_revert() {
-    let mishap = Mishap::of(LOCK_ALL, &[]);
-    mishap.server.post("/db/execute", &json!([[LOCK, 2]]));
-    mishap.revert(&["-y"], 0, "own entry, which quorlite history --grep revert lists");
-    assert_eq!(mishap.active(), "13456789");
-    let own = applied(&mishap.server).to_string();
-    let (_, listed) = mishap.run(&["history", "--grep", "revert"]);
+    let incident = Incident::of(LOCK_ALL, &[]);
+    incident.server.post("/db/execute", &json!([[LOCK, 2]]));
+    incident.revert(&["-y"], 0, "own entry, which quorlite history --grep revert lists");
+    assert_eq!(incident.active(), "13456789");
+    let own = applied(&incident.server).to_string();
+    let (_, listed) = incident.run(&["history", "--grep", "revert"]);
     assert!(
         listed.contains("revert of entry") && listed.split_whitespace().any(|it| it == own),
         "{listed}"
     );
-    assert_eq!(mishap.run(&["revert", &own]).0, 0);
-    mishap.revert(&["--reset-columns"], 0, "");
-    assert_eq!(mishap.active(), "123456789");
+    assert_eq!(incident.run(&["revert", &own]).0, 0);
+    incident.revert(&["--reset-columns"], 0, "");
+    assert_eq!(incident.active(), "123456789");
 }
 
 #[test]
 fn a_statement_that_cannot_run_again_leaves_the_others_certain() {
-    let mishap = Mishap::of("DELETE FROM users WHERE id = 2", &[]);
-    mishap.server.execute(&[
+    let incident = Incident::of("DELETE FROM users WHERE id = 2", &[]);
+    incident.server.execute(&[
         "ALTER TABLE users ADD z",
         "UPDATE users SET z = 1 WHERE id = 3",
         "UPDATE users SET active = active - 10 WHERE id = 4",
         "UPDATE users SET active = 5 WHERE id < 3",
     ]);
     for (option, status) in [("-y", 1), ("--skip-statements", 0)] {
-        let (code, said) = mishap.run(&["revert", &mishap.entry, option]);
+        let (code, said) = incident.run(&["revert", &incident.entry, option]);
         assert!(code == status && !said.contains("active - 10"), "{said}");
         for text in ["z = 1", "active = 5", "already run on the others"] {
             assert!(said.contains(text), "{said}");

@@ -25,10 +25,10 @@ pub(crate) fn last_segment_in(directory: &Path) -> PathBuf {
 
 /// How often the file holds this text.
 pub(crate) fn count_text(path: &Path, text: &str) -> usize {
-    places_of(path, text).len()
+    offsets_of(path, text).len()
 }
 
-pub(crate) fn places_of(path: &Path, text: &str) -> Vec<usize> {
+pub(crate) fn offsets_of(path: &Path, text: &str) -> Vec<usize> {
     let bytes = fs::read(path).expect("it can be read");
     let places = bytes.windows(text.len()).enumerate();
     places.filter(|(_, found)| *found == text.as_bytes()).map(|(at, _)| at).collect()
@@ -36,7 +36,7 @@ pub(crate) fn places_of(path: &Path, text: &str) -> Vec<usize> {
 
 /// Flips a bit in the last byte of each occurrence of `text`. Returns the number of occurrences.
 pub(crate) fn flip_text(path: &Path, text: &str) -> usize {
-    let places = places_of(path, text);
+    let places = offsets_of(path, text);
     for at in &places {
         flip(path, at + text.len() - 1);
     }
@@ -65,8 +65,8 @@ pub(crate) fn overwrite(path: &Path, at: usize, bytes: &[u8]) {
 /// Fills the log with `byte`, from the start of the last record that holds `text` to its end.
 pub(crate) fn erase_log_from(directory: &Path, text: &str, byte: u8) {
     let path = last_segment_in(directory);
-    let inside = places_of(&path, text).pop().expect("the log holds the text");
-    let start = places_of(&path, "QLR\x11").into_iter().rfind(|at| *at < inside);
+    let inside = offsets_of(&path, text).pop().expect("the log holds the text");
+    let start = offsets_of(&path, "QLR\x11").into_iter().rfind(|at| *at < inside);
     let start = start.expect("a record holds it");
     let length = fs::read(&path).expect("it can be read").len();
     overwrite(&path, start, &vec![byte; length - start]);

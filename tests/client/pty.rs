@@ -17,7 +17,7 @@ use crate::support::eventually;
 /// Timeout for expected output.
 const PRINT_MAX: Duration = Duration::from_secs(60);
 
-pub(crate) struct Pseudo {
+pub(crate) struct Pty {
     keys: File,
     slave: File,
     child: Child,
@@ -26,9 +26,9 @@ pub(crate) struct Pseudo {
     seen: usize,
 }
 
-impl Pseudo {
+impl Pty {
     /// Starts `quorlite ...` in this folder, which is its home.
-    pub(crate) fn start(home: &Path, arguments: &[&str]) -> Pseudo {
+    pub(crate) fn start(home: &Path, arguments: &[&str]) -> Pty {
         let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)
             .expect("there is a pseudo-terminal");
         grantpt(&master).and_then(|()| unlockpt(&master)).expect("it is ours");
@@ -57,7 +57,7 @@ impl Pseudo {
             .stderr(end())
             .spawn()
             .expect("the client starts");
-        Pseudo { keys, slave, child, printed, seen: 0 }
+        Pty { keys, slave, child, printed, seen: 0 }
     }
 
     /// Types `keys`, passing control characters through.
@@ -110,7 +110,7 @@ impl Pseudo {
     }
 }
 
-impl Drop for Pseudo {
+impl Drop for Pty {
     fn drop(&mut self) {
         // The client has normally exited already.
         self.child.kill().ok();

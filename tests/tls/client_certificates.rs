@@ -4,7 +4,7 @@ use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, date_time_ymd};
 
 use crate::client::program::quorlite;
 use crate::tls::certificates::{Authority, Identity, text};
-use crate::tls::visitor::Visitor;
+use crate::tls::tls_client::TestTlsClient;
 
 fn flags(authority: &Authority, server: &Identity, more: &[&str]) -> Vec<String> {
     let mut flags = server.flags("http");
@@ -19,9 +19,9 @@ fn only_callers_with_a_good_certificate_get_in() {
     let (authority, other) = (Authority::new(), Authority::new());
     let identity = authority.vouch("server", |_| {});
     let good = authority.vouch("good", |_| {});
-    let visitor = Visitor::new(&authority, Some(&good));
-    let server = visitor.start(&flags(&authority, &identity, &[]));
-    assert_eq!(visitor.get(&server, "/readyz").status, 200);
+    let tls_client = TestTlsClient::new(&authority, Some(&good));
+    let server = tls_client.start(&flags(&authority, &identity, &[]));
+    assert_eq!(tls_client.get(&server, "/readyz").status, 200);
     let strange = other.vouch("good", |_| {});
     let expired = authority.vouch("expired", |params| params.not_after = date_time_ymd(2020, 1, 1));
     let future = authority.vouch("future", |params| params.not_before = date_time_ymd(2999, 1, 1));
@@ -35,13 +35,13 @@ fn only_callers_with_a_good_certificate_get_in() {
         (Some(&future), ""),
         (Some(&unfit), ""),
     ] {
-        let refused = Visitor::new(&authority, bad).ask(server.http(), "GET", "/readyz", b"");
+        let refused = TestTlsClient::new(&authority, bad).ask(server.http(), "GET", "/readyz", b"");
         let refused = refused.expect_err("it must not get in").to_string();
         assert!(refused.contains(alert), "{alert}: {refused}");
     }
-    let status = visitor.get(&server, "/status").json();
+    let status = tls_client.get(&server, "/status").json();
     assert_eq!(status["http"]["tls"]["client_auth"], "RequireAndVerifyClientCert");
-    let vars = visitor.get(&server, "/debug/vars").json();
+    let vars = tls_client.get(&server, "/debug/vars").json();
     assert!(vars["listener"]["tls_handshakes_failed"].as_u64().unwrap() >= 5, "{vars}");
     let ca = text(&authority.path());
     let (certificate, key) = (text(&good.certificate), text(&good.key));
@@ -55,10 +55,10 @@ fn a_common_name_may_be_wanted_too() {
     let authority = Authority::new();
     let identity = authority.vouch("server", |_| {});
     let good = authority.vouch("client1.example", |_| {});
-    let visitor = Visitor::new(&authority, Some(&good));
+    let tls_client = TestTlsClient::new(&authority, Some(&good));
     let more = ["-http-verify-common-name", "client1.example"];
-    let server = visitor.start(&flags(&authority, &identity, &more));
-    assert_eq!(visitor.get(&server, "/readyz").status, 200);
+    let server = tls_client.start(&flags(&authority, &identity, &more));
+    assert_eq!(tls_client.get(&server, "/readyz").status, 200);
     let change: [fn(&mut CertificateParams); 3] = [
         |_| {},
         |params| params.distinguished_name.push(DnType::OrganizationName, "client1.example"),
@@ -69,7 +69,7 @@ fn a_common_name_may_be_wanted_too() {
     ];
     for (at, change) in change.into_iter().enumerate() {
         let wrong = authority.vouch("client1.example.evil", change);
-        let refused = Visitor::new(&authority, Some(&wrong)).ask(server.http(), "GET", "/", b"");
+        let refused = TestTlsClient::new(&authority, Some(&wrong)).ask(server.http(), "GET", "/", b"");
         let refused = refused.expect_err("it must not get in").to_string();
         assert!(refused.contains("AccessDenied"), "{at}: {refused}");
     }
@@ -97,9 +97,9 @@ fn a_certificate_that_is_its_own_authority_gets_in_where_it_is_named() {
         chain: certificate.der().to_vec(),
         secret: key.serialize_der(),
     };
-    let visitor = Visitor::new(&authority, Some(&identity(&good)));
-    let server = visitor.start(&flags);
-    assert_eq!(visitor.get(&server, "/readyz").status, 200);
-    let late = Visitor::new(&authority, Some(&identity(&expired)));
+    let tls_client = TestTlsClient::new(&authority, Some(&identity(&good)));
+    let server = tls_client.start(&flags);
+    assert_eq!(tls_client.get(&server, "/readyz").status, 200);
+    let late = TestTlsClient::new(&authority, Some(&identity(&expired)));
     late.ask(server.http(), "GET", "/readyz", b"").expect_err("it has expired");
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::encrypted::{keygen, with};
 use super::{assert_refused, await_archived, await_copy, contents, restored};
-use crate::backups::shelf::{Shelf, WAIT_MAX};
+use crate::backups::test_target::{TestTarget, WAIT_MAX};
 use crate::support::eventually;
 use crate::support::faults::{Fault, Faults};
 use crate::support::server::{Options, Server};
@@ -35,10 +35,10 @@ fn write(server: &Server, faults: &Faults, hours: i32) -> (Vec<String>, String) 
 #[test]
 fn a_time_that_occurred_twice_is_refused() {
     for is_encrypted in [false, true] {
-        let (shelf, faults) = (Shelf::new(), Faults::prepare());
-        let (public, secret) = keygen(&shelf, "key");
+        let (test_target, faults) = (TestTarget::new(), Faults::prepare());
+        let (public, secret) = keygen(&test_target, "key");
         let keys = json!({ "encrypt": { "recipients": [public], "identity_file": secret } });
-        let config = shelf.config(&with(&if is_encrypted { keys } else { json!({}) }));
+        let config = test_target.config(&with(&if is_encrypted { keys } else { json!({}) }));
         let mut server = start(&config, &faults);
         let before = write(&server, &faults, -9);
         let first_time = write(&server, &faults, -7);
@@ -55,55 +55,55 @@ fn a_time_that_occurred_twice_is_refused() {
         let later = write(&server, &faults, -3);
         write(&server, &faults, -2);
         for (state, time) in [before, later] {
-            assert_eq!(restored(&shelf, &["--at", &time]), Ok(state));
+            assert_eq!(restored(&test_target, &["--at", &time]), Ok(state));
         }
         for (_, time) in [first_time, second_time, after, running] {
-            assert_refused(restored(&shelf, &["--at", &time]), 2, &["occurred twice", "--before"]);
+            assert_refused(restored(&test_target, &["--at", &time]), 2, &["occurred twice", "--before"]);
         }
     }
 }
 
 #[test]
 fn a_write_under_a_clock_of_next_year_leaves_later_times_exact() {
-    let (shelf, faults) = (Shelf::new(), Faults::prepare());
-    let server = start(&shelf.config(&with(&json!({}))), &faults);
+    let (test_target, faults) = (TestTarget::new(), Faults::prepare());
+    let server = start(&test_target.config(&with(&json!({}))), &faults);
     let (_, unknown) = write(&server, &faults, -9);
     write(&server, &faults, 365 * 24);
     let (state, time) = write(&server, &faults, -8);
     write(&server, &faults, -7);
-    assert_eq!(restored(&shelf, &["--at", &time]), Ok(state));
-    assert_refused(restored(&shelf, &["--at", &unknown]), 2, &["dated in the future"]);
+    assert_eq!(restored(&test_target, &["--at", &time]), Ok(state));
+    assert_refused(restored(&test_target, &["--at", &unknown]), 2, &["dated in the future"]);
 }
 
 #[test]
 fn a_target_that_ends_before_the_step_does_not_win() {
-    let (shelf, old, faults) = (Shelf::new(), Shelf::new(), Faults::prepare());
-    let target = |shelf: &Shelf, name: &str| -> Value {
-        let text = fs::read(shelf.config(&with(&json!({ "label": name })))).expect("it is there");
+    let (test_target, old, faults) = (TestTarget::new(), TestTarget::new(), Faults::prepare());
+    let target = |test_target: &TestTarget, name: &str| -> Value {
+        let text = fs::read(test_target.config(&with(&json!({ "label": name })))).expect("it is there");
         serde_json::from_slice(&text).expect("it is JSON")
     };
-    let both = json!([target(&old, "old"), target(&shelf, "new")]).to_string();
+    let both = json!([target(&old, "old"), target(&test_target, "new")]).to_string();
     let mut server = start(&old.config(&with(&json!({}))), &faults);
     let (_, twice) = write(&server, &faults, -7);
-    server.change_flags(&["-auto-backup", &shelf.config(&with(&json!({})))]);
+    server.change_flags(&["-auto-backup", &test_target.config(&with(&json!({})))]);
     write(&server, &faults, -6);
     server.restart();
     await_copy(&server, 0);
     let (latest, _) = write(&server, &faults, -8);
     drop(server);
-    fs::write(shelf.beside("backup.json"), both).expect("it is written");
-    assert_eq!(restored(&shelf, &["--at", "latest"]), Ok(latest));
-    assert_refused(restored(&shelf, &["--at", &twice]), 2, &["occurred twice"]);
+    fs::write(test_target.beside("backup.json"), both).expect("it is written");
+    assert_eq!(restored(&test_target, &["--at", "latest"]), Ok(latest));
+    assert_refused(restored(&test_target, &["--at", &twice]), 2, &["occurred twice"]);
 }
 
 #[test]
 fn the_idle_time_before_a_step_back_is_refused_too() {
-    let (shelf, faults) = (Shelf::new(), Faults::prepare());
-    let server = start(&shelf.config(&with(&json!({}))), &faults);
+    let (test_target, faults) = (TestTarget::new(), Faults::prepare());
+    let server = start(&test_target.config(&with(&json!({}))), &faults);
     let now = || server.value("SELECT unixepoch()").as_i64().expect("it is a number");
     let idle = now() + 2;
     eventually("the time passes", WAIT_MAX, || (now() > idle + 1).then_some(()));
     write(&server, &faults, -11);
     write(&server, &faults, -9);
-    assert_refused(restored(&shelf, &["--at", &format!("@{idle}")]), 2, &["occurred twice"]);
+    assert_refused(restored(&test_target, &["--at", &format!("@{idle}")]), 2, &["occurred twice"]);
 }

@@ -8,7 +8,7 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
 use super::{SCHEMA, digest, put, put_database, server};
 use crate::client::program::command;
-use crate::client::pseudo::Pseudo;
+use crate::client::pty::Pty;
 use crate::support::server::Server;
 
 /// Runs the client on a terminal and types `typed`. Returns the exit status and the output.
@@ -131,7 +131,7 @@ fn a_file_replaced_while_it_is_asked_about_is_not_sent() {
     put_database(&server, "other", "CREATE TABLE other(a);");
     let before = digest(&server);
     let port = server.http().port().to_string();
-    let mut person = Pseudo::start(server.scratch(), &["-p", &port, "restore", "file"]);
+    let mut person = Pty::start(server.scratch(), &["-p", &port, "restore", "file"]);
     person.expect("Go on? [y/N]");
     std::fs::rename(server.scratch().join("other"), server.scratch().join("file")).unwrap();
     person.press("y\n");
