@@ -32,14 +32,14 @@ const UTF_16BE: Utf16 = ("UTF-16BE", u16::from_be_bytes);
 type Decoder = Box<dyn FnMut(&[u8], &mut Vec<u8>, bool) -> Option<usize> + Send + Sync>;
 
 /// The BOMs and their encodings. UTF-8 needs no decoder.
-const MARKS: &[(&[u8], Option<Utf16>)] =
+const BOMS: &[(&[u8], Option<Utf16>)] =
     &[(b"\xef\xbb\xbf", None), (b"\xff\xfe", Some(UTF_16LE)), (b"\xfe\xff", Some(UTF_16BE))];
 
 /// Stands for the contents of a small file, to notice an edit. Its time may be too coarse for that.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Digest([u8; 32]);
+pub(crate) struct FileDigest([u8; 32]);
 
-impl Digest {
+impl FileDigest {
     /// `None` unless it is a regular file that can be read.
     pub(crate) fn of(path: &Path) -> Option<Self> {
         if !path.is_file() {
@@ -55,10 +55,10 @@ impl Digest {
 /// Input that needs no decoding passes through unchanged. The caller must validate it as UTF-8.
 pub struct Utf8<R> {
     source: R,
-    state: Stage,
+    state: DecodeState,
 }
 
-enum Stage {
+enum DecodeState {
     /// Nothing was read yet. Holds the encoding to assume if none is detected.
     New(Option<Box<Decoding>>),
     Plain(io::Cursor<Vec<u8>>),
@@ -78,7 +78,7 @@ struct Decoding {
 impl<R: Read> Utf8<R> {
     /// Detects the encoding from the first bytes.
     pub fn new(source: R) -> Utf8<R> {
-        Utf8 { source, state: Stage::New(None) }
+        Utf8 { source, state: DecodeState::New(None) }
     }
 
     /// Assumes `encoding`, unless the first bytes indicate another.
@@ -92,22 +92,22 @@ impl<R: Read> Utf8<R> {
             output.truncate(written);
             (result == DecoderResult::InputEmpty).then_some(read)
         });
-        Utf8 { source, state: Stage::New(Some(Decoding::new(encoding.name(), decoder))) }
+        Utf8 { source, state: DecodeState::New(Some(Decoding::new(encoding.name(), decoder))) }
     }
 
     fn begin(&mut self) -> io::Result<()> {
-        let Stage::New(expected) = &mut self.state else { return Ok(()) };
+        let DecodeState::New(expected) = &mut self.state else { return Ok(()) };
         let mut start = crate::streams::start(&mut self.source, START_BYTES)?;
-        let (mark, decoding) = match encoding_of(&start) {
-            Some((mark, utf16)) => (mark, utf16.map(Decoding::of_utf16)),
+        let (bom, decoding) = match encoding_of(&start) {
+            Some((bom, utf16)) => (bom, utf16.map(Decoding::of_utf16)),
             None => (0, expected.take()),
         };
-        start.drain(..mark);
+        start.drain(..bom);
         self.state = match decoding {
-            None => Stage::Plain(io::Cursor::new(start)),
+            None => DecodeState::Plain(io::Cursor::new(start)),
             Some(mut decoding) => {
                 decoding.input = start;
-                Stage::Decoded(decoding)
+                DecodeState::Decoded(decoding)
             }
         };
         Ok(())
@@ -118,12 +118,12 @@ impl<R: Read> Read for Utf8<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.begin()?;
         match &mut self.state {
-            Stage::New(_) => Ok(0),
-            Stage::Plain(start) => match start.read(buffer)? {
+            DecodeState::New(_) => Ok(0),
+            DecodeState::Plain(start) => match start.read(buffer)? {
                 0 => self.source.read(buffer),
                 count => Ok(count),
             },
-            Stage::Decoded(decoding) => decoding.read(&mut self.source, buffer),
+            DecodeState::Decoded(decoding) => decoding.read(&mut self.source, buffer),
         }
     }
 }
@@ -186,8 +186,8 @@ pub fn is_utf16(start: &[u8]) -> bool {
 /// Returns the BOM's length and the encoding. Without a BOM, a zero byte next to an ASCII character
 /// indicates UTF-16.
 fn encoding_of(start: &[u8]) -> Option<(usize, Option<Utf16>)> {
-    let marked = MARKS.iter().find(|(mark, _)| start.starts_with(mark));
-    marked.map(|(mark, encoding)| (mark.len(), *encoding)).or(match start {
+    let marked = BOMS.iter().find(|(bom, _)| start.starts_with(bom));
+    marked.map(|(bom, encoding)| (bom.len(), *encoding)).or(match start {
         [1..=255, 0] | [1..=255, 0, 1..=255, ..] => Some((0, Some(UTF_16LE))),
         [0, 1..=255] | [0, 1..=255, 0, ..] => Some((0, Some(UTF_16BE))),
         _ => None,

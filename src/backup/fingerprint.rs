@@ -5,22 +5,22 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use super::config;
-use crate::text::Digest;
+use crate::text::FileDigest;
 
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct ConfigFingerprint {
     pub(super) path: PathBuf,
     /// The data directory.
     pub(super) folder: PathBuf,
-    file: Option<Digest>,
-    keys: Vec<Option<Digest>>,
+    file: Option<FileDigest>,
+    keys: Vec<Option<FileDigest>>,
 }
 
 impl ConfigFingerprint {
     pub(super) fn read(path: &Path, folder: &Path) -> Self {
-        let file = Digest::of(path);
+        let file = FileDigest::of(path);
         let keys = if file.is_some() { key_files(path) } else { Vec::new() };
-        let keys = keys.iter().map(|name| Digest::of(name)).collect();
+        let keys = keys.iter().map(|name| FileDigest::of(name)).collect();
         Self { path: path.to_owned(), folder: folder.to_owned(), file, keys }
     }
 

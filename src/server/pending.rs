@@ -12,14 +12,14 @@ use crate::api::Api;
 use crate::backup::Board;
 use crate::config::{Config, FlagValues, remembered};
 use crate::os;
-use crate::text::Digest;
+use crate::text::FileDigest;
 
 /// For each flag without its dash, a message that says what to do.
 pub(super) type PendingReasons = BTreeMap<String, String>;
 
 pub(super) struct PendingSettings {
     /// The files that only a start reads, each with its flag and its contents at that time.
-    files: Vec<(&'static str, PathBuf, Digest)>,
+    files: Vec<(&'static str, PathBuf, FileDigest)>,
     folder: PathBuf,
     /// The remembered flags of this start.
     flags: Option<String>,
@@ -28,7 +28,7 @@ pub(super) struct PendingSettings {
 
 impl PendingSettings {
     pub(super) fn new(config: &Config, flags: &FlagValues, backups: Option<Board>) -> Arc<Self> {
-        let read = |(flag, path): (_, PathBuf)| Digest::of(&path).map(|it| (flag, path, it));
+        let read = |(flag, path): (_, PathBuf)| FileDigest::of(&path).map(|it| (flag, path, it));
         let files = remembered::files_of_a_start(flags).filter_map(read).collect();
         let (folder, flags) = (config.folder.clone(), SetupFolder::flags_in(&config.folder));
         Arc::new(Self { files, folder, flags, backups })
@@ -68,7 +68,7 @@ impl PendingSettings {
     fn changed_files(&self) -> PendingReasons {
         let mut all = PendingReasons::new();
         for (flag, path, then) in &self.files {
-            if Digest::of(path).as_ref() != Some(then) {
+            if FileDigest::of(path).as_ref() != Some(then) {
                 let why = format!(
                     "{} has changed, and only a start reads the file of -{flag}: restart the node",
                     path.display()
