@@ -10,7 +10,7 @@ use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
-use super::flaws;
+use super::unsupported;
 
 /// The error for an unreadable or invalid certificate or key file.
 #[derive(Debug, thiserror::Error)]
@@ -71,8 +71,8 @@ pub(super) fn identity(
         pem::Error::NoItemsFound => Unusable::new(key, "it holds no unencrypted private key (PEM)"),
         error => Unusable::new(key, &error.to_string()),
     })?;
-    if let Some(flaw) = flaws::of(&chain[0]) {
-        return Err(Unusable::new(certificate, flaw));
+    if let Some(reason) = unsupported::reason(&chain[0]) {
+        return Err(Unusable::new(certificate, reason));
     }
     CertifiedKey::from_der(chain, secret, provider).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => {

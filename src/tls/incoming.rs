@@ -26,7 +26,7 @@ use x509_cert::Certificate;
 use x509_cert::der::{Decode as _, Tag, Tagged as _};
 
 use super::files::{self, Unusable};
-use super::flaws;
+use super::unsupported;
 use super::session::Session;
 use super::watched::Watched;
 
@@ -34,7 +34,7 @@ use super::watched::Watched;
 const PROTOCOLS: [&[u8]; 2] = [b"http/1.1", b"http/1.0"];
 
 /// Minimum time between warnings about failed handshakes. The others are logged at DEBUG.
-const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
+const WARN_EVERY: Duration = Duration::from_secs(10);
 
 /// The OID of the common name attribute (X.520).
 const COMMON_NAME: &str = "2.5.4.3";
@@ -60,7 +60,7 @@ pub struct Demands {
 pub struct Doorkeeper {
     demands: Demands,
     config: Watched<ServerConfig>,
-    complained: Mutex<Option<Instant>>,
+    warned_at: Mutex<Option<Instant>>,
 }
 
 impl fmt::Debug for Doorkeeper {
@@ -77,7 +77,7 @@ impl Doorkeeper {
         paths.extend(demands.authorities.clone());
         let wanted = demands.clone();
         let config = Watched::new(paths, Box::new(move || config(&wanted)))?;
-        Ok(Self { demands, config, complained: Mutex::default() })
+        Ok(Self { demands, config, warned_at: Mutex::default() })
     }
 
     /// Creates the session for a new connection.
@@ -94,10 +94,10 @@ impl Doorkeeper {
     /// Logs a failed handshake. Warnings are rate-limited.
     pub fn note_refusal(&self, caller: SocketAddr, why: &str) {
         let text = format!("{caller} was not let in by TLS: {why}");
-        let mut complained = self.complained.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_due = complained.is_none_or(|last| last.elapsed() >= COMPLAIN_EVERY);
+        let mut warned_at = self.warned_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_due = warned_at.is_none_or(|last| last.elapsed() >= WARN_EVERY);
         if self.demands.warns && is_due {
-            *complained = Some(Instant::now());
+            *warned_at = Some(Instant::now());
             log::warn!("{text}");
         } else {
             log::debug!("{text}");
@@ -122,7 +122,7 @@ fn config(demands: &Demands) -> Result<ServerConfig, Unusable> {
         let what = "cannot check the certificates of callers".to_owned();
         let checks = checks.map_err(|error| Unusable { what, why: io::Error::other(error) })?;
         let (named, common_name) = (named.unwrap_or_default(), demands.common_name.clone());
-        builder.with_client_cert_verifier(Arc::new(Callers { checks, named, common_name }))
+        builder.with_client_cert_verifier(Arc::new(ClientVerifier { checks, named, common_name }))
     } else {
         builder.with_no_client_auth()
     };
@@ -152,14 +152,14 @@ fn warn_of_mode(key: &Path) {
 
 /// The client certificate verifier.
 #[derive(Debug)]
-struct Callers {
+struct ClientVerifier {
     checks: Arc<dyn ClientCertVerifier>,
     /// The CA file's certificates, which are also accepted as client certificates.
     named: Vec<CertificateDer<'static>>,
     common_name: Option<String>,
 }
 
-impl ClientCertVerifier for Callers {
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.checks.root_hint_subjects()
     }
@@ -177,7 +177,7 @@ impl ClientCertVerifier for Callers {
             {
                 ClientCertVerified::assertion()
             }
-            checked => checked.map_err(|error| flaws::explain(certificate, error))?,
+            checked => checked.map_err(|error| unsupported::explain(certificate, error))?,
         };
         match &self.common_name {
             Some(wanted) if common_name(certificate).as_ref() != Some(wanted) => {

@@ -13,7 +13,7 @@
 mod authority;
 mod connector;
 mod files;
-mod flaws;
+mod unsupported;
 mod incoming;
 mod outgoing;
 mod rsa;

@@ -20,7 +20,7 @@ use rustls::{
 };
 
 use super::files::{self, Unusable};
-use super::flaws;
+use super::unsupported;
 use super::session::Session;
 use super::watched::Watched;
 
@@ -133,7 +133,7 @@ fn config_of(trust: &Trust) -> Result<ClientConfig, Unusable> {
             Some(builder.build().map_err(|error| Unusable::new(path, &error.to_string()))?)
         }
     };
-    let verifier = Verifier { provider: Arc::clone(&provider), checks, named };
+    let verifier = ServerVerifier { provider: Arc::clone(&provider), checks, named };
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .expect("ring knows the suites of both versions")
@@ -147,7 +147,7 @@ fn config_of(trust: &Trust) -> Result<ClientConfig, Unusable> {
 }
 
 #[derive(Debug)]
-struct Verifier {
+struct ServerVerifier {
     provider: Arc<CryptoProvider>,
     /// Against the CA file or the system's CAs. `None` trusts any server.
     checks: Option<Arc<dyn ServerCertVerifier>>,
@@ -155,7 +155,7 @@ struct Verifier {
     named: Vec<CertificateDer<'static>>,
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -171,11 +171,11 @@ impl ServerCertVerifier for Verifier {
                 if self.named.contains(certificate) =>
             {
                 let parsed = ParsedCertificate::try_from(certificate)
-                    .map_err(|error| flaws::explain(certificate, error))?;
+                    .map_err(|error| unsupported::explain(certificate, error))?;
                 rustls::client::verify_server_name(&parsed, name)?;
                 Ok(ServerCertVerified::assertion())
             }
-            checked => checked.map_err(|error| flaws::explain(certificate, error)),
+            checked => checked.map_err(|error| unsupported::explain(certificate, error)),
         }
     }
 

@@ -79,18 +79,18 @@ impl Session {
 /// A handshake failure, before any application data was sent.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct NotBegun(String);
+struct HandshakeError(String);
 
 /// Marks an error as a handshake failure and gives it a readable message.
 pub fn not_begun(error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), NotBegun(describe(error)))
+    io::Error::new(error.kind(), HandshakeError(describe(error)))
 }
 
 /// Returns the message of a handshake failure, which proves that the peer accepted no data. In TLS
 /// 1.3, a client learns that its certificate was rejected only after sending its first request.
 pub fn is_not_begun(error: &io::Error) -> Option<String> {
     let inner = error.get_ref()?;
-    if let Some(NotBegun(words)) = inner.downcast_ref() {
+    if let Some(HandshakeError(words)) = inner.downcast_ref() {
         return Some(words.clone());
     }
     let Some(Error::AlertReceived(alert)) = inner.downcast_ref() else { return None };

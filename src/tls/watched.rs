@@ -14,37 +14,37 @@ use super::files::Unusable;
 const POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// Detects file changes by mtime, ctime, size, inode and device.
-type Stamp = ([i64; 4], [u64; 3]);
+type PemFileStamp = ([i64; 4], [u64; 3]);
 
-type Make<T> = Box<dyn Fn() -> Result<T, Unusable> + Send + Sync>;
+type Loader<T> = Box<dyn Fn() -> Result<T, Unusable> + Send + Sync>;
 
 /// A value built from the files in `paths`.
 pub(super) struct Watched<T> {
     paths: Vec<PathBuf>,
-    make: Make<T>,
-    state: Mutex<Loaded<T>>,
+    make: Loader<T>,
+    state: Mutex<WatchedState<T>>,
 }
 
-struct Loaded<T> {
-    looked: Instant,
-    stamps: Vec<Option<Stamp>>,
+struct WatchedState<T> {
+    checked_at: Instant,
+    stamps: Vec<Option<PemFileStamp>>,
     value: Arc<T>,
 }
 
 impl<T> Watched<T> {
-    pub(super) fn new(paths: Vec<PathBuf>, make: Make<T>) -> Result<Self, Unusable> {
+    pub(super) fn new(paths: Vec<PathBuf>, make: Loader<T>) -> Result<Self, Unusable> {
         // Take the stamps first, so that a change during the read triggers a reload.
         let stamps = stamps(&paths);
         let value = Arc::new(make()?);
-        let state = Mutex::new(Loaded { looked: Instant::now(), stamps, value });
+        let state = Mutex::new(WatchedState { checked_at: Instant::now(), stamps, value });
         Ok(Self { paths, make, state })
     }
 
     /// Returns the value, rebuilding it first if the files have changed.
     pub(super) fn get(&self) -> Arc<T> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.looked.elapsed() >= POLL_EVERY {
-            state.looked = Instant::now();
+        if state.checked_at.elapsed() >= POLL_EVERY {
+            state.checked_at = Instant::now();
             if stamps(&self.paths) != state.stamps {
                 self.remake(&mut state);
             }
@@ -57,8 +57,8 @@ impl<T> Watched<T> {
         self.remake(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    fn remake(&self, state: &mut Loaded<T>) {
-        (state.looked, state.stamps) = (Instant::now(), stamps(&self.paths));
+    fn remake(&self, state: &mut WatchedState<T>) {
+        (state.checked_at, state.stamps) = (Instant::now(), stamps(&self.paths));
         match (self.make)() {
             Ok(value) => {
                 state.value = Arc::new(value);
@@ -71,11 +71,11 @@ impl<T> Watched<T> {
     }
 }
 
-fn stamps(paths: &[PathBuf]) -> Vec<Option<Stamp>> {
+fn stamps(paths: &[PathBuf]) -> Vec<Option<PemFileStamp>> {
     paths.iter().map(|path| stamp(path)).collect()
 }
 
-fn stamp(path: &Path) -> Option<Stamp> {
+fn stamp(path: &Path) -> Option<PemFileStamp> {
     let found = path.metadata().ok()?;
     let times = [found.mtime(), found.mtime_nsec(), found.ctime(), found.ctime_nsec()];
     Some((times, [found.len(), found.ino(), found.dev()]))

@@ -24,10 +24,10 @@ const SIGNED_UNKNOWN: &str = "its CA signs with an unsupported key, such as one 
 /// An error that is just a message.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct Words(&'static str);
+struct UnsupportedCertificate(&'static str);
 
 /// Returns the reason if a certificate is unsupported, regardless of trust.
-pub(super) fn of(certificate: &[u8]) -> Option<&'static str> {
+pub(super) fn reason(certificate: &[u8]) -> Option<&'static str> {
     let certificate = Certificate::from_der(certificate).ok()?;
     let certificate = certificate.tbs_certificate();
     if certificate.version() == Version::V1 {
@@ -47,10 +47,10 @@ pub(super) fn explain(certificate: &[u8], error: Error) -> Error {
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
             Some(SIGNED_UNKNOWN)
         }
-        CertificateError::BadEncoding | CertificateError::Other(_) => of(certificate),
+        CertificateError::BadEncoding | CertificateError::Other(_) => reason(certificate),
         _ => None,
     };
-    let explained = |words| CertificateError::Other(OtherError(Arc::new(Words(words)))).into();
+    let explained = |words| CertificateError::Other(OtherError(Arc::new(UnsupportedCertificate(words)))).into();
     words.map_or(error, explained)
 }
 
