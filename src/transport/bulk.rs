@@ -11,15 +11,15 @@ use std::time::Instant;
 
 use sha2::{Digest as _, Sha256};
 
-use super::contents::{Contents, Digest};
-use super::exchange::{Connection, Reply, Trouble};
+use super::contents::{FrameContents, Digest};
+use super::exchange::{PeerConnection, PeerReply, PeerRequestError};
 use super::limits::{
     APPEND_BYTES_MAX, BULK_PAUSE, BULK_PAUSE_MAX, ENTRY_BYTES_WHOLE, LOG_WAIT_MAX, LOG_WAIT_STEP,
 };
 use super::links::MESSAGE_PATH;
 use super::peer::{AppendOrder, Bulk, Lane, SnapshotOrder};
 use super::receiving::MALFORMED;
-use super::sending::{Handing, Pace, Progress, Sending, Step};
+use super::sending::{BodyUpload, AdaptiveSize, SnapshotStep, SnapshotUpload, BodyStep};
 use crate::command::Command;
 use crate::raft::{Append, EntryId, Index};
 use crate::stats::{self, Stat};
@@ -30,40 +30,40 @@ use crate::{hex, memory, os};
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 /// Runs the send loop until the peer is removed or the transport stops.
-pub(super) fn run(connection: Connection) {
-    let pace = Pace::new(memory::scaled(APPEND_BYTES_MAX), memory::scaled(APPEND_BYTES_MAX));
-    let (handing, sending, lost, lent) = (None, None, None, None);
-    Sender { connection, failures: 0, handing, sending, pace, lost, lent }.run();
+pub(super) fn run(connection: PeerConnection) {
+    let request_size = AdaptiveSize::new(memory::scaled(APPEND_BYTES_MAX), memory::scaled(APPEND_BYTES_MAX));
+    let (body_upload, snapshot_upload, lost, large_entry) = (None, None, None, None);
+    BulkSender { connection, failures: 0, body_upload, snapshot_upload, request_size, lost, large_entry }.run();
 }
 
-struct Sender {
-    connection: Connection,
+struct BulkSender {
+    connection: PeerConnection,
     /// Failures in a row.
     failures: u32,
     /// The body transfer in progress.
-    handing: Option<Handing>,
+    body_upload: Option<BodyUpload>,
     /// The snapshot transfer in progress. A new order resumes it, even in a later term, because a
     /// snapshot holds only committed entries.
-    sending: Option<Sending>,
+    snapshot_upload: Option<SnapshotUpload>,
     /// The size limit for the next append.
-    pace: Pace,
+    request_size: AdaptiveSize,
     /// A large entry whose last append was lost.
     lost: Option<EntryId>,
     /// The hash and body of the entry that is being sent in pieces.
-    lent: Option<(Digest, Arc<[u8]>)>,
+    large_entry: Option<(Digest, Arc<[u8]>)>,
 }
 
-impl Sender {
+impl BulkSender {
     fn run(&mut self) {
         loop {
-            let holds_open = self.handing.is_some() || self.sending.is_some();
+            let holds_open = self.body_upload.is_some() || self.snapshot_upload.is_some();
             match self.connection.peer.next_bulk(holds_open) {
                 Bulk::Append(order) => self.append(order),
-                Bulk::Body(sha256) => self.hand_on(&sha256),
-                Bulk::Snapshot(order) => self.send_state(order),
+                Bulk::Body(sha256) => self.send_body_piece(&sha256),
+                Bulk::Snapshot(order) => self.send_snapshot(order),
                 Bulk::Idle => {
-                    self.handing = None;
-                    self.sending = None;
+                    self.body_upload = None;
+                    self.snapshot_upload = None;
                 }
                 Bulk::Stop => return,
             }
@@ -71,51 +71,51 @@ impl Sender {
     }
 
     fn append(&mut self, mut order: AppendOrder) {
-        let contents = self.gather(&mut order).ok_or(Trouble::Lost);
-        let reply = contents.and_then(|contents| self.deliver_somehow(&order, &contents));
+        let contents = self.gather(&mut order).ok_or(PeerRequestError::Lost);
+        let reply = contents.and_then(|contents| self.send_append(&order, &contents));
         match &reply {
             Ok(_) => self.failures = 0,
-            Err(_) => self.rest(),
+            Err(_) => self.back_off(),
         }
-        let Connection { shared, peer, .. } = &self.connection;
+        let PeerConnection { shared, peer, .. } = &self.connection;
         if peer.is_stopping() {
             return;
         }
         peer.append_ended();
-        if let Ok(Reply::Message(answer)) = reply {
+        if let Ok(PeerReply::Message(answer)) = reply {
             shared.events.received(&peer.id, answer);
         }
         shared.events.append_ended(&peer.id);
     }
 
     /// Builds an append's contents; `None` if its entries are unavailable or it was withdrawn.
-    fn gather(&self, order: &mut AppendOrder) -> Option<Contents<'static>> {
+    fn gather(&self, order: &mut AppendOrder) -> Option<FrameContents<'static>> {
         let shared = &self.connection.shared;
         let recent = std::mem::take(&mut order.recent);
         let Append { prev, commit, round, .. } = order.append;
-        let entries = gather(&shared.log, &order.append, recent, self.pace.bytes())?;
+        let entries = gather(&shared.log, &order.append, recent, self.request_size.bytes())?;
         // Check the epoch after reading. If it is unchanged, no truncation affected the read.
         let is_current = order.epoch == shared.epoch();
-        is_current.then_some(Contents::Append { prev, commit, round, entries })
+        is_current.then_some(FrameContents::Append { prev, commit, round, entries })
     }
 
     /// Sends an append in one request, or in pieces if its large entry was lost before.
-    fn deliver_somehow(
+    fn send_append(
         &mut self,
         order: &AppendOrder,
-        contents: &Contents<'_>,
-    ) -> Result<Reply, Trouble> {
-        if let Some(in_pieces) = self.lend(contents) {
+        contents: &FrameContents<'_>,
+    ) -> Result<PeerReply, PeerRequestError> {
+        if let Some(in_pieces) = self.as_large_append(contents) {
             let reply = self.deliver(order, &in_pieces);
-            self.lent = None;
-            if !matches!(reply, Err(Trouble::Refused(MALFORMED))) {
+            self.large_entry = None;
+            if !matches!(reply, Err(PeerRequestError::Refused(MALFORMED))) {
                 return reply;
             }
         }
         let reply = self.deliver(order, contents);
         let is_large = contents.entry_bytes() > ENTRY_BYTES_WHOLE;
         self.lost = match (contents, &reply) {
-            (Contents::Append { entries, .. }, Err(Trouble::Lost)) if is_large => {
+            (FrameContents::Append { entries, .. }, Err(PeerRequestError::Lost)) if is_large => {
                 entries.first().map(|entry| entry.id)
             }
             _ => None,
@@ -124,80 +124,80 @@ impl Sender {
     }
 
     /// Builds a `LargeAppend` if the append's only entry was lost before.
-    fn lend(&mut self, contents: &Contents<'_>) -> Option<Contents<'static>> {
-        let Contents::Append { prev, commit, round, entries } = contents else { return None };
+    fn as_large_append(&mut self, contents: &FrameContents<'_>) -> Option<FrameContents<'static>> {
+        let FrameContents::Append { prev, commit, round, entries } = contents else { return None };
         let [entry] = &entries[..] else { return None };
         if self.lost != Some(entry.id) {
             return None;
         }
         let sha256: Digest = Sha256::digest(&entry.body).into();
-        self.lent = Some((sha256, Arc::clone(&entry.body)));
+        self.large_entry = Some((sha256, Arc::clone(&entry.body)));
         let (term, kind) = (entry.id.term, entry.kind);
         let (prev, commit, round) = (*prev, *commit, *round);
-        Some(Contents::LargeAppend { prev, commit, round, term, kind, sha256 })
+        Some(FrameContents::LargeAppend { prev, commit, round, term, kind, sha256 })
     }
 
-    fn deliver(&mut self, order: &AppendOrder, contents: &Contents<'_>) -> Result<Reply, Trouble> {
+    fn deliver(&mut self, order: &AppendOrder, contents: &FrameContents<'_>) -> Result<PeerReply, PeerRequestError> {
         let envelope = self.connection.envelope(order.append.term, order.membership_index);
         let mut handed = None;
         loop {
-            self.connection.peer.count(|figures| figures.appends += 1);
+            self.connection.peer.count(|counters| counters.appends += 1);
             stats::add(Stat::TransportAppendsSent, 1);
             let began = Instant::now();
             let reply = self.connection.exchange(MESSAGE_PATH, &envelope, contents);
-            self.pace.note(&reply, contents.entry_bytes(), began);
+            self.request_size.note(&reply, contents.entry_bytes(), began);
             match reply? {
-                Reply::BodyNeeded(sha256) if handed.as_ref() != Some(&sha256) => {
-                    self.hand_over(&sha256, order.epoch, contents)?;
+                PeerReply::BodyNeeded(sha256) if handed.as_ref() != Some(&sha256) => {
+                    self.send_whole_body(&sha256, order.epoch, contents)?;
                     handed = Some(sha256);
                 }
-                Reply::BodyNeeded(_) => return Err(Trouble::Lost),
+                PeerReply::BodyNeeded(_) => return Err(PeerRequestError::Lost),
                 reply => return Ok(reply),
             }
         }
     }
 
     /// Transfers the whole body that an append needs.
-    fn hand_over(
+    fn send_whole_body(
         &mut self,
         sha256: &str,
         epoch: u64,
-        contents: &Contents<'_>,
-    ) -> Result<(), Trouble> {
+        contents: &FrameContents<'_>,
+    ) -> Result<(), PeerRequestError> {
         loop {
             let is_over =
                 epoch != self.connection.shared.epoch() || self.connection.peer.is_stopping();
             match self.step(sha256) {
-                _ if is_over => return Err(Trouble::Lost),
-                Step::Held => return Ok(()),
-                Step::Onwards => {}
-                Step::Failed => return Err(Trouble::Lost),
-                Step::Impossible => {
+                _ if is_over => return Err(PeerRequestError::Lost),
+                BodyStep::Held => return Ok(()),
+                BodyStep::Continue => {}
+                BodyStep::Failed => return Err(PeerRequestError::Lost),
+                BodyStep::Impossible => {
                     let names = |entry: &&Entry| {
                         Command::body_named_by(&entry.body)
                             .is_ok_and(|it| it.as_deref() == Some(sha256))
                     };
-                    if let Contents::Append { entries, commit, .. } = contents
+                    if let FrameContents::Append { entries, commit, .. } = contents
                         && let Some(Entry { id, .. }) = entries.iter().find(names)
                         && id.index <= *commit
                     {
                         self.connection.shared.log.note_unreadable(id.index..=id.index);
                     }
-                    return Err(Trouble::Lost);
+                    return Err(PeerRequestError::Lost);
                 }
             }
         }
     }
 
     /// Sends one piece of a queued body.
-    fn hand_on(&mut self, sha256: &str) {
+    fn send_body_piece(&mut self, sha256: &str) {
         match self.step(sha256) {
-            Step::Onwards => self.failures = 0,
-            Step::Failed => self.rest(),
-            Step::Impossible => self.connection.peer.withdraw_body(sha256),
-            Step::Held => {
+            BodyStep::Continue => self.failures = 0,
+            BodyStep::Failed => self.back_off(),
+            BodyStep::Impossible => self.connection.peer.withdraw_body(sha256),
+            BodyStep::Held => {
                 self.failures = 0;
-                let Connection { shared, peer, .. } = &self.connection;
+                let PeerConnection { shared, peer, .. } = &self.connection;
                 let is_wanted = peer.is_body_wanted(sha256) && !peer.is_stopping();
                 peer.withdraw_body(sha256);
                 if is_wanted {
@@ -207,85 +207,85 @@ impl Sender {
         }
     }
 
-    fn step(&mut self, sha256: &str) -> Step {
-        let handing = self.handing.take().filter(|handing| handing.is_of(sha256));
-        let mut handing = match handing.map_or_else(|| self.open(sha256), Ok) {
-            Ok(handing) => handing,
+    fn step(&mut self, sha256: &str) -> BodyStep {
+        let body_upload = self.body_upload.take().filter(|body_upload| body_upload.is_of(sha256));
+        let mut body_upload = match body_upload.map_or_else(|| self.open(sha256), Ok) {
+            Ok(body_upload) => body_upload,
             Err(step) => return step,
         };
-        let step = handing.step(&mut self.connection);
-        if step == Step::Onwards || step == Step::Failed {
-            self.handing = Some(handing);
+        let step = body_upload.step(&mut self.connection);
+        if step == BodyStep::Continue || step == BodyStep::Failed {
+            self.body_upload = Some(body_upload);
         }
         step
     }
 
-    fn open(&self, sha256: &str) -> Result<Handing, Step> {
-        if let Some((digest, body)) = &self.lent
+    fn open(&self, sha256: &str) -> Result<BodyUpload, BodyStep> {
+        if let Some((digest, body)) = &self.large_entry
             && hex::encode(digest) == sha256
         {
-            return Ok(Handing::of_entry(*digest, Arc::clone(body)));
+            return Ok(BodyUpload::of_entry(*digest, Arc::clone(body)));
         }
-        let opened = Handing::open(&*self.connection.shared.bodies, sha256);
+        let opened = BodyUpload::open(&*self.connection.shared.bodies, sha256);
         opened.map_err(|error| {
             log::warn!("cannot send body {sha256} to {}: {error}", self.connection.peer.id);
             if error.kind() == std::io::ErrorKind::NotFound {
-                Step::Impossible
+                BodyStep::Impossible
             } else {
-                Step::Failed
+                BodyStep::Failed
             }
         })
     }
 
     /// Performs one step of the snapshot transfer.
-    fn send_state(&mut self, order: SnapshotOrder) {
+    fn send_snapshot(&mut self, order: SnapshotOrder) {
         // No body is queued, and an open one would keep the space of a deleted file.
-        self.handing = None;
-        let Connection { shared, peer, .. } = &self.connection;
-        let open = || Sending::open(&*shared.source, &peer.id);
-        let mut sending = match self.sending.take().map_or_else(open, Ok) {
-            Ok(sending) => sending,
+        self.body_upload = None;
+        let PeerConnection { shared, peer, .. } = &self.connection;
+        let open = || SnapshotUpload::open(&*shared.source, &peer.id);
+        let mut snapshot_upload = match self.snapshot_upload.take().map_or_else(open, Ok) {
+            Ok(snapshot_upload) => snapshot_upload,
             Err(error) => {
                 log::warn!("cannot open a snapshot for {}: {error}", peer.id);
-                self.rest();
-                return self.state_ended(order, None);
+                self.back_off();
+                return self.snapshot_ended(order, None);
             }
         };
-        match sending.step(&mut self.connection, order) {
-            Progress::Onwards => {
+        match snapshot_upload.step(&mut self.connection, order) {
+            SnapshotStep::Continue => {
                 self.failures = 0;
-                self.sending = Some(sending);
+                self.snapshot_upload = Some(snapshot_upload);
             }
-            Progress::Stuck => {
-                self.sending = Some(sending);
-                self.rest();
+            SnapshotStep::Stuck => {
+                self.snapshot_upload = Some(snapshot_upload);
+                self.back_off();
             }
-            Progress::Failed => {
-                drop(sending);
-                self.rest();
-                self.state_ended(order, None);
+            SnapshotStep::Failed => {
+                drop(snapshot_upload);
+                self.back_off();
+                self.snapshot_ended(order, None);
             }
-            Progress::Sent(last, reply) => {
-                drop(sending);
+            SnapshotStep::Sent(last, reply) => {
+                drop(snapshot_upload);
                 self.failures = 0;
                 stats::add(Stat::TransportSnapshotsSent, 1);
-                self.state_ended(order, Some((last, reply)));
+                self.snapshot_ended(order, Some((last, reply)));
             }
         }
     }
 
-    fn state_ended(&self, order: SnapshotOrder, sent: Option<(EntryId, Reply)>) {
-        let Connection { shared, peer, .. } = &self.connection;
+    fn snapshot_ended(&self, order: SnapshotOrder, sent: Option<(EntryId, PeerReply)>) {
+        let PeerConnection { shared, peer, .. } = &self.connection;
         if !peer.snapshot_ended(order) || peer.is_stopping() {
             return;
         }
         shared.events.snapshot_ended(&peer.id, sent.as_ref().map(|(last, _)| *last));
-        if let Some((_, Reply::Message(answer))) = sent {
+        if let Some((_, PeerReply::Message(answer))) = sent {
             shared.events.received(&peer.id, answer);
         }
     }
 
-    fn rest(&mut self) {
+    fn back_off(&mut self) {
         self.connection
             .peer
             .pause(Lane::Bulk, os::backoff(BULK_PAUSE, BULK_PAUSE_MAX, self.failures));
@@ -302,18 +302,18 @@ pub(crate) fn gather(
     bytes_max: usize,
 ) -> Option<Vec<Entry>> {
     let first = append.prev.index + 1;
-    let mut chain = Chain { append, last: append.prev, entries: Vec::new(), bytes: 0, bytes_max };
-    chain.extend(recent)?;
-    let next = chain.last.index + 1;
-    if next <= append.last && chain.bytes < bytes_max {
-        chain.extend(read(log, next, bytes_max - chain.bytes)?)?;
+    let mut builder = AppendBuilder { append, last: append.prev, entries: Vec::new(), bytes: 0, bytes_max };
+    builder.extend(recent)?;
+    let next = builder.last.index + 1;
+    if next <= append.last && builder.bytes < bytes_max {
+        builder.extend(read(log, next, bytes_max - builder.bytes)?)?;
     }
-    let is_empty = chain.entries.is_empty() && first <= append.last;
-    (!is_empty).then_some(chain.entries)
+    let is_empty = builder.entries.is_empty() && first <= append.last;
+    (!is_empty).then_some(builder.entries)
 }
 
 /// Collects entries and checks that they can be consecutive in the log of the append's leader.
-struct Chain<'a> {
+struct AppendBuilder<'a> {
     append: &'a Append,
     last: EntryId,
     entries: Vec<Entry>,
@@ -321,7 +321,7 @@ struct Chain<'a> {
     bytes_max: usize,
 }
 
-impl Chain<'_> {
+impl AppendBuilder<'_> {
     /// Adds entries until one is not wanted or does not fit. Returns `None` if one fails the check.
     fn extend(&mut self, entries: Vec<Entry>) -> Option<()> {
         let Append { term, last, .. } = *self.append;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::client::{Client, Failure, Terms};
+use super::client::{PeerHttpClient, PostError, PostOptions};
 use super::limits::CALL_BYTES_MAX;
 use super::own::Secret;
 use crate::http::{Header, Reply};
@@ -91,8 +91,8 @@ pub fn call(
     way: Way<'_>,
     timeout: Duration,
 ) -> Result<Value, CallError> {
-    let mut client = Client::new(Arc::from(address), way.tls);
-    let terms = Terms {
+    let mut client = PeerHttpClient::new(Arc::from(address), way.tls);
+    let options = PostOptions {
         secret: way.secret,
         recovery: None,
         authorization: way.user,
@@ -101,13 +101,13 @@ pub fn call(
         answer_max: CALL_BYTES_MAX,
     };
     let body = question.to_string();
-    let answered = client.post(&format!("/node/{name}"), body.as_bytes(), &terms);
+    let answered = client.post(&format!("/node/{name}"), body.as_bytes(), &options);
     let here = || address.to_owned();
     let answer = answered.map_err(|failure| match failure {
-        Failure::Refused => CallError::ConnectionRefused { address: here() },
-        Failure::Unreachable(why) => CallError::Unreachable { address: here(), why },
-        Failure::Broken(why) => CallError::NoAnswer { address: here(), why },
-        Failure::Foreign => CallError::Foreign { address: here() },
+        PostError::Refused => CallError::ConnectionRefused { address: here() },
+        PostError::Unreachable(why) => CallError::Unreachable { address: here(), why },
+        PostError::Broken(why) => CallError::NoAnswer { address: here(), why },
+        PostError::Foreign => CallError::Foreign { address: here() },
     })?;
     if !answer.is_marked {
         return Err(CallError::ServesHttp { address: here() });

@@ -20,7 +20,7 @@ use super::limits::{
     CONNECT_ENCRYPTED_MAX, CONNECT_MAX, KEEPALIVE_EVERY, PROBE_MAX, RATE_MIN, UNACKNOWLEDGED_MAX,
 };
 use super::own::{RECOVERY_HEADER, SECRET_HEADER, Secret};
-use super::rest::REST_HEADER;
+use super::quiescence::REST_HEADER;
 use crate::http;
 use crate::outbound::{self, CoalescingSocket};
 use crate::raft::Term;
@@ -28,7 +28,7 @@ use crate::tls::{self, Caller, Layer};
 
 /// An HTTP response.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct PeerResponse {
     pub(super) status: u16,
     pub(super) body: Vec<u8>,
     /// Whether the response has the `MARK` header of a Raft listener.
@@ -39,7 +39,7 @@ pub(super) struct Answer {
 
 /// Why a request got no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Failure {
+pub(super) enum PostError {
     /// The host refused the connection.
     #[error("connection refused")]
     Refused,
@@ -55,7 +55,7 @@ pub(super) enum Failure {
 }
 
 /// A client of one address.
-pub(super) struct Client {
+pub(super) struct PeerHttpClient {
     pub(super) address: Arc<str>,
     agent: Agent,
     scheme: &'static str,
@@ -64,7 +64,7 @@ pub(super) struct Client {
 }
 
 /// The headers and limits of one request.
-pub(super) struct Terms<'a> {
+pub(super) struct PostOptions<'a> {
     pub(super) secret: Option<&'a Secret>,
     /// The value of `RECOVERY_HEADER`.
     pub(super) recovery: Option<Term>,
@@ -77,7 +77,7 @@ pub(super) struct Terms<'a> {
     pub(super) answer_max: u64,
 }
 
-impl Client {
+impl PeerHttpClient {
     /// Creates a client that connects on first use.
     pub(super) fn new(address: Arc<str>, tls: Option<&Arc<Caller>>) -> Self {
         let connect_max = if tls.is_some() { CONNECT_ENCRYPTED_MAX } else { CONNECT_MAX };
@@ -87,19 +87,19 @@ impl Client {
             .timeout_connect(Some(connect_max))
             .build();
         let (scheme, agent) = match tls {
-            None => ("http", Agent::with_parts(config, Dial, DefaultResolver::default())),
+            None => ("http", Agent::with_parts(config, PeerConnector, DefaultResolver::default())),
             Some(caller) => {
                 // The URL has an IP address, but the certificate must match the host name.
                 let host = address.rsplit_once(':').map_or(&*address, |(host, _)| host);
                 let layer = Layer::to(Arc::clone(caller), host);
-                ("https", Agent::with_parts(config, Dial.chain(layer), DefaultResolver::default()))
+                ("https", Agent::with_parts(config, PeerConnector.chain(layer), DefaultResolver::default()))
             }
         };
         Self { address, agent, scheme, base: None }
     }
 
     /// A handle whose `shutdown` aborts the client's request from another thread.
-    pub(super) fn cutter(&self) -> Agent {
+    pub(super) fn abort_handle(&self) -> Agent {
         self.agent.clone()
     }
 
@@ -108,27 +108,27 @@ impl Client {
         &mut self,
         path: &str,
         body: &[u8],
-        terms: &Terms<'_>,
-    ) -> Result<Answer, Failure> {
+        options: &PostOptions<'_>,
+    ) -> Result<PeerResponse, PostError> {
         // A failure forgets it, because the name may resolve to another address by then.
         let base = self.base.take().map_or_else(|| self.find_base(), Ok)?;
         let request = self.agent.post([&base, path].concat());
         // Heartbeats are all the traffic of an idle cluster, so they go without the type.
-        let mut request = if terms.offers_rest {
+        let mut request = if options.offers_rest {
             request.header(REST_HEADER, "1")
         } else {
             request.header("content-type", "application/octet-stream")
         };
-        if let Some(secret) = terms.secret {
+        if let Some(secret) = options.secret {
             request = request.header(SECRET_HEADER, secret.header());
         }
-        if let Some(since) = terms.recovery {
+        if let Some(since) = options.recovery {
             request = request.header(RECOVERY_HEADER, since.to_string());
         }
-        if let Some(authorization) = terms.authorization {
+        if let Some(authorization) = options.authorization {
             request = request.header("authorization", authorization);
         }
-        let silence_max = terms.silence_max + Duration::from_secs(body.len() as u64 / RATE_MIN);
+        let silence_max = options.silence_max + Duration::from_secs(body.len() as u64 / RATE_MIN);
         let request = request
             .config()
             .timeout_per_read(Some(silence_max))
@@ -138,17 +138,17 @@ impl Client {
         let status = response.status().as_u16();
         let is_marked = response.headers().contains_key(MARK);
         let agrees_to_rest = response.headers().contains_key(REST_HEADER);
-        let body = response.body_mut().with_config().limit(terms.answer_max).read_to_vec();
+        let body = response.body_mut().with_config().limit(options.answer_max).read_to_vec();
         let body = body.map_err(|error| failure(&error))?;
         if !is_marked && http::is_refusal_of_clear(status, &body) {
             let why = "it speaks TLS, and this node does not (-node-cert, -node-key)";
-            return Err(Failure::Unreachable(why.to_owned()));
+            return Err(PostError::Unreachable(why.to_owned()));
         }
         self.base = Some(base);
-        Ok(Answer { status, body, is_marked, agrees_to_rest })
+        Ok(PeerResponse { status, body, is_marked, agrees_to_rest })
     }
 
-    fn find_base(&self) -> Result<String, Failure> {
+    fn find_base(&self) -> Result<String, PostError> {
         let address = match &self.resolve()?[..] {
             [only] => *only,
             several => first_listening(several, CONNECT_MAX)?,
@@ -157,65 +157,65 @@ impl Client {
     }
 
     /// Checks whether the address accepts a TCP connection. Sends no data.
-    pub(super) fn probe(&self) -> Result<(), Failure> {
+    pub(super) fn probe(&self) -> Result<(), PostError> {
         first_listening(&self.resolve()?, PROBE_MAX).map(drop)
     }
 
-    fn resolve(&self) -> Result<Vec<SocketAddr>, Failure> {
+    fn resolve(&self) -> Result<Vec<SocketAddr>, PostError> {
         outbound::resolve(&self.address, CONNECT_MAX).map_err(|error| {
-            Failure::Unreachable(format!("the name {} has no address: {error}", self.address))
+            PostError::Unreachable(format!("the name {} has no address: {error}", self.address))
         })
     }
 }
 
 /// Returns the first address that accepts a connection. A name often has an IPv4 and an IPv6
 /// address, and the node listens on one. `Refused` means that all addresses refused.
-fn first_listening(addresses: &[SocketAddr], wait_max: Duration) -> Result<SocketAddr, Failure> {
-    let mut failure = Failure::Refused;
+fn first_listening(addresses: &[SocketAddr], wait_max: Duration) -> Result<SocketAddr, PostError> {
+    let mut failure = PostError::Refused;
     for address in addresses {
         match TcpStream::connect_timeout(address, wait_max) {
             Ok(_) => return Ok(*address),
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => {}
-            Err(error) => failure = Failure::Unreachable(error.to_string()),
+            Err(error) => failure = PostError::Unreachable(error.to_string()),
         }
     }
     Err(failure)
 }
 
-fn failure(error: &Error) -> Failure {
+fn failure(error: &Error) -> PostError {
     match error {
         Error::Io(error) => of_io(error),
         Error::Timeout(Timeout::Connect | Timeout::Resolve) => {
-            Failure::Unreachable("no answer".to_owned())
+            PostError::Unreachable("no answer".to_owned())
         }
-        Error::Timeout(_) => Failure::Broken("no answer in time".to_owned()),
+        Error::Timeout(_) => PostError::Broken("no answer in time".to_owned()),
         Error::HostNotFound | Error::ConnectionFailed | Error::BadUri(_) | Error::Http(_) => {
-            Failure::Unreachable(error.to_string())
+            PostError::Unreachable(error.to_string())
         }
-        Error::Protocol(_) => Failure::Foreign,
-        error => Failure::Broken(error.to_string()),
+        Error::Protocol(_) => PostError::Foreign,
+        error => PostError::Broken(error.to_string()),
     }
 }
 
-fn of_io(error: &io::Error) -> Failure {
+fn of_io(error: &io::Error) -> PostError {
     if let Some(why) = tls::is_not_begun(error) {
-        return Failure::Unreachable(format!("TLS handshake failed: {why}"));
+        return PostError::Unreachable(format!("TLS handshake failed: {why}"));
     }
     match error.kind() {
-        ErrorKind::ConnectionRefused => Failure::Refused,
+        ErrorKind::ConnectionRefused => PostError::Refused,
         ErrorKind::HostUnreachable
         | ErrorKind::NetworkUnreachable
         | ErrorKind::NetworkDown
-        | ErrorKind::AddrNotAvailable => Failure::Unreachable(error.to_string()),
-        _ => Failure::Broken(error.to_string()),
+        | ErrorKind::AddrNotAvailable => PostError::Unreachable(error.to_string()),
+        _ => PostError::Broken(error.to_string()),
     }
 }
 
 /// Opens the connections.
 #[derive(Debug)]
-pub(super) struct Dial;
+pub(super) struct PeerConnector;
 
-impl Connector for Dial {
+impl Connector for PeerConnector {
     type Out = CoalescingSocket;
 
     fn connect(
@@ -252,6 +252,6 @@ mod tests {
         let find = |addresses: &[SocketAddr]| first_listening(addresses, Duration::from_mins(1));
         assert_eq!(find(&[closed, open]), Ok(open));
         assert_eq!(find(&[open, closed]), Ok(open));
-        assert_eq!(find(&[closed, closed]), Err(Failure::Refused));
+        assert_eq!(find(&[closed, closed]), Err(PostError::Refused));
     }
 }

@@ -27,7 +27,7 @@
 
 use std::sync::Arc;
 
-use super::frame::{BadFrame, Envelope, Reader, Writer};
+use super::frame::{BadFrame, FrameEnvelope, FrameDecoder, FrameEncoder};
 use super::limits::{LARGE_BYTES, PIECE_BYTES, SETTINGS_BYTES_MAX};
 use crate::raft::{EntryId, EntryKind, Index, Message, Payload, Term};
 use crate::storage::{Entry, Kind};
@@ -57,7 +57,7 @@ pub(crate) type Digest = [u8; 32];
 
 /// The decoded contents of a frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Contents<'a> {
+pub(super) enum FrameContents<'a> {
     /// Any Raft message except an append or a snapshot.
     Message(Payload),
     /// Entries that follow `prev`.
@@ -95,10 +95,10 @@ pub(super) enum Contents<'a> {
     Removed { index: Index },
 }
 
-impl Contents<'_> {
+impl FrameContents<'_> {
     /// Encodes a complete frame, reusing `memory` as its buffer.
-    pub(super) fn seal(&self, envelope: &Envelope, memory: Vec<u8>) -> Vec<u8> {
-        let frame = |kind| Writer::begin(envelope, kind, memory);
+    pub(super) fn encode(&self, envelope: &FrameEnvelope, memory: Vec<u8>) -> Vec<u8> {
+        let frame = |kind| FrameEncoder::begin(envelope, kind, memory);
         let written = match *self {
             Self::Message(ref payload) => write_payload(payload, frame),
             Self::Append { prev, commit, round, ref entries } => {
@@ -126,7 +126,7 @@ impl Contents<'_> {
             Self::BodyNeeded { sha256 } => frame(BODY_NEEDED).bytes(&sha256),
             Self::Removed { index } => frame(REMOVED).u64(index),
         };
-        written.seal()
+        written.finish()
     }
 
     /// Bytes of an append's entries; 0 for everything else.
@@ -166,10 +166,10 @@ impl Contents<'_> {
     }
 
     /// Parses the fields of a frame of this kind.
-    pub(super) fn decode(kind: u8, mut fields: Reader<'_>) -> Result<Contents<'_>, BadFrame> {
+    pub(super) fn decode(kind: u8, mut fields: FrameDecoder<'_>) -> Result<FrameContents<'_>, BadFrame> {
         let contents = match kind {
             APPEND => read_append(&mut fields),
-            PRE_VOTE..=TIMEOUT_NOW => read_payload(kind, &mut fields).map(Contents::Message),
+            PRE_VOTE..=TIMEOUT_NOW => read_payload(kind, &mut fields).map(FrameContents::Message),
             BODY_PIECE..=LARGE_APPEND | HAVE..=REMOVED => read_other(kind, &mut fields),
             _ => return Err(BadFrame::Kind(kind)),
         };
@@ -180,7 +180,7 @@ impl Contents<'_> {
     }
 }
 
-fn write_payload(payload: &Payload, frame: impl FnOnce(u8) -> Writer) -> Writer {
+fn write_payload(payload: &Payload, frame: impl FnOnce(u8) -> FrameEncoder) -> FrameEncoder {
     match *payload {
         Payload::PreVote { last } => frame(PRE_VOTE).id(last),
         Payload::PreVoteReply { granted } => frame(PRE_VOTE_REPLY).u8(granted.into()),
@@ -199,11 +199,11 @@ fn write_payload(payload: &Payload, frame: impl FnOnce(u8) -> Writer) -> Writer 
     }
 }
 
-fn write_entry(to: Writer, entry: &Entry) -> Writer {
+fn write_entry(to: FrameEncoder, entry: &Entry) -> FrameEncoder {
     to.u64(entry.id.term).u8(Kind::Entry(entry.kind).code()).counted(&entry.body)
 }
 
-fn read_payload(kind: u8, from: &mut Reader<'_>) -> Option<Payload> {
+fn read_payload(kind: u8, from: &mut FrameDecoder<'_>) -> Option<Payload> {
     Some(match kind {
         PRE_VOTE => Payload::PreVote { last: from.id()? },
         PRE_VOTE_REPLY => Payload::PreVoteReply { granted: from.bool()? },
@@ -220,7 +220,7 @@ fn read_payload(kind: u8, from: &mut Reader<'_>) -> Option<Payload> {
     })
 }
 
-fn read_append<'a>(from: &mut Reader<'_>) -> Option<Contents<'a>> {
+fn read_append<'a>(from: &mut FrameDecoder<'_>) -> Option<FrameContents<'a>> {
     let (prev, commit, round) = (from.id()?, from.u64()?, from.u64()?);
     let is_large = from.0.len() as u64 > LARGE_BYTES;
     let mut entries = Vec::new();
@@ -236,7 +236,7 @@ fn read_append<'a>(from: &mut Reader<'_>) -> Option<Contents<'a>> {
             return None;
         }
     }
-    Some(Contents::Append { prev, commit, round, entries })
+    Some(FrameContents::Append { prev, commit, round, entries })
 }
 
 fn entry_kind(code: u8) -> Option<EntryKind> {
@@ -244,12 +244,12 @@ fn entry_kind(code: u8) -> Option<EntryKind> {
     kinds.into_iter().find(|kind| Kind::Entry(*kind).code() == code)
 }
 
-fn read_other<'a>(kind: u8, from: &mut Reader<'a>) -> Option<Contents<'a>> {
+fn read_other<'a>(kind: u8, from: &mut FrameDecoder<'a>) -> Option<FrameContents<'a>> {
     Some(match kind {
         BODY_PIECE => {
             let (sha256, bytes) = (from.array()?, from.u64()?);
             let (offset, piece) = read_piece(from)?;
-            Contents::BodyPiece { sha256, bytes, offset, piece }
+            FrameContents::BodyPiece { sha256, bytes, offset, piece }
         }
         SNAPSHOT_BEGIN => {
             let (session, last, bytes) = (from.u64()?, from.id()?, from.u64()?);
@@ -258,29 +258,29 @@ fn read_other<'a>(kind: u8, from: &mut Reader<'a>) -> Option<Contents<'a>> {
             if membership.len().max(settings.len()) > SETTINGS_BYTES_MAX {
                 return None;
             }
-            Contents::SnapshotBegin { session, last, bytes, membership, settings }
+            FrameContents::SnapshotBegin { session, last, bytes, membership, settings }
         }
         SNAPSHOT_PIECE => {
             let session = from.u64()?;
             let (offset, piece) = read_piece(from)?;
-            Contents::SnapshotPiece { session, offset, piece }
+            FrameContents::SnapshotPiece { session, offset, piece }
         }
-        SNAPSHOT_END => Contents::SnapshotEnd { session: from.u64()?, sha256: from.array()? },
+        SNAPSHOT_END => FrameContents::SnapshotEnd { session: from.u64()?, sha256: from.array()? },
         LARGE_APPEND => {
             let (prev, commit, round) = (from.id()?, from.u64()?, from.u64()?);
             let (term, kind) = (from.u64()?, entry_kind(from.u8()?)?);
             prev.index.checked_add(1)?;
-            Contents::LargeAppend { prev, commit, round, term, kind, sha256: from.array()? }
+            FrameContents::LargeAppend { prev, commit, round, term, kind, sha256: from.array()? }
         }
-        HAVE => Contents::Have { offset: from.u64()? },
-        HELD => Contents::Held,
-        BODY_NEEDED => Contents::BodyNeeded { sha256: from.array()? },
-        REMOVED => Contents::Removed { index: from.u64()? },
+        HAVE => FrameContents::Have { offset: from.u64()? },
+        HELD => FrameContents::Held,
+        BODY_NEEDED => FrameContents::BodyNeeded { sha256: from.array()? },
+        REMOVED => FrameContents::Removed { index: from.u64()? },
         _ => return None,
     })
 }
 
-fn read_piece<'a>(from: &mut Reader<'a>) -> Option<(u64, &'a [u8])> {
+fn read_piece<'a>(from: &mut FrameDecoder<'a>) -> Option<(u64, &'a [u8])> {
     let offset = from.u64()?;
     let piece = from.rest();
     (piece.len() <= PIECE_BYTES && offset.checked_add(piece.len() as u64).is_some())

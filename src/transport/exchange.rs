@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use super::client::{Client, Failure, Terms};
-use super::contents::Contents;
-use super::frame::{self, Envelope};
+use super::client::{PeerHttpClient, PostError, PostOptions};
+use super::contents::FrameContents;
+use super::frame::{self, FrameEnvelope};
 use super::interfaces::{BodySource, Events, SnapshotSource};
 use super::limits::{ANSWER_BYTES_MAX, BULK_MAX, END_MAX, URGENT_MAX};
 use super::own::Own;
@@ -22,7 +22,7 @@ use crate::storage::Reader;
 const REFUSAL_LETTERS: usize = 400;
 
 /// The state shared by all peer threads.
-pub(super) struct Shared {
+pub(super) struct OutboundState {
     pub(super) own: Arc<Own>,
     pub(super) log: Reader,
     pub(super) source: Arc<dyn SnapshotSource>,
@@ -32,7 +32,7 @@ pub(super) struct Shared {
     pub(super) epoch: AtomicU64,
 }
 
-impl Shared {
+impl OutboundState {
     pub(super) fn epoch(&self) -> u64 {
         self.epoch.load(Ordering::SeqCst)
     }
@@ -40,7 +40,7 @@ impl Shared {
 
 /// A peer's decoded response.
 #[derive(Debug)]
-pub(super) enum Reply {
+pub(super) enum PeerReply {
     Nothing,
     Message(Message),
     Have(u64),
@@ -50,7 +50,7 @@ pub(super) enum Reply {
 
 /// Why a request failed. The failure has already been recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Trouble {
+pub(super) enum PeerRequestError {
     /// No response arrived. The peer may have received the request.
     Lost,
     /// The peer refused with this HTTP status; 200 means that its response was unusable.
@@ -58,23 +58,23 @@ pub(super) enum Trouble {
 }
 
 /// One of a peer's two connections, owned by its thread.
-pub(super) struct Connection {
-    pub(super) shared: Arc<Shared>,
+pub(super) struct PeerConnection {
+    pub(super) shared: Arc<OutboundState>,
     pub(super) peer: Arc<Peer>,
     lane: Lane,
-    client: Client,
+    client: PeerHttpClient,
     memory: Vec<u8>,
 }
 
-impl Connection {
-    pub(super) fn new(shared: Arc<Shared>, peer: Arc<Peer>, lane: Lane) -> Self {
-        let client = Client::new(peer.address(), shared.own.tls());
-        peer.register(lane, client.cutter());
+impl PeerConnection {
+    pub(super) fn new(shared: Arc<OutboundState>, peer: Arc<Peer>, lane: Lane) -> Self {
+        let client = PeerHttpClient::new(peer.address(), shared.own.tls());
+        peer.register(lane, client.abort_handle());
         Self { shared, peer, lane, client, memory: Vec::new() }
     }
 
-    pub(super) fn envelope(&self, term: Term, membership_index: Index) -> Envelope {
-        Envelope {
+    pub(super) fn envelope(&self, term: Term, membership_index: Index) -> FrameEnvelope {
+        FrameEnvelope {
             term,
             membership_index,
             cluster: self.shared.own.cluster().to_string(),
@@ -87,29 +87,29 @@ impl Connection {
     pub(super) fn exchange(
         &mut self,
         path: &str,
-        envelope: &Envelope,
-        contents: &Contents<'_>,
-    ) -> Result<Reply, Trouble> {
+        envelope: &FrameEnvelope,
+        contents: &FrameContents<'_>,
+    ) -> Result<PeerReply, PeerRequestError> {
         self.follow_address();
         let unchanged = contents.unchanged_reply(envelope.term);
-        let frame = contents.seal(envelope, std::mem::take(&mut self.memory));
-        let terms = Terms {
+        let frame = contents.encode(envelope, std::mem::take(&mut self.memory));
+        let options = PostOptions {
             secret: self.shared.own.secret(),
             recovery: Some(self.shared.own.recovery()),
             authorization: None,
             offers_rest: unchanged.is_some(),
             silence_max: match (self.lane, contents) {
                 (Lane::Urgent, _) => URGENT_MAX,
-                (Lane::Bulk, Contents::SnapshotEnd { .. }) => END_MAX,
+                (Lane::Bulk, FrameContents::SnapshotEnd { .. }) => END_MAX,
                 (Lane::Bulk, _) => BULK_MAX,
             },
             answer_max: ANSWER_BYTES_MAX,
         };
         self.peer.note_exchange(self.lane, Some(Instant::now()));
-        let answered = self.client.post(path, &frame, &terms);
+        let answered = self.client.post(path, &frame, &options);
         self.peer.note_exchange(self.lane, None);
         let sent = frame.len() as u64;
-        self.peer.count(|figures| figures.bytes_sent += sent);
+        self.peer.count(|counters| counters.bytes_sent += sent);
         stats::add(Stat::TransportBytesSent, sent);
         // Do not keep a buffer that a large entry has grown.
         if frame.capacity() <= 2 * super::limits::APPEND_BYTES_MAX {
@@ -117,14 +117,14 @@ impl Connection {
         }
         let answer = answered.map_err(|failure| self.lost(&failure))?;
         if unchanged.is_some() && !answer.agrees_to_rest {
-            self.shared.own.rest().note_objection();
+            self.shared.own.quiescence().note_objection();
         }
         let reply = match answer.status {
             204 => {
                 self.succeeded();
                 match unchanged {
-                    Some(message) if answer.agrees_to_rest => Ok(Reply::Message(message)),
-                    _ => Ok(Reply::Nothing),
+                    Some(message) if answer.agrees_to_rest => Ok(PeerReply::Message(message)),
+                    _ => Ok(PeerReply::Nothing),
                 }
             }
             200 => self.read(&answer.body),
@@ -158,13 +158,13 @@ impl Connection {
     }
 
     fn reconnect(&mut self) {
-        self.client = Client::new(Arc::clone(&self.client.address), self.shared.own.tls());
-        if !self.peer.register(self.lane, self.client.cutter()) {
-            self.client.cutter().shutdown();
+        self.client = PeerHttpClient::new(Arc::clone(&self.client.address), self.shared.own.tls());
+        if !self.peer.register(self.lane, self.client.abort_handle()) {
+            self.client.abort_handle().shutdown();
         }
     }
 
-    fn read(&self, body: &[u8]) -> Result<Reply, Trouble> {
+    fn read(&self, body: &[u8]) -> Result<PeerReply, PeerRequestError> {
         let (envelope, contents) =
             frame::decode(body).map_err(|bad| self.refused(200, &bad.to_string()))?;
         let own = &self.shared.own;
@@ -176,24 +176,24 @@ impl Connection {
         }
         self.succeeded();
         match contents {
-            Contents::Message(payload) => {
-                Ok(Reply::Message(Message { term: envelope.term, payload }))
+            FrameContents::Message(payload) => {
+                Ok(PeerReply::Message(Message { term: envelope.term, payload }))
             }
-            Contents::Have { offset } => Ok(Reply::Have(offset)),
-            Contents::Held => Ok(Reply::Held),
-            Contents::BodyNeeded { sha256 } => Ok(Reply::BodyNeeded(hex::encode(&sha256))),
-            Contents::Removed { index } => {
+            FrameContents::Have { offset } => Ok(PeerReply::Have(offset)),
+            FrameContents::Held => Ok(PeerReply::Held),
+            FrameContents::BodyNeeded { sha256 } => Ok(PeerReply::BodyNeeded(hex::encode(&sha256))),
+            FrameContents::Removed { index } => {
                 if !self.peer.is_stopping() {
                     self.shared.events.removed(&self.peer.id, index);
                 }
                 Err(self.refused(200, "this node was removed from the cluster"))
             }
-            Contents::Append { .. }
-            | Contents::BodyPiece { .. }
-            | Contents::SnapshotBegin { .. }
-            | Contents::SnapshotPiece { .. }
-            | Contents::SnapshotEnd { .. }
-            | Contents::LargeAppend { .. } => {
+            FrameContents::Append { .. }
+            | FrameContents::BodyPiece { .. }
+            | FrameContents::SnapshotBegin { .. }
+            | FrameContents::SnapshotPiece { .. }
+            | FrameContents::SnapshotEnd { .. }
+            | FrameContents::LargeAppend { .. } => {
                 Err(self.refused(200, "the response has an unexpected kind"))
             }
         }
@@ -206,28 +206,28 @@ impl Connection {
         }
     }
 
-    fn refused(&self, status: u16, text: &str) -> Trouble {
+    fn refused(&self, status: u16, text: &str) -> PeerRequestError {
         let text: String = text.chars().take(REFUSAL_LETTERS).collect();
         let is_news = self.peer.failed(format!("refused ({status}): {text}"), false);
         if is_news {
             log::warn!("{} at {} refuses with {status}: {text}", self.peer.id, self.client.address);
         }
         stats::add(Stat::TransportFailures, 1);
-        Trouble::Refused(status)
+        PeerRequestError::Refused(status)
     }
 
-    fn lost(&mut self, failure: &Failure) -> Trouble {
+    fn lost(&mut self, failure: &PostError) -> PeerRequestError {
         // A broken connection may mean that the process died. A refused probe confirms that.
-        let is_unclear = matches!(failure, Failure::Broken(_)) && !self.peer.is_stopping();
-        let is_dead = is_unclear && self.client.probe() == Err(Failure::Refused);
-        self.note_lost(if is_dead { &Failure::Refused } else { failure });
-        if self.peer.is_cut(self.lane) {
+        let is_unclear = matches!(failure, PostError::Broken(_)) && !self.peer.is_stopping();
+        let is_dead = is_unclear && self.client.probe() == Err(PostError::Refused);
+        self.note_lost(if is_dead { &PostError::Refused } else { failure });
+        if self.peer.is_aborted(self.lane) {
             self.reconnect();
         }
-        Trouble::Lost
+        PeerRequestError::Lost
     }
 
-    fn note_lost(&self, failure: &Failure) {
+    fn note_lost(&self, failure: &PostError) {
         if self.peer.is_stopping() {
             return;
         }
@@ -235,6 +235,6 @@ impl Connection {
             log::warn!("{} is not reachable at {}: {failure}", self.peer.id, self.client.address);
         }
         stats::add(Stat::TransportFailures, 1);
-        self.shared.events.unreachable(&self.peer.id, *failure == Failure::Refused);
+        self.shared.events.unreachable(&self.peer.id, *failure == PostError::Refused);
     }
 }

@@ -17,7 +17,7 @@
 //! four bytes, so that a node can report an unknown version. Decoding never allocates for bytes
 //! that have not arrived.
 
-use super::contents::Contents;
+use super::contents::FrameContents;
 use crate::raft::{EntryId, Index, NodeId, Term};
 
 /// The first bytes of every frame.
@@ -31,7 +31,7 @@ pub(super) const HEAD_BYTES_MAX: usize = 21 + 3 * 256;
 
 /// The header fields common to all kinds of frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Envelope {
+pub(super) struct FrameEnvelope {
     pub(super) term: Term,
     pub(super) membership_index: Index,
     pub(super) cluster: String,
@@ -63,20 +63,20 @@ pub(super) enum BadFrame {
 }
 
 /// Parses the start of a frame, so that it can be refused early. Does not verify the checksum.
-pub(super) fn peek(bytes: &[u8]) -> Result<(Envelope, u8), BadFrame> {
+pub(super) fn peek(bytes: &[u8]) -> Result<(FrameEnvelope, u8), BadFrame> {
     let (envelope, kind, _) = open(bytes)?;
     Ok((envelope, kind))
 }
 
 /// Verifies and parses a complete frame.
-pub(super) fn decode(bytes: &[u8]) -> Result<(Envelope, Contents<'_>), BadFrame> {
+pub(super) fn decode(bytes: &[u8]) -> Result<(FrameEnvelope, FrameContents<'_>), BadFrame> {
     check_version(bytes)?;
     let (sealed, checksum) = bytes.split_last_chunk().ok_or(BadFrame::Checksum)?;
     if crc32c::crc32c(sealed).to_le_bytes() != *checksum {
         return Err(BadFrame::Checksum);
     }
     let (envelope, kind, fields) = open(sealed)?;
-    let contents = Contents::decode(kind, fields)?;
+    let contents = FrameContents::decode(kind, fields)?;
     Ok((envelope, contents))
 }
 
@@ -88,27 +88,27 @@ fn check_version(bytes: &[u8]) -> Result<(), BadFrame> {
     }
 }
 
-fn open(bytes: &[u8]) -> Result<(Envelope, u8, Reader<'_>), BadFrame> {
+fn open(bytes: &[u8]) -> Result<(FrameEnvelope, u8, FrameDecoder<'_>), BadFrame> {
     check_version(bytes)?;
-    let mut fields = Reader(&bytes[4..]);
+    let mut fields = FrameDecoder(&bytes[4..]);
     let mut envelope = || {
         let kind = fields.u8()?;
         let (term, membership_index) = (fields.u64()?, fields.u64()?);
         let cluster = fields.name()?.to_owned();
         let (from, to) = (fields.name()?.to_owned(), fields.name()?.to_owned());
-        Some((Envelope { term, membership_index, cluster, from, to }, kind))
+        Some((FrameEnvelope { term, membership_index, cluster, from, to }, kind))
     };
     let (envelope, kind) = envelope().ok_or(BadFrame::Checksum)?;
     Ok((envelope, kind, fields))
 }
 
 /// A frame being encoded. Each method appends a field.
-pub(super) struct Writer(Vec<u8>);
+pub(super) struct FrameEncoder(Vec<u8>);
 
-impl Writer {
+impl FrameEncoder {
     /// Begins a frame in `memory`, which is emptied first.
-    pub(super) fn begin(envelope: &Envelope, kind: u8, mut memory: Vec<u8>) -> Self {
-        let Envelope { term, membership_index, cluster, from, to } = envelope;
+    pub(super) fn begin(envelope: &FrameEnvelope, kind: u8, mut memory: Vec<u8>) -> Self {
+        let FrameEnvelope { term, membership_index, cluster, from, to } = envelope;
         memory.clear();
         let start = Self(memory).bytes(&MAGIC).u8(VERSION).u8(kind);
         start.u64(*term).u64(*membership_index).name(cluster).name(from).name(to)
@@ -144,7 +144,7 @@ impl Writer {
     }
 
     /// Appends the checksum and returns the frame.
-    pub(super) fn seal(self) -> Vec<u8> {
+    pub(super) fn finish(self) -> Vec<u8> {
         let checksum = crc32c::crc32c(&self.0);
         self.bytes(&checksum.to_le_bytes()).0
     }
@@ -152,9 +152,9 @@ impl Writer {
 
 /// Reads fields. Its methods return `None` on truncated or invalid input.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Reader<'a>(pub(super) &'a [u8]);
+pub(super) struct FrameDecoder<'a>(pub(super) &'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> FrameDecoder<'a> {
     pub(super) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
         self.0.split_off(..N)?.try_into().ok()
     }

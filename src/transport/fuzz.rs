@@ -12,5 +12,5 @@ pub(crate) fn frame(data: &[u8]) {
     let Ok((envelope, contents)) = frame::decode(&sealed) else { return };
     let (peeked, _) = frame::peek(&sealed).expect("what can be read begins like it");
     assert_eq!(peeked, envelope, "the envelope of one frame");
-    assert_eq!(contents.seal(&envelope, Vec::new()), sealed, "there is one way to say a thing");
+    assert_eq!(contents.encode(&envelope, Vec::new()), sealed, "there is one way to say a thing");
 }

@@ -12,8 +12,8 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, bounded};
 
 use super::call::marked;
-use super::contents::{Contents, Digest};
-use super::frame::{self, Envelope, HEAD_BYTES_MAX};
+use super::contents::{FrameContents, Digest};
+use super::frame::{self, FrameEnvelope, HEAD_BYTES_MAX};
 use super::interfaces::{Inbox, Known};
 use super::limits::{
     BULK_REPLY_MAX, LARGE_BYTES, MESSAGE_BYTES_MAX, PIECE_BYTES, SETTINGS_BYTES_MAX,
@@ -21,8 +21,8 @@ use super::limits::{
 };
 use super::links::MESSAGE_PATH;
 use super::own::{OTHER_CLUSTER, Own, RECOVERY_HEADER, SECRET_HEADER};
-use super::receiving::{About, BUSY, MALFORMED, NO_ROOM, Piece, Receiving, Refusal};
-use super::rest::REST_HEADER;
+use super::receiving::{SnapshotMeta, BUSY, MALFORMED, NO_SPACE, FilePiece, IncomingTransfers, InboundError};
+use super::quiescence::REST_HEADER;
 use super::sending::{BODY_PATH, SNAPSHOT_PATH};
 use crate::command::Command;
 use crate::hex;
@@ -44,39 +44,39 @@ pub struct Inbound {
     own: Arc<Own>,
     log: Reader,
     inbox: Arc<dyn Inbox>,
-    receiving: Receiving,
+    receiving: IncomingTransfers,
     /// Whether a large message is in memory.
     has_large: AtomicBool,
 }
 
 /// The contents of a successful response.
-enum Answer {
+enum InboundReply {
     Nothing,
-    Contents(Contents<'static>),
+    Contents(FrameContents<'static>),
     Message(Message),
 }
 
 impl Inbound {
     /// Creates the handler. Transfers are written to `incoming`, which may be the bodies directory.
     pub fn new(own: Arc<Own>, log: Reader, inbox: Arc<dyn Inbox>, incoming: Bodies) -> Self {
-        let receiving = Receiving::new(incoming);
+        let receiving = IncomingTransfers::new(incoming);
         Self { own, log, inbox, receiving, has_large: AtomicBool::new(false) }
     }
 
-    fn take(&self, request: &mut Request<'_>) -> Result<Reply, Refusal> {
+    fn take(&self, request: &mut Request<'_>) -> Result<Reply, InboundError> {
         if !matches!(request.path.as_str(), MESSAGE_PATH | BODY_PATH | SNAPSHOT_PATH) {
             stats::add(Stat::UnknownPaths, 1);
-            return Err(Refusal::new(404, "there is nothing under this path"));
+            return Err(InboundError::new(404, "there is nothing under this path"));
         }
         if request.method != Method::Post {
-            return Err(Refusal::new(405, "only POST is understood here"));
+            return Err(InboundError::new(405, "only POST is understood here"));
         }
         if !self.own.admits(request.header(SECRET_HEADER)) {
             self.own.complain(request.peer.ip(), request.header(SECRET_HEADER));
-            return Err(Refusal::new(403, "the secret between the nodes is missing or wrong"));
+            return Err(InboundError::new(403, "the secret between the nodes is missing or wrong"));
         }
         let Some(length) = request.body.length() else {
-            return Err(Refusal::new(411, "the Content-Length header is required"));
+            return Err(InboundError::new(411, "the Content-Length header is required"));
         };
         let mut bytes = Vec::with_capacity(HEAD_BYTES_MAX);
         read(request, HEAD_BYTES_MAX as u64, &mut bytes)?;
@@ -87,9 +87,9 @@ impl Inbound {
         let is_message = request.path == MESSAGE_PATH;
         let length_max = if is_message { MESSAGE_BYTES_MAX } else { TRANSFER_BYTES_MAX };
         if length > length_max {
-            return Err(Refusal::new(413, format!("more than {length_max} bytes")));
+            return Err(InboundError::new(413, format!("more than {length_max} bytes")));
         }
-        let _large = self.large_place(length)?;
+        let _large = self.large_permit(length)?;
         if length > bytes.len() as u64 {
             let reserved = usize::try_from(length.min(RESERVED_BYTES)).unwrap_or(0);
             bytes.reserve_exact(reserved);
@@ -99,22 +99,22 @@ impl Inbound {
         if contents.is_of_leaders() && !self.own.shares_recovery(request.header(RECOVERY_HEADER)) {
             let text = "the members were set by hand here (raft/peers.json), and the sender does \
                         not know of it: give it the same file, or run `quorlited forget DIR` on it";
-            return Err(Refusal::new(409, text));
+            return Err(InboundError::new(409, text));
         }
         stats::add(Stat::TransportReceived, 1);
         self.receiving.expire();
         let unchanged = contents.unchanged_reply(envelope.term);
         if unchanged.is_some() {
-            self.own.rest().watch(&request.client);
+            self.own.quiescence().watch(&request.client);
         }
         let answer = self.answer_to(&request.path, &envelope, contents).inspect_err(|refusal| {
-            if refusal.status == NO_ROOM {
+            if refusal.status == NO_SPACE {
                 self.inbox.transfer_refused(&refusal.text);
             }
         })?;
-        if matches!(&answer, Answer::Message(reply) if Some(reply) == unchanged.as_ref())
+        if matches!(&answer, InboundReply::Message(reply) if Some(reply) == unchanged.as_ref())
             && request.header(REST_HEADER).is_some()
-            && !self.own.rest().is_pace_wanted()
+            && !self.own.quiescence().wants_heartbeats()
         {
             let headers = vec![(REST_HEADER, "1".into())];
             return Ok(marked(Reply { status: 204, headers, content: Content::Empty }));
@@ -123,127 +123,127 @@ impl Inbound {
     }
 
     /// Checks cluster, receiver and sender. Returns a `Removed` answer for a former member.
-    fn check_sender(&self, envelope: &Envelope) -> Result<Option<Answer>, Refusal> {
+    fn check_sender(&self, envelope: &FrameEnvelope) -> Result<Option<InboundReply>, InboundError> {
         let cluster = self.own.cluster();
         if cluster.is_empty() {
-            return Err(Refusal::new(409, "this node belongs to no cluster yet"));
+            return Err(InboundError::new(409, "this node belongs to no cluster yet"));
         }
         if *envelope.cluster != *cluster {
             self.own.complain_of_cluster(&envelope.from, &envelope.to);
-            return Err(Refusal::new(403, OTHER_CLUSTER));
+            return Err(InboundError::new(403, OTHER_CLUSTER));
         }
         if envelope.to != *self.own.id() {
             let text = format!("this node is {}, and not {}", self.own.id(), envelope.to);
-            return Err(Refusal::new(421, text));
+            return Err(InboundError::new(421, text));
         }
         match self.inbox.knows(&envelope.from, envelope.membership_index) {
             Known::Member => Ok(None),
             Known::Removed { index } => {
                 stats::add(Stat::TransportRefused, 1);
-                Ok(Some(Answer::Contents(Contents::Removed { index })))
+                Ok(Some(InboundReply::Contents(FrameContents::Removed { index })))
             }
             Known::Stranger => {
                 let text = format!("{} is not a member of this cluster", envelope.from);
-                Err(Refusal::new(403, text))
+                Err(InboundError::new(403, text))
             }
         }
     }
 
     /// Takes the slot for a large message if `length` needs it. Refuses if the slot is in use.
-    fn large_place(&self, length: u64) -> Result<Option<LargePlace<'_>>, Refusal> {
+    fn large_permit(&self, length: u64) -> Result<Option<LargeMessagePermit<'_>>, InboundError> {
         if length <= LARGE_BYTES {
             return Ok(None);
         }
         if self.has_large.swap(true, Ordering::Acquire) {
-            return Err(Refusal::new(BUSY, "another large message is being read, try again soon"));
+            return Err(InboundError::new(BUSY, "another large message is being read, try again soon"));
         }
-        Ok(Some(LargePlace(&self.has_large)))
+        Ok(Some(LargeMessagePermit(&self.has_large)))
     }
 
     fn answer_to(
         &self,
         path: &str,
-        envelope: &Envelope,
-        contents: Contents<'_>,
-    ) -> Result<Answer, Refusal> {
+        envelope: &FrameEnvelope,
+        contents: FrameContents<'_>,
+    ) -> Result<InboundReply, InboundError> {
         match (path, contents) {
-            (MESSAGE_PATH, Contents::Message(payload)) => {
+            (MESSAGE_PATH, FrameContents::Message(payload)) => {
                 Ok(self.deliver(envelope, payload, Vec::new()))
             }
-            (MESSAGE_PATH, Contents::Append { prev, commit, round, entries }) => {
+            (MESSAGE_PATH, FrameContents::Append { prev, commit, round, entries }) => {
                 self.append(envelope, prev, entries, (commit, round))
             }
-            (MESSAGE_PATH, Contents::LargeAppend { prev, commit, round, term, kind, sha256 }) => {
-                let _large = self.large_place(u64::MAX)?;
+            (MESSAGE_PATH, FrameContents::LargeAppend { prev, commit, round, term, kind, sha256 }) => {
+                let _large = self.large_permit(u64::MAX)?;
                 let Some(body) = self.read_body(&sha256)? else {
-                    return Ok(Answer::Contents(Contents::BodyNeeded { sha256 }));
+                    return Ok(InboundReply::Contents(FrameContents::BodyNeeded { sha256 }));
                 };
                 let id = EntryId { term, index: prev.index + 1 };
                 self.append(envelope, prev, vec![Entry { id, kind, body }], (commit, round))
             }
-            (BODY_PATH, Contents::BodyPiece { sha256, bytes, offset, piece }) => {
-                self.body_piece(&sha256, bytes, Piece { offset, bytes: piece })
+            (BODY_PATH, FrameContents::BodyPiece { sha256, bytes, offset, piece }) => {
+                self.body_piece(&sha256, bytes, FilePiece { offset, bytes: piece })
             }
             (
                 SNAPSHOT_PATH,
-                Contents::SnapshotBegin { session, last, bytes, membership, settings },
+                FrameContents::SnapshotBegin { session, last, bytes, membership, settings },
             ) => {
                 let membership = membership.to_owned();
                 let settings = settings.to_owned();
                 let (from, term) = (envelope.from.clone(), envelope.term);
-                let about = About { from, term, session, last, bytes, membership, settings };
-                let received = self.receiving.begin_state(about)?;
+                let meta = SnapshotMeta { from, term, session, last, bytes, membership, settings };
+                let received = self.receiving.begin_snapshot(meta)?;
                 self.inbox.snapshot_coming(&envelope.from, received, bytes);
                 Ok(have(received))
             }
-            (SNAPSHOT_PATH, Contents::SnapshotPiece { session, offset, piece }) => {
-                let piece = Piece { offset, bytes: piece };
+            (SNAPSHOT_PATH, FrameContents::SnapshotPiece { session, offset, piece }) => {
+                let piece = FilePiece { offset, bytes: piece };
                 let (received, bytes) =
-                    self.receiving.state_piece(&envelope.from, session, piece)?;
+                    self.receiving.snapshot_piece(&envelope.from, session, piece)?;
                 self.inbox.snapshot_coming(&envelope.from, received, bytes);
                 Ok(have(received))
             }
-            (SNAPSHOT_PATH, Contents::SnapshotEnd { session, sha256 }) => {
-                let snapshot = self.receiving.end_state(&envelope.from, session, &sha256)?;
+            (SNAPSHOT_PATH, FrameContents::SnapshotEnd { session, sha256 }) => {
+                let snapshot = self.receiving.end_snapshot(&envelope.from, session, &sha256)?;
                 stats::add(Stat::TransportSnapshotsReceived, 1);
                 let (from, (sender, receiver)) = (envelope.from.clone(), bounded(1));
                 self.inbox.snapshot_received(from, envelope.term, snapshot, sender);
                 Ok(wait_for(&receiver, BULK_REPLY_MAX))
             }
-            _ => Err(Refusal::new(MALFORMED, "this message has no meaning under this path")),
+            _ => Err(InboundError::new(MALFORMED, "this message has no meaning under this path")),
         }
     }
 
     fn append(
         &self,
-        envelope: &Envelope,
+        envelope: &FrameEnvelope,
         prev: EntryId,
         entries: Vec<Entry>,
         (commit, round): (Index, u64),
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<InboundReply, InboundError> {
         if let Some(sha256) = body_needed(&*self.inbox, &self.log, &entries) {
-            return Ok(Answer::Contents(Contents::BodyNeeded { sha256 }));
+            return Ok(InboundReply::Contents(FrameContents::BodyNeeded { sha256 }));
         }
         let heads = heads(&*self.inbox, &entries)
-            .ok_or_else(|| Refusal::new(MALFORMED, "a membership entry cannot be read"))?;
+            .ok_or_else(|| InboundError::new(MALFORMED, "a membership entry cannot be read"))?;
         let payload = Payload::Append { prev, entries: heads, commit, round };
         Ok(self.deliver(envelope, payload, entries))
     }
 
     /// Reads the body of an entry that was sent in pieces; `None` if it has not arrived.
-    fn read_body(&self, sha256: &Digest) -> Result<Option<Arc<[u8]>>, Refusal> {
+    fn read_body(&self, sha256: &Digest) -> Result<Option<Arc<[u8]>>, InboundError> {
         match self.inbox.read_body(&hex::encode(sha256)) {
             Ok(body) if body.len() <= BODY_BYTES_MAX => Ok(Some(body)),
-            Ok(_) => Err(Refusal::new(MALFORMED, "the entry exceeds the maximum size")),
+            Ok(_) => Err(InboundError::new(MALFORMED, "the entry exceeds the maximum size")),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) if error.kind() == ErrorKind::Unsupported => {
-                Err(Refusal::new(MALFORMED, "this node does not accept entries in pieces"))
+                Err(InboundError::new(MALFORMED, "this node does not accept entries in pieces"))
             }
-            Err(error) => Err(Refusal::new(500, format!("cannot read the received body: {error}"))),
+            Err(error) => Err(InboundError::new(500, format!("cannot read the received body: {error}"))),
         }
     }
 
-    fn deliver(&self, envelope: &Envelope, payload: Payload, entries: Vec<Entry>) -> Answer {
+    fn deliver(&self, envelope: &FrameEnvelope, payload: Payload, entries: Vec<Entry>) -> InboundReply {
         let wait_max = match payload {
             Payload::PreVote { .. } | Payload::Vote { .. } | Payload::Heartbeat { .. } => {
                 URGENT_REPLY_MAX
@@ -263,39 +263,39 @@ impl Inbound {
         // for a vote that follows `TimeoutNow`. So close it first if nobody will read it.
         let receiver = (!wait_max.is_zero()).then_some(receiver);
         self.inbox.deliver(envelope.from.clone(), message, entries, sender);
-        receiver.map_or(Answer::Nothing, |receiver| wait_for(&receiver, wait_max))
+        receiver.map_or(InboundReply::Nothing, |receiver| wait_for(&receiver, wait_max))
     }
 
-    fn body_piece(&self, sha256: &Digest, bytes: u64, piece: Piece<'_>) -> Result<Answer, Refusal> {
+    fn body_piece(&self, sha256: &Digest, bytes: u64, piece: FilePiece<'_>) -> Result<InboundReply, InboundError> {
         let name = hex::encode(sha256);
         if self.inbox.holds_body(&name) {
-            return Ok(Answer::Contents(Contents::Held));
+            return Ok(InboundReply::Contents(FrameContents::Held));
         }
         let taken = self.receiving.body_piece(sha256, bytes, piece, |body| {
             self.inbox.body_received(body.path, &name, body.bytes)?;
             stats::add(Stat::TransportBodiesReceived, 1);
             Ok(())
         })?;
-        Ok(Answer::Contents(taken))
+        Ok(InboundReply::Contents(taken))
     }
 
-    fn reply(&self, to: &Envelope, answer: Answer) -> Reply {
+    fn reply(&self, to: &FrameEnvelope, answer: InboundReply) -> Reply {
         let (term, contents) = match answer {
-            Answer::Nothing => {
+            InboundReply::Nothing => {
                 let headers = Vec::new();
                 return marked(Reply { status: 204, headers, content: Content::Empty });
             }
-            Answer::Contents(contents) => (0, contents),
-            Answer::Message(message) => (message.term, Contents::Message(message.payload)),
+            InboundReply::Contents(contents) => (0, contents),
+            InboundReply::Message(message) => (message.term, FrameContents::Message(message.payload)),
         };
-        let envelope = Envelope {
+        let envelope = FrameEnvelope {
             term,
             membership_index: 0,
             cluster: to.cluster.clone(),
             from: NodeId::clone(self.own.id()),
             to: to.from.clone(),
         };
-        let content = Content::Bytes(contents.seal(&envelope, Vec::new()));
+        let content = Content::Bytes(contents.encode(&envelope, Vec::new()));
         let headers = vec![("Content-Type", "application/octet-stream".into())];
         marked(Reply { status: 200, headers, content })
     }
@@ -303,7 +303,7 @@ impl Inbound {
 
 impl Handler for Inbound {
     fn answer(&self, request: &mut Request<'_>) -> Reply {
-        self.take(request).unwrap_or_else(|Refusal { status, text }| {
+        self.take(request).unwrap_or_else(|InboundError { status, text }| {
             stats::add(Stat::TransportRefused, 1);
             log::debug!("{} is refused with {status}: {text}", request.peer);
             let headers = vec![("Content-Type", "text/plain; charset=utf-8".into())];
@@ -313,9 +313,9 @@ impl Handler for Inbound {
 }
 
 /// Holds the single slot for a large message until dropped.
-struct LargePlace<'a>(&'a AtomicBool);
+struct LargeMessagePermit<'a>(&'a AtomicBool);
 
-impl Drop for LargePlace<'_> {
+impl Drop for LargeMessagePermit<'_> {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Release);
     }
@@ -348,20 +348,20 @@ pub(crate) fn heads(inbox: &dyn Inbox, entries: &[Entry]) -> Option<Vec<Head>> {
     entries.iter().map(head).collect()
 }
 
-fn wait_for(receiver: &Receiver<Message>, wait_max: Duration) -> Answer {
-    receiver.recv_timeout(wait_max).map_or(Answer::Nothing, Answer::Message)
+fn wait_for(receiver: &Receiver<Message>, wait_max: Duration) -> InboundReply {
+    receiver.recv_timeout(wait_max).map_or(InboundReply::Nothing, InboundReply::Message)
 }
 
-fn have(offset: u64) -> Answer {
-    Answer::Contents(Contents::Have { offset })
+fn have(offset: u64) -> InboundReply {
+    InboundReply::Contents(FrameContents::Have { offset })
 }
 
-fn read(request: &mut Request<'_>, bytes_max: u64, into: &mut Vec<u8>) -> Result<(), Refusal> {
+fn read(request: &mut Request<'_>, bytes_max: u64, into: &mut Vec<u8>) -> Result<(), InboundError> {
     let read = (&mut request.body).take(bytes_max).read_to_end(into);
-    read.map_err(|error| Refusal::new(MALFORMED, format!("the message is incomplete: {error}")))?;
+    read.map_err(|error| InboundError::new(MALFORMED, format!("the message is incomplete: {error}")))?;
     Ok(())
 }
 
-fn refusal(bad: &frame::BadFrame) -> Refusal {
-    Refusal::new(MALFORMED, bad.to_string())
+fn refusal(bad: &frame::BadFrame) -> InboundError {
+    InboundError::new(MALFORMED, bad.to_string())
 }

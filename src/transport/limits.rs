@@ -134,7 +134,7 @@ pub(super) const STACK_BYTES: usize = 512 << 10;
 
 /// How long a stalled snapshot stays open, which blocks checkpoints. It allows a router or a node
 /// to restart without losing the progress on a large database.
-pub(super) const SNAPSHOT_PATIENCE: Duration = Duration::from_mins(5);
+pub(super) const SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// How long a snapshot stays open after losing leadership, so that it resumes on re-election.
 pub(super) const SNAPSHOT_KEPT: Duration = Duration::from_secs(10);

@@ -13,8 +13,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use super::bulk;
-use super::contents::Contents;
-use super::exchange::{Connection, Reply, Shared};
+use super::contents::FrameContents;
+use super::exchange::{PeerConnection, PeerReply, OutboundState};
 use super::interfaces::{BodySource, Events, Outbound, PeerStatus, SnapshotSource};
 use super::limits::{NAME_BYTES_MAX, SNAPSHOT_KEPT, STACK_BYTES, URGENT_PAUSE};
 use super::own::Own;
@@ -29,7 +29,7 @@ pub(super) const MESSAGE_PATH: &str = "/raft/message";
 
 /// The connections to all peers, and their threads. Dropping it ends them.
 pub struct Links {
-    shared: Arc<Shared>,
+    shared: Arc<OutboundState>,
     peers: BTreeMap<NodeId, Arc<Peer>>,
     /// Includes the threads of removed peers until they finish.
     threads: Vec<JoinHandle<()>>,
@@ -45,7 +45,7 @@ impl Links {
         events: Arc<dyn Events>,
     ) -> Self {
         let epoch = AtomicU64::new(0);
-        let shared = Arc::new(Shared { own, log, source, bodies, events, epoch });
+        let shared = Arc::new(OutboundState { own, log, source, bodies, events, epoch });
         Self { shared, peers: BTreeMap::new(), threads: Vec::new() }
     }
 
@@ -76,8 +76,8 @@ impl Links {
         // Thread names cannot contain NUL, and the system truncates them.
         let name: String = id.chars().filter(char::is_ascii_graphic).collect();
         for lane in [Lane::Urgent, Lane::Bulk] {
-            let connection = Connection::new(Arc::clone(&self.shared), Arc::clone(&peer), lane);
-            let (name, work): (_, fn(Connection)) = match lane {
+            let connection = PeerConnection::new(Arc::clone(&self.shared), Arc::clone(&peer), lane);
+            let (name, work): (_, fn(PeerConnection)) = match lane {
                 Lane::Urgent => (format!("now-{name}"), run_urgent),
                 Lane::Bulk => (format!("bulk-{name}"), bulk::run),
             };
@@ -225,10 +225,10 @@ impl Drop for Links {
 }
 
 /// Runs the send loop until the peer is removed or the transport stops.
-fn run_urgent(mut connection: Connection) {
-    let mut eager = SpinWait::default();
+fn run_urgent(mut connection: PeerConnection) {
+    let mut spin = SpinWait::default();
     loop {
-        match connection.peer.next_urgent(&mut eager) {
+        match connection.peer.next_urgent(&mut spin) {
             Urgent::Send(message, index) => send(&mut connection, message, index),
             Urgent::Probe => connection.probe(),
             Urgent::Stop => return,
@@ -236,14 +236,14 @@ fn run_urgent(mut connection: Connection) {
     }
 }
 
-fn send(connection: &mut Connection, message: Message, membership_index: Index) {
+fn send(connection: &mut PeerConnection, message: Message, membership_index: Index) {
     let is_heartbeat = matches!(message.payload, Payload::Heartbeat { .. });
     let envelope = connection.envelope(message.term, membership_index);
-    let contents = Contents::Message(message.payload);
-    connection.peer.count(|figures| figures.messages += 1);
+    let contents = FrameContents::Message(message.payload);
+    connection.peer.count(|counters| counters.messages += 1);
     stats::add(Stat::TransportMessagesSent, 1);
     match connection.exchange(MESSAGE_PATH, &envelope, &contents) {
-        Ok(Reply::Message(answer)) if !connection.peer.is_stopping() => {
+        Ok(PeerReply::Message(answer)) if !connection.peer.is_stopping() => {
             connection.shared.events.received(&connection.peer.id, answer);
         }
         Ok(_) => {}

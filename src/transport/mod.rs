@@ -70,7 +70,7 @@ mod links;
 mod own;
 mod peer;
 mod receiving;
-mod rest;
+mod quiescence;
 mod sending;
 #[cfg(test)]
 mod tests;

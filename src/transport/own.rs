@@ -12,7 +12,7 @@ use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 
 use super::limits::NAME_BYTES_MAX;
-use super::rest::Rest;
+use super::quiescence::Quiescence;
 use crate::raft::{NodeId, Term};
 use crate::tls::Caller;
 use crate::{hex, os};
@@ -50,7 +50,7 @@ pub struct Own {
     recovery: AtomicU64,
     /// Candidates and leaders that send a lower recovery term are refused.
     fence: AtomicU64,
-    rest: Rest,
+    quiescence: Quiescence,
 }
 
 impl Own {
@@ -70,7 +70,7 @@ impl Own {
             missed_by: OnceLock::new(),
             recovery: AtomicU64::new(0),
             fence: AtomicU64::new(0),
-            rest: Rest::new(),
+            quiescence: Quiescence::new(),
         }
     }
 
@@ -123,8 +123,8 @@ impl Own {
         known.is_none_or(|known| known >= self.fence.load(Ordering::Acquire))
     }
 
-    pub(crate) fn rest(&self) -> &Rest {
-        &self.rest
+    pub(crate) fn quiescence(&self) -> &Quiescence {
+        &self.quiescence
     }
 
     /// This node's Raft ID.

@@ -84,7 +84,7 @@ struct PeerQueues {
     snapshot: Option<SnapshotOrder>,
     /// Withdrawn transfers stay open until this time.
     kept_until: Option<Instant>,
-    cutters: [Option<Agent>; 2],
+    abort_handles: [Option<Agent>; 2],
     /// The start time of each connection's request in flight.
     exchanges: [Option<Instant>; 2],
     /// How often the peer has become reachable.
@@ -92,13 +92,13 @@ struct PeerQueues {
     last_contact: Option<Instant>,
     /// The errors logged since the peer last became reachable.
     reasons: Vec<String>,
-    figures: PeerStatus,
+    counters: PeerStatus,
 }
 
 impl Peer {
     pub(super) fn new(id: &NodeId, address: &str) -> Self {
-        let figures = PeerStatus { id: id.clone(), ..PeerStatus::default() };
-        let state = PeerQueues { address: Arc::from(address), figures, ..PeerQueues::default() };
+        let counters = PeerStatus { id: id.clone(), ..PeerStatus::default() };
+        let state = PeerQueues { address: Arc::from(address), counters, ..PeerQueues::default() };
         Self { id: id.clone(), state: Mutex::new(state), ..Self::default() }
     }
 
@@ -114,15 +114,15 @@ impl Peer {
             // A newer heartbeat supersedes an older one.
             state.messages.retain(|(waiting, _)| !is_heartbeat(waiting));
         }
-        let has_room = state.messages.len() < URGENT_WAITING_MAX;
-        if !has_room {
+        let has_capacity = state.messages.len() < URGENT_WAITING_MAX;
+        if !has_capacity {
             state.messages.pop_front();
-            state.figures.dropped += 1;
+            state.counters.dropped += 1;
         }
         state.messages.push_back((message, membership_index));
         drop(state);
         self.urgent_work.notify_one();
-        has_room
+        has_capacity
     }
 
     pub(super) fn ask_for_probe(&self) {
@@ -179,11 +179,11 @@ impl Peer {
         // Abort a long request: an obsolete large entry could occupy a slow link for hours.
         let since = state.exchanges[Lane::Bulk as usize];
         let is_long = since.is_some_and(|since| since.elapsed() > BULK_MAX);
-        let cutter = if is_long { state.cutters[Lane::Bulk as usize].take() } else { None };
+        let abort_handle = if is_long { state.abort_handles[Lane::Bulk as usize].take() } else { None };
         drop(state);
         self.bulk_work.notify_one();
-        if let Some(cutter) = cutter {
-            cutter.shutdown();
+        if let Some(abort_handle) = abort_handle {
+            abort_handle.shutdown();
         }
     }
 
@@ -191,11 +191,11 @@ impl Peer {
     pub(super) fn stop(&self) {
         let mut state = self.lock();
         state.is_stopping = true;
-        let cutters = std::mem::take(&mut state.cutters);
+        let abort_handles = std::mem::take(&mut state.abort_handles);
         drop(state);
         self.urgent_work.notify_all();
         self.bulk_work.notify_all();
-        cutters.into_iter().flatten().for_each(Agent::shutdown);
+        abort_handles.into_iter().flatten().for_each(Agent::shutdown);
     }
 
     pub(super) fn is_stopping(&self) -> bool {
@@ -210,22 +210,22 @@ impl Peer {
         let mut state = self.lock();
         if *state.address != *address {
             state.address = Arc::from(address);
-            let cutters = std::mem::take(&mut state.cutters);
+            let abort_handles = std::mem::take(&mut state.abort_handles);
             drop(state);
-            cutters.into_iter().flatten().for_each(Agent::shutdown);
+            abort_handles.into_iter().flatten().for_each(Agent::shutdown);
         }
     }
 
     /// Stores the abort handle of a connection. Returns false if the peer is stopping.
-    pub(super) fn register(&self, lane: Lane, cutter: Agent) -> bool {
+    pub(super) fn register(&self, lane: Lane, abort_handle: Agent) -> bool {
         let mut state = self.lock();
-        state.cutters[lane as usize] = Some(cutter);
+        state.abort_handles[lane as usize] = Some(abort_handle);
         !state.is_stopping
     }
 
     /// Whether this connection was ended from another thread, and needs a new client.
-    pub(super) fn is_cut(&self, lane: Lane) -> bool {
-        self.lock().cutters[lane as usize].is_none()
+    pub(super) fn is_aborted(&self, lane: Lane) -> bool {
+        self.lock().abort_handles[lane as usize].is_none()
     }
 
     /// Records when the request in flight began, or that there is none.
@@ -234,14 +234,14 @@ impl Peer {
     }
 
     /// Waits for work.
-    pub(super) fn next_urgent(&self, eager: &mut os::SpinWait) -> Urgent {
+    pub(super) fn next_urgent(&self, spin: &mut os::SpinWait) -> Urgent {
         let poll = |(): &mut ()| {
             let mut state = self.lock();
             let (message, index) =
                 if state.is_stopping { None } else { state.messages.pop_front() }?;
             Some(Urgent::Send(message, index))
         };
-        eager.wait(&mut (), poll, |()| self.await_urgent())
+        spin.wait(&mut (), poll, |()| self.await_urgent())
     }
 
     fn await_urgent(&self) -> Urgent {
@@ -284,7 +284,7 @@ impl Peer {
             let now = Instant::now();
             let left = state.kept_until.unwrap_or(now).saturating_duration_since(now);
             if left.is_zero() {
-                state.figures.snapshot = None;
+                state.counters.snapshot = None;
                 return Bulk::Idle;
             }
             let waited = self.bulk_work.wait_timeout(state, left);
@@ -299,7 +299,7 @@ impl Peer {
     /// Completes a snapshot order. Returns false if it was withdrawn or replaced.
     pub(super) fn snapshot_ended(&self, order: SnapshotOrder) -> bool {
         let mut state = self.lock();
-        state.figures.snapshot = None;
+        state.counters.snapshot = None;
         // Ignore `membership_index`: a membership change does not invalidate the snapshot.
         let is_this =
             |wanted: &mut SnapshotOrder| (wanted.term, wanted.epoch) == (order.term, order.epoch);
@@ -325,10 +325,10 @@ impl Peer {
     pub(super) fn succeeded(&self) -> bool {
         let mut state = self.lock();
         state.last_contact = Some(Instant::now());
-        if state.figures.is_reachable == Some(true) {
+        if state.counters.is_reachable == Some(true) {
             return false;
         }
-        state.figures.is_reachable = Some(true);
+        state.counters.is_reachable = Some(true);
         state.returns += 1;
         state.reasons.clear();
         drop(state);
@@ -340,14 +340,14 @@ impl Peer {
     pub(super) fn failed(&self, why: String, is_lost: bool) -> bool {
         let mut state = self.lock();
         if is_lost {
-            state.figures.is_reachable = Some(false);
+            state.counters.is_reachable = Some(false);
         }
-        state.figures.failures += 1;
+        state.counters.failures += 1;
         let is_news = state.reasons.len() < REASONS_MAX && !state.reasons.contains(&why);
         if is_news {
             state.reasons.push(why.clone());
         }
-        state.figures.last_error = Some(why);
+        state.counters.last_error = Some(why);
         is_news
     }
 
@@ -356,7 +356,7 @@ impl Peer {
     }
 
     pub(super) fn count(&self, count: impl FnOnce(&mut PeerStatus)) {
-        count(&mut self.lock().figures);
+        count(&mut self.lock().counters);
     }
 
     pub(super) fn status(&self) -> PeerStatus {
@@ -365,7 +365,7 @@ impl Peer {
             address: state.address.to_string(),
             last_contact: state.last_contact.map(|then| then.elapsed()),
             bodies_waiting: state.bodies.len(),
-            ..state.figures.clone()
+            ..state.counters.clone()
         }
     }
 }

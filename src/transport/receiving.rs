@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use super::contents::{Contents, Digest};
+use super::contents::{FrameContents, Digest};
 use super::interfaces::ReceivedSnapshot;
 use super::limits::{
     BODIES_INCOMING_MAX, INCOMING_IDLE_MAX, INCOMING_IDLE_MIN, SPACE_RESERVE, SYNC_BYTES,
@@ -33,16 +33,16 @@ pub(super) const BUSY: u16 = 503;
 pub(super) const UNKNOWN: u16 = 404;
 
 /// The status for a transfer that does not fit on the disk.
-pub(super) const NO_ROOM: u16 = 507;
+pub(super) const NO_SPACE: u16 = 507;
 
 /// An error response for the sender.
 #[derive(Debug)]
-pub(super) struct Refusal {
+pub(super) struct InboundError {
     pub(super) status: u16,
     pub(super) text: String,
 }
 
-impl Refusal {
+impl InboundError {
     pub(super) fn new(status: u16, text: impl Into<String>) -> Self {
         Self { status, text: text.into() }
     }
@@ -50,7 +50,7 @@ impl Refusal {
 
 /// The metadata of an incoming snapshot.
 #[derive(Clone, Debug)]
-pub(super) struct About {
+pub(super) struct SnapshotMeta {
     pub(super) from: NodeId,
     pub(super) term: Term,
     pub(super) session: u64,
@@ -62,27 +62,27 @@ pub(super) struct About {
 
 /// A piece of a file with its offset.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Piece<'a> {
+pub(super) struct FilePiece<'a> {
     pub(super) offset: u64,
     pub(super) bytes: &'a [u8],
 }
 
 /// All incoming transfers.
-pub(super) struct Receiving {
+pub(super) struct IncomingTransfers {
     folder: Bodies,
     /// Whether any transfer may exist. It lets most requests skip the lock.
     is_busy: AtomicBool,
-    partials: Mutex<Partials>,
+    partials: Mutex<PartialFiles>,
 }
 
 #[derive(Default)]
-struct Partials {
-    bodies: BTreeMap<Digest, Arc<Mutex<Partial>>>,
-    state: Option<(About, Arc<Mutex<Partial>>)>,
+struct PartialFiles {
+    bodies: BTreeMap<Digest, Arc<Mutex<PartialTransfer>>>,
+    snapshot: Option<(SnapshotMeta, Arc<Mutex<PartialTransfer>>)>,
 }
 
 /// A partly received file.
-struct Partial {
+struct PartialTransfer {
     /// `None` once the transfer is finished or abandoned.
     staging: Option<Staging>,
     bytes: u64,
@@ -90,7 +90,7 @@ struct Partial {
     touched: Instant,
 }
 
-impl Receiving {
+impl IncomingTransfers {
     pub(super) fn new(folder: Bodies) -> Self {
         Self { folder, is_busy: AtomicBool::new(false), partials: Mutex::default() }
     }
@@ -103,8 +103,8 @@ impl Receiving {
         let Ok(mut partials) = self.partials.try_lock() else { return };
         partials.bodies.retain(|_, partial| !is_idle(partial, INCOMING_IDLE_MAX));
         let is_stale = |(_, partial): &mut (_, _)| is_idle(partial, INCOMING_IDLE_MAX);
-        drop(partials.state.take_if(is_stale));
-        let is_busy = !partials.bodies.is_empty() || partials.state.is_some();
+        drop(partials.snapshot.take_if(is_stale));
+        let is_busy = !partials.bodies.is_empty() || partials.snapshot.is_some();
         self.is_busy.store(is_busy, Ordering::Relaxed);
     }
 
@@ -113,24 +113,24 @@ impl Receiving {
         &self,
         sha256: &Digest,
         bytes: u64,
-        piece: Piece<'_>,
+        piece: FilePiece<'_>,
         keep: impl FnOnce(Body) -> io::Result<()>,
-    ) -> Result<Contents<'static>, Refusal> {
+    ) -> Result<FrameContents<'static>, InboundError> {
         let Some(partial) = self.body(sha256, bytes, piece)? else {
-            return Ok(Contents::Have { offset: 0 });
+            return Ok(FrameContents::Have { offset: 0 });
         };
         let mut partial = os::lock(&partial);
         let ended = match partial.take(piece, bytes) {
             Ok(offset) if offset < bytes || partial.staging.is_none() => {
-                return Ok(Contents::Have { offset });
+                return Ok(FrameContents::Have { offset });
             }
             taken => taken.and_then(|_| partial.finish(sha256, Staging::finish)),
         };
-        let unstored = |error| Refusal::new(500, format!("cannot store the body: {error}"));
+        let unstored = |error| InboundError::new(500, format!("cannot store the body: {error}"));
         let ended = ended.and_then(|body| keep(body).map_err(unstored));
         partial.staging = None;
         os::lock(&self.partials).bodies.remove(sha256);
-        ended.map(|()| Contents::Held)
+        ended.map(|()| FrameContents::Held)
     }
 
     /// Finds or starts a body's transfer; `None` if it is unknown and the piece is not the first.
@@ -138,8 +138,8 @@ impl Receiving {
         &self,
         sha256: &Digest,
         bytes: u64,
-        piece: Piece<'_>,
-    ) -> Result<Option<Arc<Mutex<Partial>>>, Refusal> {
+        piece: FilePiece<'_>,
+    ) -> Result<Option<Arc<Mutex<PartialTransfer>>>, InboundError> {
         let mut partials = os::lock(&self.partials);
         if let Some(partial) = partials.bodies.get(sha256) {
             return Ok(Some(Arc::clone(partial)));
@@ -151,7 +151,7 @@ impl Receiving {
             partials.bodies.retain(|_, partial| !is_idle(partial, INCOMING_IDLE_MIN));
         }
         if partials.bodies.len() >= BODIES_INCOMING_MAX {
-            return Err(Refusal::new(BUSY, "too many bodies are coming in, try again soon"));
+            return Err(InboundError::new(BUSY, "too many bodies are coming in, try again soon"));
         }
         let partial = self.begin(&partials, bytes)?;
         partials.bodies.insert(*sha256, Arc::clone(&partial));
@@ -159,94 +159,94 @@ impl Receiving {
     }
 
     /// Starts or resumes a snapshot and returns its offset. Replaces any not from a later term.
-    pub(super) fn begin_state(&self, about: About) -> Result<u64, Refusal> {
+    pub(super) fn begin_snapshot(&self, meta: SnapshotMeta) -> Result<u64, InboundError> {
         let mut partials = os::lock(&self.partials);
-        if let Some((current, partial)) = &partials.state {
-            if current.session == about.session {
+        if let Some((current, partial)) = &partials.snapshot {
+            if current.session == meta.session {
                 let partial = os::lock(partial);
                 return Ok(partial.staging.as_ref().map_or(0, Staging::bytes));
             }
-            if current.term > about.term {
-                return Err(Refusal::new(409, "a newer leader is already sending a snapshot"));
+            if current.term > meta.term {
+                return Err(InboundError::new(409, "a newer leader is already sending a snapshot"));
             }
         }
-        partials.state = None;
-        let partial = self.begin(&partials, about.bytes)?;
-        partials.state = Some((about, partial));
+        partials.snapshot = None;
+        let partial = self.begin(&partials, meta.bytes)?;
+        partials.snapshot = Some((meta, partial));
         Ok(0)
     }
 
     /// Stores a piece of the snapshot. Returns the bytes received and the total size.
-    pub(super) fn state_piece(
+    pub(super) fn snapshot_piece(
         &self,
         from: &NodeId,
         session: u64,
-        piece: Piece<'_>,
-    ) -> Result<(u64, u64), Refusal> {
-        let (about, partial) = self.state(from, session)?;
-        let taken = os::lock(&partial).take(piece, about.bytes);
-        taken.map(|have| (have, about.bytes)).inspect_err(|_| self.forget_state(session))
+        piece: FilePiece<'_>,
+    ) -> Result<(u64, u64), InboundError> {
+        let (meta, partial) = self.snapshot(from, session)?;
+        let taken = os::lock(&partial).take(piece, meta.bytes);
+        taken.map(|have| (have, meta.bytes)).inspect_err(|_| self.forget_snapshot(session))
     }
 
     /// Finishes the snapshot after verifying its length and hash.
-    pub(super) fn end_state(
+    pub(super) fn end_snapshot(
         &self,
         from: &NodeId,
         session: u64,
         sha256: &Digest,
-    ) -> Result<ReceivedSnapshot, Refusal> {
-        let (about, partial) = self.state(from, session)?;
+    ) -> Result<ReceivedSnapshot, InboundError> {
+        let (meta, partial) = self.snapshot(from, session)?;
         let found = os::lock(&partial).finish(sha256, Staging::finish_apart);
-        self.forget_state(session);
+        self.forget_snapshot(session);
         let Body { path, bytes, sha256 } = found?;
-        let About { last, membership, settings, .. } = about;
+        let SnapshotMeta { last, membership, settings, .. } = meta;
         Ok(ReceivedSnapshot { last, membership, settings, path, bytes, sha256 })
     }
 
-    fn state(&self, from: &NodeId, session: u64) -> Result<(About, Arc<Mutex<Partial>>), Refusal> {
+    fn snapshot(&self, from: &NodeId, session: u64) -> Result<(SnapshotMeta, Arc<Mutex<PartialTransfer>>), InboundError> {
         let partials = os::lock(&self.partials);
-        let current = partials.state.as_ref();
-        let found = current.filter(|(about, _)| about.session == session && about.from == *from);
+        let current = partials.snapshot.as_ref();
+        let found = current.filter(|(meta, _)| meta.session == session && meta.from == *from);
         found
             .cloned()
-            .ok_or_else(|| Refusal::new(UNKNOWN, "unknown snapshot session: restart the transfer"))
+            .ok_or_else(|| InboundError::new(UNKNOWN, "unknown snapshot session: restart the transfer"))
     }
 
-    fn forget_state(&self, session: u64) {
+    fn forget_snapshot(&self, session: u64) {
         let mut partials = os::lock(&self.partials);
-        drop(partials.state.take_if(|(about, _)| about.session == session));
+        drop(partials.snapshot.take_if(|(meta, _)| meta.session == session));
     }
 
-    fn begin(&self, partials: &Partials, bytes: u64) -> Result<Arc<Mutex<Partial>>, Refusal> {
-        let to_come = partials.bodies.values().chain(partials.state.iter().map(|(_, it)| it));
+    fn begin(&self, partials: &PartialFiles, bytes: u64) -> Result<Arc<Mutex<PartialTransfer>>, InboundError> {
+        let to_come = partials.bodies.values().chain(partials.snapshot.iter().map(|(_, it)| it));
         let to_come: u64 = to_come.map(to_come_of).sum();
         let free = os::free_bytes(self.folder.folder())
-            .map_err(|error| Refusal::new(500, format!("cannot check the disk space: {error}")))?;
+            .map_err(|error| InboundError::new(500, format!("cannot check the disk space: {error}")))?;
         let needed = bytes.saturating_add(to_come).saturating_add(SPACE_RESERVE);
         if needed > free {
             let text = format!(
                 "no room for {bytes} bytes: {free} are free, and {} are reserved for other writes",
                 needed - bytes
             );
-            return Err(Refusal::new(NO_ROOM, text));
+            return Err(InboundError::new(NO_SPACE, text));
         }
         let staging = self.folder.stage().map_err(|error| disk(&error))?;
         self.is_busy.store(true, Ordering::Relaxed);
         let touched = Instant::now();
-        let partial = Partial { staging: Some(staging), bytes, unsynced: 0, touched };
+        let partial = PartialTransfer { staging: Some(staging), bytes, unsynced: 0, touched };
         Ok(Arc::new(Mutex::new(partial)))
     }
 }
 
-impl Partial {
+impl PartialTransfer {
     /// Writes a piece if it is the next one. Returns the bytes received so far.
-    fn take(&mut self, piece: Piece<'_>, bytes: u64) -> Result<u64, Refusal> {
+    fn take(&mut self, piece: FilePiece<'_>, bytes: u64) -> Result<u64, InboundError> {
         // The transfer has just finished or was abandoned. The sender's next request learns which.
         let Some(staging) = &mut self.staging else { return Ok(0) };
         let end = piece.offset.saturating_add(piece.bytes.len() as u64);
         if bytes != self.bytes || end > self.bytes {
             let text = format!("{} bytes were announced, and not {}", self.bytes, bytes.max(end));
-            return Err(Refusal::new(MALFORMED, text));
+            return Err(InboundError::new(MALFORMED, text));
         }
         self.touched = Instant::now();
         if piece.offset == staging.bytes() {
@@ -265,37 +265,37 @@ impl Partial {
         &mut self,
         sha256: &Digest,
         finish: fn(Staging) -> io::Result<Body>,
-    ) -> Result<Body, Refusal> {
+    ) -> Result<Body, InboundError> {
         // The sender repeats this request after a lost response. Do not report that as corruption.
         let Some(staging) = self.staging.take() else {
-            return Err(Refusal::new(UNKNOWN, "the transfer has already ended"));
+            return Err(InboundError::new(UNKNOWN, "the transfer has already ended"));
         };
         let (have, found, sha256) = (staging.bytes(), staging.sha256(), hex::encode(sha256));
         if have != self.bytes {
             let text = format!("{} bytes were announced, and {have} have come", self.bytes);
-            return Err(Refusal::new(ALTERED, text));
+            return Err(InboundError::new(ALTERED, text));
         }
         if found != sha256 {
             let text = format!("the file has SHA-256 {found} instead of {sha256}: it was altered");
-            return Err(Refusal::new(ALTERED, text));
+            return Err(InboundError::new(ALTERED, text));
         }
         finish(staging).map_err(|error| disk(&error))
     }
 }
 
 /// Whether a transfer has been idle for longer than `idle_max`. A locked one is in use.
-fn is_idle(partial: &Arc<Mutex<Partial>>, idle_max: std::time::Duration) -> bool {
+fn is_idle(partial: &Arc<Mutex<PartialTransfer>>, idle_max: std::time::Duration) -> bool {
     partial.try_lock().is_ok_and(|partial| partial.touched.elapsed() > idle_max)
 }
 
 /// The bytes that a transfer has yet to write. A transfer that is locked right now counts as 0.
-fn to_come_of(partial: &Arc<Mutex<Partial>>) -> u64 {
+fn to_come_of(partial: &Arc<Mutex<PartialTransfer>>) -> u64 {
     partial.try_lock().map_or(0, |partial| {
         partial.staging.as_ref().map_or(0, |staging| partial.bytes.saturating_sub(staging.bytes()))
     })
 }
 
-fn disk(error: &io::Error) -> Refusal {
-    let status = if os::is_no_room(error) { NO_ROOM } else { 500 };
-    Refusal::new(status, format!("cannot write the received data: {error}"))
+fn disk(error: &io::Error) -> InboundError {
+    let status = if os::is_no_room(error) { NO_SPACE } else { 500 };
+    InboundError::new(status, format!("cannot write the received data: {error}"))
 }

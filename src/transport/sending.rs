@@ -17,12 +17,12 @@ use std::time::{Duration, Instant};
 
 use sha2::{Digest as _, Sha256};
 
-use super::contents::{Contents, Digest};
-use super::exchange::{Connection, Reply, Trouble};
+use super::contents::{FrameContents, Digest};
+use super::exchange::{PeerConnection, PeerReply, PeerRequestError};
 use super::interfaces::{BodySource, SnapshotSource, SnapshotStream};
 use super::limits::{
     ALTERED_MAX, AT_A_TIME_MIN, PIECE_BYTES, PIECE_BYTES_FIRST, QUICK_MAX, SLOW_MIN,
-    SNAPSHOT_PATIENCE,
+    SNAPSHOT_TIMEOUT,
 };
 use super::peer::SnapshotOrder;
 use super::receiving::{ALTERED, BUSY, MALFORMED, UNKNOWN};
@@ -37,144 +37,144 @@ pub(super) const BODY_PATH: &str = "/raft/body";
 
 /// The outcome of one step of a snapshot transfer.
 #[derive(Debug)]
-pub(super) enum Progress {
+pub(super) enum SnapshotStep {
     /// The transfer continues.
-    Onwards,
+    Continue,
     /// The step made no progress. Retry after a pause.
     Stuck,
     /// The transfer has failed.
     Failed,
     /// The peer has the snapshot up to this entry, and may have replied.
-    Sent(EntryId, Reply),
+    Sent(EntryId, PeerReply),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum SnapshotStage {
     Beginning,
     Pieces,
     Ending,
 }
 
 /// A snapshot transfer in progress.
-pub(super) struct Sending {
+pub(super) struct SnapshotUpload {
     stream: SnapshotStream,
     session: u64,
-    stage: Stage,
+    stage: SnapshotStage,
     hash: Sha256,
     /// The bytes that the peer has confirmed.
     offset: u64,
     /// Data read from the stream but not confirmed yet.
     next: Vec<u8>,
-    pace: Pace,
+    request_size: AdaptiveSize,
     /// The time of the last progress.
     moved: Instant,
     /// Whether a `SnapshotEnd` request got no response.
     is_end_lost: bool,
 }
 
-impl Sending {
+impl SnapshotUpload {
     pub(super) fn open(source: &dyn SnapshotSource, to: &NodeId) -> io::Result<Self> {
         Ok(Self {
             stream: source.open_for(to)?,
             session: os::random_u64(),
-            stage: Stage::Beginning,
+            stage: SnapshotStage::Beginning,
             hash: Sha256::new(),
             offset: 0,
             next: Vec::new(),
-            pace: Pace::new(PIECE_BYTES_FIRST, PIECE_BYTES),
+            request_size: AdaptiveSize::new(PIECE_BYTES_FIRST, PIECE_BYTES),
             moved: Instant::now(),
             is_end_lost: false,
         })
     }
 
     /// Sends the next request of the transfer.
-    pub(super) fn step(&mut self, connection: &mut Connection, order: SnapshotOrder) -> Progress {
-        if self.stage == Stage::Pieces
+    pub(super) fn step(&mut self, connection: &mut PeerConnection, order: SnapshotOrder) -> SnapshotStep {
+        if self.stage == SnapshotStage::Pieces
             && self.next.is_empty()
             && let Err(error) = self.fill()
         {
             log::warn!("cannot read the snapshot for {}: {error}", connection.peer.id);
-            return Progress::Failed;
+            return SnapshotStep::Failed;
         }
         let (offset, bytes) = (self.offset, self.stream.bytes);
-        connection.peer.count(|figures| figures.snapshot = Some((offset, bytes)));
+        connection.peer.count(|counters| counters.snapshot = Some((offset, bytes)));
         let began = Instant::now();
         let envelope = connection.envelope(order.term, order.membership_index);
         let reply = connection.exchange(SNAPSHOT_PATH, &envelope, &self.request());
-        if self.stage == Stage::Pieces {
-            self.pace.note(&reply, self.piece().len(), began);
+        if self.stage == SnapshotStage::Pieces {
+            self.request_size.note(&reply, self.piece().len(), began);
         }
-        self.judge(reply)
+        self.handle_reply(reply)
     }
 
     fn piece(&self) -> &[u8] {
-        &self.next[..self.next.len().min(self.pace.bytes())]
+        &self.next[..self.next.len().min(self.request_size.bytes())]
     }
 
-    fn request(&self) -> Contents<'_> {
+    fn request(&self) -> FrameContents<'_> {
         let session = self.session;
         match self.stage {
-            Stage::Beginning => Contents::SnapshotBegin {
+            SnapshotStage::Beginning => FrameContents::SnapshotBegin {
                 session,
                 last: self.stream.last,
                 bytes: self.stream.bytes,
                 membership: &self.stream.membership,
                 settings: &self.stream.settings,
             },
-            Stage::Pieces => {
-                Contents::SnapshotPiece { session, offset: self.offset, piece: self.piece() }
+            SnapshotStage::Pieces => {
+                FrameContents::SnapshotPiece { session, offset: self.offset, piece: self.piece() }
             }
-            Stage::Ending => {
+            SnapshotStage::Ending => {
                 let sha256 = self.hash.clone().finalize().into();
-                Contents::SnapshotEnd { session, sha256 }
+                FrameContents::SnapshotEnd { session, sha256 }
             }
         }
     }
 
-    fn judge(&mut self, reply: Result<Reply, Trouble>) -> Progress {
+    fn handle_reply(&mut self, reply: Result<PeerReply, PeerRequestError>) -> SnapshotStep {
         let read_up_to = self.offset + self.next.len() as u64;
         match (self.stage, reply) {
-            (Stage::Beginning, Ok(Reply::Have(0))) => {
+            (SnapshotStage::Beginning, Ok(PeerReply::Have(0))) => {
                 self.moved = Instant::now();
                 self.stage = self.stage_at(0);
-                Progress::Onwards
+                SnapshotStep::Continue
             }
             // The peer may be past this piece if the response to a larger one was lost.
-            (Stage::Pieces, Ok(Reply::Have(have))) if have > self.offset && have <= read_up_to => {
+            (SnapshotStage::Pieces, Ok(PeerReply::Have(have))) if have > self.offset && have <= read_up_to => {
                 self.moved = Instant::now();
                 let taken = usize::try_from(have - self.offset).unwrap_or(self.next.len());
                 self.next.drain(..taken);
                 self.offset = have;
                 self.stage = self.stage_at(have);
-                Progress::Onwards
+                SnapshotStep::Continue
             }
-            (Stage::Ending, Ok(reply @ (Reply::Nothing | Reply::Message(_)))) => {
-                Progress::Sent(self.stream.last, reply)
+            (SnapshotStage::Ending, Ok(reply @ (PeerReply::Nothing | PeerReply::Message(_)))) => {
+                SnapshotStep::Sent(self.stream.last, reply)
             }
-            (Stage::Ending, Err(Trouble::Lost)) => {
+            (SnapshotStage::Ending, Err(PeerRequestError::Lost)) => {
                 self.is_end_lost = true;
                 self.wait()
             }
             // The first attempt probably succeeded. The next append verifies that.
-            (Stage::Ending, Err(Trouble::Refused(UNKNOWN))) if self.is_end_lost => {
-                Progress::Sent(self.stream.last, Reply::Nothing)
+            (SnapshotStage::Ending, Err(PeerRequestError::Refused(UNKNOWN))) if self.is_end_lost => {
+                SnapshotStep::Sent(self.stream.last, PeerReply::Nothing)
             }
             // The data is still buffered, so retry after a loss, corruption or a busy peer.
-            (_, Err(Trouble::Lost | Trouble::Refused(MALFORMED | BUSY))) => self.wait(),
-            (Stage::Pieces, Ok(Reply::Have(have))) if have == self.offset => self.wait(),
+            (_, Err(PeerRequestError::Lost | PeerRequestError::Refused(MALFORMED | BUSY))) => self.wait(),
+            (SnapshotStage::Pieces, Ok(PeerReply::Have(have))) if have == self.offset => self.wait(),
             // The peer lost its partial file, switched to another leader's snapshot, ran out of
             // disk space, or computed another hash.
-            (_, Ok(_) | Err(Trouble::Refused(_))) => Progress::Failed,
+            (_, Ok(_) | Err(PeerRequestError::Refused(_))) => SnapshotStep::Failed,
         }
     }
 
-    fn stage_at(&self, offset: u64) -> Stage {
-        if offset == self.stream.bytes { Stage::Ending } else { Stage::Pieces }
+    fn stage_at(&self, offset: u64) -> SnapshotStage {
+        if offset == self.stream.bytes { SnapshotStage::Ending } else { SnapshotStage::Pieces }
     }
 
     /// Retries until `SNAPSHOT_TIMEOUT` runs out, because an open snapshot blocks checkpoints.
-    fn wait(&self) -> Progress {
-        if self.moved.elapsed() < SNAPSHOT_PATIENCE { Progress::Stuck } else { Progress::Failed }
+    fn wait(&self) -> SnapshotStep {
+        if self.moved.elapsed() < SNAPSHOT_TIMEOUT { SnapshotStep::Stuck } else { SnapshotStep::Failed }
     }
 
     /// Reads the next piece from the stream.
@@ -192,9 +192,9 @@ impl Sending {
 
 /// The outcome of one step of a body transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum BodyStep {
     /// The transfer continues.
-    Onwards,
+    Continue,
     /// The peer has the whole body.
     Held,
     /// The step failed. Retry after a pause.
@@ -204,24 +204,24 @@ pub(super) enum Step {
 }
 
 /// Fills a piece with the bytes at an offset.
-type Source = Box<dyn Fn(&mut [u8], u64) -> io::Result<()>>;
+type ReadAt = Box<dyn Fn(&mut [u8], u64) -> io::Result<()>>;
 
 /// A body transfer and its progress.
-pub(super) struct Handing {
+pub(super) struct BodyUpload {
     sha256: String,
     digest: Digest,
     bytes: u64,
-    source: Source,
+    source: ReadAt,
     /// The peer's offset; `None` if it must be queried.
     offset: Option<u64>,
     /// The highest offset that the peer has reported.
     most: u64,
     altered: u32,
     piece: Vec<u8>,
-    pace: Pace,
+    request_size: AdaptiveSize,
 }
 
-impl Handing {
+impl BodyUpload {
     pub(super) fn open(source: &dyn BodySource, sha256: &str) -> io::Result<Self> {
         let digest = hex::sha256(sha256).ok_or(io::ErrorKind::NotFound)?;
         let (bytes, file) = source.open(sha256)?;
@@ -239,11 +239,11 @@ impl Handing {
         Self::new(digest, bytes, Box::new(read))
     }
 
-    fn new(digest: Digest, bytes: u64, source: Source) -> Self {
+    fn new(digest: Digest, bytes: u64, source: ReadAt) -> Self {
         let sha256 = hex::encode(&digest);
-        let pace = Pace::new(PIECE_BYTES_FIRST, PIECE_BYTES);
+        let request_size = AdaptiveSize::new(PIECE_BYTES_FIRST, PIECE_BYTES);
         let (offset, most, altered, piece) = (None, 0, 0, Vec::new());
-        Self { sha256, digest, bytes, source, offset, most, altered, piece, pace }
+        Self { sha256, digest, bytes, source, offset, most, altered, piece, request_size }
     }
 
     pub(super) fn is_of(&self, sha256: &str) -> bool {
@@ -251,17 +251,17 @@ impl Handing {
     }
 
     /// Sends the next piece, or queries the peer's offset.
-    pub(super) fn step(&mut self, connection: &mut Connection) -> Step {
+    pub(super) fn step(&mut self, connection: &mut PeerConnection) -> BodyStep {
         let offset = self.offset.unwrap_or(0);
         let left = if self.offset.is_none() { 0 } else { self.bytes - offset };
-        let most = self.pace.bytes();
+        let most = self.request_size.bytes();
         let length = usize::try_from(left).map_or(most, |left| left.min(most));
         self.piece.resize(length, 0);
         if let Err(error) = (self.source)(&mut self.piece, offset) {
             log::warn!("cannot read body {}: {error}", self.sha256);
-            return Step::Impossible;
+            return BodyStep::Impossible;
         }
-        let contents = Contents::BodyPiece {
+        let contents = FrameContents::BodyPiece {
             sha256: self.digest,
             bytes: self.bytes,
             offset,
@@ -269,54 +269,54 @@ impl Handing {
         };
         let began = Instant::now();
         let reply = connection.exchange(BODY_PATH, &connection.envelope(0, 0), &contents);
-        self.pace.note(&reply, length, began);
+        self.request_size.note(&reply, length, began);
         match reply {
-            Ok(Reply::Held) => {
-                self.has_come(connection, self.bytes);
-                Step::Held
+            Ok(PeerReply::Held) => {
+                self.record_offset(connection, self.bytes);
+                BodyStep::Held
             }
-            Ok(Reply::Have(have)) if have <= self.bytes => {
+            Ok(PeerReply::Have(have)) if have <= self.bytes => {
                 // A reply without progress counts as a failure, so that the retry pauses first.
                 let is_progress = self.offset.is_none() || have > offset;
                 self.offset = Some(have);
-                self.has_come(connection, have);
-                if is_progress { Step::Onwards } else { Step::Failed }
+                self.record_offset(connection, have);
+                if is_progress { BodyStep::Continue } else { BodyStep::Failed }
             }
-            Err(Trouble::Refused(ALTERED)) if self.altered + 1 == ALTERED_MAX => {
+            Err(PeerRequestError::Refused(ALTERED)) if self.altered + 1 == ALTERED_MAX => {
                 log::error!(
                     "body {} keeps failing the peer's hash check and may be damaged",
                     self.sha256
                 );
-                Step::Impossible
+                BodyStep::Impossible
             }
-            Err(Trouble::Refused(ALTERED)) => {
+            Err(PeerRequestError::Refused(ALTERED)) => {
                 self.altered += 1;
                 self.offset = None;
-                Step::Failed
+                BodyStep::Failed
             }
-            Ok(Reply::Have(_) | Reply::Nothing | Reply::Message(_) | Reply::BodyNeeded(_))
-            | Err(Trouble::Refused(_) | Trouble::Lost) => {
+            Ok(PeerReply::Have(_) | PeerReply::Nothing | PeerReply::Message(_) | PeerReply::BodyNeeded(_))
+            | Err(PeerRequestError::Refused(_) | PeerRequestError::Lost) => {
                 self.offset = None;
-                Step::Failed
+                BodyStep::Failed
             }
         }
     }
     /// Updates the byte counter for the peer's offset. Resent bytes do not count.
-    fn has_come(&mut self, connection: &Connection, have: u64) {
+    fn record_offset(&mut self, connection: &PeerConnection, have: u64) {
         let news = have.saturating_sub(self.most);
         self.most = self.most.max(have);
-        connection.peer.count(|figures| figures.body_bytes += news);
+        connection.peer.count(|counters| counters.body_bytes += news);
     }
 }
 
 /// Bytes to send in one exchange; between [`AT_A_TIME_MIN`] and `most`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pace {
+pub(super) struct AdaptiveSize {
     bytes: usize,
     most: usize,
 }
 
-impl Pace {
+impl AdaptiveSize {
     /// Begins with `first` bytes at a time.
     pub(super) fn new(first: usize, most: usize) -> Self {
         Self { bytes: first, most }
@@ -327,11 +327,11 @@ impl Pace {
     }
 
     /// Adjusts the size after a request of `sent` bytes.
-    pub(super) fn note(&mut self, reply: &Result<Reply, Trouble>, sent: usize, began: Instant) {
+    pub(super) fn note(&mut self, reply: &Result<PeerReply, PeerRequestError>, sent: usize, began: Instant) {
         match reply {
             Ok(_) => self.took(sent, began.elapsed()),
-            Err(Trouble::Lost) => self.lost(),
-            Err(Trouble::Refused(_)) => {}
+            Err(PeerRequestError::Lost) => self.lost(),
+            Err(PeerRequestError::Refused(_)) => {}
         }
     }
 
@@ -365,12 +365,12 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     /// Simulates sending `bytes` at this speed. Returns the longest request time.
-    fn send(pace: &mut Pace, bytes_per_second: u64, bytes: usize) -> Duration {
+    fn send(request_size: &mut AdaptiveSize, bytes_per_second: u64, bytes: usize) -> Duration {
         let (mut left, mut longest) = (bytes, Duration::ZERO);
         while left > 0 {
-            let sent = left.min(pace.bytes());
+            let sent = left.min(request_size.bytes());
             let time = Duration::from_millis(sent as u64 * 1000 / bytes_per_second);
-            pace.took(sent, time);
+            request_size.took(sent, time);
             (left, longest) = (left - sent, longest.max(time));
         }
         longest
@@ -379,26 +379,26 @@ mod tests {
     #[test]
     fn an_exchange_takes_a_moment_on_any_link() {
         for bytes_per_second in [20_000, 100_000, 1_000_000] {
-            let mut pace = Pace::new(64 << 10, MIB);
-            let longest = send(&mut pace, bytes_per_second, 10 * MIB);
+            let mut request_size = AdaptiveSize::new(64 << 10, MIB);
+            let longest = send(&mut request_size, bytes_per_second, 10 * MIB);
             assert!(longest < Duration::from_secs(5), "{bytes_per_second} B/s: {longest:?}");
         }
-        let mut pace = Pace::new(64 << 10, MIB);
-        send(&mut pace, 100_000_000, 10 * MIB);
-        assert_eq!(pace.bytes(), MIB, "a fast link is used");
-        send(&mut pace, 20_000, 10 * MIB);
-        assert!(pace.bytes() <= 128 << 10, "it has become slow");
+        let mut request_size = AdaptiveSize::new(64 << 10, MIB);
+        send(&mut request_size, 100_000_000, 10 * MIB);
+        assert_eq!(request_size.bytes(), MIB, "a fast link is used");
+        send(&mut request_size, 20_000, 10 * MIB);
+        assert!(request_size.bytes() <= 128 << 10, "it has become slow");
     }
 
     #[test]
     fn a_link_that_breaks_is_given_less_until_it_gets_through() {
-        let mut pace = Pace::new(2 * MIB, 2 * MIB);
-        (0..3).for_each(|_| pace.lost());
-        assert_eq!(pace.bytes(), 32 << 10);
-        (0..9).for_each(|_| pace.lost());
-        assert_eq!(pace.bytes(), AT_A_TIME_MIN);
-        pace.took(10, Duration::from_secs(100));
-        pace.took(10, Duration::ZERO);
-        assert_eq!(pace.bytes(), AT_A_TIME_MIN, "a few bytes tell nothing");
+        let mut request_size = AdaptiveSize::new(2 * MIB, 2 * MIB);
+        (0..3).for_each(|_| request_size.lost());
+        assert_eq!(request_size.bytes(), 32 << 10);
+        (0..9).for_each(|_| request_size.lost());
+        assert_eq!(request_size.bytes(), AT_A_TIME_MIN);
+        request_size.took(10, Duration::from_secs(100));
+        request_size.took(10, Duration::ZERO);
+        assert_eq!(request_size.bytes(), AT_A_TIME_MIN, "a few bytes tell nothing");
     }
 }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::contents::Contents;
-use super::frame::{self, BadFrame, Envelope, VERSION};
+use super::contents::FrameContents;
+use super::frame::{self, BadFrame, FrameEnvelope, VERSION};
 use super::limits::PIECE_BYTES;
 use crate::hex;
 use crate::raft::{EntryId, EntryKind, Payload};
@@ -11,8 +11,8 @@ use crate::storage::Entry;
 
 const LAST: EntryId = EntryId { term: 6, index: 9 };
 
-fn envelope() -> Envelope {
-    Envelope {
+fn envelope() -> FrameEnvelope {
+    FrameEnvelope {
         term: 7,
         membership_index: 3,
         cluster: "c0ffee".to_owned(),
@@ -26,7 +26,7 @@ fn entry(index: u64, kind: EntryKind, body: &[u8]) -> Entry {
 }
 
 /// One of each kind.
-fn all() -> Vec<Contents<'static>> {
+fn all() -> Vec<FrameContents<'static>> {
     let payloads = [
         Payload::PreVote { last: LAST },
         Payload::PreVoteReply { granted: true },
@@ -44,19 +44,19 @@ fn all() -> Vec<Contents<'static>> {
         entry(12, EntryKind::Membership, b"{}"),
     ];
     let others = [
-        Contents::Append { prev: LAST, commit: 1, round: 2, entries },
-        Contents::Append { prev: LAST, commit: 1, round: 2, entries: Vec::new() },
-        Contents::BodyPiece { sha256: [3; 32], bytes: 9, offset: 4, piece: b"piece" },
-        Contents::SnapshotBegin {
+        FrameContents::Append { prev: LAST, commit: 1, round: 2, entries },
+        FrameContents::Append { prev: LAST, commit: 1, round: 2, entries: Vec::new() },
+        FrameContents::BodyPiece { sha256: [3; 32], bytes: 9, offset: 4, piece: b"piece" },
+        FrameContents::SnapshotBegin {
             session: 1,
             last: LAST,
             bytes: 2,
             membership: "{}",
             settings: b"\xff",
         },
-        Contents::SnapshotPiece { session: 1, offset: 4, piece: b"piece" },
-        Contents::SnapshotEnd { session: 1, sha256: [4; 32] },
-        Contents::LargeAppend {
+        FrameContents::SnapshotPiece { session: 1, offset: 4, piece: b"piece" },
+        FrameContents::SnapshotEnd { session: 1, sha256: [4; 32] },
+        FrameContents::LargeAppend {
             prev: LAST,
             commit: 1,
             round: 2,
@@ -64,18 +64,18 @@ fn all() -> Vec<Contents<'static>> {
             kind: EntryKind::Command,
             sha256: [6; 32],
         },
-        Contents::Have { offset: 77 },
-        Contents::Held,
-        Contents::BodyNeeded { sha256: [5; 32] },
-        Contents::Removed { index: 12 },
+        FrameContents::Have { offset: 77 },
+        FrameContents::Held,
+        FrameContents::BodyNeeded { sha256: [5; 32] },
+        FrameContents::Removed { index: 12 },
     ];
-    payloads.into_iter().map(Contents::Message).chain(others).collect()
+    payloads.into_iter().map(FrameContents::Message).chain(others).collect()
 }
 
 #[test]
 fn every_kind_comes_back_as_it_was_sent() {
     for contents in all() {
-        let bytes = contents.seal(&envelope(), vec![9; 5]);
+        let bytes = contents.encode(&envelope(), vec![9; 5]);
         assert_eq!(frame::decode(&bytes), Ok((envelope(), contents)));
         assert_eq!(frame::peek(&bytes[..100.min(bytes.len())]).unwrap().0, envelope());
     }
@@ -84,7 +84,7 @@ fn every_kind_comes_back_as_it_was_sent() {
 #[test]
 fn nothing_cut_altered_or_longer_is_taken() {
     for contents in all() {
-        let whole = contents.seal(&envelope(), Vec::new());
+        let whole = contents.encode(&envelope(), Vec::new());
         for end in 0..whole.len() {
             assert!(frame::decode(&whole[..end]).is_err(), "{contents:?} cut at {end}");
             // The result does not matter, but it must not panic.
@@ -111,14 +111,14 @@ fn resealed(bytes: &[u8]) -> Vec<u8> {
 #[test]
 fn lies_with_the_right_checksum_cost_nothing_and_break_nothing() {
     for contents in all() {
-        let whole = contents.seal(&envelope(), Vec::new());
+        let whole = contents.encode(&envelope(), Vec::new());
         for at in 4..whole.len() - 4 {
             for byte in [0, 1, 0x7f, 0x80, 0xff] {
                 let mut altered = whole.clone();
                 altered[at] = byte;
                 // Some of these are still valid frames. They must re-encode to the same bytes.
                 if let Ok((envelope, contents)) = frame::decode(&resealed(&altered)) {
-                    let again = contents.seal(&envelope, Vec::new());
+                    let again = contents.encode(&envelope, Vec::new());
                     assert_eq!(again, resealed(&altered), "what is understood is all there was");
                 }
             }
@@ -126,7 +126,7 @@ fn lies_with_the_right_checksum_cost_nothing_and_break_nothing() {
         let longer = resealed(&[&whole[..], &[1]].concat());
         let is_open_ended = matches!(
             contents,
-            Contents::BodyPiece { .. } | Contents::SnapshotPiece { .. } | Contents::Append { .. }
+            FrameContents::BodyPiece { .. } | FrameContents::SnapshotPiece { .. } | FrameContents::Append { .. }
         );
         let decoded = frame::decode(&longer);
         assert!(is_open_ended || decoded.is_err(), "{contents:?} with bytes behind it");
@@ -153,13 +153,13 @@ fn random_bytes_are_foreign() {
 
 #[test]
 fn another_version_is_refused_by_naming_both() {
-    let mut bytes = Contents::Held.seal(&envelope(), Vec::new());
+    let mut bytes = FrameContents::Held.encode(&envelope(), Vec::new());
     bytes[3] = VERSION + 1;
     let bad = frame::decode(&resealed(&bytes)).unwrap_err();
     assert_eq!(bad, BadFrame::Version(2));
     let text = bad.to_string();
     assert!(text.contains("version 1 ") && text.contains("version 2:"), "{text}");
-    let mut bytes = Contents::Held.seal(&envelope(), Vec::new());
+    let mut bytes = FrameContents::Held.encode(&envelope(), Vec::new());
     bytes[4] = 99;
     assert_eq!(frame::decode(&resealed(&bytes)).unwrap_err(), BadFrame::Kind(99));
 }
@@ -167,14 +167,14 @@ fn another_version_is_refused_by_naming_both() {
 #[test]
 fn an_append_is_long_only_for_the_sake_of_one_entry() {
     let long = entry(10, EntryKind::Command, &vec![b'x'; 5 << 20]);
-    let append = |entries| Contents::Append { prev: LAST, commit: 0, round: 0, entries };
-    let one = append(vec![long.clone()]).seal(&envelope(), Vec::new());
+    let append = |entries| FrameContents::Append { prev: LAST, commit: 0, round: 0, entries };
+    let one = append(vec![long.clone()]).encode(&envelope(), Vec::new());
     assert!(frame::decode(&one).is_ok());
-    let two = append(vec![long, entry(11, EntryKind::Noop, b"")]).seal(&envelope(), Vec::new());
+    let two = append(vec![long, entry(11, EntryKind::Noop, b"")]).encode(&envelope(), Vec::new());
     assert_eq!(frame::decode(&two).unwrap_err(), BadFrame::Content(7));
     let piece = &vec![0; PIECE_BYTES + 1];
-    let piece = Contents::SnapshotPiece { session: 1, offset: 0, piece };
-    let piece = piece.seal(&envelope(), Vec::new());
+    let piece = FrameContents::SnapshotPiece { session: 1, offset: 0, piece };
+    let piece = piece.encode(&envelope(), Vec::new());
     assert_eq!(frame::decode(&piece).unwrap_err(), BadFrame::Content(18));
 }
 

@@ -77,7 +77,7 @@ impl ConsensusDriver {
         let events = self.with_state(|consensus| {
             consensus.members_changed();
             consensus.state.is_running = true;
-            (consensus.events.clone(), consensus.transport.rest().alarm().clone())
+            (consensus.events.clone(), consensus.transport.quiescence().wakeup().clone())
         });
         let Some((events, alarm)) = events else { return };
         let mut waiting = Select::new();
@@ -156,7 +156,7 @@ impl Consensus {
 
     /// Runs the ticks that are due.
     fn run_due_ticks(&mut self) {
-        if self.transport.rest().alarm().try_recv().is_ok() {
+        if self.transport.quiescence().wakeup().try_recv().is_ok() {
             self.run_slept_ticks();
             self.stop_resting();
         }
@@ -187,7 +187,7 @@ impl Consensus {
         self.run_slept_ticks();
         if !self.is_routine(event) {
             if self.state.ticks.slept > 0 {
-                self.transport.rest().sound_alarm();
+                self.transport.quiescence().wake();
             }
             self.stop_resting();
         }
@@ -215,7 +215,7 @@ impl Consensus {
             let is_reply = matches!(payload, Payload::HeartbeatReply { .. });
             return arrival.message.term == self.core.term()
                 && (matches!(payload, Payload::Heartbeat { .. })
-                    || (is_reply && !self.transport.rest().take_objection()));
+                    || (is_reply && !self.transport.quiescence().take_objection()));
         }
         if let ConsensusEvent::Unreachable { from: id, .. } | ConsensusEvent::AppendEnded { to: id } = event {
             return self.core.silent_ticks(id).is_some_and(|ticks| ticks >= TICKS_PER_ELECTION);
@@ -234,7 +234,7 @@ impl Consensus {
             return false;
         }
         if !self.core.is_leader() {
-            return self.core.leader().is_some() && self.transport.rest().has_line();
+            return self.core.leader().is_some() && self.transport.quiescence().has_heartbeat_link();
         }
         // A leader must notice on the very tick that it has lost its majority.
         let is_late = |id: &NodeId| {

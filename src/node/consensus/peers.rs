@@ -279,7 +279,7 @@ impl Consensus {
         self.log_lost_entries();
         // While its connection is open, a silent leader is probably resting.
         let timeout =
-            if self.transport.rest().has_line() { TICKS_TO_MISS_REST } else { PROBE_TICKS };
+            if self.transport.quiescence().has_heartbeat_link() { TICKS_TO_MISS_REST } else { PROBE_TICKS };
         if !self.core.is_leader()
             && self.core.ticks_without_leader() >= timeout
             && let Some(leader) = self.core.leader()

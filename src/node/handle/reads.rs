@@ -248,15 +248,15 @@ impl Handle {
     /// Asks for every heartbeat if those of a resting leader are too rare for `staleness_max`.
     /// Waits for the next one if only the rest makes this node look stale.
     fn end_rest_for(&self, staleness_max: Duration) {
-        let (rest, tick) = (self.inner.own.rest(), self.inner.tick);
+        let (rest, tick) = (self.inner.own.quiescence(), self.inner.tick);
         if staleness_max >= tick * TICKS_PER_ELECTION {
             return;
         }
-        rest.want_pace();
+        rest.want_heartbeats();
         let resting = staleness_max..tick * TICKS_TO_MISS_REST;
         let silence = || self.inner.shared.consensus.leader_silent_for();
         while staleness_max >= tick * TICKS_PER_HEARTBEAT
-            && rest.has_line()
+            && rest.has_heartbeat_link()
             && silence().is_some_and(|time| resting.contains(&time))
         {
             std::thread::sleep(tick / 2);

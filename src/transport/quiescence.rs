@@ -22,33 +22,33 @@ pub(super) const REST_HEADER: &str = "x-quorlite-rest";
 
 /// How long a follower objects after a read that needed frequent heartbeats. Clients that poll
 /// come back within this time.
-const PACE_KEPT: Duration = Duration::from_mins(1);
+const HEARTBEATS_WANTED_FOR: Duration = Duration::from_mins(1);
 
 /// The state that the threads of a node share about resting.
 #[derive(Debug)]
-pub(crate) struct Rest {
+pub(crate) struct Quiescence {
     has_objection: AtomicBool,
-    pace_wanted_at: Mutex<Option<Instant>>,
-    line: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
-    alarm: (Sender<()>, Receiver<()>),
+    heartbeats_wanted_at: Mutex<Option<Instant>>,
+    heartbeat_link: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
+    wakeup: (Sender<()>, Receiver<()>),
 }
 
 /// Lives as long as a connection, and then wakes the consensus thread.
-struct Line(Sender<()>);
+struct ConnectionGuard(Sender<()>);
 
-impl Drop for Line {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.0.try_send(()).ok();
     }
 }
 
-impl Rest {
+impl Quiescence {
     pub(super) fn new() -> Self {
         Self {
             has_objection: AtomicBool::new(false),
-            pace_wanted_at: Mutex::default(),
-            line: Mutex::default(),
-            alarm: bounded(1),
+            heartbeats_wanted_at: Mutex::default(),
+            heartbeat_link: Mutex::default(),
+            wakeup: bounded(1),
         }
     }
 
@@ -61,33 +61,33 @@ impl Rest {
         self.has_objection.swap(false, Ordering::AcqRel)
     }
 
-    /// On a follower: asks for every heartbeat during the next [`PACE_KEPT`].
-    pub(crate) fn want_pace(&self) {
-        *os::lock(&self.pace_wanted_at) = Some(os::now());
+    /// On a follower: asks for every heartbeat during the next [`HEARTBEATS_WANTED_FOR`].
+    pub(crate) fn want_heartbeats(&self) {
+        *os::lock(&self.heartbeats_wanted_at) = Some(os::now());
     }
 
-    pub(super) fn is_pace_wanted(&self) -> bool {
-        os::lock(&self.pace_wanted_at).is_some_and(|at| os::since(at) < PACE_KEPT)
+    pub(super) fn wants_heartbeats(&self) -> bool {
+        os::lock(&self.heartbeats_wanted_at).is_some_and(|at| os::since(at) < HEARTBEATS_WANTED_FOR)
     }
 
     /// Watches the connection on which a heartbeat has arrived.
     pub(super) fn watch(&self, connection: &http::Client) {
-        let line = connection.keep(|| Arc::new(Line(self.alarm.0.clone())));
-        *os::lock(&self.line) = Some(line);
+        let heartbeat_link = connection.keep(|| Arc::new(ConnectionGuard(self.wakeup.0.clone())));
+        *os::lock(&self.heartbeat_link) = Some(heartbeat_link);
     }
 
     /// Whether the connection of the last heartbeat is still open.
-    pub(crate) fn has_line(&self) -> bool {
-        os::lock(&self.line).as_ref().is_some_and(|line| line.strong_count() > 0)
+    pub(crate) fn has_heartbeat_link(&self) -> bool {
+        os::lock(&self.heartbeat_link).as_ref().is_some_and(|heartbeat_link| heartbeat_link.strong_count() > 0)
     }
 
     /// Holds a message when the consensus thread must wake up.
-    pub(crate) fn alarm(&self) -> &Receiver<()> {
-        &self.alarm.1
+    pub(crate) fn wakeup(&self) -> &Receiver<()> {
+        &self.wakeup.1
     }
 
-    pub(crate) fn sound_alarm(&self) {
+    pub(crate) fn wake(&self) {
         // A full channel has a wake-up already.
-        self.alarm.0.try_send(()).ok();
+        self.wakeup.0.try_send(()).ok();
     }
 }
