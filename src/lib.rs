@@ -90,6 +90,7 @@
 pub mod api;
 mod archive;
 pub mod auth;
+mod backends;
 pub mod backup;
 mod cdc;
 #[cfg(test)]
@@ -105,11 +106,11 @@ mod encrypt;
 mod error_code;
 mod extensions;
 mod fields;
-mod injected_bug;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod hex;
 pub mod http;
+mod injected_bug;
 pub mod inspect;
 pub mod manual;
 mod memory;
@@ -117,11 +118,10 @@ pub mod node;
 pub mod os;
 mod otlp;
 mod outbound;
-mod restore;
-mod backends;
 pub mod proxy;
 pub mod raft;
 mod released;
+mod restore;
 mod separated;
 pub mod server;
 pub mod size;

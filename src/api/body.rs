@@ -13,7 +13,7 @@ use super::encode::reply;
 use super::guards::memory::{self, refusal};
 use crate::command::{BadBody, Statement, parse_statements_up_to};
 use crate::http::{Reply, Request};
-use crate::memory::{Reservation, MemoryTimeout, MemoryPool};
+use crate::memory::{MemoryPool, MemoryTimeout, Reservation};
 use crate::text::{self, Utf8};
 
 /// Body size limit for cluster management requests, which carry only a name or two.
@@ -91,8 +91,7 @@ pub(super) fn read_up_to(
     advice: &str,
     mut admit: impl FnMut(u64) -> Result<(), Reply>,
 ) -> Result<Vec<u8>, Reply> {
-    let too_large =
-        || reply::text(413, &format!("request body exceeds {bytes_max} bytes{advice}"));
+    let too_large = || reply::text(413, &format!("request body exceeds {bytes_max} bytes{advice}"));
     let announced = request.body.length().unwrap_or(PIECE_BYTES);
     if announced > bytes_max {
         return Err(too_large());
@@ -189,7 +188,8 @@ mod tests {
         assert_eq!(parse_statements(&submission.payload).unwrap().0, submission.statements);
         assert_eq!(parse_text(BufferedBody::from(&b""[..])).ok().unwrap().statements, []);
         assert_eq!(parse_text(BufferedBody::from(&b"\xff"[..])).err(), Some(BadBody::NotUtf8));
-        let saved_as_ansi = parse_json(BufferedBody::from(&b"[\"Z\xfcrich\"]"[..]), &Limits::default());
+        let saved_as_ansi =
+            parse_json(BufferedBody::from(&b"[\"Z\xfcrich\"]"[..]), &Limits::default());
         assert_eq!(saved_as_ansi.err(), Some(BadBody::NotUtf8));
     }
 }

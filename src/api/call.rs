@@ -16,7 +16,7 @@ use super::encode::json::indent;
 use super::encode::reply::{self, NOT_DONE};
 use super::encode::results::{self, ResponseEnvelope, ResultOptions};
 use super::guards::memory::{BODY_COPIES, refusal};
-use super::params::{QueryFlag, Params};
+use super::params::{Params, QueryFlag};
 use crate::command::Statement;
 use crate::db::readers::Gone;
 use crate::db::scan::disallowed_pragma;
@@ -100,7 +100,11 @@ impl RouteCall<'_, '_> {
     }
 
     /// Parses the statements in a body.
-    pub(super) fn parse(&self, body: BufferedBody, form: body::BodyFormat) -> Result<Submission, Reply> {
+    pub(super) fn parse(
+        &self,
+        body: BufferedBody,
+        form: body::BodyFormat,
+    ) -> Result<Submission, Reply> {
         let is_text = form == body::BodyFormat::JsonOrText
             && self.request.header("Content-Type").is_some_and(|it| it.starts_with("text/plain"));
         let form = if is_text { form } else { body::BodyFormat::Json };
@@ -117,7 +121,11 @@ impl RouteCall<'_, '_> {
     }
 
     /// Rejects the whole request if it contains a disallowed pragma.
-    pub(super) fn check_pragmas(&self, statements: &[Statement], form: ResultOptions) -> Result<(), Reply> {
+    pub(super) fn check_pragmas(
+        &self,
+        statements: &[Statement],
+        form: ResultOptions,
+    ) -> Result<(), Reply> {
         let is_refused = statements.iter().any(|statement| disallowed_pragma(&statement.sql));
         if is_refused { Err(self.disallowed(form)) } else { Ok(()) }
     }

@@ -4,8 +4,8 @@ use super::call::RouteCall;
 use super::encode::reply;
 use super::guards::browsers;
 use super::guards::memory::{FILE_BYTES, refusal};
-use super::params::{RequestOrigin, Params};
-use super::routes::{self, BY_STATEMENT, RouteMatch, Route};
+use super::params::{Params, RequestOrigin};
+use super::routes::{self, BY_STATEMENT, Route, RouteMatch};
 use super::sql::keys;
 use super::{Api, RQLITE_VERSION, VERSION, hrana, remote};
 use crate::auth::{Credentials, Needed, Permission, Verdict};
@@ -58,7 +58,8 @@ impl Api {
 
     fn answer_from(&self, request: &mut Request<'_>, origin: RequestOrigin) -> Reply {
         stats::add(Stat::AllRequests, 1);
-        let is_out = self.node.superseded().or_else(|| self.node.monitor().wiped_member_error()).is_some();
+        let is_out =
+            self.node.superseded().or_else(|| self.node.monitor().wiped_member_error()).is_some();
         let mut reply = self.route(request, origin);
         if is_out && reply.status == 503 {
             reply.headers.push((OUT, "1".into()));
@@ -104,7 +105,12 @@ impl Api {
     }
 
     /// Runs a route. Authorization comes before reading the body and before the route's counter.
-    fn answer_route(&self, route: &Route, request: &mut Request<'_>, origin: RequestOrigin) -> DispatchResult {
+    fn answer_route(
+        &self,
+        route: &Route,
+        request: &mut Request<'_>,
+        origin: RequestOrigin,
+    ) -> DispatchResult {
         self.authorize(request, route.permission)?;
         // A forwarding node repeats only what was not done.
         if origin == RequestOrigin::Client {

@@ -73,12 +73,18 @@ fn survives_the_log(submission: &Submission) {
 
 /// A body of Hrana, and a baton.
 pub(crate) fn hrana(data: &[u8]) {
-    for endpoint in [HranaEndpoint::Pipeline, HranaEndpoint::Cursor, HranaEndpoint::Execute, HranaEndpoint::Batch] {
+    for endpoint in [
+        HranaEndpoint::Pipeline,
+        HranaEndpoint::Cursor,
+        HranaEndpoint::Execute,
+        HranaEndpoint::Batch,
+    ] {
         let Ok(pipeline) = parse::parse(data, endpoint) else { continue };
         for request in pipeline.requests {
             let HranaRequest::Batch(steps) = request else { continue };
             for (place, (condition, _)) in steps.into_iter().enumerate() {
-                let step = SessionStep { condition, ..SessionStep::new(Statement::plain("SELECT 1")) };
+                let step =
+                    SessionStep { condition, ..SessionStep::new(Statement::plain("SELECT 1")) };
                 let is_due = |later| step.is_due(&[vec![true; place], vec![later]].concat(), true);
                 assert_eq!(is_due(false), is_due(true), "a condition looks at its own step");
             }

@@ -26,11 +26,11 @@
 //! The thread `queue` owns the batch of queued writes. The thread `activity` samples the last hour.
 
 mod archive;
+mod backups;
 mod body;
 mod call;
 mod cluster;
 mod console;
-mod backups;
 mod dispatch;
 mod encode;
 pub mod forward;
@@ -214,7 +214,8 @@ impl Api {
     pub(crate) fn share_connections(&self, connections_max: usize, spares: bool) {
         self.waiters.set_max(sql::watch::waiters_max(connections_max));
         if spares {
-            self.database_requests.set_max(connections_max - CONNECTIONS_SPARE.min(connections_max / 8));
+            self.database_requests
+                .set_max(connections_max - CONNECTIONS_SPARE.min(connections_max / 8));
         }
     }
 

@@ -7,7 +7,7 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-use super::encode::results::{self, SqlEndpoint, ResponseEnvelope, ResultOptions};
+use super::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndpoint};
 use super::encode::table::ResultSetEncoder;
 use super::params::{BadParam, Params};
 use crate::command::parse_statements;
@@ -40,7 +40,8 @@ pub(crate) fn query_file(
     let statements = match parse_statements(body) {
         Ok((statements, _)) => statements,
         Err(bad) => {
-            let envelope = ResponseEnvelope { error: Some(&bad.to_string()), ..ResponseEnvelope::default() };
+            let envelope =
+                ResponseEnvelope { error: Some(&bad.to_string()), ..ResponseEnvelope::default() };
             let response = results::encode(&[], envelope, form);
             return Ok(sink.write_all(&response)?);
         }

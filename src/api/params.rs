@@ -327,7 +327,11 @@ mod tests {
         assert_eq!(params.sql.as_deref(), Some("SELECT '1'+1"));
         assert_eq!(params.format, RequestedFormat::Sql);
         assert_eq!(params.tables, ["a", "b"]);
-        assert!(params.wants_node_list && params.has(QueryFlag::Pretty) && !params.has(QueryFlag::Timings));
+        assert!(
+            params.wants_node_list
+                && params.has(QueryFlag::Pretty)
+                && !params.has(QueryFlag::Timings)
+        );
         assert_eq!(params.key.as_deref(), Some("store.raft"));
         assert_eq!((params.trailing_logs, params.index), (9, 7));
         assert_eq!(params.retries, 0);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::call::RouteCall;
 use super::encode::errors::ApiError;
 use super::encode::reply;
-use super::encode::results::{SqlEndpoint, ResultOptions};
+use super::encode::results::{ResultOptions, SqlEndpoint};
 use super::forward::{
     Fate, Lookup, NOT_LEADER, NOT_LEADER_STATUS, Outgoing, Passed, Terms, Upload,
 };
@@ -53,7 +53,11 @@ pub(super) enum ForwardBody<'b> {
 impl RouteCall<'_, '_> {
     /// Goes on if this node leads, and otherwise forwards or redirects the request.
     /// `Err` holds the final response, which may be the leader's success.
-    pub(super) fn forward_unless_leader(&mut self, body: ForwardBody<'_>, task: ForwardKind) -> Result<(), Reply> {
+    pub(super) fn forward_unless_leader(
+        &mut self,
+        body: ForwardBody<'_>,
+        task: ForwardKind,
+    ) -> Result<(), Reply> {
         let Self { api, params, .. } = *self;
         if self.node.superseded().is_some() {
             return Err(self.not_leader());
@@ -77,7 +81,11 @@ impl RouteCall<'_, '_> {
             ForwardBody::Unread => Upload::Stream(stream),
         };
         let terms = Terms {
-            timeout: if let ForwardKind::Session = task { SESSION_WAIT_MAX } else { params.timeout() },
+            timeout: if let ForwardKind::Session = task {
+                SESSION_WAIT_MAX
+            } else {
+                params.timeout()
+            },
             retries: params.retries,
             is_transfer: matches!(task, ForwardKind::Transfer | ForwardKind::Backup),
             watch: Some(api.remote.watch(client.clone())),
@@ -102,14 +110,20 @@ impl RouteCall<'_, '_> {
     }
 
     /// Like [`Self::forward_unless_leader`] for statements. Forwarding them takes memory from the budget.
-    pub(super) fn forward_within_budget(&mut self, body: &[u8], task: ForwardKind) -> Result<(), Reply> {
+    pub(super) fn forward_within_budget(
+        &mut self,
+        body: &[u8],
+        task: ForwardKind,
+    ) -> Result<(), Reply> {
         let job = self.job(FORWARD_BYTES)?;
-        self.forward_unless_leader(ForwardBody::AsSent(body), task).map_err(|answer| reply::holding(answer, job))
+        self.forward_unless_leader(ForwardBody::AsSent(body), task)
+            .map_err(|answer| reply::holding(answer, job))
     }
 
     /// Forwards a request that was not executed here because this node is not the leader.
     pub(super) fn retry_elsewhere(&mut self, payload: &[u8], form: ResultOptions) -> Reply {
-        let answer = self.forward_unless_leader(ForwardBody::AsJson(payload), ForwardKind::Data(form)).err();
+        let answer =
+            self.forward_unless_leader(ForwardBody::AsJson(payload), ForwardKind::Data(form)).err();
         answer.unwrap_or_else(|| self.not_leader())
     }
 
@@ -183,7 +197,8 @@ fn unauthorised(request: &Request<'_>, task: ForwardKind) -> Reply {
 
 /// Whether a request is read-only, and so always safe to retry.
 fn changes_nothing(method: &Method, task: ForwardKind) -> bool {
-    let is_query = matches!(task, ForwardKind::Data(ResultOptions { endpoint: SqlEndpoint::Query, .. }));
+    let is_query =
+        matches!(task, ForwardKind::Data(ResultOptions { endpoint: SqlEndpoint::Query, .. }));
     is_query || matches!(task, ForwardKind::Backup) || matches!(method, Method::Get | Method::Head)
 }
 

@@ -5,11 +5,11 @@
 use Method::{Delete, Get, Head, Post};
 use PathPattern::{Exact, Prefix};
 
-use super::archive::{history, states, revert};
+use super::archive::{history, revert, states};
+use super::backups::{backup, delta, inspect, load, scheduled};
 use super::call::{RouteCall, RouteResult};
 use super::cluster::{members, scrub};
 use super::console;
-use super::backups::{backup, delta, inspect, load, scheduled};
 use super::encode::reply::{self, JSON, PLAIN};
 use super::hrana::parse::HranaEndpoint;
 use super::hrana::routes as hrana;
@@ -218,7 +218,9 @@ pub(super) enum RouteMatch {
 pub(super) fn find(method: &Method, path: &str) -> RouteMatch {
     let mut on_path = ROUTES.iter().filter(|route| route.path.matches(path)).peekable();
     let Some(&first) = on_path.peek() else { return RouteMatch::Unknown };
-    on_path.find(|route| route.method == *method).map_or(RouteMatch::WrongMethod(first), RouteMatch::Route)
+    on_path
+        .find(|route| route.method == *method)
+        .map_or(RouteMatch::WrongMethod(first), RouteMatch::Route)
 }
 
 fn to_console(call: &mut RouteCall<'_, '_>) -> RouteResult {

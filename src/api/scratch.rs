@@ -211,8 +211,9 @@ mod tests {
     #[test]
     fn work_needs_room_and_a_client() {
         let directory = tempfile::tempdir().unwrap();
-        let turn =
-            |min: u64| ScratchDatabase::new(directory.path(), move || min).lock(Duration::ZERO).unwrap();
+        let turn = |min: u64| {
+            ScratchDatabase::new(directory.path(), move || min).lock(Duration::ZERO).unwrap()
+        };
         let refused = turn(u64::MAX).fill(Arc::new(|| false), || (), |_| Ok(()));
         assert!(matches!(refused, Err(ApiError::NoSpace(_))));
         let (halt, halted) = bounded(1);

@@ -92,7 +92,8 @@ impl ArchiverHandle {
         while !self.status.with(|status| status.can_restore(goal)) {
             let (archived, needs_backup, error) = self.status.with(|status| {
                 let needs_backup = status.needs_backup();
-                let no_backup = (needs_backup && status.has_backup_failed).then(|| NO_BACKUP.to_owned());
+                let no_backup =
+                    (needs_backup && status.has_backup_failed).then(|| NO_BACKUP.to_owned());
                 (status.archived, needs_backup, status.error.clone().or(no_backup))
             });
             match error {

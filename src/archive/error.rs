@@ -3,9 +3,9 @@
 use std::io;
 
 use super::cluster::NotLeading;
+use crate::backends::BackendError;
 use crate::encrypt::WasEncrypted;
 use crate::restore::store::ArchiveError;
-use crate::backends::BackendError;
 
 /// Why the log is not archived now. The thread tries again after a pause.
 #[derive(Debug, thiserror::Error)]

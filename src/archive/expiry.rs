@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::restore::index::{ArchiveIndex, LogRun};
 use crate::restore::log_file::FileDefect;
-use crate::restore::store::{ArchiveError, ArchiveDamage, ArchiveStore};
+use crate::restore::store::{ArchiveDamage, ArchiveError, ArchiveStore};
 
 /// Removes about `most` files that hold only entries up to `expired`, and forgets them. Returns
 /// how many. The last file stays, and so does the last run, because its leader may still merge it.
@@ -55,7 +55,11 @@ fn remove_unlisted(store: &ArchiveStore, run: &LogRun) -> Result<(), ArchiveErro
 }
 
 /// Removes the pieces that went into this file of a run.
-pub(super) fn remove_pieces(store: &ArchiveStore, merged: &LogRun, number: u32) -> Result<(), ArchiveError> {
+pub(super) fn remove_pieces(
+    store: &ArchiveStore,
+    merged: &LogRun,
+    number: u32,
+) -> Result<(), ArchiveError> {
     merged.pieces_of(number).map_or(Ok(()), |pieces| remove_series(store, &pieces))
 }
 

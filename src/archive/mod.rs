@@ -14,14 +14,14 @@ mod cluster;
 mod drain;
 mod error;
 mod expiry;
-mod timeline_lookup;
 mod status;
 mod thread;
+mod timeline_lookup;
 mod writer;
 
 pub use cluster::Peers;
-pub(crate) use cluster::{NotLeading, ArchiveProgress, confirm_lead, is_ready_leader};
+pub(crate) use cluster::{ArchiveProgress, NotLeading, confirm_lead, is_ready_leader};
 pub(crate) use drain::ArchiverHandle;
 pub(crate) use expiry::prune;
-pub(crate) use status::{ArchiveSettings, SharedArchiveStatus, ArchiveStatus};
+pub(crate) use status::{ArchiveSettings, ArchiveStatus, SharedArchiveStatus};
 pub(crate) use thread::start;

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::encrypt::EncryptionKeys;
-use crate::restore::index::{BaseBackup, ArchiveIndex, Proof};
-use crate::restore::store::ArchiveDamage;
 use crate::backends::BackendConfig;
+use crate::encrypt::EncryptionKeys;
+use crate::restore::index::{ArchiveIndex, BaseBackup, Proof};
+use crate::restore::store::ArchiveDamage;
 use crate::{duration, os};
 
 /// After this many entries, a scheduled backup is taken even if they changed nothing.
@@ -63,7 +63,11 @@ pub(crate) struct SharedArchiveStatus(Option<Arc<Mutex<ArchiveStatus>>>);
 impl SharedArchiveStatus {
     pub(crate) fn new(settings: Option<ArchiveSettings>) -> Self {
         let has_archive = settings.is_some();
-        Self(has_archive.then(|| Arc::new(Mutex::new(ArchiveStatus { settings, ..ArchiveStatus::default() }))))
+        Self(
+            has_archive.then(|| {
+                Arc::new(Mutex::new(ArchiveStatus { settings, ..ArchiveStatus::default() }))
+            }),
+        )
     }
 
     /// Reads or changes the status. Returns the default if there is no archive.
@@ -261,7 +265,8 @@ mod tests {
 
     #[test]
     fn a_target_that_hangs_or_refuses_the_needed_copy_raises_the_alarm() {
-        let mut status = ArchiveStatus { index: Some(ArchiveIndex::default()), ..ArchiveStatus::default() };
+        let mut status =
+            ArchiveStatus { index: Some(ArchiveIndex::default()), ..ArchiveStatus::default() };
         assert_eq!(status.alarm(), None);
         status.has_backup_failed = true;
         assert!(status.alarm().unwrap().contains("until the next copy"));
@@ -271,10 +276,15 @@ mod tests {
 
     #[test]
     fn a_failed_proof_blames_only_the_copy_that_it_names() {
-        let mut index = ArchiveIndex::parse("t", include_bytes!("../restore/index.golden.json")).unwrap();
-        let why = ArchiveDamage::BadBackup { name: "1_db".to_owned(), why: "it is cut short".to_owned() };
+        let mut index =
+            ArchiveIndex::parse("t", include_bytes!("../restore/index.golden.json")).unwrap();
+        let why =
+            ArchiveDamage::BadBackup { name: "1_db".to_owned(), why: "it is cut short".to_owned() };
         index.bases[0].proof = Proof::Failed(why.to_string());
         let status = ArchiveStatus { index: Some(index), ..ArchiveStatus::default() };
-        assert_eq!(["1_db", "2_db", "1_d"].map(|name| status.has_failed_proof(name)), [true, false, false]);
+        assert_eq!(
+            ["1_db", "2_db", "1_d"].map(|name| status.has_failed_proof(name)),
+            [true, false, false]
+        );
     }
 }

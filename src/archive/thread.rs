@@ -10,18 +10,18 @@ use std::{fs, io};
 use crossbeam_channel::RecvTimeoutError;
 use serde_json::json;
 
-use super::cluster::{Peers, ArchiveProgress, ClockWatch, is_ready_leader};
+use super::cluster::{ArchiveProgress, ClockWatch, Peers, is_ready_leader};
 use super::drain::{self, ArchiverHandle};
 use super::error::ArchiveWriteError;
-use super::timeline_lookup::TimelineLookup;
 use super::status::{ArchiveSettings, SharedArchiveStatus};
+use super::timeline_lookup::TimelineLookup;
 use super::writer::{ArchiveWriter, is_garbled};
+use crate::backends::{BackendPurpose, StorageBackend};
 use crate::node::Handle;
 use crate::os::{self, Sleeper, Worker};
 use crate::restore::Archive;
-use crate::restore::index::{BaseBackup, Proof, ClockSetback};
+use crate::restore::index::{BaseBackup, ClockSetback, Proof};
 use crate::restore::store::{ArchiveError, ArchiveStore};
-use crate::backends::{StorageBackend, BackendPurpose};
 use crate::stop::Stop;
 
 /// Maximum interval between checks of leadership and of new backups.
@@ -449,7 +449,8 @@ mod tests {
         };
         let store = archiver.store.clone();
         let stored = || store.index(&timeline).unwrap().unwrap().bases;
-        let backups = ArchiveIndex::parse("t", include_bytes!("../restore/index.golden.json")).unwrap().bases;
+        let backups =
+            ArchiveIndex::parse("t", include_bytes!("../restore/index.golden.json")).unwrap().bases;
         catalogue(&backups);
         archiver.lead().unwrap();
         assert_eq!(stored(), backups);

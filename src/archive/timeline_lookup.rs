@@ -10,11 +10,11 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use super::status::{ArchiveSettings, SharedArchiveStatus};
+use crate::backends::facts::{TargetFact, TargetFacts};
 use crate::restore::Archive;
 use crate::restore::index::ArchiveIndex;
 use crate::restore::log_file::FileDefect;
-use crate::restore::store::{ArchiveError, ArchiveDamage, ArchiveStore, TIMELINES};
-use crate::backends::facts::{TargetFact, TargetFacts};
+use crate::restore::store::{ArchiveDamage, ArchiveError, ArchiveStore, TIMELINES};
 use crate::stop::Stop;
 use crate::{hex, os};
 
@@ -104,7 +104,8 @@ impl SharedArchiveStatus {
     pub(crate) fn open(&self, timeline: &str, stop: &Stop) -> Result<Archive, ArchiveError> {
         let settings = self.with(|status| status.settings.clone());
         let settings = settings.ok_or_else(|| unreadable("this node has none"))?;
-        let store = ArchiveStore::new(&settings.address, settings.keys, stop).map_err(unreadable)?;
+        let store =
+            ArchiveStore::new(&settings.address, settings.keys, stop).map_err(unreadable)?;
         Ok(Archive::all(&store, Some(timeline), stop)?.remove(0))
     }
 }

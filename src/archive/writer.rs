@@ -15,12 +15,14 @@ use super::cluster::{SETBACK_MIN_MS, confirm_lead};
 use super::error::ArchiveWriteError;
 use super::expiry;
 use super::timeline_lookup::TimelineLookup;
+use crate::backends::throttle::MeteredReader;
 use crate::db::lineage::Lineage;
 use crate::node::{Fork, Handle, body_of};
-use crate::restore::index::{BaseBackup, LogBreak, ArchiveIndex, PIECES_MAX, Proof, LogRun, ClockSetback, TakeoverRecord};
+use crate::restore::index::{
+    ArchiveIndex, BaseBackup, ClockSetback, LogBreak, LogRun, PIECES_MAX, Proof, TakeoverRecord,
+};
 use crate::restore::log_file::{self, FileDefect, LogFileSummary, ZSTD_LEVEL, is_load, time_of};
-use crate::restore::store::{ArchiveError, ArchiveDamage, ArchiveStore};
-use crate::backends::throttle::MeteredReader;
+use crate::restore::store::{ArchiveDamage, ArchiveError, ArchiveStore};
 use crate::stop::Stop;
 use crate::storage::Entry;
 use crate::{memory, os};
@@ -110,7 +112,10 @@ impl ArchiveWriter {
         let (mut index, archived) = resumed.unwrap_or_else(|| {
             let timeline = format!("{prefix}{:08x}", os::random_u64() >> 32);
             let (applied, lineage) = node.lineage();
-            (ArchiveIndex { timeline, expired: applied, lineage, ..ArchiveIndex::default() }, applied)
+            (
+                ArchiveIndex { timeline, expired: applied, lineage, ..ArchiveIndex::default() },
+                applied,
+            )
         });
         index.is_encrypted = store.keys.recipients.is_some();
         if index.takeover.is_none() {
@@ -180,7 +185,8 @@ impl ArchiveWriter {
         let (step, bytes_max) = (memory::scaled(FULL_BYTES), memory::scaled(FILE_BYTES_MAX));
         let mut reached = self.archived;
         while reached < last && all.bytes.len() < bytes_max.max(FULL_BYTES) {
-            let entries = self.node.applied_entries(reached + 1, step).map_err(ArchiveWriteError::Node)?;
+            let entries =
+                self.node.applied_entries(reached + 1, step).map_err(ArchiveWriteError::Node)?;
             let first = entries.first().map_or(last + 1, |entry| entry.id.index);
             if first > reached + 1 {
                 if reached > self.archived {
@@ -222,7 +228,12 @@ impl ArchiveWriter {
         self.index.runs.last_mut().expect("a writer has a run")
     }
 
-    fn put(&mut self, name: &str, bytes: &[u8], summary: &LogFileSummary) -> Result<(), ArchiveWriteError> {
+    fn put(
+        &mut self,
+        name: &str,
+        bytes: &[u8],
+        summary: &LogFileSummary,
+    ) -> Result<(), ArchiveWriteError> {
         let stored =
             self.store.put_entries(name, &zstd::bulk::compress(bytes, ZSTD_LEVEL)?, summary);
         // The file may have arrived after all. Then its name cannot be used again.
@@ -374,11 +385,19 @@ impl ArchiveWriter {
 }
 
 /// Describes the last takeover of this node's cluster, if there was one.
-fn takeover_of(node: &Handle, store: &ArchiveStore) -> Result<Option<TakeoverRecord>, ArchiveError> {
+fn takeover_of(
+    node: &Handle,
+    store: &ArchiveStore,
+) -> Result<Option<TakeoverRecord>, ArchiveError> {
     let Some(Fork { history, last, unix_ms }) = node.monitor().fork() else { return Ok(None) };
     let prefix = format!("{history}-");
     let parent = store.timelines()?.into_iter().rfind(|name| name.starts_with(&prefix));
-    Ok(Some(TakeoverRecord { unix_ms, replaces: node.monitor().replaced_timelines(), parent, last }))
+    Ok(Some(TakeoverRecord {
+        unix_ms,
+        replaces: node.monitor().replaced_timelines(),
+        parent,
+        last,
+    }))
 }
 
 /// Whether the target returns something else than an index under its name.
@@ -387,7 +406,11 @@ pub(super) fn is_garbled(store: &ArchiveStore, timeline: &str) -> Result<bool, A
 }
 
 /// The last time that a timeline has up to the entry `archived`, or 0.
-fn last_time(store: &ArchiveStore, index: &ArchiveIndex, archived: u64) -> Result<i64, ArchiveError> {
+fn last_time(
+    store: &ArchiveStore,
+    index: &ArchiveIndex,
+    archived: u64,
+) -> Result<i64, ArchiveError> {
     for position in (0..index.file_count()).rev().take(FILES_SEARCHED_MAX) {
         if let Ok(LogFileSummary { time: Some(time), .. }) = store.summary(index, position)? {
             return Ok(time);
@@ -398,7 +421,11 @@ fn last_time(store: &ArchiveStore, index: &ArchiveIndex, archived: u64) -> Resul
 }
 
 /// Returns a timeline's index and last entry, or `None` if the node's log does not continue it.
-fn resume(store: &ArchiveStore, node: &Handle, index: ArchiveIndex) -> Result<Option<(ArchiveIndex, u64)>, ArchiveWriteError> {
+fn resume(
+    store: &ArchiveStore,
+    node: &Handle,
+    index: ArchiveIndex,
+) -> Result<Option<(ArchiveIndex, u64)>, ArchiveWriteError> {
     let mut last = None;
     for position in (0..index.file_count()).rev() {
         match store.summary(&index, position)? {
@@ -417,7 +444,8 @@ fn resume(store: &ArchiveStore, node: &Handle, index: ArchiveIndex) -> Result<Op
     let newest = index.bases.last().map_or(0, BaseBackup::entry).max(archived);
     let own = node.applied_entries(archived, 0).map_err(ArchiveWriteError::Node)?;
     let own = own.into_iter().find(|own| own.id.index == archived);
-    let differs = |(own, file): (Entry, LogFileSummary)| log_file::fingerprint(&own) != file.fingerprint;
+    let differs =
+        |(own, file): (Entry, LogFileSummary)| log_file::fingerprint(&own) != file.fingerprint;
     // The node may have dropped that entry.
     let lineage = node.lineage().1.term_ranges;
     let has_left = index.lineage.term_ranges.last().is_some_and(|noted| {

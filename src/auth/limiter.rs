@@ -142,7 +142,10 @@ mod tests {
             let _place = guard.hash().unwrap();
             assert!(os::lock(&limiter.locks)[&guesser].0 > 1, "the others still wait");
         });
-        assert!(os::lock(&limiter.locks).is_empty() && limiter.hashes.0.is_empty(), "all have gone");
+        assert!(
+            os::lock(&limiter.locks).is_empty() && limiter.hashes.0.is_empty(),
+            "all have gone"
+        );
     }
 
     #[test]

@@ -30,12 +30,12 @@
 mod credentials;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+mod limiter;
 mod password;
 mod permission;
-mod users_file;
 mod throttle;
-mod limiter;
 mod users;
+mod users_file;
 
 pub use credentials::Credentials;
 pub use password::{HashError, Scheme, hash};

@@ -75,7 +75,8 @@ impl LoginThrottle {
         }
         self.penalties.retain(|_, penalty| penalty.now(now) > 0.0);
         if self.penalties.len() >= ADDRESSES_MAX {
-            let penalties = self.penalties.iter().map(|(address, penalty)| (*address, penalty.now(now)));
+            let penalties =
+                self.penalties.iter().map(|(address, penalty)| (*address, penalty.now(now)));
             let lowest = penalties.min_by(|(_, one), (_, other)| one.total_cmp(other));
             lowest.and_then(|(address, _)| self.penalties.remove(&address));
         }

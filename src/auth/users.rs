@@ -16,11 +16,11 @@ use std::time::{Duration, Instant};
 use subtle::ConstantTimeEq as _;
 
 use super::credentials::Credentials;
+use super::limiter::{AddressGuard, LoginLimiter};
 use super::password::{DigestKey, KeyedDigest, StoredPassword};
 use super::permission::Needed;
-use super::users_file::{UsersFile, User, read_file};
 use super::throttle::LoginThrottle;
-use super::limiter::{AddressGuard, LoginLimiter};
+use super::users_file::{User, UsersFile, read_file};
 use crate::memory::{self, MemoryShortage};
 use crate::os;
 
@@ -102,7 +102,12 @@ impl Users {
             path: path.to_owned(),
             key: DigestKey::new(),
             current: Mutex::new(Arc::new(LoadedUsers::new(users_file))),
-            seen: Mutex::new(UsersFileWatch { read: seen, changed: None, refused: None, is_regular }),
+            seen: Mutex::new(UsersFileWatch {
+                read: seen,
+                changed: None,
+                refused: None,
+                is_regular,
+            }),
             throttle: Mutex::default(),
             limiter: LoginLimiter::new(),
         })
@@ -215,7 +220,12 @@ impl Users {
     }
 
     /// Verifies a password. An unknown user takes as long as a wrong password.
-    fn is_right(&self, loaded_users: &LoadedUsers, attempt: &LoginAttempt<'_>, guard: &AddressGuard<'_>) -> PasswordCheck {
+    fn is_right(
+        &self,
+        loaded_users: &LoadedUsers,
+        attempt: &LoginAttempt<'_>,
+        guard: &AddressGuard<'_>,
+    ) -> PasswordCheck {
         let Some(decoy) = &loaded_users.users_file.decoy else { return Ok(false) };
         let stored = attempt.user.map_or(decoy, |(_, user)| &user.password);
         let is_same = self.compare(stored, attempt.password, guard)?;
@@ -229,8 +239,14 @@ impl Users {
         Ok(false)
     }
 
-    fn compare(&self, stored: &StoredPassword, password: &[u8], guard: &AddressGuard<'_>) -> PasswordCheck {
-        let _permit = if stored.scheme().is_some() { Some(guard.hash().ok_or(BUSY)?) } else { None };
+    fn compare(
+        &self,
+        stored: &StoredPassword,
+        password: &[u8],
+        guard: &AddressGuard<'_>,
+    ) -> PasswordCheck {
+        let _permit =
+            if stored.scheme().is_some() { Some(guard.hash().ok_or(BUSY)?) } else { None };
         let _memory = memory::reserve(stored.memory_bytes()).map_err(MemoryShortage::message)?;
         let compared = stored.verify(password, &self.key);
         compared.map_err(|_| "there is no memory to check a password: try again later")
@@ -367,7 +383,8 @@ impl LoadedUsers {
     fn followed_by(&self, users_file: UsersFile) -> Self {
         let mut cached = os::lock(&self.cached).clone();
         cached.retain(|name, _| {
-            let password = |users_file: &UsersFile| Some(users_file.find(name.as_bytes())?.1.password.clone());
+            let password =
+                |users_file: &UsersFile| Some(users_file.find(name.as_bytes())?.1.password.clone());
             password(&users_file) == password(&self.users_file)
         });
         Self { cached: Mutex::new(cached), ..Self::new(users_file) }

@@ -114,7 +114,8 @@ pub(super) fn read_file(path: &Path) -> Result<(UsersFile, Metadata), UsersFileE
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(UsersFileError::TooLong(path.to_owned()));
     }
-    let users_file = UsersFile::read(&bytes).map_err(|why| UsersFileError::Content(path.to_owned(), why))?;
+    let users_file =
+        UsersFile::read(&bytes).map_err(|why| UsersFileError::Content(path.to_owned(), why))?;
     Ok((users_file, metadata))
 }
 
@@ -131,7 +132,8 @@ impl UsersFile {
         let mut users_file = Self::default();
         let mut names = BTreeSet::new();
         for (place, entry) in (1..).zip(entries) {
-            let entry = UserEntry::read(entry).map_err(|why| InvalidUsers::UserEntry { place, why })?;
+            let entry =
+                UserEntry::read(entry).map_err(|why| InvalidUsers::UserEntry { place, why })?;
             let name = entry.name.clone();
             let called = |why| InvalidUsers::User { place, name: name.clone(), why };
             if !names.insert(name.clone()) {

@@ -10,5 +10,8 @@ pub(crate) fn answer(data: &[u8]) {
     let text = gcs::failure::of_answer("asked", status, &body).text;
     assert!(!text.contains(char::is_control), "{text:?}");
     let kind = gcs::failure::of_token("asked", status, &body, None).kind;
-    assert!(matches!(kind, BucketErrorKind::Permanent | BucketErrorKind::Transient), "a token says nothing of an object");
+    assert!(
+        matches!(kind, BucketErrorKind::Permanent | BucketErrorKind::Transient),
+        "a token says nothing of an object"
+    );
 }

@@ -12,26 +12,26 @@
 //! | `facts` | facts about a backend that survive restarts |
 //! | `throttle` | counting, hashing and pacing a stream |
 
+mod backend;
 mod bucket;
 pub(crate) mod command;
+pub(crate) mod facts;
 mod folder;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod gcs;
-pub(crate) mod facts;
-mod backend;
 mod s3;
 pub(crate) mod throttle;
 pub(crate) mod versions;
 
-pub(crate) use bucket::{PART_BYTES, IDLE_TIMEOUT};
 #[cfg(test)]
 pub(crate) use backend::FileMetadata;
 pub(crate) use backend::{
-    CATALOGUE, FileRole, GuardedReader, LOG, ListedFile, MayReplace, StorageBackend, BackendError, BackendKind, BackendPurpose,
-    PutRequest, BoxedReader, optional,
+    BackendError, BackendKind, BackendPurpose, BoxedReader, CATALOGUE, FileRole, GuardedReader,
+    LOG, ListedFile, MayReplace, PutRequest, StorageBackend, optional,
 };
 pub use backend::{Copy, Seen};
+pub(crate) use bucket::{IDLE_TIMEOUT, PART_BYTES};
 
 use self::versions::VersionedBackend;
 use crate::fields::{ConfigError, Fields};
@@ -60,7 +60,11 @@ impl BackendConfig {
     }
 
     /// Builds the backend, without connecting to it.
-    pub(crate) fn open(&self, purpose: BackendPurpose, stop: &Stop) -> Result<Box<dyn StorageBackend>, ConfigError> {
+    pub(crate) fn open(
+        &self,
+        purpose: BackendPurpose,
+        stop: &Stop,
+    ) -> Result<Box<dyn StorageBackend>, ConfigError> {
         let sub = self.sub.clone();
         let backend: Box<dyn StorageBackend> = match self.kind.as_str() {
             "file" => Box::new(folder::FolderBackend::new(sub, purpose, stop)?),

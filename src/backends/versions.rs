@@ -15,7 +15,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::backend::{
-    CATALOGUE, FileRole, LOG, ListedFile, FileMetadata, StorageBackend, BackendError, BackendKind, PutRequest, BoxedReader, VERSIONS,
+    BackendError, BackendKind, BoxedReader, CATALOGUE, FileMetadata, FileRole, LOG, ListedFile,
+    PutRequest, StorageBackend, VERSIONS,
 };
 
 pub(super) struct VersionedBackend {
@@ -27,7 +28,11 @@ pub(super) struct VersionedBackend {
 }
 
 impl VersionedBackend {
-    pub(super) fn new(backend: Box<dyn StorageBackend>, is_append_only: bool, as_of: Option<i64>) -> Self {
+    pub(super) fn new(
+        backend: Box<dyn StorageBackend>,
+        is_append_only: bool,
+        as_of: Option<i64>,
+    ) -> Self {
         Self { backend, is_append_only, as_of, is_plain: AtomicBool::new(false) }
     }
 
@@ -107,7 +112,10 @@ pub(crate) fn has_versions(backend: &dyn StorageBackend) -> bool {
 
 /// Names the files that a version of the time `as_of` has replaced, but for the first
 /// version of each list.
-pub(crate) fn outdated(backend: &dyn StorageBackend, as_of: Option<i64>) -> Result<Vec<String>, BackendError> {
+pub(crate) fn outdated(
+    backend: &dyn StorageBackend,
+    as_of: Option<i64>,
+) -> Result<Vec<String>, BackendError> {
     let (folder, own) = (folder(backend), backend.name());
     let mut lists = BTreeMap::<_, BTreeMap<u64, _>>::new();
     let files = backend.list(&folder)?.unwrap_or_default();
@@ -203,10 +211,16 @@ impl StorageBackend for VersionedBackend {
             return self.backend.put(PutRequest { name, content, source, may_replace });
         }
         let next = numbered(&prefix, older.keys().last().map_or(1, |last| last.saturating_add(1)));
-        self.backend.put(PutRequest { name: &next, content: FileRole::Appended, source, may_replace })?;
+        self.backend.put(PutRequest {
+            name: &next,
+            content: FileRole::Appended,
+            source,
+            may_replace,
+        })?;
         if self.can_remove() {
             let stale = older.range(2..).map(|(_, file)| file.name.as_str());
-            let removed = [name].into_iter().chain(stale).try_for_each(|it| self.backend.remove(it));
+            let removed =
+                [name].into_iter().chain(stale).try_for_each(|it| self.backend.remove(it));
             removed.unwrap_or_else(|why| log::debug!("an old version of a list stays: {why}"));
         }
         Ok(())

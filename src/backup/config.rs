@@ -15,13 +15,13 @@ use serde_json::Value;
 
 use super::heartbeat::MonitorHeartbeat;
 use super::policy::RetentionPolicy;
-use super::target::{Context, BackupTarget};
+use super::target::{BackupTarget, Context};
 use super::timetable::CronSchedule;
-use crate::encrypt::{Identities, EncryptionKeys, Recipients};
+use crate::backends::{BackendConfig, BackendKind, BackendPurpose};
+use crate::encrypt::{EncryptionKeys, Identities, Recipients};
 use crate::fields::expand::{self, EnvLookup};
 use crate::fields::{ConfigError, Fields, forbid};
 use crate::restore::{self, TargetLocation};
-use crate::backends::{BackendConfig, BackendKind, BackendPurpose};
 use crate::stop::Stop;
 use crate::{archive, duration, os, text};
 
@@ -135,7 +135,10 @@ pub(super) fn parse_each<T>(
     })
 }
 
-pub(super) fn read(path: &Path, folder: &Path) -> Result<Vec<(BackupPlan, BackupTarget)>, ConfigFileError> {
+pub(super) fn read(
+    path: &Path,
+    folder: &Path,
+) -> Result<Vec<(BackupPlan, BackupTarget)>, ConfigFileError> {
     read_file("auto-backup", path, |text, lookup| parse(text, lookup, folder))
 }
 
@@ -169,7 +172,10 @@ pub(super) fn parse(
     Ok(all)
 }
 
-fn parse_one(mut fields: Fields, context: &Context) -> Result<(BackupPlan, BackupTarget), ConfigError> {
+fn parse_one(
+    mut fields: Fields,
+    context: &Context,
+) -> Result<(BackupPlan, BackupTarget), ConfigError> {
     let kind = fields.word("type")?;
     let has_log = fields.peek("log").is_some();
     let sub = fields.peek("sub").unwrap_or_default();
@@ -207,10 +213,15 @@ fn parse_one(mut fields: Fields, context: &Context) -> Result<(BackupPlan, Backu
     Ok((plan, target))
 }
 
-pub(super) fn keep(fields: &mut Fields, has_log: bool) -> Result<Option<RetentionPolicy>, ConfigError> {
+pub(super) fn keep(
+    fields: &mut Fields,
+    has_log: bool,
+) -> Result<Option<RetentionPolicy>, ConfigError> {
     let keep = fields.take("keep").map(RetentionPolicy::parse).transpose()?;
     // With one backup, the moment before a mistake would be gone as soon as the next is taken.
-    Ok(keep.map(|keep| if has_log { RetentionPolicy { count: keep.count.max(2), ..keep } } else { keep }))
+    Ok(keep.map(
+        |keep| if has_log { RetentionPolicy { count: keep.count.max(2), ..keep } } else { keep },
+    ))
 }
 
 fn label(fields: &mut Fields) -> Result<String, ConfigError> {
@@ -224,7 +235,9 @@ fn label(fields: &mut Fields) -> Result<String, ConfigError> {
 fn keys(fields: &mut Fields) -> Result<EncryptionKeys, ConfigError> {
     let mut fields = match fields.take("encrypt") {
         None => return Ok(EncryptionKeys::default()),
-        Some(Value::Bool(false)) => return Ok(EncryptionKeys { is_turned_off: true, ..EncryptionKeys::default() }),
+        Some(Value::Bool(false)) => {
+            return Ok(EncryptionKeys { is_turned_off: true, ..EncryptionKeys::default() });
+        }
         Some(value) => Fields::new("in encrypt", value).map_err(|_| {
             ConfigError::wrong("encrypt", "in the file", "like {\"recipients\": [\"age1...\"]}")
         })?,
@@ -245,7 +258,11 @@ fn keys(fields: &mut Fields) -> Result<EncryptionKeys, ConfigError> {
     Ok(EncryptionKeys { recipients: Some(recipients), identities, is_turned_off: false })
 }
 
-fn check_append_only(plan: &BackupPlan, address: &BackendConfig, context: &Context) -> Result<(), ConfigError> {
+fn check_append_only(
+    plan: &BackupPlan,
+    address: &BackendConfig,
+    context: &Context,
+) -> Result<(), ConfigError> {
     let rule = "append_only needs \"timestamp\": true, or each copy replaces the one before";
     forbid(!plan.timestamp, rule)?;
     forbid(
@@ -302,7 +319,9 @@ fn compression(fields: &mut Fields) -> Result<BackupCompression, ConfigError> {
     let usual = if plain == Some(true) { BackupCompression::None } else { BackupCompression::Gzip };
     let Some(name) = fields.text("compress")? else { return Ok(usual) };
     let name = name.trim().to_ascii_lowercase();
-    let compression = [BackupCompression::Gzip, BackupCompression::Zstd, BackupCompression::None].into_iter().find(|compression| compression.name() == name);
+    let compression = [BackupCompression::Gzip, BackupCompression::Zstd, BackupCompression::None]
+        .into_iter()
+        .find(|compression| compression.name() == name);
     let rule = format!("compress must be gzip, zstd or none, not \"{name}\"");
     let compression = compression.ok_or(ConfigError::Rule(rule))?;
     let rule = "no_compress and compress contradict each other";
@@ -353,10 +372,18 @@ mod tests {
         let (plan, target) = parse(text).unwrap();
         assert_eq!(target.describe(), "dir:/x/a \"b, file:$NOT");
         assert_eq!(plan.describe_frequency(), "5m0s");
-        assert!(plan.compression == BackupCompression::None && plan.timestamp && plan.vacuum && plan.verify);
+        assert!(
+            plan.compression == BackupCompression::None
+                && plan.timestamp
+                && plan.vacuum
+                && plan.verify
+        );
         let (plan, _) = with(r#""interval": 1000000000,"#).unwrap();
         assert_eq!(plan.describe_frequency(), "1s");
-        assert_eq!((plan.compression, plan.keep, plan.max_rate), (BackupCompression::Gzip, None, None));
+        assert_eq!(
+            (plan.compression, plan.keep, plan.max_rate),
+            (BackupCompression::Gzip, None, None)
+        );
         assert_eq!(with(r#""NO_COMPRESS": true,"#).unwrap().0.compression, BackupCompression::None);
     }
 
@@ -365,9 +392,15 @@ mod tests {
         let more = r#""schedule": "0 3 * * *", "compress": "zstd", "verify": false, "timestamp": true,
             "keep": {"count": 3, "weekly": 4}, "min_free": "1G", "max_rate": "2M","#;
         let (plan, _) = with(more).unwrap();
-        assert_eq!((plan.describe_frequency().as_str(), plan.compression), ("0 3 * * *", BackupCompression::Zstd));
+        assert_eq!(
+            (plan.describe_frequency().as_str(), plan.compression),
+            ("0 3 * * *", BackupCompression::Zstd)
+        );
         assert_eq!((plan.min_free, plan.max_rate, plan.verify), (1 << 30, Some(2 << 20), false));
-        assert_eq!(plan.keep, Some(RetentionPolicy { count: 3, weekly: 4, ..RetentionPolicy::default() }));
+        assert_eq!(
+            plan.keep,
+            Some(RetentionPolicy { count: 3, weekly: 4, ..RetentionPolicy::default() })
+        );
     }
 
     #[test]

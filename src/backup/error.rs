@@ -4,9 +4,9 @@ use std::io;
 use std::path::PathBuf;
 
 use crate::archive::NotLeading;
+use crate::backends::BackendError;
 use crate::db::load::LoadError;
 use crate::encrypt::WasEncrypted;
-use crate::backends::BackendError;
 
 /// The timetable decides when the next attempt is made. In the variants, `target` is a description.
 #[derive(Debug, thiserror::Error)]

@@ -33,7 +33,9 @@ impl ConfigFingerprint {
 /// The values in `encrypt` that may name files.
 fn key_files(path: &Path) -> Vec<PathBuf> {
     let all = config::read_file("auto-backup", path, |text, lookup| {
-        config::parse_each(text, lookup, |_, mut fields| Ok(fields.take("encrypt").unwrap_or_default()))
+        config::parse_each(text, lookup, |_, mut fields| {
+            Ok(fields.take("encrypt").unwrap_or_default())
+        })
     });
     let values = all.iter().flatten().flat_map(|encrypt: &Value| {
         let listed = encrypt["recipients"].as_array().into_iter().flatten();

@@ -20,7 +20,9 @@ pub(crate) fn configuration(data: &[u8]) {
         assert!(plan.keep.is_none() || plan.timestamp && is_removed, "keep removes");
         assert!(!target.name().contains('/'), "a copy's name is plain: {:?}", target.name());
         match plan.frequency {
-            BackupFrequency::Every(interval) => assert!(!interval.is_zero(), "backups without a pause"),
+            BackupFrequency::Every(interval) => {
+                assert!(!interval.is_zero(), "backups without a pause")
+            }
             BackupFrequency::At(schedule) => {
                 let next = schedule.next(0).expect("a schedule names a day");
                 assert!(next > 0, "the next time is later");

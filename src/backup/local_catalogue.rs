@@ -43,7 +43,9 @@ impl Keeper {
     /// and returns the local one.
     pub fn answer(&self, question: &Value) -> Value {
         match question["apart"]["place"].as_str() {
-            Some(command_hash) => json!({ "apart": self.for_command(command_hash).exchange(&question["apart"]) }),
+            Some(command_hash) => {
+                json!({ "apart": self.for_command(command_hash).exchange(&question["apart"]) })
+            }
             None => self.exchange(question),
         }
     }
@@ -88,7 +90,8 @@ impl ReplicatedCatalogue {
     /// its sequence number is kept, because the current target has no backups yet.
     pub(super) fn newest(&self) -> io::Result<Option<Vec<u8>>> {
         let is_own = |bytes: &Vec<u8>| {
-            parsed(Some(bytes)).is_some_and(|known| known.place.as_ref() == Some(&self.command_hash))
+            parsed(Some(bytes))
+                .is_some_and(|known| known.place.as_ref() == Some(&self.command_hash))
         };
         // The configuration may have had another number of commands before.
         let before = self.local_catalogue(!self.is_per_command).read()?.filter(is_own);

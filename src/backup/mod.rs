@@ -25,31 +25,31 @@
 //! | `heartbeat` | telling a monitor of each good backup |
 //! | `error` | why a backup fails |
 
-mod target_status;
-mod status;
 mod config;
 mod error;
+mod fingerprint;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
-mod page_repair;
 mod heartbeat;
 mod host;
-mod policy;
 mod local_catalogue;
-mod reconcile;
 mod on_demand;
+mod page_repair;
+mod policy;
 mod prune;
+mod reconcile;
 mod reload;
+mod requests;
 mod restore;
 mod retention;
 mod run;
-mod fingerprint;
 mod stage;
+mod status;
 pub(crate) mod target;
+mod target_status;
 mod thread;
 mod timetable;
 mod upload;
-mod requests;
 
 #[cfg(test)]
 #[path = "../../tests/years/mod.rs"]
@@ -61,34 +61,34 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-pub use target_status::Gauges;
-pub use status::Board;
-pub(crate) use page_repair::{BackupRepairThread, offer_file, offer_targets, start_page_repair};
 pub use local_catalogue::Keeper;
+pub(crate) use page_repair::{BackupRepairThread, offer_file, offer_targets, start_page_repair};
 pub(crate) use prune::{PruneOptions, prune};
 pub(crate) use reload::ReloadingBackups;
 pub use restore::{Installing, Restore};
+pub use status::Board;
 #[doc(hidden)]
 pub use target::{Context, Found};
+pub use target_status::Gauges;
 pub use thread::Thread;
 
 pub use crate::archive::Peers;
-#[doc(hidden)]
-pub use crate::restore::{Archive, Moment, Point, Step, local_time, parse_time};
 #[doc(hidden)]
 pub use crate::backends::{Copy, Seen};
 #[doc(hidden)]
 pub use crate::released::archive::ArchiveError;
 #[doc(hidden)]
 pub use crate::released::targets::{Source, Target, open_source, open_target};
+#[doc(hidden)]
+pub use crate::restore::{Archive, Moment, Point, Step, local_time, parse_time};
 pub use crate::stop::Stop;
 
 use crate::archive::{self, ArchiveProgress};
+use crate::backends::{BackendKind, PART_BYTES};
 use crate::node::Handle;
-use crate::backends::{PART_BYTES, BackendKind};
-use target_status::TargetStatus;
 use config::BackupPlan;
 use run::BackupRunner;
+use target_status::TargetStatus;
 use thread::TargetThreads;
 
 /// Automatic backups that are configured but not started.
@@ -104,7 +104,8 @@ impl Configured {
         // This comes first, so that an edit in between counts as a change.
         let fingerprint = fingerprint::ConfigFingerprint::read(path, folder);
         let targets = config::read(path, folder).map_err(|error| error.to_string())?;
-        let boards = targets.iter().map(|(plan, target)| TargetStatus::new(target.describe(), plan));
+        let boards =
+            targets.iter().map(|(plan, target)| TargetStatus::new(target.describe(), plan));
         Ok(Self { board: Board::new(boards.collect()), targets, fingerprint })
     }
 
@@ -119,7 +120,8 @@ impl Configured {
 
     /// The memory that the uploads to all targets hold at once.
     pub(crate) fn part_bytes(&self) -> u64 {
-        let buckets = self.targets.iter().filter(|(_, it)| it.backend.kind() == BackendKind::Bucket);
+        let buckets =
+            self.targets.iter().filter(|(_, it)| it.backend.kind() == BackendKind::Bucket);
         buckets.count() as u64 * PART_BYTES
     }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use serde_json::{Value, json};
 
-use super::target_status::TargetStatus;
 use super::run::BackupOutcome;
+use super::target_status::TargetStatus;
 
 /// How often the waiting thread looks whether it should go on.
 const POLL_EVERY: Duration = Duration::from_millis(50);
@@ -64,7 +64,11 @@ fn wait(report: &Receiver<OnDemandResult>, waits: &dyn Fn() -> bool) -> OnDemand
 }
 
 /// Sends the log, and fails unless the target now protects all writes.
-fn check(outcome: BackupOutcome, target: &TargetStatus, waits: &dyn Fn() -> bool) -> OnDemandResult {
+fn check(
+    outcome: BackupOutcome,
+    target: &TargetStatus,
+    waits: &dyn Fn() -> bool,
+) -> OnDemandResult {
     if outcome == BackupOutcome::Empty {
         return Err(OnDemandError::Empty);
     }

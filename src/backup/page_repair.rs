@@ -12,7 +12,9 @@ use std::time::{Duration, Instant};
 use crate::encrypt::Identities;
 use crate::node::Handle;
 use crate::os;
-use crate::restore::{ArchiveError, ArchiveSet, BackupCandidates, TargetLocation, Moment, TimelineOptions};
+use crate::restore::{
+    ArchiveError, ArchiveSet, BackupCandidates, Moment, TargetLocation, TimelineOptions,
+};
 use crate::stop::Stop;
 use crate::storage::durable;
 
@@ -47,7 +49,11 @@ impl Drop for BackupRepairThread {
 }
 
 /// Offers the `wanted` pages of a database file. Those that were accepted leave the list.
-pub(crate) fn offer_file(path: &Path, wanted: &mut Vec<u32>, offer: OfferPage<'_>) -> io::Result<()> {
+pub(crate) fn offer_file(
+    path: &Path,
+    wanted: &mut Vec<u32>,
+    offer: OfferPage<'_>,
+) -> io::Result<()> {
     let (file, mut size) = (File::open(path)?, [0; 2]);
     file.read_exact_at(&mut size, PAGE_SIZE_AT)?;
     // The largest size is stored as 1.
@@ -74,8 +80,10 @@ pub(crate) fn offer_targets(
     let build = |location: &TargetLocation, from_log| -> Result<PathBuf, ArchiveError> {
         fs::create_dir_all(&folder).map_err(local)?;
         // The checksums tell whether a page is right, whatever its timeline.
-        let (one, options) =
-            (std::slice::from_ref(location), TimelineOptions { takes_any: true, ..TimelineOptions::default() });
+        let (one, options) = (
+            std::slice::from_ref(location),
+            TimelineOptions { takes_any: true, ..TimelineOptions::default() },
+        );
         if from_log {
             let archive =
                 ArchiveSet::open(one, options, stop, &mut drop)?.pick(Moment::Latest, &mut drop)?;
@@ -101,7 +109,11 @@ pub(crate) fn offer_targets(
 }
 
 /// Starts the thread that repairs `node` from the targets in `config`, the file of `-auto-backup`.
-pub(crate) fn start_page_repair(node: Handle, config: PathBuf, folder: &Path) -> io::Result<BackupRepairThread> {
+pub(crate) fn start_page_repair(
+    node: Handle,
+    config: PathBuf,
+    folder: &Path,
+) -> io::Result<BackupRepairThread> {
     let (stop, scratch) = (Stop::default(), folder.join(FOLDER));
     let thread = BackupRepairThread(stop.clone());
     os::spawn("healing", move || {
@@ -121,7 +133,8 @@ pub(crate) fn start_page_repair(node: Handle, config: PathBuf, folder: &Path) ->
             let waits = node.cluster().members.len() > 1 && intact_at.elapsed() < PEERS_WAIT;
             // A running scrub may find more pages, which one download can serve too.
             if is_news && !wanted.is_empty() && !waits && status.running.is_none() {
-                tried = Some((repair_pages(&node, &config, (&scratch, &stop), wanted), Instant::now()));
+                tried =
+                    Some((repair_pages(&node, &config, (&scratch, &stop), wanted), Instant::now()));
                 fs::remove_dir_all(&scratch).ok();
             }
         }
@@ -130,7 +143,12 @@ pub(crate) fn start_page_repair(node: Handle, config: PathBuf, folder: &Path) ->
 }
 
 /// Returns the pages that are still wanted.
-fn repair_pages(node: &Handle, config: &Path, workspace: (&Path, &Stop), mut wanted: Vec<u32>) -> Vec<u32> {
+fn repair_pages(
+    node: &Handle,
+    config: &Path,
+    workspace: (&Path, &Stop),
+    mut wanted: Vec<u32>,
+) -> Vec<u32> {
     let needed = os::folder_bytes(&node.folder().join("db")).saturating_mul(FREE_SPACE_FACTOR);
     let failures = match TargetLocation::read(config, &Identities::default()) {
         Ok(_) if os::free_bytes(node.folder()).is_ok_and(|free| free < needed) => {

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::timetable::civil;
 use crate::fields::{self, ConfigError, Fields};
-use crate::restore::catalogue::{Catalogue, BackupRecord};
+use crate::restore::catalogue::{BackupRecord, Catalogue};
 
 /// This many of the newest extra backups stay within the recovery window, whatever `keep` says. It
 /// is more than a person takes around a mistake. Without a limit, a cron job would fill the target.
@@ -74,9 +74,13 @@ impl RetentionPolicy {
 
     /// The backups to remove, oldest first. Never includes the newest or the newest verified
     /// backup.
-    pub(super) fn removable<'c>(&self, catalogue: &'c Catalogue) -> Vec<(&'c BackupRecord, RemovalKind)> {
+    pub(super) fn removable<'c>(
+        &self,
+        catalogue: &'c Catalogue,
+    ) -> Vec<(&'c BackupRecord, RemovalKind)> {
         let sound = catalogue.taken().rev().filter(|backup| !backup.is_broken);
-        let (extra, scheduled): (Vec<&BackupRecord>, Vec<&BackupRecord>) = sound.partition(|backup| backup.is_extra);
+        let (extra, scheduled): (Vec<&BackupRecord>, Vec<&BackupRecord>) =
+            sound.partition(|backup| backup.is_extra);
         let mut kept = self.retained(&scheduled);
         let log_start = self.log_start(&scheduled, &kept);
         let for_extra = Self { count: self.count.max(EXTRA_BACKUPS_KEPT), ..*self };
@@ -140,10 +144,18 @@ impl RetentionPolicy {
 }
 
 /// The sequence number of the last backup of each period, the newest first.
-fn last_of_each(newest_first: &[&BackupRecord], period_start: PeriodStart) -> impl Iterator<Item = u64> {
+fn last_of_each(
+    newest_first: &[&BackupRecord],
+    period_start: PeriodStart,
+) -> impl Iterator<Item = u64> {
     let mut seen = BTreeSet::new();
-    let period = move |backup: &BackupRecord| civil(backup.scheduled_at.unwrap_or(backup.taken_at)).map(period_start);
-    newest_first.iter().filter(move |backup| seen.insert(period(backup))).map(|backup| backup.sequence)
+    let period = move |backup: &BackupRecord| {
+        civil(backup.scheduled_at.unwrap_or(backup.taken_at)).map(period_start)
+    };
+    newest_first
+        .iter()
+        .filter(move |backup| seen.insert(period(backup)))
+        .map(|backup| backup.sequence)
 }
 
 fn monday(at: DateTime) -> Date {

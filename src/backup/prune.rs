@@ -7,12 +7,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::config;
-use super::policy::{RetentionPolicy, RemovalKind};
+use super::policy::{RemovalKind, RetentionPolicy};
+use crate::backends::{
+    self, BackendConfig, BackendError, BackendPurpose, CATALOGUE, StorageBackend, versions,
+};
 use crate::encrypt::EncryptionKeys;
 use crate::fields::Fields;
-use crate::restore::catalogue::{Catalogue, BackupRecord};
-use crate::restore::{ArchiveError, TargetLocation, ArchiveStore};
-use crate::backends::{self, BackendConfig, CATALOGUE, StorageBackend, BackendError, BackendPurpose, versions};
+use crate::restore::catalogue::{BackupRecord, Catalogue};
+use crate::restore::{ArchiveError, ArchiveStore, TargetLocation};
 use crate::stop::Stop;
 use crate::{archive, os};
 
@@ -55,14 +57,16 @@ pub(crate) fn prune(
         return Err(unusable("give sub a \"remove\" command"));
     }
     let outdated = versions::outdated(&*backend, as_of)?;
-    let removable = match backends::optional(backend.read(&format!("{}{CATALOGUE}", backend.name())))? {
-        Some(bytes) => removable(&*backend, &bytes, keep)?,
-        None if as_of.is_some() && versions::has_versions(&*backend) => {
-            return Ok(Some(PruneReport::default()));
-        }
-        None => return Err(refused(&*backend, "it has no catalogue")),
-    };
-    let mut store = ArchiveStore::new(&address, EncryptionKeys::default(), &stop).map_err(unusable)?;
+    let removable =
+        match backends::optional(backend.read(&format!("{}{CATALOGUE}", backend.name())))? {
+            Some(bytes) => removable(&*backend, &bytes, keep)?,
+            None if as_of.is_some() && versions::has_versions(&*backend) => {
+                return Ok(Some(PruneReport::default()));
+            }
+            None => return Err(refused(&*backend, "it has no catalogue")),
+        };
+    let mut store =
+        ArchiveStore::new(&address, EncryptionKeys::default(), &stop).map_err(unusable)?;
     store.removes &= !options.is_dry_run;
     let RemovableBackups { expired, redundant } = removable;
     let mut backups = expired;

@@ -5,7 +5,7 @@
 use super::error::BackupError;
 use super::run::{BackupRunner, may_replace, stamp};
 use super::target::Found;
-use crate::restore::catalogue::{Catalogue, BackupRecord, CatalogueError};
+use crate::restore::catalogue::{BackupRecord, Catalogue, CatalogueError};
 use crate::stats::{self, Stat};
 use crate::{os, restore};
 
@@ -116,7 +116,9 @@ impl BackupRunner {
             // A cleanup can fail for ever, and must not end all later backups.
             match cleared {
                 Ok(()) => {
-                    log::info!("removed the leftovers of an unfinished backup at {destination}: {name}");
+                    log::info!(
+                        "removed the leftovers of an unfinished backup at {destination}: {name}"
+                    );
                 }
                 Err(why) => log::warn!(
                     "if the unfinished backup {name} has left a file at {destination}, remove it: {why}"
@@ -177,12 +179,19 @@ impl BackupRunner {
         let all = catalogue.taken().chain(&catalogue.others);
         // Another cluster's begun entry has no version, so the file may be that cluster's.
         let mut of_name = all.filter(|entry| entry.name == begun.name);
-        let is_new = |entry: &BackupRecord| entry.version.as_ref().is_some_and(|known| *known != version);
+        let is_new =
+            |entry: &BackupRecord| entry.version.as_ref().is_some_and(|known| *known != version);
         if !of_name.all(is_new) {
             return Ok(None);
         }
         let (stored_sha256, version) = (self.target.backend.digest(&begun.name)?, Some(version));
-        Ok(Some(BackupRecord { is_taken: true, stored_bytes, stored_sha256, version, ..begun.clone() }))
+        Ok(Some(BackupRecord {
+            is_taken: true,
+            stored_bytes,
+            stored_sha256,
+            version,
+            ..begun.clone()
+        }))
     }
 
     /// Corrects the time of the newest backup, which this process took while the clock was wrong.
@@ -204,7 +213,10 @@ impl BackupRunner {
     /// Fails if this node would store in clear where backups were encrypted.
     pub(super) fn check_keys(&self, catalogue: &Catalogue) -> Result<(), BackupError> {
         let newest = catalogue.newest().or(catalogue.others.last());
-        Ok(self.plan.keys.may_follow(newest.is_some_and(|backup| !backup.encrypted_to.is_empty()))?)
+        Ok(self
+            .plan
+            .keys
+            .may_follow(newest.is_some_and(|backup| !backup.encrypted_to.is_empty()))?)
     }
 
     /// Whether a backup suits the plan, is still stored, and is verified if the plan requires it.
@@ -232,7 +244,9 @@ impl BackupRunner {
 
     /// Whether the newest backup was made for other recipients, or for none.
     pub(super) fn has_new_keys(&self) -> bool {
-        self.status.newest().is_some_and(|backup| backup.encrypted_to != self.plan.keys.short_names())
+        self.status
+            .newest()
+            .is_some_and(|backup| backup.encrypted_to != self.plan.keys.short_names())
     }
 
     /// Whether the target still holds the very file that was uploaded. True if it cannot tell.
@@ -272,7 +286,8 @@ impl BackupRunner {
             return Ok(is_there);
         }
         let Some(version) = self.target.version(&backup.name)? else { return Ok(true) };
-        if backup.version.as_ref() == Some(&version) || self.verified_versions.get(&backup.name) == Some(&version)
+        if backup.version.as_ref() == Some(&version)
+            || self.verified_versions.get(&backup.name) == Some(&version)
         {
             return Ok(true);
         }

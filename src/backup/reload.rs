@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::status::{Board, Reload, ReloadError};
 use super::fingerprint::ConfigFingerprint;
+use super::status::{Board, Reload, ReloadError};
 use super::{Configured, Peers, Thread};
 use crate::memory;
 use crate::node::Handle;

@@ -45,7 +45,13 @@ impl Default for BackupRequests {
     fn default() -> Self {
         let (request_lookup, lookup_requests) = bounded(1);
         let (request_backup, backup_requests) = unbounded();
-        Self { request_lookup, lookup_requests, last_lookup_at: Mutex::default(), request_backup, backup_requests }
+        Self {
+            request_lookup,
+            lookup_requests,
+            last_lookup_at: Mutex::default(),
+            request_backup,
+            backup_requests,
+        }
     }
 }
 

@@ -8,11 +8,11 @@
 use std::collections::BTreeSet;
 
 use super::error::BackupError;
-use super::policy::{RetentionPolicy, RemovalKind};
+use super::policy::{RemovalKind, RetentionPolicy};
 use super::run::BackupRunner;
 use super::target::Found;
 use crate::restore;
-use crate::restore::catalogue::{Catalogue, BackupRecord};
+use crate::restore::catalogue::{BackupRecord, Catalogue};
 
 impl BackupRunner {
     /// Removes expired backups. Failed removals are retried next time.
@@ -109,7 +109,12 @@ impl BackupRunner {
         let mut all = catalogue.taken().chain(catalogue.taken_by_others());
         own.is_some_and(|own| own != name)
             && !all.any(|it| it.sequence > backup.sequence && timeline(it).as_ref() == Some(&name))
-            && restore::may_be_ahead_of(&self.plan.location(), &name, &self.host.position(), &self.stop)
+            && restore::may_be_ahead_of(
+                &self.plan.location(),
+                &name,
+                &self.host.position(),
+                &self.stop,
+            )
     }
 
     /// Adds the backups that `prune` or a rule of the target has removed to `removed`.

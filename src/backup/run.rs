@@ -13,18 +13,18 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use super::target_status::TargetStatus;
 use super::config::{BackupCompression, BackupPlan};
 use super::error::BackupError;
 use super::host::BackupHost;
 use super::stage::{self, StagedBackup};
-use super::target::{Found, BackupTarget};
+use super::target::{BackupTarget, Found};
+use super::target_status::TargetStatus;
 use super::timetable::civil;
 use crate::archive::NotLeading;
+use crate::backends::BackendError;
 use crate::node::Content;
 use crate::os;
-use crate::restore::catalogue::{Catalogue, BackupRecord};
-use crate::backends::BackendError;
+use crate::restore::catalogue::{BackupRecord, Catalogue};
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
 
@@ -77,7 +77,8 @@ impl BackupRunner {
         status: TargetStatus,
     ) -> Self {
         let stop = target.context.stop.clone();
-        let (cached_catalogue, verified_versions, sent_tag, staged) = (None, BTreeMap::new(), None, None);
+        let (cached_catalogue, verified_versions, sent_tag, staged) =
+            (None, BTreeMap::new(), None, None);
         Self {
             plan,
             target,
@@ -209,11 +210,16 @@ impl BackupRunner {
 
     /// Stages the content. Reuses the file of a failed attempt if it is current, to limit disk
     /// wear.
-    fn staged(&mut self, content: Content, catalogue: &Catalogue) -> Result<StagedBackup, BackupError> {
+    fn staged(
+        &mut self,
+        content: Content,
+        catalogue: &Catalogue,
+    ) -> Result<StagedBackup, BackupError> {
         let folder = &self.target.context.folder;
         // If the disk has filled up since, free the space for the node.
         let has_space = os::free_bytes(folder).is_ok_and(|free| free >= self.plan.min_free);
-        let held = self.staged.take().filter(|staged| has_space && staged.backup.tag == content.tag);
+        let held =
+            self.staged.take().filter(|staged| has_space && staged.backup.tag == content.tag);
         if let Some(staged) = held {
             return Ok(staged);
         }
@@ -228,7 +234,11 @@ impl BackupRunner {
     /// Whether the staged backup equals the newest stored one, as after an `UPDATE` of no rows. If
     /// so, updates the stored tag, so that a duplicate does not push an older backup out of
     /// retention.
-    fn is_duplicate(&mut self, new: &BackupRecord, catalogue: &mut Catalogue) -> Result<bool, BackupError> {
+    fn is_duplicate(
+        &mut self,
+        new: &BackupRecord,
+        catalogue: &mut Catalogue,
+    ) -> Result<bool, BackupError> {
         let same = catalogue.newest().filter(|newest| {
             new.sha256.is_some() && newest.sha256 == new.sha256 && newest.packed == new.packed
         });

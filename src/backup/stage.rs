@@ -11,6 +11,8 @@ use std::sync::Mutex;
 
 use super::config::{BackupCompression, BackupPlan};
 use super::error::BackupError;
+use crate::backends::BoxedReader;
+use crate::backends::throttle::digest;
 use crate::db::pages::{Journal, Pages};
 use crate::db::pipe::Pipe;
 use crate::db::snapshot::Snapshot;
@@ -20,8 +22,6 @@ use crate::encrypt::{CHUNK_BYTES, EncryptionKeys};
 use crate::node::Content;
 use crate::os;
 use crate::restore::catalogue::BackupRecord;
-use crate::backends::BoxedReader;
-use crate::backends::throttle::digest;
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
 use crate::storage::durable::{self, TemporaryPath};
@@ -125,7 +125,12 @@ pub(super) fn stage(
 }
 
 /// Writes the copy to a file, and vacuums it if the plan says so.
-fn write(snapshot: Snapshot, plan: &BackupPlan, folder: &Path, stop: &Stop) -> io::Result<TemporaryPath> {
+fn write(
+    snapshot: Snapshot,
+    plan: &BackupPlan,
+    folder: &Path,
+    stop: &Stop,
+) -> io::Result<TemporaryPath> {
     let scratch = temporary(folder, "auto-backup", plan)?;
     copy::copy(&snapshot, &scratch, stop.goes_on())?;
     // Release the snapshot early, so that SQLite can reset the WAL.
@@ -163,7 +168,11 @@ fn count(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn check_local_space(snapshot: &Snapshot, plan: &BackupPlan, folder: &Path) -> Result<(), BackupError> {
+fn check_local_space(
+    snapshot: &Snapshot,
+    plan: &BackupPlan,
+    folder: &Path,
+) -> Result<(), BackupError> {
     let copies = if plan.vacuum { 2 } else { 1 };
     let needed = snapshot.bytes().saturating_mul(copies).saturating_add(plan.min_free);
     let free = os::free_bytes(folder).map_err(|error| durable::at(folder, &error))?;
@@ -173,11 +182,17 @@ fn check_local_space(snapshot: &Snapshot, plan: &BackupPlan, folder: &Path) -> R
     Ok(())
 }
 
-fn pack(source: impl Read + Send + 'static, bytes: u64, pack: BackupCompression) -> io::Result<UploadStream> {
+fn pack(
+    source: impl Read + Send + 'static,
+    bytes: u64,
+    pack: BackupCompression,
+) -> io::Result<UploadStream> {
     Ok(match pack {
         BackupCompression::None => (Box::new(source), Some(bytes)),
         BackupCompression::Gzip => (Box::new(compress::compress(source)?), None),
-        BackupCompression::Zstd => (Box::new(zstd::stream::read::Encoder::new(source, ZSTD_LEVEL)?), None),
+        BackupCompression::Zstd => {
+            (Box::new(zstd::stream::read::Encoder::new(source, ZSTD_LEVEL)?), None)
+        }
     })
 }
 

@@ -190,7 +190,9 @@ impl Board {
 
     /// Brings [`Self::alarm`] up to date with the targets that answer quickly.
     pub(crate) fn check_newest(&self) {
-        super::requests::wait(self.targets().iter().filter_map(TargetStatus::check_newest).collect());
+        super::requests::wait(
+            self.targets().iter().filter_map(TargetStatus::check_newest).collect(),
+        );
     }
 
     /// Time since the database last matched the newest verified backup, at the target that has

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use super::local_catalogue::{Keeper, ReplicatedCatalogue};
 use crate::archive::Peers;
-use crate::fields::ConfigError;
 use crate::backends::facts::{TargetFact, TargetFacts};
 use crate::backends::{
-    self, BackendConfig, CATALOGUE, FileRole, Copy, MayReplace, StorageBackend, BackendError, BackendKind, BackendPurpose,
-    PutRequest, BoxedReader, Seen,
+    self, BackendConfig, BackendError, BackendKind, BackendPurpose, BoxedReader, CATALOGUE, Copy,
+    FileRole, MayReplace, PutRequest, Seen, StorageBackend,
 };
+use crate::fields::ConfigError;
 use crate::stop::Stop;
 
 /// The node state that a target needs.
@@ -57,17 +57,25 @@ impl BackupTarget {
     pub(crate) fn new(address: &BackendConfig, context: &Context) -> Result<Self, ConfigError> {
         let mut sub = address.sub.clone();
         let command = sub.take("command").unwrap_or_default();
-        let backend = address.open(BackendPurpose::Backup(context.folder.clone()), &context.stop)?;
-        let key =
-            format!("{} {command} {:?}", backend.describe().replace("/,", ","), sub.take("endpoint"));
+        let backend =
+            address.open(BackendPurpose::Backup(context.folder.clone()), &context.stop)?;
+        let key = format!(
+            "{} {command} {:?}",
+            backend.describe().replace("/,", ","),
+            sub.take("endpoint")
+        );
         let home = match backend.kind() {
             // Whoever prunes it must find the catalogue there.
             BackendKind::Command if address.is_append_only => CatalogueHome::Folder,
             BackendKind::Folder => CatalogueHome::Folder,
-            BackendKind::Bucket => CatalogueHome::Bucket(TargetFacts::new(&context.folder, backend.describe())),
-            BackendKind::Command => {
-                CatalogueHome::Nodes(ReplicatedCatalogue::new(Keeper::new(&context.folder), backend.name(), &command))
+            BackendKind::Bucket => {
+                CatalogueHome::Bucket(TargetFacts::new(&context.folder, backend.describe()))
             }
+            BackendKind::Command => CatalogueHome::Nodes(ReplicatedCatalogue::new(
+                Keeper::new(&context.folder),
+                backend.name(),
+                &command,
+            )),
         };
         Ok(Self { backend, context: context.clone(), home, hides_catalogue: false, key })
     }
@@ -152,7 +160,9 @@ impl BackupTarget {
             Err(BackendError::Missing(_)) => Ok(None),
             // Without list permission, a missing object is also reported as denied. But if it was
             // readable before, starting a new one would lose the list of backups.
-            Err(BackendError::Denied(why)) if facts.get(TargetFact::ReadableCatalogue).is_none() => {
+            Err(BackendError::Denied(why))
+                if facts.get(TargetFact::ReadableCatalogue).is_none() =>
+            {
                 if !std::mem::replace(&mut self.hides_catalogue, true) {
                     log::warn!("{why}: older copies are not known, and none is removed");
                 }

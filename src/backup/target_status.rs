@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::config::BackupPlan;
-use super::requests::{LookupFailure, PendingLookup, BackupRequests};
-use crate::archive::{SharedArchiveStatus, ArchiveStatus};
+use super::requests::{BackupRequests, LookupFailure, PendingLookup};
+use crate::archive::{ArchiveStatus, SharedArchiveStatus};
 use crate::db::lineage::Lineage;
 use crate::restore::TargetLocation;
-use crate::restore::catalogue::{Catalogue, BackupRecord, rfc3339};
+use crate::restore::catalogue::{BackupRecord, Catalogue, rfc3339};
 use crate::{duration, os};
 
 /// The upload time that rqlite shows before the first upload.
@@ -187,7 +187,8 @@ impl TargetStatus {
     /// Says why the archive does not protect the newest writes, or the newest backup does not
     /// count.
     pub(super) fn alarm(&self) -> Option<String> {
-        let lookup_failure = || self.with(|state| state.lookup_failure.as_ref().map(LookupFailure::to_string));
+        let lookup_failure =
+            || self.with(|state| state.lookup_failure.as_ref().map(LookupFailure::to_string));
         self.archive(|log| log.alarm()).or_else(lookup_failure)
     }
 
@@ -204,12 +205,18 @@ impl TargetStatus {
 
     /// Begins to bring [`Self::alarm`] up to date with the target.
     pub(super) fn check_newest(&self) -> Option<PendingLookup> {
-        if self.with(|state| state.running_since.is_some()) { None } else { self.requests.request_lookup() }
+        if self.with(|state| state.running_since.is_some()) {
+            None
+        } else {
+            self.requests.request_lookup()
+        }
     }
 
     /// The name of the newest backup, if the target no longer has it.
     pub(super) fn lost(&self) -> Option<String> {
-        let LookupFailure::Lost(name) = self.with(|state| state.lookup_failure.clone())? else { return None };
+        let LookupFailure::Lost(name) = self.with(|state| state.lookup_failure.clone())? else {
+            return None;
+        };
         Some(name)
     }
 
@@ -219,7 +226,11 @@ impl TargetStatus {
 
     pub(super) fn record_lookup(&self, backup: &BackupRecord, is_stored: bool) {
         self.with(|state| {
-            if is_stored { state.missed.remove(&key(backup)) } else { state.missed.insert(key(backup)) }
+            if is_stored {
+                state.missed.remove(&key(backup))
+            } else {
+                state.missed.insert(key(backup))
+            }
         });
     }
 
@@ -254,9 +265,11 @@ impl TargetStatus {
             let (earlier, others): (Vec<_>, Vec<_>) =
                 catalogue.taken_by_others().partition(|backup| backup.is_before(replaced));
             (state.earlier, state.others) = (earlier.len(), others.len());
-            let is_own =
-                |backup: &BackupRecord| catalogue.newest().is_some_and(|it| it.cluster() == backup.cluster());
-            state.diverged = others.iter().filter(|backup| backup.is_left && is_own(backup)).count();
+            let is_own = |backup: &BackupRecord| {
+                catalogue.newest().is_some_and(|it| it.cluster() == backup.cluster())
+            };
+            state.diverged =
+                others.iter().filter(|backup| backup.is_left && is_own(backup)).count();
             let listed = earlier.into_iter().chain(catalogue.taken()).rev().take(LISTED_MAX);
             let brief = |it: BackupRecord| BackupRecord {
                 tables: [].into(),

@@ -7,15 +7,15 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{never, select};
 
-use super::target_status::TargetStatus;
 use super::config::BackupFrequency;
-use super::on_demand::{OnDemandResult, OnDemandError};
+use super::on_demand::{OnDemandError, OnDemandResult};
 use super::run::{BackupOutcome, BackupRunner};
+use super::target_status::TargetStatus;
 use super::timetable::{ClockTimes, Timetable};
 use crate::archive::ArchiverHandle;
+use crate::backends::facts::{TargetFact, TargetFacts};
 use crate::os::{self, Sleeper, Worker};
 use crate::restore::catalogue::Catalogue;
-use crate::backends::facts::{TargetFact, TargetFacts};
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
 
@@ -83,12 +83,17 @@ impl Drop for Thread {
 }
 
 impl TargetThreads {
-    pub(super) fn start(runner: BackupRunner, archiving: Option<ArchiverHandle>) -> io::Result<Self> {
+    pub(super) fn start(
+        runner: BackupRunner,
+        archiving: Option<ArchiverHandle>,
+    ) -> io::Result<Self> {
         let stop = runner.stop.clone();
         let status = runner.status.clone();
         let report = move |failure| status.with(|it| it.heartbeat_error = failure);
         let heartbeat = runner.plan.heartbeat.clone().map(|it| it.start(report)).transpose()?;
-        let work = move |sleeper: &Sleeper| BackupScheduler { heartbeat, ..BackupScheduler::new(runner) }.run(sleeper);
+        let work = move |sleeper: &Sleeper| {
+            BackupScheduler { heartbeat, ..BackupScheduler::new(runner) }.run(sleeper)
+        };
         Ok(Self { stop, worker: Worker::spawn("backup", Duration::MAX, work)?, archiving })
     }
 
@@ -126,7 +131,8 @@ impl BackupScheduler {
         let timetable = Timetable::new(runner.plan.frequency.clone(), now);
         Self {
             status,
-            since: matches!(runner.plan.frequency, BackupFrequency::At(_)).then(|| since(&runner, now.wall)),
+            since: matches!(runner.plan.frequency, BackupFrequency::At(_))
+                .then(|| since(&runner, now.wall)),
             next_catalogue_read: Duration::ZERO,
             next_restore_check: Duration::ZERO,
             tag_at_last_check: String::new(),

@@ -248,7 +248,10 @@ mod tests {
     }
 
     fn hourly() -> Timetable {
-        Timetable::new(BackupFrequency::At(CronSchedule::parse("0 * * * *").unwrap()), at(0, 10 * YEAR))
+        Timetable::new(
+            BackupFrequency::At(CronSchedule::parse("0 * * * *").unwrap()),
+            at(0, 10 * YEAR),
+        )
     }
 
     fn every(seconds: u64) -> Timetable {
@@ -300,7 +303,8 @@ mod tests {
         let back = |second| monotonic(second) - 9 * YEAR;
         assert_eq!(starts(&mut table, 10_900..18_100, back), 2, "also after a jump back");
         let mut table = hourly();
-        let wild = |second: u64| monotonic(second) + if second.is_multiple_of(2) { YEAR } else { 0 };
+        let wild =
+            |second: u64| monotonic(second) + if second.is_multiple_of(2) { YEAR } else { 0 };
         let count = starts(&mut table, 0..3600, wild);
         assert!(count <= 3600 / GAP_MIN.as_secs() + 1, "{count}: no storm");
     }

@@ -8,12 +8,12 @@ use super::error::BackupError;
 use super::run::{BackupRunner, check_leads, may_replace, stamp};
 use super::stage::{self, StagedBackup};
 use super::target::Found;
+use crate::backends::throttle::{self, MeteredReader};
+use crate::backends::{BackendError, Copy, Seen};
 use crate::db::lineage::Lineage;
 use crate::os;
-use crate::restore::catalogue::{Catalogue, BackupRecord, LogAnchor, rfc3339};
+use crate::restore::catalogue::{BackupRecord, Catalogue, LogAnchor, rfc3339};
 use crate::restore::{listing, next_alive_at};
-use crate::backends::throttle::{self, MeteredReader};
-use crate::backends::{Copy, BackendError, Seen};
 
 /// Maximum number of catalogue entries when `keep` is not set.
 const REMEMBERED_MAX: usize = 100;
@@ -34,8 +34,10 @@ impl BackupRunner {
             self.set_foreign_backup_aside(catalogue)?
         };
         let stored_bytes = if self.plan.keys.recipients.is_some() { None } else { packed_bytes };
-        let begun =
-            BackupRecord { stored_bytes: stored_bytes.unwrap_or(0), ..self.new_entry(staged, catalogue)? };
+        let begun = BackupRecord {
+            stored_bytes: stored_bytes.unwrap_or(0),
+            ..self.new_entry(staged, catalogue)?
+        };
         if self.plan.compression == BackupCompression::Gzip {
             source = Box::new(listing::attach_label(source, &begun)?);
         }
@@ -75,7 +77,11 @@ impl BackupRunner {
     }
 
     /// Makes the entry of a backup whose upload begins.
-    fn new_entry(&mut self, staged: &StagedBackup, catalogue: &Catalogue) -> Result<BackupRecord, BackupError> {
+    fn new_entry(
+        &mut self,
+        staged: &StagedBackup,
+        catalogue: &Catalogue,
+    ) -> Result<BackupRecord, BackupError> {
         let mut backup = staged.backup.clone();
         backup.name = if self.plan.timestamp {
             self.unused_name(catalogue, backup.taken_at)?
@@ -119,12 +125,18 @@ impl BackupRunner {
         let kept_as = self.unused_name(catalogue, taken_at)?;
         let destination = self.target.describe();
         let Lineage { is_kept_from_start, ancestors, .. } = self.host.position().lineage;
-        let may_descend = !is_kept_from_start || !ancestors.is_empty() || !self.host.replaced().is_empty();
+        let may_descend =
+            !is_kept_from_start || !ancestors.is_empty() || !self.host.replaced().is_empty();
         match self.target.backend.set_aside(&name, &kept_as) {
             // Commands that know only one name must go on working after a restore from them.
-            Err(BackendError::Permanent(_)) if found == Found::Unknown && may_descend => return Ok(seen),
+            Err(BackendError::Permanent(_)) if found == Found::Unknown && may_descend => {
+                return Ok(seen);
+            }
             kept => {
-                kept.map_err(|error| BackupError::ForeignBackup { target: destination.clone(), error })?;
+                kept.map_err(|error| BackupError::ForeignBackup {
+                    target: destination.clone(),
+                    error,
+                })?;
             }
         }
         let what = if other.is_some_and(|other| other.is_left) {
@@ -171,7 +183,8 @@ impl BackupRunner {
     ) -> Result<(), BackupError> {
         let Some(free) = self.target.backend.free_bytes() else { return Ok(()) };
         // Estimate the size from the previous backup, if that used the same compression.
-        let alike = catalogue.newest().filter(|newest| newest.packed == self.plan.compression.name());
+        let alike =
+            catalogue.newest().filter(|newest| newest.packed == self.plan.compression.name());
         let guess = alike.map_or(0, |newest| newest.stored_bytes.min(bytes));
         let needed = stored_bytes.unwrap_or(guess).saturating_add(self.plan.min_free);
         if free < needed {

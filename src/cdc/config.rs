@@ -12,7 +12,7 @@ use super::endpoint::CdcEndpoint;
 use crate::db::capture::Wanted;
 use crate::fields::{ConfigError, Fields, expand, forbid};
 use crate::node::Capture;
-use crate::{os, backends, text, tls};
+use crate::{backends, os, text, tls};
 
 /// Default size limit of the outbox on disk. It holds millions of small events.
 const QUEUE_BYTES: u64 = 512 << 20;

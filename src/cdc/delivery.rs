@@ -113,7 +113,8 @@ impl CdcThread {
         let shared = Arc::clone(&self.shared);
         move || {
             let backlog = shared.outbox.backlog();
-            let DeliveryHealth { stall_reason, dropping, sending_since } = lock(&shared.health).clone();
+            let DeliveryHealth { stall_reason, dropping, sending_since } =
+                lock(&shared.health).clone();
             let is_blocked = sending_since.is_some_and(|since| os::since(since) > BLOCKED_AFTER);
             let blocked = is_blocked.then_some("the endpoint is slow or does not read");
             json!({

@@ -8,8 +8,8 @@ use rustix::io::Errno;
 use ureq::Agent;
 use ureq::http::{StatusCode, Uri};
 
-use crate::fields::ConfigError;
 use crate::backends::command::{self, CommandError};
+use crate::fields::ConfigError;
 use crate::stop::Stop;
 use crate::{outbound, proxy, tls};
 

@@ -93,10 +93,15 @@ mod tests {
         let gap = |last| Gap { after: at(1), last: at(last), is_loss: true };
         let verdict = |second| {
             let first = Some(json!({ "gap": gap(6).to_json() }));
-            resolve_gap(at(2), gap(9), [("a".to_owned(), first), ("b".to_owned(), second)].into_iter())
+            resolve_gap(
+                at(2),
+                gap(9),
+                [("a".to_owned(), first), ("b".to_owned(), second)].into_iter(),
+            )
         };
-        let found =
-            |groups| GapResolution::Found("b".into(), Batch { groups, through: at(4), is_full: true });
+        let found = |groups| {
+            GapResolution::Found("b".into(), Batch { groups, through: at(4), is_full: true })
+        };
         assert_eq!(verdict(Some(json!({}))), GapResolution::Missing(gap(6)));
         let before = Gap { is_loss: false, ..gap(9) };
         assert_eq!(

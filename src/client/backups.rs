@@ -49,9 +49,14 @@ pub(super) struct BackupsCommand {
 impl BackupsCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let is_backup_now = self.now.is_some();
-        let waiting =
-            session.terminal.spinner(if is_backup_now { "backing up" } else { "reading the targets" });
-        let found = if !is_backup_now && (self.from.is_some() || ArchiveOptions::is_in_environment()) {
+        let waiting = session.terminal.spinner(if is_backup_now {
+            "backing up"
+        } else {
+            "reading the targets"
+        });
+        let found = if !is_backup_now
+            && (self.from.is_some() || ArchiveOptions::is_in_environment())
+        {
             let targets = point_in_time::targets(self.from.as_deref(), session)?;
             inventory(targets.into_iter().map(|(location, _)| (location, None)), &Stop::default())
         } else {
@@ -83,11 +88,16 @@ impl BackupsCommand {
 fn ask_leader(is_backup_now: bool, session: &mut Session) -> Result<Value, Failure> {
     // A second backup does no harm, so it counts as a read.
     let call = ClientCall::get("backups").with_timeout(TimeoutPolicy::Transfer(WORK_MAX));
+    let response = session
+        .client
+        .send(ClientCall { method: if is_backup_now { "POST" } else { "GET" }, ..call });
+    let advice = if is_backup_now {
+        ""
+    } else {
+        ". Without a node, name the file of -auto-backup with --from"
+    };
     let response =
-        session.client.send(ClientCall { method: if is_backup_now { "POST" } else { "GET" }, ..call });
-    let advice =
-        if is_backup_now { "" } else { ". Without a node, name the file of -auto-backup with --from" };
-    let response = response.map_err(|it| Failure::new(it.status, format!("{}{advice}", it.text)))?;
+        response.map_err(|it| Failure::new(it.status, format!("{}{advice}", it.text)))?;
     if response.lacks_route() {
         return Err(Failure::refused(format!("the server is too old for this command{advice}")));
     }
@@ -198,7 +208,8 @@ impl VerifyCommand {
 
 impl PruneCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let (how, mut has_one) = (PruneOptions { delay: self.delay, is_dry_run: self.dry_run }, false);
+        let (how, mut has_one) =
+            (PruneOptions { delay: self.delay, is_dry_run: self.dry_run }, false);
         for_each_target(self.from.as_deref(), session, |location, fields| {
             let Some(pruned) = backup::prune(location, fields, how)? else {
                 return Ok("left to the leader, because it is not append-only".to_owned());

@@ -12,7 +12,7 @@ use super::local::unwritable;
 use super::session::Session;
 use super::sidecar::Sidecar;
 use super::{inspect, private_folder};
-use crate::encrypt::{self, KeyError, DecryptionError};
+use crate::encrypt::{self, DecryptionError, KeyError};
 use crate::streams;
 
 /// The size of age's chunks.
@@ -54,13 +54,17 @@ pub(super) fn copy(
     bytes: Option<u64>,
     session: &Session,
 ) -> Result<TempPath, Failure> {
-    let mut clear = session.identities()?.open(source).map_err(|error| open_failure(name, &error))?;
+    let mut clear =
+        session.identities()?.open(source).map_err(|error| open_failure(name, &error))?;
     let (mut file, copy) = private_folder::make_file(bytes.unwrap_or(0))?;
     let progress = session.terminal.progress("decrypting", bytes);
     let mut buffer = vec![0; COPY_BYTES];
     let unread = |error| {
         let is_damage = DecryptionError::is_damage(&error);
-        open_failure(name, &if is_damage { DecryptionError::Damaged } else { DecryptionError::Unreadable(error) })
+        open_failure(
+            name,
+            &if is_damage { DecryptionError::Damaged } else { DecryptionError::Unreadable(error) },
+        )
     };
     while let count @ 1.. = streams::read(&mut clear, &mut buffer).map_err(unread)? {
         file.write_all(&buffer[..count]).map_err(|error| unwritable(&copy, &error))?;
@@ -74,7 +78,9 @@ fn open_failure(name: &str, error: &DecryptionError) -> Failure {
     let (status, way) = match error {
         DecryptionError::NoIdentity | DecryptionError::WrongIdentity => (Status::Usage, ""),
         DecryptionError::Foreign => (Status::BadFile, ""),
-        DecryptionError::Damaged => (Status::BadFile, ". Nothing of it was used. Take another copy"),
+        DecryptionError::Damaged => {
+            (Status::BadFile, ". Nothing of it was used. Take another copy")
+        }
         DecryptionError::Unreadable(_) => (Status::LocalFile, ""),
     };
     Failure::new(status, format!("{name} {error}{way}"))

@@ -9,7 +9,7 @@ use super::failure::{Failure, Status};
 use super::point_in_time::ArchiveOptions;
 use super::session::Session;
 use super::terminal::warn;
-use crate::command::history::{TRUNCATED, LEFT_OUT, RepeatFilter, has_changed, is_partial};
+use crate::command::history::{LEFT_OUT, RepeatFilter, TRUNCATED, has_changed, is_partial};
 use crate::restore::{Archive, Moment, local_time, parse_time};
 
 /// Characters of a statement that a line shows. `--json` shows all.
@@ -148,7 +148,10 @@ impl HistoryCommand {
             changes.iter().filter(|change| !shown.contains(&&change["request"])).collect();
         if !shown.is_empty() && hidden.iter().copied().any(has_changed) {
             session.output.flush()?;
-            warn_of_statements("is shared with other requests, and --before leaves them out too", &hidden);
+            warn_of_statements(
+                "is shared with other requests, and --before leaves them out too",
+                &hidden,
+            );
         }
         if is_full(*printed) {
             session.output.flush()?;
@@ -163,7 +166,8 @@ impl HistoryCommand {
     fn print(&self, change: &Value, is_first: bool, session: &mut Session) -> io::Result<bool> {
         let (sql, text) = (change["sql"].as_str().unwrap_or_default(), text_of(change));
         let holds = |part: &String| text.to_lowercase().contains(&part.to_lowercase());
-        let matches = self.grep.iter().all(holds) && self.table.iter().all(|it| names_table(sql, it));
+        let matches =
+            self.grep.iter().all(holds) && self.table.iter().all(|it| names_table(sql, it));
         if !matches && !is_partial(sql) {
             if self.grep.is_some()
                 && self.table.iter().all(|it| names_table(sql, it))
@@ -219,7 +223,10 @@ fn hides_written_values(change: &Value) -> bool {
 pub(super) fn warn_of_shared_entry(changes: &[Value]) {
     if changes.iter().any(|change| change["request"] != changes[0]["request"]) {
         let all: Vec<&Value> = changes.iter().collect();
-        warn_of_statements("is shared by several requests, and the state before it has none of them", &all);
+        warn_of_statements(
+            "is shared by several requests, and the state before it has none of them",
+            &all,
+        );
     }
 }
 

@@ -14,7 +14,7 @@ use super::interrupt::TempPath;
 use super::private_folder;
 use super::terminal::Terminal;
 use crate::db::inventory::{self, Element, Form};
-use crate::db::load::{self, LoadError, IntegrityReport};
+use crate::db::load::{self, IntegrityReport, LoadError};
 use crate::db::mirror::beside;
 use crate::db::rehearse::{self, RehearsalError};
 use crate::db::upload::{Kind, Room, Upload, judge_length};
@@ -64,7 +64,14 @@ pub(super) fn examine_with_reserve(
     terminal: Terminal,
 ) -> Result<VerifiedFile, Failure> {
     let disk_space = Room { folder: scratch.to_owned(), reserve: free_min.max(FREE_BYTES_MIN) };
-    FileCheck { name: &path.display().to_string(), path, disk_space, depth: CheckDepth::Whole, terminal }.run()
+    FileCheck {
+        name: &path.display().to_string(),
+        path,
+        disk_space,
+        depth: CheckDepth::Whole,
+        terminal,
+    }
+    .run()
 }
 
 /// Verifies a whole file, using the folder `scratch` for temporary files. Messages call it `name`.
@@ -83,7 +90,11 @@ pub(super) fn examine(
 }
 
 /// Like `examine`, but checks only the header and the length of a database.
-pub(super) fn check_header(name: &str, path: &Path, terminal: Terminal) -> Result<VerifiedFile, Failure> {
+pub(super) fn check_header(
+    name: &str,
+    path: &Path,
+    terminal: Terminal,
+) -> Result<VerifiedFile, Failure> {
     let disk_space = Room { folder: scratch_folder(), reserve: FREE_BYTES_MIN };
     FileCheck { name, path, disk_space, depth: CheckDepth::Header, terminal }.run()
 }
@@ -143,7 +154,9 @@ enum FileCheckError {
 fn explain(name: &str, bad: FileCheckError) -> Failure {
     let (status, way) = match bad {
         FileCheckError::Local(failure) => return failure,
-        FileCheckError::File(LoadError::Read(_) | LoadError::NoSpace { .. }) => (Status::LocalFile, ""),
+        FileCheckError::File(LoadError::Read(_) | LoadError::NoSpace { .. }) => {
+            (Status::LocalFile, "")
+        }
         FileCheckError::Text(ref text) if needs_extension(text) => {
             (Status::BadFile, "; name its extension in QUORLITE_EXTENSIONS")
         }
@@ -273,7 +286,8 @@ impl FileCheck<'_> {
         let mut buffer = vec![0; COPY_BYTES];
         while let count @ 1.. = streams::read(upload, &mut buffer).map_err(LoadError::from)? {
             file.write_all(&buffer[..count]).map_err(|error| {
-                let what = format!("cannot unpack {} in {}", self.name, self.disk_space.folder.display());
+                let what =
+                    format!("cannot unpack {} in {}", self.name, self.disk_space.folder.display());
                 Failure::local(what, &error)
             })?;
         }

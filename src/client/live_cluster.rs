@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::connection::{ServerResponse, Client, SideEffect};
+use super::connection::{Client, ServerResponse, SideEffect};
 use super::failure::Failure;
 use crate::command::history::{has_changed, is_between};
 use crate::restore::{Archive, ArchiveSet};
@@ -17,13 +17,18 @@ pub(super) fn writes_timeline(archive_page: &Value, archive: &Archive) -> bool {
     // Older servers do not name their timeline, but its first millisecond tells it from others.
     let oldest = json!({ "entry": archive.first().entry, "unix_ms": archive.first().time });
     let timeline = archive.stands_for();
-    let is_listed = archive_page["timelines"].as_array().is_some_and(|all| all.contains(&json!(timeline)));
-    is_listed || archive_page["timeline"].as_str().map_or(archive_page["oldest"] == oldest, |name| name == timeline)
+    let is_listed =
+        archive_page["timelines"].as_array().is_some_and(|all| all.contains(&json!(timeline)));
+    is_listed
+        || archive_page["timeline"]
+            .as_str()
+            .map_or(archive_page["oldest"] == oldest, |name| name == timeline)
 }
 
 /// Leaves only the timelines that the cluster writes. Returns false, and leaves all, if it has none.
 pub(super) fn prefer_own_timelines(archives: &mut ArchiveSet, client: &mut Client) -> bool {
-    archive_page(1, client).is_ok_and(|page| archives.prefer(|archive| writes_timeline(&page, archive)))
+    archive_page(1, client)
+        .is_ok_and(|page| archives.prefer(|archive| writes_timeline(&page, archive)))
 }
 
 /// Whether the cluster of this archive confirms that nothing was written after `entry`, up to

@@ -62,7 +62,11 @@ impl LocalDatabase {
     /// Builds a state of an archive, or finds it in the cache.
     pub(super) fn past(state: &PastState) -> Result<LocalDatabase, Failure> {
         let (path, scratch) = state.cached()?;
-        Ok(LocalDatabase { name: state.point.to_string(), path, scratch: scratch.into_iter().collect() })
+        Ok(LocalDatabase {
+            name: state.point.to_string(),
+            path,
+            scratch: scratch.into_iter().collect(),
+        })
     }
 
     /// Opens a database or a dump, packed, encrypted or not, and checks it as a restore does.
@@ -79,7 +83,9 @@ impl LocalDatabase {
 
     /// Like `verified`, but does not read every page, so a small query of a large file is quick.
     pub(super) fn unverified(path: &Path, session: &Session) -> Result<LocalDatabase, Failure> {
-        LocalDatabase::file(path, session, |name, clear| inspect::check_header(name, clear, session.terminal))
+        LocalDatabase::file(path, session, |name, clear| {
+            inspect::check_header(name, clear, session.terminal)
+        })
     }
 
     fn file(
@@ -97,7 +103,8 @@ impl LocalDatabase {
 
     /// Copies the leader's database into a temporary file.
     pub(super) fn live(session: &mut Session) -> Result<LocalDatabase, Failure> {
-        let call = ClientCall::get("db/backup").with_timeout(TimeoutPolicy::Transfer(RESPONSE_TIMEOUT));
+        let call =
+            ClientCall::get("db/backup").with_timeout(TimeoutPolicy::Transfer(RESPONSE_TIMEOUT));
         let mut response = session.client.send(call)?.successful()?;
         let (mut file, copy) = inspect::make_scratch(&inspect::scratch_folder())?;
         let progress = session.terminal.progress("copying", response.length());
@@ -111,7 +118,8 @@ impl LocalDatabase {
             progress.add(count as u64);
         }
         drop(progress);
-        let mut local = LocalDatabase::of(inspect::check_header(LIVE, copy.path(), session.terminal)?);
+        let mut local =
+            LocalDatabase::of(inspect::check_header(LIVE, copy.path(), session.terminal)?);
         local.scratch.push(copy);
         Ok(local)
     }

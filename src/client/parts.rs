@@ -71,8 +71,10 @@ impl ResponseParts {
         bytes.truncate(at);
         bytes.extend_from_slice(if is_continued { b"]}]}" } else { b"]}" });
         let first = self.position.first + results;
-        let position =
-            std::mem::replace(&mut self.position, PartPosition { first, is_continued, ..PartPosition::default() });
+        let position = std::mem::replace(
+            &mut self.position,
+            PartPosition { first, is_continued, ..PartPosition::default() },
+        );
         ResponseBody::of_part(bytes, self.effect, PartPosition { end, ..position })
     }
 }
@@ -111,7 +113,9 @@ impl JsonScan {
                 let is_full = self.at >= PART_BYTES;
                 match (byte, self.depth, self.sign) {
                     (b',', BETWEEN_ROWS, b']') if is_full => return Some(PartEnd::InRows),
-                    (b',', BETWEEN_RESULTS, b'}') if is_full => return Some(PartEnd::BetweenResults),
+                    (b',', BETWEEN_RESULTS, b'}') if is_full => {
+                        return Some(PartEnd::BetweenResults);
+                    }
                     _ => self.note_sign(byte),
                 }
             }

@@ -66,16 +66,26 @@ impl PartPosition {
 
 impl ResponseBody {
     /// Checks the status and reads the body.
-    pub(super) fn of(response: ServerResponse, effect: SideEffect) -> Result<ResponseBody, Failure> {
+    pub(super) fn of(
+        response: ServerResponse,
+        effect: SideEffect,
+    ) -> Result<ResponseBody, Failure> {
         ResponseBody::of_success(response.successful()?, effect)
     }
 
     /// Reads the body of a response whose status was already checked.
-    pub(super) fn of_success(response: ServerResponse, effect: SideEffect) -> Result<ResponseBody, Failure> {
+    pub(super) fn of_success(
+        response: ServerResponse,
+        effect: SideEffect,
+    ) -> Result<ResponseBody, Failure> {
         Ok(ResponseBody::of_part(response.bytes()?, effect, PartPosition::default()))
     }
 
-    pub(super) fn of_part(bytes: Vec<u8>, effect: SideEffect, position: PartPosition) -> ResponseBody {
+    pub(super) fn of_part(
+        bytes: Vec<u8>,
+        effect: SideEffect,
+        position: PartPosition,
+    ) -> ResponseBody {
         ResponseBody { bytes, effect, position }
     }
 
@@ -83,14 +93,16 @@ impl ResponseBody {
     pub(super) fn results(&self) -> Result<Results<'_>, Failure> {
         let said = Results::read(&self.bytes).map_err(|error| {
             if error.is_eof() && self.position.is_later() {
-                self.position.explain(connection::cut_short(self.effect, &"it ends within a result"))
+                self.position
+                    .explain(connection::cut_short(self.effect, &"it ends within a result"))
             } else {
                 self.malformed(&Failure::not_of_this_api().text)
             }
         })?;
         said.map(|results| results.at(self.position)).map_err(|failure| {
             let begins = |with: &&str| failure.text.starts_with(with);
-            let may_be_done = self.effect == SideEffect::Some && leaves_outcome_unknown(&failure.text);
+            let may_be_done =
+                self.effect == SideEffect::Some && leaves_outcome_unknown(&failure.text);
             let status = match failure.status {
                 Status::Refused if may_be_done => Status::Unknown,
                 Status::Refused if NOT_READY.iter().any(begins) => Status::NotReady,
@@ -106,7 +118,8 @@ impl ResponseBody {
         let results = self.results()?;
         let found = self.position.first + results.results.len();
         let is_ended = matches!(results.results.last(), Some(StatementReply::Failed(_)));
-        let is_due = self.position.end == PartEnd::WithResponse && results.sequence_number.is_none();
+        let is_due =
+            self.position.end == PartEnd::WithResponse && results.sequence_number.is_none();
         if found < statements && !is_ended && is_due {
             let text = format!("the answer has {found} results for {statements} statements");
             return Err(self.malformed(&text));
@@ -322,7 +335,9 @@ mod tests {
         let StatementReply::Rows(rows) = &all.results[0] else { panic!("{all:?}") };
         let cells: Vec<_> = rows.values.iter().map(|row| row[0].get()).collect();
         assert_eq!(cells, ["9007199254740993", "1.50", "null"]);
-        assert!(matches!(all.results[1], StatementReply::WriteCounts(done) if done == WriteCounts::default()));
+        assert!(
+            matches!(all.results[1], StatementReply::WriteCounts(done) if done == WriteCounts::default())
+        );
         assert!(matches!(&all.results[3], StatementReply::Failed(text) if text == "no"));
         assert_eq!(Results::parse(br#"{"results":[],"error":"e"}"#).unwrap_err().text, "e");
         assert!(Results::parse(b"<html>").is_err());
@@ -334,7 +349,10 @@ mod tests {
     fn errors_beside_the_results_have_a_status() {
         let status = |error: &str, effect| {
             let bytes = format!("{{\"results\":[],\"error\":\"{error}\"}}").into_bytes();
-            ResponseBody::of_part(bytes, effect, PartPosition::default()).results().unwrap_err().status
+            ResponseBody::of_part(bytes, effect, PartPosition::default())
+                .results()
+                .unwrap_err()
+                .status
         };
         assert_eq!(status("stale read", SideEffect::None), Status::NotReady);
         assert_eq!(status("disallowed pragma", SideEffect::Some), Status::Refused);

@@ -15,14 +15,14 @@ use super::failure::{Failure, Status};
 use super::interrupt::TempPath;
 use super::local::LocalDatabase;
 use super::point_in_time::ArchiveOptions;
-use super::restore::{RestoreInput, Confirmations, upload};
+use super::restore::{Confirmations, RestoreInput, upload};
 use super::results::ResponseBody;
 use super::session::{self, Session};
 use super::terminal::warn;
 use super::{diff, inspect};
 use crate::db::diff::DiffError;
-use crate::db::revert::{RevertOptions, RevertError, RevertPlan, list_statements};
 use crate::db::rehearse;
+use crate::db::revert::{RevertError, RevertOptions, RevertPlan, list_statements};
 use crate::os;
 use crate::restore::revert::{self, HistoryPage, RevertRefusal};
 use crate::restore::{Archive, ArchiveError, Moment};
@@ -110,8 +110,12 @@ impl RevertCommand {
         // After a takeover, this must be the timeline that has the entry itself.
         let mut archive = self.origin.open(Moment::Before(entry + 1), session)?;
         let checked = await_archive(&revert, &mut archive, 0, session)?;
-        let mut files =
-            LocalRevertFiles { origin: &self.origin, session, files: Vec::new(), scratch: Vec::new() };
+        let mut files = LocalRevertFiles {
+            origin: &self.origin,
+            session,
+            files: Vec::new(),
+            scratch: Vec::new(),
+        };
         let mut planned = revert.plan(&archive, &mut files)?;
         let (preview, lines) = (&planned.plan.preview, planned.requests.lines());
         (report["requests"], report["changes"]) = (planned.requests.to_json(), diff::json(preview));
@@ -125,7 +129,8 @@ impl RevertCommand {
                 .and_then(|()| output.flush())
                 .map_err(Failure::from)?;
         }
-        let script = revert.dry_run(&mut planned, &archive, &mut files)?.map_err(RevertRefusal::Script)?;
+        let script =
+            revert.dry_run(&mut planned, &archive, &mut files)?.map_err(RevertRefusal::Script)?;
         report_later_statements(&planned.plan, report);
         let doubtful = planned.plan.uncertain_statements();
         if files.session.client.fetch("db/history?leader&index=1")?["lists_unchanged"] != true {
@@ -174,18 +179,26 @@ impl RevertCommand {
     }
 
     fn failure(&self, why: RevertFailure, report: &mut Value) -> Failure {
-        if let RevertFailure::Refused(RevertRefusal::Script(RevertError::Conflicts { count, first, .. })) = &why {
+        if let RevertFailure::Refused(RevertRefusal::Script(RevertError::Conflicts {
+            count,
+            first,
+            ..
+        })) = &why
+        {
             let listed =
                 first.iter().map(|it| json!({ "name": it.name, "row": it.row, "why": it.why }));
             (report["conflicts"], report["conflict_count"]) = (listed.collect(), json!(count));
         }
-        if let RevertFailure::Refused(RevertRefusal::Script(RevertError::Hidden(statements))) = &why {
+        if let RevertFailure::Refused(RevertRefusal::Script(RevertError::Hidden(statements))) = &why
+        {
             report["doubtful_statements"] = json!(statements);
         }
         let entry = self.entry;
         match why {
             RevertFailure::Failed(failure) => failure,
-            RevertFailure::Refused(RevertRefusal::Script(RevertError::File(error))) => unusable(error),
+            RevertFailure::Refused(RevertRefusal::Script(RevertError::File(error))) => {
+                unusable(error)
+            }
             RevertFailure::Refused(RevertRefusal::NoEntry { .. } | RevertRefusal::NoRequest(_)) => {
                 Failure::usage(why.to_string())
             }
@@ -302,7 +315,9 @@ fn await_archive(
         (os::now() + WAIT_MAX, session.terminal.spinner("waiting for the archive"));
     loop {
         match revert.check_archived(archive, checked, |last| history_page(last, session))? {
-            Err(RevertRefusal::Behind { .. }) if os::now() < deadline => std::thread::sleep(ASK_EVERY),
+            Err(RevertRefusal::Behind { .. }) if os::now() < deadline => {
+                std::thread::sleep(ASK_EVERY)
+            }
             reached => return Ok(reached?),
         }
     }

@@ -84,7 +84,10 @@ impl Sidecar {
     /// # Errors
     /// `Status::BadFile` if the backup has changed, which a structural check might miss.
     /// `Status::LocalFile` if it is unreadable.
-    pub(super) fn read_verified(backup: &Path, terminal: Terminal) -> Result<Option<Sidecar>, Failure> {
+    pub(super) fn read_verified(
+        backup: &Path,
+        terminal: Terminal,
+    ) -> Result<Option<Sidecar>, Failure> {
         let Some(sidecar) = Sidecar::read(backup) else { return Ok(None) };
         let found = backup.metadata().and_then(|found| {
             Ok(sidecar.has_size(found.len()) && sidecar.matches_hash(backup, terminal)?)

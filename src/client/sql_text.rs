@@ -118,11 +118,15 @@ impl LineEndState {
             (LineEndState::Comment, _) | (LineEndState::Minus, b'-') => LineEndState::Comment,
             (LineEndState::Star, b'/') => LineEndState::Plain,
             (LineEndState::Block | LineEndState::Star, b'*') => LineEndState::Star,
-            (LineEndState::Block | LineEndState::Star, _) | (LineEndState::Slash, b'*') => LineEndState::Block,
+            (LineEndState::Block | LineEndState::Star, _) | (LineEndState::Slash, b'*') => {
+                LineEndState::Block
+            }
             (_, b'-') => LineEndState::Minus,
             (_, b'/') => LineEndState::Slash,
             (_, b'\'' | b'"' | b'`') => LineEndState::Quoted(byte),
-            (LineEndState::Plain | LineEndState::Minus | LineEndState::Slash, _) => LineEndState::Plain,
+            (LineEndState::Plain | LineEndState::Minus | LineEndState::Slash, _) => {
+                LineEndState::Plain
+            }
         }
     }
 }

@@ -244,7 +244,10 @@ fn statements(payload: &[u8]) -> (Vec<(String, Vec<Value>)>, Vec<usize>) {
         }
         let behind = &element[values.byte_offset()..];
         rest = behind.trim_ascii_start();
-        if behind.get(..=behind.len() - rest.len()).is_some_and(|gap| gap.ends_with(REQUEST_SEPARATOR)) {
+        if behind
+            .get(..=behind.len() - rest.len())
+            .is_some_and(|gap| gap.ends_with(REQUEST_SEPARATOR))
+        {
             boundaries.push(statements.len());
         }
     }
@@ -262,7 +265,8 @@ mod tests {
 
     #[test]
     fn queued_requests_are_told_apart() {
-        let payload = [&b"[\"a\",\r\n\"b\" "[..], b"[\"c\"]", b"\"d\",\"e\"]"].join(REQUEST_SEPARATOR);
+        let payload =
+            [&b"[\"a\",\r\n\"b\" "[..], b"[\"c\"]", b"\"d\",\"e\"]"].join(REQUEST_SEPARATOR);
         assert_eq!(statements(&payload).1, [2, 3]);
     }
 
@@ -272,7 +276,10 @@ mod tests {
         let expected = json!([["a", []], ["b ?", [1]], ["c", []]]);
         assert_eq!(json!(statements(payload).0), expected);
         for length in 0..payload.len() {
-            assert!(statements(&payload[..length]).0.pop().unwrap().0.ends_with(TRUNCATED), "{length}");
+            assert!(
+                statements(&payload[..length]).0.pop().unwrap().0.ends_with(TRUNCATED),
+                "{length}"
+            );
         }
     }
 }

@@ -228,7 +228,9 @@ fn default(flag: &Flag) -> FlagValue {
         FlagKind::Switch(value) => FlagValue::Switch(value),
         FlagKind::Whole(value) => FlagValue::Whole(value),
         FlagKind::Count(value) | FlagKind::Bytes(value) => FlagValue::Count(value),
-        FlagKind::Span(text) => FlagValue::Span(text.parse().expect("the table's durations are valid")),
+        FlagKind::Span(text) => {
+            FlagValue::Span(text.parse().expect("the table's durations are valid"))
+        }
         FlagKind::Text(text) => FlagValue::Text(text.to_owned()),
         FlagKind::File => FlagValue::Text(String::new()),
     }

@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
-use super::arguments::{ServerArguments, Failure, FlagValues, fatal};
+use super::arguments::{Failure, FlagValues, ServerArguments, fatal};
 use super::{Config, help};
 use crate::manual;
 
@@ -57,7 +57,8 @@ pub(crate) fn parse(given: &[OsString]) -> Result<(Parsed, FlagValues), Failure>
 }
 
 fn read_flags(given: &[OsString]) -> Result<(Parsed, FlagValues), Failure> {
-    let ServerArguments { values, wants_help, rest } = ServerArguments::read(given.iter().cloned())?;
+    let ServerArguments { values, wants_help, rest } =
+        ServerArguments::read(given.iter().cloned())?;
     let parsed = if wants_help {
         Parsed::Help(help::usage())
     } else if values.switch("version") {

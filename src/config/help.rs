@@ -1,6 +1,6 @@
 //! The help text, made from the table of flags.
 
-use super::flags::{Flag, FlagKind, FLAG_GROUPS, FlagGroup};
+use super::flags::{FLAG_GROUPS, Flag, FlagGroup, FlagKind};
 use crate::manual;
 
 const HEAD: &str = "\

@@ -133,7 +133,8 @@ mod tests {
     fn the_level_is_that_of_raft_and_start_up_lines_always_show() {
         let shows = |raft, target, level| {
             let output = WriteLogger::new(LevelFilter::Trace, bare(), io::stderr());
-            let lines = LineLogger { raft, others: LevelFilter::Info.max(raft), clock: NOON, output };
+            let lines =
+                LineLogger { raft, others: LevelFilter::Info.max(raft), clock: NOON, output };
             lines.enabled(&Metadata::builder().target(target).level(level).build())
         };
         assert!(shows(LevelFilter::Error, "quorlite::server", Level::Info), "start-up");

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::arguments::{ServerArguments, Failure, FlagValues, fatal};
+use super::arguments::{Failure, FlagValues, ServerArguments, fatal};
 use super::flags::{self, FlagKind};
 
 /// The folder of the set-up in a data directory.
@@ -43,7 +43,8 @@ const REPAIR: &str = "Run quorlited init on the data directory again, with this 
 
 /// Puts the flags that the data directory remembers before the given ones, which so override them.
 pub(crate) fn expand(given: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
-    let Ok(ServerArguments { rest, values, .. }) = ServerArguments::read(given.iter().cloned()) else {
+    let Ok(ServerArguments { rest, values, .. }) = ServerArguments::read(given.iter().cloned())
+    else {
         return Ok(given);
     };
     let [directory] = rest.as_slice() else { return Ok(given) };
@@ -145,7 +146,9 @@ pub(crate) fn overridden(text: &str, given: &[OsString]) -> Vec<String> {
 }
 
 /// The values that may name a file which only a start reads, each with its flag.
-pub(crate) fn files_of_a_start(values: &FlagValues) -> impl Iterator<Item = (&'static str, PathBuf)> {
+pub(crate) fn files_of_a_start(
+    values: &FlagValues,
+) -> impl Iterator<Item = (&'static str, PathBuf)> {
     READ_AT_START.into_iter().filter_map(|flag| Some((flag, values.optional(flag)?)))
 }
 
@@ -154,7 +157,8 @@ type SplitArguments = (Vec<String>, Vec<OsString>);
 
 /// Splits a command line, and makes its paths absolute. Returns `None` if it asks for help.
 pub(crate) fn split(given: &[OsString]) -> Result<Option<SplitArguments>, Failure> {
-    let ServerArguments { values, rest, wants_help } = ServerArguments::read(given.iter().cloned())?;
+    let ServerArguments { values, rest, wants_help } =
+        ServerArguments::read(given.iter().cloned())?;
     let line = |(name, text): (&str, String)| {
         let absolute = |path: &str| match std::path::absolute(path) {
             Ok(found) if found.exists() || is_file(name) => found.display().to_string(),

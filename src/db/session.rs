@@ -339,7 +339,10 @@ mod tests {
         let trigger = "CREATE TRIGGER x AFTER INSERT ON t BEGIN SELECT 1; END; -- one";
         assert_eq!(StepAction::of(trigger), StepAction::Run(StatementClass::Create));
         for (sql, code) in [("; -- ", "SQL_NO_STATEMENT"), ("BEGIN; END", "SQL_MANY_STATEMENTS")] {
-            assert!(matches!(StepAction::of(sql), StepAction::Invalid(it) if it.code == code), "{sql}");
+            assert!(
+                matches!(StepAction::of(sql), StepAction::Invalid(it) if it.code == code),
+                "{sql}"
+            );
         }
     }
 

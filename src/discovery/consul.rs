@@ -37,7 +37,10 @@ impl Consul {
         for (parameter, value) in [
             ("dc", fields.non_empty_text("datacenter")?),
             ("ns", fields.non_empty_text("namespace")?.or_else(|| lookup("CONSUL_NAMESPACE"))),
-            ("partition", fields.non_empty_text("partition")?.or_else(|| lookup("CONSUL_PARTITION"))),
+            (
+                "partition",
+                fields.non_empty_text("partition")?.or_else(|| lookup("CONSUL_PARTITION")),
+            ),
         ] {
             if let Some(value) = value {
                 target += &format!("{parameter}={}&", utf8_percent_encode(&value, ESCAPED));
@@ -96,10 +99,11 @@ struct ConsulToken {
 
 impl ConsulToken {
     fn new(fields: &mut Fields, lookup: EnvLookup<'_>) -> Result<Self, DiscoveryError> {
-        let (file, given) = match (fields.non_empty_text("token_file")?, fields.non_empty_text("token")?) {
-            (None, None) => (lookup("CONSUL_HTTP_TOKEN_FILE"), lookup("CONSUL_HTTP_TOKEN")),
-            both => both,
-        };
+        let (file, given) =
+            match (fields.non_empty_text("token_file")?, fields.non_empty_text("token")?) {
+                (None, None) => (lookup("CONSUL_HTTP_TOKEN_FILE"), lookup("CONSUL_HTTP_TOKEN")),
+                both => both,
+            };
         let token = Self { file, given };
         token.read()?;
         Ok(token)
@@ -118,7 +122,8 @@ impl ConsulToken {
 fn login(outer: &mut Fields, lookup: EnvLookup<'_>) -> Result<Option<String>, ConfigError> {
     let mut fields = outer.section("basic_auth", "in basic_auth")?;
     let password = fields.text("password")?.unwrap_or_default();
-    let given = fields.non_empty_text("username")?.map(|name| Credentials::header(&name, &password));
+    let given =
+        fields.non_empty_text("username")?.map(|name| Credentials::header(&name, &password));
     finish(fields);
     Ok(given.or_else(|| {
         let both = lookup("CONSUL_HTTP_AUTH")?;

@@ -46,7 +46,8 @@ impl DnsHosts {
         let name = fields.non_empty_text("name")?.unwrap_or_else(|| DEFAULT.to_owned());
         let port =
             fields.count("port")?.filter(|port| *port > 0).map_or(Ok(own_port), u16::try_from);
-        let port = port.map_err(|_| ConfigError::wrong("port", CONFIG_LOCATION, "at most 65535"))?;
+        let port =
+            port.map_err(|_| ConfigError::wrong("port", CONFIG_LOCATION, "at most 65535"))?;
         status["name"] = json!(name);
         status["port"] = json!(port);
         let Some(list) = variable(OVERRIDE) else { return Ok(Self::Named(name, port)) };

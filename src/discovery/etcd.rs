@@ -46,7 +46,11 @@ impl Etcd {
         let listed = fields.take("endpoints").unwrap_or_else(|| json!(["localhost:2379"]));
         let addresses: Vec<String> = serde_json::from_value(listed).unwrap_or_default();
         if addresses.is_empty() {
-            return Err(ConfigError::wrong("endpoints", CONFIG_LOCATION, "a list such as [\"host:2379\"]"));
+            return Err(ConfigError::wrong(
+                "endpoints",
+                CONFIG_LOCATION,
+                "a list such as [\"host:2379\"]",
+            ));
         }
         let has_tls = ["TLS", "tls_config"].iter().any(|name| fields.peek(name).is_some());
         let scheme = if has_tls { "https" } else { "http" };
@@ -61,8 +65,9 @@ impl Etcd {
         let endpoints = addresses.iter().map(|one| KvEndpoint::new(one, scheme, &tls, timeout));
         let endpoints = endpoints.collect::<Result<_, _>>()?;
         let password = fields.text("password")?.unwrap_or_default();
-        let login =
-            fields.non_empty_text("username")?.map(|name| json!({ "name": name, "password": password }));
+        let login = fields
+            .non_empty_text("username")?
+            .map(|name| json!({ "name": name, "password": password }));
         for name in GRPC_SETTINGS.into_iter().filter(|name| fields.take(name).is_some()) {
             log::warn!("{name} in -disco-config has no effect: Quorlite does not use gRPC");
         }

@@ -65,7 +65,8 @@ impl DiscoveryClient {
         let (fields, key) = (&mut read, wanted.key.as_str());
         let status = Arc::new(Mutex::new(json!({ "mode": wanted.mode.name() })));
         let list = |client: Box<dyn List>| Discovery::List(WithStatus::new(client, &status));
-        let register = |client: Box<dyn Register>| Discovery::Register(WithStatus::new(client, &status));
+        let register =
+            |client: Box<dyn Register>| Discovery::Register(WithStatus::new(client, &status));
         let discovery = match wanted.mode {
             DiscoveryMode::Dns => {
                 let port = config.raft_address.port;

@@ -147,7 +147,9 @@ impl KvTls {
         let mut tls = Self::default();
         let mut source = |pem, file, variable| -> Result<Option<PathBuf>, ConfigError> {
             let file = fields.non_empty_text(file)?.or_else(|| lookup(variable));
-            let Some(text) = fields.non_empty_text(pem)? else { return Ok(file.map(PathBuf::from)) };
+            let Some(text) = fields.non_empty_text(pem)? else {
+                return Ok(file.map(PathBuf::from));
+            };
             // Go reads these fields as base64.
             tls.hold(pem, &STANDARD.decode(&text).unwrap_or_else(|_| text.into_bytes())).map(Some)
         };

@@ -13,5 +13,5 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use keys::{Identities, KeyError, EncryptionKeys, Recipients, WasEncrypted, generate};
+pub(crate) use keys::{EncryptionKeys, Identities, KeyError, Recipients, WasEncrypted, generate};
 pub(crate) use stream::{CHUNK_BYTES, DecryptionError, START_BYTES, is_encrypted};

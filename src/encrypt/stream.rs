@@ -126,7 +126,10 @@ pub(crate) enum PlaintextReader<R> {
 impl Identities {
     /// Decrypts `source` if it is encrypted, and passes it on otherwise. No changed byte is ever
     /// returned, but damage shows only when it is reached: see [`DecryptionError::is_damage`].
-    pub(crate) fn open<R: Read>(&self, mut source: R) -> Result<PlaintextReader<R>, DecryptionError> {
+    pub(crate) fn open<R: Read>(
+        &self,
+        mut source: R,
+    ) -> Result<PlaintextReader<R>, DecryptionError> {
         let start = crate::streams::start(&mut source, START_BYTES as u64);
         let mut head = start.map_err(DecryptionError::Unreadable)?;
         if head.starts_with(ARMOR) {

@@ -51,7 +51,10 @@ fn no_cut_and_no_changed_bit_passes() {
         let mut changed = bytes.clone();
         changed[at] ^= 1;
         let result = opened(&identities, &changed[..]);
-        assert!(matches!(result, Err(DecryptionError::Damaged | DecryptionError::WrongIdentity)), "{at}");
+        assert!(
+            matches!(result, Err(DecryptionError::Damaged | DecryptionError::WrongIdentity)),
+            "{at}"
+        );
     }
 }
 

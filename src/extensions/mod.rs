@@ -62,5 +62,6 @@ fn enable(paths: &[PathBuf], unpacked: Option<&Path>) -> Result<(), ExtensionLoa
     if cfg!(target_feature = "crt-static") {
         return Err(ExtensionLoadError::Static);
     }
-    db::extensions::enable(sources::libraries(paths, unpacked)?).map_err(ExtensionLoadError::Refused)
+    db::extensions::enable(sources::libraries(paths, unpacked)?)
+        .map_err(ExtensionLoadError::Refused)
 }

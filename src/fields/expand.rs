@@ -58,7 +58,8 @@ fn expand_between_texts(json: &str, lookup: EnvLookup<'_>) -> String {
     for (at, letter) in json.char_indices() {
         if letter == '"' && !is_escaped {
             let part = &json[from..at];
-            expanded += &if is_text { part.into() } else { expand(part, lookup, UnsetVariable::IsNothing) };
+            expanded +=
+                &if is_text { part.into() } else { expand(part, lookup, UnsetVariable::IsNothing) };
             (from, is_text) = (at, !is_text);
         }
         is_escaped = is_text && letter == '\\' && !is_escaped;

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use super::body::{Body, RequestReader, UnreadBody};
 use super::counters::{Count, Tally};
-use super::head::{self, HeadFields, RequestHead, HeadError, HeadScanner};
+use super::head::{self, HeadError, HeadFields, HeadScanner, RequestHead};
 use super::limits::{INPUT_BYTES, Limits};
 use super::registry::{ClientSocket, SocketRegistry};
 use super::reply::{self, SendError, SendOptions};
@@ -49,7 +49,8 @@ pub(super) fn serve(shared: &ListenerState, link: &Arc<ClientSocket>) {
         {
             return;
         }
-        let (incoming, fields, scratch) = (RequestReader::new(stream), HeadFields::default(), Vec::new());
+        let (incoming, fields, scratch) =
+            (RequestReader::new(stream), HeadFields::default(), Vec::new());
         let mut connection = HttpConnection { shared, incoming, fields, scratch, is_fresh: true };
         let close_mode = connection.run();
         connection.end(close_mode);
@@ -171,7 +172,8 @@ impl HttpConnection<'_> {
         let rest = self.incoming.rest(limits.drain_bytes_max);
         let is_sane = answered.is_some();
         let reply = answered.unwrap_or_else(|| internal_error(may_change));
-        let keeps_alive = keeps_alive && is_sane && rest != UnreadBody::Much && !registry.is_closing();
+        let keeps_alive =
+            keeps_alive && is_sane && rest != UnreadBody::Much && !registry.is_closing();
         let options = SendOptions { is_head, is_http_1_0, keeps_alive };
         let keeps_alive = self.send(reply, options)?;
 

@@ -62,7 +62,11 @@ pub(super) fn handshake(
 }
 
 /// Reads without blocking. Returns `WouldBlock` if no data is available, and 0 at EOF.
-pub(super) fn read(session: &mut Session, mut link: &ClientSocket, into: &mut [u8]) -> io::Result<usize> {
+pub(super) fn read(
+    session: &mut Session,
+    mut link: &ClientSocket,
+    into: &mut [u8],
+) -> io::Result<usize> {
     loop {
         match session.read(into) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}

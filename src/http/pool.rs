@@ -49,13 +49,21 @@ struct ThreadPoolState {
 
 impl ThreadPool {
     /// Creates an empty pool whose threads will be named `name-0`, `name-1` and so on.
-    pub(super) fn new(name: &str, threads_max: usize, tally: Arc<Tally>, work: ServeFn) -> Arc<Self> {
+    pub(super) fn new(
+        name: &str,
+        threads_max: usize,
+        tally: Arc<Tally>,
+        work: ServeFn,
+    ) -> Arc<Self> {
         let (state, wake) = (Mutex::default(), Condvar::new());
         Arc::new(Self { name: name.to_owned(), threads_max, work, tally, state, wake })
     }
 
     /// Hands `link` to a thread. Returns it if no thread can be started.
-    pub(super) fn serve(self: &Arc<Self>, link: Arc<ClientSocket>) -> Result<(), Arc<ClientSocket>> {
+    pub(super) fn serve(
+        self: &Arc<Self>,
+        link: Arc<ClientSocket>,
+    ) -> Result<(), Arc<ClientSocket>> {
         let mut state = os::lock(&self.state);
         if state.queue.len() < state.waiting || state.threads >= self.threads_max {
             state.queue.push_back(link);
@@ -63,7 +71,8 @@ impl ThreadPool {
             return Ok(());
         }
         let all = TOTAL_THREADS.load(Ordering::Relaxed);
-        if state.threads >= THREADS_GUARANTEED && TOTAL_THREADS_MAX.get().is_some_and(|max| all >= *max)
+        if state.threads >= THREADS_GUARANTEED
+            && TOTAL_THREADS_MAX.get().is_some_and(|max| all >= *max)
         {
             return Err(link);
         }

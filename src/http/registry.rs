@@ -171,8 +171,14 @@ impl SocketRegistry {
         let number = open.next;
         open.next += 1;
         let (attachment, state) = (OnceLock::new(), AtomicU64::new(self.now()));
-        let link =
-            Arc::new(ClientSocket { socket, peer, attachment, tally: Arc::clone(&self.tally), number, state });
+        let link = Arc::new(ClientSocket {
+            socket,
+            peer,
+            attachment,
+            tally: Arc::clone(&self.tally),
+            number,
+            state,
+        });
         open.links.insert(number, Arc::clone(&link));
         *open.by_origin.entry(origin).or_default() += 1;
         self.tally.one(Count::Open);

@@ -218,9 +218,13 @@ fn copy(
         left -= count as u64;
     }
     match ending {
-        ReplyFraming::Length(_) if left > 0 => Err(SendError::Source(ErrorKind::UnexpectedEof.into())),
+        ReplyFraming::Length(_) if left > 0 => {
+            Err(SendError::Source(ErrorKind::UnexpectedEof.into()))
+        }
         ReplyFraming::Chunks => write(stream, &[head, b"0\r\n\r\n"]),
-        ReplyFraming::NoBody | ReplyFraming::Length(_) | ReplyFraming::Close => write(stream, &[head]),
+        ReplyFraming::NoBody | ReplyFraming::Length(_) | ReplyFraming::Close => {
+            write(stream, &[head])
+        }
     }
 }
 
@@ -256,7 +260,8 @@ mod tests {
         Some(String::from_utf8(out).unwrap())
     }
 
-    const PLAIN: SendOptions = SendOptions { is_head: false, is_http_1_0: false, keeps_alive: true };
+    const PLAIN: SendOptions =
+        SendOptions { is_head: false, is_http_1_0: false, keeps_alive: true };
 
     #[test]
     fn a_head_carries_our_framing_and_no_library_name() {

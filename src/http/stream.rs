@@ -12,7 +12,7 @@ use super::counters::Count;
 use super::encrypted::{self, PLAIN_HTTP_REPLY, TlsAcceptError};
 use super::limits::{LINGER_BYTES_MAX, Limits, WRITE_POLL_EVERY};
 use super::registry::ClientSocket;
-use super::writing::{WriteTimeout, TimedWriter};
+use super::writing::{TimedWriter, WriteTimeout};
 use crate::os::SpinWait;
 use crate::tls::{self, Doorkeeper, Session};
 
@@ -35,7 +35,13 @@ impl ClientStream {
         link.socket.set_read_timeout(Some(limits.head_timeout))?;
         link.socket.set_write_timeout(Some(WRITE_POLL_EVERY.min(limits.write_timeout)))?;
         let write_timeout = WriteTimeout::new(limits);
-        Ok(Self { link, write_timeout, idle_timeout: limits.head_timeout, spin: SpinWait::default(), session: None })
+        Ok(Self {
+            link,
+            write_timeout,
+            idle_timeout: limits.head_timeout,
+            spin: SpinWait::default(),
+            session: None,
+        })
     }
 
     /// Performs the TLS handshake. Returns false if it failed, which ends the connection.
@@ -134,7 +140,8 @@ impl ClientStream {
             *slice = IoSlice::new(part);
         }
         let mut parts = &mut slices[..parts.len()];
-        let mut writing = TimedWriter { link: &self.link, timeout: &mut self.write_timeout, is_wanted };
+        let mut writing =
+            TimedWriter { link: &self.link, timeout: &mut self.write_timeout, is_wanted };
         IoSlice::advance_slices(&mut parts, 0);
         while !parts.is_empty() {
             let count = match &mut self.session {

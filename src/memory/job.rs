@@ -10,7 +10,7 @@
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::pool::{Reservation, MemoryTimeout, MemoryShortage};
+use super::pool::{MemoryShortage, MemoryTimeout, Reservation};
 
 /// A job draws from the pool in steps of at least this size, so that it rarely takes the lock.
 const STEP_BYTES: u64 = 64 << 10;
@@ -72,7 +72,10 @@ impl MemoryJob {
     /// Begins the writer thread's job for some requests. It never waits.
     pub(crate) fn of_writer(allowance: u64, requests: usize) -> Self {
         let writer = Some(WriterAllowance { allowance, has_one_request: requests == 1 });
-        Self(Some(JobAccount { writer, ..JobAccount::new(super::work().hold_first(), MemoryTimeout::NONE) }))
+        Self(Some(JobAccount {
+            writer,
+            ..JobAccount::new(super::work().hold_first(), MemoryTimeout::NONE)
+        }))
     }
 
     /// Adds memory from the pool for requests.
@@ -154,8 +157,11 @@ impl JobAccount {
         let most = self.held.pool().size_for_one();
         let ahead = (needs + STEP_BYTES.max(needs / 8)).min(most);
         // A job whose wait has timed out does not wait again, or it could exceed its time limit.
-        let timeout =
-            if self.shortage == Some(MemoryShortage::Busy) { &MemoryTimeout::NONE } else { &self.timeout };
+        let timeout = if self.shortage == Some(MemoryShortage::Busy) {
+            &MemoryTimeout::NONE
+        } else {
+            &self.timeout
+        };
         let is_shared = self.writer.is_some_and(|writer| !writer.has_one_request);
         let grown = self.held.grow_to(needs.max(ahead), timeout);
         grown.map_err(|short| if is_shared { MemoryShortage::Busy } else { short })
@@ -245,8 +251,8 @@ pub(crate) fn lend_to_writer<T>(write: impl FnOnce() -> T) -> Result<T, MemorySh
 
 #[cfg(test)]
 mod tests {
-    use super::super::queue::PoolSize;
     use super::super::pool::MemoryPool;
+    use super::super::queue::PoolSize;
     use super::*;
 
     const MIB: usize = 1 << 20;
@@ -257,7 +263,10 @@ mod tests {
         let mut job = MemoryJob(Some(JobAccount::new(pool.hold(), MemoryTimeout::NONE)));
         job.run(|| {
             assert_eq!((charge(4 * MIB), charge(100)), (Ok(()), Ok(())));
-            assert_eq!((charge(MIB), shortage()), (Err(MemoryShortage::ExceedsLimit), Some(MemoryShortage::ExceedsLimit)));
+            assert_eq!(
+                (charge(MIB), shortage()),
+                (Err(MemoryShortage::ExceedsLimit), Some(MemoryShortage::ExceedsLimit))
+            );
             assert_eq!(charge(4096), Ok(()));
             refund(4 * MIB);
             assert_eq!(used(), 4196);
@@ -271,10 +280,16 @@ mod tests {
         let pool = MemoryPool::new(PoolSize { common: 1 << 20, largest: 4 << 20 });
         let _others = [pool.record(4 << 20), pool.record(1 << 20)];
         let writer = Some(WriterAllowance { allowance: 1 << 20, has_one_request: true });
-        let mut job = MemoryJob(Some(JobAccount { writer, ..JobAccount::new(pool.hold(), MemoryTimeout::NONE) }));
+        let mut job = MemoryJob(Some(JobAccount {
+            writer,
+            ..JobAccount::new(pool.hold(), MemoryTimeout::NONE)
+        }));
         job.run(|| {
             assert_eq!((charge(MIB), keep(RESULT_BYTES_FREE)), (Ok(()), Ok(())));
-            assert_eq!((charge(MIB), charge(5 * MIB)), (Err(MemoryShortage::Busy), Err(MemoryShortage::ExceedsLimit)));
+            assert_eq!(
+                (charge(MIB), charge(5 * MIB)),
+                (Err(MemoryShortage::Busy), Err(MemoryShortage::ExceedsLimit))
+            );
         });
     }
 }

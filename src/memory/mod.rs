@@ -13,8 +13,8 @@
 //! A process that never calls [`install`], such as the client, has no budget.
 
 mod job;
-mod queue;
 mod pool;
+mod queue;
 mod shares;
 
 use std::sync::{Arc, LazyLock, OnceLock};
@@ -23,7 +23,7 @@ pub(crate) use job::{
     MemoryJob, charge, is_refused, keep, lend_to_writer, next_statement, refund, reserve, shortage,
     uncharged, used,
 };
-pub(crate) use pool::{Reservation, MemoryTimeout, MemoryPool, MemoryShortage};
+pub(crate) use pool::{MemoryPool, MemoryShortage, MemoryTimeout, Reservation};
 pub(crate) use shares::{BudgetOptions, MemoryShares};
 
 static SHARES: OnceLock<MemoryShares> = OnceLock::new();

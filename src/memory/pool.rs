@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use super::queue::{WaitQueue, PoolSize, QueueTicket, ResizeRequest};
+use super::queue::{PoolSize, QueueTicket, ResizeRequest, WaitQueue};
 use crate::error_code::{ErrorCode, MEMORY_BUSY, MEMORY_LIMIT};
 use crate::os::lock;
 
@@ -192,7 +192,11 @@ impl Reservation {
     }
 
     /// Waits until it holds at least `bytes`. An error changes nothing.
-    pub(crate) fn grow_to(&mut self, bytes: u64, timeout: &MemoryTimeout) -> Result<(), MemoryShortage> {
+    pub(crate) fn grow_to(
+        &mut self,
+        bytes: u64,
+        timeout: &MemoryTimeout,
+    ) -> Result<(), MemoryShortage> {
         if bytes <= self.bytes {
             return Ok(());
         }
@@ -243,7 +247,10 @@ mod tests {
     fn a_waiter_gets_what_is_given_back_or_gives_up() {
         let pool = MemoryPool::new(PoolSize { common: 10, largest: 100 });
         let first = pool.take_up_to(1000).unwrap();
-        assert_eq!(pool.hold().grow_to(101, &MemoryTimeout::DEFAULT), Err(MemoryShortage::ExceedsLimit));
+        assert_eq!(
+            pool.hold().grow_to(101, &MemoryTimeout::DEFAULT),
+            Err(MemoryShortage::ExceedsLimit)
+        );
         assert_eq!(pool.hold().grow_to(11, &MemoryTimeout::NONE), Err(MemoryShortage::Busy));
         let gone = MemoryTimeout { time_max: Duration::MAX, is_wanted: Some(Arc::new(|| false)) };
         assert_eq!(pool.hold().grow_to(11, &gone), Err(MemoryShortage::Busy));

@@ -72,7 +72,10 @@ impl<W> WaitQueue<W> {
     /// Grants a request if it is its turn and it fits.
     pub(super) fn grant(&mut self, request: ResizeRequest) -> bool {
         let earlier = self.waiting.range(..request.ticket).map(|(_, (request, _))| *request);
-        let may = self.may_grant(request, earlier.fold(WaitersAhead::default(), |ahead, it| self.with(ahead, it)));
+        let may = self.may_grant(
+            request,
+            earlier.fold(WaitersAhead::default(), |ahead, it| self.with(ahead, it)),
+        );
         if may {
             self.set(request);
         }
@@ -145,7 +148,8 @@ impl<W> WaitQueue<W> {
     /// it.
     fn may_grant(&self, request: ResizeRequest, ahead: WaitersAhead) -> bool {
         let (largest, largest_bytes) = self.largest.unzip();
-        let (sum, largest_bytes) = (self.held - request.from + request.to, largest_bytes.unwrap_or(0));
+        let (sum, largest_bytes) =
+            (self.held - request.from + request.to, largest_bytes.unwrap_or(0));
         // A small holder has no claim to the part that a large request waits for.
         let uses_own_part = self.is_large(largest_bytes) || self.held > self.size.common;
         if largest == Some(request.ticket) && (uses_own_part || !ahead.large) {
@@ -201,7 +205,8 @@ mod tests {
         for seed in 0..300 {
             let admitted_max = if seed % 3 == 0 { 80 } else { u64::MAX };
             let (mut random, mut queue) = (Random::new(seed), WaitQueue::new(SIZE, admitted_max));
-            let mut holders: BTreeMap<QueueTicket, u64> = (0..20).map(|ticket| (ticket, 0)).collect();
+            let mut holders: BTreeMap<QueueTicket, u64> =
+                (0..20).map(|ticket| (ticket, 0)).collect();
             while !holders.is_empty() {
                 let awake: Vec<_> = holders.keys().filter(|it| !queue.is_waiting(**it)).collect();
                 assert!(!awake.is_empty(), "seed {seed}: all wait: {queue:?}");

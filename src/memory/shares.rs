@@ -237,7 +237,11 @@ mod tests {
     fn the_shares_stay_within_the_budget() {
         for mib in [31, 48, 64, 128, 256, 1000, 1 << 20] {
             for is_encrypted in [false, true] {
-                let needs = BudgetOptions { bytes: Some(mib * MIB), is_encrypted, ..BudgetOptions::default() };
+                let needs = BudgetOptions {
+                    bytes: Some(mib * MIB),
+                    is_encrypted,
+                    ..BudgetOptions::default()
+                };
                 let shares = MemoryShares::of(&machine(64), needs);
                 let each = if is_encrypted { ENCRYPTED_CONNECTION_BYTES } else { CONNECTION_BYTES };
                 let each = each + shares.job_bytes;
@@ -267,7 +271,10 @@ mod tests {
             let pools = shares.requests.bytes() + shares.work.common + shares.block_bytes_max;
             assert!(16 * MIB + IDLE_BYTES + shares.buffers + pools < shares.bytes, "{shares:?}");
         }
-        assert_eq!(MemoryShares::of(&machine(256), needs), MemoryShares::of(&machine(256), BudgetOptions::default()));
+        assert_eq!(
+            MemoryShares::of(&machine(256), needs),
+            MemoryShares::of(&machine(256), BudgetOptions::default())
+        );
     }
 
     #[test]
@@ -279,7 +286,9 @@ mod tests {
     #[test]
     fn stacks_fit_into_a_limited_address_space() {
         let machine = MachineMemory { address_bytes: Some(256 * MIB), ..machine(256) };
-        assert!((64..128).contains(&MemoryShares::of(&machine, BudgetOptions::default()).connections));
+        assert!(
+            (64..128).contains(&MemoryShares::of(&machine, BudgetOptions::default()).connections)
+        );
         for limit in [128, 192, 256, 1024, 8192].map(|mib| mib * MIB) {
             let machine = MachineMemory { bytes: limit, address_bytes: Some(limit), ..machine };
             let shares = MemoryShares::of(&machine, BudgetOptions::default());

@@ -221,7 +221,10 @@ mod tests {
         let now = 1_800_000_000_000;
         let reading = SkewReading::of(now, &[now], now);
         assert_eq!(reading.correct(now + 3), now + 3);
-        assert!((reading.correct(now + YEARS) - now).abs() < SKEW_MAX, "time has not passed like that");
+        assert!(
+            (reading.correct(now + YEARS) - now).abs() < SKEW_MAX,
+            "time has not passed like that"
+        );
         let wrong = SkewReading::of(now + YEARS, &[now, now], now);
         assert!((wrong.correct(now + YEARS) - now).abs() < SKEW_MAX, "the others' time");
         assert!(wrong.fault().unwrap().contains("315360000 s ahead"));

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::cluster::changes::{self, NextChange, ChangeRequest};
+use super::cluster::changes::{self, ChangeRequest, NextChange};
 use super::cluster::identity_file::{self, IdentityFile};
 use super::cluster::membership::{Member, Membership, is_address};
 use super::cluster::peers_file;
@@ -50,7 +50,11 @@ pub(crate) fn members(data: &[u8]) {
     let path = Path::new("identity");
     let text = format!("{line}\n{}", identity_file::sum_of(line));
     if let Ok(found) = identity_file::parse(path, text.as_bytes()) {
-        assert_eq!(identity_file::parse(path, found.text().as_bytes()), Ok(found), "as it is written");
+        assert_eq!(
+            identity_file::parse(path, found.text().as_bytes()),
+            Ok(found),
+            "as it is written"
+        );
     }
 }
 

@@ -5,10 +5,10 @@
 //! get the leader's database. The leader must therefore first match a majority: a node of
 //! release 0.1.0 may lack rows without knowing it. `db::legacy` applies these entries.
 
-use super::shared::SharedState;
 use super::loads::Replaces;
-use super::proposals::{WriteJob, PreparedEntry, Proposal, WriterRequest};
+use super::proposals::{PreparedEntry, Proposal, WriteJob, WriterRequest};
 use super::requests::{Allowance, ProposeError};
+use super::shared::SharedState;
 use crate::command::{Command, Stamp, Work};
 use crate::db::fault::Fault;
 use crate::db::mark::Standing;

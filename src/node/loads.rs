@@ -63,7 +63,10 @@ impl Drop for StagedBody {
 
 impl StagedBody {
     /// Stores changes that are too large for a log entry as a detached body.
-    pub(super) fn of_changes(body_refs: &Arc<BodyRefs>, changes: &mut dyn Read) -> io::Result<Self> {
+    pub(super) fn of_changes(
+        body_refs: &Arc<BodyRefs>,
+        changes: &mut dyn Read,
+    ) -> io::Result<Self> {
         let mut staging = body_refs.stage()?;
         copy(changes, &mut staging, identity, identity)?;
         let body = body_refs.finish(staging)?;
@@ -120,9 +123,10 @@ impl UploadStore {
         let mut staging = self.body_refs.stage().map_err(disk)?;
         copy(&mut upload, &mut staging, |error| refuse(error.into()), disk)?;
         let body = match kind {
-            Kind::Database => {
-                self.body_refs.finish_exclusive(staging, os::patience(SAME_FILE_WAIT_MAX)).map_err(disk)?
-            }
+            Kind::Database => self
+                .body_refs
+                .finish_exclusive(staging, os::patience(SAME_FILE_WAIT_MAX))
+                .map_err(disk)?,
             Kind::Script | Kind::Empty => Some(self.body_refs.finish(staging).map_err(disk)?),
         };
         let Some(body) = body else {

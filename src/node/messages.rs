@@ -7,15 +7,15 @@ use std::time::Instant;
 
 use crossbeam_channel::{Sender, bounded};
 
-use super::shared::SharedState;
 use super::cluster::changes::ChangeRequest;
 use super::cluster::membership::Membership;
 use super::cluster::ranking::RankReport;
 use super::joining::error::JoinError;
 use super::proposals::{NewEntry, Proposal, WriterRequest};
 use super::requests::MemberError;
-use super::scrub::error::{RepairRefusal, RepairError, ScrubError};
+use super::scrub::error::{RepairError, RepairRefusal, ScrubError};
 use super::sessions::table::Sessions;
+use super::shared::SharedState;
 use super::status::PeerStatus;
 use crate::db::fault::Fault;
 use crate::db::mark::Standing;

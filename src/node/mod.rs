@@ -73,17 +73,15 @@
 //! * A local failure to apply an entry is never returned as that entry's outcome.
 //! * A write that may have taken effect is never reported as not done.
 
-mod identity;
-mod shared;
 mod bodies;
 mod clocks;
 mod cluster;
 mod consensus;
-mod snapshot_transfers;
 mod directory;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod handle;
+mod identity;
 mod joining;
 mod legacy;
 mod loads;
@@ -98,6 +96,8 @@ mod rescue;
 mod scrub;
 mod sessions;
 mod settings;
+mod shared;
+mod snapshot_transfers;
 mod start;
 mod status;
 mod unarchived;
@@ -107,13 +107,11 @@ mod writer;
 #[path = "../../tests/nodes/mod.rs"]
 mod simulation;
 
-pub(crate) use identity::{RecoveryProgress, RecoveryCommand, monitor::ProcessHooks};
 pub(crate) use cluster::membership::Fork;
 pub use cluster::membership::Member;
 pub(crate) use cluster::ranking::PRIORITY_DEFAULT;
-pub use snapshot_transfers::IncomingCopy;
+pub(crate) use directory::archive_recovery::{ArchiveSource, ArchivedTimeline, TakeEntries};
 pub(crate) use directory::forget::{EMPTY_BYTES_MAX, may_write};
-pub(crate) use directory::archive_recovery::{ArchiveSource, TakeEntries, ArchivedTimeline};
 #[cfg(test)]
 pub(crate) use directory::tests::settings as test_settings;
 pub use directory::{StartError, forget::forget};
@@ -123,6 +121,7 @@ pub use handle::liveness::{Dead, Pulse};
 pub(crate) use handle::mirror::MirrorSteps;
 pub use handle::writes::Restored;
 pub use handle::{digest::Digest, reads::Reading};
+pub(crate) use identity::{RecoveryCommand, RecoveryProgress, monitor::ProcessHooks};
 pub use joining::discovery::{Discovery, List, Register};
 pub use joining::neighbours::Neighbours;
 pub use joining::permissions::Reach;
@@ -134,9 +133,10 @@ pub use requests::{
 };
 pub use rescue::{Rescued, rescue};
 pub(crate) use sessions::request::{LOST, SessionClient, lost};
-pub(crate) use sessions::session::{Session, SessionError, ClientRequestState};
+pub(crate) use sessions::session::{ClientRequestState, Session, SessionError};
 pub(crate) use sessions::{table::SessionKey, write_lease::SessionLimits};
 pub use settings::{Capture, ClusterSettings, DiskLimits, JoinAs, ScrubSettings, Settings};
+pub use snapshot_transfers::IncomingCopy;
 pub use start::Node;
 pub use status::{
     BackupsStatus, Cluster, Comparison, DatabaseStatus, DiskStatus, PeerStatus, ReadFaults,

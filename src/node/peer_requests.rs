@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use crossbeam_channel::Sender;
 
-use super::shared::SharedState;
 use super::bodies::BodyRefs;
 use super::cluster::membership::Membership;
 use super::consensus::EventSender;
 use super::handle::backups;
-use super::messages::{IncomingMessage, LeaderSnapshot, ConsensusEvent, WriterOrder};
+use super::messages::{ConsensusEvent, IncomingMessage, LeaderSnapshot, WriterOrder};
+use super::shared::SharedState;
 use crate::db::mark::Standing;
 use crate::db::pages::{Journal, Pages};
 use crate::db::readers::Readers;
@@ -34,7 +34,8 @@ pub(super) struct PeerInbox {
 
 impl Events for PeerInbox {
     fn received(&self, from: &NodeId, message: Message) {
-        let incoming = IncomingMessage { from: from.clone(), message, entries: Vec::new(), reply: None };
+        let incoming =
+            IncomingMessage { from: from.clone(), message, entries: Vec::new(), reply: None };
         self.events.send(ConsensusEvent::Message(incoming));
     }
 
@@ -95,7 +96,12 @@ impl Inbox for PeerInbox {
     }
 
     fn deliver(&self, from: NodeId, message: Message, entries: Vec<Entry>, reply: Sender<Message>) {
-        self.events.send(ConsensusEvent::Message(IncomingMessage { from, message, entries, reply: Some(reply) }));
+        self.events.send(ConsensusEvent::Message(IncomingMessage {
+            from,
+            message,
+            entries,
+            reply: Some(reply),
+        }));
     }
 
     fn holds_body(&self, sha256: &str) -> bool {
@@ -133,7 +139,12 @@ impl Inbox for PeerInbox {
         match Standing::decode(&snapshot.settings) {
             Some(standing) if standing.applied == snapshot.last => {
                 let copy = LeaderSnapshot { file: snapshot.path, standing };
-                self.events.send(ConsensusEvent::LeaderSnapshot { from, term, snapshot: copy, reply });
+                self.events.send(ConsensusEvent::LeaderSnapshot {
+                    from,
+                    term,
+                    snapshot: copy,
+                    reply,
+                });
             }
             _ => {
                 log::error!("{from} has sent a database of another version: it is not used");

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{SendError, Sender, unbounded};
 
-use super::shared::SharedState;
 use super::loads::StagedBody;
 use super::requests::{Allowance, Answer, AnswerSender, ProposeError};
 use super::sessions::request::SessionRequest;
+use super::shared::SharedState;
 use crate::command::{Batch, Command, HEAD_LENGTH, Stamp, Statement, Work, split_user};
 use crate::db::idempotency::IdempotencyKey;
 use crate::db::outcome::Outcome;
@@ -123,7 +123,8 @@ impl WriterRequest {
     }
 
     pub(super) fn of_session(session_request: Arc<SessionRequest>, reply: AnswerSender) -> Self {
-        let (job, stamp, allowance) = (WriteJob::Call(session_request), Stamp::default(), Allowance::Usual);
+        let (job, stamp, allowance) =
+            (WriteJob::Call(session_request), Stamp::default(), Allowance::Usual);
         let payload = Vec::new();
         Self { stamp, job, payload, reply, bytes: 0, allowance, options: WriteOptions::default() }
     }
@@ -139,7 +140,8 @@ impl WriterRequest {
 
     pub(super) fn user(&self) -> Option<String> {
         let recorded = || split_user(&self.payload).1.map(|it| String::from_utf8_lossy(it).into());
-        self.session_request().map_or_else(recorded, |session_request| session_request.token.sender.user.clone())
+        self.session_request()
+            .map_or_else(recorded, |session_request| session_request.token.sender.user.clone())
     }
 
     /// Answers a session's call that has committed nothing.

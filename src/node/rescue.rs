@@ -13,7 +13,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use super::directory::{StartError, start_error, skipped};
+use super::directory::{StartError, skipped, start_error};
 use super::replay::{Replay, Unapplied};
 use crate::db::load;
 use crate::db::mark::Mark;
@@ -87,7 +87,8 @@ fn check_target(directory: &Path, file: &Path) -> Result<(), StartError> {
         }
     }
     let folder = file.parent().unwrap_or(Path::new("/"));
-    let folder = fs::canonicalize(folder).map_err(|error| start_error(durable::at(folder, &error)))?;
+    let folder =
+        fs::canonicalize(folder).map_err(|error| start_error(durable::at(folder, &error)))?;
     let source = fs::canonicalize(directory).map_err(start_error)?;
     if folder.starts_with(&source) {
         let text = "the data directory stays as it is. Give a file elsewhere";
@@ -275,7 +276,11 @@ fn files_of(directory: &Path) -> Result<Vec<(PathBuf, u64)>, StartError> {
 }
 
 /// Checks that there is space for the copies and for replaying the log into the WAL and database.
-fn check_disk_space(directory: &Path, file: &Path, files: &[(PathBuf, u64)]) -> Result<(), StartError> {
+fn check_disk_space(
+    directory: &Path,
+    file: &Path,
+    files: &[(PathBuf, u64)],
+) -> Result<(), StartError> {
     let all: u64 = files.iter().map(|(_, bytes)| bytes).sum();
     let database = files.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0);
     let needed = all + (all - database) + 2 * os::folder_bytes(&directory.join("bodies"));

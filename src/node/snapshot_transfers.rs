@@ -158,7 +158,8 @@ mod tests {
 
         // Neither holds anything at first. Then one gets its snapshot and catches up.
         snapshot_transfers.review(100, |_| ReceiverState::Holding(0));
-        snapshot_transfers.review(110, |id| ReceiverState::Holding(if *id == quick { 100 } else { 0 }));
+        snapshot_transfers
+            .review(110, |id| ReceiverState::Holding(if *id == quick { 100 } else { 0 }));
         assert!(snapshot_transfers.has(&slow) && !snapshot_transfers.has(&quick));
         snapshot_transfers.review(120, |_| ReceiverState::Holding(99));
         assert_eq!(snapshot_transfers.kept_from(), Some(99), "it lacks an entry of a moment ago");

@@ -10,9 +10,6 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
 
-use super::identity::monitor::{IdentityMonitor, RecoveryOutcome};
-use super::identity::{files, startup};
-use super::shared::SharedState;
 use super::bodies::BodyRefs;
 use super::cluster::identity_file::IdentityFile;
 use super::consensus::ConsensusDriver;
@@ -20,12 +17,15 @@ use super::directory::archive_recovery::ArchiveSource;
 use super::directory::{DataDirectory, StartError, start_error};
 use super::handle::backups::BackupTracker;
 use super::handle::{Handle, HandleInner};
+use super::identity::monitor::{IdentityMonitor, RecoveryOutcome};
+use super::identity::{files, startup};
 use super::joining::calls::PeerCaller;
 use super::joining::neighbours::Neighbours;
 use super::loads::UploadStore;
-use super::messages::{ConsensusEvent, ScrubTask, NodeChannels};
-use super::peer_requests::{SnapshotProvider, PeerInbox};
+use super::messages::{ConsensusEvent, NodeChannels, ScrubTask};
+use super::peer_requests::{PeerInbox, SnapshotProvider};
 use super::settings::{Capture, ClusterSettings, Settings};
+use super::shared::SharedState;
 use super::writer::Writer;
 use super::{clocks, maintenance, page_source, scrub};
 use crate::db::readers::Readers;
@@ -91,7 +91,9 @@ impl Node {
     }
 
     /// Carries out a takeover or a rejoin that an earlier run has accepted.
-    pub(crate) fn run_recovery_order(settings: &Settings) -> Result<Option<RecoveryOutcome>, StartError> {
+    pub(crate) fn run_recovery_order(
+        settings: &Settings,
+    ) -> Result<Option<RecoveryOutcome>, StartError> {
         startup::run_recovery_order(settings, &settings.cluster)
     }
 
@@ -301,7 +303,8 @@ pub(super) fn assemble<T>(
     // reply.
     let (orders, order_queue) = unbounded();
     let (tasks, scrub_tasks) = bounded(scrub::TASKS_MAX);
-    let channels = NodeChannels { events, orders, tasks, shared: Arc::default(), sessions: Arc::default() };
+    let channels =
+        NodeChannels { events, orders, tasks, shared: Arc::default(), sessions: Arc::default() };
     let shared = || Arc::clone(&channels.shared);
     publish_restrictions(&channels.shared, settings)?;
 
@@ -311,10 +314,14 @@ pub(super) fn assemble<T>(
     let backups = BackupTracker::new(machine.pins());
     let writer_pragmas = machine.pragmas().map_err(start_error)?;
     channels.shared.set_start(machine.applied(), directory.log.last());
-    let loads = UploadStore { body_refs: Arc::clone(&body_refs), folder: settings.directory.clone() };
+    let loads =
+        UploadStore { body_refs: Arc::clone(&body_refs), folder: settings.directory.clone() };
 
-    let snapshots =
-        SnapshotProvider { orders: channels.orders.clone(), readers: Arc::clone(&readers), shared: shared() };
+    let snapshots = SnapshotProvider {
+        orders: channels.orders.clone(),
+        readers: Arc::clone(&readers),
+        shared: shared(),
+    };
     let consensus = ConsensusDriver::default();
     let events = consensus.sender(&channels.events);
     let inbox = PeerInbox { events, shared: shared(), body_refs: Arc::clone(&body_refs) };
@@ -328,7 +335,8 @@ pub(super) fn assemble<T>(
     });
     let network = (Arc::clone(&own), links);
     consensus.init(&mut directory, settings, &channels, event_queue, network);
-    let (writer, lock) = Writer::new(directory, settings, &channels, order_queue, consensus.clone());
+    let (writer, lock) =
+        Writer::new(directory, settings, &channels, order_queue, consensus.clone());
 
     let monitored = (shared(), Arc::clone(&readers), Arc::clone(&own));
     let monitor = IdentityMonitor::new(settings.clone(), identity, caller, monitored);

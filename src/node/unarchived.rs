@@ -130,8 +130,10 @@ impl Unarchived {
             return;
         }
         let Some(term) = log.term_at(index) else { return };
-        let (folder, space) =
-            (saved_logs_folder(bodies).join(last.to_string()), space.min(BYTES_MAX.saturating_sub(held)));
+        let (folder, space) = (
+            saved_logs_folder(bodies).join(last.to_string()),
+            space.min(BYTES_MAX.saturating_sub(held)),
+        );
         match copy(log, (EntryId { term, index }, last), bodies, &folder, space) {
             Ok(copied) => lock(&self.0).saved.push(SavedLog::of(&folder, &copied)),
             Err(error) => {

@@ -4,31 +4,31 @@
 //! knows nothing about nodes or requests.
 
 mod clock;
-mod spin;
-pub(crate) mod process_tree;
 mod files;
 mod machine;
 mod memory;
 mod process;
+pub(crate) mod process_tree;
 mod random;
 #[cfg(test)]
 #[path = "../../tests/nodes/simulated.rs"]
 pub(crate) mod simulated;
+mod spin;
 mod threads;
 mod worker;
 
 pub(crate) use clock::{backoff, milliseconds, thread_time, unix_milliseconds};
 pub use clock::{now, patience, since, wall_clock};
-pub(crate) use spin::SpinWait;
 pub(crate) use files::{allocate, disk_bytes, lock_first, lock_shared, margin, write_out};
 pub use files::{folder_bytes, free_bytes, is_no_room, outlive_file_limits, raise_files_max};
 pub(crate) use machine::MachineMemory;
 pub use memory::{keep_little_free_memory, memory_bytes, return_memory, share_memory_if_little};
-pub(crate) use memory::{share_memory_of, release_unused_stack};
+pub(crate) use memory::{release_unused_stack, share_memory_of};
 pub use process::{ask_to_stop, die, die_of_disk, is_ignored};
 pub(crate) use process::{become_user, exec};
 pub use random::{RANDOM_NAME_BYTES, fill_random, random_name, random_u64};
+pub(crate) use spin::SpinWait;
 pub use threads::{
     Activity, lock, lower_priority, spawn, spawn_owner, spawn_with_stack, thread_id, yield_priority,
 };
-pub(crate) use worker::{BackgroundTask, BackgroundQueue, Sleeper, Worker};
+pub(crate) use worker::{BackgroundQueue, BackgroundTask, Sleeper, Worker};

@@ -99,7 +99,8 @@ fn the_start_and_the_stop_each_push() {
         let _held = &running;
         Vec::new()
     };
-    let pusher = MetricsPusher::start(collector, Duration::from_hours(1), String::new(), samples).unwrap();
+    let pusher =
+        MetricsPusher::start(collector, Duration::from_hours(1), String::new(), samples).unwrap();
     let status = pusher.status();
     drop(pusher);
     ended.recv().unwrap_err();

@@ -114,7 +114,9 @@ impl Configurations {
     /// Drops the configurations after `index`. Returns whether there were any.
     pub(super) fn truncate_after(&mut self, index: Index) -> bool {
         let before = self.0.len();
-        while self.0.len() > 1 && self.index() > index && !planted(RaftBug::ConfigurationNotRolledBack)
+        while self.0.len() > 1
+            && self.index() > index
+            && !planted(RaftBug::ConfigurationNotRolledBack)
         {
             self.0.pop();
         }

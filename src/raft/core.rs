@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::configuration::{Configuration, Configurations};
 use super::doubt::PeerLogs;
-use super::durable::{PendingInstall, HeldMessage, UnsavedReady, UNWRITTEN};
+use super::durable::{HeldMessage, PendingInstall, UNWRITTEN, UnsavedReady};
 use super::flaw::{RaftBug, planted};
+use super::log_terms::LogTerms;
 use super::message::{Content, Message, Payload};
 use super::progress::PeerProgress;
 use super::random::SplitMix;
 use super::reads::PendingReads;
 use super::ready::Ready;
-use super::log_terms::LogTerms;
 use super::types::{EntryId, HardState, Index, NodeId, Term};
 
 /// The stored state and the settings that a node starts with.

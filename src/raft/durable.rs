@@ -7,8 +7,8 @@
 use super::configuration::Configurations;
 use super::core::{Core, Role};
 use super::flaw::{RaftBug, planted};
-use super::message::{Message, Payload};
 use super::log_terms::LogTerms;
+use super::message::{Message, Payload};
 use super::types::{EntryId, Index, NodeId};
 
 /// Replaces a `Ready` number when writing the hard state failed. The next tick retries.
@@ -57,7 +57,9 @@ impl Core {
         while let Some(saving) = self.saving.pop_front_if(|saving| saving.number <= number) {
             self.saved = self.saved.max(saving.last);
         }
-        while let Some(install) = self.pending_installs.pop_front_if(|install| install.number <= number) {
+        while let Some(install) =
+            self.pending_installs.pop_front_if(|install| install.number <= number)
+        {
             // A snapshot covers only committed entries.
             self.saved = self.saved.max(install.last);
             self.commit = self.commit.max(install.last);
@@ -149,7 +151,12 @@ impl Core {
         if skips_sync || (hard_state <= self.saved_number && index <= self.saved) {
             self.ready.messages.push((to.clone(), message));
         } else {
-            self.held_messages.push_back(HeldMessage { to: to.clone(), message, hard_state, index });
+            self.held_messages.push_back(HeldMessage {
+                to: to.clone(),
+                message,
+                hard_state,
+                index,
+            });
         }
     }
 

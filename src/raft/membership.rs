@@ -2,7 +2,7 @@
 //! the correction of 2015: a leader commits an entry of its own term before any change.
 
 use super::configuration::Configuration;
-use super::core::{Core, Refusal, LeaderTransfer};
+use super::core::{Core, LeaderTransfer, Refusal};
 use super::flaw::{RaftBug, planted};
 use super::message::{Content, Payload};
 use super::types::{EntryId, HardState, NodeId, Term};

@@ -74,8 +74,8 @@ mod election;
 mod flaw;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
-mod validation;
 mod invariants;
+mod log_terms;
 mod membership;
 mod message;
 mod progress;
@@ -83,8 +83,8 @@ mod random;
 mod reads;
 mod ready;
 mod replication;
-mod log_terms;
 mod types;
+mod validation;
 
 #[cfg(test)]
 #[path = "../../tests/simulation/mod.rs"]

@@ -99,7 +99,10 @@ impl PeerProgress {
         self.matched = self.matched.max(matched);
         self.next = self.next.max(self.matched + 1);
         let Some(sent) = self.in_flight else {
-            if knows_less && self.mode == ReplicationMode::Replicate && !planted(RaftBug::RestartNotProbed) {
+            if knows_less
+                && self.mode == ReplicationMode::Replicate
+                && !planted(RaftBug::RestartNotProbed)
+            {
                 self.mode = ReplicationMode::Probe;
             }
             return;
@@ -114,7 +117,11 @@ impl PeerProgress {
     /// Starts anew with a peer that has lost acknowledged entries. Its log may match up to
     /// `common`.
     pub(super) fn start_over(&mut self, common: Index, lost_log_ticks: u32) {
-        let mode = if self.mode == ReplicationMode::Snapshot { ReplicationMode::Snapshot } else { ReplicationMode::Probe };
+        let mode = if self.mode == ReplicationMode::Snapshot {
+            ReplicationMode::Snapshot
+        } else {
+            ReplicationMode::Probe
+        };
         *self = Self { mode, round: self.round, lost_log_ticks, ..Self::new(common) };
     }
 

@@ -4,10 +4,10 @@ use super::configuration::{Configuration, Configurations};
 use super::core::{Core, Refusal, Role};
 use super::durable::PendingInstall;
 use super::flaw::{RaftBug, planted};
-use super::message::{Content, Head, Payload};
-use super::progress::{ReplicationMode, InflightAppend};
-use super::ready::{Append, Install};
 use super::log_terms::LogTerms;
+use super::message::{Content, Head, Payload};
+use super::progress::{InflightAppend, ReplicationMode};
+use super::ready::{Append, Install};
 use super::types::{EntryId, Index, NodeId};
 
 impl Core {
@@ -259,7 +259,12 @@ impl Core {
             Some(before) if before.number == self.number => before.last = last.index,
             _ => {
                 let (number, last) = (self.number, last.index);
-                self.pending_installs.push_back(PendingInstall { log, configurations, number, last });
+                self.pending_installs.push_back(PendingInstall {
+                    log,
+                    configurations,
+                    number,
+                    last,
+                });
             }
         }
         self.saved = self.commit;

@@ -6,7 +6,9 @@ use serde_json::Value;
 
 use crate::backup::Board;
 use crate::encrypt::Identities;
-use crate::restore::{self, Archive, ArchiveSet, TargetLocation, Moment, Point, Step, TimelineOptions};
+use crate::restore::{
+    self, Archive, ArchiveSet, Moment, Point, Step, TargetLocation, TimelineOptions,
+};
 use crate::stop::Stop;
 
 /// Why an archive cannot give what was asked for. Each variant holds a sentence.
@@ -39,8 +41,10 @@ impl Archive {
         let targets = TargetLocation::read(file, &Identities::default()).map_err(released)?;
         let locations: Vec<_> = targets.into_iter().map(|it| it.0).collect();
         let warn = &mut |text| log::warn!("{text}");
-        let options = TimelineOptions { timeline: timeline.map(str::to_owned), ..TimelineOptions::default() };
-        let archives = ArchiveSet::open(&locations, options, &Stop::default(), warn).map_err(released)?;
+        let options =
+            TimelineOptions { timeline: timeline.map(str::to_owned), ..TimelineOptions::default() };
+        let archives =
+            ArchiveSet::open(&locations, options, &Stop::default(), warn).map_err(released)?;
         archives.pick(moment, warn).map_err(released)
     }
 

@@ -11,7 +11,9 @@ use crate::auth::Users;
 use crate::backup::{Restore, Stop};
 use crate::command::Batch;
 use crate::db::lineage::Lineage;
-use crate::node::{Allowance, Answer, Content, Handle, LoadError, ProposeError, Restored, WriteOptions};
+use crate::node::{
+    Allowance, Answer, Content, Handle, LoadError, ProposeError, Restored, WriteOptions,
+};
 use crate::tls::{Caller, Doorkeeper};
 
 impl Handle {

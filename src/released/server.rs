@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use crate::config::{self, ServerArguments, Config, Failure, Parsed, FlagValues};
+use crate::config::{self, Config, Failure, FlagValues, Parsed, ServerArguments};
 use crate::server::{self, ServerError};
 
 impl Config {
@@ -25,6 +25,7 @@ pub fn run_with_flags(
     config: &Config,
     arguments: impl Iterator<Item = OsString>,
 ) -> Result<(), ServerError> {
-    let arguments = ServerArguments::read(arguments).map_err(|failure| ServerError(failure.text))?;
+    let arguments =
+        ServerArguments::read(arguments).map_err(|failure| ServerError(failure.text))?;
     server::serve_and_restart(config, &arguments.values)
 }

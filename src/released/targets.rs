@@ -6,10 +6,12 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use crate::archive::Peers;
+use crate::backends::{
+    BackendConfig, BackendError, BackendKind, Copy, GuardedReader, IDLE_TIMEOUT, Seen,
+};
 use crate::backup::target::{self, Context, Found};
 use crate::fields::Fields;
-use crate::restore::{BackupCandidates, TargetLocation, BackupListing, TimelineOptions};
-use crate::backends::{BackendConfig, Copy, GuardedReader, BackendError, BackendKind, IDLE_TIMEOUT, Seen};
+use crate::restore::{BackupCandidates, BackupListing, TargetLocation, TimelineOptions};
 
 /// The released traits tell an error as a sentence.
 type TextResult<T> = Result<T, String>;
@@ -24,9 +26,19 @@ pub fn open_target(kind: &str, sub: Value, context: &Context) -> Result<Box<dyn 
 
 /// Builds a restore source from the `type` and `sub` fields of a configuration.
 pub fn open_source(kind: &str, sub: Value, context: &Context) -> Result<Box<dyn Source>, String> {
-    let open = |sub| BackupListing::new(TargetLocation::new(BackendConfig::new(kind, sub)), IDLE_TIMEOUT, &context.stop);
+    let open = |sub| {
+        BackupListing::new(
+            TargetLocation::new(BackendConfig::new(kind, sub)),
+            IDLE_TIMEOUT,
+            &context.stop,
+        )
+    };
     let listing = text(Fields::new("in sub", sub).and_then(open))?;
-    Ok(Box::new(Adapter(BackupCandidates::new(vec![listing], TimelineOptions::default(), &context.stop))))
+    Ok(Box::new(Adapter(BackupCandidates::new(
+        vec![listing],
+        TimelineOptions::default(),
+        &context.stop,
+    ))))
 }
 
 /// A destination for backups.
@@ -243,7 +255,12 @@ impl Target for Adapter<target::BackupTarget> {
         }
     }
 
-    fn put_if(&mut self, copy: &Copy, source: &mut dyn Read, may: MayReplace<'_>) -> TextResult<()> {
+    fn put_if(
+        &mut self,
+        copy: &Copy,
+        source: &mut dyn Read,
+        may: MayReplace<'_>,
+    ) -> TextResult<()> {
         let seen = match self.0.backend.version(&copy.name) {
             Ok(Some(version)) => Seen::Marked(version),
             Ok(None) if self.0.backend.kind() == BackendKind::Folder => Seen::Absent,

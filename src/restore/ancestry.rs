@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use super::location::TargetLocation;
-use super::descent::{self, TimelineStates, StoredState};
-use super::listing::BackupListing;
 use super::contents::TargetContents;
+use super::descent::{self, StoredState, TimelineStates};
+use super::listing::BackupListing;
+use super::location::TargetLocation;
 use crate::db::lineage::{Ancestor, Lineage};
 use crate::stop::Stop;
 
@@ -37,7 +37,12 @@ pub(crate) fn ancestry(
 }
 
 /// The ancestry of the state `loaded`, which belongs to the timeline with this name.
-pub(super) fn of_state(states: &[StoredState], name: &str, loaded: &StoredState, is_named: bool) -> Lineage {
+pub(super) fn of_state(
+    states: &[StoredState],
+    name: &str,
+    loaded: &StoredState,
+    is_named: bool,
+) -> Lineage {
     let mut timelines = Vec::new();
     let mut heads = vec![loaded];
     if let Some(own) = TimelineStates::named(name, states) {

@@ -5,19 +5,19 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use super::contents::{TargetContents, TimelineOptions, diverged_error, open_timelines};
+use super::descent::StoredState;
 use super::error::FetchError;
+use super::listing::BackupListing;
 use super::location::TargetLocation;
 use super::moment::{Moment, Point, local_time};
-use super::descent::StoredState;
 use super::planner::{
     self, ArchiveFacts, LogSearch, NamedBy, PlanInput, PlanRefusal, PlanWarning, RestorePlan,
     SearchOutcome,
 };
 use super::reader::Archive;
 use super::rebuild::{Step, clear_folder};
-use super::listing::BackupListing;
 use super::store::ArchiveError;
-use super::contents::{TargetContents, TimelineOptions, diverged_error, open_timelines};
 use super::takeover::ParentArchive;
 use crate::stop::Stop;
 
@@ -111,7 +111,11 @@ impl ArchiveSet {
     }
 
     /// Reads the targets, and returns the archive that the planner chooses for `moment`.
-    pub(crate) fn pick(mut self, moment: Moment, warn: WarningSink<'_>) -> Result<Archive, FetchError> {
+    pub(crate) fn pick(
+        mut self,
+        moment: Moment,
+        warn: WarningSink<'_>,
+    ) -> Result<Archive, FetchError> {
         let (listings, contents) =
             if self.needs_catalogues(moment) { self.contents() } else { Default::default() };
         if moment == Moment::Latest
@@ -202,7 +206,8 @@ impl ReadArchives<'_> {
                 Ok((state, is_end)) if is_end => SearchOutcome::EndsAt(state),
                 Ok((state, _)) => SearchOutcome::Reaches(state),
                 Err(error) => {
-                    let passed = intact_ends.iter().copied().filter(|end| archive.is_intact_beyond(*end));
+                    let passed =
+                        intact_ends.iter().copied().filter(|end| archive.is_intact_beyond(*end));
                     SearchOutcome::Fails { error, intact_beyond: passed.collect() }
                 }
             };
@@ -249,7 +254,12 @@ impl ReadArchives<'_> {
         source
     }
 
-    fn explain(&self, refusal: PlanRefusal<'_>, listings: &[BackupListing], options: &TimelineOptions) -> FetchError {
+    fn explain(
+        &self,
+        refusal: PlanRefusal<'_>,
+        listings: &[BackupListing],
+        options: &TimelineOptions,
+    ) -> FetchError {
         match refusal {
             PlanRefusal::Diverged(diverged) => diverged_error(&diverged, options),
             PlanRefusal::BackupIsLater { backup, log_end } => {
@@ -339,7 +349,8 @@ impl Archive {
             }
             warn(format!("{why}; {} is tried instead", fallback.target_name()));
             clear_folder(scratch)?;
-            let fallback = Self { reserve: self.reserve, reindexes: self.reindexes, ..fallback.clone() };
+            let fallback =
+                Self { reserve: self.reserve, reindexes: self.reindexes, ..fallback.clone() };
             built = fallback.build(point.entry, scratch, on_step);
         }
         built

@@ -3,12 +3,12 @@
 use std::fmt::Write as _;
 
 use super::catalogue::Catalogue;
+use super::descent::{self, DataVersion, StoredState, TimelineStates};
 use super::error::FetchError;
+use super::listing::BackupListing;
 use super::location::TargetLocation;
 use super::moment::local_time;
-use super::descent::{self, TimelineStates, DataVersion, StoredState};
 use super::reader::{Archive, add_later_backups};
-use super::listing::BackupListing;
 use super::store::ArchiveError;
 use crate::stop::Stop;
 
@@ -35,7 +35,11 @@ pub(crate) struct TargetContents {
 
 impl TargetContents {
     /// `opened` has the timelines of each target, if the caller has opened them.
-    pub(super) fn read(listings: &mut [BackupListing], mut opened: Vec<Vec<Archive>>, stop: &Stop) -> Self {
+    pub(super) fn read(
+        listings: &mut [BackupListing],
+        mut opened: Vec<Vec<Archive>>,
+        stop: &Stop,
+    ) -> Self {
         let (mut contents, has_others) = (Self::default(), listings.len() > 1);
         opened.resize_with(listings.len(), Vec::new);
         for (target, (listing, mut archives)) in listings.iter_mut().zip(opened).enumerate() {
@@ -85,16 +89,25 @@ impl TargetContents {
     }
 
     /// The timeline that the user means; `None` if there is no state.
-    pub(super) fn choose(&self, options: &TimelineOptions) -> Result<Option<TimelineStates<'_>>, FetchError> {
+    pub(super) fn choose(
+        &self,
+        options: &TimelineOptions,
+    ) -> Result<Option<TimelineStates<'_>>, FetchError> {
         if let Some(name) = &options.timeline {
             return Ok(TimelineStates::named(name, &self.states));
         }
-        descent::newest(&self.states, options.takes_any).map_err(|diverged| diverged_error(&diverged, options))
+        descent::newest(&self.states, options.takes_any)
+            .map_err(|diverged| diverged_error(&diverged, options))
     }
 }
 
 /// Whether the timeline may have a change that the state `own` lacks.
-pub(crate) fn may_be_ahead_of(location: &TargetLocation, timeline: &str, own: &DataVersion, stop: &Stop) -> bool {
+pub(crate) fn may_be_ahead_of(
+    location: &TargetLocation,
+    timeline: &str,
+    own: &DataVersion,
+    stop: &Stop,
+) -> bool {
     let outruns = |archive: &Archive| {
         let (end, files) = (archive.end(0), archive.index.file_count());
         // Without the key, only the beginnings of terms are known.
@@ -115,7 +128,10 @@ pub(super) fn open_timelines(
     Archive::all(&location.store(stop)?, timeline, stop)
 }
 
-pub(super) fn diverged_error(diverged: &[TimelineStates<'_>], options: &TimelineOptions) -> FetchError {
+pub(super) fn diverged_error(
+    diverged: &[TimelineStates<'_>],
+    options: &TimelineOptions,
+) -> FetchError {
     let mut text =
         "several clusters have written here, or one was set back, and none descends from \
         the others. Nothing was changed. Choose a history with --timeline:"

@@ -3,10 +3,10 @@
 use std::ops::RangeInclusive;
 
 use super::catalogue::{BackupRecord, LogAnchor};
+use super::descent::{DataVersion, StoredState};
 use super::index::BaseBackup;
 use super::log_file::time_of;
 use super::moment::Point;
-use super::descent::{DataVersion, StoredState};
 use super::reader::{Archive, point_of};
 use super::store::ArchiveError;
 use crate::command::{Command, Work};
@@ -27,7 +27,10 @@ impl Archive {
                 term: applied.term,
                 tag: format!("{}-{term}-{index}", self.cluster().unwrap_or_default()),
                 stored_sha256: base.sha256.clone(),
-                log: Some(LogAnchor { timeline: self.timeline().to_owned(), start: base.start.clone() }),
+                log: Some(LogAnchor {
+                    timeline: self.timeline().to_owned(),
+                    start: base.start.clone(),
+                }),
                 replaces: self.index.takeover.iter().flat_map(|it| it.replaces.clone()).collect(),
                 lineage: self.index.lineage.clone(),
                 ..BackupRecord::default()
@@ -63,10 +66,17 @@ impl Archive {
                 break;
             }
         }
-        let (index, taken_at) = end.filter(|end| end.0 > backed_up).unwrap_or((backed_up, backup.taken_at));
+        let (index, taken_at) =
+            end.filter(|end| end.0 > backed_up).unwrap_or((backed_up, backup.taken_at));
         let data_version = DataVersion::at(self.cluster().unwrap_or_default(), changed, lineage);
         let name = self.timeline().to_owned();
-        let backup = BackupRecord { name, index, taken_at, replaces: backup.replaces, ..BackupRecord::default() };
+        let backup = BackupRecord {
+            name,
+            index,
+            taken_at,
+            replaces: backup.replaces,
+            ..BackupRecord::default()
+        };
         StoredState { data_version, is_log: true, may_be_later, ..StoredState::of(target, backup) }
     }
 

@@ -5,11 +5,11 @@ use std::io::{self, Read, Write as _};
 use std::path::{Path, PathBuf};
 
 use super::store::ArchiveError;
-use crate::db::load::LoadError;
-use crate::db::upload::{Kind, Room, Upload};
-use crate::encrypt::{Identities, DecryptionError};
 use crate::backends::BoxedReader;
 use crate::backends::throttle::MeteredReader;
+use crate::db::load::LoadError;
+use crate::db::upload::{Kind, Room, Upload};
+use crate::encrypt::{DecryptionError, Identities};
 use crate::stats::Stat;
 use crate::stop::Stop;
 use crate::storage::durable;

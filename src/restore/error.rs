@@ -3,10 +3,10 @@
 use std::io;
 
 use super::catalogue::CatalogueError;
-use super::download::{UnusableCause, UnusableBackup};
+use super::download::{UnusableBackup, UnusableCause};
 use super::store::ArchiveError;
-use crate::encrypt::KeyError;
 use crate::backends::BackendError;
+use crate::encrypt::KeyError;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FetchError {
@@ -47,7 +47,9 @@ impl FetchError {
     /// Whether a key or a choice is lacking. The backups may well be intact then.
     pub(crate) fn needs_user(&self) -> bool {
         match self {
-            Self::Unusable { unusable, .. } => matches!(unusable.cause, UnusableCause::Key | UnusableCause::Foreign),
+            Self::Unusable { unusable, .. } => {
+                matches!(unusable.cause, UnusableCause::Key | UnusableCause::Foreign)
+            }
             Self::Key(_) | Self::Diverged(_) | Self::NoTimeline(_) => true,
             Self::Archive(error) => error.is_locked(),
             _ => false,

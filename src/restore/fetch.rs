@@ -2,17 +2,17 @@
 
 use std::path::Path;
 
-use super::download::{UnusableCause, UnusableBackup, download};
-use super::error::FetchError;
-use super::location::TargetLocation;
 use super::ancestry;
-use super::descent::{TimelineStates, StoredState};
-use super::listing::BackupListing;
-use super::store::ArchiveError;
 use super::contents::{TargetContents, TimelineOptions};
+use super::descent::{StoredState, TimelineStates};
+use super::download::{UnusableBackup, UnusableCause, download};
+use super::error::FetchError;
+use super::listing::BackupListing;
+use super::location::TargetLocation;
+use super::store::ArchiveError;
+use crate::backends::{BackendKind, BoxedReader};
 use crate::db::lineage::Lineage;
 use crate::db::load;
-use crate::backends::{BackendKind, BoxedReader};
 use crate::stop::Stop;
 use crate::storage::durable;
 
@@ -64,14 +64,16 @@ impl BackupCandidates {
 
     /// How messages name the chosen backup, or else the targets.
     pub(crate) fn describe(&self) -> String {
-        let plain = self.listings.iter().map(|listing| listing.backend.locate(listing.backend.name()));
+        let plain =
+            self.listings.iter().map(|listing| listing.backend.locate(listing.backend.name()));
         let chosen =
             self.chosen.as_ref().map(|it| self.listings[it.target].backend.locate(&it.backup.name));
         chosen.unwrap_or_else(|| plain.collect::<Vec<_>>().join(" or "))
     }
 
     fn contents(&mut self) -> &mut TargetContents {
-        self.contents.get_or_insert_with(|| TargetContents::read(&mut self.listings, Vec::new(), &self.stop))
+        self.contents
+            .get_or_insert_with(|| TargetContents::read(&mut self.listings, Vec::new(), &self.stop))
     }
 
     /// Chooses the best backup that is left. It may turn out to be missing. A target that cannot be
@@ -85,7 +87,8 @@ impl BackupCandidates {
         while let Some(timeline) = contents.choose(&self.options)? {
             if let Some(best) = timeline.backups().find(|backup| !backup.has_failed) {
                 let is_named = self.options.timeline.is_some();
-                self.ancestry = ancestry::of_state(&contents.states, &timeline.name(), best, is_named);
+                self.ancestry =
+                    ancestry::of_state(&contents.states, &timeline.name(), best, is_named);
                 self.chosen = Some(best.clone());
                 break;
             }
@@ -119,7 +122,9 @@ impl BackupCandidates {
     /// (`is_unreadable`) a bucket gives no other, because the newest backup may well be intact.
     pub(crate) fn reject(&mut self, is_unreadable: bool) -> bool {
         let listing = self.chosen.as_ref().map(|chosen| &self.listings[chosen.target]);
-        self.give_up(is_unreadable && listing.is_some_and(|it| it.backend.kind() == BackendKind::Bucket))
+        self.give_up(
+            is_unreadable && listing.is_some_and(|it| it.backend.kind() == BackendKind::Bucket),
+        )
     }
 
     /// Forgets the chosen backup, or its whole target. Returns whether a backup is left.
@@ -130,7 +135,8 @@ impl BackupCandidates {
                 state.has_failed |= is_target || state.backup == chosen.backup;
             }
         }
-        !contents.failures.is_empty() || contents.states.iter().any(|it| !it.is_log && !it.has_failed)
+        !contents.failures.is_empty()
+            || contents.states.iter().any(|it| !it.is_log && !it.has_failed)
     }
 
     /// Fetches the newest intact backup into `path`, in bounded memory. On failure `path` is not
@@ -155,8 +161,11 @@ impl BackupCandidates {
             if why.needs_user() {
                 return Err(why);
             }
-            let fault =
-                if let FetchError::Unusable { unusable, .. } = &why { Some(unusable.cause) } else { None };
+            let fault = if let FetchError::Unusable { unusable, .. } = &why {
+                Some(unusable.cause)
+            } else {
+                None
+            };
             let has_more = match fault {
                 Some(fault) => self.reject(fault == UnusableCause::Reading),
                 None => self.give_up(true),
@@ -219,14 +228,18 @@ impl BackupCandidates {
 
     /// Says what the restored backup leaves out, and what is not known of it.
     fn warn_of_rest(&self) {
-        let Some((contents, StoredState { backup, .. })) = self.contents.as_ref().zip(self.chosen.as_ref())
+        let Some((contents, StoredState { backup, .. })) =
+            self.contents.as_ref().zip(self.chosen.as_ref())
         else {
             return;
         };
         if self.options.takes_any {
             return;
         }
-        if backup.tag.is_empty() && backup.sequence == 0 && backup.index != u64::MAX && backup.taken_at > 0
+        if backup.tag.is_empty()
+            && backup.sequence == 0
+            && backup.index != u64::MAX
+            && backup.taken_at > 0
         {
             log::warn!(
                 "no catalogue lists {}, so it counts as the newest copy by its name",
@@ -241,7 +254,8 @@ impl BackupCandidates {
                  the last one was restored. quorlite backups lists the others"
             );
         }
-        let is_unknown = |it: &StoredState| it.data_version.cluster.is_empty() && it.backup.taken_at > 0;
+        let is_unknown =
+            |it: &StoredState| it.data_version.cluster.is_empty() && it.backup.taken_at > 0;
         if backup.lineage.is_kept_from_start
             && backup.lineage.ancestors.is_empty()
             && contents.states.iter().any(is_unknown)

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::log_file::FileDefect;
 use super::reader::Archive;
-use super::store::{ArchiveError, ArchiveDamage};
+use super::store::{ArchiveDamage, ArchiveError};
 use crate::command::history;
 
 impl Archive {
@@ -31,7 +31,9 @@ impl Archive {
                 }
                 found => found?,
             };
-            if matches!(entries, Err(ArchiveDamage::File(_, FileDefect::Missing))) && self.has_shrunk()? {
+            if matches!(entries, Err(ArchiveDamage::File(_, FileDefect::Missing)))
+                && self.has_shrunk()?
+            {
                 return Ok(());
             }
             let entries = entries.unwrap_or_else(|why| {

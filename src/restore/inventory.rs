@@ -5,13 +5,13 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::catalogue::{Catalogue, rfc3339};
+use super::contents::{TargetContents, open_timelines};
+use super::descent::{self, StoredState, TimelineStates};
+use super::listing::BackupListing;
 use super::location::TargetLocation;
 use super::moment::Point;
-use super::descent::{self, TimelineStates, StoredState};
 use super::reader::Archive;
-use super::listing::BackupListing;
-use super::store::{ArchiveError, ArchiveDamage};
-use super::contents::{TargetContents, open_timelines};
+use super::store::{ArchiveDamage, ArchiveError};
 use crate::stop::Stop;
 
 const NOTHING: &str = "it holds no backup; if it is a disk, mount it";
@@ -46,10 +46,12 @@ pub(crate) fn inventory(
         for timeline in &all {
             let is_own = |it: &&StoredState| it.target == target;
             // The configured name is a guess until the target shows the file.
-            let is_real = |it: &&StoredState| it.backup.taken_at > 0 || listing.shows(&it.backup.name);
+            let is_real =
+                |it: &&StoredState| it.backup.taken_at > 0 || listing.shows(&it.backup.name);
             let archives = &contents.archives[target];
             let backups = timeline.backups().filter(is_own).filter(is_real);
-            let backups: Vec<Value> = backups.map(|backup| describe(backup, archives, listing)).collect();
+            let backups: Vec<Value> =
+                backups.map(|backup| describe(backup, archives, listing)).collect();
             let mut log = Vec::new();
             for end in timeline.logs().filter(is_own) {
                 match spans(end, &contents) {
@@ -60,7 +62,8 @@ pub(crate) fn inventory(
             let rank = rank_of(timeline, &top_ranked);
             if !backups.is_empty() || !log.is_empty() {
                 // This name works even if the other targets are away.
-                let name = TimelineStates(timeline.0.iter().copied().filter(is_own).collect()).name();
+                let name =
+                    TimelineStates(timeline.0.iter().copied().filter(is_own).collect()).name();
                 let cluster = &timeline.head().data_version.cluster;
                 described.push(json!({
                     "name": name, "cluster": cluster, "rank": rank, "copies": backups, "log": log,
@@ -69,13 +72,14 @@ pub(crate) fn inventory(
         }
         let has_log = |it: &StoredState| it.target == target && it.backup.log.is_some();
         if contents.archives[target].is_empty() && contents.states.iter().any(has_log) {
-            error =
-                error.or(open_timelines(&listing.location, None, stop).err().map(|why| why.to_string()));
+            error = error
+                .or(open_timelines(&listing.location, None, stop).err().map(|why| why.to_string()));
         }
         if error.is_none() && described.is_empty() {
             error = Some(NOTHING.to_owned());
         }
-        let (label, place) = (&listing.location.label, listing.backend.locate(listing.backend.name()));
+        let (label, place) =
+            (&listing.location.label, listing.backend.locate(listing.backend.name()));
         json!({ "label": label, "place": place, "error": error, "histories": described })
     });
     json!({ "targets": targets.chain(unusable).collect::<Vec<_>>(), "has_rivals": top_ranked.len() > 1 })
@@ -96,7 +100,9 @@ fn describe(state: &StoredState, archives: &[Archive], listing: &BackupListing) 
     let size = if state.is_missing { None } else { listing.size(&backup.name) };
     let is_changed =
         size.zip(known(backup.stored_bytes)).is_some_and(|(found, stored)| found != stored);
-    let is_blamed = archives.iter().any(|archive| ArchiveDamage::has_failed_proof(&archive.index, &backup.name));
+    let is_blamed = archives
+        .iter()
+        .any(|archive| ArchiveDamage::has_failed_proof(&archive.index, &backup.name));
     let health = if state.is_missing {
         "missing"
     } else if backup.is_broken || is_changed || is_blamed {
@@ -124,8 +130,10 @@ fn describe(state: &StoredState, archives: &[Archive], listing: &BackupListing) 
 fn spans(end: &StoredState, contents: &TargetContents) -> Result<Vec<Value>, ArchiveError> {
     let mut archives = contents.archives[end.target].iter();
     let archive = archives.find(|it| it.timeline() == end.backup.name).expect("the end is of one");
-    let is_there = |it: &StoredState| it.target == end.target && !it.is_missing && !it.backup.is_broken;
-    let has_backup = |name: &str| contents.states.iter().any(|it| is_there(it) && it.backup.name == name);
+    let is_there =
+        |it: &StoredState| it.target == end.target && !it.is_missing && !it.backup.is_broken;
+    let has_backup =
+        |name: &str| contents.states.iter().any(|it| is_there(it) && it.backup.name == name);
     let spans =
         archive.spans(Point { entry: end.backup.index, time: end.backup.taken_at }, has_backup)?;
     let describe = |[first, last]: [Point; 2]| {

@@ -12,17 +12,18 @@ use std::time::Duration;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
-use super::catalogue::{Catalogue, BackupRecord};
+use super::catalogue::{BackupRecord, Catalogue};
+use super::descent::{DataVersion, StoredState};
 use super::error::FetchError;
 use super::location::TargetLocation;
-use super::descent::{DataVersion, StoredState};
 use super::reader::Archive;
 use super::store::ArchiveError;
+use crate::backends::{
+    self, BackendError, BackendKind, BackendPurpose, BoxedReader, CATALOGUE, IDLE_TIMEOUT,
+    ListedFile, StorageBackend, versions,
+};
 use crate::fields::ConfigError;
 use crate::os;
-use crate::backends::{
-    self, CATALOGUE, ListedFile, StorageBackend, BackendError, BackendKind, BackendPurpose, BoxedReader, IDLE_TIMEOUT, versions,
-};
 use crate::stop::Stop;
 
 /// Digits of the time that begins the name of a timestamped backup: YYYYMMDDhhmmss.
@@ -112,7 +113,8 @@ impl BackupListing {
         let is_shown = |name: &str| names.is_empty() || names.contains(name);
         let mut backups = catalogue.files();
         backups.retain(|backup| backup.is_taken || is_shown(&backup.name));
-        let is_new = |backups: &[BackupRecord], name: &str| backups.iter().all(|backup| backup.name != name);
+        let is_new =
+            |backups: &[BackupRecord], name: &str| backups.iter().all(|backup| backup.name != name);
         for backup in archives.iter().flat_map(Archive::backups) {
             if is_new(&backups, &backup.name) {
                 backups.push(backup);
@@ -148,7 +150,10 @@ impl BackupListing {
         let guessed = by_name(target, &all, (&files, unlabelled), (&plain, now));
         all.extend(guessed);
         if !has_plain {
-            let mut last = StoredState::of(target, BackupRecord { name: plain.clone(), ..BackupRecord::default() });
+            let mut last = StoredState::of(
+                target,
+                BackupRecord { name: plain.clone(), ..BackupRecord::default() },
+            );
             // Without any list, the configured name counts as the newest.
             let has_no_list = all.iter().all(|it| it.data_version.cluster.is_empty());
             if has_no_list
@@ -229,8 +234,9 @@ fn by_name(
     let stored = files.iter().filter(|file| names.contains(&file.name));
     let last_stored = stored.filter_map(|file| file.stored_at).max();
     let first_taken = known.iter().map(|it| it.backup.taken_at).min().unwrap_or(0);
-    let older: Vec<_> =
-        unlabelled.extract_if(.., |((time, _), _)| *time < first_taken - first_taken % 1000).collect();
+    let older: Vec<_> = unlabelled
+        .extract_if(.., |((time, _), _)| *time < first_taken - first_taken % 1000)
+        .collect();
     unlabelled.retain(|((time, _), file)| {
         // A name has whole seconds. One with a time in the future is from a wrong clock.
         last_taken.is_none_or(|last| (last - last % 1000..=now).contains(time))
@@ -240,8 +246,10 @@ fn by_name(
     });
     crate::sorting::by_key(&mut unlabelled, |(time, _)| *time);
     let place = |((taken_at, number), file): DatedFile<'_>, last: Option<&StoredState>| {
-        let mut state =
-            StoredState::of(target, BackupRecord { name: file.name.clone(), taken_at, ..BackupRecord::default() });
+        let mut state = StoredState::of(
+            target,
+            BackupRecord { name: file.name.clone(), taken_at, ..BackupRecord::default() },
+        );
         let rank = taken_at.unsigned_abs() + u64::from(number);
         state.data_version.changed.index = rank;
         if let Some(last) = last {
@@ -252,8 +260,9 @@ fn by_name(
         state
     };
     // Without a change they outrank nothing, even if a wrong clock has dated another timeline.
-    let older =
-        older.into_iter().map(|file| StoredState { data_version: DataVersion::default(), ..place(file, None) });
+    let older = older
+        .into_iter()
+        .map(|file| StoredState { data_version: DataVersion::default(), ..place(file, None) });
     older.chain(unlabelled.into_iter().map(|file| place(file, last))).collect()
 }
 
@@ -269,11 +278,15 @@ fn time_of(name: &str, plain: &str) -> Option<(i64, u32)> {
 }
 
 /// Puts the label into a gzip stream whose first header has no flags.
-pub(crate) fn attach_label<R: Read>(mut packed: R, backup: &BackupRecord) -> io::Result<impl Read + use<R>> {
+pub(crate) fn attach_label<R: Read>(
+    mut packed: R,
+    backup: &BackupRecord,
+) -> io::Result<impl Read + use<R>> {
     let mut head = vec![0; HEADER_BYTES];
     packed.read_exact(&mut head)?;
     // A catalogue gives the number, and the names of the tables have no limit.
-    let backup = BackupRecord { sequence: 0, tables: BTreeMap::new(), is_verified: false, ..backup.clone() };
+    let backup =
+        BackupRecord { sequence: 0, tables: BTreeMap::new(), is_verified: false, ..backup.clone() };
     let mut text = serde_json::to_vec(&backup)?;
     text.extend(crc32c::crc32c(&text).to_le_bytes());
     if let Ok(length) = u16::try_from(text.len() + 4) {
@@ -311,12 +324,22 @@ mod tests {
             ("20260104000000_b", 4, "it was stored earlier"),
             ("20990101000000_b", 9, "its clock was wrong"),
         ];
-        let listed = files.map(|(name, at, _)| ListedFile { name: name.into(), stored_at: Some(at) });
+        let listed =
+            files.map(|(name, at, _)| ListedFile { name: name.into(), stored_at: Some(at) });
         let unlabelled = listed.iter().filter(|file| file.name != files[1].0);
-        let unlabelled = unlabelled.filter_map(|file| Some((time_of(&file.name, "b")?, file))).collect();
-        let known =
-            BackupRecord { name: files[1].0.into(), taken_at: 1_767_312_000_500, ..BackupRecord::default() };
-        let found = by_name(0, &[StoredState::of(0, known)], (&listed, unlabelled), ("b", 1_800_000_000_000));
+        let unlabelled =
+            unlabelled.filter_map(|file| Some((time_of(&file.name, "b")?, file))).collect();
+        let known = BackupRecord {
+            name: files[1].0.into(),
+            taken_at: 1_767_312_000_500,
+            ..BackupRecord::default()
+        };
+        let found = by_name(
+            0,
+            &[StoredState::of(0, known)],
+            (&listed, unlabelled),
+            ("b", 1_800_000_000_000),
+        );
         let names: Vec<&str> = found.iter().map(|state| state.backup.name.as_str()).collect();
         assert_eq!(found[0].data_version, DataVersion::default());
         assert_eq!(names, [files[0].0, files[3].0, files[2].0]);
@@ -324,7 +347,8 @@ mod tests {
 
     #[test]
     fn a_label_comes_back_and_leaves_the_content_alone() {
-        let backup = BackupRecord { name: "a".into(), tag: "c-2-7.ab".into(), ..BackupRecord::default() };
+        let backup =
+            BackupRecord { name: "a".into(), tag: "c-2-7.ab".into(), ..BackupRecord::default() };
         let packed = crate::db::compress::compress(&b"content"[..]).unwrap();
         let (mut stored, mut content) = (Vec::new(), String::new());
         attach_label(packed, &backup).unwrap().read_to_end(&mut stored).unwrap();

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use super::store::{ArchiveError, ArchiveStore};
-use crate::encrypt::{Identities, KeyError, EncryptionKeys};
-use crate::fields::{ConfigError, Fields, expand};
 use crate::backends::BackendConfig;
+use crate::encrypt::{EncryptionKeys, Identities, KeyError};
+use crate::fields::{ConfigError, Fields, expand};
 use crate::stop::Stop;
 use crate::text;
 

@@ -122,7 +122,8 @@ pub(crate) fn unseal<'b>(name: &str, bytes: &'b [u8]) -> Result<EnvelopeContent<
         Ok(VERSION) => Ok(EnvelopeContent::Clear(content)),
         Ok(VERSION_ENCRYPTED) => {
             let end = memchr::memchr(b'\n', content).ok_or(FileDefect::Content)?;
-            let summary = serde_json::from_slice(&content[..end]).map_err(|_| FileDefect::Content)?;
+            let summary =
+                serde_json::from_slice(&content[..end]).map_err(|_| FileDefect::Content)?;
             Ok(EnvelopeContent::Encrypted(summary, &content[end + 1..]))
         }
         _ => Err(FileDefect::Newer),

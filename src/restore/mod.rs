@@ -37,44 +37,44 @@
 //! | `inventory` | the list that `quorlite backups` prints |
 //! | `error` | why no state is fetched |
 
-pub(crate) mod catalogue;
+mod ancestry;
 mod archive_set;
+pub(crate) mod catalogue;
+mod contents;
 mod coverage;
+mod descent;
 mod download;
 mod error;
 mod fetch;
 mod history;
 pub(crate) mod index;
 mod inventory;
+pub(crate) mod listing;
 mod location;
 pub(crate) mod log_file;
 mod moment;
-mod ancestry;
-mod descent;
 mod planner;
 mod reader;
 mod rebuild;
 pub(crate) mod revert;
-pub(crate) mod listing;
 pub(crate) mod store;
-mod contents;
 mod tail;
 mod takeover;
 mod verify;
 
+pub(crate) use ancestry::ancestry;
 pub(crate) use archive_set::ArchiveSet;
+pub(crate) use contents::{TimelineOptions, may_be_ahead_of};
+pub(crate) use descent::{DataVersion, next_alive_at};
 pub(crate) use error::FetchError;
 pub(crate) use fetch::{BackupCandidates, FetchedBackup};
-pub(crate) use inventory::{inventory, backups_hint};
+pub(crate) use inventory::{backups_hint, inventory};
+pub(crate) use listing::BackupListing;
 pub(crate) use location::{TargetLocation, parse_targets};
 pub(crate) use moment::TimeError;
 pub use moment::{Moment, Point, local_time, parse_time};
-pub(crate) use ancestry::ancestry;
-pub(crate) use descent::{DataVersion, next_alive_at};
 pub use reader::Archive;
 pub use rebuild::Step;
-pub(crate) use listing::BackupListing;
 pub(crate) use store::{ArchiveError, ArchiveStore};
-pub(crate) use contents::{TimelineOptions, may_be_ahead_of};
 pub(crate) use tail::ConfiguredArchives;
 pub(crate) use verify::{VerifiedBackup, verify};

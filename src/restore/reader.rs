@@ -4,10 +4,10 @@ use std::fmt::Display;
 use std::ops::Range;
 
 use super::catalogue;
-use super::index::{BaseBackup, ArchiveIndex, ClockSetback, is_name};
+use super::index::{ArchiveIndex, BaseBackup, ClockSetback, is_name};
 use super::log_file::{FileDefect, time_of};
 use super::moment::{Moment, Point, local_time};
-use super::store::{ArchiveError, ArchiveDamage, OrDamage, ArchiveStore};
+use super::store::{ArchiveDamage, ArchiveError, ArchiveStore, OrDamage};
 use super::takeover::SuccessorTimeline;
 use crate::os;
 use crate::stop::Stop;
@@ -38,7 +38,16 @@ impl Archive {
     pub(crate) fn new(store: &ArchiveStore, index: ArchiveIndex, stop: &Stop) -> Self {
         let (store, stop, fallbacks) = (store.clone(), stop.clone(), Vec::new());
         let (reserve, successor) = (None, None);
-        Self { store, index, stop, reserve, reindexes: false, has_other_targets: false, fallbacks, successor }
+        Self {
+            store,
+            index,
+            stop,
+            reserve,
+            reindexes: false,
+            has_other_targets: false,
+            fallbacks,
+            successor,
+        }
     }
 
     /// Opens the named timeline, or all that have a backup. There is at least one.
@@ -200,7 +209,9 @@ impl Archive {
             let entries = match cursor.next()? {
                 Some(Ok(entries)) => entries,
                 Some(Err(why)) => return Err(self.broken_log_error(&why, reached)),
-                None if has_later => return Err(self.broken_log_error(&cursor.why_missing(), reached)),
+                None if has_later => {
+                    return Err(self.broken_log_error(&cursor.why_missing(), reached));
+                }
                 None if matches!(moment, Moment::Before(_)) => {
                     return Err(ArchiveError::Usage(format!(
                         "the archive ends at {reached} so far. The leader sends newer entries at \
@@ -214,7 +225,8 @@ impl Archive {
                 let time = time_of(&entry);
                 if !is_within(entry.id.index, time) {
                     let is_wrong = matches!(moment, Moment::At(_)) && time.is_some_and(is_future);
-                    let next = if is_wrong { NextEntry::Future(entry.id.index) } else { NextEntry::Later };
+                    let next =
+                        if is_wrong { NextEntry::Future(entry.id.index) } else { NextEntry::Later };
                     return Ok((reached, Some(next)));
                 }
                 reached = Point { entry: entry.id.index, time: time.unwrap_or(reached.time) };
@@ -367,7 +379,8 @@ impl LogCursor<'_> {
                 }
             }
         }
-        let is_cut = self.damage.is_some() || index.break_between(self.last, self.last + 1).is_some();
+        let is_cut =
+            self.damage.is_some() || index.break_between(self.last, self.last + 1).is_some();
         Ok(is_cut.then(|| Err(self.why_missing())))
     }
 

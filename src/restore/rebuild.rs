@@ -10,13 +10,13 @@ use super::index::BaseBackup;
 use super::log_file::{FileDefect, is_load};
 use super::moment::{Moment, Point};
 use super::reader::Archive;
-use super::store::{ArchiveError, ArchiveDamage, ArchiveLookup};
+use super::store::{ArchiveDamage, ArchiveError, ArchiveLookup};
+use crate::backends::throttle::MeteredReader;
 use crate::db::load::{self, LoadError};
 use crate::db::{snapshot, start};
 use crate::encrypt::DecryptionError;
 use crate::node::{Replay, Unapplied, body_of};
 use crate::os;
-use crate::backends::throttle::MeteredReader;
 use crate::storage::{Entry, durable};
 
 /// The progress of a restore.
@@ -95,7 +95,11 @@ impl Archive {
     }
 
     /// Checks that the backup `old` and the log give the pages of the backup `new`.
-    pub(crate) fn prove(&self, [old, new]: &[BaseBackup; 2], scratch: &Path) -> Result<(), ArchiveError> {
+    pub(crate) fn prove(
+        &self,
+        [old, new]: &[BaseBackup; 2],
+        scratch: &Path,
+    ) -> Result<(), ArchiveError> {
         let mut replay = self.begin(old, scratch)?.map_err(ArchiveDamage::fatal)?;
         self.follow(&mut replay, new.entry(), scratch, &mut drop)?;
         let connection = snapshot::connect(&replay.machine().readers().path()).map_err(local)?;
@@ -118,7 +122,10 @@ impl Archive {
             if unusable.cause != UnusableCause::Content {
                 return Err(unusable.at(&base.name));
             }
-            return Ok(Err(ArchiveDamage::BadBackup { name: base.name.clone(), why: unusable.why }));
+            return Ok(Err(ArchiveDamage::BadBackup {
+                name: base.name.clone(),
+                why: unusable.why,
+            }));
         }
         base.start.restore_header(&copy)?;
         let mut replay = Replay::open(&scratch.join("db")).map_err(local)?;
@@ -140,7 +147,8 @@ impl Archive {
         let mut cursor = self.after(reached(replay).entry)?;
         while reached(replay).entry < last {
             let entries = cursor.next()?.unwrap_or_else(|| Err(cursor.why_missing()));
-            let mut entries = entries.map_err(|why| self.broken_log_error(&why, reached(replay)))?;
+            let mut entries =
+                entries.map_err(|why| self.broken_log_error(&why, reached(replay)))?;
             entries.retain(|entry| entry.id.index <= last);
             // One body at a time is on the disk.
             for part in entries.split_inclusive(|entry| body_of(entry).is_some() || is_load(entry))
@@ -154,7 +162,10 @@ impl Archive {
                     Unapplied::Entry(why) => {
                         let reached = reached(replay);
                         let next = reached.entry + 1;
-                        self.broken_log_error(&format!("entry {next} cannot be applied: {why}"), reached)
+                        self.broken_log_error(
+                            &format!("entry {next} cannot be applied: {why}"),
+                            reached,
+                        )
                     }
                 })?;
             }

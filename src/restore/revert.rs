@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 
 use super::log_file::is_load;
 use super::reader::Archive;
-use super::store::{ArchiveError, ArchiveDamage};
+use super::store::{ArchiveDamage, ArchiveError};
 use crate::command::{Command, Work, history};
-use crate::db::revert::{RevertOptions, RevertError, RevertPlan, SharedEntry};
+use crate::db::revert::{RevertError, RevertOptions, RevertPlan, SharedEntry};
 
 /// Requests that a refusal names, and characters of each. They fit on a screen.
 const NAMED_MAX: usize = 20;
@@ -132,14 +132,20 @@ impl RevertRequest {
             let place = number.checked_sub(1).filter(|place| *place < all.len());
             let place = place.ok_or(RevertRefusal::NoRequest(self.entry))?;
             let files = [host.scratch()?, host.scratch()?, host.scratch()?];
-            requests.0.separate(place, [&states[0], &states[1]], &files).map_err(RevertRefusal::Script)?;
+            requests
+                .0
+                .separate(place, [&states[0], &states[1]], &files)
+                .map_err(RevertRefusal::Script)?;
             let ([before, after, _], all) = (files, &mut requests.0.requests);
             following = all.drain(number..).flatten().rev().collect();
             all.drain(..place);
             states = [before, after];
         }
-        let plan =
-            RevertPlan::of_entry((self.entry, request), [&states[0], &states[1]], self.options.clone());
+        let plan = RevertPlan::of_entry(
+            (self.entry, request),
+            [&states[0], &states[1]],
+            self.options.clone(),
+        );
         let plan = plan.map_err(RevertRefusal::Script)?;
         let requests = requests.changing(plan.may_hide_changes());
         Ok(PlannedRevert { requests, plan, following, scratch: host.scratch()? })
@@ -392,9 +398,12 @@ mod tests {
     fn only_requests_that_may_have_changed_data_share_an_entry() {
         let shares = |other: Value, may_hide_changes| {
             let mistake = json!({ "sql": "DELETE FROM t", "rows": 9 });
-            ArchivedRequests(SharedEntry { requests: vec![vec![mistake], vec![other]], ..SharedEntry::default() })
-                .changing(may_hide_changes)
-                .is_shared()
+            ArchivedRequests(SharedEntry {
+                requests: vec![vec![mistake], vec![other]],
+                ..SharedEntry::default()
+            })
+            .changing(may_hide_changes)
+            .is_shared()
         };
         assert!(shares(json!({ "sql": "INSERT INTO u VALUES(1)", "rows": 1 }), false));
         assert!(shares(json!({ "sql": "DROP TABLE u", "rows": null }), false));

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::catalogue::Catalogue;
-use super::index::{ArchiveIndex, MERGED, PIECES_MAX, Proof, LogRun, is_name};
-use super::log_file::{self, BYTES_MAX, FileDefect, EnvelopeContent, LogFileSummary};
-use crate::encrypt::{EncryptionKeys, DecryptionError};
-use crate::fields::ConfigError;
+use super::index::{ArchiveIndex, LogRun, MERGED, PIECES_MAX, Proof, is_name};
+use super::log_file::{self, BYTES_MAX, EnvelopeContent, FileDefect, LogFileSummary};
 use crate::backends::{
-    self, BackendConfig, CATALOGUE, FileRole, LOG, StorageBackend, BackendError, BackendKind, BackendPurpose, PutRequest, BoxedReader,
-    versions,
+    self, BackendConfig, BackendError, BackendKind, BackendPurpose, BoxedReader, CATALOGUE,
+    FileRole, LOG, PutRequest, StorageBackend, versions,
 };
+use crate::encrypt::{DecryptionError, EncryptionKeys};
+use crate::fields::ConfigError;
 use crate::stop::Stop;
 use crate::storage::Entry;
 use crate::streams;
@@ -86,7 +86,11 @@ pub(crate) struct ArchiveStore {
 }
 
 impl ArchiveStore {
-    pub(crate) fn new(address: &BackendConfig, keys: EncryptionKeys, stop: &Stop) -> Result<Self, ConfigError> {
+    pub(crate) fn new(
+        address: &BackendConfig,
+        keys: EncryptionKeys,
+        stop: &Stop,
+    ) -> Result<Self, ConfigError> {
         let place: Arc<dyn StorageBackend> = address.open(BackendPurpose::Archive, stop)?.into();
         let (is_append_only, removes) = (address.is_append_only, place.can_remove());
         Ok(Self { place, keys, is_append_only, removes, removals: Arc::default() })
@@ -128,7 +132,11 @@ impl ArchiveStore {
         read.map_err(|error| ArchiveError::Target(format!("cannot read {path}: {error}")))
     }
 
-    fn parse<T>(&self, name: &str, parse: impl FnOnce(EnvelopeContent<'_>) -> Option<T>) -> ArchiveLookup<T> {
+    fn parse<T>(
+        &self,
+        name: &str,
+        parse: impl FnOnce(EnvelopeContent<'_>) -> Option<T>,
+    ) -> ArchiveLookup<T> {
         let bytes = self.read(name)?;
         let content =
             bytes.as_deref().map_or(Err(FileDefect::Missing), |it| log_file::unseal(name, it));
@@ -156,7 +164,11 @@ impl ArchiveStore {
         self.index_among(timeline, &self.listing()?)
     }
 
-    pub(super) fn index_among(&self, timeline: &str, files: &ArchiveListing) -> ArchiveLookup<ArchiveIndex> {
+    pub(super) fn index_among(
+        &self,
+        timeline: &str,
+        files: &ArchiveListing,
+    ) -> ArchiveLookup<ArchiveIndex> {
         let mut index = self.probed_index(timeline)?;
         index.iter_mut().try_for_each(|index| files.extend(index, self))?;
         Ok(index)
@@ -225,7 +237,11 @@ impl ArchiveStore {
 
     /// Reads the log file at this position. It has at least one entry. For a piece that has been
     /// merged since the index was read, it returns the entries around it too.
-    pub(crate) fn entries(&self, index: &ArchiveIndex, position: usize) -> ArchiveLookup<Vec<Entry>> {
+    pub(crate) fn entries(
+        &self,
+        index: &ArchiveIndex,
+        position: usize,
+    ) -> ArchiveLookup<Vec<Entry>> {
         let (run, number) = index.find(position).expect("callers count the files");
         let found = self.entries_in(&run.file(number))?;
         if let Err(ArchiveDamage::File(_, FileDefect::Missing)) = found
@@ -254,7 +270,11 @@ impl ArchiveStore {
     }
 
     /// Describes the log file at this position. That needs no key.
-    pub(crate) fn summary(&self, index: &ArchiveIndex, position: usize) -> ArchiveLookup<LogFileSummary> {
+    pub(crate) fn summary(
+        &self,
+        index: &ArchiveIndex,
+        position: usize,
+    ) -> ArchiveLookup<LogFileSummary> {
         let name = index.file(position).expect("callers count the files");
         self.parse(&name, |content| match content {
             EnvelopeContent::Encrypted(summary, _) => Some(summary),
@@ -294,7 +314,11 @@ impl ArchiveStore {
 
     /// `has_new_backup` also renews the list of timelines at an append-only target, or a rule that
     /// removes old files would remove it.
-    pub(crate) fn put_index(&self, index: &ArchiveIndex, has_new_backup: bool) -> Result<(), ArchiveError> {
+    pub(crate) fn put_index(
+        &self,
+        index: &ArchiveIndex,
+        has_new_backup: bool,
+    ) -> Result<(), ArchiveError> {
         let text = index.to_json().to_string();
         self.put(&index_name(&index.timeline), &EnvelopeContent::Clear(text.as_bytes()))?;
         // Checked every time, because another cluster may have replaced the list.
@@ -308,7 +332,8 @@ impl ArchiveStore {
     }
 
     fn upload(&self, path: &str, source: &mut dyn Read) -> Result<(), ArchiveError> {
-        let put = PutRequest { name: path, content: FileRole::Log, source, may_replace: &mut || Ok(()) };
+        let put =
+            PutRequest { name: path, content: FileRole::Log, source, may_replace: &mut || Ok(()) };
         Ok(self.place.put(put)?)
     }
 
@@ -388,13 +413,18 @@ impl ArchiveListing {
     }
 
     /// Adds the later files of the last run, and then the later runs of the timeline.
-    pub(super) fn extend(&self, index: &mut ArchiveIndex, store: &ArchiveStore) -> Result<(), ArchiveError> {
+    pub(super) fn extend(
+        &self,
+        index: &mut ArchiveIndex,
+        store: &ArchiveStore,
+    ) -> Result<(), ArchiveError> {
         let Some(last) = index.runs.last().map(|run| run.name.clone()) else { return Ok(()) };
         self.extend_run(index, store)?;
         let first = |run: &str| run.split('-').next().and_then(|it| it.parse::<u64>().ok());
         let names = self.runs.keys().map(|name| name.strip_suffix(MERGED).unwrap_or(name));
         for name in names.filter(|name| first(name) >= first(&last)).collect::<BTreeSet<_>>() {
-            let is_known = |run: &LogRun| run.name.strip_suffix(MERGED).unwrap_or(&run.name) == name;
+            let is_known =
+                |run: &LogRun| run.name.strip_suffix(MERGED).unwrap_or(&run.name) == name;
             // Up to 0.3.0, the name of a run did not tell its timeline.
             let may_be_own = !index.has_named(&last) && self.timelines.len() == 1;
             if index.runs.iter().any(is_known) || !(index.has_named(name) || may_be_own) {
@@ -412,11 +442,16 @@ impl ArchiveListing {
         Ok(())
     }
 
-    fn extend_run(&self, index: &mut ArchiveIndex, store: &ArchiveStore) -> Result<(), ArchiveError> {
+    fn extend_run(
+        &self,
+        index: &mut ArchiveIndex,
+        store: &ArchiveStore,
+    ) -> Result<(), ArchiveError> {
         let last = |name: &str| self.runs.get(name).and_then(BTreeSet::last).copied();
         let run = index.runs.last().expect("the caller has seen it");
         let (piece, merged) = (last(&run.name), last(&format!("{}{MERGED}", run.name)));
-        let group = |index: &ArchiveIndex| index.runs.last().map(|run| run.files.start / PIECES_MAX);
+        let group =
+            |index: &ArchiveIndex| index.runs.last().map(|run| run.files.start / PIECES_MAX);
         // A stray number must not make a run of millions of files.
         let reach = group(index).unwrap_or(0).saturating_add(u16::MAX.into());
         let newest = piece.map(|piece| piece / PIECES_MAX).max(merged).filter(|it| *it < reach);

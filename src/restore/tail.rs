@@ -9,10 +9,10 @@ use crossbeam_channel::{Receiver, bounded};
 use super::location::TargetLocation;
 use super::log_file::is_load;
 use super::reader::{Archive, add_later_backups};
-use super::store::{ArchiveError, ArchiveDamage};
+use super::store::{ArchiveDamage, ArchiveError};
 use crate::db::lineage::Lineage;
 use crate::encrypt::Identities;
-use crate::node::{ArchiveSource, TakeEntries, ArchivedTimeline, body_of};
+use crate::node::{ArchiveSource, ArchivedTimeline, TakeEntries, body_of};
 use crate::os;
 use crate::raft::{EntryId, Index};
 use crate::stop::Stop;
@@ -34,7 +34,11 @@ struct ArchiveTail {
 }
 
 impl ArchiveSource for ConfiguredArchives {
-    fn timelines(&self, cluster: &str, wait_max: Duration) -> Vec<io::Result<Box<dyn ArchivedTimeline>>> {
+    fn timelines(
+        &self,
+        cluster: &str,
+        wait_max: Duration,
+    ) -> Vec<io::Result<Box<dyn ArchivedTimeline>>> {
         let targets = match TargetLocation::read(&self.0, &Identities::default()) {
             Ok(targets) => targets.into_iter().filter(|(_, fields)| fields.peek("log").is_some()),
             Err(why) => return vec![Err(io::Error::other(why))],
@@ -112,7 +116,9 @@ impl ArchiveTail {
                     return Err(ArchiveError::Damaged(why));
                 }
                 let body = match body_of(last) {
-                    Some(_) => Some(self.archive.fetch_body(last, scratch)?.map_err(ArchiveDamage::fatal)?),
+                    Some(_) => Some(
+                        self.archive.fetch_body(last, scratch)?.map_err(ArchiveDamage::fatal)?,
+                    ),
                     None => None,
                 };
                 take(part, body.as_deref())?;

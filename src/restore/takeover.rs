@@ -54,7 +54,8 @@ impl Archive {
                 break;
             }
             let shared = archive.shared_with(last, end)?.min(child.last_shared());
-            archive.successor = Some(SuccessorTimeline { timeline: self.timeline().to_owned(), shared });
+            archive.successor =
+                Some(SuccessorTimeline { timeline: self.timeline().to_owned(), shared });
             found = Some(ParentArchive { archive, child: child.clone() });
         }
         Ok(found)

@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use super::archive_set::ArchiveSet;
+use super::contents::TimelineOptions;
 use super::error::FetchError;
 use super::fetch::BackupCandidates;
 use super::location::TargetLocation;
 use super::moment::{Moment, Point};
 use super::store::ArchiveError;
-use super::contents::TimelineOptions;
 use crate::fields::Fields;
 use crate::stop::Stop;
 
@@ -38,20 +38,30 @@ pub(crate) fn verify(
     let has_log = ["log", "at", "before"].iter().any(|name| fields.take(name).is_some());
     let verify = |takes_any| -> Result<VerifiedBackup, FetchError> {
         let way = if has_log { "--at latest" } else { "--newest-copy" };
-        let options = TimelineOptions { command: format!("{command} {way}"), takes_any, timeline: None };
+        let options =
+            TimelineOptions { command: format!("{command} {way}"), takes_any, timeline: None };
         if has_log {
-            let archive =
-                ArchiveSet::open(locations, options, &stop, &mut drop)?.pick(Moment::Latest, &mut drop)?;
+            let archive = ArchiveSet::open(locations, options, &stop, &mut drop)?
+                .pick(Moment::Latest, &mut drop)?;
             let (backup, end, proven_from) = archive.verify(scratch)?;
             let (time, end) = (Some(end.time), Some(end));
             return Ok(VerifiedBackup { backup, time, end, proven_from, question: None });
         }
-        let backup = BackupCandidates::of(locations, options, &stop)?.newest(&scratch.join("copy"))?.backup;
+        let backup =
+            BackupCandidates::of(locations, options, &stop)?.newest(&scratch.join("copy"))?.backup;
         let time = Some(backup.taken_at).filter(|time| *time > 0);
-        Ok(VerifiedBackup { backup: backup.name, time, end: None, proven_from: None, question: None })
+        Ok(VerifiedBackup {
+            backup: backup.name,
+            time,
+            end: None,
+            proven_from: None,
+            question: None,
+        })
     };
     Ok(match verify(false) {
-        Err(FetchError::Diverged(question)) => VerifiedBackup { question: Some(question), ..verify(true)? },
+        Err(FetchError::Diverged(question)) => {
+            VerifiedBackup { question: Some(question), ..verify(true)? }
+        }
         // Retention may have removed a file during the first attempt.
         Err(FetchError::Archive(ArchiveError::Damaged(_))) => verify(true)?,
         first => first?,

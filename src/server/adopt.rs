@@ -261,7 +261,11 @@ fn newest_snapshot(directory: &Path) -> Option<(u64, usize)> {
 }
 
 /// Why the copy may lack writes that this node has taken.
-fn own_doubt(had_wal: bool, is_snapshot: bool, effect: Option<EntryEffect>) -> Option<&'static str> {
+fn own_doubt(
+    had_wal: bool,
+    is_snapshot: bool,
+    effect: Option<EntryEffect>,
+) -> Option<&'static str> {
     Some(match effect {
         _ if had_wal => {
             "rqlite's WAL was not empty, so it may not have stopped cleanly. The rows in the WAL \

@@ -56,7 +56,8 @@ impl Components {
         let cdc = config.cdc.as_deref().map(cdc::CdcConfig::read).transpose();
         let cdc = cdc.map_err(failed_to("create CDC service"))?;
         let collector = collector(config)?;
-        let discovery = config.cluster.discovery.as_ref().map(|it| DiscoveryClient::new(it, config));
+        let discovery =
+            config.cluster.discovery.as_ref().map(|it| DiscoveryClient::new(it, config));
         let discovery = discovery.transpose().map_err(failed_to("start discovery"))?;
         Ok(Self {
             api_tls,

@@ -2,11 +2,11 @@
 //!
 //! This file holds no policy, only the order of startup and shutdown.
 
-mod adopt;
-mod error;
 mod addresses;
-mod peers;
+mod adopt;
 mod components;
+mod error;
+mod peers;
 mod pending;
 mod program;
 mod restart;
@@ -35,12 +35,12 @@ use crate::node::{ArchiveSource, Node, SessionLimits, Settings, StartError};
 use crate::restore::ConfiguredArchives;
 use crate::tls::Doorkeeper;
 use crate::{api, backup, db, extensions, http, os};
+use components::Components;
 use error::{failed_to, to_error};
 use peers::BackupPeers;
-use components::Components;
 use pending::PendingSettings;
 use services::BackgroundServices;
-use setup::{SetupHandler, SetupFolder};
+use setup::{SetupFolder, SetupHandler};
 use socket::UnixSocketServer;
 
 pub use crate::released::server::{run, run_with_flags};
@@ -57,7 +57,9 @@ pub(crate) fn serve_and_restart(config: &Config, flags: &FlagValues) -> Result<(
     match serve(config, flags, Some(&mut queued))? {
         AfterStop::Restart => Err(restart::exec_self(&queued)),
         AfterStop::Stop if queued.is_empty() => Ok(()),
-        AfterStop::Stop => Err(to_error("a signal has ended the restart: the queued writes are lost")),
+        AfterStop::Stop => {
+            Err(to_error("a signal has ended the restart: the queued writes are lost"))
+        }
     }
 }
 
@@ -94,7 +96,8 @@ pub(crate) fn serve(
     let pending = PendingSettings::new(config, flags, components.backup_board());
     let limits = set_up_resources(config, extras, &components)?;
     let listener = bind(&config.http_address, limits.clone(), components.api_tls.clone())?;
-    let nodes_listener = bind(&config.raft_address, settings::nodes(), components.node_tls.clone())?;
+    let nodes_listener =
+        bind(&config.raft_address, settings::nodes(), components.node_tls.clone())?;
     let ordered = prepare_directory(config, &components)?;
     let stop = backup::Stop::default();
     let restore = restore::begin(config, &mut signals, &stop)?;
@@ -105,7 +108,11 @@ pub(crate) fn serve(
     let settings = settings::node(config, &components, restore.is_some());
     let mut node = start_node(config, extras, &settings, &components).map_err(to_error)?;
     if may_restart {
-        node.handle().monitor().set_process_hooks(restart::process(config, restart.clone(), ordered));
+        node.handle().monitor().set_process_hooks(restart::process(
+            config,
+            restart.clone(),
+            ordered,
+        ));
     }
     let started = api::start(node.handle(), listener.tally(), settings::api(config, &components));
     let (api, queue) = started.map_err(to_error)?;
@@ -114,10 +121,12 @@ pub(crate) fn serve(
     let api = Arc::new(api);
     let socket = UnixSocketServer::serve(extras, limits, components.users.as_ref(), &api)?;
     let setup_api = SetupHandler::of(config, node.handle(), &api, &pending).map(Arc::new);
-    let nodes_server = peers::serve(nodes_listener, config, &components, &node, &api, setup_api.clone())?;
+    let nodes_server =
+        peers::serve(nodes_listener, config, &components, &node, &api, setup_api.clone())?;
     backup::prepare_log(components.backups.as_ref(), &node.handle());
     let others = Arc::new(BackupPeers { node: node.handle(), api: Arc::clone(&api) });
-    let services = BackgroundServices::start(config, &mut components, &node.handle(), &api).map_err(to_error)?;
+    let services = BackgroundServices::start(config, &mut components, &node.handle(), &api)
+        .map_err(to_error)?;
     let mut poll_tasks = vec![Some(pending.poll_task(&api)), components.poll_task()];
     let front = setup_api.clone().map_or(api as Arc<dyn http::Handler>, |setup_api| setup_api);
     let server = listener.start("api", front).map_err(to_error)?;
@@ -127,7 +136,10 @@ pub(crate) fn serve(
     let restore = restore::install(restore, &node)?;
     announce(config);
     let watchdog = supervisor::report(&node.handle(), config).map_err(to_error)?;
-    poll_tasks.extend([setup_api.map(SetupHandler::poll_task), addresses::poll_task(given, config, restart)]);
+    poll_tasks.extend([
+        setup_api.map(SetupHandler::poll_task),
+        addresses::poll_task(given, config, restart),
+    ]);
     let files = services::poll(poll_tasks.into_iter().flatten().collect()).map_err(to_error)?;
 
     let mut end = wait_for_end(&mut signals, &components, &node, || may_restart && has_new_flags());
@@ -242,7 +254,9 @@ fn prepare_directory(
 ) -> Result<Option<Result<(), StartError>>, ServerError> {
     extensions::load(&config.extensions, &config.folder).map_err(failed_to("load extensions"))?;
     restore::check_command(config)?;
-    let ordered = supervisor::with_watchdog(|| Node::run_recovery_order(&settings::node(config, components, false)));
+    let ordered = supervisor::with_watchdog(|| {
+        Node::run_recovery_order(&settings::node(config, components, false))
+    });
     let ordered = ordered.map_err(to_error)?;
     if config.auto_restore.is_some() && restore::joins(config) {
         Node::reset_if_unused(&settings::node(config, components, false)).map_err(to_error)?;
@@ -259,13 +273,20 @@ fn confirm_restart(end: AfterStop, signals: &mut Signals) -> AfterStop {
     AfterStop::Stop
 }
 
-fn start_page_repair(config: &Config, node: &Node) -> std::io::Result<Option<backup::BackupRepairThread>> {
+fn start_page_repair(
+    config: &Config,
+    node: &Node,
+) -> std::io::Result<Option<backup::BackupRepairThread>> {
     let start = |file| backup::start_page_repair(node.handle(), file, &config.folder);
     config.auto_backup.clone().map(start).transpose()
 }
 
 /// Waits until the archive can restore all writes so far. Another SIGINT or SIGTERM ends the wait.
-fn drain_archives(backups: Option<&mut backup::Thread>, signals: &mut Signals, end: &mut AfterStop) {
+fn drain_archives(
+    backups: Option<&mut backup::Thread>,
+    signals: &mut Signals,
+    end: &mut AfterStop,
+) {
     let Some(backups) = backups else { return };
     let mut asked = None;
     // The archive ends its own wait when nothing moves.

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::error::{ServerError, to_error};
 use super::components::Components;
+use super::error::{ServerError, to_error};
 use super::settings;
 use super::setup::SetupHandler;
 use crate::api::forward::Gate;

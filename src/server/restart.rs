@@ -11,7 +11,7 @@ use super::setup::SetupFolder;
 use super::{ServerError, socket, supervisor};
 use crate::api::UnwrittenBatch;
 use crate::config::extras::ExtraConfig;
-use crate::config::{self, Config, Failure, Parsed, FlagValues, remembered};
+use crate::config::{self, Config, Failure, FlagValues, Parsed, remembered};
 use crate::node::{ProcessHooks, StartError};
 use crate::os;
 
@@ -63,7 +63,8 @@ fn restart_error() -> Option<String> {
         Ok((Parsed::Start(config), extras)) => (config, extras),
         other => return other.err().map(|failure| failure.text),
     };
-    let checked = Components::check(*config).and_then(|it| socket::check(&extras, it.users.as_ref()));
+    let checked =
+        Components::check(*config).and_then(|it| socket::check(&extras, it.users.as_ref()));
     checked.err().map(|why| why.0)
 }
 
@@ -89,7 +90,8 @@ fn pass_queue(queued: &[UnwrittenBatch]) -> io::Result<()> {
 /// Returns only if it fails.
 pub(super) fn exec_self(queued: &[UnwrittenBatch]) -> ServerError {
     if !queued.is_empty() {
-        pass_queue(queued).unwrap_or_else(|error| log::error!("the queued writes are lost: {error}"));
+        pass_queue(queued)
+            .unwrap_or_else(|error| log::error!("the queued writes are lost: {error}"));
     }
     let program = std::env::current_exe().ok().filter(|path| path.exists());
     let error = os::exec(&program.unwrap_or_else(|| RUNNING.into()), std::env::args_os());

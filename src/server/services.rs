@@ -41,7 +41,8 @@ impl BackgroundServices {
             let status = Arc::clone(&service.status);
             api.show("disco", move || os::lock(&status).clone());
         }
-        let pushed = components.collector.take().zip(config.otlp.as_ref().map(|otlp| otlp.interval));
+        let pushed =
+            components.collector.take().zip(config.otlp.as_ref().map(|otlp| otlp.interval));
         let has_extensions = !config.extensions.is_empty();
         Ok(Self {
             _activity: api::record_activity(api)?,
@@ -52,7 +53,11 @@ impl BackgroundServices {
     }
 }
 
-fn deliver_changes(config: cdc::CdcConfig, node: &Handle, api: &Arc<Api>) -> io::Result<cdc::CdcThread> {
+fn deliver_changes(
+    config: cdc::CdcConfig,
+    node: &Handle,
+    api: &Arc<Api>,
+) -> io::Result<cdc::CdcThread> {
     let caller = Arc::clone(api);
     let ask = move |address: &str, question: &Value, timeout| {
         caller.ask_within(address, "cdc", question, timeout).ok()
@@ -62,7 +67,11 @@ fn deliver_changes(config: cdc::CdcConfig, node: &Handle, api: &Arc<Api>) -> io:
     Ok(thread)
 }
 
-fn watch_extensions(config: &Config, node: &Handle, api: &Arc<Api>) -> io::Result<ExtensionMonitor> {
+fn watch_extensions(
+    config: &Config,
+    node: &Handle,
+    api: &Arc<Api>,
+) -> io::Result<ExtensionMonitor> {
     let caller = Arc::clone(api);
     let info = move |address: &str| caller.ask(address, "info", &json!({})).ok();
     let members = ExtensionMonitor::watch(node.clone(), info)?;

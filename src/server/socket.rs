@@ -60,7 +60,8 @@ impl UnixSocketServer {
         // The umask keeps everybody out until the mode is set.
         let listener = http::Listener::bind_unix(path, limits).map_err(failed)?;
         fs::set_permissions(path, Permissions::from_mode(*mode)).map_err(failed)?;
-        let server = listener.start("local", Arc::new(UnixSocketHandler { api: Arc::clone(api), user }));
+        let server =
+            listener.start("local", Arc::new(UnixSocketHandler { api: Arc::clone(api), user }));
         Ok(Some(Self { path: path.clone(), server: Some(server.map_err(failed)?) }))
     }
 }

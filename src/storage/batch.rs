@@ -79,7 +79,13 @@ impl RecordBatch {
     }
 
     /// Adds a record, sharing its body if it is long.
-    pub(super) fn push_shared(&mut self, kind: Kind, id: EntryId, body: &Arc<[u8]>, context: RecordContext) {
+    pub(super) fn push_shared(
+        &mut self,
+        kind: Kind,
+        id: EntryId,
+        body: &Arc<[u8]>,
+        context: RecordContext,
+    ) {
         if body.len() < SHARED_BYTES_MIN {
             self.push(kind, id, body, context);
             return;

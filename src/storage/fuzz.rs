@@ -110,7 +110,12 @@ fn read(folder: &Path) -> Option<LogContents> {
     let is_membership = |entry: &&Entry| entry.kind == EntryKind::Membership;
     let memberships: Vec<Entry> = entries.iter().filter(is_membership).cloned().collect();
     assert_eq!(memberships, recovered.memberships, "the memberships");
-    Some(LogContents { hard_state: recovered.hard_state, start: recovered.start, entries, memberships })
+    Some(LogContents {
+        hard_state: recovered.hard_state,
+        start: recovered.start,
+        entries,
+        memberships,
+    })
 }
 
 fn contents(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {

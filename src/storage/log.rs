@@ -11,16 +11,16 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::batch::{RecordBatch, BatchError};
+use super::batch::{BatchError, RecordBatch};
 use super::durable;
+use super::index::Entry;
 use super::options::Options;
 use super::reader::{ReadError, Reader};
 use super::record::{ALIGNMENT, Kind, RecordContext};
 use super::recovery::{self, OpenError, Recovered, ReplayedLog};
 use super::segment::{self, NewSegment, Segment, ZEROS};
-use super::index::Entry;
 use super::watermark::{self, SegmentOffset, Watermark, WatermarkFile};
-use crate::os::{self, BackgroundTask, BackgroundQueue};
+use crate::os::{self, BackgroundQueue, BackgroundTask};
 use crate::raft::{EntryId, HardState, Index, Term};
 use crate::stats::{self, Stat};
 
@@ -173,7 +173,12 @@ impl Log {
     /// When its index is not the one after the last, or its body exceeds `BODY_BYTES_MAX`.
     pub fn append(&mut self, entry: &Entry) {
         let offset = self.end + self.batch.bytes();
-        self.batch.push_shared(Kind::Entry(entry.kind), entry.id, &entry.body, self.record_context());
+        self.batch.push_shared(
+            Kind::Entry(entry.kind),
+            entry.id,
+            &entry.body,
+            self.record_context(),
+        );
         let mut log_index = self.reader.lock();
         log_index.push(entry.id, offset);
         log_index.keep_recent(entry.clone());
@@ -340,7 +345,8 @@ impl Log {
     fn sealed_bytes(&self, first: u64) -> u64 {
         let log_index = self.reader.lock();
         let numbers = first..self.segment.sequence;
-        let sealed = log_index.segments.iter().filter(|segment| numbers.contains(&segment.sequence));
+        let sealed =
+            log_index.segments.iter().filter(|segment| numbers.contains(&segment.sequence));
         sealed.map(|segment| segment.file.metadata().map_or(0, |found| found.len())).sum()
     }
 
@@ -356,7 +362,11 @@ impl Log {
     }
 
     fn record_context(&self) -> RecordContext {
-        RecordContext { salt: self.segment.salt, synced: self.end, chain: self.batch.chain(self.chain) }
+        RecordContext {
+            salt: self.segment.salt,
+            synced: self.end,
+            chain: self.batch.chain(self.chain),
+        }
     }
 
     /// Zero-fills after the records, unless the batch is too large for that to pay off. Errors are
@@ -453,7 +463,10 @@ impl Log {
 
     /// Waits until the obsolete segments are gone.
     pub(crate) fn finish_removing(&mut self) -> Result<(), LogError> {
-        self.removing.take().map_or(Ok(()), BackgroundTask::wait).map_err(|error| self.failure(error))
+        self.removing
+            .take()
+            .map_or(Ok(()), BackgroundTask::wait)
+            .map_err(|error| self.failure(error))
     }
 
     fn failure(&mut self, source: io::Error) -> LogError {

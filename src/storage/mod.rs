@@ -103,18 +103,18 @@ pub(crate) mod watermark;
 mod batch;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+mod index;
 mod log;
 mod options;
 mod reader;
 mod record;
 mod recovery;
 mod segment;
-mod index;
 mod window;
 
+pub use index::Entry;
 pub use log::{Log, LogError};
 pub use options::Options;
 pub use reader::{ReadError, Reader};
 pub use record::{BODY_BYTES_MAX, Flaw, Kind};
 pub use recovery::{Cut, OpenError, Recovered};
-pub use index::Entry;

@@ -11,8 +11,8 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use super::record::{Flaw, Kind};
 use super::index::{Entry, EntrySpan, LogIndex, bytes_in_memory};
+use super::record::{Flaw, Kind};
 use super::window::SegmentWindow;
 use crate::os;
 use crate::raft::{EntryId, Index, Term};

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::durable;
+use super::index::{Entry, LogIndex};
 use super::record::{Flaw, Header, Kind};
 use super::segment::{self, NewSegment, Segment, VERSION};
-use super::index::{Entry, LogIndex};
 use super::watermark::{SegmentOffset, StoredWatermark};
 use super::window::{RecordResult, SegmentWindow};
 use crate::raft::{EntryId, EntryKind, HardState, Index};
@@ -120,7 +120,8 @@ pub(super) fn replay_log(folder: &Path, checkpoint: Index) -> Result<ReplayedLog
     durable::sync_folder(folder)?;
     let segments = segment::list(folder)?;
     let stored = StoredWatermark::read(folder)?;
-    let (watermark, is_watermark_erased) = (stored.watermark().synced, stored == StoredWatermark::Erased);
+    let (watermark, is_watermark_erased) =
+        (stored.watermark().synced, stored == StoredWatermark::Erased);
     let mut replayed = ReplayedLog {
         checkpoint,
         watermark,
@@ -215,7 +216,12 @@ impl ReplayedLog {
     ///
     /// A killed process may have left data only in the page cache, and the next record will claim
     /// that it is synced. The sync also keeps truncated bytes from reappearing after new ones.
-    fn truncate_and_sync(&mut self, segment: &Segment, length: u64, is_blank: bool) -> io::Result<()> {
+    fn truncate_and_sync(
+        &mut self,
+        segment: &Segment,
+        length: u64,
+        is_blank: bool,
+    ) -> io::Result<()> {
         self.blank_end = length;
         if !is_blank {
             segment.file.set_len(self.end)?;
@@ -242,7 +248,11 @@ impl ReplayedLog {
     }
 
     /// Replays the record at `self.end` if it is intact and valid at this position.
-    fn replay_record(&mut self, window: &mut SegmentWindow<&File>, header: &Header) -> RecordResult<()> {
+    fn replay_record(
+        &mut self,
+        window: &mut SegmentWindow<&File>,
+        header: &Header,
+    ) -> RecordResult<()> {
         let id = header.id;
         if let Err(flaw) = window.check_body(self.end, header)? {
             return Ok(Err(flaw));

@@ -23,7 +23,7 @@ use std::time::Duration;
 use super::durable;
 use super::record::{u32_at, u64_at};
 use super::segment::SECTOR_BYTES;
-use crate::os::{BackgroundTask, BackgroundQueue};
+use crate::os::{BackgroundQueue, BackgroundTask};
 use crate::raft::{EntryId, Index, Term};
 use crate::stats::{self, Stat};
 
@@ -113,7 +113,8 @@ impl Watermark {
     }
 
     fn encode(&self) -> [u8; SECTOR_BYTES] {
-        let Self { synced: SegmentOffset { sequence, offset }, term, last, changed, is_final } = *self;
+        let Self { synced: SegmentOffset { sequence, offset }, term, last, changed, is_final } =
+            *self;
         let fields = [sequence, offset, term, last, changed.term, changed.index, is_final.into()];
         let fields = fields.map(u64::to_le_bytes);
         let checksum = crc32c::crc32c(fields.as_flattened()).to_le_bytes();

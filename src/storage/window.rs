@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::durable;
 use super::record::{self, Flaw, HEADER_BYTES, Header, Kind};
-use super::segment::{HEAD_BODY_BYTES, HEAD_BYTES, HEAD_TEXT, SegmentHead, SECTOR_BYTES, ZEROS};
+use super::segment::{HEAD_BODY_BYTES, HEAD_BYTES, HEAD_TEXT, SECTOR_BYTES, SegmentHead, ZEROS};
 
 /// The least that Linux reads at once, so one bad sector makes this much unreadable.
 const BLOCK_BYTES: u64 = 4096;
@@ -173,7 +173,11 @@ impl<F: Borrow<File>> SegmentWindow<F> {
 
     /// The header at `offset`, if one flipped bit is all that is wrong with it. Two valid headers
     /// differ in many bits, so there is at most one.
-    pub(super) fn corrected_header(&mut self, offset: u64, salt: u32) -> io::Result<Option<Header>> {
+    pub(super) fn corrected_header(
+        &mut self,
+        offset: u64,
+        salt: u32,
+    ) -> io::Result<Option<Header>> {
         let Some(bytes) = self.header_bytes(offset)? else { return Ok(None) };
         let corrected = (0..HEADER_BYTES * 8).find_map(|bit| {
             let mut bytes = bytes;

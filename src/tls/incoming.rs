@@ -26,8 +26,8 @@ use x509_cert::Certificate;
 use x509_cert::der::{Decode as _, Tag, Tagged as _};
 
 use super::files::{self, Unusable};
-use super::unsupported;
 use super::session::Session;
+use super::unsupported;
 use super::watched::Watched;
 
 /// The ALPN protocols offered.

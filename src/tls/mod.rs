@@ -13,11 +13,11 @@
 mod authority;
 mod connector;
 mod files;
-mod unsupported;
 mod incoming;
 mod outgoing;
 mod rsa;
 mod session;
+mod unsupported;
 mod watched;
 
 pub(crate) use authority::{CannotIssue, issue, new_authority};

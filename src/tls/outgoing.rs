@@ -20,8 +20,8 @@ use rustls::{
 };
 
 use super::files::{self, Unusable};
-use super::unsupported;
 use super::session::Session;
+use super::unsupported;
 use super::watched::Watched;
 
 /// TLS settings for outgoing connections.

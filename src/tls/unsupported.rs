@@ -50,7 +50,8 @@ pub(super) fn explain(certificate: &[u8], error: Error) -> Error {
         CertificateError::BadEncoding | CertificateError::Other(_) => reason(certificate),
         _ => None,
     };
-    let explained = |words| CertificateError::Other(OtherError(Arc::new(UnsupportedCertificate(words)))).into();
+    let explained =
+        |words| CertificateError::Other(OtherError(Arc::new(UnsupportedCertificate(words)))).into();
     words.map_or(error, explained)
 }
 

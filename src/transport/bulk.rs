@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use sha2::{Digest as _, Sha256};
 
-use super::contents::{FrameContents, Digest};
+use super::contents::{Digest, FrameContents};
 use super::exchange::{PeerConnection, PeerReply, PeerRequestError};
 use super::limits::{
     APPEND_BYTES_MAX, BULK_PAUSE, BULK_PAUSE_MAX, ENTRY_BYTES_WHOLE, LOG_WAIT_MAX, LOG_WAIT_STEP,
@@ -19,7 +19,7 @@ use super::limits::{
 use super::links::MESSAGE_PATH;
 use super::peer::{AppendOrder, Bulk, Lane, SnapshotOrder};
 use super::receiving::MALFORMED;
-use super::sending::{BodyUpload, AdaptiveSize, SnapshotStep, SnapshotUpload, BodyStep};
+use super::sending::{AdaptiveSize, BodyStep, BodyUpload, SnapshotStep, SnapshotUpload};
 use crate::command::Command;
 use crate::raft::{Append, EntryId, Index};
 use crate::stats::{self, Stat};
@@ -31,9 +31,19 @@ const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 /// Runs the send loop until the peer is removed or the transport stops.
 pub(super) fn run(connection: PeerConnection) {
-    let request_size = AdaptiveSize::new(memory::scaled(APPEND_BYTES_MAX), memory::scaled(APPEND_BYTES_MAX));
+    let request_size =
+        AdaptiveSize::new(memory::scaled(APPEND_BYTES_MAX), memory::scaled(APPEND_BYTES_MAX));
     let (body_upload, snapshot_upload, lost, large_entry) = (None, None, None, None);
-    BulkSender { connection, failures: 0, body_upload, snapshot_upload, request_size, lost, large_entry }.run();
+    BulkSender {
+        connection,
+        failures: 0,
+        body_upload,
+        snapshot_upload,
+        request_size,
+        lost,
+        large_entry,
+    }
+    .run();
 }
 
 struct BulkSender {
@@ -137,7 +147,11 @@ impl BulkSender {
         Some(FrameContents::LargeAppend { prev, commit, round, term, kind, sha256 })
     }
 
-    fn deliver(&mut self, order: &AppendOrder, contents: &FrameContents<'_>) -> Result<PeerReply, PeerRequestError> {
+    fn deliver(
+        &mut self,
+        order: &AppendOrder,
+        contents: &FrameContents<'_>,
+    ) -> Result<PeerReply, PeerRequestError> {
         let envelope = self.connection.envelope(order.append.term, order.membership_index);
         let mut handed = None;
         loop {
@@ -302,7 +316,8 @@ pub(crate) fn gather(
     bytes_max: usize,
 ) -> Option<Vec<Entry>> {
     let first = append.prev.index + 1;
-    let mut builder = AppendBuilder { append, last: append.prev, entries: Vec::new(), bytes: 0, bytes_max };
+    let mut builder =
+        AppendBuilder { append, last: append.prev, entries: Vec::new(), bytes: 0, bytes_max };
     builder.extend(recent)?;
     let next = builder.last.index + 1;
     if next <= append.last && builder.bytes < bytes_max {

@@ -92,7 +92,14 @@ impl PeerHttpClient {
                 // The URL has an IP address, but the certificate must match the host name.
                 let host = address.rsplit_once(':').map_or(&*address, |(host, _)| host);
                 let layer = Layer::to(Arc::clone(caller), host);
-                ("https", Agent::with_parts(config, PeerConnector.chain(layer), DefaultResolver::default()))
+                (
+                    "https",
+                    Agent::with_parts(
+                        config,
+                        PeerConnector.chain(layer),
+                        DefaultResolver::default(),
+                    ),
+                )
             }
         };
         Self { address, agent, scheme, base: None }

@@ -27,7 +27,7 @@
 
 use std::sync::Arc;
 
-use super::frame::{BadFrame, FrameEnvelope, FrameDecoder, FrameEncoder};
+use super::frame::{BadFrame, FrameDecoder, FrameEncoder, FrameEnvelope};
 use super::limits::{LARGE_BYTES, PIECE_BYTES, SETTINGS_BYTES_MAX};
 use crate::raft::{EntryId, EntryKind, Index, Message, Payload, Term};
 use crate::storage::{Entry, Kind};
@@ -166,7 +166,10 @@ impl FrameContents<'_> {
     }
 
     /// Parses the fields of a frame of this kind.
-    pub(super) fn decode(kind: u8, mut fields: FrameDecoder<'_>) -> Result<FrameContents<'_>, BadFrame> {
+    pub(super) fn decode(
+        kind: u8,
+        mut fields: FrameDecoder<'_>,
+    ) -> Result<FrameContents<'_>, BadFrame> {
         let contents = match kind {
             APPEND => read_append(&mut fields),
             PRE_VOTE..=TIMEOUT_NOW => read_payload(kind, &mut fields).map(FrameContents::Message),

@@ -12,7 +12,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, bounded};
 
 use super::call::marked;
-use super::contents::{FrameContents, Digest};
+use super::contents::{Digest, FrameContents};
 use super::frame::{self, FrameEnvelope, HEAD_BYTES_MAX};
 use super::interfaces::{Inbox, Known};
 use super::limits::{
@@ -21,8 +21,10 @@ use super::limits::{
 };
 use super::links::MESSAGE_PATH;
 use super::own::{OTHER_CLUSTER, Own, RECOVERY_HEADER, SECRET_HEADER};
-use super::receiving::{SnapshotMeta, BUSY, MALFORMED, NO_SPACE, FilePiece, IncomingTransfers, InboundError};
 use super::quiescence::REST_HEADER;
+use super::receiving::{
+    BUSY, FilePiece, InboundError, IncomingTransfers, MALFORMED, NO_SPACE, SnapshotMeta,
+};
 use super::sending::{BODY_PATH, SNAPSHOT_PATH};
 use crate::command::Command;
 use crate::hex;
@@ -155,7 +157,10 @@ impl Inbound {
             return Ok(None);
         }
         if self.has_large.swap(true, Ordering::Acquire) {
-            return Err(InboundError::new(BUSY, "another large message is being read, try again soon"));
+            return Err(InboundError::new(
+                BUSY,
+                "another large message is being read, try again soon",
+            ));
         }
         Ok(Some(LargeMessagePermit(&self.has_large)))
     }
@@ -173,7 +178,10 @@ impl Inbound {
             (MESSAGE_PATH, FrameContents::Append { prev, commit, round, entries }) => {
                 self.append(envelope, prev, entries, (commit, round))
             }
-            (MESSAGE_PATH, FrameContents::LargeAppend { prev, commit, round, term, kind, sha256 }) => {
+            (
+                MESSAGE_PATH,
+                FrameContents::LargeAppend { prev, commit, round, term, kind, sha256 },
+            ) => {
                 let _large = self.large_permit(u64::MAX)?;
                 let Some(body) = self.read_body(&sha256)? else {
                     return Ok(InboundReply::Contents(FrameContents::BodyNeeded { sha256 }));
@@ -239,11 +247,18 @@ impl Inbound {
             Err(error) if error.kind() == ErrorKind::Unsupported => {
                 Err(InboundError::new(MALFORMED, "this node does not accept entries in pieces"))
             }
-            Err(error) => Err(InboundError::new(500, format!("cannot read the received body: {error}"))),
+            Err(error) => {
+                Err(InboundError::new(500, format!("cannot read the received body: {error}")))
+            }
         }
     }
 
-    fn deliver(&self, envelope: &FrameEnvelope, payload: Payload, entries: Vec<Entry>) -> InboundReply {
+    fn deliver(
+        &self,
+        envelope: &FrameEnvelope,
+        payload: Payload,
+        entries: Vec<Entry>,
+    ) -> InboundReply {
         let wait_max = match payload {
             Payload::PreVote { .. } | Payload::Vote { .. } | Payload::Heartbeat { .. } => {
                 URGENT_REPLY_MAX
@@ -266,7 +281,12 @@ impl Inbound {
         receiver.map_or(InboundReply::Nothing, |receiver| wait_for(&receiver, wait_max))
     }
 
-    fn body_piece(&self, sha256: &Digest, bytes: u64, piece: FilePiece<'_>) -> Result<InboundReply, InboundError> {
+    fn body_piece(
+        &self,
+        sha256: &Digest,
+        bytes: u64,
+        piece: FilePiece<'_>,
+    ) -> Result<InboundReply, InboundError> {
         let name = hex::encode(sha256);
         if self.inbox.holds_body(&name) {
             return Ok(InboundReply::Contents(FrameContents::Held));
@@ -286,7 +306,9 @@ impl Inbound {
                 return marked(Reply { status: 204, headers, content: Content::Empty });
             }
             InboundReply::Contents(contents) => (0, contents),
-            InboundReply::Message(message) => (message.term, FrameContents::Message(message.payload)),
+            InboundReply::Message(message) => {
+                (message.term, FrameContents::Message(message.payload))
+            }
         };
         let envelope = FrameEnvelope {
             term,
@@ -358,7 +380,9 @@ fn have(offset: u64) -> InboundReply {
 
 fn read(request: &mut Request<'_>, bytes_max: u64, into: &mut Vec<u8>) -> Result<(), InboundError> {
     let read = (&mut request.body).take(bytes_max).read_to_end(into);
-    read.map_err(|error| InboundError::new(MALFORMED, format!("the message is incomplete: {error}")))?;
+    read.map_err(|error| {
+        InboundError::new(MALFORMED, format!("the message is incomplete: {error}"))
+    })?;
     Ok(())
 }
 

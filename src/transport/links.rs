@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::bulk;
 use super::contents::FrameContents;
-use super::exchange::{PeerConnection, PeerReply, OutboundState};
+use super::exchange::{OutboundState, PeerConnection, PeerReply};
 use super::interfaces::{BodySource, Events, Outbound, PeerStatus, SnapshotSource};
 use super::limits::{NAME_BYTES_MAX, SNAPSHOT_KEPT, STACK_BYTES, URGENT_PAUSE};
 use super::own::Own;

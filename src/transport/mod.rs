@@ -69,8 +69,8 @@ mod limits;
 mod links;
 mod own;
 mod peer;
-mod receiving;
 mod quiescence;
+mod receiving;
 mod sending;
 #[cfg(test)]
 mod tests;

@@ -179,7 +179,8 @@ impl Peer {
         // Abort a long request: an obsolete large entry could occupy a slow link for hours.
         let since = state.exchanges[Lane::Bulk as usize];
         let is_long = since.is_some_and(|since| since.elapsed() > BULK_MAX);
-        let abort_handle = if is_long { state.abort_handles[Lane::Bulk as usize].take() } else { None };
+        let abort_handle =
+            if is_long { state.abort_handles[Lane::Bulk as usize].take() } else { None };
         drop(state);
         self.bulk_work.notify_one();
         if let Some(abort_handle) = abort_handle {

@@ -78,7 +78,9 @@ impl Quiescence {
 
     /// Whether the connection of the last heartbeat is still open.
     pub(crate) fn has_heartbeat_link(&self) -> bool {
-        os::lock(&self.heartbeat_link).as_ref().is_some_and(|heartbeat_link| heartbeat_link.strong_count() > 0)
+        os::lock(&self.heartbeat_link)
+            .as_ref()
+            .is_some_and(|heartbeat_link| heartbeat_link.strong_count() > 0)
     }
 
     /// Holds a message when the consensus thread must wake up.

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use super::contents::{FrameContents, Digest};
+use super::contents::{Digest, FrameContents};
 use super::interfaces::ReceivedSnapshot;
 use super::limits::{
     BODIES_INCOMING_MAX, INCOMING_IDLE_MAX, INCOMING_IDLE_MIN, SPACE_RESERVE, SYNC_BYTES,
@@ -203,13 +203,17 @@ impl IncomingTransfers {
         Ok(ReceivedSnapshot { last, membership, settings, path, bytes, sha256 })
     }
 
-    fn snapshot(&self, from: &NodeId, session: u64) -> Result<(SnapshotMeta, Arc<Mutex<PartialTransfer>>), InboundError> {
+    fn snapshot(
+        &self,
+        from: &NodeId,
+        session: u64,
+    ) -> Result<(SnapshotMeta, Arc<Mutex<PartialTransfer>>), InboundError> {
         let partials = os::lock(&self.partials);
         let current = partials.snapshot.as_ref();
         let found = current.filter(|(meta, _)| meta.session == session && meta.from == *from);
-        found
-            .cloned()
-            .ok_or_else(|| InboundError::new(UNKNOWN, "unknown snapshot session: restart the transfer"))
+        found.cloned().ok_or_else(|| {
+            InboundError::new(UNKNOWN, "unknown snapshot session: restart the transfer")
+        })
     }
 
     fn forget_snapshot(&self, session: u64) {
@@ -217,11 +221,16 @@ impl IncomingTransfers {
         drop(partials.snapshot.take_if(|(meta, _)| meta.session == session));
     }
 
-    fn begin(&self, partials: &PartialFiles, bytes: u64) -> Result<Arc<Mutex<PartialTransfer>>, InboundError> {
+    fn begin(
+        &self,
+        partials: &PartialFiles,
+        bytes: u64,
+    ) -> Result<Arc<Mutex<PartialTransfer>>, InboundError> {
         let to_come = partials.bodies.values().chain(partials.snapshot.iter().map(|(_, it)| it));
         let to_come: u64 = to_come.map(to_come_of).sum();
-        let free = os::free_bytes(self.folder.folder())
-            .map_err(|error| InboundError::new(500, format!("cannot check the disk space: {error}")))?;
+        let free = os::free_bytes(self.folder.folder()).map_err(|error| {
+            InboundError::new(500, format!("cannot check the disk space: {error}"))
+        })?;
         let needed = bytes.saturating_add(to_come).saturating_add(SPACE_RESERVE);
         if needed > free {
             let text = format!(

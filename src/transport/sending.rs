@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use sha2::{Digest as _, Sha256};
 
-use super::contents::{FrameContents, Digest};
+use super::contents::{Digest, FrameContents};
 use super::exchange::{PeerConnection, PeerReply, PeerRequestError};
 use super::interfaces::{BodySource, SnapshotSource, SnapshotStream};
 use super::limits::{
@@ -88,7 +88,11 @@ impl SnapshotUpload {
     }
 
     /// Sends the next request of the transfer.
-    pub(super) fn step(&mut self, connection: &mut PeerConnection, order: SnapshotOrder) -> SnapshotStep {
+    pub(super) fn step(
+        &mut self,
+        connection: &mut PeerConnection,
+        order: SnapshotOrder,
+    ) -> SnapshotStep {
         if self.stage == SnapshotStage::Pieces
             && self.next.is_empty()
             && let Err(error) = self.fill()
@@ -140,7 +144,9 @@ impl SnapshotUpload {
                 SnapshotStep::Continue
             }
             // The peer may be past this piece if the response to a larger one was lost.
-            (SnapshotStage::Pieces, Ok(PeerReply::Have(have))) if have > self.offset && have <= read_up_to => {
+            (SnapshotStage::Pieces, Ok(PeerReply::Have(have)))
+                if have > self.offset && have <= read_up_to =>
+            {
                 self.moved = Instant::now();
                 let taken = usize::try_from(have - self.offset).unwrap_or(self.next.len());
                 self.next.drain(..taken);
@@ -156,12 +162,18 @@ impl SnapshotUpload {
                 self.wait()
             }
             // The first attempt probably succeeded. The next append verifies that.
-            (SnapshotStage::Ending, Err(PeerRequestError::Refused(UNKNOWN))) if self.is_end_lost => {
+            (SnapshotStage::Ending, Err(PeerRequestError::Refused(UNKNOWN)))
+                if self.is_end_lost =>
+            {
                 SnapshotStep::Sent(self.stream.last, PeerReply::Nothing)
             }
             // The data is still buffered, so retry after a loss, corruption or a busy peer.
-            (_, Err(PeerRequestError::Lost | PeerRequestError::Refused(MALFORMED | BUSY))) => self.wait(),
-            (SnapshotStage::Pieces, Ok(PeerReply::Have(have))) if have == self.offset => self.wait(),
+            (_, Err(PeerRequestError::Lost | PeerRequestError::Refused(MALFORMED | BUSY))) => {
+                self.wait()
+            }
+            (SnapshotStage::Pieces, Ok(PeerReply::Have(have))) if have == self.offset => {
+                self.wait()
+            }
             // The peer lost its partial file, switched to another leader's snapshot, ran out of
             // disk space, or computed another hash.
             (_, Ok(_) | Err(PeerRequestError::Refused(_))) => SnapshotStep::Failed,
@@ -174,7 +186,11 @@ impl SnapshotUpload {
 
     /// Retries until `SNAPSHOT_TIMEOUT` runs out, because an open snapshot blocks checkpoints.
     fn wait(&self) -> SnapshotStep {
-        if self.moved.elapsed() < SNAPSHOT_TIMEOUT { SnapshotStep::Stuck } else { SnapshotStep::Failed }
+        if self.moved.elapsed() < SNAPSHOT_TIMEOUT {
+            SnapshotStep::Stuck
+        } else {
+            SnapshotStep::Failed
+        }
     }
 
     /// Reads the next piece from the stream.
@@ -294,7 +310,12 @@ impl BodyUpload {
                 self.offset = None;
                 BodyStep::Failed
             }
-            Ok(PeerReply::Have(_) | PeerReply::Nothing | PeerReply::Message(_) | PeerReply::BodyNeeded(_))
+            Ok(
+                PeerReply::Have(_)
+                | PeerReply::Nothing
+                | PeerReply::Message(_)
+                | PeerReply::BodyNeeded(_),
+            )
             | Err(PeerRequestError::Refused(_) | PeerRequestError::Lost) => {
                 self.offset = None;
                 BodyStep::Failed
@@ -327,7 +348,12 @@ impl AdaptiveSize {
     }
 
     /// Adjusts the size after a request of `sent` bytes.
-    pub(super) fn note(&mut self, reply: &Result<PeerReply, PeerRequestError>, sent: usize, began: Instant) {
+    pub(super) fn note(
+        &mut self,
+        reply: &Result<PeerReply, PeerRequestError>,
+        sent: usize,
+        began: Instant,
+    ) {
         match reply {
             Ok(_) => self.took(sent, began.elapsed()),
             Err(PeerRequestError::Lost) => self.lost(),

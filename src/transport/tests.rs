@@ -126,7 +126,9 @@ fn lies_with_the_right_checksum_cost_nothing_and_break_nothing() {
         let longer = resealed(&[&whole[..], &[1]].concat());
         let is_open_ended = matches!(
             contents,
-            FrameContents::BodyPiece { .. } | FrameContents::SnapshotPiece { .. } | FrameContents::Append { .. }
+            FrameContents::BodyPiece { .. }
+                | FrameContents::SnapshotPiece { .. }
+                | FrameContents::Append { .. }
         );
         let decoded = frame::decode(&longer);
         assert!(is_open_ended || decoded.is_err(), "{contents:?} with bytes behind it");

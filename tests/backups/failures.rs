@@ -63,7 +63,9 @@ fn a_folder_that_is_missing_is_a_failure_until_it_is_there_again() {
     assert!(!target.folder().exists(), "it is not made anew");
     fs::create_dir(target.folder()).expect("it can be made");
     await_backup(&server);
-    eventually("the copy is there again", WAIT_MAX, || (target.backups() == ["b.gz"]).then_some(()));
+    eventually("the copy is there again", WAIT_MAX, || {
+        (target.backups() == ["b.gz"]).then_some(())
+    });
 }
 
 #[test]

@@ -13,7 +13,7 @@ use super::program::quorlite_alone;
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::cluster::logs::bring_lost_writes_back;
 use crate::support::server::{Options, Server};
-use crate::support::{eventually, corrupt};
+use crate::support::{corrupt, eventually};
 
 const IDS: &str = "SELECT group_concat(id ORDER BY id) FROM t";
 

@@ -9,8 +9,8 @@ use crate::client::program::quorlite_alone;
 use crate::cluster::harness::{Cluster, Plan};
 use crate::cluster::node::Node;
 use crate::cluster::scenario::Scenario;
-use crate::support::eventually;
 use crate::support::corrupt;
+use crate::support::eventually;
 
 const NEEDLE: &str = "a row that nobody will ever write again";
 
@@ -383,7 +383,8 @@ fn a_node_that_awaits_its_database_lets_others_lead() {
 #[ignore = "long: scripts/check --all runs it"]
 fn a_body_with_a_flipped_bit_is_fetched_again() {
     let flags = vec!["-raft-snap", "1000000", "-raft-snap-wal-size", "0"];
-    let Some(mut scenario) = Scenario::begin("rot of a body", Plan { flags, ..Plan::steady() }) else {
+    let Some(mut scenario) = Scenario::begin("rot of a body", Plan { flags, ..Plan::steady() })
+    else {
         return;
     };
     let leader = scenario.cluster.leader();
@@ -434,7 +435,10 @@ fn a_node_whose_identity_is_lost_twice_refuses_and_joins_again_as_new() {
         .output()
         .expect("it can be run");
     assert!(forget.status.success(), "{}", String::from_utf8_lossy(&forget.stderr));
-    assert!(corrupt::last_segment_in(&directory.join("forgotten-1")).exists(), "nothing is deleted");
+    assert!(
+        corrupt::last_segment_in(&directory.join("forgotten-1")).exists(),
+        "nothing is deleted"
+    );
     let address = scenario.cluster.node(leader).advertised;
     scenario.cluster.node_mut(victim).join = vec![address];
     scenario.spawn(victim);

@@ -60,7 +60,8 @@ fn a_member_joins_restarts_moves_and_is_reaped() {
 
     cluster.kill9(2);
     cluster.kill9(1);
-    cluster.node_mut(1).launch_options.flags = vec!["-raft-reap-read-only-node-timeout=1ms".to_owned()];
+    cluster.node_mut(1).launch_options.flags =
+        vec!["-raft-reap-read-only-node-timeout=1ms".to_owned()];
     cluster.spawn(1);
     await_more(&cluster, 1, "store.nodes_reaped_ok", 0);
 }

@@ -12,12 +12,12 @@ use rusqlite::Connection;
 use serde_json::{Value, json};
 
 use crate::client::program::quorlite_alone;
-use crate::cluster::harness::{NetworkKind, Cluster, Plan};
+use crate::cluster::harness::{Cluster, NetworkKind, Plan};
 use crate::cluster::scenario::seed;
 use crate::support::client::Reply;
 use crate::support::faults::Fault;
 use crate::support::golden::say;
-use crate::support::{Random, database, environment_number, eventually, hurry, corrupt, server};
+use crate::support::{Random, corrupt, database, environment_number, eventually, hurry, server};
 
 const HEAL_MAX: Duration = Duration::from_secs(120);
 

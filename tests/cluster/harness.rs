@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::cluster::links::Links;
-use crate::cluster::node::{Node, LaunchOptions};
 use crate::cluster::namespaces::Namespaces;
+use crate::cluster::node::{LaunchOptions, Node};
 use crate::support::disk::Disk;
 use crate::support::faults::{Fault, Faults};
 use crate::support::golden::say;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use crate::cluster::harness::{NetworkKind, Cluster, Plan};
+use crate::cluster::harness::{Cluster, NetworkKind, Plan};
 use crate::support::eventually;
 use crate::support::writes::Writes;
 
@@ -36,7 +36,8 @@ fn bytes_sent(pid: u32) -> f64 {
 /// The limits are upper bounds on counts, so a slow machine only takes longer to meet them.
 #[test]
 fn an_idle_cluster_sends_little_and_seldom_wakes() {
-    let Some(mut cluster) = Cluster::start(Plan { network: NetworkKind::Namespaces, ..Plan::steady() })
+    let Some(mut cluster) =
+        Cluster::start(Plan { network: NetworkKind::Namespaces, ..Plan::steady() })
     else {
         return;
     };

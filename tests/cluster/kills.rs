@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::cluster::harness::{NetworkKind, CONVERGE_MAX, Cluster, Plan};
+use crate::cluster::harness::{CONVERGE_MAX, Cluster, NetworkKind, Plan};
 use crate::cluster::scenario::{Scenario, seed};
 use crate::cluster::workload::Workload;
 use crate::support::golden::say;
@@ -17,7 +17,8 @@ const FAILOVER_MAX: Duration = Duration::from_millis(3_500);
 
 #[test]
 fn one_node_under_load_agrees_with_its_clients() {
-    let Some(mut scenario) = Scenario::begin("one node", Plan { nodes: 1, ..Plan::default() }) else {
+    let Some(mut scenario) = Scenario::begin("one node", Plan { nodes: 1, ..Plan::default() })
+    else {
         return;
     };
     for _ in 0..5 {

@@ -187,7 +187,8 @@ impl Shared {
         let said = is_echoed.then(|| Arc::new(Mutex::new(Vec::new())));
         let to = Some(node);
         let there = LinkDirection { from, to, source: near, sink: far, said: said.clone() };
-        let back = LinkDirection { from: to, to: from, source: far_again, sink: near_again, said: None };
+        let back =
+            LinkDirection { from: to, to: from, source: far_again, sink: near_again, said: None };
         let shared = Arc::clone(&self);
         start(move || shared.carry(back));
         if let Some(said) = said {

@@ -80,7 +80,11 @@ fn backups_and_loads_go_on_while_nodes_die() {
     let leader = scenario.cluster.leader();
     let fill = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 4000)
         INSERT INTO bulk SELECT randomblob(1000) FROM n";
-    scenario.cluster.node(leader).execute(&["CREATE TABLE texts (n)", "CREATE TABLE bulk (b)", fill]);
+    scenario.cluster.node(leader).execute(&[
+        "CREATE TABLE texts (n)",
+        "CREATE TABLE bulk (b)",
+        fill,
+    ]);
     let addresses: Vec<_> = scenario.cluster.nodes.iter().map(|node| node.http).collect();
     let scratch = tempfile::tempdir().expect("a temporary directory can be made");
     let disturbance = Disturbance {

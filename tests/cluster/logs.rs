@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::client::program::{RunOutput, quorlite_alone};
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::support::faults::Fault;
-use crate::support::{eventually, corrupt};
+use crate::support::{corrupt, eventually};
 
 /// Rows that fill several blocks of the log.
 const ROWS: usize = 30;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::cluster::harness::{NetworkKind, Cluster, Plan};
+use crate::cluster::harness::{Cluster, NetworkKind, Plan};
 use crate::cluster::scenario::Scenario;
 use crate::support::disk::Disk;
 use crate::support::faults::Fault;
@@ -22,7 +22,8 @@ fn full_disk(name: &'static str, is_leader: bool) {
     if !may_mount() {
         return;
     }
-    let Some(mut scenario) = Scenario::begin(name, Plan { megabytes: MEGABYTES, ..Plan::default() })
+    let Some(mut scenario) =
+        Scenario::begin(name, Plan { megabytes: MEGABYTES, ..Plan::default() })
     else {
         return;
     };
@@ -72,8 +73,11 @@ fn all_disks_are_full_and_then_are_not() {
     let body =
         json!([format!("INSERT INTO counter SELECT 0 WHERE '{}' = ''", "x".repeat(200_000))]);
     eventually("writes are refused", Duration::from_secs(90), || {
-        let reply =
-            scenario.cluster.node(1).try_request("POST", "/db/execute", body.to_string().as_bytes());
+        let reply = scenario.cluster.node(1).try_request(
+            "POST",
+            "/db/execute",
+            body.to_string().as_bytes(),
+        );
         (!reply.is_ok_and(|reply| reply.is_success()) && is_refused()).then_some(())
     });
     for number in 1..=3 {
@@ -187,7 +191,10 @@ fn clocks_are_set_and_nobody_minds() {
     let Some(scenario) = Scenario::begin("clocks", with_faults()) else { return };
     let mut random = Random(scenario.cluster.term());
     let leader = scenario.cluster.leader();
-    scenario.cluster.node(leader).execute(&["CREATE TABLE moment (id INTEGER PRIMARY KEY, at TEXT)"]);
+    scenario
+        .cluster
+        .node(leader)
+        .execute(&["CREATE TABLE moment (id INTEGER PRIMARY KEY, at TEXT)"]);
     let insert = "INSERT INTO moment(at) VALUES(strftime('%Y-%m-%d %H:%M:%f', 'now'))";
     // A leader that notices its wrong clock hands over, and refuses writes while it does.
     let write = |number, what| {

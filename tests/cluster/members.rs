@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::cluster::harness::{NetworkKind, Cluster, Plan};
+use crate::cluster::harness::{Cluster, NetworkKind, Plan};
 use crate::cluster::scenario::Scenario;
 use crate::support::eventually;
 
@@ -117,7 +117,8 @@ fn a_secret_is_given_to_a_running_cluster_node_by_node() {
     scenario.kill9(away);
     let other = format!("{file}-old");
     fs::write(&other, "what nobody knows any more").expect("the folder is there");
-    scenario.cluster.node_mut(away).launch_options.flags = vec!["-cluster-secret".to_owned(), other];
+    scenario.cluster.node_mut(away).launch_options.flags =
+        vec!["-cluster-secret".to_owned(), other];
     scenario.spawn(away);
     eventually("it says so", KNOWN_MAX, || {
         scenario.cluster.node(away).said().contains("because it sends another secret").then_some(())

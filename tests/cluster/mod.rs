@@ -8,43 +8,43 @@
 pub(crate) mod harness;
 mod history;
 mod links;
-pub(crate) mod node;
-mod sockets;
 mod namespaces;
+pub(crate) mod node;
 mod scenario;
+mod sockets;
 #[cfg(test)]
 mod watching;
 mod workload;
 
-mod determinism;
+mod bad_peers;
 #[cfg(test)]
 mod boxes;
 mod changes;
+mod corruption;
 mod counters;
+mod determinism;
 mod discovery;
-mod extensions;
-mod idle;
 #[cfg(test)]
 mod disk_faults;
+mod disk_space;
+mod extensions;
+mod idle;
 mod kills;
 mod large;
 mod loads;
 #[cfg(test)]
 pub(crate) mod logs;
-mod single_nodes;
 mod machines;
 mod members;
 mod partitions;
 #[cfg(test)]
 mod recipes;
 mod roles;
-mod disk_space;
-mod corruption;
 mod script;
 mod sessions;
 #[cfg(test)]
 mod setup;
+mod single_nodes;
 mod slow;
-mod bad_peers;
 mod takeover;
 mod torture;

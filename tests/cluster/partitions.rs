@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use crate::cluster::harness::{NetworkKind, Cluster, Plan};
+use crate::cluster::harness::{Cluster, NetworkKind, Plan};
 use crate::cluster::links::Rule;
 use crate::cluster::scenario::Scenario;
 use crate::support::eventually;
@@ -70,7 +70,8 @@ fn a_leader_cut_off_tells_nothing_old() {
 
 /// Isolates in turn the leader, the leader with one follower, and two followers, out of five nodes.
 fn halves(name: &'static str, network: NetworkKind) {
-    let Some(mut scenario) = Scenario::begin(name, Plan { nodes: 5, network, ..Plan::default() }) else {
+    let Some(mut scenario) = Scenario::begin(name, Plan { nodes: 5, network, ..Plan::default() })
+    else {
         return;
     };
     for turn in 0..3 {
@@ -166,7 +167,9 @@ fn two_that_meet_only_over_a_third() {
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn a_ring_of_five_writes_on() {
-    let Some(scenario) = Scenario::begin("ring", Plan { nodes: 5, ..Plan::default() }) else { return };
+    let Some(scenario) = Scenario::begin("ring", Plan { nodes: 5, ..Plan::default() }) else {
+        return;
+    };
     for one in 1..=5 {
         for other in one + 1..=5 {
             let distance = other - one;

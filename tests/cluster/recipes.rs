@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::client::program::{Call, quorlite_alone};
-use crate::cluster::harness::{NetworkKind, CONVERGE_MAX, Cluster, Plan};
+use crate::cluster::harness::{CONVERGE_MAX, Cluster, NetworkKind, Plan};
 use crate::cluster::links::Rule;
 use crate::support::eventually;
 

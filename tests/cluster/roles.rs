@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::harness::{NetworkKind, Cluster, Plan};
+use super::harness::{Cluster, NetworkKind, Plan};
 use super::links::Rule;
 use crate::client::program::{RunOutput, quorlite_alone};
 use crate::support::eventually;

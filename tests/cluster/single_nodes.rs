@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::cluster::harness::{NetworkKind, Cluster, Plan};
+use crate::cluster::harness::{Cluster, NetworkKind, Plan};
 use crate::support::eventually;
 
 const WAIT_MAX: Duration = Duration::from_secs(120);
@@ -240,7 +240,11 @@ fn a_node_that_waits_for_its_cluster_answers_no_read() {
     let mut cluster = Cluster::prepare(plan(2)).expect("it needs nothing");
     let (away, number) = (cluster.add_node(), cluster.add_node());
     cluster.node_mut(number).join = vec![cluster.node(away).advertised];
-    cluster.node_mut(number).launch_options.flags.extend(["-bootstrap-expect", "2"].map(str::to_owned));
+    cluster
+        .node_mut(number)
+        .launch_options
+        .flags
+        .extend(["-bootstrap-expect", "2"].map(str::to_owned));
     cluster.spawn(number);
     await_line(&cluster, number, "node HTTP API available");
     for target in ["/db/query?level=none&q=SELECT+n+FROM+t", "/db/backup?noleader"] {

@@ -333,7 +333,11 @@ fn takeover_keeps_queued_writes_and_refuses_a_restart_that_would_fail() {
     fs::write(&users, all).unwrap();
     cluster.kill9(1);
     cluster.kill9(2);
-    cluster.node_mut(2).launch_options.flags.extend(["-auth".to_owned(), users.display().to_string()]);
+    cluster
+        .node_mut(2)
+        .launch_options
+        .flags
+        .extend(["-auth".to_owned(), users.display().to_string()]);
     cluster.spawn(2);
     let queued = br#"["INSERT INTO t VALUES ('a')", "INSERT INTO t VALUES ('b')"]"#;
     eventually("writes are queued", CONVERGE_MAX, || {
@@ -362,7 +366,11 @@ fn backups_from_before_two_takeovers_are_listed_and_kept_without_a_warning() {
     let config = test_target.config(&json!({ "timestamp": true, "keep": 1 }));
     for number in [1, 2] {
         cluster.kill9(number);
-        cluster.node_mut(number).launch_options.flags.extend(["-auto-backup".to_owned(), config.clone()]);
+        cluster
+            .node_mut(number)
+            .launch_options
+            .flags
+            .extend(["-auto-backup".to_owned(), config.clone()]);
         cluster.spawn(number);
     }
     // Waits for the leader's list of one current copy and `earlier` ones. Returns their names.

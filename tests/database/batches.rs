@@ -73,7 +73,8 @@ fn random_statement(random: &mut Random) -> String {
 }
 
 fn random_request(random: &mut Random) -> Batch {
-    let statements = (0..1 + random.below(4)).map(|_| statement(&random_statement(random))).collect();
+    let statements =
+        (0..1 + random.below(4)).map(|_| statement(&random_statement(random))).collect();
     let (transaction, returns_rows) = (random.below(3) == 0, random.below(2) == 0);
     Batch { statements, transaction, returns_rows, qualify_columns: false, instructions_max: 0 }
 }

@@ -86,7 +86,8 @@ fn a_large_answer_passes_with_its_length_and_is_not_held() {
     alone(|| {
         let fake = Fake::start(|_, connection| {
             connection.head();
-            connection.say(&format!("HTTP/1.1 200 OK\r\nContent-Length: {LARGE}\r\nETag: \"t\"\r\n\r\n"));
+            connection
+                .say(&format!("HTTP/1.1 200 OK\r\nContent-Length: {LARGE}\r\nETag: \"t\"\r\n\r\n"));
             let mut source = io::repeat(b'd').take(LARGE);
             drop(io::copy(&mut source, connection.stream.get_mut()));
         });

@@ -30,7 +30,9 @@ pub(crate) struct FakeConnection {
 
 impl Fake {
     /// Runs `script` for each connection, with its number from 0.
-    pub(crate) fn start(script: impl Fn(usize, &mut FakeConnection) + Send + Sync + 'static) -> Self {
+    pub(crate) fn start(
+        script: impl Fn(usize, &mut FakeConnection) + Send + Sync + 'static,
+    ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("the test can go on");
         let address = listener.local_addr().expect("the test can go on");
         let seen = Arc::new(Mutex::new(Vec::new()));
@@ -40,7 +42,8 @@ impl Fake {
         let accept = move || {
             for (number, stream) in listener.incoming().enumerate() {
                 let Ok(stream) = stream else { return };
-                let mut connection = FakeConnection { stream: BufReader::new(stream), seen: Arc::clone(&kept) };
+                let mut connection =
+                    FakeConnection { stream: BufReader::new(stream), seen: Arc::clone(&kept) };
                 let script = Arc::clone(&script);
                 let talking = thread::Builder::new().name("talk".to_owned());
                 drop(talking.spawn(move || script(number, &mut connection)).expect("a thread"));

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use quorlite::http::{Count, Limits, Listener};
 
-use super::support::{Node, SOON, patient, with_listener, take_turn};
+use super::support::{Node, SOON, patient, take_turn, with_listener};
 
 /// Shutdown finishes active requests, closes idle connections and aborts hung ones.
 #[test]

@@ -76,7 +76,8 @@ pub(super) fn play(seed: u64, subject: &mut dyn Subject, tally: &mut Tally) {
     let truth = &folder.path().join("truth");
     let (generator, plain) = (Generator::new(seed), Plain::new(truth));
     tally.seeds += 1;
-    let mut seed_run = SeedRun { seed, subject, tally, generator, plain, truth, history: Vec::new() };
+    let mut seed_run =
+        SeedRun { seed, subject, tally, generator, plain, truth, history: Vec::new() };
     files::make(&mut seed_run.generator, truth);
     seed_run.subject.restore(&fs::read(truth).unwrap());
     // SQLite cannot change the page size in WAL mode, and ROLLBACK TO fails on a stale header.

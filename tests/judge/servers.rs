@@ -7,7 +7,7 @@ use serde_json::{Value as Json, json};
 use super::generator::Request;
 use super::plain::{Answer, has_failed};
 use super::play::Subject;
-use crate::cluster::harness::{NetworkKind, CONVERGE_MAX, Cluster, Plan};
+use crate::cluster::harness::{CONVERGE_MAX, Cluster, NetworkKind, Plan};
 use crate::cluster::node::Node;
 
 /// Each write begins with this. Its result is the request's place in the log.
@@ -20,7 +20,8 @@ pub(super) struct Servers {
 
 impl Servers {
     pub(super) fn start(nodes: usize) -> Option<Self> {
-        let cluster = Cluster::start(Plan { nodes, network: NetworkKind::Nothing, ..Plan::steady() })?;
+        let cluster =
+            Cluster::start(Plan { nodes, network: NetworkKind::Nothing, ..Plan::steady() })?;
         Some(Self { cluster, reads: 0 })
     }
 

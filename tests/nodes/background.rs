@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crossbeam_channel::bounded;
 use serde_json::json;
 
+use super::calls::{NonBlockingHost, SimulatedCaller};
 use super::clients::propose;
 use super::network::{InFlight, Packet};
 use super::node::ELECTION;
-use super::calls::{SimulatedCaller, NonBlockingHost};
 use super::world::World;
-use crate::node::identity::monitor::PollState;
 use crate::node::identity::files;
+use crate::node::identity::monitor::PollState;
 use crate::node::joining::leave::LeaveMarker;
 use crate::node::joining::{Joiner, MembershipWatch};
 use crate::node::messages::ConsensusEvent;
@@ -102,7 +102,11 @@ impl World {
             report.try_recv().ok()
         });
         self.count("priorities asked for");
-        handle.inner.events.send(ConsensusEvent::Reported { from: inquiry.id, report }).expect("it runs");
+        handle
+            .inner
+            .events
+            .send(ConsensusEvent::Reported { from: inquiry.id, report })
+            .expect("it runs");
     }
 
     /// Whether the listener of `target` refuses a request, as `Inbound` does.
@@ -119,7 +123,8 @@ impl World {
             own.complain_of_cluster(&flight.from.id, &flight.to);
             return true;
         }
-        let (Packet::Message(_, index) | Packet::Append { membership_index: index, .. }) = &flight.packet
+        let (Packet::Message(_, index) | Packet::Append { membership_index: index, .. }) =
+            &flight.packet
         else {
             return false;
         };

@@ -61,7 +61,11 @@ impl World {
                 let snapshot = pinned.expect("a snapshot can be pinned");
                 self.backs_up_at += snapshot.bytes() / BYTES_PER_MILLISECOND;
                 let (index, pages) = (snapshot.standing().applied.index, Box::new(open(snapshot)));
-                Some(BackupState::Open { index, pages, until: self.now + self.random.below(PINNED_MAX) })
+                Some(BackupState::Open {
+                    index,
+                    pages,
+                    until: self.now + self.random.below(PINNED_MAX),
+                })
             }
             Some(BackupState::Open { index, pages, until }) if self.now >= until => {
                 let file = node.home.path().join("backup");

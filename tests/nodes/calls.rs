@@ -6,12 +6,12 @@ use std::sync::{Arc, Mutex};
 use crossbeam_channel::bounded;
 use serde_json::Value;
 
-use crate::node::identity::facts::LocalData;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::cluster::membership::{Member, Membership};
-use crate::node::joining::calls::{self, PeerCaller, JoinHost};
+use crate::node::identity::facts::LocalData;
+use crate::node::joining::calls::{self, JoinHost, PeerCaller};
 use crate::node::joining::error::JoinError;
-use crate::node::joining::info::{NodeInfo, LastEntry};
+use crate::node::joining::info::{LastEntry, NodeInfo};
 use crate::node::messages::ConsensusEvent;
 use crate::node::{Handle, MemberError, Neighbours};
 use crate::os::lock;
@@ -78,7 +78,10 @@ impl JoinHost for NonBlockingHost {
         {
             return Ok(());
         }
-        inner.events.send(ConsensusEvent::Change { request, reply: bounded(1).0 }).expect("it runs");
+        inner
+            .events
+            .send(ConsensusEvent::Change { request, reply: bounded(1).0 })
+            .expect("it runs");
         Err(MemberError::Unknown("it is not committed yet".to_owned()))
     }
 

@@ -8,9 +8,9 @@ use oneshot::TryRecvError;
 use rusqlite::Connection;
 use serde_json::json;
 
-use super::serializability::TABLES;
 use super::node::Node;
 use super::random::Random;
+use super::serializability::TABLES;
 use crate::command::{Command, Stamp, Work};
 use crate::db::outcome::{Outcome, StatementResult};
 use crate::node::loads::{Replaces, StagedBody};
@@ -85,7 +85,9 @@ impl Clients {
         let what = |request: &PendingRequest| match request {
             PendingRequest::Table(_) => "for a table".to_owned(),
             PendingRequest::Insert { id, .. } => format!("for row {id}"),
-            PendingRequest::Replicating { at, .. } => format!("for a file to be handed over by node {at}"),
+            PendingRequest::Replicating { at, .. } => {
+                format!("for a file to be handed over by node {at}")
+            }
             PendingRequest::Load { .. } => "for a restore".to_owned(),
         };
         let waiting: Vec<String> = self.waiting.iter().map(what).collect();
@@ -121,7 +123,12 @@ impl Clients {
             let (reply, held) = bounded(1);
             let sha256 = staged.sha256().to_owned();
             inner.events.send(ConsensusEvent::ReplicateBody { sha256, reply }).expect("it runs");
-            self.waiting.push(PendingRequest::Replicating { at, life, staged: Arc::new(staged), held });
+            self.waiting.push(PendingRequest::Replicating {
+                at,
+                life,
+                staged: Arc::new(staged),
+                held,
+            });
         } else {
             self.next += 1;
             let bytes = match random.below(1000) {
@@ -189,7 +196,9 @@ impl Clients {
                 Ok(()) | Err(crossbeam_channel::TryRecvError::Disconnected) => {}
             },
             PendingRequest::Load { reply, _staged } => match reply.try_recv() {
-                Err(TryRecvError::Empty) => self.waiting.push(PendingRequest::Load { reply, _staged }),
+                Err(TryRecvError::Empty) => {
+                    self.waiting.push(PendingRequest::Load { reply, _staged })
+                }
                 Ok(Ok(answer)) => {
                     self.loads += 1;
                     self.replace(answer.index);

@@ -90,7 +90,8 @@ impl SparePages {
 /// Asserts that a backup or a snapshot for a member has no damaged byte.
 pub(super) fn assert_intact(bytes: &[u8]) {
     // The rows are long runs of one letter, so most bytes are passed over at once.
-    let is_corrupt = bytes.split(|byte| *byte == CORRUPT[0]).any(|it| it.starts_with(&CORRUPT[1..]));
+    let is_corrupt =
+        bytes.split(|byte| *byte == CORRUPT[0]).any(|it| it.starts_with(&CORRUPT[1..]));
     assert!(!is_corrupt, "a rotten page has left its node");
 }
 

@@ -4,8 +4,8 @@ use std::io::Write as _;
 
 use crossbeam_channel::bounded;
 
-use super::network::{FullSnapshot, InFlight, Packet, Endpoint, OutboxItem};
-use super::node::{WaitingPeer, ELECTION, Node, RunningNode, read_body};
+use super::network::{Endpoint, FullSnapshot, InFlight, OutboxItem, Packet};
+use super::node::{ELECTION, Node, RunningNode, WaitingPeer, read_body};
 use super::world::World;
 use crate::hex;
 use crate::os::lock;
@@ -108,7 +108,12 @@ impl World {
                 inbox.deliver(from.id.clone(), message, Vec::new(), sender);
                 if asks {
                     let until = now + MESSAGE_MAX;
-                    running.waiting_peers.push(WaitingPeer { who: from, answer, until, is_append: false });
+                    running.waiting_peers.push(WaitingPeer {
+                        who: from,
+                        answer,
+                        until,
+                        is_append: false,
+                    });
                 }
             }
             Packet::Append { append, entries, membership_index } => {
@@ -122,7 +127,12 @@ impl World {
                 let (sender, answer) = bounded(1);
                 inbox.deliver(from.id.clone(), Message { term, payload }, entries, sender);
                 let until = now + APPEND_MAX;
-                running.waiting_peers.push(WaitingPeer { who: from, answer, until, is_append: true });
+                running.waiting_peers.push(WaitingPeer {
+                    who: from,
+                    answer,
+                    until,
+                    is_append: true,
+                });
             }
             Packet::Body { sha256, bytes, before } => {
                 running.take_body(&sha256, &bytes);
@@ -155,7 +165,8 @@ impl World {
             return self.reply(&own, from, packet);
         };
         let address = sender.running.as_ref().and_then(|it| lock(&it.outbox).address_of(&to));
-        let packet = Packet::Body { sha256: sha256.to_owned(), bytes, before: Some(Box::new(before)) };
+        let packet =
+            Packet::Body { sha256: sha256.to_owned(), bytes, before: Some(Box::new(before)) };
         let from = from.clone();
         self.flights.push(InFlight { due: self.now + 5, from, to, address, back: None, packet });
     }
@@ -229,7 +240,7 @@ fn lost(packet: &Packet, is_refused: bool) -> Packet {
     if let Packet::Body { sha256, before: None, .. } = packet {
         return Packet::BodyLost(sha256.clone());
     }
-    let is_append =
-        matches!(packet, Packet::Append { .. }) || matches!(packet, Packet::Body { before: Some(_), .. });
+    let is_append = matches!(packet, Packet::Append { .. })
+        || matches!(packet, Packet::Body { before: Some(_), .. });
     Packet::Lost { is_append, is_snapshot: matches!(packet, Packet::FullSnapshot(_)), is_refused }
 }

@@ -13,14 +13,14 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 
-use super::clients::propose;
 use super::background::TABLE;
+use super::clients::propose;
 use super::node::{ELECTION, Node, copy_folder};
 use super::random::place;
 use super::world::World;
-use crate::node::identity::files::RecoveryOrder;
-use crate::node::identity::facts::LocalData;
 use crate::node::cluster::changes::ChangeRequest;
+use crate::node::identity::facts::LocalData;
+use crate::node::identity::files::RecoveryOrder;
 use crate::node::joining::calls::JoinHost as _;
 use crate::node::{Handle, RecoveryCommand, forget};
 use crate::os::{self, lock};
@@ -287,7 +287,8 @@ impl World {
         for (at, handle) in self.handles() {
             let is_excused =
                 handle.cluster().members.keys().eq([&at.to_string()]) && !handle.is_restoring();
-            let reads_nothing = handle.monitor().is_database_empty() && handle.absent_data().is_none();
+            let reads_nothing =
+                handle.monitor().is_database_empty() && handle.absent_data().is_none();
             assert!(!reads_nothing || is_excused, "node {at} answers reads without its data");
         }
         for text in lock(&self.call_network.refusals).drain(..) {

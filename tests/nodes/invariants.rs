@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use rusqlite::Connection;
 
 use super::clients::Clients;
-use super::serializability::{SerialChecker, READ};
 use super::node::Node;
+use super::serializability::{READ, SerialChecker};
 use crate::raft::Index;
 
 /// Number of indexes whose state is remembered.

@@ -10,23 +10,23 @@
 //! The runs of `incidents` have other faults and invariants: they are about which cluster a node is
 //! in.
 
-mod backups;
-mod clients;
-mod delivery;
 mod background;
-mod serializability;
-mod invariants;
+mod backups;
+mod calls;
+mod clients;
+mod corruption;
+mod delivery;
+mod faults;
 mod incidents;
+mod invariants;
 mod network;
 mod node;
-mod calls;
 mod plan;
-mod corruption;
 mod runs;
 mod scripts;
-mod transactions;
-mod faults;
+mod serializability;
 mod session_requests;
+mod transactions;
 mod world;
 
 use crate::chance as random;

@@ -67,7 +67,9 @@ impl Outbound for SimulatedLinks {
     }
 
     fn snapshot(&self, to: &NodeId, term: Term, _: Index) {
-        lock(&self.0).waiting.retain(|(peer, queue_item)| peer != to || !matches!(queue_item, OutboxItem::FullSnapshot(_)));
+        lock(&self.0).waiting.retain(|(peer, queue_item)| {
+            peer != to || !matches!(queue_item, OutboxItem::FullSnapshot(_))
+        });
         self.queue_item(to, OutboxItem::FullSnapshot(term));
     }
 

@@ -11,19 +11,21 @@ use std::time::Duration;
 use crossbeam_channel::Receiver;
 use tempfile::TempDir;
 
-use super::backups::{BackupState, open, read_all};
 use super::background::Background;
-use super::network::{FullSnapshot, InFlight, Packet, Endpoint, SimulatedLinks, OutboxItem, SimulatedOutbox};
+use super::backups::{BackupState, open, read_all};
 use super::calls::{CallNetwork, SimulatedCaller};
 use super::corruption::SparePages;
+use super::network::{
+    Endpoint, FullSnapshot, InFlight, OutboxItem, Packet, SimulatedLinks, SimulatedOutbox,
+};
 use crate::db::fault::Fault;
 use crate::db::meanwhile::do_meanwhile;
 use crate::db::snapshot::Limits;
-use crate::node::identity::startup;
 use crate::node::bodies::BodyRefs;
+use crate::node::identity::startup;
 use crate::node::peer_requests::PeerInbox;
 use crate::node::settings::{ClusterSettings, Settings};
-use crate::node::start::{TransportParts, NodeParts, assemble};
+use crate::node::start::{NodeParts, TransportParts, assemble};
 use crate::node::{DiskLimits, ScrubSettings, StartError};
 use crate::os::lock;
 use crate::raft::{Message, NodeId, Term};
@@ -239,7 +241,11 @@ impl Node {
     }
 
     /// Sends the outbox items that `takes` selects, as the link threads would.
-    pub(super) fn flush_outbox(&mut self, now: u64, mut takes: impl FnMut() -> bool) -> Vec<InFlight> {
+    pub(super) fn flush_outbox(
+        &mut self,
+        now: u64,
+        mut takes: impl FnMut() -> bool,
+    ) -> Vec<InFlight> {
         let Some(from) = self.endpoint() else { return Vec::new() };
         let Some(running) = &mut self.running else { return Vec::new() };
         let mut flights = Vec::new();
@@ -272,7 +278,14 @@ impl Node {
                 }
                 OutboxItem::Probe => Packet::Probe,
             };
-            flights.push(InFlight { due: now, from: from.clone(), to, address, back: None, packet });
+            flights.push(InFlight {
+                due: now,
+                from: from.clone(),
+                to,
+                address,
+                back: None,
+                packet,
+            });
         }
         flights.extend(running.finished_snapshots(now, &from));
         flights
@@ -310,7 +323,14 @@ impl RunningNode {
                 bytes: read_all(open(snapshot)).into(),
             });
             let address = lock(&self.outbox).address_of(&to);
-            flights.push(InFlight { due: now, from: from.clone(), to, address, back: None, packet });
+            flights.push(InFlight {
+                due: now,
+                from: from.clone(),
+                to,
+                address,
+                back: None,
+                packet,
+            });
         }
         flights
     }

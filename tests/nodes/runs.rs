@@ -161,7 +161,8 @@ fn whole_nodes_lose_nothing_to_disks_that_lie() {
     for seed in 1..=setting("SIMULATE_ROT").unwrap_or(SEEDS) {
         println!("seed {seed}");
         let mut world = World::new(seed);
-        (world.plan.length, world.plan.removals, world.plan.corruption) = (2 * SHORT_LENGTH, 0, 2 * ROT);
+        (world.plan.length, world.plan.removals, world.plan.corruption) =
+            (2 * SHORT_LENGTH, 0, 2 * ROT);
         world.run();
         world.counts.iter().for_each(|(what, count)| *counts.entry(what).or_default() += count);
     }

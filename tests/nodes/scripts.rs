@@ -1,7 +1,7 @@
 //! The statements of random transactions.
 
-use super::serializability::{READ, item};
 use super::random::Random;
+use super::serializability::{READ, item};
 
 /// What a statement means for its client's record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,6 +78,7 @@ fn write(script: &mut Script, id: u64, random: &mut Random, large: u64) {
     }
     if random.chance(large / 20) {
         let bytes = random.between(1, BALLAST_BYTES_MAX);
-        script.push((Effect::Other, format!("REPLACE INTO ballast VALUES(1, randomblob({bytes}))")));
+        script
+            .push((Effect::Other, format!("REPLACE INTO ballast VALUES(1, randomblob({bytes}))")));
     }
 }

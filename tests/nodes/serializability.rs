@@ -141,7 +141,8 @@ impl SerialChecker {
 
     /// Whether `list` was the state between two transactions, at the position `since` or later.
     fn has_had(&self, record: &TransactionRecord, list: &str, since: usize) -> bool {
-        let follows = |position: &SerialPosition| position.state > since && self.before(position) == list;
+        let follows =
+            |position: &SerialPosition| position.state > since && self.before(position) == list;
         self.states[since..].iter().rev().any(|state| state == list)
             || self.positions.values().any(follows)
             || self.is_unseen(record)
@@ -175,11 +176,15 @@ impl SerialChecker {
 
     /// Compares a transaction in the list with its client's record, once both are known.
     fn check_transaction(&self, id: u64) {
-        let (Some(position), Some((record, outcome))) = (self.positions.get(&id), self.ended.get(&id))
+        let (Some(position), Some((record, outcome))) =
+            (self.positions.get(&id), self.ended.get(&id))
         else {
             return;
         };
-        assert!(*outcome != TransactionOutcome::Absent, "transaction {id} was rolled back, and it is there");
+        assert!(
+            *outcome != TransactionOutcome::Absent,
+            "transaction {id} was rolled back, and it is there"
+        );
         let items = &self.states[position.state][position.items.clone()];
         assert!(items == record.own, "transaction {id} wrote [{}], not [{items}]", record.own);
         let before = self.before(position);

@@ -10,9 +10,9 @@ use crate::memory::MemoryTimeout;
 use crate::node::handle::HandleInner;
 use crate::node::messages::ConsensusEvent;
 use crate::node::requests::{AnswerReceiver, ProposeError, ReadError};
-use crate::node::sessions::request::{SessionRequest, SessionClient};
+use crate::node::sessions::request::{SessionClient, SessionRequest};
 use crate::node::sessions::session::Session;
-use crate::node::sessions::session::{BatchWait, BatchProgress, SessionError, ClientRequestState};
+use crate::node::sessions::session::{BatchProgress, BatchWait, ClientRequestState, SessionError};
 use crate::raft::Index;
 
 enum Wait {
@@ -46,14 +46,25 @@ impl PolledRequest {
             has_committed: false,
             held: None,
         };
-        Self { at, session, progress: BatchProgress::new(steps), request_state, wait: None, entry: None }
+        Self {
+            at,
+            session,
+            progress: BatchProgress::new(steps),
+            request_state,
+            wait: None,
+            entry: None,
+        }
     }
 
     /// Goes on as far as it can. Returns whether all steps are done.
     pub(super) fn poll(&mut self, inner: &HandleInner) -> Result<bool, SessionError> {
         let HandleInner { shared, readers, .. } = inner;
         while self.end_wait(inner)? {
-            match self.session.advance(&mut self.progress, &mut self.request_state, (shared, readers))? {
+            match self.session.advance(
+                &mut self.progress,
+                &mut self.request_state,
+                (shared, readers),
+            )? {
                 BatchWait::Nothing => return Ok(true),
                 BatchWait::ReadIndex if !shared.consensus.replication.get().has_others => {
                     self.request_state.is_fresh = true;
@@ -63,10 +74,12 @@ impl PolledRequest {
                     inner.events.send(ConsensusEvent::Read { reply }).expect("it runs");
                     self.wait = Some(Wait::ReadIndex(index));
                 }
-                BatchWait::Writer(session_request) => match inner.send_session_request(&session_request) {
-                    Ok(answer) => self.wait = Some(Wait::Writer(session_request, answer)),
-                    Err(error) => self.absorb(&session_request, Err(error))?,
-                },
+                BatchWait::Writer(session_request) => {
+                    match inner.send_session_request(&session_request) {
+                        Ok(answer) => self.wait = Some(Wait::Writer(session_request, answer)),
+                        Err(error) => self.absorb(&session_request, Err(error))?,
+                    }
+                }
             }
         }
         Ok(false)
@@ -90,7 +103,9 @@ impl PolledRequest {
                     let answer = answer.map(|answer| self.entry = Some(answer.index));
                     self.absorb(&session_request, answer)?;
                 }
-                Err(oneshot::TryRecvError::Empty) => self.wait = Some(Wait::Writer(session_request, answer)),
+                Err(oneshot::TryRecvError::Empty) => {
+                    self.wait = Some(Wait::Writer(session_request, answer))
+                }
                 Err(oneshot::TryRecvError::Disconnected) => return Err(no_answer()),
             },
         }
@@ -102,7 +117,11 @@ impl PolledRequest {
         session_request: &SessionRequest,
         answer: Result<(), ProposeError>,
     ) -> Result<(), SessionError> {
-        self.session.accept_answer((&mut self.progress, &mut self.request_state), session_request, answer)
+        self.session.accept_answer(
+            (&mut self.progress, &mut self.request_state),
+            session_request,
+            answer,
+        )
     }
 }
 

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use super::serializability::{TransactionOutcome, TransactionRecord};
 use super::node::Node;
 use super::random::{Random, place};
 use super::scripts::{self, Effect, Script};
+use super::serializability::{TransactionOutcome, TransactionRecord};
 use super::session_requests::{PolledRequest, no_answer};
 use super::world::World;
 use crate::command::{Statement, Value};
-use crate::db::session::{StepCondition, SessionContext, SessionStepResult, SessionStep};
+use crate::db::session::{SessionContext, SessionStep, SessionStepResult, StepCondition};
 use crate::node::requests::ProposeError;
 use crate::node::sessions::request::{LOST, lost};
 use crate::node::sessions::session::Session;
@@ -147,7 +147,8 @@ impl World {
         self.enter(at);
         let handle = &self.nodes[at].running.as_ref()?.parts.handle;
         handle.limit_sessions(self.transactions.limits);
-        let gone = || Session::lost(SessionContext::default(), lost(LOST, "this leader does not have it"));
+        let gone =
+            || Session::lost(SessionContext::default(), lost(LOST, "this leader does not have it"));
         let session = match client.key {
             Some(key) => handle.take_session(key, None).unwrap_or_else(gone),
             None => Session::new(SessionContext::default()),

@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{TryRecvError, bounded};
 
+use super::calls::CallNetwork;
 use super::clients::Clients;
+use super::corruption::{LogLoss, SparePages};
 use super::invariants::Invariants;
 use super::network::{InFlight, Packet};
-use super::node::{WaitingPeer, ELECTION, Node};
-use super::calls::CallNetwork;
+use super::node::{ELECTION, Node, WaitingPeer};
 use super::plan::FaultPlan;
 use super::random::{Random, place};
-use super::corruption::{LogLoss, SparePages};
 use super::transactions::Transactions;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::messages::ConsensusEvent;

@@ -7,8 +7,8 @@ use quorlite::raft::{
     NodeId, Payload, Ready, Role, Start, Term,
 };
 
-use crate::raft::show;
 use crate::raft::arguments::{ScriptArguments, entry};
+use crate::raft::show;
 
 /// Minimum election timeout.
 const ELECTION_TICKS: u32 = 10;

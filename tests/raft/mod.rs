@@ -21,9 +21,9 @@
 //! status                             print the status of all nodes
 //! ```
 
+mod arguments;
 mod cluster;
 mod show;
-mod arguments;
 
 use std::path::Path;
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::client::program::quorlite;
-use crate::support::eventually;
 use crate::support::corrupt;
+use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
 /// Disables the scrub rate limit.

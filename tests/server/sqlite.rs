@@ -3,9 +3,9 @@
 use rustix::process::Signal;
 use serde_json::json;
 
+use crate::support::corrupt;
 use crate::support::database;
 use crate::support::eventually;
-use crate::support::corrupt;
 use crate::support::server::{Options, Server};
 
 #[test]

@@ -154,7 +154,8 @@ impl World {
         let core = self.nodes[id].core.as_ref().expect("it leads");
         let from = core.log_start().index;
         // A leader of an outdated term may lack entries committed in later terms.
-        let is_latest = self.invariants.leaders.last_key_value().is_some_and(|(last, _)| *last == term);
+        let is_latest =
+            self.invariants.leaders.last_key_value().is_some_and(|(last, _)| *last == term);
         let to = if is_latest { self.invariants.committed.len() as Index } else { 0 };
         for index in from.max(1)..=to {
             let committed = self.invariants.committed_at(index).expect("it is in the range");
@@ -170,7 +171,8 @@ impl World {
     fn check_progress(&mut self, id: &NodeId) {
         let core = self.nodes[id].core.as_ref().expect("it is up");
         // Entries acknowledged to an older leader may have been replaced since.
-        let is_latest = self.invariants.leaders.last_key_value().is_some_and(|(t, _)| *t == core.term());
+        let is_latest =
+            self.invariants.leaders.last_key_value().is_some_and(|(t, _)| *t == core.term());
         if !core.is_leader() || !is_latest {
             return;
         }
@@ -283,7 +285,8 @@ impl World {
         if let (Some(vote), true) = (vote, is_same) {
             let is_durable = durable.vote.as_ref() == Some(vote) || durable.is_in_doubt();
             assert!(is_durable, "{id} votes for {vote}, and its disk has {durable:?}");
-            let first = self.invariants.votes.entry((id.clone(), message.term)).or_insert(vote.clone());
+            let first =
+                self.invariants.votes.entry((id.clone(), message.term)).or_insert(vote.clone());
             assert!(first == vote, "{id} votes for {first} and {vote} in term {}", message.term);
         }
         let matched = match &message.payload {

@@ -3,6 +3,7 @@
 //! Helpers are not specific to any test. On failure they panic with a descriptive message.
 
 pub(crate) mod client;
+pub(crate) mod corrupt;
 pub(crate) mod database;
 pub(crate) mod disk;
 pub(crate) mod faults;
@@ -11,7 +12,6 @@ pub(crate) mod hrana;
 pub(crate) mod memory;
 mod names;
 pub(crate) mod ports;
-pub(crate) mod corrupt;
 pub(crate) mod server;
 pub(crate) mod skipping;
 pub(crate) mod synced;

@@ -15,7 +15,7 @@ use std::process::Command;
 use std::time::UNIX_EPOCH;
 
 use super::Random;
-use super::names::{self, Change, NameChangeKind, Loss};
+use super::names::{self, Change, Loss, NameChangeKind};
 
 /// Sector size in bytes.
 const SECTOR: u64 = 512;

@@ -38,8 +38,8 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     (
         "restore",
         &[
-            "command", "db", "encrypt", "fields", "node", "os", "backends", "raft", "stats", "stop",
-            "storage", "text",
+            "command", "db", "encrypt", "fields", "node", "os", "backends", "raft", "stats",
+            "stop", "storage", "text",
         ],
     ),
     (

@@ -69,7 +69,8 @@ fn a_common_name_may_be_wanted_too() {
     ];
     for (at, change) in change.into_iter().enumerate() {
         let wrong = authority.vouch("client1.example.evil", change);
-        let refused = TestTlsClient::new(&authority, Some(&wrong)).ask(server.http(), "GET", "/", b"");
+        let refused =
+            TestTlsClient::new(&authority, Some(&wrong)).ask(server.http(), "GET", "/", b"");
         let refused = refused.expect_err("it must not get in").to_string();
         assert!(refused.contains("AccessDenied"), "{at}: {refused}");
     }

@@ -1,7 +1,7 @@
 //! Tests TLS on real servers and clusters, with certificates generated for each test.
 
-mod client_certificates;
 mod certificates;
+mod client_certificates;
 mod hostile;
 mod https;
 mod nodes;

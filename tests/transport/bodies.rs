@@ -35,7 +35,10 @@ fn a_body_is_handed_over_and_told_once_it_is_there() {
     for bytes in [0, 1, MIB - 1, MIB, 3 * MIB + 17] {
         let sha256 = body(&a, bytes);
         assert!(a.links.hand_body(&b.id, &sha256));
-        assert_eq!(a.wait_for(|told| matches!(told, RecordedEvent::BodyHeld(..))), held(&b, &sha256));
+        assert_eq!(
+            a.wait_for(|told| matches!(told, RecordedEvent::BodyHeld(..))),
+            held(&b, &sha256)
+        );
         let came = b.wait_for(|told| matches!(told, RecordedEvent::BodyCame(..)));
         assert_eq!(came, RecordedEvent::BodyCame(sha256.clone(), bytes as u64));
         assert!(is_same(&b.recorder.bodies.path_of(&sha256).unwrap(), &noise(bytes)));
@@ -101,7 +104,9 @@ fn an_append_that_names_a_body_arrives_after_it() {
     proxy.cut_after(2 * MIB as u64);
     loop {
         assert!(a.append(&b, 0, 3));
-        let told = a.wait_for(|told| matches!(told, RecordedEvent::AppendEnded(_) | RecordedEvent::Answer(..)));
+        let told = a.wait_for(|told| {
+            matches!(told, RecordedEvent::AppendEnded(_) | RecordedEvent::Answer(..))
+        });
         if matches!(told, RecordedEvent::Answer(..)) {
             break;
         }
@@ -122,7 +127,9 @@ fn a_large_entry_that_was_lost_goes_in_pieces_where_they_are_taken() {
         a.write(3, EntryKind::Command, &[&noise(8 * MIB)]);
         let deliver = || {
             assert!(a.append(&b, 0, 1));
-            let told = a.wait_for(|told| matches!(told, RecordedEvent::AppendEnded(_) | RecordedEvent::Answer(..)));
+            let told = a.wait_for(|told| {
+                matches!(told, RecordedEvent::AppendEnded(_) | RecordedEvent::Answer(..))
+            });
             matches!(told, RecordedEvent::Answer(..))
         };
         proxy.cut_after(5 * MIB as u64);
@@ -166,7 +173,9 @@ fn appends_and_heartbeats_go_on_while_a_body_is_handed_over() {
     loop {
         a.links.send(&b.id, heartbeat(appends), 0);
         assert!(a.append(&b, 0, 1));
-        let told = a.wait_for(|told| matches!(told, RecordedEvent::AppendEnded(_) | RecordedEvent::BodyHeld(..)));
+        let told = a.wait_for(|told| {
+            matches!(told, RecordedEvent::AppendEnded(_) | RecordedEvent::BodyHeld(..))
+        });
         if told == held(&b, &sha256) {
             break;
         }

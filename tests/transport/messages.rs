@@ -7,7 +7,7 @@ use quorlite::raft::{Append, Content, EntryId, EntryKind, Head, Message, Payload
 use quorlite::storage::Entry;
 
 use crate::transport::proxy::Proxy;
-use crate::transport::support::{Node, PATIENCE, SOON, RecordedEvent, heartbeat};
+use crate::transport::support::{Node, PATIENCE, RecordedEvent, SOON, heartbeat};
 
 fn pair() -> (Node, Node) {
     let (mut a, mut b) = (Node::new("a/1"), Node::new("b/1"));
@@ -50,7 +50,9 @@ fn an_answer_that_takes_too_long_is_not_waited_for() {
     a.links.send(&b.id, Message { term: 3, payload: Payload::TimeoutNow }, 0);
     b.message();
     assert_eq!(b.message().1.payload, Payload::TimeoutNow);
-    let is_wrong = |told: &RecordedEvent| matches!(told, RecordedEvent::Answer(..) | RecordedEvent::Unreachable(..));
+    let is_wrong = |told: &RecordedEvent| {
+        matches!(told, RecordedEvent::Answer(..) | RecordedEvent::Unreachable(..))
+    };
     let told = a.heard();
     assert!(!told.iter().any(is_wrong), "it says that there is none yet: {told:?}");
 }
@@ -124,7 +126,10 @@ fn one_append_at_a_time_and_never_one_that_another_leader_wrote() {
         let append = Append { to, term: 2, prev, last, commit: 0, round: 0 };
         assert!(a.links.append(append, recent, 0));
         a.wait_for(|told| *told == ended(&b));
-        assert!(!b.heard().iter().any(|told| matches!(told, RecordedEvent::Message(..))), "not sent");
+        assert!(
+            !b.heard().iter().any(|told| matches!(told, RecordedEvent::Message(..))),
+            "not sent"
+        );
     };
     append(2, Vec::new());
     append(2, a.log.entries(2, 1000).unwrap());
@@ -197,7 +202,9 @@ fn failing_appends_end_after_a_pause_that_the_return_of_the_peer_cuts_short() {
     assert!((0..10).any(|_| time_to_return() < Duration::from_millis(600)), "it waits the pause");
     assert!(a.append(&b, 0, 1));
     assert_eq!(
-        b.wait_for(|told| matches!(told, RecordedEvent::Message(_, _, entries) if entries.len() == 1)),
+        b.wait_for(
+            |told| matches!(told, RecordedEvent::Message(_, _, entries) if entries.len() == 1)
+        ),
         RecordedEvent::Message(a.id.clone(), b_append(), a.log.entries(1, 1000).unwrap())
     );
 }

@@ -177,7 +177,9 @@ fn large_messages_are_read_one_at_a_time_and_small_ones_meanwhile() {
     };
     assert_eq!(raw::post(&node, PATHS[0], &beat(&node).bytes()).status, 200);
     slow.write_all(&large[5000..]).unwrap();
-    node.wait_for(|told| matches!(told, RecordedEvent::Message(_, _, entries) if entries.len() == 1));
+    node.wait_for(
+        |told| matches!(told, RecordedEvent::Message(_, _, entries) if entries.len() == 1),
+    );
     // The slot is free again once the first request has been answered.
     node.wait_until(|| raw::post(&node, PATHS[0], &large).status == 200);
 }

@@ -199,5 +199,7 @@ fn a_newer_state_takes_the_place_of_an_older_one() {
     assert_eq!(piece(&node, 2, 0, b"abcdef").frame(), (raw::HAVE, 6), "twice is once");
     assert_eq!(end(&node, 2, &Sha256::digest(b"abcdef")).status, 200);
     assert_eq!(node.files(), 1);
-    assert!(matches!(&node.heard()[..], [RecordedEvent::SnapshotCame(_, 3, state)] if state.bytes == 6));
+    assert!(
+        matches!(&node.heard()[..], [RecordedEvent::SnapshotCame(_, 3, state)] if state.bytes == 6)
+    );
 }

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::model::StateKey;
 use super::cluster::version_in;
+use super::model::StateKey;
 use super::target::{TakenBackup, Target};
 use super::world::World;
 use super::{DAY, MINUTE};
@@ -80,7 +80,11 @@ impl World {
         self.set_clock();
         let path = self.targets[0].disks.data("restored");
         let locations: Vec<_> = from.iter().map(|target| target.location(keys)).collect();
-        let backups = BackupCandidates::of(&locations, TimelineOptions { timeline, ..TimelineOptions::default() }, &Stop::default());
+        let backups = BackupCandidates::of(
+            &locations,
+            TimelineOptions { timeline, ..TimelineOptions::default() },
+            &Stop::default(),
+        );
         let fetched = backups.expect("the configuration is good").fetch(&path);
         fetched.map(|it| (path, it.ancestry)).map_err(|error| error.to_string())
     }
@@ -94,7 +98,9 @@ impl World {
                 events.push("restores from both");
             }
             if self.random.chance(200) {
-                events.push(from[0].with_stale_list(self.random.below(12), || self.check_restore(from)));
+                events.push(
+                    from[0].with_stale_list(self.random.below(12), || self.check_restore(from)),
+                );
                 events.push("stale mirror");
             }
             if events[0] == "restores refused" && self.random.chance(200) {
@@ -138,12 +144,14 @@ impl World {
                 // A damaged successor has given up one of two diverged timelines, and cannot tell
                 // which.
                 let has_successor = |one: &StateKey, other: &StateKey| {
-                    all.iter()
-                        .any(|successor| model.descends(successor, one) && model.descends(successor, other))
+                    all.iter().any(|successor| {
+                        model.descends(successor, one) && model.descends(successor, other)
+                    })
                 };
                 let is_right = |got: &StateKey| {
                     sound.iter().all(|it| {
-                        model.includes(got, it) || !model.descends(it, got) && has_successor(got, it)
+                        model.includes(got, it)
+                            || !model.descends(it, got) && has_successor(got, it)
                     })
                 };
                 let is_right = sound.iter().any(|got| got.1 == version && is_right(got));

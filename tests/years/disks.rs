@@ -8,8 +8,10 @@ use std::sync::{Arc, Mutex};
 
 use tempfile::TempDir;
 
+use crate::backends::{
+    BackendError, BackendKind, BoxedReader, FileMetadata, FileRole, PutRequest, StorageBackend,
+};
 use crate::os;
-use crate::backends::{FileRole, FileMetadata, StorageBackend, BackendError, BackendKind, PutRequest, BoxedReader};
 
 /// The disk's current fault mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -138,7 +140,8 @@ impl StorageBackend for FaultyBackend {
 
     fn put(&self, put: PutRequest<'_>) -> Result<(), BackendError> {
         self.step(true)?;
-        let PutRequest { name, content: content @ FileRole::Backup(..), source, may_replace } = put else {
+        let PutRequest { name, content: content @ FileRole::Backup(..), source, may_replace } = put
+        else {
             return self.place.put(put);
         };
         let mode = os::lock(&self.shared).mode;
@@ -149,7 +152,12 @@ impl StorageBackend for FaultyBackend {
             }
             may_replace()
         };
-        self.place.put(PutRequest { name, content, source: &mut Limited { source, left }, may_replace })
+        self.place.put(PutRequest {
+            name,
+            content,
+            source: &mut Limited { source, left },
+            may_replace,
+        })
     }
 
     fn remove(&self, name: &str) -> Result<(), BackendError> {

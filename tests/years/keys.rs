@@ -29,7 +29,8 @@ impl KeyOwner {
     /// Replaces the recipients with `count` new ones. The first change turns encryption on.
     pub(super) fn change(&mut self, count: u64) {
         let keys = (0..count).map(|_| encrypt::generate(false));
-        self.periods.push(keys.map(|it| KeyPair { public: it.public, secret: it.secret }).collect());
+        self.periods
+            .push(keys.map(|it| KeyPair { public: it.public, secret: it.secret }).collect());
         write(&self.all(), &self.periods);
     }
 

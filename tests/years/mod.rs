@@ -20,11 +20,11 @@
 
 mod archive;
 mod checks;
-mod disks;
-mod model;
-mod keys;
-mod shared_target;
 mod cluster;
+mod disks;
+mod keys;
+mod model;
+mod shared_target;
 mod target;
 mod world;
 

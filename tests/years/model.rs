@@ -24,7 +24,8 @@ impl DescentModel {
         parents.iter().for_each(|parent| all.extend(self.ancestors[parent].iter().cloned()));
         let mut data_ancestors = BTreeSet::from([child.clone()]);
         let sources = parents.iter().filter(|it| parents.len() == 1 || it.1 == child.1);
-        sources.for_each(|source| data_ancestors.extend(self.data_ancestors[source].iter().cloned()));
+        sources
+            .for_each(|source| data_ancestors.extend(self.data_ancestors[source].iter().cloned()));
         self.data_ancestors.insert(child.clone(), data_ancestors);
         self.ancestors.insert(child, all);
     }
@@ -33,7 +34,9 @@ impl DescentModel {
     pub(super) fn restore(&mut self, child: StateKey, mut stored: Vec<StateKey>) {
         let sources: Vec<StateKey> = stored.iter().filter(|it| it.1 == child.1).cloned().collect();
         let is_later = |state: &StateKey| {
-            let follows = |source: &StateKey| source.0 == state.0 && self.data_ancestors[state].contains(source);
+            let follows = |source: &StateKey| {
+                source.0 == state.0 && self.data_ancestors[state].contains(source)
+            };
             state.1 != child.1 && sources.iter().all(follows)
         };
         stored.retain(|state| !is_later(state));
@@ -51,13 +54,16 @@ impl DescentModel {
     /// Whether these states have never diverged.
     pub(super) fn is_one_history(&self, all: &[StateKey]) -> bool {
         let has = |new: &StateKey, old: &StateKey| {
-            self.data_ancestors[new].contains(old) || self.has_replaced(&self.data_ancestors[new], old)
+            self.data_ancestors[new].contains(old)
+                || self.has_replaced(&self.data_ancestors[new], old)
         };
         all.iter().any(|new| all.iter().all(|old| has(new, old)))
     }
 
     fn has_replaced(&self, ancestors: &BTreeSet<StateKey>, old: &StateKey) -> bool {
-        self.replaced.get(&old.0).is_some_and(|successor| ancestors.iter().any(|it| it.0 == *successor))
+        self.replaced
+            .get(&old.0)
+            .is_some_and(|successor| ancestors.iter().any(|it| it.0 == *successor))
     }
 
     pub(super) fn replace(&mut self, old: &str, new: &str) {
@@ -70,7 +76,8 @@ impl DescentModel {
 
     /// The states that no other one among `all` descends from.
     pub(super) fn heads(&self, all: &[StateKey]) -> BTreeSet<StateKey> {
-        let is_head = |old: &&StateKey| all.iter().all(|new| new == *old || !self.descends(new, old));
+        let is_head =
+            |old: &&StateKey| all.iter().all(|new| new == *old || !self.descends(new, old));
         all.iter().filter(is_head).cloned().collect()
     }
 }

@@ -7,16 +7,16 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::archive::NotLeading;
-use crate::backup::target_status::TargetStatus;
 use crate::backup::config;
 use crate::backup::error::BackupError;
 use crate::backup::host::BackupHost;
 use crate::backup::run::BackupRunner;
+use crate::backup::target_status::TargetStatus;
 use crate::db::lineage::Lineage;
 use crate::db::snapshot::{self, Limits, Pins};
 use crate::node::Content;
-use crate::restore::catalogue::{Catalogue, BackupRecord};
 use crate::raft::EntryId;
+use crate::restore::catalogue::{BackupRecord, Catalogue};
 
 /// A leader that loses each name to another cluster while it records its upload as begun.
 struct Overtaken(PathBuf);
@@ -101,7 +101,12 @@ fn a_copy_serves_no_longer_once_it_is_set_aside_or_has_another_rank() {
     let mut runner = runner(folder.path(), false);
     let mut serves = |name: &str, replaces| {
         fs::write(folder.path().join(name), "ours").unwrap();
-        let backup = BackupRecord { name: name.into(), stored_bytes: 4, replaces, ..BackupRecord::default() };
+        let backup = BackupRecord {
+            name: name.into(),
+            stored_bytes: 4,
+            replaces,
+            ..BackupRecord::default()
+        };
         runner.is_usable(&BackupRecord { is_verified: true, ..backup }).unwrap()
     };
     assert!(serves("b", Vec::new()));
@@ -117,7 +122,11 @@ fn recovery_neither_removes_nor_adopts_the_file_of_another_cluster() {
         fs::write(folder.path().join("1_b"), "theirs").unwrap();
         let version = runner.target.version("1_b").unwrap();
         let version = if is_taken { version } else { None };
-        let entry = |tag: &str| BackupRecord { name: "1_b".into(), tag: tag.into(), ..BackupRecord::default() };
+        let entry = |tag: &str| BackupRecord {
+            name: "1_b".into(),
+            tag: tag.into(),
+            ..BackupRecord::default()
+        };
         let mut catalogue = Catalogue::default();
         catalogue.begin(BackupRecord { sequence: 1, is_taken, version, ..entry("they-1-1") });
         catalogue.begin(BackupRecord { sequence: 2, ..entry("we-1-1") });

@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
 
-use super::disks::{Disks, DiskFaults};
-use super::model::{DescentModel, StateKey};
-use super::keys::KeyOwner;
 use super::cluster::{SimulatedCluster, version_in};
+use super::disks::{DiskFaults, Disks};
+use super::keys::KeyOwner;
+use super::model::{DescentModel, StateKey};
 use super::{DAY, HOUR};
 use crate::backup::{PruneOptions, prune};
 use crate::chance::Random;
@@ -198,7 +198,12 @@ impl Target {
     }
 
     /// Checks what the node has done to the files. Returns whether it has changed any.
-    pub(super) fn note_files(&mut self, now: u64, owner: &KeyOwner, site: &SimulatedCluster) -> bool {
+    pub(super) fn note_files(
+        &mut self,
+        now: u64,
+        owner: &KeyOwner,
+        site: &SimulatedCluster,
+    ) -> bool {
         let (mut found, is_encrypting) = (BTreeMap::new(), owner.field().is_some());
         let before: Vec<_> = (0..self.disks.count).map(|disk| self.states_on(disk)).collect();
         (0..self.disks.count).for_each(|disk| walk(&self.disks.folder(disk), &mut found));
@@ -288,7 +293,13 @@ impl Target {
         fs::write(&path, database).expect("it can be written");
         let (version, recipient) = (version_in(&path), newest["encrypted_to"][0].as_str());
         let recipient = recipient.map(str::to_owned);
-        self.records[disk].push(TakenBackup { cluster, stored, version, recipient, is_corrupt: false });
+        self.records[disk].push(TakenBackup {
+            cluster,
+            stored,
+            version,
+            recipient,
+            is_corrupt: false,
+        });
         true
     }
 
@@ -370,7 +381,8 @@ impl Target {
             for (cluster, count) in left {
                 let own = before.iter().map(|it| it.0.clone()).filter(|key| key.0 == cluster);
                 // An image that was put back and not changed yet is a timeline too.
-                let is_left = |backup: &Value| cluster_of(backup) == cluster && backup["left"] == true;
+                let is_left =
+                    |backup: &Value| cluster_of(backup) == cluster && backup["left"] == true;
                 let timelines = model.heads(&own.collect::<Vec<_>>()).len()
                     + usize::from(self.listed(disk).iter().any(is_left));
                 assert!(count <= KEEP * timelines, "prune leaves {count} of {cluster}");

@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::checks::names_in;
-use super::disks::{MEANWHILE, DiskMode, FaultyBackend, DiskFaults};
+use super::cluster::{DiskImage, SimulatedCluster, SimulatedNode};
+use super::disks::{DiskFaults, DiskMode, FaultyBackend, MEANWHILE};
 use super::keys::KeyOwner;
-use super::cluster::{SimulatedNode, DiskImage, SimulatedCluster};
 use super::target::{LIFETIME, Remover, Target};
 use super::{DAY, HOUR, MINUTE};
-use crate::backup::target_status::TargetStatus;
 use crate::backup::config;
 use crate::backup::run::BackupRunner;
+use crate::backup::target_status::TargetStatus;
 use crate::backup::thread::BackupScheduler;
 use crate::chance::Random;
 use crate::os;
@@ -133,7 +133,8 @@ impl World {
         let parsed = config::parse(&Value::from(plans).to_string(), &|_| None, &self.data());
         let all = parsed.expect("the configuration is good").into_iter().zip(&self.targets);
         all.map(|((plan, mut target), Target { shared, .. })| {
-            target.backend = Box::new(FaultyBackend { place: target.backend, shared: Arc::clone(shared) });
+            target.backend =
+                Box::new(FaultyBackend { place: target.backend, shared: Arc::clone(shared) });
             let board = TargetStatus::new(target.describe(), &plan);
             drop(target.backend.probe());
             let origin = Box::new(SimulatedNode { number: node, site: Arc::clone(site) });
@@ -201,7 +202,10 @@ impl World {
         for (at, (timed, _)) in threads.iter_mut().enumerate() {
             if os::lock(&self.site).leader == 0 {
                 let report = timed.take_on_demand();
-                assert!(report.is_ok() || self.targets[at].healthy_days == 0, "it fails: {report:?}");
+                assert!(
+                    report.is_ok() || self.targets[at].healthy_days == 0,
+                    "it fails: {report:?}"
+                );
             }
         }
         self.tick(threads);
@@ -316,7 +320,8 @@ impl World {
         }
         if random.chance(60) {
             let full = DiskMode::Full(random.below(4000));
-            os::lock(&target.shared).mode = if random.chance(500) { DiskMode::ReadOnly } else { full };
+            os::lock(&target.shared).mode =
+                if random.chance(500) { DiskMode::ReadOnly } else { full };
             faults.push("disk full or read-only");
         }
         if random.chance(20) {

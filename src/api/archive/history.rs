@@ -25,7 +25,8 @@ pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
     let board = board(call.api)?;
     let archive = board.archive_of(&board.own_timeline()?, &Stop::default())?;
-    let mut page = ChangesPage { wanted: call.params.grep.to_lowercase(), ..ChangesPage::default() };
+    let mut page =
+        ChangesPage { wanted: call.params.grep.to_lowercase(), ..ChangesPage::default() };
     let mut last = if call.params.index == 0 { u64::MAX } else { call.params.index };
     let (mut is_in_log, mut gaps) = (true, Vec::new());
     while is_in_log && last > 0 && page.next.is_none() {

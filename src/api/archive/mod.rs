@@ -1,5 +1,5 @@
 //! The routes for the history of writes, and for point-in-time recovery from the archive.
 
 pub(super) mod history;
-pub(super) mod states;
 pub(super) mod revert;
+pub(super) mod states;

@@ -16,8 +16,8 @@ use crate::api::params::QueryFlag;
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::api::scratch::{self, ScratchGuard};
 use crate::db::diff::Difference;
-use crate::db::revert::{RevertOptions, RevertError};
 use crate::db::outcome::StatementResult;
+use crate::db::revert::{RevertError, RevertOptions};
 use crate::db::upload::Room;
 use crate::node::{Accept, Format};
 use crate::restore::revert::{self, HistoryPage, PlannedRevert, RevertRefusal, RevertRequest};
@@ -98,7 +98,10 @@ fn open(call: &RouteCall<'_, '_>, stop: &Stop) -> Result<(RevertRequest, Archive
         return Err(ApiError::Text(412, OUTDATED.to_owned()));
     }
     let mut archive = board.archive_of(&timeline, stop)?;
-    let options = RevertOptions { skip_statements: call.has(QueryFlag::SkipStatements), ..RevertOptions::default() };
+    let options = RevertOptions {
+        skip_statements: call.has(QueryFlag::SkipStatements),
+        ..RevertOptions::default()
+    };
     let revert = RevertRequest { entry, request: call.params.request, options };
     revert.check_archived(&mut archive, 0, |last| page(call.api, last))??;
     Ok((revert, archive))
@@ -196,10 +199,14 @@ impl From<RevertRefusal> for ApiError {
             RevertRefusal::Script(RevertError::File(why)) => {
                 Self::Text(500, format!("cannot rehearse the revert: {why}"))
             }
-            RevertRefusal::Behind { .. } | RevertRefusal::NoEntry { .. } | RevertRefusal::NoRequest(_) => {
+            RevertRefusal::Behind { .. }
+            | RevertRefusal::NoEntry { .. }
+            | RevertRefusal::NoRequest(_) => {
                 Self::Text(400, format!("{refusal}; nothing was done, so try again"))
             }
-            RevertRefusal::Overtaken(_) | RevertRefusal::Unchecked(..) => Self::Text(500, refusal.to_string()),
+            RevertRefusal::Overtaken(_) | RevertRefusal::Unchecked(..) => {
+                Self::Text(500, refusal.to_string())
+            }
             refusal => {
                 Self::Text(409, format!("nothing was changed; cannot revert the entry: {refusal}"))
             }

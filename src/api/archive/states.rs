@@ -8,11 +8,11 @@ use std::time::Instant;
 
 use serde_json::json;
 
-use crate::api::call::{RouteCall, RouteResult};
 use crate::api::backups::{conditions, inspect, load};
+use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
 use crate::api::encode::reply;
-use crate::api::encode::results::{SqlEndpoint, ResultOptions};
+use crate::api::encode::results::{ResultOptions, SqlEndpoint};
 use crate::api::encode::rows::QueryResponder;
 use crate::api::guards::limits::shorter;
 use crate::api::guards::memory::FILE_BYTES;
@@ -58,7 +58,8 @@ pub(in crate::api) fn state(call: &mut RouteCall<'_, '_>) -> RouteResult {
 
 /// Answers as `/db/query` would have.
 pub(in crate::api) fn query(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    let (limits, form) = (&call.api.settings.limits, ResultOptions::new(SqlEndpoint::Query, call.params));
+    let (limits, form) =
+        (&call.api.settings.limits, ResultOptions::new(SqlEndpoint::Query, call.params));
     let body = call.body()?;
     let body::Submission { statements, payload, held } =
         call.parse(body, body::BodyFormat::JsonOrText)?;
@@ -122,7 +123,11 @@ fn requested_state(call: &RouteCall<'_, '_>) -> Result<(ScratchGuard, RebuiltSta
     Ok((guard, state))
 }
 
-fn find_or_build(call: &RouteCall<'_, '_>, moment: Moment, guard: &mut ScratchGuard) -> Result<RebuiltState, ApiError> {
+fn find_or_build(
+    call: &RouteCall<'_, '_>,
+    moment: Moment,
+    guard: &mut ScratchGuard,
+) -> Result<RebuiltState, ApiError> {
     let board = board(call.api)?;
     let timeline = board.own_timeline()?;
     // An entry names its state without a request to the target.

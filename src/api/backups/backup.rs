@@ -23,9 +23,9 @@ use std::sync::atomic::Ordering;
 
 use super::conditions;
 use crate::api::Api;
-use crate::api::call::{RouteCall, EarlyReturn, RouteResult};
+use crate::api::call::{EarlyReturn, RouteCall, RouteResult};
 use crate::api::encode::reply;
-use crate::api::params::{self, QueryFlag, Params};
+use crate::api::params::{self, Params, QueryFlag};
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::db::pages::Journal;
 use crate::http::{Method, Reply};

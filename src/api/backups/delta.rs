@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use super::{backup, conditions, load};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
-use crate::api::params::{QueryFlag, Params};
+use crate::api::params::{Params, QueryFlag};
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::db::delta::{self, Checksums, Patched};
 use crate::db::lineage::{Lineage, TermRange};

@@ -16,7 +16,7 @@ use serde_json::json;
 use super::conditions;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
-use crate::api::encode::results::{self, SqlEndpoint, ResponseEnvelope, ResultOptions};
+use crate::api::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndpoint};
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::db::lineage::Lineage;
 use crate::db::outcome::StatementResult;
@@ -64,7 +64,10 @@ pub(in crate::api) fn load(call: &mut RouteCall<'_, '_>) -> RouteResult {
 /// Counts a finished load and builds its response.
 pub(in crate::api) fn loaded(call: &RouteCall<'_, '_>, answer: &Answer, started: Instant) -> Reply {
     stats::add(Stat::NumLoads, 1);
-    let envelope = ResponseEnvelope { seconds: started.elapsed().as_secs_f64(), ..ResponseEnvelope::default() };
+    let envelope = ResponseEnvelope {
+        seconds: started.elapsed().as_secs_f64(),
+        ..ResponseEnvelope::default()
+    };
     let form = ResultOptions::new(SqlEndpoint::Execute, call.params);
     let reply = call.served(reply::bytes(results::encode(&answer.outcomes, envelope, form)));
     let has_failed =

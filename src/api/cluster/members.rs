@@ -24,7 +24,9 @@ use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::api::{Api, body};
 use crate::duration;
 use crate::http::{Method, Reply};
-use crate::node::{Cluster, Member, MemberError, PRIORITY_DEFAULT, RecoveryProgress, RecoveryCommand};
+use crate::node::{
+    Cluster, Member, MemberError, PRIORITY_DEFAULT, RecoveryCommand, RecoveryProgress,
+};
 use crate::stats::{self, Stat};
 
 /// Polling interval while waiting for a leadership transfer.
@@ -263,7 +265,8 @@ pub(in crate::api) fn assign(call: &mut RouteCall<'_, '_>, is_voter: bool) -> Ro
     let replica = call.node.cluster().members.remove(&id).filter(|it| is_voter && !it.is_voter);
     // The node itself refuses a replica that does not answer.
     let info = replica.and_then(|it| call.api.ask(&it.raft_address, "info", &json!({})).ok());
-    if let Some(why) = info.and_then(|info| promotion_blocker(&info, call.node.outbox().is_some())) {
+    if let Some(why) = info.and_then(|info| promotion_blocker(&info, call.node.outbox().is_some()))
+    {
         return Ok(reply::text(500, &format!("node {id} stays a read replica: {why}")));
     }
     call.node.assign(&id, is_voter)?;
@@ -351,6 +354,8 @@ mod tests {
         assert_eq!(promotion_blocker(&info(None, true), true), None);
         assert_eq!(promotion_blocker(&json!({}), true), None);
         assert!(promotion_blocker(&info(None, false), true).unwrap().contains("-cdc-config"));
-        assert!(promotion_blocker(&info(Some("no room"), true), true).unwrap().ends_with("no room"));
+        assert!(
+            promotion_blocker(&info(Some("no room"), true), true).unwrap().ends_with("no room")
+        );
     }
 }

@@ -5,8 +5,8 @@
 
 use serde_json::json;
 
-use super::call::{RouteCall, RouteResult};
 use super::backups::conditions;
+use super::call::{RouteCall, RouteResult};
 use super::dispatch;
 use super::encode::reply;
 use crate::auth::{Credentials, Needed, Permission, Verdict};

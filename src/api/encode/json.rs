@@ -186,7 +186,9 @@ impl Indenter {
         match (self.state, byte) {
             (IndentState::InString, b'\\') => return IndentState::Escaped,
             (IndentState::InString, b'"') => {}
-            (IndentState::InString | IndentState::Escaped, _) | (_, b'"') => return IndentState::InString,
+            (IndentState::InString | IndentState::Escaped, _) | (_, b'"') => {
+                return IndentState::InString;
+            }
             (_, b'{' | b'[') => return IndentState::Opened,
             (_, b',') => new_line(out, self.depth),
             (_, b':') => out.push(b' '),

@@ -33,7 +33,11 @@ const HEADER: &str = "X-QUORLITE-UNAPPLIED";
 type HeaderText = Cow<'static, str>;
 
 impl Reply {
-    pub(in crate::api) fn with(mut self, header: &'static str, value: impl Into<HeaderText>) -> Self {
+    pub(in crate::api) fn with(
+        mut self,
+        header: &'static str,
+        value: impl Into<HeaderText>,
+    ) -> Self {
         self.headers.push((header, value.into()));
         self
     }

@@ -15,7 +15,7 @@ use super::json::{indent, push_array, push_double, push_integer, push_string, pu
 use super::reply::SQL_FAILED;
 use super::table::ResultSetEncoder;
 use super::text::TextFormat;
-use crate::api::params::{QueryFlag, Params};
+use crate::api::params::{Params, QueryFlag};
 use crate::command::Value;
 use crate::db::outcome::{Cell, Columns, Outcome, Row, StatementResult};
 use crate::http::{Outlet, Reply};
@@ -98,7 +98,11 @@ pub(in crate::api) struct ResponseEnvelope<'e> {
 const CAPACITY: usize = 256;
 
 /// Encodes a complete response body.
-pub(in crate::api) fn encode(outcomes: &[Outcome], envelope: ResponseEnvelope<'_>, form: ResultOptions) -> Vec<u8> {
+pub(in crate::api) fn encode(
+    outcomes: &[Outcome],
+    envelope: ResponseEnvelope<'_>,
+    form: ResultOptions,
+) -> Vec<u8> {
     let mut out = Vec::with_capacity(CAPACITY);
     out.extend(HEAD);
     push_array(&mut out, outcomes, |out, outcome| push_buffered(out, outcome, form));
@@ -110,7 +114,11 @@ pub(in crate::api) fn encode(outcomes: &[Outcome], envelope: ResponseEnvelope<'_
 pub(in crate::api) const HEAD: &[u8] = b"{\"results\":";
 
 /// Appends the fields after the results array, and the closing brace.
-pub(in crate::api) fn push_envelope(out: &mut Vec<u8>, envelope: ResponseEnvelope<'_>, form: ResultOptions) {
+pub(in crate::api) fn push_envelope(
+    out: &mut Vec<u8>,
+    envelope: ResponseEnvelope<'_>,
+    form: ResultOptions,
+) {
     if let Some(error) = envelope.error {
         out.extend(b",\"error\":");
         push_string(out, error);
@@ -354,7 +362,8 @@ mod tests {
         let expected =
             r#"{"results":[],"error":"stale read","time":0.25,"sequence_number":3,"raft_index":9}"#;
         assert_eq!(String::from_utf8(encode(&[], envelope, form)).unwrap(), expected);
-        let pretty = encode(&[], ResponseEnvelope::default(), ResultOptions { pretty: true, ..PLAIN });
+        let pretty =
+            encode(&[], ResponseEnvelope::default(), ResultOptions { pretty: true, ..PLAIN });
         assert_eq!(pretty, b"{\n    \"results\": []\n}");
     }
 }

@@ -13,9 +13,11 @@ use std::time::Instant;
 use super::errors::ApiError;
 use super::json::Indenter;
 use super::reply::SQL_FAILED;
-use super::results::{self, ResponseEnvelope, ResultOptions, HEAD, ResponseSink, push_envelope, push_outcome};
+use super::results::{
+    self, HEAD, ResponseEnvelope, ResponseSink, ResultOptions, push_envelope, push_outcome,
+};
 use super::table::ResultSetEncoder;
-use super::tag::{ResultEtag, EtagReceiver};
+use super::tag::{EtagReceiver, ResultEtag};
 use super::text::TextEncoder;
 use crate::command::Statement;
 use crate::db::outcome::{Columns, Outcome, Receiver, Row, Rows, StatementResult};
@@ -94,7 +96,8 @@ pub(in crate::api) fn send_held(
         let result = result.map_rows(|Rows { columns: names, declared, values }| {
             let rows = values.chunks_exact(names.len().max(1));
             encoder.columns(Columns { names, declared });
-            rows.take_while(|row| encoder.large_row(&results::BufferedRow(row), &|| true)).for_each(drop);
+            rows.take_while(|row| encoder.large_row(&results::BufferedRow(row), &|| true))
+                .for_each(drop);
         });
         if encoder.is_lost || encoder.end(Outcome { result, seconds }) && !encoder.send(&|| true) {
             return Err(ErrorKind::ConnectionAborted.into());

@@ -81,7 +81,11 @@ impl ResultSetEncoder {
         push_array(out, self.columns.iter().enumerate(), |out, (at, column)| push(out, at, column));
     }
 
-    fn push_object(&self, out: &mut Vec<u8>, mut push: impl FnMut(&mut Vec<u8>, usize, &OutputColumn)) {
+    fn push_object(
+        &self,
+        out: &mut Vec<u8>,
+        mut push: impl FnMut(&mut Vec<u8>, usize, &OutputColumn),
+    ) {
         out.push(b'{');
         for &index in &self.order {
             out.extend_from_slice(&self.columns[index].key);
@@ -183,7 +187,13 @@ fn storage_class(value: &Cell<'_>) -> &'static str {
     }
 }
 
-fn push_large(out: &mut Vec<u8>, row: &dyn Row, at: usize, column: &OutputColumn, spill: Spill<'_>) {
+fn push_large(
+    out: &mut Vec<u8>,
+    row: &dyn Row,
+    at: usize,
+    column: &OutputColumn,
+    spill: Spill<'_>,
+) {
     spill(out);
     let is_large = |bytes: &&[u8]| bytes.len() > pieces::BYTES;
     if let Some(bytes) = row.text_bytes(at).filter(is_large) {

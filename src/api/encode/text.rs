@@ -12,8 +12,8 @@ use super::errors::ApiError;
 use super::json::{push_double, push_integer, push_real};
 use super::pieces;
 use super::reply::{PLAIN, SQL_FAILED};
-use super::results::{ResultOptions, ResponseSink};
-use super::rows::{OutcomeCounts, BUFFER_BYTES_MAX};
+use super::results::{ResponseSink, ResultOptions};
+use super::rows::{BUFFER_BYTES_MAX, OutcomeCounts};
 use crate::db::outcome::{Cell, Columns, Outcome, Receiver, Row, StatementResult};
 use crate::node::ReadError;
 use crate::separated::{
@@ -73,9 +73,22 @@ pub(super) struct TextEncoder<'s> {
 type SpillCheck<'w> = Option<&'w dyn Fn() -> bool>;
 
 impl<'s> TextEncoder<'s> {
-    pub(super) fn new(sink: &'s mut dyn ResponseSink, text: TextFormat, form: ResultOptions) -> Self {
+    pub(super) fn new(
+        sink: &'s mut dyn ResponseSink,
+        text: TextFormat,
+        form: ResultOptions,
+    ) -> Self {
         let counted = OutcomeCounts::default();
-        Self { sink, text, form, buffer: Vec::new(), width: 0, error: None, is_lost: false, counted }
+        Self {
+            sink,
+            text,
+            form,
+            buffer: Vec::new(),
+            width: 0,
+            error: None,
+            is_lost: false,
+            counted,
+        }
     }
 
     /// Returns the last bytes unsent.
@@ -98,7 +111,9 @@ impl<'s> TextEncoder<'s> {
         for at in 0..self.width {
             self.separate(at);
             match row.cell(at) {
-                Cell::Null if self.text == TextFormat::Tsv => self.buffer.extend(TSV_NULL.as_bytes()),
+                Cell::Null if self.text == TextFormat::Tsv => {
+                    self.buffer.extend(TSV_NULL.as_bytes())
+                }
                 Cell::Null => {}
                 Cell::Integer(value) => push_integer(&mut self.buffer, value),
                 Cell::Real(f64::INFINITY) => self.buffer.extend(b"Infinity"),
@@ -126,7 +141,12 @@ impl<'s> TextEncoder<'s> {
         }
     }
 
-    fn push_text(&mut self, mut text: &str, quotes: fn(&str, &str) -> bool, spills: SpillCheck<'_>) {
+    fn push_text(
+        &mut self,
+        mut text: &str,
+        quotes: fn(&str, &str) -> bool,
+        spills: SpillCheck<'_>,
+    ) {
         let quote = (self.text == TextFormat::Csv && quotes(text, "")).then_some(b'"');
         self.buffer.extend(quote);
         if self.form.no_formulas {

@@ -10,9 +10,9 @@ use std::time::Duration;
 use ureq::http::Response;
 use ureq::{Body, BodyReader, Error, RequestBuilder, SendBody};
 
-use super::pool::{PooledAgent, LeaderPool};
-use super::retry::{AttemptFacts, Fate};
 use super::connection::SendSignals;
+use super::pool::{LeaderPool, PooledAgent};
+use super::retry::{AttemptFacts, Fate};
 use super::{Outgoing, SecretHeader, Terms, Upload, headers};
 use crate::http::{Content, Method, Reply};
 use crate::tls;

@@ -125,7 +125,8 @@ impl Connector for LeaderConnector {
         let buffers = LazyBuffers::new(config.input_buffer_size(), config.output_buffer_size());
         let session = self.caller.as_ref().map(|caller| caller.session(authority.host()));
         let session = session.transpose()?.map(Box::new);
-        let mut connection = LeaderConnection { stream, session, buffers, signals: Arc::clone(&self.signals) };
+        let mut connection =
+            LeaderConnection { stream, session, buffers, signals: Arc::clone(&self.signals) };
         connection.handshake(deadline).map_err(|error| tls::not_begun(&error))?;
         Ok(Some(connection))
     }

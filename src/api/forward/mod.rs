@@ -18,12 +18,12 @@
 //! | `gate` | the receiving side, on the Raft listener |
 
 mod attempt;
+mod connection;
 mod counts;
 mod gate;
 mod headers;
 mod pool;
 mod retry;
-mod connection;
 
 use std::fmt;
 use std::io::Read;
@@ -37,13 +37,13 @@ use crate::http::{Client, Method, Reply};
 use crate::node::Handle;
 use crate::tls::Caller;
 use crate::{os, streams};
-use attempt::{ForwardAttempt, AttemptError};
+use attempt::{AttemptError, ForwardAttempt};
 use pool::LeaderPool;
 use retry::RetryBudget;
 
+pub use connection::Watch;
 pub use gate::{Admits, Gate};
 pub use retry::Fate;
-pub use connection::Watch;
 
 pub(super) use headers::{NOT_LEADER, NOT_LEADER_STATUS};
 
@@ -220,7 +220,13 @@ impl Forwarder {
     }
 
     /// Sends `POST /node/<name>` on a connection of its own. `wait` covers the whole exchange.
-    pub(super) fn ask(&self, address: &str, name: &str, question: &Value, wait: Duration) -> NodeCallResult {
+    pub(super) fn ask(
+        &self,
+        address: &str,
+        name: &str,
+        question: &Value,
+        wait: Duration,
+    ) -> NodeCallResult {
         let mut builder = self.pool.link(false).agent.post(format!("http://{address}/node/{name}"));
         if let Some(secret) = &self.secret {
             builder = builder.header(secret.name, secret.value.as_str());
@@ -228,7 +234,8 @@ impl Forwarder {
         let builder = builder.header("Content-Type", "application/json");
         let builder = builder.config().timeout_connect(Some(wait)).timeout_global(Some(wait));
         let answer = builder.build().send(question.to_string().as_bytes());
-        let answer = answer.map_err(|error| NodeCallError::Connection(attempt::describe(&error)))?;
+        let answer =
+            answer.map_err(|error| NodeCallError::Connection(attempt::describe(&error)))?;
         if answer.status() != 200 {
             return Err(NodeCallError::Status(answer.status().as_u16()));
         }

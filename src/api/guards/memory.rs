@@ -44,7 +44,10 @@ const ESCAPE_BYTES: u64 = 5;
 
 /// Creates the pool for bodies and statements.
 pub(in crate::api) fn pool(limits: &Limits) -> Arc<MemoryPool> {
-    MemoryPool::admitting(memory::shares().requests, limits.held_bytes_max.saturating_mul(BODY_COPIES))
+    MemoryPool::admitting(
+        memory::shares().requests,
+        limits.held_bytes_max.saturating_mul(BODY_COPIES),
+    )
 }
 
 /// The section `memory` of `/status`.
@@ -72,7 +75,9 @@ pub(in crate::api) fn status(requests: &MemoryPool, resident_bytes: u64) -> Valu
 }
 
 /// The gauges and then the counters for `/metrics`: key, help and value.
-pub(in crate::api) fn metrics(requests: &MemoryPool) -> [Vec<(&'static str, &'static str, u64)>; 2] {
+pub(in crate::api) fn metrics(
+    requests: &MemoryPool,
+) -> [Vec<(&'static str, &'static str, u64)>; 2] {
     let (requests, work) = (requests.stats(), memory::work().stats());
     let gauges = vec![
         ("memory_max_bytes", "The memory budget.", memory::shares().bytes),

@@ -109,7 +109,8 @@ mod tests {
 
     #[test]
     fn a_baton_is_read_only_for_its_owner_and_only_whole() {
-        let text = Baton { nonce: 7, context: SessionContext::new(None), kept: None }.encode("c ann");
+        let text =
+            Baton { nonce: 7, context: SessionContext::new(None), kept: None }.encode("c ann");
         assert!(Baton::decode(&text, "c ann").unwrap().context.foreign_keys);
         assert!(Baton::decode(&text, "c bob").is_none());
         for place in 0..text.len() {

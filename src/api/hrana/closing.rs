@@ -7,7 +7,7 @@
 use crate::db::class::{self, StatementClass};
 use crate::db::connection::has_recursive_triggers;
 use crate::db::pragmas::{Pragma, PragmaPolicy, is_on};
-use crate::db::session::{SessionStepResult, StepError, StepAction, SessionStep};
+use crate::db::session::{SessionStep, SessionStepResult, StepAction, StepError};
 
 const CODE: &str = "SESSION_CLOSES";
 
@@ -33,7 +33,8 @@ impl RollbackLoss {
             class if class.names_savepoint() => Self::Savepoint,
             StatementClass::Pragma => match Pragma::of(&step.statement.sql) {
                 Some(
-                    Pragma { policy: PragmaPolicy::FileSetting, value: Some(_), .. } | Pragma { policy: PragmaPolicy::Action, .. },
+                    Pragma { policy: PragmaPolicy::FileSetting, value: Some(_), .. }
+                    | Pragma { policy: PragmaPolicy::Action, .. },
                 ) => Self::Write,
                 _ => Self::Nothing,
             },
@@ -78,11 +79,10 @@ pub(super) fn refuse_lost_state(steps: Vec<&mut SessionStep>, is_alone: bool) {
                 }
                 ("setting", "send it with the statements that need it, or set -recursive-triggers")
             }
-            (StatementClass::Pragma, Some(Pragma { policy: PragmaPolicy::AffectsRows, value: Some(value), .. }))
-                if is_on(value) =>
-            {
-                ("setting", IN_ONE_SESSION)
-            }
+            (
+                StatementClass::Pragma,
+                Some(Pragma { policy: PragmaPolicy::AffectsRows, value: Some(value), .. }),
+            ) if is_on(value) => ("setting", IN_ONE_SESSION),
             (class, _) if class.begins() && is_alone => {
                 ("transaction", "use the client's transaction() or batch()")
             }
@@ -101,9 +101,11 @@ fn only_prepares(step: &SessionStep) -> bool {
     let sql = &step.statement.sql;
     match step.class() {
         StatementClass::Create => class::creates_temporary(sql),
-        StatementClass::Pragma => {
-            Pragma::of(sql).is_none_or(|pragma| pragma.value.is_some() && pragma.policy != PragmaPolicy::Query)
+        StatementClass::Pragma => Pragma::of(sql)
+            .is_none_or(|pragma| pragma.value.is_some() && pragma.policy != PragmaPolicy::Query),
+        class => {
+            class.is_control()
+                || matches!(class, StatementClass::Blank | StatementClass::ForeignKeys(_))
         }
-        class => class.is_control() || matches!(class, StatementClass::Blank | StatementClass::ForeignKeys(_)),
     }
 }

@@ -10,7 +10,7 @@ use crate::api::encode::json::{push_array, push_integer, push_string, push_unsig
 use crate::api::encode::pieces::{self, Spill};
 use crate::command::Value;
 use crate::db::outcome::Rows;
-use crate::db::session::{StatementDescription, SessionStepResult, StepError, StepOutput};
+use crate::db::session::{SessionStepResult, StatementDescription, StepError, StepOutput};
 
 const TAKES_ALL: &str = "a Vec takes everything";
 
@@ -27,7 +27,12 @@ pub(super) fn pipeline(
 }
 
 /// Writes one line for each entry. Clients differ on the optional last line, so there is none.
-pub(super) fn cursor(out: &mut Vec<u8>, baton: Option<&str>, all: &[SessionStepResult], spill: Spill<'_>) {
+pub(super) fn cursor(
+    out: &mut Vec<u8>,
+    baton: Option<&str>,
+    all: &[SessionStepResult],
+    spill: Spill<'_>,
+) {
     // Each byte is escaped once, just before it may leave the buffer.
     let mut escaped = 0;
     let spill: Spill<'_> = &mut |out| {
@@ -121,7 +126,9 @@ fn push_response(out: &mut Vec<u8>, response: &HranaResponse, spill: Spill<'_>) 
             out.extend(br#","result":"#);
             push_description(out, description);
         }
-        HranaResponse::Execute(_) | HranaResponse::Describe(_) => unreachable!("it has no condition"),
+        HranaResponse::Execute(_) | HranaResponse::Describe(_) => {
+            unreachable!("it has no condition")
+        }
         HranaResponse::Batch(all) => {
             begin(out, "batch");
             out.extend(br#","result":"#);

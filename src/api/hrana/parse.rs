@@ -90,7 +90,10 @@ pub(super) fn weight(body: &[u8]) -> u64 {
     body.len() as u64 * BODY_COPIES + objects * OBJECT_BYTES
 }
 
-pub(in crate::api) fn parse(body: &[u8], endpoint: HranaEndpoint) -> Result<Pipeline, BadHranaBody> {
+pub(in crate::api) fn parse(
+    body: &[u8],
+    endpoint: HranaEndpoint,
+) -> Result<Pipeline, BadHranaBody> {
     let WireBody { baton, requests, stmt, batch } = serde_json::from_slice(body)?;
     let requests = match endpoint {
         HranaEndpoint::Pipeline => {
@@ -146,7 +149,9 @@ impl WireRequest {
             RequestType::Batch => check_batch(batch)?,
             RequestType::Sequence => HranaRequest::Sequence(SqlSource::of(sql, sql_id)?),
             RequestType::Describe => HranaRequest::Describe(SqlSource::of(sql, sql_id)?),
-            RequestType::StoreSql => HranaRequest::StoreSql(id()?, sql.ok_or(BadHranaBody::Missing("sql"))?),
+            RequestType::StoreSql => {
+                HranaRequest::StoreSql(id()?, sql.ok_or(BadHranaBody::Missing("sql"))?)
+            }
             RequestType::CloseSql => HranaRequest::CloseSql(id()?),
             RequestType::GetAutocommit => HranaRequest::GetAutocommit,
             RequestType::Close => HranaRequest::Close,
@@ -215,15 +220,19 @@ impl WireCondition {
             _ => Err(BadHranaBody::LaterStep(position)),
         };
         let all = || -> Result<Vec<StepCondition>, BadHranaBody> {
-            conds.ok_or(BadHranaBody::Missing("conds"))?.into_iter().map(|it| it.check(position)).collect()
+            conds
+                .ok_or(BadHranaBody::Missing("conds"))?
+                .into_iter()
+                .map(|it| it.check(position))
+                .collect()
         };
         Ok(match r#type {
             ConditionType::Ok => succeeded()?,
             // As in libSQL's server, a skipped step counts too.
             ConditionType::Error => StepCondition::Not(Box::new(succeeded()?)),
-            ConditionType::Not => {
-                StepCondition::Not(Box::new(cond.ok_or(BadHranaBody::Missing("cond"))?.check(position)?))
-            }
+            ConditionType::Not => StepCondition::Not(Box::new(
+                cond.ok_or(BadHranaBody::Missing("cond"))?.check(position)?,
+            )),
             ConditionType::And => StepCondition::All(all()?),
             ConditionType::Or => StepCondition::Any(all()?),
             ConditionType::IsAutocommit => StepCondition::IsAutocommit,
@@ -252,7 +261,8 @@ impl WireStatement {
         } else {
             Parameters::Mixed { names, values }
         };
-        let (sql, wants_rows) = (SqlSource::of(self.sql, self.sql_id)?, self.want_rows.unwrap_or(true));
+        let (sql, wants_rows) =
+            (SqlSource::of(self.sql, self.sql_id)?, self.want_rows.unwrap_or(true));
         Ok(HranaStatement { sql, parameters, wants_rows })
     }
 }

@@ -7,11 +7,11 @@ use std::io::ErrorKind;
 
 use super::encode;
 use super::parse::{self, HranaEndpoint, Pipeline};
-use super::stream::{PipelineResponse, HranaCaller, HranaResponse, PipelineError};
+use super::stream::{HranaCaller, HranaResponse, PipelineError, PipelineResponse};
 use crate::api::VERSION;
+use crate::api::backups::backup;
 use crate::api::body::{BufferedBody, WEIGHT_FREE};
 use crate::api::call::{RouteCall, RouteResult};
-use crate::api::backups::backup;
 use crate::api::dispatch::enforce;
 use crate::api::encode::{errors, reply};
 use crate::api::guards::limits::{instructions, shorter};
@@ -23,7 +23,7 @@ use crate::db::session::{SessionStepResult, StepError};
 use crate::db::session_step::ResultBudget;
 use crate::http::{Content, Reply};
 use crate::memory::Reservation;
-use crate::node::{SessionClient, SessionError, ClientRequestState};
+use crate::node::{ClientRequestState, SessionClient, SessionError};
 
 /// JavaScript's client reads an error only if the type has no charset.
 const JSON: &str = "application/json";
@@ -141,7 +141,11 @@ fn run_body(
 }
 
 /// Turns this node's failure to get a request served into errors of its statements.
-fn as_results(reply: &Reply, sent: RawPipeline<'_>, caller: &mut HranaCaller<'_>) -> Option<PipelineResponse> {
+fn as_results(
+    reply: &Reply,
+    sent: RawPipeline<'_>,
+    caller: &mut HranaCaller<'_>,
+) -> Option<PipelineResponse> {
     let (500.., Content::Bytes(said)) = (reply.status, &reply.content) else { return None };
     if is_json(reply) {
         return None;
@@ -194,7 +198,14 @@ fn caller<'a>(call: &RouteCall<'a, '_>) -> Result<HranaCaller<'a>, Reply> {
         other => Some(other != "off"),
     });
     let is_knex = request.header("User-Agent").is_some_and(|it| it.starts_with(KNEX_AGENT));
-    Ok(HranaCaller { api, request_state, may_read, foreign_keys, is_knex, held: api.requests.hold() })
+    Ok(HranaCaller {
+        api,
+        request_state,
+        may_read,
+        foreign_keys,
+        is_knex,
+        held: api.requests.hold(),
+    })
 }
 
 impl HranaCaller<'_> {
@@ -238,8 +249,10 @@ fn answer(
     responses: Vec<HranaResponse>,
     held: (Reservation, Option<Reservation>),
 ) -> Reply {
-    if let (HranaEndpoint::Execute, Some(HranaResponse::Execute(SessionStepResult::Failed(failure)))) =
-        (endpoint, responses.first())
+    if let (
+        HranaEndpoint::Execute,
+        Some(HranaResponse::Execute(SessionStepResult::Failed(failure))),
+    ) = (endpoint, responses.first())
     {
         return failed(400, failure);
     }

@@ -4,16 +4,18 @@
 
 use super::baton::{Baton, SessionRef};
 use super::closing::{self, RollbackLoss};
-use super::parse::{Pipeline, HranaRequest, SqlSource, HranaStatement};
+use super::parse::{HranaRequest, HranaStatement, Pipeline, SqlSource};
 use crate::api::Api;
 use crate::api::guards::memory::BODY_COPIES;
 use crate::command::{self, Parameters};
 use crate::db::class::StatementClass;
-use crate::db::session::{StepCondition, SessionContext, SessionStepResult, StepError, StepAction, SessionStep};
+use crate::db::session::{
+    SessionContext, SessionStep, SessionStepResult, StepAction, StepCondition, StepError,
+};
 use crate::db::splitter::Splitter;
 use crate::error_code::{ErrorCode, NOT_PERMITTED};
-use crate::memory::{Reservation, MemoryShortage};
-use crate::node::{LOST, Session, SessionError, ClientRequestState, lost};
+use crate::memory::{MemoryShortage, Reservation};
+use crate::node::{ClientRequestState, LOST, Session, SessionError, lost};
 use crate::os;
 
 /// The texts that a session may store. JavaScript's client stores up to 30.
@@ -77,23 +79,31 @@ enum FinishedRequest {
 }
 
 /// Runs a batch of a session.
-type StepRunner<'r> =
-    &'r dyn Fn(&mut Session, Vec<SessionStep>, &mut ClientRequestState) -> Result<Vec<SessionStepResult>, SessionError>;
+type StepRunner<'r> = &'r dyn Fn(
+    &mut Session,
+    Vec<SessionStep>,
+    &mut ClientRequestState,
+) -> Result<Vec<SessionStepResult>, SessionError>;
 
 /// The next baton, and a response for each request.
 pub(super) type PipelineResponse = (Option<String>, Vec<HranaResponse>);
 
 impl HranaCaller<'_> {
-    pub(super) fn run_pipeline(&mut self, pipeline: Pipeline) -> Result<PipelineResponse, PipelineError> {
+    pub(super) fn run_pipeline(
+        &mut self,
+        pipeline: Pipeline,
+    ) -> Result<PipelineResponse, PipelineError> {
         let Pipeline { baton, requests } = pipeline;
         let Api { node, settings, used_batons, .. } = self.api;
         // This keeps the session, so that the client can send less at a time.
-        let steps = |it: &HranaRequest| if let HranaRequest::Batch(steps) = it { steps.len() } else { 0 };
+        let steps =
+            |it: &HranaRequest| if let HranaRequest::Batch(steps) = it { steps.len() } else { 0 };
         let (wait_max, steps_max) = (settings.apply_timeout, settings.limits.statements_max);
         if requests.iter().map(steps).sum::<usize>() > steps_max {
             return Err(PipelineError::TooManyStatements);
         }
-        let run: StepRunner<'_> = &|session, steps, it| session.run_steps(node, steps, it, wait_max);
+        let run: StepRunner<'_> =
+            &|session, steps, it| session.run_steps(node, steps, it, wait_max);
         let Some(baton) = baton else {
             let session = Session::new(SessionContext::new(self.foreign_keys));
             return self.run_requests(session, requests, run);
@@ -126,7 +136,9 @@ impl HranaCaller<'_> {
         } else if context.has_failed_commit && texts(&requests).all(|sql| class_of(sql).is_end()) {
             (Session::new(context), StepError::new("UNAVAILABLE", said))
         } else {
-            let [HranaRequest::Execute(HranaStatement { sql, .. })] = &requests[..] else { return None };
+            let [HranaRequest::Execute(HranaStatement { sql, .. })] = &requests[..] else {
+                return None;
+            };
             let leaves_none_open = kept.is_none() || class_of(sql) == StatementClass::Commit;
             if !self.is_knex || !leaves_none_open {
                 return None;
@@ -206,9 +218,9 @@ impl HranaCaller<'_> {
                     let done = run(session, steps, &mut self.request_state);
                     FinishedRequest::Steps(done.map_err(PipelineError::Session)?, respond)
                 }
-                PreparedRequest::Autocommit => {
-                    FinishedRequest::Other(HranaResponse::Autocommit(is_closing || session.is_autocommit()))
-                }
+                PreparedRequest::Autocommit => FinishedRequest::Other(HranaResponse::Autocommit(
+                    is_closing || session.is_autocommit(),
+                )),
                 PreparedRequest::Done(response) => FinishedRequest::Other(response),
             });
         }
@@ -316,7 +328,9 @@ impl StepBuilder<'_, '_> {
                 PreparedRequest::Steps(steps.collect::<Result<_, _>>()?, HranaResponse::Batch)
             }
             HranaRequest::Sequence(sql) => PreparedRequest::Steps(self.script(sql)?, |done| {
-                let failed = |it| if let SessionStepResult::Failed(failure) = it { Some(failure) } else { None };
+                let failed = |it| {
+                    if let SessionStepResult::Failed(failure) = it { Some(failure) } else { None }
+                };
                 // The last error has ended the script. Any before it only report the rollback.
                 let failure = done.into_iter().rev().find_map(failed);
                 failure.map_or(HranaResponse::Plain("sequence"), HranaResponse::Failed)
@@ -361,7 +375,11 @@ impl StepBuilder<'_, '_> {
         Splitter::pieces(&text).into_iter().enumerate().map(step).collect()
     }
 
-    fn step(&mut self, condition: Option<StepCondition>, it: HranaStatement) -> Result<SessionStep, PipelineError> {
+    fn step(
+        &mut self,
+        condition: Option<StepCondition>,
+        it: HranaStatement,
+    ) -> Result<SessionStep, PipelineError> {
         let left = self.statements_left.checked_sub(1);
         self.statements_left = left.ok_or(PipelineError::TooManyStatements)?;
         let HranaStatement { sql, parameters, wants_rows } = it;

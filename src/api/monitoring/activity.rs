@@ -100,7 +100,8 @@ pub(super) fn last_hour(members: &[Vec<ActivitySample>]) -> Value {
         })
     });
     let sums: Vec<ActivitySample> = sums.collect();
-    let each = |figure: fn(&ActivitySample) -> Option<u64>| sums.iter().map(figure).collect::<Vec<_>>();
+    let each =
+        |figure: fn(&ActivitySample) -> Option<u64>| sums.iter().map(figure).collect::<Vec<_>>();
     json!({
         "step_seconds": STEP.as_secs(),
         "writes": each(|step| step.writes),

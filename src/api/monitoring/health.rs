@@ -17,7 +17,7 @@ use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
 use crate::api::forward::NodeCallError;
-use crate::api::params::{QueryFlag, Params};
+use crate::api::params::{Params, QueryFlag};
 use crate::http::Reply;
 use crate::{backup, duration, os};
 
@@ -43,8 +43,11 @@ const ANSWER_AGE_MAX: Duration = Duration::from_secs(5);
 /// Returns the report with status 200 if the node is ready, else 503.
 pub(in crate::api) fn readyz(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let mut report = vec!["[+]node ok".to_owned()];
-    let failed =
-        if call.has(QueryFlag::NoLeader) { None } else { check(call.api, call.params, &mut report) };
+    let failed = if call.has(QueryFlag::NoLeader) {
+        None
+    } else {
+        check(call.api, call.params, &mut report)
+    };
     let mut is_ready = failed.is_none();
     report.extend(failed);
     if is_ready && call.has(QueryFlag::Leader) {

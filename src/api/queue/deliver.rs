@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use crate::api::forward::{Fate, Outgoing, Passed, LeaderClient, Terms, Upload};
+use crate::api::forward::{Fate, LeaderClient, Outgoing, Passed, Terms, Upload};
 use crate::command::{Batch, Statement};
 use crate::db::outcome::StatementResult;
 use crate::error_code::ErrorCode;
@@ -162,8 +162,10 @@ fn classify(reply: Reply) -> BatchWriteResult {
 
 /// Reads a whole `/db/execute` response. Fails if it is truncated or malformed.
 fn failures_in(answer: impl Read) -> BatchWriteResult {
-    let unread = |why| BatchWriteError::Unknown(format!("the leader's answer cannot be read: {why}"));
-    let answer: ExecuteResponse = serde_json::from_reader(BufReader::new(answer)).map_err(unread)?;
+    let unread =
+        |why| BatchWriteError::Unknown(format!("the leader's answer cannot be read: {why}"));
+    let answer: ExecuteResponse =
+        serde_json::from_reader(BufReader::new(answer)).map_err(unread)?;
     Ok(failures(answer.results.into_iter().map(|result| result.error)))
 }
 
@@ -186,12 +188,18 @@ mod tests {
     #[test]
     fn the_leaders_answer_decides_whether_a_batch_is_written_again() {
         let failed = classify(reply(200, "{\"results\":[{},{\"error\":\"no such table\"}]}"));
-        assert_eq!(failed, Ok(vec![FailedStatement { statement: 1, why: "no such table".to_owned() }]));
+        assert_eq!(
+            failed,
+            Ok(vec![FailedStatement { statement: 1, why: "no such table".to_owned() }])
+        );
         let source = || Box::new(&b"{\"results\":[{}]}"[..]);
         let long =
             Reply { content: Content::Stream { length: None, source: source() }, ..reply(200, "") };
         assert_eq!(classify(long), Ok(Vec::new()));
-        assert!(matches!(classify(reply(200, "{\"results\":[{}")), Err(BatchWriteError::Unknown(_))));
+        assert!(matches!(
+            classify(reply(200, "{\"results\":[{}")),
+            Err(BatchWriteError::Unknown(_))
+        ));
         let full = "{\"results\":[],\"error\":\"disk full\"}";
         assert_eq!(classify(reply(200, full)), Err(BatchWriteError::Refused(full.to_owned())));
         let lost = reply(200, full).of_unknown_outcome();

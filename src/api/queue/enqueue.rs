@@ -6,11 +6,11 @@ use std::time::Instant;
 use crossbeam_channel::{RecvTimeoutError, bounded};
 
 use super::QueueMessage;
-use super::pending::{WriteQueueItem, QueuedWriteError, must_be_alone};
+use super::pending::{QueuedWriteError, WriteQueueItem, must_be_alone};
 use crate::api::body::{self, Submission};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
-use crate::api::encode::results::{self, SqlEndpoint, ResponseEnvelope, ResultOptions};
+use crate::api::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndpoint};
 use crate::api::params::QueryFlag;
 use crate::api::sql::statements::check_legacy;
 use crate::command::BadBody;
@@ -40,8 +40,9 @@ pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if let Some(why) = call.node.monitor().wiped_member_error().or_else(|| call.node.superseded()) {
         return Ok(reply::text(503, &why));
     }
-    let has_leader =
-        call.has(QueryFlag::NoLeader) || call.api.queue.has_written_lately() || call.node.has_leader();
+    let has_leader = call.has(QueryFlag::NoLeader)
+        || call.api.queue.has_written_lately()
+        || call.node.has_leader();
     if !has_leader {
         stats::add(Stat::LeaderNotFound, 1);
         return Ok(reply::text(503, "leader not found"));
@@ -50,12 +51,18 @@ pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
     put(call, submission, form, started)
 }
 
-fn put(call: &RouteCall<'_, '_>, submission: Submission, form: ResultOptions, started: Instant) -> RouteResult {
+fn put(
+    call: &RouteCall<'_, '_>,
+    submission: Submission,
+    form: ResultOptions,
+    started: Instant,
+) -> RouteResult {
     let credentials = call.request.header("Authorization").map(str::to_owned);
     stats::add(Stat::QueuedWaits, call.has(QueryFlag::Wait).into());
     let (waiter, result) = call.has(QueryFlag::Wait).then(|| bounded(1)).unzip();
     let is_alone = must_be_alone(&submission.statements);
-    let (unwritten, number) = (&call.api.queue.shared.unwritten, submission.statements.len() as u64);
+    let (unwritten, number) =
+        (&call.api.queue.shared.unwritten, submission.statements.len() as u64);
     unwritten.fetch_add(number, Ordering::Relaxed);
     let message = QueueMessage::Write(WriteQueueItem { submission, credentials, is_alone, waiter });
     call.api.queue.messages.send_timeout(message, call.params.timeout()).map_err(|error| {

@@ -27,8 +27,8 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
-use self::deliver::{BatchSender, FailedStatement, BatchWriteError};
-use self::pending::{WriteQueueItem, QueuedBatch, QueuedWriteError};
+use self::deliver::{BatchSender, BatchWriteError, FailedStatement};
+use self::pending::{QueuedBatch, QueuedWriteError, WriteQueueItem};
 use super::Limits;
 use super::forward::LeaderClient;
 use super::guards::limits::instructions;
@@ -217,7 +217,8 @@ impl QueueWriter {
     }
 
     fn write_inherited(&self, batches: Vec<UnwrittenBatch>) {
-        let read = |batch: &UnwrittenBatch| parse_statements(batch.payload.as_bytes()).map(|(all, _)| all);
+        let read =
+            |batch: &UnwrittenBatch| parse_statements(batch.payload.as_bytes()).map(|(all, _)| all);
         let all = batches.iter().filter_map(|batch| read(batch).ok()).map(|all| all.len() as u64);
         self.shared.unwritten.fetch_add(all.sum(), Ordering::Relaxed);
         for batch in batches {
@@ -241,7 +242,9 @@ impl QueueWriter {
                 }
                 Ok(QueueMessage::Write(item)) => pending.add(item),
                 Ok(QueueMessage::Inherited(batches)) => self.write_inherited(batches),
-                Ok(QueueMessage::Stop) | Err(RecvTimeoutError::Disconnected) => return (None, true),
+                Ok(QueueMessage::Stop) | Err(RecvTimeoutError::Disconnected) => {
+                    return (None, true);
+                }
                 Err(RecvTimeoutError::Timeout) => {
                     stats::add(Stat::QueueTimeouts, 1);
                     break;
@@ -306,8 +309,11 @@ impl QueueWriter {
                 && (attempts_left < ATTEMPTS_WHEN_STOPPING || !batches.is_empty())
             {
                 let payload = String::from_utf8_lossy(payload).into_owned();
-                batches.push(UnwrittenBatch { credentials: credentials.map(str::to_owned), payload });
-                return Err(QueuedWriteError::Unknown("they wait until the node has restarted".into()));
+                batches
+                    .push(UnwrittenBatch { credentials: credentials.map(str::to_owned), payload });
+                return Err(QueuedWriteError::Unknown(
+                    "they wait until the node has restarted".into(),
+                ));
             }
             let why = match self.delivery.write(statements, payload, credentials) {
                 Ok(failures) => {
@@ -331,7 +337,10 @@ impl QueueWriter {
             if self.shared.is_stopping.load(Ordering::Relaxed) {
                 attempts_left -= 1;
                 if attempts_left == 0 {
-                    return Err(QueuedWriteError::Lost(503, format!("lost during shutdown: {why}")));
+                    return Err(QueuedWriteError::Lost(
+                        503,
+                        format!("lost during shutdown: {why}"),
+                    ));
                 }
             }
             sleep(RETRY_INTERVAL);

@@ -85,7 +85,11 @@ pub(super) struct QueueWaiter {
 
 impl QueueWaiter {
     /// Returns this request's outcome. `failures` must be in statement order.
-    fn outcome(&self, failures: &[FailedStatement], is_transaction: bool) -> Result<(), QueuedWriteError> {
+    fn outcome(
+        &self,
+        failures: &[FailedStatement],
+        is_transaction: bool,
+    ) -> Result<(), QueuedWriteError> {
         let own = failures.partition_point(|failure| failure.statement < self.statements.start);
         let own = failures.get(own).filter(|failure| failure.statement < self.statements.end);
         if let Some(failure) = own {
@@ -142,7 +146,11 @@ impl QueuedBatch {
             return self.requests.push((0..0, is_awaited));
         }
         self.statements.append(&mut item.submission.statements);
-        self.payload.extend_from_slice(if self.payload.is_empty() { b"[" } else { REQUEST_SEPARATOR });
+        self.payload.extend_from_slice(if self.payload.is_empty() {
+            b"["
+        } else {
+            REQUEST_SEPARATOR
+        });
         let start = self.payload.len();
         self.payload.extend_from_slice(array_contents(&item.submission.payload));
         self.requests.push((start..self.payload.len(), is_awaited));
@@ -160,7 +168,8 @@ impl QueuedBatch {
             let statements = if is_empty { Vec::new() } else { read() };
             payload.pop();
             let waiter = if is_awaited { waiters.next() } else { None };
-            let waiter = waiter.map(|waiter| QueueWaiter { statements: 0..statements.len(), ..waiter });
+            let waiter =
+                waiter.map(|waiter| QueueWaiter { statements: 0..statements.len(), ..waiter });
             flush(Self {
                 credentials: self.credentials.clone(),
                 statements,
@@ -172,7 +181,11 @@ impl QueuedBatch {
     }
 
     /// Sends each waiting client the outcome of its own statements.
-    pub(super) fn notify_waiters(self, result: &Result<Vec<FailedStatement>, QueuedWriteError>, is_transaction: bool) {
+    pub(super) fn notify_waiters(
+        self,
+        result: &Result<Vec<FailedStatement>, QueuedWriteError>,
+        is_transaction: bool,
+    ) {
         for waiter in self.waiters {
             let outcome = match result {
                 Ok(failures) => waiter.outcome(failures, is_transaction),
@@ -262,7 +275,8 @@ mod tests {
                 pending.add(WriteQueueItem { waiter: Some(sender), ..item(body) });
                 receiver
             });
-            let failure = |&statement: &usize| FailedStatement { statement, why: statement.to_string() };
+            let failure =
+                |&statement: &usize| FailedStatement { statement, why: statement.to_string() };
             pending.notify_waiters(&Ok(failures.iter().map(failure).collect()), is_transaction);
             receivers.map(|receiver| match receiver.try_recv().unwrap() {
                 Ok(()) => String::new(),
@@ -293,7 +307,12 @@ mod tests {
         let write = parse_json(b"[\"a\"]"[..].into(), &Limits::default()).ok().unwrap();
         let (mut pending, mut counts) = (QueuedBatch::default(), Vec::new());
         for submission in [write, Submission::without_body(Vec::new(), crate::memory::work())] {
-            pending.add(WriteQueueItem { submission, credentials: None, is_alone: false, waiter: None });
+            pending.add(WriteQueueItem {
+                submission,
+                credentials: None,
+                is_alone: false,
+                waiter: None,
+            });
         }
         pending.one_by_one(|alone| counts.push(alone.statements.len()));
         assert_eq!(counts, [1, 0]);

@@ -13,7 +13,7 @@ use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::json::{indent, push_array, push_double, push_string};
 use crate::api::encode::reply;
 use crate::api::guards::memory::{READ_BYTES, refusal};
-use crate::api::params::{QueryFlag, Params};
+use crate::api::params::{Params, QueryFlag};
 use crate::command::Statement;
 use crate::db::lexer::{Kind, Token, Tokens};
 use crate::http::Method;

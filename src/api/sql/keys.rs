@@ -12,7 +12,7 @@ use crate::api::encode::reply;
 use crate::api::params::QueryFlag;
 use crate::command::Batch;
 use crate::db::idempotency::{
-    AGE_SECONDS, ANSWER_BYTES_MAX, KEY_RULE, IdempotencyKey, SLOTS_MAX, TABLE, SkipReason, is_key,
+    AGE_SECONDS, ANSWER_BYTES_MAX, IdempotencyKey, KEY_RULE, SLOTS_MAX, SkipReason, TABLE, is_key,
 };
 use crate::http::{Reply, Request};
 

@@ -10,11 +10,11 @@ use super::keys;
 use crate::api::body::{self, Submission};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
-use crate::api::encode::results::{self, SqlEndpoint, ResponseEnvelope, ResultOptions};
-use crate::api::encode::rows::{self, QueryResponder, OutcomeCounts};
+use crate::api::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndpoint};
+use crate::api::encode::rows::{self, OutcomeCounts, QueryResponder};
 use crate::api::guards::limits::{instructions, shorter};
 use crate::api::guards::memory::{READ_BYTES, refusal};
-use crate::api::params::{self, QueryFlag, RequestOrigin, Params};
+use crate::api::params::{self, Params, QueryFlag, RequestOrigin};
 use crate::api::queue;
 use crate::api::remote::ForwardKind;
 use crate::auth::{Credentials, Needed, Permission, Verdict};
@@ -22,7 +22,7 @@ use crate::command::{Batch, Statement, with_user};
 use crate::db::idempotency::SkipReason;
 use crate::db::outcome::{Outcome, StatementResult};
 use crate::http::{Method, Reply};
-use crate::memory::{self, Reservation, MemoryJob, MemoryShortage};
+use crate::memory::{self, MemoryJob, MemoryShortage, Reservation};
 use crate::node::{Allowance, Answer, Handle, Level, ProposeError, Query, ReadError, WriteOptions};
 use crate::os;
 use crate::stats::{self, Stat};
@@ -42,7 +42,8 @@ pub(in crate::api) fn execute(call: &mut RouteCall<'_, '_>) -> RouteResult {
         return queue::enqueue(call);
     }
     call.params.origin.count(Stat::Executions, 1);
-    let mode = RequestMode::new(ResultOptions::new(SqlEndpoint::Execute, call.params), Level::Strong);
+    let mode =
+        RequestMode::new(ResultOptions::new(SqlEndpoint::Execute, call.params), Level::Strong);
     let submission = submission(call, body::BodyFormat::JsonOrText, mode)?;
     stats::add(Stat::ExecuteStatements, submission.statements.len() as u64);
     write(call, submission, mode)
@@ -83,7 +84,8 @@ const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
 
 /// How long a write may wait for its turn. Only a `timeout` that the client gives limits it.
 fn queue_timeout(params: &Params) -> Option<Duration> {
-    let margin = if params.origin == RequestOrigin::Node { RESPONSE_MARGIN } else { Duration::ZERO };
+    let margin =
+        if params.origin == RequestOrigin::Node { RESPONSE_MARGIN } else { Duration::ZERO };
     let wait = params.given_timeout.filter(|wait| !wait.is_zero());
     wait.map(|wait| wait.saturating_sub(margin).max(wait / 2))
 }
@@ -107,7 +109,11 @@ type StartedRead = (QueryResponder, MemoryJob, u64);
 
 /// Reads and parses a request's statements. A follower forwards the request instead, unless the
 /// level is `Level::None`. `Err` holds the final response, which may be the leader's success.
-fn submission(call: &mut RouteCall<'_, '_>, form: body::BodyFormat, mode: RequestMode) -> Result<Submission, Reply> {
+fn submission(
+    call: &mut RouteCall<'_, '_>,
+    form: body::BodyFormat,
+    mode: RequestMode,
+) -> Result<Submission, Reply> {
     let body = if call.request.method == Method::Get { None } else { Some(call.body()?) };
     if mode.level != Level::None && !call.node.is_leader() {
         let sent = body.as_ref().map_or(&[][..], |body| &body.bytes);
@@ -137,26 +143,37 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
     let user = writing_user(call);
     let key = keys::of(call.request, user.as_deref(), &batch, &payload);
     payload.extend(user.iter().flat_map(|user| with_user(&[], user.as_bytes())));
-    let allowance = if call.has(QueryFlag::UseReserve) { Allowance::Reserve } else { Allowance::Usual };
+    let allowance =
+        if call.has(QueryFlag::UseReserve) { Allowance::Reserve } else { Allowance::Usual };
     let begin_by = queue_timeout(call.params).and_then(|wait| Instant::now().checked_add(wait));
-    let terms =
-        WriteOptions { begin_by, client: Some((mode.started, call.gone())), key, barrier_since: None };
+    let terms = WriteOptions {
+        begin_by,
+        client: Some((mode.started, call.gone())),
+        key,
+        barrier_since: None,
+    };
     let write = || call.node.execute_by(batch, &payload, wait_max, allowance, &terms);
-    Ok(match (stats::timed_write(write), terms.key.and_then(|key| os::lock(&key.skip_reason).take())) {
-        (Ok(answer), None) => results(call, answer, held, mode),
-        (Ok(answer), Some(SkipReason::Repeat(outcomes))) => {
-            results(call, Answer { outcomes, ..answer }, held, mode).with(keys::REPLAYED, "true")
-        }
-        (Ok(_), Some(skip_reason))
-        | (
-            Err(ProposeError::Refused(_)),
-            Some(skip_reason @ (SkipReason::AnswerTooLarge | SkipReason::BadTable(_))),
-        ) => keys::refused(&skip_reason),
-        (Err(ProposeError::NotLeader), _) => {
-            call.retry_elsewhere(&payload[..json_bytes], mode.form)
-        }
-        (Err(error), _) => call.fail_results(error.into(), mode.form),
-    })
+    Ok(
+        match (
+            stats::timed_write(write),
+            terms.key.and_then(|key| os::lock(&key.skip_reason).take()),
+        ) {
+            (Ok(answer), None) => results(call, answer, held, mode),
+            (Ok(answer), Some(SkipReason::Repeat(outcomes))) => {
+                results(call, Answer { outcomes, ..answer }, held, mode)
+                    .with(keys::REPLAYED, "true")
+            }
+            (Ok(_), Some(skip_reason))
+            | (
+                Err(ProposeError::Refused(_)),
+                Some(skip_reason @ (SkipReason::AnswerTooLarge | SkipReason::BadTable(_))),
+            ) => keys::refused(&skip_reason),
+            (Err(ProposeError::NotLeader), _) => {
+                call.retry_elsewhere(&payload[..json_bytes], mode.form)
+            }
+            (Err(error), _) => call.fail_results(error.into(), mode.form),
+        },
+    )
 }
 
 /// The sender of an admitted write. If everybody may write, nobody has verified the name.
@@ -216,7 +233,9 @@ pub(super) fn begin_read(
     let reading = match job.run(|| call.node.begin_query(&query, &gone)) {
         Ok(reading) => reading,
         Err(ReadError::NotLeader) => return Ok(None),
-        Err(error) => return Err(reply::with_unapplied(call.fail_results(error.into(), form), unapplied)),
+        Err(error) => {
+            return Err(reply::with_unapplied(call.fail_results(error.into(), form), unapplied));
+        }
     };
     let shows_index = call.has(QueryFlag::RaftIndex);
     Ok(Some((QueryResponder { reading, statements, form, started, shows_index }, job, unapplied)))
@@ -231,7 +250,12 @@ pub(super) fn level(call: &RouteCall<'_, '_>) -> Level {
     if is_voter { Level::Weak } else { Level::None }
 }
 
-fn results(call: &RouteCall<'_, '_>, answer: Answer, held: Reservation, mode: RequestMode) -> Reply {
+fn results(
+    call: &RouteCall<'_, '_>,
+    answer: Answer,
+    held: Reservation,
+    mode: RequestMode,
+) -> Reply {
     let has_failed = |outcome: &&Outcome| matches!(outcome.result, StatementResult::Failed(_));
     let failures = answer.outcomes.iter().filter(has_failed).count() as u64;
     let counted = OutcomeCounts { outcomes: answer.outcomes.len() as u64, failures };

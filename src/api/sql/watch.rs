@@ -8,11 +8,11 @@ use std::io::{self, Cursor};
 use std::time::{Duration, Instant};
 
 use super::statements::{RequestMode, begin_read, level, read_once};
+use crate::api::backups::conditions::is_known;
 use crate::api::body::{self, Submission};
 use crate::api::call::{RouteCall, RouteResult};
-use crate::api::backups::conditions::is_known;
 use crate::api::encode::reply::{self, SQL_FAILED};
-use crate::api::encode::results::{SqlEndpoint, ResultOptions, ResponseSink};
+use crate::api::encode::results::{ResponseSink, ResultOptions, SqlEndpoint};
 use crate::api::encode::tag::ResultEtag;
 use crate::api::encode::text::TextFormat;
 use crate::api::guards::limits::ConcurrencyLimit;
@@ -137,7 +137,11 @@ fn pause(call: &RouteCall<'_, '_>, until: Instant) {
 }
 
 /// Runs the statements once, here or on the leader.
-fn run_once(call: &mut RouteCall<'_, '_>, submission: &Submission, mode: RequestMode) -> RouteResult {
+fn run_once(
+    call: &mut RouteCall<'_, '_>,
+    submission: &Submission,
+    mode: RequestMode,
+) -> RouteResult {
     let mode = RequestMode { started: Instant::now(), ..mode };
     let is_here = mode.level == Level::None || call.node.is_leader();
     let begun = if is_here { begin_read(call, submission.statements.clone(), mode)? } else { None };

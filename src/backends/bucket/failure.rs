@@ -5,8 +5,8 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use crate::duration;
 use crate::backends::BackendError;
+use crate::duration;
 
 /// Characters of a service's message that are shown.
 const MESSAGE_MAX: usize = 300;
@@ -57,7 +57,11 @@ impl BucketError {
     }
 
     /// A connection error or timeout.
-    pub(in crate::backends) fn of_connection(context: &str, host: &str, error: &ureq::Error) -> Self {
+    pub(in crate::backends) fn of_connection(
+        context: &str,
+        host: &str,
+        error: &ureq::Error,
+    ) -> Self {
         let why = match error {
             ureq::Error::Timeout(ureq::Timeout::Connect | ureq::Timeout::Resolve) => {
                 format!("{host} cannot be reached: the connection timed out")
@@ -123,7 +127,9 @@ impl From<BucketError> for BackendError {
             BucketErrorKind::Denied => Self::Denied(text),
             BucketErrorKind::Changed => Self::Changed(text),
             BucketErrorKind::Transient | BucketErrorKind::Unknown => Self::Temporary(text),
-            BucketErrorKind::NoBucket | BucketErrorKind::Unsupported | BucketErrorKind::Permanent => Self::Permanent(text),
+            BucketErrorKind::NoBucket
+            | BucketErrorKind::Unsupported
+            | BucketErrorKind::Permanent => Self::Permanent(text),
         }
     }
 }

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use ureq::{Agent, SendBody, http};
 
 use super::failure::BucketError;
+use crate::backends::BackendPurpose;
 use crate::fields::ConfigError;
 use crate::os::{self, Worker};
-use crate::backends::BackendPurpose;
 use crate::stop::Stop;
 use crate::{outbound, proxy, streams, tls};
 
@@ -124,7 +124,10 @@ impl BucketHttpClient {
     }
 
     /// Sends a request once, and returns the response whatever its status.
-    pub(in crate::backends) fn send(&self, call: &BucketRequest<'_>) -> Result<BucketResponse, BucketError> {
+    pub(in crate::backends) fn send(
+        &self,
+        call: &BucketRequest<'_>,
+    ) -> Result<BucketResponse, BucketError> {
         let invalid = |_| BucketError::of(call.context, "endpoint and key do not form a valid URL");
         let url: http::Uri = call.url.parse().map_err(invalid)?;
         let mut request = http::Request::builder().method(call.method).uri(&url);
@@ -162,7 +165,8 @@ impl BucketHttpClient {
         let answer = self.agent.run(request);
         self.stop.check().map_err(BucketError::local)?;
         let host = url.authority().map(ToString::to_string).unwrap_or_default();
-        let answer = answer.map_err(|error| BucketError::of_connection(call.context, &host, &error))?;
+        let answer =
+            answer.map_err(|error| BucketError::of_connection(call.context, &host, &error))?;
         let (head, body) = answer.into_parts();
         Ok(BucketResponse { status: head.status.as_u16(), headers: head.headers, body })
     }
@@ -214,7 +218,8 @@ impl BucketResponse {
 
     /// Like [`Self::text`], but a read error is a transient failure.
     pub(in crate::backends) fn whole_text(self, context: &str) -> Result<String, BucketError> {
-        let cut = |error| BucketError::transient(format!("{context}: its answer was cut short: {error}"));
+        let cut =
+            |error| BucketError::transient(format!("{context}: its answer was cut short: {error}"));
         self.text().map_err(cut)
     }
 }

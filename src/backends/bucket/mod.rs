@@ -7,15 +7,17 @@
 //! | `http_client`, `failure` | sending and retrying a request; its errors |
 
 mod failure;
+mod http_client;
 mod object_store;
 #[cfg(test)]
 pub(super) mod tests;
 mod transfer;
-mod http_client;
 
 pub(super) use failure::{BucketError, BucketErrorKind, printable};
-pub(super) use object_store::{ObjectKeys, ListingPage, ObjectStore};
+pub(crate) use http_client::IDLE_TIMEOUT;
+pub(super) use http_client::{
+    ATTEMPTS_MAX, BucketHttpClient, BucketRequest, BucketResponse, COMPLETE_TIMEOUT,
+};
+pub(super) use object_store::{ListingPage, ObjectKeys, ObjectStore};
 pub(crate) use transfer::PART_BYTES;
 pub(super) use transfer::{ResumeRange, check_total, fill, reserve};
-pub(crate) use http_client::IDLE_TIMEOUT;
-pub(super) use http_client::{ATTEMPTS_MAX, BucketResponse, COMPLETE_TIMEOUT, BucketRequest, BucketHttpClient};

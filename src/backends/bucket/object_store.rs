@@ -6,10 +6,12 @@ use std::collections::BTreeSet;
 use std::io::Read;
 
 use super::failure::{BucketError, BucketErrorKind};
+use super::http_client::{BucketHttpClient, BucketResponse};
 use super::transfer::{ResumeRange, download};
-use super::http_client::{BucketResponse, BucketHttpClient};
-use crate::backends::backend::{FileRole, GuardedReader, FileMetadata, StorageBackend, BackendKind, PutRequest, BoxedReader};
-use crate::backends::{ListedFile, BackendError, optional};
+use crate::backends::backend::{
+    BackendKind, BoxedReader, FileMetadata, FileRole, GuardedReader, PutRequest, StorageBackend,
+};
+use crate::backends::{BackendError, ListedFile, optional};
 
 /// Ends a listing that a service never ends. Full pages hold ten million objects.
 const PAGES_MAX: usize = 10_000;
@@ -18,7 +20,9 @@ const PAGES_MAX: usize = 10_000;
 const WHOLE_BYTES_MAX: u64 = 64 << 20;
 
 /// The protocol of an object store. `context` begins the messages of its failures.
-pub(in crate::backends) trait ObjectStore: Clone + Send + Sync + 'static {
+pub(in crate::backends) trait ObjectStore:
+    Clone + Send + Sync + 'static
+{
     fn keys(&self) -> &ObjectKeys;
 
     fn http(&self) -> &BucketHttpClient;
@@ -31,19 +35,34 @@ pub(in crate::backends) trait ObjectStore: Clone + Send + Sync + 'static {
     fn stat_object(&self, key: &str) -> Result<FileMetadata, BucketError>;
 
     /// Requests an object or its rest, without retries.
-    fn get_once(&self, key: &str, context: &str, rest: Option<ResumeRange<'_>>) -> Result<BucketResponse, BucketError>;
+    fn get_once(
+        &self,
+        key: &str,
+        context: &str,
+        rest: Option<ResumeRange<'_>>,
+    ) -> Result<BucketResponse, BucketError>;
 
     /// Describes the object in such an answer.
     fn metadata(answer: &BucketResponse) -> FileMetadata;
 
     /// Lists keys that begin with `start`. Each page but the first has a token.
-    fn page(&self, start: &str, context: &str, token: Option<&str>) -> Result<ListingPage, BucketError>;
+    fn page(
+        &self,
+        start: &str,
+        context: &str,
+        token: Option<&str>,
+    ) -> Result<ListingPage, BucketError>;
 
     /// Stores a small JSON document.
     fn put_document(&self, key: &str, context: &str, body: &[u8]) -> Result<(), BucketError>;
 
     /// Uses a conditional write, because the upload completes some time after `from` has ended.
-    fn upload(&self, key: &str, content: FileRole<'_>, from: &mut dyn Read) -> Result<(), BucketError>;
+    fn upload(
+        &self,
+        key: &str,
+        content: FileRole<'_>,
+        from: &mut dyn Read,
+    ) -> Result<(), BucketError>;
 
     /// Removes what interrupted uploads have left.
     fn abort_uploads(&self, _key: &str) {}
@@ -125,7 +144,11 @@ impl<S: ObjectStore> StorageBackend for S {
     /// A retry begins at the first byte.
     fn read(&self, name: &str) -> Result<Vec<u8>, BackendError> {
         let (key, context) = self.keys().request("read", name);
-        let kind = if self.http().rereads { BucketErrorKind::Transient } else { BucketErrorKind::Permanent };
+        let kind = if self.http().rereads {
+            BucketErrorKind::Transient
+        } else {
+            BucketErrorKind::Permanent
+        };
         let cut = |why: &str| BucketError::new(kind, format!("{context}: it was cut short{why}"));
         Ok(self.http().retry(|| {
             let answer = self.get_once(&key, &context, None)?;
@@ -156,7 +179,8 @@ impl<S: ObjectStore> StorageBackend for S {
             }
             token = Some(next);
         }
-        Err(BucketError::of(&context, "the service does not end the list; check the endpoint").into())
+        Err(BucketError::of(&context, "the service does not end the list; check the endpoint")
+            .into())
     }
 
     fn put(&self, put: PutRequest<'_>) -> Result<(), BackendError> {

@@ -7,8 +7,8 @@ use std::io::{self, Read};
 
 use super::failure::{BucketError, BucketErrorKind};
 use super::http_client::BucketResponse;
+use crate::backends::backend::{BoxedReader, FileMetadata};
 use crate::memory::{self, Reservation};
-use crate::backends::backend::{FileMetadata, BoxedReader};
 
 /// Maximum number of consecutive resumes without progress.
 const RESUMES_MAX: u32 = 5;

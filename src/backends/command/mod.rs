@@ -19,8 +19,8 @@ use serde_json::Value;
 
 use self::program::{CommandFailure, ExternalCommand, Variables};
 use super::backend::{
-    FileRole, GuardedReader, LOG, ListedFile, FileMetadata, StorageBackend, BackendError, BackendKind, BackendPurpose, PutRequest, BoxedReader,
-    VERSIONS, optional,
+    BackendError, BackendKind, BackendPurpose, BoxedReader, FileMetadata, FileRole, GuardedReader,
+    LOG, ListedFile, PutRequest, StorageBackend, VERSIONS, optional,
 };
 use crate::fields::{ConfigError, Fields, forbid};
 use crate::stop::Stop;
@@ -55,7 +55,11 @@ pub(super) struct CommandBackend {
 }
 
 impl CommandBackend {
-    pub(super) fn new(mut sub: Fields, purpose: BackendPurpose, stop: &Stop) -> Result<Self, ConfigError> {
+    pub(super) fn new(
+        mut sub: Fields,
+        purpose: BackendPurpose,
+        stop: &Stop,
+    ) -> Result<Self, ConfigError> {
         let command = parse("command", sub.take("command"))?;
         let fetch = parse("fetch", sub.take("fetch"))?;
         let list = parse("list", sub.take("list"))?;
@@ -82,7 +86,8 @@ impl CommandBackend {
 
     /// The command that prints the one backup of a restore without `fetch`.
     fn printing(&self) -> Option<&ExternalCommand> {
-        let prints_backup = matches!(self.purpose, BackendPurpose::Restore(_)) && self.fetch.is_none();
+        let prints_backup =
+            matches!(self.purpose, BackendPurpose::Restore(_)) && self.fetch.is_none();
         if prints_backup { self.command.as_ref() } else { None }
     }
 
@@ -122,7 +127,11 @@ impl StorageBackend for CommandBackend {
     }
 
     fn describe(&self) -> String {
-        format!("exec:{}, name:{}", self.command.as_ref().map_or("", ExternalCommand::name), self.name)
+        format!(
+            "exec:{}, name:{}",
+            self.command.as_ref().map_or("", ExternalCommand::name),
+            self.name
+        )
     }
 
     fn can_remove(&self) -> bool {
@@ -145,7 +154,8 @@ impl StorageBackend for CommandBackend {
         if let Some(program) = self.printing() {
             return program.output(&[]);
         }
-        let fetch = self.fetch.as_ref().ok_or_else(|| BackendError::Permanent(NO_FETCH.to_owned()))?;
+        let fetch =
+            self.fetch.as_ref().ok_or_else(|| BackendError::Permanent(NO_FETCH.to_owned()))?;
         let mut output = BufReader::new(fetch.output(&[self.variable(name)])?);
         match output.fill_buf() {
             Ok([]) => Err(BackendError::Missing(format!("fetch prints nothing for {name}"))),
@@ -198,7 +208,9 @@ impl StorageBackend for CommandBackend {
     fn set_aside(&self, name: &str, kept_as: &str) -> Result<(), BackendError> {
         match (&self.command, optional(self.get(kept_as))?) {
             (Some(store), None) => store.run_on(&[self.variable(kept_as)], &mut self.get(name)?),
-            _ => Err(BackendError::Permanent("the commands ignore $QUORLITE_BACKUP_NAME".to_owned())),
+            _ => {
+                Err(BackendError::Permanent("the commands ignore $QUORLITE_BACKUP_NAME".to_owned()))
+            }
         }
     }
 
@@ -221,7 +233,9 @@ impl StorageBackend for CommandBackend {
 impl ExternalCommand {
     fn output(&self, variables: Variables<'_>) -> Result<BoxedReader, BackendError> {
         let started = pipes::start(self, variables);
-        Ok(Box::new(started.map_err(|error| self.failed(&CommandFailure::NotStarted(error).into()))?))
+        Ok(Box::new(
+            started.map_err(|error| self.failed(&CommandFailure::NotStarted(error).into()))?,
+        ))
     }
 
     fn run_on(&self, variables: Variables<'_>, source: &mut dyn Read) -> Result<(), BackendError> {
@@ -266,8 +280,9 @@ mod tests {
             let mut sub = json!({"name": "db", "fetch": "true"});
             command.into_iter().for_each(|command| sub["list"] = json!(command));
             let sub = Fields::new("in sub", sub).unwrap();
-            let files =
-                CommandBackend::new(sub, BackendPurpose::Archive, &Stop::default()).unwrap().list(prefix);
+            let files = CommandBackend::new(sub, BackendPurpose::Archive, &Stop::default())
+                .unwrap()
+                .list(prefix);
             files.map(|it| it.map(|it| it.into_iter().map(|file| file.name).collect::<Vec<_>>()))
         };
         let all = Some(r"printf 'db.log.1.gz\r\n/a/db.lists.c.2\n\nfolder/\n1_db\ndb.logs\ndb'");

@@ -19,7 +19,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use rustix::io::ioctl_fionread;
 use rustix::process::Pid;
 
-use super::program::{CommandFailure, CommandError, ExternalCommand, StderrTail, Variables, kill};
+use super::program::{CommandError, CommandFailure, ExternalCommand, StderrTail, Variables, kill};
 use crate::stop::Stop;
 use crate::{os, streams};
 
@@ -213,7 +213,10 @@ pub(super) struct OutputProcess {
 }
 
 /// A thread reads the pipe, because a process that has left the group may hold it open for ever.
-pub(super) fn start(program: &ExternalCommand, variables: Variables<'_>) -> io::Result<OutputProcess> {
+pub(super) fn start(
+    program: &ExternalCommand,
+    variables: Variables<'_>,
+) -> io::Result<OutputProcess> {
     // Reading fails, as under nohup. A command that stores would take EOF for an empty backup.
     let no_input = OpenOptions::new().write(true).open("/dev/null")?;
     let (mut child, stderr) = program.spawn(variables, no_input.into(), Stdio::piped(), None)?;
@@ -221,7 +224,9 @@ pub(super) fn start(program: &ExternalCommand, variables: Variables<'_>) -> io::
     let (send, pieces) = bounded(PIECES_MAX);
     let (program, piece) = (program.clone(), io::Cursor::default());
     let output = OutputProcess { program, child, pieces, piece, stderr, has_ended: false };
-    os::spawn("restore-read", move || stdout.into_iter().for_each(|stdout| forward_output(stdout, &send)))?;
+    os::spawn("restore-read", move || {
+        stdout.into_iter().for_each(|stdout| forward_output(stdout, &send))
+    })?;
     Ok(output)
 }
 
@@ -279,7 +284,8 @@ impl OutputProcess {
         if status.success() {
             return Ok(());
         }
-        let error = CommandError { cause: CommandFailure::Failed(status), said: self.stderr.tail() };
+        let error =
+            CommandError { cause: CommandFailure::Failed(status), said: self.stderr.tail() };
         Err(io::Error::other(format!("{} {error}", self.program.name())))
     }
 }
@@ -314,8 +320,11 @@ mod tests {
 
     fn run(script: &str, bytes: usize, timeout: u64) -> Result<(), CommandError> {
         let words = ["sh", "-c", script].map(str::to_owned).into();
-        let program =
-            ExternalCommand { words, timeout: Duration::from_millis(timeout), stop: Stop::default() };
+        let program = ExternalCommand {
+            words,
+            timeout: Duration::from_millis(timeout),
+            stop: Stop::default(),
+        };
         feed(&program, &[], &mut io::repeat(7).take(bytes as u64))
     }
 

@@ -24,8 +24,8 @@ use serde_json::json;
 
 use self::mount::MountCheck;
 use super::backend::{
-    CATALOGUE, FileRole, Copy, MayReplace, FileMetadata, StorageBackend, BackendError, BackendKind, BackendPurpose, PutRequest,
-    BoxedReader, Seen, VERSIONS, optional,
+    BackendError, BackendKind, BackendPurpose, BoxedReader, CATALOGUE, Copy, FileMetadata,
+    FileRole, MayReplace, PutRequest, Seen, StorageBackend, VERSIONS, optional,
 };
 use super::{ListedFile, throttle};
 use crate::fields::{ConfigError, Fields, forbid};
@@ -62,7 +62,11 @@ pub(super) struct FolderBackend {
 }
 
 impl FolderBackend {
-    pub(super) fn new(sub: Fields, purpose: BackendPurpose, stop: &Stop) -> Result<Self, ConfigError> {
+    pub(super) fn new(
+        sub: Fields,
+        purpose: BackendPurpose,
+        stop: &Stop,
+    ) -> Result<Self, ConfigError> {
         let (folder, name, disk);
         if let BackendPurpose::Backup(data) = &purpose {
             (folder, name) = folder_and_name(sub)?;
@@ -363,7 +367,9 @@ impl StorageBackend for FolderBackend {
         // The name comes from the catalogue, which other users may have written.
         if name.contains('/') {
             let folder = self.folder.display();
-            return Err(BackendError::Permanent(format!("{name} is no name of a backup in {folder}")));
+            return Err(BackendError::Permanent(format!(
+                "{name} is no name of a backup in {folder}"
+            )));
         }
         let _lock = lock(&path)?;
         Ok(copies::remove(&path)?)

@@ -15,9 +15,9 @@ use serde_json::{Value, json};
 
 use super::failure;
 use super::settings::{GcsSettings, encode, is_url};
-use crate::fields::{ConfigError, Fields};
 use crate::backends::BackendPurpose;
-use crate::backends::bucket::{BucketResponse, BucketError, BucketRequest, BucketHttpClient};
+use crate::backends::bucket::{BucketError, BucketHttpClient, BucketRequest, BucketResponse};
+use crate::fields::{ConfigError, Fields};
 use crate::stop::Stop;
 use crate::tls::{CannotSign, RsaKey};
 use crate::{os, text};
@@ -86,7 +86,10 @@ impl GcsClient {
     }
 
     /// Sends a request once. An unsuccessful status is an error.
-    pub(super) fn send_once(&self, request: &BucketRequest<'_>) -> Result<BucketResponse, BucketError> {
+    pub(super) fn send_once(
+        &self,
+        request: &BucketRequest<'_>,
+    ) -> Result<BucketResponse, BucketError> {
         let _watch = self.http.abort_on_shutdown();
         let mut answer = self.send_with_token(request)?;
         // A token can end early: it is revoked, or the machine was suspended.
@@ -127,14 +130,16 @@ impl GcsClient {
         let context = format!("{context}: {} gets no token", account.email);
         let headers = &[("content-type", "application/x-www-form-urlencoded")];
         let request = BucketRequest::new(&context, "POST", &account.token_uri);
-        let answer = self.http.send(&BucketRequest { headers, body: form.as_bytes(), ..request })?;
+        let answer =
+            self.http.send(&BucketRequest { headers, body: form.as_bytes(), ..request })?;
         if answer.status != 200 {
             let clock = answer.header("date").and_then(|date| failure::wrong_clock(now, date));
             let (status, body) = (answer.status, answer.text().unwrap_or_default());
             return Err(failure::of_token(&context, status, &body, clock.as_deref()));
         }
         let granted = json(&context, answer)?;
-        let missing = || BucketError::of(&context, "the answer has no access_token; check token_uri");
+        let missing =
+            || BucketError::of(&context, "the answer has no access_token; check token_uri");
         let token = granted["access_token"].as_str().ok_or_else(missing)?;
         let life = granted["expires_in"].as_u64().unwrap_or(LIFE_SECONDS).min(LIFE_SECONDS);
         let renew_at = began + Duration::from_secs(life).saturating_sub(RENEW_BEFORE);
@@ -144,8 +149,9 @@ impl GcsClient {
 
 /// Reads the body of a successful response.
 pub(super) fn json(context: &str, answer: BucketResponse) -> Result<Value, BucketError> {
-    serde_json::from_str(&answer.whole_text(context)?)
-        .map_err(|_| BucketError::of(context, "the answer is not JSON; check endpoint and token_uri"))
+    serde_json::from_str(&answer.whole_text(context)?).map_err(|_| {
+        BucketError::of(context, "the answer is not JSON; check endpoint and token_uri")
+    })
 }
 
 /// A service account with its key.

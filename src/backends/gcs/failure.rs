@@ -5,8 +5,8 @@ use std::time::Duration;
 use jiff::fmt::rfc2822::DateTimeParser;
 use serde_json::Value;
 
-use crate::duration;
 use crate::backends::bucket::{BucketError, BucketErrorKind, printable};
+use crate::duration;
 
 /// A smaller difference between the clocks may be only the delay of the request.
 const SKEW_SECONDS_MIN: u64 = 120;
@@ -26,11 +26,16 @@ pub(in crate::backends) fn of_answer(context: &str, status: u16, body: &str) -> 
     let (kind, hint) = match (status, reason.as_str()) {
         _ if is_transient(status) => (BucketErrorKind::Transient, None),
         (403, "rateLimitExceeded" | "userRateLimitExceeded") => (BucketErrorKind::Transient, None),
-        (300..=399, _) => (BucketErrorKind::Permanent, Some("a redirect is not followed: correct the endpoint")),
+        (300..=399, _) => {
+            (BucketErrorKind::Permanent, Some("a redirect is not followed: correct the endpoint"))
+        }
         (400, _) if message.contains("CRC32C") => {
             (BucketErrorKind::Permanent, Some("the data was corrupted in transit"))
         }
-        (401, _) => (BucketErrorKind::Permanent, Some("the endpoint accepts no token of this service account")),
+        (401, _) => (
+            BucketErrorKind::Permanent,
+            Some("the endpoint accepts no token of this service account"),
+        ),
         (403, "" | "forbidden" | "insufficientPermissions") => {
             (BucketErrorKind::Denied, Some("check the roles of the service account"))
         }
@@ -55,7 +60,13 @@ pub(in crate::backends) fn of_token(
     let json: Value = serde_json::from_str(body).unwrap_or_default();
     let (code, message) = (words(&json["error"]), words(&json["error_description"]));
     if is_transient(status) {
-        return BucketError::of_service(context, BucketErrorKind::Transient, status, &code, &message);
+        return BucketError::of_service(
+            context,
+            BucketErrorKind::Transient,
+            status,
+            &code,
+            &message,
+        );
     }
     let hint = match (code.as_str(), clock) {
         ("", _) => "check token_uri in the key file",
@@ -65,7 +76,8 @@ pub(in crate::backends) fn of_token(
         }
         _ => "the key or its account may be deleted or disabled: put a new key at credentials_path",
     };
-    BucketError::of_service(context, BucketErrorKind::Permanent, status, &code, &message).advise(Some(hint))
+    BucketError::of_service(context, BucketErrorKind::Permanent, status, &code, &message)
+        .advise(Some(hint))
 }
 
 /// Says how far `now`, in seconds since 1970, is from a response's `Date`; `None` if it is close.

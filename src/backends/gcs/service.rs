@@ -10,11 +10,12 @@ use serde_json::{Value, json};
 use super::client::{GcsClient, JSON};
 use super::settings::encode;
 use super::upload::{ABSENT, GcsUpload};
-use crate::fields::whole;
+use crate::backends::backend::{FileMetadata, FileRole, Seen};
 use crate::backends::bucket::{
-    BucketResponse, BucketError, COMPLETE_TIMEOUT, ObjectKeys, BucketErrorKind, ListingPage, BucketRequest, ResumeRange, ObjectStore, BucketHttpClient,
+    BucketError, BucketErrorKind, BucketHttpClient, BucketRequest, BucketResponse,
+    COMPLETE_TIMEOUT, ListingPage, ObjectKeys, ObjectStore, ResumeRange,
 };
-use crate::backends::backend::{FileRole, FileMetadata, Seen};
+use crate::fields::whole;
 
 /// rqlite's metadata field for the Raft index of a backup.
 const INDEX_FIELD: &str = "rqlite-auto-backup-id";
@@ -40,7 +41,9 @@ impl ObjectStore for GcsClient {
             match (failure.kind, &self.settings.project) {
                 // The roles for objects do not include reading their bucket's metadata.
                 (BucketErrorKind::Denied, _) => {}
-                (BucketErrorKind::Missing | BucketErrorKind::NoBucket, Some(project)) => self.create_bucket(project)?,
+                (BucketErrorKind::Missing | BucketErrorKind::NoBucket, Some(project)) => {
+                    self.create_bucket(project)?
+                }
                 _ => return Err(failure),
             }
         }
@@ -75,7 +78,12 @@ impl ObjectStore for GcsClient {
         self.http.retry(|| self.send_once(&BucketRequest::new(context, "DELETE", &url)))
     }
 
-    fn get_once(&self, key: &str, context: &str, rest: Option<ResumeRange<'_>>) -> Result<BucketResponse, BucketError> {
+    fn get_once(
+        &self,
+        key: &str,
+        context: &str,
+        rest: Option<ResumeRange<'_>>,
+    ) -> Result<BucketResponse, BucketError> {
         let url = format!("{}?alt=media", self.settings.object_url(key));
         let request = BucketRequest::new(context, "GET", &url);
         let Some(ResumeRange { version, range }) = rest else { return self.send_once(&request) };
@@ -95,7 +103,12 @@ impl ObjectStore for GcsClient {
         FileMetadata { bytes: answer.length().or_else(stored), version, crc32c: checksum(answer) }
     }
 
-    fn page(&self, start: &str, context: &str, token: Option<&str>) -> Result<ListingPage, BucketError> {
+    fn page(
+        &self,
+        start: &str,
+        context: &str,
+        token: Option<&str>,
+    ) -> Result<ListingPage, BucketError> {
         let url = self.settings.list_url(start, token);
         let page = self.ask(&BucketRequest::new(context, "GET", &url))?;
         let text = |value: &Value| value.as_str().map(str::to_owned);
@@ -108,7 +121,12 @@ impl ObjectStore for GcsClient {
         GcsUpload::new(self, key, context, "application/json").run(&mut body)
     }
 
-    fn upload(&self, key: &str, content: FileRole<'_>, from: &mut dyn Read) -> Result<(), BucketError> {
+    fn upload(
+        &self,
+        key: &str,
+        content: FileRole<'_>,
+        from: &mut dyn Read,
+    ) -> Result<(), BucketError> {
         let context = self.keys().context("store", key);
         let mut upload = GcsUpload::new(self, key, &context, "application/octet-stream");
         if let FileRole::Backup(copy, _) = content {

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 
-use crate::fields::{ConfigError, Fields, forbid};
 use crate::backends::bucket::ObjectKeys;
+use crate::fields::{ConfigError, Fields, forbid};
 
 /// The default endpoint.
 const ENDPOINT: &str = "https://storage.googleapis.com";

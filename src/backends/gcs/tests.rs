@@ -3,9 +3,11 @@
 use serde_json::json;
 
 use super::GcsClient;
-use crate::fields::Fields;
 use crate::backends::bucket::tests::Script;
-use crate::backends::{FileRole, ListedFile, StorageBackend as _, BackendError, BackendPurpose, PutRequest};
+use crate::backends::{
+    BackendError, BackendPurpose, FileRole, ListedFile, PutRequest, StorageBackend as _,
+};
+use crate::fields::Fields;
 use crate::stop::Stop;
 
 /// Runs `work` against these answers, and returns the requests after the one for a token.

@@ -11,9 +11,11 @@ use serde_json::{Value, json};
 
 use super::client::{self, GcsClient, INCOMPLETE, JSON};
 use super::settings::encode;
+use crate::backends::bucket::{
+    BucketError, BucketErrorKind, BucketRequest, PART_BYTES, check_total, fill, reserve,
+};
 use crate::fields::whole;
 use crate::os;
-use crate::backends::bucket::{BucketError, BucketErrorKind, PART_BYTES, BucketRequest, check_total, fill, reserve};
 
 /// The generation of a name that holds no object.
 pub(super) const ABSENT: &str = "0";
@@ -57,7 +59,12 @@ enum ResumableState {
 }
 
 impl<'a> GcsUpload<'a> {
-    pub(super) fn new(client: &'a GcsClient, key: &'a str, context: &'a str, mime: &'a str) -> Self {
+    pub(super) fn new(
+        client: &'a GcsClient,
+        key: &'a str,
+        context: &'a str,
+        mime: &'a str,
+    ) -> Self {
         let metadata = json!({TOKEN_FIELD: os::random_name()});
         let resource = json!({"name": key, "contentType": mime, "metadata": metadata});
         Self { client, key, context, mime, resource, generation: None, bytes: None }
@@ -67,7 +74,8 @@ impl<'a> GcsUpload<'a> {
     pub(super) fn run(&self, source: &mut dyn Read) -> Result<(), BucketError> {
         let Err(failure) = self.send(source) else { return Ok(()) };
         // An account that may not overwrite can get a 403 for a name that is taken.
-        let may_be_taken = failure.kind == BucketErrorKind::Denied && self.generation == Some(ABSENT);
+        let may_be_taken =
+            failure.kind == BucketErrorKind::Denied && self.generation == Some(ABSENT);
         if failure.kind != BucketErrorKind::Changed && !may_be_taken {
             return Err(failure);
         }
@@ -144,7 +152,9 @@ impl<'a> GcsUpload<'a> {
                 ResumableState::Done(object) if chunk.is_last => {
                     return self.check(&object, chunk.end(), &chunk.checksum());
                 }
-                ResumableState::Done(_) => return Err(self.failure("the service ended the upload early")),
+                ResumableState::Done(_) => {
+                    return Err(self.failure("the service ended the upload early"));
+                }
                 ResumableState::Has(bytes) => chunk.confirm(bytes).ok_or_else(|| {
                     self.failure(&format!("the service has {bytes} of {} bytes sent", chunk.end()))
                 })?,
@@ -168,16 +178,22 @@ impl<'a> GcsUpload<'a> {
                 }
             }
             match self.put(session, &headers, &chunk.bytes)? {
-                ResumableState::Has(bytes) if bytes == chunk.start => {
-                    Err(BucketError::transient(format!("{}: it stalls at byte {bytes}", self.context)))
-                }
+                ResumableState::Has(bytes) if bytes == chunk.start => Err(BucketError::transient(
+                    format!("{}: it stalls at byte {bytes}", self.context),
+                )),
                 progress => Ok(progress),
             }
         })
     }
 
-    fn put(&self, url: &str, headers: &[(&str, &str)], body: &[u8]) -> Result<ResumableState, BucketError> {
-        let request = BucketRequest { headers, body, ..BucketRequest::new(self.context, "PUT", url) };
+    fn put(
+        &self,
+        url: &str,
+        headers: &[(&str, &str)],
+        body: &[u8],
+    ) -> Result<ResumableState, BucketError> {
+        let request =
+            BucketRequest { headers, body, ..BucketRequest::new(self.context, "PUT", url) };
         let answer = self.client.send_once(&request)?;
         if answer.status != INCOMPLETE {
             return client::json(self.context, answer).map(ResumableState::Done);
@@ -185,7 +201,9 @@ impl<'a> GcsUpload<'a> {
         let Some(range) = answer.header("range") else { return Ok(ResumableState::Has(0)) };
         let bytes =
             range.rsplit_once('-').and_then(|(_, last)| last.parse::<u64>().ok()?.checked_add(1));
-        bytes.map(ResumableState::Has).ok_or_else(|| self.failure("the answer has an invalid Range"))
+        bytes
+            .map(ResumableState::Has)
+            .ok_or_else(|| self.failure("the answer has an invalid Range"))
     }
 
     /// Compares the service's description of the object with what was sent.

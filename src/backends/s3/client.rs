@@ -19,10 +19,13 @@ use ureq::http::HeaderMap;
 use super::settings::S3Settings;
 use super::upload::SOURCE_HEADER;
 use super::xml::XmlElement;
+use crate::backends::BackendPurpose;
+use crate::backends::bucket::{
+    BucketError, BucketErrorKind, BucketHttpClient, BucketRequest, BucketResponse,
+    COMPLETE_TIMEOUT, printable,
+};
 use crate::fields::{ConfigError, Fields};
 use crate::os;
-use crate::backends::BackendPurpose;
-use crate::backends::bucket::{BucketResponse, BucketError, COMPLETE_TIMEOUT, BucketErrorKind, BucketRequest, BucketHttpClient, printable};
 use crate::stop::Stop;
 
 /// How long a signature is valid. A request is sent as soon as it is signed.
@@ -94,7 +97,11 @@ impl S3Client {
     }
 
     pub(super) fn head(&self, key: &str) -> Result<BucketResponse, BucketError> {
-        self.send(&S3Request::new(&self.settings.keys.context("look at", key), Method::Head, Some(key)))
+        self.send(&S3Request::new(
+            &self.settings.keys.context("look at", key),
+            Method::Head,
+            Some(key),
+        ))
     }
 
     /// Like [`Self::ask_once`], but retries transient failures.
@@ -113,7 +120,9 @@ impl S3Client {
                 Err(of_answer(call.context, status, &headers, &text))
             }
             Some(root) => Ok(root),
-            None => Err(BucketError::transient(format!("{}: its answer was cut short", call.context))),
+            None => {
+                Err(BucketError::transient(format!("{}: its answer was cut short", call.context)))
+            }
         }
     }
 
@@ -142,7 +151,11 @@ impl S3Client {
         Err(of_answer(context, status, &headers, &answer.text().unwrap_or_default()))
     }
 
-    fn signed(&self, call: &S3Request<'_>, headers: &[(&str, &str)]) -> Result<String, BucketError> {
+    fn signed(
+        &self,
+        call: &S3Request<'_>,
+        headers: &[(&str, &str)],
+    ) -> Result<String, BucketError> {
         let (bucket, credentials) = (&self.settings.bucket, self.settings.credentials()?);
         let url = call.key.map_or_else(|| bucket.base_url().clone(), |key| bucket.object_url(key));
         let now = i64::try_from(os::wall_clock().as_secs()).unwrap_or(i64::MAX);
@@ -165,7 +178,12 @@ impl S3Client {
 }
 
 /// An error response, read from its status, headers and XML body.
-pub(super) fn of_answer(context: &str, status: u16, headers: &HeaderMap, body: &str) -> BucketError {
+pub(super) fn of_answer(
+    context: &str,
+    status: u16,
+    headers: &HeaderMap,
+    body: &str,
+) -> BucketError {
     let error = XmlElement::parse(body).filter(|root| root.name() == "Error");
     let value = |name: &str| error.as_ref().and_then(|error| error.value(name));
     let code = value("Code").unwrap_or_default().to_owned();
@@ -262,8 +280,20 @@ mod tests {
             (403, "SignatureDoesNotMatch", "", BucketErrorKind::Permanent, "secret_access_key"),
             (403, "AccessDenied", "", BucketErrorKind::Denied, "no right"),
             (404, "NoSuchBucket", "", BucketErrorKind::NoBucket, "make the bucket"),
-            (301, "PermanentRedirect", "<Endpoint>x.y</Endpoint>", BucketErrorKind::Permanent, "is at x.y"),
-            (400, "AuthorizationHeaderMalformed", region, BucketErrorKind::Permanent, "region to eu-west-1"),
+            (
+                301,
+                "PermanentRedirect",
+                "<Endpoint>x.y</Endpoint>",
+                BucketErrorKind::Permanent,
+                "is at x.y",
+            ),
+            (
+                400,
+                "AuthorizationHeaderMalformed",
+                region,
+                BucketErrorKind::Permanent,
+                "region to eu-west-1",
+            ),
             (400, "RequestTimeout", "", BucketErrorKind::Transient, "(400)"),
             (503, "SlowDown", "", BucketErrorKind::Transient, "Why"),
             (501, "NotImplemented", "", BucketErrorKind::Unsupported, "Why"),
@@ -277,6 +307,9 @@ mod tests {
             assert!(failure.text.starts_with("cannot store s3://b/k: "), "{}", failure.text);
         }
         let bare = of_answer("a", 502, &HeaderMap::new(), "<html>");
-        assert_eq!((bare.kind, bare.text.as_str()), (BucketErrorKind::Transient, "a: it answered 502"));
+        assert_eq!(
+            (bare.kind, bare.text.as_str()),
+            (BucketErrorKind::Transient, "a: it answered 502")
+        );
     }
 }

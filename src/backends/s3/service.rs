@@ -4,10 +4,13 @@ use std::io::Read;
 
 use rusty_s3::Method;
 
-use super::client::{S3Request, S3Client};
+use super::client::{S3Client, S3Request};
 use super::upload::{COPY_BYTES_MAX, S3Upload};
-use crate::backends::bucket::{BucketResponse, BucketError, ObjectKeys, BucketErrorKind, ListingPage, ResumeRange, ObjectStore, BucketHttpClient};
-use crate::backends::backend::{FileRole, FileMetadata};
+use crate::backends::backend::{FileMetadata, FileRole};
+use crate::backends::bucket::{
+    BucketError, BucketErrorKind, BucketHttpClient, BucketResponse, ListingPage, ObjectKeys,
+    ObjectStore, ResumeRange,
+};
 
 /// rqlite's metadata header for the Raft index of a backup.
 const INDEX_HEADER: &str = "x-amz-meta-x-rqlite-auto-backup-id";
@@ -42,17 +45,28 @@ impl ObjectStore for S3Client {
         self.send(&S3Request::new(context, Method::Delete, Some(key)))
     }
 
-    fn get_once(&self, key: &str, context: &str, rest: Option<ResumeRange<'_>>) -> Result<BucketResponse, BucketError> {
+    fn get_once(
+        &self,
+        key: &str,
+        context: &str,
+        rest: Option<ResumeRange<'_>>,
+    ) -> Result<BucketResponse, BucketError> {
         let call = S3Request::new(context, Method::Get, Some(key));
         let Some(ResumeRange { version, range }) = rest else { return self.send_once(&call) };
         self.send_once(&S3Request { headers: &[("if-match", version), ("range", range)], ..call })
     }
 
     /// Asks for no `encoding-type`, because some services confirm it and then do not encode.
-    fn page(&self, start: &str, context: &str, token: Option<&str>) -> Result<ListingPage, BucketError> {
+    fn page(
+        &self,
+        start: &str,
+        context: &str,
+        token: Option<&str>,
+    ) -> Result<ListingPage, BucketError> {
         let mut query = Vec::from_iter(token.map(|token| ("continuation-token", token)));
         query.extend([("delimiter", "/"), ("list-type", "2"), ("prefix", start)]);
-        let root = self.ask(&S3Request { query: &query, ..S3Request::new(context, Method::Get, None) })?;
+        let root =
+            self.ask(&S3Request { query: &query, ..S3Request::new(context, Method::Get, None) })?;
         let is_last = root.value("IsTruncated") != Some("true");
         let next = root.exact("NextContinuationToken").filter(|next| !is_last && !next.is_empty());
         if root.name() != "ListBucketResult" || !is_last && next.is_none() {
@@ -67,10 +81,16 @@ impl ObjectStore for S3Client {
 
     fn put_document(&self, key: &str, context: &str, body: &[u8]) -> Result<(), BucketError> {
         let headers = &[("content-type", "application/json")];
-        self.send(&S3Request { headers, body, ..S3Request::new(context, Method::Put, Some(key)) }).map(drop)
+        self.send(&S3Request { headers, body, ..S3Request::new(context, Method::Put, Some(key)) })
+            .map(drop)
     }
 
-    fn upload(&self, key: &str, content: FileRole<'_>, from: &mut dyn Read) -> Result<(), BucketError> {
+    fn upload(
+        &self,
+        key: &str,
+        content: FileRole<'_>,
+        from: &mut dyn Read,
+    ) -> Result<(), BucketError> {
         let context = self.keys().context("store", key);
         let mut upload = S3Upload { seen: content.seen(), ..S3Upload::new(self, key, &context) };
         let FileRole::Backup(copy, _) = content else { return upload.run(from).map(drop) };

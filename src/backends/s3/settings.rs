@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rusty_s3::{Bucket, UrlStyle};
 
+use crate::backends::bucket::{BucketError, ObjectKeys};
 use crate::fields::expand::EnvLookup;
 use crate::fields::{ConfigError, Fields, forbid};
-use crate::backends::bucket::{BucketError, ObjectKeys};
 use crate::text;
 
 /// The percent-encoding of a key, as in a URL path.

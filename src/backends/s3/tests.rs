@@ -6,11 +6,13 @@ use serde_json::json;
 
 use super::client::S3Client;
 use super::upload::S3Upload;
-use crate::fields::Fields;
-use crate::os;
 use crate::backends::bucket::tests::{Script, TOKEN};
 use crate::backends::bucket::{BucketError, BucketErrorKind};
-use crate::backends::{FileRole, ListedFile, StorageBackend as _, BackendError, BackendPurpose, PutRequest, Seen};
+use crate::backends::{
+    BackendError, BackendPurpose, FileRole, ListedFile, PutRequest, Seen, StorageBackend as _,
+};
+use crate::fields::Fields;
+use crate::os;
 use crate::stop::Stop;
 
 /// Idle timeout of all requests but those that join or copy.
@@ -34,7 +36,8 @@ fn client(script: &Script, stop: &Stop) -> S3Client {
         "access_key_id": "a", "secret_access_key": "b", "bucket": "c", "path": "x/db",
         "endpoint": script.url,
     });
-    S3Client::new(Fields::new("in sub", sub).unwrap(), &BackendPurpose::Restore(SILENCE_MAX), stop).unwrap()
+    S3Client::new(Fields::new("in sub", sub).unwrap(), &BackendPurpose::Restore(SILENCE_MAX), stop)
+        .unwrap()
 }
 
 fn old() -> Seen {

@@ -18,13 +18,14 @@ use std::time::Instant;
 use quick_xml::escape::escape;
 use rusty_s3::Method;
 
-use super::client::{CONFLICT, S3Request, S3Client};
+use super::client::{CONFLICT, S3Client, S3Request};
 use super::xml::XmlElement;
-use crate::os;
 use crate::backends::Seen;
 use crate::backends::bucket::{
-    ATTEMPTS_MAX, BucketResponse, BucketError, COMPLETE_TIMEOUT, BucketErrorKind, check_total, fill, reserve,
+    ATTEMPTS_MAX, BucketError, BucketErrorKind, BucketResponse, COMPLETE_TIMEOUT, check_total,
+    fill, reserve,
 };
+use crate::os;
 
 /// The metadata that tells the object of one upload from all others.
 const TOKEN_HEADER: &str = "x-amz-meta-quorlite-upload";
@@ -116,7 +117,9 @@ impl<'a> S3Upload<'a> {
             self.commit(|condition| self.complete(&id, &tags, condition))
         });
         match &joined {
-            Err(failure) if failure.kind == BucketErrorKind::Unknown => self.client.mark_completing(&id),
+            Err(failure) if failure.kind == BucketErrorKind::Unknown => {
+                self.client.mark_completing(&id)
+            }
             Err(_) => self.abort(&id),
             Ok(()) => {}
         }
@@ -124,12 +127,18 @@ impl<'a> S3Upload<'a> {
     }
 
     /// A request about the object.
-    fn call<'c>(&'c self, method: Method, query: &'c [(&str, &str)], body: &'c [u8]) -> S3Request<'c> {
+    fn call<'c>(
+        &'c self,
+        method: Method,
+        query: &'c [(&str, &str)],
+        body: &'c [u8],
+    ) -> S3Request<'c> {
         S3Request { query, body, ..S3Request::new(self.context, method, Some(self.key)) }
     }
 
     fn put(&self, body: &[u8], condition: Precondition<'_>) -> Result<(), BucketError> {
-        let call = S3Request { headers: &self.headers(condition), ..self.call(Method::Put, &[], body) };
+        let call =
+            S3Request { headers: &self.headers(condition), ..self.call(Method::Put, &[], body) };
         self.client.send(&call).map(drop)
     }
 
@@ -154,7 +163,9 @@ impl<'a> S3Upload<'a> {
         let query = [("partNumber", number.as_str()), ("uploadId", id)];
         let answer = self.client.send(&self.call(Method::Put, &query, body))?;
         let tag = answer.header("etag").map(str::to_owned);
-        tag.ok_or_else(|| BucketError::local(format!("{}: no ETag for part {number}", self.context)))
+        tag.ok_or_else(|| {
+            BucketError::local(format!("{}: no ETag for part {number}", self.context))
+        })
     }
 
     /// Completes the multipart upload.
@@ -162,7 +173,12 @@ impl<'a> S3Upload<'a> {
     /// This can take minutes, and the service continues even if the response is lost or a proxy
     /// times out. In that case, checks for the object and repeats the idempotent request for up to
     /// [`COMPLETE_TIMEOUT`]. Fails with [`BucketErrorKind::Unknown`] if the service may still be working.
-    fn complete(&self, id: &str, tags: &[String], condition: Precondition<'_>) -> Result<(), BucketError> {
+    fn complete(
+        &self,
+        id: &str,
+        tags: &[String],
+        condition: Precondition<'_>,
+    ) -> Result<(), BucketError> {
         let parts = (1_u64..).zip(tags).map(|(number, tag)| {
             let tag = escape(tag.as_str());
             format!("<Part><PartNumber>{number}</PartNumber><ETag>{tag}</ETag></Part>")
@@ -171,7 +187,8 @@ impl<'a> S3Upload<'a> {
         let body = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
         let query = [("uploadId", id)];
         let call = self.call(Method::Post, &query, body.as_bytes());
-        let call = S3Request { headers: condition.as_slice(), idle_timeout: COMPLETE_TIMEOUT, ..call };
+        let call =
+            S3Request { headers: condition.as_slice(), idle_timeout: COMPLETE_TIMEOUT, ..call };
         let (began, mut may_go_on) = (Instant::now(), false);
         for count in 1.. {
             let Err(failure) = self.client.ask_once(&call) else { return Ok(()) };
@@ -195,7 +212,10 @@ impl<'a> S3Upload<'a> {
                 return Err(BucketError { kind, ..failure }.after(count, began.elapsed()));
             }
             log::debug!("{}; trying again", failure.text);
-            self.client.http.pause(count - 1).map_err(|stopping| BucketError { kind, ..stopping })?;
+            self.client
+                .http
+                .pause(count - 1)
+                .map_err(|stopping| BucketError { kind, ..stopping })?;
         }
         unreachable!("attempts end with their time")
     }
@@ -255,7 +275,10 @@ impl<'a> S3Upload<'a> {
             // Keys that may not overwrite get a 403. `If-Match` gets a 404 if the object is gone.
             let may_be_taken = matches!(
                 failure.kind,
-                BucketErrorKind::Changed | BucketErrorKind::Denied | BucketErrorKind::Missing | BucketErrorKind::Unsupported
+                BucketErrorKind::Changed
+                    | BucketErrorKind::Denied
+                    | BucketErrorKind::Missing
+                    | BucketErrorKind::Unsupported
             );
             if !may_be_taken {
                 return Err(failure);
@@ -263,7 +286,9 @@ impl<'a> S3Upload<'a> {
             let Some((name, value)) = condition else { return Err(failure) };
             condition = match (self.object_state(), failure.kind) {
                 (ObjectState::Ours, _) => return Ok(()),
-                (ObjectState::Other, _) => return Err(BucketError { kind: BucketErrorKind::Changed, ..failure }),
+                (ObjectState::Other, _) => {
+                    return Err(BucketError { kind: BucketErrorKind::Changed, ..failure });
+                }
                 // Only after a HEAD request, because a strict service might ignore a bare ETag.
                 (ObjectState::Same, BucketErrorKind::Changed) if value.starts_with('"') => {
                     Some((name, value.trim_matches('"')))
@@ -286,7 +311,9 @@ impl<'a> S3Upload<'a> {
 
     pub(super) fn object_state(&self) -> ObjectState {
         let now = match self.client.head(self.key) {
-            Ok(answer) if answer.header(TOKEN_HEADER) == Some(&self.token) => return ObjectState::Ours,
+            Ok(answer) if answer.header(TOKEN_HEADER) == Some(&self.token) => {
+                return ObjectState::Ours;
+            }
             Ok(answer) => Seen::Marked(answer.header("etag").unwrap_or_default().to_owned()),
             Err(failure) if failure.kind == BucketErrorKind::Missing => Seen::Absent,
             Err(_) => return ObjectState::Unknown,
@@ -332,7 +359,10 @@ impl S3Client {
     pub(super) fn copy(&self, from: &str, to: &str, bytes_max: u64) -> Result<(), BucketError> {
         let context = &self.settings.keys.context("keep a copy of", from);
         let source = &self.settings.copy_source(from);
-        let call = S3Request { idle_timeout: COMPLETE_TIMEOUT, ..S3Request::new(context, Method::Put, Some(to)) };
+        let call = S3Request {
+            idle_timeout: COMPLETE_TIMEOUT,
+            ..S3Request::new(context, Method::Put, Some(to))
+        };
         let original = self.head(from)?;
         let Some(bytes) = original.length().filter(|&bytes| bytes > bytes_max) else {
             let call = S3Request { headers: &[(SOURCE_HEADER, source)], ..call };
@@ -348,7 +378,9 @@ impl S3Client {
                 let headers = &[(SOURCE_HEADER, &**source), ("x-amz-copy-source-range", &range)];
                 let done = self.ask(&S3Request { query, headers, ..call.clone() })?;
                 let tag = done.value("ETag").map(str::to_owned);
-                tag.ok_or_else(|| BucketError::local(format!("{context}: no ETag for part {number}")))
+                tag.ok_or_else(|| {
+                    BucketError::local(format!("{context}: no ETag for part {number}"))
+                })
             });
             let tags = tags.collect::<Result<_, _>>()?;
             // The parts must be of one object, and not every service takes a condition for them.

@@ -8,12 +8,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::{Restore, USED};
+use crate::backends::{BackendPurpose, command};
 use crate::backup::config;
 use crate::encrypt::Identities;
 use crate::fields::expand::EnvLookup;
 use crate::fields::{ConfigError, Fields, forbid};
-use crate::restore::{TargetLocation, Moment, BackupListing, TimeError};
-use crate::backends::{BackendPurpose, command};
+use crate::restore::{BackupListing, Moment, TargetLocation, TimeError};
 use crate::stop::Stop;
 
 /// Default idle timeout of a source.
@@ -45,7 +45,9 @@ pub(in crate::backup) fn parse(
     lookup: EnvLookup<'_>,
     stop: &Stop,
 ) -> Result<AutoRestoreConfig, ConfigError> {
-    let targets = config::parse_each(text, lookup, |number, fields| RestoreTargetConfig::parse(number, fields, stop))?;
+    let targets = config::parse_each(text, lookup, |number, fields| {
+        RestoreTargetConfig::parse(number, fields, stop)
+    })?;
     let continues_on_failure = targets.iter().all(|target| target.continues_on_failure);
     let timeline = targets.iter().find_map(|target| target.timeline.clone());
     let mut moments: Vec<_> = targets.iter().filter_map(|target| target.moment.clone()).collect();
@@ -53,11 +55,15 @@ pub(in crate::backup) fn parse(
     let locations = targets.iter().map(|target| target.location.clone()).collect();
     let goal = match &moments[..] {
         [] => {
-            let open = |target: RestoreTargetConfig| BackupListing::new(target.location, target.timeout, stop);
+            let open = |target: RestoreTargetConfig| {
+                BackupListing::new(target.location, target.timeout, stop)
+            };
             RestoreGoal::NewestBackup(targets.into_iter().map(open).collect::<Result<_, _>>()?)
         }
         [ConfiguredMoment::At(time)] => RestoreGoal::Moment(locations, Moment::read(time)),
-        [ConfiguredMoment::Before(entry)] => RestoreGoal::Moment(locations, Ok(Moment::Before(*entry))),
+        [ConfiguredMoment::Before(entry)] => {
+            RestoreGoal::Moment(locations, Ok(Moment::Before(*entry)))
+        }
         _ => return Err(ConfigError::rule("the targets name different moments: keep one")),
     };
     Ok(AutoRestoreConfig { goal, timeline, continues_on_failure })

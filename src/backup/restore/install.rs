@@ -124,14 +124,18 @@ fn attempt(restore: &Restore, node: &Handle) -> InstallAttempt {
     let path = restore.backup_path();
     let mut copy = match File::open(&path) {
         Ok(copy) => copy,
-        Err(error) => return InstallAttempt::Failed(format!("cannot read {}: {error}", path.display())),
+        Err(error) => {
+            return InstallAttempt::Failed(format!("cannot read {}: {error}", path.display()));
+        }
     };
     match node.restore_from(&mut copy, WAIT_MAX, &restore.origin()) {
         Ok(outcome) => InstallAttempt::Done(outcome),
         Err(LoadError::Propose(error)) => match error {
             // The current leader takes over. If our entry is applied after all, the data shows it.
             NotLeader | OutcomeUnknown(_) | Stopped => InstallAttempt::TooEarly,
-            Refused(why) if error.code() == Some(ErrorCode::MemoryLimit) => InstallAttempt::NoBackup(why),
+            Refused(why) if error.code() == Some(ErrorCode::MemoryLimit) => {
+                InstallAttempt::NoBackup(why)
+            }
             Refused(why) | NoRoom(why) | NotReady(why) => InstallAttempt::Failed(why),
         },
         Err(

@@ -27,7 +27,8 @@ use self::config::RestoreGoal;
 use crate::backup::config::{ConfigFileError, read_file};
 use crate::db::lineage::Lineage;
 use crate::restore::{
-    self, ArchiveError, ArchiveSet, BackupCandidates, FetchError, TargetLocation, Moment, Step, TimeError, TimelineOptions,
+    self, ArchiveError, ArchiveSet, BackupCandidates, FetchError, Moment, Step, TargetLocation,
+    TimeError, TimelineOptions,
 };
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
@@ -144,8 +145,12 @@ impl Restore {
         let command = format!("{ADVICE} with {way}:");
         let options = TimelineOptions { timeline: plan.timeline, command, takes_any: false };
         let fetched = match plan.goal {
-            RestoreGoal::NewestBackup(listings) => self.fetch_backup(BackupCandidates::new(listings, options, stop)),
-            RestoreGoal::Moment(locations, Ok(moment)) => self.rebuild(&locations, options, moment, stop),
+            RestoreGoal::NewestBackup(listings) => {
+                self.fetch_backup(BackupCandidates::new(listings, options, stop))
+            }
+            RestoreGoal::Moment(locations, Ok(moment)) => {
+                self.rebuild(&locations, options, moment, stop)
+            }
             RestoreGoal::Moment(_, Err(why)) => Err(why.into()),
         };
         let why = if let Err(AutoRestoreError::Fetch(why)) = &fetched { Some(why) } else { None };

@@ -10,12 +10,12 @@ use std::path::PathBuf;
 
 use jiff::Timestamp;
 
-use super::download::{self, BUFFER_BYTES, DownloadError, Downloaded, START_BYTES, ChunkSink};
+use super::destination::FileDestination;
+use super::download::{self, BUFFER_BYTES, ChunkSink, DownloadError, Downloaded, START_BYTES};
 use super::fetch::BackupRequest;
 use super::retention::BackupFolder;
 use super::source::BackupSpec;
-use super::destination::FileDestination;
-use crate::client::connection::{ServerResponse, OpenedBody};
+use crate::client::connection::{OpenedBody, ServerResponse};
 use crate::client::failure::{Failure, Status};
 use crate::db::delta::{self, Patched};
 use crate::streams;
@@ -42,7 +42,10 @@ pub(super) enum NoDeltaBase {
 
 impl DeltaBase {
     /// Opens the target, or the newest backup of a pattern.
-    pub(super) fn find(destination: &FileDestination, spec: &BackupSpec) -> Result<DeltaBase, NoDeltaBase> {
+    pub(super) fn find(
+        destination: &FileDestination,
+        spec: &BackupSpec,
+    ) -> Result<DeltaBase, NoDeltaBase> {
         let path = if destination.pattern.has_fields() {
             BackupFolder::read(destination)?.newest_path()
         } else {
@@ -66,7 +69,10 @@ impl DeltaBase {
     }
 
     /// Says why a whole transfer must follow this response, if it must.
-    pub(super) fn fallback_reason(&self, response: &Result<ServerResponse, Failure>) -> Option<String> {
+    pub(super) fn fallback_reason(
+        &self,
+        response: &Result<ServerResponse, Failure>,
+    ) -> Option<String> {
         match response {
             Ok(response) if response.lacks_route() => Some("the server has no deltas".to_owned()),
             // A proxy may limit the size of a request.
@@ -125,7 +131,9 @@ impl BackupRequest<'_> {
         };
         drop(progress);
         if !self.spec.may_begin_with(&start) || self.spec.length_error(&start, bytes).is_some() {
-            return Err(DownloadError::DeltaMismatch("the delta gives no complete SQLite file".to_owned()));
+            return Err(DownloadError::DeltaMismatch(
+                "the delta gives no complete SQLite file".to_owned(),
+            ));
         }
         if new.delta_bytes() >= bytes {
             self.terminal.remark(format_args!(

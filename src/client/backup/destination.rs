@@ -17,10 +17,10 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 
-use super::temp_names::{self, TempNames};
-use super::pattern::{FileNamePattern, mentions_fields};
 use super::encryptor::BackupEncryptor;
-use super::source::{BackupSpec, BackupFileFormat};
+use super::pattern::{FileNamePattern, mentions_fields};
+use super::source::{BackupFileFormat, BackupSpec};
+use super::temp_names::{self, TempNames};
 use crate::client::failure::Failure;
 use crate::client::inspect;
 use crate::client::interrupt::TempPath;
@@ -140,7 +140,8 @@ impl FileDestination {
             let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
                 return Err(Failure::usage("-o leads to the root folder"));
             };
-            return FileDestination::new(folder.to_owned(), FileNamePattern::literal(name)).resolved();
+            return FileDestination::new(folder.to_owned(), FileNamePattern::literal(name))
+                .resolved();
         }
         if !found.is_file() {
             return Err(Failure::usage(format!(
@@ -204,7 +205,12 @@ impl FileDestination {
                     return Ok(part);
                 }
                 let (file, temp_path) = inspect::make_scratch(&inspect::scratch_folder())?;
-                return Ok(PartFile { temp_path, file, encryptor: None, remote: Some(Box::new(part)) });
+                return Ok(PartFile {
+                    temp_path,
+                    file,
+                    encryptor: None,
+                    remote: Some(Box::new(part)),
+                });
             }
             // The other run removes the file.
             temp_path.forget();

@@ -103,7 +103,13 @@ impl BackupEncryptor {
             clear: clear.as_ref().map(|(file, _)| file.try_clone()).transpose().map_err(failed)?,
         };
         let thread = os::spawn("encrypt", move || work.run(output)).map_err(failed)?;
-        Ok(BackupEncryptor { pieces: Some(sender), thread: Some(thread), is_abandoned, path, clear })
+        Ok(BackupEncryptor {
+            pieces: Some(sender),
+            thread: Some(thread),
+            is_abandoned,
+            path,
+            clear,
+        })
     }
 
     pub(super) fn clear_path(&self) -> Option<&Path> {
@@ -152,7 +158,8 @@ impl EncryptionWorker {
     fn run(&self, file: File) -> io::Result<Downloaded> {
         // Not even the header is written before the server has sent something.
         let mut piece = self.next()?;
-        let output = HashingFile { file, bytes: 0, hash: self.path.as_ref().map(|_| Sha256::new()) };
+        let output =
+            HashingFile { file, bytes: 0, hash: self.path.as_ref().map(|_| Sha256::new()) };
         let mut writer = self.recipients.encrypt_into(output)?;
         let (mut buffer, mut at) = (Vec::new(), 0);
         loop {
@@ -172,7 +179,11 @@ impl EncryptionWorker {
         if let Some(path) = &self.path {
             durable::sync_open(&file, path)?;
         }
-        Ok(Downloaded { bytes, sha256: hash.unwrap_or_default().finalize().into(), transferred: None })
+        Ok(Downloaded {
+            bytes,
+            sha256: hash.unwrap_or_default().finalize().into(),
+            transferred: None,
+        })
     }
 
     fn next(&self) -> io::Result<ClearChunk> {

@@ -11,12 +11,14 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::delta::DeltaBase;
+use super::destination::{FileDestination, PartFile};
 use super::download::{self, DownloadError, Downloaded};
-use super::options::SharedBackupOptions;
 use super::encryptor::BackupEncryptor;
+use super::options::SharedBackupOptions;
 use super::source::{BackupSpec, cluster_in};
-use super::destination::{PartFile, FileDestination};
-use crate::client::connection::{ServerResponse, CallBody, ClientCall, Client, SideEffect, TimeoutPolicy};
+use crate::client::connection::{
+    CallBody, Client, ClientCall, ServerResponse, SideEffect, TimeoutPolicy,
+};
 use crate::client::failure::{Failure, Status};
 use crate::client::terminal::Terminal;
 use crate::client::{decrypt, private_folder};
@@ -100,7 +102,9 @@ impl BackupRequest<'_> {
         if self.options.incomplete {
             target += if target.contains('?') { "&incomplete" } else { "?incomplete" };
         }
-        let call = ClientCall::get(&target).with_headers(&headers).with_timeout(TimeoutPolicy::Transfer(answer_max));
+        let call = ClientCall::get(&target)
+            .with_headers(&headers)
+            .with_timeout(TimeoutPolicy::Transfer(answer_max));
         let response = match &self.base {
             None => self.client.send(call),
             Some(base) => self.client.send(ClientCall {
@@ -184,7 +188,12 @@ impl BackupRequest<'_> {
         part.check_target(target, self.spec)
     }
 
-    fn fill(&self, part: &mut PartFile, response: &mut ServerResponse, destination: &FileDestination) -> Result<Downloaded, DownloadError> {
+    fn fill(
+        &self,
+        part: &mut PartFile,
+        response: &mut ServerResponse,
+        destination: &FileDestination,
+    ) -> Result<Downloaded, DownloadError> {
         let path = part.path().to_owned();
         let failed = |error| Failure::unwritable(&path, &error);
         part.encryptor = None;
@@ -194,8 +203,8 @@ impl BackupRequest<'_> {
         let check_space = |bytes: u64| self.check_disk_space(destination, bytes);
         check_space(response.length().unwrap_or(0)).map_err(DownloadError::Failed)?;
         if let Some(recipients) = self.recipients {
-            let clear =
-                (!self.options.no_verify).then(|| private_folder::make_file(response.length().unwrap_or(0)));
+            let clear = (!self.options.no_verify)
+                .then(|| private_folder::make_file(response.length().unwrap_or(0)));
             let clear = clear.transpose().map_err(DownloadError::Failed)?;
             let output = file.try_clone().map_err(|error| DownloadError::Failed(failed(error)))?;
             let started = BackupEncryptor::start(recipients, output, Some(&path), clear);
@@ -222,14 +231,23 @@ impl BackupRequest<'_> {
     }
 
     /// Checks that `bytes` fit on the disk and leave `--min-free` free.
-    pub(super) fn check_disk_space(&self, destination: &FileDestination, bytes: u64) -> Result<(), Failure> {
+    pub(super) fn check_disk_space(
+        &self,
+        destination: &FileDestination,
+        bytes: u64,
+    ) -> Result<(), Failure> {
         let folder = destination.folder();
         let what = || format!("cannot tell the free space of the disk of {}", destination.shown());
         let free = os::free_bytes(folder).map_err(|error| Failure::local(what(), &error))?;
         if free >= bytes.saturating_add(self.free_min()) {
             return Ok(());
         }
-        Err(Failure::local_file(no_space_message(destination.shown(), free, bytes, self.free_min())))
+        Err(Failure::local_file(no_space_message(
+            destination.shown(),
+            free,
+            bytes,
+            self.free_min(),
+        )))
     }
 
     /// Bytes that must stay free on the disk.
@@ -283,6 +301,8 @@ mod tests {
             no_space_message("f", 1, 0, 3),
             "the disk of f has no room: 1 B free, 3 B must stay free"
         );
-        assert!(no_space_message("f", 1, 2, 0).ends_with("no room for the copy: 1 B free, 2 B needed"));
+        assert!(
+            no_space_message("f", 1, 2, 0).ends_with("no room for the copy: 1 B free, 2 B needed")
+        );
     }
 }

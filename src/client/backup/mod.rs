@@ -20,21 +20,21 @@
 //! | pattern     | file name patterns                                      |
 //! | retention   | lists existing backups, and selects and prunes old ones |
 
-mod preserve;
-mod temp_names;
 mod delta;
+mod destination;
 mod download;
+mod encryptor;
 mod fetch;
-mod pattern;
 mod options;
+mod pattern;
+mod preserve;
 mod publish;
 mod report;
 mod retention;
 mod run;
-mod encryptor;
 mod source;
-mod destination;
+mod temp_names;
 
-pub(super) use preserve::{PreservedFile, PreserveReason};
 pub(super) use options::{BackupCommand, DumpCommand, to_file};
+pub(super) use preserve::{PreserveReason, PreservedFile};
 pub(super) use source::cluster_in;

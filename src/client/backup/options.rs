@@ -4,9 +4,9 @@ use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::run;
-use super::source::{BackupSpec, BackupFileFormat, SourceNode};
 use super::destination::{BackupOutput, FileDestination, stream_at};
+use super::run;
+use super::source::{BackupFileFormat, BackupSpec, SourceNode};
 use crate::client::failure::Failure;
 use crate::client::session::Session;
 use crate::client::values::{BadValue, read_duration, read_size};
@@ -165,7 +165,8 @@ impl BackupCommand {
         }
         let (compress, tables) = (self.options.compress, self.tables.clone());
         let spec = BackupSpec { format: self.fmt, vacuum: self.vacuum, compress, tables };
-        SharedBackupOptions { is_delta: self.delta, ..self.options.clone() }.run(&spec, output, session)
+        SharedBackupOptions { is_delta: self.delta, ..self.options.clone() }
+            .run(&spec, output, session)
     }
 }
 
@@ -210,7 +211,8 @@ impl SharedBackupOptions {
 
     fn stream(&self, spec: &BackupSpec, output: BackupOutput) -> Result<BackupOutput, Failure> {
         let is_terminal = matches!(output, BackupOutput::Stdout) && io::stdout().is_terminal();
-        let is_text = spec.format == BackupFileFormat::Sql && !spec.compress && self.recipients.is_empty();
+        let is_text =
+            spec.format == BackupFileFormat::Sql && !spec.compress && self.recipients.is_empty();
         if !is_text && is_terminal {
             let text = "a copy is no text for a terminal: -o FILE, or send it elsewhere";
             return Err(Failure::usage(text));

@@ -80,7 +80,8 @@ impl ExistingFile {
     /// Whether the file was replaced or modified since `examine`.
     pub(super) fn has_changed(&self) -> bool {
         let now = fs::symlink_metadata(&self.path).ok().filter(Metadata::is_file);
-        now.as_ref().map(inspect::InodeStamp::of) != self.found.as_ref().map(inspect::InodeStamp::of)
+        now.as_ref().map(inspect::InodeStamp::of)
+            != self.found.as_ref().map(inspect::InodeStamp::of)
     }
 
     /// Hard-links the file to its new name if it must be kept, so that the target is never missing.
@@ -96,7 +97,11 @@ impl ExistingFile {
 
 impl PreservedFile {
     /// Chooses the new name. No file has it yet.
-    pub(in crate::client) fn plan(old: &Path, reason: PreserveReason, found: &Metadata) -> PreservedFile {
+    pub(in crate::client) fn plan(
+        old: &Path,
+        reason: PreserveReason,
+        found: &Metadata,
+    ) -> PreservedFile {
         PreservedFile { old: old.to_owned(), path: free_name(old, reason, found), reason }
     }
 
@@ -161,7 +166,12 @@ fn free_name(old: &Path, reason: PreserveReason, found: &Metadata) -> PathBuf {
 }
 
 /// Why this file must be kept, if it must.
-fn reason(path: &Path, bytes: u64, cluster: Option<&str>, terminal: Terminal) -> Option<PreserveReason> {
+fn reason(
+    path: &Path,
+    bytes: u64,
+    cluster: Option<&str>,
+    terminal: Terminal,
+) -> Option<PreserveReason> {
     let Some(sidecar) = Sidecar::read(path) else {
         return may_hold_database(path).then_some(PreserveReason::Unknown);
     };

@@ -19,9 +19,9 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use super::preserve::{PreservedFile, ExistingFile};
+use super::destination::{FileDestination, FolderLock, PartFile};
+use super::preserve::{ExistingFile, PreservedFile};
 use super::temp_names::MODE;
-use super::destination::{FolderLock, PartFile, FileDestination};
 use crate::client::failure::Failure;
 use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::{Terminal, warn};
@@ -161,7 +161,8 @@ impl FileDestination {
             let Some(hidden) = names.leftover() else { continue };
             let _folder = FolderLock::lock(self.folder());
             if let Some(sidecar) = Sidecar::read_at(hidden)
-                && let Some(name) = sidecar.name().filter(|name| self.pattern.matches(name.as_ref()))
+                && let Some(name) =
+                    sidecar.name().filter(|name| self.pattern.matches(name.as_ref()))
             {
                 let backup = self.beside(name);
                 let described = sidecar::path_of(&backup);

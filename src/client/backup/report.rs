@@ -84,8 +84,10 @@ impl BackupRequest<'_> {
 
     pub(super) fn report(&self, done: &FinishedBackup, sidecar: &Sidecar, pruning: &PrunedFiles) {
         let index = sidecar.raft_index().map(|index| format!("raft index {index}, "));
-        let delta =
-            done.downloaded.transferred.map(|bytes| format!("{} transferred, ", DecimalBytes(bytes)));
+        let delta = done
+            .downloaded
+            .transferred
+            .map(|bytes| format!("{} transferred, ", DecimalBytes(bytes)));
         let took = Duration::from_millis(u64::try_from(done.took.as_millis()).unwrap_or(u64::MAX));
         self.terminal.remark(format!(
             "{}: {}, {}{}{}{}, {}{}",

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use std::{fs, io};
 
+use super::destination::{FileDestination, FolderLock};
 use super::source::cluster_in;
-use super::destination::{FolderLock, FileDestination};
 use crate::client::failure::Failure;
 use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::Terminal;
@@ -67,7 +67,8 @@ impl<'a> BackupFolder<'a> {
         let mut found = BackupFolder { destination, backups: Vec::new(), orphans: Vec::new() };
         let take = |entry: io::Result<fs::DirEntry>| found.take(&entry?.file_name());
         let read = fs::read_dir(destination.folder()).and_then(|mut all| all.try_for_each(take));
-        read.map(|()| found).map_err(|error| Failure::unreadable(destination.folder().display(), &error))
+        read.map(|()| found)
+            .map_err(|error| Failure::unreadable(destination.folder().display(), &error))
     }
 
     fn take(&mut self, name: &OsStr) -> io::Result<()> {
@@ -173,7 +174,12 @@ mod tests {
 
     use super::*;
 
-    fn backup(name: &str, sequence: Option<u64>, is_verified: bool, seconds: u64) -> BackupInFolder {
+    fn backup(
+        name: &str,
+        sequence: Option<u64>,
+        is_verified: bool,
+        seconds: u64,
+    ) -> BackupInFolder {
         let modified = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
         let sidecar =
             Sidecar::new(serde_json::json!({ "sequence": sequence, "verified": is_verified }));

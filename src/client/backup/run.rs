@@ -9,16 +9,16 @@ use std::time::Instant;
 
 use serde_json::json;
 
-use super::preserve::ExistingFile;
 use super::delta::DeltaBase;
-use super::download::{self, DownloadError, ChunkSink};
-use super::fetch::{ATTEMPTS, BackupRequest, truncated, no_such_table};
+use super::destination::{BackupOutput, FileDestination, FolderLock, PartFile, open_pipe};
+use super::download::{self, ChunkSink, DownloadError};
+use super::encryptor::{self, BackupEncryptor};
+use super::fetch::{ATTEMPTS, BackupRequest, no_such_table, truncated};
 use super::options::SharedBackupOptions;
+use super::preserve::ExistingFile;
 use super::report::{FinishedBackup, pruning_summary};
 use super::retention::{BackupFolder, PrunedFiles};
-use super::encryptor::{self, BackupEncryptor};
-use super::source::{BackupSpec, BackupFileFormat, cluster_in};
-use super::destination::{FolderLock, BackupOutput, PartFile, FileDestination, open_pipe};
+use super::source::{BackupFileFormat, BackupSpec, cluster_in};
 use crate::client::failure::{Failure, Status};
 use crate::client::inspect::{self, VerifiedFile};
 use crate::client::session::Session;
@@ -52,12 +52,15 @@ pub(super) fn run(
             request.stream(&mut |piece| Ok(output.write_all(piece)?))?;
             Ok(output.flush()?)
         }
-        BackupOutput::Pipe(path) => request.write_to_pipe(open_pipe(path)?).map_err(|mut failure| {
-            if failure.text.is_empty() {
-                failure.text = format!("the reader of {} ended before the copy", path.display());
-            }
-            failure
-        }),
+        BackupOutput::Pipe(path) => {
+            request.write_to_pipe(open_pipe(path)?).map_err(|mut failure| {
+                if failure.text.is_empty() {
+                    failure.text =
+                        format!("the reader of {} ended before the copy", path.display());
+                }
+                failure
+            })
+        }
         BackupOutput::File(destination) => request.write_to_file(destination, output),
     }
 }
@@ -85,7 +88,9 @@ impl BackupRequest<'_> {
             match download::copy(&mut response, self.spec, terminal, write) {
                 Ok(_) => break,
                 Err(DownloadError::Truncated(0, _)) if attempt < ATTEMPTS => {}
-                Err(DownloadError::Truncated(_, why) | DownloadError::DeltaMismatch(why)) => return Err(truncated(&why)),
+                Err(DownloadError::Truncated(_, why) | DownloadError::DeltaMismatch(why)) => {
+                    return Err(truncated(&why));
+                }
                 Err(DownloadError::Failed(failure)) => return Err(failure),
             }
         }
@@ -93,7 +98,11 @@ impl BackupRequest<'_> {
     }
 
     /// Writes the backup to a file.
-    fn write_to_file(&mut self, destination: &FileDestination, output: &mut impl Write) -> Result<(), Failure> {
+    fn write_to_file(
+        &mut self,
+        destination: &FileDestination,
+        output: &mut impl Write,
+    ) -> Result<(), Failure> {
         let began = Instant::now();
         if self.recipients.is_some() && !self.options.no_verify {
             encryptor::prepare_check(destination.folder())?;
@@ -127,7 +136,14 @@ impl BackupRequest<'_> {
         }
         let backups = BackupFolder::read(destination)?;
         let sequence = backups.next_sequence();
-        let done = FinishedBackup { target, head, downloaded, sequence, took: began.elapsed(), index_damage };
+        let done = FinishedBackup {
+            target,
+            head,
+            downloaded,
+            sequence,
+            took: began.elapsed(),
+            index_damage,
+        };
         let sidecar = self.describe(&done);
         self.check_target(&part, &done.target)?;
         let preserved = part.publish(destination, &folder, &old, &done.target, &sidecar)?;
@@ -148,15 +164,21 @@ impl BackupRequest<'_> {
             more["delta_bytes"] = json!(done.downloaded.transferred);
         }
         let printed = self.print(&done.target, &sidecar, more, output);
-        printed.and(pruned).map_err(|failure| failure_after_backup("written", &done.target, &failure))
+        printed
+            .and(pruned)
+            .map_err(|failure| failure_after_backup("written", &done.target, &failure))
     }
 
     /// The existing backup that `--if-changed` keeps if the database has not changed since.
-    fn reusable_backup(&self, destination: &FileDestination) -> Result<Option<(PathBuf, Sidecar)>, Failure> {
+    fn reusable_backup(
+        &self,
+        destination: &FileDestination,
+    ) -> Result<Option<(PathBuf, Sidecar)>, Failure> {
         if !self.options.if_changed {
             return Ok(None);
         }
-        let newest = BackupFolder::read(destination)?.newest_whole(!self.options.no_verify, self.terminal);
+        let newest =
+            BackupFolder::read(destination)?.newest_whole(!self.options.no_verify, self.terminal);
         let names = self.recipients.map(Recipients::short_names).unwrap_or_default();
         Ok(newest.filter(|(_, sidecar)| sidecar.recipients() == names))
     }
@@ -198,9 +220,11 @@ impl BackupRequest<'_> {
         target: &Path,
         cluster: Option<&str>,
     ) -> Result<(ExistingFile, Option<String>), Failure> {
-        let verify = || if self.options.no_verify { Ok(None) } else { self.verify(part, destination) };
+        let verify =
+            || if self.options.no_verify { Ok(None) } else { self.verify(part, destination) };
         if self.base.is_none() {
-            return verify().map(|damage| (ExistingFile::examine(target, cluster, self.terminal), damage));
+            return verify()
+                .map(|damage| (ExistingFile::examine(target, cluster, self.terminal), damage));
         }
         // After a delta, these steps and the sync take most of the time. So they run side by side.
         let failed = |error| Failure::local("cannot finish the copy", &error);
@@ -218,15 +242,26 @@ impl BackupRequest<'_> {
 
     /// Checks a database, or runs every statement of a dump. Returns how indexes are broken, if any
     /// are. Such a backup is worth keeping, because it has all rows.
-    fn verify(&self, part: &PartFile, destination: &FileDestination) -> Result<Option<String>, Failure> {
+    fn verify(
+        &self,
+        part: &PartFile,
+        destination: &FileDestination,
+    ) -> Result<Option<String>, Failure> {
         let scratch;
-        let found = if let Some(clear) = part.encryptor.as_ref().and_then(BackupEncryptor::clear_path) {
+        let found = if let Some(clear) =
+            part.encryptor.as_ref().and_then(BackupEncryptor::clear_path)
+        {
             self.check_privately(clear, destination)
         } else if part.remote.is_some() {
             inspect::examine_with_reserve(part.path(), &inspect::scratch_folder(), 0, self.terminal)
         } else {
             scratch = destination.make_scratch()?;
-            inspect::examine_with_reserve(part.path(), scratch.path(), self.free_min(), self.terminal)
+            inspect::examine_with_reserve(
+                part.path(),
+                scratch.path(),
+                self.free_min(),
+                self.terminal,
+            )
         };
         let found = found.map_err(|failure| match failure.status {
             Status::BadFile => Failure::bad_file(format!("the copy is bad: {failure}")),
@@ -254,22 +289,35 @@ impl BackupRequest<'_> {
     }
 
     /// Checks the clear copy of an encrypted backup, outside the destination folder.
-    fn check_privately(&self, clear: &Path, destination: &FileDestination) -> Result<VerifiedFile, Failure> {
+    fn check_privately(
+        &self,
+        clear: &Path,
+        destination: &FileDestination,
+    ) -> Result<VerifiedFile, Failure> {
         let folder = private_folder::enter()?;
         let disk = |path: &Path| path.metadata().ok().map(|found| found.dev());
-        let free_min = if disk(&folder) == disk(destination.folder()) { self.free_min() } else { 0 };
-        inspect::examine_with_reserve(clear, &folder, free_min, self.terminal).map_err(|mut failure| {
-            if failure.status == Status::LocalFile {
-                failure.text += "; set TMPDIR to a folder with room";
-            }
-            failure
-        })
+        let free_min =
+            if disk(&folder) == disk(destination.folder()) { self.free_min() } else { 0 };
+        inspect::examine_with_reserve(clear, &folder, free_min, self.terminal).map_err(
+            |mut failure| {
+                if failure.status == Status::LocalFile {
+                    failure.text += "; set TMPDIR to a folder with room";
+                }
+                failure
+            },
+        )
     }
 
     /// Applies `--keep` to this cluster's backups. Some may be removed even if it fails.
-    fn prune(&self, destination: &FileDestination, cluster: Option<&str>) -> (PrunedFiles, Result<(), Failure>) {
+    fn prune(
+        &self,
+        destination: &FileDestination,
+        cluster: Option<&str>,
+    ) -> (PrunedFiles, Result<(), Failure>) {
         let mut pruning = PrunedFiles::default();
-        let prune = |keep| BackupFolder::read(destination)?.prune(keep, cluster, self.terminal, &mut pruning);
+        let prune = |keep| {
+            BackupFolder::read(destination)?.prune(keep, cluster, self.terminal, &mut pruning)
+        };
         let pruned = self.options.keep.map_or(Ok(()), prune);
         (pruning, pruned)
     }

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::client::connection::{BadAddress, Client, Scheme, ConnectionSettings, read_url, with_query};
+use crate::client::connection::{
+    BadAddress, Client, ConnectionSettings, Scheme, read_url, with_query,
+};
 use crate::client::failure::Failure;
 use crate::client::values::name_of;
 use crate::db::load::LoadError;
@@ -210,8 +212,12 @@ mod tests {
 
     #[test]
     fn requests_say_everything() {
-        let mut spec =
-            BackupSpec { format: BackupFileFormat::Binary, vacuum: false, compress: false, tables: Vec::new() };
+        let mut spec = BackupSpec {
+            format: BackupFileFormat::Binary,
+            vacuum: false,
+            compress: false,
+            tables: Vec::new(),
+        };
         assert_eq!(spec.request(None, None), "db/backup");
         spec.format = BackupFileFormat::Sql;
         spec.compress = true;

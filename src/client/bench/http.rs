@@ -106,7 +106,11 @@ impl BenchConnection {
     }
 
     /// Sends a request and receives the whole reply, whose body replaces what is in `body`.
-    pub(super) fn exchange(&mut self, request: &[u8], body: &mut Vec<u8>) -> Result<ReplyHead, BenchHttpError> {
+    pub(super) fn exchange(
+        &mut self,
+        request: &[u8],
+        body: &mut Vec<u8>,
+    ) -> Result<ReplyHead, BenchHttpError> {
         self.stream.write_all(request)?;
         let head = self.receive_head()?;
         body.clear();
@@ -145,7 +149,11 @@ impl BenchConnection {
     }
 
     /// Receives the body that belongs to `head`, giving each piece to `take`.
-    pub(super) fn receive_body(&mut self, head: &ReplyHead, take: BodySink<'_>) -> Result<(), BenchHttpError> {
+    pub(super) fn receive_body(
+        &mut self,
+        head: &ReplyHead,
+        take: BodySink<'_>,
+    ) -> Result<(), BenchHttpError> {
         match head.body {
             BodyFraming::Bytes(count) => self.pass_on(count, take)?,
             BodyFraming::UntilClosed => match self.pass_on(u64::MAX, take) {
@@ -195,7 +203,8 @@ impl BenchConnection {
 fn parse_head(bytes: &[u8]) -> ParseResult<ReplyHead> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut response = httparse::Response::new(&mut headers);
-    let parsed = response.parse(bytes).map_err(|_| BenchHttpError::Malformed("the reply is not HTTP"))?;
+    let parsed =
+        response.parse(bytes).map_err(|_| BenchHttpError::Malformed("the reply is not HTTP"))?;
     let httparse::Status::Complete(length) = parsed else { return Ok(None) };
     let status = response.code.unwrap_or(0);
     let mut closes = response.version == Some(0);
@@ -205,7 +214,9 @@ fn parse_head(bytes: &[u8]) -> ParseResult<ReplyHead> {
             body = BodyFraming::Bytes(parse_length(header.value)?);
         } else if header.name.eq_ignore_ascii_case("transfer-encoding") {
             if !header.value.eq_ignore_ascii_case(b"chunked") {
-                return Err(BenchHttpError::Malformed("the reply has an unknown transfer encoding"));
+                return Err(BenchHttpError::Malformed(
+                    "the reply has an unknown transfer encoding",
+                ));
             }
             body = BodyFraming::Chunks;
         } else if header.name.eq_ignore_ascii_case("connection") {
@@ -309,7 +320,10 @@ mod tests {
         ] {
             for end in 1..reply.len() {
                 let result = receive(&reply.as_bytes()[..end], 1000);
-                assert!(matches!(result, Err(BenchHttpError::CutShort)), "{end} bytes of {reply:?}");
+                assert!(
+                    matches!(result, Err(BenchHttpError::CutShort)),
+                    "{end} bytes of {reply:?}"
+                );
             }
         }
     }
@@ -330,6 +344,9 @@ mod tests {
             assert!(matches!(result, Err(BenchHttpError::Malformed(_))), "{reply:?}");
         }
         let endless = format!("HTTP/1.1 200 OK\r\nX: {}", "x".repeat(300));
-        assert!(matches!(receive(endless.as_bytes(), 1000), Err(BenchHttpError::Malformed(_))), "head");
+        assert!(
+            matches!(receive(endless.as_bytes(), 1000), Err(BenchHttpError::Malformed(_))),
+            "head"
+        );
     }
 }

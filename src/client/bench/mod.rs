@@ -16,7 +16,6 @@
 //! | http      | a minimal HTTP client               |
 //! | url       | the server's address                |
 
-mod transfers;
 mod hrana;
 mod http;
 mod report;
@@ -24,6 +23,7 @@ mod rounds;
 mod sample;
 mod server;
 mod shop;
+mod transfers;
 mod url;
 mod workload;
 
@@ -37,7 +37,7 @@ use self::rounds::RequestSource;
 use self::server::BenchServer;
 use self::shop::{CUSTOMERS_MAX, Shop};
 use self::url::BenchUrl;
-use self::workload::{WorkloadKind, Dataset, Workload};
+use self::workload::{Dataset, Workload, WorkloadKind};
 use super::failure::Failure;
 use super::session::Session;
 use super::values::{BadValue, read_size};
@@ -182,8 +182,13 @@ fn measure_all(
 /// Drops the tables of the selected workloads, and no others.
 fn clean_up(server: &BenchServer, workloads: &[&Workload]) -> Result<(), Failure> {
     let datasets = || workloads.iter().map(|workload| workload.dataset());
-    let table = if datasets().any(|dataset| dataset != Dataset::Shop) { server.clean_up() } else { Ok(()) };
-    let shop = if datasets().any(|dataset| dataset == Dataset::Shop) { server.close_shop() } else { Ok(()) };
+    let table =
+        if datasets().any(|dataset| dataset != Dataset::Shop) { server.clean_up() } else { Ok(()) };
+    let shop = if datasets().any(|dataset| dataset == Dataset::Shop) {
+        server.close_shop()
+    } else {
+        Ok(())
+    };
     table.and(shop)
 }
 
@@ -207,7 +212,8 @@ fn measure(
                 }),
                 _ => RequestSource::Prebuilt(&workload.requests(&server.url)),
             };
-            let plan = rounds::RoundPlan { server, requests, kind, clients, time: settings.seconds };
+            let plan =
+                rounds::RoundPlan { server, requests, kind, clients, time: settings.seconds };
             return Ok(ReportLine::Requests {
                 workload: workload.name,
                 clients,

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::sample::ErrorCounts;
 use super::workload::LOAD;
-use super::{transfers, rounds};
+use super::{rounds, transfers};
 use crate::client::failure::{Failure, Status};
 
 /// One line of the tables.
@@ -34,7 +34,9 @@ impl ReportLine {
 
     fn name(&self) -> String {
         match self {
-            ReportLine::Requests { workload, clients, .. } => format!("{workload}, {clients} clients"),
+            ReportLine::Requests { workload, clients, .. } => {
+                format!("{workload}, {clients} clients")
+            }
             ReportLine::Transfers { workload, .. } => (*workload).to_owned(),
         }
     }
@@ -95,7 +97,10 @@ pub(super) fn write_tables(output: &mut dyn Write, lines: &[ReportLine]) -> Resu
             writeln!(output, "{}: first error: {first}", line.name())?;
         }
     }
-    if lines.iter().any(|line| matches!(line, ReportLine::Requests { foreign_keys: Some(false), .. })) {
+    if lines
+        .iter()
+        .any(|line| matches!(line, ReportLine::Requests { foreign_keys: Some(false), .. }))
+    {
         writeln!(output, "shop: the server does not enforce foreign keys; start it with -fk")?;
     }
     Ok(())
@@ -170,8 +175,13 @@ mod tests {
             ..ErrorCounts::default()
         };
         let total = RoundSample { errors, ..RoundSample::default() };
-        let figures =
-            rounds::RequestStats { per_second: 12_345.6, rounds: vec![], p50: 7.4, p99: 70.6, total };
+        let figures = rounds::RequestStats {
+            per_second: 12_345.6,
+            rounds: vec![],
+            p50: 7.4,
+            p99: 70.6,
+            total,
+        };
         let lines = [
             ReportLine::Requests {
                 workload: "insert",
@@ -180,7 +190,10 @@ mod tests {
                 foreign_keys: None,
                 figures,
             },
-            ReportLine::Transfers { workload: "load", figures: transfers::TransferStats::default() },
+            ReportLine::Transfers {
+                workload: "load",
+                figures: transfers::TransferStats::default(),
+            },
         ];
         let mut text = Vec::new();
         write_tables(&mut text, &lines).unwrap();

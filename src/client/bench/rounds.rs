@@ -9,7 +9,7 @@ use std::thread::{self, Builder};
 use std::time::{Duration, Instant};
 
 use super::hrana;
-use super::http::{BenchHttpError, BenchConnection};
+use super::http::{BenchConnection, BenchHttpError};
 use super::sample::{RoundSample, median};
 use super::server::{BenchServer, describe, has_error};
 use super::workload::WorkloadKind;
@@ -126,7 +126,11 @@ fn run_client(plan: &RoundPlan<'_>, number: usize, round: &AtomicUsize) -> Vec<R
     let mut samples = vec![RoundSample::default(); ROUNDS + 2];
     let mut client = BenchClient { plan, connection: None, body: Vec::with_capacity(BUFFER_BYTES) };
     // The requests of a transaction count as one.
-    let send = if plan.kind == WorkloadKind::HranaTransaction { BenchClient::transact } else { BenchClient::attempt };
+    let send = if plan.kind == WorkloadKind::HranaTransaction {
+        BenchClient::transact
+    } else {
+        BenchClient::attempt
+    };
     for count in 0.. {
         let request: &[u8] = &match plan.requests {
             RequestSource::Prebuilt(all) => Cow::from(&all[(number + count) % all.len()]),
@@ -172,7 +176,8 @@ impl BenchClient<'_> {
             if status != 200 {
                 return Ok(status);
             }
-            baton = hrana::baton(&self.body).ok_or(BenchHttpError::Malformed("the reply has no baton"))?;
+            baton = hrana::baton(&self.body)
+                .ok_or(BenchHttpError::Malformed("the reply has no baton"))?;
             if self.reply_has_error() {
                 // An open transaction would keep the other clients waiting.
                 let failed = std::mem::take(&mut self.body);
@@ -184,7 +189,12 @@ impl BenchClient<'_> {
         Ok(200)
     }
 
-    fn note(&self, sample: &mut RoundSample, latency: Duration, outcome: &Result<u16, BenchHttpError>) {
+    fn note(
+        &self,
+        sample: &mut RoundSample,
+        latency: Duration,
+        outcome: &Result<u16, BenchHttpError>,
+    ) {
         let errors = &mut sample.errors;
         match outcome {
             Ok(200) if !self.reply_has_error() => return sample.latencies.record(latency),

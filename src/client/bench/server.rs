@@ -45,7 +45,11 @@ impl BenchServer {
     }
 
     /// Connects without retrying.
-    pub(super) fn connect(&self, timeout: Duration, buffer: usize) -> Result<BenchConnection, Failure> {
+    pub(super) fn connect(
+        &self,
+        timeout: Duration,
+        buffer: usize,
+    ) -> Result<BenchConnection, Failure> {
         BenchConnection::open(&self.addresses, timeout, buffer).map_err(|error| {
             Failure::unreachable(format!("cannot connect to {}: {error}", self.url.authority))
         })

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{self, Seek as _, Write as _};
 use std::time::{Duration, Instant};
 
-use super::http::{self, BenchHttpError, BenchConnection, ReplyHead};
+use super::http::{self, BenchConnection, BenchHttpError, ReplyHead};
 use super::sample::{ErrorCounts, median};
 use super::server::{BenchServer, describe, has_error, status_failure};
 use crate::client::failure::Failure;
@@ -55,7 +55,10 @@ enum TransferError {
 }
 
 /// Fetches backups with the given parameters.
-pub(super) fn measure_backup(server: &BenchServer, parameters: &str) -> Result<TransferStats, Failure> {
+pub(super) fn measure_backup(
+    server: &BenchServer,
+    parameters: &str,
+) -> Result<TransferStats, Failure> {
     repeat(|| fetch(server, parameters, &mut io::sink()))
 }
 
@@ -63,7 +66,9 @@ pub(super) fn measure_backup(server: &BenchServer, parameters: &str) -> Result<T
 pub(super) fn measure_load(server: &BenchServer) -> Result<TransferStats, Failure> {
     let (mut file, _kept) = inspect::make_scratch(&inspect::scratch_folder())?;
     fetch(server, "fmt=binary", &mut file)?.map_err(|why| match why {
-        TransferError::Reply(status, _) => status_failure(status, format!("no backup to load: {why}")),
+        TransferError::Reply(status, _) => {
+            status_failure(status, format!("no backup to load: {why}"))
+        }
         TransferError::Broken(_) => Failure::unreachable(format!("no backup to load: {why}")),
     })?;
     repeat(|| send(server, &mut file))
@@ -126,7 +131,10 @@ fn fetch(
 }
 
 /// Sends one file as a load.
-fn send(server: &BenchServer, file: &mut File) -> Result<Result<TransferTiming, TransferError>, Failure> {
+fn send(
+    server: &BenchServer,
+    file: &mut File,
+) -> Result<Result<TransferTiming, TransferError>, Failure> {
     let unreadable = |error: io::Error| Failure::local("cannot read the kept backup", &error);
     let bytes = file.metadata().map_err(unreadable)?.len();
     file.rewind().map_err(unreadable)?;
@@ -138,7 +146,8 @@ fn send(server: &BenchServer, file: &mut File) -> Result<Result<TransferTiming, 
         let sent = io::copy(file, &mut connection.stream);
         let waiting = Instant::now();
         // A server that refuses may answer and close before it has taken everything.
-        let head = connection.receive_head().map_err(|why| sent.err().map_or(why, BenchHttpError::Io))?;
+        let head =
+            connection.receive_head().map_err(|why| sent.err().map_or(why, BenchHttpError::Io))?;
         let reply = start_of_body(&mut connection, &head)?;
         if head.status != 200 || has_error(&reply) {
             return Err(TransferError::Reply(head.status, reply));
@@ -149,7 +158,10 @@ fn send(server: &BenchServer, file: &mut File) -> Result<Result<TransferTiming, 
 }
 
 /// Receives a whole body, and keeps enough to describe it.
-fn start_of_body(connection: &mut BenchConnection, head: &ReplyHead) -> Result<Vec<u8>, BenchHttpError> {
+fn start_of_body(
+    connection: &mut BenchConnection,
+    head: &ReplyHead,
+) -> Result<Vec<u8>, BenchHttpError> {
     let mut start = Vec::new();
     connection.receive_body(head, &mut |piece| {
         start.extend(piece.iter().take(REPLY_BYTES_MAX - start.len()));

@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use percent_encoding::percent_decode_str;
 
-use crate::client::connection::{PORT, Scheme, ConnectionSettings, host_and_port, without_user};
+use crate::client::connection::{ConnectionSettings, PORT, Scheme, host_and_port, without_user};
 use crate::client::failure::Failure;
 
 /// A server's address and credentials.

@@ -128,7 +128,13 @@ pub(super) fn select(list: Option<&str>) -> Result<Vec<&'static Workload>, Failu
 impl WorkloadKind {
     /// Whether a reply has several results, of which any may have failed.
     pub(super) fn has_several_results(self) -> bool {
-        matches!(self, WorkloadKind::Bulk | WorkloadKind::HranaBulk | WorkloadKind::HranaTransaction | WorkloadKind::Shop(_))
+        matches!(
+            self,
+            WorkloadKind::Bulk
+                | WorkloadKind::HranaBulk
+                | WorkloadKind::HranaTransaction
+                | WorkloadKind::Shop(_)
+        )
     }
 }
 
@@ -140,12 +146,15 @@ impl Workload {
 
     pub(super) fn dataset(&self) -> Dataset {
         match self.kind {
-            WorkloadKind::Insert | WorkloadKind::Bulk | WorkloadKind::Queue | WorkloadKind::HranaInsert | WorkloadKind::HranaBulk => {
-                Dataset::Empty
-            }
-            WorkloadKind::Point(_) | WorkloadKind::Range(_) | WorkloadKind::HranaPoint | WorkloadKind::HranaTransaction => {
-                Dataset::Rows
-            }
+            WorkloadKind::Insert
+            | WorkloadKind::Bulk
+            | WorkloadKind::Queue
+            | WorkloadKind::HranaInsert
+            | WorkloadKind::HranaBulk => Dataset::Empty,
+            WorkloadKind::Point(_)
+            | WorkloadKind::Range(_)
+            | WorkloadKind::HranaPoint
+            | WorkloadKind::HranaTransaction => Dataset::Rows,
             WorkloadKind::Backup(_) | WorkloadKind::Load => Dataset::Bytes,
             WorkloadKind::Shop(_) => Dataset::Shop,
         }

@@ -180,7 +180,11 @@ mod tests {
             ("https://[::1]:80", place(Some(Scheme::Https), "[::1]", Some(80))),
             ("https://[0:0::1]", place(Some(Scheme::Https), "[::1]", None)),
         ] {
-            assert_eq!(NodeAddress::parse(text, AddressSyntax::Url).as_ref(), Ok(&expected), "{text}");
+            assert_eq!(
+                NodeAddress::parse(text, AddressSyntax::Url).as_ref(),
+                Ok(&expected),
+                "{text}"
+            );
             assert_eq!(NodeAddress::parse(text, AddressSyntax::UrlOrHost), Ok(expected), "{text}");
         }
         let plain = NodeAddress::parse("localhost:4001", AddressSyntax::UrlOrHost);

@@ -15,12 +15,12 @@ use ureq::unversioned::transport::Connector as _;
 use ureq::{Agent, SendBody, Timeout};
 
 use super::address::SOCKET;
-use super::response::{ServerResponse, TOO_MANY};
 use super::lost::{self, SendFailure};
 use super::redirect;
 use super::request::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
-use super::settings::{Scheme, ConnectionSettings};
-use super::send_state::{UnixConnector, TrackingConnector, SendState};
+use super::response::{ServerResponse, TOO_MANY};
+use super::send_state::{SendState, TrackingConnector, UnixConnector};
+use super::settings::{ConnectionSettings, Scheme};
 use crate::client::failure::Failure;
 use crate::client::interrupt::InFlightWrite;
 use crate::streams;
@@ -84,8 +84,10 @@ struct RequestBodyReader<'a> {
 impl Client {
     /// Creates a client. Fails if a certificate is unusable.
     pub(in crate::client) fn new(settings: ConnectionSettings) -> Result<Client, Failure> {
-        let config =
-            outbound::config().timeout_connect(Some(CONNECT_TIMEOUT)).max_idle_age(IDLE_MAX).build();
+        let config = outbound::config()
+            .timeout_connect(Some(CONNECT_TIMEOUT))
+            .max_idle_age(IDLE_MAX)
+            .build();
         let send_state = Arc::new(SendState::default());
         let layer = tls::Layer::new(&settings.trust)
             .map_err(|unusable| Failure::local(unusable.what, &unusable.why))?;
@@ -143,7 +145,10 @@ impl Client {
     /// # Errors
     /// `Status::Unreachable` if no node took the request, `Status::Unknown` if one may have.
     /// HTTP errors are returned as `Ok`; see [`ServerResponse::successful`].
-    pub(in crate::client) fn send(&mut self, mut call: ClientCall<'_>) -> Result<ServerResponse, Failure> {
+    pub(in crate::client) fn send(
+        &mut self,
+        mut call: ClientCall<'_>,
+    ) -> Result<ServerResponse, Failure> {
         let mut left = match call.timeout_policy {
             TimeoutPolicy::Configured | TimeoutPolicy::Idle => self.settings.timeout.min(BUSY_MAX),
             TimeoutPolicy::Within(time) => time.min(BUSY_MAX),
@@ -238,15 +243,22 @@ impl Client {
         let user = self.settings.user_for(node);
         let scheme = if node == SOCKET { Scheme::Http } else { self.settings.scheme }.name();
         let text = format!("{scheme}://{node}{}{}", self.settings.prefix, call.target);
-        let mut url: Uri = text
-            .parse()
-            .map_err(|error| SendFailure::Local(Failure::usage(format!("{text} is no URL: {error}"))))?;
+        let mut url: Uri = text.parse().map_err(|error| {
+            SendFailure::Local(Failure::usage(format!("{text} is no URL: {error}")))
+        })?;
         for _ in 0..=REDIRECTS_MAX {
             let response = self.exchange(&url, user, call)?;
             match redirect::redirected(&url, &response) {
-                None => return Ok(ServerResponse { user: user.map(|(name, _)| name.clone()), ..response }),
+                None => {
+                    return Ok(ServerResponse {
+                        user: user.map(|(name, _)| name.clone()),
+                        ..response
+                    });
+                }
                 Some(Ok(next)) => url = next,
-                Some(Err(why)) => return Err(SendFailure::Unsent(format!("{}: {why}", node_name(&url)))),
+                Some(Err(why)) => {
+                    return Err(SendFailure::Unsent(format!("{}: {why}", node_name(&url))));
+                }
             }
         }
         Err(SendFailure::Unsent(format!("{}: it redirects without end", node_name(&url))))
@@ -268,13 +280,16 @@ impl Client {
             let encoded = STANDARD.encode(format!("{name}:{password}"));
             request = request.header("Authorization", format!("Basic {encoded}"));
         }
-        let unread = |error| SendFailure::Local(Failure::local("cannot read the data to send", &error));
+        let unread =
+            |error| SendFailure::Local(Failure::local("cannot read the data to send", &error));
         let policies = (call.timeout_policy, call.effect);
         let is_bare = matches!(call.body, CallBody::Empty) && call.effect == SideEffect::Some;
         let _in_flight = is_bare.then(InFlightWrite::begin);
         let (kind, inner, length): (_, Box<dyn Read + '_>, _) = match &mut call.body {
             CallBody::Empty => return self.run(request, SendBody::none(), url, policies),
-            CallBody::Json(bytes) => ("application/json", Box::new(*bytes), Some(bytes.len() as u64)),
+            CallBody::Json(bytes) => {
+                ("application/json", Box::new(*bytes), Some(bytes.len() as u64))
+            }
             CallBody::Stream(open) => {
                 let (opened, length) = open().map_err(unread)?;
                 // Lets the server refuse before the upload starts.
@@ -283,8 +298,16 @@ impl Client {
             }
         };
         let (send_state, effect, in_flight) = (&*self.send_state, call.effect, None);
-        let mut source =
-            RequestBodyReader { inner, length, send_state, read: 0, is_whole: false, effect, in_flight, failed: None };
+        let mut source = RequestBodyReader {
+            inner,
+            length,
+            send_state,
+            read: 0,
+            is_whole: false,
+            effect,
+            in_flight,
+            failed: None,
+        };
         request = request.header("Content-Type", kind);
         if let Some(length) = source.length {
             request = request.header("Content-Length", length);
@@ -347,7 +370,8 @@ impl Client {
             let passed = if let ureq::Error::Timeout(which) = error { Some(which) } else { None };
             let why = match (passed, timeout_policy) {
                 (Some(Timeout::Connect), _) if timeout > CONNECT_TIMEOUT => None,
-                (Some(_), TimeoutPolicy::Idle) | (Some(Timeout::Global), TimeoutPolicy::Configured) => {
+                (Some(_), TimeoutPolicy::Idle)
+                | (Some(Timeout::Global), TimeoutPolicy::Configured) => {
                     Some(late(timeout) + " (--http-timeout)")
                 }
                 (Some(Timeout::Global), TimeoutPolicy::Within(time)) => Some(late(time)),

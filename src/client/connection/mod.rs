@@ -14,22 +14,22 @@
 //! | redirect   | resolves redirects                         |
 
 mod address;
-mod response;
 mod client;
 mod lost;
 mod password;
 mod redirect;
 mod request;
+mod response;
+mod send_state;
 mod settings;
 mod sources;
 #[cfg(test)]
 mod tests;
-mod send_state;
 
-pub(super) use address::{PasswordScope, BadAddress, PORT, host_and_port, read_url, with_query};
-pub(super) use response::{ServerResponse, cut_short};
+pub(super) use address::{BadAddress, PORT, PasswordScope, host_and_port, read_url, with_query};
 pub(super) use client::Client;
 pub(super) use lost::{leaves_outcome_unknown, unknown};
 pub(super) use password::{first_line, prompt, without_user, without_users};
-pub(super) use request::{CallBody, ClientCall, SideEffect, OpenedBody, TimeoutPolicy};
-pub(super) use settings::{ConnectionArguments, Scheme, ConnectionSettings};
+pub(super) use request::{CallBody, ClientCall, OpenedBody, SideEffect, TimeoutPolicy};
+pub(super) use response::{ServerResponse, cut_short};
+pub(super) use settings::{ConnectionArguments, ConnectionSettings, Scheme};

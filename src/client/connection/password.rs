@@ -42,7 +42,9 @@ pub(super) fn complete(
         (None, None) => Ok(None),
         (None, Some(_)) => Err(Failure::usage("--password-file needs a user, -u NAME")),
         (Some(user), Some(path)) => Ok(Some((user.name, read(path)?))),
-        (Some(UserAndPassword { name, password: Some(password) }), None) => Ok(Some((name, password))),
+        (Some(UserAndPassword { name, password: Some(password) }), None) => {
+            Ok(Some((name, password)))
+        }
         (Some(user), None) => ask(&user.name).map(|password| Some((user.name, password))),
     }
 }

@@ -20,7 +20,10 @@ pub(super) enum RedirectError {
 }
 
 /// The URL that an answer redirects to, or why it is not followed; `None` if it is no redirect.
-pub(super) fn redirected(from: &Uri, response: &ServerResponse) -> Option<Result<Uri, RedirectError>> {
+pub(super) fn redirected(
+    from: &Uri,
+    response: &ServerResponse,
+) -> Option<Result<Uri, RedirectError>> {
     if !matches!(response.status, 301 | 302 | 307 | 308) {
         return None;
     }

@@ -53,7 +53,14 @@ impl<'a> ClientCall<'a> {
     }
 
     pub(in crate::client) fn post(target: &'a str, body: CallBody<'a>, effect: SideEffect) -> Self {
-        Self { method: "POST", target, headers: &[], body, effect, timeout_policy: TimeoutPolicy::Configured }
+        Self {
+            method: "POST",
+            target,
+            headers: &[],
+            body,
+            effect,
+            timeout_policy: TimeoutPolicy::Configured,
+        }
     }
 
     pub(in crate::client) fn with_headers(self, headers: &'a [(&'static str, String)]) -> Self {

@@ -126,12 +126,15 @@ impl ServerResponse {
         self.body.into_reader().take(ERROR_BYTES_MAX).read_to_end(&mut text).ok();
         let text = error_message(&text);
         // A proxy that lost its upstream does not know the outcome either.
-        let is_open = matches!(code, 502 | 504) || (code >= 500 && lost::leaves_outcome_unknown(&text));
+        let is_open =
+            matches!(code, 502 | 504) || (code >= 500 && lost::leaves_outcome_unknown(&text));
         let is_unknown = is_unknown || (self.effect == SideEffect::Some && is_open);
         let status = match code {
             _ if is_unknown => return Err(lost::unknown(&word(&line, &text))),
             // The queue or a proxy timed out, but the write may still be applied.
-            408 if self.effect == SideEffect::Some => return Err(lost::unknown(&word(&line, &text))),
+            408 if self.effect == SideEffect::Some => {
+                return Err(lost::unknown(&word(&line, &text)));
+            }
             401 | 403 => Status::Unauthorised,
             503 | TOO_MANY => Status::NotReady,
             500 if text == "store not ready" || text == "leader not found" => Status::NotReady,

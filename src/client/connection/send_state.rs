@@ -108,7 +108,9 @@ impl<T: Transport> Transport for TrackedTransport<T> {
 
     fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
         self.is_shown = false;
-        let Some(send_state) = &self.send_state else { return self.inner.transmit_output(amount, timeout) };
+        let Some(send_state) = &self.send_state else {
+            return self.inner.transmit_output(amount, timeout);
+        };
         if send_state.has_stopped_sending() {
             return Ok(());
         }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::address::{PasswordScope, BadAddress, PORT, SOCKET, host_of, is_path, node_of, split};
+use super::address::{BadAddress, PORT, PasswordScope, SOCKET, host_of, is_path, node_of, split};
 use super::{password, sources};
 use crate::client::failure::Failure;
 use crate::client::terminal::Terminal;
@@ -112,7 +112,10 @@ impl From<String> for UserAndPassword {
     /// The first colon ends the name: passwords may hold more of them, names cannot.
     fn from(text: String) -> UserAndPassword {
         let (name, password) = text.split_once(':').unzip();
-        UserAndPassword { name: name.unwrap_or(&text).to_owned(), password: password.map(str::to_owned) }
+        UserAndPassword {
+            name: name.unwrap_or(&text).to_owned(),
+            password: password.map(str::to_owned),
+        }
     }
 }
 
@@ -265,7 +268,8 @@ mod tests {
             alternatives: vec!["b:1".to_owned()],
             ..ConnectionArguments::default()
         };
-        let named = ConnectionArguments { host: Some("c".to_owned()), ..ConnectionArguments::default() };
+        let named =
+            ConnectionArguments { host: Some("c".to_owned()), ..ConnectionArguments::default() };
         assert!(named.or(weak.clone()).alternatives.is_empty());
         assert_eq!(ConnectionArguments::default().or(weak).alternatives, ["b:1"]);
     }

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use clap::Parser as _;
 use clap::error::ContextKind;
 
-use super::address::{PasswordScope, AddressSyntax, NodeAddress};
+use super::address::{AddressSyntax, NodeAddress, PasswordScope};
 use super::password::{without_user, without_users};
 use super::settings::ConnectionArguments;
 use crate::client::failure::Failure;
@@ -57,7 +57,11 @@ pub(super) fn complete(
     Ok(merge(given, environment, from_file(terminal)?))
 }
 
-fn merge(given: ConnectionArguments, environment: ConnectionArguments, mut file: ConnectionArguments) -> (ConnectionArguments, PasswordScope) {
+fn merge(
+    given: ConnectionArguments,
+    environment: ConnectionArguments,
+    mut file: ConnectionArguments,
+) -> (ConnectionArguments, PasswordScope) {
     let password_scope = password_scope_of(&file);
     if let Some(host) = given.host.as_deref().or(environment.host.as_deref())
         && !password_scope.has(host)
@@ -87,7 +91,8 @@ fn password_scope_of(file: &ConnectionArguments) -> PasswordScope {
 
 fn from_environment(given: &ConnectionArguments) -> Result<ConnectionArguments, Failure> {
     let mut found = ConnectionArguments::default();
-    let variables = [("QUORLITE_HOST", AddressSyntax::UrlOrHost), ("RQLITE_HOST", AddressSyntax::Url)];
+    let variables =
+        [("QUORLITE_HOST", AddressSyntax::UrlOrHost), ("RQLITE_HOST", AddressSyntax::Url)];
     if !given.names_node() {
         for (name, syntax) in variables {
             let Some(text) = read(name)? else { continue };
@@ -179,7 +184,8 @@ fn parse(text: &str, path: &Path) -> Result<ConnectionArguments, Failure> {
         return Err(refused("the password is given twice"));
     }
     let folder = path.parent().unwrap_or(Path::new(""));
-    let ConnectionArguments { password_file, ca_cert, client_cert, client_key, identity, .. } = &mut found;
+    let ConnectionArguments { password_file, ca_cert, client_cert, client_key, identity, .. } =
+        &mut found;
     let files = [password_file, ca_cert, client_cert, client_key].into_iter().flatten();
     for named in files.chain(identity) {
         *named = folder.join(&named);
@@ -270,8 +276,13 @@ mod tests {
             ("-H a:1\n-u me:pw", "-H a:2", false),
             ("-u me:pw", "-a b:1", true),
         ] {
-            let (_, password_scope) = merge(options(given), ConnectionArguments::default(), options(file));
-            assert_eq!((password_scope.has("a"), password_scope.has("b")), (true, is_for_b), "{file} {given}");
+            let (_, password_scope) =
+                merge(options(given), ConnectionArguments::default(), options(file));
+            assert_eq!(
+                (password_scope.has("a"), password_scope.has("b")),
+                (true, is_for_b),
+                "{file} {given}"
+            );
         }
     }
 

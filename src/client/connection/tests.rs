@@ -4,8 +4,8 @@ use std::io::{self, Read, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
-use super::settings::{Scheme, ConnectionSettings, TIMEOUT};
-use super::{PasswordScope, CallBody, ClientCall, Client, SideEffect, TimeoutPolicy};
+use super::settings::{ConnectionSettings, Scheme, TIMEOUT};
+use super::{CallBody, Client, ClientCall, PasswordScope, SideEffect, TimeoutPolicy};
 use crate::client::failure::Status;
 use crate::client::terminal::Terminal;
 use crate::os;
@@ -45,7 +45,8 @@ fn upload(source: fn() -> Box<dyn Read>, serve: fn(TcpStream)) -> Result<u16, (S
         }
         serve(stream);
     });
-    let mut client = Client::new(ConnectionSettings::of(&address.to_string())).expect("it can be made");
+    let mut client =
+        Client::new(ConnectionSettings::of(&address.to_string())).expect("it can be made");
     let answer = client.send(ClientCall {
         method: "POST",
         target: "db/load",
@@ -118,8 +119,11 @@ fn what_changes_something_takes_a_connection_of_its_own() {
         }
         open.len()
     });
-    let mut client =
-        Client::new(ConnectionSettings { timeout: Duration::from_secs(9), ..ConnectionSettings::of(&node) }).unwrap();
+    let mut client = Client::new(ConnectionSettings {
+        timeout: Duration::from_secs(9),
+        ..ConnectionSettings::of(&node)
+    })
+    .unwrap();
     assert_eq!(client.get("status").unwrap().bytes().unwrap(), b"{}");
     let posted = client.post("db/execute", b"[]", SideEffect::Some).unwrap();
     assert_eq!(posted.bytes().unwrap(), b"{}");
@@ -152,7 +156,12 @@ fn a_password_goes_only_to_its_audience() {
     for (host, is_sent) in [("127.0.0.1", true), ("db1", false)] {
         let user = Some(("me".to_owned(), "pw".to_owned()));
         let password_scope = PasswordScope::Only(vec![host.to_owned()]);
-        let mut client = Client::new(ConnectionSettings { user, password_scope, ..ConnectionSettings::of(&echo()) }).unwrap();
+        let mut client = Client::new(ConnectionSettings {
+            user,
+            password_scope,
+            ..ConnectionSettings::of(&echo())
+        })
+        .unwrap();
         let head = String::from_utf8(client.get("status").unwrap().bytes().unwrap()).unwrap();
         assert_eq!(head.contains("Basic "), is_sent, "{head}");
     }
@@ -161,7 +170,9 @@ fn a_password_goes_only_to_its_audience() {
 #[test]
 fn a_client_that_stays_asks_no_other_node() {
     let nodes = vec![echo(), echo(), echo()];
-    let mut client = Client::new(ConnectionSettings { nodes: nodes.clone(), ..ConnectionSettings::of("") }).unwrap();
+    let mut client =
+        Client::new(ConnectionSettings { nodes: nodes.clone(), ..ConnectionSettings::of("") })
+            .unwrap();
     for _ in 0..2 {
         client.get("status").unwrap();
     }

@@ -12,9 +12,11 @@ use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use super::connection::{self, ServerResponse, CallBody, ClientCall, Client, SideEffect, TimeoutPolicy};
+use super::connection::{
+    self, CallBody, Client, ClientCall, ServerResponse, SideEffect, TimeoutPolicy,
+};
 use super::failure::{Failure, Status};
-use super::results::{WriteCounts, PartPosition, ResponseBody};
+use super::results::{PartPosition, ResponseBody, WriteCounts};
 use super::session::Session;
 use crate::api::HranaResult;
 use crate::db::class::StatementClass;
@@ -22,7 +24,7 @@ use crate::error_code::ErrorCode;
 
 pub(super) use crate::db::nesting::TransactionNesting;
 pub(super) use spool::InputSpool;
-pub(super) use statement::{SessionNeed, InputStatement, ForeignKeysScope};
+pub(super) use statement::{ForeignKeysScope, InputStatement, SessionNeed};
 
 /// Without it a new session enforces foreign keys, as libSQL's clients expect.
 const FOREIGN_KEYS: &str = "X-QUORLITE-FOREIGN-KEYS";
@@ -154,31 +156,46 @@ impl HranaStream {
         let bytes = self.accept(response.map_err(HranaStreamError::Failed)?)?;
         let odd = || {
             let failure = Failure::not_of_this_api();
-            HranaStreamError::Failed(if is_read { failure } else { connection::unknown(&failure.text) })
+            HranaStreamError::Failed(if is_read {
+                failure
+            } else {
+                connection::unknown(&failure.text)
+            })
         };
         let reply: PipelineReply<'_> = serde_json::from_slice(&bytes).map_err(|_| odd())?;
-        let (PipelineItem { response: batch }, PipelineItem { response: autocommit }) = reply.results;
+        let (PipelineItem { response: batch }, PipelineItem { response: autocommit }) =
+            reply.results;
         // A null baton would make the next statement begin a new session unnoticed.
         self.baton = Some(reply.baton.ok_or_else(odd)?);
         if !self.is_open
             && autocommit.is_autocommit
-            && let [.., InputStatement { class: StatementClass::ForeignKeys(is_on), .. }] = statements
+            && let [.., InputStatement { class: StatementClass::ForeignKeys(is_on), .. }] =
+                statements
         {
             self.foreign_keys = Some(*is_on);
         }
         self.is_open = !autocommit.is_autocommit;
         self.has_state |= statements.iter().any(|it| it.need == Some(SessionNeed::State));
         let steps = self.steps(batch.result, url_parameters).ok_or_else(odd)?;
-        let is_stopped = on_error == OnError::Stop && matches!(steps.last(), Some(HranaOutcome::Failed(_)));
+        let is_stopped =
+            on_error == OnError::Stop && matches!(steps.last(), Some(HranaOutcome::Failed(_)));
         if steps.len() == statements.len() || is_stopped { Ok(steps) } else { Err(odd()) }
     }
 
     /// Ends the session, which rolls its transaction back. The next request begins a new one.
     pub(super) fn close(&mut self, client: &mut Client) {
-        let HranaStream { baton, is_open, has_state, is_unsupported, format_error, foreign_keys, .. } =
-            std::mem::take(self);
+        let HranaStream {
+            baton,
+            is_open,
+            has_state,
+            is_unsupported,
+            format_error,
+            foreign_keys,
+            ..
+        } = std::mem::take(self);
         // Without its `foreign_keys=OFF`, the rest of a migration would cascade.
-        (self.is_unsupported, self.format_error, self.foreign_keys) = (is_unsupported, format_error, foreign_keys);
+        (self.is_unsupported, self.format_error, self.foreign_keys) =
+            (is_unsupported, format_error, foreign_keys);
         if baton.is_some() && (is_open || has_state) {
             let body = json!({"baton": baton, "requests": [{"type": "close"}]});
             // If this fails, the server ends the session when it has been idle for too long.
@@ -240,7 +257,11 @@ impl HranaStream {
         })
     }
 
-    fn steps(&mut self, all: BatchSteps<'_>, url_parameters: &[String]) -> Option<Vec<HranaOutcome>> {
+    fn steps(
+        &mut self,
+        all: BatchSteps<'_>,
+        url_parameters: &[String],
+    ) -> Option<Vec<HranaOutcome>> {
         let query = url_parameters.join("&");
         let mut steps = Vec::with_capacity(all.step_results.len());
         for pair in all.step_results.into_iter().zip(all.step_errors) {
@@ -267,17 +288,28 @@ impl HranaStream {
         }
         if found.has_columns() {
             let body = found.into_response(query)?;
-            return Some(HranaOutcome::Rows(ResponseBody::of_part(body, SideEffect::None, PartPosition::default())));
+            return Some(HranaOutcome::Rows(ResponseBody::of_part(
+                body,
+                SideEffect::None,
+                PartPosition::default(),
+            )));
         }
         let wants_timings = query.split('&').any(|it| it == "timings");
         let seconds = if wants_timings { found.seconds() } else { None };
         let rows_affected = Some(found.affected_row_count);
-        Some(HranaOutcome::Done(WriteCounts { last_insert_id: self.last_insert_id, rows_affected, seconds }))
+        Some(HranaOutcome::Done(WriteCounts {
+            last_insert_id: self.last_insert_id,
+            rows_affected,
+            seconds,
+        }))
     }
 }
 
 /// Sets the cluster for an input with nothing but `PRAGMA foreign_keys`, and says so.
-pub(super) fn set_cluster_keys_and_report(session: &mut Session, is_on: bool) -> Result<(), Failure> {
+pub(super) fn set_cluster_keys_and_report(
+    session: &mut Session,
+    is_on: bool,
+) -> Result<(), Failure> {
     set_cluster_keys(&mut session.client, is_on)?;
     let word = if is_on { "on" } else { "off" };
     session.terminal.remark(format!("foreign keys are now {word} for the whole cluster"));
@@ -298,6 +330,7 @@ fn post(
     effect: SideEffect,
     setting: &str,
 ) -> Result<ServerResponse, Failure> {
-    let call = ClientCall::post("v3/pipeline", CallBody::Json(body), effect).with_timeout(TimeoutPolicy::Idle);
+    let call = ClientCall::post("v3/pipeline", CallBody::Json(body), effect)
+        .with_timeout(TimeoutPolicy::Idle);
     client.send(call.with_headers(&[(FOREIGN_KEYS, setting.to_owned())]))
 }

@@ -43,7 +43,8 @@ impl InputStatement {
 
     /// Whether it is an INSERT without rows. The rows of one request share a limit.
     pub(in crate::client) fn is_plain_insert(&self) -> bool {
-        self.class == StatementClass::Insert && !tokens(&self.sql).any(|token| token.is_word("RETURNING"))
+        self.class == StatementClass::Insert
+            && !tokens(&self.sql).any(|token| token.is_word("RETURNING"))
     }
 
     /// Whether it is BEGIN, COMMIT or ROLLBACK.
@@ -55,7 +56,9 @@ impl InputStatement {
     pub(in crate::client) fn shows_setting(&self) -> bool {
         match self.class {
             StatementClass::Pragma => !self.sql.contains('='),
-            StatementClass::Query => tokens(&self.sql).any(|token| names(token, &["pragma_foreign_keys"])),
+            StatementClass::Query => {
+                tokens(&self.sql).any(|token| names(token, &["pragma_foreign_keys"]))
+            }
             _ => false,
         }
     }
@@ -72,7 +75,9 @@ impl ForeignKeysScope {
         *self = match (*self, statement.class) {
             (ForeignKeysScope::ForInput, _) => ForeignKeysScope::ForInput,
             // Off and on again is the frame of a migration.
-            (ForeignKeysScope::ForCluster(was_on), StatementClass::ForeignKeys(is_on)) if was_on != is_on => {
+            (ForeignKeysScope::ForCluster(was_on), StatementClass::ForeignKeys(is_on))
+                if was_on != is_on =>
+            {
                 ForeignKeysScope::ForInput
             }
             (_, StatementClass::ForeignKeys(is_on)) => ForeignKeysScope::ForCluster(is_on),
@@ -97,7 +102,8 @@ fn names(token: Token<'_>, names: &[&str]) -> bool {
 }
 
 fn need(sql: &str) -> Option<SessionNeed> {
-    let sets = Pragma::of(sql).is_some_and(|pragma| pragma.policy.lasts() && pragma.value.is_some());
+    let sets =
+        Pragma::of(sql).is_some_and(|pragma| pragma.policy.lasts() && pragma.value.is_some());
     if sets || class::creates_temporary(sql) {
         return Some(SessionNeed::State);
     }
@@ -110,7 +116,11 @@ fn need(sql: &str) -> Option<SessionNeed> {
         counts
     });
     // A view reads the counter whenever a later query reads the view.
-    (counts && !is_trigger).then_some(if is_view { SessionNeed::State } else { SessionNeed::Counter })
+    (counts && !is_trigger).then_some(if is_view {
+        SessionNeed::State
+    } else {
+        SessionNeed::Counter
+    })
 }
 
 #[cfg(test)]

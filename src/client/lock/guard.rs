@@ -104,7 +104,9 @@ impl GuardProcess {
 
     /// Waits up to `time` for the command's end.
     pub(super) fn wait(&mut self, time: Duration) -> Option<CommandEnd> {
-        self.socket.set_read_timeout(Some(time.clamp(Duration::from_millis(1), LOOK_EVERY))).ok()?;
+        self.socket
+            .set_read_timeout(Some(time.clamp(Duration::from_millis(1), LOOK_EVERY)))
+            .ok()?;
         let is_killed = match (&*self.socket).read(&mut [0]) {
             Ok(count) => count > 0,
             Err(error) if error.kind() == ErrorKind::ConnectionReset => false,
@@ -182,7 +184,9 @@ fn guard(socket: i32, command: &mut Command, [mut end, grace]: [Duration; 2]) ->
     })?;
     let mut is_signalled = false;
     while !is_due(end) {
-        match events.recv_timeout(end.saturating_sub(process_tree::uptime() + grace).min(LOOK_EVERY)) {
+        match events
+            .recv_timeout(end.saturating_sub(process_tree::uptime() + grace).min(LOOK_EVERY))
+        {
             Ok(GuardEvent::FromClient(number)) if number >= 0 => {
                 end = Duration::from_millis(number.unsigned_abs());
             }

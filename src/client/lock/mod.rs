@@ -156,7 +156,8 @@ impl HeldLock {
 
     /// Whether a restore may have taken the row away since the last renewal.
     fn is_in_doubt(&self, session: &mut Session) -> bool {
-        let looked = self.claim.clock(session, LOOK_MAX).inspect_err(|_| session.client.next_node());
+        let looked =
+            self.claim.clock(session, LOOK_MAX).inspect_err(|_| session.client.next_node());
         matches!(looked, Ok((_, Some(age))) if self.renewed + age <= uptime())
     }
 
@@ -200,7 +201,8 @@ impl LockCommand {
         let mut held = self.acquire(session)?;
         let variables =
             [("QUORLITE_LOCK", self.name.clone()), ("QUORLITE_FENCE", held.fence.to_string())];
-        let guard = GuardProcess::start(&self.command, variables, (held.end(), self.lease * 3 / 20));
+        let guard =
+            GuardProcess::start(&self.command, variables, (held.end(), self.lease * 3 / 20));
         let mut guard = guard.map_err(|error| {
             held.release(session);
             Failure::local("cannot start the command", &error)
@@ -214,7 +216,8 @@ impl LockCommand {
         };
         let CommandEnd::Status(status) = end else {
             held.claim.release(session).ok();
-            let why = held.renewal_error.map_or("this process was held up".to_owned(), |it| it.text);
+            let why =
+                held.renewal_error.map_or("this process was held up".to_owned(), |it| it.text);
             let text = format!("the lock {} is lost, so the command was ended: {why}", self.name);
             return Err(Failure::new(Status::LockLost, text));
         };
@@ -276,9 +279,9 @@ impl LockCommand {
         wait: &mut Wait,
     ) -> Result<Option<(i64, Duration)>, Failure> {
         let step = match &wait.seen {
-            None => {
-                WaiterAction::Wait(session.client.settings().timeout.min(self.limit().max(RELEASE_MAX)))
-            }
+            None => WaiterAction::Wait(
+                session.client.settings().timeout.min(self.limit().max(RELEASE_MAX)),
+            ),
             Some((Some(row), since)) if !claim.is_own(row) => {
                 let (now, _) = claim.clock(session, self.lease / 8)?;
                 let left = self.limit().saturating_sub(wait.began.elapsed());
@@ -366,7 +369,8 @@ mod tests {
         for now in [i64::MIN, 0, 100_000, 161_000, i64::MAX] {
             for left in [Duration::ZERO, Duration::MAX] {
                 let row = LockRow { kept_until: i64::MIN, ..held() };
-                let after = |unchanged| LockWaiter { now, left, unchanged, ..PATIENT }.next_action(&row);
+                let after =
+                    |unchanged| LockWaiter { now, left, unchanged, ..PATIENT }.next_action(&row);
                 assert_ne!(after(59 * SECOND), WaiterAction::Take, "{now}");
                 assert_eq!(after(60 * SECOND), WaiterAction::Take, "{now}");
             }
@@ -378,7 +382,10 @@ mod tests {
         let hasty = LockWaiter { left: Duration::ZERO, ..PATIENT };
         assert_eq!(hasty.next_action(&held()), WaiterAction::GiveUp);
         for now in [161_000, 100_000] {
-            assert_eq!(LockWaiter { now, ..hasty }.next_action(&held()), WaiterAction::Wait(60 * SECOND));
+            assert_eq!(
+                LockWaiter { now, ..hasty }.next_action(&held()),
+                WaiterAction::Wait(60 * SECOND)
+            );
         }
         assert_eq!(
             LockWaiter { now: 100_000, has_seen_change: true, ..hasty }.next_action(&held()),
@@ -390,7 +397,13 @@ mod tests {
     fn a_kept_lock_is_waited_for_only_by_who_keeps_none() {
         let kept = LockRow { holder: None, kept_until: 103_000, ..held() };
         assert_eq!(PATIENT.next_action(&kept), WaiterAction::Wait(2 * SECOND));
-        assert_eq!(LockWaiter { has_at_least: true, ..PATIENT }.next_action(&kept), WaiterAction::GiveUp);
-        assert_eq!(LockWaiter { has_at_least: true, now: 103_000, ..PATIENT }.next_action(&kept), WaiterAction::Take);
+        assert_eq!(
+            LockWaiter { has_at_least: true, ..PATIENT }.next_action(&kept),
+            WaiterAction::GiveUp
+        );
+        assert_eq!(
+            LockWaiter { has_at_least: true, now: 103_000, ..PATIENT }.next_action(&kept),
+            WaiterAction::Take
+        );
     }
 }

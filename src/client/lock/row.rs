@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use crate::client::failure::Failure;
-use crate::client::results::{StatementReply, ResponseBody};
+use crate::client::results::{ResponseBody, StatementReply};
 use crate::client::session::Session;
 use crate::client::sql::WatchRequest;
 use crate::os;
@@ -106,8 +106,13 @@ impl LockClaim {
     /// One request may take an eighth of the lease, so that another node can be tried in time.
     fn write(&self, session: &mut Session, statements: &Value) -> Result<Option<i64>, Failure> {
         let body = statements.to_string();
-        let call = ClientCall::post("db/execute?transaction", CallBody::Json(body.as_bytes()), SideEffect::None);
-        let response = session.client.send(call.with_timeout(TimeoutPolicy::Within(self.lease / 8)))?;
+        let call = ClientCall::post(
+            "db/execute?transaction",
+            CallBody::Json(body.as_bytes()),
+            SideEffect::None,
+        );
+        let response =
+            session.client.send(call.with_timeout(TimeoutPolicy::Within(self.lease / 8)))?;
         value(&ResponseBody::of(response, SideEffect::None)?)
     }
 
@@ -118,11 +123,15 @@ impl LockClaim {
         time: Duration,
     ) -> Result<(i64, Option<Duration>), Failure> {
         let body = json!([format!("SELECT {NOW}")]).to_string();
-        let call = ClientCall::post("db/query?watch=1s", CallBody::Json(body.as_bytes()), SideEffect::None);
+        let call = ClientCall::post(
+            "db/query?watch=1s",
+            CallBody::Json(body.as_bytes()),
+            SideEffect::None,
+        );
         let response = session.client.send(call.with_timeout(TimeoutPolicy::Within(time)))?;
         let replaced = response.header(REPLACED_HEADER).and_then(|text| text.parse().ok());
-        let now =
-            value(&ResponseBody::of(response, SideEffect::None)?)?.ok_or_else(Failure::not_of_this_api)?;
+        let now = value(&ResponseBody::of(response, SideEffect::None)?)?
+            .ok_or_else(Failure::not_of_this_api)?;
         Ok((now, replaced.map(Duration::from_millis)))
     }
 }

@@ -6,19 +6,21 @@
 //! The mirror may hold writes that the cluster has lost. `position_file` detects that, and
 //! `preserve` saves the old content first. `lock_file` excludes a second process.
 
-mod preserve;
 mod lock_file;
 mod position_file;
+mod preserve;
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Cursor, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use self::preserve::copy_access;
 use self::lock_file::{MirrorLockFile, age};
 use self::position_file::{PositionFile, TimelinePosition};
-use super::connection::{ServerResponse, CallBody, ClientCall, SideEffect, OpenedBody, TimeoutPolicy};
+use self::preserve::copy_access;
+use super::connection::{
+    CallBody, ClientCall, OpenedBody, ServerResponse, SideEffect, TimeoutPolicy,
+};
 use super::failure::{Failure, Status};
 use super::interrupt::{self, TempPath};
 use super::session::Session;
@@ -98,7 +100,13 @@ impl MirrorCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let (lock_file, mut failures) = (MirrorLockFile::claim(&self.file)?, 0);
         let position_file = PositionFile::read(&self.file);
-        let mut state = MirrorState { file: &self.file, lock_file, position_file, following: None, is_patchable: true };
+        let mut state = MirrorState {
+            file: &self.file,
+            lock_file,
+            position_file,
+            following: None,
+            is_patchable: true,
+        };
         loop {
             let asked = Instant::now();
             let pause = match state.step(session) {
@@ -224,7 +232,9 @@ impl MirrorState<'_> {
         self.prepare_for(&state)?;
         if self.file.exists() {
             let name = self.file.display();
-            terminal::print_error(format_args!("{name} is made anew: its readers must open it again"));
+            terminal::print_error(format_args!(
+                "{name} is made anew: its readers must open it again"
+            ));
             file::Mirror::open(self.file).map(file::Mirror::retire).ok();
         }
         // The new file must never meet the WAL of the old one.
@@ -265,11 +275,15 @@ fn accepted(response: ServerResponse) -> Result<ServerResponse, Failure> {
 }
 
 /// Returns the position that the rest of the answer leads to.
-fn ask_for_delta(session: &mut Session, sums: Vec<u8>) -> Result<(MirrorPosition, ServerResponse), Failure> {
+fn ask_for_delta(
+    session: &mut Session,
+    sums: Vec<u8>,
+) -> Result<(MirrorPosition, ServerResponse), Failure> {
     let (length, sums) = (sums.len() as u64, std::rc::Rc::<[u8]>::from(sums));
     let mut open = || Ok::<OpenedBody, _>((Box::new(Cursor::new(sums.clone())), Some(length)));
     let timeout_policy = TimeoutPolicy::Transfer(session.client.settings().timeout);
-    let call = ClientCall::post("db/mirror", CallBody::Stream(&mut open), SideEffect::None).with_timeout(timeout_policy);
+    let call = ClientCall::post("db/mirror", CallBody::Stream(&mut open), SideEffect::None)
+        .with_timeout(timeout_policy);
     let mut response = accepted(session.client.send(call)?)?;
     let at = MirrorPosition::read(&mut response.reader());
     Ok((at.map_err(|error| super::connection::cut_short(SideEffect::None, &error))?, response))

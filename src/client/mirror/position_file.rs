@@ -117,7 +117,10 @@ mod tests {
 
     #[test]
     fn only_a_descendant_may_overwrite_a_mirror() {
-        let own = TimelinePosition::parse(&TimelinePosition::parse("7-20-1 2:a:9,3:b:19").unwrap().text()).unwrap();
+        let own = TimelinePosition::parse(
+            &TimelinePosition::parse("7-20-1 2:a:9,3:b:19").unwrap().text(),
+        )
+        .unwrap();
         for (new, expected) in [
             ("7-19-1 2:a:9,3:b:19", None),
             ("7-50-2 2:a:9,3:b:30,4:c:50", None),
@@ -128,7 +131,11 @@ mod tests {
             ("7-20-1", None),
             ("7-12-2", Some(PreserveReason::Ahead)),
         ] {
-            assert_eq!(own.reason_to_keep(&TimelinePosition::parse(new).unwrap()), expected, "{new}");
+            assert_eq!(
+                own.reason_to_keep(&TimelinePosition::parse(new).unwrap()),
+                expected,
+                "{new}"
+            );
         }
     }
 }

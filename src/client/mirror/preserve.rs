@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::Path;
 
-use crate::client::backup::{PreservedFile, PreserveReason};
+use crate::client::backup::{PreserveReason, PreservedFile};
 use crate::client::interrupt::TempPath;
 use crate::client::terminal;
 use crate::db::mirror::{Mirror, MirrorError, beside};

@@ -156,7 +156,8 @@ impl SnapshotCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let keep = self.trailing_logs.map(|count| format!("?trailing_logs={count}"));
         let target = format!("snapshot{}", keep.unwrap_or_default());
-        let response = session.client.send(ClientCall::post(&target, CallBody::Empty, SideEffect::None))?;
+        let response =
+            session.client.send(ClientCall::post(&target, CallBody::Empty, SideEffect::None))?;
         if response.status == 204 {
             session.terminal.remark("the log has nothing to cut");
         }

@@ -6,13 +6,15 @@
 //! | membership | remove, promote, demote, stepdown, snapshot, takeover, rejoin |
 //! | scrub      | scrub, repair                                                 |
 
-mod scrub;
 mod membership;
 mod reports;
+mod scrub;
 
-pub(super) use scrub::{RepairCommand, ScrubCommand};
-pub(super) use membership::{RoleCommand, RejoinCommand, RemoveCommand, SnapshotCommand, StepdownCommand, TakeoverCommand};
+pub(super) use membership::{
+    RejoinCommand, RemoveCommand, RoleCommand, SnapshotCommand, StepdownCommand, TakeoverCommand,
+};
 pub(super) use reports::{LeaderCommand, NodesCommand, ReadyCommand, StatusCommand};
+pub(super) use scrub::{RepairCommand, ScrubCommand};
 
 use serde_json::Value;
 

@@ -304,7 +304,9 @@ impl ReadyCommand {
         target.extend(flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)));
         // The server gives up before this client does, so that it can say why.
         target.push_str(&format!("timeout={}", duration::print(time.mul_f64(0.9))));
-        let response = session.client.send(ClientCall::get(&target).with_timeout(TimeoutPolicy::Within(time)))?;
+        let response = session
+            .client
+            .send(ClientCall::get(&target).with_timeout(TimeoutPolicy::Within(time)))?;
         if response.status != 503 {
             let report = response.successful()?.bytes()?;
             // Anything that speaks HTTP may answer 200.

@@ -14,7 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use crate::backup;
-use crate::client::connection::{ServerResponse, CallBody, ClientCall, SideEffect};
+use crate::client::connection::{CallBody, ClientCall, ServerResponse, SideEffect};
 use crate::client::failure::Failure;
 use crate::client::local::LocalDatabase;
 use crate::client::point_in_time::{self, ArchiveOptions};
@@ -136,7 +136,9 @@ fn heal_from(file: &Path, session: &mut Session) -> Result<(), Failure> {
             return false;
         }
         let body = json!({ "page": page, "bytes": STANDARD.encode(bytes) }).to_string();
-        match post(session, "repair/page", CallBody::Json(body.as_bytes())).and_then(ServerResponse::json) {
+        match post(session, "repair/page", CallBody::Json(body.as_bytes()))
+            .and_then(ServerResponse::json)
+        {
             Ok(answer) => answer["healed"] == true,
             Err(why) => {
                 failure = Some(why);
@@ -185,7 +187,11 @@ fn begin(session: &mut Session, target: &str) -> Result<(), Failure> {
     post(session, target, CallBody::Empty).map(drop)
 }
 
-fn post<'a>(session: &mut Session, target: &'a str, body: CallBody<'a>) -> Result<ServerResponse, Failure> {
+fn post<'a>(
+    session: &mut Session,
+    target: &'a str,
+    body: CallBody<'a>,
+) -> Result<ServerResponse, Failure> {
     let call = ClientCall::post(target, body, SideEffect::Some);
     session.client.send(call)?.successful()
 }

@@ -38,9 +38,8 @@ impl<'a> CellValue<'a> {
             Some(b'n') => CellValue::Null,
             Some(b't') => CellValue::Boolean(true),
             Some(b'f') => CellValue::Boolean(false),
-            Some(b'"') if json.contains('\\') => {
-                serde_json::from_str(json).map_or(other, |text: String| CellValue::Text(text.into()))
-            }
+            Some(b'"') if json.contains('\\') => serde_json::from_str(json)
+                .map_or(other, |text: String| CellValue::Text(text.into())),
             Some(b'"') => CellValue::Text(json[1..json.len() - 1].into()),
             Some(b'[') => serde_json::from_str(json).map_or(other, CellValue::Blob),
             Some(b'{') => CellValue::of_object(json).unwrap_or(other),

@@ -42,7 +42,9 @@ fn write_object(output: &mut dyn Write, keys: &[String], row: &[&RawValue]) -> i
         output.write_all(b":")?;
         match CellValue::of(raw) {
             CellValue::Text(text) => serde_json::to_writer(&mut *output, &text)?,
-            CellValue::Blob(bytes) => write!(output, "{{\"{BLOB}\":\"{}\"}}", STANDARD.encode(bytes))?,
+            CellValue::Blob(bytes) => {
+                write!(output, "{{\"{BLOB}\":\"{}\"}}", STANDARD.encode(bytes))?
+            }
             _ => output.write_all(raw.get().as_bytes())?,
         }
     }

@@ -84,9 +84,11 @@ impl RowStyle {
             _ if self.is_lossless() => Some(LOSSLESS),
             _ if self.is_stored => Some("stored&exact"),
             RowFormat::Table | RowFormat::Json | RowFormat::Jsonl => None,
-            RowFormat::Csv | RowFormat::Tsv | RowFormat::Insert | RowFormat::List | RowFormat::Line => {
-                Some("stored")
-            }
+            RowFormat::Csv
+            | RowFormat::Tsv
+            | RowFormat::Insert
+            | RowFormat::List
+            | RowFormat::Line => Some("stored"),
         }
     }
 
@@ -106,7 +108,11 @@ pub(super) struct Printer {
 
 impl Printer {
     /// How `rows` differ from the stored values, unless an earlier part has said the same.
-    pub(super) fn new_loss<'r>(&mut self, style: &RowStyle, rows: &'r Rows<'_>) -> Option<ExportLoss<'r>> {
+    pub(super) fn new_loss<'r>(
+        &mut self,
+        style: &RowStyle,
+        rows: &'r Rows<'_>,
+    ) -> Option<ExportLoss<'r>> {
         let loss = ExportLoss::of(style, rows)?;
         let told = self.loss.replace(loss.to_string());
         (told != self.loss).then_some(loss)

@@ -16,7 +16,11 @@ use crate::client::results::Rows;
 use crate::separated::{self, TSV_NULL, escaped, formula_guard, within_quotes};
 
 /// Writes RFC 4180 in which NULL and empty text, and every other text, can be told apart.
-pub(super) fn write_csv(output: &mut dyn Write, style: &RowStyle, rows: &Rows<'_>) -> io::Result<()> {
+pub(super) fn write_csv(
+    output: &mut dyn Write,
+    style: &RowStyle,
+    rows: &Rows<'_>,
+) -> io::Result<()> {
     let null = style.null_or("");
     let needs_quotes = |text: &str| separated::needs_quotes(text, null);
     let name_needs_quotes = |name: &str| separated::name_needs_quotes(name, null);
@@ -48,7 +52,11 @@ pub(super) fn write_as_go(
     write_rows(output, style, rows, b",", &|name| quoted(name.into(), needs_quotes), &field)
 }
 
-pub(super) fn write_tsv(output: &mut dyn Write, style: &RowStyle, rows: &Rows<'_>) -> io::Result<()> {
+pub(super) fn write_tsv(
+    output: &mut dyn Write,
+    style: &RowStyle,
+    rows: &Rows<'_>,
+) -> io::Result<()> {
     let field = |cell: CellValue<'_>| match cell {
         CellValue::Null => style.null_or(TSV_NULL).to_owned(),
         CellValue::Boolean(value) => u8::from(value).to_string(),
@@ -57,7 +65,11 @@ pub(super) fn write_tsv(output: &mut dyn Write, style: &RowStyle, rows: &Rows<'_
     write_rows(output, style, rows, b"\t", &escaped, &field)
 }
 
-pub(super) fn write_list(output: &mut dyn Write, style: &RowStyle, rows: &Rows<'_>) -> io::Result<()> {
+pub(super) fn write_list(
+    output: &mut dyn Write,
+    style: &RowStyle,
+    rows: &Rows<'_>,
+) -> io::Result<()> {
     let field = |cell: CellValue<'_>| cell.text(style.null_or("")).into_owned();
     write_rows(output, style, rows, b"|", &str::to_owned, &field)
 }

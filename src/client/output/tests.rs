@@ -1,7 +1,7 @@
 //! Odd values in each format.
 
 use super::*;
-use crate::client::results::{StatementReply, Results};
+use crate::client::results::{Results, StatementReply};
 
 /// Odd values of every kind.
 const ODD: &str = r#"{"results":[{"columns":["n","a","a","w\u003e"],"types":["integer","real","text","blob"],
@@ -70,7 +70,8 @@ fn csv_quotes_as_go_or_so_that_null_shows() {
                     -1,1e+30,\"two\nlines\t\\\",[0 255]\n,Infinity,\"\",AP8=\n\
                     0,-0, \u{4e16}\u{754c}<b>,1\n";
     assert_eq!(written(&style(RowFormat::Csv), ODD), expected);
-    let zero = RowStyle { null: Some("0".to_owned()), headers: Some(false), ..style(RowFormat::Csv) };
+    let zero =
+        RowStyle { null: Some("0".to_owned()), headers: Some(false), ..style(RowFormat::Csv) };
     let json = r#"{"results":[{"columns":["a","b"],"types":["",""],"values":[[null,"0"]]}]}"#;
     assert_eq!(written(&zero, json), "0,\"0\"\n");
     assert_eq!(written(&rqlite(RowFormat::Csv), EMPTY), "id,name\n");

@@ -42,7 +42,9 @@ impl PastStateOptions {
         let (path, scratch) = scratch_in(&folder)?;
         let file = path.join("copy.db");
         show_logged_warnings();
-        let fetched = BackupCandidates::of(&locations, self.origin.timeline_options(), &Stop::default())?.fetch(&file)?;
+        let fetched =
+            BackupCandidates::of(&locations, self.origin.timeline_options(), &Stop::default())?
+                .fetch(&file)?;
         session.terminal.remark(format_args!("the newest sound copy is {}", fetched.place));
         let failed =
             |error| Failure::local(format!("cannot write in {}", folder.display()), &error);
@@ -62,7 +64,13 @@ impl PastStateOptions {
     ) -> Result<Lineage, Failure> {
         let (locations, timeline) = (self.origin.locations(session)?, state.archive.timeline());
         show_logged_warnings();
-        Ok(restore::ancestry(&locations, timeline, state.point.entry, state.is_named, &Stop::default()))
+        Ok(restore::ancestry(
+            &locations,
+            timeline,
+            state.point.entry,
+            state.is_named,
+            &Stop::default(),
+        ))
     }
 
     /// Adds to a refusal where the user can see what there is.

@@ -10,8 +10,8 @@ use crate::client::failure::Failure;
 use crate::client::history::warn_of_shared_entry;
 use crate::client::session::Session;
 use crate::client::terminal::warn;
-use crate::client::{private_folder, live_cluster};
-use crate::restore::{Archive, ArchiveError, ArchiveSet, TargetLocation, Moment, TimelineOptions};
+use crate::client::{live_cluster, private_folder};
+use crate::restore::{Archive, ArchiveError, ArchiveSet, Moment, TargetLocation, TimelineOptions};
 use crate::stop::Stop;
 
 /// The options that name an archive.
@@ -38,7 +38,10 @@ impl ArchiveOptions {
         Self { from: Some(file.to_owned()), timeline: None }
     }
 
-    pub(in crate::client) fn locations(&self, session: &Session) -> Result<Vec<TargetLocation>, Failure> {
+    pub(in crate::client) fn locations(
+        &self,
+        session: &Session,
+    ) -> Result<Vec<TargetLocation>, Failure> {
         let targets = targets(self.from.as_deref(), session)?;
         let locations: Vec<_> = targets.into_iter().map(|(location, _)| location).collect();
         if locations.iter().any(TargetLocation::has_keys) {
@@ -48,11 +51,20 @@ impl ArchiveOptions {
     }
 
     fn open_all(&self, session: &Session) -> Result<ArchiveSet, Failure> {
-        Ok(ArchiveSet::open(&self.locations(session)?, self.timeline_options(), &Stop::default(), &mut warn)?)
+        Ok(ArchiveSet::open(
+            &self.locations(session)?,
+            self.timeline_options(),
+            &Stop::default(),
+            &mut warn,
+        )?)
     }
 
     pub(super) fn timeline_options(&self) -> TimelineOptions {
-        TimelineOptions { timeline: self.timeline.clone(), command: command_line(), takes_any: false }
+        TimelineOptions {
+            timeline: self.timeline.clone(),
+            command: command_line(),
+            takes_any: false,
+        }
     }
 
     /// Opens the timeline that the live cluster writes, if these targets have it.
@@ -120,7 +132,8 @@ impl ArchiveOptions {
     ) -> Result<(PastState, bool), Failure> {
         let (archive, terminal) = (self.open(moment, session)?, session.terminal);
         let _waiting = terminal.spinner("searching the archive");
-        let was_idle = |entry, time| live_cluster::was_idle(&archive, entry, time, &mut session.client);
+        let was_idle =
+            |entry, time| live_cluster::was_idle(&archive, entry, time, &mut session.client);
         let (point, is_end) = archive.locate_confirmed(moment, was_idle)?;
         let is_named = self.timeline.is_some();
         Ok((PastState { archive, point, terminal, is_named, unarchived: None }, is_end))

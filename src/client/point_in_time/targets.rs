@@ -20,7 +20,9 @@ pub(in crate::client) fn targets(
     session: &Session,
 ) -> Result<Vec<(TargetLocation, Fields)>, Failure> {
     let file = config_file(from).ok_or_else(|| {
-        Failure::usage(format!("name the file of -auto-backup with --from, or in {ARCHIVE_VARIABLE}"))
+        Failure::usage(format!(
+            "name the file of -auto-backup with --from, or in {ARCHIVE_VARIABLE}"
+        ))
     })?;
     Ok(TargetLocation::read(&file, session.identities()?)?)
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::source::RestoreInput;
 use super::upload::{SentUpload, accepted, explain, send, transfer};
-use crate::client::connection::{ClientCall, Client, TimeoutPolicy};
+use crate::client::connection::{Client, ClientCall, TimeoutPolicy};
 use crate::client::failure::Failure;
 use crate::client::interrupt::TempPath;
 use crate::client::session::Session;
@@ -55,12 +55,17 @@ pub(super) fn send_delta(
     }
 }
 
-fn patch(session: &mut Session, target: &str, source: &RestoreInput) -> Result<SentUpload, DeltaUploadError> {
+fn patch(
+    session: &mut Session,
+    target: &str,
+    source: &RestoreInput,
+) -> Result<SentUpload, DeltaUploadError> {
     let name = &source.name;
     if source.path().is_none() {
         return Err(DeltaUploadError::SendWholeFile(format!("{name} can be read only once")));
     }
-    let unmade = |error| DeltaUploadError::SendWholeFile(format!("cannot make a delta of {name} ({error})"));
+    let unmade =
+        |error| DeltaUploadError::SendWholeFile(format!("cannot make a delta of {name} ({error})"));
     let start = source.start(START_BYTES).map_err(unmade)?;
     if !may_be_file(&start) || start.starts_with(&GZIP) {
         return Err(DeltaUploadError::SendWholeFile(format!("{name} is no plain SQLite file")));
@@ -69,7 +74,9 @@ fn patch(session: &mut Session, target: &str, source: &RestoreInput) -> Result<S
         let waiting = session.terminal.spinner("comparing");
         let live = checksums(&mut session.client, source)?;
         let Some(spooled) = spool(live, source).map_err(unmade)? else {
-            return Err(DeltaUploadError::SendWholeFile(format!("{name} has nothing in common with the database")));
+            return Err(DeltaUploadError::SendWholeFile(format!(
+                "{name} has nothing in common with the database"
+            )));
         };
         drop(waiting);
         let delta = RestoreInput::at(spooled.path()).map_err(unmade)?;
@@ -86,16 +93,23 @@ fn patch(session: &mut Session, target: &str, source: &RestoreInput) -> Result<S
 
 /// Fetches the checksums of the live database.
 fn checksums(client: &mut Client, source: &RestoreInput) -> Result<Checksums, DeltaUploadError> {
-    let response = client.send(ClientCall::get("db/checksums").with_timeout(TimeoutPolicy::Transfer(RESPONSE_TIMEOUT)));
-    let response = response.map_err(|failure| DeltaUploadError::Failed(explain(failure, source)))?;
+    let response = client.send(
+        ClientCall::get("db/checksums").with_timeout(TimeoutPolicy::Transfer(RESPONSE_TIMEOUT)),
+    );
+    let response =
+        response.map_err(|failure| DeltaUploadError::Failed(explain(failure, source)))?;
     if response.lacks_route() {
         return Err(DeltaUploadError::SendWholeFile(NO_DELTAS.to_owned()));
     }
     if response.status == 401 {
-        return Err(DeltaUploadError::SendWholeFile("a delta also needs the permission backup".to_owned()));
+        return Err(DeltaUploadError::SendWholeFile(
+            "a delta also needs the permission backup".to_owned(),
+        ));
     }
     // A damaged database has no checksums, and needs a restore most of all.
-    let missing = |why| DeltaUploadError::SendWholeFile(format!("the server sent no list of checksums ({why})"));
+    let missing = |why| {
+        DeltaUploadError::SendWholeFile(format!("the server sent no list of checksums ({why})"))
+    };
     let mut response = response.successful().map_err(|failure| missing(failure.text))?;
     Checksums::read(response.reader()).map_err(|error| missing(error.to_string()))
 }

@@ -252,7 +252,8 @@ pub(super) struct ElementPair<'a> {
 pub(super) fn pairs<'a>(file: &'a [Element], live: &'a [Element]) -> Vec<ElementPair<'a>> {
     let mut found: BTreeMap<(&str, &str), ElementPair<'a>> = BTreeMap::new();
     let key = |element: &'a Element| (element.kind.as_str(), element.name.as_str());
-    let empty = |it: &'a Element| ElementPair { kind: &it.kind, name: &it.name, file: None, live: None };
+    let empty =
+        |it: &'a Element| ElementPair { kind: &it.kind, name: &it.name, file: None, live: None };
     for element in file {
         found.entry(key(element)).or_insert_with(|| empty(element)).file = Some(element);
     }

@@ -4,9 +4,9 @@
 
 use serde_json::json;
 
-use crate::client::connection::{ClientCall, Client, SideEffect};
+use crate::client::connection::{Client, ClientCall, SideEffect};
 use crate::client::failure::Failure;
-use crate::client::results::{StatementReply, Results, Rows};
+use crate::client::results::{Results, Rows, StatementReply};
 use crate::db::inventory::{Element, SCHEMA_SQL, count_sql, remove_shadows};
 
 /// A summary of the live database.

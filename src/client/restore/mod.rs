@@ -33,9 +33,9 @@ use super::connection::SideEffect;
 use super::failure::{Failure, Status};
 use super::inspect::{self, VerifiedFile};
 use super::interrupt::TempPath;
-use super::local::{self, OnBrokenIndex, LocalDatabase};
+use super::local::{self, LocalDatabase, OnBrokenIndex};
 use super::point_in_time::PastStateOptions;
-use super::results::{StatementReply, ResponseBody};
+use super::results::{ResponseBody, StatementReply};
 use super::session::Session;
 use super::sidecar::Sidecar;
 use crate::db::lineage::Lineage;
@@ -150,11 +150,17 @@ struct FinishedUpload {
 impl RestoreCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         if let Some(file) = &self.file {
-            return self.restore(file, file.display().to_string(), &ancestry::of_file(file), session);
+            return self.restore(
+                file,
+                file.display().to_string(),
+                &ancestry::of_file(file),
+                session,
+            );
         }
         let with_hint = |failure| self.past.with_listing_hint(failure);
         if self.newest_copy {
-            let copy = self.past.newest_backup(self.output.as_deref(), session).map_err(with_hint)?;
+            let copy =
+                self.past.newest_backup(self.output.as_deref(), session).map_err(with_hint)?;
             let (file, FetchedBackup { place, ancestry, .. }, _scratch) = copy;
             return match &self.output {
                 Some(output) => self.written(output, json!({ "copy": place }), &ancestry, session),
@@ -162,14 +168,21 @@ impl RestoreCommand {
             };
         }
         let state = self.past.locate(session).map_err(with_hint)?;
-        let state = state.expect("a file is required without a moment").on_broken_index(self.on_broken_index());
+        let state = state
+            .expect("a file is required without a moment")
+            .on_broken_index(self.on_broken_index());
         let (Point { entry, time }, ancestry) = (state.point, self.past.lineage(&state, session)?);
         let Some(output) = &self.output else {
             if !self.offline {
                 state.require_cluster(session).map_err(with_hint)?;
             }
             let (file, _scratch) = state.build(&inspect::scratch_folder()).map_err(with_hint)?;
-            return self.restore(&file, format!("the state after entry {entry}"), &ancestry, session);
+            return self.restore(
+                &file,
+                format!("the state after entry {entry}"),
+                &ancestry,
+                session,
+            );
         };
         state.write(output).map_err(with_hint)?;
         self.written(output, json!({ "entry": entry, "unix_ms": time }), &ancestry, session)
@@ -242,8 +255,8 @@ impl RestoreCommand {
             Some(clear) => clear.sidecar.clone(),
             None => Sidecar::read_verified(path, session.terminal)?,
         };
-        let verified =
-            local::check_reindexed(name, path, self.on_broken_index(), session.terminal).map_err(hint)?;
+        let verified = local::check_reindexed(name, path, self.on_broken_index(), session.terminal)
+            .map_err(hint)?;
         let elements = verified.elements()?;
         let live = (!self.offline).then(|| live::fetch_summary(&mut session.client)).transpose();
         let description = DryRunReport {
@@ -282,7 +295,8 @@ impl BootCommand {
         if !said.is_empty() && serde_json::from_slice::<Value>(&said).is_err() {
             return Err(Failure::not_of_this_api());
         }
-        let done = FinishedUpload { verb: "booted from", bytes, written: Value::Null, kind, started };
+        let done =
+            FinishedUpload { verb: "booted from", bytes, written: Value::Null, kind, started };
         self.common.report(&source, &done, session)
     }
 }
@@ -300,7 +314,9 @@ impl UploadOptions {
         }
         let Some(path) = source.path() else { return Ok(None) };
         Sidecar::read_verified(path, session.terminal)?;
-        local::check_reindexed(&source.name, path, on_broken_index, session.terminal).map(Some).map_err(hint)
+        local::check_reindexed(&source.name, path, on_broken_index, session.terminal)
+            .map(Some)
+            .map_err(hint)
     }
 
     /// Asks for confirmation on a terminal. Drops `verified`, which removes its scratch files.
@@ -316,7 +332,12 @@ impl UploadOptions {
         Ok(verified.map(|verified| verified.kind))
     }
 
-    fn report(&self, source: &RestoreInput, done: &FinishedUpload, session: &mut Session) -> Result<(), Failure> {
+    fn report(
+        &self,
+        source: &RestoreInput,
+        done: &FinishedUpload,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
         let seconds = done.started.elapsed().as_secs_f64();
         let (name, node) = (&source.name, session.client.node());
         if self.json {
@@ -341,9 +362,15 @@ impl UploadOptions {
 }
 
 /// Describes what will be replaced and waits for a yes.
-fn confirm_replacement(source: &RestoreInput, verified: Option<&VerifiedFile>, session: &mut Session) -> Result<(), Failure> {
+fn confirm_replacement(
+    source: &RestoreInput,
+    verified: Option<&VerifiedFile>,
+    session: &mut Session,
+) -> Result<(), Failure> {
     let sizes = |elements: &[_]| format!(" ({})", describe::sizes(elements));
-    let live = live::fetch_summary(&mut session.client).map(|live| sizes(&live.elements)).unwrap_or_default();
+    let live = live::fetch_summary(&mut session.client)
+        .map(|live| sizes(&live.elements))
+        .unwrap_or_default();
     let held = match verified {
         Some(verified) => sizes(&verified.elements()?),
         None => String::new(),

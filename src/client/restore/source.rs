@@ -69,8 +69,11 @@ impl RestoreInput {
         }
         let name = path.display().to_string();
         if found.is_file() {
-            let content =
-                InputContent::File { path: path.to_owned(), _file: file, stamp: InodeStamp::of(&found) };
+            let content = InputContent::File {
+                path: path.to_owned(),
+                _file: file,
+                stamp: InodeStamp::of(&found),
+            };
             return Ok(RestoreInput { name, is_stdin: false, clear: None, content });
         }
         Ok(RestoreInput::stream(name, false, Box::new(file)))

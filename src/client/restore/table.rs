@@ -16,8 +16,8 @@ use crate::client::session::{self, Session};
 use crate::client::terminal::warn;
 use crate::client::{diff, inspect, revert};
 use crate::db::diff::{Change, Purpose};
-use crate::db::revert::{RevertOptions, RevertError, RevertPlan};
 use crate::db::rehearse;
+use crate::db::revert::{RevertError, RevertOptions, RevertPlan};
 
 /// What only the user can know, for `restore --table` and for `revert`.
 #[derive(Debug, clap::Args)]

@@ -71,7 +71,8 @@ impl UndoCommand {
 /// Loads the previous database, if it is still the one with this tag.
 fn load(tag: String, session: &mut Session) -> Result<(), Failure> {
     let _waiting = session.terminal.spinner("the server loads it");
-    let call = ClientCall::post("db/undo", CallBody::Empty, SideEffect::Some).with_timeout(TimeoutPolicy::Transfer(LOAD_TIMEOUT));
+    let call = ClientCall::post("db/undo", CallBody::Empty, SideEffect::Some)
+        .with_timeout(TimeoutPolicy::Transfer(LOAD_TIMEOUT));
     let sent = session.client.send(call.with_headers(&[("If-Match", tag)]));
     sent.and_then(|response| response.successful()?.bytes()).map(drop).map_err(|mut failure| {
         if failure.status == Status::Unknown {

@@ -9,7 +9,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::source::RestoreInput;
-use crate::client::connection::{ServerResponse, CallBody, ClientCall, SideEffect, OpenedBody, TimeoutPolicy};
+use crate::client::connection::{
+    CallBody, ClientCall, OpenedBody, ServerResponse, SideEffect, TimeoutPolicy,
+};
 use crate::client::failure::{Failure, Status};
 use crate::client::session::Session;
 use crate::client::terminal::Terminal;
@@ -122,7 +124,11 @@ struct UploadReadState {
 }
 
 /// Makes a body show a progress bar, then a spinner while the server works.
-fn with_progress((mut reader, length): OpenedBody, tally: Rc<RefCell<UploadReadState>>, terminal: Terminal) -> OpenedBody {
+fn with_progress(
+    (mut reader, length): OpenedBody,
+    tally: Rc<RefCell<UploadReadState>>,
+    terminal: Terminal,
+) -> OpenedBody {
     let (mut progress, mut waiting) = (Some(terminal.progress("sending", length)), None);
     let body = streams::from_fn(move |buffer| {
         let UploadReadState { bytes, read_error } = &mut *tally.borrow_mut();

@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use super::{ShellResult, Shell, files, node, options, statement};
+use super::{Shell, ShellResult, files, node, options, statement};
 
 /// A dot-command.
 pub(super) struct DotCommand {

@@ -59,7 +59,12 @@ impl Hinter for CompletionHelper {
 impl Completer for CompletionHelper {
     type Candidate = Pair;
 
-    fn complete(&self, line: &str, at: usize, _: &Context<'_>) -> rustyline::Result<CompletionList> {
+    fn complete(
+        &self,
+        line: &str,
+        at: usize,
+        _: &Context<'_>,
+    ) -> rustyline::Result<CompletionList> {
         let typed = &line[..at];
         if self.before.is_empty() && typed.trim_start().starts_with('.') {
             return Ok(self.command(typed));

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use super::{ShellResult, Shell, ShellError, script, usage};
+use super::{Shell, ShellError, ShellResult, script, usage};
 use crate::client::backup;
 use crate::client::connection::SideEffect;
 use crate::client::failure::{Failure, Status};
@@ -128,7 +128,9 @@ fn load(shell: &mut Shell<'_>, path: &Path) -> ShellResult {
     let results = received.results().map_err(ShellError::Sql)?;
     for outcome in &results.results {
         match outcome {
-            results::StatementReply::Failed(text) => return Err(ShellError::Sql(Failure::refused(text))),
+            results::StatementReply::Failed(text) => {
+                return Err(ShellError::Sql(Failure::refused(text)));
+            }
             results::StatementReply::WriteCounts(done) => {
                 if let Some(id) = done.last_insert_id {
                     shell.say(&format!("last inserted ID: {id}"))?;

@@ -39,11 +39,11 @@ mod statement;
 use std::io::{self, BufReader, IsTerminal as _, Write as _};
 
 use self::options::ShellOptions;
-use super::connection::{ServerResponse, CallBody, ClientCall, SideEffect};
+use super::connection::{CallBody, ClientCall, ServerResponse, SideEffect};
 use super::failure::{Failure, Status};
+use super::hrana::{ForeignKeysScope, HranaStream};
 use super::session::Session;
 use super::sql_text::SqlText;
-use super::hrana::{HranaStream, ForeignKeysScope};
 use super::{screen, sql, terminal};
 
 /// The state of a shell session.
@@ -195,7 +195,9 @@ impl<'s> Shell<'s> {
         json: &[u8],
     ) -> Result<ServerResponse, Failure> {
         let body = if json.is_empty() { CallBody::Empty } else { CallBody::Json(json) };
-        self.session.client.send(ClientCall { method, ..ClientCall::post(target, body, SideEffect::Some) })
+        self.session
+            .client
+            .send(ClientCall { method, ..ClientCall::post(target, body, SideEffect::Some) })
     }
 
     /// Prints a line on standard output.

@@ -9,8 +9,10 @@ use std::io::{self, BufWriter, Write};
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use super::{ShellResult, Shell, ShellError, explain, usage};
-use crate::client::connection::{PasswordScope, BadAddress, Client, Scheme, ConnectionSettings, read_url};
+use super::{Shell, ShellError, ShellResult, explain, usage};
+use crate::client::connection::{
+    BadAddress, Client, ConnectionSettings, PasswordScope, Scheme, read_url,
+};
 use crate::client::failure::{Failure, Status};
 
 /// The endpoints that `.sysdump` fetches from every node.
@@ -139,7 +141,13 @@ fn settings_of(client: &Client, url: &str) -> Result<ConnectionSettings, BadAddr
     let (scheme, node) = parse_node_url(used.scheme, url)?;
     // As with a redirect, a node that has the password may name others that get it.
     let user = used.user_for(client.node()).cloned();
-    Ok(ConnectionSettings { scheme, nodes: vec![node], user, password_scope: PasswordScope::Any, ..used.clone() })
+    Ok(ConnectionSettings {
+        scheme,
+        nodes: vec![node],
+        user,
+        password_scope: PasswordScope::Any,
+        ..used.clone()
+    })
 }
 
 /// Parses a node's URL. Refuses a downgrade from https, which could expose the password.
@@ -226,7 +234,10 @@ mod tests {
         }
         let refused = parse_node_url(https, "http://a:1").unwrap_err().to_string();
         assert!(refused.contains("not asked in clear"), "{refused}");
-        assert!(parse_node_url(https, "http://u:p@a:1").is_err() && parse_node_url(http, "a:1").is_err());
+        assert!(
+            parse_node_url(https, "http://u:p@a:1").is_err()
+                && parse_node_url(http, "a:1").is_err()
+        );
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::ValueEnum as _;
 
-use super::{ShellResult, Shell, usage};
+use super::{Shell, ShellResult, usage};
 use crate::client::failure::Failure;
 use crate::client::output::{RowFormat, RowStyle};
 use crate::client::sql::LevelOption;
@@ -77,7 +77,11 @@ fn on_off(is_on: bool) -> &'static str {
 }
 
 /// Shows or sets an on/off option.
-fn toggle(shell: &mut Shell<'_>, argument: &str, of: fn(&mut ShellOptions) -> &mut bool) -> ShellResult {
+fn toggle(
+    shell: &mut Shell<'_>,
+    argument: &str,
+    of: fn(&mut ShellOptions) -> &mut bool,
+) -> ShellResult {
     let option = of(&mut shell.options);
     match argument {
         "" => writeln!(shell.session.output, "{}", on_off(*option))?,

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::client::connection::{Client, SideEffect, ConnectionSettings};
+use crate::client::connection::{Client, ConnectionSettings, SideEffect};
 use crate::client::failure::Failure;
 use crate::client::results::Results;
 use crate::client::terminal::Terminal;

@@ -15,11 +15,11 @@ use std::io::{self, BufRead, BufReader, Read, Write as _};
 use rustix::event::Timespec;
 
 use super::statement::{self, NO_SESSIONS};
-use super::{ErrorMode, ShellResult, Shell, ShellError, commands};
+use super::{ErrorMode, Shell, ShellError, ShellResult, commands};
 use crate::client::failure::Failure;
+use crate::client::hrana::{InputSpool, InputStatement};
 use crate::client::sql::{is_stdin_ready, unreadable};
 use crate::client::sql_text::SqlText;
-use crate::client::hrana::{InputSpool, InputStatement};
 use crate::db::incomplete::is_incomplete;
 use crate::db::lexer::{Token, non_blank};
 use crate::db::splitter::{STATEMENT_BYTES_MAX, Splitter};
@@ -70,7 +70,11 @@ pub(super) fn run(shell: &mut Shell<'_>, source: &mut dyn BufRead, name: &str) -
 }
 
 /// Runs statements that have no semicolons: each ends where the next one begins.
-pub(super) fn run_lines(shell: &mut Shell<'_>, source: &mut dyn BufRead, name: &str) -> ShellResult {
+pub(super) fn run_lines(
+    shell: &mut Shell<'_>,
+    source: &mut dyn BufRead,
+    name: &str,
+) -> ShellResult {
     let mut lines = LineJoiner::of(source);
     let next = || lines.next().map_err(|error| unreadable(name, &error)).transpose();
     let piece = |(number, text): (usize, String)| match commands::find(text.trim()) {
@@ -128,7 +132,14 @@ fn checked(
 
 impl<'r> InputSplitter<'r> {
     fn new(source: &'r mut dyn BufRead) -> Self {
-        InputSplitter { source, splitter: Splitter::new(), text: Vec::new(), begin: 0, seen: 0, lines: 0 }
+        InputSplitter {
+            source,
+            splitter: Splitter::new(),
+            text: Vec::new(),
+            begin: 0,
+            seen: 0,
+            lines: 0,
+        }
     }
 
     /// Returns the next piece and its line number. The last statement needs no semicolon.
@@ -137,7 +148,9 @@ impl<'r> InputSplitter<'r> {
             while self.seen < self.text.len() {
                 self.seen += 1;
                 if self.splitter.ends_at(self.text[self.seen - 1]) {
-                    return self.take(self.seen).map(|(at, sql)| Some((at, InputItem::Statement(sql))));
+                    return self
+                        .take(self.seen)
+                        .map(|(at, sql)| Some((at, InputItem::Statement(sql))));
                 }
             }
             self.text.drain(..self.begin);
@@ -202,7 +215,10 @@ impl<'r> LineJoiner<'r> {
 
     /// Reads from standard input, whose writer may be waiting for results.
     pub(super) fn of_stdin() -> LineJoiner<'r> {
-        LineJoiner { is_coming: Some(|| is_stdin_ready(&GRACE)), ..LineJoiner::of(io::stdin().lock()) }
+        LineJoiner {
+            is_coming: Some(|| is_stdin_ready(&GRACE)),
+            ..LineJoiner::of(io::stdin().lock())
+        }
     }
 
     /// Returns the next statement, dot-command or empty line with its line number. Fails if a
@@ -414,7 +430,8 @@ mod tests {
         ] {
             assert!(chooses_rows(sql), "{sql}");
         }
-        let silent = LineJoiner { is_coming: Some(|| false), ..LineJoiner::of("SELECT 1".as_bytes()) };
+        let silent =
+            LineJoiner { is_coming: Some(|| false), ..LineJoiner::of("SELECT 1".as_bytes()) };
         assert_eq!(statements(silent), [(1, "SELECT 1".to_owned())]);
     }
 

@@ -2,14 +2,17 @@
 
 use std::io::Write as _;
 
-use super::{ErrorMode, ShellResult, Shell, ShellError, explain};
+use super::{ErrorMode, Shell, ShellError, ShellResult, explain};
 use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy, with_query};
 use crate::client::failure::{Failure, Status};
-use crate::client::output::{self, RowFormat, ExportLoss, Printer};
+use crate::client::hrana::{
+    self, ForeignKeysScope, HranaOutcome, HranaStreamError, InputStatement, OnError,
+    TransactionNesting,
+};
+use crate::client::output::{self, ExportLoss, Printer, RowFormat};
 use crate::client::parts::ResponseParts;
-use crate::client::results::{self, WriteCounts, ResponseBody, Rows};
+use crate::client::results::{self, ResponseBody, Rows, WriteCounts};
 use crate::client::sql::LevelOption;
-use crate::client::hrana::{self, TransactionNesting, OnError, InputStatement, HranaOutcome, HranaStreamError, ForeignKeysScope};
 use crate::client::terminal;
 use crate::client::values::name_of;
 use crate::db::class::StatementClass;
@@ -96,7 +99,8 @@ fn send_plain(
     counts: bool,
 ) -> ShellResult {
     let json = serde_json::to_vec(&[sql]).expect("a text is JSON");
-    let call = ClientCall::post(target, CallBody::Json(&json), effect).with_timeout(TimeoutPolicy::Idle);
+    let call =
+        ClientCall::post(target, CallBody::Json(&json), effect).with_timeout(TimeoutPolicy::Idle);
     let response = shell.session.client.send(call)?.successful_with(explain)?;
     print(shell, ResponseParts::of_success(response, effect), counts).inspect_err(|shell_error| {
         if let ShellError::Sql(failure) | ShellError::Other(failure) = shell_error
@@ -118,7 +122,9 @@ fn print(
             match outcome {
                 results::StatementReply::Rows(rows) => print_rows(shell, &mut printer, rows)?,
                 results::StatementReply::WriteCounts(done) => print_done(shell, *done, counts)?,
-                results::StatementReply::Failed(text) => return Err(ShellError::Sql(Failure::refused(text))),
+                results::StatementReply::Failed(text) => {
+                    return Err(ShellError::Sql(Failure::refused(text)));
+                }
             }
         }
     }
@@ -169,7 +175,9 @@ impl Shell<'_> {
         url_parameters: &[String],
     ) -> Result<Option<HranaOutcome>, ShellError> {
         if self.has_failed_transaction {
-            return self.refuse(statements).map(|()| Some(HranaOutcome::Done(WriteCounts::default())));
+            return self
+                .refuse(statements)
+                .map(|()| Some(HranaOutcome::Done(WriteCounts::default())));
         }
         if statements.iter().all(|it| self.hrana.can_run_outside(it)) {
             return Ok(None);
@@ -185,7 +193,9 @@ impl Shell<'_> {
         let shell_error = match ran.map(|mut steps| steps.pop()) {
             Ok(Some(HranaOutcome::Failed(failure))) => ShellError::Sql(failure),
             Ok(step) => return Ok(step),
-            Err(HranaStreamError::Unsupported) if self.error_mode == ErrorMode::Strict && !self.is_checked => {
+            Err(HranaStreamError::Unsupported)
+                if self.error_mode == ErrorMode::Strict && !self.is_checked =>
+            {
                 return Err(ShellError::Unchecked);
             }
             Err(HranaStreamError::Unsupported) if !stays_open => {
@@ -257,10 +267,13 @@ impl Shell<'_> {
     /// Answers statements that the user meant for a transaction which is not open.
     fn refuse(&mut self, statements: &[InputStatement]) -> ShellResult {
         let class = statements.last().map(|it| it.class);
-        self.has_failed_transaction = !matches!(class, Some(StatementClass::Commit | StatementClass::Rollback));
+        self.has_failed_transaction =
+            !matches!(class, Some(StatementClass::Commit | StatementClass::Rollback));
         let text = match class {
             Some(StatementClass::Rollback) => return Ok(()),
-            Some(StatementClass::Commit) => "nothing was committed, because the transaction has failed",
+            Some(StatementClass::Commit) => {
+                "nothing was committed, because the transaction has failed"
+            }
             _ => "not run, because the transaction has failed: end it with a ROLLBACK by itself",
         };
         Err(ShellError::Sql(Failure::refused(text)))

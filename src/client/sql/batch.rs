@@ -77,7 +77,8 @@ impl SqlBatch {
     ) -> Result<ResponseParts, Failure> {
         self.body.push(b']');
         let target = with_query(path, parameters);
-        let call = ClientCall::post(&target, CallBody::Json(&self.body), effect).with_timeout(TimeoutPolicy::Idle);
+        let call = ClientCall::post(&target, CallBody::Json(&self.body), effect)
+            .with_timeout(TimeoutPolicy::Idle);
         Ok(ResponseParts::of_success(session.client.send(call)?.successful()?, effect))
     }
 
@@ -97,7 +98,11 @@ impl SqlBatch {
     }
 
     /// Like `stream`, but a thread runs the batch as queries of a file.
-    pub(super) fn query(&mut self, file: &LocalDatabase, parameters: &[String]) -> Result<ResponseParts, Failure> {
+    pub(super) fn query(
+        &mut self,
+        file: &LocalDatabase,
+        parameters: &[String],
+    ) -> Result<ResponseParts, Failure> {
         self.body.push(b']');
         let (path, query, body) = (file.path.clone(), parameters.join("&"), self.body.clone());
         let failed = |error: io::Error| Failure::local("cannot run the query", &error);

@@ -78,7 +78,11 @@ pub(super) fn columns(
 }
 
 /// Returns the rows of a query, with all values as text.
-fn ask(session: &mut Session, sql: &str, levels: &ReadLevelOptions) -> Result<Vec<Vec<String>>, Failure> {
+fn ask(
+    session: &mut Session,
+    sql: &str,
+    levels: &ReadLevelOptions,
+) -> Result<Vec<Vec<String>>, Failure> {
     let mut batch = SqlBatch::default();
     batch.push(sql, "", 1);
     let received = batch.send(session, "db/query", &levels.parameters()?, SideEffect::None)?;

@@ -9,7 +9,7 @@ use super::printing::{self, PrintOptions};
 use super::query;
 use crate::client::failure::Failure;
 use crate::client::output::RowFormat;
-use crate::client::results::{WriteCounts, Results};
+use crate::client::results::{Results, WriteCounts};
 use crate::client::session::Session;
 use crate::client::values::read_duration;
 use crate::db::class::StatementClass;
@@ -69,7 +69,8 @@ impl ExecuteCommand {
             (self.wait, "wait"),
             (self.use_reserve, "use_reserve"),
         ];
-        url_parameters.extend(flags.iter().filter(|(is_on, _)| *is_on).map(|(_, name)| (*name).to_owned()));
+        url_parameters
+            .extend(flags.iter().filter(|(is_on, _)| *is_on).map(|(_, name)| (*name).to_owned()));
         if let Some(timeout) = self.timeout {
             url_parameters.push(format!("timeout={}ns", timeout.as_nanos()));
         }
@@ -101,7 +102,12 @@ impl ExecuteCommand {
 }
 
 /// Prints the change summary, on stderr if it would corrupt the output format.
-fn say(session: &mut Session, format: RowFormat, sentence: &str, object: &str) -> Result<(), Failure> {
+fn say(
+    session: &mut Session,
+    format: RowFormat,
+    sentence: &str,
+    object: &str,
+) -> Result<(), Failure> {
     match format {
         RowFormat::Json | RowFormat::Jsonl => writeln!(session.output, "{object}")?,
         RowFormat::Table | RowFormat::Line if session.terminal.is_quiet => {}
@@ -140,7 +146,8 @@ mod tests {
 
     #[test]
     fn what_was_changed_is_a_sentence() {
-        let done = |id, rows| WriteCounts { last_insert_id: id, rows_affected: rows, seconds: None };
+        let done =
+            |id, rows| WriteCounts { last_insert_id: id, rows_affected: rows, seconds: None };
         let both = done(Some(4), Some(1));
         assert_eq!(sentence("/* */ insert into t", both), "1 row affected, last insert ID 4");
         assert_eq!(sentence("UPDATE t", both), "1 row affected");

@@ -35,4 +35,4 @@ pub(super) use level::LevelOption;
 pub(super) use query::QueryCommand;
 pub(super) use script::ScriptCommand;
 pub(super) use source::{is_stdin_ready, unreadable};
-pub(super) use watch::{WatchRequest, WatchCommand};
+pub(super) use watch::{WatchCommand, WatchRequest};

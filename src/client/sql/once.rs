@@ -89,7 +89,8 @@ impl OnceOptions {
         loop {
             let left = self.once_for.saturating_sub(began.elapsed()).max(ATTEMPT_MIN);
             let is_hurried = left < session.client.settings().timeout;
-            let timeout_policy = if is_hurried { TimeoutPolicy::Within(left) } else { TimeoutPolicy::Configured };
+            let timeout_policy =
+                if is_hurried { TimeoutPolicy::Within(left) } else { TimeoutPolicy::Configured };
             let call = ClientCall::post(&target, CallBody::Json(body), SideEffect::Some);
             let (failure, is_settled) =
                 match attempt(session, call.with_headers(&headers).with_timeout(timeout_policy)) {

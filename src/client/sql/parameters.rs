@@ -47,7 +47,8 @@ impl ParameterOptions {
     /// Checks that no value is missing or surplus.
     pub(super) fn check(&self, sql: &str) -> Result<(), Failure> {
         let placeholders = Placeholders::by(sql);
-        let fault = if self.named { self.misnamed(&placeholders) } else { self.miscounted(&placeholders) };
+        let fault =
+            if self.named { self.misnamed(&placeholders) } else { self.miscounted(&placeholders) };
         fault.map(Failure::usage).map_or(Ok(()), Err)
     }
 

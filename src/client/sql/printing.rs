@@ -3,9 +3,9 @@
 use std::io::Write as _;
 
 use crate::client::failure::{Failure, Status};
-use crate::client::output::{RowFormat, Printer, RowStyle};
+use crate::client::output::{Printer, RowFormat, RowStyle};
 use crate::client::parts::ResponseParts;
-use crate::client::results::{WriteCounts, StatementReply, Results, Rows};
+use crate::client::results::{Results, Rows, StatementReply, WriteCounts};
 use crate::client::session::Session;
 use crate::client::terminal::{self, print_error};
 
@@ -48,7 +48,8 @@ impl PrintOptions {
     pub(super) fn style(&self, session: &Session) -> Result<RowStyle, Failure> {
         let is_insert = self.format == RowFormat::Insert;
         let has_names = matches!(self.format, RowFormat::Json | RowFormat::Jsonl | RowFormat::Line);
-        let has_null = matches!(self.format, RowFormat::Json | RowFormat::Jsonl | RowFormat::Insert);
+        let has_null =
+            matches!(self.format, RowFormat::Json | RowFormat::Jsonl | RowFormat::Insert);
         let problem = match &self.table {
             None if is_insert => {
                 Some("--format insert needs --table NAME, the table to insert into")
@@ -101,7 +102,12 @@ pub(super) fn print_rows(
 }
 
 /// Says what the output of rows has lost, and their timing if requested.
-pub(super) fn report_loss_and_timing(session: &Session, printer: &mut Printer, style: &RowStyle, rows: &Rows<'_>) {
+pub(super) fn report_loss_and_timing(
+    session: &Session,
+    printer: &mut Printer,
+    style: &RowStyle,
+    rows: &Rows<'_>,
+) {
     match printer.new_loss(style, rows) {
         Some(loss) if loss.was_exact_requested() => terminal::warn(loss),
         Some(loss) => session.terminal.remark(loss),
@@ -140,7 +146,9 @@ pub(super) fn print_all(
             match outcome {
                 StatementReply::Rows(rows) => print_rows(session, &mut printer, style, rows)?,
                 StatementReply::WriteCounts(done) => print_done(session, index, *done)?,
-                StatementReply::Failed(why) if count == 1 => return Err(Failure::refused(hinted(why))),
+                StatementReply::Failed(why) if count == 1 => {
+                    return Err(Failure::refused(hinted(why)));
+                }
                 StatementReply::Failed(why) => {
                     let why = hinted(why);
                     session.output.flush()?;

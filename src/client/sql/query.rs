@@ -74,7 +74,9 @@ impl QueryCommand {
 /// Fails if the style promises the stored text, and the server has not given it.
 pub(super) fn check_exact(style: &RowStyle, results: &Results<'_>) -> Result<(), Failure> {
     let mut losses = results.rows().filter_map(|rows| ExportLoss::of(style, rows));
-    let Some(loss) = losses.find(|loss| matches!(loss, ExportLoss::Bytes(_))) else { return Ok(()) };
+    let Some(loss) = losses.find(|loss| matches!(loss, ExportLoss::Bytes(_))) else {
+        return Ok(());
+    };
     Err(results.position.explain(Failure::refused(loss.to_string())))
 }
 

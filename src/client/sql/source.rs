@@ -93,7 +93,13 @@ impl InputFile {
         if path == "-" {
             let (name, reader) = ("stdin".to_owned(), Box::new(io::stdin()));
             let may_wait = || !is_stdin_ready(&Timespec::default());
-            return Ok(InputFile { name, bytes: None, may_wait, reader, progress: SharedProgress::default() });
+            return Ok(InputFile {
+                name,
+                bytes: None,
+                may_wait,
+                reader,
+                progress: SharedProgress::default(),
+            });
         }
         let name = path.to_owned();
         let file = File::open(path)
@@ -101,7 +107,13 @@ impl InputFile {
         let bytes =
             file.metadata().ok().filter(std::fs::Metadata::is_file).map(|found| found.len());
         let may_wait = if bytes.is_some() { || false } else { || true };
-        Ok(InputFile { name, bytes, may_wait, reader: Box::new(file), progress: SharedProgress::default() })
+        Ok(InputFile {
+            name,
+            bytes,
+            may_wait,
+            reader: Box::new(file),
+            progress: SharedProgress::default(),
+        })
     }
 
     /// Starts a progress bar for the bytes read.

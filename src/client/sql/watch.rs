@@ -221,10 +221,15 @@ impl WatchRequest {
         let time = wait.saturating_add(session.client.settings().timeout);
         let time = time.min(left.saturating_add(GRACE));
         let headers: Vec<_> = self.tag.iter().map(|tag| ("If-None-Match", tag.clone())).collect();
-        let timeout_policy = if time == Duration::MAX { TimeoutPolicy::Configured } else { TimeoutPolicy::Within(time) };
+        let timeout_policy = if time == Duration::MAX {
+            TimeoutPolicy::Configured
+        } else {
+            TimeoutPolicy::Within(time)
+        };
         let target = format!("{}&watch={}ns", self.target, wait.as_nanos());
         let call = ClientCall::post(&target, CallBody::Json(&self.body), SideEffect::None);
-        let response = session.client.send(call.with_headers(&headers).with_timeout(timeout_policy))?;
+        let response =
+            session.client.send(call.with_headers(&headers).with_timeout(timeout_policy))?;
         let is_proxy_alone = matches!(response.status, 502 | 504);
         let response = response.successful().map_err(|failure| {
             let sql_error = Results::parse(failure.text.as_bytes()).ok().and_then(|results| {

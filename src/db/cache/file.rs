@@ -16,7 +16,7 @@ use std::{io, ptr};
 
 use rusqlite::{Connection, OpenFlags, ffi};
 
-use super::{WriteBackCache, CacheVersion};
+use super::{CacheVersion, WriteBackCache};
 use crate::db::files::resident::PageArena;
 use crate::db::files::wal_index::{self, BLOCK_BYTES};
 use crate::db::run::{checksum_vfs, raw, vfs};
@@ -298,7 +298,9 @@ unsafe extern "C" fn truncate(_: *mut ffi::sqlite3_file, _: ffi::sqlite3_int64) 
 unsafe extern "C" fn size(file: *mut ffi::sqlite3_file, size: *mut ffi::sqlite3_int64) -> c_int {
     let bytes = |version: &CacheVersion| u64::from(version.pages) * version.page_bytes() as u64;
     // SAFETY: SQLite passes an open file and a valid output pointer.
-    unsafe { *size = reader_state(file).map_or(0, |shown| shown.with_version(bytes)).cast_signed() };
+    unsafe {
+        *size = reader_state(file).map_or(0, |shown| shown.with_version(bytes)).cast_signed()
+    };
     ffi::SQLITE_OK
 }
 

@@ -20,9 +20,9 @@ mod stored;
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use super::files::resident::PageArena;
 use super::files::checksum;
 use super::files::checksum::PageId;
+use super::files::resident::PageArena;
 use crate::os;
 
 pub(in crate::db) use file::open_connection;
@@ -116,7 +116,8 @@ pub(in crate::db) struct WriteBackCache(Arc<Mutex<CacheVersion>>);
 
 impl WriteBackCache {
     pub(in crate::db) fn new(stored: StoredPages) -> Self {
-        let (pages, newer, older) = (stored.pages(), CachedPages::default(), CachedPages::default());
+        let (pages, newer, older) =
+            (stored.pages(), CachedPages::default(), CachedPages::default());
         let version = CacheVersion { number: 1, pages, newer, older, stored: Arc::new(stored) };
         Self(Arc::new(Mutex::new(version)))
     }

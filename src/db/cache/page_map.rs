@@ -43,7 +43,9 @@ impl<T: Clone> PageMap<T> {
             match slot {
                 TrieSlot::Empty => return None,
                 TrieSlot::Entry(found, value) => return (*found == number).then_some(value),
-                TrieSlot::Node(slots) => (slot, level) = (&slots[child_index(number, level)], level + 1),
+                TrieSlot::Node(slots) => {
+                    (slot, level) = (&slots[child_index(number, level)], level + 1)
+                }
             }
         }
     }
@@ -53,7 +55,8 @@ impl<T: Clone> PageMap<T> {
         loop {
             match *slot {
                 TrieSlot::Node(ref mut slots) => {
-                    (slot, level) = (&mut Arc::make_mut(slots)[child_index(number, level)], level + 1);
+                    (slot, level) =
+                        (&mut Arc::make_mut(slots)[child_index(number, level)], level + 1);
                 }
                 TrieSlot::Entry(other, _) if other != number => {
                     let mut slots = [const { TrieSlot::Empty }; WIDTH];

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::db::files::mapping::{Mapping, PADDING_BYTES};
 use crate::db::files::checksum;
+use crate::db::files::mapping::{Mapping, PADDING_BYTES};
 use crate::os;
 use crate::stats::{self, Stat};
 use crate::storage::durable;

@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, Weak};
 
 use super::ReadPurpose;
+use crate::db::files::checksum::PageId;
 use crate::db::files::page_sums::{PageLocation, PageSums};
 use crate::db::files::resident::PageArena;
-use crate::db::files::checksum::PageId;
 use crate::db::files::wal_index::{self, WalPosition};
 use crate::db::files::{checksum, wal};
 use crate::db::run::fault::PageCorruption;
@@ -121,7 +121,8 @@ impl StoredPages {
     /// Goes on with that checkpoint, on any thread. It leaves the rest to SQLite at the first
     /// trouble, so that a bad frame is healed and a full disk is reported as usual.
     pub(in crate::db) fn copy_rest(&self, slices: &mut SlicedCheckpoint) -> Option<()> {
-        let (DatabaseFiles { main, wal, sums, .. }, mut bytes) = (&*self.files, vec![0; self.page_bytes()]);
+        let (DatabaseFiles { main, wal, sums, .. }, mut bytes) =
+            (&*self.files, vec![0; self.page_bytes()]);
         let copied = self.position().ok()?.copied;
         for &(page, frame) in self.frames.iter().take_while(|(page, _)| *page <= self.pages) {
             if frame < copied || slices.is_done(frame) {
@@ -180,7 +181,12 @@ impl StoredPages {
     }
 
     /// Reads a whole page, and checks it.
-    pub(super) fn read(&self, purpose: ReadPurpose, number: u32, into: &mut [u8]) -> io::Result<()> {
+    pub(super) fn read(
+        &self,
+        purpose: ReadPurpose,
+        number: u32,
+        into: &mut [u8],
+    ) -> io::Result<()> {
         let DatabaseFiles { main, wal, sums, .. } = &*self.files;
         if sums.is_unverified() {
             return Err(PageCorruption::Unknown(sums.database().to_owned()).into());

@@ -35,7 +35,10 @@ pub(super) fn may_change(sql: &str) -> bool {
     let is_of_table =
         || scan::words(sql, 2).pop().is_some_and(|it| it.eq_ignore_ascii_case("TABLE"));
     is_vacuum(sql)
-        || (matches!(StatementClass::of(sql), StatementClass::Drop | StatementClass::Alter | StatementClass::Create) && is_of_table())
+        || (matches!(
+            StatementClass::of(sql),
+            StatementClass::Drop | StatementClass::Alter | StatementClass::Create
+        ) && is_of_table())
 }
 
 fn is_vacuum(sql: &str) -> bool {
@@ -113,5 +116,8 @@ fn summary(
             }
         }
     }
-    Ok(Some(TableSummary { columns: table.columns.into_iter().map(|(_, name)| name).collect(), rowid_bounds }))
+    Ok(Some(TableSummary {
+        columns: table.columns.into_iter().map(|(_, name)| name).collect(),
+        rowid_bounds,
+    }))
 }

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use rusqlite::types::ValueRef;
 use serde_json::Value;
 
-use super::hooks::{RowChange, RowOperation, RowImage};
+use super::hooks::{RowChange, RowImage, RowOperation};
 
 /// A larger event has no values. Every node holds an event in memory several times.
 const EVENT_BYTES_MAX: usize = 8 << 20;
@@ -29,7 +29,10 @@ enum EventValuesError<'a> {
 }
 
 /// Encodes a change. If its values cannot be reported, the field `error` says why.
-pub(super) fn encode_event(change: &RowChange<'_>, table: Result<&CapturedTable, &rusqlite::Error>) -> String {
+pub(super) fn encode_event(
+    change: &RowChange<'_>,
+    table: Result<&CapturedTable, &rusqlite::Error>,
+) -> String {
     let (name, sides): (&str, &[RowImage]) = match change.operation {
         RowOperation::Insert => ("INSERT", &[RowImage::New]),
         RowOperation::Update => ("UPDATE", &[RowImage::Old, RowImage::New]),

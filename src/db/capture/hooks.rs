@@ -153,8 +153,9 @@ unsafe extern "C" fn before_change(
     new_row_id: i64,
 ) {
     // SAFETY: `data` comes from `install`, and SQLite passes two C strings.
-    let (observer, database, table) =
-        unsafe { (&*data.cast::<SharedObserver>(), CStr::from_ptr(database), CStr::from_ptr(table)) };
+    let (observer, database, table) = unsafe {
+        (&*data.cast::<SharedObserver>(), CStr::from_ptr(database), CStr::from_ptr(table))
+    };
     let operation = match operation {
         ffi::SQLITE_INSERT => RowOperation::Insert,
         ffi::SQLITE_UPDATE => RowOperation::Update,

@@ -11,10 +11,10 @@
 //! | `event` | the JSON of one event |
 //! | `hooks` | SQLite's callbacks |
 
+mod buffer;
 mod ddl;
 mod event;
 mod hooks;
-mod buffer;
 mod recorder;
 #[cfg(test)]
 mod tests;

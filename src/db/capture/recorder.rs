@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex};
 
 use rusqlite::{Connection, Result};
 
+use super::buffer::EventBuffer;
 use super::ddl::{TableSummaries, may_change};
 use super::event::{self, CapturedTable};
-use super::hooks::{self, RowChange, ChangeObserver, TransactionEvent};
-use super::buffer::EventBuffer;
+use super::hooks::{self, ChangeObserver, RowChange, TransactionEvent};
 use crate::db::idempotency;
 use crate::db::run::raw;
 use crate::db::run::schema::SchemaSummary;
@@ -61,7 +61,8 @@ impl ChangeRecorder {
         let (is_autocommit, is_of_rows) = (connection.is_autocommit(), class.changes_rows());
         // Dropping a table runs the actions of foreign keys that refer to it.
         let is_on = is_of_rows || class == StatementClass::Drop;
-        let summarize = || TableSummaries::take(connection, sql, |name| self.describe(connection, name));
+        let summarize =
+            || TableSummaries::take(connection, sql, |name| self.describe(connection, name));
         let before = (!is_of_rows && may_change(sql)).then(summarize);
         if is_autocommit {
             lock(&self.buffer).on_transaction_event(TransactionEvent::Begin);

@@ -13,11 +13,11 @@ use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, ErrorCode, Params, Row, Statement};
 
 use super::error::LoadError;
-use super::ownership;
 use super::index_scan::{self, UnprovenTables};
+use super::ownership;
 use super::untrusted::CheckCancellation;
 use crate::db::export::dump::literal::quote_name;
-use crate::db::export::dump::{VirtualModule, RowStorage, lossy, quote};
+use crate::db::export::dump::{RowStorage, VirtualModule, lossy, quote};
 use crate::db::run::raw;
 
 /// Maximum number of errors, and of warnings, to report.
@@ -235,15 +235,21 @@ fn check_indexes(
     unproven: &UnprovenTables,
     found: &mut IntegrityMessages,
 ) -> rusqlite::Result<()> {
-    let check_all =
-        |found: &mut IntegrityMessages| match run_check(connection, INDEXES, CheckScope::All(NO_LIMIT), found) {
-            Err(error) if needs_an_application(&error) => Ok(false),
-            asked => asked.map(|_| true),
-        };
+    let check_all = |found: &mut IntegrityMessages| match run_check(
+        connection,
+        INDEXES,
+        CheckScope::All(NO_LIMIT),
+        found,
+    ) {
+        Err(error) if needs_an_application(&error) => Ok(false),
+        asked => asked.map(|_| true),
+    };
     let doubted: Vec<_> = match unproven {
         UnprovenTables::Tables(tables) => tables.iter().cloned().map(String::into_bytes).collect(),
         UnprovenTables::Everything if check_all(found)? => return Ok(()),
-        UnprovenTables::Everything => tables(connection)?.into_iter().map(|(table, _)| table).collect(),
+        UnprovenTables::Everything => {
+            tables(connection)?.into_iter().map(|(table, _)| table).collect()
+        }
     };
     let mut is_cut = false;
     for table in doubted {
@@ -296,7 +302,9 @@ fn count_partial(
 }
 
 /// Returns the name and module of each virtual table. Its SQL need not be UTF-8.
-pub(super) fn virtual_tables(connection: &Connection) -> rusqlite::Result<Vec<(String, VirtualModule)>> {
+pub(super) fn virtual_tables(
+    connection: &Connection,
+) -> rusqlite::Result<Vec<(String, VirtualModule)>> {
     let sql = "SELECT name, sql FROM sqlite_schema WHERE type = 'table' AND rootpage = 0";
     let read = |row: &Row<'_>| lossy(row, 0).ok().zip(VirtualModule::parse(&lossy(row, 1).ok()?));
     let mut statement = connection.prepare(sql)?;

@@ -10,7 +10,7 @@ use std::path::Path;
 use super::load::{self, LoadError};
 use crate::db::export::dump::literal::quote_name;
 use crate::db::export::dump::{ShadowTables, lossy};
-use crate::db::files::header::{TextEncoding, HEADER_BYTES, DatabaseHeader};
+use crate::db::files::header::{DatabaseHeader, HEADER_BYTES, TextEncoding};
 use crate::db::sql::scan;
 
 /// Selects the schema, without SQLite's internal tables. Shadow tables are included.

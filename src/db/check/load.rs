@@ -8,7 +8,7 @@ use std::path::Path;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 
 use super::untrusted::{CheckCancellation, harden};
-use super::{schema, integrity};
+use super::{integrity, schema};
 use crate::db::run::authorizer;
 use crate::db::run::schema::SchemaSize;
 use crate::memory;

@@ -2,13 +2,13 @@
 
 pub mod archive;
 pub(super) mod error;
+mod index_scan;
+mod integrity;
 pub mod inventory;
 pub mod load;
 mod ownership;
 pub mod rehearse;
-mod index_scan;
 pub(super) mod schema;
 pub mod scrub;
-mod integrity;
 mod untrusted;
 pub mod upload;

@@ -53,7 +53,11 @@ pub(super) fn check(connection: &Connection, was_whole: bool) -> Result<(), Load
 
 /// Claims all pages on the free list. Each trunk page holds the next trunk's number, a count, and
 /// that many leaf page numbers (fileformat2.html, section 1.5).
-fn claim_free(connection: &Connection, head: &RawPage, pages: &mut PageBitmap) -> Result<(), LoadError> {
+fn claim_free(
+    connection: &Connection,
+    head: &RawPage,
+    pages: &mut PageBitmap,
+) -> Result<(), LoadError> {
     let mut trunk = head.word(FREE_AT);
     while trunk != 0 {
         // Claiming a page twice fails, so a cycle ends the loop.
@@ -83,7 +87,11 @@ impl RawPage {
 }
 
 /// Checks the root pages of an `auto_vacuum` database against its header and pointer map.
-fn check_roots(connection: &Connection, head: &RawPage, layout: &ReservedPages) -> Result<(), LoadError> {
+fn check_roots(
+    connection: &Connection,
+    head: &RawPage,
+    layout: &ReservedPages,
+) -> Result<(), LoadError> {
     let sql = "SELECT rootpage FROM sqlite_schema WHERE rootpage > 1 ORDER BY rootpage";
     let mut statement = connection.prepare(sql)?;
     let roots = statement.query_map([], |row| row.get(0))?;

@@ -9,7 +9,7 @@ use std::{fmt, io};
 
 use rusqlite::{Connection, ErrorCode};
 
-use super::integrity::{self, PAGES, CheckScope};
+use super::integrity::{self, CheckScope, PAGES};
 use crate::db::export::dump::lossy;
 use crate::db::export::snapshot::{Snapshot, read_page};
 use crate::db::files::page_sums::SnapshotVerifier;
@@ -109,7 +109,9 @@ impl Slice {
                 let what = match read_page(connection, page, |_| ()) {
                     Ok(()) => continue,
                     Err(error) if is_corrupt(&error) => CHANGED.to_owned(),
-                    Err(error) if is_unrelated_to_file(&error) => return Err(io::Error::other(error)),
+                    Err(error) if is_unrelated_to_file(&error) => {
+                        return Err(io::Error::other(error));
+                    }
                     Err(error) => format!("it cannot be read: {error}"),
                 };
                 findings.push(Finding { page: Some(page), table: None, what });

@@ -12,7 +12,7 @@ use flate2::bufread::MultiGzDecoder;
 
 use super::archive::{self, Archive};
 use super::load::{LoadError, Pack};
-use crate::db::files::header::{MAGIC_PREFIX, HEADER_BYTES, DatabaseHeader};
+use crate::db::files::header::{DatabaseHeader, HEADER_BYTES, MAGIC_PREFIX};
 use crate::db::files::replace::{JOURNAL_BYTES_AT, WAL_BYTES};
 use crate::text::{self, Malformed, Utf8};
 use crate::{os, streams};

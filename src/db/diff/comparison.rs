@@ -15,7 +15,7 @@ use super::rows::{self, Counts};
 use crate::db::check::load;
 use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::{literal_of, quote_name};
-use crate::db::schema::{SchemaObject, RowPairs, FileSchema, TableInfo};
+use crate::db::schema::{FileSchema, RowPairs, SchemaObject, TableInfo};
 
 /// The header fields that applications set.
 const PRAGMAS: [&str; 2] = ["user_version", "application_id"];
@@ -231,7 +231,9 @@ impl Comparison {
     /// Reads both sides of a table, set up to be paired.
     fn read_pair(&self, [old, new]: ObjectPair<'_>) -> Result<TablePair<'_>, DiffError> {
         let read = |schema, side: Option<&SchemaObject>, is_second| -> Result<_, DiffError> {
-            let Some(side) = side.filter(|side| side.storage() == RowStorage::Own) else { return Ok(None) };
+            let Some(side) = side.filter(|side| side.storage() == RowStorage::Own) else {
+                return Ok(None);
+            };
             let mut table = TableInfo::read(schema, side)?;
             table.row_pairs = self.restore.row_pairs.get(&side.owner).map(|all| (all, is_second));
             if table.rowid.is_some() && self.restore.by_rowid.contains(&side.owner) {

@@ -106,7 +106,10 @@ impl PipeSink {
 
     /// Sends the chunk if it is full, polling `may_go_on` while blocked. Fails if `may_go_on` fails
     /// or the reader is gone.
-    pub(super) fn send_if_full(&mut self, may_go_on: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    pub(super) fn send_if_full(
+        &mut self,
+        may_go_on: impl Fn() -> io::Result<()>,
+    ) -> io::Result<()> {
         if self.chunk.len() < chunk_bytes() {
             return Ok(());
         }

@@ -16,9 +16,9 @@ use std::{fmt, io};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, InterruptHandle, OpenFlags};
 
+use crate::db::files::checksum;
 use crate::db::files::mark::Standing;
 use crate::db::files::page_sums::{PageLocation, SnapshotVerifier};
-use crate::db::files::checksum;
 use crate::db::run::fault::Fault;
 use crate::db::run::{checksum_vfs, extensions, raw};
 use crate::os;
@@ -195,7 +195,11 @@ impl Snapshot {
     }
 
     /// Enables checksum verification of copied pages, and completes the position in the log.
-    pub(in crate::db) fn with_checksums(mut self, verifier: Arc<SnapshotVerifier>, standing: Standing) -> Self {
+    pub(in crate::db) fn with_checksums(
+        mut self,
+        verifier: Arc<SnapshotVerifier>,
+        standing: Standing,
+    ) -> Self {
         self.standing = standing;
         self.verifier = Some(verifier);
         self
@@ -217,7 +221,11 @@ impl Snapshot {
     /// Fails if a page of a backup differs from the main file's checksum.
     pub(super) fn check_page(&self, page: u32, bytes: &[u8]) -> io::Result<()> {
         let Some(verifier) = self.checksums_of(page) else { return Ok(()) };
-        if verifier.sums.at(PageLocation::Main(page))?.is_some_and(|id| id.sum == checksum::sum(bytes)) {
+        if verifier
+            .sums
+            .at(PageLocation::Main(page))?
+            .is_some_and(|id| id.sum == checksum::sum(bytes))
+        {
             return Ok(());
         }
         Err(io::Error::other(format!("page {page} of the copy is not what was written to it")))
@@ -235,7 +243,9 @@ impl Snapshot {
             for (bytes, page) in bytes.chunks_mut(self.page_bytes as usize).zip(first..) {
                 let failed = |why| io::Error::other(format!("page {page} cannot be read: {why}"));
                 match self.checksums_of(page) {
-                    Some(verifier) if is_read => verifier.sums.check(PageLocation::Main(page), bytes)?,
+                    Some(verifier) if is_read => {
+                        verifier.sums.check(PageLocation::Main(page), bytes)?
+                    }
                     Some(_) | None => {
                         read_page(connection, page, |data| bytes.copy_from_slice(data))
                             .map_err(failed)?;

@@ -20,11 +20,11 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
+use super::checksum::DatabaseChecksum;
 use super::healing::Healer;
 use super::mark::{Mark, Stamp, Standing, State};
 use super::page_sums::PageSums;
 use super::verify::{self, VerifiedSums};
-use super::checksum::DatabaseChecksum;
 use super::wal::{self, FrameSummary};
 use super::{spare_mark, undo_checksum};
 use crate::db::run::fault::Fault;
@@ -90,7 +90,8 @@ impl Marked {
 
     /// A copy for a thread that writes the next mark. It must replace this one afterwards.
     pub(in crate::db) fn duplicate(&self) -> Self {
-        let (folder, mark, verified) = (self.folder.clone(), self.mark.clone(), self.verified.clone());
+        let (folder, mark, verified) =
+            (self.folder.clone(), self.mark.clone(), self.verified.clone());
         Self { folder, mark, verified, ..*self }
     }
 
@@ -211,7 +212,8 @@ impl Marked {
         })?;
         let state = State::Draining { frames, salts: header.salts };
         let checksum = self.checksum_after(&written);
-        checksum.and_then(|checksum| self.write_state(standing, state, checksum))
+        checksum
+            .and_then(|checksum| self.write_state(standing, state, checksum))
             .map_err(CheckpointError::Files)?;
         self.verified.marked.add(written);
         Ok(Draining { frames })
@@ -277,7 +279,12 @@ impl Marked {
         self.write_state(standing, State::Whole(stamp), self.verified.checksum)
     }
 
-    fn write_state(&mut self, standing: &Standing, state: State, checksum: DatabaseChecksum) -> io::Result<()> {
+    fn write_state(
+        &mut self,
+        standing: &Standing,
+        state: State,
+        checksum: DatabaseChecksum,
+    ) -> io::Result<()> {
         let mark = Mark { standing: standing.clone(), state, ..self.mark.clone() };
         if mark == self.mark { Ok(()) } else { self.replace_with_checksum(mark, checksum) }
     }

@@ -9,7 +9,7 @@ use std::io::{self, BufReader, Read as _, Seek as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use super::header::{HEADER_BYTES, DatabaseHeader};
+use super::header::{DatabaseHeader, HEADER_BYTES};
 use super::wal::FrameSummary;
 use crate::db::run::{meanwhile, random};
 
@@ -84,7 +84,8 @@ impl DatabaseChecksum {
     pub(super) fn of(path: &Path, mut visit: impl FnMut(u32, u32)) -> io::Result<Option<Self>> {
         let mut state = None;
         read_pages(path, |number, page| {
-            let (checksum, empty) = state.get_or_insert_with(|| (Self(0), sum(&vec![0; page.len()])));
+            let (checksum, empty) =
+                state.get_or_insert_with(|| (Self(0), sum(&vec![0; page.len()])));
             let sum = sum(page);
             checksum.change(number, *empty, sum);
             visit(number, sum);

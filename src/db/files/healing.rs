@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
-use super::page_sums::{PageLocation, PageSums};
 use super::checksum::{self, PageId};
+use super::page_sums::{PageLocation, PageSums};
 use super::wal;
 use crate::db::run::fault::PageCorruption;
 use crate::injected_bug::{InjectedBug, planted};
@@ -27,7 +27,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 const UNHEALED_MAX: usize = 10_000;
 
 /// Offers versions of a page, each with a description of its origin, until one is taken.
-pub(crate) type PageSource = Arc<dyn Fn(PageId, &mut dyn FnMut(Vec<u8>, &str) -> bool) + Send + Sync>;
+pub(crate) type PageSource =
+    Arc<dyn Fn(PageId, &mut dyn FnMut(Vec<u8>, &str) -> bool) + Send + Sync>;
 
 /// Where a node gets good pages, and how many it has healed. It outlives each database file.
 #[derive(Clone, Default)]
@@ -61,7 +62,8 @@ impl Healer {
 
     /// Whether a read has met new damage since the last call, healed or not.
     pub(in crate::db) fn take_new_damage(&self) -> bool {
-        self.0.has_new_damage.load(Ordering::Relaxed) && self.0.has_new_damage.swap(false, Ordering::Relaxed)
+        self.0.has_new_damage.load(Ordering::Relaxed)
+            && self.0.has_new_damage.swap(false, Ordering::Relaxed)
     }
 }
 
@@ -73,10 +75,17 @@ impl fmt::Debug for Healer {
 
 impl PageSums {
     /// Puts the page `id` into `bytes`, and at `location`, where a read has found other bytes.
-    pub(super) fn heal(&self, location: PageLocation, id: PageId, bytes: &mut [u8]) -> io::Result<()> {
+    pub(super) fn heal(
+        &self,
+        location: PageLocation,
+        id: PageId,
+        bytes: &mut [u8],
+    ) -> io::Result<()> {
         if self.is_unverified() {
             // The checksum may be the wrong one, and healing would destroy a good page.
-            return Err(PageCorruption::Page { page: id.page, file: self.database().to_owned() }.into());
+            return Err(
+                PageCorruption::Page { page: id.page, file: self.database().to_owned() }.into()
+            );
         }
         let (file, path) = self.file_of(location)?;
         // Another thread may have healed it, or the first read went wrong on its way.
@@ -125,13 +134,17 @@ impl PageSums {
 
     /// Whether a page that could not be healed is in the WAL.
     pub(in crate::db) fn has_bad_frame(&self) -> bool {
-        os::lock(&self.0.corrupt_pages).unhealed.keys().any(|location| matches!(location, PageLocation::Frame(_)))
+        os::lock(&self.0.corrupt_pages)
+            .unhealed
+            .keys()
+            .any(|location| matches!(location, PageLocation::Frame(_)))
     }
 
     /// Takes a page that the operator or a backup has supplied. Returns whether it was wanted.
     pub(in crate::db) fn offer(&self, page: u32, bytes: &[u8], origin: &str) -> bool {
         let id = PageId { page, sum: checksum::sum(bytes) };
-        let is_unhealed = os::lock(&self.0.corrupt_pages).unhealed.values().any(|(open, _)| *open == id);
+        let is_unhealed =
+            os::lock(&self.0.corrupt_pages).unhealed.values().any(|(open, _)| *open == id);
         let is_wanted = is_unhealed && bytes.len() == self.page_bytes() as usize;
         if is_wanted {
             for location in self.locations_of(id) {
@@ -142,8 +155,9 @@ impl PageSums {
     }
 
     fn find(&self, id: PageId) -> Option<(Vec<u8>, String)> {
-        let is_it =
-            |bytes: &[u8]| bytes.len() == self.page_bytes() as usize && checksum::sum(bytes) == id.sum;
+        let is_it = |bytes: &[u8]| {
+            bytes.len() == self.page_bytes() as usize && checksum::sum(bytes) == id.sum
+        };
         if id.page == 1 {
             let known = self.known();
             if let Some(own) =

@@ -101,7 +101,9 @@ impl Lineage {
                     Some(cluster) => {
                         last.parse().ok().map(|at| Ancestor::Alive(cluster.into(), at))
                     }
-                    None => term_range(term, id, last).map(|it| Ancestor::TermRange(name.into(), it)),
+                    None => {
+                        term_range(term, id, last).map(|it| Ancestor::TermRange(name.into(), it))
+                    }
                 },
                 [term, id, last] => {
                     lineage.term_ranges.extend(term_range(term, id, last));
@@ -159,7 +161,8 @@ impl Lineage {
         let is_own = |it: &TermRange| self.term_ranges.iter().any(|own| own.has(it));
         let mut all: Vec<Ancestor> = Vec::new();
         for ancestor in ancestors.into_iter().chain(std::mem::take(&mut self.ancestors)) {
-            let is_own = matches!(&ancestor, Ancestor::TermRange(_, it) if it.id != 0 && is_own(it));
+            let is_own =
+                matches!(&ancestor, Ancestor::TermRange(_, it) if it.id != 0 && is_own(it));
             let is_known = all.iter().any(|known| known.covers(&ancestor));
             if !is_own && !is_known && all.len() < ANCESTORS_MAX {
                 all.push(ancestor);

@@ -162,7 +162,9 @@ impl Mark {
         Self::read_with_checksum(folder).map(|(mark, _)| mark)
     }
 
-    pub(super) fn read_with_checksum(folder: &Path) -> Result<(Self, Option<DatabaseChecksum>), MarkError> {
+    pub(super) fn read_with_checksum(
+        folder: &Path,
+    ) -> Result<(Self, Option<DatabaseChecksum>), MarkError> {
         let error = match Self::read_text(folder).map(|text| Self::from_text(&text)) {
             Ok(Ok(read)) => return Ok(read),
             Ok(Err(newer @ BadMark::Newer(_))) => {
@@ -198,7 +200,11 @@ impl Mark {
     }
 
     /// Like `write`, with the checksum of the database.
-    pub(super) fn write_with_checksum(&self, folder: &Path, checksum: Option<DatabaseChecksum>) -> io::Result<()> {
+    pub(super) fn write_with_checksum(
+        &self,
+        folder: &Path,
+        checksum: Option<DatabaseChecksum>,
+    ) -> io::Result<()> {
         let text = self.to_text(checksum);
         durable::replace(&folder.join(NAME), text.as_bytes())?;
         spare_mark::renew(folder, &text)
@@ -219,7 +225,9 @@ impl Mark {
         format!("{line}\ncrc32c {sum:08x}\n")
     }
 
-    pub(in crate::db) fn from_text(bytes: &[u8]) -> Result<(Self, Option<DatabaseChecksum>), BadMark> {
+    pub(in crate::db) fn from_text(
+        bytes: &[u8],
+    ) -> Result<(Self, Option<DatabaseChecksum>), BadMark> {
         let text = std::str::from_utf8(bytes).map_err(|_| BadMark::NotText)?;
         let (line, rest) = text.split_once('\n').ok_or(BadMark::CutShort)?;
         let sum = crc32c::crc32c(line.as_bytes());
@@ -235,7 +243,10 @@ impl Mark {
         let is_inside =
             |mark: &Self| mark.undo.iter().chain([&mark.database]).all(|name| is_file_name(name));
         let checksum = value["seal"].as_u64().map(DatabaseChecksum);
-        Ok((Self::deserialize(value).ok().filter(is_inside).ok_or(BadMark::MissingField)?, checksum))
+        Ok((
+            Self::deserialize(value).ok().filter(is_inside).ok_or(BadMark::MissingField)?,
+            checksum,
+        ))
     }
 }
 

@@ -1,19 +1,19 @@
 //! The files of the database: mark, WAL, page checksums, healing, checkpoints and recovery.
 
 pub mod checkpoint;
+pub(super) mod checksum;
 pub(super) mod header;
 pub(super) mod healing;
 pub(crate) mod lineage;
 pub(super) mod mapping;
 pub mod mark;
 pub(super) mod page_sums;
-mod verify;
 pub mod recovery;
 pub mod replace;
 pub(super) mod resident;
-pub(super) mod checksum;
 mod spare_mark;
 mod sums_table;
 pub(super) mod undo_checksum;
+mod verify;
 pub mod wal;
 pub(super) mod wal_index;

@@ -8,9 +8,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use super::healing::{Healer, CorruptPages};
-use super::resident::ResidentPages;
 use super::checksum::{self, PageId};
+use super::healing::{CorruptPages, Healer};
+use super::resident::ResidentPages;
 use super::sums_table::{self, SumsTable};
 use super::wal::{self, FrameSummary};
 use crate::injected_bug::{InjectedBug, planted};
@@ -58,7 +58,12 @@ pub(super) struct WalSums {
 }
 
 impl PageSums {
-    pub(super) fn new(database: &Path, known: ExpectedSums, is_unverified: bool, healer: Healer) -> Self {
+    pub(super) fn new(
+        database: &Path,
+        known: ExpectedSums,
+        is_unverified: bool,
+        healer: Healer,
+    ) -> Self {
         let page_bytes = known.main.page_bytes();
         Self(Arc::new(SharedSums {
             database: database.to_owned(),
@@ -131,7 +136,12 @@ impl PageSums {
     }
 
     /// Reads a page without a check. A bad sector reads as zeros, so that the page is healed.
-    pub(in crate::db) fn read(&self, file: &File, location: PageLocation, into: &mut [u8]) -> io::Result<()> {
+    pub(in crate::db) fn read(
+        &self,
+        file: &File,
+        location: PageLocation,
+        into: &mut [u8],
+    ) -> io::Result<()> {
         match checksum::read_or_zero(file, self.offset(location), into) {
             Err(error) if error.raw_os_error() == Some(libc::EIO) => into.fill(0),
             read => read?,

@@ -10,8 +10,8 @@ use std::{fs, io};
 use rusqlite::Connection;
 
 use super::checkpoint::Marked;
-use super::mark::{self, Mark, MarkError, NAME_AFTER, Stamp, Standing, State, number_in};
 use super::checksum::DatabaseChecksum;
+use super::mark::{self, Mark, MarkError, NAME_AFTER, Stamp, Standing, State, number_in};
 use super::{spare_mark, sums_table, wal};
 use crate::storage::durable;
 
@@ -127,7 +127,8 @@ pub(crate) fn quarantine(folder: &Path, aside: &Path) -> Result<bool, RecoveryEr
                 durable::rename(&file, &aside.join(file.file_name().unwrap_or_default()))?;
             }
         }
-        Mark { database: name, state: State::Whole(stamp), ..old }.write_with_checksum(folder, checksum)
+        Mark { database: name, state: State::Whole(stamp), ..old }
+            .write_with_checksum(folder, checksum)
     };
     move_aside().map(|()| true).map_err(RecoveryError::Files)
 }
@@ -241,8 +242,9 @@ fn recognize(
     // The checksums of the pages are the only proof in a directory of an older release.
     let mut sums = sums_table::of_version_1(folder).unwrap_or_default().into_iter();
     let mut is_as_summed = true;
-    let checksum = DatabaseChecksum::of(&database, |_, sum| is_as_summed &= sums.next() == Some(Some(sum)))
-        .map_err(|error| RecoveryError::Files(durable::at(&database, &error)))?;
+    let checksum =
+        DatabaseChecksum::of(&database, |_, sum| is_as_summed &= sums.next() == Some(Some(sum)))
+            .map_err(|error| RecoveryError::Files(durable::at(&database, &error)))?;
     if checksum.is_none() {
         return Ok(None);
     }

@@ -15,8 +15,8 @@
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 
-use super::mapping::{Mapping, PADDING_BYTES};
 use super::checksum::PageId;
+use super::mapping::{Mapping, PADDING_BYTES};
 
 /// Entries of the index for each slot, so that few pages share an entry.
 const ENTRIES_PER_SLOT: usize = 4;

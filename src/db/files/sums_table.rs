@@ -22,8 +22,8 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use super::mark;
 use super::checksum::{self, DatabaseChecksum, read_or_zero};
+use super::mark;
 use super::wal::FrameSummary;
 use crate::memory;
 use crate::stats::{self, Stat};
@@ -134,7 +134,10 @@ impl SumsTable {
 
     /// Forgets the pages behind the first `pages`.
     pub(super) fn truncate(&mut self, pages: u32) -> io::Result<()> {
-        debug_assert!(self.cached.len() <= self.cached_max, "the checksums stay within their budget");
+        debug_assert!(
+            self.cached.len() <= self.cached_max,
+            "the checksums stay within their budget"
+        );
         self.cached.truncate(pages as usize);
         let length = self.offset(pages as usize);
         match &self.file {
@@ -159,7 +162,11 @@ impl SumsTable {
             };
             entries.resize(BLOCK_SUMS, 0);
             for (page, entry) in (start + 1..=marked.database_pages).zip(entries) {
-                checksum.change(page, self.empty, marked.sum_of(page).unwrap_or(entry ^ self.empty));
+                checksum.change(
+                    page,
+                    self.empty,
+                    marked.sum_of(page).unwrap_or(entry ^ self.empty),
+                );
             }
         }
         Ok(checksum)
@@ -258,7 +265,10 @@ mod tests {
         for table in [small, large, SumsTable::open(&path).unwrap()] {
             let sums = [1, 3000, 3001, 3002, 4000].map(|page| table.get(page).unwrap());
             assert_eq!(sums, [7, 21_000, table.empty, 5, table.empty]);
-            assert_eq!((table.first(), table.checksum(&marked).unwrap()), (&[9; 512][..], checksum));
+            assert_eq!(
+                (table.first(), table.checksum(&marked).unwrap()),
+                (&[9; 512][..], checksum)
+            );
         }
     }
 

@@ -27,8 +27,16 @@ struct VerifyingReader {
 }
 
 /// Records the checksum of the file `database`.
-pub(super) fn write(folder: &Path, database: &str, page_bytes: u32, checksum: DatabaseChecksum) -> io::Result<()> {
-    durable::replace(&folder.join(NAME), format!("{database} {page_bytes} {}\n", checksum.0).as_bytes())
+pub(super) fn write(
+    folder: &Path,
+    database: &str,
+    page_bytes: u32,
+    checksum: DatabaseChecksum,
+) -> io::Result<()> {
+    durable::replace(
+        &folder.join(NAME),
+        format!("{database} {page_bytes} {}\n", checksum.0).as_bytes(),
+    )
 }
 
 /// Checks `file`, the bytes of the database at `path`. An older release has left no database

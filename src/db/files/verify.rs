@@ -8,10 +8,10 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use super::checksum::{self, DatabaseChecksum, PageId};
 use super::healing::Healer;
 use super::mark::{Mark, State};
 use super::page_sums::{ExpectedSums, PageSums, WalSums};
-use super::checksum::{self, PageId, DatabaseChecksum};
 use super::spare_mark;
 use super::sums_table::{self, NAME, SumsTable};
 use super::wal::{self, FrameSummary};
@@ -30,11 +30,18 @@ pub(super) struct VerifiedSums {
 
 /// Returns the checksums for `mark`. Without a database checksum, as in an older release's mark or
 /// for a new file, what the disk holds is all that can be known.
-pub(super) fn load_sums(folder: &Path, mark: &Mark, expected_checksum: Option<DatabaseChecksum>, healer: Healer) -> VerifiedSums {
+pub(super) fn load_sums(
+    folder: &Path,
+    mark: &Mark,
+    expected_checksum: Option<DatabaseChecksum>,
+    healer: Healer,
+) -> VerifiedSums {
     let database = mark.path(folder);
-    let expected_checksum = if planted(InjectedBug::SumsFromDisk) { None } else { expected_checksum };
+    let expected_checksum =
+        if planted(InjectedBug::SumsFromDisk) { None } else { expected_checksum };
     // Up to 0.3.0, a checkpoint by another program left a wrong database checksum for sound pages.
-    let is_older = !folder.join(spare_mark::NAME).exists() && SumsTable::open(&folder.join(NAME)).is_none();
+    let is_older =
+        !folder.join(spare_mark::NAME).exists() && SumsTable::open(&folder.join(NAME)).is_none();
     let (wal, frames) = match mark.state {
         // Recovery has read these frames. If that fails now, the database checksum will not match.
         State::Draining { frames, .. } => read_wal(&database, frames).unwrap_or_default(),
@@ -57,7 +64,8 @@ pub(super) fn load_sums(folder: &Path, mark: &Mark, expected_checksum: Option<Da
         );
     }
     let is_corrupt = differs && !is_older;
-    let is_unverified = is_unreadable || is_corrupt || main.truncate(marked.database_pages).is_err();
+    let is_unverified =
+        is_unreadable || is_corrupt || main.truncate(marked.database_pages).is_err();
     let sums = PageSums::new(&database, ExpectedSums { main, wal }, is_unverified, healer);
     // The mark keeps a checksum that has failed, so that every later start finds the damage too.
     let checksum = if is_corrupt { expected_checksum } else { found };
@@ -125,7 +133,10 @@ impl SumsVerifier<'_> {
             State::Draining { .. } => self.frames.clone(),
             State::Whole(stamp) => {
                 let pages = stamp.bytes.div_ceil(table.page_bytes().into());
-                FrameSummary { pages: Vec::new(), database_pages: pages.try_into().unwrap_or(u32::MAX) }
+                FrameSummary {
+                    pages: Vec::new(),
+                    database_pages: pages.try_into().unwrap_or(u32::MAX),
+                }
             }
         }
     }
@@ -171,8 +182,14 @@ mod tests {
     impl PageSums {
         /// The checksums of a file without a WAL, which need not exist.
         pub(in crate::db) fn of_file(database: &Path) -> Self {
-            let main = read_main(database, None).unwrap_or_else(|_| SumsTable::new(None, PAGE_BYTES));
-            Self::new(database, ExpectedSums { main, wal: WalSums::default() }, false, Healer::default())
+            let main =
+                read_main(database, None).unwrap_or_else(|_| SumsTable::new(None, PAGE_BYTES));
+            Self::new(
+                database,
+                ExpectedSums { main, wal: WalSums::default() },
+                false,
+                Healer::default(),
+            )
         }
     }
 }

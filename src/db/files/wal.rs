@@ -22,8 +22,8 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use super::header::word;
 use super::checksum::{self, PageId};
+use super::header::word;
 use crate::storage::durable;
 
 /// Bytes before the first frame (SQLite: fileformat2.html, section 4.1).

@@ -9,14 +9,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use super::cancellation::QueryCancellation;
 use super::clock::{self, QueryClock};
 use super::reading::ReadConnection;
-use super::cancellation::QueryCancellation;
 use crate::command::Statement;
-use crate::db::cache::{WriteBackCache, CacheVersion};
+use crate::db::cache::{CacheVersion, WriteBackCache};
 use crate::db::check::load::immutable_uri;
-use crate::db::files::healing::Healer;
 use crate::db::files::checksum::PageId;
+use crate::db::files::healing::Healer;
 use crate::db::run::counters::ChangeCounters;
 use crate::db::run::execute::reads_only;
 use crate::db::run::fault::Fault;
@@ -179,7 +179,9 @@ impl Readers {
     /// Aborts queries older than `older_than` to unblock a checkpoint. Returns how many.
     pub fn expel(&self, older_than: Duration) -> usize {
         let cancellations = lock(&self.shared.pool).cancellations();
-        let is_old = |cancel: &&Arc<QueryCancellation>| cancel.busy_for().is_some_and(|age| age > older_than);
+        let is_old = |cancel: &&Arc<QueryCancellation>| {
+            cancel.busy_for().is_some_and(|age| age > older_than)
+        };
         cancellations.iter().filter(is_old).inspect(|cancel| cancel.abort()).count()
     }
 
@@ -289,7 +291,8 @@ impl Readers {
         let mut pool = shared.wait_for_turn(beyond)?;
         pool.in_use += 1;
         let (reader, used_before) = (pool.idle.pop(), memory::used());
-        let mut lent = PooledReader { shared: Arc::clone(shared), reader, used_before, is_counted: true };
+        let mut lent =
+            PooledReader { shared: Arc::clone(shared), reader, used_before, is_counted: true };
         if let Some(reader) = &mut lent.reader {
             drop(pool);
             let bytes = usize::try_from(reader.bytes).unwrap_or(usize::MAX);
@@ -332,14 +335,31 @@ impl ReadersInner {
         }
     }
 
-    fn open(&self, path: &Path, cache: Option<&WriteBackCache>, generation: u64) -> Result<ReadConnection, Fault> {
-        let opened = connection::open_reader(path, cache).and_then(|(mut connection, authorizer)| {
-            let cancel = Arc::new(QueryCancellation::new(self.epoch, Arc::clone(&self.stopped)));
-            let watched = Arc::clone(&cancel);
-            connection.exclusively().progress_handler(PERIOD, Some(move || watched.must_end()))?;
-            let (counters, foreign_keys) = (ChangeCounters::install(&connection)?, false);
-            Ok(ReadConnection { connection, authorizer, cancel, counters, generation, foreign_keys, bytes: 0 })
-        });
+    fn open(
+        &self,
+        path: &Path,
+        cache: Option<&WriteBackCache>,
+        generation: u64,
+    ) -> Result<ReadConnection, Fault> {
+        let opened =
+            connection::open_reader(path, cache).and_then(|(mut connection, authorizer)| {
+                let cancel =
+                    Arc::new(QueryCancellation::new(self.epoch, Arc::clone(&self.stopped)));
+                let watched = Arc::clone(&cancel);
+                connection
+                    .exclusively()
+                    .progress_handler(PERIOD, Some(move || watched.must_end()))?;
+                let (counters, foreign_keys) = (ChangeCounters::install(&connection)?, false);
+                Ok(ReadConnection {
+                    connection,
+                    authorizer,
+                    cancel,
+                    counters,
+                    generation,
+                    foreign_keys,
+                    bytes: 0,
+                })
+            });
         opened
             .map_err(|error| memory::shortage().map_or_else(|| Fault::of(&error), Fault::short_of))
     }
@@ -374,7 +394,8 @@ impl ReaderPool {
     /// Frees a connection by aborting the query stalled longest by its client, if over the limit.
     fn abort_most_stalled(&mut self) {
         let cancellations = self.cancellations();
-        let stalled = cancellations.iter().filter_map(|cancel| Some((cancel.sending_for()?, cancel)));
+        let stalled =
+            cancellations.iter().filter_map(|cancel| Some((cancel.sending_for()?, cancel)));
         let most_stalled = stalled.max_by_key(|(time, _)| *time);
         if let Some((_, cancel)) = most_stalled.filter(|(time, _)| *time > STALL_MAX) {
             cancel.abort();

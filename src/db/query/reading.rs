@@ -9,17 +9,17 @@ use std::time::{Duration, Instant};
 
 use rusqlite::config::DbConfig;
 
-use super::readers::{Gone, PooledReader, QueryOptions, ReadError};
 use super::cancellation::QueryCancellation;
+use super::readers::{Gone, PooledReader, QueryOptions, ReadError};
 use crate::command::Statement;
-use crate::db::run::authorizer::{ConnectionMode, Authorizer};
+use crate::db::run::authorizer::{Authorizer, ConnectionMode};
 use crate::db::run::counters::ChangeCounters;
-use crate::db::run::execute::{RowCounts, RowsOf, Executor, ExecError};
+use crate::db::run::execute::{ExecError, Executor, RowCounts, RowsOf};
 use crate::db::run::fault::Fault;
-use crate::db::run::statement_cache::CachingConnection;
 use crate::db::run::outcome::{Columns, Outcome, Receiver, StatementResult};
 use crate::db::run::raw;
-use crate::db::run::rows::{SinkError, FetchedRow, RowSink};
+use crate::db::run::rows::{FetchedRow, RowSink, SinkError};
+use crate::db::run::statement_cache::CachingConnection;
 use crate::{memory, os};
 
 /// A larger row is sent while it is encoded, because JSON can take six times its size.

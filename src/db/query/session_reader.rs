@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use super::readers::{Gone, PooledReader, ReadError, Readers};
 use crate::command::Statement;
-use crate::db::run::execute::{Executor, ExecError};
-use crate::db::run::fault::Fault;
 use crate::db::run::denial::AuthorizerDenial;
+use crate::db::run::execute::{ExecError, Executor};
+use crate::db::run::fault::Fault;
 use crate::db::run::session_step::ResultBudget;
-use crate::db::session::{SessionContext, StatementDescription, SessionStepResult, StepError, StepAction, SessionStep};
+use crate::db::session::{
+    SessionContext, SessionStep, SessionStepResult, StatementDescription, StepAction, StepError,
+};
 use crate::db::sql::class::StatementClass;
 
 /// The memory of a connection before it has read anything.
@@ -52,7 +54,8 @@ impl SessionReader {
         results: &mut ResultBudget,
         time_max: Option<Duration>,
     ) -> Result<Option<SessionStepResult>, ReadError> {
-        let (class, is_pragma) = (step.class(), StatementClass::of(&step.statement.sql).is_pragma());
+        let (class, is_pragma) =
+            (step.class(), StatementClass::of(&step.statement.sql).is_pragma());
         // A change of this setting makes SQLite compile all statements again.
         if is_pragma || step.statement.sql.contains("pragma_foreign_keys") {
             self.pooled.reader_mut().set_foreign_keys(context.foreign_keys)?;
@@ -65,12 +68,17 @@ impl SessionReader {
             before_each: &|| reader.cancel.start_timeout(time_max),
             ..reader.run(&counts)
         };
-        reader.authorizer.allows_transactions.set(class.is_control() || step.kind == StepAction::Describe);
+        reader
+            .authorizer
+            .allows_transactions
+            .set(class.is_control() || step.kind == StepAction::Describe);
         reader.authorizer.pragma_ignored.take();
         let done = run.perform(step, context, &reader.counters, results);
         reader.authorizer.allows_transactions.set(false);
         let is_write = match &done {
-            Ok(SessionStepResult::Failed(failure)) => failure.message == AuthorizerDenial::WriteInQuery.to_string(),
+            Ok(SessionStepResult::Failed(failure)) => {
+                failure.message == AuthorizerDenial::WriteInQuery.to_string()
+            }
             _ => reader.authorizer.pragma_ignored.take(),
         };
         match done {

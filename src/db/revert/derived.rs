@@ -10,11 +10,12 @@ use std::io::Write;
 use super::later_writes::Assumption;
 use super::script::{RevertScript, refuse};
 use super::staging::{copy_rows, differ, staged};
+use crate::db::diff::{Counts, DiffError, rows};
 use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::quote_name;
-use crate::db::diff::{Counts, DiffError, rows};
 use crate::db::schema::{
-    SchemaObject, Formula, RowLink, FileSchema, WriteStatement, Trigger, TriggerScope, WriteVerb, name_of,
+    FileSchema, Formula, RowLink, SchemaObject, Trigger, TriggerScope, WriteStatement, WriteVerb,
+    name_of,
 };
 use crate::db::sql::lexer::Token;
 
@@ -195,12 +196,18 @@ pub(super) fn count_in(
 
 impl RevertScript<'_> {
     pub(super) fn merge_rule(&self, table: &str, column: &str) -> MergeRule {
-        let derived_columns = self.derived_columns.iter().filter(|derived| derived.maintains(table, column));
+        let derived_columns =
+            self.derived_columns.iter().filter(|derived| derived.maintains(table, column));
         let Some(entry) = self.entry else { return MergeRule::Ask { is_computed: false } };
-        let kept: BTreeSet<Formula> = derived_columns.clone().map(|derived| derived.formula).collect();
+        let kept: BTreeSet<Formula> =
+            derived_columns.clone().map(|derived| derived.formula).collect();
         let is_gone = |it: &&SchemaObject| self.resulting("trigger", &it.name).is_none();
-        let gone =
-            self.seen.objects.iter().filter(is_gone).flat_map(|it| DerivedColumn::all(self.seen, it));
+        let gone = self
+            .seen
+            .objects
+            .iter()
+            .filter(is_gone)
+            .flat_map(|it| DerivedColumn::all(self.seen, it));
         let gone: Vec<_> = gone.filter(|derived| derived.maintains(table, column)).collect();
         let key = self.seen.columns(table, "pk").unwrap_or_default();
         let (later, is_whole) = entry.later.formulas(table, column, &key);
@@ -229,7 +236,8 @@ impl RevertScript<'_> {
         let (preview, is_replaced) =
             (self.preview, |it: &&SchemaObject| self.preview.replaces("trigger", &it.name));
         let going = self.live.objects.iter().filter(is_replaced);
-        let going: Vec<_> = going.flat_map(|trigger| DerivedColumn::all(self.live, trigger)).collect();
+        let going: Vec<_> =
+            going.flat_map(|trigger| DerivedColumn::all(self.live, trigger)).collect();
         for (number, derived) in self.derived_columns.iter().chain(&going).enumerate() {
             let (trigger, source) = (derived.trigger, &derived.trigger.owner);
             let is_idle = derived.formula == Formula::Clock
@@ -247,9 +255,11 @@ impl RevertScript<'_> {
             let keys = if is_replaced(&trigger) {
                 None
             } else if then.is_none_or(|it| it.sql != trigger.sql) {
-                let only_go = derived.stays_in_row() && counts.added.rows + counts.changed.rows == 0;
+                let only_go =
+                    derived.stays_in_row() && counts.added.rows + counts.changed.rows == 0;
                 if (moves || returns) && !only_go {
-                    let why = format!("it is newer than the entry, and {}", derived.conflict_message());
+                    let why =
+                        format!("it is newer than the entry, and {}", derived.conflict_message());
                     refuse(&trigger.name, &why, "1", out)?;
                 }
                 continue;
@@ -296,7 +306,11 @@ impl RevertScript<'_> {
 
     /// The column of the trigger's table that names the rows to be set, and a query for those rows
     /// that come back. With `moves`, it also has those that the entry's rows name.
-    fn keys_of<'k>(&self, derived: &'k DerivedColumn<'_>, moves: bool) -> Option<(&'k str, String)> {
+    fn keys_of<'k>(
+        &self,
+        derived: &'k DerivedColumn<'_>,
+        moves: bool,
+    ) -> Option<(&'k str, String)> {
         let RowLink { target_column: to, trigger_column: from } = derived.link.as_ref()?;
         let only = |list: &str, table: &str, [one, other]: [&str; 2]| {
             let table = quote_name(table);
@@ -305,7 +319,10 @@ impl RevertScript<'_> {
         let (source, list) =
             (&derived.trigger.owner, [&derived.inputs[..], std::slice::from_ref(from)].concat());
         let mut query = format!("SELECT * FROM {}", only(to, &derived.target, ["other", "main"]));
-        query += &self.select_masked_sums(derived, to).map(|sql| format!(" UNION {sql}")).unwrap_or_default();
+        query += &self
+            .select_masked_sums(derived, to)
+            .map(|sql| format!(" UNION {sql}"))
+            .unwrap_or_default();
         if moves {
             for sides in [["main", "other"], ["other", "main"]] {
                 let key = self.seen.columns(source, "pk").ok()?;

@@ -5,16 +5,16 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::error::{RevertConflict, LISTED_MAX, RevertError};
-use super::hidden::{ReplayCandidates, TableChanges, HiddenWrites};
-use super::later_writes::{RevertedEntry, LaterWrites};
+use super::error::{LISTED_MAX, RevertConflict, RevertError};
+use super::hidden::{HiddenWrites, ReplayCandidates, TableChanges};
+use super::later_writes::{LaterWrites, RevertedEntry};
 use super::plan::RevertPlan;
 use super::script::{RevertOptions, RevertScript};
 use super::staging::TableShape;
 use crate::db::check::load::immutable_uri;
-use crate::db::export::dump::RowStorage;
 use crate::db::diff::{Change, Comparison, Difference};
-use crate::db::schema::{SchemaObject, TableMigration, FileSchema};
+use crate::db::export::dump::RowStorage;
+use crate::db::schema::{FileSchema, SchemaObject, TableMigration};
 
 const REVERT: &str = "Revert the later entries first, or move what is in the way. Unless the entry \
     is taken back already, quorlite query --before shows the old rows";
@@ -75,7 +75,8 @@ impl RevertPlan {
         scratch: &Path,
         read: impl FnOnce(&mut dyn FnMut(&Value)) -> Result<(), E>,
     ) -> Result<Result<bool, RevertError>, E> {
-        let Some(RevertedEntry { number, request, later, table_changes, hidden, assumed }) = &mut self.entry
+        let Some(RevertedEntry { number, request, later, table_changes, hidden, assumed }) =
+            &mut self.entry
         else {
             return Ok(Ok(true));
         };
@@ -136,7 +137,9 @@ impl RevertPlan {
         let is_shadow = |of: &SchemaObject| {
             of.storage() == RowStorage::Unknown && lower.starts_with(&format!("{}_", of.owner))
         };
-        let is_opaque = |side: &&SchemaObject| matches!(side.storage(), RowStorage::Contentless | RowStorage::Unknown);
+        let is_opaque = |side: &&SchemaObject| {
+            matches!(side.storage(), RowStorage::Contentless | RowStorage::Unknown)
+        };
         if sides.iter().flatten().any(is_opaque)
             || (kind == "table" && self.preview.old.objects.iter().any(is_shadow))
         {
@@ -145,8 +148,10 @@ impl RevertPlan {
         let ([Some(before), Some(after)], Change::Changed) = (sides, difference.change()) else {
             return Ok(true);
         };
-        let (mut before, mut after) =
-            (TableShape::read(&self.preview.new, before)?, TableShape::read(&self.preview.old, after)?);
+        let (mut before, mut after) = (
+            TableShape::read(&self.preview.new, before)?,
+            TableShape::read(&self.preview.old, after)?,
+        );
         if before.key.is_empty() || after.key.is_empty() {
             (before.key, after.key) = (Vec::new(), Vec::new());
         }
@@ -237,7 +242,11 @@ impl RevertScript<'_> {
     }
 
     /// Says why the old values of a changed table may not belong under their names.
-    fn find_reused_name(&self, now: &SchemaObject, entry: &RevertedEntry) -> Result<Option<String>, RevertError> {
+    fn find_reused_name(
+        &self,
+        now: &SchemaObject,
+        entry: &RevertedEntry,
+    ) -> Result<Option<String>, RevertError> {
         if self.options.same_columns {
             return Ok(None);
         }
@@ -259,7 +268,10 @@ impl RevertScript<'_> {
         let is_fed = |index: &SchemaObject| {
             index.module.is_some()
                 && matches!(index.storage(), RowStorage::Own | RowStorage::Contentless)
-                && self.live.triggers_writing_to(&index.owner).any(|it| it.object.name == trigger.name)
+                && self
+                    .live
+                    .triggers_writing_to(&index.owner)
+                    .any(|it| it.object.name == trigger.name)
         };
         trigger.kind == "trigger"
             && self.preview.find("table", &trigger.owner).is_some()

@@ -15,10 +15,10 @@ use rusqlite::config::DbConfig;
 use super::error::RevertError;
 use super::script::RevertScript;
 use super::staging::{TableShape, copy_rows, listed};
-use crate::db::export::dump::literal::{literal_of, quote_name};
 use crate::db::diff::{Change, Counts, DiffError, Tally};
+use crate::db::export::dump::literal::{literal_of, quote_name};
 use crate::db::run::{extensions, fault};
-use crate::db::schema::{SchemaObject, FileSchema, Trigger, quoted_names};
+use crate::db::schema::{FileSchema, SchemaObject, Trigger, quoted_names};
 
 /// Finds a table in one version of the schema.
 type TableFinder<'f, 's> = &'f dyn Fn(&str) -> Option<(&'s FileSchema, &'s SchemaObject)>;
@@ -82,13 +82,17 @@ impl RevertScript<'_> {
         let (shape, mut queries) = (TableShape::read(schema, child)?, Vec::new());
         for foreign_key in schema.foreign_keys(&child.name)? {
             let parent = &foreign_key.parent.to_ascii_lowercase();
-            if !self.changes_rows(&child.name, |it| &it.added) && !self.changes_rows(parent, |it| &it.removed) {
+            if !self.changes_rows(&child.name, |it| &it.added)
+                && !self.changes_rows(parent, |it| &it.removed)
+            {
                 continue;
             }
             let from: Vec<String> = foreign_key.from.iter().map(|it| format!("s.{it}")).collect();
             let mut tests: Vec<String> =
                 from.iter().map(|it| format!("{it} IS NOT NULL")).collect();
-            if let Some(to) = find(parent).map(|(it, _)| it.key_of(&foreign_key)).transpose()?.flatten() {
+            if let Some(to) =
+                find(parent).map(|(it, _)| it.key_of(&foreign_key)).transpose()?.flatten()
+            {
                 // The parent's affinity and collation decide (SQLite: foreignkeys.html).
                 let pairs = to.iter().zip(&from).map(|(to, from)| format!("l.{to}=+{from}"));
                 let (pairs, parent) = (pairs.collect::<Vec<_>>().join(" AND "), quote_name(parent));

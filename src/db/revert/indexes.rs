@@ -9,10 +9,10 @@ use std::io::{self, Write};
 
 use super::script::{RevertScript, refuse};
 use super::staging::differ;
+use crate::db::diff::DiffError;
 use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::quote_name;
-use crate::db::diff::DiffError;
-use crate::db::schema::{SchemaObject, FileSchema, WriteStatement, Trigger, WriteVerb};
+use crate::db::schema::{FileSchema, SchemaObject, Trigger, WriteStatement, WriteVerb};
 use crate::db::sql::lexer::Tokens;
 
 const NO_MIRROR: &str = "the index does not hold every row as it is, so it cannot be rebuilt; drop \
@@ -87,7 +87,9 @@ impl<'p> RevertScript<'p> {
         followed.extend(indexes.map(|(index, _)| index.owner.clone()));
         let running = |trigger: Trigger<'p>| {
             let (object, owner) = (trigger.object, &trigger.object.owner);
-            let runs = |step: &WriteStatement<'_>| step.target != *owner && followed.contains(&step.target);
+            let runs = |step: &WriteStatement<'_>| {
+                step.target != *owner && followed.contains(&step.target)
+            };
             let stays =
                 self.preview.find("table", owner).is_some_and(|it| it.old_sql == it.new_sql);
             (stays && trigger.steps.iter().any(runs)).then(|| (object, trigger.reduced(runs)))
@@ -147,7 +149,8 @@ impl<'p> RevertScript<'p> {
     pub(super) fn indexes_around(&self, table: &str) -> Vec<&str> {
         let table = table.to_ascii_lowercase();
         let has_rows = |one: &&SchemaObject| {
-            one.module.is_some() && matches!(one.storage(), RowStorage::Own | RowStorage::Contentless)
+            one.module.is_some()
+                && matches!(one.storage(), RowStorage::Own | RowStorage::Contentless)
         };
         let is_around = |index: &&str| {
             let sources = self.live.sources_of(index);
@@ -175,7 +178,10 @@ impl<'p> RevertScript<'p> {
     /// Whether deleting and inserting rows of these tables leaves the index right.
     fn can_follow(&self, tables: &BTreeSet<String>, index: &str) -> bool {
         let texts = |schema: &FileSchema| -> BTreeSet<String> {
-            schema.triggers_writing_to(index).map(|it| it.reduced(|step| step.target == index)).collect()
+            schema
+                .triggers_writing_to(index)
+                .map(|it| it.reduced(|step| step.target == index))
+                .collect()
         };
         let can_follow = |table: &String| self.preview.can_follow(table, index);
         texts(self.live) == texts(self.seen) && tables.iter().all(can_follow)
@@ -190,8 +196,9 @@ impl<'p> RevertScript<'p> {
     ) -> Result<(), DiffError> {
         let (plan, name) = (self.preview, &index.owner);
         for (number, table) in self.wanted.sources_of(name).iter().enumerate() {
-            let feeds =
-                |it: &SchemaObject| it.owner == *table || self.wanted.find("view", &it.owner).is_some();
+            let feeds = |it: &SchemaObject| {
+                it.owner == *table || self.wanted.find("view", &it.owner).is_some()
+            };
             let was_cut = plan.replaces("table", name) || self.restored_triggers(name).any(feeds);
             let Some(then) = self.seen.table(table)? else { continue };
             if !was_cut {

@@ -12,10 +12,10 @@ use rusqlite::types::{ToSqlOutput, ValueRef};
 use super::later_writes::{Assumption, KeyReuse};
 use super::rows::{TableScript, exists, is_same};
 use super::script::RevertScript;
-use super::staging::{InsertBatch, TableShape, StagingTable, copy_rows, listed, staged, values};
-use crate::db::export::dump::literal::{literal_of, quote_name};
+use super::staging::{InsertBatch, StagingTable, TableShape, copy_rows, listed, staged, values};
 use crate::db::diff::{DiffError, Purpose, rows};
-use crate::db::schema::{KeyPart, ForeignKey, TableMigration, FileSchema};
+use crate::db::export::dump::literal::{literal_of, quote_name};
+use crate::db::schema::{FileSchema, ForeignKey, KeyPart, TableMigration};
 
 /// The highest rows that are compared, besides those of the entry. An unchanged one shows that no
 /// lower key was reused.
@@ -60,7 +60,8 @@ impl TableScript<'_> {
         }
         let mut test = if reuse == KeyReuse::None { "0" } else { "1" }.to_owned();
         if is_id && (reuse == KeyReuse::Highest || reuse == KeyReuse::Any && !is_parent) {
-            let highest = StagingTable::new(format!("{}_highest", stage.name), shape.clone(), self.out)?;
+            let highest =
+                StagingTable::new(format!("{}_highest", stage.name), shape.clone(), self.out)?;
             let (table, id) = (&shape.name, &key[0]);
             let query = format!(
                 "SELECT NULL,1,1,0,{list} FROM main.{table} s ORDER BY s.{id} DESC LIMIT {HIGHEST_ROWS_MAX}"
@@ -88,7 +89,8 @@ impl RevertScript<'_> {
                 && !self.is_restored(&foreign_key.parent)
             {
                 let prefix = format!("quorlite_parents_{number}");
-                let mut work = TableScript { script: self, table: &foreign_key.parent, prefix, out };
+                let mut work =
+                    TableScript { script: self, table: &foreign_key.parent, prefix, out };
                 self.guard_restored_children(child, foreign_key, &mut work)?;
             }
         }
@@ -104,7 +106,12 @@ impl RevertScript<'_> {
             if (counts.added.rows + counts.changed.rows > 0 || is_overwritten)
                 && !self.is_restored(child)
             {
-                self.guard_live_children(child, foreign_key, &format!("quorlite_children_{number}"), out)?;
+                self.guard_live_children(
+                    child,
+                    foreign_key,
+                    &format!("quorlite_children_{number}"),
+                    out,
+                )?;
             }
         }
         Ok(())
@@ -195,7 +202,11 @@ impl RevertScript<'_> {
         batches.into_iter().try_for_each(|batch| batch.finish(work.out))?;
         let differs = exists(&known, &format!("NOT {} AND {may_be_new}", is_same(&known)));
         work.refuse_staged(&known, &conflict_message(child, CHANGED), &differs)?;
-        Ok(work.refuse_staged(&unknown, &conflict_message(child, UNKNOWN), &exists(&unknown, "1"))?)
+        Ok(work.refuse_staged(
+            &unknown,
+            &conflict_message(child, UNKNOWN),
+            &exists(&unknown, "1"),
+        )?)
     }
 
     fn guard_live_children(
@@ -205,7 +216,8 @@ impl RevertScript<'_> {
         name: &str,
         out: &mut dyn Write,
     ) -> Result<(), DiffError> {
-        let (ForeignKey { from, parent, to }, (wanted, seen)) = (foreign_key, (self.wanted, self.seen));
+        let (ForeignKey { from, parent, to }, (wanted, seen)) =
+            (foreign_key, (self.wanted, self.seen));
         let overwrites = self.preview.purpose == Purpose::Restore;
         let has_keys = seen.has(parent, to);
         if !wanted.has(parent, to)
@@ -262,7 +274,11 @@ impl RevertScript<'_> {
     }
 
     /// The columns of the foreign key, then those that the result and the wanted state share.
-    fn child_columns(&self, child: &str, foreign_key: &ForeignKey) -> rusqlite::Result<Vec<String>> {
+    fn child_columns(
+        &self,
+        child: &str,
+        foreign_key: &ForeignKey,
+    ) -> rusqlite::Result<Vec<String>> {
         let (schema, _) = self.resulting("table", child).expect("the link is of one");
         let mut shared = schema.columns(child, "hidden = 0")?;
         shared.retain(|column| self.wanted.has(child, std::slice::from_ref(column)));

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::hidden::{TableChanges, HiddenWrites};
+use super::hidden::{HiddenWrites, TableChanges};
 use crate::command::history;
 use crate::db::export::dump::literal::quote_name;
-use crate::db::schema::{SchemaObject, Formula, FileSchema, WriteStatement, WriteVerb, name_of};
+use crate::db::schema::{FileSchema, Formula, SchemaObject, WriteStatement, WriteVerb, name_of};
 use crate::db::sql::lexer::{self, Token};
 
 /// Begins the script of a revert. The number of the entry follows.
@@ -217,7 +217,12 @@ impl LaterWrites {
     }
 
     /// `key` has quoted columns of `table`. Any trigger of the `schemas` may have fired.
-    pub(super) fn reuse(&self, table: &SchemaObject, key: &[String], schemas: &[&FileSchema]) -> KeyReuse {
+    pub(super) fn reuse(
+        &self,
+        table: &SchemaObject,
+        key: &[String],
+        schemas: &[&FileSchema],
+    ) -> KeyReuse {
         let mut writes = self.writes.get(&table.owner).cloned().unwrap_or_default();
         let triggers: Vec<_> = schemas.iter().flat_map(|schema| schema.triggers()).collect();
         triggers.iter().flat_map(|it| it.steps_to(&table.owner)).for_each(|it| writes.note(it));

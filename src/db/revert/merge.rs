@@ -8,8 +8,8 @@ use std::io;
 use super::derived::MergeRule;
 use super::rows::{TableScript, exists, is_same};
 use super::staging::{StagingTable, same, staged};
-use crate::db::export::dump::literal::literal_of;
 use crate::db::diff::DiffError;
+use crate::db::export::dump::literal::literal_of;
 use crate::db::schema::Formula;
 
 const UNCERTAIN: &str = "it has been changed, or is a new row with a reused key; if it is the same \
@@ -64,7 +64,11 @@ impl MergeColumn<'_> {
 
 impl<'p> MergeRows<'p> {
     /// Tests that one of the columns that pass `filter` passes `test`.
-    fn any(&self, filter: impl Fn(&MergeColumn<'_>) -> bool, test: fn(&MergeColumn<'p>) -> String) -> String {
+    fn any(
+        &self,
+        filter: impl Fn(&MergeColumn<'_>) -> bool,
+        test: fn(&MergeColumn<'p>) -> String,
+    ) -> String {
         let tests = self.columns.iter().filter(|column| filter(column)).map(test);
         format!("({})", tests.chain(["0".to_owned()]).collect::<Vec<_>>().join(" OR "))
     }
@@ -73,7 +77,11 @@ impl<'p> MergeRows<'p> {
 impl TableScript<'_> {
     /// The staging tables have one key. If the entry has redefined the table, their other columns
     /// differ.
-    pub(super) fn merge(&mut self, made: &StagingTable, gone: &StagingTable) -> Result<(), DiffError> {
+    pub(super) fn merge(
+        &mut self,
+        made: &StagingTable,
+        gone: &StagingTable,
+    ) -> Result<(), DiffError> {
         let (script, indexes) = (self.script, self.script.indexes_around(self.table));
         // An index merges like its table only if it copies the columns one by one.
         if !indexes.iter().all(|index| script.is_fed_plainly(index)) {
@@ -83,7 +91,8 @@ impl TableScript<'_> {
             (self.pair(made, gone)?, script.preview.replaces("table", self.table));
         let deleted = format!("{} WHERE NOT {}", pairs.rows, exists(made, "1"));
         // The entry has changed only the definition of such a row.
-        let is_intact = format!("NOT {}", pairs.any(|it| it.old.is_some(), MergeColumn::was_changed));
+        let is_intact =
+            format!("NOT {}", pairs.any(|it| it.old.is_some(), MergeColumn::was_changed));
         self.skip(&pairs, &format!("{deleted} AND {is_intact}"))?;
         let lost = format!("{deleted} AND NOT {is_intact}");
         self.conflict(&pairs, "it has been deleted", &lost, true)?;
@@ -95,12 +104,16 @@ impl TableScript<'_> {
             let uncertain = format!("{} WHERE NOT {} AND {may_be_new}", pairs.live, is_same(made));
             self.conflict(&pairs, UNCERTAIN, &uncertain, can_skip)?;
         }
-        let readers =
-            script.derived_columns.iter().filter(|it| it.trigger.owner.eq_ignore_ascii_case(self.table));
+        let readers = script
+            .derived_columns
+            .iter()
+            .filter(|it| it.trigger.owner.eq_ignore_ascii_case(self.table));
         for derived in readers.filter(|it| it.formula > Formula::Copy) {
             let reads = |column: &MergeColumn<'_>| derived.inputs.contains(column.name);
-            let both =
-                [pairs.any(reads, MergeColumn::was_changed), pairs.any(reads, |it| it.differs(&it.now))];
+            let both = [
+                pairs.any(reads, MergeColumn::was_changed),
+                pairs.any(reads, |it| it.differs(&it.now)),
+            ];
             let why = format!("it has been changed again, and {}", derived.conflict_message());
             let rows = format!("{} WHERE {}", pairs.live, both.join(" AND "));
             self.conflict(&pairs, &why, &rows, false)?;
@@ -157,13 +170,16 @@ impl TableScript<'_> {
                 let is_rounded =
                     format!("typeof({now})='real' AND abs({now})>{PRECISE_MAX}+1000*abs({value})");
                 twice += &format!(" AND NOT ({} AND NOT ({is_rounded}))", is_number.join(" AND "));
-                let derived = self.script.derived_columns.iter().find(|it| it.maintains(self.table, name));
+                let derived =
+                    self.script.derived_columns.iter().find(|it| it.maintains(self.table, name));
                 if derived.is_none() && !self.script.options.keep_columns {
                     let hides = format!("({new} ISNULL OR abs({new}+0.0)>1e15)");
                     let rows = format!("{} WHERE {} AND {hides}", pairs.all, column.was_changed());
                     self.conflict(pairs, &format!("in {name}, {HIDDEN}"), &rows, false)?;
                 }
-                let way = derived.map(|it| format!(", and {}", it.conflict_message())).unwrap_or_default();
+                let way = derived
+                    .map(|it| format!(", and {}", it.conflict_message()))
+                    .unwrap_or_default();
                 (format!("nothing shows what was added to the wrong value{way}"), false)
             }
         };
@@ -172,7 +188,11 @@ impl TableScript<'_> {
         Ok(value)
     }
 
-    fn pair<'p>(&mut self, made: &'p StagingTable, gone: &StagingTable) -> Result<MergeRows<'p>, DiffError> {
+    fn pair<'p>(
+        &mut self,
+        made: &'p StagingTable,
+        gone: &StagingTable,
+    ) -> Result<MergeRows<'p>, DiffError> {
         let (shape, name, new) = (&made.shape, format!("{}_pairs", self.prefix), made.values());
         let key = |stage: &StagingTable, alias: &str| {
             let values = stage.shape.key_of(&staged(alias, stage.shape.columns.len()));
@@ -204,8 +224,10 @@ impl TableScript<'_> {
         };
         let columns = shape.columns.iter().zip(new).map(column).collect();
         let all = format!("{} s CROSS JOIN {} g ON ({its})=({theirs})", made.name, gone.name);
-        let mut pairs = MergeRows { name, rows, live, all, columns, made, blocker: "NULL".to_owned() };
-        for derived in self.script.derived_columns.iter().filter(|it| it.formula != Formula::Clock) {
+        let mut pairs =
+            MergeRows { name, rows, live, all, columns, made, blocker: "NULL".to_owned() };
+        for derived in self.script.derived_columns.iter().filter(|it| it.formula != Formula::Clock)
+        {
             let is_read = derived.trigger.owner.eq_ignore_ascii_case(self.table);
             let is_bound = |it: &MergeColumn<'_>| {
                 !derived.stays_in_row()

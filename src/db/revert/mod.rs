@@ -37,7 +37,6 @@
 mod derived;
 mod entry;
 mod error;
-mod restore_derived;
 mod guards;
 mod hidden;
 mod indexes;
@@ -45,12 +44,13 @@ mod key_reuse;
 mod later_writes;
 mod merge;
 mod plan;
+mod restore_derived;
 mod restore_rows;
+mod restore_tables;
 mod rows;
 mod script;
 mod shared_entry;
 mod staging;
-mod restore_tables;
 #[cfg(test)]
 mod tests;
 

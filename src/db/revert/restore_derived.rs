@@ -7,12 +7,12 @@
 use std::collections::BTreeSet;
 
 use super::derived::{DerivedColumn, count_in};
-use super::error::{TableRestoreRefusal, IndexAdvice};
+use super::error::{IndexAdvice, TableRestoreRefusal};
 use super::indexes::is_mirror;
 use super::restore_tables::TableRestorePlanner;
-use crate::db::export::dump::RowStorage;
 use crate::db::diff::{Comparison, Counts, DiffError, Purpose};
-use crate::db::schema::{SchemaObject, Formula, TableInfo, Trigger, WriteVerb};
+use crate::db::export::dump::RowStorage;
+use crate::db::schema::{Formula, SchemaObject, TableInfo, Trigger, WriteVerb};
 
 /// What a restore does for an index.
 enum IndexRestoreAction {
@@ -37,8 +37,9 @@ impl TableRestorePlanner<'_> {
         });
         let kept: Vec<SchemaObject> = feeders.map(|trigger| trigger.object.clone()).collect();
         let names: BTreeSet<_> = kept.iter().map(|one| one.name.to_ascii_lowercase()).collect();
-        let is_replaced =
-            |one: &SchemaObject| one.kind == "trigger" && names.contains(&one.name.to_ascii_lowercase());
+        let is_replaced = |one: &SchemaObject| {
+            one.kind == "trigger" && names.contains(&one.name.to_ascii_lowercase())
+        };
         self.all.new.replace(is_replaced, kept);
     }
 
@@ -65,20 +66,30 @@ impl TableRestorePlanner<'_> {
         Ok(must_compare)
     }
 
-    fn choose(&self, index: &str, sources: &BTreeSet<String>) -> Result<IndexRestoreAction, TableRestoreRefusal> {
+    fn choose(
+        &self,
+        index: &str,
+        sources: &BTreeSet<String>,
+    ) -> Result<IndexRestoreAction, TableRestoreRefusal> {
         let [live, file] = self.all.sides("table", index);
         let (is_named, is_whole) =
             (self.tables.contains(index), self.all.purpose != Purpose::Missing);
         let object = if is_named { live.or(file) } else { live };
         let object = object.filter(|index| !is_mirror(index, &[&self.all.old, &self.all.new]));
-        let Some(rows) = object.map(SchemaObject::storage) else { return Ok(IndexRestoreAction::Nothing) };
+        let Some(rows) = object.map(SchemaObject::storage) else {
+            return Ok(IndexRestoreAction::Nothing);
+        };
         // The application fills it, so only the file knows what belongs into it.
         if let RowStorage::External(content) = &rows
             && sources.is_empty()
         {
             let has_both =
                 is_named && is_whole && self.tables.contains(&content.to_ascii_lowercase());
-            return Ok(if has_both { IndexRestoreAction::Copy } else { IndexRestoreAction::Nothing });
+            return Ok(if has_both {
+                IndexRestoreAction::Copy
+            } else {
+                IndexRestoreAction::Nothing
+            });
         }
         let is_all_gone = sources.iter().all(|table| self.all.old.find("table", table).is_none());
         if is_named && (is_whole || (live.is_none() && is_all_gone)) {
@@ -90,7 +101,11 @@ impl TableRestorePlanner<'_> {
         let Some(&table) = changed.first() else {
             let is_blind = is_named && sources.is_empty() && rows == RowStorage::Contentless;
             let table = index.to_owned();
-            return if is_blind { Err(TableRestoreRefusal::NoPairs { table }) } else { Ok(IndexRestoreAction::Nothing) };
+            return if is_blind {
+                Err(TableRestoreRefusal::NoPairs { table })
+            } else {
+                Ok(IndexRestoreAction::Nothing)
+            };
         };
         // A named index may also have lost entries on its own.
         let added_to = |table: &str| self.all.counts(table).added.rows;
@@ -124,7 +139,8 @@ impl TableRestorePlanner<'_> {
     /// An index from the file may hold the file's row ids, so its tables need them too.
     fn plan_copy(&mut self, index: String, sources: &BTreeSet<String>) -> Result<(), DiffError> {
         let mut sources = sources.clone();
-        if let Some(RowStorage::External(content)) = self.all.new.find("table", &index).map(SchemaObject::storage)
+        if let Some(RowStorage::External(content)) =
+            self.all.new.find("table", &index).map(SchemaObject::storage)
         {
             sources.insert(content.to_ascii_lowercase());
         }
@@ -146,11 +162,12 @@ impl TableRestorePlanner<'_> {
     pub(super) fn plan_derived(&mut self) -> Result<(), DiffError> {
         let (all, is_whole) = (&self.all, self.all.purpose == Purpose::Restore);
         let sides = [&all.old, &all.new];
-        let derived_columns =
-            sides.iter().flat_map(|it| it.objects.iter().flat_map(|one| DerivedColumn::all(it, one)));
+        let derived_columns = sides
+            .iter()
+            .flat_map(|it| it.objects.iter().flat_map(|one| DerivedColumn::all(it, one)));
         let (mut followed, mut refusal) = (Vec::new(), None);
-        for derived in
-            derived_columns.filter(|it| (it.accumulates() || it.column.is_none()) && !it.stays_in_row())
+        for derived in derived_columns
+            .filter(|it| (it.accumulates() || it.column.is_none()) && !it.stays_in_row())
         {
             let (source, target) = (&derived.trigger.owner, &derived.target);
             let [has_source, has_target] = [source, target].map(|it| self.tables.contains(it));
@@ -187,7 +204,10 @@ impl TableRestorePlanner<'_> {
                 || all.old.find("table", source).is_none();
             if is_stale && is_kept {
                 let table = if has_source { target } else { source }.clone();
-                refusal.get_or_insert(TableRestoreRefusal::Derived { complaint: derived.conflict_message(), table });
+                refusal.get_or_insert(TableRestoreRefusal::Derived {
+                    complaint: derived.conflict_message(),
+                    table,
+                });
             }
         }
         self.all.restore.followed.extend(followed);

@@ -6,7 +6,7 @@ use rusqlite::types::ValueRef;
 
 use super::rows::{TableScript, is_same};
 use super::script::refuse;
-use super::staging::{TableShape, StagingTable, copy_table, staged};
+use super::staging::{StagingTable, TableShape, copy_table, staged};
 use crate::db::check::inventory::count_sql;
 use crate::db::diff::{DiffError, Purpose, rows};
 use crate::db::schema::TableInfo;
@@ -33,7 +33,8 @@ impl TableScript<'_> {
         let (now, shared) = (shape(&old.columns), new.shared_with(&old));
         let (made, gone) = (self.stage("made", &now)?, self.stage("gone", &shape(&shared))?);
         let list = [vec![new.rowid.unwrap_or("NULL").to_owned()], shared.clone()].concat();
-        let keyless = TableShape { columns: shared, key: Vec::new(), rowid: old.rowid, ..now.clone() };
+        let keyless =
+            TableShape { columns: shared, key: Vec::new(), rowid: old.rowid, ..now.clone() };
         let back = self.stage("back", &keyless)?;
         let mut batches = [made.batch(), gone.batch(), back.batch()];
         if is_whole {
@@ -71,7 +72,11 @@ impl TableScript<'_> {
     }
 
     /// Without a key, nothing else stops a row that somebody has put back from coming twice.
-    fn guard_copies(&mut self, back: &StagingTable, table: &TableInfo<'_>) -> Result<(), DiffError> {
+    fn guard_copies(
+        &mut self,
+        back: &StagingTable,
+        table: &TableInfo<'_>,
+    ) -> Result<(), DiffError> {
         let Some((row_pairs, _)) = table.row_pairs else { return Ok(()) };
         let (name, columns) = (&back.name, staged("", back.shape.columns.len()).join(","));
         writeln!(self.out, "CREATE INDEX temp.{name}_values ON {name}({columns});")?;

@@ -7,9 +7,9 @@ use std::path::Path;
 use super::error::TableRestoreRefusal;
 use super::plan::RevertPlan;
 use super::script::RevertOptions;
-use crate::db::export::dump::RowStorage;
 use crate::db::diff::{Change, Comparison, Counts, DiffError, Difference, Purpose, rows};
-use crate::db::schema::{SchemaObject, TableMigration, RowPairs, TableInfo};
+use crate::db::export::dump::RowStorage;
+use crate::db::schema::{RowPairs, SchemaObject, TableInfo, TableMigration};
 
 /// A restore that is being planned. All names are in lower case.
 pub(super) struct TableRestorePlanner<'r> {
@@ -41,8 +41,13 @@ impl RevertPlan {
         } else {
             tables.iter().map(|name| name.to_ascii_lowercase()).collect()
         };
-        let mut restore =
-            TableRestorePlanner { all, options: &options, tables, merged: BTreeSet::new(), refusal: None };
+        let mut restore = TableRestorePlanner {
+            all,
+            options: &options,
+            tables,
+            merged: BTreeSet::new(),
+            refusal: None,
+        };
         restore.plan()?;
         restore.all.restore.refusal = restore.refusal.map(|why| why.to_string());
         Ok(Self { preview: restore.all, options, entry: None })
@@ -104,7 +109,11 @@ impl TableRestorePlanner<'_> {
     }
 
     /// A newer table with the columns of `then` that has more of its rows than `now` has.
-    fn find_renamed_table(&self, then: &SchemaObject, now: &SchemaObject) -> Result<Option<String>, DiffError> {
+    fn find_renamed_table(
+        &self,
+        then: &SchemaObject,
+        now: &SchemaObject,
+    ) -> Result<Option<String>, DiffError> {
         let file = TableInfo::read(&self.all.new, then)?;
         let lacks = |table: &SchemaObject| -> Result<u64, DiffError> {
             let counts = rows::count(Some(&TableInfo::read(&self.all.old, table)?), Some(&file))?;
@@ -170,7 +179,8 @@ impl TableRestorePlanner<'_> {
         let (Some(old), Some(new)) = (old, new) else { return Ok(()) };
         let (table, is_whole) = (name.to_owned(), self.all.purpose != Purpose::Missing);
         if old.storage() == RowStorage::Own && new.storage() == RowStorage::Own {
-            let (live, file) = (TableInfo::read(&self.all.old, old)?, TableInfo::read(&self.all.new, new)?);
+            let (live, file) =
+                (TableInfo::read(&self.all.old, old)?, TableInfo::read(&self.all.new, new)?);
             let gained = live.columns.iter().find(|column| !file.has(column));
             let lost = file.columns.iter().find(|column| !live.has(column));
             if is_whole && (gained.is_none() || lost.is_some()) {

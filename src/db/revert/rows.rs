@@ -7,12 +7,12 @@
 use std::io::{self, Write};
 
 use super::script::{RevertScript, refuse};
-use super::staging::{TableShape, StagingTable, StagedRows, copy_rows, copy_table, same, staged};
+use super::staging::{StagedRows, StagingTable, TableShape, copy_rows, copy_table, same, staged};
 use crate::db::check::inventory::count_sql;
+use crate::db::diff::DiffError;
 use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::{literal_of, quote_name};
-use crate::db::diff::DiffError;
-use crate::db::schema::{SchemaObject, FileSchema, TableInfo};
+use crate::db::schema::{FileSchema, SchemaObject, TableInfo};
 
 const CHANGED: &str = "it has been changed";
 
@@ -158,7 +158,12 @@ impl TableScript<'_> {
         StagingTable::new(format!("{}_{purpose}", self.prefix), shape.clone(), self.out)
     }
 
-    fn fill(&mut self, stage: &StagingTable, schema: &FileSchema, taken: StagedRows) -> Result<(), DiffError> {
+    fn fill(
+        &mut self,
+        stage: &StagingTable,
+        schema: &FileSchema,
+        taken: StagedRows,
+    ) -> Result<(), DiffError> {
         copy_rows(schema, &stage.shape.select(taken), &stage.name, self.out)
     }
 
@@ -195,13 +200,22 @@ impl TableScript<'_> {
         )
     }
 
-    pub(super) fn refuse_staged(&mut self, stage: &StagingTable, why: &str, test: &str) -> io::Result<()> {
+    pub(super) fn refuse_staged(
+        &mut self,
+        stage: &StagingTable,
+        why: &str,
+        test: &str,
+    ) -> io::Result<()> {
         let rows = format!("{} s WHERE {test}", stage.name);
         self.refuse(&stage.shape.label(&stage.values()), why, &rows)
     }
 
     /// Moves the changed rows out of `gone`. They keep their live row id and their newer columns.
-    pub(super) fn keep(&mut self, gone: &StagingTable, now: &TableShape) -> io::Result<StagingTable> {
+    pub(super) fn keep(
+        &mut self,
+        gone: &StagingTable,
+        now: &TableShape,
+    ) -> io::Result<StagingTable> {
         let (kept, values) = (self.stage("kept", now)?, gone.values());
         let value = |column: &String| {
             gone.shape.position(column).map_or(format!("l.{column}"), |at| values[at].clone())
@@ -244,7 +258,12 @@ impl TableScript<'_> {
     }
 
     /// Lists the live rows that equal a staged one, and refuses unless `expected` is their number.
-    fn count_equal(&mut self, stage: &StagingTable, expected: &str, why: &str) -> Result<(), DiffError> {
+    fn count_equal(
+        &mut self,
+        stage: &StagingTable,
+        expected: &str,
+        why: &str,
+    ) -> Result<(), DiffError> {
         let StagingTable { name, shape } = stage;
         let hidden = "its columns hide every name of the row id";
         let id = shape.rowid.ok_or_else(|| DiffError::Unreadable(hidden.to_owned()))?;
@@ -279,13 +298,18 @@ impl TableScript<'_> {
     }
 
     /// Saves the rows that were added since, if the old definition can hold all their values.
-    fn save_later_rows(&mut self, now: &TableShape, before: Option<&TableShape>) -> Result<Option<StagingTable>, DiffError> {
+    fn save_later_rows(
+        &mut self,
+        now: &TableShape,
+        before: Option<&TableShape>,
+    ) -> Result<Option<StagingTable>, DiffError> {
         let (label, rows) = (now.label(&now.values("l")), format!("main.{} l", now.name));
         let mut shared = before.cloned();
         if let Some(shared) = &mut shared {
             shared.columns.retain(|column| now.position(column).is_some());
         }
-        let has_key = |it: &TableShape| it.key.iter().all(|part| it.position(&part.column).is_some());
+        let has_key =
+            |it: &TableShape| it.key.iter().all(|part| it.position(&part.column).is_some());
         let Some(shared) = shared.filter(|it| !it.columns.is_empty() && has_key(it)) else {
             self.refuse(&label, "it was added later, and would go with the table", &rows)?;
             return Ok(None);
@@ -334,7 +358,12 @@ impl TableScript<'_> {
         let mut verb = if is_findable { "OR IGNORE" } else { "OR ABORT" };
         let mut rows = format!("{name} s");
         // The statements of triggers take over this verb, and must not skip anything.
-        if self.script.running_triggers.iter().any(|(it, _)| it.owner.eq_ignore_ascii_case(self.table)) {
+        if self
+            .script
+            .running_triggers
+            .iter()
+            .any(|(it, _)| it.owner.eq_ignore_ascii_case(self.table))
+        {
             let table = self.script.live.find("table", self.table);
             verb = if table.is_some_and(|it| it.has_word("conflict")) { "OR ABORT" } else { "" };
             rows += &format!(" WHERE NOT {}", exists(stage, "1"));

@@ -11,11 +11,11 @@ use rusqlite::config::DbConfig;
 use super::derived::DerivedColumn;
 use super::error::{CONFLICTS, LISTED_MAX, OUTDATED};
 use super::indexes::IndexAction;
-use super::later_writes::{COMMENT, RevertedEntry, RESTORE_COMMENT};
+use super::later_writes::{COMMENT, RESTORE_COMMENT, RevertedEntry};
 use super::rows::TableScript;
-use crate::db::export::dump::literal::{literal_of, quote_name};
 use crate::db::diff::{Change, Comparison, DiffError, Number};
-use crate::db::schema::{SchemaObject, FileSchema};
+use crate::db::export::dump::literal::{literal_of, quote_name};
+use crate::db::schema::{FileSchema, SchemaObject};
 
 /// Characters shown of a row's key. It is enough for a UUID or an email address.
 const LABEL_CHARACTERS_MAX: usize = 60;
@@ -111,9 +111,19 @@ impl<'p> RevertScript<'p> {
             connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_VIEW, true)?;
         }
         let (derived_columns, indexes, running_triggers) = (Vec::new(), Vec::new(), Vec::new());
-        let mut own =
-            Self { preview, wanted, seen, live, entry, options, derived_columns, indexes, running_triggers };
-        own.derived_columns = own.result().flat_map(|(schema, one)| DerivedColumn::all(schema, one)).collect();
+        let mut own = Self {
+            preview,
+            wanted,
+            seen,
+            live,
+            entry,
+            options,
+            derived_columns,
+            indexes,
+            running_triggers,
+        };
+        own.derived_columns =
+            own.result().flat_map(|(schema, one)| DerivedColumn::all(schema, one)).collect();
         let indexes = own.result().map(|(_, one)| one).filter(|one| one.module.is_some());
         own.indexes = indexes.map(|index| (index, own.index_action(index))).collect();
         own.running_triggers = own.find_running_triggers();
@@ -121,13 +131,19 @@ impl<'p> RevertScript<'p> {
     }
 
     /// The schema from which the result has this element, and the element.
-    pub(super) fn resulting(&self, kind: &str, name: &str) -> Option<(&'p FileSchema, &'p SchemaObject)> {
+    pub(super) fn resulting(
+        &self,
+        kind: &str,
+        name: &str,
+    ) -> Option<(&'p FileSchema, &'p SchemaObject)> {
         let schema = if self.preview.replaces(kind, name) { self.wanted } else { self.live };
         Some((schema, schema.find(kind, name)?))
     }
 
     /// The elements that exist after the script.
-    pub(super) fn result(&self) -> impl Iterator<Item = (&'p FileSchema, &'p SchemaObject)> + use<'p> {
+    pub(super) fn result(
+        &self,
+    ) -> impl Iterator<Item = (&'p FileSchema, &'p SchemaObject)> + use<'p> {
         let Self { preview, wanted, live, .. } = *self;
         let is_replaced = move |one: &&SchemaObject| preview.replaces(&one.kind, &one.name);
         let back = wanted.objects.iter().filter(is_replaced).map(move |one| (wanted, one));
@@ -170,7 +186,8 @@ impl<'p> RevertScript<'p> {
         self.refuse_new_parents(out)?;
         self.check_indexes(out)?;
         for kind in ["trigger", "view", "index"] {
-            for one in self.live.objects.iter().filter(|one| one.kind == kind && self.recreates(one))
+            for one in
+                self.live.objects.iter().filter(|one| one.kind == kind && self.recreates(one))
             {
                 writeln!(out, "DROP {kind} main.{};", quote_name(&one.name))?;
             }
@@ -219,7 +236,8 @@ impl<'p> RevertScript<'p> {
         });
         for (number, table) in tables.into_iter().enumerate() {
             let (prefix, name) = (format!("quorlite_{number}"), literal_of(table.name.as_str()));
-            let counts = |one: Option<&SchemaObject>| one.is_some_and(|it| it.has_word("autoincrement"));
+            let counts =
+                |one: Option<&SchemaObject>| one.is_some_and(|it| it.has_word("autoincrement"));
             let own = format!("FROM main.sqlite_sequence WHERE name={name} COLLATE NOCASE");
             // Dropping the table forgets its counter, which must never fall.
             let counter = self.wanted.counter(&table.name)?;
@@ -228,7 +246,8 @@ impl<'p> RevertScript<'p> {
             if counts(self.live.find("table", &table.name)) {
                 writeln!(out, "{save}")?;
             }
-            let mut work = TableScript { script: self, table: &table.name, prefix: prefix.clone(), out };
+            let mut work =
+                TableScript { script: self, table: &table.name, prefix: prefix.clone(), out };
             if table.change() == Change::Changed { work.in_place() } else { work.recreate() }
                 .map_err(|error| error.at(&table.name))?;
             if counts(self.resulting("table", &table.name).map(|(_, object)| object)) {
@@ -250,7 +269,8 @@ impl<'p> RevertScript<'p> {
         // Triggers fire in an order that follows from the order of their creation. One that is out
         // of its old order was created since, and so were all that follow it.
         let (mut last, mut elements) = (BTreeMap::new(), Vec::new());
-        for (_, one) in self.result().filter(|(_, one)| one.kind != "table" && self.recreates(one)) {
+        for (_, one) in self.result().filter(|(_, one)| one.kind != "table" && self.recreates(one))
+        {
             let mut rank = place(self.wanted, one);
             if !self.preview.replaces(&one.kind, &one.name) {
                 let last = last.entry((&one.kind, &one.owner)).or_insert(0);

@@ -12,9 +12,9 @@ use std::io::{self, Write};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Row};
 
-use crate::db::export::dump::literal::push_value;
 use crate::db::diff::DiffError;
-use crate::db::schema::{SchemaObject, KeyPart, FileSchema, TableInfo};
+use crate::db::export::dump::literal::push_value;
+use crate::db::schema::{FileSchema, KeyPart, SchemaObject, TableInfo};
 
 /// An INSERT ends after this many bytes. Long ones run faster, and short ones need less memory.
 const STATEMENT_BYTES: usize = 64 << 10;
@@ -56,7 +56,8 @@ pub(super) struct InsertBatch {
 
 impl TableShape {
     pub(super) fn read(schema: &FileSchema, object: &SchemaObject) -> rusqlite::Result<Self> {
-        let TableInfo { name, mut columns, mut key, mut rowid, .. } = TableInfo::read(schema, object)?;
+        let TableInfo { name, mut columns, mut key, mut rowid, .. } =
+            TableInfo::read(schema, object)?;
         // The row ids of a virtual table never move, so they are its key.
         if object.module.is_some()
             && let Some(id) = rowid.take()

@@ -69,7 +69,11 @@ struct ColumnFlags {
 }
 
 /// Changes the column, or nothing. Foreign keys must be off. `renew` gives a new time limit.
-pub(super) fn run(connection: &Connection, redefinition: &Redefinition, renew: &dyn Fn()) -> Result<()> {
+pub(super) fn run(
+    connection: &Connection,
+    redefinition: &Redefinition,
+    renew: &dyn Fn(),
+) -> Result<()> {
     let (was_open, row_id) = (!connection.is_autocommit(), connection.last_insert_rowid());
     connection.execute_batch(&format!("SAVEPOINT {STAGING}"))?;
     let changes = connection.changes();
@@ -89,8 +93,10 @@ pub(super) fn run(connection: &Connection, redefinition: &Redefinition, renew: &
 fn rebuild(connection: &Connection, redefinition: &Redefinition) -> Result<()> {
     let (table, sql) = find_table(connection, redefinition)?;
     let (quoted, old) = (format!("main.{}", quote_name(&table)), columns(connection, &table)?);
-    let position = old.iter().position(|column| column.name.eq_ignore_ascii_case(&redefinition.column));
-    let position = position.ok_or_else(|| refusal(format!("no such column: {table}.{}", redefinition.column)))?;
+    let position =
+        old.iter().position(|column| column.name.eq_ignore_ascii_case(&redefinition.column));
+    let position = position
+        .ok_or_else(|| refusal(format!("no such column: {table}.{}", redefinition.column)))?;
     let mut others = connection.prepare(INDEXES_AND_TRIGGERS)?;
     let others = others.query_map([&table], |row| row.get(0))?.collect::<Result<Vec<String>>>()?;
     let counter = counter(connection, &table, &sql)?;
@@ -117,7 +123,8 @@ fn rebuild(connection: &Connection, redefinition: &Redefinition) -> Result<()> {
     let new = columns(connection, &table)?;
     check_change(&old, &new, position)?;
     let keeps_row_ids = connection.query_row(HAS_OWN_ROW_IDS, [&table], |row| row.get(0))?;
-    let is_stored = |position: &usize| new.get(*position).map_or(keeps_row_ids, |it| !it.is_generated);
+    let is_stored =
+        |position: &usize| new.get(*position).map_or(keeps_row_ids, |it| !it.is_generated);
     let list = |all: &[String]| {
         (0..all.len()).filter(is_stored).map(|at| all[at].as_str()).collect::<Vec<_>>().join(",")
     };
@@ -190,7 +197,8 @@ fn find_table(connection: &Connection, redefinition: &Redefinition) -> Result<(S
     let read = |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get(1)?, row.get(2)?));
     let found: Option<(String, String, bool)> =
         connection.query_row(TABLE, [name], read).optional()?;
-    let is_main = redefinition.schema.as_ref().is_none_or(|schema| schema.eq_ignore_ascii_case("main"));
+    let is_main =
+        redefinition.schema.as_ref().is_none_or(|schema| schema.eq_ignore_ascii_case("main"));
     let (table, sql, is_special) = match found {
         Some(found) if is_main => found,
         _ => return Err(refusal(format!("no such table: {name}"))),
@@ -245,12 +253,21 @@ fn check_change(old: &[ColumnFlags], new: &[ColumnFlags], position: usize) -> Re
 
 /// Counts the rows without a parent, for each foreign key that has the column at either end.
 /// `PRAGMA foreign_key_check` would fail while drizzle-kit has dropped the unique indexes.
-fn count_orphans(connection: &Connection, table: &str, column: &str) -> Result<Vec<(KeyColumns, i64)>> {
+fn count_orphans(
+    connection: &Connection,
+    table: &str,
+    column: &str,
+) -> Result<Vec<(KeyColumns, i64)>> {
     let mut keys: BTreeMap<(String, i64), KeyColumns> = BTreeMap::new();
     let mut select = connection.prepare(KEYS)?;
     let mut rows = select.query([table])?;
     while let Some(row) = rows.next()? {
-        let new = KeyColumns { child: row.get(0)?, parent: row.get(2)?, from: Vec::new(), to: Vec::new() };
+        let new = KeyColumns {
+            child: row.get(0)?,
+            parent: row.get(2)?,
+            from: Vec::new(),
+            to: Vec::new(),
+        };
         let key = keys.entry((new.child.clone(), row.get(1)?)).or_insert(new);
         key.from.push(row.get(3)?);
         key.to.push(row.get(4)?);

@@ -12,9 +12,9 @@ use rusqlite::hooks::Authorization::{self, Allow, Deny, Ignore};
 use rusqlite::hooks::{AuthAction, AuthContext, TransactionOperation};
 use rusqlite::{Connection, Result};
 
-use super::statement_cache::CachingConnection;
 use super::denial::AuthorizerDenial;
 use super::schema::{self, SchemaSummary};
+use super::statement_cache::CachingConnection;
 use crate::db::check;
 use crate::db::legacy::rules;
 use crate::db::sql::pragmas::{self, PragmaPolicy};
@@ -261,7 +261,11 @@ impl Authorizer {
         Ok(())
     }
 
-    fn authorize(&self, access: ConnectionMode, context: &AuthContext<'_>) -> Result<Authorization, AuthorizerDenial> {
+    fn authorize(
+        &self,
+        access: ConnectionMode,
+        context: &AuthContext<'_>,
+    ) -> Result<Authorization, AuthorizerDenial> {
         match context.action {
             _ if self.trusted.get() => Ok(Allow),
             _ if self.is_legacy() && rules::refuses(context) => Err(AuthorizerDenial::NotUpgraded),
@@ -328,7 +332,11 @@ impl Authorizer {
         Ok(())
     }
 
-    fn authorize_action(&self, access: ConnectionMode, context: &AuthContext<'_>) -> Result<(), AuthorizerDenial> {
+    fn authorize_action(
+        &self,
+        access: ConnectionMode,
+        context: &AuthContext<'_>,
+    ) -> Result<(), AuthorizerDenial> {
         use AuthAction as A;
         // `CREATE TABLE temp.x` appears only as an insert into the temporary schema. Updates do not
         // count, because every ALTER TABLE updates that schema.
@@ -361,7 +369,9 @@ impl Authorizer {
                 Err(AuthorizerDenial::WriteInQuery)
             }
             A::Transaction { operation: TransactionOperation::Begin } => Ok(()),
-            A::Transaction { .. } if self.in_request_transaction.get() => Err(AuthorizerDenial::TransactionControl),
+            A::Transaction { .. } if self.in_request_transaction.get() => {
+                Err(AuthorizerDenial::TransactionControl)
+            }
             A::Insert { table_name }
             | A::Delete { table_name }
             | A::Update { table_name, .. }
@@ -395,9 +405,13 @@ impl Authorizer {
         match (used, access, value) {
             (PragmaPolicy::Forbidden, ..) => Err(AuthorizerDenial::Pragma),
             (PragmaPolicy::Action, ConnectionMode::Read, _) => Err(AuthorizerDenial::WriteInQuery),
-            (PragmaPolicy::Query, ..) | (_, _, None) | (PragmaPolicy::FileSetting | PragmaPolicy::WriteSetting | PragmaPolicy::Action, ConnectionMode::Write, _) => {
-                Ok(Allow)
-            }
+            (PragmaPolicy::Query, ..)
+            | (_, _, None)
+            | (
+                PragmaPolicy::FileSetting | PragmaPolicy::WriteSetting | PragmaPolicy::Action,
+                ConnectionMode::Write,
+                _,
+            ) => Ok(Allow),
             (PragmaPolicy::Ignored, ..) => Ok(Ignore),
             (_, _, Some(mode)) if name == "locking_mode" && mode.eq_ignore_ascii_case("normal") => {
                 Ok(Ignore)
@@ -430,7 +444,9 @@ impl Authorizer {
             }
             (_, ConnectionMode::Read, _) => Err(AuthorizerDenial::WriteInQuery),
             _ if name == "writable_schema" => Err(AuthorizerDenial::WritableSchema),
-            (PragmaPolicy::ReadOnly | PragmaPolicy::Server | PragmaPolicy::Recovery, ..) => Err(AuthorizerDenial::Pragma),
+            (PragmaPolicy::ReadOnly | PragmaPolicy::Server | PragmaPolicy::Recovery, ..) => {
+                Err(AuthorizerDenial::Pragma)
+            }
         }
     }
 }

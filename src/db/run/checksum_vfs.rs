@@ -16,9 +16,9 @@ use rusqlite::ffi;
 
 use super::fault::{PageCorruption, note_disk_full};
 use super::vfs;
+use crate::db::files::checksum::PageId;
 use crate::db::files::header::HEADER_BYTES;
 use crate::db::files::page_sums::{PageLocation, PageSums};
-use crate::db::files::checksum::PageId;
 use crate::db::files::wal;
 use crate::os;
 
@@ -157,7 +157,9 @@ unsafe extern "C" fn open(
         }
         let database = CStr::from_ptr(ffi::sqlite3_filename_database(name)).to_bytes();
         let database = canonical(Path::new(OsStr::from_bytes(database)));
-        if let Some((_, sums)) = os::lock(&CHECKED_DATABASES).iter().rfind(|(path, _)| *path == database) {
+        if let Some((_, sums)) =
+            os::lock(&CHECKED_DATABASES).iter().rfind(|(path, _)| *path == database)
+        {
             let default = &*(*file).pMethods;
             tail(file).write(CheckedFile { default, sums: sums.clone(), is_wal });
             (*file).pMethods = methods_over(default);

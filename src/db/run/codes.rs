@@ -5,8 +5,8 @@
 
 use std::ffi::c_int;
 
-use FaultKind::{Damaged, DiskFull, InputOutput, OutOfMemory, Stopped, Unavailable};
 use ErrorScope::{Local, Statement};
+use FaultKind::{Damaged, DiskFull, InputOutput, OutOfMemory, Stopped, Unavailable};
 use rusqlite::ffi;
 
 use super::fault::FaultKind;

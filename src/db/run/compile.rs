@@ -25,7 +25,10 @@ pub(in crate::db) fn is_cacheable(sql: &str) -> bool {
         && memchr::memchr(b';', sql.trim_end_matches(ends).as_bytes()).is_none()
         && !matches!(
             StatementClass::of(sql),
-            StatementClass::Explain | StatementClass::Pragma | StatementClass::ForeignKeys(_) | StatementClass::Alter
+            StatementClass::Explain
+                | StatementClass::Pragma
+                | StatementClass::ForeignKeys(_)
+                | StatementClass::Alter
         )
 }
 

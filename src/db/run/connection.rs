@@ -14,12 +14,12 @@ use rusqlite::limits::Limit;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, OpenFlags, Result, version_number};
 
-use super::authorizer::{ConnectionMode, Dialect, Authorizer};
+use super::authorizer::{Authorizer, ConnectionMode, Dialect};
 use super::counters::ChangeCounters;
 use super::fault::{Fault, FaultKind};
-use super::instruction_limit::{Interrupter, InstructionMeter};
-use super::statement_cache::CachingConnection;
+use super::instruction_limit::{InstructionMeter, Interrupter};
 use super::random::{self, SeededRandom};
+use super::statement_cache::CachingConnection;
 use super::vfs::WriterVfs;
 use super::{extensions, raw, search};
 use crate::db::cache::{self, WriteBackCache};

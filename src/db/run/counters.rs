@@ -40,7 +40,9 @@ impl ChangeCounters {
         let source = Arc::clone(&counters);
         connection.create_scalar_function("total_changes", 0, flags, move |context| {
             let (_, total) = raw::changes(context)?;
-            if let Some(SessionTotals { total_changes, total_before }) = *lock(&source.session_totals) {
+            if let Some(SessionTotals { total_changes, total_before }) =
+                *lock(&source.session_totals)
+            {
                 return Ok(total_changes.saturating_add(total - total_before).cast_signed());
             }
             Ok(total.saturating_sub(source.total_before.load(Ordering::Relaxed)).cast_signed())

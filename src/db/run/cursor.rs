@@ -2,9 +2,9 @@
 
 use rusqlite::{Error, ffi};
 
-use super::execute::{RowCounts, RowsOf, Executor, ExecError};
+use super::execute::{ExecError, Executor, RowCounts, RowsOf};
 use super::outcome::StatementResult;
-use super::rows::{SinkError, FetchedRow, RowSink, too_large};
+use super::rows::{FetchedRow, RowSink, SinkError, too_large};
 use super::{fault, raw};
 use crate::db::sql::class::StatementClass;
 
@@ -27,7 +27,9 @@ impl Executor<'_> {
                 Ok(Some(row)) => row,
                 Ok(None) => break,
                 Err(error) => {
-                    if is_unparsed(&error) && matches!(class, StatementClass::Create | StatementClass::Alter) {
+                    if is_unparsed(&error)
+                        && matches!(class, StatementClass::Create | StatementClass::Alter)
+                    {
                         self.authorizer.note_unparsed();
                     }
                     return Err(self.exec_error(&error));

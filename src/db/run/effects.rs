@@ -82,7 +82,8 @@ impl RequestEffects {
             }
             (StatementClass::Rollback | StatementClass::RollbackTo, _) => self.roll_back(),
             _ => {
-                return class.is_control() || matches!(class, StatementClass::Blank | StatementClass::ForeignKeys(_));
+                return class.is_control()
+                    || matches!(class, StatementClass::Blank | StatementClass::ForeignKeys(_));
             }
         }
         true
@@ -131,9 +132,14 @@ impl RequestEffects {
     }
 
     pub(in crate::db) fn of_text(&self, position: usize) -> TextEffects<'_> {
-        self.texts.get(position).map_or_else(TextEffects::default, |&TextEnd { end, taken, has_succeeded }| {
-            TextEffects { effects: &self.effects[self.start_of(position)..end], has_succeeded, taken }
-        })
+        self.texts.get(position).map_or_else(
+            TextEffects::default,
+            |&TextEnd { end, taken, has_succeeded }| TextEffects {
+                effects: &self.effects[self.start_of(position)..end],
+                has_succeeded,
+                taken,
+            },
+        )
     }
 
     fn start_of(&self, text: usize) -> usize {

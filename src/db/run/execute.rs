@@ -8,17 +8,17 @@ use std::cell::{Cell, RefCell};
 use rusqlite::config::DbConfig;
 use rusqlite::{Error, StatementStatus, ffi};
 
-use super::authorizer::{ConnectionMode, CompileEvent, Authorizer};
+use super::authorizer::{Authorizer, CompileEvent, ConnectionMode};
 use super::bind::{BindError, Bindings, check_names};
 use super::connection::without_foreign_keys;
-use super::fault::{self, Fault, FaultKind};
-use super::statement_cache::CachingConnection;
-use super::outcome::StatementResult;
 use super::denial::AuthorizerDenial;
-use super::rows::{RowBuffer, RowSink};
 use super::effects::RequestEffects;
+use super::fault::{self, Fault, FaultKind};
+use super::outcome::StatementResult;
+use super::rows::{RowBuffer, RowSink};
+use super::statement_cache::CachingConnection;
 use super::uncommitted::UncommittedWrites;
-use super::{compile, alter_column, schema};
+use super::{alter_column, compile, schema};
 use crate::command::Statement;
 use crate::db::capture::ChangeRecorder;
 use crate::db::sql::class::StatementClass;
@@ -118,7 +118,10 @@ pub(in crate::db) struct Executor<'c> {
 
 impl Executor<'_> {
     /// Runs all statements of a text and returns the last result. Stops at the first failure.
-    pub(in crate::db) fn execute(&self, statement: &Statement) -> Result<StatementResult, ExecError> {
+    pub(in crate::db) fn execute(
+        &self,
+        statement: &Statement,
+    ) -> Result<StatementResult, ExecError> {
         let mut held = RowBuffer::default();
         let result = self.execute_into(statement, &mut held)?;
         Ok(result.map_rows(|()| held.into_rows()))
@@ -151,7 +154,12 @@ impl Executor<'_> {
                     return (None, false);
                 }
                 sink.begin(true);
-                let result = self.execute_compiled(compiled, (sql, StatementClass::of(sql)), &mut values, sink);
+                let result = self.execute_compiled(
+                    compiled,
+                    (sql, StatementClass::of(sql)),
+                    &mut values,
+                    sink,
+                );
                 values.release(compiled);
                 (Some(result), true)
             });
@@ -177,7 +185,8 @@ impl Executor<'_> {
     ) -> Result<StatementResult<()>, ExecError> {
         self.follow_keys(sql)?;
         self.prepare_to_compile()?;
-        if self.access == ConnectionMode::Write && StatementClass::of(sql) == StatementClass::Vacuum {
+        if self.access == ConnectionMode::Write && StatementClass::of(sql) == StatementClass::Vacuum
+        {
             self.ask_for_layout().map_err(|error| self.exec_error(&error))?;
         }
         if !self.authorizer.is_legacy()
@@ -190,7 +199,8 @@ impl Executor<'_> {
             self.effects.inspect(|effects| effects.borrow_mut().note(sql, false, 0));
             return Ok(StatementResult::Written { last_insert_id: 0, rows_affected: 0 });
         };
-        let result = self.execute_compiled(&mut compiled, (sql, StatementClass::of(sql)), values, sink)?;
+        let result =
+            self.execute_compiled(&mut compiled, (sql, StatementClass::of(sql)), values, sink)?;
         if event == Some(CompileEvent::Layout) {
             self.lay_out_if_empty().map_err(|error| self.exec_error(&error))?;
         }
@@ -207,8 +217,13 @@ impl Executor<'_> {
 
     pub(super) fn prepare_to_compile(&self) -> Result<(), ExecError> {
         (self.before_each)();
-        if self.authorizer.schema_changed.get() && self.access == ConnectionMode::Write && !self.may_write_shadows {
-            self.authorizer.refresh_schema(self.connection).map_err(|error| self.exec_error(&error))?;
+        if self.authorizer.schema_changed.get()
+            && self.access == ConnectionMode::Write
+            && !self.may_write_shadows
+        {
+            self.authorizer
+                .refresh_schema(self.connection)
+                .map_err(|error| self.exec_error(&error))?;
         }
         self.authorizer.take_event();
         Ok(())
@@ -220,7 +235,8 @@ impl Executor<'_> {
         sql: &str,
     ) -> Result<(Option<rusqlite::Statement<'_>>, Option<CompileEvent>), ExecError> {
         let compile = || {
-            let compiled = compile::one(self.connection, sql).map_err(|error| self.exec_error(&error))?;
+            let compiled =
+                compile::one(self.connection, sql).map_err(|error| self.exec_error(&error))?;
             Ok((compiled, self.authorizer.take_event()))
         };
         let is_read = self.access == ConnectionMode::Read;
@@ -276,7 +292,9 @@ impl Executor<'_> {
         if self.access == ConnectionMode::Read && !reads_only(compiled, sql) {
             return Err(ExecError::Failed(AuthorizerDenial::WriteInQuery.to_string()));
         }
-        if self.access == ConnectionMode::Write && matches!(class, StatementClass::Drop | StatementClass::Alter) {
+        if self.access == ConnectionMode::Write
+            && matches!(class, StatementClass::Drop | StatementClass::Alter)
+        {
             self.check_names()?;
         }
         let bound =
@@ -295,7 +313,11 @@ impl Executor<'_> {
         Ok(result)
     }
 
-    fn redefine(&self, sql: &str, redefinition: &Redefinition) -> Result<StatementResult<()>, ExecError> {
+    fn redefine(
+        &self,
+        sql: &str,
+        redefinition: &Redefinition,
+    ) -> Result<StatementResult<()>, ExecError> {
         if self.access == ConnectionMode::Read {
             return Err(ExecError::Failed(AuthorizerDenial::WriteInQuery.to_string()));
         }
@@ -311,7 +333,9 @@ impl Executor<'_> {
 
     /// Refuses a schema in which DROP or ALTER would miss a row.
     fn check_names(&self) -> Result<(), ExecError> {
-        self.authorizer.inexact_name(self.connection).map_or(Ok(()), |why| Err(ExecError::Failed(why)))
+        self.authorizer
+            .inexact_name(self.connection)
+            .map_or(Ok(()), |why| Err(ExecError::Failed(why)))
     }
 
     /// Runs a statement by `step`, then checks that any enclosing transaction is still open.

@@ -98,7 +98,8 @@ impl Fault {
 
     /// Creates a fault for a failed read of an auxiliary file.
     pub fn unreadable(error: &std::io::Error) -> Self {
-        let kind = if PageCorruption::is(error) { FaultKind::Damaged } else { FaultKind::InputOutput };
+        let kind =
+            if PageCorruption::is(error) { FaultKind::Damaged } else { FaultKind::InputOutput };
         Self::new(kind, error.to_string())
     }
 

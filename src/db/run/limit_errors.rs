@@ -4,7 +4,7 @@ use rusqlite::{Error, ffi};
 
 use super::authorizer::ConnectionMode;
 use super::connection::{VALUE_BYTES_MAX, written_bytes_max};
-use super::execute::{Executor, ExecError};
+use super::execute::{ExecError, Executor};
 use super::fault::{self, Fault};
 use crate::error_code::ErrorCode;
 use crate::memory::{self, MemoryShortage};
@@ -12,10 +12,16 @@ use crate::memory::{self, MemoryShortage};
 impl Executor<'_> {
     /// Without memory, SQLite may roll back the whole open transaction. The request's next
     /// statements would then commit one by one, so the request fails as a whole instead.
-    pub(super) fn after_step<T>(&self, result: Result<T, ExecError>, was_open: bool) -> Result<T, ExecError> {
+    pub(super) fn after_step<T>(
+        &self,
+        result: Result<T, ExecError>,
+        was_open: bool,
+    ) -> Result<T, ExecError> {
         memory::next_statement();
         // A request with `transaction` ends at its first failure anyway.
-        let is_lost = was_open && self.connection.is_autocommit() && !self.authorizer.in_request_transaction.get();
+        let is_lost = was_open
+            && self.connection.is_autocommit()
+            && !self.authorizer.in_request_transaction.get();
         if is_lost && let Some(uncommitted) = self.uncommitted {
             if result.is_err() && self.authorizer.has_met_limit() {
                 uncommitted.borrow_mut().is_aborted = true;
@@ -27,8 +33,12 @@ impl Executor<'_> {
         match &result {
             Err(ExecError::Failed(why)) if is_lost && self.access == ConnectionMode::Write => {
                 match ErrorCode::of_message(why) {
-                    Some(ErrorCode::MemoryLimit) => Err(ExecError::Fault(Fault::short_of(MemoryShortage::ExceedsLimit))),
-                    Some(ErrorCode::MemoryBusy) => Err(ExecError::Fault(Fault::short_of(MemoryShortage::Busy))),
+                    Some(ErrorCode::MemoryLimit) => {
+                        Err(ExecError::Fault(Fault::short_of(MemoryShortage::ExceedsLimit)))
+                    }
+                    Some(ErrorCode::MemoryBusy) => {
+                        Err(ExecError::Fault(Fault::short_of(MemoryShortage::Busy)))
+                    }
                     _ => result,
                 }
             }
@@ -52,7 +62,9 @@ impl Executor<'_> {
         let short = memory::shortage()?;
         match code {
             ffi::SQLITE_NOMEM => Some(ExecError::short_of(short)),
-            ffi::SQLITE_INTERRUPT | ffi::SQLITE_ERROR if is_refused => Some(ExecError::short_of(short)),
+            ffi::SQLITE_INTERRUPT | ffi::SQLITE_ERROR if is_refused => {
+                Some(ExecError::short_of(short))
+            }
             // The draft's file reports a refusal in this way.
             ffi::SQLITE_IOERR if is_refused => Some(ExecError::Fault(Fault::short_of(short))),
             _ => None,

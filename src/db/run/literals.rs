@@ -5,7 +5,7 @@ use rusqlite::config::DbConfig;
 use super::authorizer::ConnectionMode;
 use super::bind::Bindings;
 use super::compile;
-use super::execute::{Executor, ExecError};
+use super::execute::{ExecError, Executor};
 use super::outcome::StatementResult;
 use super::rows::RowBuffer;
 use crate::command::{Parameters, Statement};
@@ -100,7 +100,12 @@ impl Executor<'_> {
             let mut sink = RowBuffer::default();
             let ran = (0..times).try_for_each(|_| {
                 *number += 1;
-                let result = self.execute_compiled(compiled, (sql, StatementClass::Insert), values, &mut sink)?;
+                let result = self.execute_compiled(
+                    compiled,
+                    (sql, StatementClass::Insert),
+                    values,
+                    &mut sink,
+                )?;
                 if let StatementResult::Written { last_insert_id, rows_affected: 1.. } = result {
                     *last = Some(last_insert_id);
                 }

@@ -31,7 +31,11 @@ pub(in crate::db) enum SinkError {
 impl SinkError {
     /// A write runs to its end without its rows, so its error must say that it has.
     pub(super) fn of_write(self) -> Self {
-        if self == Self::Short(MemoryShortage::ExceedsLimit) { Self::TooLarge(buffer_bytes_max()) } else { self }
+        if self == Self::Short(MemoryShortage::ExceedsLimit) {
+            Self::TooLarge(buffer_bytes_max())
+        } else {
+            self
+        }
     }
 }
 
@@ -65,7 +69,10 @@ pub(in crate::db) struct FetchedRow<'r, 's> {
 }
 
 impl<'r, 's> FetchedRow<'r, 's> {
-    pub(super) fn pass(row: &'r rusqlite::Row<'s>, sink: &mut dyn RowSink) -> Result<(), SinkError> {
+    pub(super) fn pass(
+        row: &'r rusqlite::Row<'s>,
+        sink: &mut dyn RowSink,
+    ) -> Result<(), SinkError> {
         let (kept, columns) = ([ValueRef::Null; KEPT_COLUMNS], row.as_ref().column_count());
         let mut fetched = Self { row, kept, columns, payload_bytes: 0 };
         // SQLite may allocate a value only now, and rusqlite panics if it cannot.
@@ -81,7 +88,9 @@ impl<'r, 's> FetchedRow<'r, 's> {
             }
         }));
         if let Err(panic) = read {
-            return Err(SinkError::Short(memory::shortage().unwrap_or_else(|| resume_unwind(panic))));
+            return Err(SinkError::Short(
+                memory::shortage().unwrap_or_else(|| resume_unwind(panic)),
+            ));
         }
         sink.row(&fetched)
     }

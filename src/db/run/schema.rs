@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use rusqlite::{Connection, Result};
 
 use super::raw;
-use crate::db::export::dump::{VirtualModule, RowStorage, ShadowTables};
+use crate::db::export::dump::{RowStorage, ShadowTables, VirtualModule};
 use crate::db::sql::lexer::Tokens;
 use crate::db::sql::scan;
 use crate::error_code::MEMORY_LIMIT;
@@ -46,7 +46,9 @@ impl SchemaSummary {
         let of_extensions: Vec<String> = tables
             .iter()
             .filter(|(_, sql)| scan::is_virtual_table(sql))
-            .filter(|(_, sql)| VirtualModule::parse(sql).is_some_and(|one| one.storage() == RowStorage::Unknown))
+            .filter(|(_, sql)| {
+                VirtualModule::parse(sql).is_some_and(|one| one.storage() == RowStorage::Unknown)
+            })
             .map(|(name, _)| name.to_ascii_lowercase() + "_")
             .collect();
         let mut shadows = BTreeSet::new();

@@ -3,13 +3,16 @@
 use std::cell::Cell;
 use std::time::Instant;
 
-use super::counters::{SessionTotals, ChangeCounters};
-use super::execute::{RowCounts, Executor, ExecError};
+use super::counters::{ChangeCounters, SessionTotals};
+use super::execute::{ExecError, Executor, RowCounts};
 use super::outcome::{Columns, Rows};
-use super::rows::{SinkError, FetchedRow, RowBuffer, RowSink};
+use super::rows::{FetchedRow, RowBuffer, RowSink, SinkError};
 use super::{compile, raw};
 use crate::command::Statement;
-use crate::db::session::{SessionContext, StatementDescription, SessionStepResult, StepError, StepAction, SessionStep, StepOutput};
+use crate::db::session::{
+    SessionContext, SessionStep, SessionStepResult, StatementDescription, StepAction, StepError,
+    StepOutput,
+};
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::pragmas;
 use crate::db::sql::redefinition::Redefinition;
@@ -49,13 +52,18 @@ impl Executor<'_> {
         self.authorizer.take_code();
         let done = match &step.kind {
             StepAction::Invalid(failure) => return Ok(SessionStepResult::Failed(failure.clone())),
-            StepAction::Describe => self.describe(&step.statement.sql).map(SessionStepResult::Described),
-            StepAction::Run(_) => self.run_step(step, context, counters, results).map(SessionStepResult::Ran),
+            StepAction::Describe => {
+                self.describe(&step.statement.sql).map(SessionStepResult::Described)
+            }
+            StepAction::Run(_) => {
+                self.run_step(step, context, counters, results).map(SessionStepResult::Ran)
+            }
         };
         match done {
-            Err(ExecError::Failed(message)) => {
-                Ok(SessionStepResult::Failed(StepError::of_sqlite(self.authorizer.take_code(), message)))
-            }
+            Err(ExecError::Failed(message)) => Ok(SessionStepResult::Failed(StepError::of_sqlite(
+                self.authorizer.take_code(),
+                message,
+            ))),
             done => done,
         }
     }

@@ -80,7 +80,8 @@ impl WriterVfs {
             without_named_files(&mut base, draft::FILE_BYTES);
         }
         let julian_milliseconds = AtomicI64::new(JULIAN_EPOCH_MILLISECONDS);
-        let vfs = Box::into_raw(Box::new(VfsState { base, default, julian_milliseconds, name, files }));
+        let vfs =
+            Box::into_raw(Box::new(VfsState { base, default, julian_milliseconds, name, files }));
         // SAFETY: the structure stays where it is until `drop` has unregistered it.
         let code = unsafe { ffi::sqlite3_vfs_register(vfs.cast(), 0) };
         assert_eq!(code, ffi::SQLITE_OK, "registering only links a list");
@@ -257,7 +258,8 @@ fn wrapped(default: &'static ffi::sqlite3_io_methods, written: Stat) -> &'static
         Stat::WrittenCheckpoint => wrapped.xFileControl = Some(control_main),
         _ => {}
     }
-    let methods: &'static WrappedMethods = Box::leak(Box::new(WrappedMethods { wrapped, default, written }));
+    let methods: &'static WrappedMethods =
+        Box::leak(Box::new(WrappedMethods { wrapped, default, written }));
     known.push(methods);
     methods
 }

@@ -3,7 +3,7 @@
 //! A revert can subtract the entry's share from a sum, and can leave a timestamp alone. It needs
 //! this classification to tell them from other values.
 
-use super::tokens::{is_any, name_of, top_level, qualifier_of};
+use super::tokens::{is_any, name_of, qualifier_of, top_level};
 use crate::db::sql::lexer::{Kind, Token};
 
 /// The names under which a trigger reads the row that has fired it.
@@ -242,12 +242,16 @@ fn may_read_table(terms: &[Token<'_>], at: usize) -> bool {
     if !matches!(token.kind, Kind::Word | Kind::Quoted) {
         return false;
     }
-    if is_any(token, &KEYWORDS) || is_any(token, &LOW_PRECEDENCE_WORDS) || is_any(token, &TRIGGER_ROWS) {
+    if is_any(token, &KEYWORDS)
+        || is_any(token, &LOW_PRECEDENCE_WORDS)
+        || is_any(token, &TRIGGER_ROWS)
+    {
         return false;
     }
     let is_function =
         terms.get(at + 1).is_some_and(|next| next.is_sign("(")) && !token.is_word("SELECT");
-    let is_input = qualifier_of(terms, at).is_some_and(|row| is_any(row, &["new", "old", "excluded"]));
+    let is_input =
+        qualifier_of(terms, at).is_some_and(|row| is_any(row, &["new", "old", "excluded"]));
     let is_type = at > 0 && terms[at - 1].is_word("AS");
     !(is_function || is_input || is_type)
 }
@@ -281,8 +285,14 @@ mod tests {
                 "n = (\"t\".\"n\" - ?), m = 1 + m, k = coalesce(k, 0) + :k RETURNING n",
                 &[Sum, Sum, Sum],
             ),
-            ("n = n + m, m = 1 - m, k = 2 * + k, j = ifnull(j, 7) + 1", &[OldValue, OldValue, OldValue, OldValue]),
-            ("n = n + n, m = max(m - 1, 0), k = k + 1 > 2, j = j * 2", &[OldValue, OldValue, OldValue, OldValue]),
+            (
+                "n = n + m, m = 1 - m, k = 2 * + k, j = ifnull(j, 7) + 1",
+                &[OldValue, OldValue, OldValue, OldValue],
+            ),
+            (
+                "n = n + n, m = max(m - 1, 0), k = k + 1 > 2, j = j * 2",
+                &[OldValue, OldValue, OldValue, OldValue],
+            ),
             ("n = n + (SELECT 1), m = (SELECT sum(a), 2 FROM u WHERE b)", &[OldValue, Query]),
             ("a = b IS DISTINCT FROM c, n = new.n, m = ?, k = 'k'", &[Input, Copy, Input, Input]),
             (

@@ -7,7 +7,7 @@ use rusqlite::Result;
 use rusqlite::types::ToSqlOutput;
 
 use super::table::TableInfo;
-use super::{SchemaObject, FileSchema};
+use super::{FileSchema, SchemaObject};
 use crate::db::export::dump::literal::quote_name;
 
 /// Rows that must have changed in a column before it counts as replaced. One is an ordinary update.
@@ -98,7 +98,12 @@ impl<'s> TableMigration<'s> {
 
     /// Tells for each row of both sides whether `column` holds its old value, and that of
     /// `candidate`.
-    fn compare_values(&self, column: &str, candidate: &str, mut visit: impl FnMut(bool, bool)) -> Result<()> {
+    fn compare_values(
+        &self,
+        column: &str,
+        candidate: &str,
+        mut visit: impl FnMut(bool, bool),
+    ) -> Result<()> {
         let key = self.then.key_towards(&self.now);
         if key.is_empty() {
             return Ok(());

@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use rusqlite::{Connection, OptionalExtension as _, Result};
 
 use crate::db::export::dump::literal::quote_name;
-use crate::db::export::dump::{VirtualModule, RowStorage, ShadowTables};
+use crate::db::export::dump::{RowStorage, ShadowTables, VirtualModule};
 use crate::db::sql::lexer::{Kind, Tokens};
 use crate::db::sql::scan;
 
@@ -123,8 +123,11 @@ impl FileSchema {
 
     /// The columns that a foreign key refers to, if this schema has them.
     pub(in crate::db) fn key_of(&self, foreign_key: &ForeignKey) -> Result<Option<Vec<String>>> {
-        let to =
-            if foreign_key.to.is_empty() { self.columns(&foreign_key.parent, "pk")? } else { foreign_key.to.clone() };
+        let to = if foreign_key.to.is_empty() {
+            self.columns(&foreign_key.parent, "pk")?
+        } else {
+            foreign_key.to.clone()
+        };
         Ok((to.len() == foreign_key.from.len() && self.has(&foreign_key.parent, &to)).then_some(to))
     }
 

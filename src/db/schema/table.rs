@@ -3,7 +3,7 @@
 use rusqlite::{Connection, Result};
 
 use super::row_pairs::RowPairs;
-use super::{SchemaObject, FileSchema};
+use super::{FileSchema, SchemaObject};
 use crate::db::export::dump::literal::quote_name;
 
 /// Aliases for the row id. A column with the same name hides an alias.

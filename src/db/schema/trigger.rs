@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::statement::{WriteStatement, VERBS, WriteVerb};
+use super::statement::{VERBS, WriteStatement, WriteVerb};
 use super::tokens::{is_any, name_of, words};
-use super::{SchemaObject, FileSchema};
+use super::{FileSchema, SchemaObject};
 use crate::db::sql::lexer::{Token, Tokens};
 
 /// The parts of a `CREATE TRIGGER`.
@@ -42,7 +42,10 @@ impl<'e> Trigger<'e> {
         })
     }
 
-    pub(in crate::db) fn steps_to(&self, target: &str) -> impl Iterator<Item = &WriteStatement<'e>> {
+    pub(in crate::db) fn steps_to(
+        &self,
+        target: &str,
+    ) -> impl Iterator<Item = &WriteStatement<'e>> {
         self.steps.iter().filter(move |step| step.target == target)
     }
 
@@ -65,7 +68,10 @@ impl FileSchema {
         self.objects.iter().filter_map(Trigger::of)
     }
 
-    pub(in crate::db) fn triggers_writing_to(&self, target: &str) -> impl Iterator<Item = Trigger<'_>> {
+    pub(in crate::db) fn triggers_writing_to(
+        &self,
+        target: &str,
+    ) -> impl Iterator<Item = Trigger<'_>> {
         self.triggers().filter(move |trigger| trigger.steps_to(target).next().is_some())
     }
 

@@ -240,7 +240,10 @@ mod tests {
             ("ROLLBACK TRANSACTION t TO SAVEPOINT s", StatementClass::RollbackTo),
             ("PRAGMA foreign_keys=off", StatementClass::ForeignKeys(false)),
             ("PRAGMA foreign_keys", StatementClass::Pragma),
-            ("CREATE TRIGGER x AFTER INSERT ON t BEGIN SELECT 1; END; -- one", StatementClass::Create),
+            (
+                "CREATE TRIGGER x AFTER INSERT ON t BEGIN SELECT 1; END; -- one",
+                StatementClass::Create,
+            ),
             ("'INSERT'", StatementClass::Unknown),
         ] {
             assert_eq!(StatementClass::of(sql), class, "{sql}");

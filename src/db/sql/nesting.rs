@@ -16,12 +16,15 @@ impl TransactionNesting {
     pub(crate) fn follow(&mut self, class: StatementClass, sql: &str) {
         match class {
             _ if class.is_begin() => self.has_begin |= !self.is_open(),
-            StatementClass::Commit | StatementClass::Rollback => *self = TransactionNesting::default(),
+            StatementClass::Commit | StatementClass::Rollback => {
+                *self = TransactionNesting::default()
+            }
             StatementClass::Savepoint => self.savepoints.push(class::savepoint(sql)),
             StatementClass::Release | StatementClass::RollbackTo => {
                 let name = class::savepoint(sql);
                 if let Some(place) = self.savepoints.iter().rposition(|it| *it == name) {
-                    self.savepoints.truncate(place + usize::from(class == StatementClass::RollbackTo));
+                    self.savepoints
+                        .truncate(place + usize::from(class == StatementClass::RollbackTo));
                 }
             }
             _ => {}

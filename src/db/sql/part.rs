@@ -57,9 +57,15 @@ impl ScriptStatement {
             StatementClass::Pragma if Pragma::of(sql).is_some_and(Pragma::is_ignored_by_load) => {
                 Self::Ignored
             }
-            StatementClass::Insert if names(2, SCHEMA_TABLES) => virtual_table(sql).unwrap_or(Self::Other),
-            StatementClass::Create if scan::words(sql, 9).join(" ") == COUNTERS => Self::SequenceTable,
-            StatementClass::Change if names(1, &["sqlite_schema"]) => definition(sql).unwrap_or(Self::Other),
+            StatementClass::Insert if names(2, SCHEMA_TABLES) => {
+                virtual_table(sql).unwrap_or(Self::Other)
+            }
+            StatementClass::Create if scan::words(sql, 9).join(" ") == COUNTERS => {
+                Self::SequenceTable
+            }
+            StatementClass::Change if names(1, &["sqlite_schema"]) => {
+                definition(sql).unwrap_or(Self::Other)
+            }
             _ => Self::Other,
         }
     }
@@ -134,7 +140,10 @@ mod tests {
             ),
             ("UPDATE sqlite_schema SET sql='x' WHERE name='t';", ScriptStatement::Other),
             ("INSERT (VALUES sqlite_master", ScriptStatement::Other),
-            ("INSERT INTO t VALUES('table','x','x',0,'CREATE VIRTUAL TABLE x')", ScriptStatement::Other),
+            (
+                "INSERT INTO t VALUES('table','x','x',0,'CREATE VIRTUAL TABLE x')",
+                ScriptStatement::Other,
+            ),
         ] {
             assert_eq!(ScriptStatement::of(sql), expected, "{sql}");
         }
@@ -159,7 +168,8 @@ mod tests {
             ScriptStatement::of(&format!("INSERT INTO sqlite_schema{columns}VALUES({values});"))
         };
         let made = "CREATE VIRTUAL TABLE \"it's\" USING fts5(a)";
-        let expected = ScriptStatement::VirtualTable { name: "it's".to_owned(), sql: made.to_owned() };
+        let expected =
+            ScriptStatement::VirtualTable { name: "it's".to_owned(), sql: made.to_owned() };
         let values = format!("'table','it''s','it''s',0,'{}'", made.replace('\'', "''"));
         assert_eq!(of("(type,name,tbl_name,rootpage,sql)", &values), expected);
         assert_eq!(of(" ", &values), expected);

@@ -189,8 +189,13 @@ impl<'s> Pragma<'s> {
 
     /// Whether a load does not run it.
     pub(super) fn is_ignored_by_load(self) -> bool {
-        matches!(self.policy, PragmaPolicy::Ignored | PragmaPolicy::Layout | PragmaPolicy::Server | PragmaPolicy::Recovery)
-            || matches!(self.name, "wal_checkpoint" | "trusted_schema")
+        matches!(
+            self.policy,
+            PragmaPolicy::Ignored
+                | PragmaPolicy::Layout
+                | PragmaPolicy::Server
+                | PragmaPolicy::Recovery
+        ) || matches!(self.name, "wal_checkpoint" | "trusted_schema")
     }
 }
 
@@ -211,8 +216,9 @@ mod tests {
     #[test]
     fn the_manual_names_each_pragma_that_is_ignored_or_refused() {
         let page = include_str!("../../manual/sqlite.md");
-        for (name, _) in
-            PRAGMAS.iter().filter(|(_, policy)| matches!(policy, PragmaPolicy::Ignored | PragmaPolicy::Forbidden))
+        for (name, _) in PRAGMAS
+            .iter()
+            .filter(|(_, policy)| matches!(policy, PragmaPolicy::Ignored | PragmaPolicy::Forbidden))
         {
             assert!(page.contains(&format!("`{name}`")), "{name}");
         }

@@ -103,7 +103,11 @@ fn split_head(sql: &str) -> Option<(&str, &str)> {
         }
         length += token.text.len();
         if token.is_word("VALUES") {
-            return if StatementClass::of(sql) == StatementClass::Insert { Some(sql.split_at(length)) } else { None };
+            return if StatementClass::of(sql) == StatementClass::Insert {
+                Some(sql.split_at(length))
+            } else {
+                None
+            };
         }
     }
     None

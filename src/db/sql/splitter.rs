@@ -103,7 +103,9 @@ impl Splitter {
 
     /// Whether no statement has begun since the last one ended, and no comment is open.
     pub fn is_between(&self) -> bool {
-        self.phase == ParserState::Blank && self.lexical == LexicalState::Plain && self.word.is_empty()
+        self.phase == ParserState::Blank
+            && self.lexical == LexicalState::Plain
+            && self.word.is_empty()
     }
 
     /// Whether a quote, block comment or trigger body is open.
@@ -200,8 +202,16 @@ impl Splitter {
             (ParserState::Create, b"TEMP" | b"TEMPORARY") => ParserState::Create,
             (ParserState::Create, b"TRIGGER") => ParserState::Trigger,
             (ParserState::TriggerSemicolon, b"END") => ParserState::TriggerEnd,
-            (ParserState::Trigger | ParserState::TriggerSemicolon | ParserState::TriggerEnd, _) => ParserState::Trigger,
-            (ParserState::Blank | ParserState::Explain | ParserState::Create | ParserState::Plain, _) => ParserState::Plain,
+            (ParserState::Trigger | ParserState::TriggerSemicolon | ParserState::TriggerEnd, _) => {
+                ParserState::Trigger
+            }
+            (
+                ParserState::Blank
+                | ParserState::Explain
+                | ParserState::Create
+                | ParserState::Plain,
+                _,
+            ) => ParserState::Plain,
         };
     }
 
@@ -211,7 +221,11 @@ impl Splitter {
                 self.phase = ParserState::TriggerSemicolon;
                 false
             }
-            ParserState::Blank | ParserState::Explain | ParserState::Create | ParserState::Plain | ParserState::TriggerEnd => {
+            ParserState::Blank
+            | ParserState::Explain
+            | ParserState::Create
+            | ParserState::Plain
+            | ParserState::TriggerEnd => {
                 self.phase = ParserState::Blank;
                 true
             }

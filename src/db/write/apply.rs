@@ -8,21 +8,21 @@ use std::time::Instant;
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
-use super::calls::{SessionCall, CallResult, ActiveSession};
-use super::idempotency::IdempotencyKey;
+use super::calls::{ActiveSession, CallResult, SessionCall};
 use super::destination::WriteDestination;
+use super::idempotency::IdempotencyKey;
 use super::size_limit::SizeLimit;
 use crate::command::{Batch, Stamp, Statement};
 use crate::db::run::authorizer::ConnectionMode;
 use crate::db::run::connection::{WriteConnection, WriterSettings};
-use crate::db::run::execute::{RowCounts, RowsOf, Executor, ExecError};
+use crate::db::run::effects::RequestEffects;
+use crate::db::run::execute::{ExecError, Executor, RowCounts, RowsOf};
 use crate::db::run::fault::{Fault, FaultKind};
 use crate::db::run::instruction_limit::Interrupter;
 use crate::db::run::outcome::{Outcome, StatementResult};
 use crate::db::run::raw;
 use crate::db::run::rows::RowBuffer;
 use crate::db::run::schema::{self, SchemaSize};
-use crate::db::run::effects::RequestEffects;
 use crate::db::run::uncommitted::UncommittedWrites;
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::foreign_keys::ForeignKeysTracker;
@@ -247,7 +247,8 @@ impl Applier {
             }
             Err(ExecError::Failed(message)) => StatementResult::Failed(message),
             Err(ExecError::Interrupted) if self.writer.meter.take_exceeded() => {
-                let reads = batch.returns_rows && StatementClass::of(&statement.sql) == StatementClass::Query;
+                let reads = batch.returns_rows
+                    && StatementClass::of(&statement.sql) == StatementClass::Query;
                 let message = if reads { "query timeout" } else { "execute timeout" };
                 StatementResult::Failed(message.to_owned())
             }
@@ -373,7 +374,9 @@ impl Applier {
     fn load_new_schema(&mut self) -> rusqlite::Result<()> {
         let WriteConnection { connection, authorizer, .. } = &self.writer;
         let version = Some(authorizer.as_trusted(|| schema::version(connection))?);
-        if std::mem::replace(&mut self.schema_version, version) != version && !authorizer.is_legacy() {
+        if std::mem::replace(&mut self.schema_version, version) != version
+            && !authorizer.is_legacy()
+        {
             authorizer.forget_schema(connection)?;
         }
         authorizer.refresh_schema(connection)

@@ -14,7 +14,7 @@ use rusqlite::{Connection, OptionalExtension as _};
 use super::changes::{ChainChecksum, PAGE_COUNT, without_counters};
 use super::draft::ChainStep;
 use super::page_writer::PageWriter;
-use crate::db::cache::{WriteBackCache, OldReads, PageSlots, StoredPages};
+use crate::db::cache::{OldReads, PageSlots, StoredPages, WriteBackCache};
 use crate::db::files::page_sums::PageSums;
 use crate::db::run::checksum_vfs::{self, ChecksumRegistration};
 use crate::db::run::fault::{Fault, FaultKind};
@@ -90,7 +90,8 @@ impl From<io::Error> for PageWriteError {
 impl BaseDatabase {
     /// Opens the database for writing, creating it if needed.
     pub(in crate::db) fn open(sums: &PageSums) -> Result<Self, Fault> {
-        let (path, registration, files) = (sums.database(), ChecksumRegistration::new(sums), WriterVfs::register());
+        let (path, registration, files) =
+            (sums.database(), ChecksumRegistration::new(sums), WriterVfs::register());
         let connection = connection::open_base(path, &files)?;
         let number = |name| connection.pragma_query_value(None, name, |row| row.get(0));
         let sizes = number("page_count").and_then(|pages| Ok((pages, number("page_size")?)));
@@ -132,7 +133,10 @@ impl BaseDatabase {
     }
 
     /// Gives access to the connection between transactions. It sees the files, and not the cache.
-    pub(in crate::db) fn with_connection<T>(&mut self, work: impl FnOnce(&mut Connection) -> T) -> T {
+    pub(in crate::db) fn with_connection<T>(
+        &mut self,
+        work: impl FnOnce(&mut Connection) -> T,
+    ) -> T {
         self.has_read_tables = true;
         let result = work(&mut self.connection);
         // After a checkpoint, this sends reads straight to the main file.
@@ -176,7 +180,9 @@ impl BaseDatabase {
         self.begin()?;
         let written = self.write_steps(steps);
         match &written {
-            Ok(written) => self.end(Ok(written.commit), check_size).map_err(PageWriteError::Fault)?,
+            Ok(written) => {
+                self.end(Ok(written.commit), check_size).map_err(PageWriteError::Fault)?
+            }
             Err(_) => self.rollback()?,
         }
         written

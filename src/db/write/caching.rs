@@ -7,9 +7,11 @@ use std::cmp::Reverse;
 use std::io;
 use std::sync::Arc;
 
-use super::base::{BaseDatabase, StepChanges, CommitInfo, PageFile as _, PENDING_BYTE, SCHEMA_COOKIE};
+use super::base::{
+    BaseDatabase, CommitInfo, PENDING_BYTE, PageFile as _, SCHEMA_COOKIE, StepChanges,
+};
 use super::changes::{ChangeDecoder, without_counters};
-use crate::db::cache::{CachedPage, CachedPages, ReadPurpose, CacheVersion};
+use crate::db::cache::{CacheVersion, CachedPage, CachedPages, ReadPurpose};
 use crate::db::files::wal;
 use crate::db::run::fault::Fault;
 use crate::os;

@@ -14,11 +14,11 @@ use serde_json::json;
 use super::apply::{Applied, Applier, CommittedGroup};
 use crate::command::{Asked, Parameters, Stamp, Statement, Value};
 use crate::db::run::connection::{WriteConnection, without_foreign_keys};
-use crate::db::run::execute::{RowsOf, Executor, ExecError};
+use crate::db::run::execute::{ExecError, Executor, RowsOf};
 use crate::db::run::fault::Fault;
 use crate::db::run::instruction_limit::IsGone;
 use crate::db::run::session_step::ResultBudget;
-use crate::db::session::{SessionContext, SessionStepResult, StepError, SessionStep, TempDatabase};
+use crate::db::session::{SessionContext, SessionStep, SessionStepResult, StepError, TempDatabase};
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::scan;
 use crate::memory;
@@ -125,7 +125,11 @@ impl SessionCall {
 
 impl Applier {
     /// Runs a call. Unless it commits or is the whole of a transaction, it stays out of any entry.
-    pub(super) fn call(&mut self, call: &SessionCall, stamp: Stamp) -> Result<CommittedGroup, Fault> {
+    pub(super) fn call(
+        &mut self,
+        call: &SessionCall,
+        stamp: Stamp,
+    ) -> Result<CommittedGroup, Fault> {
         let mut called = call.unanswered(CallEnd::Open);
         if call.continues != self.is_in_transaction() {
             return Err(Fault::stopped("the draft belongs to another transaction"));
@@ -137,7 +141,8 @@ impl Applier {
             Err(ExecError::Failed(message)) => {
                 let failure = StepError::of_sqlite(self.writer.authorizer.take_code(), message);
                 called.done.push(SessionStepResult::Failed(failure));
-                called.end = if call.opening.is_empty() { CallEnd::Committed } else { CallEnd::Aborted };
+                called.end =
+                    if call.opening.is_empty() { CallEnd::Committed } else { CallEnd::Aborted };
             }
             Err(stop) => return Err(stop.into_fault()),
         }
@@ -155,7 +160,8 @@ impl Applier {
             CallEnd::Open => false,
             CallEnd::RolledBack | CallEnd::Aborted | CallEnd::Stale => !call.continues,
         };
-        let mut committed = CommittedGroup { called: vec![called], is_bulk, ..CommittedGroup::default() };
+        let mut committed =
+            CommittedGroup { called: vec![called], is_bulk, ..CommittedGroup::default() };
         if is_logged {
             committed.applied =
                 vec![Applied { outcomes: Vec::new(), foreign_keys: self.foreign_keys }];
@@ -165,7 +171,11 @@ impl Applier {
     }
 
     /// Runs a call's only write in a shared transaction. Returns `None` if it must run alone.
-    pub(super) fn shared_call(&mut self, call: &SessionCall, limit: u64) -> Result<Option<CallResult>, Fault> {
+    pub(super) fn shared_call(
+        &mut self,
+        call: &SessionCall,
+        limit: u64,
+    ) -> Result<Option<CallResult>, Fault> {
         let mut called = call.unanswered(CallEnd::Committed);
         self.session = ActiveSession::default();
         let done = self.run_step(&call.rest()[0], limit, &mut called)?;
@@ -173,7 +183,8 @@ impl Applier {
             return Ok(None);
         }
         memory::keep(called.results.bytes - call.results.bytes).map_err(Fault::short_of)?;
-        (called.done, called.asked) = (vec![done], std::mem::take(&mut self.session).into_recorded());
+        (called.done, called.asked) =
+            (vec![done], std::mem::take(&mut self.session).into_recorded());
         Ok(Some(called))
     }
 
@@ -192,7 +203,8 @@ impl Applier {
         self.executor(RowsOf::All, false).set_pragmas(&call.context)?;
         for sql in &call.opening {
             let statement = Statement::plain(sql);
-            Executor { effects: Some(&self.effects), ..self.executor(RowsOf::All, false) }.execute(&statement)?;
+            Executor { effects: Some(&self.effects), ..self.executor(RowsOf::All, false) }
+                .execute(&statement)?;
             self.end_text(&statement, true);
             self.session.note(&statement, Some(0));
         }
@@ -224,7 +236,9 @@ impl Applier {
             succeeded.push(done.has_succeeded());
             let end = match &done {
                 _ if !was_open || self.is_in_transaction() => None,
-                SessionStepResult::Failed(failure) if !failure.is_constraint() => Some(CallEnd::Aborted),
+                SessionStepResult::Failed(failure) if !failure.is_constraint() => {
+                    Some(CallEnd::Aborted)
+                }
                 SessionStepResult::Ran(_) if step.class().commits() => Some(CallEnd::Committed),
                 _ => Some(CallEnd::RolledBack),
             };
@@ -238,7 +252,12 @@ impl Applier {
         Ok(())
     }
 
-    fn run_step(&mut self, step: &SessionStep, limit: u64, called: &mut CallResult) -> Result<SessionStepResult, Fault> {
+    fn run_step(
+        &mut self,
+        step: &SessionStep,
+        limit: u64,
+        called: &mut CallResult,
+    ) -> Result<SessionStepResult, Fault> {
         if !self.is_in_transaction() {
             self.session.is_read_only = step.class() == StatementClass::BeginToRead;
         } else if self.session.is_read_only && step.class().is_write() {
@@ -276,7 +295,8 @@ impl Applier {
         let has_changed = self.writer.connection.total_changes() != total;
         let is_read = class.may_read() && !has_changed && !class.is_pragma();
         if !is_read && class != StatementClass::Blank {
-            let rows = if let SessionStepResult::Ran(ran) = &done { Some(ran.rows_changed) } else { None };
+            let rows =
+                if let SessionStepResult::Ran(ran) = &done { Some(ran.rows_changed) } else { None };
             self.session.note(&step.statement, rows);
             self.end_text(&step.statement, rows.is_some());
         } else {
@@ -308,7 +328,8 @@ impl Applier {
         }
         let session = std::mem::take(&mut self.session);
         called.asked =
-            if called.end == CallEnd::Committed { session } else { ActiveSession::default() }.into_recorded();
+            if called.end == CallEnd::Committed { session } else { ActiveSession::default() }
+                .into_recorded();
         self.clean_up()
     }
 }

@@ -9,14 +9,14 @@ use std::sync::{Arc, Mutex};
 use super::apply::{Applied, Applier, CommittedGroup, DraftRequest, Task};
 use super::calls::CallResult;
 use super::changes::ChainChecksum;
-use super::draft::{self, Draft, SpooledFile, ChainStep};
 use super::destination::WriteDestination;
+use super::draft::{self, ChainStep, Draft, SpooledFile};
 use crate::command::{Pages, Stamp};
 use crate::db::capture::{ChangeRecorder, Wanted};
 use crate::db::run::connection::{WriterSettings, writer_bytes};
+use crate::db::run::effects::RequestEffects;
 use crate::db::run::fault::Fault;
 use crate::db::run::meanwhile;
-use crate::db::run::effects::RequestEffects;
 use crate::db::state_machine::StateMachine;
 use crate::memory::{self, MemoryJob, MemoryShortage};
 use crate::os;
@@ -242,7 +242,8 @@ impl StateMachine {
             let outcome = machine.in_draft(pause, |it| it.apply_script(stamp, &mut file))?;
             let foreign_keys = machine.drafting()?.applier.foreign_keys;
             let applied = vec![Applied { outcomes: vec![outcome], foreign_keys }];
-            let committed = CommittedGroup { applied, effects: vec![None], ..CommittedGroup::default() };
+            let committed =
+                CommittedGroup { applied, effects: vec![None], ..CommittedGroup::default() };
             machine.drafted(committed, DraftPart::All)
         })
     }

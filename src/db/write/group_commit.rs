@@ -7,7 +7,7 @@
 
 use std::ops::Range;
 
-use super::apply::{Applied, Applier, CommittedGroup, DraftRequest, BULK_ROWS, Task, has_failed};
+use super::apply::{Applied, Applier, BULK_ROWS, CommittedGroup, DraftRequest, Task, has_failed};
 use crate::command::{Batch, Statement};
 use crate::db::run::execute::ExecError;
 use crate::db::run::fault::Fault;
@@ -63,7 +63,8 @@ impl Applier {
         if foreign_keys != self.session_foreign_keys.unwrap_or(cluster) {
             return false;
         }
-        let may_defer_keys = foreign_keys && (authorizer.is_legacy() || authorizer.has_deferred_keys());
+        let may_defer_keys =
+            foreign_keys && (authorizer.is_legacy() || authorizer.has_deferred_keys());
         if may_defer_keys || authorizer.has_virtual_tables() {
             return false;
         }
@@ -75,7 +76,9 @@ impl Applier {
                     && batch.statements.iter().all(is_plain)
             }
             DraftRequest::Keyed(..) => false,
-            DraftRequest::Call(_, call) => call.only_write().is_some_and(|it| is_plain(&it.statement)),
+            DraftRequest::Call(_, call) => {
+                call.only_write().is_some_and(|it| is_plain(&it.statement))
+            }
         }
     }
 

@@ -111,15 +111,24 @@ enum StoredValue {
 
 impl Applier {
     /// Runs a request unless its key is known. If the key cannot be kept, the fault ends the draft.
-    pub(super) fn run_once(&mut self, task: &Task<'_>, key: &IdempotencyKey) -> Result<CommittedGroup, Fault> {
+    pub(super) fn run_once(
+        &mut self,
+        task: &Task<'_>,
+        key: &IdempotencyKey,
+    ) -> Result<CommittedGroup, Fault> {
         let now = task.stamp.unix_milliseconds / 1000;
         self.start(task.stamp);
-        let skip_reason = self.as_trusted(|connection| find(connection, key, now)).or_else(bad_table)?;
+        let skip_reason =
+            self.as_trusted(|connection| find(connection, key, now)).or_else(bad_table)?;
         let is_new = skip_reason.is_none();
         *os::lock(&key.skip_reason) = skip_reason;
         if !is_new {
             let applied = vec![Applied { outcomes: Vec::new(), foreign_keys: self.foreign_keys }];
-            return Ok(CommittedGroup { applied, effects: vec![None], ..CommittedGroup::default() });
+            return Ok(CommittedGroup {
+                applied,
+                effects: vec![None],
+                ..CommittedGroup::default()
+            });
         }
         let committed = self.run_alone(task)?;
         let outcomes = committed.applied.iter().flat_map(|applied| &applied.outcomes);
@@ -132,7 +141,12 @@ impl Applier {
         Err(Fault::new(FaultKind::Unavailable, "its key cannot be kept".to_owned()))
     }
 
-    fn store_key(&mut self, key: &IdempotencyKey, now: i64, answer: &str) -> Result<Option<SkipReason>, Fault> {
+    fn store_key(
+        &mut self,
+        key: &IdempotencyKey,
+        now: i64,
+        answer: &str,
+    ) -> Result<Option<SkipReason>, Fault> {
         // The database may grow by a key beyond its limit. Else a DELETE with a key could fail.
         self.size_limit.limit(&self.writer, 0)?;
         self.begin()?;
@@ -158,7 +172,11 @@ fn has_table(connection: &Connection) -> rusqlite::Result<bool> {
     connection.table_exists(Some("main"), TABLE)
 }
 
-fn find(connection: &Connection, key: &IdempotencyKey, now: i64) -> rusqlite::Result<Option<SkipReason>> {
+fn find(
+    connection: &Connection,
+    key: &IdempotencyKey,
+    now: i64,
+) -> rusqlite::Result<Option<SkipReason>> {
     if !has_table(connection)? {
         return Ok(None);
     }

@@ -26,7 +26,7 @@ use rusqlite::TransactionBehavior::Immediate;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags, Transaction};
 
-use super::base::{self, PageFile, SCHEMA_COOKIE, PageWriteError};
+use super::base::{self, PageFile, PageWriteError, SCHEMA_COOKIE};
 use super::changes::{ChainChecksum, without_counters};
 use super::draft::ChainStep;
 use super::page_writer::PageWriter;
@@ -111,9 +111,8 @@ impl From<rusqlite::Error> for MirrorError {
 impl From<PageWriteError> for MirrorError {
     fn from(error: PageWriteError) -> Self {
         match error {
-            PageWriteError::Differs | PageWriteError::Fault(Fault { kind: FaultKind::Damaged, .. }) => {
-                Self::Changed
-            }
+            PageWriteError::Differs
+            | PageWriteError::Fault(Fault { kind: FaultKind::Damaged, .. }) => Self::Changed,
             PageWriteError::Fault(fault) => Self::Local(fault.to_string()),
         }
     }
@@ -176,7 +175,8 @@ impl Mirror {
         let mut first = vec![0; page_bytes];
         base::read_page(&connection, 1, &mut first)?;
         let version = u32::from_be_bytes(first[SCHEMA_COOKIE].try_into().expect("it has four"));
-        let (path, first, fingerprint) = (path.to_owned(), (first, version).into(), MirrorFingerprint::default());
+        let (path, first, fingerprint) =
+            (path.to_owned(), (first, version).into(), MirrorFingerprint::default());
         let mut mirror = Self { connection, path, page_bytes, pages, first, fingerprint };
         mirror.fingerprint = mirror.read_fingerprint()?;
         Ok(mirror)
@@ -300,7 +300,8 @@ impl Mirror {
             self.transaction(|_, writing| {
                 while !writing.must_commit && !from.fill_buf()?.is_empty() {
                     let [index, chain, bytes] = decode(from)?;
-                    let step = ChainStep { from: ChainChecksum(reached.chain), to: ChainChecksum(chain) };
+                    let step =
+                        ChainStep { from: ChainChecksum(reached.chain), to: ChainChecksum(chain) };
                     let mut changes = (&mut *from).take(bytes);
                     let taken = writing.apply(&mut changes, step);
                     // A response that has broken off says nothing about the file.

@@ -4,7 +4,7 @@
 //! the current chain, the entry was built on a lost one and every node skips it. If a node's pages
 //! do not yield the second, that node is damaged and commits nothing.
 
-use super::base::{StepChanges, PageWriteError};
+use super::base::{PageWriteError, StepChanges};
 use super::changes::ChainChecksum;
 use super::draft::ChainStep;
 use super::drafting::{OpenDraft, PagesTask, Written};
@@ -51,7 +51,9 @@ impl StateMachine {
             let applied = if is_in_wal { self.write_steps(&mut steps) } else { Ok(cached) };
             let count = match applied {
                 Ok(count) => count,
-                Err(PageWriteError::Differs) if entries.len() == 1 => return Ok(vec![Written::Differs]),
+                Err(PageWriteError::Differs) if entries.len() == 1 => {
+                    return Ok(vec![Written::Differs]);
+                }
                 // Retrying the entries one by one will show which one differs.
                 Err(PageWriteError::Differs) => return Err(Fault::damaged("pages differ")),
                 Err(PageWriteError::Fault(fault)) => return Err(fault),

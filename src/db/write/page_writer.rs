@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use rusqlite::types::Null;
 
-use super::base::{PageFile, INSERT, PENDING_BYTE, SCHEMA_COOKIE, PageWriteError};
+use super::base::{INSERT, PENDING_BYTE, PageFile, PageWriteError, SCHEMA_COOKIE};
 use super::changes::{ChangeDecoder, without_counters};
 use super::draft::ChainStep;
 
@@ -37,11 +37,24 @@ impl<'b> PageWriter<'b> {
         stale_counts: &'b [[u8; 4]],
     ) -> Self {
         let (buffered, must_commit, has_new_schema) = Default::default();
-        Self { base, page_bytes, stale_counts, before: pages, pages, buffered, must_commit, has_new_schema }
+        Self {
+            base,
+            page_bytes,
+            stale_counts,
+            before: pages,
+            pages,
+            buffered,
+            must_commit,
+            has_new_schema,
+        }
     }
 
     /// Applies one step, which must end with the leader's checksum.
-    pub(super) fn apply(&mut self, changes: &mut dyn BufRead, step: ChainStep) -> Result<(), PageWriteError> {
+    pub(super) fn apply(
+        &mut self,
+        changes: &mut dyn BufRead,
+        step: ChainStep,
+    ) -> Result<(), PageWriteError> {
         let mut changes = ChangeDecoder::new(changes, step.from)?;
         if changes.page_bytes != self.page_bytes {
             return Err(PageWriteError::Differs);

@@ -11,7 +11,7 @@ use serde_json::{Deserializer, Value, json};
 
 use crate::command::history::LEFT_OUT;
 use crate::command::split_user;
-use crate::db::run::effects::{TextEffects, RequestEffects};
+use crate::db::run::effects::{RequestEffects, TextEffects};
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::lexer::{Kind, Token, Tokens};
 use crate::db::sql::splitter::Splitter;

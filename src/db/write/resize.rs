@@ -64,5 +64,9 @@ fn write_file(entry: &mut PagesTask<'_>, path: &Path) -> Result<(), PageWriteErr
         stats::add(Stat::WrittenBodies, page_bytes);
         meanwhile::run();
     }
-    if changes.chain() == ChainChecksum(entry.pages.to) { Ok(()) } else { Err(PageWriteError::Differs) }
+    if changes.chain() == ChainChecksum(entry.pages.to) {
+        Ok(())
+    } else {
+        Err(PageWriteError::Differs)
+    }
 }

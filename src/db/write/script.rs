@@ -15,10 +15,10 @@ use crate::command::{Stamp, Statement};
 use crate::db::export::dump::{LoosenedTable, VirtualModule};
 use crate::db::legacy::rules;
 use crate::db::run::connection::without_foreign_keys;
-use crate::db::run::execute::{RowsOf, Executor, ExecError};
+use crate::db::run::denial::AuthorizerDenial;
+use crate::db::run::execute::{ExecError, Executor, RowsOf};
 use crate::db::run::fault::{self, Fault, FaultKind};
 use crate::db::run::outcome::{Outcome, StatementResult};
-use crate::db::run::denial::AuthorizerDenial;
 use crate::db::run::{authorizer, raw, schema};
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::foreign_keys::ForeignKeysTracker;
@@ -76,7 +76,11 @@ impl Applier {
         Ok(Outcome { result, seconds: Some(started.elapsed().as_secs_f64()) })
     }
 
-    fn script(&mut self, stamp: Stamp, source: &mut dyn Read) -> Result<StatementResult, ExecError> {
+    fn script(
+        &mut self,
+        stamp: Stamp,
+        source: &mut dyn Read,
+    ) -> Result<StatementResult, ExecError> {
         self.start(stamp);
         self.limit_growth(stamp).map_err(ExecError::Fault)?;
         let is_legacy = self.writer.authorizer.is_legacy();
@@ -251,7 +255,9 @@ impl Applier {
     fn lay_out(&mut self, sql: String, stamp: Stamp) -> Result<(), ExecError> {
         if schema::is_empty(&self.writer.connection).map_err(|error| ExecError::of(&error))? {
             self.executor(RowsOf::Returning, false).execute(&Statement::plain(sql))?;
-            self.learn_page_size().and_then(|()| self.limit_growth(stamp)).map_err(ExecError::Fault)?;
+            self.learn_page_size()
+                .and_then(|()| self.limit_growth(stamp))
+                .map_err(ExecError::Fault)?;
         }
         Ok(())
     }

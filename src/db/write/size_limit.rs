@@ -31,7 +31,11 @@ impl SizeLimit {
 
     /// Sets the limit, where 0 means none. Returns false if the database is already larger. The
     /// limit is then its current size, which another request may change.
-    pub(super) fn limit(&mut self, writer: &WriteConnection, blocks_max: u64) -> Result<bool, Fault> {
+    pub(super) fn limit(
+        &mut self,
+        writer: &WriteConnection,
+        blocks_max: u64,
+    ) -> Result<bool, Fault> {
         let pages = match blocks_max {
             0 => PAGES_MAX,
             blocks => (blocks.saturating_mul(BLOCK_BYTES) / self.page_bytes).clamp(1, PAGES_MAX),

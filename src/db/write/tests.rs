@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use super::apply::{Applier, DraftRequest, Task};
 use super::base::{BaseDatabase, StepChanges};
-use super::calls::{SessionCall, CallEnd};
+use super::calls::{CallEnd, SessionCall};
 use super::changes::{ChainChecksum, ChangeEncoder, PAGE_COUNT, without_counters};
 use super::draft::ChainStep;
 use crate::command::{Batch, Stamp, Statement, Value};
@@ -314,7 +314,10 @@ fn a_dump_of_a_newer_shell_may_create_the_table_of_counters() {
 
 fn call(statements: &[&str]) -> SessionCall {
     SessionCall {
-        steps: statements.iter().map(|sql| session::SessionStep::new(Statement::plain(*sql))).collect(),
+        steps: statements
+            .iter()
+            .map(|sql| session::SessionStep::new(Statement::plain(*sql)))
+            .collect(),
         succeeded: Vec::new(),
         context: SessionContext::default(),
         opening: Vec::new(),
@@ -355,7 +358,8 @@ fn a_rollback_within_one_call_leaves_nothing_in_its_entry() {
         call(&["BEGIN", large, "ROLLBACK"]),
         call(&["INSERT INTO t SELECT * FROM t", "SELECT * FROM pragma_integrity_check, t"]),
     ];
-    let calls: Vec<_> = calls.iter().map(|call| DraftRequest::Call(Stamp::default(), call)).collect();
+    let calls: Vec<_> =
+        calls.iter().map(|call| DraftRequest::Call(Stamp::default(), call)).collect();
     let (mut all, mut bytes) = (Vec::new(), 0);
     while all.len() < calls.len() {
         let (parts, called) =

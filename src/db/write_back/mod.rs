@@ -16,7 +16,7 @@ use super::run::sliced_checkpoint::SlicedCheckpoint;
 use super::state_machine::StateMachine;
 use super::write::base::StepChanges;
 use super::write::caching::Flush;
-use crate::os::{self, BackgroundTask, BackgroundQueue};
+use crate::os::{self, BackgroundQueue, BackgroundTask};
 use crate::storage::durable;
 
 /// A slice writes at least this many pages for each one that entries have changed since the last
@@ -93,7 +93,8 @@ struct SliceBudget {
 impl SliceBudget {
     /// The fuller the cache is, the larger are the slices and the longer the pauses.
     fn of(changed: usize, cached: usize, cached_max: usize) -> Self {
-        let pressure = (cached_max / cached_max.saturating_sub(cached).max(1)).max(PAGES_PER_CHANGED);
+        let pressure =
+            (cached_max / cached_max.saturating_sub(cached).max(1)).max(PAGES_PER_CHANGED);
         let pauses = changed.saturating_mul((pressure - PAGES_PER_CHANGED).saturating_pow(2));
         let pause = PAUSE_PER_PAGE.saturating_mul(u32::try_from(pauses).unwrap_or(u32::MAX));
         Self { pages: changed.saturating_mul(pressure), pause: pause.min(PAUSE_MAX) }
@@ -129,7 +130,8 @@ impl StateMachine {
             None => version.stored.frames_in_use() + version.older.size(),
         };
         drop(version);
-        let held = steps.iter_mut().map_while(|step| self.base.apply_to_cache(step, pages_max, frames));
+        let held =
+            steps.iter_mut().map_while(|step| self.base.apply_to_cache(step, pages_max, frames));
         held.inspect(|pages| self.write_back.changed += pages).count()
     }
 
@@ -157,8 +159,11 @@ impl StateMachine {
         if !self.is_writing_back() {
             return None;
         }
-        let budget =
-            SliceBudget::of(changed, self.base.cache.version().cached(), 2 * self.cached_pages_due());
+        let budget = SliceBudget::of(
+            changed,
+            self.base.cache.version().cached(),
+            2 * self.cached_pages_due(),
+        );
         let has_worked = self.take_step(Some(budget));
         self.is_writing_back().then_some(if has_worked { Duration::ZERO } else { POLL_EVERY })
     }
@@ -209,7 +214,9 @@ impl StateMachine {
             (!old_reads.exist()).then_some(timeout)
         };
         let (marked, standing) = (&mut self.marked, &self.standing);
-        let done = self.base.with_connection(|base| marked.checkpoint_with(base, standing, &mut on_marked));
+        let done = self
+            .base
+            .with_connection(|base| marked.checkpoint_with(base, standing, &mut on_marked));
         // After any failure, the WAL may be fully copied without the mark recording it.
         self.write_back.pending_mark = done.is_err().then(|| self.standing.clone());
         done.map_err(|error| error.fault())
@@ -274,10 +281,17 @@ impl StateMachine {
                 (self.marked, draining) = aside.wait();
                 let draining = draining.map_err(|error| error.fault())?;
                 let (slices, since) = (SlicedCheckpoint::default(), os::now());
-                Some(WriteBackPhase::Copying(Copying { draining, slices, since, ran_in_background: false }))
+                Some(WriteBackPhase::Copying(Copying {
+                    draining,
+                    slices,
+                    since,
+                    ran_in_background: false,
+                }))
             }
             WriteBackPhase::Copying(copying) => Some(self.copy_some(copying, standing, pages)?),
-            WriteBackPhase::CopyingInBackground(aside) => Some(WriteBackPhase::Copying(aside.wait())),
+            WriteBackPhase::CopyingInBackground(aside) => {
+                Some(WriteBackPhase::Copying(aside.wait()))
+            }
             WriteBackPhase::Syncing(aside) => {
                 let done;
                 (self.marked, done) = aside.wait();
@@ -311,14 +325,21 @@ impl StateMachine {
         if copying.ran_in_background || !stored.may_copy_all() {
             return Ok(WriteBackPhase::Copying(copying));
         }
-        Ok(WriteBackPhase::CopyingInBackground(self.write_back.background.start("checkpoint", move || {
-            stored.copy_rest(&mut copying.slices);
-            Copying { ran_in_background: true, ..copying }
-        })))
+        Ok(WriteBackPhase::CopyingInBackground(self.write_back.background.start(
+            "checkpoint",
+            move || {
+                stored.copy_rest(&mut copying.slices);
+                Copying { ran_in_background: true, ..copying }
+            },
+        )))
     }
 
     /// Syncs the WAL and marks it. Freeing the flushed pages takes a while too.
-    fn mark_in_background(&mut self, standing: &Standing, flushed: Option<Flush>) -> Result<WriteBackPhase, Fault> {
+    fn mark_in_background(
+        &mut self,
+        standing: &Standing,
+        flushed: Option<Flush>,
+    ) -> Result<WriteBackPhase, Fault> {
         let (mut marked, standing) = (self.marked.duplicate(), standing.clone());
         let (at, stored) = (self.position()?, self.base.cache.version().stored);
         Ok(WriteBackPhase::Marking(self.write_back.background.start("checkpoint", move || {

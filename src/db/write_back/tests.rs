@@ -92,8 +92,10 @@ impl World {
 
     /// Does the next slice, after waiting for the thread that syncs.
     fn slice(&mut self) {
-        let is_aside =
-            matches!(self.machine.write_back.run, Some((WriteBackPhase::Marking(_) | WriteBackPhase::Syncing(_), _)));
+        let is_aside = matches!(
+            self.machine.write_back.run,
+            Some((WriteBackPhase::Marking(_) | WriteBackPhase::Syncing(_), _))
+        );
         self.machine.take_step((!is_aside).then_some(SliceBudget::default()));
     }
 }
@@ -213,7 +215,10 @@ fn the_copy_takes_several_slices_and_skips_no_page() {
     world.machine.begin_write_back(WriteBackGoal::Checkpoint).unwrap();
     let mut slices = 0;
     while let Some((stage, _)) = &world.machine.write_back.run {
-        slices += u32::from(matches!(stage, WriteBackPhase::Copying(_) | WriteBackPhase::CopyingInBackground(_)));
+        slices += u32::from(matches!(
+            stage,
+            WriteBackPhase::Copying(_) | WriteBackPhase::CopyingInBackground(_)
+        ));
         world.slice();
         world.run("UPDATE t SET a = a + 1 WHERE id = 7");
     }

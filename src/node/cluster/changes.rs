@@ -245,7 +245,9 @@ fn assign(
     is_heard: &impl Fn(&Member) -> bool,
 ) -> Result<NextChange, ChangeRefused> {
     let Some(member) = membership.members.get(id) else {
-        return Err(ChangeRefused(format!("the cluster has no node {id} (see quorlite nodes --all)")));
+        return Err(ChangeRefused(format!(
+            "the cluster has no node {id} (see quorlite nodes --all)"
+        )));
     };
     if member.is_voter == is_voter && !member.is_joining {
         return Ok(NextChange::Nothing);
@@ -254,7 +256,9 @@ fn assign(
         return Err(ChangeRefused(format!("node {id} does not answer the leader: start it first")));
     }
     if member.is_voter && membership.voters() == 1 {
-        return Err(ChangeRefused(format!("node {id} is the only voter: promote another node first")));
+        return Err(ChangeRefused(format!(
+            "node {id} is the only voter: promote another node first"
+        )));
     }
     Ok(with(membership, Member { is_voter, is_joining: false, ..member.clone() }))
 }
@@ -341,7 +345,11 @@ mod tests {
         let (steps, after) = run_to_end(&after, &promote, &["a/i", "b/i"]);
         assert_eq!(steps, ["a/i@a:2 b/i@b:2"]);
         assert_eq!(run_to_end(&after, &promote, &[]).0, [""; 0], "once");
-        assert_eq!(run_to_end(&after, &joins(&member("b", "i", true)), &["b/i"]).0, [""; 0], "again");
+        assert_eq!(
+            run_to_end(&after, &joins(&member("b", "i", true)), &["b/i"]).0,
+            [""; 0],
+            "again"
+        );
         let (steps, after) = run_to_end(&after, &joins(&member("r", "i", false)), &[]);
         assert_eq!(steps, ["a/i@a:2 b/i@b:2 r/i-@r:2"], "a replica");
         let promote = ChangeRequest::Promote { id: "r".to_owned() };
@@ -444,7 +452,11 @@ mod tests {
         assert!(steps[0].contains("only 1 of the 2 voters") && steps[0].contains("for c does not"));
         assert!(steps[0].contains("/remove?force") && after == three, "{steps:?}");
         assert_eq!(run_to_end(&three, &remove("b", true), &heard).0, ["a/i@a:2 c/i@c:2"]);
-        assert_eq!(run_to_end(&three, &remove("c", false), &heard).0, ["a/i@a:2 b/i@b:2"], "the dead");
+        assert_eq!(
+            run_to_end(&three, &remove("c", false), &heard).0,
+            ["a/i@a:2 b/i@b:2"],
+            "the dead"
+        );
         let four = cluster(&["a", "b", "c", "d"]);
         let steps = run_to_end(&four, &remove("b", false), &["a/i", "b/i", "c/i"]).0;
         assert_eq!(steps, ["a/i@a:2 c/i@c:2 d/i@d:2"], "two of three are enough");

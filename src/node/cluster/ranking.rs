@@ -213,7 +213,8 @@ impl Ranking {
         let able = self.others.iter().filter_map(|(id, voter)| {
             let (report, at) = voter.report.as_ref()?;
             // One failure is usual: a restart.
-            let doublings = self.failures.get(id).map_or(0, |(count, _)| count - 1).min(DOUBLINGS_MAX);
+            let doublings =
+                self.failures.get(id).map_or(0, |(count, _)| count - 1).min(DOUBLINGS_MAX);
             let due = voter.eligible_since? + (steady << doublings);
             let is_fresh = self.now - at <= REPORT_AGE_MAX;
             (is_fresh && report.priority > own).then_some((report.priority, Reverse(due), id))

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use crate::db::lineage::{Lineage, TermRange};
 use crate::db::mark::Standing;
-use crate::node::shared::{SharedState, Divergence};
 use crate::node::cluster::membership::id_of;
 use crate::node::settings::TICKS_PER_ELECTION;
+use crate::node::shared::{Divergence, SharedState};
 use crate::os;
 use crate::raft::{Core, EntryId, Message, NodeId, Term};
 
@@ -35,7 +35,11 @@ pub(super) struct LeaderCheck {
 }
 
 impl LeaderCheck {
-    pub(super) fn new(shared: Arc<SharedState>, tick: Duration, changed_before_start: EntryId) -> Self {
+    pub(super) fn new(
+        shared: Arc<SharedState>,
+        tick: Duration,
+        changed_before_start: EntryId,
+    ) -> Self {
         Self { shared, tick, changed_before_start, ignored: None }
     }
 
@@ -59,7 +63,8 @@ impl LeaderCheck {
             }
             self.stop_ignoring();
         }
-        let lacks_change = |snapshot| lacks_change(snapshot, &self.shared, self.changed_before_start);
+        let lacks_change =
+            |snapshot| lacks_change(snapshot, &self.shared, self.changed_before_start);
         if !core.lacks_committed(message, self.changed_before_start)
             && !snapshot.is_some_and(lacks_change)
         {

@@ -18,7 +18,7 @@ use crossbeam_channel::{Receiver, Select, Sender, TryRecvError};
 
 use super::Consensus;
 use crate::node::directory::DataDirectory;
-use crate::node::messages::{ConsensusEvent, WriterOrder, NodeChannels};
+use crate::node::messages::{ConsensusEvent, NodeChannels, WriterOrder};
 use crate::node::proposals::Proposal;
 use crate::node::settings::{Settings, TICKS_PER_ELECTION, TICKS_PER_REST, TICKS_TO_MISS_REST};
 use crate::os;
@@ -146,7 +146,9 @@ impl Consensus {
                 return false;
             }
             match self.events.try_recv() {
-                Ok(ConsensusEvent::Stop) | Err(TryRecvError::Disconnected) => self.state.is_stopped = true,
+                Ok(ConsensusEvent::Stop) | Err(TryRecvError::Disconnected) => {
+                    self.state.is_stopped = true
+                }
                 Ok(event) => self.step(event),
                 Err(TryRecvError::Empty) => return true,
             }
@@ -217,7 +219,9 @@ impl Consensus {
                 && (matches!(payload, Payload::Heartbeat { .. })
                     || (is_reply && !self.transport.quiescence().take_objection()));
         }
-        if let ConsensusEvent::Unreachable { from: id, .. } | ConsensusEvent::AppendEnded { to: id } = event {
+        if let ConsensusEvent::Unreachable { from: id, .. }
+        | ConsensusEvent::AppendEnded { to: id } = event
+        {
             return self.core.silent_ticks(id).is_some_and(|ticks| ticks >= TICKS_PER_ELECTION);
         }
         matches!(
@@ -234,7 +238,8 @@ impl Consensus {
             return false;
         }
         if !self.core.is_leader() {
-            return self.core.leader().is_some() && self.transport.quiescence().has_heartbeat_link();
+            return self.core.leader().is_some()
+                && self.transport.quiescence().has_heartbeat_link();
         }
         // A leader must notice on the very tick that it has lost its majority.
         let is_late = |id: &NodeId| {

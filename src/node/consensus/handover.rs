@@ -13,11 +13,11 @@ use crossbeam_channel::Sender;
 
 use super::Consensus;
 use super::reconfiguration::{ChangeReply, answer};
-use crate::node::shared::RankQuery;
 use crate::node::cluster::membership::{Member, id_of};
-use crate::node::cluster::ranking::{Ranking, RankReport};
+use crate::node::cluster::ranking::{RankReport, Ranking};
 use crate::node::requests::MemberError;
 use crate::node::settings::TICKS_PER_ELECTION;
+use crate::node::shared::RankQuery;
 use crate::os;
 use crate::raft::{Index, NodeId, Refusal};
 
@@ -126,9 +126,17 @@ impl Consensus {
     fn next_phase(&mut self, phase: &HandoverPhase, to: NodeId) -> HandoverPhase {
         let waited = match phase {
             HandoverPhase::Idle | HandoverPhase::Transferring(_) => {
-                return if self.shared.request_gate.advance_generation() { HandoverPhase::AwaitingOldRequests } else { HandoverPhase::Idle };
+                return if self.shared.request_gate.advance_generation() {
+                    HandoverPhase::AwaitingOldRequests
+                } else {
+                    HandoverPhase::Idle
+                };
             }
-            HandoverPhase::AwaitingOldRequests if !self.shared.request_gate.advance_generation() => return HandoverPhase::AwaitingOldRequests,
+            HandoverPhase::AwaitingOldRequests
+                if !self.shared.request_gate.advance_generation() =>
+            {
+                return HandoverPhase::AwaitingOldRequests;
+            }
             HandoverPhase::AwaitingOldRequests => {
                 self.hold_requests(CLOSED_TICKS_MAX);
                 0
@@ -313,7 +321,9 @@ impl Consensus {
         let clock = self.shared.clock.get();
         let wrong_clock = clock.and_then(|reading| reading.fault());
         let is_clock_unreliable = clock.is_none() || wrong_clock.is_some();
-        self.core.set_unfit(stalled || fault.is_some() || is_short || is_exchanging || is_clock_unreliable);
+        self.core.set_unfit(
+            stalled || fault.is_some() || is_short || is_exchanging || is_clock_unreliable,
+        );
         if let Some(why) = &wrong_clock
             && !stalled
             && fault.is_none()

@@ -6,13 +6,13 @@
 //! lacks committed entries) and `driver` (when ticks run).
 
 mod addresses;
-mod reconfiguration;
 mod divergence;
+mod driver;
 mod handover;
 mod peers;
 mod proposing;
+mod reconfiguration;
 mod tracking;
-mod driver;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -20,24 +20,24 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender};
 
-use self::reconfiguration::ChangeQueue;
 use self::divergence::LeaderCheck;
 use self::handover::HandoverState;
 use self::peers::PeerTracker;
 use self::proposing::AcceptedEntry;
-use self::tracking::{ReadOnlyTail, Memberships};
-use super::shared::SharedState;
+use self::reconfiguration::ChangeQueue;
+use self::tracking::{Memberships, ReadOnlyTail};
 use super::cluster::membership::{Member, id_of};
 use super::directory::DataDirectory;
-use super::messages::{AppendBatch, ConsensusEvent, WriterOrder, NodeChannels};
+use super::messages::{AppendBatch, ConsensusEvent, NodeChannels, WriterOrder};
 use super::requests::{AnswerReceiver, ProposeError};
 use super::settings::{Settings, TICKS_PER_ELECTION, TICKS_PER_HEARTBEAT};
+use super::shared::SharedState;
 use crate::os;
 use crate::raft::{Core, Index, NodeId, Ready, Role, Start, Term};
 use crate::stats::{self, Stat};
 use crate::transport::{Outbound, Own};
 
-pub(super) use driver::{EventSender, ConsensusDriver};
+pub(super) use driver::{ConsensusDriver, EventSender};
 
 /// Ticks between losing leadership and failing the waiting callers. The next leader usually commits
 /// their writes sooner, and then they get a normal response.
@@ -133,7 +133,11 @@ impl Consensus {
         let standing = directory.machine.standing();
         // Entries that are not applied yet may change the setting.
         let enforces = standing.settings.foreign_keys && standing.applied == directory.log.last();
-        channels.shared.follow_time(if directory.clock > 0 { directory.clock } else { standing.clock });
+        channels.shared.follow_time(if directory.clock > 0 {
+            directory.clock
+        } else {
+            standing.clock
+        });
         Self {
             core,
             events,
@@ -200,7 +204,9 @@ impl Consensus {
             }
             ConsensusEvent::AppendEnded { to } => self.core.not_delivered(&to),
             ConsensusEvent::SnapshotEnded { to, sent } => self.core.snapshot_ended(&to, sent),
-            ConsensusEvent::Unreachable { from, is_refused } => self.on_unreachable(&from, is_refused),
+            ConsensusEvent::Unreachable { from, is_refused } => {
+                self.on_unreachable(&from, is_refused)
+            }
             ConsensusEvent::Removed { index } => self.removed(index),
             ConsensusEvent::ReplicateBody { sha256, reply } => self.replicate_body(sha256, reply),
             ConsensusEvent::WithdrawBody { sha256 } => self.withdraw_body(&sha256),
@@ -238,7 +244,9 @@ impl Consensus {
             self.carry_out_all();
         }
         match self.peers.forget_arrivals() {
-            Some(snapshot) if self.state.awaits_snapshot => self.order(WriterOrder::Repair(snapshot)),
+            Some(snapshot) if self.state.awaits_snapshot => {
+                self.order(WriterOrder::Repair(snapshot))
+            }
             Some(snapshot) => self.order(WriterOrder::Discard(snapshot.file)),
             None => {}
         }

@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Sender;
 
 use super::Consensus;
-use crate::node::shared::ReplicationState;
 use crate::node::clocks::is_due;
 use crate::node::cluster::membership::{Membership, id_of};
-use crate::node::snapshot_transfers::ReceiverState;
 use crate::node::messages::{IncomingMessage, LeaderSnapshot, WriterOrder};
 use crate::node::scrub::error::RepairRefusal;
 use crate::node::settings::{TICKS_PER_ELECTION, TICKS_TO_MISS_REST};
+use crate::node::shared::ReplicationState;
+use crate::node::snapshot_transfers::ReceiverState;
 use crate::node::status::PeerStatus;
 use crate::raft::{Append, EntryId, Index, Message, NodeId, Payload, Term};
 use crate::stats::{self, Stat};
@@ -278,8 +278,11 @@ impl Consensus {
         self.ask_holders_again();
         self.log_lost_entries();
         // While its connection is open, a silent leader is probably resting.
-        let timeout =
-            if self.transport.quiescence().has_heartbeat_link() { TICKS_TO_MISS_REST } else { PROBE_TICKS };
+        let timeout = if self.transport.quiescence().has_heartbeat_link() {
+            TICKS_TO_MISS_REST
+        } else {
+            PROBE_TICKS
+        };
         if !self.core.is_leader()
             && self.core.ticks_without_leader() >= timeout
             && let Some(leader) = self.core.leader()

@@ -12,7 +12,7 @@ use super::Consensus;
 use crate::command::{Command, Stamp, Work, restamp};
 use crate::node::cluster::membership::Member;
 use crate::node::messages::WriterOrder;
-use crate::node::proposals::{NewEntry, Proposal, WriterRequest, PendingReply, own_statement};
+use crate::node::proposals::{NewEntry, PendingReply, Proposal, WriterRequest, own_statement};
 use crate::node::requests::{Allowance, AnswerReceiver, MemberError, ProposeError};
 use crate::raft::{EntryId, EntryKind, Index, Refusal};
 use crate::storage::Entry;
@@ -206,13 +206,13 @@ mod tests {
     use crate::node::clocks::{self, SkewReading};
     use crate::node::cluster::membership::Membership;
     use crate::node::consensus::WorkingState;
-    use crate::node::consensus::reconfiguration::ChangeQueue;
     use crate::node::consensus::divergence::LeaderCheck;
     use crate::node::consensus::peers::PeerTracker;
+    use crate::node::consensus::reconfiguration::ChangeQueue;
     use crate::node::consensus::tracking::Memberships;
     use crate::node::legacy;
-    use crate::node::messages::{IncomingMessage, ConsensusEvent, WriterOrder};
-    use crate::node::peer_requests::{SnapshotProvider, PeerInbox};
+    use crate::node::messages::{ConsensusEvent, IncomingMessage, WriterOrder};
+    use crate::node::peer_requests::{PeerInbox, SnapshotProvider};
     use crate::raft::{Content, Core, HardState, Head, Message, Payload, Start};
     use crate::storage::{Log, Options};
     use crate::transport::{Links, Own};
@@ -245,13 +245,20 @@ mod tests {
         let shared = Arc::default();
         let body_refs = Arc::new(BodyRefs::open(&folder.join("bodies"), []).unwrap());
         let events = crate::node::consensus::ConsensusDriver::default().sender(&events);
-        let inbox = PeerInbox { events, shared: Arc::clone(&shared), body_refs: Arc::clone(&body_refs) };
+        let inbox =
+            PeerInbox { events, shared: Arc::clone(&shared), body_refs: Arc::clone(&body_refs) };
         let readers = Arc::new(Readers::new(&folder.join("db"), 1));
-        let snapshots = SnapshotProvider { orders: writer.clone(), readers, shared: Arc::clone(&shared) };
+        let snapshots =
+            SnapshotProvider { orders: writer.clone(), readers, shared: Arc::clone(&shared) };
         let (log, _) = Log::open(&folder.join("raft"), Options::default()).unwrap();
         let own = Arc::new(Own::new(member.node_id(), None));
-        let links =
-            Links::new(Arc::clone(&own), log.reader(), Arc::new(snapshots), body_refs, Arc::new(inbox));
+        let links = Links::new(
+            Arc::clone(&own),
+            log.reader(),
+            Arc::new(snapshots),
+            body_refs,
+            Arc::new(inbox),
+        );
         let mut consensus = Consensus {
             handover: crate::node::consensus::HandoverState::default(),
             core,
@@ -291,7 +298,9 @@ mod tests {
     fn log_sql(consensus: &mut Consensus, orders: &Receiver<WriterOrder>) {
         for order in orders.try_iter() {
             if let WriterOrder::Run(request) = order {
-                consensus.step(ConsensusEvent::ProposeAsIs(legacy::sql_entry(request, &consensus.shared).unwrap()));
+                consensus.step(ConsensusEvent::ProposeAsIs(
+                    legacy::sql_entry(request, &consensus.shared).unwrap(),
+                ));
             }
         }
     }
@@ -358,7 +367,12 @@ mod tests {
         let payload = Payload::Append { prev, entries, commit: 2, round: 1 };
         let (reply, response) = unbounded();
         let (from, message, reply) = ("z/i".into(), Message { term, payload }, Some(reply));
-        consensus.step(ConsensusEvent::Message(IncomingMessage { from, message, entries: Vec::new(), reply }));
+        consensus.step(ConsensusEvent::Message(IncomingMessage {
+            from,
+            message,
+            entries: Vec::new(),
+            reply,
+        }));
         consensus.process_ready();
         consensus.step(ConsensusEvent::AppendFailed { last: prev });
         assert!(response.try_recv().unwrap_err().is_empty(), "a full disk delays the retry");

@@ -10,11 +10,11 @@ use crossbeam_channel::Sender;
 
 use super::Consensus;
 use super::addresses::AddressOverrides;
-use crate::node::cluster::changes::{self, NextChange, ChangeRequest, ReapAfter};
+use crate::node::cluster::changes::{self, ChangeRequest, NextChange, ReapAfter};
 use crate::node::cluster::describe;
 use crate::node::cluster::membership::{Member, Membership};
-use crate::node::joining::leave;
 use crate::node::joining::error::JoinError;
+use crate::node::joining::leave;
 use crate::node::proposals::NewEntry;
 use crate::node::requests::MemberError;
 use crate::node::settings::{Settings, TICKS_PER_ELECTION};
@@ -280,8 +280,9 @@ impl Consensus {
             self.core.set_removed(false);
         }
         let others = members.members.values().filter(|member| member.node_id() != own);
-        let others: Vec<_> =
-            others.map(|it| (it.node_id(), self.changes.addresses.address_of(it).to_owned())).collect();
+        let others: Vec<_> = others
+            .map(|it| (it.node_id(), self.changes.addresses.address_of(it).to_owned()))
+            .collect();
         if !members.cluster.is_empty() {
             self.transport.set_cluster(&members.cluster);
         }
@@ -345,7 +346,9 @@ impl Consensus {
     }
 
     fn note_own_removal(&mut self, index: Index) {
-        if self.changes.leave_marker.exists() || std::mem::replace(&mut self.changes.is_removed, true) {
+        if self.changes.leave_marker.exists()
+            || std::mem::replace(&mut self.changes.is_removed, true)
+        {
             return;
         }
         log::warn!(

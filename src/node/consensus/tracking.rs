@@ -150,7 +150,8 @@ mod tests {
 
     #[test]
     fn no_write_is_skipped_however_the_log_is_truncated() {
-        let (mut read_only_tail, mut random, mut log) = (ReadOnlyTail::default(), Random::new(1), Vec::new());
+        let (mut read_only_tail, mut random, mut log) =
+            (ReadOnlyTail::default(), Random::new(1), Vec::new());
         for _ in 0..2000 {
             if random.below(4) == 0 {
                 log.truncate(log.len().saturating_sub(usize::try_from(random.below(8)).unwrap()));

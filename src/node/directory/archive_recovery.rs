@@ -34,7 +34,11 @@ const SCRATCH: &str = "refill";
 pub(crate) trait ArchiveSource {
     /// Returns the newest timeline under this cluster name at each target, or why it cannot be
     /// read.
-    fn timelines(&self, history: &str, wait_max: Duration) -> Vec<io::Result<Box<dyn ArchivedTimeline>>>;
+    fn timelines(
+        &self,
+        history: &str,
+        wait_max: Duration,
+    ) -> Vec<io::Result<Box<dyn ArchivedTimeline>>>;
 }
 
 /// Takes consecutive entries. The last one may come with the file of its detached body.
@@ -117,7 +121,12 @@ impl ArchiveRecovery<'_> {
     }
 
     /// Whether `timeline` has entries that `log` has lost.
-    fn is_ahead(&self, timeline: &dyn ArchivedTimeline, log: &Log, end: LogTail) -> io::Result<bool> {
+    fn is_ahead(
+        &self,
+        timeline: &dyn ArchivedTimeline,
+        log: &Log,
+        end: LogTail,
+    ) -> io::Result<bool> {
         let (archived, last) = (timeline.last(), log.last());
         let is_put_back = end == LogTail::Intact && archived.term > log.hard_state().term;
         if archived.index <= last.index || archived.term < last.term || is_put_back {

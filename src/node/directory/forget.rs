@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use super::{DataDirectory, SCAN_BYTES, StartError, start_error};
 use crate::command::{Command, Pages, Work};
 use crate::memory;
-use crate::node::identity::files::{CLAIMED, SUPERSEDED, remove_order};
-use crate::node::identity::facts::LocalData;
 use crate::node::cluster::identity_file;
+use crate::node::identity::facts::LocalData;
+use crate::node::identity::files::{CLAIMED, SUPERSEDED, remove_order};
 use crate::node::settings::Settings;
 use crate::raft::EntryKind;
 use crate::storage::durable;
@@ -128,11 +128,7 @@ impl DataDirectory {
     }
 
     /// Moves the content aside, which leaves the directory of a new node.
-    pub(in crate::node) fn reset(
-        self,
-        settings: &Settings,
-        why: &str,
-    ) -> Result<(), StartError> {
+    pub(in crate::node) fn reset(self, settings: &Settings, why: &str) -> Result<(), StartError> {
         let lock = self.close();
         let aside = move_aside(&settings.directory)?;
         log::warn!(

@@ -3,9 +3,9 @@
 //! The order is lock, identity, database, log, so each part is checked against the earlier ones.
 //! Unexpected content fails the start with an error. Nothing is guessed or repaired silently.
 
+pub(super) mod archive_recovery;
 pub(super) mod forget;
 mod opening;
-pub(super) mod archive_recovery;
 mod scan;
 pub(super) mod skipped;
 #[cfg(test)]
@@ -18,11 +18,11 @@ use std::sync::Arc;
 
 use self::archive_recovery::ArchiveSource;
 use self::scan::scan_and_compact;
-use super::identity::files::SUPERSEDED;
 use super::bodies::BodyRefs;
 use super::cluster::identity_file::IdentityFile;
 use super::cluster::membership::{Member, Membership};
 use super::cluster::peers_file;
+use super::identity::files::SUPERSEDED;
 use super::settings::Settings;
 use crate::db::mark;
 use crate::db::state_machine::{self, OpenError, StateMachine};

@@ -15,7 +15,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::archive_recovery::{ArchiveSource, ArchiveRecovery, LogTail, RefillOutcome};
+use super::archive_recovery::{ArchiveRecovery, ArchiveSource, LogTail, RefillOutcome};
 use super::{DataDirectory, SCAN_BYTES, StartError, open_machine, start_error};
 use crate::command::{Command, Pages, Work};
 use crate::db::mark::{Mark, Standing};
@@ -174,7 +174,9 @@ impl LogOpener<'_> {
         // A write that does not fit takes all buffered records with it.
         log.sync().map_err(start_error)?;
         let (directory, checkpoint) = (&self.settings.directory, self.standing);
-        ArchiveRecovery { archives, history, directory, checkpoint }.refill(log, end).map_err(start_error)
+        ArchiveRecovery { archives, history, directory, checkpoint }
+            .refill(log, end)
+            .map_err(start_error)
     }
 
     /// The members of the log's last such entry, or those of the database if they are later.
@@ -195,7 +197,10 @@ impl LogOpener<'_> {
 }
 
 /// The `members`, unless later ones were set by hand.
-fn effective_members<'a>(own: &'a IdentityFile, members: Option<&'a Membership>) -> Option<&'a Membership> {
+fn effective_members<'a>(
+    own: &'a IdentityFile,
+    members: Option<&'a Membership>,
+) -> Option<&'a Membership> {
     own.forced().filter(|forced| members.is_none_or(|it| it.since < forced.since)).or(members)
 }
 

@@ -14,9 +14,9 @@ use super::{Handle, HandleInner};
 use crate::db::dump::{self, Selection};
 use crate::db::snapshot::Snapshot;
 use crate::hex;
-use crate::node::shared::NotApplied;
-use crate::node::messages::{WriterOrder, PinAt};
+use crate::node::messages::{PinAt, WriterOrder};
 use crate::node::requests::{BackupError, DigestError};
+use crate::node::shared::NotApplied;
 use crate::raft::{EntryId, Index};
 
 const PIECE_BYTES: usize = 64 << 10;
@@ -55,11 +55,15 @@ impl Digest {
         wait_max: Duration,
     ) -> Result<Self, DigestError> {
         let until = Instant::now() + wait_max;
-        let order = |connection, reply| WriterOrder::PinAt(PinAt { index, until, connection, reply });
+        let order =
+            |connection, reply| WriterOrder::PinAt(PinAt { index, until, connection, reply });
         Self::of(node, &|| backups::pin_by(&node.readers, &node.orders, order))
     }
 
-    fn of(node: &HandleInner, pin: &dyn Fn() -> Result<Snapshot, PinError>) -> Result<Self, DigestError> {
+    fn of(
+        node: &HandleInner,
+        pin: &dyn Fn() -> Result<Snapshot, PinError>,
+    ) -> Result<Self, DigestError> {
         let _slot = backups::slot(node, 0).map_err(DigestError::Backup)?;
         let pinned = pin().map_err(|error| DigestError::Backup(error.into()))?;
         let failed = |error: io::Error| DigestError::Backup(BackupError::Failed(error.to_string()));

@@ -40,7 +40,8 @@ impl Handle {
 
     /// Opens the detached body of an entry, if the node still has it.
     pub fn open_body(&self, sha256: &str) -> Option<File> {
-        let file = self.inner.loads.body_refs.path_of(sha256).and_then(|path| File::open(path).ok());
+        let file =
+            self.inner.loads.body_refs.path_of(sha256).and_then(|path| File::open(path).ok());
         file.or_else(|| self.inner.shared.unarchived.saved_body(sha256))
     }
 

@@ -10,8 +10,8 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use super::{Handle, HandleInner};
-use crate::node::shared::SharedState;
 use crate::node::messages::{ConsensusEvent, WriterOrder};
+use crate::node::shared::SharedState;
 use crate::os::Activity;
 
 /// The thread that failed a liveness check.

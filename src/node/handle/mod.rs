@@ -11,8 +11,8 @@ pub(super) mod liveness;
 pub(super) mod mirror;
 pub(super) mod reads;
 mod repair;
-mod status;
 mod sessions;
+mod status;
 pub(super) mod writes;
 
 use std::sync::{Arc, Mutex};
@@ -21,14 +21,14 @@ use std::time::Duration;
 use crossbeam_channel::Sender;
 
 use self::backups::BackupTracker;
-use super::identity::monitor::IdentityMonitor;
-use super::shared::{SharedState, ChangeNotifier, NotApplied};
 use super::consensus::EventSender;
-use super::snapshot_transfers::IncomingCopy;
+use super::identity::monitor::IdentityMonitor;
 use super::legacy;
 use super::loads::UploadStore;
-use super::messages::{ConsensusEvent, WriterOrder, ScrubTask, ask};
+use super::messages::{ConsensusEvent, ScrubTask, WriterOrder, ask};
 use super::sessions::table::Sessions;
+use super::shared::{ChangeNotifier, NotApplied, SharedState};
+use super::snapshot_transfers::IncomingCopy;
 use super::status::{Cluster, DiskStatus, PeerStatus, SharedScrub, Status};
 use crate::command::Statement;
 use crate::db::connection::Pragmas;
@@ -152,7 +152,10 @@ impl Handle {
 
     /// Runs a trivial query to check that SQLite responds.
     pub fn probe_database(&self) -> Result<(), String> {
-        self.inner.query(&[Statement::plain("SELECT 1")]).map(drop).map_err(|error| error.to_string())
+        self.inner
+            .query(&[Statement::plain("SELECT 1")])
+            .map(drop)
+            .map_err(|error| error.to_string())
     }
 
     /// Returns the members and the leader.
@@ -206,7 +209,9 @@ impl Handle {
     /// Returns the fault that prevents applying entries or serving clients, if any.
     pub fn fault(&self) -> Option<String> {
         let fault = self.inner.shared.writer.fault.get().map(|fault| fault.to_string());
-        fault.or_else(|| self.inner.shared.snapshot_transfers.refusal()).or_else(|| self.monitor().wiped_member_error())
+        fault
+            .or_else(|| self.inner.shared.snapshot_transfers.refusal())
+            .or_else(|| self.monitor().wiped_member_error())
     }
 
     /// Returns the disk space status.

@@ -20,11 +20,11 @@ use crate::db::previous::Previous;
 use crate::db::readers::{self, Gone, QueryOptions};
 use crate::db::{redact, scan};
 use crate::injected_bug::{InjectedBug, planted};
-use crate::node::shared::{SharedState, NotApplied};
 use crate::node::messages::ConsensusEvent;
 use crate::node::proposals::WriteOptions;
 use crate::node::requests::{Allowance, Freshness, Level, ProposeError, Query, ReadError};
 use crate::node::settings::{TICKS_PER_ELECTION, TICKS_PER_HEARTBEAT, TICKS_TO_MISS_REST};
+use crate::node::shared::{NotApplied, SharedState};
 use crate::node::status::ReadFaults;
 use crate::os;
 use crate::raft::{Index, Term};
@@ -101,9 +101,12 @@ impl Handle {
     /// strong read. An empty write takes its turn behind them, and its outcome does not matter.
     fn await_earlier_writes(&self, wait_max: Duration) {
         let shared = &self.inner.shared;
-        if shared.consensus.is_leading() && Arc::strong_count(&shared.writes) > 1 && !self.is_legacy()
+        if shared.consensus.is_leading()
+            && Arc::strong_count(&shared.writes) > 1
+            && !self.is_legacy()
         {
-            let options = WriteOptions { barrier_since: Some(os::now()), ..WriteOptions::default() };
+            let options =
+                WriteOptions { barrier_since: Some(os::now()), ..WriteOptions::default() };
             let options = (Allowance::Reserve, None, &options);
             drop(self.propose(Work::Batch(Batch::default()), b"[]", wait_max, options));
         }
@@ -288,7 +291,10 @@ impl Handle {
 
     /// Take it before the read, or a change during the read would be missed.
     pub(crate) fn read_version(&self) -> ReadVersion {
-        ReadVersion { changes: self.inner.shared.writer.changes.count(), has_leader: self.has_leader() }
+        ReadVersion {
+            changes: self.inner.shared.writer.changes.count(),
+            has_leader: self.has_leader(),
+        }
     }
 
     /// Waits up to `wait_max`, and returns whether `seen` is outdated. A change of the database

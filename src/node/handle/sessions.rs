@@ -5,15 +5,17 @@ use std::time::Duration;
 
 use super::{Handle, HandleInner, writes};
 use crate::command::Statement;
-use crate::db::session::{SessionStepResult, SessionStep};
-use crate::node::shared::LeaseHolder;
+use crate::db::session::{SessionStep, SessionStepResult};
 use crate::node::messages::WriterOrder;
 use crate::node::proposals::WriterRequest;
 use crate::node::requests::{Allowance, AnswerReceiver, Level, ProposeError};
 use crate::node::sessions::request::SessionRequest;
-use crate::node::sessions::session::{BatchWait, BatchProgress, Session, SessionError, ClientRequestState};
+use crate::node::sessions::session::{
+    BatchProgress, BatchWait, ClientRequestState, Session, SessionError,
+};
 use crate::node::sessions::table::SessionKey;
 use crate::node::sessions::write_lease::SessionLimits;
+use crate::node::shared::LeaseHolder;
 use crate::stats;
 
 /// The sessions, for `/status`.
@@ -50,7 +52,12 @@ impl Handle {
     pub(crate) fn sessions(&self) -> SessionsStatus {
         let (limits, (kept, bytes)) =
             (self.inner.sessions.limits.get(), self.inner.sessions.size());
-        SessionsStatus { limits, kept, bytes, lease_holder: self.inner.shared.writer.lease_holder.get() }
+        SessionsStatus {
+            limits,
+            kept,
+            bytes,
+            lease_holder: self.inner.shared.writer.lease_holder.get(),
+        }
     }
 }
 
@@ -63,7 +70,8 @@ impl Session {
         request_state: &mut ClientRequestState,
         wait_max: Duration,
     ) -> Result<Vec<SessionStepResult>, SessionError> {
-        let (HandleInner { shared, readers, .. }, mut progress) = (&*node.inner, BatchProgress::new(steps));
+        let (HandleInner { shared, readers, .. }, mut progress) =
+            (&*node.inner, BatchProgress::new(steps));
         self.permit.get_or_insert_with(|| shared.request_gate.enter());
         // Even a statement that is only compiled needs the tables that earlier leaders made.
         node.await_leader(Level::Weak, wait_max).map_err(SessionError::Read)?;
@@ -72,7 +80,8 @@ impl Session {
                 BatchWait::Nothing => return Ok(progress.done),
                 BatchWait::ReadIndex => {
                     // A lone node applies each write before it answers, unless a fault stalls it.
-                    if shared.consensus.replication.get().has_others || shared.writer.fault.get().is_some()
+                    if shared.consensus.replication.get().has_others
+                        || shared.writer.fault.get().is_some()
                     {
                         let fresh = node.await_leader(Level::Linearizable, wait_max);
                         fresh.map_err(SessionError::Read)?;
@@ -80,7 +89,8 @@ impl Session {
                     request_state.is_fresh = true;
                 }
                 BatchWait::Writer(session_request) => {
-                    let answer = stats::timed_write(|| run_on_writer(node, &session_request, wait_max));
+                    let answer =
+                        stats::timed_write(|| run_on_writer(node, &session_request, wait_max));
                     self.accept_answer((&mut progress, request_state), &session_request, answer)?;
                 }
             }
@@ -88,7 +98,12 @@ impl Session {
     }
 
     /// Ends a session. The next write need not wait until the writer notices that.
-    pub(crate) fn close(mut self, node: &Handle, request_state: &mut ClientRequestState, wait_max: Duration) {
+    pub(crate) fn close(
+        mut self,
+        node: &Handle,
+        request_state: &mut ClientRequestState,
+        wait_max: Duration,
+    ) {
         if self.is_writing() {
             let rollback = vec![SessionStep::new(Statement::plain("ROLLBACK"))];
             // If this fails, the transaction ends with the session.
@@ -97,13 +112,23 @@ impl Session {
     }
 }
 
-fn run_on_writer(node: &Handle, session_request: &Arc<SessionRequest>, wait_max: Duration) -> Result<(), ProposeError> {
+fn run_on_writer(
+    node: &Handle,
+    session_request: &Arc<SessionRequest>,
+    wait_max: Duration,
+) -> Result<(), ProposeError> {
     node.check_ready()?;
     node.check_fault(false)?;
     let commits = session_request.call.rest().iter().any(|step| step.class().commits());
     let may_commit = commits || !(session_request.call.continues || session_request.opens());
     let _under_way = may_commit.then(|| Arc::clone(&node.inner.shared.writes));
-    let submit = || writes::wait(&node.inner.shared, &node.inner.send_session_request(session_request)?, wait_max);
+    let submit = || {
+        writes::wait(
+            &node.inner.shared,
+            &node.inner.send_session_request(session_request)?,
+            wait_max,
+        )
+    };
     let first = submit();
     // A transaction does not survive the first attempt.
     let answer = if writes::is_short_now(&first) && !session_request.call.continues {

@@ -7,8 +7,8 @@ use std::time::UNIX_EPOCH;
 use super::{Handle, HandleInner};
 use crate::command::{Statement, Value};
 use crate::db::{connection, wal};
-use crate::node::shared::RaftView;
 use crate::node::clocks;
+use crate::node::shared::RaftView;
 use crate::node::status::{Cluster, DatabaseStatus, Status};
 use crate::os;
 
@@ -35,10 +35,11 @@ impl Handle {
     /// The size of the database with the pages in the WAL. `None` if it cannot be read now.
     pub(crate) fn database_bytes(&self) -> Option<u64> {
         let asked = ["PRAGMA page_count", "PRAGMA page_size"].map(Statement::plain);
-        let figures = self.inner.query(&asked).ok()?.into_iter().map(|rows| match rows.values[..] {
-            [Value::Integer(number)] => u64::try_from(number).ok(),
-            _ => None,
-        });
+        let figures =
+            self.inner.query(&asked).ok()?.into_iter().map(|rows| match rows.values[..] {
+                [Value::Integer(number)] => u64::try_from(number).ok(),
+                _ => None,
+            });
         figures.product()
     }
 }

@@ -18,11 +18,11 @@ use crate::db::lineage::Lineage;
 use crate::db::outcome::StatementResult;
 use crate::error_code::ErrorCode;
 use crate::memory;
-use crate::node::shared::SharedState;
 use crate::node::loads::{BODY_STALL_MAX, Replaces, StagedBody, stalled};
 use crate::node::messages::{ConsensusEvent, WriterOrder, ask};
-use crate::node::proposals::{Proposal, WriterRequest, WriteOptions};
+use crate::node::proposals::{Proposal, WriteOptions, WriterRequest};
 use crate::node::requests::{Accept, Allowance, Answer, AnswerReceiver, LoadError, ProposeError};
+use crate::node::shared::SharedState;
 
 /// How often a waiting caller checks whether its proposal has stalled.
 const STALL_CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -81,7 +81,8 @@ impl Handle {
     ) -> Result<Answer, ProposeError> {
         self.check_ready()?;
         let SharedState { consensus, writer, .. } = &*self.inner.shared;
-        if allowance == Allowance::Reserve && consensus.is_leading() && writer.disk_space().is_short {
+        if allowance == Allowance::Reserve && consensus.is_leading() && writer.disk_space().is_short
+        {
             ask(&self.inner.orders, |reply| WriterOrder::OpenReserve { reply })
                 .ok_or(ProposeError::Stopped)?;
         }

@@ -11,8 +11,8 @@ use std::path::PathBuf;
 
 use serde_json::json;
 
-use super::monitor::{IdentityMonitor, ProcessHooks};
 use super::files::{self, RecoveryOrder};
+use super::monitor::{IdentityMonitor, ProcessHooks};
 use super::rules::{self, RecoveryRefusal};
 use crate::node::cluster::membership::Fork;
 use crate::node::handle::Handle;
@@ -49,7 +49,11 @@ impl IdentityMonitor {
     }
 
     /// Asks the other nodes, and returns what `command` would do. Changes nothing.
-    pub(crate) fn plan(&self, node: &Handle, command: RecoveryCommand) -> Result<RecoveryPlan, RecoveryRefusal> {
+    pub(crate) fn plan(
+        &self,
+        node: &Handle,
+        command: RecoveryCommand,
+    ) -> Result<RecoveryPlan, RecoveryRefusal> {
         if *lock(&self.is_ordered) {
             return Err(RecoveryRefusal::UnderWay);
         }
@@ -64,7 +68,11 @@ impl IdentityMonitor {
         Ok(plan)
     }
 
-    fn plan_takeover(&self, node: &Handle, lacking_flags: &[&str]) -> Result<RecoveryPlan, RecoveryRefusal> {
+    fn plan_takeover(
+        &self,
+        node: &Handle,
+        lacking_flags: &[&str],
+    ) -> Result<RecoveryPlan, RecoveryRefusal> {
         if let Some(why) = node.fault().or_else(|| node.damage()) {
             return Err(RecoveryRefusal::Unhealthy(why));
         }
@@ -85,7 +93,11 @@ impl IdentityMonitor {
             let flags = lacking_flags.join(" and ");
             warning += &format!(" It runs without {flags}: add what the others had.");
         }
-        Ok(RecoveryPlan { warning, file: None, order: RecoveryOrder::Takeover { history: os::random_name() } })
+        Ok(RecoveryPlan {
+            warning,
+            file: None,
+            order: RecoveryOrder::Takeover { history: os::random_name() },
+        })
     }
 
     /// Whether a leader with a majority is at work. Waits up to an election timeout to be sure.

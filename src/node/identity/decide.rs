@@ -17,13 +17,13 @@
 //! node of a cluster after its disk was replaced. A backup from `-auto-restore` does not count as
 //! data, because the cluster that recalls the node has the later writes too.
 
+use super::facts::{LocalData, NodeFacts, NodePhase, PeerAnswers};
 use super::files::Successor;
-use super::facts::{PeerAnswers, NodePhase, NodeFacts, LocalData};
 use crate::injected_bug::{InjectedBug, planted};
 use crate::node::cluster::membership::Member;
+use crate::node::joining::clones;
 use crate::node::joining::error::CloneConflict;
 use crate::node::joining::info::NodeInfo;
-use crate::node::joining::clones;
 use crate::node::settings::ClusterSettings;
 
 #[derive(Debug)]
@@ -71,7 +71,11 @@ pub(super) enum StartRefusal {
     HasData(String),
 }
 
-pub(super) fn decide(facts: &NodeFacts, flags: &ClusterSettings, answers: &PeerAnswers) -> IdentityAction {
+pub(super) fn decide(
+    facts: &NodeFacts,
+    flags: &ClusterSettings,
+    answers: &PeerAnswers,
+) -> IdentityAction {
     if facts.membership.members.is_empty() {
         return for_new_node(facts, flags);
     }
@@ -109,7 +113,11 @@ fn for_new_node(facts: &NodeFacts, flags: &ClusterSettings) -> IdentityAction {
     if facts.is_bound || facts.recalled.is_some() || has_join || looks_for_peers(flags) {
         return IdentityAction::Join;
     }
-    if flags.is_voter { IdentityAction::Bootstrap } else { IdentityAction::Refuse(StartRefusal::LoneReplica) }
+    if flags.is_voter {
+        IdentityAction::Bootstrap
+    } else {
+        IdentityAction::Refuse(StartRefusal::LoneReplica)
+    }
 }
 
 fn looks_for_peers(flags: &ClusterSettings) -> bool {
@@ -137,7 +145,11 @@ fn find_successor(facts: &NodeFacts, answers: &PeerAnswers) -> Option<Successor>
 }
 
 /// Decides for the only member of a cluster. Returns `None` if its flags lead to no other cluster.
-fn for_single_node(facts: &NodeFacts, flags: &ClusterSettings, answers: &PeerAnswers) -> Option<IdentityAction> {
+fn for_single_node(
+    facts: &NodeFacts,
+    flags: &ClusterSettings,
+    answers: &PeerAnswers,
+) -> Option<IdentityAction> {
     let is_empty = facts.local_data == LocalData::Empty || planted(InjectedBug::DataGivesWay);
     if is_empty && was_bootstrapped_without_flags(facts) && looks_for_peers(flags) {
         let why = "is now to find other nodes".to_owned();
@@ -151,7 +163,8 @@ fn for_single_node(facts: &NodeFacts, flags: &ClusterSettings, answers: &PeerAns
         return refuse_other_cluster(facts, flags, &others);
     }
     let (address, other) = others.first()?;
-    let yields = other.is_unused_single_node() && process_key(&other.member) > process_key(&facts.own);
+    let yields =
+        other.is_unused_single_node() && process_key(&other.member) > process_key(&facts.own);
     Some(IdentityAction::Reset { why: format!("-join names the cluster at {address}"), yields })
 }
 
@@ -162,7 +175,11 @@ fn was_bootstrapped_without_flags(facts: &NodeFacts) -> bool {
 }
 
 /// The other nodes that `-join` names and that are members of some cluster.
-fn members_named_by_join(facts: &NodeFacts, flags: &ClusterSettings, answers: &PeerAnswers) -> PeerAnswers {
+fn members_named_by_join(
+    facts: &NodeFacts,
+    flags: &ClusterSettings,
+    answers: &PeerAnswers,
+) -> PeerAnswers {
     let mut named = answers.clone();
     named.retain(|(address, info)| {
         let is_itself = process_key(&info.member) == process_key(&facts.own);

@@ -9,7 +9,7 @@ use super::files::Successor;
 use crate::injected_bug::{InjectedBug, planted};
 use crate::node::cluster::membership::{Member, Membership};
 use crate::node::joining::calls::PeerCaller;
-use crate::node::joining::info::{NodeInfo, LastEntry};
+use crate::node::joining::info::{LastEntry, NodeInfo};
 
 /// The answers of other nodes, each with the address that was called.
 pub(in crate::node) type PeerAnswers = Vec<(String, NodeInfo)>;
@@ -100,7 +100,10 @@ impl NodeFacts {
     }
 
     /// The answers of the other nodes of this node's cluster, whatever their timeline.
-    pub(super) fn in_same_cluster<'a>(&self, answers: &'a PeerAnswers) -> impl Iterator<Item = &'a NodeInfo> {
+    pub(super) fn in_same_cluster<'a>(
+        &self,
+        answers: &'a PeerAnswers,
+    ) -> impl Iterator<Item = &'a NodeInfo> {
         answers.iter().map(|(_, info)| info).filter(|info| {
             info.cluster.as_ref() == Some(&self.membership.cluster)
                 && info.member.node_id() != self.own.node_id()
@@ -109,7 +112,10 @@ impl NodeFacts {
 }
 
 /// Calls `info` at all addresses at once, and returns the answers that arrive.
-pub(in crate::node) fn ask_all(questions: BTreeMap<&str, Value>, caller: &dyn PeerCaller) -> PeerAnswers {
+pub(in crate::node) fn ask_all(
+    questions: BTreeMap<&str, Value>,
+    caller: &dyn PeerCaller,
+) -> PeerAnswers {
     let ask = |address: &str, question| Some((address.to_owned(), caller.ask(address, &question)?));
     thread::scope(|scope| {
         let spawn = |(address, question)| scope.spawn(move || ask(address, question));

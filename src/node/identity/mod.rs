@@ -19,13 +19,13 @@
 
 mod commands;
 mod decide;
-pub(super) mod monitor;
+pub(super) mod facts;
 pub(super) mod files;
 mod incoming;
-pub(super) mod facts;
+pub(super) mod monitor;
 mod rules;
 pub(super) mod startup;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use commands::{RecoveryProgress, RecoveryCommand};
+pub(crate) use commands::{RecoveryCommand, RecoveryProgress};

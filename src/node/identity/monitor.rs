@@ -9,19 +9,19 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::decide::{IdentityAction, decide};
+use super::facts::{LocalData, NodeFacts, NodePhase, PeerAnswers};
 use super::files;
 use super::incoming::{self, PeerNotice};
-use super::facts::{PeerAnswers, NodePhase, NodeFacts, LocalData};
 use crate::db::readers::Readers;
-use crate::node::shared::SharedState;
 use crate::node::clocks::is_due;
 use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::directory::StartError;
 use crate::node::directory::forget::EMPTY_BYTES_MAX;
 use crate::node::joining::WarnOnce;
-use crate::node::joining::calls::{PeerCaller, JoinState, MemberRequest};
+use crate::node::joining::calls::{JoinState, MemberRequest, PeerCaller};
 use crate::node::joining::error::CallRefusal;
 use crate::node::settings::{Settings, TICKS_PER_ELECTION};
+use crate::node::shared::SharedState;
 use crate::os::{self, lock};
 use crate::transport::Own;
 
@@ -122,13 +122,17 @@ impl IdentityMonitor {
                 self.shared.supersede(successor);
                 self.process.get().inspect(|process| (process.report)(&why));
             }
-            IdentityAction::Reset { yields: true, .. } if !has_yielded => poll_state.has_yielded = true,
+            IdentityAction::Reset { yields: true, .. } if !has_yielded => {
+                poll_state.has_yielded = true
+            }
             IdentityAction::Reset { why, .. } => self.restart_to_join(&why),
             IdentityAction::Recall(nodes) => self.recall(&facts, nodes, &mut poll_state.warnings),
-            IdentityAction::WarnWiped(id) if is_due(&mut poll_state.reported_at, REPORT_EVERY) => log::warn!(
-                "node {id} has lost its data. If no leader is elected, this node may hold the last \
+            IdentityAction::WarnWiped(id) if is_due(&mut poll_state.reported_at, REPORT_EVERY) => {
+                log::warn!(
+                    "node {id} has lost its data. If no leader is elected, this node may hold the last \
                  copy: `quorlite takeover` goes on with it"
-            ),
+                )
+            }
             IdentityAction::Refuse(why) if is_due(&mut poll_state.reported_at, REPORT_EVERY) => {
                 log::error!("there are two clusters: {why}");
             }
@@ -202,7 +206,9 @@ impl IdentityMonitor {
     pub(in crate::node) fn note_info_call(&self, question: &Value) {
         let membership = self.shared.consensus.with_raft(|view| view.membership.clone());
         match incoming::read_notice(question, &membership, self.local_data()) {
-            Some(PeerNotice::Takeover { address }) => *lock(&self.announced_takeover) = Some(address.to_owned()),
+            Some(PeerNotice::Takeover { address }) => {
+                *lock(&self.announced_takeover) = Some(address.to_owned())
+            }
             Some(PeerNotice::Claim { from, to }) => self.own.complain_of_cluster(from, to),
             None => {}
         }

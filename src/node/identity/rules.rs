@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use super::facts::{NodeFacts, PeerAnswers};
 use super::files::Successor;
-use super::facts::{PeerAnswers, NodeFacts};
 use crate::node::cluster::membership::{Member, Takeover};
 use crate::node::joining::info::NodeInfo;
 
@@ -76,7 +76,10 @@ impl NodeFacts {
     }
 
     /// The answer that tells of the latest takeover without this node.
-    pub(super) fn successor_in<'a>(&self, answers: &'a PeerAnswers) -> Option<(Successor, &'a NodeInfo)> {
+    pub(super) fn successor_in<'a>(
+        &self,
+        answers: &'a PeerAnswers,
+    ) -> Option<(Successor, &'a NodeInfo)> {
         // A new member reads old memberships while it catches up. None of them lists it.
         self.listed()?;
         let (takeover, info) = self.latest_foreign_takeover(answers)?;
@@ -95,8 +98,10 @@ impl NodeFacts {
         &self,
         answers: &'a PeerAnswers,
     ) -> Option<(&'a Takeover, &'a NodeInfo)> {
-        let mut reports: Vec<_> =
-            self.in_same_cluster(answers).filter_map(|info| Some((self.foreign_takeover(info)?, info))).collect();
+        let mut reports: Vec<_> = self
+            .in_same_cluster(answers)
+            .filter_map(|info| Some((self.foreign_takeover(info)?, info)))
+            .collect();
         let latest = reports.iter().map(|(takeover, _)| takeover.since).max()?;
         reports.retain(|(takeover, _)| takeover.since == latest);
         let with_leader = reports.iter().rfind(|(_, info)| info.leader.is_some());
@@ -121,7 +126,10 @@ impl NodeFacts {
     }
 }
 
-pub(super) fn check_takeover(facts: &NodeFacts, answers: &PeerAnswers) -> Result<(), RecoveryRefusal> {
+pub(super) fn check_takeover(
+    facts: &NodeFacts,
+    answers: &PeerAnswers,
+) -> Result<(), RecoveryRefusal> {
     facts.listed().ok_or(RecoveryRefusal::NoMember)?;
     let found = facts.successor_in(answers).map(|(successor, _)| successor);
     if let Some(successor) = found.as_ref().filter(|successor| !successor.is_rival) {
@@ -142,7 +150,9 @@ pub(super) fn check_takeover(facts: &NodeFacts, answers: &PeerAnswers) -> Result
         return Err(RecoveryRefusal::Majority);
     }
     match facts.on_same_timeline(answers).max_by_key(|info| info.last) {
-        Some(best) if best.last > Some(facts.last) => Err(RecoveryRefusal::Behind(best.member.id.clone())),
+        Some(best) if best.last > Some(facts.last) => {
+            Err(RecoveryRefusal::Behind(best.member.id.clone()))
+        }
         Some(_) | None => Ok(()),
     }
 }
@@ -158,7 +168,10 @@ pub(super) fn takeover_warning(facts: &NodeFacts, answers: &PeerAnswers, lacking
         format!("It lacks all writes that node {node} has accepted since its own takeover.")
     } else if lacking > 0 {
         format!("It lacks at least {lacking} committed entries, and their writes are lost.")
-    } else if may_split || facts.is_in_doubt || facts.on_same_timeline(answers).any(|it| it.in_doubt) {
+    } else if may_split
+        || facts.is_in_doubt
+        || facts.on_same_timeline(answers).any(|it| it.in_doubt)
+    {
         "Acknowledged writes that have not reached it are lost.".to_owned()
     } else {
         "It has every committed write, unless the members were changed without it.".to_owned()
@@ -188,7 +201,8 @@ pub(super) fn find_leader(
     leader: &str,
 ) -> Result<(String, String), RecoveryRefusal> {
     let found = facts.in_same_cluster(answers).find(|info| info.member.id == leader && leads(info));
-    let NodeInfo { member, .. } = found.ok_or_else(|| RecoveryRefusal::NoLeader(leader.to_owned()))?;
+    let NodeInfo { member, .. } =
+        found.ok_or_else(|| RecoveryRefusal::NoLeader(leader.to_owned()))?;
     Ok((member.id.clone(), member.raft_address.clone()))
 }
 

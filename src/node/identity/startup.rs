@@ -9,9 +9,9 @@ use std::fs;
 use std::path::Path;
 
 use super::decide::{IdentityAction, decide};
-use super::monitor::RecoveryOutcome;
+use super::facts::{NodeFacts, NodePhase, PeerAnswers};
 use super::files::{self, RecoveryOrder};
-use super::facts::{PeerAnswers, NodePhase, NodeFacts};
+use super::monitor::RecoveryOutcome;
 use super::rules;
 use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::{Fork, Member, Membership, Takeover};
@@ -66,14 +66,22 @@ pub(in crate::node) fn reset_if_unused(settings: &Settings) -> Result<(), StartE
         return Ok(());
     }
     let directory = DataDirectory::open(settings)?;
-    match ask_and_decide(&NodeFacts::of_directory(&directory, settings)?, settings, &settings.cluster) {
+    match ask_and_decide(
+        &NodeFacts::of_directory(&directory, settings)?,
+        settings,
+        &settings.cluster,
+    ) {
         IdentityAction::Reset { why, .. } => reset(directory, &why, settings),
         _ => Ok(()),
     }
 }
 
 /// A start waits for silent nodes. So it asks only if the node could do harm before its first poll.
-fn ask_and_decide(facts: &NodeFacts, settings: &Settings, caller: &dyn PeerCaller) -> IdentityAction {
+fn ask_and_decide(
+    facts: &NodeFacts,
+    settings: &Settings,
+    caller: &dyn PeerCaller,
+) -> IdentityAction {
     let needs_no_vote = facts.membership.configuration().is_only_voter(&facts.own.node_id());
     let has_moved = facts.listed().is_some_and(|own| own.raft_address != settings.raft_address);
     let asks = needs_no_vote || has_moved;
@@ -200,7 +208,11 @@ fn alone(
 }
 
 /// Writes the data of this `incarnation` to `file`, and then empties the directory.
-fn export_and_clear(folder: &Path, incarnation: &str, file: &Path) -> Result<RecoveryOutcome, StartError> {
+fn export_and_clear(
+    folder: &Path,
+    incarnation: &str,
+    file: &Path,
+) -> Result<RecoveryOutcome, StartError> {
     let _lock = DirectoryLock::take(folder).map_err(start_error)?;
     let identity = IdentityFile::read(folder).map_err(start_error)?;
     if identity.is_none_or(|identity| identity.incarnation != incarnation) {

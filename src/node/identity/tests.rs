@@ -3,8 +3,8 @@
 use serde_json::json;
 
 use super::decide::{IdentityAction, StartRefusal, decide};
+use super::facts::{LocalData, NodeFacts, NodePhase, PeerAnswers};
 use super::incoming::{PeerNotice, accepts_recall, read_notice};
-use super::facts::{PeerAnswers, NodePhase, NodeFacts, LocalData};
 use super::rules::{RecoveryRefusal, check_takeover, takeover_warning};
 use crate::node::cluster::membership::{Member, Membership, Takeover};
 use crate::node::joining::calls::MemberRequest;
@@ -27,7 +27,8 @@ fn view(ids: &[&str]) -> NodeFacts {
     let members = ids.iter().map(|id| ((*id).to_owned(), member(id))).collect();
     let membership = Membership { cluster: "c".to_owned(), members, ..Membership::default() };
     let (own, phase) = (member(ids[0]), NodePhase::NotLeading);
-    let (recalled, successor, announced_takeover, last, local_data) = (None, None, None, (2, 10), LocalData::Written);
+    let (recalled, successor, announced_takeover, last, local_data) =
+        (None, None, None, (2, 10), LocalData::Written);
     NodeFacts {
         own,
         membership,
@@ -79,7 +80,10 @@ fn only_the_best_node_of_a_minority_takes_over() {
     assert!(check(&five, &[b.clone(), b.clone()]).is_ok(), "one node at two addresses");
     let leader = NodeInfo { leader: Some("b".to_owned()), ..b };
     assert!(matches!(check(&five, &[leader]), Err(RecoveryRefusal::Majority)));
-    assert!(matches!(check_takeover(&view(&["a", "replica"]), &vec![]), Err(RecoveryRefusal::Majority)));
+    assert!(matches!(
+        check_takeover(&view(&["a", "replica"]), &vec![]),
+        Err(RecoveryRefusal::Majority)
+    ));
     assert!(matches!(check_takeover(&view(&["a"]), &vec![]), Err(RecoveryRefusal::Alone)));
     let replaced = NodeFacts { own: Member { incarnation: "j".to_owned(), ..member("a") }, ..five };
     assert!(matches!(check_takeover(&replaced, &vec![]), Err(RecoveryRefusal::NoMember)));
@@ -87,7 +91,9 @@ fn only_the_best_node_of_a_minority_takes_over() {
 
 #[test]
 fn writes_are_called_safe_only_if_the_silent_voters_are_no_majority() {
-    let is_safe = |ids, answers: &[NodeInfo]| takeover_warning(&view(ids), &all(answers), 0).contains("has every");
+    let is_safe = |ids, answers: &[NodeInfo]| {
+        takeover_warning(&view(ids), &all(answers), 0).contains("has every")
+    };
     assert!(is_safe(&["a", "b"], &[]));
     assert!(!is_safe(&["replica", "b"], &[]));
     assert!(!is_safe(&["a", "b", "c"], &[]));
@@ -98,7 +104,8 @@ fn writes_are_called_safe_only_if_the_silent_voters_are_no_majority() {
 /// The answer of a node that is a cluster of its own.
 fn single_node(id: &str, local_data: LocalData) -> NodeInfo {
     let member = Member { incarnation: format!("of {id}"), ..member(id) };
-    let (unused, restored) = (local_data == LocalData::Empty, local_data == LocalData::RestoredBackup);
+    let (unused, restored) =
+        (local_data == LocalData::Empty, local_data == LocalData::RestoredBackup);
     NodeInfo {
         member,
         cluster: Some(id.to_owned()),
@@ -115,15 +122,24 @@ fn joins(address: &str) -> ClusterSettings {
 
 #[test]
 fn a_lone_node_gives_way_to_the_cluster_of_its_flags_only_if_it_is_empty() {
-    let action =
-        |local_data, other: NodeInfo| decide(&NodeFacts { local_data, ..view(&["a"]) }, &joins("b"), &all(&[other]));
+    let action = |local_data, other: NodeInfo| {
+        decide(&NodeFacts { local_data, ..view(&["a"]) }, &joins("b"), &all(&[other]))
+    };
     for local_data in [LocalData::Empty, LocalData::RestoredBackup, LocalData::Written] {
         let free = NodeInfo { members: 0, ..single_node("b", LocalData::Written) };
         assert!(matches!(action(local_data, free), IdentityAction::Serve), "b is in no cluster");
-        assert!(matches!(action(local_data, single_node("d", LocalData::Written)), IdentityAction::Serve), "d is not named");
+        assert!(
+            matches!(
+                action(local_data, single_node("d", LocalData::Written)),
+                IdentityAction::Serve
+            ),
+            "d is not named"
+        );
         match action(local_data, single_node("b", LocalData::Written)) {
             IdentityAction::Reset { yields: false, .. } => assert_eq!(local_data, LocalData::Empty),
-            IdentityAction::Refuse(StartRefusal::HasData(_)) => assert_ne!(local_data, LocalData::Empty),
+            IdentityAction::Refuse(StartRefusal::HasData(_)) => {
+                assert_ne!(local_data, LocalData::Empty)
+            }
             other => panic!("{other:?}"),
         }
     }
@@ -147,19 +163,31 @@ fn of_two_unused_nodes_that_name_each_other_one_goes_first() {
 fn only_the_leader_recalls_and_only_a_node_without_data_that_has_a_voters_id() {
     let recalls = |phase, other: NodeInfo| {
         let facts = NodeFacts { phase, ..view(&["a", "b", "replica"]) };
-        matches!(decide(&facts, &ClusterSettings::default(), &all(&[other])), IdentityAction::Recall(_))
+        matches!(
+            decide(&facts, &ClusterSettings::default(), &all(&[other])),
+            IdentityAction::Recall(_)
+        )
     };
     assert!(recalls(NodePhase::Leading { has_data: false }, single_node("b", LocalData::Empty)));
-    assert!(recalls(NodePhase::Leading { has_data: true }, single_node("b", LocalData::RestoredBackup)));
+    assert!(recalls(
+        NodePhase::Leading { has_data: true },
+        single_node("b", LocalData::RestoredBackup)
+    ));
     assert!(
-        !recalls(NodePhase::Leading { has_data: false }, single_node("b", LocalData::RestoredBackup)),
+        !recalls(
+            NodePhase::Leading { has_data: false },
+            single_node("b", LocalData::RestoredBackup)
+        ),
         "a backup is more than nothing"
     );
     assert!(!recalls(NodePhase::NotLeading, single_node("b", LocalData::Empty)));
     assert!(!recalls(NodePhase::Leading { has_data: true }, single_node("b", LocalData::Written)));
     assert!(!recalls(NodePhase::Leading { has_data: true }, answer("b", (1, 1))));
     for id in ["d", "replica"] {
-        assert!(!recalls(NodePhase::Leading { has_data: true }, single_node(id, LocalData::Empty)), "{id}");
+        assert!(
+            !recalls(NodePhase::Leading { has_data: true }, single_node(id, LocalData::Empty)),
+            "{id}"
+        );
     }
 }
 
@@ -168,21 +196,32 @@ fn a_node_that_was_written_to_after_its_recall_keeps_its_data() {
     for local_data in [LocalData::Empty, LocalData::RestoredBackup, LocalData::Written] {
         let facts = NodeFacts { local_data, recalled: Some("b".to_owned()), ..view(&["a"]) };
         let action = decide(&facts, &ClusterSettings::default(), &Vec::new());
-        assert_eq!(matches!(action, IdentityAction::Reset { .. }), local_data != LocalData::Written);
+        assert_eq!(
+            matches!(action, IdentityAction::Reset { .. }),
+            local_data != LocalData::Written
+        );
     }
 }
 
 #[test]
 fn a_copy_of_a_lone_node_is_another_cluster() {
     let facts = |local_data| NodeFacts { local_data, ..view(&["a"]) };
-    let (member, cluster) = (facts(LocalData::Written).own, Some(facts(LocalData::Written).membership.cluster));
+    let (member, cluster) =
+        (facts(LocalData::Written).own, Some(facts(LocalData::Written).membership.cluster));
     let action = |local_data, raft_address: &str| {
         let member = Member { raft_address: raft_address.to_owned(), ..member.clone() };
-        let info = NodeInfo { member, cluster: cluster.clone(), ..single_node("b", LocalData::Written) };
+        let info =
+            NodeInfo { member, cluster: cluster.clone(), ..single_node("b", LocalData::Written) };
         decide(&facts(local_data), &joins("b"), &vec![("b".to_owned(), info)])
     };
-    assert!(matches!(action(LocalData::Written, &member.raft_address), IdentityAction::Serve), "it is itself");
-    assert!(matches!(action(LocalData::Written, "b"), IdentityAction::Refuse(StartRefusal::HasData(_))));
+    assert!(
+        matches!(action(LocalData::Written, &member.raft_address), IdentityAction::Serve),
+        "it is itself"
+    );
+    assert!(matches!(
+        action(LocalData::Written, "b"),
+        IdentityAction::Refuse(StartRefusal::HasData(_))
+    ));
     assert!(matches!(action(LocalData::Empty, "b"), IdentityAction::Reset { .. }));
 }
 

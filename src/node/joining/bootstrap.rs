@@ -50,7 +50,7 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use super::calls::{PeerCaller, JoinHost, JoinState, ClusterBinding};
+use super::calls::{ClusterBinding, JoinHost, JoinState, PeerCaller};
 use super::error::JoinError;
 use super::info::NodeInfo;
 use crate::node::cluster::membership::{Member, Membership};
@@ -76,7 +76,11 @@ pub(super) struct BootstrapNode<'a> {
 }
 
 /// Polls every address once, and founds the cluster if this node is the founder.
-pub(super) fn round(expected: usize, addresses: &[String], node: BootstrapNode<'_>) -> RoundOutcome {
+pub(super) fn round(
+    expected: usize,
+    addresses: &[String],
+    node: BootstrapNode<'_>,
+) -> RoundOutcome {
     if !node.host.membership().members.is_empty() {
         return RoundOutcome::Done;
     }
@@ -85,7 +89,11 @@ pub(super) fn round(expected: usize, addresses: &[String], node: BootstrapNode<'
 }
 
 /// Like [`round`], for addresses from a discovery service.
-pub(super) fn discovery_round(expected: usize, listed: &[String], node: BootstrapNode<'_>) -> RoundOutcome {
+pub(super) fn discovery_round(
+    expected: usize,
+    listed: &[String],
+    node: BootstrapNode<'_>,
+) -> RoundOutcome {
     let poll = BootstrapPoll::take(expected, listed, node);
     let voters = if poll.found.len() >= expected && !poll.has_majority_of(listed) {
         Err(JoinError::NoMajority(listed.to_vec()))
@@ -233,7 +241,8 @@ impl BootstrapPoll {
 
     /// Whether the founder of `cluster` has given up, in a round in which this node claims nobody.
     fn is_given_up(&self, cluster: &str, own: &Member) -> bool {
-        let exists = self.in_cluster.iter().any(|(info, _)| info.cluster.as_deref() == Some(cluster));
+        let exists =
+            self.in_cluster.iter().any(|(info, _)| info.cluster.as_deref() == Some(cluster));
         // A cluster is named after its founder.
         let is_dropped = self.bound.get(cluster).is_some_and(|now| now.as_deref() != Some(cluster));
         !exists && (cluster == own.incarnation || is_dropped)

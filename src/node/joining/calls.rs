@@ -25,14 +25,14 @@ use std::time::{Duration, Instant};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::error::{CallRefusal, ClusterSeen, JoinError, CloneConflict};
-use super::info::{NodeInfo, LastEntry};
 use super::clones;
-use crate::node::identity::facts::LocalData;
+use super::error::{CallRefusal, CloneConflict, ClusterSeen, JoinError};
+use super::info::{LastEntry, NodeInfo};
 use crate::node::clocks;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::cluster::identity_file::{IdentityError, IdentityFile};
 use crate::node::cluster::membership::{Member, Membership};
+use crate::node::identity::facts::LocalData;
 use crate::node::requests::MemberError;
 use crate::os::lock;
 use crate::raft::Index;
@@ -285,7 +285,11 @@ fn note_caller(member: &Member, own: &Member, host: &dyn JoinHost) -> Result<(),
 /// Adds a node to the cluster. A node that sets `known` believes it is a member and only updates
 /// its addresses. It is refused if it has been removed, unless it `left` by itself. A former
 /// member never takes its id back from a successor.
-fn join(question: &Value, join_state: &JoinState, host: &dyn JoinHost) -> Result<Value, CallRefusal> {
+fn join(
+    question: &Value,
+    join_state: &JoinState,
+    host: &dyn JoinHost,
+) -> Result<Value, CallRefusal> {
     let MemberRequest { member, cluster, known: was_listed, left: has_left, history, .. } =
         MemberRequest::from_json(question)?;
     if let Some(why) = host.wiped_member_error() {
@@ -367,7 +371,11 @@ fn redirect(host: &dyn JoinHost) -> Result<Value, CallRefusal> {
 
 /// Handles a founder's claim. Accepting binds this node until that founder gives up, so two
 /// founders cannot both count on it; see `bootstrap`.
-fn claim(question: &Value, join_state: &JoinState, host: &dyn JoinHost) -> Result<Value, CallRefusal> {
+fn claim(
+    question: &Value,
+    join_state: &JoinState,
+    host: &dyn JoinHost,
+) -> Result<Value, CallRefusal> {
     let MemberRequest { member: founder, cluster, to, .. } = MemberRequest::from_json(question)?;
     let cluster = cluster.ok_or(CallRefusal::NamelessClaim)?;
     if to.as_ref() != Some(&join_state.own().incarnation) {

@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use super::calls::JoinHost as _;
 use super::neighbours::Neighbours;
-use crate::node::identity::facts::{PeerAnswers, ask_all};
 use crate::node::clocks::{self, SkewReading};
+use crate::node::identity::facts::{PeerAnswers, ask_all};
 
 impl Neighbours {
     /// Compares the local clock with the peers' clocks until the node stops.
@@ -19,7 +19,9 @@ impl Neighbours {
         while stop.recv_timeout(wait) == Err(RecvTimeoutError::Timeout) {
             let mut peers = self.membership().members;
             peers.remove(&self.join_state().own().id);
-            if last.as_ref().is_some_and(|(reading, ids)| reading.is_current() && peers.keys().eq(ids))
+            if last
+                .as_ref()
+                .is_some_and(|(reading, ids)| reading.is_current() && peers.keys().eq(ids))
             {
                 continue;
             }

@@ -13,8 +13,8 @@
 //! later leader admits gets all committed entries from it, like any member that lags.
 
 use super::calls::JoinHost;
-use super::error::{STATUS_CLONE, STATUS_REFUSED, JoinError, CLONE_WORDS, CloneConflict};
-use super::info::{NodeInfo, LastEntry};
+use super::error::{CLONE_WORDS, CloneConflict, JoinError, STATUS_CLONE, STATUS_REFUSED};
+use super::info::{LastEntry, NodeInfo};
 use crate::node::cluster::membership::{Member, Membership};
 use crate::transport::CallError;
 

@@ -27,11 +27,11 @@ use crossbeam_channel::{Receiver, RecvTimeoutError};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::bootstrap::{self, RoundOutcome};
 use super::calls::JoinHost;
 use super::error::{FatalJoinError, JoinError};
-use super::bootstrap::{self, RoundOutcome};
 use super::info::NodeInfo;
-use super::{WarnOnce, Joiner, ROUND_EVERY};
+use super::{Joiner, ROUND_EVERY, WarnOnce};
 use crate::node::cluster::membership::{Member, Membership, is_address};
 
 /// Interval between the leader's checks of the key. Each costs one read.
@@ -139,7 +139,9 @@ impl Joiner<'_> {
                     log::info!("this node belongs to the cluster of {leader}");
                     return Ok(());
                 }
-                Err(why) => failure = JoinError::Via { address: address.clone(), why: Box::new(why) },
+                Err(why) => {
+                    failure = JoinError::Via { address: address.clone(), why: Box::new(why) }
+                }
             }
         }
         Err(failure)
@@ -150,9 +152,10 @@ impl Joiner<'_> {
         let mut addresses = match &self.settings.discovery {
             None => Vec::new(),
             Some(Discovery::List(list)) => list.addresses().map_err(JoinError::Service)?,
-            Some(Discovery::Register(register)) => {
-                DiscoveryRecord::read(register.as_ref())?.iter().flat_map(DiscoveryRecord::addresses).collect()
-            }
+            Some(Discovery::Register(register)) => DiscoveryRecord::read(register.as_ref())?
+                .iter()
+                .flat_map(DiscoveryRecord::addresses)
+                .collect(),
         };
         let cluster = self.join_state.cluster();
         addresses.retain(|address| self.cluster_at(address, cluster.as_deref()).is_ok());
@@ -299,7 +302,11 @@ pub(super) fn keep_registered(
 
 /// Corrects the key. A member without a leader corrects only its own address, so that the voters
 /// find each other after all of them have moved.
-pub(super) fn refresh_key(register: &dyn Register, own: &Member, host: &dyn JoinHost) -> Result<(), JoinError> {
+pub(super) fn refresh_key(
+    register: &dyn Register,
+    own: &Member,
+    host: &dyn JoinHost,
+) -> Result<(), JoinError> {
     let (membership, leader) = (host.membership(), host.leader());
     let Some(listed) = membership.members.get(&own.id) else { return Ok(()) };
     if leader.as_ref().is_some_and(|id| *id != own.id) {

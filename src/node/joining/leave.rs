@@ -10,7 +10,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use super::calls::{PeerCaller, JoinHost, JoinState};
+use super::calls::{JoinHost, JoinState, PeerCaller};
 use super::error::LeaveError;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::requests::MemberError;

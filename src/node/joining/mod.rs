@@ -19,19 +19,19 @@
 //! All calls go through [`PeerCaller`]. Joining is idempotent: an existing member gets a success
 //! response.
 
-pub(super) mod leave;
+mod bootstrap;
 pub(super) mod calls;
 mod clock_check;
-pub(super) mod error;
+pub(super) mod clones;
 pub(super) mod discovery;
-mod bootstrap;
+pub(super) mod error;
 pub(super) mod info;
+pub(super) mod leave;
 pub(super) mod neighbours;
 pub(super) mod permissions;
 mod priorities;
 #[cfg(test)]
 mod tests;
-pub(super) mod clones;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -41,10 +41,10 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use serde_json::{Value, json};
 
-use self::leave::LeaveMarker;
-use self::calls::{PeerCaller, JoinHost, JoinState};
-use self::error::{FatalJoinError, JoinError};
 use self::bootstrap::{BootstrapNode, RoundOutcome};
+use self::calls::{JoinHost, JoinState, PeerCaller};
+use self::error::{FatalJoinError, JoinError};
+use self::leave::LeaveMarker;
 use super::cluster::changes::ChangeRequest;
 use super::cluster::membership::{Member, Membership};
 use super::requests::MemberError;
@@ -239,7 +239,10 @@ impl Joiner<'_> {
     }
 
     /// Runs bootstrap rounds until a cluster exists.
-    fn run_bootstrap(&self, round: &dyn Fn(BootstrapNode<'_>) -> RoundOutcome) -> Result<(), FatalJoinError> {
+    fn run_bootstrap(
+        &self,
+        round: &dyn Fn(BootstrapNode<'_>) -> RoundOutcome,
+    ) -> Result<(), FatalJoinError> {
         let settings = self.settings;
         let begun = Instant::now();
         let is_late =
@@ -302,7 +305,8 @@ impl Joiner<'_> {
             Err(MemberError::NotLeader | MemberError::Unknown(_)) => {
                 let mut question = self.join_state.introduction();
                 // Discovery alone must not undo a removal.
-                let asks_anew = known == ListedAs::Absent && (has_left || !self.settings.join.is_empty());
+                let asks_anew =
+                    known == ListedAs::Absent && (has_left || !self.settings.join.is_empty());
                 question["known"] = json!(!asks_anew);
                 question["member"]["voter"] = json!(is_voter);
                 question["left"] = json!(has_left);
@@ -318,7 +322,12 @@ impl Joiner<'_> {
     }
 
     /// Tries the addresses in turn, and returns whether a leader settled the matter.
-    fn announce(&self, addresses: &[String], question: &Value, watch: &mut MembershipWatch) -> bool {
+    fn announce(
+        &self,
+        addresses: &[String],
+        question: &Value,
+        watch: &mut MembershipWatch,
+    ) -> bool {
         for address in addresses {
             match self.join_via(address, question) {
                 Ok(_) => watch.was_member = true,

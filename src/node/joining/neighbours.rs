@@ -15,19 +15,19 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use serde_json::{Value, json};
 
-use super::leave::LeaveMarker;
 use super::calls::{self, JoinHost, JoinState};
-use super::error::{LeaveError, CallRefusal, STATUS_REFUSED, JoinError};
 use super::discovery::{self, Discovery};
-use super::info::{NodeInfo, LastEntry};
+use super::error::{CallRefusal, JoinError, LeaveError, STATUS_REFUSED};
+use super::info::{LastEntry, NodeInfo};
+use super::leave::LeaveMarker;
 use super::permissions::{self, Reach};
-use super::{PeerCaller, Joiner, ListedAs};
-use crate::node::identity::monitor::PollState;
-use crate::node::identity::files;
-use crate::node::identity::facts::LocalData;
+use super::{Joiner, ListedAs, PeerCaller};
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::cluster::membership::{Member, Membership, is_address};
 use crate::node::handle::Handle;
+use crate::node::identity::facts::LocalData;
+use crate::node::identity::files;
+use crate::node::identity::monitor::PollState;
 use crate::node::messages::{ConsensusEvent, ask};
 use crate::node::requests::MemberError;
 use crate::node::scrub::{DigestJobs, repair};
@@ -133,8 +133,10 @@ impl Neighbours {
             (settings.discovery, settings.bootstrap_expect) = (None, 0);
         }
         self.spawn("joining", &stop, move |node, stop| {
-            let (leave_marker, settings, join_state) = (&node.leave_marker, &settings, node.join_state());
-            let joining = Joiner { leave_marker, settings, join_state, host: node, caller: node, stop };
+            let (leave_marker, settings, join_state) =
+                (&node.leave_marker, &settings, node.join_state());
+            let joining =
+                Joiner { leave_marker, settings, join_state, host: node, caller: node, stop };
             let mut poll_state = PollState::default();
             if let Err(why) = joining.run(&mut || node.handle.monitor().poll(&mut poll_state)) {
                 os::die(&why.to_string());
@@ -223,7 +225,10 @@ impl JoinHost for Neighbours {
             known.is_some_and(|known| known.incarnation == member.incarnation)
         });
         if is_listed && is_address(&member.raft_address) {
-            let event = ConsensusEvent::AddressAnnounced { id: member.node_id(), address: member.raft_address.clone() };
+            let event = ConsensusEvent::AddressAnnounced {
+                id: member.node_id(),
+                address: member.raft_address.clone(),
+            };
             drop(self.handle.inner.events.send(event));
         }
     }
@@ -284,7 +289,8 @@ impl PeerCaller for Neighbours {
 impl PeerCaller for ClusterSettings {
     fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, JoinError> {
         // Send credentials only with calls that need them.
-        let join_as = if permissions::needs_permission(name) { self.join_as.as_ref() } else { None };
+        let join_as =
+            if permissions::needs_permission(name) { self.join_as.as_ref() } else { None };
         let user =
             join_as.map(|join_as| (join_as.0)()).transpose().map_err(JoinError::Credentials)?;
         let way =

@@ -10,13 +10,13 @@ use std::thread;
 use crossbeam_channel::{Receiver, select};
 use serde_json::{Value, json};
 
-use super::calls::{PeerCaller as _, JoinHost as _};
+use super::calls::{JoinHost as _, PeerCaller as _};
 use super::error::JoinError;
 use super::neighbours::Neighbours;
-use crate::node::shared::RankQuery;
 use crate::node::cluster::membership::Member;
 use crate::node::cluster::ranking::RankReport;
 use crate::node::messages::{ConsensusEvent, ask};
+use crate::node::shared::RankQuery;
 use crate::transport::CallError;
 
 /// The status with which a release refuses a call that it does not know.

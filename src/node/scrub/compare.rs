@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::error::{RepairRefusal, PeerDigestError};
+use super::error::{PeerDigestError, RepairRefusal};
 use crate::db::dump::TEXT_VERSION;
-use crate::node::shared::SharedState;
 use crate::node::cluster::membership::Member;
 use crate::node::handle::Handle;
 use crate::node::handle::digest::Digest;
 use crate::node::requests::DigestError;
+use crate::node::shared::SharedState;
 use crate::node::status::Comparison;
 use crate::os::{self, lock};
 use crate::raft::{EntryId, Index};
@@ -72,7 +72,8 @@ impl DigestJobs {
         handle: &Handle,
         request: &Value,
     ) -> Result<Value, RepairRefusal> {
-        let session = request["session"].as_str().ok_or(RepairRefusal::IncompleteDigest("session"))?;
+        let session =
+            request["session"].as_str().ok_or(RepairRefusal::IncompleteDigest("session"))?;
         let index = request["index"].as_u64().ok_or(RepairRefusal::IncompleteDigest("index"))?;
         if !is_comparable(request) {
             return Err(RepairRefusal::OtherRelease);
@@ -172,7 +173,11 @@ fn choose_index(shared: &SharedState, attempt: u64) -> Index {
     now + 2 + (now - before.min(now)) * attempt * 2
 }
 
-fn fetch(handle: &Handle, address: &str, request: &Value) -> Result<(EntryId, String), PeerDigestError> {
+fn fetch(
+    handle: &Handle,
+    address: &str,
+    request: &Value,
+) -> Result<(EntryId, String), PeerDigestError> {
     let began = Instant::now();
     while began.elapsed() < DIGEST_MAX && !handle.inner.shared.is_stopping() {
         let answer = handle.monitor().caller.call(address, "digest", request)?;

@@ -65,7 +65,9 @@ pub(super) fn failed_checks(directory: &Path, database: &str, what: &str) -> Fai
         }
         // A record without failed checks may come from a program whose SQLite could read no page.
         let is_unfounded = what.starts_with("page 1: it cannot be read: no such table");
-        FailedChecks::deserialize(&value["doubts"]).ok().or_else(|| is_unfounded.then(FailedChecks::default))
+        FailedChecks::deserialize(&value["doubts"])
+            .ok()
+            .or_else(|| is_unfounded.then(FailedChecks::default))
     };
     recorded().unwrap_or_else(|| FailedChecks { is_final: true, ..FailedChecks::default() })
 }
@@ -169,7 +171,8 @@ mod tests {
     fn only_the_check_that_failed_settles_a_doubt() {
         let same = Comparison::Same { with: vec!["b".to_owned()], index: 1 };
         let skipped = |table: &str| [(table.to_owned(), String::new())];
-        let mut failed_checks = FailedChecks { tables: ["t".to_owned()].into(), ..FailedChecks::default() };
+        let mut failed_checks =
+            FailedChecks { tables: ["t".to_owned()].into(), ..FailedChecks::default() };
         assert!(failed_checks.are_covered(&skipped("u"), &Comparison::Alone, 1));
         failed_checks.add(FailedChecks { differs: true, ..FailedChecks::default() });
         assert!(failed_checks.are_covered(&[], &same, 3));

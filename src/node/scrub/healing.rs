@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::damage::{self, FailedChecks};
-use super::{PageMismatch, Scrubber, ScrubTotals};
+use super::{PageMismatch, ScrubTotals, Scrubber};
 use crate::db::scrub::{Finding, Slice};
 use crate::node::cluster::membership::Member;
 use crate::node::status::Comparison;
@@ -54,12 +54,18 @@ impl Scrubber {
     pub(super) fn heal(&mut self) {
         self.heal_at = None;
         let Some(what) = self.handle.inner.shared.damage() else { return };
-        let failed_checks = damage::failed_checks(self.handle.folder(), &self.database_name(), &what);
-        let is_of_pages = failed_checks == FailedChecks { pages: failed_checks.pages.clone(), ..FailedChecks::default() };
+        let failed_checks =
+            damage::failed_checks(self.handle.folder(), &self.database_name(), &what);
+        let is_of_pages = failed_checks
+            == FailedChecks { pages: failed_checks.pages.clone(), ..FailedChecks::default() };
         // The record holds only the first pages, and after a restart nothing else does.
         let is_complete = (1..damage::PAGES_MAX).contains(&failed_checks.pages.len());
         let are_healed = !failed_checks.pages.is_empty() && self.has_old_pages(&failed_checks);
-        if is_of_pages && is_complete && are_healed && self.clear_damage(&what, "the pages are healed") {
+        if is_of_pages
+            && is_complete
+            && are_healed
+            && self.clear_damage(&what, "the pages are healed")
+        {
             return;
         }
         let readers = &self.handle.inner.readers;
@@ -157,9 +163,12 @@ impl Scrubber {
         skipped: &[(String, String)],
         comparison: &Comparison,
     ) {
-        let failed_checks = damage::failed_checks(self.handle.folder(), &self.database_name(), what);
+        let failed_checks =
+            damage::failed_checks(self.handle.folder(), &self.database_name(), what);
         let members = self.handle.cluster().members.len();
-        if failed_checks.are_covered(skipped, comparison, members) && self.has_old_pages(&failed_checks) {
+        if failed_checks.are_covered(skipped, comparison, members)
+            && self.has_old_pages(&failed_checks)
+        {
             self.clear_damage(what, "the scrub shows that the damage is gone");
         } else if let Some(sentence) = self.handle.damage() {
             log::error!("the scrub found nothing new, but does not disprove that {sentence}");

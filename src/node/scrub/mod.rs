@@ -32,9 +32,9 @@ use self::damage::FailedChecks;
 use self::error::ScrubError;
 use super::handle::Handle;
 use super::handle::backups::{self, PinError};
-use super::messages::{WriterOrder, ScrubTask, TaskReply};
+use super::messages::{ScrubTask, TaskReply, WriterOrder};
 use super::settings::ScrubSettings;
-use super::status::{Comparison, SharedScrub, ScrubReport};
+use super::status::{Comparison, ScrubReport, SharedScrub};
 use crate::db::scrub::{Finding, Slice, Structure};
 use crate::os::{self, lock};
 use crate::raft::Index;
@@ -100,7 +100,8 @@ pub(super) fn start(handle: Handle, tasks: Receiver<ScrubTask>) -> std::io::Resu
     let settings = handle.monitor().settings.scrub;
     let (waiting, later) = (Vec::new(), VecDeque::new());
     let (is_alarmed, heal_at, differs_at) = (false, None, None);
-    let scrub = Scrubber { handle, tasks, settings, waiting, later, is_alarmed, heal_at, differs_at };
+    let scrub =
+        Scrubber { handle, tasks, settings, waiting, later, is_alarmed, heal_at, differs_at };
     os::spawn("scrub", move || {
         os::lower_priority();
         scrub.run();
@@ -188,7 +189,10 @@ impl Scrubber {
         let voters = cluster.members.values().filter(|member| member.is_voter);
         let voters: Vec<&str> = voters.map(|member| member.id.as_str()).collect();
         match self.finding_of(&comparison) {
-            Some(finding) => self.record_damage(&[finding], FailedChecks { differs: true, ..FailedChecks::default() }),
+            Some(finding) => self.record_damage(
+                &[finding],
+                FailedChecks { differs: true, ..FailedChecks::default() },
+            ),
             None if comparison.has_majority(&voters) => {
                 self.handle.inner.shared.set_matches_majority(true);
             }

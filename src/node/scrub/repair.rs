@@ -16,12 +16,12 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use super::error::{RepairRefusal, RepairError};
+use super::error::{RepairError, RepairRefusal};
 use super::{Scrubber, damage};
 use crate::db::PageId;
 use crate::node::cluster::membership::Member;
 use crate::node::handle::Handle;
-use crate::node::messages::{ConsensusEvent, ApplyHold, WriterOrder, TaskReply, ask};
+use crate::node::messages::{ApplyHold, ConsensusEvent, TaskReply, WriterOrder, ask};
 use crate::raft::EntryId;
 
 /// Interval between requests to the leader. Each response reports the progress.
@@ -37,7 +37,10 @@ const LEAD_MAX: Duration = Duration::from_secs(30);
 const POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// Handles a member's request for this node's database.
-pub(in crate::node) fn answer_state(handle: &Handle, request: &Value) -> Result<Value, RepairRefusal> {
+pub(in crate::node) fn answer_state(
+    handle: &Handle,
+    request: &Value,
+) -> Result<Value, RepairRefusal> {
     let member = Member::deserialize(&request["member"]).ok();
     let member = member.ok_or(RepairRefusal::Incomplete("valid member field"))?;
     let applied = request["applied"].as_u64().ok_or(RepairRefusal::Incomplete("applied index"))?;
@@ -58,14 +61,21 @@ pub(in crate::node) fn answer_state(handle: &Handle, request: &Value) -> Result<
 }
 
 /// Handles a member's request for a body.
-pub(in crate::node) fn answer_body(handle: &Handle, request: &Value) -> Result<Value, RepairRefusal> {
+pub(in crate::node) fn answer_body(
+    handle: &Handle,
+    request: &Value,
+) -> Result<Value, RepairRefusal> {
     let member = Member::deserialize(&request["member"]).ok();
     let to = member.ok_or(RepairRefusal::Incomplete("valid member field"))?.node_id();
     let sha256 = request["sha256"].as_str().ok_or(RepairRefusal::Incomplete("sha256"))?.to_owned();
     if handle.inner.loads.body_refs.path_of(&sha256).is_none() {
         return Err(RepairRefusal::NoBody);
     }
-    handle.inner.events.send(ConsensusEvent::SendBody { to, sha256 }).map_err(|_| RepairRefusal::Stopping)?;
+    handle
+        .inner
+        .events
+        .send(ConsensusEvent::SendBody { to, sha256 })
+        .map_err(|_| RepairRefusal::Stopping)?;
     Ok(json!({}))
 }
 
@@ -189,7 +199,10 @@ impl Scrubber {
 }
 
 /// Handles a member's request for a page. A damaged node answers too, because the page is checked.
-pub(in crate::node) fn answer_page(handle: &Handle, request: &Value) -> Result<Value, RepairRefusal> {
+pub(in crate::node) fn answer_page(
+    handle: &Handle,
+    request: &Value,
+) -> Result<Value, RepairRefusal> {
     let number = |name| {
         let number = request[name].as_u64().and_then(|number| u32::try_from(number).ok());
         number.ok_or(RepairRefusal::Incomplete(name))

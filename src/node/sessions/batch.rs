@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::request::SessionRequest;
-use crate::db::session::{SessionStepResult, SessionStep};
+use crate::db::session::{SessionStep, SessionStepResult};
 use crate::memory::MemoryShortage;
 use crate::node::requests::{ProposeError, ReadError};
 

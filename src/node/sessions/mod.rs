@@ -22,7 +22,7 @@
 
 mod batch;
 pub(super) mod request;
+mod request_state;
 pub(super) mod session;
 pub(super) mod table;
 pub(super) mod write_lease;
-mod request_state;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use crate::command::{Asked, with_user};
-use crate::db::calls::{SessionCall, CallResult};
+use crate::db::calls::{CallResult, SessionCall};
 use crate::db::session::StepError;
 use crate::os;
 use crate::raft::EntryId;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::request::SessionClient;
 use crate::db::readers::Gone;
 use crate::db::session_step::ResultBudget;
-use crate::memory::{self, Reservation, MemoryTimeout};
+use crate::memory::{self, MemoryTimeout, Reservation};
 
 /// Smaller results are not charged to the pool.
 const UNCHARGED_BYTES: u64 = 16 << 10;

@@ -8,19 +8,22 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 
 pub(crate) use super::batch::SessionError;
-pub(in crate::node) use super::batch::{BatchWait, BatchProgress};
-use super::request::{SessionRequest, LOST, TransactionToken, lost};
+pub(in crate::node) use super::batch::{BatchProgress, BatchWait};
+use super::request::{LOST, SessionRequest, TransactionToken, lost};
 pub(crate) use super::request_state::ClientRequestState;
-use crate::db::calls::{SessionCall, CallResult, CallEnd};
+use crate::db::calls::{CallEnd, CallResult, SessionCall};
 use crate::db::class::StatementClass;
 use crate::db::readers::Readers;
-use crate::db::session::{SessionContext, StatementDescription, SessionStepResult, StepError, StepAction, SessionStep, StepOutput};
+use crate::db::session::{
+    SessionContext, SessionStep, SessionStepResult, StatementDescription, StepAction, StepError,
+    StepOutput,
+};
 use crate::db::session_reader::SessionReader;
 use crate::error_code::NOT_PERMITTED;
 use crate::injected_bug::{InjectedBug, planted};
 use crate::memory::MemoryJob;
-use crate::node::shared::{SharedState, RequestPermit};
 use crate::node::requests::ProposeError;
+use crate::node::shared::{RequestPermit, SharedState};
 use crate::os;
 use crate::raft::EntryId;
 
@@ -134,15 +137,22 @@ impl Session {
     }
 
     /// Answers steps without a leader. Only the ROLLBACK of a lost transaction succeeds.
-    pub(crate) fn refuse_steps(&mut self, steps: &[SessionStep], unserved: &StepError) -> Vec<SessionStepResult> {
+    pub(crate) fn refuse_steps(
+        &mut self,
+        steps: &[SessionStep],
+        unserved: &StepError,
+    ) -> Vec<SessionStepResult> {
         let mut succeeded = Vec::with_capacity(steps.len());
         let answer = |step: &SessionStep| {
             let done = if !step.is_due(&succeeded, self.is_autocommit()) {
                 SessionStepResult::Skipped
-            } else if step.kind == StepAction::Describe && StatementClass::of(&step.statement.sql).is_control() {
+            } else if step.kind == StepAction::Describe
+                && StatementClass::of(&step.statement.sql).is_control()
+            {
                 SessionStepResult::Described(StatementDescription::default())
             } else {
-                self.answer_lost(step).unwrap_or_else(|| SessionStepResult::Failed(unserved.clone()))
+                self.answer_lost(step)
+                    .unwrap_or_else(|| SessionStepResult::Failed(unserved.clone()))
             };
             succeeded.push(done.has_succeeded());
             done
@@ -199,7 +209,9 @@ impl Session {
             let done = match self.route(step, later) {
                 StepRoute::Done(done) => Some(done),
                 StepRoute::Reader
-                    if step.class().may_read() && !request_state.is_fresh && self.reader().is_none() =>
+                    if step.class().may_read()
+                        && !request_state.is_fresh
+                        && self.reader().is_none() =>
                 {
                     return Ok(BatchWait::ReadIndex);
                 }
@@ -207,7 +219,9 @@ impl Session {
                 StepRoute::Writer => None,
             };
             let Some(done) = done.or_else(|| self.refuse_write(step, request_state)) else {
-                return Ok(BatchWait::Writer(Arc::new(self.session_request(progress, request_state))));
+                return Ok(BatchWait::Writer(Arc::new(
+                    self.session_request(progress, request_state),
+                )));
             };
             self.finish_step(progress, done);
         }
@@ -234,7 +248,8 @@ impl Session {
 
     fn lose(&mut self, loss: StepError) {
         let slips = planted(InjectedBug::LostSlipsIntoAutocommit);
-        self.transaction = if slips { TransactionState::None } else { TransactionState::Lost(loss) };
+        self.transaction =
+            if slips { TransactionState::None } else { TransactionState::Lost(loss) };
     }
 
     fn route(&mut self, step: &SessionStep, later: &[SessionStep]) -> StepRoute {
@@ -267,16 +282,25 @@ impl Session {
                 StepRoute::Writer
             }
             // A transaction that writes in the same batch takes no snapshot, which could go stale.
-            (TransactionState::None, StatementClass::Begin | StatementClass::Savepoint) if writes_before_end(later) => {
+            (TransactionState::None, StatementClass::Begin | StatementClass::Savepoint)
+                if writes_before_end(later) =>
+            {
                 StepRoute::Writer
             }
-            (_, class) if class == StatementClass::BeginToWrite || class.is_write() => StepRoute::Writer,
+            (_, class) if class == StatementClass::BeginToWrite || class.is_write() => {
+                StepRoute::Writer
+            }
             _ => StepRoute::Reader,
         }
     }
 
-    fn refuse_write(&self, step: &SessionStep, request_state: &ClientRequestState) -> Option<SessionStepResult> {
-        if matches!(&self.transaction, TransactionState::ReadTransaction(reading) if reading.is_read_only) {
+    fn refuse_write(
+        &self,
+        step: &SessionStep,
+        request_state: &ClientRequestState,
+    ) -> Option<SessionStepResult> {
+        if matches!(&self.transaction, TransactionState::ReadTransaction(reading) if reading.is_read_only)
+        {
             return Some(SessionStepResult::Failed(StepError::read_only()));
         }
         if request_state.may_write || step.class() == StatementClass::Rollback {
@@ -293,8 +317,8 @@ impl Session {
         request_state: &mut ClientRequestState,
         (shared, readers): (&SharedState, &Readers),
     ) -> Result<Option<SessionStepResult>, SessionError> {
-        let mut job =
-            MemoryJob::begin(READ_BYTES, request_state.memory_timeout.clone()).map_err(SessionError::Memory)?;
+        let mut job = MemoryJob::begin(READ_BYTES, request_state.memory_timeout.clone())
+            .map_err(SessionError::Memory)?;
         let done = job.run(|| {
             if step.kind != StepAction::Describe {
                 return self.read_in_transaction(step, request_state, (shared, readers));
@@ -326,9 +350,17 @@ impl Session {
         } else {
             let opening = reading.as_ref().map_or(&[][..], |reading| &reading.opening);
             let changed = shared.writer.disk().changed;
-            ReadSnapshot { reader: readers.session_reader(&self.context, opening, &request_state.gone)?, changed }
+            ReadSnapshot {
+                reader: readers.session_reader(&self.context, opening, &request_state.gone)?,
+                changed,
+            }
         };
-        let done = reader.run(step, &mut self.context, &mut request_state.results, request_state.query_time_max)?;
+        let done = reader.run(
+            step,
+            &mut self.context,
+            &mut request_state.results,
+            request_state.query_time_max,
+        )?;
         let has_succeeded = done.as_ref().is_some_and(SessionStepResult::has_succeeded);
         if !reader.is_in_transaction() {
             if was_open && !has_succeeded {
@@ -354,7 +386,11 @@ impl Session {
         Ok(done)
     }
 
-    fn session_request(&self, progress: &BatchProgress, request_state: &ClientRequestState) -> SessionRequest {
+    fn session_request(
+        &self,
+        progress: &BatchProgress,
+        request_state: &ClientRequestState,
+    ) -> SessionRequest {
         let (token, reading) = match &self.transaction {
             TransactionState::WriteTransaction(token) => (Some(Arc::clone(token)), None),
             TransactionState::ReadTransaction(reading) => (None, Some(reading)),
@@ -370,7 +406,12 @@ impl Session {
             results: request_state.results,
             is_gone: Arc::clone(&request_state.gone),
         };
-        let new = || Arc::new(TransactionToken { sender: request_state.sender.clone(), loss: OnceLock::new() });
+        let new = || {
+            Arc::new(TransactionToken {
+                sender: request_state.sender.clone(),
+                loss: OnceLock::new(),
+            })
+        };
         let read_at = reading.and_then(|it| it.snapshot.as_ref()).map(|snapshot| snapshot.changed);
         let (recorded_bytes, token) = (call.recorded_bytes(), token.unwrap_or_else(new));
         SessionRequest { call, recorded_bytes, token, read_at, called: Mutex::new(None) }
@@ -385,11 +426,14 @@ impl Session {
     ) -> Result<(), SessionError> {
         let why = match answer {
             Ok(()) => {
-                let called = os::lock(&session_request.called).take().expect("the writer has run it");
+                let called =
+                    os::lock(&session_request.called).take().expect("the writer has run it");
                 self.take_results((progress, request_state), session_request, called);
                 return Ok(());
             }
-            Err(ProposeError::OutcomeUnknown(why)) if planted(InjectedBug::UnknownCountsAsLost) => why,
+            Err(ProposeError::OutcomeUnknown(why)) if planted(InjectedBug::UnknownCountsAsLost) => {
+                why
+            }
             Err(error @ ProposeError::OutcomeUnknown(_)) => return Err(SessionError::Write(error)),
             Err(error) if self.is_autocommit() => return Err(SessionError::Write(error)),
             Err(ProposeError::NotLeader) => "the leader has changed".to_owned(),
@@ -418,7 +462,10 @@ impl Session {
         request_state.has_committed |= end == CallEnd::Committed;
         match end {
             CallEnd::Committed | CallEnd::RolledBack => self.transaction = TransactionState::None,
-            CallEnd::Open => self.transaction = TransactionState::WriteTransaction(Arc::clone(&session_request.token)),
+            CallEnd::Open => {
+                self.transaction =
+                    TransactionState::WriteTransaction(Arc::clone(&session_request.token))
+            }
             CallEnd::Aborted => {
                 self.lose(lost(LOST, "a statement has failed and could not be undone alone"));
                 self.end_lost(progress.steps[progress.done.len() - 1].class());

@@ -85,7 +85,9 @@ impl Sessions {
         }
         table.last_number += 1;
         let (number, user, since) = (table.last_number, user.map(str::to_owned), os::now());
-        table.waiting.insert(number, IdleSession { session, secret, user, term, since, bytes, _held });
+        table
+            .waiting
+            .insert(number, IdleSession { session, secret, user, term, since, bytes, _held });
         // Closing connections takes long, so not under the lock.
         drop(table);
         SessionKey { number, secret }

@@ -85,7 +85,8 @@ impl WriteLease {
     ) -> Option<LeaseExpiry> {
         let since = |then: Instant| now.saturating_duration_since(then);
         let beyond = |limit: Option<Duration>, time| limit.filter(|limit| time >= *limit);
-        let idle = if next == NextStatement::Nothing { since(self.answered_at) } else { Duration::ZERO };
+        let idle =
+            if next == NextStatement::Nothing { since(self.answered_at) } else { Duration::ZERO };
         if let Some(limit) = beyond(limits.idle_max, idle) {
             return Some(LeaseExpiry::Idle(limit));
         }
@@ -109,7 +110,12 @@ mod tests {
     use super::*;
 
     /// The overrun at `now`, with all times in seconds.
-    fn expiry(answered: u64, waits: Option<u64>, next: NextStatement, now: u64) -> Option<LeaseExpiry> {
+    fn expiry(
+        answered: u64,
+        waits: Option<u64>,
+        next: NextStatement,
+        now: u64,
+    ) -> Option<LeaseExpiry> {
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
         let lease = WriteLease { answered_at: at(answered), blocks_since: waits.map(at) };
@@ -131,9 +137,15 @@ mod tests {
     #[test]
     fn a_busy_transaction_that_blocks_others_may_only_end() {
         assert_eq!(expiry(19, Some(0), NextStatement::Statement, 19), None);
-        assert!(matches!(expiry(20, Some(0), NextStatement::Statement, 20), Some(LeaseExpiry::Blocking(_))));
+        assert!(matches!(
+            expiry(20, Some(0), NextStatement::Statement, 20),
+            Some(LeaseExpiry::Blocking(_))
+        ));
         assert_eq!(expiry(300, Some(0), NextStatement::Nothing, 300), None);
         assert_eq!(expiry(300, Some(0), NextStatement::End, 300), None);
-        assert!(matches!(expiry(300, Some(0), NextStatement::Nothing, 301), Some(LeaseExpiry::Blocking(_))));
+        assert!(matches!(
+            expiry(300, Some(0), NextStatement::Nothing, 301),
+            Some(LeaseExpiry::Blocking(_))
+        ));
     }
 }

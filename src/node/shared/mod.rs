@@ -16,11 +16,11 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use self::consensus::SharedConsensus;
 use self::request_gate::RequestGate;
 use self::writer::SharedWriter;
-use super::identity::files::Successor;
-use super::clocks::{self, SkewReading, SEED_STEP, SqlTime};
+use super::clocks::{self, SEED_STEP, SkewReading, SqlTime};
 use super::cluster::ranking::PRIORITY_DEFAULT;
-use super::snapshot_transfers::SnapshotTransfers;
+use super::identity::files::Successor;
 use super::requests::ReadError;
+use super::snapshot_transfers::SnapshotTransfers;
 use super::status::ReadFaults;
 use super::unarchived::Unarchived;
 use crate::command::Stamp;
@@ -29,7 +29,7 @@ use crate::db::readers::ReadError as QueryError;
 use crate::os::{self, lock};
 use crate::raft::{EntryId, Index, NodeId};
 
-pub(super) use consensus::{ReplicationState, RaftView};
+pub(super) use consensus::{RaftView, ReplicationState};
 pub(super) use request_gate::RequestPermit;
 pub(super) use writer::{ChangeNotifier, LeaseHolder, NotApplied};
 

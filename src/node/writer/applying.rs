@@ -18,7 +18,7 @@ use crate::db::outcome::{Outcome, StatementResult};
 use crate::injected_bug::{InjectedBug, planted};
 use crate::node::directory::skipped;
 use crate::node::messages::ScrubTask::{Differs, Repair};
-use crate::node::proposals::{NewEntry, ReplyTo, PendingReply};
+use crate::node::proposals::{NewEntry, PendingReply, ReplyTo};
 use crate::node::requests::Answer;
 use crate::os;
 use crate::raft::{EntryId, EntryKind, Index};
@@ -176,7 +176,10 @@ impl Writer {
     }
 
     /// Runs entries that hold SQL, the format of release 0.1.0.
-    fn apply_batches(&mut self, commands: &[(EntryId, Cow<'_, Command>)]) -> Result<AppliedRun, Fault> {
+    fn apply_batches(
+        &mut self,
+        commands: &[(EntryId, Cow<'_, Command>)],
+    ) -> Result<AppliedRun, Fault> {
         let mut tasks = Vec::with_capacity(commands.len());
         for (id, command) in commands {
             let Work::Batch(batch) = &command.work else { unreachable!("they are all alike") };
@@ -341,7 +344,9 @@ impl Writer {
         for ((outcomes, mut new), is_void) in outcomes.into_iter().zip(run.drain(..count)).zip(void)
         {
             let is_again = |waiting: &mut PendingReply| {
-                is_void && !planted(InjectedBug::AcknowledgesVoidEntry) && matches!(waiting.reply, ReplyTo::Each(_))
+                is_void
+                    && !planted(InjectedBug::AcknowledgesVoidEntry)
+                    && matches!(waiting.reply, ReplyTo::Each(_))
             };
             let again = new.waiting.take_if(is_again);
             self.answer(new, outcomes);

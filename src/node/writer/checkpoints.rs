@@ -152,7 +152,8 @@ impl Writer {
     /// The size that the disk allows the cache. 0 turns it off.
     pub(super) fn cache_bytes_max(&self) -> u64 {
         let space = self.shared.writer.disk_space();
-        let has_space = space.free_bytes >= space.free_bytes_min.saturating_mul(FREE_MINS_FOR_CACHE);
+        let has_space =
+            space.free_bytes >= space.free_bytes_min.saturating_mul(FREE_MINS_FOR_CACHE);
         if has_space { self.wal_bytes_due().min(space.free_bytes / FREE_PER_CACHED) } else { 0 }
     }
 
@@ -284,7 +285,9 @@ impl Writer {
         if is_recent(self.checkpoints.unflushed_at) {
             return false;
         }
-        self.begin_slices(WriteBackGoal::Flush).inspect_err(|fault| self.note_failed_flush(fault)).is_ok()
+        self.begin_slices(WriteBackGoal::Flush)
+            .inspect_err(|fault| self.note_failed_flush(fault))
+            .is_ok()
     }
 
     fn begin_slices(&mut self, goal: WriteBackGoal) -> Result<(), Fault> {

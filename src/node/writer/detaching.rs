@@ -37,7 +37,10 @@ impl DetachedUpload {
     /// Starts sending an entry's changes. The entry is proposed once a majority holds them.
     pub(super) fn start(made: PreparedEntry, staged: StagedBody, saver: &LogSaver) -> Self {
         let (reply, held) = bounded(1);
-        saver.send_event(ConsensusEvent::ReplicateBody { sha256: staged.sha256().to_owned(), reply });
+        saver.send_event(ConsensusEvent::ReplicateBody {
+            sha256: staged.sha256().to_owned(),
+            reply,
+        });
         let (staged, now) = (Arc::new(staged), os::now());
         Self { made, staged, held, taken: 0, moved_at: now, asked_at: now, peers: None }
     }
@@ -49,7 +52,9 @@ impl DetachedUpload {
             Err(TryRecvError::Disconnected) => Err(ProposeError::NotLeader),
             Err(TryRecvError::Empty) if !self.is_stalled(saver) => Ok(false),
             Err(TryRecvError::Empty) => {
-                saver.send_event(ConsensusEvent::WithdrawBody { sha256: self.staged.sha256().to_owned() });
+                saver.send_event(ConsensusEvent::WithdrawBody {
+                    sha256: self.staged.sha256().to_owned(),
+                });
                 Err(stalled("received the changes"))
             }
         }

@@ -9,11 +9,11 @@ use crate::command::history::TRUNCATED;
 use crate::command::{Asked, Command, PagesEntry};
 use crate::db::apply::Applied;
 use crate::db::drafting::Drafted;
+use crate::db::effects::RequestEffects;
 use crate::db::outcome::{Outcome, StatementResult};
 use crate::db::redact;
-use crate::db::effects::RequestEffects;
 use crate::node::loads::StagedBody;
-use crate::node::proposals::{WriteJob, PreparedEntry, ExecutedRequest, WriterRequest};
+use crate::node::proposals::{ExecutedRequest, PreparedEntry, WriteJob, WriterRequest};
 
 /// Bytes of a script that its log entry keeps for inspection.
 const SCRIPT_BYTES_SHOWN: u64 = 4 << 10;
@@ -25,15 +25,21 @@ pub(super) enum ChangesLocation {
 }
 
 /// Builds the entry for a batch.
-pub(super) fn build_entry(requests: Vec<WriterRequest>, drafted: Drafted, location: &ChangesLocation) -> PreparedEntry {
-    let Drafted { applied, effects: all_effects, checksums, has_changes, event_bytes, .. } = drafted;
+pub(super) fn build_entry(
+    requests: Vec<WriterRequest>,
+    drafted: Drafted,
+    location: &ChangesLocation,
+) -> PreparedEntry {
+    let Drafted { applied, effects: all_effects, checksums, has_changes, event_bytes, .. } =
+        drafted;
     let returns_rows = |request: &WriterRequest| match &request.job {
         WriteJob::Batch(batch) => batch.returns_rows,
         WriteJob::Script(_) | WriteJob::Call(_) => false,
     };
     let all = requests.iter().zip(&applied).zip(all_effects);
-    let asked: Vec<Asked> =
-        all.map(|((request, applied), effects)| asked(request, applied, effects.as_deref())).collect();
+    let asked: Vec<Asked> = all
+        .map(|((request, applied), effects)| asked(request, applied, effects.as_deref()))
+        .collect();
     let entry = PagesEntry {
         stamp: requests.last().map(|request| request.stamp).unwrap_or_default(),
         checksums,
@@ -50,7 +56,9 @@ pub(super) fn build_entry(requests: Vec<WriterRequest>, drafted: Drafted, locati
     let body = entry.encode();
     let command = Command::decode(&body).expect("it was just encoded");
     let ran = requests.into_iter().zip(applied);
-    let ran = ran.map(|(request, applied)| ExecutedRequest { request, outcomes: applied.outcomes }).collect();
+    let ran = ran
+        .map(|(request, applied)| ExecutedRequest { request, outcomes: applied.outcomes })
+        .collect();
     PreparedEntry { command, body, ran }
 }
 

@@ -12,7 +12,7 @@ use crate::command::{BLOCK_BYTES, BLOCKS_MAX};
 use crate::db::snapshot;
 use crate::node::bodies::discard;
 use crate::node::clocks::is_due;
-use crate::node::messages::{WriterOrder, ScrubTask};
+use crate::node::messages::{ScrubTask, WriterOrder};
 use crate::os;
 use crate::raft::{EntryId, Index};
 
@@ -206,7 +206,8 @@ impl Writer {
         let (unarchived, log) = (&self.shared.unarchived, self.saver().log.reader());
         // Half of the free space stays for the writes that follow.
         let space =
-            self.shared.writer.disk_space().free_bytes.saturating_sub(self.space.free_bytes_min()) / 2;
+            self.shared.writer.disk_space().free_bytes.saturating_sub(self.space.free_bytes_min())
+                / 2;
         unarchived.save(&log, id.index, &self.saver().bodies.body_refs.bodies, space);
         if unarchived.archived().is_some() && self.shared.consensus.is_leading() {
             for archive in unarchived.archives() {

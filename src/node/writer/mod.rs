@@ -21,16 +21,16 @@ mod detaching;
 mod disk_space;
 mod entry;
 mod entry_bodies;
+mod maintenance;
 mod overdue;
-mod sync_latency;
 mod pending;
 mod pinning;
 mod replacing;
 mod retention;
 mod running;
 mod saving;
+mod sync_latency;
 mod transactions;
-mod maintenance;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -38,20 +38,20 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::Receiver;
 
-use self::checkpoints::{Checkpoints, CheckpointThresholds};
+use self::checkpoints::{CheckpointThresholds, Checkpoints};
 use self::detaching::DetachedUpload;
 use self::disk_space::{DiskSpace, IdleTimer};
 use self::entry_bodies::EntryBodies;
+use self::maintenance::Maintenance;
 use self::saving::LogSaver;
 use self::transactions::OpenTransaction;
-use self::maintenance::Maintenance;
-use super::shared::SharedState;
 use super::consensus::ConsensusDriver;
 use super::directory::DataDirectory;
-use super::messages::{ApplyHold, WriterOrder, PinAt, NodeChannels};
+use super::messages::{ApplyHold, NodeChannels, PinAt, WriterOrder};
 use super::proposals::AnswerQueue;
 use super::sessions::table::Sessions;
 use super::settings::Settings;
+use super::shared::SharedState;
 use crate::db::meanwhile::do_meanwhile;
 use crate::db::state_machine::StateMachine;
 use crate::os;
@@ -112,7 +112,15 @@ impl Writer {
         consensus: ConsensusDriver,
     ) -> (Self, DirectoryLock) {
         let DataDirectory {
-            lock, reserve, log, machine, body_refs, named_bodies, skipped, outbox, ..
+            lock,
+            reserve,
+            log,
+            machine,
+            body_refs,
+            named_bodies,
+            skipped,
+            outbox,
+            ..
         } = directory;
         let applied = machine.applied();
         let bodies = EntryBodies::new(body_refs, named_bodies, channels.tasks.clone());
@@ -127,7 +135,11 @@ impl Writer {
             saver: Arc::new(Mutex::new(saver)),
             shared: Arc::clone(&channels.shared),
             answers: AnswerQueue::start(),
-            maintenance: Maintenance::new(settings.checkpoint_interval, applied, channels.tasks.clone()),
+            maintenance: Maintenance::new(
+                settings.checkpoint_interval,
+                applied,
+                channels.tasks.clone(),
+            ),
             checkpoints: Checkpoints::new(policy, applied),
             space: DiskSpace::new(&settings.directory, reserve, settings.disk),
             idle: IdleTimer::new(settings.checkpoint_interval),

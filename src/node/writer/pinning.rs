@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::Writer;
 use super::saving::LogSaver;
 use crate::db::state_machine::StateMachine;
-use crate::node::messages::{WriterOrder, PinAt};
+use crate::node::messages::{PinAt, WriterOrder};
 use crate::os;
 use crate::raft::Index;
 
@@ -73,7 +73,9 @@ pub(super) fn meanwhile(
         if os::since(looked_at) < LOOK_EVERY {
             return;
         }
-        let is_pin = |order: &WriterOrder| matches!(order, WriterOrder::Pin { .. } | WriterOrder::PinSlice { .. });
+        let is_pin = |order: &WriterOrder| {
+            matches!(order, WriterOrder::Pin { .. } | WriterOrder::PinSlice { .. })
+        };
         // The lock must be free during the flush, so that entries and votes are saved.
         let pins = {
             let mut saver = os::lock(saver);

@@ -47,8 +47,11 @@ impl Writer {
     /// paused.
     pub(super) fn is_paused(&mut self) -> bool {
         let commit = self.saver().commit;
-        let is_committed = |snapshot: &mut LeaderSnapshot| snapshot.standing.applied.index <= commit;
-        if let Some(snapshot) = self.apply_pause.as_mut().and_then(|pause| pause.snapshot.take_if(is_committed)) {
+        let is_committed =
+            |snapshot: &mut LeaderSnapshot| snapshot.standing.applied.index <= commit;
+        if let Some(snapshot) =
+            self.apply_pause.as_mut().and_then(|pause| pause.snapshot.take_if(is_committed))
+        {
             self.install_for_repair(snapshot);
         }
         self.apply_pause.is_some()

@@ -85,7 +85,8 @@ impl Writer {
     /// Returns how many entries to keep for members that are receiving a snapshot. Returns 0 if the
     /// disk is nearly full, because their snapshots are then cancelled.
     pub(super) fn tail_for_snapshots(&self) -> u64 {
-        let has_space = self.shared.writer.disk_space().free_bytes >= self.machine.pins().free_bytes_min();
+        let has_space =
+            self.shared.writer.disk_space().free_bytes >= self.machine.pins().free_bytes_min();
         if !has_space {
             return 0;
         }
@@ -97,7 +98,8 @@ impl Writer {
     pub(super) fn tail_for_archive(&self) -> u64 {
         let Some(archived) = self.shared.unarchived.archived() else { return 0 };
         let bodies = os::folder_bytes(self.saver().bodies.body_refs.bodies.folder());
-        let (log, space) = (self.saver().log.bytes_on_disk(), self.shared.writer.disk_space().free_bytes);
+        let (log, space) =
+            (self.saver().log.bytes_on_disk(), self.shared.writer.disk_space().free_bytes);
         // The last archived entry shows the next leader that its log continues the archive.
         let unarchived = self.machine.applied().index.saturating_sub(archived) + 1;
         match log + bodies {

@@ -21,7 +21,9 @@ use crate::injected_bug::{InjectedBug, planted};
 use crate::node::legacy::{self, WriteRoute};
 use crate::node::loads::StagedBody;
 use crate::node::messages::ConsensusEvent;
-use crate::node::proposals::{WriteJob, PreparedEntry, Proposal, ExecutedRequest, ReplyTo, WriterRequest, ExecutedBatch};
+use crate::node::proposals::{
+    ExecutedBatch, ExecutedRequest, PreparedEntry, Proposal, ReplyTo, WriteJob, WriterRequest,
+};
 use crate::node::requests::{Allowance, ProposeError};
 use crate::node::sessions::request::SessionRequest;
 use crate::raft::EntryId;
@@ -156,8 +158,12 @@ impl Writer {
         let mut recorded = 0;
         let shares = |(place, request): &(usize, &WriterRequest)| {
             recorded += match &request.job {
-                WriteJob::Batch(batch) => Asked::bytes(request.payload.len(), batch.statements.len()),
-                WriteJob::Call(session_request) if *place == 0 || session_request.read_at.is_none() => {
+                WriteJob::Batch(batch) => {
+                    Asked::bytes(request.payload.len(), batch.statements.len())
+                }
+                WriteJob::Call(session_request)
+                    if *place == 0 || session_request.read_at.is_none() =>
+                {
                     session_request.recorded_bytes
                 }
                 WriteJob::Call(_) | WriteJob::Script(_) => return false,
@@ -261,7 +267,8 @@ impl Writer {
     fn store_changes(&self, drafted: &Drafted) -> io::Result<ChangesLocation> {
         if drafted.bytes()? > changes_in_entry_max() {
             let body_refs = Arc::clone(&self.saver().bodies.body_refs);
-            return StagedBody::of_changes(&body_refs, &mut drafted.changes()).map(ChangesLocation::InBody);
+            return StagedBody::of_changes(&body_refs, &mut drafted.changes())
+                .map(ChangesLocation::InBody);
         }
         drafted.all_changes().map(ChangesLocation::Inline)
     }
@@ -277,7 +284,9 @@ impl Writer {
                     let keyed = |key| apply::DraftRequest::Keyed(task, key);
                     key.as_deref().map_or(apply::DraftRequest::Batch(task), keyed)
                 }
-                WriteJob::Call(session_request) => apply::DraftRequest::Call(stamp, &session_request.call),
+                WriteJob::Call(session_request) => {
+                    apply::DraftRequest::Call(stamp, &session_request.call)
+                }
                 WriteJob::Script(staged) => {
                     let drafted = self.machine.draft_script_with(stamp, staged.path(), pause)?;
                     return Ok((vec![drafted], 1));
@@ -286,9 +295,12 @@ impl Writer {
         }
         let (parts, called) = self.machine.draft_entries(&all, true, pause)?;
         let logged: usize = parts.iter().map(|part| part.applied.len()).sum();
-        let logged_calls = requests[..logged].iter().filter_map(WriterRequest::session_request).count();
+        let logged_calls =
+            requests[..logged].iter().filter_map(WriterRequest::session_request).count();
         let count = logged + called.len() - logged_calls;
-        for (session_request, called) in requests.iter().filter_map(WriterRequest::session_request).zip(called) {
+        for (session_request, called) in
+            requests.iter().filter_map(WriterRequest::session_request).zip(called)
+        {
             *os::lock(&session_request.called) = Some(called);
         }
         Ok((parts, count))

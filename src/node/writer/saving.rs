@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
 use super::entry_bodies::EntryBodies;
-use super::sync_latency::SyncLatency;
 use super::pending::UnappliedEntries;
+use super::sync_latency::SyncLatency;
 use crate::command::Command;
-use crate::node::shared::SharedState;
 use crate::node::bodies::discard;
 use crate::node::consensus::EventSender;
-use crate::node::messages::{AppendBatch, LeaderSnapshot, ConsensusEvent, WriterOrder};
+use crate::node::messages::{AppendBatch, ConsensusEvent, LeaderSnapshot, WriterOrder};
 use crate::node::proposals::{NewEntry, WriterRequest};
+use crate::node::shared::SharedState;
 use crate::raft::{EntryId, EntryKind, Index};
 use crate::stats::{self, Stat};
 use crate::storage::{Entry, Log, LogError};

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use super::Writer;
 use crate::command::Asked;
-use crate::db::calls::{CallResult, CallEnd};
+use crate::db::calls::{CallEnd, CallResult};
 use crate::db::session::{SessionStepResult, StepError};
 use crate::injected_bug::{InjectedBug, planted};
-use crate::node::shared::LeaseHolder;
 use crate::node::proposals::WriterRequest;
 use crate::node::requests::ProposeError;
-use crate::node::sessions::request::{SessionRequest, LOST, TransactionToken, lost};
+use crate::node::sessions::request::{LOST, SessionRequest, TransactionToken, lost};
 use crate::node::sessions::write_lease::{NextStatement, WriteLease};
+use crate::node::shared::LeaseHolder;
 use crate::os;
 use crate::raft::Term;
 
@@ -79,7 +79,8 @@ impl Writer {
 
     /// Deals with a call that has run and is in no entry.
     pub(super) fn note_unlogged(&mut self, request: WriterRequest) {
-        let session_request = request.session_request().expect("only a session's call stays out of the entry");
+        let session_request =
+            request.session_request().expect("only a session's call stays out of the entry");
         let now = os::now();
         if session_request.call.continues
             && let Some(open) = &mut self.transaction
@@ -91,10 +92,11 @@ impl Writer {
         let (sender, since) = (session_request.token.sender.clone(), os::wall_clock());
         let holding = LeaseHolder { sender, since, waiting: 0, waiters: Vec::new() };
         self.shared.writer.lease_holder.set(Some(holding));
-        let shows_nothing = session_request.call.rest().iter().all(|step| step.class().is_control());
-        let (term, lease) = (self.shared.consensus.with_raft(|view| view.term), WriteLease::new(now));
-        let mut open =
-            OpenTransaction { token, term, lease, unanswered: Some(request), shown: 0 };
+        let shows_nothing =
+            session_request.call.rest().iter().all(|step| step.class().is_control());
+        let (term, lease) =
+            (self.shared.consensus.with_raft(|view| view.term), WriteLease::new(now));
+        let mut open = OpenTransaction { token, term, lease, unanswered: Some(request), shown: 0 };
         if shows_nothing && let Some(request) = open.unanswered.take() {
             request.answer_without_entry();
         }
@@ -144,13 +146,17 @@ impl Writer {
         let saver = self.saver();
         open.lease.note_waiters(!saver.requests.is_empty(), now);
         if std::mem::replace(&mut open.shown, saver.requests.len()) != open.shown {
-            let waiters = saver.requests.iter().take(WAITERS_SHOWN).map(WriterRequest::user).collect();
+            let waiters =
+                saver.requests.iter().take(WAITERS_SHOWN).map(WriterRequest::user).collect();
             if let Some(shown) = &mut *self.shared.writer.lease_holder.edit() {
                 (shown.waiting, shown.waiters) = (open.shown, waiters);
             }
         }
         let mut calls = saver.continuing.iter().filter_map(WriterRequest::session_request);
-        let next = match calls.find(|session_request| open.is(&session_request.token)).map(|it| &it.call.rest()[0]) {
+        let next = match calls
+            .find(|session_request| open.is(&session_request.token))
+            .map(|it| &it.call.rest()[0])
+        {
             _ if open.unanswered.is_some() => return None,
             None => NextStatement::Nothing,
             Some(step) if step.class().is_end() => NextStatement::End,

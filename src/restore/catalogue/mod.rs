@@ -31,8 +31,8 @@ use jiff::Timestamp;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 
-use super::index::{BaseBackup, stored_start};
 use super::descent::DataVersion;
+use super::index::{BaseBackup, stored_start};
 use crate::db::lineage::Lineage;
 use crate::db::start::Start;
 use crate::fields::lenient;
@@ -142,7 +142,8 @@ impl BackupRecord {
     /// Its timeline and its record in the index of that, if an archive continues it.
     pub(crate) fn base(&self) -> Option<(String, BaseBackup)> {
         let LogAnchor { timeline, start } = self.log.clone()?;
-        let base = BaseBackup::new(self.name.clone(), self.taken_at, self.stored_sha256.clone(), start);
+        let base =
+            BaseBackup::new(self.name.clone(), self.taken_at, self.stored_sha256.clone(), start);
         Some((timeline, base))
     }
 

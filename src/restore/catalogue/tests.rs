@@ -132,7 +132,11 @@ fn a_begun_replacement_does_not_make_the_old_file_look_newer() {
 
 #[test]
 fn a_copy_that_was_left_behind_stays_so_when_the_lineage_has_forgotten_it() {
-    let backup = BackupRecord { tag: "c-2-9".into(), lineage: Lineage::parse("2:a:9"), ..BackupRecord::default() };
+    let backup = BackupRecord {
+        tag: "c-2-9".into(),
+        lineage: Lineage::parse("2:a:9"),
+        ..BackupRecord::default()
+    };
     let seen_from = |tag, lineage, catalogue: &Catalogue| {
         let own = DataVersion::of(tag, &Lineage::parse(lineage)).unwrap();
         Catalogue::parse(&catalogue.to_bytes()).unwrap().of_timeline(&own)

@@ -81,7 +81,8 @@ impl DataVersion {
         if entry >= self.changed.index {
             return self.clone();
         }
-        let term_range = self.lineage.term_ranges.iter().find(|term_range| term_range.last >= entry);
+        let term_range =
+            self.lineage.term_ranges.iter().find(|term_range| term_range.last >= entry);
         let term = term_range.map_or(self.changed.term, |term_range| term_range.term);
         Self::at(&self.cluster, EntryId { term, index: entry }, &self.lineage)
     }
@@ -93,7 +94,9 @@ impl DataVersion {
 
     /// Its own term ranges, the newest first.
     fn term_ranges(&self) -> impl Iterator<Item = TermRange> {
-        [self.term_range()].into_iter().chain(self.lineage.term_ranges.iter().rev().skip(1).copied())
+        [self.term_range()]
+            .into_iter()
+            .chain(self.lineage.term_ranges.iter().rev().skip(1).copied())
     }
 
     /// Whether `old` is an earlier state of the same timeline, or has the same data. Without ids,
@@ -146,8 +149,9 @@ impl StoredState {
         if !cluster.is_empty() {
             term_ranges.extend(self.data_version.term_ranges());
         }
-        let mut own =
-            term_ranges.into_iter().map(|term_range| Ancestor::TermRange(cluster.clone(), term_range));
+        let mut own = term_ranges
+            .into_iter()
+            .map(|term_range| Ancestor::TermRange(cluster.clone(), term_range));
         let replaced = self.backup.replaces.iter().map(|it| Ancestor::File(it.clone(), i64::MAX));
         // A lineage is cut at its end, and a takeover stands for more than an old term range does.
         let first = own.next().into_iter().chain(replaced);
@@ -214,7 +218,9 @@ impl StoredState {
         let (mut term_ranges, mut alive_at, mut loaded_at) = (Vec::new(), 0, None);
         for ancestor in &self.data_version.lineage.ancestors {
             match ancestor {
-                Ancestor::TermRange(name, term_range) if name == cluster => term_ranges.push(*term_range),
+                Ancestor::TermRange(name, term_range) if name == cluster => {
+                    term_ranges.push(*term_range)
+                }
                 Ancestor::Alive(name, time) if name == cluster => alive_at = alive_at.max(*time),
                 Ancestor::File(name, time) if self.has_loaded_all(old, name, *time) => {
                     loaded_at = loaded_at.max(Some(time.unsigned_abs()));
@@ -236,7 +242,9 @@ impl StoredState {
             return file.data_version.changed >= head.data_version.changed;
         }
         // Takeovers name only the cluster, and so does a client of release 0.4.0 for its backups.
-        name == head.data_version.cluster && name != self.data_version.cluster && head.backup.taken_at <= time
+        name == head.data_version.cluster
+            && name != self.data_version.cluster
+            && head.backup.taken_at <= time
     }
 }
 
@@ -287,7 +295,8 @@ impl<'s> TimelineStates<'s> {
         let all = Self::all(states);
         let had_name = |it: &&StoredState| it.timeline() == Some(name) || short_name(it) == name;
         let exact = all.iter().find(|timeline| timeline.name() == name);
-        let found = exact.or_else(|| all.iter().find(|timeline| timeline.0.iter().any(had_name)))?;
+        let found =
+            exact.or_else(|| all.iter().find(|timeline| timeline.0.iter().any(had_name)))?;
         let own = states.iter().filter(|it| found.0.contains(it) || found.leads_back_to(it));
         Self::all(own).into_iter().find(|timeline| timeline.head() == found.head())
     }
@@ -299,7 +308,10 @@ impl<'s> TimelineStates<'s> {
             return own.has_data();
         }
         // Without data or without a cluster's name there is no descent to go by.
-        if !own.has_data() || own.data_version.cluster.is_empty() || head.data_version.cluster.is_empty() {
+        if !own.has_data()
+            || own.data_version.cluster.is_empty()
+            || head.data_version.cluster.is_empty()
+        {
             return own.is_taken_after(head);
         }
         match self.succeeds_as_of(old) {
@@ -339,7 +351,8 @@ impl<'s> TimelineStates<'s> {
             // A later release has begun one of them.
             return false;
         }
-        let (cluster, old_cluster) = (&first.data_version.cluster, &old.head().data_version.cluster);
+        let (cluster, old_cluster) =
+            (&first.data_version.cluster, &old.head().data_version.cluster);
         if cluster == old_cluster || old_cluster.is_empty() {
             return false;
         }
@@ -360,12 +373,17 @@ fn short_name(state: &StoredState) -> String {
 
 /// The sign of life that a running cluster must add to its newest backup, if a cluster that was
 /// restored from it would outrank it otherwise.
-pub(crate) fn next_alive_at(newest: &BackupRecord, others: &[BackupRecord], now: u64) -> Option<u64> {
+pub(crate) fn next_alive_at(
+    newest: &BackupRecord,
+    others: &[BackupRecord],
+    now: u64,
+) -> Option<u64> {
     let newest = StoredState::of(0, newest.clone());
     let own = TimelineStates(vec![&newest]);
     let foreign = others.iter().filter(|backup| backup.cluster() != newest.backup.cluster());
-    let known =
-        foreign.filter_map(|backup| StoredState::of(0, backup.clone()).succeeds_as_of(&own)).max()?;
+    let known = foreign
+        .filter_map(|backup| StoredState::of(0, backup.clone()).succeeds_as_of(&own))
+        .max()?;
     if known < own.alive_at() || known >= FOR_EVER {
         return None;
     }

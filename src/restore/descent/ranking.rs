@@ -4,7 +4,7 @@
 //! timeline that it has loaded from is its *source*. An idle restore holds nothing that its source
 //! lacks, so it has not diverged from the source, nor from a timeline that outranks the source.
 
-use super::{TimelineStates, StoredState};
+use super::{StoredState, TimelineStates};
 use crate::db::lineage::Ancestor;
 
 struct TimelineRanking<'s> {

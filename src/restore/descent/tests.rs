@@ -78,7 +78,10 @@ fn a_rival_ends_with_its_files_and_a_name_gives_the_shared_states_too() {
         stored(&[("a-2-5", "2:1:5"), ("a-3-30", "2:1:5,3:2:30"), ("a-3-8", "2:1:5,3:9:8")]);
     for (name, expected) in [("a-000002", "21"), ("a-000009", "31")] {
         let timeline = TimelineStates::named(name, &states).unwrap();
-        assert_eq!(timeline.backups().map(|it| it.backup.name.as_str()).collect::<String>(), expected);
+        assert_eq!(
+            timeline.backups().map(|it| it.backup.name.as_str()).collect::<String>(),
+            expected
+        );
     }
     assert!(TimelineStates::named("a-000007", &states).is_none());
     states[1].is_missing = true;

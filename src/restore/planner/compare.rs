@@ -5,9 +5,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::{ArchiveFacts, LogSearch, PlanRefusal, PlanWarning, RestorePlan, SearchOutcome, ids};
+use crate::restore::descent::TimelineStates;
 use crate::restore::index::ClockSetback;
 use crate::restore::moment::{Moment, Point};
-use crate::restore::descent::TimelineStates;
 
 /// How good an archive is for the moment. A later variant is better than any earlier one.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

@@ -11,9 +11,9 @@
 mod compare;
 mod shortlist;
 
+use super::descent::{StoredState, TimelineStates};
 use super::index::ArchiveIndex;
 use super::moment::{Moment, Point};
-use super::descent::{TimelineStates, StoredState};
 use super::store::ArchiveError;
 
 pub(super) use shortlist::shortlist;

@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 
 use super::{ArchiveFacts, NamedBy, PlanInput, PlanRefusal, ids};
+use crate::restore::descent::{self, StoredState, TimelineStates};
 use crate::restore::moment::Moment;
-use crate::restore::descent::{self, TimelineStates, StoredState};
 use crate::restore::store::ArchiveError;
 
 /// Returns at least one archive, and at most one for each target. It needs no search of a log, so
@@ -50,7 +50,8 @@ fn keep_newest<'a>(
     let Some(newest) = newest else { return Ok(()) };
     refuse_later_backup(&newest, input)?;
     let mut targets = BTreeSet::new();
-    let last_ends: Vec<&StoredState> = newest.logs().filter(|end| targets.insert(end.target)).collect();
+    let last_ends: Vec<&StoredState> =
+        newest.logs().filter(|end| targets.insert(end.target)).collect();
     prefer(archives, |archive| last_ends.iter().any(|end| is_end_of(end, archive)));
     Ok(())
 }
@@ -65,7 +66,9 @@ fn refuse_later_backup<'a>(
     }
     let head = timeline.head();
     let earlier_end = match timeline.logs().next() {
-        Some(end) if end.data_version.changed < head.data_version.changed && !head.is_missing => Some(end),
+        Some(end) if end.data_version.changed < head.data_version.changed && !head.is_missing => {
+            Some(end)
+        }
         Some(_) => None,
         // The timeline has only backups, so any log is that of another timeline.
         None => input.states.iter().rfind(|state| state.is_log),

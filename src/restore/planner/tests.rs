@@ -16,7 +16,10 @@ fn index(timeline: &str, time: i64) -> ArchiveIndex {
 
 fn backup(name: &str, tag: &str) -> StoredState {
     let lineage = Lineage::parse("born");
-    StoredState::of(0, BackupRecord { name: name.into(), tag: tag.into(), lineage, ..BackupRecord::default() })
+    StoredState::of(
+        0,
+        BackupRecord { name: name.into(), tag: tag.into(), lineage, ..BackupRecord::default() },
+    )
 }
 
 fn log_end(timeline: &str, tag: &str) -> StoredState {
@@ -38,7 +41,11 @@ fn one_target(indexes: &[ArchiveIndex], moment: Moment) -> PlanInput<'_> {
 }
 
 /// Archives at a target each, with what the searches of their logs gave.
-fn searched(indexes: &[ArchiveIndex], moment: Moment, outcomes: Vec<SearchOutcome>) -> PlanInput<'_> {
+fn searched(
+    indexes: &[ArchiveIndex],
+    moment: Moment,
+    outcomes: Vec<SearchOutcome>,
+) -> PlanInput<'_> {
     let mut input = one_target(indexes, moment);
     for (archive, outcome) in input.archives.iter_mut().zip(outcomes) {
         let tag = format!("{}-2-9", archive.index.cluster().unwrap());
@@ -76,7 +83,8 @@ fn only_a_takeover_decides_between_overlapping_timelines() {
     let refusal = plan_restore(&one_target(&indexes, Moment::At(170)));
     assert!(matches!(refusal, Err(PlanRefusal::Overlapping(_))));
     let replaces = vec!["a".to_owned()];
-    indexes[1].takeover = Some(TakeoverRecord { unix_ms: 170, replaces, parent: None, last: (2, 9) });
+    indexes[1].takeover =
+        Some(TakeoverRecord { unix_ms: 170, replaces, parent: None, last: (2, 9) });
     for (moment, expected) in [(Moment::At(169), 0), (Moment::At(170), 1), (Moment::Latest, 1)] {
         assert_eq!(source(&one_target(&indexes, moment)), expected, "{moment:?}");
     }

@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 use rustix::fs::Mode;
 use rustix::process::{Signal, geteuid, kill_process, umask};
 
-use super::requests;
 use super::contents::{self, DirectoryContents, lock_holder};
-use super::handler::{NEW_TOKEN_PATH, TOKEN_PATH, SetupFiles, SetupGrant};
-use super::token::{TokenSecret, TOKEN_NAME, JoinToken, digest};
+use super::handler::{NEW_TOKEN_PATH, SetupFiles, SetupGrant, TOKEN_PATH};
+use super::requests;
+use super::token::{JoinToken, TOKEN_NAME, TokenSecret, digest};
 use super::{
     AUTHORITY, AUTHORITY_KEY, CERTIFICATE, CLIENT, FLAGS, FRESH, MEMBERS, NODE_NAME, PASSWORD,
-    SECRET, SETUP, SHARED, SetupFolder, SetupError, USERS,
+    SECRET, SETUP, SHARED, SetupError, SetupFolder, USERS,
 };
 use crate::config::extras::ExtraConfig;
 use crate::config::{self, Config, Parsed, remembered};
@@ -60,8 +60,9 @@ pub(in crate::server) fn set_up(command: &OsStr, arguments: &[OsString]) -> (u8,
     };
     umask(Mode::RWXG | Mode::RWXO);
     // A token in the place of the directory must not become a name that others can read.
-    let is_directory =
-        |word: &OsString| config::is_path(word) && JoinToken::parse(&word.to_string_lossy()).is_err();
+    let is_directory = |word: &OsString| {
+        config::is_path(word) && JoinToken::parse(&word.to_string_lossy()).is_err()
+    };
     let done = match words.as_slice() {
         [directory] if is_init && is_directory(directory) => {
             init(Path::new(directory), &flags, !switches.is_empty())
@@ -184,10 +185,16 @@ fn read_token(word: &OsStr) -> Result<JoinToken, SetupError> {
         Err(error) => {
             let text = word.to_string_lossy();
             let is_path = text.contains('/') && !text.starts_with(TOKEN_NAME);
-            return if is_path { Err(SetupError::TokenFile(error)) } else { JoinToken::parse(&text) };
+            return if is_path {
+                Err(SetupError::TokenFile(error))
+            } else {
+                JoinToken::parse(&text)
+            };
         }
     };
-    JoinToken::parse(&io::read_to_string(source.take(TOKEN_BYTES_MAX)).map_err(SetupError::TokenFile)?)
+    JoinToken::parse(
+        &io::read_to_string(source.take(TOKEN_BYTES_MAX)).map_err(SetupError::TokenFile)?,
+    )
 }
 
 /// Reads the files that the flags name, and checks that this box has their addresses.
@@ -357,7 +364,8 @@ impl SetupJob {
                 Err(why) => break why,
             }
         };
-        let has_failed = matches!(why, SetupError::OldFlags) || lock_holder(&self.directory).is_none();
+        let has_failed =
+            matches!(why, SetupError::OldFlags) || lock_holder(&self.directory).is_none();
         if let Some(old) = self.old_flags.as_ref().filter(|old| has_failed && **old != self.flags) {
             setup.write(FLAGS, old)?;
             return Err(SetupError::FlagsRolledBack(self.directory.clone()));

@@ -8,7 +8,7 @@ use std::path::Path;
 use rustix::process::Pid;
 use serde_json::Value;
 
-use super::{FRESH, SetupFolder, SetupError};
+use super::{FRESH, SetupError, SetupFolder};
 use crate::node::{EMPTY_BYTES_MAX, may_write};
 use crate::raft::EntryKind;
 use crate::storage::{Kind, inspect};

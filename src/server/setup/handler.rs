@@ -13,13 +13,13 @@ use serde_json::{Value, json};
 use subtle::ConstantTimeEq as _;
 
 use super::token::{TokenSecret, digest};
-use super::{AUTHORITY, AUTHORITY_KEY, FLAGS, MEMBERS, SECRET, SHARED, SetupFolder, SetupError};
+use super::{AUTHORITY, AUTHORITY_KEY, FLAGS, MEMBERS, SECRET, SHARED, SetupError, SetupFolder};
 use crate::api::Api;
 use crate::config::Config;
 use crate::http::{Handler, Method, Reply, Request};
 use crate::node::{Handle, Member};
 use crate::server::peers::text;
-use crate::server::pending::{PendingSettings, PendingReasons};
+use crate::server::pending::{PendingReasons, PendingSettings};
 use crate::server::services::PollTask;
 use crate::{hex, os};
 

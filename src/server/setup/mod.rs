@@ -12,10 +12,10 @@
 //! | `handler` | a running node's answers, and its list of members |
 //! | `contents` | what a directory holds already, and who runs in it |
 
-mod requests;
 mod commands;
 mod contents;
 mod handler;
+mod requests;
 mod token;
 
 use std::collections::BTreeSet;

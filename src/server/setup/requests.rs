@@ -10,7 +10,7 @@ use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::handler::{AUTHORITY_PATH, JOIN_PATH, SetupGrant};
 use super::token::{JoinToken, digest};
-use super::{AUTHORITY, AUTHORITY_KEY, NODE_NAME, SetupFolder, SetupError};
+use super::{AUTHORITY, AUTHORITY_KEY, NODE_NAME, SetupError, SetupFolder};
 use crate::tls::Trust;
 use crate::{hex, outbound};
 

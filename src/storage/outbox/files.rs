@@ -137,7 +137,11 @@ impl OutboxFiles {
         Ok(segments)
     }
 
-    pub(super) fn write_segment(&self, last: Position, groups: &[EventGroup]) -> io::Result<OutboxSegment> {
+    pub(super) fn write_segment(
+        &self,
+        last: Position,
+        groups: &[EventGroup],
+    ) -> io::Result<OutboxSegment> {
         let mut packer = zstd::Encoder::new(Vec::new(), LEVEL)?;
         packer.include_checksum(true)?;
         for (position, group) in groups {

@@ -17,7 +17,7 @@ use std::{fs, io};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
-use self::files::{OutboxFiles, EventGroup, OutboxSegment};
+use self::files::{EventGroup, OutboxFiles, OutboxSegment};
 use super::durable;
 use crate::memory;
 use crate::os::{self, lock};
@@ -191,7 +191,9 @@ impl Outbox {
             return Ok(Err(gap));
         }
         let end = gap.map_or(state.covered, |gap| gap.after).max(after);
-        let Some(last) = segment else { return Ok(Ok(next_batch(&state.recent, (after, end), count))) };
+        let Some(last) = segment else {
+            return Ok(Ok(next_batch(&state.recent, (after, end), count)));
+        };
         if state.unpacked.last().is_none_or(|group| group.0 != last) {
             let Some(groups) = self.files.read_segment(last)? else {
                 log::error!("{} is missing or damaged", self.files.path_of(last).display());
@@ -201,7 +203,10 @@ impl Outbox {
             };
             state.unpacked = groups;
         }
-        Ok(Ok(Batch { is_full: true, ..next_batch(&state.unpacked, (after, end.min(last)), count) }))
+        Ok(Ok(Batch {
+            is_full: true,
+            ..next_batch(&state.unpacked, (after, end.min(last)), count)
+        }))
     }
 
     /// Drops everything up to a position that the endpoint has confirmed.

@@ -13,12 +13,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::durable::{self, remove_folder};
+use super::index::{Entry, bytes_in_memory};
 use super::log::Log;
 use super::options::Options;
 use super::record::{ALIGNMENT, Flaw, Header, Kind};
 use super::recovery::OpenError;
 use super::segment::{self, HEAD_BYTES, VERSION};
-use super::index::{Entry, bytes_in_memory};
 use super::watermark::{self, SegmentOffset, StoredWatermark};
 use super::window::SegmentWindow;
 use crate::memory;

@@ -58,7 +58,11 @@ fn a_time_that_occurred_twice_is_refused() {
             assert_eq!(restored(&test_target, &["--at", &time]), Ok(state));
         }
         for (_, time) in [first_time, second_time, after, running] {
-            assert_refused(restored(&test_target, &["--at", &time]), 2, &["occurred twice", "--before"]);
+            assert_refused(
+                restored(&test_target, &["--at", &time]),
+                2,
+                &["occurred twice", "--before"],
+            );
         }
     }
 }
@@ -79,7 +83,8 @@ fn a_write_under_a_clock_of_next_year_leaves_later_times_exact() {
 fn a_target_that_ends_before_the_step_does_not_win() {
     let (test_target, old, faults) = (TestTarget::new(), TestTarget::new(), Faults::prepare());
     let target = |test_target: &TestTarget, name: &str| -> Value {
-        let text = fs::read(test_target.config(&with(&json!({ "label": name })))).expect("it is there");
+        let text =
+            fs::read(test_target.config(&with(&json!({ "label": name })))).expect("it is there");
         serde_json::from_slice(&text).expect("it is JSON")
     };
     let both = json!([target(&old, "old"), target(&test_target, "new")]).to_string();

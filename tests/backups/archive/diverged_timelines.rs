@@ -51,7 +51,8 @@ fn after_empty_restart(test_target: &TestTarget) -> (Vec<String>, Server) {
 }
 
 pub(super) fn restore_file(test_target: &TestTarget, more: &Value) -> [String; 2] {
-    let mut config = json!({ "type": "file", "sub": { "dir": test_target.folder(), "name": "b.gz" } });
+    let mut config =
+        json!({ "type": "file", "sub": { "dir": test_target.folder(), "name": "b.gz" } });
     config.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
     flags(&test_target.beside(""), &config)
 }
@@ -65,7 +66,11 @@ pub(super) fn copy_folder(from: &Path, to: &Path) {
 fn after_an_empty_restart_the_printed_command_brings_the_rows_back_and_ends_the_question() {
     let test_target = TestTarget::new();
     let (lost, new) = after_empty_restart(&test_target);
-    assert_refused(restored(&test_target, &["--newest-copy"]), 2, &["--timeline=", "quorlite backups"]);
+    assert_refused(
+        restored(&test_target, &["--newest-copy"]),
+        2,
+        &["--timeline=", "quorlite backups"],
+    );
     let (status, _, said) = client(&test_target, &["verify"]);
     assert!(status == 0 && said.contains("a restore would ask"), "{said}");
     assert_eq!(listed(&test_target)["has_rivals"], true);
@@ -100,7 +105,8 @@ fn auto_restore_stops_at_rivals_but_a_member_with_a_new_disk_joins() {
     let (lost, new) = after_empty_restart(&test_target);
     let mut question = String::new();
     for more in [json!({ "continue_on_failure": true }), json!({ "at": "latest" })] {
-        let ([flag, file], folder) = (restore_file(&test_target, &more), test_target.beside("node"));
+        let ([flag, file], folder) =
+            (restore_file(&test_target, &more), test_target.beside("node"));
         let addresses = ["-http-addr", "127.0.0.1:0", "-raft-addr", "localhost:0"];
         let (status, _, said) =
             run(&[&addresses[..], &[&flag, &file, folder.to_str().unwrap()]].concat());
@@ -113,8 +119,9 @@ fn auto_restore_stops_at_rivals_but_a_member_with_a_new_disk_joins() {
     drop(new);
     let name = question.rsplit_once("\"timeline\": \"").unwrap().1.split('"').next().unwrap();
     let [flag, file] = restore_file(&test_target, &json!({ "at": "latest", "timeline": name }));
-    let third =
-        Options::default().flags(&[&flag, &file, "-auto-backup", &test_target.config(&fields())]).start();
+    let third = Options::default()
+        .flags(&[&flag, &file, "-auto-backup", &test_target.config(&fields())])
+        .start();
     assert_eq!(contents(&third), lost);
     let now = write(&third, &test_target);
     assert_eq!(restored(&test_target, &LATEST), Ok(now));
@@ -174,9 +181,12 @@ fn an_image_that_is_put_back_replaces_and_outranks_nothing() {
         json!({ "interval": "1000h", "timestamp": true, "keep": 1 }),
         fields(),
     ] {
-        let (test_target, moment) =
-            (TestTarget::new(), if more["log"].is_null() { &["--newest-copy"][..] } else { &LATEST });
-        let mut server = Options::default().flags(&["-auto-backup", &test_target.config(&more)]).start();
+        let (test_target, moment) = (
+            TestTarget::new(),
+            if more["log"].is_null() { &["--newest-copy"][..] } else { &LATEST },
+        );
+        let mut server =
+            Options::default().flags(&["-auto-backup", &test_target.config(&more)]).start();
         server.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY, v DEFAULT (random()))"]);
         write(&server, &test_target);
         server.terminate(Signal::TERM);
@@ -192,7 +202,8 @@ fn an_image_that_is_put_back_replaces_and_outranks_nothing() {
         (0..4).for_each(|_| drop(write(&server, &test_target)));
         let now = write(&server, &test_target);
         let (_, question) = restored(&test_target, moment).unwrap_err();
-        let by_name = |name| restored(&test_target, &[moment, &["--timeline", name]].concat()).unwrap();
+        let by_name =
+            |name| restored(&test_target, &[moment, &["--timeline", name]].concat()).unwrap();
         assert_eq!(
             names(&question).into_iter().map(by_name).collect::<Vec<_>>(),
             [now, last_night]
@@ -211,8 +222,11 @@ fn backups_now_tells_how_each_target_has_fared_and_the_list_is_the_same_without_
         })
     };
     let (away, config) = (test_target.beside("away"), test_target.beside("backup.json"));
-    fs::write(&config, json!([target("usb", &test_target.folder()), target("nas", &away)]).to_string())
-        .unwrap();
+    fs::write(
+        &config,
+        json!([target("usb", &test_target.folder()), target("nas", &away)]).to_string(),
+    )
+    .unwrap();
     let server = archiving(config.to_str().unwrap());
     let follower = Options::default()
         .flags(&["-node-id", "2", "-raft-non-voter", "-join", &server.raft().to_string()])
@@ -259,7 +273,10 @@ fn keep_leaves_the_copy_that_the_log_of_a_rival_begins_with() {
     server.start();
     (0..4).for_each(|_| drop(write(&server, &test_target)));
     let (_, question) = restored(&test_target, &LATEST).unwrap_err();
-    assert_eq!(restored(&test_target, &["--at", "latest", "--timeline", names(&question)[1]]), Ok(lost));
+    assert_eq!(
+        restored(&test_target, &["--at", "latest", "--timeline", names(&question)[1]]),
+        Ok(lost)
+    );
 }
 
 #[test]
@@ -312,5 +329,8 @@ fn the_name_of_a_history_gives_no_log_that_ends_before_its_last_copy() {
     let own = name(1);
     fs::remove_dir_all(test_target.beside("usb")).unwrap();
     assert_eq!(client(&test_target, &["backups"]).0, 3);
-    assert_eq!(restored(&test_target, &["--newest-copy", "--timeline", own.as_str().unwrap()]), Ok(last));
+    assert_eq!(
+        restored(&test_target, &["--newest-copy", "--timeline", own.as_str().unwrap()]),
+        Ok(last)
+    );
 }

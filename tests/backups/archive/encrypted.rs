@@ -169,7 +169,8 @@ fn a_damaged_or_renamed_file_never_gives_a_wrong_state() {
     server.terminate(Signal::TERM);
     let mut copies = target.backups();
     copies.retain(|name| name.ends_with("_b.gz"));
-    copies.sort_by_key(|name| fs::metadata(target.folder().join(name)).unwrap().modified().unwrap());
+    copies
+        .sort_by_key(|name| fs::metadata(target.folder().join(name)).unwrap().modified().unwrap());
     let [.., older, newest] = &copies[..] else { panic!("{copies:?}") };
     let (older, newest) = (target.folder().join(older), target.folder().join(newest));
     let sound = fs::read(&newest).unwrap();
@@ -184,7 +185,11 @@ fn a_damaged_or_renamed_file_never_gives_a_wrong_state() {
     for file in &logs[1..] {
         fs::copy(&logs[0], file).unwrap();
     }
-    assert_refused(restored(&target, &["--at", "latest", "--identity", &key]), 7, &["another file"]);
+    assert_refused(
+        restored(&target, &["--at", "latest", "--identity", &key]),
+        7,
+        &["another file"],
+    );
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::{archiving, await_archived, client, contents, fields};
 use crate::backups::test_target::{TestTarget, WAIT_MAX};
 use crate::support::server::Server;
-use crate::support::{eventually, hurry, corrupt};
+use crate::support::{corrupt, eventually, hurry};
 
 const NEEDLE: &str = "a row that no copy has, but only the log";
 

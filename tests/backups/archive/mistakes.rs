@@ -56,11 +56,8 @@ fn a_mistake_is_taken_back_as_if_it_had_never_happened() {
         let (place, mut trial) = (usize::try_from(seed).unwrap(), Trial::begin(seed));
         let (app, round) = (&SAMPLE_APPS[place % SAMPLE_APPS.len()], place / SAMPLE_APPS.len());
         let (kind, outcome) = trial.play(app, app.mistakes[round % app.mistakes.len()]);
-        *tally
-            .entry(format!("{kind} in {}", app.name))
-            .or_default()
-            .entry(outcome)
-            .or_default() += 1;
+        *tally.entry(format!("{kind} in {}", app.name)).or_default().entry(outcome).or_default() +=
+            1;
         if outcome == Outcome::Wrong
             || outcome != Outcome::AtOnce && std::env::var_os("MISTAKE_SHOW").is_some()
         {
@@ -81,7 +78,15 @@ impl Trial {
         for plain in [&real, &truth] {
             plain.execute_batch("PRAGMA foreign_keys=ON").unwrap();
         }
-        Self { random: Random(seed), target, server, real, truth, serial: 100, scenario: Vec::new() }
+        Self {
+            random: Random(seed),
+            target,
+            server,
+            real,
+            truth,
+            serial: 100,
+            scenario: Vec::new(),
+        }
     }
 
     fn fill(&mut self, template: &str) -> String {

@@ -1,6 +1,10 @@
 //! The archive: every moment can be restored, and damage never yields a wrong state.
 
+#[cfg(test)]
+mod clock_setbacks;
 mod damage;
+#[cfg(test)]
+mod diverged_timelines;
 #[cfg(test)]
 mod drills;
 #[cfg(test)]
@@ -10,8 +14,6 @@ mod groups;
 #[cfg(test)]
 mod healing;
 #[cfg(test)]
-mod no_op_writes;
-#[cfg(test)]
 mod histories;
 mod indexes;
 mod lifecycle;
@@ -19,16 +21,16 @@ mod lifecycle;
 mod mistakes;
 mod moments;
 #[cfg(test)]
+mod no_op_writes;
+#[cfg(test)]
 mod offsite;
+#[cfg(test)]
+mod oracle;
 #[cfg(test)]
 mod outages;
 #[cfg(test)]
 mod reload;
 mod revert;
-#[cfg(test)]
-mod diverged_timelines;
-#[cfg(test)]
-mod clock_setbacks;
 #[cfg(test)]
 mod sample_apps;
 #[cfg(test)]
@@ -36,8 +38,6 @@ mod shortened;
 #[cfg(test)]
 mod stale;
 mod stops;
-#[cfg(test)]
-mod oracle;
 
 use std::fs;
 use std::path::PathBuf;
@@ -141,7 +141,8 @@ fn assert_refused(result: Result<Vec<String>, (i32, String)>, status: i32, words
 
 /// The archive's log files, in order.
 fn log_files(target: &TestTarget) -> Vec<PathBuf> {
-    let all = fs::read_dir(target.folder().join("b.gz.log")).expect("there is an archive").flatten();
+    let all =
+        fs::read_dir(target.folder().join("b.gz.log")).expect("there is an archive").flatten();
     let logs = all.filter(|file| file.file_name().to_string_lossy().starts_with("0000000000"));
     let mut files: Vec<PathBuf> = logs.map(|file| file.path()).collect();
     files.sort();

@@ -82,7 +82,8 @@ fn the_intended_update_stays_whichever_way_it_came() {
 
 #[test]
 fn the_intended_delete_is_named_once_and_the_advice_leads_to_the_right_rows() {
-    let (incident, meant) = (Incident::of("DELETE FROM users", &[]), "DELETE FROM users WHERE id = 7");
+    let (incident, meant) =
+        (Incident::of("DELETE FROM users", &[]), "DELETE FROM users WHERE id = 7");
     (0..3).for_each(|_| incident.server.execute(&[meant]));
     assert_eq!(incident.run(&["history"]).1.matches("WHERE id = ?").count(), 1);
     incident.revert(&[], 1, "DELETE FROM users WHERE id = ?\n--skip-statements");

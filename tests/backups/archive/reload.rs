@@ -37,7 +37,10 @@ fn new_keys_count_for_the_next_copy_and_for_the_log_that_waits() {
         assert_eq!(code, 0, "{said}");
         let copy = target.folder().join(said.split_whitespace().last().unwrap());
         assert!(fs::read(copy).unwrap().starts_with(b"age-encryption.org"));
-        assert_eq!(restored(&target, &["--newest-copy", "--identity", &key]), Ok(contents(&server)));
+        assert_eq!(
+            restored(&target, &["--newest-copy", "--identity", &key]),
+            Ok(contents(&server))
+        );
         assert!(after(&target, waiting).is_err(), "the log went out in clear");
         secrets += &fs::read_to_string(&key).unwrap();
         fs::write(&key, &secrets).unwrap();

@@ -277,7 +277,8 @@ fn a_server_that_knows_no_age_is_not_believed() {
     let good = good(folder.path());
     let age = &["--from", "any", "--max-age", "1s"];
     let answer = sized(&good, good.len(), &[]);
-    let requests = tell(&BadResponse { name: "age", options: age, answer, status: 1, says: "no bound" });
+    let requests =
+        tell(&BadResponse { name: "age", options: age, answer, status: 1, says: "no bound" });
     assert_eq!(requests, 1);
     let answer = sized(&good, good.len(), &[("X-QUORLITE-RAFT-INDEX", "7")]);
     let fake = Fake::start(move |_| answer.clone());

@@ -177,7 +177,11 @@ fn every_reader_takes_an_identity() {
         ("--batch", b".boot out/a\n".to_vec()),
     ] {
         fixture.server.execute(&["DELETE FROM vault"]);
-        fixture.call(&format!("{line} --identity other --identity key")).input(input).run().expect();
+        fixture
+            .call(&format!("{line} --identity other --identity key"))
+            .input(input)
+            .run()
+            .expect();
         assert_eq!((fixture.secrets(), names(&fixture.at("tmp")).len()), (json!(1), 0), "{line}");
     }
     let query = fixture.call("query --in out/z").input("SELECT * FROM vault");

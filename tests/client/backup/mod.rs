@@ -1,10 +1,10 @@
 //! Tests of the client: backup and dump.
 
+mod bad_responses;
 mod clusters;
 pub(crate) mod crashes;
 mod deltas;
 mod encrypted;
-mod bad_responses;
 mod loads;
 mod options;
 mod ranges;

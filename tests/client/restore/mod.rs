@@ -1,10 +1,10 @@
 //! Tests of `restore`: a valid file replaces the database, and an invalid one changes nothing.
 
-mod confirmation;
 mod bad;
 mod broken;
 mod cluster;
 mod comparing;
+mod confirmation;
 mod describe;
 #[cfg(test)]
 mod rows;

@@ -153,7 +153,8 @@ fn rows_come_back_into_the_columns_that_both_sides_have() {
     fixture.restores("--table customers --trust-keys customers");
     assert_eq!(fixture.0.value(all), "fiona2,declan0,ann0");
 
-    fixture.write("DELETE FROM customers WHERE id = 2; ALTER TABLE customers RENAME name TO called");
+    fixture
+        .write("DELETE FROM customers WHERE id = 2; ALTER TABLE customers RENAME name TO called");
     fixture.refuses("--table customers --only-missing", "rename it back");
     let trusting = "--table customers --trust-keys customers";
     fixture.refuses(trusting, "trigger counts would fail: no such column: bought");
@@ -269,7 +270,8 @@ fn an_index_that_triggers_cannot_mend_is_named() {
     fixture.restores("--table a --table b --table words");
     assert_eq!(fixture.0.value(FOUND), "1,2");
 
-    fixture.begin(&articles("", ""), "DELETE FROM words WHERE rowid = 1; DELETE FROM a WHERE id = 2");
+    fixture
+        .begin(&articles("", ""), "DELETE FROM words WHERE rowid = 1; DELETE FROM a WHERE id = 2");
     fixture.restores("--table a --table words --only-missing");
     assert_eq!(fixture.0.value(FOUND), "1,2");
 
@@ -360,7 +362,8 @@ fn a_mirror_follows_and_other_derived_data_is_named() {
         )
     };
     let (since, options) = ("DELETE FROM m WHERE id = 2", "--table m --only-missing");
-    fixture.begin(&saved("INSERT INTO c VALUES(new.id, 1)", "DELETE FROM c WHERE id = old.id"), since);
+    fixture
+        .begin(&saved("INSERT INTO c VALUES(new.id, 1)", "DELETE FROM c WHERE id = old.id"), since);
     fixture.restores(options);
     assert_eq!(fixture.0.value("SELECT sum(n) FROM c"), 2);
     for (put, take) in [

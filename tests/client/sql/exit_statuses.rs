@@ -10,7 +10,11 @@ use crate::client::program::{PROGRAM, command, quorlite, quorlite_alone};
 use crate::support::server::Server;
 
 /// Runs the client against a server that always sends `answer`.
-fn against(answer: &'static [u8], arguments: &[&str], input: &str) -> crate::client::program::RunOutput {
+fn against(
+    answer: &'static [u8],
+    arguments: &[&str],
+    input: &str,
+) -> crate::client::program::RunOutput {
     let fake = Fake::start(move |_| answer.to_vec());
     let home = tempfile::tempdir().expect("a temporary directory can be made");
     let port = fake.address.port().to_string();

@@ -20,7 +20,11 @@ fn start(mut plan: Value) -> Cluster {
     fs::write(&config, plan.to_string()).expect("it is written");
     for number in [1, 2] {
         cluster.add_node();
-        cluster.node_mut(number).launch_options.flags.extend(["-auto-backup", &config].map(str::to_owned));
+        cluster
+            .node_mut(number)
+            .launch_options
+            .flags
+            .extend(["-auto-backup", &config].map(str::to_owned));
     }
     cluster.node_mut(2).launch_options.flags.push("-raft-non-voter".to_owned());
     cluster.node_mut(2).join = vec![cluster.node(1).advertised];

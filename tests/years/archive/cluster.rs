@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::archive::{self, ArchiverHandle, Peers, ArchiveProgress};
-use crate::backup::target_status::TargetStatus;
+use crate::archive::{self, ArchiveProgress, ArchiverHandle, Peers};
 use crate::backup::config;
 use crate::backup::run::BackupRunner;
+use crate::backup::target_status::TargetStatus;
 use crate::backup::thread::BackupScheduler;
 use crate::command::{Batch, Statement};
 use crate::db::lineage::Lineage;

@@ -28,7 +28,9 @@ use crate::backup::{PruneOptions, prune};
 use crate::chance::Random;
 use crate::db::lineage::Lineage;
 use crate::fields::Fields;
-use crate::restore::{self, ArchiveSet, BackupCandidates, FetchError, TargetLocation, Moment, TimelineOptions};
+use crate::restore::{
+    self, ArchiveSet, BackupCandidates, FetchError, Moment, TargetLocation, TimelineOptions,
+};
 use crate::stop::Stop;
 
 /// More than any `keep` here retains, with the extra backups and those that wait for `prune`.
@@ -147,7 +149,11 @@ impl Year {
         let (file, origin) = if is_backup_alone {
             self.count("restores of a copy alone");
             let file = self.scratch().join("copy");
-            let backups = BackupCandidates::of(&[self.location()], TimelineOptions::default(), &Stop::default());
+            let backups = BackupCandidates::of(
+                &[self.location()],
+                TimelineOptions::default(),
+                &Stop::default(),
+            );
             let origin = backups.unwrap().fetch(&file).unwrap().ancestry;
             (file, origin)
         } else {
@@ -242,7 +248,8 @@ impl Year {
     }
 
     fn location(&self) -> TargetLocation {
-        TargetLocation::take(1, &mut Fields::new("in the file", self.plan.clone()).unwrap()).unwrap()
+        TargetLocation::take(1, &mut Fields::new("in the file", self.plan.clone()).unwrap())
+            .unwrap()
     }
 
     fn scratch(&self) -> PathBuf {

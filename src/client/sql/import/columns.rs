@@ -63,7 +63,8 @@ mod tests {
     use crate::client::sql::import::csv::{CsvDialect, CsvReader};
 
     fn read(line: &str) -> Result<Vec<String>, BadHeader> {
-        let form = CsvDialect { separator: b',', is_tsv: false, ends_in_return: false, first_line: 1 };
+        let form =
+            CsvDialect { separator: b',', is_tsv: false, ends_in_return: false, first_line: 1 };
         let mut record = CsvRecord::default();
         CsvReader::new(line.as_bytes(), form).next(&mut record).unwrap();
         names(&record)

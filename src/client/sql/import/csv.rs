@@ -110,7 +110,8 @@ impl<R: Read> CsvReader<R> {
             }
             let length = chunk.len();
             for (at, &read) in chunk.iter().enumerate() {
-                let is_end = self.dialect.ends_in_return && read == b'\r' && state != FieldState::Quoted;
+                let is_end =
+                    self.dialect.ends_in_return && read == b'\r' && state != FieldState::Quoted;
                 let byte = if is_end { b'\n' } else { read };
                 self.line += u64::from(byte == b'\n');
                 state = if self.dialect.is_tsv {
@@ -134,7 +135,12 @@ impl<R: Read> CsvReader<R> {
 }
 
 /// Consumes one byte. `Start` after a newline means that the record is complete.
-fn step(record: &mut CsvRecord, state: FieldState, byte: u8, separator: u8) -> Result<FieldState, CsvError> {
+fn step(
+    record: &mut CsvRecord,
+    state: FieldState,
+    byte: u8,
+    separator: u8,
+) -> Result<FieldState, CsvError> {
     let next = match (state, byte) {
         (FieldState::Start, b'"') => FieldState::Quoted,
         (FieldState::Blank, b'"') => {
@@ -151,9 +157,14 @@ fn step(record: &mut CsvRecord, state: FieldState, byte: u8, separator: u8) -> R
             FieldState::Start
         }
         (FieldState::Start | FieldState::Blank | FieldState::Bare, b'\r') => FieldState::Return,
-        (FieldState::Start | FieldState::Blank | FieldState::Bare | FieldState::Quote | FieldState::After, _)
-            if byte == separator =>
-        {
+        (
+            FieldState::Start
+            | FieldState::Blank
+            | FieldState::Bare
+            | FieldState::Quote
+            | FieldState::After,
+            _,
+        ) if byte == separator => {
             record.end_field(state);
             // A newline directly after the separator ends an empty field.
             return Ok(FieldState::Start);
@@ -196,7 +207,9 @@ fn step_tsv(record: &mut CsvRecord, state: FieldState, byte: u8) -> FieldState {
 
 fn end(record: &mut CsvRecord, state: FieldState) -> Result<bool, CsvError> {
     match state {
-        FieldState::Quoted => Err(CsvError::CsvRecord(record.line, "a quote that begins here has no end")),
+        FieldState::Quoted => {
+            Err(CsvError::CsvRecord(record.line, "a quote that begins here has no end"))
+        }
         FieldState::Start if record.ends.is_empty() => Ok(false),
         FieldState::Start
         | FieldState::Blank

@@ -2,12 +2,12 @@
 
 use super::columns;
 use super::csv::{CsvError, CsvReader, CsvRecord};
-use super::detect::{FileSample, DecodedText};
+use super::detect::{DecodedText, FileSample};
 use super::layout::{self, ColumnSums};
 use super::numbers::{self, NumberParser};
 use super::options::{EmptyRows, ImportCommand, LineRanges, TotalRows};
-use super::rows::{self, RowReader, ImportHeader};
-use super::types::{ValueConverter, ConversionError};
+use super::rows::{self, ImportHeader, RowReader};
+use super::types::{ConversionError, ValueConverter};
 use crate::client::failure::Failure;
 use crate::client::output::insert_head;
 use crate::client::screen::unescaped;
@@ -69,8 +69,10 @@ impl CsvRows {
         reader: CsvReader<DecodedText>,
         sample: &FileSample,
     ) -> Result<(CsvRows, ImportHeader), Failure> {
-        let mut types =
-            ValueConverter::new(NumberParser::new(import.decimal, sample.has_points()), import.misfits);
+        let mut types = ValueConverter::new(
+            NumberParser::new(import.decimal, sample.has_points()),
+            import.misfits,
+        );
         let unseen = types.fetch_columns(session, &import.table)?;
         if let Some(title) = layout::title(import, sample, &types.names()) {
             return Err(rows::bad(name, title.line, title.explain(&import.skipped())));
@@ -116,7 +118,8 @@ impl CsvRows {
             return Err(Failure { status, text });
         }
         sample.rows(names).for_each(|row| csv_rows.types.learn(&row));
-        let header_warning = if import.columns.is_empty() { None } else { csv_rows.header_warning() };
+        let header_warning =
+            if import.columns.is_empty() { None } else { csv_rows.header_warning() };
         let (names, line) = (csv_rows.names.clone(), csv_rows.record.line.max(1));
         let start = ImportHeader { names, line, notes: csv_rows.types.notes(), header_warning };
         Ok((csv_rows, start))
@@ -162,7 +165,8 @@ impl CsvRows {
             let is_single = self.width.is_none_or(|width| width == 1);
             // A blank line counts only in a one-column file, because editors often leave blank
             // lines at the end.
-            let is_empty = |record: &CsvRecord| record.is_empty() || (is_single && record.is_blank());
+            let is_empty =
+                |record: &CsvRecord| record.is_empty() || (is_single && record.is_blank());
             if is_empty(&self.record) && self.empty_rows.is_none() && !self.is_tsv {
                 let text = "all fields of the row are empty: --empty-rows skip leaves such rows out, \
                             and --empty-rows keep makes them rows of NULL";
@@ -255,15 +259,21 @@ impl CsvRows {
             CsvRowError::Width(_, 1) => {
                 text.push_str(": is there a title above the header, or is --separator wrong?");
             }
-            CsvRowError::Value(ConversionError::NoNumber { .. }) if self.record.filled().all(is_name) => {
+            CsvRowError::Value(ConversionError::NoNumber { .. })
+                if self.record.filled().all(is_name) =>
+            {
                 text = format!("this row repeats the names of the columns: {skip} leaves it out");
             }
-            CsvRowError::Value(ConversionError::NoNumber { .. }) if self.sums.is_empty() && !has_number => {
+            CsvRowError::Value(ConversionError::NoNumber { .. })
+                if self.sums.is_empty() && !has_number =>
+            {
                 text = format!(
                     "the first row has no number: if it holds units, {skip} leaves it out; else {text}"
                 );
             }
-            CsvRowError::Width(..) | CsvRowError::Value(ConversionError::NoNumber { .. }) if is_note => {
+            CsvRowError::Width(..) | CsvRowError::Value(ConversionError::NoNumber { .. })
+                if is_note =>
+            {
                 text = format!("{text}; if the row is a note, {skip} leaves it out");
             }
             _ => {}

@@ -8,7 +8,7 @@ use std::io::{Chain, Cursor, Read};
 use encoding_rs::UTF_8;
 
 use super::array::ArraySplitter;
-use super::csv::{CsvError, CsvDialect, CsvReader, CsvRecord};
+use super::csv::{CsvDialect, CsvError, CsvReader, CsvRecord};
 use super::options::{ImportCommand, LineRanges};
 use crate::client::failure::Failure;
 use crate::client::sql::source::{self, InputFile};
@@ -98,7 +98,10 @@ pub(super) fn open(import: &ImportCommand, source: InputFile) -> Result<Detected
             .map_err(|why| Failure::bad_file(format!("{name}: {why}")))?,
     };
     let start = Cursor::new(sample.bytes.clone());
-    Ok(DetectedFile::Csv(CsvReader::new(start.chain(text), sample.dialect).without(&sample.skipped), sample))
+    Ok(DetectedFile::Csv(
+        CsvReader::new(start.chain(text), sample.dialect).without(&sample.skipped),
+        sample,
+    ))
 }
 
 /// Returns the first two bytes that are not blank, below any comments and skipped lines.
@@ -144,8 +147,8 @@ fn declared_separator(sample: &[u8], ends_in_return: bool) -> Option<(u8, usize)
 impl FileSample {
     /// Returns the complete records in the sample, and whether it parsed without error.
     fn records(&self, separator: u8) -> (Vec<CsvRecord>, bool) {
-        let mut reader =
-            CsvReader::new(&self.bytes[..], CsvDialect { separator, ..self.dialect }).without(&self.skipped);
+        let mut reader = CsvReader::new(&self.bytes[..], CsvDialect { separator, ..self.dialect })
+            .without(&self.skipped);
         let mut records = Vec::new();
         let is_right = loop {
             let mut record = CsvRecord::default();
@@ -282,7 +285,10 @@ mod tests {
             ("sep,b\n", None),
             ("", None),
         ] {
-            assert_eq!(declared_separator(text.as_bytes(), ends_in_return(text.as_bytes())), separator);
+            assert_eq!(
+                declared_separator(text.as_bytes(), ends_in_return(text.as_bytes())),
+                separator
+            );
         }
     }
 

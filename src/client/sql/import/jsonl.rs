@@ -15,7 +15,7 @@ use super::csv::RECORD_BYTES_MAX;
 use super::detect::DecodedText;
 use super::numbers::NumberParser;
 use super::options::{ImportCommand, LineRanges};
-use super::rows::{self, RowReader, ImportHeader};
+use super::rows::{self, ImportHeader, RowReader};
 use super::types::{ValueConverter, loses_digits};
 use crate::client::failure::Failure;
 use crate::client::output::{CellValue, insert_head};
@@ -131,7 +131,9 @@ impl JsonRows {
         let cell = if json.starts_with('[') { CellValue::Other(json) } else { CellValue::of(raw) };
         let text = match &cell {
             // SQLite would round the digits.
-            CellValue::Number(digits) if self.types.is_text(index) => return Ok(CellValue::Other(digits)),
+            CellValue::Number(digits) if self.types.is_text(index) => {
+                return Ok(CellValue::Other(digits));
+            }
             CellValue::Number(digits) if loses_digits(digits) => {
                 return Err(self.bad(format!(
                     "{key:?} is an integer of more than 64 bits, and would lose digits: import it \
@@ -143,7 +145,11 @@ impl JsonRows {
             }
             CellValue::Text(text) => text.as_ref(),
             CellValue::Other(text) => text,
-            CellValue::Null | CellValue::Boolean(_) | CellValue::Number(_) | CellValue::Bytes(_) | CellValue::Blob(_) => {
+            CellValue::Null
+            | CellValue::Boolean(_)
+            | CellValue::Number(_)
+            | CellValue::Bytes(_)
+            | CellValue::Blob(_) => {
                 return Ok(cell);
             }
         };

@@ -38,7 +38,11 @@ pub(super) struct Title {
 }
 
 /// Finds a title. `columns` are those of the table, if they are known.
-pub(super) fn title(import: &ImportCommand, sample: &FileSample, columns: &[&str]) -> Option<Title> {
+pub(super) fn title(
+    import: &ImportCommand,
+    sample: &FileSample,
+    columns: &[&str],
+) -> Option<Title> {
     if import.no_header || import.tsv {
         return None;
     }

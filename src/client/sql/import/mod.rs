@@ -22,13 +22,13 @@
 mod array;
 mod columns;
 mod csv;
+mod csv_rows;
 mod detect;
 mod jsonl;
 mod layout;
 mod numbers;
 mod options;
 mod rows;
-mod csv_rows;
 mod stream;
 mod types;
 
@@ -36,7 +36,7 @@ use std::rc::Rc;
 
 pub(in crate::client) use self::options::ImportCommand;
 use self::options::MismatchPolicy;
-use self::rows::{InsertBuffer, ImportRows};
+use self::rows::{ImportRows, InsertBuffer};
 use super::batch::SqlBatch;
 use crate::client::connection::SideEffect;
 use crate::client::failure::{Failure, Status};
@@ -67,8 +67,10 @@ impl ImportCommand {
             terminal.remark("the values were not checked: the column types cannot be read");
         }
         if notes.nulls > 0 {
-            terminal
-                .remark(format_args!("values that were no numbers and became NULL: {}", notes.nulls));
+            terminal.remark(format_args!(
+                "values that were no numbers and became NULL: {}",
+                notes.nulls
+            ));
         }
         if notes.totals > 0 {
             terminal.remark(format_args!("totals that were left out: {}", notes.totals));
@@ -107,7 +109,12 @@ impl ImportCommand {
         stream::send(session, self, rows, &inserts)
     }
 
-    fn in_batches(&self, session: &mut Session, mut rows: ImportRows, size: u32) -> Result<u64, Failure> {
+    fn in_batches(
+        &self,
+        session: &mut Session,
+        mut rows: ImportRows,
+        size: u32,
+    ) -> Result<u64, Failure> {
         let mut done = 0_u64;
         interrupt::set_progress_message(format!("rows that are in {}: 0", self.table));
         loop {

@@ -69,7 +69,9 @@ impl NumberParser {
 
     /// Infers the file's decimal separator from an unambiguous number.
     pub(super) fn learn(&mut self, text: &str) {
-        if let (SeparatorHint::Decimal(implied), None) = (separator_hint(&ungrouped(text)), self.decimal) {
+        if let (SeparatorHint::Decimal(implied), None) =
+            (separator_hint(&ungrouped(text)), self.decimal)
+        {
             self.decimal = Some(implied);
         }
     }

@@ -173,6 +173,8 @@ impl FromStr for LineRanges {
             (*range.start() > 0 && !range.is_empty()).then_some(range)
         };
         let ranges: Option<_> = text.split(',').map(range).collect();
-        ranges.map(LineRanges).ok_or(BadValue::Not("a list of lines such as 1-3,5; the first line is 1"))
+        ranges
+            .map(LineRanges)
+            .ok_or(BadValue::Not("a list of lines such as 1-3,5; the first line is 1"))
     }
 }

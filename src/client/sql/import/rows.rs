@@ -4,10 +4,10 @@ use std::cell::RefCell;
 use std::fmt;
 use std::rc::Rc;
 
+use super::csv_rows::CsvRows;
 use super::detect::{self, DetectedFile};
 use super::jsonl::JsonRows;
 use super::options::ImportCommand;
-use super::csv_rows::CsvRows;
 use super::types::ImportNotes;
 use crate::client::failure::Failure;
 use crate::client::session::Session;
@@ -55,21 +55,25 @@ pub(super) struct InsertBuffer {
 
 impl ImportRows {
     /// Opens the file and reads the names of its columns.
-    pub(super) fn open(import: &ImportCommand, session: &mut Session) -> Result<ImportRows, Failure> {
+    pub(super) fn open(
+        import: &ImportCommand,
+        session: &mut Session,
+    ) -> Result<ImportRows, Failure> {
         let source = InputFile::open(&import.file)?;
         source.show(session.terminal, "importing");
         let name = source.name.clone();
-        let (input, start, declared): (Box<dyn RowReader>, _, _) = match detect::open(import, source)? {
-            DetectedFile::Csv(reader, sample) => {
-                let (sheet, start) = CsvRows::open(import, session, &name, reader, &sample)?;
-                (Box::new(sheet), start, " TEXT")
-            }
-            // JSON values have types, which only a column without a type keeps.
-            DetectedFile::Json(text, array) => {
-                let (objects, start) = JsonRows::open(import, session, &name, text, array)?;
-                (Box::new(objects), start, "")
-            }
-        };
+        let (input, start, declared): (Box<dyn RowReader>, _, _) =
+            match detect::open(import, source)? {
+                DetectedFile::Csv(reader, sample) => {
+                    let (sheet, start) = CsvRows::open(import, session, &name, reader, &sample)?;
+                    (Box::new(sheet), start, " TEXT")
+                }
+                // JSON values have types, which only a column without a type keeps.
+                DetectedFile::Json(text, array) => {
+                    let (objects, start) = JsonRows::open(import, session, &name, text, array)?;
+                    (Box::new(objects), start, "")
+                }
+            };
         let table = literal::quote_name(&import.table);
         let create = import.create.then(|| create(&table, &start.names, declared));
         Ok(ImportRows { input, start, name, table, create, has_rows: false })

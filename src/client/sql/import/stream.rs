@@ -8,9 +8,9 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::rows::{InsertBuffer, ImportRows};
+use super::rows::{ImportRows, InsertBuffer};
 use super::{ImportCommand, with};
-use crate::client::connection::{CallBody, ClientCall, SideEffect, OpenedBody, TimeoutPolicy};
+use crate::client::connection::{CallBody, ClientCall, OpenedBody, SideEffect, TimeoutPolicy};
 use crate::client::failure::Failure;
 use crate::client::results::ResponseBody;
 use crate::client::session::Session;
@@ -41,7 +41,8 @@ pub(super) fn send(
 ) -> Result<u64, Failure> {
     let create = rows.create.as_ref().map(|create| format!("{create};\n")).unwrap_or_default();
     let (start, count) = (Some(format!("BEGIN;\n{create}{}", inserts.text)), inserts.count());
-    let text = Rc::new(RefCell::new(ImportBody { rows, start, count, is_whole: false, failure: None }));
+    let text =
+        Rc::new(RefCell::new(ImportBody { rows, start, count, is_whole: false, failure: None }));
     let mut open = || -> io::Result<OpenedBody> {
         if text.borrow().start.is_none() {
             return Err(io::Error::other("the file was already on its way to another node"));

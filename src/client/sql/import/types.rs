@@ -110,7 +110,13 @@ pub(super) enum ConversionError {
 impl ValueConverter {
     /// Starts with no known column types.
     pub(super) fn new(numbers: NumberParser, misfits: Option<MismatchPolicy>) -> ValueConverter {
-        ValueConverter { table: Vec::new(), fields: Vec::new(), numbers, misfits, notes: Rc::default() }
+        ValueConverter {
+            table: Vec::new(),
+            fields: Vec::new(),
+            numbers,
+            misfits,
+            notes: Rc::default(),
+        }
     }
 
     /// Fetches the columns of the table. A missing table is not an error. The inner failure is that
@@ -120,7 +126,8 @@ impl ValueConverter {
         session: &mut Session,
         table: &str,
     ) -> Result<Option<Failure>, Failure> {
-        let column = |(name, declared): (String, String)| ImportColumn { name, kind: kind_of(&declared) };
+        let column =
+            |(name, declared): (String, String)| ImportColumn { name, kind: kind_of(&declared) };
         match catalog::columns(session, table) {
             Ok(columns) => self.table = columns.into_iter().map(column).collect(),
             // The import itself would wait and fail in the same way.
@@ -153,7 +160,9 @@ impl ValueConverter {
         }
         let column = |name: &String| {
             let found = self.table.iter().find(|other| other.name.eq_ignore_ascii_case(name));
-            found.cloned().unwrap_or_else(|| ImportColumn { name: name.clone(), kind: ColumnKind::Other })
+            found
+                .cloned()
+                .unwrap_or_else(|| ImportColumn { name: name.clone(), kind: ColumnKind::Other })
         };
         self.fields = if names.is_empty() || self.table.is_empty() {
             self.table.clone()
@@ -240,7 +249,12 @@ impl ValueConverter {
     }
 
     /// Checks a JSON string, which is never converted. False means that it becomes NULL.
-    pub(super) fn keeps_string(&self, index: usize, text: &str, line: u64) -> Result<bool, ConversionError> {
+    pub(super) fn keeps_string(
+        &self,
+        index: usize,
+        text: &str,
+        line: u64,
+    ) -> Result<bool, ConversionError> {
         match self.kind(index) {
             Some(ColumnKind::Number) if !is_number(text) => self.keeps_misfit(index, text, line),
             Some(ColumnKind::Blob)
@@ -359,7 +373,8 @@ mod tests {
 
     #[test]
     fn what_does_not_fit_is_counted() {
-        let mut types = ValueConverter::new(NumberParser::new(None, true), Some(MismatchPolicy::Keep));
+        let mut types =
+            ValueConverter::new(NumberParser::new(None, true), Some(MismatchPolicy::Keep));
         let kinds = [ColumnKind::Number, ColumnKind::Boolean, ColumnKind::Date];
         types.fields = kinds.map(|kind| ImportColumn { name: String::new(), kind }).into();
         for (line, index, text, expected) in [

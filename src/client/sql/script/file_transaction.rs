@@ -23,7 +23,9 @@ impl FileTransaction {
                 (Self::InSavepoint, Some("SAVEPOINT quorlite_begin"))
             }
             (Self::Inside, StatementClass::Commit) => (Self::Outside, None),
-            (Self::InSavepoint, StatementClass::Commit) => (Self::Outside, Some("RELEASE quorlite_begin")),
+            (Self::InSavepoint, StatementClass::Commit) => {
+                (Self::Outside, Some("RELEASE quorlite_begin"))
+            }
             (same, _) => (same, None),
         };
         *self = next;

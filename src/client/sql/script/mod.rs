@@ -10,12 +10,15 @@ use self::file_transaction::FileTransaction;
 use super::level::ReadLevelOptions;
 use super::once::OnceOptions;
 use super::printing::PrintOptions;
-use super::source::{self, SharedProgress, InputFile};
+use super::source::{self, InputFile, SharedProgress};
 use crate::client::failure::{Failure, Status};
+use crate::client::hrana::{
+    self, ForeignKeysScope, HranaStream, InputSpool, InputStatement, SessionNeed,
+    TransactionNesting,
+};
 use crate::client::output::RowStyle;
 use crate::client::session::Session;
 use crate::client::sql_text::SqlText;
-use crate::client::hrana::{self, SessionNeed, TransactionNesting, InputSpool, InputStatement, HranaStream, ForeignKeysScope};
 use crate::client::terminal::print_error;
 use crate::db::class::StatementClass;
 use crate::db::splitter::Statements;
@@ -184,7 +187,9 @@ impl ScriptRunner<'_> {
     fn take(&mut self, statement: InputStatement) -> Result<(), Failure> {
         let (is_whole, is_open) = (self.script.transaction, self.begun.is_some());
         let mistake = match statement.class {
-            class if is_whole && (class.is_begin() || class == StatementClass::Commit) => return Ok(()),
+            class if is_whole && (class.is_begin() || class == StatementClass::Commit) => {
+                return Ok(());
+            }
             StatementClass::Rollback if is_whole => {
                 "ROLLBACK is not allowed in a script run with --transaction"
             }
@@ -229,8 +234,8 @@ impl ScriptRunner<'_> {
             || statement.is_forbidden()
             || matches!(statement.class, StatementClass::ForeignKeys(_));
         self.push(statement);
-        let is_full =
-            self.pending.len() >= AUTOCOMMIT_STATEMENTS_MAX || self.pending_bytes >= AUTOCOMMIT_BYTES_MAX;
+        let is_full = self.pending.len() >= AUTOCOMMIT_STATEMENTS_MAX
+            || self.pending_bytes >= AUTOCOMMIT_BYTES_MAX;
         if is_alone || is_full || !is_quick || (self.may_wait)() { self.send() } else { Ok(()) }
     }
 

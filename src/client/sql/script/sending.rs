@@ -6,12 +6,12 @@
 use super::{ScriptProgress, ScriptRunner, TRANSACTION_BYTES_MAX};
 use crate::client::connection::SideEffect;
 use crate::client::failure::Failure;
+use crate::client::hrana::{HranaOutcome, HranaStreamError, InputStatement, OnError};
 use crate::client::interrupt;
 use crate::client::output::Printer;
 use crate::client::results::StatementReply;
 use crate::client::sql::batch::SqlBatch;
 use crate::client::sql::printing;
-use crate::client::hrana::{OnError, InputStatement, HranaOutcome, HranaStreamError};
 use crate::db::class::StatementClass;
 
 impl ScriptRunner<'_> {
@@ -98,7 +98,11 @@ impl ScriptRunner<'_> {
         unsent[..end].iter().find(is_switch).map(|it| it.line)
     }
 
-    fn print_steps(&mut self, statements: &[InputStatement], steps: &[HranaOutcome]) -> Result<(), Failure> {
+    fn print_steps(
+        &mut self,
+        statements: &[InputStatement],
+        steps: &[HranaOutcome],
+    ) -> Result<(), Failure> {
         if self.begun.is_some()
             && let Some(HranaOutcome::Failed(failure)) = steps.last()
         {
@@ -112,7 +116,11 @@ impl ScriptRunner<'_> {
                     }
                 }
                 HranaOutcome::Done(done) => {
-                    self.print(&mut Printer::default(), &StatementReply::WriteCounts(*done), statement)?;
+                    self.print(
+                        &mut Printer::default(),
+                        &StatementReply::WriteCounts(*done),
+                        statement,
+                    )?;
                 }
                 HranaOutcome::Failed(failure) => self.fail(statement.line, failure)?,
             }
@@ -146,7 +154,8 @@ impl ScriptRunner<'_> {
             }
             _ => {}
         }
-        let mut sent: Vec<&InputStatement> = statements.iter().filter(|it| !it.is_begin_or_end()).collect();
+        let mut sent: Vec<&InputStatement> =
+            statements.iter().filter(|it| !it.is_begin_or_end()).collect();
         let Some(line) = sent.first().map(|first| first.line) else { return Ok(()) };
         // The server applies the pragma to one request if that is a transaction.
         let needs_pragma = sent.iter().any(|it| needs_foreign_keys(it));
@@ -213,18 +222,23 @@ impl ScriptRunner<'_> {
         statement: &InputStatement,
     ) -> Result<(), Failure> {
         match outcome {
-            StatementReply::Failed(why) => return self.fail(statement.line, &Failure::refused(why)),
+            StatementReply::Failed(why) => {
+                return self.fail(statement.line, &Failure::refused(why));
+            }
             _ if statement.class == StatementClass::Rollback => self.drafted = self.done,
             _ if statement.is_begin_or_end() => {}
             StatementReply::Rows(rows) => {
                 self.progress.borrow_mut().take();
                 printing::print_rows(self.session, printer, &self.style, rows)?;
             }
-            StatementReply::WriteCounts(done) => printing::print_seconds(self.session, done.seconds),
+            StatementReply::WriteCounts(done) => {
+                printing::print_seconds(self.session, done.seconds)
+            }
         }
         let goes_on = matches!(outcome, StatementReply::Rows(rows) if rows.has_more);
         if !goes_on && !statement.class.is_read() && !statement.is_begin_or_end() {
-            self.drafted = ScriptProgress { statements: self.drafted.statements + 1, line: statement.line };
+            self.drafted =
+                ScriptProgress { statements: self.drafted.statements + 1, line: statement.line };
         }
         Ok(())
     }
@@ -264,5 +278,7 @@ impl ScriptRunner<'_> {
 /// Whether foreign keys matter to a statement, and it can run in the transaction that sets them.
 fn needs_foreign_keys(statement: &InputStatement) -> bool {
     let class = statement.class;
-    !(class.is_read() || class.is_pragma() || matches!(class, StatementClass::Attach | StatementClass::Vacuum))
+    !(class.is_read()
+        || class.is_pragma()
+        || matches!(class, StatementClass::Attach | StatementClass::Vacuum))
 }

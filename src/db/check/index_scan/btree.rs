@@ -10,7 +10,7 @@ use std::path::Path;
 use super::Unproven;
 use super::record::varint;
 use crate::db::check::untrusted::CheckCancellation;
-use crate::db::files::header::{TextEncoding, HEADER_BYTES, DatabaseHeader};
+use crate::db::files::header::{DatabaseHeader, HEADER_BYTES, TextEncoding};
 
 /// Header offset of the number of reserved bytes per page.
 const RESERVED_AT: usize = 20;
@@ -55,7 +55,12 @@ impl BtreeFile {
         Ok(Self { file, pages, page_bytes, usable, encoding: header.encoding })
     }
 
-    pub(super) fn walk(&self, root: u32, cancel: &CheckCancellation, visit: EntryVisitor<'_>) -> Result<(), Unproven> {
+    pub(super) fn walk(
+        &self,
+        root: u32,
+        cancel: &CheckCancellation,
+        visit: EntryVisitor<'_>,
+    ) -> Result<(), Unproven> {
         BtreeWalk { trees: self, cancel, visit, pages_read: 0 }.descend(root, 0)
     }
 }
@@ -115,7 +120,8 @@ impl BtreeWalk<'_, '_> {
     /// Returns the usable bytes of a page, which are at least 480.
     fn read(&mut self, number: u32) -> Result<Vec<u8>, Unproven> {
         self.pages_read += 1;
-        let is_stopped = self.pages_read.is_multiple_of(WATCH_PAGES) && !self.cancel.should_continue();
+        let is_stopped =
+            self.pages_read.is_multiple_of(WATCH_PAGES) && !self.cancel.should_continue();
         // Page 1 belongs to the schema.
         if number < 2 || self.pages_read > self.trees.pages || is_stopped {
             return Err(Unproven);

@@ -68,8 +68,8 @@ pub(super) fn scan_during<T>(
     pages: impl FnOnce(&Connection) -> Result<T, LoadError>,
 ) -> Result<(T, UnprovenTables), LoadError> {
     let connection = cancel.open(path)?;
-    let planned =
-        BtreeFile::open(path).and_then(|trees| Ok((plan::read(&connection, trees.encoding)?, trees)));
+    let planned = BtreeFile::open(path)
+        .and_then(|trees| Ok((plan::read(&connection, trees.encoding)?, trees)));
     let Ok((plan, trees)) = planned else {
         return Ok((pages(&connection)?, UnprovenTables::Everything));
     };
@@ -140,7 +140,11 @@ impl IndexScans<'_> {
         let held = self.hash_stored(index)?;
         match &index.content {
             TreeContent::TableRows => Ok(()),
-            TreeContent::IndexEntries { select, .. } if self.hash_expected(connection, select)? == held => Ok(()),
+            TreeContent::IndexEntries { select, .. }
+                if self.hash_expected(connection, select)? == held =>
+            {
+                Ok(())
+            }
             TreeContent::IndexEntries { .. } => Err(Unproven),
         }
     }
@@ -164,7 +168,11 @@ impl IndexScans<'_> {
     }
 
     /// Sums the entries that the rows of the table call for.
-    fn hash_expected(&self, connection: &Connection, select: &str) -> Result<EntrySetHash, Unproven> {
+    fn hash_expected(
+        &self,
+        connection: &Connection,
+        select: &str,
+    ) -> Result<EntrySetHash, Unproven> {
         let mut statement = connection.prepare(select)?;
         let columns = statement.column_count();
         let is_doubled = self.trees.encoding != TextEncoding::Utf8;

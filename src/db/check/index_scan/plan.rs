@@ -92,7 +92,10 @@ struct IndexedTable<'a> {
     encoding: TextEncoding,
 }
 
-pub(super) fn read(connection: &Connection, encoding: TextEncoding) -> Result<IndexScanPlan, Unproven> {
+pub(super) fn read(
+    connection: &Connection,
+    encoding: TextEncoding,
+) -> Result<IndexScanPlan, Unproven> {
     let schema = schema(connection)?;
     let mut plan = IndexScanPlan { indexes: Vec::new(), unproven: BTreeSet::new() };
     for stored in schema.values().filter(|stored| stored.is_table) {
@@ -138,7 +141,12 @@ fn indexes_of(
 ) -> Result<Vec<IndexTree>, Unproven> {
     let listed = pragma(connection, "index_list", &stored.name, |row| {
         let (name, is_unique, is_partial) = (row.get(1)?, row.get(2)?, row.get(4)?);
-        Ok(IndexListRow { name, is_unique, is_primary: row.get::<_, String>(3)? == "pk", is_partial })
+        Ok(IndexListRow {
+            name,
+            is_unique,
+            is_primary: row.get::<_, String>(3)? == "pk",
+            is_partial,
+        })
     })?;
     if listed.is_empty() {
         return Ok(Vec::new());
@@ -148,7 +156,8 @@ fn indexes_of(
     // For the name of a table, this pragma answers only if it is WITHOUT ROWID.
     let has_row_id = pragma(connection, "index_info", &stored.name, |_| Ok(()))?.is_empty();
     let primary = listed.iter().find(|index| index.is_primary && !has_row_id);
-    let table = IndexedTable { stored, columns, rows_in: primary.map(|index| &*index.name), encoding };
+    let table =
+        IndexedTable { stored, columns, rows_in: primary.map(|index| &*index.name), encoding };
     let plan = |index: &IndexListRow| {
         let parts = pragma(connection, "index_xinfo", &index.name, |row| {
             let (number, is_descending) = (row.get(1)?, row.get(3)?);
@@ -189,7 +198,10 @@ impl IndexedTable<'_> {
         } else {
             let stored = stored.ok_or(Unproven)?;
             let select = self.select(listed, &parts, &stored.sql)?;
-            (stored.root, TreeContent::IndexEntries { select, ends_with_row_id: self.rows_in.is_none() })
+            (
+                stored.root,
+                TreeContent::IndexEntries { select, ends_with_row_id: self.rows_in.is_none() },
+            )
         };
         let column = |part: &IndexInfoRow| {
             Ok(SortColumn {
@@ -207,7 +219,12 @@ impl IndexedTable<'_> {
         self.columns.get(usize::try_from(part.number).ok()?)
     }
 
-    fn select(&self, listed: &IndexListRow, parts: &[IndexInfoRow], sql: &str) -> Result<String, Unproven> {
+    fn select(
+        &self,
+        listed: &IndexListRow,
+        parts: &[IndexInfoRow],
+        sql: &str,
+    ) -> Result<String, Unproven> {
         let (terms, condition) = split(sql);
         let mut values = Vec::new();
         for (at, part) in parts.iter().enumerate() {

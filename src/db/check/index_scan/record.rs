@@ -49,10 +49,12 @@ impl IndexRecord {
         self.bytes.clear();
         self.bytes.extend_from_slice(&bytes[..at]);
         let is_usual = match index.content {
-            TreeContent::TableRows => !self.fields.iter().any(|field| matches!(field, RecordField::Null)),
+            TreeContent::TableRows => {
+                !self.fields.iter().any(|field| matches!(field, RecordField::Null))
+            }
             TreeContent::IndexEntries { ends_with_row_id, .. } => {
-                let ends_well =
-                    !ends_with_row_id || matches!(self.fields.last(), Some(RecordField::Integer(_)));
+                let ends_well = !ends_with_row_id
+                    || matches!(self.fields.last(), Some(RecordField::Integer(_)));
                 ends_well && is_whole && types.is_empty() && at == bytes.len()
             }
         };
@@ -225,7 +227,8 @@ fn trimmed(text: &[u8]) -> &[u8] {
 /// Converts valid UTF-16.
 fn utf8(text: &[u8], encoding: TextEncoding) -> Result<Vec<u8>, Unproven> {
     let (units, []) = text.as_chunks() else { return Err(Unproven) };
-    let unit = if encoding == TextEncoding::Utf16Big { u16::from_be_bytes } else { u16::from_le_bytes };
+    let unit =
+        if encoding == TextEncoding::Utf16Big { u16::from_be_bytes } else { u16::from_le_bytes };
     let text: Result<String, _> = char::decode_utf16(units.iter().copied().map(unit)).collect();
     text.map(String::into_bytes).or(Err(Unproven))
 }

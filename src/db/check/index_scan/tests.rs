@@ -8,8 +8,8 @@ use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use super::{UnprovenTables, scan_during};
-use crate::db::check::load::{self, LoadError};
 use crate::db::check::integrity::is_of_rows;
+use crate::db::check::load::{self, LoadError};
 use crate::db::check::untrusted::CheckCancellation;
 
 /// Small pages make deep trees and overflow pages out of few rows.
@@ -182,7 +182,11 @@ fn compare(files: usize, times: usize) {
         let (form, schema) = (FORMS[seed / SCHEMAS.len() % 4], SCHEMAS[seed % SCHEMAS.len()]);
         let versions = make(&path, form, schema, &mut dice);
         assert_eq!(judge(&path), None, "seed {seed}");
-        assert_eq!(doubts(&path), UnprovenTables::Tables([].into()), "the scans suffice for seed {seed}");
+        assert_eq!(
+            doubts(&path),
+            UnprovenTables::Tables([].into()),
+            "the scans suffice for seed {seed}"
+        );
         for time in 0..times {
             damage(&path, &versions, &mut dice);
             let found = load::examine(&path, || true);

@@ -64,7 +64,9 @@ impl DumpColumn {
     pub(super) fn rule(&self, is_strict: bool) -> StorageRule {
         let has = |parts: &[&str]| parts.iter().any(|part| self.declared.contains(part));
         let affinity = match self.declared.as_str() {
-            "ANY" if is_strict => return StorageRule { is_required: self.is_required, ..StorageRule::ANY },
+            "ANY" if is_strict => {
+                return StorageRule { is_required: self.is_required, ..StorageRule::ANY };
+            }
             _ if has(&["INT"]) => Affinity::Numeric,
             _ if has(&["CHAR", "CLOB", "TEXT"]) => Affinity::Text,
             declared if declared.is_empty() || has(&["BLOB"]) => Affinity::Blob,

@@ -9,7 +9,7 @@ use rusqlite::Connection;
 
 use super::literal::{literal_of, push_value};
 use super::plan::DumpPlan;
-use super::{Selection, DumpWriter, at};
+use super::{DumpWriter, Selection, at};
 
 /// The start of the name of a table that exists only to make SQLite create `sqlite_sequence`.
 const HELPER: &str = "quorlite_makes_sqlite_sequence";

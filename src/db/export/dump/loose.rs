@@ -9,7 +9,7 @@ use rusqlite::{Connection, OptionalExtension as _};
 
 use super::column::{DumpColumn, has_option};
 use super::literal::quote_name;
-use super::schema_sql::{with_writable_schema, quote};
+use super::schema_sql::{quote, with_writable_schema};
 use crate::db::sql::lexer::{Kind, Token, Tokens};
 
 /// The words that end the type of a column that is not generated.
@@ -69,7 +69,9 @@ impl LoosenedTable {
 /// The statements that give a table another definition.
 pub(super) fn loosening(name: &str, sql: &str) -> String {
     let (name, sql) = (quote(name), quote(sql));
-    with_writable_schema(&format!("UPDATE sqlite_schema SET sql={sql} WHERE type='table' AND name={name};"))
+    with_writable_schema(&format!(
+        "UPDATE sqlite_schema SET sql={sql} WHERE type='table' AND name={name};"
+    ))
 }
 
 /// Returns a table's SQL without types, NOT NULL, STRICT and comments.

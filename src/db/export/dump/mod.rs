@@ -40,7 +40,7 @@ use crate::memory::{MemoryJob, MemoryTimeout};
 pub(in crate::db) use column::lossy;
 pub(in crate::db) use loose::LoosenedTable;
 pub(crate) use module::ShadowTables;
-pub(in crate::db) use module::{VirtualModule, RowStorage};
+pub(in crate::db) use module::{RowStorage, VirtualModule};
 pub(in crate::db) use schema_sql::quote;
 
 /// The version of the dump's text. Raise it with every change of the text, because a scrub compares
@@ -65,7 +65,8 @@ pub fn dump(snapshot: Snapshot, selection: Selection) -> io::Result<Pipe> {
     Pipe::start("dump", move |sink| {
         let may_go_on = || snapshot.check();
         let buffers = (4 * chunk_bytes()) as u64 + compress::memory_bytes();
-        let mut job = MemoryJob::begin(buffers, MemoryTimeout::DEFAULT).map_err(io::Error::other)?;
+        let mut job =
+            MemoryJob::begin(buffers, MemoryTimeout::DEFAULT).map_err(io::Error::other)?;
         let write = |connection: &Connection| {
             let plan = DumpPlan::read(connection, &selection)?;
             let is_utf16 = plan.encoding != "UTF-8";

@@ -94,7 +94,9 @@ impl VirtualModule {
             },
             // FTS3 reads `content=` as a column.
             "fts3" | "rtree" | "rtree_i32" | "geopoly" => RowStorage::Own,
-            "fts4aux" | "fts3tokenize" | "fts5vocab" | "dbstat" | "sqlite_dbpage" => RowStorage::None,
+            "fts4aux" | "fts3tokenize" | "fts5vocab" | "dbstat" | "sqlite_dbpage" => {
+                RowStorage::None
+            }
             _ => RowStorage::Unknown,
         }
     }
@@ -219,8 +221,14 @@ mod tests {
             rows("create virtual table [using, it] /* using */ using FTS5 (x, content = 'o''k')"),
             RowStorage::External("o'k".to_owned())
         );
-        assert_eq!(rows("CREATE VIRTUAL TABLE a USING fts4(content=\"\", x)"), RowStorage::Contentless);
-        assert_eq!(rows("CREATE VIRTUAL TABLE a USING fts5(tokenize='a,content=b',x)"), RowStorage::Own);
+        assert_eq!(
+            rows("CREATE VIRTUAL TABLE a USING fts4(content=\"\", x)"),
+            RowStorage::Contentless
+        );
+        assert_eq!(
+            rows("CREATE VIRTUAL TABLE a USING fts5(tokenize='a,content=b',x)"),
+            RowStorage::Own
+        );
         assert_eq!(rows("CREATE VIRTUAL TABLE a USING fts5vocab(ft, row)"), RowStorage::None);
         assert_eq!(rows("CREATE VIRTUAL TABLE a USING \"mine\""), RowStorage::Unknown);
     }
@@ -228,7 +236,9 @@ mod tests {
     #[test]
     fn only_what_every_sqlite_can_refill_is_portable() {
         let is_portable = |module: &str| {
-            VirtualModule::parse(&format!("CREATE VIRTUAL TABLE a USING {module}")).unwrap().is_portable()
+            VirtualModule::parse(&format!("CREATE VIRTUAL TABLE a USING {module}"))
+                .unwrap()
+                .is_portable()
         };
         for module in [
             "fts5(t, title, tokenize = 'porter unicode61 remove_diacritics 2', prefix=2)",

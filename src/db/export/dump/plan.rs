@@ -10,7 +10,7 @@ use rusqlite::{Connection, ErrorCode, OptionalExtension as _};
 
 use super::column::{DumpColumn, lossy};
 use super::literal::{push_value, quote_name};
-use super::module::{VirtualModule, RowStorage, ShadowTables};
+use super::module::{RowStorage, ShadowTables, VirtualModule};
 use super::rows::InsertFormat;
 use super::{Selection, at};
 use crate::db::sql::lexer::Tokens;

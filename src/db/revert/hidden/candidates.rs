@@ -9,12 +9,12 @@ use serde_json::{Value, json};
 
 use super::super::later_writes::{COMMENT, LaterWrites, RESTORE_COMMENT};
 use super::StatementList;
-use super::table_changes::{ColumnSet, TableChanges, RowsMatched, has_query, names};
 use super::renames::Renames;
+use super::table_changes::{ColumnSet, RowsMatched, TableChanges, has_query, names};
 use crate::command::history::{self, LEFT_OUT};
-use crate::db::export::dump::literal::quote_name;
 use crate::db::diff::{Change, Comparison};
-use crate::db::schema::{Formula, WriteStatement, Trigger, WriteVerb, name_of};
+use crate::db::export::dump::literal::quote_name;
+use crate::db::schema::{Formula, Trigger, WriteStatement, WriteVerb, name_of};
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::lexer::{self, Token};
 use crate::db::sql::splitter::Splitter;
@@ -91,7 +91,10 @@ impl ReplayCandidate {
 }
 
 impl<'p> ReplayCandidates<'p> {
-    pub(in crate::db::revert) fn new(preview: &'p Comparison, table_changes: &'p [TableChanges]) -> Self {
+    pub(in crate::db::revert) fn new(
+        preview: &'p Comparison,
+        table_changes: &'p [TableChanges],
+    ) -> Self {
         let table = |changes| TableCandidates {
             changes,
             writes: Vec::new(),
@@ -140,7 +143,9 @@ impl<'p> ReplayCandidates<'p> {
         if history::is_partial(sql) {
             return self.uncertain.add(entry, &format!("(the log lacks a part) {sql}"));
         }
-        let undoes = |it: &&str| matches!(StatementClass::of(it), StatementClass::Rollback | StatementClass::RollbackTo);
+        let undoes = |it: &&str| {
+            matches!(StatementClass::of(it), StatementClass::Rollback | StatementClass::RollbackTo)
+        };
         let has_lasted = self.failed != request && !pieces.iter().any(undoes);
         let mut parameters = change["parameters"].as_array().cloned().unwrap_or_default();
         // Nothing says which of several statements has taken which value.
@@ -374,7 +379,11 @@ impl TableCandidates<'_> {
 }
 
 /// The columns to which a second run may give other values. `None` if it may find other rows.
-fn unknown_after(step: &WriteStatement<'_>, changes: &TableChanges, unknown: &ColumnSet) -> Option<ColumnSet> {
+fn unknown_after(
+    step: &WriteStatement<'_>,
+    changes: &TableChanges,
+    unknown: &ColumnSet,
+) -> Option<ColumnSet> {
     let is_volatile =
         |it: &Token<'_>| VOLATILE.iter().any(|word| it.text.eq_ignore_ascii_case(word));
     let is_unknown =

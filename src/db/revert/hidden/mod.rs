@@ -12,9 +12,9 @@
 //! | `replay` | runs them on the entry's rows, with the entry and without it |
 
 mod candidates;
-mod table_changes;
 mod renames;
 mod replay;
+mod table_changes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
@@ -88,7 +88,12 @@ impl HiddenWrites {
     }
 
     /// Puts the values that stay into the rows before the entry, as if it had not changed them.
-    pub(super) fn keep(&self, table: &str, gone: &StagingTable, out: &mut dyn Write) -> io::Result<()> {
+    pub(super) fn keep(
+        &self,
+        table: &str,
+        gone: &StagingTable,
+        out: &mut dyn Write,
+    ) -> io::Result<()> {
         let key = gone.shape.key_of(&gone.values());
         for kept in self.kept.iter().filter(|kept| kept.table.eq_ignore_ascii_case(table)) {
             // The column may have been dropped since.

@@ -29,7 +29,9 @@ pub(super) struct Renames {
 
 impl Renames {
     pub(super) fn note_rename(&mut self, tokens: &[Token<'_>]) {
-        let Some(AlterTable { table, column, to: Some(to) }) = AlterTable::parse(tokens) else { return };
+        let Some(AlterTable { table, column, to: Some(to) }) = AlterTable::parse(tokens) else {
+            return;
+        };
         match column {
             None => self.tables.push([table, to]),
             Some(column) => {

@@ -16,16 +16,16 @@ use rusqlite::{Connection, params_from_iter};
 use serde_json::json;
 
 use super::super::error::RevertError;
-use super::super::staging::{self, TableShape, StagedRows, same, staged};
+use super::super::staging::{self, StagedRows, TableShape, same, staged};
 use super::candidates::{ReplayCandidate, TableCandidates};
 use super::table_changes::ColumnSet;
-use super::{HiddenWrites, PreservedColumn, TempTableSql, StatementList};
+use super::{HiddenWrites, PreservedColumn, StatementList, TempTableSql};
 use crate::command::{Batch, Stamp, parse_statements};
 use crate::db::check::rehearse;
-use crate::db::export::dump::literal::quote_name;
 use crate::db::diff::Comparison;
+use crate::db::export::dump::literal::quote_name;
 use crate::db::run::outcome::StatementResult;
-use crate::db::schema::{KeyPart, FileSchema};
+use crate::db::schema::{FileSchema, KeyPart};
 use crate::db::sql::lexer;
 use crate::db::write::apply::{Applier, Task};
 use crate::raft::EntryId;
@@ -87,8 +87,7 @@ impl ScratchReplay<'_> {
     fn prepare(&mut self) -> Result<(), RevertError> {
         let (shape, preview, table) = (self.shape, self.preview, &self.table.changes.table);
         for kind in ["table", "index"] {
-            for one in
-                preview.old.objects.iter().filter(|it| it.kind == kind && it.owner == *table)
+            for one in preview.old.objects.iter().filter(|it| it.kind == kind && it.owner == *table)
             {
                 self.execute(&one.sql)?;
             }
@@ -333,25 +332,37 @@ impl ScratchReplay<'_> {
     }
 
     /// Copies `values` of `rows` for the script.
-    fn export_rows(&mut self, purpose: &str, values: &[String], rows: &str) -> Result<TempTableSql, RevertError> {
+    fn export_rows(
+        &mut self,
+        purpose: &str,
+        values: &[String],
+        rows: &str,
+    ) -> Result<TempTableSql, RevertError> {
         let (name, mut sql) = (format!("{}_{purpose}", self.prefix), Vec::new());
         let columns = staged("", values.len()).join(",");
         writeln!(sql, "CREATE TEMP TABLE {name}({columns},UNIQUE({columns}));")?;
         let query = format!("SELECT {} FROM {rows}", values.join(","));
-        self.applier.as_trusted(|it| staging::InsertBatch::new(&name).copy(it, &query, &mut sql))?;
+        self.applier
+            .as_trusted(|it| staging::InsertBatch::new(&name).copy(it, &query, &mut sql))?;
         Ok(TempTableSql { name, sql })
     }
 }
 
 /// Copies the rows that only this state has into a staging table.
-fn fill(stage: &str, shape: &TableShape, state: &FileSchema, scratch: &Connection) -> rusqlite::Result<()> {
+fn fill(
+    stage: &str,
+    shape: &TableShape,
+    state: &FileSchema,
+    scratch: &Connection,
+) -> rusqlite::Result<()> {
     let mut select = state.connection.prepare(&shape.select(StagedRows::Own))?;
     let marks = vec!["?"; select.column_count()].join(",");
     let mut insert = scratch.prepare(&format!("INSERT INTO {stage} VALUES({marks})"))?;
     let (transaction, mut rows) = (scratch.unchecked_transaction()?, select.query([])?);
     while let Some(row) = rows.next()? {
-        insert
-            .execute(params_from_iter(staging::values(row).into_iter().map(ToSqlOutput::Borrowed)))?;
+        insert.execute(params_from_iter(
+            staging::values(row).into_iter().map(ToSqlOutput::Borrowed),
+        ))?;
     }
     transaction.commit()
 }

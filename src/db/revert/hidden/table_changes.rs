@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::super::staging::{TableShape, same};
+use crate::db::diff::{Change, Comparison};
 use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::quote_name;
-use crate::db::diff::{Change, Comparison};
-use crate::db::schema::{SchemaObject, Formula, WriteStatement, WriteVerb, name_of};
+use crate::db::schema::{Formula, SchemaObject, WriteStatement, WriteVerb, name_of};
 use crate::db::sql::lexer::Token;
 
 /// Quoted names of columns, in lower case.

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::super::{RevertOptions, RevertError, SharedEntry};
+use super::super::{RevertError, RevertOptions, SharedEntry};
 use super::{RevertScenario, check};
 
 const BANK: &str = "
@@ -21,7 +21,12 @@ const TOP: &str = "CREATE TRIGGER high AFTER DELETE ON m BEGIN
 const SUMS: &str = "SELECT group_concat(sum) FROM a";
 
 fn all_options() -> RevertOptions {
-    RevertOptions { same_rows: true, keep_columns: true, skip_rows: true, ..RevertOptions::default() }
+    RevertOptions {
+        same_rows: true,
+        keep_columns: true,
+        skip_rows: true,
+        ..RevertOptions::default()
+    }
 }
 
 #[test]
@@ -84,7 +89,8 @@ fn the_advice_for_a_sum_leads_to_the_rows() {
 
 #[test]
 fn a_sum_needs_the_whole_history() {
-    let scenario = RevertScenario::of(BANK, "UPDATE a SET sum = 0", "INSERT INTO m(a, n) VALUES(1, 5)");
+    let scenario =
+        RevertScenario::of(BANK, "UPDATE a SET sum = 0", "INSERT INTO m(a, n) VALUES(1, 5)");
     for later in [None, Some("-- a file of SQL was run")] {
         let said = scenario.revert_with("live", all_options(), later).unwrap_err().to_string();
         assert!(said.contains("the trigger paid keeps a.sum"), "{said}");
@@ -94,8 +100,11 @@ fn a_sum_needs_the_whole_history() {
 #[test]
 fn no_entry_is_taken_back_twice() {
     let scenario = RevertScenario::of(BANK, "UPDATE a SET sum = sum - 1", "");
-    let again =
-        scenario.revert_with("live", RevertOptions::default(), Some("/* revert of entry 7 */ BEGIN"));
+    let again = scenario.revert_with(
+        "live",
+        RevertOptions::default(),
+        Some("/* revert of entry 7 */ BEGIN"),
+    );
     assert!(again.unwrap_err().to_string().contains("entry 7: it is taken back already"));
 }
 

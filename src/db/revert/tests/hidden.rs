@@ -6,7 +6,7 @@ use std::fs;
 use rusqlite::Connection;
 use serde_json::{Value, json};
 
-use super::super::{RevertOptions, RevertError, RevertPlan};
+use super::super::{RevertError, RevertOptions, RevertPlan};
 use super::RevertScenario;
 use crate::db::write::redact;
 
@@ -86,7 +86,8 @@ fn play(scenario: &RevertScenario, later: &str) -> Vec<Value> {
 }
 
 fn plan(scenario: &RevertScenario, options: RevertOptions) -> RevertPlan {
-    RevertPlan::of_entry((7, None), [&scenario.file("before"), &scenario.file("after")], options).unwrap()
+    RevertPlan::of_entry((7, None), [&scenario.file("before"), &scenario.file("after")], options)
+        .unwrap()
 }
 
 fn holds(plan: &mut RevertPlan, scenario: &RevertScenario, history: &[Value]) -> bool {
@@ -97,7 +98,11 @@ fn holds(plan: &mut RevertPlan, scenario: &RevertScenario, history: &[Value]) ->
     read.unwrap().unwrap()
 }
 
-fn revert(scenario: &RevertScenario, history: &[Value], options: RevertOptions) -> Result<String, RevertError> {
+fn revert(
+    scenario: &RevertScenario,
+    history: &[Value],
+    options: RevertOptions,
+) -> Result<String, RevertError> {
     let mut plan = plan(scenario, options);
     holds(&mut plan, scenario, history);
     fs::copy(scenario.file("live"), scenario.file("copy")).unwrap();
@@ -127,13 +132,19 @@ fn a_statement_whose_effect_is_not_certain_is_named() {
     for (mistake, later) in NAMED {
         let scenario = RevertScenario::of(START, mistake, "");
         let history = play(&scenario, later);
-        let (last, found) = (history.last().unwrap(), revert(&scenario, &history, RevertOptions::default()));
+        let (last, found) =
+            (history.last().unwrap(), revert(&scenario, &history, RevertOptions::default()));
         let line = format!("entry {}: {}", last["entry"], last["sql"].as_str().unwrap());
         assert!(
             matches!(&found, Err(RevertError::Hidden(all)) if *all == [line]),
             "{later}: {found:?}"
         );
-        revert(&scenario, &history, RevertOptions { skip_statements: true, ..RevertOptions::default() }).unwrap();
+        revert(
+            &scenario,
+            &history,
+            RevertOptions { skip_statements: true, ..RevertOptions::default() },
+        )
+        .unwrap();
     }
 }
 
@@ -142,7 +153,8 @@ fn a_row_that_was_deleted_and_inserted_again_is_named() {
     for (mistake, row) in [(ZERO, "2, 'bob', 0, 1"), (INSERT, "5, 'ed', 5, 5")] {
         let scenario = RevertScenario::of(START, mistake, "");
         let later = format!("DELETE FROM t WHERE id = {row:.1}; INSERT INTO t VALUES({row})");
-        let said = revert(&scenario, &play(&scenario, &later), RevertOptions::default()).unwrap_err();
+        let said =
+            revert(&scenario, &play(&scenario, &later), RevertOptions::default()).unwrap_err();
         assert!(said.to_string().contains("deleted and inserted again"), "{said}");
     }
 }

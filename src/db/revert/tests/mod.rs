@@ -5,7 +5,7 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::{RevertOptions, RevertError, RevertPlan};
+use super::{RevertError, RevertOptions, RevertPlan};
 use crate::db::check::rehearse::rehearse_on_copy;
 use serde_json::json;
 
@@ -244,7 +244,8 @@ fn writes_after_the_rehearsal_are_checked_too() {
         scenario.branch("after", &number.to_string(), meanwhile);
         let mut script = File::open(scenario.file("script")).unwrap();
         let done = rehearse_on_copy(&mut script, &scenario.file(&number.to_string()));
-        let said = done.err().map(|error| RevertError::since_preview(&error.to_string()).to_string());
+        let said =
+            done.err().map(|error| RevertError::since_preview(&error.to_string()).to_string());
         assert_eq!(said.is_some(), why.is_some(), "{meanwhile}: {said:?}");
         assert!(said.iter().zip(why).all(|(said, why)| said.contains(why)), "{said:?}");
     }
@@ -285,7 +286,13 @@ fn no_row_gets_another_parent_under_the_same_key() {
         let scenario = RevertScenario::of(start, mistake, &later);
         let said = scenario.revert("live").expect_err(&later).to_string();
         assert!(said.contains(why), "{later}: {said}");
-        scenario.revert_with("live", RevertOptions { same_rows: true, ..RevertOptions::default() }, None).unwrap();
+        scenario
+            .revert_with(
+                "live",
+                RevertOptions { same_rows: true, ..RevertOptions::default() },
+                None,
+            )
+            .unwrap();
     }
     let orphans = "PRAGMA foreign_keys=OFF; DELETE FROM a";
     RevertScenario::of(start, orphans, "").revert("live").unwrap();
@@ -306,13 +313,18 @@ fn no_value_comes_back_under_a_name_that_has_passed_on() {
         (back, true, None),
     ] {
         let scenario = RevertScenario::of(start, "DELETE FROM t WHERE id = 2", later);
-        let said = scenario.revert_with("live", RevertOptions::default(), is_in_history.then_some(later));
+        let said =
+            scenario.revert_with("live", RevertOptions::default(), is_in_history.then_some(later));
         let said = said.err().map(|error| error.to_string());
         assert_eq!(said.is_some(), why.is_some(), "{later}: {said:?}");
         if let Some((said, why)) = said.zip(why) {
             assert!(said.contains(why), "{later}: {said}");
             scenario
-                .revert_with("live", RevertOptions { same_columns: true, ..RevertOptions::default() }, None)
+                .revert_with(
+                    "live",
+                    RevertOptions { same_columns: true, ..RevertOptions::default() },
+                    None,
+                )
                 .unwrap();
         }
     }

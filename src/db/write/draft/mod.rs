@@ -18,11 +18,11 @@ use std::ops::Range;
 use std::path::Path;
 
 use super::changes::{ChainChecksum, ChangeEncoder, PAGE_BYTES_MAX, PAGE_COUNT, without_counters};
-use crate::db::cache::WriteBackCache;
 use crate::db::cache::ReadPurpose::{self, Change};
+use crate::db::cache::WriteBackCache;
 use crate::os;
 
-pub(in crate::db) use file::{FILE_BYTES, DraftFiles, open};
+pub(in crate::db) use file::{DraftFiles, FILE_BYTES, open};
 pub(in crate::db) use scratch::SpooledFile;
 
 /// Already applied pages kept in the overlay, because later requests often change them again.
@@ -263,7 +263,9 @@ impl Draft {
     /// Records that the database has applied `step`. Returns false if that is not the oldest
     /// pending step, in which case the draft must be dropped.
     pub(in crate::db) fn note_applied(&mut self, step: ChainStep) -> bool {
-        let Some(pending) = self.ahead.pop_front_if(|pending| pending.step == step) else { return false };
+        let Some(pending) = self.ahead.pop_front_if(|pending| pending.step == step) else {
+            return false;
+        };
         self.base_pages = pending.pages;
         self.first_unapplied += 1;
         // A rollback leaves few versions in a large file, so the file's size counts too.

@@ -40,7 +40,11 @@ const SCHEMA: &str = "
     CREATE VIRTUAL TABLE f USING fts5(x); CREATE VIRTUAL TABLE r USING rtree(id, x0, x1);
     CREATE TABLE log(x); CREATE TRIGGER tr AFTER INSERT ON t BEGIN INSERT INTO log VALUES(new.a); END";
 
-fn begin(base: &BaseDatabase, folder: &Path, chain: ChainChecksum) -> (WriteConnection, Arc<Mutex<Draft>>) {
+fn begin(
+    base: &BaseDatabase,
+    folder: &Path,
+    chain: ChainChecksum,
+) -> (WriteConnection, Arc<Mutex<Draft>>) {
     let draft = Draft::new(base.cache.clone(), folder, chain);
     let draft = Arc::new(Mutex::new(draft));
     let files = DraftFiles { draft: Arc::clone(&draft), folder: folder.to_owned() };
@@ -72,7 +76,8 @@ fn run(seed: u64) {
         let made = Connection::open(&path).unwrap();
         made.execute_batch("PRAGMA auto_vacuum=INCREMENTAL; VACUUM").unwrap();
     }
-    let mut base = BaseDatabase::open(&crate::db::files::page_sums::PageSums::of_file(&path)).unwrap();
+    let mut base =
+        BaseDatabase::open(&crate::db::files::page_sums::PageSums::of_file(&path)).unwrap();
     let mut random = Random::new(seed);
     let mut chain = ChainChecksum::default();
     let (mut writer, mut draft) = begin(&base, folder.path(), chain);

@@ -3,7 +3,7 @@
 use std::io;
 use std::ops::Range;
 
-use super::{Draft, JOURNAL_BYTES, VERSION_BYTES, OverlayPage, WITH_WAL, WITHOUT_WAL};
+use super::{Draft, JOURNAL_BYTES, OverlayPage, VERSION_BYTES, WITH_WAL, WITHOUT_WAL};
 use crate::db::cache::ReadPurpose::Lookup;
 use crate::memory;
 

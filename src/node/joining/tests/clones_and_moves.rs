@@ -1,9 +1,9 @@
 //! Reused addresses, cloned directories and empty disks cost no member and make no second cluster.
 
 use super::*;
+use crate::node::joining::clones;
 use crate::node::joining::error::{CallRefusal, CloneConflict};
 use crate::node::joining::neighbours::Neighbours;
-use crate::node::joining::clones;
 
 impl World {
     /// Restarts a node at another address.
@@ -141,7 +141,8 @@ fn random_mishaps_cost_no_member() {
             let id = ["b", "c", "d", "e"][dice.draw(4)];
             let (before, node) = (world.listed(), world.at(id).1.join_state.own().clone());
             let address = format!("{}:2", ["b", "c", "d", "e", "f"][dice.draw(5)]);
-            let holds = |one: &Arc<FakeNode>| one.is_up && one.join_state.own().raft_address == address;
+            let holds =
+                |one: &Arc<FakeNode>| one.is_up && one.join_state.own().raft_address == address;
             let is_free = !lock(&world.nodes).iter().any(holds);
             let is_in_place = before.get(id).is_some_and(|listed| {
                 listed.node_id() == node.node_id() && listed.raft_address == node.raft_address

@@ -71,7 +71,8 @@ fn who_loses_the_race_for_the_key_joins() {
 
 #[test]
 fn the_creator_of_the_key_founds_after_a_lost_response_and_a_crash() {
-    let (world, key) = (World::of(&["a", "b"]), FakeRegister { loses_responses: true, ..FakeRegister::default() });
+    let (world, key) =
+        (World::of(&["a", "b"]), FakeRegister { loses_responses: true, ..FakeRegister::default() });
     assert_eq!(world.join_by_key("a", &key).unwrap_err().to_string(), "lost");
     world.restart("a", false);
     assert!(world.join_by_key("b", &key).unwrap_err().to_string().contains("gone for good"));
@@ -86,7 +87,8 @@ fn a_deleted_key_returns_before_a_new_node_founds() {
     let (world, key) = (World::of(&["a", "b"]), FakeRegister::default());
     world.join_by_key("a", &key).unwrap();
     *lock(&key.content) = None;
-    let first = world.joining("b", &settings(&[], 0), |one| one.join_by_key(&key, &mut KeyCreationDelay(None)));
+    let first = world
+        .joining("b", &settings(&[], 0), |one| one.join_by_key(&key, &mut KeyCreationDelay(None)));
     assert!(first.unwrap_err().to_string().contains("does not exist"));
     world.refresh_key("a", &key).unwrap();
     world.join_by_key("b", &key).unwrap();
@@ -120,7 +122,10 @@ fn a_node_that_was_admitted_creates_no_key() {
 fn founders_are_a_majority_of_the_list_and_bind_all_who_answer() {
     let world = World::of(&["a", "b", "c"]);
     for listed in ["", "a b c x y z"] {
-        assert!(matches!(world.discovery_round("a", 1, listed), RoundOutcome::Waits(_)), "{listed}");
+        assert!(
+            matches!(world.discovery_round("a", 1, listed), RoundOutcome::Waits(_)),
+            "{listed}"
+        );
     }
     assert_eq!(world.discovery_round("a", 1, "a b c x y [::a] [::b] [::c]"), RoundOutcome::Done);
     assert_eq!(world.sizes(), [3]);
@@ -137,7 +142,10 @@ fn lists_that_share_one_node_give_one_cluster() {
 fn a_new_node_does_not_choose_between_two_clusters() {
     let (world, alone) = (World::of(&["a", "b", "c"]), settings(&[], 1));
     world.joined("a", &alone).and(world.joined("b", &alone)).unwrap();
-    assert_eq!(world.discovery_round("c", 1, "a b c"), RoundOutcome::Waits(JoinError::SeveralClusters));
+    assert_eq!(
+        world.discovery_round("c", 1, "a b c"),
+        RoundOutcome::Waits(JoinError::SeveralClusters)
+    );
     let at = world.at("c");
     at.1.join_state.bind(&at.1.join_state.own().incarnation, &at).unwrap();
     assert_eq!(

@@ -79,7 +79,11 @@ impl JoinHost for FakeHost<'_> {
     fn local_data(&self) -> LocalData {
         let membership = self.membership();
         let is_unwritten = lock(&self.0.unwritten).contains(&membership.cluster);
-        if membership.members.len() == 1 && is_unwritten { LocalData::Empty } else { LocalData::Written }
+        if membership.members.len() == 1 && is_unwritten {
+            LocalData::Empty
+        } else {
+            LocalData::Written
+        }
     }
 
     /// Every other cluster that lists this node's id and address calls it.

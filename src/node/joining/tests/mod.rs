@@ -1,11 +1,11 @@
 //! Single-threaded tests of joining and founding. Calls are direct, and a membership shared by all
 //! nodes of a cluster stands in for the log.
 
+mod clones_and_moves;
 mod discovered;
 mod hosts;
-mod single_nodes;
-mod clones_and_moves;
 mod retries;
+mod single_nodes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -14,16 +14,16 @@ use std::time::Duration;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::leave::LeaveMarker;
-use super::calls::{self, JoinHost, JoinState};
-use super::error::{FatalJoinError, LeaveError, JoinError};
 use super::bootstrap::{self, RoundOutcome};
-use super::info::{NodeInfo, LastEntry};
-use super::{PeerCaller, Joiner, MembershipWatch};
-use crate::node::identity::facts::LocalData;
-use crate::node::cluster::changes::{self, NextChange, ChangeRequest, ChangeRefused};
+use super::calls::{self, JoinHost, JoinState};
+use super::error::{FatalJoinError, JoinError, LeaveError};
+use super::info::{LastEntry, NodeInfo};
+use super::leave::LeaveMarker;
+use super::{Joiner, MembershipWatch, PeerCaller};
+use crate::node::cluster::changes::{self, ChangeRefused, ChangeRequest, NextChange};
 use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::{Member, Membership};
+use crate::node::identity::facts::LocalData;
 use crate::node::requests::MemberError;
 use crate::node::settings::ClusterSettings;
 use crate::os::lock;
@@ -110,7 +110,10 @@ impl World {
 
     fn at(&self, id: &str) -> FakeHost<'_> {
         let nodes = lock(&self.nodes);
-        FakeHost(self, Arc::clone(nodes.iter().find(|node| node.join_state.own().id == id).unwrap()))
+        FakeHost(
+            self,
+            Arc::clone(nodes.iter().find(|node| node.join_state.own().id == id).unwrap()),
+        )
     }
 
     fn draw(&self, below: u64) -> usize {
@@ -209,7 +212,10 @@ fn settings(join: &[&str], bootstrap_expect: usize) -> ClusterSettings {
 #[test]
 fn as_many_as_expected_make_one_cluster_and_the_next_one_joins_it() {
     let world = World::of(&["c", "b"]);
-    assert_eq!(world.round("c", 3), RoundOutcome::Waits(JoinError::TooFew { found: 2, expected: 3 }));
+    assert_eq!(
+        world.round("c", 3),
+        RoundOutcome::Waits(JoinError::TooFew { found: 2, expected: 3 })
+    );
     world.start("a");
     assert_eq!(world.round("c", 3), RoundOutcome::Waits(JoinError::OtherFounder("a".to_owned())));
     assert_eq!(world.round("a", 3), RoundOutcome::Done);
@@ -238,7 +244,10 @@ fn a_founder_goes_on_where_a_crash_or_a_lost_disk_left_it() {
     drop(at);
     world.restart("a", true);
     world.restart("c", false);
-    assert_eq!(world.round("a", 3), RoundOutcome::Waits(JoinError::TooFew { found: 2, expected: 3 }));
+    assert_eq!(
+        world.round("a", 3),
+        RoundOutcome::Waits(JoinError::TooFew { found: 2, expected: 3 })
+    );
     world.start("c");
     assert_eq!(world.round("a", 3), RoundOutcome::Done);
     assert_eq!(lock(&world.clusters).len(), 1);
@@ -256,7 +265,11 @@ fn a_founder_goes_on_where_a_crash_or_a_lost_disk_left_it() {
 fn whoever_has_members_is_joined_and_none_is_founded() {
     let world = World::of(&["a", "b", "c"]);
     world.joined("c", &settings(&[], 1)).expect("alone");
-    assert_eq!(world.round("a", 2), RoundOutcome::Join(vec!["c:2".to_owned()]), "though b would do");
+    assert_eq!(
+        world.round("a", 2),
+        RoundOutcome::Join(vec!["c:2".to_owned()]),
+        "though b would do"
+    );
     for id in ["a", "b"] {
         world.joined(id, &settings(&["a:2", "b:2", "c:2"], 3)).expect(id);
     }
@@ -331,7 +344,10 @@ fn a_removed_node_returns_only_if_it_left_and_its_id_is_free() {
 #[test]
 fn one_founder_too_many_joins_the_cluster_of_the_other() {
     let world = World::of(&["b", "c", "d"]);
-    assert_eq!(world.round("c", 4), RoundOutcome::Waits(JoinError::TooFew { found: 3, expected: 4 }));
+    assert_eq!(
+        world.round("c", 4),
+        RoundOutcome::Waits(JoinError::TooFew { found: 3, expected: 4 })
+    );
     world.start("a");
     let own = world.at("a").1.join_state.own().incarnation.clone();
     let at = world.at("a");

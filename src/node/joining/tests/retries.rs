@@ -6,7 +6,9 @@ use crate::node::joining::discovery::{Discovery, List};
 /// A network in which a test decides what becomes of each call.
 struct ScriptedCaller<F>(F);
 
-impl<F: Sync + Fn(&str, &str, &Value) -> Result<Value, JoinError>> PeerCaller for ScriptedCaller<F> {
+impl<F: Sync + Fn(&str, &str, &Value) -> Result<Value, JoinError>> PeerCaller
+    for ScriptedCaller<F>
+{
     fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, JoinError> {
         self.0(address, name, question)
     }
@@ -31,7 +33,11 @@ impl World {
         bootstrap::discovery_round(
             3,
             &listed,
-            bootstrap::BootstrapNode { join_state: &at.1.join_state, host: &at, caller: &ScriptedCaller(call) },
+            bootstrap::BootstrapNode {
+                join_state: &at.1.join_state,
+                host: &at,
+                caller: &ScriptedCaller(call),
+            },
         )
     }
 
@@ -94,7 +100,9 @@ fn a_node_stays_bound_while_its_founder_is_silent() {
     world.fail_claim("b", "b c d", "d:2");
     world.restart("b", false);
     world.round("c", 3);
-    assert!(matches!(world.round("a", 3), RoundOutcome::Waits(JoinError::BoundElsewhere(id)) if id == "c"));
+    assert!(
+        matches!(world.round("a", 3), RoundOutcome::Waits(JoinError::BoundElsewhere(id)) if id == "c")
+    );
 }
 
 #[test]
