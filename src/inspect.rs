@@ -17,7 +17,7 @@ use crate::command::{Asked, Command, split_user};
 use crate::raft::EntryKind;
 use crate::storage::Kind;
 use crate::storage::inspect::{self, Condition, Piece, Record};
-use crate::utc;
+use crate::util::utc;
 
 /// Characters of a request that a line of text shows; JSON shows all of it.
 const REQUEST_CHARACTERS_MAX: usize = 200;

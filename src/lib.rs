@@ -48,15 +48,14 @@
 //! | [`node`] | the threads that connect `raft`, `storage` and `db`; joining; the scrub |
 //! | `discovery` | clients that find other nodes: DNS, multicast DNS, Consul, etcd |
 //! | [`api`] | the HTTP API; uses the node only through `node::Handle` |
-//! | `places` | where backups go: a folder, a command, S3, Google Cloud Storage |
+//! | `backends` | where backups go: a folder, a command, S3, Google Cloud Storage |
 //! | [`backup`] | scheduled backups, and restore at the first start |
 //! | `archive` | writes the log between the backups, from which any moment can be restored |
-//! | `past` | reads backups and archives, and decides which state is the newest |
+//! | `restore` | reads backups and archives, and plans the restore of a moment |
 //! | `encrypt` | encrypts backups in the age format |
 //! | `cdc` | delivers changed rows to an endpoint |
 //! | `extensions` | finds and loads SQLite extensions |
 //! | `error_code` | the codes of errors on which a caller chooses a status or a retry |
-//! | `flaw` | bugs that tests plant, to see that the simulation finds them |
 //! | `memory` | the memory budget, and who waits for it |
 //! | [`auth`] | users, passwords and permissions |
 //! | [`tls`] | certificates and encryption |
@@ -69,8 +68,7 @@
 //! Smaller modules: [`server`] (startup and shutdown), [`inspect`] (prints a log), [`stats`]
 //! (counters), [`proxy`] (HTTP proxies), [`duration`] (Go's durations), [`size`] (byte sizes),
 //! [`text`] (file encodings), `fields` (JSON configuration files), `outbound` (what all HTTP clients
-//! share), `hex`, `utc` (dates), `separated` (CSV and TSV), `sorting`, `streams` (readers)
-//! and [`os`] (threads, clocks, randomness).
+//! share), [`os`] (threads, clocks, randomness) and `util` (error codes, dates and other helpers).
 //!
 //! # Invariants
 //!
@@ -103,14 +101,11 @@ pub mod db;
 mod discovery;
 pub mod duration;
 mod encrypt;
-mod error_code;
 mod extensions;
 mod fields;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-mod hex;
 pub mod http;
-mod injected_bug;
 pub mod inspect;
 pub mod manual;
 mod memory;
@@ -122,15 +117,11 @@ pub mod proxy;
 pub mod raft;
 mod released;
 mod restore;
-mod separated;
 pub mod server;
 pub mod size;
-mod sorting;
 pub mod stats;
-mod stop;
 pub mod storage;
-mod streams;
 pub mod text;
 pub mod tls;
 pub mod transport;
-mod utc;
+mod util;

@@ -97,7 +97,7 @@ impl<R: Read> Utf8<R> {
 
     fn begin(&mut self) -> io::Result<()> {
         let DecodeState::New(expected) = &mut self.state else { return Ok(()) };
-        let mut start = crate::streams::start(&mut self.source, START_BYTES)?;
+        let mut start = crate::util::streams::start(&mut self.source, START_BYTES)?;
         let (bom, decoding) = match encoding_of(&start) {
             Some((bom, utf16)) => (bom, utf16.map(Decoding::of_utf16)),
             None => (0, expected.take()),

@@ -20,10 +20,10 @@ use super::params::{Params, QueryFlag};
 use crate::command::Statement;
 use crate::db::readers::Gone;
 use crate::db::scan::disallowed_pragma;
-use crate::error_code::ErrorCode;
 use crate::http::{Client, Reply, Request};
 use crate::memory::{MemoryJob, MemoryTimeout};
 use crate::node::Handle;
+use crate::util::error_code::ErrorCode;
 
 /// Status of a request rejected for lack of disk space (RFC 4918, section 11.5).
 const NO_SPACE: u16 = 507;

@@ -13,7 +13,7 @@ use super::cluster::Peers;
 use super::status::SharedArchiveStatus;
 use crate::node::Handle;
 use crate::os::{self, Worker};
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// Interval between checks of the progress, and between questions to the leader.
 pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);

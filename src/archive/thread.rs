@@ -22,7 +22,7 @@ use crate::os::{self, Sleeper, Worker};
 use crate::restore::Archive;
 use crate::restore::index::{BaseBackup, ClockSetback, Proof};
 use crate::restore::store::{ArchiveError, ArchiveStore};
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// Maximum interval between checks of leadership and of new backups.
 const POLL_EVERY: Duration = Duration::from_millis(250);

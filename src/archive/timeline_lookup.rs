@@ -11,12 +11,13 @@ use sha2::{Digest as _, Sha256};
 
 use super::status::{ArchiveSettings, SharedArchiveStatus};
 use crate::backends::facts::{TargetFact, TargetFacts};
+use crate::os;
 use crate::restore::Archive;
 use crate::restore::index::ArchiveIndex;
 use crate::restore::log_file::FileDefect;
 use crate::restore::store::{ArchiveDamage, ArchiveError, ArchiveStore, TIMELINES};
-use crate::stop::Stop;
-use crate::{hex, os};
+use crate::util::hex;
+use crate::util::stop::Stop;
 
 /// How long a leader waits. It covers the restart of a file server. A new disk or an emptied
 /// bucket must get an archive even if nobody reads the alarm.

@@ -23,8 +23,8 @@ use crate::restore::index::{
 };
 use crate::restore::log_file::{self, FileDefect, LogFileSummary, ZSTD_LEVEL, is_load, time_of};
 use crate::restore::store::{ArchiveDamage, ArchiveError, ArchiveStore};
-use crate::stop::Stop;
 use crate::storage::Entry;
+use crate::util::stop::Stop;
 use crate::{memory, os};
 
 /// Pieces are merged once they have this many unpacked bytes.
@@ -295,7 +295,7 @@ impl ArchiveWriter {
         }
         self.index.breaks.retain(|known| known.first != found.first);
         self.index.breaks.push(found);
-        crate::sorting::by_key(&mut self.index.breaks, |known| known.last);
+        crate::util::sorting::by_key(&mut self.index.breaks, |known| known.last);
         self.save()
     }
 
@@ -346,7 +346,7 @@ impl ArchiveWriter {
             if !self.index.bases.iter().any(is_it) {
                 self.index.forget_base(&backup.name, retired);
                 self.index.bases.push(backup.clone());
-                crate::sorting::by_key(&mut self.index.bases, BaseBackup::entry);
+                crate::util::sorting::by_key(&mut self.index.bases, BaseBackup::entry);
             }
         }
         for name in &(&names(&self.index.bases) - &names(backups)) - &self.uncatalogued {

@@ -136,7 +136,9 @@ impl StoredPassword {
             Self::Argon2id(hash) => hash.to_string().into_bytes(),
             Self::Bcrypt { salt, hash, .. } => [&salt[..], hash].concat(),
         };
-        crate::hex::encode(&Sha256::new_with_prefix("voucher").chain_update(stored).finalize())
+        crate::util::hex::encode(
+            &Sha256::new_with_prefix("voucher").chain_update(stored).finalize(),
+        )
     }
 
     /// Returns the hash algorithm, or `None` for plain text.

@@ -269,7 +269,7 @@ fn names(value: Value) -> Result<Vec<String>, InvalidUser> {
 
 fn hashes(value: Value) -> Result<Vec<[u8; 32]>, InvalidUser> {
     let hashes = names(value).ok().and_then(|texts| {
-        texts.iter().map(|text| crate::hex::sha256(&text.to_ascii_lowercase())).collect()
+        texts.iter().map(|text| crate::util::hex::sha256(&text.to_ascii_lowercase())).collect()
     });
     hashes.ok_or(InvalidUser::NoTokens)
 }

@@ -63,7 +63,7 @@ pub(crate) trait StorageBackend: Send + Sync {
 
     /// Reads a small file whole, as for a catalogue.
     fn read(&self, name: &str) -> Result<Vec<u8>, BackendError> {
-        Ok(crate::streams::start(self.get(name)?, u64::MAX)?)
+        Ok(crate::util::streams::start(self.get(name)?, u64::MAX)?)
     }
 
     /// Lists the files whose names begin with `prefix` and have no `/` behind it, in any order.

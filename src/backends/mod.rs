@@ -35,7 +35,7 @@ pub(crate) use bucket::{IDLE_TIMEOUT, PART_BYTES};
 
 use self::versions::VersionedBackend;
 use crate::fields::{ConfigError, Fields};
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// Each thread opens a backend for itself, so that it has connections of its own.
 #[derive(Clone)]

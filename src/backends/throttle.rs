@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use sha2::{Digest as _, Sha256};
 
-use crate::hex;
 use crate::stats::{self, Stat};
-use crate::stop::Stop;
+use crate::util::hex;
+use crate::util::stop::Stop;
 
 /// Maximum interval between checks for shutdown.
 const SLEEP_MAX: Duration = Duration::from_millis(100);

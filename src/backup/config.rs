@@ -22,7 +22,7 @@ use crate::encrypt::{EncryptionKeys, Identities, Recipients};
 use crate::fields::expand::{self, EnvLookup};
 use crate::fields::{ConfigError, Fields, forbid};
 use crate::restore::{self, TargetLocation};
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 use crate::{archive, duration, os, text};
 
 /// The newest supported version of the format.

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::config::{self, BackupFrequency};
 use super::restore::config as restore;
 use crate::restore::catalogue::Catalogue;
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 pub(crate) fn configuration(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };

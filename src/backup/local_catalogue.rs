@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::archive::Peers;
-use crate::hex;
 use crate::restore::catalogue::Catalogue;
 use crate::storage::durable;
+use crate::util::hex;
 
 /// Name of the file in the data directory.
 const FILE_NAME: &str = "auto-backups.json";

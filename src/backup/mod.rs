@@ -81,7 +81,7 @@ pub use crate::released::archive::ArchiveError;
 pub use crate::released::targets::{Source, Target, open_source, open_target};
 #[doc(hidden)]
 pub use crate::restore::{Archive, Moment, Point, Step, local_time, parse_time};
-pub use crate::stop::Stop;
+pub use crate::util::stop::Stop;
 
 use crate::archive::{self, ArchiveProgress};
 use crate::backends::{BackendKind, PART_BYTES};

@@ -15,8 +15,8 @@ use crate::os;
 use crate::restore::{
     ArchiveError, ArchiveSet, BackupCandidates, Moment, TargetLocation, TimelineOptions,
 };
-use crate::stop::Stop;
 use crate::storage::durable;
+use crate::util::stop::Stop;
 
 /// The scratch folder in the data directory.
 const FOLDER: &str = "healing";

@@ -15,7 +15,7 @@ use crate::encrypt::EncryptionKeys;
 use crate::fields::Fields;
 use crate::restore::catalogue::{BackupRecord, Catalogue};
 use crate::restore::{ArchiveError, ArchiveStore, TargetLocation};
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 use crate::{archive, os};
 
 /// How to prune.

@@ -26,7 +26,7 @@ use crate::node::Content;
 use crate::os;
 use crate::restore::catalogue::{BackupRecord, Catalogue};
 use crate::stats::{self, Stat};
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// Takes backups, and caches the state of the target while this node leads.
 pub(super) struct BackupRunner {

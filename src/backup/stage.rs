@@ -23,8 +23,8 @@ use crate::node::Content;
 use crate::os;
 use crate::restore::catalogue::BackupRecord;
 use crate::stats::{self, Stat};
-use crate::stop::Stop;
 use crate::storage::durable::{self, TemporaryPath};
+use crate::util::stop::Stop;
 
 /// zstd's default compression level.
 const ZSTD_LEVEL: i32 = 3;

@@ -10,7 +10,7 @@ use super::target_status::{Gauges, TargetStatus};
 use crate::archive::ArchiveStatus;
 use crate::os;
 use crate::restore::{Archive, ArchiveError, inventory};
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// The status of automatic backups, to at least one target. Clones are cheap and share their state.
 #[derive(Clone, Debug)]
@@ -158,7 +158,7 @@ impl Board {
     /// come first.
     pub(crate) fn timelines(&self) -> Vec<String> {
         let mut all = self.archives();
-        crate::sorting::by_key(&mut all, |it| it.archive(|log| Readability::of(log)));
+        crate::util::sorting::by_key(&mut all, |it| it.archive(|log| Readability::of(log)));
         all.iter().filter_map(|target| target.archive.timeline().ok()).collect()
     }
 

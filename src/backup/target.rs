@@ -12,7 +12,7 @@ use crate::backends::{
     FileRole, MayReplace, PutRequest, Seen, StorageBackend,
 };
 use crate::fields::ConfigError;
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// The node state that a target needs.
 #[derive(Clone, Debug)]

@@ -17,7 +17,7 @@ use crate::backends::facts::{TargetFact, TargetFacts};
 use crate::os::{self, Sleeper, Worker};
 use crate::restore::catalogue::Catalogue;
 use crate::stats::{self, Stat};
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// Maximum drift in milliseconds between the two clocks per check. More counts as a jump.
 const DRIFT_MAX: u64 = 10_000;
@@ -65,7 +65,7 @@ impl Thread {
             self.0.iter_mut().filter_map(|it| it.archiving.as_mut()).collect();
         archives.iter().for_each(|archive| archive.send_now());
         // A supervisor may end the node while it waits for a target that is away.
-        crate::sorting::by_key(&mut archives, |archive| archive.has_alarm());
+        crate::util::sorting::by_key(&mut archives, |archive| archive.has_alarm());
         let mut was_cancelled = false;
         for archive in archives {
             archive.drain(&mut || {

@@ -12,8 +12,8 @@ use crate::command::events;
 use crate::node::{Handle, Member};
 use crate::os::{self, Worker, lock};
 use crate::stats::{self, Stat};
-use crate::stop::Stop;
 use crate::storage::outbox::{Batch, Gap, Outbox, Position};
+use crate::util::stop::Stop;
 
 /// Longest time until a pause notices a shutdown or a change of leader.
 const POLL_EVERY: Duration = Duration::from_millis(100);
@@ -276,7 +276,7 @@ impl Delivery {
         let cluster = self.shared.node.cluster();
         let mut voters: Vec<Member> = cluster.members.into_values().collect();
         voters.retain(|member| member.is_voter && member.id != cluster.id);
-        crate::sorting::by_key(&mut voters, |member| member.id != self.source);
+        crate::util::sorting::by_key(&mut voters, |member| member.id != self.source);
         voters
     }
 

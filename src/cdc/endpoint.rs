@@ -10,7 +10,7 @@ use ureq::http::{StatusCode, Uri};
 
 use crate::backends::command::{self, CommandError};
 use crate::fields::ConfigError;
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 use crate::{outbound, proxy, tls};
 
 /// A response up to this size is read, so that its connection can be used again.

@@ -22,7 +22,7 @@ use super::values::read_duration;
 use crate::backup::{self, PruneOptions};
 use crate::fields::Fields;
 use crate::restore::{ArchiveError, TargetLocation, VerifiedBackup, inventory, local_time, verify};
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 use crate::{duration, os};
 
 /// How long the leader may work. A terabyte takes some hours over a slow line.

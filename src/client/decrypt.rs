@@ -13,7 +13,7 @@ use super::session::Session;
 use super::sidecar::Sidecar;
 use super::{inspect, private_folder};
 use crate::encrypt::{self, DecryptionError, KeyError};
-use crate::streams;
+use crate::util::streams;
 
 /// The size of age's chunks.
 const COPY_BYTES: usize = 64 << 10;

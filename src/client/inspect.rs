@@ -19,7 +19,7 @@ use crate::db::mirror::beside;
 use crate::db::rehearse::{self, RehearsalError};
 use crate::db::upload::{Kind, Room, Upload, judge_length};
 use crate::os;
-use crate::streams;
+use crate::util::streams;
 
 /// Bytes that a check leaves free on the disk of its scratch files.
 const FREE_BYTES_MIN: u64 = 8 << 20;

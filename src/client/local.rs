@@ -20,7 +20,7 @@ use super::sidecar::Sidecar;
 use super::terminal::{Terminal, warn};
 use crate::db::load;
 use crate::restore::Moment;
-use crate::streams;
+use crate::util::streams;
 
 /// The argument that means the cluster's database. A file of this name is `./live`.
 const LIVE: &str = "live";

@@ -16,8 +16,8 @@ use sha2::{Digest as _, Sha256};
 use super::failure::Failure;
 use super::terminal::Terminal;
 use crate::db::mirror::beside;
-use crate::hex;
-use crate::streams;
+use crate::util::hex;
+use crate::util::streams;
 
 /// The read limit. Real sidecars have a few hundred bytes.
 const BYTES_MAX: u64 = 64 << 10;

@@ -239,7 +239,7 @@ fn field(head: &[u8; HEAD_LENGTH], offset: usize) -> [u8; 8] {
 fn digest(payload: &[u8]) -> Result<String, BadEntry> {
     let fields: serde_json::Value =
         serde_json::from_slice(payload).map_err(|_| BadEntry::Digest)?;
-    let name = fields["sha256"].as_str().filter(|name| crate::hex::sha256(name).is_some());
+    let name = fields["sha256"].as_str().filter(|name| crate::util::hex::sha256(name).is_some());
     name.map(str::to_owned).ok_or(BadEntry::Digest)
 }
 

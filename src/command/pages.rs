@@ -17,7 +17,7 @@
 
 use super::codec::{BadEntry, HEAD_LENGTH, KIND_BEGIN, KIND_PAGES, KIND_PAGES_IN_BODY, head};
 use super::{Stamp, Work};
-use crate::hex;
+use crate::util::hex;
 
 /// Enforces foreign keys from here on.
 pub(super) const FLAG_FOREIGN_KEYS: u8 = 8;

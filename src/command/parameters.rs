@@ -20,7 +20,7 @@ use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 
 use super::Value;
 use super::body::{Any, OBJECT, ParseFailure, refuse};
-use crate::hex;
+use crate::util::hex;
 
 /// Go's type name for a JSON array.
 const ARRAY: &str = "[]interface {}";

@@ -9,7 +9,7 @@ use std::time::Duration;
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use simplelog::{ConfigBuilder, WriteLogger};
 
-use crate::utc;
+use crate::util::utc;
 
 /// Maps source modules to log prefixes. All others log as `quorlited`.
 const MODULES: &[(&str, &str)] = &[

@@ -29,7 +29,8 @@ use super::DiscoveryError;
 use crate::config::{Also, Config};
 use crate::fields::{ConfigError, Fields, forbid};
 use crate::node::List;
-use crate::{hex, os};
+use crate::os;
+use crate::util::hex;
 
 const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(224, 0, 0, 251), 5353);
 

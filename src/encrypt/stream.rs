@@ -130,7 +130,7 @@ impl Identities {
         &self,
         mut source: R,
     ) -> Result<PlaintextReader<R>, DecryptionError> {
-        let start = crate::streams::start(&mut source, START_BYTES as u64);
+        let start = crate::util::streams::start(&mut source, START_BYTES as u64);
         let mut head = start.map_err(DecryptionError::Unreadable)?;
         if head.starts_with(ARMOR) {
             return Err(DecryptionError::Foreign);

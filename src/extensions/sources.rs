@@ -152,5 +152,5 @@ fn is_library(path: &Path, header: &[u8]) -> bool {
 }
 
 fn header(content: impl Read) -> io::Result<Vec<u8>> {
-    crate::streams::start(content, HEADER_BYTES)
+    crate::util::streams::start(content, HEADER_BYTES)
 }

@@ -15,7 +15,8 @@ use super::limits::STREAM_BYTES;
 use super::outlet::{Outlet, OutletState};
 use super::stream::ClientStream;
 use super::types::{Content, Header, Reply};
-use crate::{os, streams};
+use crate::os;
+use crate::util::streams;
 
 /// Value of the `Server` header. It omits the version, which scanners look for.
 const SERVER: &str = "quorlite";

@@ -6,8 +6,8 @@ use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use super::queue::{PoolSize, QueueTicket, ResizeRequest, WaitQueue};
-use crate::error_code::{ErrorCode, MEMORY_BUSY, MEMORY_LIMIT};
 use crate::os::lock;
+use crate::util::error_code::{ErrorCode, MEMORY_BUSY, MEMORY_LIMIT};
 
 /// How often a waiter looks whether it is still wanted.
 const POLL_EVERY: Duration = Duration::from_millis(100);

@@ -13,7 +13,7 @@ use crate::command::{Command, Stamp, Work};
 use crate::db::fault::Fault;
 use crate::db::mark::Standing;
 use crate::db::state_machine::StateMachine;
-use crate::error_code::NOT_UPGRADED;
+use crate::util::error_code::NOT_UPGRADED;
 
 /// What the leader's writer does with the queued requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

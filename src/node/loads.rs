@@ -17,8 +17,9 @@ use crate::db::lineage::Ancestor;
 use crate::db::load::{self, LoadError as FileError};
 use crate::db::replace::{JOURNAL_BYTES_AT, ROLLBACK_BYTES};
 use crate::db::upload::{Kind, Room, Upload};
+use crate::os;
 use crate::storage::bodies::{Body, Staging, sha256_of};
-use crate::{os, streams};
+use crate::util::streams;
 
 /// Disk space kept free for the log while an upload is staged.
 const FREE_BYTES_MIN: u64 = 32 << 20;

@@ -9,8 +9,8 @@ use crate::command::Statement;
 use crate::db::outcome::Outcome;
 use crate::db::readers;
 use crate::db::snapshot::Snapshot;
-use crate::error_code::ErrorCode;
 use crate::raft::{EntryId, Index};
+use crate::util::error_code::ErrorCode;
 
 /// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -86,7 +86,7 @@ impl Unarchived {
                 remove(&folder);
             }
         }
-        crate::sorting::by_key(&mut lock(&self.0).saved, |saved| saved.log.last().index);
+        crate::util::sorting::by_key(&mut lock(&self.0).saved, |saved| saved.log.last().index);
     }
 
     /// Other archives take over, so the whole log stays until they know which part they need.

@@ -13,7 +13,8 @@ use ureq::http::Uri;
 use super::grpc::{self, DeadlineSocket};
 use super::message;
 use crate::tls::{self, Caller, Trust};
-use crate::{outbound, proxy, streams};
+use crate::util::streams;
+use crate::{outbound, proxy};
 
 /// Timeout for one request: the default of OpenTelemetry's exporters.
 const REQUEST_MAX: Duration = Duration::from_secs(10);

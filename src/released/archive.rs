@@ -9,7 +9,7 @@ use crate::encrypt::Identities;
 use crate::restore::{
     self, Archive, ArchiveSet, Moment, Point, Step, TargetLocation, TimelineOptions,
 };
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// Why an archive cannot give what was asked for. Each variant holds a sentence.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

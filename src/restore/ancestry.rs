@@ -10,7 +10,7 @@ use super::descent::{self, StoredState, TimelineStates};
 use super::listing::BackupListing;
 use super::location::TargetLocation;
 use crate::db::lineage::{Ancestor, Lineage};
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// The timelines that a restored database names as given up. Each has named those before it.
 const HEADS_MAX: usize = 32;

@@ -19,7 +19,7 @@ use super::reader::Archive;
 use super::rebuild::{Step, clear_folder};
 use super::store::ArchiveError;
 use super::takeover::ParentArchive;
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// Receives a warning about a target that is passed over or chosen.
 pub(crate) type WarningSink<'a> = &'a mut dyn FnMut(String);

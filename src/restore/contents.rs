@@ -10,7 +10,7 @@ use super::location::TargetLocation;
 use super::moment::local_time;
 use super::reader::{Archive, add_later_backups};
 use super::store::ArchiveError;
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// How the caller wants diverged timelines to be handled.
 #[derive(Clone, Debug, Default)]

@@ -11,9 +11,9 @@ use crate::db::load::LoadError;
 use crate::db::upload::{Kind, Room, Upload};
 use crate::encrypt::{DecryptionError, Identities};
 use crate::stats::Stat;
-use crate::stop::Stop;
 use crate::storage::durable;
-use crate::streams;
+use crate::util::stop::Stop;
+use crate::util::streams;
 
 /// Bytes that stay free on the disk while the backup is staged.
 const FREE_BYTES_MIN: u64 = 32 << 20;

@@ -13,8 +13,8 @@ use super::store::ArchiveError;
 use crate::backends::{BackendKind, BoxedReader};
 use crate::db::lineage::Lineage;
 use crate::db::load;
-use crate::stop::Stop;
 use crate::storage::durable;
+use crate::util::stop::Stop;
 
 /// The backups that are left to try.
 pub(crate) struct BackupCandidates {

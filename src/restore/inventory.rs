@@ -12,7 +12,7 @@ use super::location::TargetLocation;
 use super::moment::Point;
 use super::reader::Archive;
 use super::store::{ArchiveDamage, ArchiveError};
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 const NOTHING: &str = "it holds no backup; if it is a disk, mount it";
 

@@ -24,7 +24,7 @@ use crate::backends::{
 };
 use crate::fields::ConfigError;
 use crate::os;
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// Digits of the time that begins the name of a timestamped backup: YYYYMMDDhhmmss.
 const TIME_DIGITS: usize = 14;
@@ -125,7 +125,7 @@ impl BackupListing {
         let mut unknown: Vec<_> = unknown
             .filter_map(|file| Some((file.stored_at, time_of(&file.name, &plain)?, file)))
             .collect();
-        crate::sorting::by_key(&mut unknown, |(stored_at, time, _)| (*stored_at, *time));
+        crate::util::sorting::by_key(&mut unknown, |(stored_at, time, _)| (*stored_at, *time));
         let mut unlabelled = Vec::new();
         for (count, (_, time, file)) in unknown.into_iter().rev().enumerate() {
             let label = if count < LABELS_MAX { self.label(&file.name) } else { None };
@@ -244,7 +244,7 @@ fn by_name(
             // With backups of one name, a file with a time is one that was set aside.
             && last.is_none_or(|last| last.backup.name != plain)
     });
-    crate::sorting::by_key(&mut unlabelled, |(time, _)| *time);
+    crate::util::sorting::by_key(&mut unlabelled, |(time, _)| *time);
     let place = |((taken_at, number), file): DatedFile<'_>, last: Option<&StoredState>| {
         let mut state = StoredState::of(
             target,

@@ -8,8 +8,8 @@ use super::store::{ArchiveError, ArchiveStore};
 use crate::backends::BackendConfig;
 use crate::encrypt::{EncryptionKeys, Identities, KeyError};
 use crate::fields::{ConfigError, Fields, expand};
-use crate::stop::Stop;
 use crate::text;
+use crate::util::stop::Stop;
 
 /// Each target costs threads, memory and a copy of the database on the disk.
 const TARGETS_MAX: usize = 8;

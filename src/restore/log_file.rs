@@ -146,7 +146,7 @@ pub(crate) fn push(content: &mut Vec<u8>, entry: &Entry) {
 
 /// Decodes the packed content of a log file: at least one entry, and all consecutive.
 pub(crate) fn entries(packed: impl Read) -> Option<Vec<Entry>> {
-    let content = crate::streams::start(zstd::Decoder::new(packed).ok()?, BYTES_MAX).ok()?;
+    let content = crate::util::streams::start(zstd::Decoder::new(packed).ok()?, BYTES_MAX).ok()?;
     let (mut rest, mut entries) = (content.as_slice(), Vec::<Entry>::new());
     while !rest.is_empty() || entries.is_empty() {
         let id = EntryId { index: number(&mut rest)?, term: number(&mut rest)? };

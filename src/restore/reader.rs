@@ -10,8 +10,8 @@ use super::moment::{Moment, Point, local_time};
 use super::store::{ArchiveDamage, ArchiveError, ArchiveStore, OrDamage};
 use super::takeover::SuccessorTimeline;
 use crate::os;
-use crate::stop::Stop;
 use crate::storage::Entry;
+use crate::util::stop::Stop;
 
 /// An entry that is further ahead of this machine's clock was dated by a wrong clock.
 const SKEW_MAX_MS: i64 = 600_000;
@@ -298,7 +298,7 @@ pub(super) fn add_later_backups<'c>(
     store: &ArchiveStore,
 ) -> Result<(), ArchiveError> {
     let mut bases: Vec<_> = backups.filter_map(catalogue::BackupRecord::base).collect();
-    crate::sorting::by_key(&mut bases, |(_, base)| base.entry());
+    crate::util::sorting::by_key(&mut bases, |(_, base)| base.entry());
     for (timeline, base) in bases {
         let is_later = index.bases.last().is_none_or(|last| last.entry() < base.entry());
         if timeline == index.timeline && is_later && store.has(&base.name)? {

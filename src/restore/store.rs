@@ -17,9 +17,9 @@ use crate::backends::{
 };
 use crate::encrypt::{DecryptionError, EncryptionKeys};
 use crate::fields::ConfigError;
-use crate::stop::Stop;
 use crate::storage::Entry;
-use crate::streams;
+use crate::util::stop::Stop;
+use crate::util::streams;
 
 /// The file that lists the timelines. It is plain text, so that an operator can repair it.
 pub(crate) const TIMELINES: &str = "timelines";

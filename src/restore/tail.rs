@@ -15,7 +15,7 @@ use crate::encrypt::Identities;
 use crate::node::{ArchiveSource, ArchivedTimeline, TakeEntries, body_of};
 use crate::os;
 use crate::raft::{EntryId, Index};
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// The file of `-auto-backup`.
 pub(crate) struct ConfiguredArchives(pub(crate) PathBuf);

@@ -10,7 +10,7 @@ use super::location::TargetLocation;
 use super::moment::{Moment, Point};
 use super::store::ArchiveError;
 use crate::fields::Fields;
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// What has passed the checks.
 pub(crate) struct VerifiedBackup {

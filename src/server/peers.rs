@@ -22,7 +22,8 @@ use crate::node::{self, Node, Reach};
 use crate::stats::{self, Stat};
 use crate::storage::outbox::Outbox;
 use crate::transport::{self, Inbound, SECRET_HEADER};
-use crate::{api, backup, cdc, streams};
+use crate::util::streams;
+use crate::{api, backup, cdc};
 
 /// Size limit of a JSON request. A membership of 1,000 nodes needs a tenth of it.
 const QUESTION_BYTES_MAX: u64 = 1 << 20;

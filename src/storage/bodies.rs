@@ -13,8 +13,9 @@ use std::thread::JoinHandle;
 use sha2::{Digest as _, Sha256};
 
 use super::durable;
+use crate::os;
 use crate::stats::{self, Stat};
-use crate::{hex, os};
+use crate::util::hex;
 
 /// The buffer size for verifying a body.
 const READ_BYTES: usize = 256 << 10;

@@ -24,7 +24,8 @@ use crate::command::Command;
 use crate::raft::{Append, EntryId, Index};
 use crate::stats::{self, Stat};
 use crate::storage::{Entry, ReadError, Reader};
-use crate::{hex, memory, os};
+use crate::util::hex;
+use crate::{memory, os};
 
 /// The approximate size of an entry without its body. The log's reader uses the same value.
 const ENTRY_OVERHEAD_BYTES: usize = 64;

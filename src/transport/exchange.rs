@@ -13,10 +13,10 @@ use super::interfaces::{BodySource, Events, SnapshotSource};
 use super::limits::{ANSWER_BYTES_MAX, BULK_MAX, END_MAX, URGENT_MAX};
 use super::own::Own;
 use super::peer::{Lane, Peer};
-use crate::hex;
 use crate::raft::{Index, Message, Term};
 use crate::stats::{self, Stat};
 use crate::storage::Reader;
+use crate::util::hex;
 
 /// Characters kept of an error response. All of Quorlite's own messages fit.
 const REFUSAL_LETTERS: usize = 400;

@@ -27,12 +27,12 @@ use super::receiving::{
 };
 use super::sending::{BODY_PATH, SNAPSHOT_PATH};
 use crate::command::Command;
-use crate::hex;
 use crate::http::{Content, Handler, Method, Reply, Request};
 use crate::raft::{self, EntryId, EntryKind, Head, Index, Message, NodeId, Payload};
 use crate::stats::{self, Stat};
 use crate::storage::bodies::Bodies;
 use crate::storage::{BODY_BYTES_MAX, Entry, Reader};
+use crate::util::hex;
 
 /// The maximum size of a body or snapshot request.
 const TRANSFER_BYTES_MAX: u64 =

@@ -13,9 +13,10 @@ use subtle::ConstantTimeEq as _;
 
 use super::limits::NAME_BYTES_MAX;
 use super::quiescence::Quiescence;
+use crate::os;
 use crate::raft::{NodeId, Term};
 use crate::tls::Caller;
-use crate::{hex, os};
+use crate::util::hex;
 
 /// The header that carries the secret, on every request from node to node.
 pub const SECRET_HEADER: &str = "x-quorlite-secret";

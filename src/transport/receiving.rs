@@ -16,9 +16,10 @@ use super::interfaces::ReceivedSnapshot;
 use super::limits::{
     BODIES_INCOMING_MAX, INCOMING_IDLE_MAX, INCOMING_IDLE_MIN, SPACE_RESERVE, SYNC_BYTES,
 };
+use crate::os;
 use crate::raft::{EntryId, NodeId, Term};
 use crate::storage::bodies::{Bodies, Body, Staging};
-use crate::{hex, os};
+use crate::util::hex;
 
 /// The status for a finished transfer with the wrong hash or length.
 pub(super) const ALTERED: u16 = 422;

@@ -26,8 +26,9 @@ use super::limits::{
 };
 use super::peer::SnapshotOrder;
 use super::receiving::{ALTERED, BUSY, MALFORMED, UNKNOWN};
+use crate::os;
 use crate::raft::{EntryId, NodeId};
-use crate::{hex, os};
+use crate::util::hex;
 
 /// The request path for snapshot transfers.
 pub(super) const SNAPSHOT_PATH: &str = "/raft/snapshot";

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use super::contents::FrameContents;
 use super::frame::{self, BadFrame, FrameEnvelope, VERSION};
 use super::limits::PIECE_BYTES;
-use crate::hex;
 use crate::raft::{EntryId, EntryKind, Payload};
 use crate::storage::Entry;
+use crate::util::hex;
 
 const LAST: EntryId = EntryId { term: 6, index: 9 };
 

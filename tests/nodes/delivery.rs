@@ -7,11 +7,11 @@ use crossbeam_channel::bounded;
 use super::network::{Endpoint, FullSnapshot, InFlight, OutboxItem, Packet};
 use super::node::{ELECTION, Node, RunningNode, WaitingPeer, read_body};
 use super::world::World;
-use crate::hex;
 use crate::os::lock;
 use crate::raft::{Message, NodeId, Payload};
 use crate::storage::bodies::{Body, Staging};
 use crate::transport::{Events as _, Inbox as _, Known, ReceivedSnapshot, body_needed, heads};
+use crate::util::hex;
 
 /// Timeout in milliseconds for an unanswered append. `MESSAGE_MAX` applies to small messages.
 const APPEND_MAX: u64 = 8_000;

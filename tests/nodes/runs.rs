@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
 use super::world::World;
-use crate::injected_bug::{InjectedBug, plant};
+use crate::util::injected_bug::{InjectedBug, plant};
 
 /// Number of seeds that the tests run.
 const SEEDS: u64 = 6;

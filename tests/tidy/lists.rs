@@ -9,7 +9,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
         "cdc",
         &[
             "auth", "command", "db", "fields", "node", "os", "outbound", "backends", "proxy",
-            "stats", "stop", "storage", "text", "tls",
+            "stats", "storage", "text", "tls",
         ],
     ),
     ("extensions", &["db", "node", "os", "storage"]),
@@ -19,41 +19,40 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("fields", &["duration", "size"]),
     ("outbound", &["auth", "os", "proxy", "tls"]),
     ("db", &["command", "encrypt", "memory", "raft", "released", "stats", "storage", "text", "os"]),
-    ("stop", &[]),
     ("encrypt", &["text"]),
     (
         "backends",
         &[
-            "duration", "fields", "memory", "os", "outbound", "proxy", "stats", "stop", "storage",
-            "text", "tls",
+            "duration", "fields", "memory", "os", "outbound", "proxy", "stats", "storage", "text",
+            "tls",
         ],
     ),
     (
         "archive",
         &[
             "command", "db", "duration", "encrypt", "fields", "memory", "node", "os", "restore",
-            "backends", "stop", "storage",
+            "backends", "storage",
         ],
     ),
     (
         "restore",
         &[
             "command", "db", "encrypt", "fields", "node", "os", "backends", "raft", "stats",
-            "stop", "storage", "text",
+            "storage", "text",
         ],
     ),
     (
         "backup",
         &[
             "archive", "db", "duration", "encrypt", "fields", "memory", "node", "os", "outbound",
-            "restore", "backends", "proxy", "released", "tls", "stats", "stop", "storage", "text",
+            "restore", "backends", "proxy", "released", "tls", "stats", "storage", "text",
         ],
     ),
     (
         "released",
         &[
             "api", "archive", "auth", "backup", "command", "config", "db", "encrypt", "fields",
-            "node", "restore", "backends", "stop", "tls",
+            "node", "restore", "backends", "tls",
         ],
     ),
     ("http", &["os", "tls"]),
@@ -81,7 +80,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
         "api",
         &[
             "auth", "backup", "command", "db", "duration", "encrypt", "http", "memory", "restore",
-            "node", "stats", "stop", "os", "outbound", "text", "tls",
+            "node", "stats", "os", "outbound", "text", "tls",
         ],
     ),
     ("auth", &["memory", "os", "text"]),
@@ -104,7 +103,6 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
             "restore",
             "proxy",
             "size",
-            "stop",
             "storage",
             "text",
             "tls",
@@ -120,18 +118,8 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("stats", &[]),
     ("text", &[]),
     ("tls", &[]),
-    ("error_code", &[]),
-    ("hex", &[]),
-    ("injected_bug", &[]),
-    ("separated", &[]),
-    ("sorting", &[]),
-    ("streams", &[]),
-    ("utc", &[]),
+    ("util", &[]),
 ];
-
-/// Modules of pure functions that every layer may use.
-pub(super) const HELPERS: &[&str] =
-    &["error_code", "injected_bug", "hex", "separated", "sorting", "streams", "utc"];
 
 /// Restricted words, each with the path prefixes in `src/` where it is allowed.
 pub(super) const FENCES: [(&str, &[&str]); 16] = [

@@ -11,7 +11,7 @@ mod planted;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use self::lists::{DEPENDENCIES, FENCES, HELPERS, LAYERS, NEVER, UNSAFE};
+use self::lists::{DEPENDENCIES, FENCES, LAYERS, NEVER, UNSAFE};
 
 /// Maximum lines per file, without the unit tests at its end.
 const LINES_MAX: usize = 500;
@@ -69,11 +69,7 @@ fn layers(path: &str, text: &str) -> Vec<Finding> {
                     item.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(item.len());
                 let named = &item[..end];
                 let is_module = LAYERS.iter().any(|(folder, _)| *folder == named);
-                if is_module
-                    && named != top
-                    && !HELPERS.contains(&named)
-                    && !allowed.contains(&named)
-                {
+                if is_module && named != top && named != "util" && !allowed.contains(&named) {
                     findings.push((number + 1, format!("{top} may not name {named}")));
                 }
             }

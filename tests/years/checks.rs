@@ -12,7 +12,7 @@ use crate::backup::target_status::TargetStatus;
 use crate::db::lineage::Lineage;
 use crate::os;
 use crate::restore::{BackupCandidates, TimelineOptions};
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// Number of fault-free days after which a new backup must exist.
 const HEALTHY_DAYS: u32 = 3;

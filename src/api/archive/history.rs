@@ -12,7 +12,7 @@ use crate::api::params::QueryFlag;
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::command::history::{self, is_partial};
 use crate::restore::ArchiveError;
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// A page ends with the entry that gives it this many statements.
 const LISTED_MAX: usize = 100;

@@ -22,7 +22,7 @@ use crate::db::upload::Room;
 use crate::node::{Accept, Format};
 use crate::restore::revert::{self, HistoryPage, PlannedRevert, RevertRefusal, RevertRequest};
 use crate::restore::{Archive, Moment};
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 const NO_ENTRY: &str = "name the entry: index=ENTRY";
 

@@ -27,7 +27,7 @@ use crate::db::upload::Room;
 use crate::memory::MemoryJob;
 use crate::node::{Accept, Reading};
 use crate::restore::{ArchiveError, Moment, Step};
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 const NO_ARCHIVE: &str = "the leader keeps no archive: add \"log\": \"10s\" to the file of \
     -auto-backup on every node";

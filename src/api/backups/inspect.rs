@@ -21,7 +21,7 @@ use crate::db::splitter::Statements;
 use crate::db::upload::{Kind, Room, Upload};
 use crate::db::work::Interrupter;
 use crate::os;
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// The names that a script drops or rewrites are held in memory. No real schema has as many.
 const NAMES_BYTES_MAX: usize = 256 << 10;

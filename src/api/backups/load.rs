@@ -27,8 +27,8 @@ use crate::encrypt::is_encrypted;
 use crate::http::{Method, Reply, Request};
 use crate::node::{Accept, Answer, LoadError, ProposeError};
 use crate::stats::{self, Stat};
-use crate::streams;
 use crate::text::Utf8;
+use crate::util::streams;
 
 /// Bytes to peek at, enough for the pragmas at the start of a script.
 const PEEK_BYTES: usize = 512;

@@ -4,9 +4,9 @@
 //! never produces the last kind, because an SQL error is an ordinary outcome.
 
 use super::reply::NOT_DONE;
-use crate::error_code::ErrorCode;
 use crate::memory::MemoryShortage;
 use crate::node::{BackupError, LoadError, MemberError, ProposeError, ReadError};
+use crate::util::error_code::ErrorCode;
 
 /// How a failure is reported to the client.
 #[derive(Debug, PartialEq, Eq)]

@@ -10,9 +10,9 @@ use std::borrow::Cow;
 use std::io::Read;
 use std::time::Duration;
 
-use crate::error_code::{self, ErrorCode};
 use crate::http::{Content, Push, Reply};
-use crate::streams::ReaderWithPermit;
+use crate::util::error_code::{self, ErrorCode};
+use crate::util::streams::ReaderWithPermit;
 
 /// The JSON content type, spelled as in rqlite.
 pub(in crate::api) const JSON: &str = "application/json; charset=utf-8";

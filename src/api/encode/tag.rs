@@ -6,7 +6,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::api::backups::conditions::WEAK;
 use crate::db::outcome::{Cell, Columns, Outcome, Receiver, Row};
-use crate::hex;
+use crate::util::hex;
 
 /// Enough that no two results ever share a tag.
 const TAG_BYTES: usize = 16;

@@ -16,7 +16,7 @@ use super::results::{ResponseSink, ResultOptions};
 use super::rows::{BUFFER_BYTES_MAX, OutcomeCounts};
 use crate::db::outcome::{Cell, Columns, Outcome, Receiver, Row, StatementResult};
 use crate::node::ReadError;
-use crate::separated::{
+use crate::util::separated::{
     TSV_NULL, escaped, formula_guard, name_needs_quotes, needs_quotes, within_quotes,
 };
 

@@ -142,7 +142,7 @@ fn first_reached(authority: &str, deadline: Instant) -> Result<TcpStream, Error>
             ErrorKind::WouldBlock => Error::Io(error),
             _ => Error::HostNotFound,
         })?;
-    crate::sorting::by_key(&mut addresses, SocketAddr::is_ipv6);
+    crate::util::sorting::by_key(&mut addresses, SocketAddr::is_ipv6);
     let mut reached = Err(Error::HostNotFound);
     for address in &addresses {
         reached = reached.or_else(|_| match left() {

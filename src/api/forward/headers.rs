@@ -8,8 +8,8 @@ use std::borrow::Cow;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use ureq::http::HeaderMap;
 
-use crate::error_code;
 use crate::http::Header;
+use crate::util::error_code;
 
 /// Header set by a node that gets a forwarded request but is not the leader.
 pub(in crate::api) const NOT_LEADER: &str = "X-QUORLITE-NOT-LEADER";

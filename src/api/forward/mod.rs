@@ -35,8 +35,9 @@ use serde_json::Value;
 
 use crate::http::{Client, Method, Reply};
 use crate::node::Handle;
+use crate::os;
 use crate::tls::Caller;
-use crate::{os, streams};
+use crate::util::streams;
 use attempt::{AttemptError, ForwardAttempt};
 use pool::LeaderPool;
 use retry::RetryBudget;

@@ -13,10 +13,10 @@ use crate::db::session::{
     SessionContext, SessionStep, SessionStepResult, StepAction, StepCondition, StepError,
 };
 use crate::db::splitter::Splitter;
-use crate::error_code::{ErrorCode, NOT_PERMITTED};
 use crate::memory::{MemoryShortage, Reservation};
 use crate::node::{ClientRequestState, LOST, Session, SessionError, lost};
 use crate::os;
+use crate::util::error_code::{ErrorCode, NOT_PERMITTED};
 
 /// The texts that a session may store. JavaScript's client stores up to 30.
 const STORED_MAX: usize = 128;

@@ -19,7 +19,8 @@ use crate::api::guards::memory;
 use crate::api::routes::ROUTES;
 use crate::api::{Api, RQLITE_VERSION, VERSION};
 use crate::node::{DatabaseStatus, Status};
-use crate::{auth, db, duration, os, stats, utc};
+use crate::util::utc;
+use crate::{auth, db, duration, os, stats};
 
 /// Timeout for probing the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);

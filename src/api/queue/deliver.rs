@@ -13,10 +13,10 @@ use serde::Deserialize;
 use crate::api::forward::{Fate, LeaderClient, Outgoing, Passed, Terms, Upload};
 use crate::command::{Batch, Statement};
 use crate::db::outcome::StatementResult;
-use crate::error_code::ErrorCode;
 use crate::http::{Content, Method, Reply};
 use crate::node::ProposeError;
 use crate::stats::{self, Stat};
+use crate::util::error_code::ErrorCode;
 
 /// Timeout for a batch forwarded to the leader.
 const FORWARD_MAX: Duration = Duration::from_secs(60);

@@ -13,8 +13,9 @@ use super::failure::BucketError;
 use crate::backends::BackendPurpose;
 use crate::fields::ConfigError;
 use crate::os::{self, Worker};
-use crate::stop::Stop;
-use crate::{outbound, proxy, streams, tls};
+use crate::util::stop::Stop;
+use crate::util::streams;
+use crate::{outbound, proxy, tls};
 
 /// Timeout for resolving a host, and for connecting to it.
 const CONNECT_MAX: Duration = Duration::from_secs(10);

@@ -189,7 +189,7 @@ impl<S: ObjectStore> StorageBackend for S {
         if !matches!(content, FileRole::Catalogue) {
             return Ok(self.upload(&key, content, &mut GuardedReader { source, may_replace })?);
         }
-        let body = crate::streams::start(source, u64::MAX)?;
+        let body = crate::util::streams::start(source, u64::MAX)?;
         may_replace()?;
         Ok(self.put_document(&key, &context, &body)?)
     }

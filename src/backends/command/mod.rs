@@ -23,7 +23,7 @@ use super::backend::{
     LOG, ListedFile, PutRequest, StorageBackend, VERSIONS, optional,
 };
 use crate::fields::{ConfigError, Fields, forbid};
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 pub(crate) use self::program::CommandError;
 

@@ -20,8 +20,9 @@ use rustix::io::ioctl_fionread;
 use rustix::process::Pid;
 
 use super::program::{CommandError, CommandFailure, ExternalCommand, StderrTail, Variables, kill};
-use crate::stop::Stop;
-use crate::{os, streams};
+use crate::os;
+use crate::util::stop::Stop;
+use crate::util::streams;
 
 /// Interval between checks of the command's progress.
 const POLL_EVERY: Duration = Duration::from_millis(10);

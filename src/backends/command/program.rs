@@ -13,7 +13,7 @@ use crossbeam_channel::{Receiver, bounded};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::os;
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// Shells that may support `pipefail`, the most portable first.
 const SHELLS: [&str; 2] = ["sh", "bash"];

@@ -31,9 +31,9 @@ use super::{ListedFile, throttle};
 use crate::fields::{ConfigError, Fields, forbid};
 use crate::os;
 use crate::stats::{self, Stat};
-use crate::stop::Stop;
 use crate::storage::copies;
 use crate::storage::durable::{self, TemporaryPath};
+use crate::util::stop::Stop;
 
 /// Name prefix of temporary files.
 const UNFINISHED: &str = ".upload-";
@@ -307,7 +307,7 @@ impl StorageBackend for FolderBackend {
 
     /// Takes no lock, because retention removes only backups.
     fn read(&self, name: &str) -> Result<Vec<u8>, BackendError> {
-        let read = crate::streams::start(self.open_file(name)?, u64::MAX);
+        let read = crate::util::streams::start(self.open_file(name)?, u64::MAX);
         read.map_err(|error| BackendError::Temporary(self.unreadable(name, &error)))
     }
 

@@ -18,8 +18,8 @@ use super::settings::{GcsSettings, encode, is_url};
 use crate::backends::BackendPurpose;
 use crate::backends::bucket::{BucketError, BucketHttpClient, BucketRequest, BucketResponse};
 use crate::fields::{ConfigError, Fields};
-use crate::stop::Stop;
 use crate::tls::{CannotSign, RsaKey};
+use crate::util::stop::Stop;
 use crate::{os, text};
 
 /// A token is renewed this long before it expires, so that it outlasts a slow request.

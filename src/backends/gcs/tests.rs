@@ -8,7 +8,7 @@ use crate::backends::{
     BackendError, BackendPurpose, FileRole, ListedFile, PutRequest, StorageBackend as _,
 };
 use crate::fields::Fields;
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// Runs `work` against these answers, and returns the requests after the one for a token.
 fn run<T>(answers: &[(&str, &str)], work: impl FnOnce(GcsClient) -> T) -> (T, Vec<String>) {

@@ -26,7 +26,7 @@ use crate::backends::bucket::{
 };
 use crate::fields::{ConfigError, Fields};
 use crate::os;
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// How long a signature is valid. A request is sent as soon as it is signed.
 const SIGNATURE_SECONDS: u64 = 900;

@@ -13,7 +13,7 @@ use crate::backends::{
 };
 use crate::fields::Fields;
 use crate::os;
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// Idle timeout of all requests but those that join or copy.
 const SILENCE_MAX: Duration = Duration::from_secs(2);

@@ -14,7 +14,7 @@ use crate::encrypt::Identities;
 use crate::fields::expand::EnvLookup;
 use crate::fields::{ConfigError, Fields, forbid};
 use crate::restore::{BackupListing, Moment, TargetLocation, TimeError};
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// Default idle timeout of a source.
 const TIMEOUT: Duration = Duration::from_secs(30);

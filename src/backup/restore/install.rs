@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use signal_hook::consts::SIGTERM;
 
 use super::{ADOPTED, Restore, remove};
-use crate::error_code::ErrorCode;
 use crate::node::{Handle, LoadError, ProposeError, Restored};
 use crate::os::{Sleeper, Worker};
 use crate::stats::{self, Stat};
-use crate::stop::Stop;
+use crate::util::error_code::ErrorCode;
+use crate::util::stop::Stop;
 
 /// Interval between leadership checks.
 const POLL_EVERY: Duration = Duration::from_millis(100);

@@ -31,9 +31,9 @@ use crate::restore::{
     TimeError, TimelineOptions,
 };
 use crate::stats::{self, Stat};
-use crate::stop::Stop;
 use crate::storage::lock::DirectoryLock;
 use crate::storage::{copies, durable};
+use crate::util::stop::Stop;
 
 pub use install::Installing;
 

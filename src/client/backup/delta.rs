@@ -18,7 +18,7 @@ use super::source::BackupSpec;
 use crate::client::connection::{OpenedBody, ServerResponse};
 use crate::client::failure::{Failure, Status};
 use crate::db::delta::{self, Patched};
-use crate::streams;
+use crate::util::streams;
 
 /// The old backup that a delta builds on.
 pub(super) struct DeltaBase {

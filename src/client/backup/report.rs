@@ -16,7 +16,7 @@ use crate::client::terminal::warn;
 use crate::client::values::name_of;
 use crate::db::load;
 use crate::duration::Span;
-use crate::hex;
+use crate::util::hex;
 
 /// A finished backup.
 pub(super) struct FinishedBackup {

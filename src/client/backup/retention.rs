@@ -160,7 +160,9 @@ impl<'a> BackupFolder<'a> {
 /// Returns the backups to remove when the newest `keep` are kept, oldest first.
 fn surplus(mut found: Vec<&BackupInFolder>, keep: usize) -> Vec<&BackupInFolder> {
     // The name breaks ties.
-    crate::sorting::by_key(&mut found, |it| (it.sidecar.sequence(), it.modified, it.path.clone()));
+    crate::util::sorting::by_key(&mut found, |it| {
+        (it.sidecar.sequence(), it.modified, it.path.clone())
+    });
     let newest_verified = found.iter().rposition(|backup| backup.sidecar.is_verified());
     let old = found.len().saturating_sub(keep);
     found.truncate(old);

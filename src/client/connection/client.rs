@@ -23,7 +23,7 @@ use super::send_state::{SendState, TrackingConnector, UnixConnector};
 use super::settings::{ConnectionSettings, Scheme};
 use crate::client::failure::Failure;
 use crate::client::interrupt::InFlightWrite;
-use crate::streams;
+use crate::util::streams;
 use crate::{duration, outbound, proxy, tls};
 
 /// The connect timeout.

@@ -11,8 +11,8 @@ use super::client::node_name;
 use super::lost;
 use super::request::SideEffect;
 use crate::client::failure::{Failure, Status};
-use crate::error_code::{self, ErrorCode};
-use crate::streams;
+use crate::util::error_code::{self, ErrorCode};
+use crate::util::streams;
 
 /// Maximum bytes shown of an error body.
 const ERROR_BYTES_MAX: u64 = 64 << 10;

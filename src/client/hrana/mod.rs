@@ -20,7 +20,7 @@ use super::results::{PartPosition, ResponseBody, WriteCounts};
 use super::session::Session;
 use crate::api::HranaResult;
 use crate::db::class::StatementClass;
-use crate::error_code::ErrorCode;
+use crate::util::error_code::ErrorCode;
 
 pub(super) use crate::db::nesting::TransactionNesting;
 pub(super) use spool::InputSpool;

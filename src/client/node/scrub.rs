@@ -21,7 +21,7 @@ use crate::client::point_in_time::{self, ArchiveOptions};
 use crate::client::session::Session;
 use crate::client::{inspect, terminal};
 use crate::db::scrub::Finding;
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// The request for the node's scrub state.
 const STATE: &str = "status?key=store.quorlite.scrub";

@@ -13,7 +13,7 @@ use std::io::{self, Write};
 use super::cell::CellValue;
 use super::{RowFormat, RowStyle};
 use crate::client::results::Rows;
-use crate::separated::{self, TSV_NULL, escaped, formula_guard, within_quotes};
+use crate::util::separated::{self, TSV_NULL, escaped, formula_guard, within_quotes};
 
 /// Writes RFC 4180 in which NULL and empty text, and every other text, can be told apart.
 pub(super) fn write_csv(

@@ -13,8 +13,8 @@ use crate::client::session::Session;
 use crate::client::terminal::show_logged_warnings;
 use crate::db::lineage::Lineage;
 use crate::restore::{self, BackupCandidates, FetchedBackup, Moment};
-use crate::stop::Stop;
 use crate::storage::copies;
+use crate::util::stop::Stop;
 
 /// The options that name a moment of an archive.
 #[derive(Debug, clap::Args)]

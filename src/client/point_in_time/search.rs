@@ -12,7 +12,7 @@ use crate::client::session::Session;
 use crate::client::terminal::warn;
 use crate::client::{live_cluster, private_folder};
 use crate::restore::{Archive, ArchiveError, ArchiveSet, Moment, TargetLocation, TimelineOptions};
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// The options that name an archive.
 #[derive(Debug, clap::Args)]

@@ -13,7 +13,8 @@ use crate::client::inspect::{self, InodeStamp};
 use crate::client::interrupt::TempPath;
 use crate::client::session::Session;
 use crate::client::sidecar::Sidecar;
-use crate::{encrypt, streams};
+use crate::encrypt;
+use crate::util::streams;
 
 /// A file, or a stream.
 pub(in crate::client) struct RestoreInput {

@@ -15,8 +15,8 @@ use crate::client::connection::{
 use crate::client::failure::{Failure, Status};
 use crate::client::session::Session;
 use crate::client::terminal::Terminal;
-use crate::error_code::ErrorCode;
-use crate::streams;
+use crate::util::error_code::ErrorCode;
+use crate::util::streams;
 
 /// Longest time a server may check a file and replicate it to a quorum: a terabyte at the pace of
 /// a slow disk takes some hours.

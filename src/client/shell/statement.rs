@@ -18,7 +18,7 @@ use crate::client::values::name_of;
 use crate::db::class::StatementClass;
 use crate::db::lexer::{Kind, Tokens};
 use crate::db::splitter::Splitter;
-use crate::error_code::ErrorCode;
+use crate::util::error_code::ErrorCode;
 
 /// Why `--batch` and the shell cannot run a transaction on an old server, and what can.
 pub(super) const NO_SESSIONS: &str = "needs a session, and this server has none: upgrade all \

@@ -14,8 +14,9 @@ use super::archive::{self, Archive};
 use super::load::{LoadError, Pack};
 use crate::db::files::header::{DatabaseHeader, HEADER_BYTES, MAGIC_PREFIX};
 use crate::db::files::replace::{JOURNAL_BYTES_AT, WAL_BYTES};
+use crate::os;
 use crate::text::{self, Malformed, Utf8};
-use crate::{os, streams};
+use crate::util::streams;
 
 /// The gzip magic bytes (RFC 1952, section 2.3.1).
 pub const GZIP: [u8; 2] = [0x1f, 0x8b];

@@ -16,9 +16,9 @@ use super::checksum::{self, PageId};
 use super::page_sums::{PageLocation, PageSums};
 use super::wal;
 use crate::db::run::fault::PageCorruption;
-use crate::injected_bug::{InjectedBug, planted};
 use crate::os;
 use crate::storage::durable;
+use crate::util::injected_bug::{InjectedBug, planted};
 
 /// Reads of a page that nobody had fail at once for this long, so that they do not queue up.
 const RETRY_AFTER: Duration = Duration::from_millis(500);

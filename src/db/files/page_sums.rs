@@ -13,9 +13,9 @@ use super::healing::{CorruptPages, Healer};
 use super::resident::ResidentPages;
 use super::sums_table::{self, SumsTable};
 use super::wal::{self, FrameSummary};
-use crate::injected_bug::{InjectedBug, planted};
 use crate::memory;
 use crate::storage::durable;
+use crate::util::injected_bug::{InjectedBug, planted};
 
 /// Where a page is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

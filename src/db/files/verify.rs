@@ -16,8 +16,8 @@ use super::spare_mark;
 use super::sums_table::{self, NAME, SumsTable};
 use super::wal::{self, FrameSummary};
 use crate::db::run::connection::PAGE_BYTES;
-use crate::injected_bug::{InjectedBug, planted};
 use crate::storage::durable;
+use crate::util::injected_bug::{InjectedBug, planted};
 
 /// A database as its mark describes it.
 #[derive(Clone, Debug)]

@@ -6,8 +6,8 @@ use super::authorizer::ConnectionMode;
 use super::connection::{VALUE_BYTES_MAX, written_bytes_max};
 use super::execute::{ExecError, Executor};
 use super::fault::{self, Fault};
-use crate::error_code::ErrorCode;
 use crate::memory::{self, MemoryShortage};
+use crate::util::error_code::ErrorCode;
 
 impl Executor<'_> {
     /// Without memory, SQLite may roll back the whole open transaction. The request's next

@@ -12,8 +12,8 @@ use super::raw;
 use crate::db::export::dump::{RowStorage, ShadowTables, VirtualModule};
 use crate::db::sql::lexer::Tokens;
 use crate::db::sql::scan;
-use crate::error_code::MEMORY_LIMIT;
 use crate::memory;
+use crate::util::error_code::MEMORY_LIMIT;
 
 const HAS_DEFERRED: &str = "SELECT EXISTS(SELECT 1 FROM main.sqlite_schema
                             WHERE type='table' AND instr(upper(sql), 'DEFERRED'))";

@@ -4,7 +4,7 @@
 use super::class::StatementClass;
 use super::lexer::{self, Kind, Tokens};
 use crate::command::{Parameters, Statement, Value};
-use crate::hex;
+use crate::util::hex;
 
 /// The most values that are read ahead of their statements. They take 256 KiB beside their text.
 const READ_VALUES_MAX: usize = 8192;

@@ -23,7 +23,7 @@ use crate::node::requests::{Backup, BackupError, BackupHead, Content, Format};
 use crate::node::status::BackupsStatus;
 use crate::os;
 use crate::raft::EntryId;
-use crate::streams::ReaderWithPermit;
+use crate::util::streams::ReaderWithPermit;
 
 /// Disk space kept free for the log while a vacuumed copy is made.
 const FREE_BYTES_MIN: u64 = 32 << 20;

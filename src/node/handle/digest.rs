@@ -13,11 +13,11 @@ use super::backups::{self, PinError};
 use super::{Handle, HandleInner};
 use crate::db::dump::{self, Selection};
 use crate::db::snapshot::Snapshot;
-use crate::hex;
 use crate::node::messages::{PinAt, WriterOrder};
 use crate::node::requests::{BackupError, DigestError};
 use crate::node::shared::NotApplied;
 use crate::raft::{EntryId, Index};
+use crate::util::hex;
 
 const PIECE_BYTES: usize = 64 << 10;
 

@@ -19,7 +19,6 @@ use crate::db::outcome::Receiver;
 use crate::db::previous::Previous;
 use crate::db::readers::{self, Gone, QueryOptions};
 use crate::db::{redact, scan};
-use crate::injected_bug::{InjectedBug, planted};
 use crate::node::messages::ConsensusEvent;
 use crate::node::proposals::WriteOptions;
 use crate::node::requests::{Allowance, Freshness, Level, ProposeError, Query, ReadError};
@@ -29,6 +28,7 @@ use crate::node::status::ReadFaults;
 use crate::os;
 use crate::raft::{Index, Term};
 use crate::stats::{self, Stat};
+use crate::util::injected_bug::{InjectedBug, planted};
 
 thread_local! {
     /// The wait of a connection for its read index.

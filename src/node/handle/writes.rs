@@ -16,13 +16,13 @@ use crate::command::{Batch, Statement, Value, Work, parse_statements};
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::lineage::Lineage;
 use crate::db::outcome::StatementResult;
-use crate::error_code::ErrorCode;
 use crate::memory;
 use crate::node::loads::{BODY_STALL_MAX, Replaces, StagedBody, stalled};
 use crate::node::messages::{ConsensusEvent, WriterOrder, ask};
 use crate::node::proposals::{Proposal, WriteOptions, WriterRequest};
 use crate::node::requests::{Accept, Allowance, Answer, AnswerReceiver, LoadError, ProposeError};
 use crate::node::shared::SharedState;
+use crate::util::error_code::ErrorCode;
 
 /// How often a waiting caller checks whether its proposal has stalled.
 const STALL_CHECK_EVERY: Duration = Duration::from_secs(1);

@@ -19,12 +19,12 @@
 
 use super::facts::{LocalData, NodeFacts, NodePhase, PeerAnswers};
 use super::files::Successor;
-use crate::injected_bug::{InjectedBug, planted};
 use crate::node::cluster::membership::Member;
 use crate::node::joining::clones;
 use crate::node::joining::error::CloneConflict;
 use crate::node::joining::info::NodeInfo;
 use crate::node::settings::ClusterSettings;
+use crate::util::injected_bug::{InjectedBug, planted};
 
 #[derive(Debug)]
 pub(super) enum IdentityAction {

@@ -6,10 +6,10 @@ use std::thread;
 use serde_json::{Value, json};
 
 use super::files::Successor;
-use crate::injected_bug::{InjectedBug, planted};
 use crate::node::cluster::membership::{Member, Membership};
 use crate::node::joining::calls::PeerCaller;
 use crate::node::joining::info::{LastEntry, NodeInfo};
+use crate::util::injected_bug::{InjectedBug, planted};
 
 /// The answers of other nodes, each with the address that was called.
 pub(in crate::node) type PeerAnswers = Vec<(String, NodeInfo)>;

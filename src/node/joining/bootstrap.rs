@@ -256,7 +256,7 @@ impl BootstrapPoll {
         if nodes.is_empty() {
             return RoundOutcome::Waits(JoinError::BoundElsewhere(join_state.own().id.clone()));
         }
-        crate::sorting::by_key(&mut nodes, |(info, _)| info.leader.is_none());
+        crate::util::sorting::by_key(&mut nodes, |(info, _)| info.leader.is_none());
         RoundOutcome::Join(nodes.into_iter().map(|(_, address)| address.clone()).collect())
     }
 }
@@ -273,7 +273,7 @@ fn all_addresses(addresses: &[String], join_state: &JoinState) -> Vec<String> {
 
 /// Picks the initial voters, founder first.
 fn founders(expected: usize, mut found: Vec<Member>) -> Result<Vec<Member>, JoinError> {
-    crate::sorting::by(&mut found, |one, other| one.id.cmp(&other.id));
+    crate::util::sorting::by(&mut found, |one, other| one.id.cmp(&other.id));
     for pair in found.windows(2) {
         if pair[0].id == pair[1].id {
             let (one, other) = (pair[0].raft_address.clone(), pair[1].raft_address.clone());

@@ -19,13 +19,13 @@ use crate::db::session::{
     StepOutput,
 };
 use crate::db::session_reader::SessionReader;
-use crate::error_code::NOT_PERMITTED;
-use crate::injected_bug::{InjectedBug, planted};
 use crate::memory::MemoryJob;
 use crate::node::requests::ProposeError;
 use crate::node::shared::{RequestPermit, SharedState};
 use crate::os;
 use crate::raft::EntryId;
+use crate::util::error_code::NOT_PERMITTED;
+use crate::util::injected_bug::{InjectedBug, planted};
 
 /// A session and its entry in the table, without what they point to.
 const SESSION_BYTES: u64 = 1 << 10;

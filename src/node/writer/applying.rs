@@ -15,7 +15,6 @@ use crate::db::apply::Task;
 use crate::db::drafting::{PagesTask, Written};
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::outcome::{Outcome, StatementResult};
-use crate::injected_bug::{InjectedBug, planted};
 use crate::node::directory::skipped;
 use crate::node::messages::ScrubTask::{Differs, Repair};
 use crate::node::proposals::{NewEntry, PendingReply, ReplyTo};
@@ -24,6 +23,7 @@ use crate::os;
 use crate::raft::{EntryId, EntryKind, Index};
 use crate::stats::{self, Stat};
 use crate::storage::Entry;
+use crate::util::injected_bug::{InjectedBug, planted};
 
 /// Entries per SQLite transaction. Trades the cost of commits against the first entry's latency.
 const ENTRIES_PER_TRANSACTION: usize = 512;

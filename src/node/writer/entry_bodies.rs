@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Sender;
 
 use crate::db::fault::Fault;
-use crate::injected_bug::{InjectedBug, planted};
 use crate::node::bodies::BodyRefs;
 use crate::node::clocks::is_due;
 use crate::node::messages::ScrubTask;
 use crate::os;
 use crate::raft::Index;
 use crate::storage::durable;
+use crate::util::injected_bug::{InjectedBug, planted};
 
 /// Interval between requests for a missing body.
 const WANT_EVERY: Duration = Duration::from_secs(5);

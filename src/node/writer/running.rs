@@ -17,7 +17,6 @@ use crate::command::Asked;
 use crate::db::apply::{self, Task};
 use crate::db::drafting::Drafted;
 use crate::db::fault::{Fault, FaultKind};
-use crate::injected_bug::{InjectedBug, planted};
 use crate::node::legacy::{self, WriteRoute};
 use crate::node::loads::StagedBody;
 use crate::node::messages::ConsensusEvent;
@@ -27,6 +26,7 @@ use crate::node::proposals::{
 use crate::node::requests::{Allowance, ProposeError};
 use crate::node::sessions::request::SessionRequest;
 use crate::raft::EntryId;
+use crate::util::injected_bug::{InjectedBug, planted};
 use crate::{memory, os};
 
 /// Requests per entry. Trades the cost of an entry against the first request's latency.

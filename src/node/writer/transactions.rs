@@ -10,7 +10,6 @@ use super::Writer;
 use crate::command::Asked;
 use crate::db::calls::{CallEnd, CallResult};
 use crate::db::session::{SessionStepResult, StepError};
-use crate::injected_bug::{InjectedBug, planted};
 use crate::node::proposals::WriterRequest;
 use crate::node::requests::ProposeError;
 use crate::node::sessions::request::{LOST, SessionRequest, TransactionToken, lost};
@@ -18,6 +17,7 @@ use crate::node::sessions::write_lease::{NextStatement, WriteLease};
 use crate::node::shared::LeaseHolder;
 use crate::os;
 use crate::raft::Term;
+use crate::util::injected_bug::{InjectedBug, planted};
 
 /// The waiting writes that `/status` names.
 const WAITERS_SHOWN: usize = 16;

@@ -205,7 +205,7 @@ impl Catalogue {
     }
 
     fn of(sequence: u64, mut records: Vec<BackupRecord>) -> Self {
-        crate::sorting::by_key(&mut records, |record| record.sequence);
+        crate::util::sorting::by_key(&mut records, |record| record.sequence);
         let highest = records.last().map_or(0, |record| record.sequence);
         Self { sequence: sequence.max(highest), records, ..Self::default() }
     }
@@ -236,7 +236,7 @@ impl Catalogue {
 
     pub(crate) fn to_json(&self) -> Value {
         let mut copies = [&self.records[..], &self.others].concat();
-        crate::sorting::by_key(&mut copies, |record| record.sequence);
+        crate::util::sorting::by_key(&mut copies, |record| record.sequence);
         let (sequence, place) = (self.sequence, self.place.clone());
         let mut value = json!(CatalogueFile { version: VERSION, sequence, copies, place });
         // Without an archive, only an extra backup has this key.

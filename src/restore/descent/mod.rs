@@ -252,7 +252,7 @@ impl<'s> TimelineStates<'s> {
     /// Groups states into timelines.
     pub(crate) fn all(states: impl IntoIterator<Item = &'s StoredState>) -> Vec<Self> {
         let mut states: Vec<&StoredState> = states.into_iter().collect();
-        crate::sorting::by_key(&mut states, |state| Reverse(state.order()));
+        crate::util::sorting::by_key(&mut states, |state| Reverse(state.order()));
         let mut all: Vec<Self> = Vec::new();
         for state in states {
             match all.iter_mut().find(|timeline| timeline.leads_back_to(state)) {
@@ -260,7 +260,7 @@ impl<'s> TimelineStates<'s> {
                 None => all.push(Self(vec![state])),
             }
         }
-        crate::sorting::by_key(&mut all, |timeline| Reverse(timeline.head().backup.taken_at));
+        crate::util::sorting::by_key(&mut all, |timeline| Reverse(timeline.head().backup.taken_at));
         all
     }
 

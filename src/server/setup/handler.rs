@@ -18,10 +18,11 @@ use crate::api::Api;
 use crate::config::Config;
 use crate::http::{Handler, Method, Reply, Request};
 use crate::node::{Handle, Member};
+use crate::os;
 use crate::server::peers::text;
 use crate::server::pending::{PendingReasons, PendingSettings};
 use crate::server::services::PollTask;
-use crate::{hex, os};
+use crate::util::hex;
 
 pub(super) const AUTHORITY_PATH: &str = "/setup/ca";
 pub(super) const JOIN_PATH: &str = "/setup/join";

@@ -11,8 +11,9 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use super::handler::{AUTHORITY_PATH, JOIN_PATH, SetupGrant};
 use super::token::{JoinToken, digest};
 use super::{AUTHORITY, AUTHORITY_KEY, NODE_NAME, SetupError, SetupFolder};
+use crate::outbound;
 use crate::tls::Trust;
-use crate::{hex, outbound};
+use crate::util::hex;
 
 /// Time limit of a request. The node may itself wait twice for a silent member.
 const REQUEST_MAX: Duration = Duration::from_secs(15);

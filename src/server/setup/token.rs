@@ -8,7 +8,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use sha2::{Digest as _, Sha256};
 
 use super::SetupError;
-use crate::{hex, os};
+use crate::os;
+use crate::util::hex;
 
 /// How a token of any version begins.
 pub(super) const TOKEN_NAME: &str = "quorlite";

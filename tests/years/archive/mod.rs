@@ -31,7 +31,7 @@ use crate::fields::Fields;
 use crate::restore::{
     self, ArchiveSet, BackupCandidates, FetchError, Moment, TargetLocation, TimelineOptions,
 };
-use crate::stop::Stop;
+use crate::util::stop::Stop;
 
 /// More than any `keep` here retains, with the extra backups and those that wait for `prune`.
 const BACKUPS_MAX: usize = 60;

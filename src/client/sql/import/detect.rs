@@ -14,8 +14,8 @@ use crate::client::failure::Failure;
 use crate::client::sql::source::{self, InputFile};
 use crate::client::sql_text::ENCRYPTED;
 use crate::encrypt::is_encrypted;
-use crate::streams;
 use crate::text::Utf8;
+use crate::util::streams;
 
 /// Bytes used for detection. More rarely help.
 const SAMPLE_BYTES: u64 = 64 << 10;

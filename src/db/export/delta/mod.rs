@@ -25,7 +25,7 @@ use std::io::{self, Cursor, ErrorKind, Read};
 
 use sha2::{Digest as _, Sha256};
 
-use crate::streams;
+use crate::util::streams;
 
 pub use patch::Patched;
 

@@ -1,0 +1,10 @@
+//! Small modules that every layer may use. They use no other part of the crate.
+
+pub(crate) mod error_code;
+pub(crate) mod hex;
+pub(crate) mod injected_bug;
+pub(crate) mod separated;
+pub(crate) mod sorting;
+pub(crate) mod stop;
+pub(crate) mod streams;
+pub(crate) mod utc;
