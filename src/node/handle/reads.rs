@@ -39,7 +39,7 @@ const NOT_RECEIVED: &str =
     "this node does not have its cluster's data yet; try again when /readyz says that it is ready";
 
 const NOT_APPLIED: &str = "this node has its data only in its log, and cannot apply that without a \
-                           leader: start the other nodes, or see `quorlite manual rescue`";
+                           leader: start the other nodes, or see `quorlite help rescue`";
 
 impl Handle {
     /// Waits until the query's consistency level is met, then borrows a read connection. `is_gone`
