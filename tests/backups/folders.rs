@@ -9,6 +9,7 @@ use rustix::fs::{FlockOperation, flock};
 use serde_json::{Value, json};
 
 use crate::backups::test_target::{TestTarget, WAIT_MAX, await_backup, counter, server, status};
+use crate::support::programs::client_program;
 use crate::support::server::Server;
 use crate::support::{StopOnDrop, database, eventually};
 
@@ -51,7 +52,7 @@ fn a_backup_is_taken_verified_described_and_restored() {
 fn restore(copy: &std::path::Path, expected: &[(&str, i64)]) {
     let fresh = Server::fresh();
     let (host, port) = (fresh.http().ip().to_string(), fresh.http().port().to_string());
-    let restored = Command::new(env!("CARGO_BIN_EXE_quorlite"))
+    let restored = Command::new(client_program())
         .args(["restore", "--yes", "-H", &host, "-p", &port])
         .arg(copy)
         .output()

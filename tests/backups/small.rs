@@ -10,6 +10,7 @@ use crate::client::backup::crashes::has_strace;
 use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::disk::Disk;
 use crate::support::faults::{Fault, Faults};
+use crate::support::programs::client_program;
 use crate::support::server::Options;
 use crate::support::{database, eventually};
 
@@ -106,7 +107,7 @@ fn files_are_published_where_there_are_no_modes_links_or_careful_renames() {
         let mut command = Command::new("strace");
         command.args(["-f", "-qq", "-o", "/dev/null"]).current_dir(target.beside(""));
         command.args(refusals.into_iter().chain(careful).map(|it| format!("--inject={it}")));
-        command.args([env!("CARGO_BIN_EXE_quorlite"), "-H", &server.http().to_string()]);
+        command.args([client_program(), "-H", &server.http().to_string()]);
         let ran = command.args(words).args(["-o", file]).output().unwrap();
         assert!(ran.status.success(), "{words:?}: {ran:?}");
         database::assert_sound(&target.beside(file));

@@ -11,7 +11,8 @@ use std::process::{Command, Stdio};
 
 use quorlite::manual::{PAGES, find};
 
-use crate::client::program::{PROGRAM, quorlite_alone};
+use crate::client::program::quorlite_alone;
+use crate::support::programs::client_program;
 use crate::support::server::{self, Server};
 
 const README_LINES_MAX: usize = 150;
@@ -106,7 +107,7 @@ fn the_readme_is_short_and_every_terminal_shows_a_page() {
         assert!(is_there, "README.md has {command} as a block of its own");
     }
     assert!(
-        checks.contains("\nstep cargo test --locked --no-fail-fast\n"),
+        checks.contains("\n    cargo test --locked --no-fail-fast\n"),
         "it is what scripts/check runs"
     );
     for page in PAGES {
@@ -218,7 +219,7 @@ fn is_open(typed: &str) -> bool {
 
 /// Runs a command. Returns its output with the date and address replaced by those in the manual.
 pub(super) fn run(server: &Server, typed: &str) -> String {
-    let folder = Path::new(PROGRAM).parent().expect("it is in a folder").display();
+    let folder = Path::new(client_program()).parent().expect("it is in a folder").display();
     let path = std::env::var("PATH").expect("there is a PATH");
     let address = server.http().to_string();
     let mut typed = typed.replace("localhost:4001", &address);

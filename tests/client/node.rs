@@ -7,7 +7,8 @@ use serde_json::Value;
 
 use crate::client::fake::{Fake, reply};
 use crate::client::program::{RunOutput, quorlite, quorlite_alone};
-use crate::support::server::{Options, PROGRAM, Server, free_port};
+use crate::support::programs::server_program;
+use crate::support::server::{Options, Server, free_port};
 
 /// A node that never becomes ready, because the cluster it waits for does not exist.
 struct UnreadyNode {
@@ -20,7 +21,7 @@ impl UnreadyNode {
     fn start() -> UnreadyNode {
         let home = tempfile::tempdir().expect("a folder can be made");
         let (port, raft) = (free_port(), free_port());
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(server_program());
         command.args(["-http-addr", &format!("127.0.0.1:{port}")]);
         command.args(["-raft-addr", &format!("127.0.0.1:{raft}")]);
         command.args(["-bootstrap-expect", "3", "-join", "127.0.0.1:1"]).arg(home.path().join("n"));

@@ -6,9 +6,8 @@ use std::process::{Command, Stdio};
 
 use quorlite::os;
 
+use crate::support::programs::client_program;
 use crate::support::server::Server;
-
-pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_quorlite");
 
 /// Command prefix that restores default signal handling. Without it the client would inherit
 /// ignored signals when the tests run in the background or under `nohup`.
@@ -32,7 +31,7 @@ pub(crate) struct RunOutput {
 pub(crate) fn command(home: &Path) -> Command {
     let [starter, option] = HEARING;
     let mut command = Command::new(starter);
-    command.args([option, PROGRAM]);
+    command.args([option, client_program()]);
     command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
     command.env("HOME", home).current_dir(home);
     command

@@ -13,6 +13,7 @@ use rustix::termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize};
 
 use crate::client::program;
 use crate::support::eventually;
+use crate::support::programs::client_program;
 
 /// Timeout for expected output.
 const PRINT_MAX: Duration = Duration::from_secs(60);
@@ -131,7 +132,7 @@ fn command(home: &Path, arguments: &[&str]) -> Command {
         .env("TERM", "xterm")
         .arg("--ctty")
         .args(program::HEARING)
-        .arg(program::PROGRAM)
+        .arg(client_program())
         .args(arguments);
     command
 }

@@ -9,7 +9,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::client::program::PROGRAM;
+use crate::support::programs::client_program;
 use crate::support::server::Server;
 
 /// Runs a transcript on a fresh server. Returns the difference, if any.
@@ -69,7 +69,7 @@ fn commands(text: &str) -> Vec<Block> {
 fn run(server: &Server, lines: &str) -> String {
     let typed: Vec<&str> = lines.lines().map(|line| &line[2..]).collect();
     let mut command = Command::new("sh");
-    let folder = Path::new(PROGRAM).parent().expect("it is in a folder").display();
+    let folder = Path::new(client_program()).parent().expect("it is in a folder").display();
     let path = std::env::var("PATH").expect("there is a PATH");
     command.env_clear().env("PATH", format!("{folder}:{path}"));
     command.env("HOME", server.scratch()).env("QUORLITE_HOST", server.http().to_string());

@@ -8,6 +8,7 @@ use quorlite::os;
 use crate::client::fake::{Fake, reply};
 use crate::client::program::{command, quorlite, quorlite_alone};
 use crate::support::eventually;
+use crate::support::programs::client_program;
 use crate::support::server::{START_MAX, Server};
 
 #[test]
@@ -69,7 +70,7 @@ fn an_older_server_is_not_polled_and_not_taken_for_the_leader() {
 fn a_command_gets_each_result_and_misses_no_change_while_it_runs() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t AS SELECT 2 AS a"]);
-    let client = format!("{} -q -H {}", crate::client::program::PROGRAM, server.http());
+    let client = format!("{} -q -H {}", client_program(), server.http());
     let change = format!("echo \"<$(cat)>\"; {client} execute 'UPDATE t SET a = max(a - 1, 0)'");
     let until = ["--until", "SELECT a = 0 FROM t", "SELECT a FROM t WHERE a"];
     let watch = |command: &str| {

@@ -13,6 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::namespaces::Namespaces;
 use crate::support::eventually;
+use crate::support::programs::server_program;
 
 const ENTER: &str = r#"set -e
 cd "$BOX"
@@ -111,7 +112,7 @@ impl Boxes {
         ]);
         command.env_clear().env("PATH", "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin");
         command.env("BOX", self.of(number)).env("NAME", format!("box{number}"));
-        command.env("PROGRAMS", Path::new(env!("CARGO_BIN_EXE_quorlited")).parent().unwrap());
+        command.env("PROGRAMS", Path::new(server_program()).parent().unwrap());
         let ran = command.stdin(Stdio::null()).output().unwrap();
         (ran.status.success(), String::from_utf8([ran.stdout, ran.stderr].concat()).unwrap())
     }

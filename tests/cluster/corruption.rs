@@ -11,6 +11,7 @@ use crate::cluster::node::Node;
 use crate::cluster::scenario::Scenario;
 use crate::support::corrupt;
 use crate::support::eventually;
+use crate::support::programs::server_program;
 
 const NEEDLE: &str = "a row that nobody will ever write again";
 
@@ -429,7 +430,7 @@ fn a_node_whose_identity_is_lost_twice_refuses_and_joins_again_as_new() {
     let said = scenario.cluster.node(victim).said();
     assert!(said.contains("identity is damaged") && said.contains("quorlited forget"), "{said}");
 
-    let forget = std::process::Command::new(env!("CARGO_BIN_EXE_quorlited"))
+    let forget = std::process::Command::new(server_program())
         .arg("forget")
         .arg(&directory)
         .output()

@@ -12,6 +12,7 @@ use tempfile::TempDir;
 
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::support::eventually;
+use crate::support::programs::client_program;
 use crate::support::server::Options;
 
 /// A folder with `twice.so`.
@@ -84,7 +85,7 @@ fn the_client_checks_a_dump_with_the_extension() {
     let server = Options::default().flags(&["-extensions-path", built.path("")]).start();
     fs::write(built.path("a.sql"), format!("{SCHEMA};")).unwrap();
     let restore = |extensions| {
-        let mut client = Command::new(env!("CARGO_BIN_EXE_quorlite"));
+        let mut client = Command::new(client_program());
         client.args(["-H", &server.http().to_string(), "restore", built.path("a.sql")]);
         client.env("QUORLITE_CONFIG", "").env("QUORLITE_EXTENSIONS", extensions).output().unwrap()
     };

@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::support::client::{Client, Reply};
 use crate::support::eventually;
 use crate::support::golden::say;
-use crate::support::server::PROGRAM;
+use crate::support::programs::server_program;
 
 /// Socket timeout for the test's own requests.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -105,7 +105,7 @@ impl Node {
 
     fn command(&self) -> Command {
         let mut words: Vec<&str> = self.launch_options.prefix.iter().map(String::as_str).collect();
-        words.push(PROGRAM);
+        words.push(server_program());
         let mut command = Command::new(words[0]);
         command.args(&words[1..]).args(["-node-id", &self.id()]);
         command.args(["-http-addr", &self.http.to_string()]);

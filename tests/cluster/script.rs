@@ -9,7 +9,8 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::client::Client;
 use crate::support::eventually;
-use crate::support::server::{PROGRAM, free_port};
+use crate::support::programs::server_program;
+use crate::support::server::free_port;
 
 fn run(arguments: &[&str]) -> Child {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/cluster");
@@ -19,7 +20,7 @@ fn run(arguments: &[&str]) -> Child {
         .arg("--default-signal=INT")
         .arg(script)
         .args(arguments)
-        .env("QUORLITED", PROGRAM)
+        .env("QUORLITED", server_program())
         .stdin(Stdio::null());
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the script can be run")
 }
@@ -117,7 +118,7 @@ fn one_that_ends_by_itself_ends_all() {
         let found = entries.filter_map(|entry| {
             let line = std::fs::read(entry.path().join("cmdline")).ok()?;
             let line = String::from_utf8_lossy(&line).into_owned();
-            let is_it = line.starts_with(PROGRAM) && line.contains(&format!("{folder}/2"));
+            let is_it = line.starts_with(server_program()) && line.contains(&format!("{folder}/2"));
             is_it.then(|| entry.file_name().to_string_lossy().parse::<i32>().ok()).flatten()
         });
         found.last()

@@ -15,11 +15,11 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use crate::support::eventually;
 use crate::support::faults::{Fault, Faults};
 use crate::support::ports::free_port;
+use crate::support::programs::{client_program, server_program};
 use crate::support::skipping::skip;
 
 mod changes;
 
-const SERVER: &str = env!("CARGO_BIN_EXE_quorlited");
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// One box: a data directory, its ports, and its node if it runs.
@@ -66,7 +66,7 @@ impl SetupNode {
     }
 
     fn server(&self, words: &[&str]) -> Command {
-        let mut command = Command::new(SERVER);
+        let mut command = Command::new(server_program());
         command.args(words).arg(self.data()).envs(self.environment.clone()).stdin(Stdio::null());
         command
     }
@@ -126,7 +126,7 @@ impl SetupNode {
     }
 
     fn client(&self, words: &[&str]) -> String {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorlite"));
+        let mut command = Command::new(client_program());
         command.env_clear().envs(self.environment.clone()).args(words);
         match Some(self.data().join("client.conf")).filter(|file| file.exists()) {
             Some(file) => command.env("QUORLITE_CONFIG", file),
@@ -360,7 +360,7 @@ fn survives(command: &Command, nth: usize) -> bool {
     let calls = "?rename,?renameat,?renameat2";
     let inject = format!("inject={calls}:signal=KILL:when={nth}");
     let mut strace = Command::new("strace");
-    strace.args(["-o", "/dev/null", "-e", &inject]).arg(SERVER).args(command.get_args());
+    strace.args(["-o", "/dev/null", "-e", &inject]).arg(server_program()).args(command.get_args());
     ran(&mut strace).0 == Some(0)
 }
 

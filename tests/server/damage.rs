@@ -9,6 +9,7 @@ use std::time::SystemTime;
 use rustix::process::Signal;
 use serde_json::Value;
 
+use crate::support::programs::client_program;
 use crate::support::server::{Options, Server, run};
 use crate::support::{Random, corrupt};
 
@@ -251,7 +252,7 @@ fn a_single_node_that_has_lost_an_entry_stops_and_its_advice_keeps_the_rest() {
     assert_eq!(run(&commands[0][1..]).0, Some(3), "{advice}");
     assert_eq!(run(&commands[1][1..]).0, Some(0), "{advice}");
     server.start();
-    let mut client = std::process::Command::new(env!("CARGO_BIN_EXE_quorlite"));
+    let mut client = std::process::Command::new(client_program());
     client.args(["-H", "127.0.0.1", "-p", &server.http().port().to_string()]);
     let restored = client.args(&commands[2][1..]).output().unwrap();
     assert!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));

@@ -7,6 +7,7 @@ use serde_json::json;
 
 use crate::support::disk::Disk;
 use crate::support::eventually;
+use crate::support::programs::client_program;
 use crate::support::server::{Options, Server};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -101,7 +102,7 @@ fn the_client_deletes_on_a_full_disk() {
     disk.fill(1 << 20);
     eventually("the disk is full", WAIT_MAX, || (!server.is_ready()).then_some(()));
     let delete = |options: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorlite"));
+        let mut command = Command::new(client_program());
         command.args(["-H", &server.http().to_string(), "execute", "DELETE FROM t"]);
         command.args(options).output().unwrap()
     };

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use crate::support::server::{PROGRAM, free_port};
+use crate::support::programs::server_program;
+use crate::support::server::free_port;
 use crate::support::skipping::skip;
 
 /// Limit for the unit's `systemd-analyze security` exposure score.
@@ -54,7 +55,7 @@ fn files(folder: &Path) -> Vec<String> {
 
 /// Where the programs under test are.
 fn programs() -> &'static str {
-    Path::new(PROGRAM).parent().and_then(Path::to_str).expect("programs are in a folder")
+    Path::new(server_program()).parent().and_then(Path::to_str).expect("programs are in a folder")
 }
 
 #[test]

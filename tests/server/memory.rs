@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::server::small_box::debug_bytes;
 use crate::support::client::Client;
 use crate::support::golden::say;
 use crate::support::server::{Options, Server, run};
@@ -14,7 +13,7 @@ use crate::support::{Random, database, eventually};
 
 /// Starts a server under a limit on its address space.
 fn limited(bytes: u64) -> Server {
-    let limit = format!("--as={}", bytes + debug_bytes());
+    let limit = format!("--as={bytes}");
     Options::default().starter(&["prlimit", &limit]).start()
 }
 
@@ -23,7 +22,7 @@ fn insert(bytes: usize) -> Value {
 }
 
 fn budgeted(mib: u64) -> Server {
-    Options::default().flags(&["-memory-max", &((mib << 20) + debug_bytes()).to_string()]).start()
+    Options::default().flags(&["-memory-max", &(mib << 20).to_string()]).start()
 }
 
 fn figure(server: &Server, key: &str) -> usize {
@@ -49,6 +48,7 @@ fn a_budget_that_cannot_be_kept_is_refused() {
 }
 
 #[test]
+#[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn what_can_never_fit_fails_alone_and_names_the_flag() {
     let server = budgeted(48);
     server.execute(&["CREATE TABLE t(a)"]);
@@ -81,6 +81,7 @@ fn what_can_never_fit_fails_alone_and_names_the_flag() {
 }
 
 #[test]
+#[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn a_transaction_without_memory_keeps_nothing() {
     let server = budgeted(48);
     server.execute(&["CREATE TABLE t(a)"]);
@@ -95,6 +96,7 @@ fn a_transaction_without_memory_keeps_nothing() {
 }
 
 #[test]
+#[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn the_largest_values_come_back_from_a_backup_and_from_a_dump() {
     let server = budgeted(48);
     let insert =
@@ -113,6 +115,7 @@ fn the_largest_values_come_back_from_a_backup_and_from_a_dump() {
 }
 
 #[test]
+#[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn the_largest_texts_with_returns_and_nuls_come_back_from_a_dump() {
     let server = budgeted(48);
     for line in ["12,3\r\n", "abc\0", "abcd\0\r"] {
@@ -131,6 +134,7 @@ fn the_largest_texts_with_returns_and_nuls_come_back_from_a_dump() {
 }
 
 #[test]
+#[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn the_largest_utf16_text_can_be_dumped() {
     let server = budgeted(64);
     let letters = figure(&server, "value_max_bytes") / 2 - 16;
@@ -147,6 +151,7 @@ fn the_largest_utf16_text_can_be_dumped() {
 }
 
 #[test]
+#[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn a_schema_that_reads_cannot_hold_is_refused() {
     let server = budgeted(48);
     let create = |tables: std::ops::Range<usize>| -> String {
@@ -201,8 +206,9 @@ fn a_schema_that_reads_cannot_hold_is_refused() {
 }
 
 #[test]
+#[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn a_queued_request_that_can_never_fit_is_lost_alone() {
-    let budget = ((48 << 20) + debug_bytes()).to_string();
+    let budget = (48_u64 << 20).to_string();
     let flags =
         ["-memory-max", &budget, "-write-queue-timeout", "1h", "-write-queue-batch-size", "3"];
     let server = Options::default().flags(&flags).start();
@@ -218,18 +224,20 @@ fn a_queued_request_that_can_never_fit_is_lost_alone() {
 }
 
 #[test]
+#[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn a_budget_too_small_for_the_passwords_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let hash = quorlite::auth::hash("secret", quorlite::auth::Scheme::Argon2id).unwrap();
     let users = folder.path().join("users.json");
     std::fs::write(&users, json!([{ "username": "a", "password": hash }]).to_string()).unwrap();
-    let (budget, data) = (((40 << 20) + debug_bytes()).to_string(), folder.path().join("node"));
+    let (budget, data) = ((40_u64 << 20).to_string(), folder.path().join("node"));
     let (users, data) = (users.to_str().unwrap(), data.to_str().unwrap());
     let (code, _, said) = run(&["-memory-max", &budget, "-auth", users, data]);
     assert!(code == Some(1) && said.contains("argon2id"), "{code:?}: {said}");
 }
 
 #[test]
+#[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn the_largest_value_can_be_read_in_every_form() {
     let server = budgeted(48);
     let bytes = figure(&server, "value_max_bytes") - 16;
@@ -249,11 +257,12 @@ fn the_largest_value_can_be_read_in_every_form() {
     let whole =
         format!("SELECT group_concat(typeof(a)) FROM t WHERE CAST(a AS BLOB) = zeroblob({bytes})");
     assert_eq!(copy.query_row(&whole, [], |row| row.get(0)), Ok("text,blob".to_owned()));
-    assert!(server.resident_peak() <= (48 << 20) + debug_bytes(), "{}", server.resident_peak());
+    assert!(server.resident_peak() <= 48 << 20, "{}", server.resident_peak());
 }
 
 /// The first client never sends its body, and so keeps the place of the largest request.
 #[test]
+#[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn a_request_waits_for_memory_while_monitoring_goes_on() {
     let server = budgeted(48);
     server.execute(&["CREATE TABLE t(a)"]);
@@ -303,7 +312,7 @@ fn sorts_spill_into_the_data_directory() {
 }
 
 #[test]
-#[ignore = "long: scripts/check --all runs it"]
+#[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn a_crowd_of_large_requests_ends_no_node() {
     let server = limited(400_000_000);
     assert!(figure(&server, "value_max_bytes") > 10_000_000);
@@ -342,6 +351,7 @@ fn a_crowd_of_large_requests_ends_no_node() {
 }
 
 #[test]
+#[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn many_writers_stay_within_a_limit_on_the_address_space() {
     let server = limited(128 << 20);
     server.execute(&["CREATE TABLE t(a)"]);

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::support::eventually;
-use crate::support::server::{Options, PROGRAM, Server, free_port, run};
+use crate::support::server::{Options, Server, free_port, run};
 
 fn addresses() -> [String; 4] {
     let address = || format!("127.0.0.1:{}", free_port());
@@ -284,6 +284,6 @@ fn a_database_changed_by_others_is_refused() {
     let mut arguments: Vec<&str> = base.iter().map(String::as_str).collect();
     arguments.push(server.directory().to_str().unwrap());
     let (code, _, err) = run(&arguments);
-    assert_eq!(code, Some(1), "{PROGRAM}: {err}");
+    assert_eq!(code, Some(1), "{err}");
     assert!(err.contains(path.as_str().unwrap()), "it names the file: {err}");
 }

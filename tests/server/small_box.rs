@@ -10,15 +10,10 @@ use serde_json::{Value, json};
 use crate::support::client::{Client, Reply};
 use crate::support::disk::Disk;
 use crate::support::golden::say;
-use crate::support::server::{Options, Server, release_build};
+use crate::support::server::{Options, Server};
 use crate::support::{Random, environment_number, eventually};
 
 const MIB: u64 = 1 << 20;
-
-/// The code of a debug build is larger by this much, and it counts as resident.
-pub(crate) fn debug_bytes() -> u64 {
-    if cfg!(debug_assertions) && release_build().is_none() { 18 * MIB } else { 0 }
-}
 
 /// Longer than any wait on a slow machine.
 const SILENCE_MAX: Duration = Duration::from_mins(10);
@@ -180,7 +175,7 @@ fn judge(budgets: &[u64], disk_megabytes: u32, clients: u64, requests: u64) {
     let disks: Vec<_> = budgets.iter().map(|_| Disk::mount(disk_megabytes)).collect();
     let mut nodes = Vec::new();
     for (budget, disk) in budgets.iter().zip(&disks) {
-        nodes.push(start(budget * MIB + debug_bytes(), disk.as_ref(), nodes.first()));
+        nodes.push(start(budget * MIB, disk.as_ref(), nodes.first()));
     }
     let leader = &nodes[0];
     leader.execute(&SCHEMA);
@@ -229,22 +224,23 @@ fn judge(budgets: &[u64], disk_megabytes: u32, clients: u64, requests: u64) {
             |key: &str| ["requests", "work"].map(|pool| used[pool][key].to_string()).join("+");
         say(&format!(
             "budget {budget} MiB: peak {:.1} MiB, {} waits, {} given up, {} refusals",
-            (peak - debug_bytes()) as f64 / MIB as f64,
+            peak as f64 / MIB as f64,
             sum("waits"),
             sum("timeouts"),
             sum("refusals"),
         ));
-        assert!(peak <= budget * MIB + debug_bytes(), "a peak of {peak} bytes");
+        assert!(peak <= budget * MIB, "a peak of {peak} bytes");
     }
 }
 
 #[test]
+#[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn a_few_greedy_clients_stay_within_the_budget() {
     judge(&[48], 100, 24, 8);
 }
 
 #[test]
-#[ignore = "long: scripts/check --all runs it"]
+#[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn a_crowd_stays_within_the_budget_of_one_node() {
     for (budget, disk_megabytes) in [(48, 100), (64, 150), (128, 200)] {
         judge(&[budget], disk_megabytes, 256, environment_number("SMALL_BOX_REQUESTS", 2));
@@ -252,13 +248,13 @@ fn a_crowd_stays_within_the_budget_of_one_node() {
 }
 
 #[test]
-#[ignore = "long: scripts/check --all runs it"]
+#[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn small_followers_keep_up_with_a_large_leader() {
     judge(&[512, 48, 64], 200, 96, environment_number("SMALL_BOX_REQUESTS", 2));
 }
 
 #[test]
-#[ignore = "long: scripts/check --all runs it"]
+#[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn a_small_leader_serves_its_followers_clients() {
     judge(&[48, 64, 128], 150, 192, environment_number("SMALL_BOX_REQUESTS", 2));
 }

@@ -12,6 +12,7 @@ pub(crate) mod hrana;
 pub(crate) mod memory;
 mod names;
 pub(crate) mod ports;
+pub(crate) mod programs;
 pub(crate) mod server;
 pub(crate) mod skipping;
 pub(crate) mod synced;

@@ -18,9 +18,7 @@ use tempfile::TempDir;
 use super::client::{Client, Reply};
 use super::eventually;
 pub(crate) use super::ports::free_port;
-
-/// The server under test.
-pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_quorlited");
+use crate::support::programs::server_program;
 
 /// Startup timeout. It is generous because many tests run in parallel.
 pub(crate) const START_MAX: Duration = Duration::from_secs(60);
@@ -30,11 +28,6 @@ pub(crate) const SOON: Duration = Duration::from_secs(5);
 
 /// Lines of the log shown when a test fails.
 const LOG_LINES_SHOWN: usize = 60;
-
-/// The release build of the server, if `RELEASE_SERVER` names one to test instead.
-pub(crate) fn release_build() -> Option<PathBuf> {
-    std::env::var_os("RELEASE_SERVER").map(PathBuf::from)
-}
 
 /// A readiness probe for the server at an address.
 pub(crate) type Ready = Arc<dyn Fn(SocketAddr) -> bool + Send + Sync>;
@@ -222,7 +215,7 @@ impl Server {
     }
 
     fn command(&self) -> Command {
-        let program = release_build().unwrap_or_else(|| PROGRAM.into());
+        let program = server_program();
         let mut command = Command::new(&program);
         if let [starter, arguments @ ..] = self.options.starter.as_slice() {
             command = Command::new(starter);
@@ -430,7 +423,7 @@ pub(crate) fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
     let scratch = tempfile::tempdir().expect("a temporary directory can be made");
     let (out, err) = (scratch.path().join("out"), scratch.path().join("err"));
     let file = |path: &Path| File::create(path).expect("a file can be made");
-    let mut child = Command::new(PROGRAM)
+    let mut child = Command::new(server_program())
         .args(arguments)
         .stdin(Stdio::null())
         .stdout(file(&out))

@@ -46,6 +46,7 @@ use std::process::{Command, Stdio};
 use serde_json::{Value, json};
 
 use crate::backups::test_target::{TestTarget, WAIT_MAX, status};
+use crate::support::programs::client_program;
 use crate::support::server::{Options, Server};
 use crate::support::{database, eventually, ports};
 
@@ -106,7 +107,7 @@ fn contents(server: &Server) -> Vec<String> {
 
 /// Runs the client on the shelf's archive. Returns its status, standard output and standard error.
 fn client(target: &TestTarget, words: &[&str]) -> (i32, String, String) {
-    run_client(env!("CARGO_BIN_EXE_quorlite"), target, words)
+    run_client(client_program(), target, words)
 }
 
 fn run_client(program: &str, target: &TestTarget, words: &[&str]) -> (i32, String, String) {

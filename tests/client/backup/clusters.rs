@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 use super::crashes::has_strace;
 use super::{assert_described, folder, names, said, sidecar, text};
 use crate::client::fake::{Fake, reply};
-use crate::client::program::{PROGRAM, RunOutput, quorlite, quorlite_alone};
+use crate::client::program::{RunOutput, quorlite, quorlite_alone};
 use crate::support::database;
+use crate::support::programs::client_program;
 use crate::support::server::Server;
 
 /// The statement that the simulated application runs at each start.
@@ -227,7 +228,7 @@ fn a_kill_or_failure_at_each_step_never_loses_the_old_copy() {
             let path = folder.join("app.db");
             let mut command = Command::new("strace");
             command.args(["-f", "-qq", "-o", "/dev/null", "-e", &format!("inject={inject}")]);
-            command.arg(PROGRAM).args(["-p", &port, "backup", "-o", text(&path)]);
+            command.arg(client_program()).args(["-p", &port, "backup", "-o", text(&path)]);
             command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
             let mut child = command.spawn().expect("strace starts");
             let said = said(&mut child);

@@ -10,8 +10,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use super::{assert_described, fill, folder, names, said, sidecar, spawn, text};
-use crate::client::program::{PROGRAM, quorlite};
+use crate::client::program::quorlite;
 use crate::support::disk::Disk;
+use crate::support::programs::client_program;
 use crate::support::server::Server;
 use crate::support::skipping::skip;
 
@@ -147,7 +148,7 @@ fn an_interrupt_at_any_moment_leaves_nothing_behind() {
 fn traced(fixture: &CrashFixture, inject: &str) -> (Option<i32>, String) {
     let mut command = Command::new("strace");
     command.args(["-f", "-qq", "-o", "/dev/null", "-e", &format!("inject={inject}")]);
-    command.arg(PROGRAM).args(fixture.arguments()).current_dir(&fixture.folder);
+    command.arg(client_program()).args(fixture.arguments()).current_dir(&fixture.folder);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("strace starts");
     let said = said(&mut child);
@@ -271,7 +272,7 @@ fn an_old_backup_that_cannot_go_is_told_after_the_new_one() {
     let inject = "inject=unlink:error=EACCES:when=1";
     let old = folder.join("app-2001.db");
     command.args(["-f", "-qq", "-o", "/dev/null", "-e", inject, "-P", text(&old)]);
-    command.arg(PROGRAM).args(["-p", &port, "backup", "--json", "--keep", "1"]);
+    command.arg(client_program()).args(["-p", &port, "backup", "--json", "--keep", "1"]);
     command.args(["-o", text(&pattern)]).stdin(Stdio::null());
     let ran = command.output().unwrap();
     let said = String::from_utf8(ran.stderr).unwrap();

@@ -13,6 +13,7 @@ use super::{Stalled, assert_described, fill, folder, names, sidecar, text};
 use crate::client::fake::{Fake, reply};
 use crate::client::program::{Call, RunOutput, command, quorlite, quorlite_alone};
 use crate::support::eventually;
+use crate::support::programs::client_program;
 use crate::support::server::Server;
 use crate::support::skipping::skip;
 
@@ -51,7 +52,7 @@ impl EncryptionFixture {
 
     /// Runs a shell command in which `q` is the client. Returns its output.
     fn shell(&self, line: &str) -> Vec<u8> {
-        let (program, node) = (crate::client::program::PROGRAM, self.server.http());
+        let (program, node) = (client_program(), self.server.http());
         let line = format!("q() {{ {program} -H {node} \"$@\"; }}; set -o pipefail; {line}");
         let mut bash = Command::new("bash");
         bash.args(["-c", &line]).env("KEY", &self.public).env("QUORLITE_CONFIG", "");

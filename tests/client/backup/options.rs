@@ -8,8 +8,9 @@ use serde_json::{Value, json};
 
 use super::{assert_described, fill, folder, names, sha256, sidecar, text};
 use crate::client::fake::{Fake, reply};
-use crate::client::program::{PROGRAM, quorlite, quorlite_alone};
+use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::database;
+use crate::support::programs::client_program;
 use crate::support::server::Server;
 
 fn mode(path: &std::path::Path) -> u32 {
@@ -228,7 +229,7 @@ fn a_backup_goes_to_standard_output_and_into_pipes() {
         mkfifo fifo; cat fifo > named & q -o fifo; wait $!
         ! q -o >(head -c 1 > /dev/null)"#;
     let mut bash = Command::new("bash");
-    bash.args(["-c", script, PROGRAM]).env("PORT", server.http().port().to_string());
+    bash.args(["-c", script, client_program()]).env("PORT", server.http().port().to_string());
     let ran = bash.env("HOME", server.scratch()).current_dir(&folder).output().unwrap();
     let said = String::from_utf8_lossy(&ran.stderr);
     assert!(ran.status.success() && said.contains("ended before the copy"), "{said}");

@@ -10,8 +10,9 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
 use super::{Stalled, folder, names, said, sidecar, spawn, text};
-use crate::client::program::{PROGRAM, quorlite, quorlite_alone};
+use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::eventually;
+use crate::support::programs::client_program;
 use crate::support::server::Server;
 use crate::support::skipping::skip;
 
@@ -48,7 +49,11 @@ fn a_limit_of_file_sizes_is_an_error_like_a_full_disk() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t(a)"]);
     let folder = tempfile::tempdir().unwrap();
-    let script = format!("ulimit -f 1; exec {PROGRAM} -p {} backup -o u.db", server.http().port());
+    let script = format!(
+        "ulimit -f 1; exec {} -p {} backup -o u.db",
+        client_program(),
+        server.http().port()
+    );
     let mut command = Command::new("sh");
     command.args(["-c", &script]).current_dir(folder.path()).env("HOME", folder.path());
     let ran = command.output().unwrap();

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use super::{folder, text};
 use crate::client::program::quorlite;
-use crate::support::server::{Options, PROGRAM, Server};
+use crate::support::programs::server_program;
+use crate::support::server::{Options, Server};
 use crate::support::{database, eventually};
 
 /// Timeout for all waits. It is generous because many tests run in parallel.
@@ -30,7 +31,7 @@ fn cluster() -> [Server; 3] {
 }
 
 fn rescue(directory: &Path, file: &Path) -> Output {
-    let mut command = std::process::Command::new(PROGRAM);
+    let mut command = std::process::Command::new(server_program());
     command.arg("rescue").args([directory, file]).output().expect("it can be run")
 }
 

@@ -10,6 +10,7 @@ use super::{leader, named, port, run};
 use crate::client::fake::{Fake, reply};
 use crate::client::program;
 use crate::support::eventually;
+use crate::support::programs::client_program;
 use crate::support::server::free_port;
 
 /// Starts a server that closes each connection without responding.
@@ -132,7 +133,7 @@ fn a_signal_that_was_ignored_stays_so() {
     // Ignore the signals, as nohup does and as a shell does for background jobs.
     let mut command = std::process::Command::new("sh");
     let script = "trap '' HUP INT; exec \"$0\" -p \"$1\" leader";
-    command.args(["-c", script, program::PROGRAM, &port(&slow)]).current_dir(home.path());
+    command.args(["-c", script, client_program(), &port(&slow)]).current_dir(home.path());
     let mut child = command.env_clear().stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     eventually("it asks", Duration::from_secs(30), || slow.heads().pop());
     let pid = Pid::from_raw(i32::try_from(child.id()).unwrap()).unwrap();

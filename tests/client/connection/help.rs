@@ -3,10 +3,11 @@
 use std::process::{Command, Stdio};
 
 use crate::client::fake::{Fake, reply};
-use crate::client::program::{PROGRAM, command, quorlite};
+use crate::client::program::{command, quorlite};
 use crate::support::server::{Server, free_port};
 
 use super::run;
+use crate::support::programs::client_program;
 
 const COMMANDS: [&str; 31] = [
     "query",
@@ -140,7 +141,7 @@ fn complete(words: &[&str], files: &[&str]) -> Vec<String> {
          _quorlite quorlite \"${COMP_WORDS[COMP_CWORD]}\" \"${COMP_WORDS[COMP_CWORD-1]}\"\n\
          printf '%s\\n' \"${COMPREPLY[@]}\"";
     let mut command = Command::new("bash");
-    command.args(["--norc", "-c", script, "bash", PROGRAM, "quorlite"]).args(words);
+    command.args(["--norc", "-c", script, "bash", client_program(), "quorlite"]).args(words);
     command.stdin(Stdio::null()).current_dir(home.path()).env_clear();
     command.env("PATH", std::env::var_os("PATH").unwrap_or_default()).env("HOME", home.path());
     let output = command.output().expect("bash runs");

@@ -6,7 +6,8 @@ use std::process::{Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::client::fake::{Fake, reply};
-use crate::client::program::{PROGRAM, command, quorlite, quorlite_alone};
+use crate::client::program::{command, quorlite, quorlite_alone};
+use crate::support::programs::client_program;
 use crate::support::server::Server;
 
 /// Runs the client against a server that always sends `answer`.
@@ -139,7 +140,7 @@ fn a_reader_that_leaves_is_nobody_to_tell() {
     let many = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 100000) \
                 SELECT i, 'some text' FROM n";
     for format in ["table", "csv", "json", "line", "list"] {
-        let mut query = Command::new(PROGRAM);
+        let mut query = Command::new(client_program());
         query.args(["-H", "127.0.0.1", "-p", &server.http().port().to_string()]);
         query.args(["query", "-f", format, many]).stdin(Stdio::null());
         let mut child =

@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::{PATIENCE, SetupNode, done, founded, ran};
 use crate::support::eventually;
+use crate::support::programs::client_program;
 
 fn refusal(node: &mut SetupNode) -> String {
     let (http, raft) = (node.http.clone(), node.raft.clone());
@@ -80,7 +81,7 @@ fn keys_in_the_file_of_a_follower_alone_give_no_clear_backup() {
     let key = leader.client(&["keygen", "-o", its.with_extension("key").to_str().unwrap()]);
     config["encrypt"] = json!({ "recipients": key });
     fs::write(&own, config.to_string()).unwrap();
-    let mut order = Command::new(env!("CARGO_BIN_EXE_quorlite"));
+    let mut order = Command::new(client_program());
     order.env_clear().env("QUORLITE_CONFIG", follower.data().join("client.conf"));
     let (code, _, err) = ran(order.args(["backups", "now"]));
     assert!(code == Some(1) && err.contains("same change on every node"), "{err}");

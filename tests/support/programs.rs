@@ -1,0 +1,24 @@
+//! The paths of the programs under test.
+//!
+//! They are those that Cargo has built with the tests, unless `TEST_PROGRAMS` names another folder.
+
+use std::sync::LazyLock;
+
+pub(crate) fn server_program() -> &'static str {
+    static PATH: LazyLock<String> =
+        LazyLock::new(|| path_of("quorlited", env!("CARGO_BIN_EXE_quorlited")));
+    &PATH
+}
+
+pub(crate) fn client_program() -> &'static str {
+    static PATH: LazyLock<String> =
+        LazyLock::new(|| path_of("quorlite", env!("CARGO_BIN_EXE_quorlite")));
+    &PATH
+}
+
+fn path_of(name: &str, built: &str) -> String {
+    match std::env::var("TEST_PROGRAMS") {
+        Ok(folder) => format!("{folder}/{name}"),
+        Err(_) => built.to_owned(),
+    }
+}
