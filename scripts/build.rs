@@ -40,8 +40,18 @@ const SQLITE_OPTIONS: &[&str] = &[
 /// functions with the same code.
 const LINKER_OPTIONS: [&str; 2] = ["-Wl,-z,pack-relative-relocs", "-Wl,--icf=all"];
 
+/// A change here looks for the commit again. A commit alone does not, because the new number would
+/// compile the whole crate again.
+const SOURCES: [&str; 4] = ["Cargo.lock", "Cargo.toml", "scripts/build.rs", "src"];
+
+/// Set for packages, which must name the very commit that they were built from.
+const WATCH_GIT: &str = "QUORLITE_WATCH_GIT";
+
 fn main() {
-    println!("cargo::rerun-if-changed=scripts/build.rs");
+    for path in SOURCES {
+        println!("cargo::rerun-if-changed={path}");
+    }
+    println!("cargo::rerun-if-env-changed={WATCH_GIT}");
     compile_sqlite().expect("the build folder can be written");
     let commit = commit_of_checkout().or_else(commit_of_crate);
     let short = commit.as_ref().and_then(|commit| commit.get(..7));
@@ -72,14 +82,16 @@ fn compile_sqlite() -> io::Result<()> {
         .flags(["-DHAVE_ISNAN", "-DHAVE_LOCALTIME_R", "-DHAVE_USLEEP"])
         // With a time_t of 32 bits, SQLite cannot open a file that was written after January 2038.
         .flags(["-D_FILE_OFFSET_BITS=64", "-D_TIME_BITS=64"])
-        // The x87 unit rounds differently from all other processors.
-        .flags(["-msse2", "-mfpmath=sse"].iter().filter(|_| variable("TARGET").starts_with("i686")))
         .opt_level_str(level)
         .debug(false)
         .warnings(false)
         .link_lib_modifier("+whole-archive");
+    if variable("TARGET").starts_with("i686") {
+        // The x87 unit rounds differently from all other processors.
+        build.flags(["-msse2", "-mfpmath=sse"]);
+    }
 
-    // Each commit runs this script again. The path of SQLite's source contains its version.
+    // Each edit runs this script again. The path of SQLite's source contains its version.
     let folder = variable("OUT_DIR");
     let stamp = Path::new(&folder).join("sqlite-command");
     let compiler = build.get_compiler();
@@ -96,12 +108,19 @@ fn compile_sqlite() -> io::Result<()> {
     fs::write(stamp, command)
 }
 
-/// Also tells Cargo to run this script again when the commit changes.
 fn commit_of_checkout() -> Option<String> {
     // An unpacked crate may lie inside the repository of something else.
     if !Path::new(".git").exists() {
         return None;
     }
+    if env::var_os(WATCH_GIT).is_some() {
+        watch_git()?;
+    }
+    git(&["rev-parse", "HEAD"])
+}
+
+/// Tells Cargo to run this script again when the commit changes.
+fn watch_git() -> Option<()> {
     let path_of = |name: &str| git(&["rev-parse", "--git-path", name]);
     // Cargo takes a missing file for a changed one.
     for path in [path_of("HEAD")?, path_of("reftable")?] {
@@ -114,7 +133,7 @@ fn commit_of_checkout() -> Option<String> {
         let nearest = Path::new(&branch).ancestors().find(|path| path.exists())?;
         println!("cargo::rerun-if-changed={}", nearest.display());
     }
-    git(&["rev-parse", "HEAD"])
+    Some(())
 }
 
 /// `cargo package` notes the commit in the crate.

@@ -133,10 +133,8 @@ fn find_runs(before: &[u8], after: &[u8], runs: &mut Vec<(usize, usize)>) {
     runs.clear();
     let (old, new) = (before.as_chunks::<64>().0, after.as_chunks::<64>().0);
     // Most of a page is unchanged, and the processor compares a whole line at once.
-    let differs =
-        |old: &[u8; 64], new: &[u8; 64]| old.iter().zip(new).fold(0, |all, (a, b)| all | (a ^ b));
     for (line, (old, new)) in old.iter().zip(new).enumerate() {
-        if differs(old, new) == 0 {
+        if old == new {
             continue;
         }
         for (word, (old, new)) in old.as_chunks().0.iter().zip(new.as_chunks().0).enumerate() {
