@@ -3,7 +3,8 @@
 //! It only reads, so it is safe on a running node. Each record is one line of text or JSON:
 //!
 //! ```text
-//! 0000000001-00000000000000000001.log 128 entry 3@2 execute 2026-11-21T03:04:05.678Z seed=1f ["INSERT ..."]
+//! 0000000001-00000000000000000001.log 128 entry 3@2 execute 2026-11-21T03:04:05.678Z seed=1f
+//! ["INSERT ..."]
 //! {"file":"...","offset":112,"condition":"good","kind":"entry","index":3,"term":2,...}
 //! ```
 

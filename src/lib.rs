@@ -55,7 +55,6 @@
 //! | `encrypt` | encrypts backups in the age format |
 //! | `cdc` | delivers changed rows to an endpoint |
 //! | `extensions` | finds and loads SQLite extensions |
-//! | `error_code` | the codes of errors on which a caller chooses a status or a retry |
 //! | `memory` | the memory budget, and who waits for it |
 //! | [`auth`] | users, passwords and permissions |
 //! | [`tls`] | certificates and encryption |
@@ -67,8 +66,9 @@
 //!
 //! Smaller modules: [`server`] (startup and shutdown), [`inspect`] (prints a log), [`stats`]
 //! (counters), [`proxy`] (HTTP proxies), [`duration`] (Go's durations), [`size`] (byte sizes),
-//! [`text`] (file encodings), `fields` (JSON configuration files), `outbound` (what all HTTP clients
-//! share), [`os`] (threads, clocks, randomness) and `util` (error codes, dates and other helpers).
+//! [`text`] (file encodings), `fields` (JSON configuration files), `outbound` (what all HTTP
+//! clients share), [`os`] (threads, clocks, randomness) and `util` (error codes, dates and other
+//! helpers).
 //!
 //! # Invariants
 //!

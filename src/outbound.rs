@@ -1,7 +1,7 @@
 //! What all HTTP clients share: their settings, and how they connect.
 //!
-//! [`CoalescingSocket`] lies below ureq and TLS. It sends the head and a small body of a request in one
-//! packet.
+//! [`CoalescingSocket`] lies below ureq and TLS. It sends the head and a small body of a request in
+//! one packet.
 
 use std::io::{self, ErrorKind, Write as _};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};

@@ -109,7 +109,8 @@ impl RouteCall<'_, '_> {
         }
     }
 
-    /// Like [`Self::forward_unless_leader`] for statements. Forwarding them takes memory from the budget.
+    /// Like [`Self::forward_unless_leader`] for statements. Forwarding them takes memory from the
+    /// budget.
     pub(super) fn forward_within_budget(
         &mut self,
         body: &[u8],

@@ -152,8 +152,8 @@ pub(crate) enum FileRole<'a> {
     Catalogue,
     /// A file of the archive. Its name begins with the archive's folder.
     Log,
-    /// A file in a subfolder, like `Log`. The write fails with [`BackendError::Changed`] if the name
-    /// is taken, as far as the backend can tell.
+    /// A file in a subfolder, like `Log`. The write fails with [`BackendError::Changed`] if the
+    /// name is taken, as far as the backend can tell.
     Appended,
 }
 

@@ -25,7 +25,8 @@ pub(super) fn writes_timeline(archive_page: &Value, archive: &Archive) -> bool {
             .map_or(archive_page["oldest"] == oldest, |name| name == timeline)
 }
 
-/// Leaves only the timelines that the cluster writes. Returns false, and leaves all, if it has none.
+/// Leaves only the timelines that the cluster writes. Returns false, and leaves all, if it has
+/// none.
 pub(super) fn prefer_own_timelines(archives: &mut ArchiveSet, client: &mut Client) -> bool {
     archive_page(1, client)
         .is_ok_and(|page| archives.prefer(|archive| writes_timeline(&page, archive)))

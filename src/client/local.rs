@@ -151,7 +151,8 @@ pub(super) enum OnBrokenIndex {
     Reindex,
 }
 
-/// Verifies a file. If [`VerifiedFile::index_damage`] is set, [`VerifiedFile::contents`] is the reindexed copy.
+/// Verifies a file. If [`VerifiedFile::index_damage`] is set, [`VerifiedFile::contents`] is the
+/// reindexed copy.
 pub(super) fn check_reindexed(
     name: &str,
     path: &Path,

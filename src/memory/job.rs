@@ -133,7 +133,8 @@ impl JobAccount {
         if needs > self.held.bytes()
             && let Err(short) = self.cover(needs, bytes)
         {
-            // `MemoryShortage::Busy` fails the whole request, so a later refusal must not replace it.
+            // `MemoryShortage::Busy` fails the whole request, so a later refusal must not replace
+            // it.
             if self.shortage != Some(MemoryShortage::Busy) {
                 self.shortage = Some(short);
             }

@@ -8,7 +8,8 @@ use super::machine::MachineMemory;
 /// With less memory than this, all threads share one malloc arena.
 const MEMORY_FOR_POOLS: u64 = 2 << 30;
 
-/// The stack below the caller's frame that [`release_unused_stack`] leaves for the calls that it makes.
+/// The stack below the caller's frame that [`release_unused_stack`] leaves for the calls that it
+/// makes.
 const STACK_BYTES_KEPT: usize = 8 << 10;
 
 /// The process's memory limit: the least of physical memory, cgroups(7) limits, `ulimit` and the

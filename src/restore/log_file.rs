@@ -9,8 +9,8 @@
 //! The content of a log file is one zstd frame of consecutive entries. Each has its index and term
 //! (8 bytes each), its kind (1), its length (8) and its body. Numbers are little-endian.
 //!
-//! An encrypted log file has version 2. Its content is a line of JSON with its [`LogFileSummary`], and
-//! then the frame in the age format.
+//! An encrypted log file has version 2. Its content is a line of JSON with its [`LogFileSummary`],
+//! and then the frame in the age format.
 
 use std::io::Read;
 

@@ -142,7 +142,8 @@ pub trait Inbox: Send + Sync {
     /// Reads the stored body of an entry that was sent in pieces.
     ///
     /// # Errors
-    /// `SrvLookupError` if it is missing or corrupt. `Unsupported` if only whole entries are accepted.
+    /// `SrvLookupError` if it is missing or corrupt. `Unsupported` if only whole entries are
+    /// accepted.
     fn read_body(&self, sha256: &str) -> io::Result<Arc<[u8]>> {
         let _ = sha256;
         Err(io::ErrorKind::Unsupported.into())

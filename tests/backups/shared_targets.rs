@@ -56,7 +56,8 @@ fn a_command_is_not_handed_an_empty_database_that_may_replace_another() {
 fn clusters_at_one_place_remove_only_their_own_copies() {
     let target = TestTarget::new();
     let config = target.config(&json!({ "timestamp": true, "keep": 2 }));
-    // The clusters take turns. Nothing locks the catalogue, so overlapping backups can lose an entry.
+    // The clusters take turns. Nothing locks the catalogue, so overlapping backups can lose an
+    // entry.
     let [first, second] = [(); 2].map(|()| {
         let server = server(&config);
         await_backup(&server);

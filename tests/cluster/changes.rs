@@ -62,7 +62,8 @@ impl Endpoint {
         lock(&self.received).0 = status;
     }
 
-    /// Waits for the insert of row `last`. Returns the row id or error of each event, without repeats.
+    /// Waits for the insert of row `last`. Returns the row id or error of each event, without
+    /// repeats.
     fn until(&self, last: u64) -> Vec<Value> {
         eventually("the last event arrives", WAIT_MAX, || {
             let (received, mut seen) = (lock(&self.received), BTreeSet::new());

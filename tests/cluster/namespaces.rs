@@ -1,7 +1,8 @@
 //! Packet-level fault injection with one network namespace per node, all on one bridge.
 //!
 //! A filter on the receiver drops all or a random share of the packets from another node. Client
-//! traffic is never affected. Needs root, `ip` and `nft`; [`Namespaces::make`] reports what is missing.
+//! traffic is never affected. Needs root, `ip` and `nft`; [`Namespaces::make`] reports what is
+//! missing.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Command, Stdio};

@@ -31,7 +31,8 @@ fn accepting_survives_running_out_of_descriptors() {
         node.assert_well("they are gone");
 
         let mut working: Vec<Peer> = Vec::new();
-        // A connection whose request is not read yet may be closed to make room. That is no refusal.
+        // A connection whose request is not read yet may be closed to make room. That is no
+        // refusal.
         let start = Instant::now();
         while working.len() < 20 || !working.iter().any(|peer| peek(peer) == Some(1)) {
             assert!(start.elapsed() < SOON * 4, "nobody is refused");

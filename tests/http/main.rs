@@ -1,7 +1,7 @@
 //! Tests the HTTP listener in-process with hostile raw bytes over loopback.
 //!
-//! After each test, `support::with_listener` checks that a new request gets a timely response and that the
-//! process has grown by at most 64 MB.
+//! After each test, `support::with_listener` checks that a new request gets a timely response and
+//! that the process has grown by at most 64 MB.
 
 mod bodies;
 mod crowds;

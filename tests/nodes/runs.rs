@@ -19,7 +19,7 @@ const ROTTEN_FROM: u64 = 1_000;
 /// Faults of the disks in a million steps.
 const ROT: u64 = 8_000;
 
-/// The runs of as many seeds from this one on are those of `mishaps`, and every fourth later one.
+/// The runs of as many seeds from this one on are those of `incidents`, and every fourth later one.
 const MISHAPS_FROM: u64 = 100_000;
 
 /// Mishaps in such a run.

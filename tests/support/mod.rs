@@ -25,8 +25,8 @@ use std::time::{Duration, Instant};
 /// Polling interval of `eventually`.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
-/// Sets a flag when dropped. A scope waits for its threads even after a panic, so a failed test would
-/// hang if its threads were not told to stop.
+/// Sets a flag when dropped. A scope waits for its threads even after a panic, so a failed test
+/// would hang if its threads were not told to stop.
 pub(crate) struct StopOnDrop<'a>(pub(crate) &'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {

@@ -172,7 +172,8 @@ impl<'a> S3Upload<'a> {
     ///
     /// This can take minutes, and the service continues even if the response is lost or a proxy
     /// times out. In that case, checks for the object and repeats the idempotent request for up to
-    /// [`COMPLETE_TIMEOUT`]. Fails with [`BucketErrorKind::Unknown`] if the service may still be working.
+    /// [`COMPLETE_TIMEOUT`]. Fails with [`BucketErrorKind::Unknown`] if the service may still be
+    /// working.
     fn complete(
         &self,
         id: &str,

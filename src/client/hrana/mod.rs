@@ -280,7 +280,8 @@ impl HranaStream {
         Some(steps)
     }
 
-    /// A statement must print the same in and outside a session, so rows get the form of `/db/query`.
+    /// A statement must print the same in and outside a session, so rows get the form of
+    /// `/db/query`.
     fn step(&mut self, result: &RawValue, query: &str) -> Option<HranaOutcome> {
         let found: HranaResult = serde_json::from_str(result.get()).ok()?;
         if let Some(id) = &found.last_insert_rowid {

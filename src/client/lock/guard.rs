@@ -1,8 +1,8 @@
 //! The guard: a second process that runs the command, and ends it when the lease does.
 //!
 //! It makes no request, so nothing delays it. It has a process group and a name of its own, so it
-//! outlives a client that is killed or stopped. The client sends it numbers of eight bytes: a signal
-//! to pass on as a negative one, or else the lease's new end in milliseconds of uptime.
+//! outlives a client that is killed or stopped. The client sends it numbers of eight bytes: a
+//! signal to pass on as a negative one, or else the lease's new end in milliseconds of uptime.
 
 use std::ffi::OsString;
 use std::io::{self, ErrorKind, Read as _, Write as _};
@@ -31,7 +31,8 @@ const FORWARDED_SIGNALS: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, 
 /// The guard reads the clock at least this often, because its timer stands still in a suspend.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// A shell's statuses: the command cannot run, is not found, or was ended by the signal added to it.
+/// A shell's statuses: the command cannot run, is not found, or was ended by the signal added to
+/// it.
 const CANNOT_RUN: u8 = 126;
 const NOT_FOUND: u8 = 127;
 const SIGNALLED: i32 = 128;

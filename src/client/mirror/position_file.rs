@@ -17,7 +17,8 @@ use crate::storage::durable;
 
 const ENDING: &str = "-mirror-origin";
 
-/// Every text is padded to this length. It then replaces the last one in place, also on a full disk.
+/// Every text is padded to this length. It then replaces the last one in place, also on a full
+/// disk.
 const TEXT_BYTES: usize = 127;
 
 /// A state of a cluster's database.

@@ -1,6 +1,7 @@
 //! Splits input into dot-commands and statements, and runs them.
 //!
-//! [`InputSplitter`] ends a statement at its semicolon. [`LineJoiner`] reads input that may lack semicolons.
+//! [`InputSplitter`] ends a statement at its semicolon. [`LineJoiner`] reads input that may lack
+//! semicolons.
 //!
 //! rqlite's shell runs each line at once, even a `DELETE` in a trigger body. Here an incomplete
 //! statement waits for the next line. A complete one without a semicolon may also continue, for

@@ -3,7 +3,8 @@
 //! The log already holds each change durably. So an entry is applied to this cache, and a page that
 //! many entries change goes to the WAL once. After a crash, the log restores what the cache held.
 //!
-//! The writer publishes a [`CacheVersion`] after each entry. A read keeps the one that it began with.
+//! The writer publishes a [`CacheVersion`] after each entry. A read keeps the one that it began
+//! with.
 //!
 //! | file | purpose |
 //! |---|---|

@@ -1,7 +1,8 @@
 //! Reads the pages that the main file and the WAL held at one commit, without a connection.
 //!
-//! It takes none of SQLite's locks. So no checkpoint may copy later frames while a [`StoredPages`] is in
-//! use. The WAL may start over at any time, because the main file then holds all of its frames.
+//! It takes none of SQLite's locks. So no checkpoint may copy later frames while a [`StoredPages`]
+//! is in use. The WAL may start over at any time, because the main file then holds all of its
+//! frames.
 
 use std::fs::{File, OpenOptions};
 use std::io;

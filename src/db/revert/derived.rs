@@ -304,8 +304,9 @@ impl RevertScript<'_> {
             .then_some(sql)
     }
 
-    /// The column of the trigger's table that names the rows to be set, and a query for those rows
-    /// that come back. With `moves`, it also has those that the entry's rows name.
+    /// Returns the trigger's link column, such as `account_id`, and a query for those of its values
+    /// whose target rows come back. With `moves`, the query adds the values in the rows that the
+    /// entry changed. `None` means that all rows count.
     fn keys_of<'k>(
         &self,
         derived: &'k DerivedColumn<'_>,
@@ -333,8 +334,9 @@ impl RevertScript<'_> {
         self.seen.connection.prepare(&query).is_ok().then_some((from, query))
     }
 
-    /// Tests that rows of a table have come, gone or changed in these columns since the entry. With
-    /// `keys`, only the rows count that have a result of that query in that column.
+    /// An SQL condition that holds if rows of a table have come, gone or changed in these columns
+    /// since the entry. With `keys`, only the rows count that have a result of that query in that
+    /// column.
     pub(super) fn has_later_writes(
         &self,
         stage: &str,

@@ -115,7 +115,8 @@ impl RevertScript<'_> {
         Ok(queries)
     }
 
-    /// Whether the revert changes rows of the table, or has some in the given tally.
+    /// Whether the script redefines the table, updates rows in it, or has rows of the kind that
+    /// `tally` picks: added or removed.
     fn changes_rows(&self, table: &str, tally: fn(&Counts) -> &Tally) -> bool {
         self.preview.find("table", table).is_some_and(|table| {
             table.change() != Change::Changed

@@ -243,8 +243,8 @@ fn lacks_rows(schema: &FileSchema, index: &str, content: &str) -> bool {
     schema.find("table", index).is_some() && !matches!(schema.number(&sql), Ok(0))
 }
 
-/// Tests that the words of an index are not those that were saved. FTS's own check would not do: it
-/// fails as if the database were corrupt.
+/// An SQL condition that holds if the words of an index are not those that were saved. FTS's own
+/// check would not do: it fails as if the database were corrupt.
 fn differs(prefix: &str) -> String {
     differ(&format!("SELECT * FROM {prefix}_now"), &format!("SELECT * FROM {prefix}_then"))
 }

@@ -27,9 +27,9 @@ const RETURNS: &str = "comes back, and that row may belong to a newer one with i
 const UNKNOWN: &str = "cannot be compared with the old one, as after a rename";
 
 impl TableScript<'_> {
-    /// Tests that `l` may be another row than `s`, which has its key in `stage`. An unchanged row
-    /// with a higher key rules that out. For a parent, it does so only if the history shows that
-    /// SQLite has chosen the keys.
+    /// An SQL condition that holds if `l` may be another row than `s`, which has its key in
+    /// `stage`. An unchanged row with a higher key rules that out. For a parent, it does so only if
+    /// the history shows that SQLite has chosen the keys.
     pub(super) fn may_be_new(
         &mut self,
         stage: &StagingTable,

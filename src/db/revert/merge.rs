@@ -1,5 +1,8 @@
 //! Merges by column the rows that the entry changed, and that were changed again since.
 //!
+//! The table needs a key. A row whose key may have been reused conflicts, unless the user says that
+//! it is the same row.
+//!
 //! It rewrites the two staging tables, as if the later change had come before the entry. In the
 //! SQL, `s` is the row after the entry, `g` is the row before it, and `l` is the live row.
 
@@ -27,9 +30,11 @@ const PRECISE_MAX: f64 = 1e7;
 /// A column of the rows after the entry, with its three values.
 struct MergeColumn<'c> {
     name: &'c String,
-    /// `None` if the entry has added the column.
+    /// The value before the entry. `None` if the entry has added the column.
     old: Option<String>,
+    /// The value that the entry left.
     new: String,
+    /// The live value.
     now: String,
 }
 
@@ -52,7 +57,7 @@ impl MergeColumn<'_> {
         format!("NOT {}", same(std::slice::from_ref(&self.new), std::slice::from_ref(other)))
     }
 
-    /// Tests that the entry has changed it.
+    /// An SQL condition that holds if the entry has changed it.
     fn was_changed(&self) -> String {
         self.old.as_ref().map_or("1".to_owned(), |old| self.differs(old))
     }
@@ -63,7 +68,7 @@ impl MergeColumn<'_> {
 }
 
 impl<'p> MergeRows<'p> {
-    /// Tests that one of the columns that pass `filter` passes `test`.
+    /// An SQL condition that holds if one of the columns that pass `filter` passes `test`.
     fn any(
         &self,
         filter: impl Fn(&MergeColumn<'_>) -> bool,
@@ -75,8 +80,8 @@ impl<'p> MergeRows<'p> {
 }
 
 impl TableScript<'_> {
-    /// The staging tables have one key. If the entry has redefined the table, their other columns
-    /// differ.
+    /// Merges later changes into the staging tables, which must have the same key columns. If the
+    /// entry has redefined the table, their other columns differ.
     pub(super) fn merge(
         &mut self,
         made: &StagingTable,

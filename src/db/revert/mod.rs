@@ -12,7 +12,7 @@
 //! same script on a copy. Only a revert merges later changes of a row.
 //!
 //! The wanted state already holds the effects of triggers and cascades, so neither may run. Only
-//! the statements that keep an index or a sum may be needed.
+//! the statements that keep a full-text index or a sum may be needed.
 //!
 //! | file | purpose |
 //! |---|---|

@@ -12,7 +12,8 @@ use crate::db::diff::{self, Comparison, DiffError, Purpose};
 
 /// A planned revert of an entry, or a planned restore of tables from a file.
 pub(crate) struct RevertPlan {
-    /// The differences from the seen state to the wanted one.
+    /// The differences from the seen state to the wanted one. So its `old` is the state after the
+    /// entry, and its `new` the one before.
     pub(crate) preview: Comparison,
     pub(super) options: RevertOptions,
     /// `None` for a restore.

@@ -1,8 +1,9 @@
 //! Writes the statements that change one table from the seen state to the wanted one.
 //!
-//! The rows that were made since the wanted state are compared with the live ones and deleted.
-//! Those that are gone are then inserted. A changed row goes both ways, so rows can swap unique
-//! values. In the SQL, `s` is a staged row and `l` is a live row.
+//! The staging table `made` has the rows that only the seen state has. They are compared with the
+//! live ones and deleted. The table `gone` has those that only the wanted state has. They are then
+//! inserted. An updated row is in both, so rows can swap unique values. In the SQL, `s` is a staged
+//! row and `l` is a live row.
 
 use std::io::{self, Write};
 
@@ -167,7 +168,7 @@ impl TableScript<'_> {
         copy_rows(schema, &stage.shape.select(taken), &stage.name, self.out)
     }
 
-    /// Tests that `l` has more than the default in a column that `shape` lacks.
+    /// An SQL condition that holds if `l` has more than the default in a column that `shape` lacks.
     pub(super) fn has_values_outside(&self, shape: &TableShape) -> rusqlite::Result<String> {
         let sql = "SELECT name, coalesce(dflt_value, 'NULL') FROM pragma_table_xinfo(?1, 'main')
                    WHERE hidden = 0";
@@ -380,7 +381,8 @@ impl TableScript<'_> {
     }
 }
 
-/// Tests that a live row has the key of `s`, or else its row id, and passes `test`.
+/// An SQL condition that holds if a live row has the key of `s`, or else its row id, and passes
+/// `test`.
 pub(super) fn exists(stage: &StagingTable, test: &str) -> String {
     let shape = &stage.shape;
     let found = if shape.key.is_empty() {
@@ -391,8 +393,8 @@ pub(super) fn exists(stage: &StagingTable, test: &str) -> String {
     format!("EXISTS(SELECT 1 FROM main.{} l WHERE {found} AND {test})", shape.name)
 }
 
-/// Tests that `l` has the values of `s`, as its types store them: REAL makes 5.0 of 5. The key must
-/// be exact, or two rows could become one.
+/// An SQL condition that holds if `l` has the values of `s`, as its types store them: REAL makes
+/// 5.0 of 5. The key must be exact, or two rows could become one.
 fn is_stored(stage: &StagingTable) -> String {
     let (shape, staged, live) = (&stage.shape, stage.values(), stage.shape.values("l"));
     let (columns, values) = (live.join(" COLLATE BINARY,"), staged.join(",+"));

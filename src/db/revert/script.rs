@@ -44,7 +44,8 @@ pub(crate) struct RevertOptions {
     pub(crate) same_columns: bool,
     /// A column that was changed again keeps its value.
     pub(crate) keep_columns: bool,
-    /// A row that still conflicts stays as it is.
+    /// A row that the entry updated, and that still conflicts, stays as it is. A conflict in a row
+    /// that it inserted or deleted refuses all the same.
     pub(crate) skip_rows: bool,
     /// The user will repeat the later statements whose effect the revert may undo.
     pub(crate) skip_statements: bool,

@@ -80,7 +80,7 @@ impl TableShape {
         self.rowid.map_or("NULL".to_owned(), |id| format!("{alias}.{id}"))
     }
 
-    /// Tests that the row `l` has the key of the row with these values.
+    /// An SQL condition that holds if the row `l` has the key of the row with these values.
     pub(super) fn has_key(&self, values: &[String]) -> String {
         let test = |(part, value): (&KeyPart, String)| {
             format!("l.{}={value}{}", part.column, part.collate)
@@ -231,12 +231,13 @@ impl InsertBatch {
     }
 }
 
-/// Tests that values have the same types and bytes. Only an index on the left ones can serve it.
+/// An SQL condition that holds if values have the same types and bytes. Only an index on the left
+/// ones can serve it.
 pub(super) fn same(left: &[String], right: &[String]) -> String {
     format!("({}) IS ({})", exact(left, ""), exact(right, "+"))
 }
 
-/// Tests that one of two queries has a row that the other lacks.
+/// An SQL condition that holds if one of two queries has a row that the other lacks.
 pub(super) fn differ(now: &str, then: &str) -> String {
     format!("EXISTS({now} EXCEPT {then}) OR EXISTS({then} EXCEPT {now})")
 }

@@ -2,20 +2,25 @@
 //!
 //! | the node | action |
 //! |---|---|
+//! | has no members, and `-join` names only itself, without `-bootstrap-expect` | is refused |
 //! | has no members, and is bound or recalled, or its flags name others | joins |
+//! | has no members, and is no voter | is refused |
 //! | has no members | bootstraps a cluster of one |
 //! | starts as a clone of a running member (see `joining::clones`) | is refused |
 //! | was left out by a takeover | fences itself |
 //! | has no data, and its former cluster has recalled it | resets |
 //! | is alone and empty, and its flags name another cluster or other nodes | resets |
-//! | is alone with data, and `-join` names another cluster or a clone | is refused |
+//! | is alone with data, and `-join` names another cluster or a clone | see `refuse_other_cluster`
+//! |
 //! | leads, and a voter's address answers as a cluster without data | recalls that node |
 //! | does not lead, and sees the same | warns that it may hold the last copy |
 //! | anything else | serves |
 //!
 //! A server without flags bootstraps a cluster, and a package starts it that way. So does the first
-//! node of a cluster after its disk was replaced. A backup from `-auto-restore` does not count as
-//! data, because the cluster that recalls the node has the later writes too.
+//! node of a cluster after its disk was replaced.
+//!
+//! A backup from `-auto-restore` counts as data against `-join`. It gives way only to a recall by a
+//! leader that has data, because that cluster has the later writes too.
 
 use super::facts::{LocalData, NodeFacts, NodePhase, PeerAnswers};
 use super::files::Successor;
@@ -36,7 +41,8 @@ pub(super) enum IdentityAction {
     /// Move the files aside, as `quorlited forget` does, and start as a new node.
     Reset {
         why: String,
-        /// The other node would do the same. One must go first, or they miss each other again.
+        /// Wait one poll, so that the other empty node resets first. If both reset at once, they
+        /// miss each other again. Only one of the two has this set.
         yields: bool,
     },
     /// Recall these wiped voters. They rejoin as learners under new incarnations, so none votes on

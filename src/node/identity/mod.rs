@@ -3,6 +3,9 @@
 //! * A *wiped member* has lost its disk. Without `-join` it bootstraps a second cluster by mistake.
 //!   Its old cluster *claims* it by calling it by its id, and the leader then *recalls* it.
 //! * A *clone* runs from a copy of another node's data directory.
+//! * An *incarnation* identifies a data directory. A wipe changes it, and a clone shares it.
+//! * A node is *bound* if its identity file names a cluster.
+//! * A node has *diverged* if the leader lacks entries that the node has committed.
 //! * A *takeover* lets one survivor continue without a majority. It begins a new timeline, and the
 //!   other members are *superseded*. Stored and sent JSON calls a timeline `history`.
 //!

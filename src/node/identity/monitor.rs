@@ -43,7 +43,7 @@ pub(crate) struct ProcessHooks {
     pub(crate) restart: Box<dyn Fn() + Send + Sync>,
     /// Tells its supervisor why the node no longer serves.
     pub(crate) report: fn(&str),
-    /// Says why such a start would fail.
+    /// Says why a restart would fail, if it would.
     pub(crate) restart_error: fn() -> Option<String>,
     /// The flags that a leader should have, and that this process lacks.
     pub(crate) lacking_flags: Vec<&'static str>,
@@ -245,7 +245,7 @@ impl IdentityMonitor {
         }
     }
 
-    /// Whether no entry has changed the database, and it holds no table.
+    /// Whether no entry has changed the database, and its file is too small to hold a table.
     pub(in crate::node) fn is_database_empty(&self) -> bool {
         let is_small = |file: std::fs::Metadata| file.len() <= EMPTY_BYTES_MAX;
         self.shared.writer.disk().changed.index == 0

@@ -44,7 +44,7 @@ pub(crate) enum RecoveryRefusal {
         "node {0} and this node have both taken over: first run `quorlite takeover` again on the \
          one whose data is to stay"
     )]
-    Diverged(String),
+    CompetingTakeover(String),
     #[error("the other node would not let this one join: {0}")]
     NotAdmitted(String),
     #[error("a takeover or a rejoin is under way on this node")]
@@ -216,7 +216,7 @@ pub(super) fn check_rejoin(
     answers: &PeerAnswers,
 ) -> Result<(String, String), RecoveryRefusal> {
     let (successor, leader) = match facts.successor_in(answers) {
-        Some((found, _)) if found.is_rival => return Err(RecoveryRefusal::Diverged(found.node)),
+        Some((found, _)) if found.is_rival => return Err(RecoveryRefusal::CompetingTakeover(found.node)),
         Some((found, info)) if info.superseded => (found, None),
         Some((found, info)) => (found, info.leader.clone()),
         None => (facts.successor.clone().ok_or(RecoveryRefusal::NoSuccessor)?, None),

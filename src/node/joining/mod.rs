@@ -162,7 +162,8 @@ impl MembershipWatch {
 }
 
 impl Joiner<'_> {
-    /// Runs until the node stops. Fails if [`Joiner::join_or_bootstrap`] does, or if this node is a clone.
+    /// Runs until the node stops. Fails if [`Joiner::join_or_bootstrap`] does, or if this node is a
+    /// clone.
     pub(super) fn run(&self, poll: &mut dyn FnMut()) -> Result<(), FatalJoinError> {
         let is_new = !self.has_members();
         self.join_or_bootstrap()?;

@@ -1,6 +1,7 @@
 //! Holds new requests back for the moment in which the leadership moves, so that none fails.
 //!
-//! Each write and each open transaction has a [`RequestPermit`]. So the leader can tell when all have ended.
+//! Each write and each open transaction has a [`RequestPermit`]. So the leader can tell when all
+//! have ended.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};

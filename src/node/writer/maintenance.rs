@@ -139,7 +139,7 @@ impl Writer {
     }
 
     /// Runs the periodic checks of disk space, WAL size and checkpoint thresholds.
-    pub(super) fn run_upkeep(&mut self) {
+    pub(super) fn run_maintenance(&mut self) {
         if os::since(self.maintenance.checked_at) < CHECK_EVERY {
             return;
         }

@@ -11,7 +11,8 @@
 //! 3. apply: write committed entries to the database and respond to callers (`applying`);
 //! 4. run: on a leader, run client requests and propose their changes (`running`,
 //!    `transactions`);
-//! 5. maintain: carry out other orders (`upkeep`), and do a slice of a checkpoint (`checkpoints`).
+//! 5. maintain: carry out other orders (`maintenance`), and do a slice of a checkpoint
+//! (`checkpoints`).
 
 mod applying;
 mod change_events;
@@ -210,7 +211,7 @@ impl Writer {
         self.saver().log.note_change(self.machine.standing().changed);
         self.write_back();
         self.pin_waiting();
-        self.run_upkeep();
+        self.run_maintenance();
         self.saver().is_over()
     }
 

@@ -81,8 +81,8 @@ fn refuse_disagreement<'a>(
     Ok(())
 }
 
-/// Prefers a damaged archive that goes further than the `best` intact one. The restore then fails
-/// and names the last good moment, instead of losing those writes silently.
+/// For the latest state, prefers a damaged archive that goes further than the `best` intact one.
+/// The restore then fails and names the last good moment, instead of losing those writes silently.
 fn damaged_but_later(best: &ArchiveFacts<'_>, others: &[&ArchiveFacts<'_>]) -> Option<RestorePlan> {
     let SearchOutcome::EndsAt(end) = search_of(best).outcome else { return None };
     for other in others {

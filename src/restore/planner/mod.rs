@@ -1,10 +1,12 @@
 //! Decides which archive a point-in-time restore uses. [`plan_restore`] does no I/O.
 //!
-//! An archive is the log of one timeline at one target. The decision has three stages:
+//! A target stores backups. An archive is one index with its log, at one target. A timeline can
+//! have several archives, one after the other. The decision has three stages:
 //!
 //! 1. `shortlist` leaves one archive at each target: that of the timeline which the moment is in.
 //! 2. `compare` orders these archives by how well they reach the moment.
-//! 3. If the moment is before a takeover, the parent timeline may stand in for the best archive.
+//! 3. If only the timeline before a takeover has the wanted entry, that timeline stands in. For a
+//!    time, stage 1 has decided this.
 //!
 //! A failed read is part of the input. It refuses the restore only if the decision depends on it.
 
@@ -22,7 +24,8 @@ pub(super) use shortlist::shortlist;
 pub(super) struct PlanInput<'a> {
     pub(super) moment: Moment,
     pub(super) named_by: NamedBy<'a>,
-    /// Of diverged timelines, take the one that was stored last. Ignore a backup after its log.
+    /// Of diverged timelines, take the one that was stored last. Use the end of its log even if a
+    /// backup is newer.
     pub(super) takes_any: bool,
     /// The backups and the ends of the logs. Empty if the catalogues were not read.
     pub(super) states: &'a [StoredState],

@@ -79,7 +79,8 @@ fn refuse_later_backup<'a>(
     }
 }
 
-/// Leaves out the drills that wrote nothing. Fails for a time at which another drill had begun.
+/// Leaves out the drills that wrote nothing. Fails for a time at which a drill with writes had
+/// begun.
 fn leave_out_drills<'a>(
     archives: &mut Vec<&ArchiveFacts<'_>>,
     input: &PlanInput<'a>,
@@ -106,7 +107,8 @@ fn is_end_of(end: &StoredState, archive: &ArchiveFacts<'_>) -> bool {
     end.timeline() == Some(archive.index.timeline.as_str())
 }
 
-/// Keeps the timelines that have begun at `moment`, and that no takeover has replaced by then.
+/// Leaves out the timelines whose takeover comes after `moment`, and those replaced by then. Does
+/// nothing for an entry, or if none would remain.
 fn apply_takeovers(
     archives: &mut Vec<&ArchiveFacts<'_>>,
     moment: Moment,

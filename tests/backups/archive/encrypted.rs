@@ -1,4 +1,5 @@
-//! Encrypted targets: nothing shows in clear, stock `age` opens the copies, and a node needs no key.
+//! Encrypted targets: nothing shows in clear, stock `age` opens the copies, and a node needs no
+//! key.
 
 use std::fs;
 use std::path::Path;

@@ -199,7 +199,8 @@ impl History {
             let writers: Vec<_> = all.iter().map(|sql| scope.spawn(|| send(sql))).collect();
             writers.into_iter().map(|writer| writer.join().unwrap()).collect()
         });
-        // The other writers have a table of their own, so the order within an entry does not matter.
+        // The other writers have a table of their own, so the order within an entry does not
+        // matter.
         let mut in_order: Vec<_> = done.iter().zip(&all).collect();
         in_order.sort();
         for ((entry, is_done), sql) in in_order {

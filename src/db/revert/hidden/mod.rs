@@ -114,7 +114,8 @@ impl HiddenWrites {
         Ok(())
     }
 
-    /// Tests that a later statement has deleted the row `s`, and another may have put it back.
+    /// An SQL condition that holds if a later statement has deleted the row `s`, and another may
+    /// have put it back.
     pub(super) fn was_deleted(
         &self,
         table: &str,

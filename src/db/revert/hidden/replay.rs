@@ -301,7 +301,7 @@ impl ScratchReplay<'_> {
         if key.is_empty() { format!("{prefix}id") } else { key.join(",") }
     }
 
-    /// Tests that `l` is the staged row.
+    /// An SQL condition that holds if `l` is the staged row.
     fn is_row_of(&self, prefix: &str) -> String {
         if self.shape.key.is_empty() {
             return format!("{}={prefix}id", self.shape.id("l"));
