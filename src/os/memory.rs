@@ -8,6 +8,9 @@ use super::machine::MachineMemory;
 /// With less memory than this, all threads share one malloc arena.
 const MEMORY_FOR_POOLS: u64 = 2 << 30;
 
+/// Larger than the buffers of backups and ordinary requests, so malloc reuses those.
+const REUSED_BYTES: i32 = 1 << 20;
+
 /// The stack below the caller's frame that [`release_unused_stack`] leaves for the calls that it
 /// makes.
 const STACK_BYTES_KEPT: usize = 8 << 10;
@@ -41,14 +44,18 @@ pub(crate) fn share_memory_of(bytes: u64, machine: &MachineMemory) {
 /// Limits the free memory that malloc keeps at the end of each arena, where [`return_memory`] does
 /// not reach it. By default the limit grows with the largest block ever freed, up to 64 MiB.
 pub fn keep_little_free_memory() {
+    reuse_blocks_up_to(REUSED_BYTES);
+}
+
+/// Makes malloc give larger blocks back to the system as soon as they are freed.
+pub(crate) fn reuse_blocks_up_to(bytes: i32) {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    for option in [libc::M_MMAP_THRESHOLD, libc::M_TRIM_THRESHOLD] {
-        /// Larger than the buffers of backups and ordinary requests, so those are reused.
-        const BYTES: i32 = 1 << 20;
+    for (option, bytes) in [(libc::M_MMAP_THRESHOLD, bytes), (libc::M_TRIM_THRESHOLD, REUSED_BYTES)]
+    {
         #[expect(unsafe_code, reason = "glibc's only way but for the environment (mallopt(3))")]
         // SAFETY: takes two numbers; no other thread allocates yet.
         unsafe {
-            libc::mallopt(option, BYTES);
+            libc::mallopt(option, bytes);
         }
     }
 }

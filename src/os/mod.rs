@@ -23,7 +23,7 @@ pub(crate) use files::{allocate, disk_bytes, lock_first, lock_shared, margin, wr
 pub use files::{folder_bytes, free_bytes, is_no_room, outlive_file_limits, raise_files_max};
 pub(crate) use machine::MachineMemory;
 pub use memory::{keep_little_free_memory, memory_bytes, return_memory, share_memory_if_little};
-pub(crate) use memory::{release_unused_stack, share_memory_of};
+pub(crate) use memory::{release_unused_stack, reuse_blocks_up_to, share_memory_of};
 pub use process::{ask_to_stop, die, die_of_disk, is_ignored};
 pub(crate) use process::{become_user, exec};
 pub use random::{RANDOM_NAME_BYTES, fill_random, random_name, random_u64};

@@ -23,6 +23,10 @@ const CACHE_PAGES: usize = 1024;
 /// Fewer pages would not hold the upper levels of a few tables.
 const CACHE_PAGES_MIN: usize = 32;
 
+/// The largest block that malloc reuses under a small budget. Larger ones leave gaps in the heap,
+/// which stay resident and which no share of the budget covers.
+const SMALL_REUSED_BYTES: i32 = 256 << 10;
+
 /// The outbox's recent events, and a batch both as events and as a message.
 const CDC_BYTES: u64 = 2 * MIB;
 
@@ -246,6 +250,7 @@ pub(super) fn install_budget(
     memory::install(shares);
     db::heap::keep_temporary_files_in(&config.folder);
     if shares.is_small() {
+        os::reuse_blocks_up_to(SMALL_REUSED_BYTES);
         let pages = memory::scaled(CACHE_PAGES).max(CACHE_PAGES_MIN);
         db::heap::limit_caches(i32::try_from(pages).unwrap_or(i32::MAX));
     }

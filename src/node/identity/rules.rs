@@ -216,7 +216,9 @@ pub(super) fn check_rejoin(
     answers: &PeerAnswers,
 ) -> Result<(String, String), RecoveryRefusal> {
     let (successor, leader) = match facts.successor_in(answers) {
-        Some((found, _)) if found.is_rival => return Err(RecoveryRefusal::CompetingTakeover(found.node)),
+        Some((found, _)) if found.is_rival => {
+            return Err(RecoveryRefusal::CompetingTakeover(found.node));
+        }
         Some((found, info)) if info.superseded => (found, None),
         Some((found, info)) => (found, info.leader.clone()),
         None => (facts.successor.clone().ok_or(RecoveryRefusal::NoSuccessor)?, None),
