@@ -43,7 +43,10 @@ const DAYS_MAX: u32 = 1000;
 /// Runs at least `days`, and until all `events` have happened. The header of an encrypted file has
 /// a random length, so a disk may fill at another point when a seed is run again.
 fn run(seed: u64, days: u32, events: &[&str]) {
-    let mut world = World::new(seed);
+    play(World::new(seed), seed, days, events);
+}
+
+fn play(mut world: World, seed: u64, days: u32, events: &[&str]) {
     (0..days).for_each(|_| world.day());
     let mut more = 0..DAYS_MAX;
     while let Some(event) = events.iter().find(|event| !world.counts.contains_key(**event)) {
@@ -81,12 +84,30 @@ fn no_copy_is_lost_at_two_encrypted_targets_of_which_one_is_pruned() {
     run(7, TEST_DAYS, &[&keys[..], &targets].concat());
 }
 
+/// What makes timelines diverge, what hides it, and how a restore then ends.
+const RESTORE_EVENTS: [&str; 9] = [
+    "data put back from a copy",
+    "founded anew",
+    "restored and founded anew",
+    "takeover",
+    "stale mirror",
+    "reads refused",
+    "late upload of the old side",
+    "restores refused",
+    "restores by name",
+];
+
 #[test]
 fn a_restore_is_exact_or_asks() {
-    let causes =
-        ["data put back from a copy", "founded anew", "restored and founded anew", "takeover"];
-    let lists = ["stale mirror", "reads refused", "late upload of the old side"];
-    run(2, TEST_DAYS, &[&causes[..], &lists, &["restores refused", "restores by name"]].concat());
+    let mut world = World::new(2);
+    world.rare_factor = 8;
+    play(world, 2, 15, &RESTORE_EVENTS);
+}
+
+#[test]
+#[ignore = "long: scripts/check --all runs it"]
+fn a_restore_is_exact_or_asks_after_months() {
+    run(2, TEST_DAYS, &RESTORE_EVENTS);
 }
 
 #[test]

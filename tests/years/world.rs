@@ -55,6 +55,8 @@ pub(super) struct World {
     /// Each database version with its start time. A restore can bring back an earlier version.
     pub(super) version_times: Arc<Mutex<Vec<(u64, u64)>>>,
     saved: Option<DiskImage>,
+    /// Multiplies the chances of lost data, images that are put back, takeovers and refused reads.
+    pub(super) rare_factor: u64,
     pub(super) counts: Counts,
 }
 
@@ -96,6 +98,7 @@ impl World {
             versions: 0,
             version_times: Arc::new(Mutex::new(vec![(0, BEGIN)])),
             saved: None,
+            rare_factor: 1,
             counts: Counts::new(),
         }
     }
@@ -263,9 +266,9 @@ impl World {
         (0..self.targets.len()).for_each(|at| self.inject_target_faults(at));
         // Losing the data also loses the node's record of the backup target.
         let are_mounted = self.targets.iter().all(|target| target.disks.mounted.is_some());
-        if !is_idle && self.random.chance(20) && are_mounted {
+        if !is_idle && self.random.chance(20 * self.rare_factor) && are_mounted {
             self.lose_data();
-        } else if !is_idle && self.random.chance(30) {
+        } else if !is_idle && self.random.chance(30 * self.rare_factor) {
             let saved = self.saved.take();
             if let Some(saved) = saved.filter(|it| it.cluster == os::lock(&self.site).cluster) {
                 os::lock(&self.site).put_back(&saved);
@@ -273,10 +276,10 @@ impl World {
                 self.saved = Some(saved);
                 self.disturb("data put back from a copy");
             }
-        } else if !is_idle && self.random.chance(15) {
+        } else if !is_idle && self.random.chance(15 * self.rare_factor) {
             self.take_over();
         }
-        if self.random.chance(100) {
+        if self.random.chance(100 * self.rare_factor) {
             self.saved = Some(os::lock(&self.site).save());
         }
         if self.encrypts && self.random.chance(50) {
@@ -324,7 +327,7 @@ impl World {
                 if random.chance(500) { DiskMode::ReadOnly } else { full };
             faults.push("disk full or read-only");
         }
-        if random.chance(20) {
+        if random.chance(20 * self.rare_factor) {
             os::lock(&target.shared).mode = DiskMode::Capped;
             faults.push("reads refused");
         }

@@ -192,8 +192,26 @@ fn assert_main_file_is_complete(world: &mut World, seed: u64) {
 #[test]
 fn reads_and_files_agree_with_plain_sqlite() {
     let mut seen = BTreeMap::new();
+    for seed in 1..=10 {
+        play(seed, &mut seen);
+        // Odd and even seeds have caches of different sizes.
+        if seed >= 2 && has_all_events(&seen) {
+            return;
+        }
+    }
+    panic!("an event is missing: {seen:?}");
+}
+
+fn has_all_events(seen: &BTreeMap<&str, u32>) -> bool {
+    seen.len() == 7 && seen.values().all(|count| *count > 0)
+}
+
+#[test]
+#[ignore = "long: scripts/check --all runs it"]
+fn reads_and_files_agree_with_plain_sqlite_in_more_seeds() {
+    let mut seen = BTreeMap::new();
     (1..=10).for_each(|seed| play(seed, &mut seen));
-    assert!(seen.len() == 7 && seen.values().all(|count| *count > 0), "{seen:?}");
+    assert!(has_all_events(&seen), "{seen:?}");
 }
 
 #[test]
