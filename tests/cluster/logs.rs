@@ -30,7 +30,10 @@ fn cluster() -> Option<Cluster> {
 
 fn write(cluster: &Cluster, sql: &str) {
     eventually("a write succeeds", CONVERGE_MAX, || {
-        cluster.try_write(cluster.current_leader()?, sql).then_some(())
+        // A large write can take longer than the time limit of `try_write`, however often it runs.
+        let (leader, body) = (cluster.node(cluster.current_leader()?), json!([sql]).to_string());
+        let reply = leader.try_request("POST", "/db/execute", body.as_bytes()).ok()?;
+        reply.is_success().then_some(())
     });
 }
 

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::cluster::links::Rule;
+use crate::support::eventually;
 
 /// Timeout for a transfer on a busy machine.
 const ARRIVAL_MAX: Duration = Duration::from_secs(120);
@@ -73,9 +74,17 @@ fn a_new_member_on_a_slow_link_is_sent_one_copy() {
     cluster.node_mut(newcomer).launch_options.flags.clear();
     cluster.kill9(newcomer);
     cluster.spawn(newcomer);
-    cluster.converge(CONVERGE_MAX);
-    assert_eq!(copies_sent(&cluster), json!(1), "what was written meanwhile came from the log");
     let count = "SELECT count(*) FROM large";
+    eventually("the new member has all rows", CONVERGE_MAX, || {
+        let target = "/db/query?level=none&q=SELECT%20count(*)%20FROM%20large";
+        (cluster.node(newcomer).ask(target)["results"][0]["values"] == json!([[rows]]))
+            .then_some(())
+    });
+    assert_eq!(copies_sent(&cluster), json!(1), "what was written meanwhile came from the log");
+    cluster.node_mut(1).launch_options.flags.clear();
+    cluster.kill9(1);
+    cluster.spawn(1);
+    cluster.converge(CONVERGE_MAX);
     assert_eq!(cluster.node(newcomer).rows(count), json!([[rows]]));
 }
 
