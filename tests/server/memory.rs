@@ -59,6 +59,7 @@ fn what_can_never_fit_fails_alone_and_names_the_flag() {
         "{}",
         refused.text()
     );
+    assert_eq!(refused.header("X-QUORLITE-ERROR"), "memory-limit");
     let endless = "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM c)";
     let wide = ["randomblob(500000)"; 60].join(",");
     for (target, greedy) in [

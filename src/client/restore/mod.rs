@@ -55,8 +55,8 @@ encrypted (--identity).
 The file is checked before anything is sent: every page and index, or every statement, and against
 the sidecar FILE.json of a backup. Then the server checks it too. An invalid file changes nothing.
 
-On a terminal restore asks before it goes on; in a script, where standard input is no terminal, and
-of FILE - it does not.
+On a terminal restore asks before it goes on. It does not ask in a script, where standard input is
+no terminal, or if FILE is -.
 
 Example: quorlite restore --from backup.json --at '1 hour ago' -o earlier.db";
 
