@@ -89,12 +89,12 @@ impl RouteCall<'_, '_> {
             ": send fewer statements at once, or use /db/load"
         };
         let client = self.request.client.clone();
-        let patience = LazyCell::new(|| memory_timeout(self.node.clone(), client, self.params));
+        let timeout = LazyCell::new(|| memory_timeout(self.node.clone(), client, self.params));
         let bytes = body::read_up_to(self.request, flagged.min(covered), way_out, |length| {
             if length * BODY_COPIES <= WEIGHT_FREE {
                 return Ok(());
             }
-            held.grow_to(length * BODY_COPIES, &patience).map_err(refusal)
+            held.grow_to(length * BODY_COPIES, &timeout).map_err(refusal)
         })?;
         Ok(BufferedBody { bytes, held })
     }

@@ -25,19 +25,19 @@ const TEXT_BYTES: usize = 127;
 pub(super) struct TimelinePosition {
     at: MirrorPosition,
     /// `None` from a leader of release 0.4.0.
-    stretches: Option<Vec<TermRange>>,
+    term_ranges: Option<Vec<TermRange>>,
 }
 
 impl TimelinePosition {
     pub(super) fn of(at: MirrorPosition, response: &ServerResponse) -> Self {
         let text = response.header("ETag").and_then(|tag| tag.split('"').nth(1));
-        Self { at, stretches: text.map(|text| Lineage::parse(text).term_ranges) }
+        Self { at, term_ranges: text.map(|text| Lineage::parse(text).term_ranges) }
     }
 
     fn parse(text: &str) -> Option<Self> {
         let mut words = text.split_whitespace();
         let at = MirrorPosition::parse(words.next()?)?;
-        Some(Self { at, stretches: words.next().map(|text| Lineage::parse(text).term_ranges) })
+        Some(Self { at, term_ranges: words.next().map(|text| Lineage::parse(text).term_ranges) })
     }
 
     fn text(&self) -> String {
@@ -46,7 +46,7 @@ impl TimelinePosition {
     }
 
     fn newest(&self) -> Option<&TermRange> {
-        self.stretches.as_ref()?.last()
+        self.term_ranges.as_ref()?.last()
     }
 
     /// Why a file with this state must be kept before it gets the state `new`, if it must.
@@ -54,12 +54,12 @@ impl TimelinePosition {
         if self.at.cluster != new.at.cluster {
             return Some(PreserveReason::OtherCluster);
         }
-        let (Some(own), Some(stretches)) = (self.newest(), &new.stretches) else {
+        let (Some(own), Some(term_ranges)) = (self.newest(), &new.term_ranges) else {
             return (self.at.index > new.at.index).then_some(PreserveReason::Ahead);
         };
-        if stretches.iter().any(|stretch| stretch.has(own)) {
+        if term_ranges.iter().any(|range| range.has(own)) {
             None
-        } else if stretches.first().is_some_and(|oldest| oldest.term <= own.term) {
+        } else if term_ranges.first().is_some_and(|oldest| oldest.term <= own.term) {
             Some(PreserveReason::Ahead)
         } else {
             Some(PreserveReason::Unknown)

@@ -191,14 +191,14 @@ pub(in crate::client) struct TakeoverCommand {
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
-    patience: WaitOption,
+    wait_option: WaitOption,
 }
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = format!("{MORE}\n\nExample: quorlite rejoin -H db1"))]
 pub(in crate::client) struct RejoinCommand {
     #[command(flatten)]
-    patience: WaitOption,
+    wait_option: WaitOption,
 }
 
 #[derive(Debug, clap::Args)]
@@ -220,7 +220,7 @@ impl TakeoverCommand {
             let text = format!("{warning}\nNothing was changed. --yes goes on without a terminal");
             return Err(Failure::usage(text));
         }
-        let id = raw(&start_and_wait(session, "takeover", self.patience.wait)?["id"]);
+        let id = raw(&start_and_wait(session, "takeover", self.wait_option.wait)?["id"]);
         session.terminal.remark(format_args!(
             "node {id} has taken over; run `quorlite rejoin` on each other node when it is back"
         ));
@@ -231,7 +231,7 @@ impl TakeoverCommand {
 impl RejoinCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         plan(session, "rejoin")?;
-        let accepted = start_and_wait(session, "rejoin", self.patience.wait)?;
+        let accepted = start_and_wait(session, "rejoin", self.wait_option.wait)?;
         let id = raw(&accepted["id"]);
         session.terminal.remark(format_args!("node {id} has rejoined; its former data is in"));
         Ok(writeln!(session.output, "{}", raw(&accepted["file"]))?)
