@@ -14,6 +14,7 @@ use quorlite::manual::{PAGES, find};
 use crate::client::program::quorlite_alone;
 use crate::support::programs::client_program;
 use crate::support::server::{self, Server};
+use crate::support::skipping::lacks;
 
 const README_LINES_MAX: usize = 150;
 
@@ -142,6 +143,9 @@ fn the_page_of_the_api_has_every_endpoint_and_parameter() {
 
 #[test]
 fn examples_print_what_the_pages_show() {
+    if lacks("curl") {
+        return;
+    }
     let mut differences = Vec::new();
     for file in files() {
         let text = read(&file);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::client::fake::{Fake, reply};
 use crate::client::program::{RunOutput, command, quorlite, quorlite_alone};
 use crate::support::server::{Options, Server};
+use crate::support::skipping::lacks;
 use crate::support::{database, eventually};
 
 /// Each runs on the database that the earlier ones have left. The flag says whether it succeeds.
@@ -60,6 +61,9 @@ fn orders(server: &Server) -> serde_json::Value {
 
 #[test]
 fn a_file_gives_the_same_database_as_sqlite3() {
+    if lacks("sqlite3") {
+        return;
+    }
     for arguments in [&["script", "-"][..], &["--batch"]] {
         let server = Server::fresh();
         let [truth, copy] = ["truth.db", "copy.db"].map(|name| server.scratch().join(name));

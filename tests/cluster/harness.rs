@@ -126,6 +126,10 @@ impl Cluster {
 
     /// Creates a cluster without nodes.
     pub(crate) fn prepare(plan: Plan) -> Option<Self> {
+        if plan.megabytes > 0 {
+            // Skips the test if this user cannot mount disks.
+            Disk::mount(1)?;
+        }
         let place =
             if plan.is_on_disk { env!("CARGO_TARGET_TMPDIR").into() } else { std::env::temp_dir() };
         let home = tempfile::tempdir_in(place).expect("a temporary directory can be made");

@@ -16,7 +16,7 @@ use crate::support::eventually;
 use crate::support::faults::{Fault, Faults};
 use crate::support::ports::free_port;
 use crate::support::programs::{client_program, server_program};
-use crate::support::skipping::skip;
+use crate::support::skipping::{lacks, skip};
 
 mod changes;
 
@@ -308,6 +308,9 @@ fn a_running_empty_node_restores_and_takes_an_id_from_init() {
 
 #[test]
 fn without_a_secret_a_node_gives_only_its_authority() {
+    if lacks("curl") {
+        return;
+    }
     let (first, _) = founded();
     let ask = |path: &str, body: &str| {
         let mut curl = Command::new("curl");

@@ -8,6 +8,7 @@ use rusqlite::Connection;
 use serde_json::json;
 
 use crate::support::server::Server;
+use crate::support::skipping::lacks;
 use crate::support::{StopOnDrop, database};
 
 /// Copies of each kind taken under load.
@@ -179,6 +180,9 @@ fn binary_copies_are_byte_for_byte_the_same_database() {
 
 #[test]
 fn dumps_lose_nothing_in_sqlite_and_here() {
+    if lacks("sqlite3") {
+        return;
+    }
     let server = Server::fresh();
     let reply = server.request("POST", "/db/load", &[], &odd_file(&server));
     assert_eq!(reply.status(), 200, "{}", reply.text());

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::support::programs::server_program;
 use crate::support::server::free_port;
-use crate::support::skipping::skip;
+use crate::support::skipping::lacks;
 
 /// Limit for the unit's `systemd-analyze security` exposure score.
 const EXPOSURE_MAX: f64 = 2.0;
@@ -168,6 +168,9 @@ fn a_purge_of_the_wrong_folder_is_refused() {
 
 #[test]
 fn the_unit_is_confined() {
+    if lacks("systemd-analyze") {
+        return;
+    }
     let unit = script("quorlite.service");
     let unit = unit.to_str().unwrap();
     let analyze = Path::new("systemd-analyze");
@@ -254,15 +257,6 @@ pub(super) fn shell(folder: &Path, commands: &str) -> String {
     let output = shell.output().expect("there is a shell");
     assert!(output.status.success(), "{commands}: {}", text(&output));
     text(&output)
-}
-
-/// Whether the machine lacks a tool. The test then counts as skipped.
-pub(super) fn lacks(tool: &str) -> bool {
-    let is_missing = Command::new(tool).arg("--help").output().is_err();
-    if is_missing {
-        skip(&format!("{tool} is not installed"));
-    }
-    is_missing
 }
 
 /// Fills the folder `tools` with the commands of busybox.

@@ -12,6 +12,7 @@ use serde_json::json;
 use crate::client::guides::{blocks, call_it_data, start_as, succeed};
 use crate::support::database;
 use crate::support::server::{Options, Server, run};
+use crate::support::skipping::lacks;
 
 const FILES: [&str; 3] = ["raft.db", "db.sqlite", "db.sqlite-wal"];
 
@@ -322,6 +323,9 @@ fn an_empty_folder_of_extensions_and_a_queued_null_are_accepted() {
 /// A Quorlite node stands in for rqlite and libSQL, and `cp` for Litestream.
 #[test]
 fn the_commands_of_the_guide_bring_the_data() {
+    if lacks("curl") || lacks("sqlite3") {
+        return;
+    }
     let (old, new) = (Server::fresh(), Server::fresh());
     let follow = |block: &str| {
         let (from, to) = (old.http().to_string(), new.http().to_string());

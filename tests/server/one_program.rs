@@ -3,8 +3,9 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use crate::server::installing::{lacks, shell};
+use crate::server::installing::shell;
 use crate::support::server::Server;
+use crate::support::skipping::lacks;
 
 #[test]
 fn the_installed_client_is_a_link_and_does_all_its_work() {

@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use rusqlite::Connection;
 
 use crate::support::Random;
+use crate::support::skipping::lacks;
 use crate::support::synced::PowerCut;
 
 /// Inserts rows with the sqlite3 shell, kills it and damages unsynced data. Returns the number of
@@ -63,6 +64,9 @@ fn sound_rows(path: &Path) -> Option<u32> {
 
 #[test]
 fn what_is_synced_survives() {
+    if lacks("sqlite3") {
+        return;
+    }
     let power = PowerCut::prepare();
     let mut random = Random(5);
     for turn in 0..20 {
@@ -73,6 +77,9 @@ fn what_is_synced_survives() {
 
 #[test]
 fn what_is_not_synced_is_lost_at_times() {
+    if lacks("sqlite3") {
+        return;
+    }
     let power = PowerCut::prepare();
     let mut random = Random(6);
     let losses = (0..20).filter(|_| {

@@ -1,9 +1,19 @@
 //! Handles tests that this machine cannot run.
 
 use std::io::Write;
+use std::process::Command;
 
 /// Reports why a test is skipped. Fails the test if `TESTS_MUST_RUN` is set, as it is in `.ci/run`.
 pub(crate) fn skip(reason: &str) {
     assert!(std::env::var_os("TESTS_MUST_RUN").is_none(), "this test cannot run: {reason}");
     writeln!(std::io::stderr(), "skipped: {reason}").expect("standard error can be written");
+}
+
+/// Whether a program is missing. The test is then reported as skipped.
+pub(crate) fn lacks(tool: &str) -> bool {
+    let is_missing = Command::new(tool).arg("--help").output().is_err();
+    if is_missing {
+        skip(&format!("{tool} is not installed"));
+    }
+    is_missing
 }

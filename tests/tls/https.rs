@@ -7,6 +7,7 @@ use serde_json::json;
 
 use crate::client::program::{RunOutput, quorlite};
 use crate::support::server::{Server, free_port, run};
+use crate::support::skipping::lacks;
 use crate::tls::certificates::{Authority, Identity, text};
 use crate::tls::tls_client::TestTlsClient;
 
@@ -27,6 +28,9 @@ fn curl(authority: &Authority, server: &Server, arguments: &[&str]) -> Output {
 
 #[test]
 fn curl_speaks_to_it_by_every_protocol_it_has() {
+    if lacks("curl") {
+        return;
+    }
     let authority = Authority::new();
     let (server, _) = server(&authority);
     for arguments in [

@@ -12,6 +12,7 @@ use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::database;
 use crate::support::programs::client_program;
 use crate::support::server::Server;
+use crate::support::skipping::lacks;
 
 fn mode(path: &std::path::Path) -> u32 {
     fs::metadata(path).expect("it is there").permissions().mode() & 0o777
@@ -73,6 +74,9 @@ fn a_backup_is_what_the_server_gives_in_every_form() {
 
 #[test]
 fn a_dump_is_read_by_sqlite3() {
+    if lacks("sqlite3") {
+        return;
+    }
     let server = Server::fresh();
     fill(&server, 50);
     server.execute(&[

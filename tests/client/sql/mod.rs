@@ -9,6 +9,7 @@ mod round_trips;
 use std::path::Path;
 
 use crate::client::transcript;
+use crate::support::skipping::lacks;
 
 /// Each transcript runs on its own server. Its first line describes the test.
 const TRANSCRIPTS: [&str; 13] = [
@@ -30,7 +31,11 @@ const TRANSCRIPTS: [&str; 13] = [
 #[test]
 fn sessions_print_what_the_transcripts_show() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/client/scripts");
-    let found: Vec<String> =
-        TRANSCRIPTS.iter().filter_map(|name| transcript::check(&folder.join(name))).collect();
+    let can_run = |name: &&&str| **name != "schema_and_tables.txt" || !lacks("sqlite3");
+    let found: Vec<String> = TRANSCRIPTS
+        .iter()
+        .filter(can_run)
+        .filter_map(|name| transcript::check(&folder.join(name)))
+        .collect();
     assert!(found.is_empty(), "{}", found.join("\n"));
 }

@@ -6,6 +6,7 @@ use std::process::Command;
 use crate::client::fake::{Fake, reply};
 use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::server::Server;
+use crate::support::skipping::lacks;
 
 /// A table with edge cases of every value type, in columns whose types the API preserves.
 const ODD: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, i INTEGER, r REAL, x TEXT, b BLOB); \
@@ -28,6 +29,9 @@ fn look(server: &Server, table: &str) -> String {
 
 #[test]
 fn inserts_run_in_sqlite3_and_in_a_script() {
+    if lacks("sqlite3") {
+        return;
+    }
     let server = Server::fresh();
     quorlite(&server, &["execute", ODD]).run().expect();
     let expected = look(&server, "t");
@@ -78,6 +82,9 @@ fn equal_rows(server: &Server, file: &str) -> String {
 
 #[test]
 fn inserts_and_stored_json_lines_give_back_every_value() {
+    if lacks("sqlite3") {
+        return;
+    }
     let server = Server::fresh();
     sqlite(&server, &["a.db", &format!("CREATE TABLE t{KINDS}; CREATE TABLE u{KINDS}; {HARD}")]);
     quorlite(&server, &["restore", "a.db"]).run().expect();
@@ -103,6 +110,9 @@ fn inserts_and_stored_json_lines_give_back_every_value() {
 
 #[test]
 fn sqlite3_reads_every_real_of_an_insert_exactly() {
+    if lacks("sqlite3") {
+        return;
+    }
     let server = Server::fresh();
     let fill = "CREATE TABLE t(a); CREATE TABLE u(a); \
                 INSERT INTO t SELECT 1e3 / value + value / 7.0 FROM generate_series(1, 20000)";
