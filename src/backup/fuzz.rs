@@ -21,7 +21,7 @@ pub(crate) fn configuration(data: &[u8]) {
         assert!(!target.name().contains('/'), "a copy's name is plain: {:?}", target.name());
         match plan.frequency {
             BackupFrequency::Every(interval) => {
-                assert!(!interval.is_zero(), "backups without a pause")
+                assert!(!interval.is_zero(), "backups without a pause");
             }
             BackupFrequency::At(schedule) => {
                 let next = schedule.next(0).expect("a schedule names a day");

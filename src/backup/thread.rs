@@ -92,7 +92,7 @@ impl TargetThreads {
         let report = move |failure| status.with(|it| it.heartbeat_error = failure);
         let heartbeat = runner.plan.heartbeat.clone().map(|it| it.start(report)).transpose()?;
         let work = move |sleeper: &Sleeper| {
-            BackupScheduler { heartbeat, ..BackupScheduler::new(runner) }.run(sleeper)
+            BackupScheduler { heartbeat, ..BackupScheduler::new(runner) }.run(sleeper);
         };
         Ok(Self { stop, worker: Worker::spawn("backup", Duration::MAX, work)?, archiving })
     }

@@ -304,7 +304,7 @@ pub(super) fn unusable(error: DiffError) -> Failure {
     Failure::local_file(text)
 }
 
-/// Like [`revert::Revert::check_archived`], but waits for an archive that is behind.
+/// Like [`revert::RevertRequest::check_archived`], but waits for an archive that is behind.
 fn await_archive(
     revert: &revert::RevertRequest,
     archive: &mut Archive,
@@ -316,7 +316,7 @@ fn await_archive(
     loop {
         match revert.check_archived(archive, checked, |last| history_page(last, session))? {
             Err(RevertRefusal::Behind { .. }) if os::now() < deadline => {
-                std::thread::sleep(ASK_EVERY)
+                std::thread::sleep(ASK_EVERY);
             }
             reached => return Ok(reached?),
         }

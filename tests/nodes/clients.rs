@@ -197,7 +197,7 @@ impl Clients {
             },
             PendingRequest::Load { reply, _staged } => match reply.try_recv() {
                 Err(TryRecvError::Empty) => {
-                    self.waiting.push(PendingRequest::Load { reply, _staged })
+                    self.waiting.push(PendingRequest::Load { reply, _staged });
                 }
                 Ok(Ok(answer)) => {
                     self.loads += 1;

@@ -104,7 +104,7 @@ impl PolledRequest {
                     self.absorb(&session_request, answer)?;
                 }
                 Err(oneshot::TryRecvError::Empty) => {
-                    self.wait = Some(Wait::Writer(session_request, answer))
+                    self.wait = Some(Wait::Writer(session_request, answer));
                 }
                 Err(oneshot::TryRecvError::Disconnected) => return Err(no_answer()),
             },

@@ -216,15 +216,15 @@ impl Server {
 
     fn command(&self) -> Command {
         let program = server_program();
-        let mut command = Command::new(&program);
+        let mut command = Command::new(program);
         if let [starter, arguments @ ..] = self.options.starter.as_slice() {
             command = Command::new(starter);
-            command.args(arguments).arg(&program);
+            command.args(arguments).arg(program);
         }
         if !self.tracing.is_empty() {
             // The server stays this process's child; the tracer is its grandchild.
             command = Command::new("strace");
-            command.args(["-D", "-f", "-qq", "-o", "/dev/null"]).args(&self.tracing).arg(&program);
+            command.args(["-D", "-f", "-qq", "-o", "/dev/null"]).args(&self.tracing).arg(program);
         }
         command.args(["-http-addr", &self.http.to_string()]);
         command.args(["-raft-addr", &self.raft.to_string()]);

@@ -112,7 +112,7 @@ impl<'s> TextEncoder<'s> {
             self.separate(at);
             match row.cell(at) {
                 Cell::Null if self.text == TextFormat::Tsv => {
-                    self.buffer.extend(TSV_NULL.as_bytes())
+                    self.buffer.extend(TSV_NULL.as_bytes());
                 }
                 Cell::Null => {}
                 Cell::Integer(value) => push_integer(&mut self.buffer, value),

@@ -226,7 +226,7 @@ pub(super) fn start(
     let (program, piece) = (program.clone(), io::Cursor::default());
     let output = OutputProcess { program, child, pieces, piece, stderr, has_ended: false };
     os::spawn("restore-read", move || {
-        stdout.into_iter().for_each(|stdout| forward_output(stdout, &send))
+        stdout.into_iter().for_each(|stdout| forward_output(stdout, &send));
     })?;
     Ok(output)
 }

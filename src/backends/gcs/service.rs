@@ -42,7 +42,7 @@ impl ObjectStore for GcsClient {
                 // The roles for objects do not include reading their bucket's metadata.
                 (BucketErrorKind::Denied, _) => {}
                 (BucketErrorKind::Missing | BucketErrorKind::NoBucket, Some(project)) => {
-                    self.create_bucket(project)?
+                    self.create_bucket(project)?;
                 }
                 _ => return Err(failure),
             }

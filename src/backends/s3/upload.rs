@@ -118,7 +118,7 @@ impl<'a> S3Upload<'a> {
         });
         match &joined {
             Err(failure) if failure.kind == BucketErrorKind::Unknown => {
-                self.client.mark_completing(&id)
+                self.client.mark_completing(&id);
             }
             Err(_) => self.abort(&id),
             Ok(()) => {}

@@ -43,7 +43,7 @@ fn write_object(output: &mut dyn Write, keys: &[String], row: &[&RawValue]) -> i
         match CellValue::of(raw) {
             CellValue::Text(text) => serde_json::to_writer(&mut *output, &text)?,
             CellValue::Blob(bytes) => {
-                write!(output, "{{\"{BLOB}\":\"{}\"}}", STANDARD.encode(bytes))?
+                write!(output, "{{\"{BLOB}\":\"{}\"}}", STANDARD.encode(bytes))?;
             }
             _ => output.write_all(raw.get().as_bytes())?,
         }

@@ -299,7 +299,7 @@ unsafe extern "C" fn size(file: *mut ffi::sqlite3_file, size: *mut ffi::sqlite3_
     let bytes = |version: &CacheVersion| u64::from(version.pages) * version.page_bytes() as u64;
     // SAFETY: SQLite passes an open file and a valid output pointer.
     unsafe {
-        *size = reader_state(file).map_or(0, |shown| shown.with_version(bytes)).cast_signed()
+        *size = reader_state(file).map_or(0, |shown| shown.with_version(bytes)).cast_signed();
     };
     ffi::SQLITE_OK
 }

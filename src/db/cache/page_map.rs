@@ -44,7 +44,7 @@ impl<T: Clone> PageMap<T> {
                 TrieSlot::Empty => return None,
                 TrieSlot::Entry(found, value) => return (*found == number).then_some(value),
                 TrieSlot::Node(slots) => {
-                    (slot, level) = (&slots[child_index(number, level)], level + 1)
+                    (slot, level) = (&slots[child_index(number, level)], level + 1);
                 }
             }
         }

@@ -244,7 +244,7 @@ impl Snapshot {
                 let failed = |why| io::Error::other(format!("page {page} cannot be read: {why}"));
                 match self.checksums_of(page) {
                     Some(verifier) if is_read => {
-                        verifier.sums.check(PageLocation::Main(page), bytes)?
+                        verifier.sums.check(PageLocation::Main(page), bytes)?;
                     }
                     Some(_) | None => {
                         read_page(connection, page, |data| bytes.copy_from_slice(data))

@@ -17,7 +17,7 @@ impl TransactionNesting {
         match class {
             _ if class.is_begin() => self.has_begin |= !self.is_open(),
             StatementClass::Commit | StatementClass::Rollback => {
-                *self = TransactionNesting::default()
+                *self = TransactionNesting::default();
             }
             StatementClass::Savepoint => self.savepoints.push(class::savepoint(sql)),
             StatementClass::Release | StatementClass::RollbackTo => {

@@ -181,7 +181,7 @@ impl BaseDatabase {
         let written = self.write_steps(steps);
         match &written {
             Ok(written) => {
-                self.end(Ok(written.commit), check_size).map_err(PageWriteError::Fault)?
+                self.end(Ok(written.commit), check_size).map_err(PageWriteError::Fault)?;
             }
             Err(_) => self.rollback()?,
         }

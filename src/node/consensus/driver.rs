@@ -147,7 +147,7 @@ impl Consensus {
             }
             match self.events.try_recv() {
                 Ok(ConsensusEvent::Stop) | Err(TryRecvError::Disconnected) => {
-                    self.state.is_stopped = true
+                    self.state.is_stopped = true;
                 }
                 Ok(event) => self.step(event),
                 Err(TryRecvError::Empty) => return true,

@@ -205,7 +205,7 @@ impl Consensus {
             ConsensusEvent::AppendEnded { to } => self.core.not_delivered(&to),
             ConsensusEvent::SnapshotEnded { to, sent } => self.core.snapshot_ended(&to, sent),
             ConsensusEvent::Unreachable { from, is_refused } => {
-                self.on_unreachable(&from, is_refused)
+                self.on_unreachable(&from, is_refused);
             }
             ConsensusEvent::Removed { index } => self.removed(index),
             ConsensusEvent::ReplicateBody { sha256, reply } => self.replicate_body(sha256, reply),
@@ -245,7 +245,7 @@ impl Consensus {
         }
         match self.peers.forget_arrivals() {
             Some(snapshot) if self.state.awaits_snapshot => {
-                self.order(WriterOrder::Repair(snapshot))
+                self.order(WriterOrder::Repair(snapshot));
             }
             Some(snapshot) => self.order(WriterOrder::Discard(snapshot.file)),
             None => {}

@@ -123,7 +123,7 @@ impl IdentityMonitor {
                 self.process.get().inspect(|process| (process.report)(&why));
             }
             IdentityAction::Reset { yields: true, .. } if !has_yielded => {
-                poll_state.has_yielded = true
+                poll_state.has_yielded = true;
             }
             IdentityAction::Reset { why, .. } => self.restart_to_join(&why),
             IdentityAction::Recall(nodes) => self.recall(&facts, nodes, &mut poll_state.warnings),
@@ -131,7 +131,7 @@ impl IdentityMonitor {
                 log::warn!(
                     "node {id} has lost its data. If no leader is elected, this node may hold the last \
                  copy: `quorlite takeover` goes on with it"
-                )
+                );
             }
             IdentityAction::Refuse(why) if is_due(&mut poll_state.reported_at, REPORT_EVERY) => {
                 log::error!("there are two clusters: {why}");
@@ -207,7 +207,7 @@ impl IdentityMonitor {
         let membership = self.shared.consensus.with_raft(|view| view.membership.clone());
         match incoming::read_notice(question, &membership, self.local_data()) {
             Some(PeerNotice::Takeover { address }) => {
-                *lock(&self.announced_takeover) = Some(address.to_owned())
+                *lock(&self.announced_takeover) = Some(address.to_owned());
             }
             Some(PeerNotice::Claim { from, to }) => self.own.complain_of_cluster(from, to),
             None => {}

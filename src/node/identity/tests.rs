@@ -138,7 +138,7 @@ fn a_lone_node_gives_way_to_the_cluster_of_its_flags_only_if_it_is_empty() {
         match action(local_data, single_node("b", LocalData::Written)) {
             IdentityAction::Reset { yields: false, .. } => assert_eq!(local_data, LocalData::Empty),
             IdentityAction::Refuse(StartRefusal::HasData(_)) => {
-                assert_ne!(local_data, LocalData::Empty)
+                assert_ne!(local_data, LocalData::Empty);
             }
             other => panic!("{other:?}"),
         }

@@ -1,7 +1,7 @@
 //! The call `rank`, with which a leader asks a voter whether it should lead; see `ranking`.
 //!
 //! The request is `{"reached":["3"]}`, the ids of the members that the voter must reach. The
-//! response is a [`Report`]. The call changes nothing.
+//! response is a [`RankReport`]. The call changes nothing.
 //!
 //! A member that starts sends `{"started":"2/9a3e..."}` to the others. The leader then asks again.
 

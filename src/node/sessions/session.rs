@@ -464,7 +464,7 @@ impl Session {
             CallEnd::Committed | CallEnd::RolledBack => self.transaction = TransactionState::None,
             CallEnd::Open => {
                 self.transaction =
-                    TransactionState::WriteTransaction(Arc::clone(&session_request.token))
+                    TransactionState::WriteTransaction(Arc::clone(&session_request.token));
             }
             CallEnd::Aborted => {
                 self.lose(lost(LOST, "a statement has failed and could not be undone alone"));

@@ -12,7 +12,7 @@
 //! 4. run: on a leader, run client requests and propose their changes (`running`,
 //!    `transactions`);
 //! 5. maintain: carry out other orders (`maintenance`), and do a slice of a checkpoint
-//! (`checkpoints`).
+//!    (`checkpoints`).
 
 mod applying;
 mod change_events;

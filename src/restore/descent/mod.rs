@@ -219,7 +219,7 @@ impl StoredState {
         for ancestor in &self.data_version.lineage.ancestors {
             match ancestor {
                 Ancestor::TermRange(name, term_range) if name == cluster => {
-                    term_ranges.push(*term_range)
+                    term_ranges.push(*term_range);
                 }
                 Ancestor::Alive(name, time) if name == cluster => alive_at = alive_at.max(*time),
                 Ancestor::File(name, time) if self.has_loaded_all(old, name, *time) => {

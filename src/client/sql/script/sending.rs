@@ -232,7 +232,7 @@ impl ScriptRunner<'_> {
                 printing::print_rows(self.session, printer, &self.style, rows)?;
             }
             StatementReply::WriteCounts(done) => {
-                printing::print_seconds(self.session, done.seconds)
+                printing::print_seconds(self.session, done.seconds);
             }
         }
         let goes_on = matches!(outcome, StatementReply::Rows(rows) if rows.has_more);
