@@ -3,7 +3,7 @@
 //! Nodes advertise only their proxy's address. The proxy identifies the connecting node by the
 //! owner of its socket, so each ordered pair of nodes has its own rule. A cut from A to B holds
 //! back all bytes from A to B, whichever side connected, and delivers them after healing, as TCP
-//! does. See `spaces` for packet-level faults.
+//! does. See `namespaces` for packet-level faults.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};

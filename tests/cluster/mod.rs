@@ -1,8 +1,8 @@
 //! Tests clusters of real `quorlited` processes under machine and network faults.
 //!
 //! `workload` runs the clients, and `history` and `checker` check their records. `harness`, `node`,
-//! `links` and `spaces` provide the cluster. The other files hold scenarios ("stories"). Each
-//! starts a healthy cluster, injects faults and calls [`story::Scenario::end`], which compares the
+//! `links` and `namespaces` provide the cluster. The other files hold scenarios. Each
+//! starts a healthy cluster, injects faults and calls `Scenario::end`, which compares the
 //! nodes with each other and with the clients' records.
 
 pub(crate) mod harness;

@@ -128,9 +128,9 @@ impl QueuedBatch {
     pub(super) fn takes(&self, item: &WriteQueueItem, limits: &Limits) -> bool {
         let Submission { statements, payload, .. } = &item.submission;
         let count = self.statements.len() + statements.len();
-        // `JOINT` replaces the item's first bracket.
-        let joint = if self.payload.is_empty() { 0 } else { REQUEST_SEPARATOR.len() - 1 };
-        let bytes = (self.payload.len() + joint + payload.len()) as u64;
+        // The separator replaces the item's first bracket.
+        let separator = if self.payload.is_empty() { 0 } else { REQUEST_SEPARATOR.len() - 1 };
+        let bytes = (self.payload.len() + separator + payload.len()) as u64;
         !(item.is_alone || self.is_alone)
             && item.credentials == self.credentials
             && count <= limits.statements_max

@@ -1,7 +1,7 @@
 //! The mark: a small file that records which log entry the database files correspond to.
 //!
 //! It is the only record of the current database file, the last entry applied to it, and whether
-//! its WAL is needed. If it and its copy in `spare` are damaged or missing, recovery fails rather
+//! its WAL is needed. If it and `mark.spare` are damaged or missing, recovery fails rather
 //! than guess. This module must not open a database.
 //!
 //! The file holds one line of JSON and a checksum line. It is always replaced atomically. Older

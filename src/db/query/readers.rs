@@ -160,7 +160,7 @@ impl Readers {
             let reads = if compile::is_cacheable(piece) {
                 reader.authorizer.take_event();
                 let reads = reader.connection.with_compiled(piece, |compiled| {
-                    // A kept statement would run without the guard's concern.
+                    // A kept statement would run without the authorizer's concern.
                     (reads_only(compiled, piece), reader.authorizer.take_event().is_none())
                 });
                 reads.unwrap_or(false)

@@ -155,7 +155,7 @@ impl ReadConnection {
     }
 
     /// Runs an internal statement uncached. Otherwise an identical user query would reuse it and
-    /// bypass the guard.
+    /// bypass the authorizer.
     fn run_internal(&self, sql: &str) -> Result<(), Fault> {
         let done = self.authorizer.as_trusted(|| self.connection.execute(sql, []));
         done.map(drop).map_err(|error| Fault::of(&error))

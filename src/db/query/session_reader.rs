@@ -62,7 +62,7 @@ impl SessionReader {
         }
         let (reader, counts) = (self.pooled.reader(), Cell::default());
         let run = Executor {
-            // A cached BEGIN would get past the guard in somebody else's query.
+            // A cached BEGIN would get past the authorizer in somebody else's query.
             keep_compiled: !class.is_control(),
             is_exact: true,
             before_each: &|| reader.cancel.start_timeout(time_max),

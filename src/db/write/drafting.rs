@@ -127,7 +127,7 @@ impl StateMachine {
 
     /// Like `draft`. Returns up to two entries, and the results of the calls.
     ///
-    /// With `sets_apart`, a request that changes the schema or many rows gets an entry of its own,
+    /// With `isolates_bulk`, a request that changes the schema or many rows gets its own entry,
     /// so that it can be taken back alone. A call gets none if its transaction stays open, or if it
     /// has rolled back what earlier calls did. Either is the last to run.
     pub(crate) fn draft_entries(
