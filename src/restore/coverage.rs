@@ -10,6 +10,7 @@ use super::moment::Point;
 use super::reader::{Archive, point_of};
 use super::store::ArchiveError;
 use crate::command::{Command, Work};
+use crate::db::lineage::Lineage;
 use crate::raft::EntryId;
 use crate::storage;
 
@@ -45,11 +46,11 @@ impl Archive {
         let noted = lineage.term_ranges.last().map(|it| EntryId { term: it.term, index: it.last });
         let mut changed = backup.data_version().changed.max(noted.unwrap_or_default());
         let (mut end, mut may_be_later) = (None, false);
-        for data_version in (0..self.index.file_count()).rev() {
-            let Ok(Ok(entries)) = self.store.entries(&self.index, data_version) else {
+        for position in (0..self.index.file_count()).rev() {
+            let Ok(Ok(entries)) = self.store.entries(&self.index, position) else {
                 // Whatever the file holds, the cluster must not pass for an empty one.
                 changed.index = changed.index.max(1);
-                let summary = self.store.summary(&self.index, data_version);
+                let summary = self.store.summary(&self.index, position);
                 may_be_later |= !matches!(&summary, Ok(Ok(file)) if file.last <= backed_up);
                 match summary {
                     Ok(Err(_)) => continue,
@@ -60,7 +61,7 @@ impl Archive {
             };
             let last = entries.last().map_or(0, |entry| entry.id.index);
             end = end.or(entries.iter().rev().find_map(time_of).map(|time| (last, time)));
-            let found = entries.iter().rfind(|entry| is_change(entry)).map(|entry| entry.id);
+            let found = entries.iter().rev().find_map(change_of).map(|(id, _)| id);
             changed = changed.max(found.unwrap_or_default());
             if found.is_some() || entries[0].id.index <= backed_up {
                 break;
@@ -68,6 +69,8 @@ impl Archive {
         }
         let (index, taken_at) =
             end.filter(|end| end.0 > backed_up).unwrap_or((backed_up, backup.taken_at));
+        let completed = self.lineage_from_log(changed, &backup);
+        let lineage = completed.as_ref().unwrap_or(lineage);
         let data_version = DataVersion::at(self.cluster().unwrap_or_default(), changed, lineage);
         let name = self.timeline().to_owned();
         let backup = BackupRecord {
@@ -78,6 +81,44 @@ impl Archive {
             ..BackupRecord::default()
         };
         StoredState { data_version, is_log: true, may_be_later, ..StoredState::of(target, backup) }
+    }
+
+    /// Adds the terms that the index lacks to its lineage. A leader records a term after it has
+    /// stored the term's first change, and may die in between. Without its id, that term would pass
+    /// for the same term of a cluster that was set back.
+    ///
+    /// Returns `None` if nothing is lacking, or if the log behind `backup` cannot tell.
+    fn lineage_from_log(&self, changed: EntryId, backup: &BackupRecord) -> Option<Lineage> {
+        let mut lineage = self.index.lineage.clone();
+        let mut before = backup.data_version().changed;
+        let known = lineage.term_ranges.last().map_or(0, |range| range.term).max(before.term);
+        let has_gap = self.index.breaks.iter().any(|it| !it.is_load && it.last > backup.index);
+        if changed.term <= known || has_gap {
+            return None;
+        }
+        let mut newest_first: Vec<(EntryId, u64)> = Vec::new();
+        for position in (0..self.index.file_count()).rev() {
+            let entries = self.store.entries(&self.index, position).ok()?.ok()?;
+            for (id, seed) in entries.iter().rev().filter_map(change_of) {
+                // Only the first and the last change of a term count.
+                if matches!(newest_first[..], [.., (last, _), _] if last.term == id.term) {
+                    newest_first.pop();
+                }
+                newest_first.push((id, seed));
+            }
+            let has_reached_known = newest_first.last().is_some_and(|(id, _)| id.term <= known);
+            if has_reached_known || entries[0].id.index <= backup.index {
+                break;
+            }
+        }
+        for (id, seed) in newest_first.into_iter().rev() {
+            if id.term > known {
+                lineage.change(before, id, seed);
+            }
+            before = before.max(id);
+        }
+        // Only the index can say which release has begun the cluster.
+        Some(Lineage { is_kept_from_start: self.index.lineage.is_kept_from_start, ..lineage })
     }
 
     /// The spans in which every moment can be restored, the oldest first. It reads little of the
@@ -133,10 +174,13 @@ impl Archive {
     }
 }
 
-fn is_change(entry: &storage::Entry) -> bool {
-    entry.command().and_then(|body| Command::decode(body).ok()).is_some_and(|it| match it.work {
+/// The id and the seed of an entry that changes data.
+fn change_of(entry: &storage::Entry) -> Option<(EntryId, u64)> {
+    let command = Command::decode(entry.command()?).ok()?;
+    let is_change = match command.work {
         Work::Pages(pages) => pages.has_changes,
         Work::Batch(_) | Work::Load { .. } | Work::Script { .. } => true,
         Work::Read | Work::Begin { .. } => false,
-    })
+    };
+    is_change.then_some((entry.id, command.stamp.seed))
 }

@@ -280,6 +280,43 @@ fn keep_leaves_the_copy_that_the_log_of_a_rival_begins_with() {
 }
 
 #[test]
+fn a_leader_that_died_before_it_recorded_its_term_has_diverged_only_from_an_image() {
+    for (is_set_back, writes) in [(true, 1), (true, 3), (false, 3)] {
+        let test_target = TestTarget::new();
+        let more = json!({ "interval": "1000h", "timestamp": true, "keep": 2, "log": "50ms" });
+        let mut server = archiving(&test_target.config(&more));
+        write(&server, &test_target);
+        server.terminate(Signal::TERM);
+        copy_folder(server.directory(), &test_target.beside("image"));
+        server.start();
+        await_archived(&server);
+        let timeline = super::status(&server)["log"]["timeline"].take();
+        let name = format!("b.gz.log/{}.index", timeline.as_str().unwrap());
+        let index = test_target.folder().join(name);
+        let without_the_term = fs::read(&index).unwrap();
+        for _ in 0..writes {
+            server.execute(&["INSERT INTO t DEFAULT VALUES"]);
+            await_archived(&server);
+        }
+        let lost = contents(&server);
+        server.kill9();
+        fs::write(&index, &without_the_term).unwrap();
+        if is_set_back {
+            copy_folder(&test_target.beside("image"), server.directory());
+        }
+        server.start();
+        (0..4).for_each(|_| drop(write(&server, &test_target)));
+        if is_set_back {
+            let (_, question) = restored(&test_target, &LATEST).unwrap_err();
+            let named = ["--at", "latest", "--timeline", names(&question)[1]];
+            assert_eq!(restored(&test_target, &named), Ok(lost));
+        } else {
+            assert_eq!(restored(&test_target, &LATEST), Ok(contents(&server)));
+        }
+    }
+}
+
+#[test]
 fn a_command_with_fetch_keeps_the_file_of_a_lost_cluster() {
     for pack in ["gzip", "zstd"] {
         let test_target = TestTarget::new();
