@@ -56,6 +56,7 @@
 //! | `cdc` | delivers changed rows to an endpoint |
 //! | `extensions` | finds and loads SQLite extensions |
 //! | `memory` | the memory budget, and who waits for it |
+//! | `settings` | the cluster state: users, backup targets, named settings and locks |
 //! | [`auth`] | users, passwords and permissions |
 //! | [`tls`] | certificates and encryption |
 //! | `otlp` | pushing metrics to an OpenTelemetry collector |
@@ -118,6 +119,7 @@ pub mod raft;
 mod released;
 mod restore;
 pub mod server;
+mod settings;
 pub mod size;
 pub mod stats;
 pub mod storage;

@@ -58,7 +58,11 @@ pub(crate) fn node_config() -> ConfigBuilder<AgentScope> {
 
 /// Creates a client for http and https. Fails if a file of `trust` is unusable.
 pub(crate) fn agent(config: Config, trust: &tls::Trust) -> Result<Agent, tls::Unusable> {
-    Ok(Agent::with_parts(config, connector(tls::Layer::new(trust)?), DefaultResolver::default()))
+    Ok(agent_with(config, tls::Layer::new(trust)?))
+}
+
+pub(crate) fn agent_with(config: Config, layer: tls::Layer) -> Agent {
+    Agent::with_parts(config, connector(layer), DefaultResolver::default())
 }
 
 /// Parses a URL with `http://` or `https://`.

@@ -21,10 +21,13 @@ const CHALLENGE: (&str, &str) = ("WWW-Authenticate", "Basic realm=\"rqlite\"");
 const OUT: &str = "X-QUORLITE-OUT";
 
 const NEEDS_UI: &str = "The console needs the password of a user with the permission ui. Check \
-    the users file, and reload this page to sign in again.";
+    quorlite users, and reload this page to sign in again.";
 
 const TOO_MANY: &str =
     "too many requests are running or waiting: try again, or raise -memory-max or -http-max-conns";
+
+const AWAITS_SETTINGS: &str = "this node has not received the cluster's users and settings yet: \
+    ask another node, or try again when /readyz says that it is ready";
 
 /// A route's response, or the refusal to call it.
 type DispatchResult = Result<Reply, Reply>;
@@ -111,6 +114,9 @@ impl Api {
         request: &mut Request<'_>,
         origin: RequestOrigin,
     ) -> DispatchResult {
+        if self.node.awaits_settings() && !route.is_monitoring() {
+            return Err(reply::text(503, AWAITS_SETTINGS));
+        }
         self.authorize(request, route.permission)?;
         // A forwarding node repeats only what was not done.
         if origin == RequestOrigin::Client {
@@ -132,7 +138,7 @@ impl Api {
         if needed == Needed::All(&[]) {
             return Ok(());
         }
-        let Some(users) = &self.settings.users else { return Ok(()) };
+        let Some(users) = self.users() else { return Ok(()) };
         let caller = Credentials::read(request.headers_named("Authorization"));
         enforce(&users.check(&caller, request.peer.ip(), needed)).map_err(|refusal| {
             // For an empty response, a browser shows an error page that explains nothing.
@@ -146,7 +152,7 @@ impl Api {
         reply.headers.push(("X-RQLITE-VERSION", RQLITE_VERSION.into()));
         reply.headers.push(("X-QUORLITE-VERSION", VERSION.into()));
         reply.headers.push(("Access-Control-Allow-Methods", "OPTIONS, GET, POST".into()));
-        if self.settings.users.is_none() {
+        if self.users().is_none() {
             reply.headers.push(("Access-Control-Allow-Headers", "Content-Type".into()));
         } else {
             // These make browsers ask for a password. As in rqlite, every response has them.

@@ -16,7 +16,7 @@
 //! | `backups/` | `/db/backup`, `/db/load`, `/boot`, deltas, `/db/inspect`, `/db/undo`, `/backups` |
 //! | `archive/` | `/db/history`, `/db/archive` and the routes below it |
 //! | `cluster/` | `/nodes`, `/leader`, `/remove`, `/snapshot`, `/reap`, `/scrub`, `/repair` |
-//! | `monitoring/` | `/readyz`, `/status`, `/overview`, `/debug/vars`, `/metrics`, `/licenses` |
+//! | `monitoring/` | `/readyz`, `/status`, `/overview`, `/doctor`, `/debug/vars`, `/metrics`, `/licenses` |
 //! | `console/` | `/console/` |
 //! | `encode/` | results and errors as responses |
 //! | `remote`, `forward/` | forwarding to the leader |
@@ -24,6 +24,7 @@
 //! | `offline` | `/db/query` on a file, for the client |
 //!
 //! The thread `queue` owns the batch of queued writes. The thread `activity` samples the last hour.
+//! The thread `differences` compares the members' settings.
 
 mod archive;
 mod backups;
@@ -45,6 +46,7 @@ mod queue;
 mod remote;
 mod routes;
 mod scratch;
+mod settings;
 mod sql;
 
 use std::collections::BTreeMap;
@@ -59,6 +61,7 @@ use self::cluster::peers::SchemeCache;
 use self::forward::{Forwarder, LeaderClient, SecretHeader};
 use self::guards::limits::ConcurrencyLimit;
 use self::guards::once;
+use self::monitoring::differences::known::KnownSettings;
 use self::monitoring::{activity, health};
 use self::queue::WriteQueue;
 use crate::auth::Users;
@@ -73,6 +76,7 @@ pub use guards::browsers::{Hosts, REFUSAL as REFUSAL_OF_HOST};
 pub use guards::limits::Limits;
 pub(crate) use hrana::parse::HranaResult;
 pub(crate) use monitoring::activity::record_activity;
+pub(crate) use monitoring::differences::watch_differences;
 pub(crate) use monitoring::health::LEADS;
 pub(crate) use monitoring::metrics::samples;
 pub(crate) use monitoring::overview::own_report;
@@ -126,7 +130,7 @@ pub struct Settings {
     pub limits: Limits,
     /// TLS configuration for calling other nodes; `None` for plain TCP.
     pub caller: Option<Arc<Caller>>,
-    /// Users and their permissions; `None` disables authentication.
+    /// The users of the box's file. With `None`, the node is open until the cluster closes it.
     pub users: Option<Arc<Users>>,
     /// Extra settings that `/status` shows under `store`, with rqlite's key names.
     pub store: BTreeMap<&'static str, Value>,
@@ -145,6 +149,9 @@ pub struct Api {
     /// The Raft listener's counters.
     nodes_listener: OnceLock<Arc<Tally>>,
     settings: Settings,
+    /// Those of `settings`, if any, and those of the cluster.
+    pub(crate) all_users: Arc<Users>,
+    box_facts: settings::members::BoxFacts,
     remote: Arc<LeaderClient>,
     schemes: SchemeCache,
     queue: WriteQueue,
@@ -163,6 +170,7 @@ pub struct Api {
     last_backup: AtomicU64,
     last_backup_answer: health::BackupAgeCache,
     activity: activity::ActivityLog,
+    known_settings: KnownSettings,
     /// Sections of `/status` from optional parts, by key.
     sections: Mutex<Vec<(&'static str, StatusSection)>>,
 }
@@ -179,7 +187,11 @@ pub fn start(
     let Settings { queue, limits, apply_timeout, .. } = settings;
     let (queue, thread) = queue::start(Arc::clone(&remote), queue, limits, apply_timeout)?;
     let handle = node.clone();
+    let all_users = settings.users.clone().unwrap_or_else(|| Arc::new(Users::without_file()));
+    all_users.follow(node.cluster_state());
     let api = Api {
+        all_users,
+        box_facts: settings::members::BoxFacts::default(),
         requests: guards::memory::pool(&limits),
         database_requests: ConcurrencyLimit::new(usize::MAX),
         waiters: ConcurrencyLimit::new(sql::watch::WAITERS_DEFAULT),
@@ -198,6 +210,7 @@ pub fn start(
         last_backup: AtomicU64::new(0),
         last_backup_answer: health::BackupAgeCache::default(),
         activity: activity::ActivityLog::default(),
+        known_settings: KnownSettings::default(),
         sections: Mutex::default(),
     };
     Ok((api, thread))

@@ -21,6 +21,12 @@ use crate::stats::{self, Stat};
 /// when the client goes or the leader changes.
 const SESSION_WAIT_MAX: Duration = Duration::from_hours(1);
 
+/// The least time that the leader gets for a change of settings: the members may try a target.
+const SETTINGS_WAIT_MIN: Duration = Duration::from_secs(100);
+
+const NO_LEADER_FOR_SETTINGS: &str = "leader not found, so nothing was changed: start a majority \
+    of the voters, and try again";
+
 /// Names the cluster of the node that forwards. Another cluster may run at its leader's address.
 pub(super) const CLUSTER: &str = "X-QUORLITE-CLUSTER";
 
@@ -33,6 +39,8 @@ pub(super) enum ForwardKind {
     Session,
     /// A cluster management request.
     Small,
+    /// A change of the cluster's settings.
+    Settings,
     /// A database upload.
     Transfer,
     /// A download of the database or of a part of it. It changes nothing, whatever its method.
@@ -81,10 +89,10 @@ impl RouteCall<'_, '_> {
             ForwardBody::Unread => Upload::Stream(stream),
         };
         let terms = Terms {
-            timeout: if let ForwardKind::Session = task {
-                SESSION_WAIT_MAX
-            } else {
-                params.timeout()
+            timeout: match task {
+                ForwardKind::Session => SESSION_WAIT_MAX,
+                ForwardKind::Settings => params.timeout().max(SETTINGS_WAIT_MIN),
+                _ => params.timeout(),
             },
             retries: params.retries,
             is_transfer: matches!(task, ForwardKind::Transfer | ForwardKind::Backup),
@@ -100,6 +108,9 @@ impl RouteCall<'_, '_> {
                     return Err(unauthorised(self.request, task));
                 }
                 Err(keys::relayed(self.request, reply))
+            }
+            Passed::NoLeader if matches!(task, ForwardKind::Settings) => {
+                Err(reply::text(503, NO_LEADER_FOR_SETTINGS))
             }
             Passed::NoLeader => Err(self.not_leader()),
             Passed::Failed { fate, why } => {
@@ -186,6 +197,7 @@ fn unauthorised(request: &Request<'_>, task: ForwardKind) -> Reply {
         ForwardKind::Data(ResultOptions { endpoint: SqlEndpoint::Query, .. }) => "query",
         ForwardKind::Data(ResultOptions { endpoint: SqlEndpoint::Request, .. }) => "Request",
         ForwardKind::Session => "session",
+        ForwardKind::Settings => "change of settings",
         ForwardKind::Transfer => "load",
         ForwardKind::Backup => "backup",
         ForwardKind::Small if request.method == Method::Delete => "remove",

@@ -14,11 +14,14 @@ use super::encode::reply::{self, JSON, PLAIN};
 use super::hrana::parse::HranaEndpoint;
 use super::hrana::routes as hrana;
 use super::monitoring::{health, metrics, overview, status};
+use super::settings::users::{self, UserRoute};
+use super::settings::{import, targets, values};
 use super::sql::{analyze, statements, watch};
 use crate::auth::Needed::{self, All};
 use crate::auth::Permission::{
     Backup, Execute, Join, LeaderOps, Load, Query, Ready, Remove, Snapshot, Status, Ui,
 };
+use crate::auth::{SETTINGS, SETTINGS_NAME};
 use crate::http::{Content, Method, Reply};
 use crate::node::RecoveryCommand;
 use crate::stats::Stat;
@@ -56,7 +59,7 @@ type RouteHandler = fn(&mut RouteCall<'_, '_>) -> RouteResult;
 pub(super) struct Route {
     pub(super) method: Method,
     pub(super) path: PathPattern,
-    /// Shown in `/status`, and enforced only with `-auth`.
+    /// Shown in `/status`, and enforced unless the node is open.
     pub(super) permission: Needed<'static>,
     /// The request counter; `None` if there is none or the handler does the counting.
     pub(super) stat: Option<Stat>,
@@ -66,9 +69,14 @@ pub(super) struct Route {
 }
 
 impl Route {
-    pub(super) fn permission_names(&self) -> Vec<&'static str> {
-        let All(needed) = self.permission else { return vec!["query or execute"] };
-        needed.iter().map(|one| one.name()).collect()
+    pub(super) fn permission_names(&self) -> Vec<String> {
+        let (All(needed) | Needed::OneOf(needed)) = self.permission;
+        let names: Vec<_> = needed.iter().map(|one| one.name().to_owned()).collect();
+        match self.permission {
+            SETTINGS => vec![SETTINGS_NAME.to_owned()],
+            All(_) => names,
+            Needed::OneOf(_) => vec![names.join(" or ")],
+        }
     }
 
     /// Whether it reads or writes the database. The others are for monitoring and administration.
@@ -76,6 +84,11 @@ impl Route {
         self.path.text().starts_with("/db/")
             || matches!(self.path, Exact("/boot" | "/dump"))
             || self.permission == BY_STATEMENT
+    }
+
+    /// Whether it shows no more than how the node is doing.
+    pub(super) fn is_monitoring(&self) -> bool {
+        matches!(self.permission, All([] | [Ready | Status])) && !self.uses_database()
     }
 
     /// Whether it checks a file or a script, or loads one.
@@ -136,6 +149,20 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Exact("/repair/page"), All(&[Snapshot]), scrub::offer_page, None, Some(JSON)),
     route(Get, Exact("/backups"), All(&[Backup]), scheduled::backups, None, Some(JSON)),
     route(Post, Exact("/backups"), All(&[Backup]), scheduled::backups, None, Some(JSON)),
+    route(Get, Exact("/backups/targets"), Needed::OneOf(&[Backup, Status]), targets::list, None, Some(JSON)),
+    route(Post, Exact("/backups/targets"), SETTINGS, targets::add, None, Some(JSON)),
+    route(Delete, Exact("/backups/targets"), SETTINGS, targets::remove, None, Some(JSON)),
+    route(Get, Exact("/settings"), All(&[Status]), values::list, None, Some(JSON)),
+    route(Post, Exact("/settings"), SETTINGS, values::set, None, Some(JSON)),
+    route(Delete, Exact("/settings"), SETTINGS, values::unset, None, Some(JSON)),
+    route(Post, Exact("/settings/import"), SETTINGS, import::import, None, Some(JSON)),
+    route(Get, Exact("/users"), SETTINGS, users::list, None, Some(JSON)),
+    route(Post, Exact("/users"), SETTINGS, |call| users::change(call, UserRoute::Add), None, Some(JSON)),
+    route(Delete, Exact("/users"), SETTINGS, |call| users::change(call, UserRoute::Remove), None, Some(JSON)),
+    route(Post, Exact("/users/password"), SETTINGS, |call| users::change(call, UserRoute::Password), None, Some(JSON)),
+    route(Post, Exact("/users/perms"), SETTINGS, |call| users::change(call, UserRoute::Perms), None, Some(JSON)),
+    route(Post, Exact("/users/token"), SETTINGS, |call| users::change(call, UserRoute::Token), None, Some(JSON)),
+    route(Delete, Exact("/users/token"), SETTINGS, |call| users::change(call, UserRoute::Revoke), None, Some(JSON)),
     route(Get, Exact("/db/history"), All(&[Backup]), history::history, None, Some(JSON)),
     route(Get, Exact("/db/archive"), All(&[Backup]), history::changes, None, Some(JSON)),
     route(Post, Exact("/db/archive/state"), All(&[Backup]), states::state, None, Some(JSON)),
@@ -160,6 +187,7 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Exact("/leader"), All(&[LeaderOps]), members::step_down, None, Some(JSON)),
     route(Post, Exact("/clock"), All(&[LeaderOps]), members::clock, None, None),
     route(Get, Exact("/overview"), All(&[Status]), overview::overview, None, Some(JSON)),
+    route(Get, Exact("/doctor"), All(&[Status]), overview::doctor, None, Some(JSON)),
     route(Get, Exact("/licenses"), All(&[Status]), metrics::licenses, None, Some(PLAIN)),
     route(Get, Exact("/debug/vars"), All(&[Status]), metrics::vars, None, Some(JSON)),
     route(Get, Exact("/metrics"), All(&[Status]), metrics::metrics, None, Some(metrics::PROMETHEUS)),
@@ -195,6 +223,9 @@ const FORWARDED: &[PathPattern] = &[
     Exact("/db/undo"),
     Prefix("/db/archive"),
     Exact("/backups"),
+    Exact("/backups/targets"),
+    Prefix("/settings"),
+    Prefix("/users"),
     Prefix("/remove"),
     Exact("/promote"),
     Exact("/demote"),
@@ -304,8 +335,10 @@ mod tests {
 
     #[test]
     fn one_path_needs_one_permission() {
-        for route in ROUTES {
-            let same = ROUTES.iter().filter(|other| other.path == route.path);
+        // Settings may be listed with less than it takes to change them.
+        let compared = || ROUTES.iter().filter(|it| it.method == Get || it.permission != SETTINGS);
+        for route in compared() {
+            let same = compared().filter(|other| other.path == route.path);
             assert!(same.into_iter().all(|other| other.permission == route.permission));
         }
         let open = ROUTES.iter().filter(|route| route.permission == All(&[]));

@@ -8,6 +8,8 @@
 //! |---|---|
 //! | `permission` | permissions and their rqlite names |
 //! | `users_file` | parses and validates the users file |
+//! | `record` | a user as the cluster keeps it, and its changes |
+//! | `sources` | combines the file with the cluster's users |
 //! | `password` | plain and hashed passwords |
 //! | `credentials` | parses the `Authorization` header |
 //! | `limiter` | limits concurrent password checks |
@@ -33,12 +35,18 @@ pub(crate) mod fuzz;
 mod limiter;
 mod password;
 mod permission;
+mod record;
+mod sources;
 mod throttle;
 mod users;
 mod users_file;
 
 pub use credentials::Credentials;
 pub use password::{HashError, Scheme, hash};
+pub(crate) use password::{NewSecret, hash_chosen};
 pub use permission::{Needed, Permission};
+pub(crate) use permission::{SETTINGS, SETTINGS_NAME};
+pub(crate) use record::{ClusterUser, UserChange, UserError, UsersImport};
 pub(crate) use users::CLOSED;
 pub use users::{State, Users, Verdict};
+pub(crate) use users_file::EVERYBODY;

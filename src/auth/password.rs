@@ -1,4 +1,5 @@
-//! Stored passwords: plain text, argon2id or bcrypt, distinguished by prefix.
+//! Stored passwords: plain text, argon2id or bcrypt, distinguished by prefix. The cluster keeps
+//! no plain text, and a random password as its SHA-256.
 //!
 //! The cost parameters of a stored hash are limited, because every check pays that cost.
 
@@ -11,6 +12,7 @@ use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 
 use crate::os;
+use crate::util::hex;
 
 /// Argon2 memory limit in KiB, the largest preset that libraries offer.
 const ARGON2_KIB_MAX: u32 = 256 * 1024;
@@ -28,6 +30,12 @@ const BCRYPT_COST: u32 = 12;
 const BCRYPT_BYTES_MAX: usize = 71;
 
 const SALT_BYTES: usize = 16;
+
+/// Argon2 memory in KiB that the smallest budget has to spare.
+const SMALL_ARGON2_KIB: u32 = 512;
+
+/// Begins the hash of a random password. In a users file, such a text is a plain password.
+const RANDOM_PREFIX: &str = "$sha256$";
 
 /// A password hashing algorithm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,38 +56,75 @@ const NO_MEMORY: HashError = HashError("not enough memory to hash the password")
 /// Hashes a password for the users file. Fails if memory runs out, or with bcrypt if the password
 /// is too long or contains NUL.
 pub fn hash(password: &str, scheme: Scheme) -> Result<String, HashError> {
-    let mut salt = [0; SALT_BYTES];
-    os::fill_random(&mut salt);
     match scheme {
-        Scheme::Argon2id => {
-            let params = Params::DEFAULT;
-            let mut output = [0; Params::DEFAULT_OUTPUT_LEN];
-            argon2id(params.clone(), password.as_bytes(), &salt, &mut output)?;
-            let whole = PasswordHash {
-                algorithm: ARGON2ID_IDENT,
-                version: Some(Version::V0x13.into()),
-                params: ParamsString::try_from(&params).expect("three numbers fit"),
-                salt: Some(Salt::new(&salt).expect("16 bytes are a salt")),
-                hash: Some(Output::new(&output).expect("32 bytes are a hash")),
-            };
-            Ok(whole.to_string())
-        }
+        Scheme::Argon2id => argon2id_text(Params::DEFAULT, password),
         Scheme::Bcrypt if password.len() > BCRYPT_BYTES_MAX => {
             Err(HashError("bcrypt passwords are limited to 71 bytes: take argon2id"))
         }
         Scheme::Bcrypt if password.contains('\0') => {
             Err(HashError("bcrypt passwords cannot contain a zero byte: take argon2id"))
         }
-        Scheme::Bcrypt => bcrypt::hash_with_salt(password, BCRYPT_COST, salt)
+        Scheme::Bcrypt => bcrypt::hash_with_salt(password, BCRYPT_COST, new_salt())
             .map(|parts| parts.to_string())
             .map_err(|_| HashError("bcrypt refuses the password")),
     }
 }
 
-/// A password as stored in the users file.
+/// Hashes a password for the cluster, so that a member with any memory budget can check it.
+pub(crate) fn hash_chosen(password: &str) -> Result<String, HashError> {
+    if password.is_empty() {
+        return Err(HashError("an empty password lets everybody in: give one"));
+    }
+    // Bcrypt refuses a long password.
+    hash(password, Scheme::Bcrypt).or_else(|_| {
+        let params = Params::new(SMALL_ARGON2_KIB, ARGON2_PASSES_MAX, 1, None);
+        argon2id_text(params.expect("they are within the limits"), password)
+    })
+}
+
+/// A secret of 128 random bits. Nobody can guess it, so a fast hash is enough.
+pub(crate) struct NewSecret {
+    pub(crate) text: String,
+    pub(crate) hash: String,
+}
+
+impl NewSecret {
+    pub(crate) fn token() -> Self {
+        let text = os::random_name();
+        Self { hash: hex::encode(&Sha256::digest(&text)), text }
+    }
+
+    pub(crate) fn password() -> Self {
+        let Self { text, hash } = Self::token();
+        Self { text, hash: format!("{RANDOM_PREFIX}{hash}") }
+    }
+}
+
+fn new_salt() -> [u8; SALT_BYTES] {
+    let mut salt = [0; SALT_BYTES];
+    os::fill_random(&mut salt);
+    salt
+}
+
+fn argon2id_text(params: Params, password: &str) -> Result<String, HashError> {
+    let (salt, mut output) = (new_salt(), [0; Params::DEFAULT_OUTPUT_LEN]);
+    let shown = ParamsString::try_from(&params).expect("three numbers fit");
+    argon2id(params, password.as_bytes(), &salt, &mut output)?;
+    let whole = PasswordHash {
+        algorithm: ARGON2ID_IDENT,
+        version: Some(Version::V0x13.into()),
+        params: shown,
+        salt: Some(Salt::new(&salt).expect("16 bytes are a salt")),
+        hash: Some(Output::new(&output).expect("32 bytes are a hash")),
+    };
+    Ok(whole.to_string())
+}
+
+/// A password as stored in the users file or in the cluster state.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum StoredPassword {
     Plain(Box<str>),
+    Sha256([u8; 32]),
     Argon2id(Box<PasswordHash>),
     Bcrypt { cost: u32, salt: [u8; SALT_BYTES], hash: Box<[u8]> },
 }
@@ -129,22 +174,45 @@ impl StoredPassword {
         Ok(Self::Plain(text.into()))
     }
 
-    /// What only a reader of the users file can know.
+    /// Reads a hash of the cluster state.
+    pub(super) fn of_record(text: &str) -> Option<Self> {
+        match text.strip_prefix(RANDOM_PREFIX) {
+            Some(digits) => hex::sha256(digits).map(Self::Sha256),
+            None => Self::read(text).ok().filter(|stored| stored.scheme().is_some()),
+        }
+    }
+
+    pub(super) fn to_record(&self) -> Result<String, HashError> {
+        let encode = |bytes: &[u8]| base64::Engine::encode(&BASE_64, bytes);
+        Ok(match self {
+            Self::Plain(text) => hash_chosen(text)?,
+            Self::Sha256(hash) => format!("{RANDOM_PREFIX}{}", hex::encode(hash)),
+            Self::Argon2id(whole) => whole.to_string(),
+            Self::Bcrypt { cost, salt, hash } => {
+                format!("$2b${cost:02}${}{}", encode(salt), encode(hash))
+            }
+        })
+    }
+
+    pub(super) fn fits_any_budget(&self) -> bool {
+        self.memory_bytes() <= u64::from(SMALL_ARGON2_KIB) << 10
+    }
+
+    /// What only a reader of the stored password can know.
     pub(super) fn proof(&self) -> String {
         let stored = match self {
             Self::Plain(text) => text.as_bytes().to_vec(),
+            Self::Sha256(hash) => hash.to_vec(),
             Self::Argon2id(hash) => hash.to_string().into_bytes(),
             Self::Bcrypt { salt, hash, .. } => [&salt[..], hash].concat(),
         };
-        crate::util::hex::encode(
-            &Sha256::new_with_prefix("voucher").chain_update(stored).finalize(),
-        )
+        hex::encode(&Sha256::new_with_prefix("voucher").chain_update(stored).finalize())
     }
 
-    /// Returns the hash algorithm, or `None` for plain text.
+    /// Returns the slow hash algorithm, or `None` if a check is fast.
     pub(super) fn scheme(&self) -> Option<Scheme> {
         match self {
-            Self::Plain(_) => None,
+            Self::Plain(_) | Self::Sha256(_) => None,
             Self::Argon2id(_) => Some(Scheme::Argon2id),
             Self::Bcrypt { .. } => Some(Scheme::Bcrypt),
         }
@@ -161,6 +229,7 @@ impl StoredPassword {
     pub(super) fn verify(&self, password: &[u8], key: &DigestKey) -> Result<bool, HashError> {
         match self {
             Self::Plain(text) => Ok(key.digest(text.as_bytes()).matches(&key.digest(password))),
+            Self::Sha256(hash) => Ok(Sha256::digest(password).as_slice().ct_eq(hash).into()),
             Self::Argon2id(whole) => {
                 let (Ok(params), Some(salt), Some(hash)) =
                     (Params::try_from(&**whole), &whole.salt, &whole.hash)

@@ -95,6 +95,14 @@ pub enum Needed<'p> {
     OneOf(&'p [Permission]),
 }
 
+/// The permission to change users, backup targets and named settings. The released [`Permission`]
+/// can get no variant, so this value stands for "`all` or `settings`".
+pub(crate) const SETTINGS: Needed<'static> = Needed::OneOf(&[All]);
+
+pub(crate) const SETTINGS_NAME: &str = "settings";
+
+const SETTINGS_BIT: u16 = 1 << Permission::ALL.len();
+
 /// A set of permissions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Permissions(u16);
@@ -102,6 +110,23 @@ pub(super) struct Permissions(u16);
 impl Permissions {
     pub(super) fn insert(&mut self, permission: Permission) {
         self.0 |= permission.bit();
+    }
+
+    /// The set of the one permission with this name.
+    pub(super) fn named(name: &str) -> Option<Self> {
+        let settings = (name == SETTINGS_NAME).then_some(SETTINGS_BIT);
+        Permission::named(name).map(Permission::bit).or(settings).map(Self)
+    }
+
+    pub(super) fn names(self) -> Vec<String> {
+        let all = Permission::ALL.map(Permission::name).into_iter().chain([SETTINGS_NAME]);
+        let has = |name: &&str| Self::named(name).is_some_and(|one| self.and(one) == self);
+        all.filter(has).map(str::to_owned).collect()
+    }
+
+    /// The names of all permissions, for a message.
+    pub(super) fn listed() -> String {
+        Self(u16::MAX).names().join(", ")
     }
 
     /// Returns the union of both sets.
@@ -113,6 +138,7 @@ impl Permissions {
     pub(super) fn cover(self, needed: Needed<'_>) -> bool {
         let has = |one: &Permission| self.0 & (one.bit() | All.bit()) != 0;
         match needed {
+            SETTINGS => self.0 & (SETTINGS_BIT | All.bit()) != 0,
             Needed::All(needed) => needed.iter().all(has),
             Needed::OneOf(needed) => needed.iter().any(has),
         }

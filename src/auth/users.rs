@@ -9,7 +9,7 @@ use std::fs::Metadata;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -19,6 +19,7 @@ use super::credentials::Credentials;
 use super::limiter::{AddressGuard, LoginLimiter};
 use super::password::{DigestKey, KeyedDigest, StoredPassword};
 use super::permission::Needed;
+use super::sources::UserSources;
 use super::throttle::LoginThrottle;
 use super::users_file::{User, UsersFile, read_file};
 use crate::memory::{self, MemoryShortage};
@@ -67,9 +68,14 @@ pub struct State {
 
 /// The users of this node.
 pub struct Users {
-    path: PathBuf,
+    /// Empty without a file.
+    pub(super) path: PathBuf,
     key: DigestKey,
-    current: Mutex<Arc<LoadedUsers>>,
+    /// It is locked after `seen`, and before `current`.
+    pub(super) sources: Mutex<UserSources>,
+    pub(super) current: Mutex<Arc<LoadedUsers>>,
+    /// The login of whoever can read the set-up in the data directory.
+    owner: OnceLock<(&'static str, KeyedDigest)>,
     seen: Mutex<UsersFileWatch>,
     throttle: Mutex<LoginThrottle>,
     limiter: LoginLimiter,
@@ -97,20 +103,51 @@ impl Users {
     pub fn load(path: &Path) -> Result<Self, String> {
         let (users_file, metadata) = read_file(path).map_err(|why| why.to_string())?;
         announce(path, &users_file, &metadata);
-        let (seen, is_regular) = (stamp(&metadata), metadata.is_file());
-        Ok(Self {
+        Ok(Self::new(path, users_file, Some(&metadata)))
+    }
+
+    pub(crate) fn without_file() -> Self {
+        Self::new(Path::new(""), UsersFile::open(), None)
+    }
+
+    fn new(path: &Path, users_file: UsersFile, metadata: Option<&Metadata>) -> Self {
+        let (read, is_regular) =
+            (metadata.and_then(stamp), metadata.is_some_and(Metadata::is_file));
+        let users_file = Arc::new(users_file);
+        Self {
             path: path.to_owned(),
             key: DigestKey::new(),
+            sources: Mutex::new(UserSources::new(Arc::clone(&users_file))),
             current: Mutex::new(Arc::new(LoadedUsers::new(users_file))),
-            seen: Mutex::new(UsersFileWatch {
-                read: seen,
-                changed: None,
-                refused: None,
-                is_regular,
-            }),
+            owner: OnceLock::new(),
+            seen: Mutex::new(UsersFileWatch { read, changed: None, refused: None, is_regular }),
             throttle: Mutex::default(),
             limiter: LoginLimiter::new(),
-        })
+        }
+    }
+
+    /// Grants everything to this login, whatever the file and the cluster say about its name.
+    pub(crate) fn admit_owner(&self, name: &'static str, password: &str) {
+        self.owner.get_or_init(|| (name, self.key.digest(password.as_bytes())));
+    }
+
+    /// The owner's name, if these are the owner's credentials.
+    fn owner_in(&self, caller: &Credentials) -> Option<&'static str> {
+        let Credentials::Basic { name, password } = caller else { return None };
+        let (owner, right) = self.owner.get()?;
+        (name == owner.as_bytes() && right.matches(&self.key.digest(password))).then_some(*owner)
+    }
+
+    /// Whether the caller has logged in as a user who has the permissions without those of `*`.
+    pub(crate) fn grants_by_name(
+        &self,
+        caller: &Credentials,
+        address: IpAddr,
+        needed: Needed<'_>,
+    ) -> bool {
+        let own = || self.in_effect().users_file.permissions_of(&self.name_of(caller)?);
+        self.identify(caller, address) == Verdict::Allowed
+            && (self.owner_in(caller).is_some() || own().is_some_and(|own| own.cover(needed)))
     }
 
     /// The most memory that checking one of the passwords takes.
@@ -120,7 +157,7 @@ impl Users {
 
     /// Authenticates and authorizes a caller. May sleep for seconds after a wrong password.
     pub fn check(&self, caller: &Credentials, address: IpAddr, needed: Needed<'_>) -> Verdict {
-        let loaded_users = Arc::clone(&os::lock(&self.current));
+        let loaded_users = self.in_effect();
         if loaded_users.users_file.everybody.cover(needed) {
             return Verdict::Allowed;
         }
@@ -129,13 +166,13 @@ impl Users {
 
     /// Allows any user with the right password, whatever everybody may do. Sleeps like `check`.
     pub fn identify(&self, caller: &Credentials, address: IpAddr) -> Verdict {
-        let loaded_users = Arc::clone(&os::lock(&self.current));
+        let loaded_users = self.in_effect();
         self.check_user(&loaded_users, caller, address, Needed::All(&[]))
     }
 
     /// The user that the credentials name. This does not verify them.
     pub(crate) fn name_of(&self, caller: &Credentials) -> Option<String> {
-        let users_file = &Arc::clone(&os::lock(&self.current)).users_file;
+        let users_file = &self.in_effect().users_file;
         let by_name = |caller: &Credentials| match caller {
             Credentials::Basic { name, .. } => users_file.find(name),
             Credentials::None | Credentials::Malformed => None,
@@ -147,12 +184,12 @@ impl Users {
         } else {
             by_name(caller)
         };
-        found.map(|(name, _)| name.to_owned())
+        found.map(|(name, _)| name).or_else(|| self.owner_in(caller)).map(str::to_owned)
     }
 
     /// The value of an `Authorization` header with which a node vouches for this user.
     pub(crate) fn voucher(&self, name: &str) -> Option<String> {
-        let proof = os::lock(&self.current).users_file.find(name.as_bytes())?.1.password.proof();
+        let proof = self.in_effect().users_file.find(name.as_bytes())?.1.password.proof();
         Some(Credentials::header(name, &proof).replacen("Basic", "Voucher", 1))
     }
 
@@ -163,6 +200,9 @@ impl Users {
         address: IpAddr,
         needed: Needed<'_>,
     ) -> Verdict {
+        if self.owner_in(caller).is_some() {
+            return Verdict::Allowed;
+        }
         let everybody = loaded_users.users_file.everybody;
         let vouched = |(name, proof): (&[u8], &[u8])| {
             let found = loaded_users.users_file.find(name);
@@ -267,13 +307,12 @@ impl Users {
 
     /// Returns a user's plain-text password. Fails if the user is unknown or has only a hash.
     pub fn plain_password(&self, name: &str) -> Result<String, String> {
-        let loaded_users = Arc::clone(&os::lock(&self.current));
         let path = self.path.display();
-        match loaded_users.users_file.find(name.as_bytes()).map(|(_, user)| &user.password) {
+        match self.file().find(name.as_bytes()).map(|(_, user)| &user.password) {
             None if name == "*" => Err("user * is everybody, and has no password".to_owned()),
             None => Err(format!("{path} has no user {name:?}")),
             Some(StoredPassword::Plain(text)) => Ok(text.as_ref().to_owned()),
-            Some(StoredPassword::Argon2id(_) | StoredPassword::Bcrypt { .. }) => Err(format!(
+            Some(_) => Err(format!(
                 "{path} has only a hash of the password of {name:?}: store that user's plain \
                  password in this node's file"
             )),
@@ -308,8 +347,7 @@ impl Users {
                 announce(&self.path, &users_file, &metadata);
                 seen.read = stamp(&metadata);
                 seen.refused = None;
-                let mut now = os::lock(&self.current);
-                *now = Arc::new(now.followed_by(users_file));
+                self.replace_file(users_file);
             }
             Err(why) => {
                 log::error!("the new file of users is refused, the previous users remain: {why}");
@@ -320,13 +358,10 @@ impl Users {
 
     /// Returns the state of the users file.
     pub fn state(&self) -> State {
-        let loaded_users = Arc::clone(&os::lock(&self.current));
-        State {
-            path: self.path.clone(),
-            users: loaded_users.users_file.len(),
-            loaded: loaded_users.loaded,
-            refused: os::lock(&self.seen).refused.clone(),
-        }
+        let users = self.file().len();
+        let loaded = os::lock(&self.sources).loaded;
+        let refused = os::lock(&self.seen).refused.clone();
+        State { path: self.path.clone(), users, loaded, refused }
     }
 }
 
@@ -366,21 +401,21 @@ struct LoginAttempt<'g> {
     digest: KeyedDigest,
 }
 
-/// One loaded version of the users file.
-struct LoadedUsers {
-    users_file: UsersFile,
+/// One version of the users in effect.
+pub(super) struct LoadedUsers {
+    pub(super) users_file: Arc<UsersFile>,
     /// Each user's verified password digest and the time of its last use.
     cached: Mutex<BTreeMap<String, (KeyedDigest, Instant)>>,
-    loaded: Duration,
+    pub(super) digests: OnceLock<[String; 3]>,
 }
 
 impl LoadedUsers {
-    fn new(users_file: UsersFile) -> Self {
-        Self { users_file, cached: Mutex::default(), loaded: os::wall_clock() }
+    fn new(users_file: Arc<UsersFile>) -> Self {
+        Self { users_file, cached: Mutex::default(), digests: OnceLock::new() }
     }
 
     /// Builds the next generation, keeping the cache entries of unchanged passwords.
-    fn followed_by(&self, users_file: UsersFile) -> Self {
+    pub(super) fn followed_by(&self, users_file: Arc<UsersFile>) -> Self {
         let mut cached = os::lock(&self.cached).clone();
         cached.retain(|name, _| {
             let password =

@@ -17,21 +17,25 @@ use sha2::{Digest as _, Sha256};
 
 use super::password::{BadPassword, Scheme, StoredPassword};
 use super::permission::{Permission, Permissions};
+use super::record::ClusterUsers;
 use crate::text::Utf8;
+use crate::util::hex;
 
 /// File size limit, enough for a hundred thousand users.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// The user name that applies to every caller.
-const EVERYBODY: &str = "*";
+pub(crate) const EVERYBODY: &str = "*";
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct User {
     pub(super) password: StoredPassword,
     pub(super) permissions: Permissions,
+    /// The SHA-256 of each bearer token, in the order of the entry.
+    tokens: Vec<[u8; 32]>,
 }
 
-/// All users of a file.
+/// All users of a file, or those with the cluster's.
 #[derive(Clone, Debug, Default)]
 pub(super) struct UsersFile {
     users: BTreeMap<String, User>,
@@ -90,7 +94,7 @@ pub(super) enum InvalidUser {
     NoPermissions,
     #[error(
         "user {user:?} has no permission {name:?}: valid permissions are {}",
-        Permission::ALL.map(Permission::name).join(", ")
+        Permissions::listed()
     )]
     UnknownPermission { user: String, name: String },
 }
@@ -150,7 +154,7 @@ impl UsersFile {
 
     fn add(&mut self, entry: UserEntry) -> Result<(), InvalidUser> {
         let UserEntry { name, password, tokens, permissions } = entry;
-        for hash in tokens {
+        for &hash in &tokens {
             if self.tokens.insert(hash, name.clone()).is_some() || name == EVERYBODY {
                 return Err(InvalidUser::SharedToken);
             }
@@ -170,8 +174,67 @@ impl UsersFile {
                  with them"
             ));
         }
-        self.users.insert(name, User { password, permissions });
+        self.users.insert(name, User { password, permissions, tokens });
         Ok(())
+    }
+
+    /// What a node without a file allows.
+    pub(super) fn open() -> Self {
+        let mut open = Self::default();
+        open.everybody.insert(Permission::All);
+        open
+    }
+
+    /// These users, with each name that has a record replaced by it.
+    pub(super) fn overridden_by(&self, records: &ClusterUsers) -> Self {
+        let mut all = self.clone();
+        all.users.retain(|name, _| !records.contains_key(name));
+        all.tokens.retain(|_, name| !records.contains_key(name));
+        for (name, record) in
+            records.iter().filter(|(name, it)| !it.is_removed || *name == EVERYBODY)
+        {
+            // A later release may know more permissions and hashes. They grant nothing here.
+            let known = record.perms.iter().filter_map(|it| Permissions::named(it));
+            let permissions = known.fold(Permissions::default(), Permissions::and);
+            if name == EVERYBODY {
+                all.everybody = permissions;
+            } else if let Some(password) = StoredPassword::of_record(&record.password) {
+                let tokens: Vec<_> =
+                    record.tokens.iter().filter_map(|it| hex::sha256(it)).collect();
+                all.tokens.extend(tokens.iter().map(|hash| (*hash, name.clone())));
+                all.users.insert(name.clone(), User { password, permissions, tokens });
+            }
+        }
+        all.decoy = all.pick_decoy();
+        all
+    }
+
+    /// Each name with its own permissions. `*` counts only if it has some.
+    pub(super) fn entries(&self) -> impl Iterator<Item = (&str, Permissions)> {
+        let everybody = self.permissions_of(EVERYBODY).map(|granted| (EVERYBODY, granted));
+        let named = self.users.iter().map(|(name, user)| (name.as_str(), user.permissions));
+        everybody.into_iter().chain(named)
+    }
+
+    pub(super) fn permissions_of(&self, name: &str) -> Option<Permissions> {
+        if name == EVERYBODY && self.everybody != Permissions::default() {
+            return Some(self.everybody);
+        }
+        self.users.get(name).map(|user| user.permissions)
+    }
+
+    pub(super) fn tokens_of(&self, name: &str) -> impl Iterator<Item = &[u8; 32]> {
+        self.users.get(name).into_iter().flat_map(|user| &user.tokens)
+    }
+
+    pub(super) fn has_token(&self, hash: &[u8; 32]) -> bool {
+        self.tokens.contains_key(hash)
+    }
+
+    /// Whether both have the same entry for this name, or none.
+    pub(super) fn has_same(&self, name: &str, other: &Self) -> bool {
+        self.users.get(name) == other.users.get(name)
+            && self.permissions_of(name) == other.permissions_of(name)
     }
 
     /// Picks the decoy from the most common hash scheme. It is plain text only if nothing is
@@ -246,10 +309,10 @@ impl UserEntry {
         }
         let mut allowed = Permissions::default();
         for permission in permissions.unwrap_or_default() {
-            let Some(one) = Permission::named(&permission) else {
+            let Some(one) = Permissions::named(&permission) else {
                 return Err(InvalidUser::UnknownPermission { user: name, name: permission });
             };
-            allowed.insert(one);
+            allowed = allowed.and(one);
         }
         Ok(Self { name, password, tokens: tokens.unwrap_or_default(), permissions: allowed })
     }
@@ -269,7 +332,7 @@ fn names(value: Value) -> Result<Vec<String>, InvalidUser> {
 
 fn hashes(value: Value) -> Result<Vec<[u8; 32]>, InvalidUser> {
     let hashes = names(value).ok().and_then(|texts| {
-        texts.iter().map(|text| crate::util::hex::sha256(&text.to_ascii_lowercase())).collect()
+        texts.iter().map(|text| hex::sha256(&text.to_ascii_lowercase())).collect()
     });
     hashes.ok_or(InvalidUser::NoTokens)
 }

@@ -32,6 +32,8 @@ pub(crate) use backend::{
 };
 pub use backend::{Copy, Seen};
 pub(crate) use bucket::{IDLE_TIMEOUT, PART_BYTES};
+pub(crate) use folder::METADATA;
+pub(crate) use s3::{S3_REGION_DEFAULT, s3_region_in_environment};
 
 use self::versions::VersionedBackend;
 use crate::fields::{ConfigError, Fields};
@@ -78,6 +80,10 @@ impl BackendConfig {
             }
         };
         Ok(Box::new(VersionedBackend::new(backend, self.is_append_only, self.as_of)))
+    }
+
+    pub(crate) fn is_bucket(&self) -> bool {
+        matches!(self.kind.as_str(), "s3" | "gcs")
     }
 
     /// Whether the backend has a way to list its files.

@@ -72,6 +72,8 @@ pub(super) struct BackupPlan {
     /// The target's name in `/status`, `/metrics` and `/readyz`.
     pub(super) label: String,
     pub(super) address: BackendConfig,
+    /// Whether it has come through the API, and not from the box's own file.
+    pub(super) is_from_cluster: bool,
 }
 
 /// Why the file of a flag cannot be used.
@@ -84,6 +86,15 @@ pub(crate) enum ConfigFileError {
 }
 
 impl BackupPlan {
+    /// Builds the target, without connecting to it.
+    pub(super) fn open(&self, context: &Context) -> Result<BackupTarget, ConfigError> {
+        BackupTarget::new(&self.writing_address(), context)
+    }
+
+    fn writing_address(&self) -> BackendConfig {
+        BackendConfig { is_append_only: self.is_append_only, ..self.address.clone() }
+    }
+
     /// The target as a reader names it.
     pub(super) fn location(&self) -> TargetLocation {
         let mut location = TargetLocation::new(self.address.clone());
@@ -129,10 +140,14 @@ pub(super) fn parse_each<T>(
     lookup: EnvLookup<'_>,
     mut parse: impl FnMut(usize, Fields) -> Result<T, ConfigError>,
 ) -> Result<Vec<T>, ConfigError> {
-    restore::parse_targets(expand::parse(text, lookup)?, |number, mut fields| {
-        forbid(fields.count("version")?.unwrap_or(0) > VERSION_MAX, "invalid version")?;
-        parse(number, fields)
+    restore::parse_targets(expand::parse(text, lookup)?, |number, fields| {
+        parse(number, without_version(fields)?)
     })
+}
+
+fn without_version(mut fields: Fields) -> Result<Fields, ConfigError> {
+    forbid(fields.count("version")?.unwrap_or(0) > VERSION_MAX, "invalid version")?;
+    Ok(fields)
 }
 
 pub(super) fn read(
@@ -148,10 +163,8 @@ pub(super) fn parse(
     lookup: EnvLookup<'_>,
     folder: &Path,
 ) -> Result<Vec<(BackupPlan, BackupTarget)>, ConfigError> {
-    let context = || Context { folder: folder.to_owned(), stop: Stop::default() };
-    let mut all = parse_each(text, lookup, |_, fields| parse_one(fields, &context()))?;
-    let (mut labels, mut locations, mut archives) = (BTreeSet::new(), BTreeSet::new(), 0);
-    let commands = all.iter().filter(|(_, it)| it.backend.kind() == BackendKind::Command).count();
+    let mut all = parse_each(text, lookup, |_, fields| parse_one(fields, &context(folder)))?;
+    let (mut labels, mut locations) = (BTreeSet::new(), BTreeSet::new());
     for (number, (plan, target)) in (1..).zip(&mut all) {
         if plan.label.is_empty() {
             plan.label = format!("{number}");
@@ -161,6 +174,34 @@ pub(super) fn parse(
                 "target {number} has the label or the location of an earlier one: give it its own"
             )));
         }
+    }
+    Ok(tell_apart(all))
+}
+
+/// Parses one target as it is, without variables.
+pub(super) fn parse_value(value: Value, folder: &Path) -> Result<BackupPlan, ConfigError> {
+    let fields = without_version(Fields::new("in the file", value)?)?;
+    parse_one(fields, &context(folder)).map(|(plan, _)| plan)
+}
+
+/// Builds the targets that one node runs together.
+pub(super) fn open_all(
+    plans: Vec<BackupPlan>,
+    folder: &Path,
+) -> Result<Vec<(BackupPlan, BackupTarget)>, ConfigError> {
+    let open = |plan: BackupPlan| plan.open(&context(folder)).map(|target| (plan, target));
+    plans.into_iter().map(open).collect::<Result<_, _>>().map(tell_apart)
+}
+
+fn context(folder: &Path) -> Context {
+    Context { folder: folder.to_owned(), stop: Stop::default() }
+}
+
+/// Gives each archive its number, and each of several commands its own catalogue.
+fn tell_apart(mut all: Vec<(BackupPlan, BackupTarget)>) -> Vec<(BackupPlan, BackupTarget)> {
+    let commands = all.iter().filter(|(_, it)| it.backend.kind() == BackendKind::Command).count();
+    let mut archives = 0;
+    for (plan, target) in &mut all {
         if let Some(log) = &mut plan.log {
             log.number = archives;
             archives += 1;
@@ -169,7 +210,7 @@ pub(super) fn parse(
             target.use_per_command_catalogue();
         }
     }
-    Ok(all)
+    all
 }
 
 fn parse_one(
@@ -196,11 +237,11 @@ fn parse_one(
         heartbeat: fields.text("heartbeat")?.map(|url| MonitorHeartbeat::new(&url)).transpose()?,
         label: label(&mut fields)?,
         address: BackendConfig::new(&kind, fields.object("sub", "in sub")?),
+        is_from_cluster: false,
     };
     let rule = "encrypt belongs beside sub, and identity_file into encrypt";
     forbid(plan.address.sub.peek("encrypt").or(fields.take("identity_file")).is_some(), rule)?;
-    let address = BackendConfig { is_append_only: plan.is_append_only, ..plan.address.clone() };
-    let target = BackupTarget::new(&address, context)?;
+    let (address, target) = (plan.writing_address(), plan.open(context)?);
     if plan.is_append_only {
         check_append_only(&plan, &address, context)?;
     }

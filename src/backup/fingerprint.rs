@@ -10,23 +10,21 @@ use crate::text::FileDigest;
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct ConfigFingerprint {
     pub(super) path: PathBuf,
-    /// The data directory.
-    pub(super) folder: PathBuf,
     file: Option<FileDigest>,
     keys: Vec<Option<FileDigest>>,
 }
 
 impl ConfigFingerprint {
-    pub(super) fn read(path: &Path, folder: &Path) -> Self {
+    pub(super) fn read(path: &Path) -> Self {
         let file = FileDigest::of(path);
         let keys = if file.is_some() { key_files(path) } else { Vec::new() };
         let keys = keys.iter().map(|name| FileDigest::of(name)).collect();
-        Self { path: path.to_owned(), folder: folder.to_owned(), file, keys }
+        Self { path: path.to_owned(), file, keys }
     }
 
     /// The same files as they are now. A pipe can be read only once, and so never changes.
     pub(super) fn now(&self) -> Self {
-        if self.file.is_some() { Self::read(&self.path, &self.folder) } else { self.clone() }
+        if self.file.is_some() { Self::read(&self.path) } else { self.clone() }
     }
 }
 

@@ -8,7 +8,9 @@
 //! | file | purpose |
 //! |---|---|
 //! | `config` | the configuration file of `-auto-backup` |
-//! | `fingerprint`, `reload` | noticing that it has changed; applying the change |
+//! | `shared` | the targets that the cluster keeps, and how they combine with that file |
+//! | `startup`, `needs` | the targets before the node runs; their memory |
+//! | `fingerprint`, `reload` | noticing that the file has changed; applying a change |
 //! | `timetable`, `thread` | when the next backup is due; the thread that takes it |
 //! | `requests`, `on_demand` | requests to that thread; backups that a user asks for |
 //! | `host` | what a backup needs from the node |
@@ -33,6 +35,7 @@ pub(crate) mod fuzz;
 mod heartbeat;
 mod host;
 mod local_catalogue;
+mod needs;
 mod on_demand;
 mod page_repair;
 mod policy;
@@ -43,7 +46,9 @@ mod requests;
 mod restore;
 mod retention;
 mod run;
+mod shared;
 mod stage;
+mod startup;
 mod status;
 pub(crate) mod target;
 mod target_status;
@@ -62,10 +67,17 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 pub use local_catalogue::Keeper;
-pub(crate) use page_repair::{BackupRepairThread, offer_file, offer_targets, start_page_repair};
+pub(crate) use needs::BackupNeeds;
+pub(crate) use page_repair::{offer_file, offer_targets};
 pub(crate) use prune::{PruneOptions, prune};
 pub(crate) use reload::ReloadingBackups;
 pub use restore::{Installing, Restore};
+pub(crate) use shared::file::FileTargets;
+pub(crate) use shared::inherited::InheritedTargets;
+pub(crate) use shared::record::{ClusterTarget, TargetChange, TargetError};
+pub(crate) use shared::summary::{TargetSource, TargetSummary, shortfalls};
+pub(crate) use shared::trial::{TRIAL_MAX, TargetTrial};
+pub(crate) use startup::StartingBackups;
 pub use status::Board;
 #[doc(hidden)]
 pub use target::{Context, Found};
@@ -84,7 +96,6 @@ pub use crate::restore::{Archive, Moment, Point, Step, local_time, parse_time};
 pub use crate::util::stop::Stop;
 
 use crate::archive::{self, ArchiveProgress};
-use crate::backends::{BackendKind, PART_BYTES};
 use crate::node::Handle;
 use config::BackupPlan;
 use run::BackupRunner;
@@ -95,18 +106,18 @@ use thread::TargetThreads;
 pub struct Configured {
     targets: Vec<(BackupPlan, target::BackupTarget)>,
     board: Board,
-    fingerprint: fingerprint::ConfigFingerprint,
 }
 
 impl Configured {
     /// Reads the configuration. `folder` is the data directory.
     pub fn read(path: &Path, folder: &Path) -> Result<Self, String> {
-        // This comes first, so that an edit in between counts as a change.
-        let fingerprint = fingerprint::ConfigFingerprint::read(path, folder);
-        let targets = config::read(path, folder).map_err(|error| error.to_string())?;
+        config::read(path, folder).map(Self::of).map_err(|error| error.to_string())
+    }
+
+    fn of(targets: Vec<(BackupPlan, target::BackupTarget)>) -> Self {
         let boards =
             targets.iter().map(|(plan, target)| TargetStatus::new(target.describe(), plan));
-        Ok(Self { board: Board::new(boards.collect()), targets, fingerprint })
+        Self { board: Board::new(boards.collect()), targets }
     }
 
     /// The status that the backup threads will update.
@@ -114,15 +125,8 @@ impl Configured {
         self.board.clone()
     }
 
-    pub(crate) fn archives(&self) -> usize {
+    fn archives(&self) -> usize {
         self.board.archives().len()
-    }
-
-    /// The memory that the uploads to all targets hold at once.
-    pub(crate) fn part_bytes(&self) -> u64 {
-        let buckets =
-            self.targets.iter().filter(|(_, it)| it.backend.kind() == BackendKind::Bucket);
-        buckets.count() as u64 * PART_BYTES
     }
 
     /// Makes the node keep its whole log until the archives know which part they need.
@@ -142,6 +146,7 @@ impl Configured {
             if let Err(why) = target.backend.probe() {
                 log::warn!("automatic backups have nowhere to go yet: {why}");
                 board.record_failure(&why);
+                board.with(|it| it.folder_error = Some(why.to_string()));
             }
             let (folder, peers) = (&target.context.folder, Arc::clone(&peers));
             let archiving = archive::start(&board.archive, folder, &node, peers, &progress)?;
@@ -149,14 +154,6 @@ impl Configured {
             threads.0.push(TargetThreads::start(runner, archiving)?);
         }
         Ok(threads)
-    }
-}
-
-/// Tells a node that has just started whether an archive needs its log.
-pub(crate) fn prepare_log(backups: Option<&Configured>, node: &Handle) {
-    node.recover_unarchived(backups.map_or(0, Configured::archives));
-    if let Some(backups) = backups {
-        backups.keep_log(node);
     }
 }
 
@@ -171,14 +168,18 @@ pub fn answer(board: Option<&Board>, keeper: &Keeper, question: &Value) -> Value
 
 /// Reports the state of the target with the `label` in the question, or of all targets.
 pub(crate) fn report(board: Option<&Board>, question: &Value) -> Value {
-    let mut answer = json!({ "archived": null, "configured": board.is_some() });
+    let mut answer = json!({ "archived": null });
     if let Some(board) = board
         && question["reload"] == true
     {
         // The on-demand backup that follows this request fails with the error.
         board.reload().ok();
         answer["recipients"] = json!(board.recipients());
+        answer["targets"] = json!(board.summaries());
     }
+    let unusable = board.and_then(|board| board.unusable_alarm(question["label"].as_str()));
+    let board = board.filter(|board| board.has_targets());
+    answer["configured"] = json!(board.is_some());
     let board = match question["label"].as_str() {
         Some(label) => board.and_then(|board| board.only(label)),
         None => board.cloned(),
@@ -190,7 +191,7 @@ pub(crate) fn report(board: Option<&Board>, question: &Value) -> Value {
         board.report_to_follower(question["target"].as_str(), &mut answer);
     }
     answer["has_target"] = json!(board.is_some());
-    answer["alarm"] = json!(board.as_ref().and_then(Board::alarm));
+    answer["alarm"] = json!(board.as_ref().and_then(Board::alarm).or(unusable));
     answer["stalest"] = json!(board.as_ref().and_then(Board::stalest));
     let age = board.and_then(|board| board.verified_age());
     answer["verified_age_ms"] = json!(age.map(|age| u64::try_from(age.as_millis()).ok()));

@@ -7,6 +7,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use serde_json::{Value, json};
 
 use super::run::BackupOutcome;
+use super::shared::summary::TargetSummary;
 use super::target_status::TargetStatus;
 
 /// How often the waiting thread looks whether it should go on.
@@ -31,7 +32,7 @@ pub(super) enum OnDemandError {
 impl super::Board {
     /// Takes a backup at each target and sends the log, while `waits` says yes. Each target has
     /// `label`, `place`, `result`, `copy` and `error`.
-    pub(super) fn take_at(all: &[TargetStatus], waits: &dyn Fn() -> bool) -> Value {
+    pub(super) fn take_at(all: &[TargetStatus], waits: &dyn Fn() -> bool) -> Vec<Value> {
         let request = |target: &TargetStatus| {
             // The archive must first learn of a load, which needs a backup.
             send_log(target, waits).ok();
@@ -43,14 +44,28 @@ impl super::Board {
         let targets = all.iter().zip(reports).map(|(target, report)| {
             let copied = wait(&report, waits);
             let newest = target.newest().map(|copy| copy.name);
-let (result, copy) = match copied { Ok(BackupOutcome::Taken) => ("taken", newest), Ok(BackupOutcome::Unchanged) => ("unchanged", newest), Ok(BackupOutcome::Empty) | Err(_) => ("failed", None), };
+            let (result, copy) = match copied {
+                Ok(BackupOutcome::Taken) => ("taken", newest),
+                Ok(BackupOutcome::Unchanged) => ("unchanged", newest),
+                Ok(BackupOutcome::Empty) | Err(_) => ("failed", None),
+            };
             let error = copied.and_then(|outcome| check(outcome, target, waits)).err();
             let error = error.map(|why| why.to_string());
-            let (label, destination) = (target.label(), &*target.destination);
-            json!({ "label": label, "place": destination, "result": result, "copy": copy, "error": error })
+            let (label, place) = (target.label(), &*target.destination);
+            json!({
+                "label": label, "place": place, "result": result, "copy": copy, "error": error
+            })
         });
-        json!({ "targets": targets.collect::<Vec<_>>() })
+        targets.collect()
     }
+}
+
+/// The report of a target of the cluster that this node cannot run.
+pub(super) fn not_run(target: &TargetSummary) -> Option<Value> {
+    let (label, place, error) = (&target.label, &target.place, target.error.as_ref()?);
+    Some(
+        json!({ "label": label, "place": place, "result": "failed", "copy": null, "error": error }),
+    )
 }
 
 fn wait(report: &Receiver<OnDemandResult>, waits: &dyn Fn() -> bool) -> OnDemandResult {

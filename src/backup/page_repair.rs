@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::encrypt::Identities;
+use super::Board;
 use crate::node::Handle;
 use crate::os;
 use crate::restore::{
@@ -40,7 +40,7 @@ const PAGE_SIZE_AT: u64 = 16;
 pub(crate) type OfferPage<'o> = &'o mut dyn FnMut(u32, &[u8]) -> bool;
 
 /// Ends the thread `healing` when it is dropped.
-pub(crate) struct BackupRepairThread(Stop);
+pub(super) struct BackupRepairThread(Stop);
 
 impl Drop for BackupRepairThread {
     fn drop(&mut self) {
@@ -108,13 +108,9 @@ pub(crate) fn offer_targets(
     failures
 }
 
-/// Starts the thread that repairs `node` from the targets in `config`, the file of `-auto-backup`.
-pub(crate) fn start_page_repair(
-    node: Handle,
-    config: PathBuf,
-    folder: &Path,
-) -> io::Result<BackupRepairThread> {
-    let (stop, scratch) = (Stop::default(), folder.join(FOLDER));
+/// Starts the thread that repairs `node` from the present targets of `board`.
+pub(super) fn start_page_repair(node: Handle, board: Board) -> io::Result<BackupRepairThread> {
+    let (stop, scratch) = (Stop::default(), node.folder().join(FOLDER));
     let thread = BackupRepairThread(stop.clone());
     os::spawn("healing", move || {
         os::lower_priority();
@@ -123,7 +119,7 @@ pub(crate) fn start_page_repair(
         while !stop.is_set() {
             std::thread::sleep(POLL_EVERY);
             let status = node.scrub_status();
-            if status.damage.is_none() {
+            if status.damage.is_none() || !board.has_targets() {
                 (tried, intact_at) = (None, Instant::now());
                 continue;
             }
@@ -134,7 +130,7 @@ pub(crate) fn start_page_repair(
             // A running scrub may find more pages, which one download can serve too.
             if is_news && !wanted.is_empty() && !waits && status.running.is_none() {
                 tried =
-                    Some((repair_pages(&node, &config, (&scratch, &stop), wanted), Instant::now()));
+                    Some((repair_pages(&node, &board, (&scratch, &stop), wanted), Instant::now()));
                 fs::remove_dir_all(&scratch).ok();
             }
         }
@@ -145,21 +141,17 @@ pub(crate) fn start_page_repair(
 /// Returns the pages that are still wanted.
 fn repair_pages(
     node: &Handle,
-    config: &Path,
+    board: &Board,
     workspace: (&Path, &Stop),
     mut wanted: Vec<u32>,
 ) -> Vec<u32> {
     let needed = os::folder_bytes(&node.folder().join("db")).saturating_mul(FREE_SPACE_FACTOR);
-    let failures = match TargetLocation::read(config, &Identities::default()) {
-        Ok(_) if os::free_bytes(node.folder()).is_ok_and(|free| free < needed) => {
-            vec![ArchiveError::Local(format!("that needs {needed} free bytes on the disk"))]
-        }
-        Ok(targets) => {
-            let locations: Vec<TargetLocation> = targets.into_iter().map(|(it, _)| it).collect();
-            let mut offer = |page, bytes: &[u8]| node.readers().offer_page(page, bytes, "a backup");
-            offer_targets((&locations, node.progress().1), workspace, &mut wanted, &mut offer)
-        }
-        Err(error) => vec![error],
+    let failures = if os::free_bytes(node.folder()).is_ok_and(|free| free < needed) {
+        vec![ArchiveError::Local(format!("that needs {needed} free bytes on the disk"))]
+    } else {
+        let locations: Vec<_> = board.targets().iter().map(|it| it.plan.location()).collect();
+        let mut offer = |page, bytes: &[u8]| node.readers().offer_page(page, bytes, "a backup");
+        offer_targets((&locations, node.progress().1), workspace, &mut wanted, &mut offer)
     };
     if !wanted.is_empty() {
         let why: String =

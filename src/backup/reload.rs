@@ -1,18 +1,27 @@
-//! Keeps the running backups in step with the file of `-auto-backup`.
+//! Keeps the running backups in step with the file of `-auto-backup` and the cluster's targets.
 //!
 //! New settings replace the threads of all targets, as a restart would, while the node goes on. The
-//! new threads continue from what the targets hold. A file with an error changes nothing.
+//! new threads continue from what the targets hold. A file with an error counts as it was before.
 
+use std::cell::Cell;
 use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use serde_json::json;
 
 use super::fingerprint::ConfigFingerprint;
+use super::needs::BackupNeeds;
+use super::page_repair::{BackupRepairThread, start_page_repair};
+use super::shared::combination::CombinedTargets;
+use super::shared::inherited::InheritedTargets;
+use super::shared::record::ClusterTarget;
+use super::shared::summary::{TargetSource, TargetSummary};
+use super::startup::{BackupFile, StartingBackups};
 use super::status::{Board, Reload, ReloadError};
-use super::{Configured, Peers, Thread};
-use crate::memory;
+use super::{Configured, Peers, Thread, config};
+use crate::memory::{self, Reservation};
 use crate::node::Handle;
 use crate::os::{self, Sleeper, Worker};
 
@@ -22,9 +31,9 @@ const POLL_EVERY: Duration = Duration::from_secs(1);
 /// How long a stop waits for a read. The file may lie on a share that hangs.
 const STOP_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Running backups that follow their file.
+/// Backups that follow their settings. Every node has them, also one without a target.
 pub(crate) struct ReloadingBackups {
-    worker: Worker,
+    worker: Arc<Worker>,
     reloader: Arc<Reloader>,
 }
 
@@ -33,40 +42,70 @@ struct Reloader {
     peers: Arc<dyn Peers>,
     board: Board,
     /// The files at the start.
-    first: ConfigFingerprint,
+    first: Option<ConfigFingerprint>,
     /// What the memory budget has set aside at the start.
-    budgeted_archives: usize,
-    budgeted_part_bytes: u64,
+    budgeted: BackupNeeds,
     state: Mutex<ReloaderState>,
 }
 
-enum ReloaderState {
-    Running(ConfigFingerprint, Thread),
+/// The settings that are in effect, and what runs by them.
+struct ReloaderState {
+    file: BackupFile,
+    cluster: Vec<ClusterTarget>,
+    /// Those of `cluster` that have threads of their own.
+    added: Vec<ClusterTarget>,
+    threads: BackupThreads,
+    /// It starts with the first target.
+    page_repair: Option<BackupRepairThread>,
+    memory: Option<Reservation>,
+}
+
+enum BackupThreads {
+    /// The node has not begun to join its cluster.
+    Waiting(Configured),
+    Running(Thread),
     /// The new threads could not start.
     Broken,
     Stopping,
 }
 
 impl ReloadingBackups {
-    pub(crate) fn start(
-        configured: Configured,
+    /// Shows the targets, and tells a node that has just started whether an archive needs its log.
+    pub(crate) fn new(
+        starting: &StartingBackups,
         node: Handle,
         peers: Arc<dyn Peers>,
     ) -> io::Result<Self> {
-        let first = configured.fingerprint.clone();
         let reloader = Arc::new(Reloader {
-            node: node.clone(),
-            peers: Arc::clone(&peers),
-            board: configured.board(),
-            first: first.clone(),
-            budgeted_archives: configured.archives(),
-            budgeted_part_bytes: configured.part_bytes(),
-            state: Mutex::new(ReloaderState::Running(first, configured.start(node, peers)?)),
+            node,
+            peers,
+            board: starting.board.clone(),
+            first: starting.file.fingerprint.clone(),
+            budgeted: starting.budgeted.get().copied().unwrap_or_default(),
+            state: Mutex::new(ReloaderState {
+                file: BackupFile::default(),
+                cluster: Vec::new(),
+                added: Vec::new(),
+                threads: BackupThreads::Waiting(Configured::of(Vec::new())),
+                page_repair: None,
+                memory: None,
+            }),
         });
+        let file = Some(starting.file.clone());
+        reloader.apply(&mut os::lock(&reloader.state), file).map_err(io::Error::other)?;
+        reloader.node.recover_unarchived(reloader.board.archives().len());
         let (weak, own): (Weak<Reloader>, _) = (Arc::downgrade(&reloader), Arc::clone(&reloader));
         reloader.board.reload_with(weak);
         let worker = Worker::spawn("backup-file", STOP_WAIT_MAX, move |it| own.watch(it))?;
-        Ok(Self { worker, reloader })
+        Ok(Self { worker: Arc::new(worker), reloader })
+    }
+
+    /// Starts the threads of the targets. It is called once.
+    pub(crate) fn start(&self) -> io::Result<()> {
+        let mut state = os::lock(&self.reloader.state);
+        let before = std::mem::replace(&mut state.threads, BackupThreads::Broken);
+        let BackupThreads::Waiting(configured) = before else { unreachable!("they have started") };
+        self.reloader.run(&mut state, configured)
     }
 
     /// Reads the file at once, without waiting for that.
@@ -74,11 +113,29 @@ impl ReloadingBackups {
         self.worker.wake();
     }
 
-    /// Stops following the file, and returns the threads.
+    /// Without a file, the thread sleeps until this task sees a change of the cluster state.
+    pub(crate) fn poll_task(&self) -> Option<Box<dyn Fn() + Send>> {
+        if self.reloader.first.is_some() {
+            return None;
+        }
+        let (worker, state) = (Arc::clone(&self.worker), self.reloader.node.cluster_state());
+        let seen = Cell::new(0);
+        Some(Box::new(move || {
+            let version = state.get().version();
+            if seen.replace(version) != version {
+                worker.wake();
+            }
+        }))
+    }
+
+    /// Stops following the settings, and returns the threads.
     pub(crate) fn end(self) -> Option<Thread> {
-        match std::mem::replace(&mut *os::lock(&self.reloader.state), ReloaderState::Stopping) {
-            ReloaderState::Running(_, threads) => Some(threads),
-            ReloaderState::Broken | ReloaderState::Stopping => None,
+        match std::mem::replace(
+            &mut os::lock(&self.reloader.state).threads,
+            BackupThreads::Stopping,
+        ) {
+            BackupThreads::Running(threads) => Some(threads),
+            BackupThreads::Waiting(_) | BackupThreads::Broken | BackupThreads::Stopping => None,
         }
     }
 }
@@ -86,40 +143,94 @@ impl ReloadingBackups {
 impl Reloader {
     fn watch(&self, sleeper: &Sleeper) {
         let mut seen = self.first.clone();
+        let pause = if seen.is_some() { POLL_EVERY } else { Duration::MAX };
         loop {
-            let is_asked = match sleeper.0.recv_timeout(POLL_EVERY) {
+            let is_asked = match sleeper.0.recv_timeout(pause) {
                 Ok(()) => true,
                 Err(error) if error.is_timeout() => false,
                 Err(_) => return,
             };
-            let before = std::mem::replace(&mut seen, self.first.now());
+            let before = std::mem::replace(&mut seen, self.files_now());
             if is_asked || before == seen {
                 // `/status` shows the error.
-                self.follow(&seen).ok();
+                self.follow(seen.as_ref()).ok();
             }
         }
     }
 
-    fn follow(&self, now: &ConfigFingerprint) -> Result<(), ReloadError> {
+    fn files_now(&self) -> Option<ConfigFingerprint> {
+        self.first.as_ref().map(ConfigFingerprint::now)
+    }
+
+    fn follow(&self, now: Option<&ConfigFingerprint>) -> Result<(), ReloadError> {
         let mut state = os::lock(&self.state);
-        let done = match &*state {
-            ReloaderState::Running(source, _) if source == now => Ok(()),
-            ReloaderState::Running(..) | ReloaderState::Broken => self.replace(&mut state),
-            ReloaderState::Stopping => return Err(ReloadError::Stopping),
+        if matches!(state.threads, BackupThreads::Stopping) {
+            return Err(ReloadError::Stopping);
+        }
+        let changed = now.filter(|now| state.file.fingerprint.as_ref() != Some(now));
+        let done = match changed.map(|now| self.read(&now.path)).transpose() {
+            Ok(file) => self.apply(&mut state, file),
+            Err(why) => self.apply(&mut state, None).and(Err(why)),
         };
+        if let (Some(file), Ok(())) = (changed, &done) {
+            log::info!("the backups now follow the changed {}", file.path.display());
+        }
         self.board.note_reload(&done);
         done
     }
 
-    fn replace(&self, state: &mut ReloaderState) -> Result<(), ReloadError> {
-        let ConfigFingerprint { path, folder, .. } = &self.first;
-        let new = Configured::read(path, folder).map_err(ReloadError::Invalid)?;
-        let needs_more =
-            new.archives() > self.budgeted_archives || new.part_bytes() > self.budgeted_part_bytes;
-        if needs_more && memory::shares().is_small() {
+    fn read(&self, path: &Path) -> Result<BackupFile, ReloadError> {
+        let file = BackupFile::read(path, self.node.folder()).map_err(ReloadError::invalid)?;
+        if memory::shares().is_small() && !BackupNeeds::of(&file.plans).fits(self.budgeted) {
             return Err(ReloadError::NeedsMemory);
         }
-        if let ReloaderState::Running(_, threads) = std::mem::replace(state, ReloaderState::Broken)
+        Ok(file)
+    }
+
+    /// The box of `init` leaves out the copies of targets that its `file` no longer has.
+    fn cluster_targets(&self, file: &BackupFile) -> Vec<ClusterTarget> {
+        let state = self.node.cluster_state().get();
+        let mut all = ClusterTarget::all_in(&state);
+        if self.node.setting_values().is_founder {
+            let inherited = InheritedTargets::of(&state);
+            let is_in_file = |id: &str| file.plans.iter().any(|it| TargetSummary::of(it).id == id);
+            all.retain(|it| !inherited.has(it) || is_in_file(&it.id()));
+        }
+        all
+    }
+
+    fn combine(&self, file: &BackupFile, cluster: &[ClusterTarget]) -> CombinedTargets {
+        CombinedTargets::new(&file.plans, cluster, self.node.folder(), self.budgeted.room())
+    }
+
+    /// Puts the cluster's present targets into effect, and the file if there is a new one.
+    fn apply(&self, state: &mut ReloaderState, new: Option<BackupFile>) -> Result<(), ReloadError> {
+        let cluster = self.cluster_targets(new.as_ref().unwrap_or(&state.file));
+        let must_restart = new.is_some() || matches!(state.threads, BackupThreads::Broken);
+        if !must_restart && cluster == state.cluster {
+            return Ok(());
+        }
+        let file = new.unwrap_or_else(|| state.file.clone());
+        let CombinedTargets { plans, added, summaries } = self.combine(&file, &cluster);
+        if must_restart || added != state.added {
+            let needs = BackupNeeds::of(&plans);
+            let targets = config::open_all(plans, self.node.folder());
+            self.replace(state, Configured::of(targets.map_err(ReloadError::invalid)?))?;
+            state.memory = needs.reserve_beyond(self.budgeted);
+        }
+        if cluster != state.cluster {
+            let labels: Vec<_> = cluster.iter().map(ClusterTarget::label).collect();
+            log::info!("the backup targets of the cluster are now {labels:?}");
+        }
+        self.board.describe_as(summaries);
+        (state.file, state.cluster, state.added) = (file, cluster, added);
+        Ok(())
+    }
+
+    fn replace(&self, state: &mut ReloaderState, new: Configured) -> Result<(), ReloadError> {
+        let is_waiting = matches!(state.threads, BackupThreads::Waiting(_));
+        if let BackupThreads::Running(threads) =
+            std::mem::replace(&mut state.threads, BackupThreads::Broken)
             && new.board.recipients() != self.board.recipients()
         {
             // The log that waits must not go out in clear, or to a key that was taken away.
@@ -127,32 +238,71 @@ impl Reloader {
         }
         self.node.change_archives(new.archives());
         self.board.replace(&new.board);
-        let source = new.fingerprint.clone();
-        let threads = new.start(self.node.clone(), Arc::clone(&self.peers));
-        *state = ReloaderState::Running(source, threads.map_err(ReloadError::NoThread)?);
-        log::info!("the backups now follow the changed {}", path.display());
+        if is_waiting {
+            state.threads = BackupThreads::Waiting(new);
+            return Ok(());
+        }
+        self.run(state, new).map_err(ReloadError::NoThread)
+    }
+
+    fn run(&self, state: &mut ReloaderState, new: Configured) -> io::Result<()> {
+        if state.page_repair.is_none() && self.board.has_targets() {
+            state.page_repair = Some(start_page_repair(self.node.clone(), self.board.clone())?);
+        }
+        let threads = new.start(self.node.clone(), Arc::clone(&self.peers))?;
+        state.threads = BackupThreads::Running(threads);
         Ok(())
     }
 }
 
 impl Reload for Reloader {
     fn reload(&self) -> Result<(), ReloadError> {
-        self.follow(&self.first.now())
+        self.follow(self.files_now().as_ref())
     }
 
     fn compare_with_leader(&self) -> Result<(), ReloadError> {
-        let (cluster, own) = (self.node.cluster(), self.board.recipients());
+        let (cluster, mut own) = (self.node.cluster(), self.board.summaries());
         let Some(leader) = cluster.leader().filter(|leader| leader.id != cluster.id) else {
             return Ok(());
         };
-        if own.iter().all(Vec::is_empty) {
+        let has_only_file = own.iter().all(|it| it.source == TargetSource::File);
+        own.retain(|it| !it.recipients.is_empty());
+        if own.is_empty() {
             return Ok(());
         }
         let answer = self.peers.ask(&leader.raft_address, &json!({ "reload": true }));
-        // An older release does not name its keys.
-        match answer.map_err(ReloadError::NoAnswer)?.get("recipients") {
-            Some(its) if *its != json!(own) => Err(ReloadError::OtherKeys(leader.id.clone())),
-            Some(_) | None => Ok(()),
-        }
+        let mut answer = answer.map_err(ReloadError::NoAnswer)?;
+        let differs = if has_only_file {
+            // An older release does not name its keys.
+            answer.get("recipients").is_some_and(|its| *its != json!(self.board.recipients()))
+        } else {
+            let all: Vec<TargetSummary> =
+                serde_json::from_value(answer["targets"].take()).unwrap_or_default();
+            let is_shared = |it: &TargetSummary| it.source == TargetSource::Cluster;
+            let has_other_keys = |it: &TargetSummary| match all.iter().find(|its| its.id == it.id) {
+                // This node may only be behind.
+                its if is_shared(it) && its.is_none_or(is_shared) => false,
+                Some(its) => its.recipients != it.recipients,
+                None => all.iter().all(|its| its.recipients != it.recipients),
+            };
+            own.iter().any(has_other_keys)
+        };
+        if differs { Err(ReloadError::OtherKeys(leader.id.clone())) } else { Ok(()) }
+    }
+
+    fn file(&self) -> Option<PathBuf> {
+        self.first.as_ref().map(|file| file.path.clone())
+    }
+
+    fn data_directory(&self) -> &Path {
+        self.node.folder()
+    }
+
+    fn summaries_with(&self, new: &[ClusterTarget]) -> Vec<TargetSummary> {
+        let file = os::lock(&self.state).file.clone();
+        let mut cluster = self.cluster_targets(&file);
+        cluster.retain(|old| new.iter().all(|it| it.id() != old.id()));
+        cluster.extend_from_slice(new);
+        self.combine(&file, &cluster).summaries
     }
 }

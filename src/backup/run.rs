@@ -16,6 +16,7 @@ use std::time::Instant;
 use super::config::{BackupCompression, BackupPlan};
 use super::error::BackupError;
 use super::host::BackupHost;
+use super::shared::folder::check_no_foreign_file;
 use super::stage::{self, StagedBackup};
 use super::target::{BackupTarget, Found};
 use super::target_status::TargetStatus;
@@ -112,6 +113,7 @@ impl BackupRunner {
 
     fn run_with(&mut self, catalogue: &mut Catalogue) -> Result<BackupOutcome, BackupError> {
         self.check_keys(catalogue)?;
+        check_no_foreign_file(&self.plan, &self.target)?;
         // A backup of an empty database must not hide the last backup of a lost one.
         match self.foreign_backups(catalogue)? {
             ForeignBackups::Present if self.host.is_empty()? => {

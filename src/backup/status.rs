@@ -1,35 +1,45 @@
 //! The status of all targets together. A figure for the whole is that of the worst target.
 
 use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::shared::record::ClusterTarget;
+use super::shared::summary::TargetSummary;
 use super::target_status::{Gauges, TargetStatus};
-use crate::archive::ArchiveStatus;
+use crate::archive::{ArchiveStatus, SharedArchiveStatus};
 use crate::os;
 use crate::restore::{Archive, ArchiveError, inventory};
 use crate::util::stop::Stop;
 
-/// The status of automatic backups, to at least one target. Clones are cheap and share their state.
+/// The status of automatic backups. Clones are cheap and share their state.
 #[derive(Clone, Debug)]
 pub struct Board(Arc<Mutex<BoardState>>);
 
 #[derive(Debug)]
 struct BoardState {
     targets: Arc<[TargetStatus]>,
+    /// They include the cluster's targets that this node cannot run.
+    summaries: Vec<TargetSummary>,
     reloader: Option<Weak<dyn Reload>>,
     /// Why the targets are not those of the file.
     reload_error: Option<String>,
+    version: u64,
 }
 
 /// Lets [`Board`] call the owner of the threads, which itself holds the `Board`.
 pub(super) trait Reload: Send + Sync {
-    /// Reloads the file if it has changed.
+    /// Follows the file and the cluster's targets, if they have changed.
     fn reload(&self) -> Result<(), ReloadError>;
     /// Fails on a follower whose file encrypts to other keys than the leader's.
     fn compare_with_leader(&self) -> Result<(), ReloadError>;
+    fn file(&self) -> Option<PathBuf>;
+    fn data_directory(&self) -> &Path;
+    /// The targets that this node would have if the cluster took the `new` ones.
+    fn summaries_with(&self, new: &[ClusterTarget]) -> Vec<TargetSummary>;
 }
 
 /// Why a backup would not be what the file of `-auto-backup` asks for.
@@ -53,6 +63,12 @@ pub(crate) enum ReloadError {
     OtherKeys(String),
     #[error("the leader does not say to which keys it encrypts ({0}); try again")]
     NoAnswer(String),
+}
+
+impl ReloadError {
+    pub(super) fn invalid(why: impl std::fmt::Display) -> Self {
+        Self::Invalid(why.to_string())
+    }
 }
 
 /// A gauge of `/metrics` for each target: its name, its help text, and the labels with the values.
@@ -81,7 +97,50 @@ impl Readability {
 
 impl Board {
     pub(super) fn new(targets: Arc<[TargetStatus]>) -> Self {
-        Self(Arc::new(Mutex::new(BoardState { targets, reloader: None, reload_error: None })))
+        let summaries = targets.iter().map(|target| TargetSummary::of(&target.plan)).collect();
+        let state =
+            BoardState { targets, summaries, version: 0, reloader: None, reload_error: None };
+        Self(Arc::new(Mutex::new(state)))
+    }
+
+    /// The last target can go at any moment, so no method relies on this.
+    pub(crate) fn has_targets(&self) -> bool {
+        !self.targets().is_empty()
+    }
+
+    pub(crate) fn summaries(&self) -> Vec<TargetSummary> {
+        os::lock(&self.0).summaries.clone()
+    }
+
+    /// Like [`Self::summaries`], and a folder that has failed a follower's test is an error too.
+    pub(crate) fn tested_summaries(&self) -> Vec<TargetSummary> {
+        let (mut all, targets) = (self.summaries(), self.targets());
+        for summary in all.iter_mut().filter(|it| it.error.is_none()) {
+            let target = targets.iter().find(|it| it.plan.label == summary.label);
+            summary.error = target.and_then(|target| target.with(|it| it.folder_error.clone()));
+        }
+        all
+    }
+
+    /// Rises whenever a changed file or other targets of the cluster take effect.
+    pub(crate) fn version(&self) -> u64 {
+        os::lock(&self.0).version
+    }
+
+    pub(super) fn describe_as(&self, summaries: Vec<TargetSummary>) {
+        os::lock(&self.0).summaries = summaries;
+        os::lock(&self.0).version += 1;
+        if let Some(why) = self.unusable_alarm(None) {
+            log::error!("{why}");
+        }
+    }
+
+    /// Says why this node does not run a target of the cluster, or the one with this label.
+    pub(crate) fn unusable_alarm(&self, label: Option<&str>) -> Option<String> {
+        let mut all = self.summaries();
+        all.retain(|it| label.is_none_or(|label| it.label == label));
+        all.into_iter()
+            .find_map(|it| Some(format!("target {} is not run: {}", it.label, it.error?)))
     }
 
     /// The present targets. A change of the file replaces them.
@@ -97,11 +156,16 @@ impl Board {
         os::lock(&self.0).reloader = Some(reloader);
     }
 
-    fn reloader(&self) -> Option<Arc<dyn Reload>> {
+    pub(super) fn reloader(&self) -> Option<Arc<dyn Reload>> {
         os::lock(&self.0).reloader.as_ref()?.upgrade()
     }
 
-    /// Reloads the file if it has changed.
+    /// The file of `-auto-backup`.
+    pub(crate) fn file(&self) -> Option<PathBuf> {
+        self.reloader()?.file()
+    }
+
+    /// Follows the file and the cluster's targets, if they have changed.
     pub(crate) fn reload(&self) -> Result<(), ReloadError> {
         self.reloader().map_or(Ok(()), |reloader| reloader.reload())
     }
@@ -125,9 +189,10 @@ impl Board {
         loop {
             let targets = self.targets();
             let is_current = || Arc::ptr_eq(&targets, &self.targets());
-            let report = Self::take_at(&targets, &|| waits() && is_current());
+            let mut all = Self::take_at(&targets, &|| waits() && is_current());
             if is_current() {
-                return report;
+                all.extend(self.summaries().iter().filter_map(super::on_demand::not_run));
+                return json!({ "targets": all });
             }
         }
     }
@@ -139,10 +204,11 @@ impl Board {
 
     /// The status of the target with this label alone.
     pub(crate) fn only(&self, label: &str) -> Option<Self> {
-        self.targets()
-            .iter()
-            .find(|target| target.label() == label)
-            .map(|it| Self::new([it.clone()].into()))
+        let find = |label: &str| self.targets().iter().find(|it| it.label() == label).cloned();
+        let stands_in = |it: &TargetSummary| it.cluster_label.as_deref() == Some(label);
+        let found =
+            find(label).or_else(|| find(&self.summaries().into_iter().find(stands_in)?.label));
+        found.map(|it| Self::new([it].into()))
     }
 
     pub(super) fn archives(&self) -> Vec<TargetStatus> {
@@ -166,19 +232,20 @@ impl Board {
     /// one that the node can best read.
     pub(crate) fn own_timeline(&self) -> Result<String, ArchiveError> {
         let first = self.timelines().into_iter().next();
-        first.map_or_else(|| self.first_archive().archive.timeline(), Ok)
+        first.map_or_else(|| self.first_archive().timeline(), Ok)
     }
 
-    /// Without an archive, any target serves to say so.
-    fn first_archive(&self) -> TargetStatus {
-        self.archives().first().unwrap_or(&self.targets()[0]).clone()
+    /// Without an archive, the result serves to say so.
+    fn first_archive(&self) -> SharedArchiveStatus {
+        let first = self.archives().into_iter().next();
+        first.map_or_else(|| SharedArchiveStatus::new(None), |it| it.archive)
     }
 
     /// Reads a timeline from the configured target. `stop` ends all work on the result.
     pub(crate) fn archive_of(&self, timeline: &str, stop: &Stop) -> Result<Archive, ArchiveError> {
         let has_it = |it: &TargetStatus| it.archive.timeline().is_ok_and(|own| own == timeline);
         let target = self.archives().into_iter().find(has_it);
-        target.unwrap_or_else(|| self.first_archive()).archive.open(timeline, stop)
+        target.map_or_else(|| self.first_archive(), |it| it.archive).open(timeline, stop)
     }
 
     /// Says why an archive does not protect the newest writes, or a newest backup does not count.
@@ -266,8 +333,12 @@ impl Board {
     /// first one. Several targets are also listed in `targets`.
     pub fn status(&self) -> Value {
         let is_troubled = |it: &&TargetStatus| it.gauges().failures > 0 || it.alarm().is_some();
-        let mut status =
-            self.targets().iter().find(is_troubled).unwrap_or(&self.targets()[0]).status();
+        let targets = self.targets();
+        let shown = targets.iter().find(is_troubled).or(targets.first());
+        let mut status = shown.map(TargetStatus::status).unwrap_or_default();
+        if status["alarm"].is_null() {
+            status["alarm"] = json!(self.unusable_alarm(None));
+        }
         if self.targets().len() > 1 {
             status["targets"] = self.targets().iter().map(|it| (it.label(), it.status())).collect();
         }
@@ -303,7 +374,8 @@ impl Board {
     }
 }
 
-/// The greatest age; `None` if one is unknown.
+/// The greatest age; `None` if one is unknown, or if there is none.
 fn oldest(mut ages: impl Iterator<Item = Option<Duration>>) -> Option<Duration> {
-    ages.try_fold(Duration::ZERO, |oldest, age| Some(oldest.max(age?)))
+    let first = ages.next()??;
+    ages.try_fold(first, |oldest, age| Some(oldest.max(age?)))
 }

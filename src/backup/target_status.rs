@@ -81,6 +81,10 @@ pub(super) struct TargetState {
     others: usize,
     /// Those of them that are on a timeline from which this cluster has diverged.
     diverged: usize,
+    /// Whether those of other clusters are all older than this cluster's, as after a restore.
+    are_others_past: bool,
+    /// Why this follower could not write to the folder if it led.
+    pub(super) folder_error: Option<String>,
     /// Time since the database last matched the newest verified backup.
     verified_age: Age,
     failures: u32,
@@ -97,6 +101,19 @@ pub(super) struct TargetState {
 impl TargetState {
     fn warning(&self, encrypts: bool) -> Option<String> {
         let others = (self.others > self.diverged).then(|| SHARED_TARGET_WARNING.to_owned());
+        self.warning_with(others, encrypts)
+    }
+
+    /// Leaves out the copies of a cluster that has stopped writing, because they need no action.
+    fn present_warning(&self, encrypts: bool) -> Option<String> {
+        if self.are_others_past {
+            self.warning_with(None, encrypts)
+        } else {
+            self.warning(encrypts)
+        }
+    }
+
+    fn warning_with(&self, others: Option<String>, encrypts: bool) -> Option<String> {
         let left = (self.diverged > 0).then(|| DIVERGED_WARNING.to_owned());
         let clear = (self.unencrypted > 0 && encrypts).then(|| {
             format!(
@@ -270,6 +287,8 @@ impl TargetStatus {
             };
             state.diverged =
                 others.iter().filter(|backup| backup.is_left && is_own(backup)).count();
+            let first = catalogue.taken().map(|it| it.taken_at).min().unwrap_or(i64::MAX);
+            state.are_others_past = others.iter().all(|it| it.taken_at < first);
             let listed = earlier.into_iter().chain(catalogue.taken()).rev().take(LISTED_MAX);
             let brief = |it: BackupRecord| BackupRecord {
                 tables: [].into(),
@@ -366,6 +385,7 @@ impl TargetStatus {
         self.with(|state| {
             // In the status, an alarm of the archive hides it.
             all["doubt"] = json!(state.lookup_failure.as_ref().map(LookupFailure::to_string));
+            all["present_warning"] = json!(state.present_warning(all["encrypt"].is_object()));
             all["verifies"] = json!(self.plan.verify);
             all["before_takeover"] = json!(state.earlier);
         });

@@ -13,6 +13,7 @@ use super::run::{BackupOutcome, BackupRunner};
 use super::target_status::TargetStatus;
 use super::timetable::{ClockTimes, Timetable};
 use crate::archive::ArchiverHandle;
+use crate::backends::BackendKind;
 use crate::backends::facts::{TargetFact, TargetFacts};
 use crate::os::{self, Sleeper, Worker};
 use crate::restore::catalogue::Catalogue;
@@ -34,6 +35,9 @@ const TRY_EVERY_MAX: Duration = Duration::from_hours(1);
 /// How often an idle leader reads the catalogue, to notice a test restore. Each time is one
 /// request.
 const RESTORE_CHECK_EVERY: Duration = Duration::from_hours(1);
+
+/// How often a follower tests a folder again that has failed, so that its alarm ends by itself.
+const FOLDER_TEST_EVERY: Duration = Duration::from_mins(1);
 
 /// The running threads; dropping this ends them.
 pub struct Thread(pub(super) Vec<TargetThreads>);
@@ -122,6 +126,10 @@ pub(super) struct BackupScheduler {
     /// Monotonic time at which the leader next looks for clusters that were restored from its own.
     next_restore_check: Duration,
     tag_at_last_check: String,
+    /// Whether the folder has passed its test with a write.
+    has_passed_probe: bool,
+    /// Monotonic time at which a follower next tests a folder that has failed.
+    next_folder_test: Duration,
 }
 
 impl BackupScheduler {
@@ -130,6 +138,8 @@ impl BackupScheduler {
         let now = now(began);
         let timetable = Timetable::new(runner.plan.frequency.clone(), now);
         Self {
+            has_passed_probe: status.with(|it| it.folder_error.is_none()),
+            next_folder_test: FOLDER_TEST_EVERY,
             status,
             since: matches!(runner.plan.frequency, BackupFrequency::At(_))
                 .then(|| since(&runner, now.wall)),
@@ -163,6 +173,8 @@ impl BackupScheduler {
                 recv(requests.lookup_requests) -> probe => {
                     if self.is_leading {
                         self.runner.check_newest();
+                    } else {
+                        self.test_folder();
                     }
                     drop(probe);
                 }
@@ -181,6 +193,12 @@ impl BackupScheduler {
         self.watch_clock();
         if !is_due {
             self.try_catalogue();
+            let has_failed = self.status.with(|it| it.folder_error.is_some());
+            if (has_failed || !self.has_passed_probe)
+                && self.now().monotonic >= self.next_folder_test
+            {
+                self.test_folder();
+            }
             return POLL_EVERY;
         }
         if self.status.archive(|log| log.is_opening()) {
@@ -210,6 +228,20 @@ impl BackupScheduler {
 
     fn now(&self) -> ClockTimes {
         now(self.began)
+    }
+
+    /// Finds out whether this follower could back up. It writes only until that has worked once.
+    fn test_folder(&mut self) {
+        self.next_folder_test = self.now().monotonic + FOLDER_TEST_EVERY;
+        let backend = &self.runner.target.backend;
+        if backend.kind() != BackendKind::Folder {
+            return;
+        }
+        let tested = if self.has_passed_probe { backend.check() } else { backend.probe() };
+        if tested.is_ok() && !std::mem::replace(&mut self.has_passed_probe, true) {
+            self.status.record_success();
+        }
+        self.status.with(|it| it.folder_error = tested.err().map(|why| why.to_string()));
     }
 
     /// Reads a bucket's catalogue on a follower, until that has worked once. As the leader, the
@@ -250,6 +282,8 @@ impl BackupScheduler {
             self.status.with(|it| it.next_due = None);
             return;
         }
+        // A leader's own backups show whether the folder works.
+        self.status.with(|it| it.folder_error = None);
         match self.runner.load() {
             Ok(catalogue) => {
                 self.resume(&catalogue);

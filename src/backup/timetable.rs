@@ -29,6 +29,9 @@ const GAP_MIN: Duration = Duration::from_secs(50);
 /// restarts more often than the interval would never take one.
 const FIRST_MAX: Duration = Duration::from_secs(60);
 
+/// These gaps fill whole weeks of a schedule with up to six days a week.
+const GAPS_SAMPLED: i64 = 60;
+
 /// Zero-based positions of the two day fields.
 const DAY_OF_MONTH: usize = 2;
 const WEEKDAY: usize = 4;
@@ -220,6 +223,13 @@ impl CronSchedule {
             return Err(wrong("there is no such day".to_owned()));
         }
         Ok(schedule)
+    }
+
+    /// The usual milliseconds between two occurrences, for comparing schedules.
+    pub(super) fn mean_gap(&self) -> Option<i64> {
+        let first = self.next(0)?;
+        let last = (0..GAPS_SAMPLED).try_fold(first, |at, _| self.next(at))?;
+        Some((last - first) / GAPS_SAMPLED)
     }
 
     /// The first occurrence after `now`. Both are in milliseconds since 1970.

@@ -1,5 +1,6 @@
 //! Parses `-cdc-config`: a URL, `stdout`, or a JSON file with rqlite's fields and some more.
 
+use std::cell::Cell;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,18 +8,21 @@ use std::time::Duration;
 
 use regex_lite::Regex;
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 
-use super::endpoint::CdcEndpoint;
+use super::endpoint::{CdcEndpoint, origin};
 use crate::db::capture::Wanted;
 use crate::fields::{ConfigError, Fields, expand, forbid};
 use crate::node::Capture;
-use crate::{backends, os, text, tls};
+use crate::{backends, os, outbound, text, tls};
 
 /// Default size limit of the outbox on disk. It holds millions of small events.
 const QUEUE_BYTES: u64 = 512 << 20;
 
 /// The settings of change data capture. The defaults are rqlite's.
 pub(crate) struct CdcConfig {
+    /// The object that it was made from. It may hold secrets.
+    pub(crate) given: Value,
     pub(crate) capture: Capture,
     pub(super) endpoint: CdcEndpoint,
     pub(super) service_id: Option<String>,
@@ -48,36 +52,34 @@ pub(crate) enum CdcConfigError {
     File(String, ConfigError),
 }
 
+/// Where a configuration comes from. The API must give no power over a box.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ConfigOwner {
+    Box,
+    Cluster,
+}
+
 impl CdcConfig {
     pub(crate) fn read(flag: &str) -> Result<Self, CdcConfigError> {
-        if flag == "stdout" || flag.contains("://") {
-            return Self::parse(json!({ "endpoint": flag })).map_err(CdcConfigError::Url);
-        }
-        let text = text::read(Path::new(flag))
-            .map_err(|error| CdcConfigError::Unreadable(flag.to_owned(), error))?;
-        let value = expand::parse(&text, &|name| std::env::var(name).ok());
-        value.and_then(Self::parse).map_err(|why| CdcConfigError::File(flag.to_owned(), why))
+        read_with(flag, &|name| std::env::var(name).ok(), Self::parse)
     }
 
-    fn parse(mut value: Value) -> Result<Self, ConfigError> {
-        // Go programs write unset fields as zero values.
-        if let Some(all) = value.as_object_mut() {
-            all.retain(|name, value| {
-                name == "transmit_max_retries" || (*value != 0 && *value != "")
-            });
-        }
-        let mut fields = Fields::new("in the file", value)?;
-        let filter = filter(&fields.text("table_filter")?.unwrap_or_default())?;
-        let wanted = Wanted {
-            table: Arc::new(move |name| filter.is_match(name)),
-            row_ids_only: fields.flag("row_ids_only")?.unwrap_or(false),
-            bytes_max: fields.bytes("max_queue_size")?.unwrap_or(QUEUE_BYTES),
-        };
-        let announces_loads = fields.flag("announce_restores")?.unwrap_or(false);
+    /// Reads no file and expands no variable.
+    pub(crate) fn of_cluster(value: &Value) -> Result<Self, ConfigError> {
+        Self::parse_for(ConfigOwner::Cluster, value.clone())
+    }
+
+    fn parse(value: Value) -> Result<Self, ConfigError> {
+        Self::parse_for(ConfigOwner::Box, value)
+    }
+
+    fn parse_for(owner: ConfigOwner, given: Value) -> Result<Self, ConfigError> {
+        let mut fields = fields_of(&given)?;
         let batch_size = fields.count("max_batch_size")?.unwrap_or(10).max(1);
         let config = Self {
-            capture: Capture { wanted, announces_loads },
-            endpoint: endpoint(&mut fields)?,
+            given,
+            capture: capture(&mut fields)?,
+            endpoint: endpoint(&mut fields, owner)?,
             service_id: fields.text("service_id")?,
             batch_size: usize::try_from(batch_size).unwrap_or(usize::MAX),
             batch_delay: fields.duration("max_batch_delay")?.unwrap_or(Duration::from_millis(200)),
@@ -110,6 +112,91 @@ impl DeliveryRetries {
     }
 }
 
+fn read_with<T>(
+    flag: &str,
+    lookup: expand::EnvLookup<'_>,
+    parse: impl FnOnce(Value) -> Result<T, ConfigError>,
+) -> Result<T, CdcConfigError> {
+    if flag == "stdout" || flag.contains("://") {
+        return parse(json!({ "endpoint": flag })).map_err(CdcConfigError::Url);
+    }
+    let text = text::read(Path::new(flag))
+        .map_err(|error| CdcConfigError::Unreadable(flag.to_owned(), error))?;
+    let value = expand::parse(&text, lookup);
+    value.and_then(parse).map_err(|why| CdcConfigError::File(flag.to_owned(), why))
+}
+
+/// Reads a URL or a file, with this machine's variables and certificates in place of their names.
+pub(crate) fn read_for_cluster(flag: &str) -> Result<Value, CdcConfigError> {
+    let lacks_variable = Cell::new(false);
+    let lookup = |name: &str| std::env::var(name).inspect_err(|_| lacks_variable.set(true)).ok();
+    read_with(flag, &lookup, |value| {
+        forbid(lacks_variable.get(), "it names a variable that is not set here")?;
+        for_cluster(value)
+    })
+}
+
+/// Puts the certificates of `ca_cert_file` in place of that name.
+pub(crate) fn for_cluster(mut value: Value) -> Result<Value, ConfigError> {
+    if let Some(section) = value.get_mut("tls").and_then(Value::as_object_mut)
+        && let Some(path) = section.get("ca_cert_file").and_then(Value::as_str)
+        && !path.is_empty()
+    {
+        let pem = text::read(Path::new(path))
+            .map_err(|why| ConfigError::rule(format!("cannot read {path}: {why}")))?;
+        forbid(pem.contains("PRIVATE KEY"), "ca_cert_file holds a private key: take that out")?;
+        section.remove("ca_cert_file");
+        section.insert("ca_cert".to_owned(), pem.into());
+    }
+    Ok(value)
+}
+
+/// The changes that a value of the setting asks for.
+pub(crate) fn capture_of(value: &Value) -> Option<Capture> {
+    capture(&mut fields_of(value).ok()?).ok()
+}
+
+fn endpoint_in(value: &Value) -> String {
+    fields_of(value).and_then(|mut it| it.required_text("endpoint")).unwrap_or_default()
+}
+
+/// Names the endpoint of a valid configuration without the parts that may hold a secret.
+pub(crate) fn describe(value: &Value) -> String {
+    let endpoint = endpoint_in(value);
+    outbound::web_url(&endpoint).map_or(endpoint, |url| origin(&url))
+}
+
+pub(crate) fn has_secret(value: &Value) -> bool {
+    endpoint_in(value).trim_end_matches('/') != describe(value)
+}
+
+/// Equal on members that send the same events to the same place. Paths of files may differ.
+pub(crate) fn summary(value: &Value) -> String {
+    let mut fields = value.as_object().cloned().unwrap_or_default();
+    fields.remove("tls");
+    // Two bytes tell configurations apart, and are too few to confirm a guess at a secret.
+    crate::util::hex::encode(&Sha256::digest(json!(fields).to_string())[..2])
+}
+
+fn fields_of(value: &Value) -> Result<Fields, ConfigError> {
+    let mut value = value.clone();
+    // Go programs write unset fields as zero values.
+    if let Some(all) = value.as_object_mut() {
+        all.retain(|name, value| name == "transmit_max_retries" || (*value != 0 && *value != ""));
+    }
+    Fields::new("in the file", value)
+}
+
+fn capture(fields: &mut Fields) -> Result<Capture, ConfigError> {
+    let filter = filter(&fields.text("table_filter")?.unwrap_or_default())?;
+    let wanted = Wanted {
+        table: Arc::new(move |name| filter.is_match(name)),
+        row_ids_only: fields.flag("row_ids_only")?.unwrap_or(false),
+        bytes_max: fields.bytes("max_queue_size")?.unwrap_or(QUEUE_BYTES),
+    };
+    Ok(Capture { wanted, announces_loads: fields.flag("announce_restores")?.unwrap_or(false) })
+}
+
 fn filter(text: &str) -> Result<Regex, ConfigError> {
     let has_variable = Regex::new(r"(^|[^\\\[])\$[A-Za-z]").is_ok_and(|it| it.is_match(text));
     forbid(has_variable, &format!("table_filter {text:?} names a variable that is not set"))?;
@@ -125,18 +212,29 @@ fn seconds(fields: &mut Fields, name: &str, default: u64) -> Result<Duration, Co
     Ok(time)
 }
 
-fn endpoint(fields: &mut Fields) -> Result<CdcEndpoint, ConfigError> {
+fn endpoint(fields: &mut Fields, owner: ConfigOwner) -> Result<CdcEndpoint, ConfigError> {
     let timeout = seconds(fields, "transmit_timeout", 5)?;
-    let trust = trust(fields.section("tls", "in tls")?)?;
+    let mut section = fields.section("tls", "in tls")?;
+    let (pem, trust) = (section.non_empty_text("ca_cert")?, trust(section)?);
+    let names_files = trust.authorities.is_some() || trust.identity.is_some();
     let command = backends::command::parse("command", fields.take("command"))
         .map_err(|_| ConfigError::rule("command must be a non-empty string or array of strings"))?;
-    match (fields.required_text("endpoint")?.as_str(), command) {
+    let endpoint = fields.required_text("endpoint")?;
+    let uses_box = names_files || matches!(endpoint.as_str(), "exec" | "stdout");
+    let rule = "exec, stdout and the files in tls are only for a box's own flag -cdc-config";
+    forbid(uses_box && owner == ConfigOwner::Cluster, rule)?;
+    let has_options = names_files || trust.trusts_any || trust.server_name.is_some();
+    forbid(pem.is_some() && has_options, "shared CA certificates go with no other field in tls")?;
+    match (endpoint.as_str(), command) {
         ("exec", Some(words)) => Ok(CdcEndpoint::Exec { words, timeout }),
         ("exec", None) | (_, Some(_)) => {
             Err(ConfigError::rule("\"endpoint\": \"exec\" and command go together"))
         }
         ("stdout", None) => Ok(CdcEndpoint::stdout()),
-        (url, None) => CdcEndpoint::http(url, &trust, timeout),
+        (url, None) => {
+            let layer = pem.map_or_else(|| tls::Layer::new(&trust), |it| tls::Layer::trusting(&it));
+            CdcEndpoint::http(url, layer.map_err(ConfigError::rule)?, timeout)
+        }
     }
 }
 

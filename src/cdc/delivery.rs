@@ -11,6 +11,7 @@ use super::peers::{self, GapResolution};
 use crate::command::events;
 use crate::node::{Handle, Member};
 use crate::os::{self, Worker, lock};
+use crate::settings::Setting;
 use crate::stats::{self, Stat};
 use crate::storage::outbox::{Batch, Gap, Outbox, Position};
 use crate::util::stop::Stop;
@@ -34,7 +35,7 @@ const FETCH_MAX: Duration = Duration::from_secs(60);
 const BLOCKED_AFTER: Duration = Duration::from_secs(5);
 
 /// Sends a question to the node at a Raft address, with a timeout. `None` is no answer.
-pub(crate) type AskPeer = Box<dyn Fn(&str, &Value, Duration) -> Option<Value> + Send>;
+pub(crate) type AskPeer = Arc<dyn Fn(&str, &Value, Duration) -> Option<Value> + Send + Sync>;
 
 /// Why the leader has no batch to send. It pauses and tries again.
 #[derive(Debug, thiserror::Error)]
@@ -49,13 +50,13 @@ enum NoBatch {
 }
 
 /// The running thread. Dropping it stops the thread.
-pub(crate) struct CdcThread {
+pub(super) struct CdcThread {
     shared: Arc<DeliveryState>,
     _worker: Worker,
 }
 
 struct DeliveryState {
-    config: CdcConfig,
+    config: Arc<CdcConfig>,
     node: Handle,
     outbox: Arc<Outbox>,
     stop: Stop,
@@ -88,8 +89,12 @@ struct Delivery {
 }
 
 impl CdcThread {
-    pub(crate) fn start(config: CdcConfig, node: Handle, ask: AskPeer) -> io::Result<Self> {
-        let outbox = node.outbox().expect("the node was started with this configuration");
+    pub(super) fn start(
+        config: Arc<CdcConfig>,
+        node: Handle,
+        outbox: Arc<Outbox>,
+        ask: AskPeer,
+    ) -> io::Result<Self> {
         let service =
             config.service_id.as_ref().map(|id| format!(r#""service_id":{},"#, json!(id)));
         let id = json!(node.cluster().id);
@@ -108,26 +113,34 @@ impl CdcThread {
         Ok(Self { shared, _worker: Worker::spawn("cdc", STOP_MAX, |_| delivery.run())? })
     }
 
-    /// Returns the source of `cdc` in `/status`.
-    pub(crate) fn status(&self) -> impl Fn() -> Value + Send + use<> {
-        let shared = Arc::clone(&self.shared);
-        move || {
-            let backlog = shared.outbox.backlog();
-            let DeliveryHealth { stall_reason, dropping, sending_since } =
-                lock(&shared.health).clone();
-            let is_blocked = sending_since.is_some_and(|since| os::since(since) > BLOCKED_AFTER);
-            let blocked = is_blocked.then_some("the endpoint is slow or does not read");
-            json!({
-                "endpoint": shared.config.endpoint.describe(),
-                "service_id": shared.config.service_id,
-                "is_leader": shared.node.is_leader(),
-                "high_watermark": backlog.delivered.index,
-                "queue_bytes": backlog.bytes,
-                "queue_bytes_max": shared.config.capture.wanted.bytes_max,
-                "error": stall_reason.as_deref().or(blocked),
-                "dropping": dropping,
-            })
-        }
+    pub(super) fn is_current(&self) -> bool {
+        self.shared.is_current()
+    }
+
+    pub(super) fn status(&self) -> Value {
+        let DeliveryState { config, node, outbox, health, .. } = &*self.shared;
+        let backlog = outbox.backlog();
+        let DeliveryHealth { stall_reason, dropping, sending_since } = lock(health).clone();
+        let is_blocked = sending_since.is_some_and(|since| os::since(since) > BLOCKED_AFTER);
+        let blocked = is_blocked.then_some("the endpoint is slow or does not read");
+        json!({
+            "endpoint": config.endpoint.describe(),
+            "service_id": config.service_id,
+            "is_leader": node.is_leader(),
+            "high_watermark": backlog.delivered.index,
+            "queue_bytes": backlog.bytes,
+            "queue_bytes_max": config.capture.wanted.bytes_max,
+            "error": stall_reason.as_deref().or(blocked),
+            "dropping": dropping,
+        })
+    }
+}
+
+impl DeliveryState {
+    /// Whether the node still has this endpoint and this outbox.
+    fn is_current(&self) -> bool {
+        self.node.outbox().is_some_and(|outbox| Arc::ptr_eq(&outbox, &self.outbox))
+            && self.node.setting_values().get(Setting::CDC) == self.config.given
     }
 }
 
@@ -185,7 +198,7 @@ impl Delivery {
 
     /// Makes one attempt at the next batch, or waits for it to fill.
     fn lead(&mut self, after: Position) -> Result<(), NoBatch> {
-        let CdcConfig { batch_size, batch_delay, .. } = self.shared.config;
+        let CdcConfig { batch_size, batch_delay, .. } = *self.shared.config;
         let read = self.shared.outbox.read(after, batch_size)?;
         let (batch, is_loss) = match read {
             Ok(batch) => (batch, false),
@@ -231,6 +244,11 @@ impl Delivery {
 
     /// Returns whether the batch is finished: confirmed, or given up as configured.
     fn send(&mut self, batch: &Batch) -> bool {
+        // The batch may hold writes from after the change, which belong to the next endpoint.
+        if !self.shared.is_current() {
+            self.pause(POLL_EVERY, true);
+            return false;
+        }
         let DeliveryState { config, stop, .. } = &*self.shared;
         let notice = self.notice.as_ref().map(|notice| format!("{notice},")).unwrap_or_default();
         // Indexes may repeat after a takeover, so the endpoint must be able to tell.

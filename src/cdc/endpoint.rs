@@ -38,14 +38,14 @@ pub(super) enum DeliveryError {
 impl CdcEndpoint {
     pub(super) fn http(
         url: &str,
-        trust: &tls::Trust,
+        layer: tls::Layer,
         timeout: Duration,
     ) -> Result<Self, ConfigError> {
         let rule = "the endpoint must be \"stdout\", \"exec\", or a URL with http:// or https://";
         let url = outbound::web_url(url).ok_or_else(|| ConfigError::rule(rule))?;
         let proxy = proxy::find(&url).map_err(ConfigError::rule)?;
         let config = outbound::config().proxy(proxy).timeout_global(Some(timeout)).build();
-        Ok(Self::Http { agent: outbound::agent(config, trust).map_err(ConfigError::rule)?, url })
+        Ok(Self::Http { agent: outbound::agent_with(config, layer), url })
     }
 
     pub(super) fn stdout() -> Self {
@@ -58,11 +58,7 @@ impl CdcEndpoint {
     /// Names the endpoint without the parts that may hold a secret.
     pub(super) fn describe(&self) -> String {
         match self {
-            Self::Http { url, .. } => {
-                let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
-                let [scheme, host] = [url.scheme_str(), url.host()].map(Option::unwrap_or_default);
-                format!("{scheme}://{host}{port}")
-            }
+            Self::Http { url, .. } => origin(url),
             Self::Stdout => "stdout".to_owned(),
             Self::Exec { words, .. } => format!("exec:{}", words[0]),
         }
@@ -86,6 +82,12 @@ impl CdcEndpoint {
             Self::Exec { words, timeout } => Ok(command::feed(words, &mut line, *timeout, stop)?),
         }
     }
+}
+
+pub(super) fn origin(url: &Uri) -> String {
+    let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
+    let [scheme, host] = [url.scheme_str(), url.host()].map(Option::unwrap_or_default);
+    format!("{scheme}://{host}{port}")
 }
 
 fn explain(error: &ureq::Error) -> String {

@@ -9,6 +9,8 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use super::history::HistoryCommand;
 use super::secrets::{HashPassword, Keygen};
+use super::settings::SettingsCommand;
+use super::users::UsersCommand;
 use super::{
     backup, backups, bench, connection, diff, help, lock, mirror, node, restore, revert, sql,
 };
@@ -47,6 +49,8 @@ pub(super) enum Command {
     Script(sql::ScriptCommand),
     /// Run a command while no other box runs one under the same name
     Lock(lock::LockCommand),
+    /// List who holds each lock
+    Locks(lock::list::LocksCommand),
     /// Keep a plain SQLite file up to date, for programs on this box
     Mirror(mirror::MirrorCommand),
     /// Print the CREATE statements of all tables, indexes, views and triggers
@@ -78,6 +82,8 @@ pub(super) enum Command {
     /// Print the nodes of the cluster
     #[command(after_help = "Example: quorlite nodes --all")]
     Nodes(node::NodesCommand),
+    /// Check whether the data is safe, and say how to mend each problem
+    Doctor(node::DoctorCommand),
     /// Exit with status 0 if the node is ready
     Ready(node::ReadyCommand),
     /// Print the leader's id and its address
@@ -108,10 +114,14 @@ pub(super) enum Command {
     Takeover(node::TakeoverCommand),
     /// Bring a node back after another one has taken over
     Rejoin(node::RejoinCommand),
+    /// List the users, or add, change and remove them on all nodes
+    Users(UsersCommand),
+    /// List or change the cluster's settings, or import the files of a box
+    Settings(SettingsCommand),
     /// Hash a password for the server's file of users
     #[command(after_help = "Example: quorlite hash-password < password.txt")]
     HashPassword(HashPassword),
-    /// List the scheduled backups at their targets; "backups now" takes them at once
+    /// List the scheduled backups, take them now, or add and remove their targets
     Backups(backups::BackupsCommand),
     /// Prove that the scheduled backups at their targets can be restored
     Verify(backups::VerifyCommand),

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use super::backup_targets::{self, AddTargetOptions};
 use super::connection::{ClientCall, TimeoutPolicy};
 use super::failure::{Failure, Status};
 use super::point_in_time::{self, ArchiveOptions};
@@ -35,9 +36,15 @@ const DIVERGED_TIMELINES: &str = "None of the rival histories descends from the 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: quorlite backups --from backup.json")]
 pub(super) struct BackupsCommand {
-    /// `now` makes the leader take its scheduled backups at once, and waits for them
-    #[arg(value_parser = ["now"], value_name = "now", hide_possible_values = true, conflicts_with = "from")]
-    now: Option<String>,
+    /// `now` takes the backups at once, and waits for them. `add FILE` gives the cluster the
+    /// targets of a file, `remove LABEL` takes one away, and `targets` lists them
+    #[arg(value_parser = ["list", "now", "add", "remove", "targets"], hide_possible_values = true)]
+    action: Option<String>,
+    /// The file for add, or the label for remove
+    #[arg(value_name = "FILE|LABEL")]
+    operand: Option<String>,
+    #[command(flatten)]
+    adding: AddTargetOptions,
     /// The file of -auto-backup that names the targets; without it, the leader is asked
     #[arg(long, value_name = "CONFIG")]
     from: Option<PathBuf>,
@@ -48,7 +55,23 @@ pub(super) struct BackupsCommand {
 
 impl BackupsCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let is_backup_now = self.now.is_some();
+        match (self.action.as_deref(), self.operand.as_deref()) {
+            (Some(action), _) if action != "list" && self.from.is_some() => {
+                Err(Failure::usage(format!("backups {action} cannot be used with --from")))
+            }
+            (Some("add"), Some(file)) => self.adding.add(file, self.json, session),
+            _ if self.adding.is_given() => {
+                Err(Failure::usage("that option needs backups add FILE"))
+            }
+            (Some("remove"), Some(label)) => backup_targets::remove(label, self.json, session),
+            (Some("targets"), None) => backup_targets::show(self.json, session),
+            (Some("now" | "list") | None, None) => self.list_or_take(session),
+            _ => Err(Failure::usage("backups takes now, targets, add FILE or remove LABEL")),
+        }
+    }
+
+    fn list_or_take(&self, session: &mut Session) -> Result<(), Failure> {
+        let is_backup_now = self.action.as_deref() == Some("now");
         let waiting = session.terminal.spinner(if is_backup_now {
             "backing up"
         } else {
@@ -119,9 +142,11 @@ fn write_inventory(found: &Value, output: &mut impl Write) -> io::Result<()> {
                 let [bytes, rows, health, name] =
                     ["stored_bytes", "rows", "health", "name"].map(|key| text(&copy[key]));
                 let taken = time(&copy["taken_at"]);
+                let noun = if copy["rows"] == 1 { "row" } else { "rows" };
                 writeln!(
                     output,
-                    "    copy  {taken:29}  {bytes:>11} bytes  {rows:>9} rows  {health:12}  {name}"
+                    "    copy  {taken:29}  {bytes:>11} bytes  {rows:>9} {noun:4}  \
+                     {health:12}  {name}"
                 )?;
             }
         }
@@ -130,11 +155,11 @@ fn write_inventory(found: &Value, output: &mut impl Write) -> io::Result<()> {
     if found["has_rivals"] == true { writeln!(output, "{DIVERGED_TIMELINES}") } else { Ok(()) }
 }
 
-fn list(value: &Value) -> &[Value] {
+pub(super) fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
-fn text(value: &Value) -> String {
+pub(super) fn text(value: &Value) -> String {
     match value {
         Value::String(text) => message(text),
         Value::Null => "?".to_owned(),

@@ -34,7 +34,10 @@ pub(super) const STATUSES: [(Status, &str); 13] = [
     (Status::Refused, "an SQL error, or the server refused"),
     (Status::Usage, "the command line is wrong"),
     (Status::Unreachable, "no node can be reached"),
-    (Status::NotReady, "there is no leader, the node is not ready, or scrub found a fault"),
+    (
+        Status::NotReady,
+        "there is no leader, the node is not ready, or scrub or doctor found a fault",
+    ),
     (Status::Unauthorised, "the user, the password or the permission is missing"),
     (Status::Unknown, "the outcome is unknown: it may have been done"),
     (Status::BadFile, "the file is bad, or its verification failed"),

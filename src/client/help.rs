@@ -4,12 +4,13 @@
 //! every line that is indented by two blanks, so the headings of groups are indented by one.
 
 use clap::Command;
+use clap::builder::styling::Style;
 
 use super::failure::STATUSES;
 use crate::manual;
 
 /// Each heading with its commands. `clap` itself can only print one list.
-const GROUPS: [(&str, &[&str]); 6] = [
+const GROUPS: [(&str, &[&str]); 5] = [
     ("SQL", &["shell", "query", "execute", "script", "import", "watch", "schema", "tables"]),
     ("Backups", &["backup", "dump", "backups", "verify", "prune", "keygen"]),
     (
@@ -17,11 +18,27 @@ const GROUPS: [(&str, &[&str]); 6] = [
         &["restore", "boot", "undo", "history", "revert", "diff"],
     ),
     (
-        "Monitoring and maintenance",
-        &["status", "nodes", "ready", "leader", "snapshot", "scrub", "repair"],
+        "Monitoring, maintenance, membership and failover",
+        &[
+            "doctor", "status", "nodes", "ready", "leader", "snapshot", "scrub", "repair",
+            "remove", "promote", "demote", "stepdown", "takeover", "rejoin",
+        ],
     ),
-    ("Membership and failover", &["remove", "promote", "demote", "stepdown", "takeover", "rejoin"]),
-    ("Tools", &["lock", "mirror", "hash-password", "bench", "completions", "man", "help"]),
+    (
+        "Users, settings and tools",
+        &[
+            "users",
+            "settings",
+            "lock",
+            "locks",
+            "mirror",
+            "hash-password",
+            "bench",
+            "completions",
+            "man",
+            "help",
+        ],
+    ),
 ];
 
 /// Describes the command `help`, which `clap` adds only when it parses.
@@ -31,13 +48,14 @@ const HELP_ABOUT: &str = "Print this text, the help of a command, or a page of t
 pub(super) fn with_overview(program: Command) -> Command {
     let heading = program.get_styles().get_header();
     let template = format!(
-        "{{about}}\n{{usage-heading}} {{usage}}\n\n\
+        "{{about}}\n{{usage-heading}} {{usage}}\n\
          {heading}Commands:{heading:#}\n{}\n\
          {heading}Options{heading:#} (or set the connection in QUORLITE_HOST, QUORLITE_USER and \
-         ~/.config/quorlite/config):\n{{options}}{{after-help}}",
-        command_list(&program)
+         ~/.config/quorlite/config):\n{{options}}\n{}",
+        command_list(&program),
+        statuses_and_pages(heading)
     );
-    program.help_template(template).after_help(statuses_and_pages())
+    program.help_template(template)
 }
 
 fn command_list(program: &Command) -> String {
@@ -54,13 +72,15 @@ fn command_list(program: &Command) -> String {
     text
 }
 
-fn statuses_and_pages() -> String {
+/// It has no empty lines, because the whole help must fit two printed pages.
+fn statuses_and_pages(heading: &Style) -> String {
     let statuses = STATUSES.map(|(status, meaning)| format!("  {:>2}  {meaning}\n", status as u8));
     format!(
-        "Exit status:\n{}\n\
-         Pages of the manual (quorlite help TOPIC; help COMMAND explains a command):\n{}",
+        "{heading}Exit status:{heading:#}\n{}\
+         {heading}Pages of the manual{heading:#} (quorlite help TOPIC; help COMMAND explains a \
+         command), the guides first:\n{}",
         statuses.concat(),
-        manual::topics().trim_end()
+        manual::topics().trim_start_matches(" Guides\n").trim_end()
     )
 }
 

@@ -21,13 +21,14 @@
 //! | `screen`         | standard output, escaped for terminals                |
 //! | `inspect`        | identifies and verifies local files                   |
 //! | `ancestry`       | tells a cluster what a restored file descends from    |
+//! | `backup_targets` | adds, removes and lists the targets of backups        |
 //! | `backups`        | lists and takes the scheduled backups; verify, prune  |
 //! | `decrypt`        | decrypts a backup into a temporary file               |
 //! | `private_folder` | the folder for decrypted backups                      |
 //! | `terminal`       | colours, progress, messages                           |
 //! | `interrupt`      | signal handling and temporary files                   |
 //! | `sql`            | query, watch, execute, script, schema, tables, import |
-//! | `lock`           | lock                                                  |
+//! | `lock`           | lock and locks                                        |
 //! | `mirror`         | mirror                                                |
 //! | `backup`         | backup and dump                                       |
 //! | `restore`        | restore, boot and undo                                |
@@ -40,6 +41,9 @@
 //! | `local`          | a backup or the live database as a plain SQLite file  |
 //! | `node`           | the commands that inspect and manage nodes            |
 //! | `secrets`        | keygen; hash-password                                 |
+//! | `settings`       | settings                                              |
+//! | `users`          | users                                                 |
+//! | `settings_call`  | requests for the cluster's settings                   |
 //! | `bench`          | benchmarks                                            |
 //! | `sidecar`        | the metadata file beside a backup                     |
 //! | `shell`          | the interactive shell                                 |
@@ -48,6 +52,7 @@
 mod ancestry;
 mod arguments;
 mod backup;
+mod backup_targets;
 mod backups;
 mod bench;
 mod connection;
@@ -75,11 +80,14 @@ mod revert;
 mod screen;
 mod secrets;
 pub(super) mod session;
+mod settings;
+mod settings_call;
 mod shell;
 mod sidecar;
 mod sql;
 mod sql_text;
 mod terminal;
+mod users;
 mod values;
 
 use std::cell::OnceCell;
@@ -185,6 +193,7 @@ fn dispatch(command: Command, session: &mut Session) -> Result<(), Failure> {
         Command::Query(options) => options.run(session),
         Command::Watch(options) => options.run(session),
         Command::Lock(options) => options.run(session),
+        Command::Locks(options) => options.run(session),
         Command::Mirror(options) => options.run(session),
         Command::Execute(options) => options.run(session),
         Command::Script(options) => options.run(session),
@@ -200,10 +209,13 @@ fn dispatch(command: Command, session: &mut Session) -> Result<(), Failure> {
         Command::Revert(options) => options.run(session),
         Command::Diff(options) => options.run(session),
         Command::Backups(options) => options.run(session),
+        Command::Settings(options) => options.run(session),
+        Command::Users(options) => options.run(session),
         Command::Verify(options) => options.run(session),
         Command::Prune(options) => options.run(session),
         Command::Status(options) => options.run(session),
         Command::Nodes(options) => options.run(session),
+        Command::Doctor(options) => options.run(session),
         Command::Ready(options) => options.run(session),
         Command::Leader(options) => options.run(session),
         Command::Remove(options) => options.run(session),

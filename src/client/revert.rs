@@ -6,7 +6,6 @@
 
 use std::io::Write as _;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -14,7 +13,7 @@ use super::connection::SideEffect;
 use super::failure::{Failure, Status};
 use super::interrupt::TempPath;
 use super::local::LocalDatabase;
-use super::point_in_time::ArchiveOptions;
+use super::point_in_time::{ASK_EVERY, ArchiveOptions, WAIT_MAX};
 use super::restore::{Confirmations, RestoreInput, upload};
 use super::results::ResponseBody;
 use super::session::{self, Session};
@@ -26,12 +25,6 @@ use crate::db::revert::{RevertError, RevertOptions, RevertPlan, list_statements}
 use crate::os;
 use crate::restore::revert::{self, HistoryPage, RevertRefusal};
 use crate::restore::{Archive, ArchiveError, Moment};
-
-/// How long the archive may take to get an entry. It is six times the usual interval of `log`.
-const WAIT_MAX: Duration = Duration::from_mins(1);
-
-/// How often the archive is looked at meanwhile. Each look is a few requests to the target.
-const ASK_EVERY: Duration = Duration::from_millis(250);
 
 const OLD_LEADER: &str = "the leader's release does not list later writes that changed nothing, so \
     the revert may undo them. quorlite history --from CONFIG lists them; repeat them afterwards";
@@ -63,9 +56,12 @@ pub(super) struct RevertCommand {
     whole_entry: bool,
     #[command(flatten)]
     vouching: Confirmations,
-    /// Keep the present value of a column that the entry changed and a later write changed again
+    /// Keep the present value of a column that the entry changed and a later write set again
     #[arg(long)]
     keep_columns: bool,
+    /// Keep a later value that may follow from the wrong one; you must then correct it
+    #[arg(long)]
+    keep_computed: bool,
     /// Leave the rows as they are that the entry changed and that still conflict
     #[arg(long)]
     skip_rows: bool,
@@ -125,12 +121,17 @@ impl RevertCommand {
         let output = &mut files.session.output;
         if !self.json {
             write!(output, "entry {entry}:\n{lines}reverting it:\n")
-                .and_then(|()| diff::write(preview, output))
                 .and_then(|()| output.flush())
                 .map_err(Failure::from)?;
         }
-        let script =
-            revert.dry_run(&mut planned, &archive, &mut files)?.map_err(RevertRefusal::Script)?;
+        // Only the rehearsal shows which rows stay as they are.
+        let tried = revert.dry_run(&mut planned, &archive, &mut files)?;
+        let (preview, output) = (&planned.plan.preview, &mut files.session.output);
+        report["changes"] = diff::json(preview);
+        if !self.json {
+            diff::write(preview, output).and_then(|()| output.flush()).map_err(Failure::from)?;
+        }
+        let script = tried.map_err(RevertRefusal::Script)?;
         report_later_statements(&planned.plan, report);
         let doubtful = planned.plan.uncertain_statements();
         if files.session.client.fetch("db/history?leader&index=1")?["lists_unchanged"] != true {
@@ -171,6 +172,7 @@ impl RevertCommand {
         let Self { keep_columns, skip_rows, skip_statements, reset_columns, .. } = *self;
         RevertOptions {
             keep_columns,
+            keep_computed: self.keep_computed,
             skip_rows,
             skip_statements,
             reset_columns,

@@ -127,7 +127,7 @@ impl HashPassword {
     }
 }
 
-fn ask() -> Result<String, Failure> {
+pub(super) fn ask() -> Result<String, Failure> {
     let failed = |error: io::Error| match error.kind() {
         io::ErrorKind::Interrupted => Failure::silent(Status::Interrupted),
         _ => Failure::local("cannot read the password", &error),

@@ -8,6 +8,7 @@ use serde_json::json;
 use super::body::{BadBody, parse_entry};
 use super::pages::{self, Asked, Changes, FLAG_RETURNS_ROWS, Pages};
 use super::{BLOCKS_MAX, Batch, Command, Stamp, Work};
+use crate::settings::StateChange;
 
 /// Bytes before the payload.
 pub const HEAD_LENGTH: usize = 32;
@@ -27,11 +28,12 @@ const KIND_READ: u8 = 5;
 pub(super) const KIND_PAGES: u8 = 6;
 pub(super) const KIND_PAGES_IN_BODY: u8 = 7;
 pub(super) const KIND_BEGIN: u8 = 8;
+const KIND_STATE: u8 = 9;
 
 /// A summary of an entry, read without parsing its statements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outline<'a> {
-    /// `execute`, `request`, `load`, `script`, `read` or `begin`.
+    /// `execute`, `request`, `load`, `script`, `read`, `begin` or `state`.
     pub kind: &'static str,
     /// When it was proposed, and its seed.
     pub stamp: Stamp,
@@ -100,6 +102,31 @@ impl Command {
         }
     }
 
+    /// The command and the entry for a change of the cluster state.
+    pub(crate) fn of_state_change(change: &StateChange) -> (Self, Vec<u8>) {
+        let stamp = Stamp::default();
+        (
+            Self { stamp, work: Work::Read },
+            [head(KIND_STATE, 0, stamp, 0), change.encode()].concat(),
+        )
+    }
+
+    /// The change of the cluster state that an entry holds, if any.
+    pub(crate) fn state_change(bytes: &[u8]) -> Option<StateChange> {
+        let (head, payload) = split(bytes).ok()?;
+        if head[1] == KIND_STATE { StateChange::decode(payload) } else { None }
+    }
+
+    pub(crate) fn is_state_change(bytes: &[u8]) -> bool {
+        split(bytes).is_ok_and(|(head, _)| head[1] == KIND_STATE)
+    }
+
+    /// For a change of the cluster state, the empty read that stands for it outside the cluster.
+    pub(crate) fn redacted(bytes: &[u8]) -> Option<Vec<u8>> {
+        let (head, _) = split(bytes).ok()?;
+        (head[1] == KIND_STATE).then(|| Self { stamp: stamp(head), work: Work::Read }.encode(b"[]"))
+    }
+
     /// Summarises an entry, for display and for scanning a log.
     pub fn outline(bytes: &[u8]) -> Result<Outline<'_>, BadEntry> {
         let (head, payload) = split(bytes)?;
@@ -116,8 +143,9 @@ impl Command {
                 let payload = pages::split_user(asked).0;
                 return Ok(Outline { kind, stamp: stamp(head), transaction: false, payload });
             }
-            KIND_BEGIN => {
-                let (kind, stamp) = ("begin", stamp(head));
+            KIND_BEGIN | KIND_STATE => {
+                let kind = if head[1] == KIND_BEGIN { "begin" } else { "state" };
+                let stamp = stamp(head);
                 return Ok(Outline { kind, stamp, transaction: false, payload: b"" });
             }
             kind => return Err(BadEntry::Kind(kind)),
@@ -182,6 +210,7 @@ impl Command {
             },
             KIND_SCRIPT => Work::Script { sha256: digest(payload)? },
             KIND_READ => Work::Read,
+            KIND_STATE if StateChange::decode(payload).is_some() => Work::Read,
             KIND_PAGES | KIND_PAGES_IN_BODY | KIND_BEGIN => pages::decode(head, payload)?.0,
             kind => return Err(BadEntry::Kind(kind)),
         };

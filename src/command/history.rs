@@ -251,7 +251,8 @@ fn statements(payload: &[u8]) -> (Vec<(String, Vec<Value>)>, Vec<usize>) {
             boundaries.push(statements.len());
         }
     }
-    if !rest.starts_with(b"]") {
+    // The repeat of a write with a key is recorded without statements.
+    if !rest.starts_with(b"]") && rest != b"[]" {
         let text = String::from_utf8_lossy(rest);
         let text = text.trim_start_matches(['[', ',', '"', ' ']);
         statements.push((format!("{text}{TRUNCATED}"), Vec::new()));

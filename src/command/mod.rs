@@ -8,7 +8,7 @@
 //! |--------|------|----------------------------------------------------------------|
 //! | 0      | 1    | version, 1                                                     |
 //! | 1      | 1    | kind: 1 execute, 2 request, 3 load, 4 script, 5 read;          |
-//! |        |      | for 6 to 8 see `pages`                                         |
+//! |        |      | for 6 to 8 see `pages`; 9 a change of the cluster state        |
 //! | 2      | 1    | flags: 1 transaction, 2 qualified columns, 4 only if empty     |
 //! | 3      | 5    | maximum database size afterwards, in blocks; 0: no limit       |
 //! | 8      | 8    | the leader's clock, milliseconds since 1970, signed            |
@@ -18,7 +18,7 @@
 //!
 //! Kinds 1 and 2 carry the array of statements as the client sent it. Kinds 3 and 4 carry
 //! `{"sha256":"..."}`, and kind 3 may add `origin`. Kind 5 carries an array of SQL texts, for
-//! information only.
+//! information only. Kind 9 carries a `StateChange`, and is a read as far as the data goes.
 
 mod body;
 mod codec;

@@ -40,7 +40,7 @@ pub(super) enum FlagValue {
 
 /// A value for every flag. The accessors panic on a name or type that does not match the table.
 pub(crate) struct FlagValues {
-    all: BTreeMap<&'static str, FlagValue>,
+    pub(super) all: BTreeMap<&'static str, FlagValue>,
     /// The flags that were given, each with its value as it was typed.
     pub(super) given: Vec<(&'static str, String)>,
 }

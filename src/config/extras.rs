@@ -2,28 +2,25 @@
 //! programs that build one.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
-use super::arguments::{Failure, FlagValues, fatal};
+use serde_json::{Value, json};
+
+use super::arguments::{Failure, FlagValue, FlagValues, fatal};
+use crate::duration;
+use crate::settings::{CDC_OFF, NamedValues, Setting};
 
 /// The values of the newer flags.
 #[derive(Clone, Debug)]
 pub(crate) struct ExtraConfig {
     pub(crate) socket: Option<SocketFlags>,
-    /// The default of `PRAGMA recursive_triggers`.
-    pub(crate) recursive_triggers: bool,
-    /// Whether log entries keep the parameters of statements that changed the database.
-    pub(crate) keeps_parameters: bool,
+    /// The given flags that are named settings too.
+    pub(crate) named: NamedValues,
     /// The memory budget; `None` derives it from the machine.
     pub(crate) memory_bytes_max: Option<u64>,
     /// Whether `-http-max-conns` was given, and so does not follow from the budget.
     pub(crate) names_connections: bool,
     /// How much this node is preferred as the leader.
     pub(crate) priority: u32,
-    /// The three `-tx-` flags. `None` means no limit.
-    pub(crate) idle_max: Option<Duration>,
-    pub(crate) blocking_idle_max: Option<Duration>,
-    pub(crate) blocking_max: Option<Duration>,
 }
 
 /// The three `-http-socket` flags.
@@ -46,14 +43,43 @@ impl ExtraConfig {
         }
         Ok(Self {
             socket: path.map(|path| SocketFlags { path, mode, user }),
-            recursive_triggers: values.switch("recursive-triggers"),
-            keeps_parameters: !values.switch("history-no-parameters"),
+            named: named_values(values),
             memory_bytes_max: values.limit("memory-max"),
             names_connections: values.is_given("http-max-conns"),
             priority: u32::try_from(values.whole("raft-priority")).unwrap_or(u32::MAX),
-            idle_max: values.span("tx-idle-timeout").if_positive(),
-            blocking_idle_max: values.span("tx-blocking-idle-timeout").if_positive(),
-            blocking_max: values.span("tx-blocking-timeout").if_positive(),
         })
+    }
+}
+
+fn named_values(values: &FlagValues) -> NamedValues {
+    let given = Setting::ALL.iter().filter(|it| values.is_given(it.name));
+    given.map(|it| (it.name.to_owned(), as_setting(&values.all[it.name]))).collect()
+}
+
+fn as_setting(value: &FlagValue) -> Value {
+    match value {
+        FlagValue::Switch(is_on) => json!(is_on),
+        FlagValue::Whole(number) => json!(number),
+        FlagValue::Count(number) => json!(number),
+        FlagValue::Span(span) => json!(duration::print(span.or_zero())),
+        // The server puts the contents of `-cdc-config` here, unless that is empty.
+        FlagValue::Text(_) => json!(CDC_OFF),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_setting_has_the_default_of_its_flag() {
+        let flags = FlagValues::default();
+        for setting in Setting::ALL.iter().filter(|it| **it != Setting::SESSION_FOREIGN_KEYS) {
+            assert_eq!(
+                as_setting(&flags.all[setting.name]),
+                setting.default_value(),
+                "{setting:?}"
+            );
+        }
     }
 }

@@ -67,11 +67,7 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
             Flag("http-adv-addr", Text(""), "Advertised HTTP address; defaults to -http-addr"),
             Flag("http-socket", Text(""), "Path of a Unix socket that serves the HTTP API too"),
             Flag("http-socket-mode", Text("660"), "File mode of that socket, in octal"),
-            Flag(
-                "http-socket-user",
-                Text(""),
-                "User of -auth that its clients are, unless they log in",
-            ),
+            Flag("http-socket-user", Text(""), "User that its clients are, unless they log in"),
             Flag("raft-addr", Text("localhost:4002"), "Address the Raft listener binds to"),
             Flag("raft-adv-addr", Text(""), "Advertised Raft address; defaults to -raft-addr"),
             Flag(

@@ -98,7 +98,7 @@ pub(super) fn exposure_warnings(values: &FlagValues, addresses: &Addresses) -> V
         ));
     }
     if !http.is_loopback() && !knows_clients {
-        warnings.push(unprotected(http, "-auth"));
+        warnings.push(unprotected(http, "-auth unless `quorlite users` has closed the cluster"));
     }
     if is_raft_open && !values.has("auth") {
         warnings.push(unprotected(raft, "-cluster-secret"));

@@ -24,6 +24,8 @@
 //! | `write/` | requests and scripts in the draft; changed pages into the cache and the WAL |
 //! | `cache/` | committed pages that the files lack; what reads see |
 //! | `session` | the steps of a session, their results, and its state between requests |
+//! | `keys/` | the table of idempotency keys: its names, and how it is hidden |
+//! | `locks/` | the cluster's locks as a table |
 //! | `capture/` | the changed rows as events, for change data capture |
 //! | `query/` | the pool of read connections |
 //! | `files/` | mark, WAL, page checksums, healing, checkpoints, recovery |
@@ -57,7 +59,9 @@ mod export;
 mod files;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+pub(crate) mod keys;
 mod legacy;
+pub(crate) mod locks;
 mod query;
 pub(crate) mod revert;
 mod run;
@@ -73,6 +77,7 @@ pub use check::{archive, inventory, load, rehearse, scrub, upload};
 pub(crate) use export::pipe;
 pub use export::{compress, copy, delta, dump, pages, previous, snapshot, start, vacuum};
 pub(crate) use files::checksum::PageId;
+pub(crate) use files::cluster_state;
 pub(crate) use files::healing::PageSource;
 pub(crate) use files::lineage;
 pub use files::{checkpoint, mark, recovery, replace, wal};

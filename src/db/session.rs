@@ -17,6 +17,7 @@ use crate::command::Statement;
 use crate::db::run::outcome::Rows;
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::foreign_keys::KeyEnforcement;
+use crate::db::sql::lexer::Tokens;
 use crate::db::sql::pragmas::Pragma;
 use crate::db::sql::scan;
 use crate::db::sql::splitter::Splitter;
@@ -279,6 +280,31 @@ impl SessionContext {
     pub(in crate::db) fn suspends_foreign_keys(&self, class: StatementClass) -> bool {
         let is_default = self.foreign_keys && self.keys_origin != KeysOrigin::Chosen;
         is_default && !KeyEnforcement::ForRows.covers(class)
+    }
+
+    /// Adds the way out if the default of foreign keys has stopped a migration's copy of a table.
+    /// Other statements keep SQLite's own words.
+    pub(in crate::db) fn explain(&self, step: &SessionStep, mut failure: StepError) -> StepError {
+        let tokens = || Tokens::of(&step.statement.sql);
+        if failure.extended_code != Some("SQLITE_CONSTRAINT_FOREIGNKEY")
+            || self.keys_origin == KeysOrigin::Chosen
+            || step.class() != StatementClass::Insert
+            || !tokens().any(|it| it.is_word("FROM"))
+            || tokens().any(|it| it.is_word("VALUES"))
+        {
+            return failure;
+        }
+        failure.message += ": a copied row has no parent, and each new session enforces foreign \
+                            keys. Mend the rows that PRAGMA foreign_key_check lists, or run: \
+                            quorlite settings set session-foreign-keys false";
+        // Alembic has committed its empty copy, and would fail on it at the next try.
+        if let Some(copy) = tokens().find(|it| it.text.contains("_alembic_tmp_")) {
+            failure.message += &format!(
+                ". Before the next try, also run: quorlite execute 'DROP TABLE IF EXISTS {}'",
+                copy.text
+            );
+        }
+        failure
     }
 
     /// The context after a statement that has failed before its first change.

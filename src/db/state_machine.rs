@@ -207,6 +207,10 @@ impl StateMachine {
         self.standing.set_membership(&membership);
     }
 
+    pub(crate) fn change_cluster_state(&mut self, change: crate::settings::StateChange) {
+        self.standing.change_cluster_state(change);
+    }
+
     /// Records that the log has reached the database's position, so it needs no reset.
     pub fn note_log_begun(&mut self) {
         self.standing.begins_log = false;

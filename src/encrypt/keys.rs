@@ -143,6 +143,15 @@ impl Recipients {
         Ok(Self(keys.into()))
     }
 
+    /// Whether this has the form of a public key, and not that of a path.
+    pub(crate) fn is_like_key(given: &str) -> bool {
+        given.starts_with(PUBLIC_PREFIX) && given.bytes().all(|it| it.is_ascii_alphanumeric())
+    }
+
+    pub(crate) fn public_keys(&self) -> Vec<&str> {
+        self.0.iter().map(|key| key.public.as_str()).collect()
+    }
+
     /// The beginning of each key, sorted. It may be stored beside the files.
     pub(crate) fn short_names(&self) -> Vec<String> {
         self.0.iter().map(|key| key.public.chars().take(SHORT_LENGTH).collect()).collect()

@@ -6,6 +6,7 @@ use std::io::ErrorKind;
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use super::body::{Body, RequestReader, UnreadBody};
@@ -167,6 +168,7 @@ impl HttpConnection<'_> {
         let is_head = head.method == Method::Head;
         let (is_http_1_0, keeps_alive) = (head.is_http_1_0, head.keeps_alive);
         let may_change = !matches!(head.method, Method::Get | Method::Head);
+        self.incoming.stream.link.is_http_1_0.store(head.is_http_1_0, Ordering::Relaxed);
         let answered = self.ask_handler(head.method);
 
         let rest = self.incoming.rest(limits.drain_bytes_max);

@@ -28,6 +28,8 @@ const CLOSED: u64 = u64::MAX - 1;
 pub(super) struct ClientSocket {
     pub(super) socket: TcpStream,
     pub(super) peer: SocketAddr,
+    /// Of the current request.
+    pub(super) is_http_1_0: AtomicBool,
     /// What a handler has left here, to be dropped with the connection.
     pub(super) attachment: OnceLock<Arc<dyn Any + Send + Sync>>,
     pub(super) tally: Arc<Tally>,
@@ -174,6 +176,7 @@ impl SocketRegistry {
         let link = Arc::new(ClientSocket {
             socket,
             peer,
+            is_http_1_0: AtomicBool::new(false),
             attachment,
             tally: Arc::clone(&self.tally),
             number,

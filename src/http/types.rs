@@ -4,6 +4,7 @@ use std::any::Any;
 use std::borrow::Cow;
 use std::io::{self, Read};
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 pub use tiny_http::Method;
@@ -40,6 +41,21 @@ impl Request<'_> {
     pub fn headers_named(&self, name: &str) -> impl Iterator<Item = &str> {
         let named = self.headers.iter().filter(move |(field, _)| field.eq_ignore_ascii_case(name));
         named.map(|(_, value)| value.as_str())
+    }
+
+    /// Whether a program on this machine has sent it, and shows no sign of doing so for another.
+    pub(crate) fn is_from_this_machine(&self) -> bool {
+        let (link, peer) = (&self.client.link, self.peer.ip().to_canonical());
+        // The client of a Unix socket has the unspecified address.
+        let is_local = peer.is_loopback()
+            || peer.is_unspecified()
+            || link.socket.local_addr().is_ok_and(|own| own.ip().to_canonical() == peer);
+        let is_relayed = self.headers.iter().any(|(name, _)| {
+            let name = name.to_ascii_lowercase();
+            name.contains("forwarded") || name.ends_with("-ip") || name == "via" || name == "origin"
+        });
+        // Unless it is told otherwise, nginx adds no header, but speaks HTTP/1.0.
+        is_local && !is_relayed && !link.is_http_1_0.load(Ordering::Relaxed)
     }
 }
 

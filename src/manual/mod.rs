@@ -38,6 +38,7 @@ pub static PAGES: &[Page] = &[
     page!("upgrading", "The steps from an older release"),
     page!("operations", "Monitoring, disks, damage, memory"),
     page!("users", "Users, permissions, TLS and the cluster's secret"),
+    page!("settings", "What the cluster keeps, and how files and flags combine with it"),
     page!("flags", "All flags of the server, by topic"),
     page!("cluster", "Replication and high availability: members, reads, leaders"),
     page!("two-boxes", "Two machines: manual failover by takeover and rejoin"),
@@ -65,6 +66,8 @@ pub static PAGES: &[Page] = &[
 /// The page with this name.
 #[must_use]
 pub fn find(name: &str) -> Option<&'static Page> {
+    // That page was released under another name than its title.
+    let name = if name == "timelines" { "histories" } else { name };
     PAGES.iter().find(|page| page.name == name)
 }
 
@@ -94,6 +97,7 @@ mod tests {
             assert!(page.text.starts_with("# "), "{} begins with its title", page.name);
             assert!(topics().contains(page.about), "{} is in the list", page.name);
         }
+        assert_eq!(find("timelines").map(|page| page.name), Some("histories"));
         assert!(find("nonsense").is_none(), "no page answers to every name");
     }
 }

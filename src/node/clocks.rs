@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use crate::os;
 
 /// Milliseconds of skew above which a clock is wrong. Unsynchronized clocks drift seconds a day.
-const SKEW_MAX: i64 = 60_000;
+pub(crate) const SKEW_MAX: i64 = 60_000;
 
 /// The start of 2026 in Unix milliseconds. This program is younger, so an earlier clock was never
 /// set. Small computers boot in 1970, in 2000, or on the day on which their system was built.
-const SET_SINCE: i64 = 1_767_225_600_000;
+pub(crate) const SET_SINCE: i64 = 1_767_225_600_000;
 
 /// Milliseconds between SQL's time and the machine's that `/status` ignores. The two are read
 /// one after the other, and synchronized clocks differ by less.

@@ -73,6 +73,12 @@ pub(super) fn sql_entry(request: WriterRequest, shared: &SharedState) -> Option<
         }
         WriteJob::Batch(batch) => (Work::Batch(batch), None),
         WriteJob::Script(staged) => (staged.work(Replaces::Anything), Some(staged)),
+        WriteJob::State(_) => {
+            let why =
+                format!("settings cannot change until all nodes of the cluster are {NOT_UPGRADED}");
+            drop(reply.send(Err(ProposeError::Refused(why))));
+            return None;
+        }
         WriteJob::Call(_) => {
             let why = format!(
                 "a session cannot write until all nodes of the cluster are {NOT_UPGRADED}; \

@@ -12,14 +12,19 @@ use super::requests::ProposeError;
 use super::settings::Settings;
 use crate::db::outcome::StatementResult;
 use crate::os::Worker;
+use crate::settings::Setting;
 use crate::stats::{self, Stat};
 
 /// How long a maintenance write waits while a fault, such as a full disk, stalls the writer.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
+/// How soon a changed interval counts. Intervals are hours, and an idle node should hardly wake.
+const LOOK_EVERY: Duration = Duration::from_secs(10);
+
 /// A periodic statement.
 struct MaintenanceJob {
     sql: &'static str,
+    interval: Setting,
     done: Stat,
     failed: Stat,
     spent: Stat,
@@ -27,6 +32,7 @@ struct MaintenanceJob {
 
 const VACUUM: MaintenanceJob = MaintenanceJob {
     sql: "VACUUM",
+    interval: Setting::VACUUM_INTERVAL,
     done: Stat::AutoVacuums,
     failed: Stat::AutoVacuumsFailed,
     spent: Stat::AutoVacuumDuration,
@@ -34,35 +40,34 @@ const VACUUM: MaintenanceJob = MaintenanceJob {
 
 const OPTIMIZE: MaintenanceJob = MaintenanceJob {
     sql: "PRAGMA optimize",
+    interval: Setting::OPTIMIZE_INTERVAL,
     done: Stat::AutoOptimizes,
     failed: Stat::AutoOptimizesFailed,
     spent: Stat::AutoOptimizeDuration,
 };
 
-/// Starts the thread if any interval is set.
-pub(super) fn start(handle: &Handle, settings: &Settings) -> io::Result<Option<Worker>> {
-    let now = Instant::now();
+pub(super) fn start(handle: &Handle, settings: &Settings) -> io::Result<Worker> {
     let all = [(VACUUM, settings.vacuum_interval), (OPTIMIZE, settings.optimize_interval)];
-    let wanted = all.into_iter().filter(|(_, every)| !every.is_zero());
-    let mut jobs: Vec<_> = wanted.map(|(job, every)| (job, every, now + every)).collect();
-    if jobs.is_empty() {
-        return Ok(None);
-    }
     let handle = handle.clone();
-    let worker = Worker::spawn("maintenance", Duration::MAX, move |sleeper| {
-        loop {
-            let now = Instant::now();
-            for (job, every, due) in jobs.iter_mut().filter(|(.., due)| *due <= now) {
-                *due = now + *every;
-                perform(&handle, job);
-            }
-            let next = jobs.iter().map(|(.., due)| *due).min().unwrap_or(now);
-            if !sleeper.sleep(next.saturating_duration_since(Instant::now())) {
-                return;
+    Worker::spawn("maintenance", Duration::MAX, move |sleeper| {
+        // For each job, its interval and when that has begun.
+        let mut schedule = [(None, Instant::now()); 2];
+        let mut wake_at = Instant::now();
+        while sleeper.sleep(wake_at.saturating_duration_since(Instant::now())) {
+            let (values, now) = (handle.setting_values(), Instant::now());
+            wake_at = now + LOOK_EVERY;
+            for ((job, own), (every, since)) in all.iter().zip(&mut schedule) {
+                let wanted = values.time_or(job.interval, Some(*own).filter(|it| !it.is_zero()));
+                if wanted != *every {
+                    (*every, *since) = (wanted, now);
+                } else if every.is_some_and(|every| *since + every <= now) {
+                    *since = now;
+                    perform(&handle, job);
+                }
+                wake_at = every.map_or(wake_at, |every| wake_at.min(*since + every));
             }
         }
-    })?;
-    Ok(Some(worker))
+    })
 }
 
 fn perform(handle: &Handle, job: &MaintenanceJob) {

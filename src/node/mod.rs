@@ -107,6 +107,7 @@ mod writer;
 #[path = "../../tests/nodes/mod.rs"]
 mod simulation;
 
+pub(crate) use clocks::{SET_SINCE, SKEW_MAX};
 pub(crate) use cluster::membership::Fork;
 pub use cluster::membership::Member;
 pub(crate) use cluster::ranking::PRIORITY_DEFAULT;
@@ -117,6 +118,7 @@ pub(crate) use directory::tests::settings as test_settings;
 pub use directory::{StartError, forget::forget};
 pub use handle::Handle;
 pub(crate) use handle::backups::is_strong_tag;
+pub(crate) use handle::cluster_state::StateError;
 pub use handle::liveness::{Dead, Pulse};
 pub(crate) use handle::mirror::MirrorSteps;
 pub use handle::writes::Restored;
@@ -134,7 +136,8 @@ pub use requests::{
 pub use rescue::{Rescued, rescue};
 pub(crate) use sessions::request::{LOST, SessionClient, lost};
 pub(crate) use sessions::session::{ClientRequestState, Session, SessionError};
-pub(crate) use sessions::{table::SessionKey, write_lease::SessionLimits};
+pub(crate) use sessions::table::SessionKey;
+pub(crate) use settings::BoxSettings;
 pub use settings::{Capture, ClusterSettings, DiskLimits, JoinAs, ScrubSettings, Settings};
 pub use snapshot_transfers::IncomingCopy;
 pub use start::Node;

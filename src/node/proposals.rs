@@ -19,6 +19,8 @@ use crate::db::outcome::Outcome;
 use crate::db::readers::Gone;
 use crate::memory::{self, Reservation};
 use crate::os;
+use crate::raft::Term;
+use crate::settings::StateChange;
 use crate::stats::{self, Stat};
 use crate::storage::Entry;
 
@@ -61,6 +63,7 @@ pub(super) enum WriteJob {
     Script(Arc<StagedBody>),
     /// Steps of a session.
     Call(Arc<SessionRequest>),
+    State(StateChange),
 }
 
 /// A client's request that the leader is to run.
@@ -91,6 +94,8 @@ pub(crate) struct WriteOptions {
     pub(crate) key: Option<Arc<IdempotencyKey>>,
     /// When it arrived, if it is a barrier: an empty write that only waits for the earlier ones.
     pub(crate) barrier_since: Option<Instant>,
+    /// Whether it writes only locks.
+    pub(crate) is_lock_request: bool,
 }
 
 impl WriteOptions {
@@ -129,6 +134,23 @@ impl WriterRequest {
         Self { stamp, job, payload, reply, bytes: 0, allowance, options: WriteOptions::default() }
     }
 
+    pub(super) fn of_state(
+        change: StateChange,
+        reply: AnswerSender,
+        options: WriteOptions,
+    ) -> Self {
+        let (job, allowance) = (WriteJob::State(change), Allowance::Reserve);
+        Self {
+            stamp: Stamp::default(),
+            job,
+            payload: Vec::new(),
+            reply,
+            bytes: 0,
+            allowance,
+            options,
+        }
+    }
+
     pub(super) fn session_request(&self) -> Option<&SessionRequest> {
         if let WriteJob::Call(session_request) = &self.job { Some(session_request) } else { None }
     }
@@ -144,7 +166,7 @@ impl WriterRequest {
             .map_or_else(recorded, |session_request| session_request.token.sender.user.clone())
     }
 
-    /// Answers a session's call that has committed nothing.
+    /// Answers a request that has committed nothing.
     pub(super) fn answer_without_entry(self) {
         drop(self.reply.send(Ok(Answer { index: 0, outcomes: Vec::new() })));
     }
@@ -183,6 +205,8 @@ pub(super) struct ExecutedBatch {
     pub(super) ran: Vec<ExecutedRequest>,
     /// Counts this entry in `Writer::under_way` until it is applied.
     pub(super) under_way: Option<Arc<()>>,
+    /// The only term in which its entry may be proposed.
+    pub(super) required_term: Option<Term>,
     /// The memory of the outcomes.
     pub(super) _memory: Reservation,
 }

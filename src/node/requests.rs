@@ -12,6 +12,8 @@ use crate::db::snapshot::Snapshot;
 use crate::raft::{EntryId, Index};
 use crate::util::error_code::ErrorCode;
 
+pub(super) const HANDING_OVER: &str = "leadership is being handed over; try again";
+
 /// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level {

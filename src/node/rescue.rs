@@ -13,7 +13,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use super::directory::{StartError, skipped, start_error};
+use super::directory::{StartError, forget, skipped, start_error};
 use super::replay::{Replay, Unapplied};
 use crate::db::load;
 use crate::db::mark::Mark;
@@ -117,6 +117,7 @@ fn write(directory: &Path, file: &Path, scratch: &RescueScratch) -> Result<Rescu
     let problems: Vec<String> =
         problems.map(|text| scratch.with_original_paths(directory, &text)).collect();
     let text = report((directory, file), (checkpoint.index, applied.index), &problems, &warnings);
+    let text = text + forget::settings_warning(directory);
     let is_whole = problems.is_empty() && damage.is_none();
     let text = damage.into_iter().fold(text, |text, damage| text + &damage + "\n");
     Ok(Rescued { text, is_whole })

@@ -104,6 +104,15 @@ impl std::fmt::Debug for JoinAs {
 }
 
 impl Settings {
+    pub(super) fn outbox_folder(&self) -> PathBuf {
+        self.directory.join("cdc")
+    }
+
+    /// Writes stop at the limit itself, and resume only well above it.
+    pub(super) fn outbox_free_bytes_min(&self) -> u64 {
+        self.disk.free_bytes_min.saturating_mul(2)
+    }
+
     pub(super) fn tick(&self) -> Duration {
         self.election_timeout / TICKS_PER_ELECTION
     }
@@ -140,6 +149,17 @@ pub struct Capture {
     pub wanted: Wanted,
     /// Whether the endpoint gets a notice when a file replaces the database.
     pub announces_loads: bool,
+}
+
+/// What the writer needs of the server to follow the named settings.
+#[derive(Default)]
+pub(crate) struct BoxSettings {
+    /// The flags that the box was given.
+    pub(crate) flags: crate::settings::NamedValues,
+    /// Whether this is the box of `init`.
+    pub(crate) is_founder: bool,
+    /// Reads a value of `cdc-config`.
+    pub(crate) capture_of: Option<fn(&serde_json::Value) -> Option<Capture>>,
 }
 
 /// Disk space limits. The default sets none.

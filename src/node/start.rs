@@ -13,7 +13,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
 use super::bodies::BodyRefs;
 use super::cluster::identity_file::IdentityFile;
 use super::consensus::ConsensusDriver;
-use super::directory::archive_recovery::ArchiveSource;
+use super::directory::archive_recovery::{ArchiveSource, state_at_end};
 use super::directory::{DataDirectory, StartError, start_error};
 use super::handle::backups::BackupTracker;
 use super::handle::{Handle, HandleInner};
@@ -24,7 +24,7 @@ use super::joining::neighbours::Neighbours;
 use super::loads::UploadStore;
 use super::messages::{ConsensusEvent, NodeChannels, ScrubTask};
 use super::peer_requests::{PeerInbox, SnapshotProvider};
-use super::settings::{Capture, ClusterSettings, Settings};
+use super::settings::{BoxSettings, Capture, ClusterSettings, Settings};
 use super::shared::SharedState;
 use super::writer::Writer;
 use super::{clocks, maintenance, page_source, scrub};
@@ -102,7 +102,7 @@ impl Node {
         settings: &Settings,
         capture: Option<&Capture>,
     ) -> Result<Self, StartError> {
-        Self::start_with(settings, capture, None)
+        Self::start_with(settings, capture, None, BoxSettings::default())
     }
 
     /// Like [`Self::start_capturing`]. A sole voter first compares its log with `archives`.
@@ -110,8 +110,10 @@ impl Node {
         settings: &Settings,
         capture: Option<&Capture>,
         archives: Option<&dyn ArchiveSource>,
+        box_settings: BoxSettings,
     ) -> Result<Self, StartError> {
         let mut directory = startup::open(settings, &settings.cluster, archives)?;
+        directory.box_settings = box_settings;
         if let Some(capture) = capture {
             directory.capture(settings, capture)?;
         }
@@ -122,7 +124,7 @@ impl Node {
         if is_alone && node.handle.superseded().is_none() {
             await_lead(&node.handle);
         }
-        node.maintenance = maintenance::start(&node.handle, settings).map_err(start_error)?;
+        node.maintenance = Some(maintenance::start(&node.handle, settings).map_err(start_error)?);
         Ok(node)
     }
 
@@ -310,9 +312,12 @@ pub(super) fn assemble<T>(
 
     let machine = &mut directory.machine;
     let (readers, interrupter) = (machine.readers(), machine.interrupter());
-    use_sql_time(&readers, &channels.shared);
+    share_with_reads(&readers, &channels.shared);
     let backups = BackupTracker::new(machine.pins());
     let writer_pragmas = machine.pragmas().map_err(start_error)?;
+    channels.shared.writer.cluster_state.set(machine.standing().cluster_state());
+    let logged = state_at_end(machine.standing(), &directory.log);
+    channels.shared.writer.cluster_state.set_logged(logged, directory.log.last());
     channels.shared.set_start(machine.applied(), directory.log.last());
     let loads =
         UploadStore { body_refs: Arc::clone(&body_refs), folder: settings.directory.clone() };
@@ -325,7 +330,7 @@ pub(super) fn assemble<T>(
     let consensus = ConsensusDriver::default();
     let events = consensus.sender(&channels.events);
     let inbox = PeerInbox { events, shared: shared(), body_refs: Arc::clone(&body_refs) };
-    let (log, outbox) = (directory.log.reader(), directory.outbox.clone());
+    let log = directory.log.reader();
     let (links, inbound) = connect(TransportParts {
         own: Arc::clone(&own),
         log: log.clone(),
@@ -352,7 +357,6 @@ pub(super) fn assemble<T>(
         backups,
         loads,
         log,
-        outbox,
         tasks,
         scrub: Mutex::default(),
         monitor,
@@ -374,8 +378,9 @@ fn publish_restrictions(shared: &SharedState, settings: &Settings) -> Result<(),
     Ok(())
 }
 
-/// Makes reads see the same time as writes.
-fn use_sql_time(readers: &Readers, shared: &Arc<SharedState>) {
+/// Makes reads see the same time and locks as writes.
+fn share_with_reads(readers: &Readers, shared: &Arc<SharedState>) {
+    readers.set_cluster_state(shared.writer.cluster_state.clone());
     // Threads keep the last clock that they used, and that must not keep the shared state alive.
     let clock = Arc::downgrade(shared);
     readers.set_clock(move || clock.upgrade().map_or_else(clocks::own, |shared| shared.sql_time()));

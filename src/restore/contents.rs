@@ -155,7 +155,8 @@ fn size_of(timeline: &TimelineStates<'_>) -> String {
     let changed = timeline.head().data_version.changed;
     let rows = timeline.backups().next().and_then(|last| {
         let since = if last.data_version.changed == changed { "" } else { " before the log" };
-        Some(format!(", {} rows{since}", last.backup.rows()?))
+        let rows = last.backup.rows()?;
+        Some(format!(", {rows} {}{since}", if rows == 1 { "row" } else { "rows" }))
     });
     let bytes = timeline.0.iter().map(|it| it.backup.bytes).find(|bytes| *bytes > 0);
     let bytes = bytes.map(|bytes| format!(", a database of {bytes} bytes")).unwrap_or_default();

@@ -12,7 +12,7 @@ use crate::text;
 use crate::util::stop::Stop;
 
 /// Each target costs threads, memory and a copy of the database on the disk.
-const TARGETS_MAX: usize = 8;
+pub(crate) const TARGETS_MAX: usize = 8;
 
 /// A target to read from.
 #[derive(Clone)]

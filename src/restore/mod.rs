@@ -70,7 +70,7 @@ pub(crate) use error::FetchError;
 pub(crate) use fetch::{BackupCandidates, FetchedBackup};
 pub(crate) use inventory::{backups_hint, inventory};
 pub(crate) use listing::BackupListing;
-pub(crate) use location::{TargetLocation, parse_targets};
+pub(crate) use location::{TARGETS_MAX, TargetLocation, parse_targets};
 pub(crate) use moment::TimeError;
 pub use moment::{Moment, Point, local_time, parse_time};
 pub use reader::Archive;

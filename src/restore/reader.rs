@@ -271,6 +271,11 @@ impl Archive {
         Ok(files)
     }
 
+    /// The entry of the newest backup.
+    pub(crate) fn last_copied(&self) -> u64 {
+        self.index.bases.last().map_or(0, BaseBackup::entry)
+    }
+
     pub(super) fn last_backup_time(&self) -> i64 {
         self.index.bases.last().map_or(0, |base| base.time)
     }

@@ -160,7 +160,11 @@ impl RevertRequest {
     ) -> Result<Result<PathBuf, RevertError>, S::Error> {
         let (snapshot, script) = (host.live()?, host.scratch()?);
         self.read_later(planned, archive, |last| host.page(last), None)?;
-        Ok(planned.plan.dry_run(&snapshot, &script).map(|()| script))
+        let tried = planned.plan.dry_run(&snapshot, &script);
+        if matches!(tried, Ok(()) | Err(RevertError::Hidden(_))) {
+            planned.plan.preview.recount(&snapshot).map_err(RevertRefusal::Script)?;
+        }
+        Ok(tried.map(|()| script))
     }
 
     /// Fails if the script no longer fits what was written during the dry run, or a question.

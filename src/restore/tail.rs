@@ -11,14 +11,19 @@ use super::log_file::is_load;
 use super::reader::{Archive, add_later_backups};
 use super::store::{ArchiveDamage, ArchiveError};
 use crate::db::lineage::Lineage;
-use crate::encrypt::Identities;
 use crate::node::{ArchiveSource, ArchivedTimeline, TakeEntries, body_of};
 use crate::os;
 use crate::raft::{EntryId, Index};
+use crate::settings::ClusterState;
 use crate::util::stop::Stop;
 
-/// The file of `-auto-backup`.
-pub(crate) struct ConfiguredArchives(pub(crate) PathBuf);
+/// The archives, each with the file that names it for the client.
+type NamedArchives = Vec<(TargetLocation, PathBuf)>;
+
+/// Finds the archives that a node has with a cluster state.
+pub(crate) struct ConfiguredArchives<'a>(
+    pub(crate) Box<dyn Fn(&ClusterState) -> NamedArchives + 'a>,
+);
 
 /// A target that is being asked in a thread of its own, because it may hang in any call.
 struct PendingTail {
@@ -33,34 +38,30 @@ struct ArchiveTail {
     config: PathBuf,
 }
 
-impl ArchiveSource for ConfiguredArchives {
+impl ArchiveSource for ConfiguredArchives<'_> {
     fn timelines(
         &self,
         cluster: &str,
+        state: &ClusterState,
         wait_max: Duration,
     ) -> Vec<io::Result<Box<dyn ArchivedTimeline>>> {
-        let targets = match TargetLocation::read(&self.0, &Identities::default()) {
-            Ok(targets) => targets.into_iter().filter(|(_, fields)| fields.peek("log").is_some()),
-            Err(why) => return vec![Err(io::Error::other(why))],
-        };
+        let targets = (self.0)(state).into_iter();
         let deadline = Instant::now() + wait_max;
-        let asked: Vec<_> = targets.map(|(location, _)| self.ask(location, cluster)).collect();
+        let asked: Vec<_> = targets.map(|(it, file)| PendingTail::ask(it, file, cluster)).collect();
         asked.into_iter().map(|pending| pending?.wait(deadline)).collect()
     }
 }
 
-impl ConfiguredArchives {
-    fn ask(&self, location: TargetLocation, cluster: &str) -> io::Result<PendingTail> {
+impl PendingTail {
+    fn ask(location: TargetLocation, config: PathBuf, cluster: &str) -> io::Result<Self> {
         let (reply, answer) = bounded(1);
-        let pending = PendingTail { label: location.label.clone(), stop: Stop::default(), answer };
-        let (prefix, config, stop) = (format!("{cluster}-"), self.0.clone(), pending.stop.clone());
+        let pending = Self { label: location.label.clone(), stop: Stop::default(), answer };
+        let (prefix, stop) = (format!("{cluster}-"), pending.stop.clone());
         let work = move || drop(reply.send(ArchiveTail::open(&location, &prefix, config, &stop)));
         os::spawn("archive-end", work)?;
         Ok(pending)
     }
-}
 
-impl PendingTail {
     fn wait(self, deadline: Instant) -> io::Result<Box<dyn ArchivedTimeline>> {
         let why = match self.answer.recv_deadline(deadline) {
             Ok(Ok(tail)) => return Ok(Box::new(tail)),

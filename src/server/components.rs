@@ -2,17 +2,16 @@
 //!
 //! Builds the TLS setup of both listeners and of outgoing connections.
 
-use std::io;
 use std::sync::Arc;
 
 use super::error::{ServerError, failed_to, to_error};
 use super::services::PollTask;
 use crate::auth::{Credentials, Users};
-use crate::backup::{Board, Configured, Peers, ReloadingBackups};
+use crate::backup::{ReloadingBackups, StartingBackups};
 use crate::cdc;
 use crate::config::{Config, DiscoveryMode, Tls};
 use crate::discovery::DiscoveryClient;
-use crate::node::{Capture, Handle, JoinAs};
+use crate::node::{Capture, JoinAs};
 use crate::otlp::Collector;
 use crate::tls::{Caller, Demands, Doorkeeper, Trust};
 
@@ -24,14 +23,13 @@ pub(super) struct Components {
     pub(super) node_tls: Option<Arc<Doorkeeper>>,
     /// A node uses TLS to call others if its own Raft listener does.
     pub(super) caller: Option<Arc<Caller>>,
-    /// `None` disables authentication.
+    /// The users, if there is a file of them.
     pub(super) users: Option<Arc<Users>>,
     /// The client of the discovery service.
     pub(super) discovery: Option<DiscoveryClient>,
     /// The credentials for joining a cluster.
     pub(super) join_as: Option<JoinAs>,
-    /// Automatic backups, until they are started.
-    pub(super) backups: Option<Configured>,
+    pub(super) backups: StartingBackups,
     pub(super) running_backups: Option<ReloadingBackups>,
     /// Change data capture, until it is started.
     pub(super) cdc: Option<cdc::CdcConfig>,
@@ -41,8 +39,8 @@ pub(super) struct Components {
 
 impl Components {
     pub(super) fn read(config: &Config) -> Result<Self, ServerError> {
-        let backups = config.auto_backup.as_ref().map(|it| Configured::read(it, &config.folder));
-        let backups = backups.transpose().map_err(failed_to("start auto-backups"))?;
+        let backups = StartingBackups::read(config.auto_backup.as_deref(), &config.folder);
+        let backups = backups.map_err(failed_to("start auto-backups"))?;
         let api_tls = acceptor(&config.http_tls, false)?;
         let node_tls = acceptor(&config.node_tls, true)?;
         let caller = if node_tls.is_some() {
@@ -73,12 +71,6 @@ impl Components {
         })
     }
 
-    pub(super) fn start_backups(&mut self, node: Handle, peers: Arc<dyn Peers>) -> io::Result<()> {
-        let start = |backups| ReloadingBackups::start(backups, node, peers);
-        self.running_backups = self.backups.take().map(start).transpose()?;
-        Ok(())
-    }
-
     pub(super) fn capture(&self) -> Option<&Capture> {
         self.cdc.as_ref().map(|cdc| &cdc.capture)
     }
@@ -103,11 +95,6 @@ impl Components {
         config.cluster.discovery.take_if(|wanted| wanted.mode == DiscoveryMode::Lan);
         let components = Self::read(&config)?;
         super::restore::check_command(&config).map(|()| components)
-    }
-
-    /// The backup status. Available only until `backups` is taken to start them.
-    pub(super) fn backup_board(&self) -> Option<Board> {
-        self.backups.as_ref().map(Configured::board)
     }
 }
 

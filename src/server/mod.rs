@@ -29,12 +29,13 @@ use rustix::process::umask;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
+use crate::backup::ReloadingBackups;
 use crate::config::extras::ExtraConfig;
 use crate::config::{Address, Config, FlagValues};
-use crate::node::{ArchiveSource, Node, SessionLimits, Settings, StartError};
-use crate::restore::ConfiguredArchives;
+use crate::node::{BoxSettings, Node, Settings, StartError};
+use crate::settings::Setting;
 use crate::tls::Doorkeeper;
-use crate::{api, backup, db, extensions, http, os};
+use crate::{api, backup, cdc, db, extensions, http, os};
 use components::Components;
 use error::{failed_to, to_error};
 use peers::BackupPeers;
@@ -71,20 +72,13 @@ pub(crate) enum AfterStop {
     Restart,
 }
 
-fn extras(flags: &FlagValues) -> Result<ExtraConfig, ServerError> {
-    let extras = ExtraConfig::new(flags).map_err(|failure| ServerError(failure.text))?;
-    db::connection::set_recursive_triggers(extras.recursive_triggers);
-    db::redact::set_keeps_parameters(extras.keeps_parameters);
-    Ok(extras)
-}
-
 /// A process that may restart has `queued`: the writes that it has got, and those that it hands on.
 pub(crate) fn serve(
     given: &Config,
     flags: &FlagValues,
     queued: Option<&mut Vec<api::UnwrittenBatch>>,
 ) -> Result<AfterStop, ServerError> {
-    let extras = &extras(flags)?;
+    let extras = &ExtraConfig::new(flags).map_err(|failure| ServerError(failure.text))?;
     let (may_restart, mut none) = (queued.is_some(), Vec::new());
     let queued = queued.unwrap_or(&mut none);
     let mut signals = catch_signals()?;
@@ -93,7 +87,7 @@ pub(crate) fn serve(
     let Some(config) = &prepare(given, &mut signals)? else { return Ok(AfterStop::Stop) };
     // Files and addresses first: they are the commonest reasons not to start.
     let mut components = Components::read(config)?;
-    let pending = PendingSettings::new(config, flags, components.backup_board());
+    let pending = PendingSettings::new(config, flags, components.backups.board.clone());
     let limits = set_up_resources(config, extras, &components)?;
     let listener = bind(&config.http_address, limits.clone(), components.api_tls.clone())?;
     let nodes_listener =
@@ -106,33 +100,32 @@ pub(crate) fn serve(
         return Ok(AfterStop::Stop);
     }
     let settings = settings::node(config, &components, restore.is_some());
-    let mut node = start_node(config, extras, &settings, &components).map_err(to_error)?;
+    let mut node = start_node(extras, &settings, &components).map_err(to_error)?;
     if may_restart {
-        node.handle().monitor().set_process_hooks(restart::process(
-            config,
-            restart.clone(),
-            ordered,
-        ));
+        let board = components.backups.board.clone();
+        let hooks = restart::process(&node.handle(), board, restart.clone(), ordered);
+        node.handle().monitor().set_process_hooks(hooks);
     }
     let started = api::start(node.handle(), listener.tally(), settings::api(config, &components));
     let (api, queue) = started.map_err(to_error)?;
     queue.inherit(std::mem::take(queued));
     api.share_connections(limits.connections_max, !extras.names_connections);
     let api = Arc::new(api);
-    let socket = UnixSocketServer::serve(extras, limits, components.users.as_ref(), &api)?;
+    let others = Arc::new(BackupPeers { node: node.handle(), api: Arc::clone(&api) });
+    let backups = ReloadingBackups::new(&components.backups, node.handle(), others);
+    let backups = backups.map_err(to_error)?;
+    let socket = UnixSocketServer::serve(config, extras, limits, &api)?;
     let setup_api = SetupHandler::of(config, node.handle(), &api, &pending).map(Arc::new);
     let nodes_server =
         peers::serve(nodes_listener, config, &components, &node, &api, setup_api.clone())?;
-    backup::prepare_log(components.backups.as_ref(), &node.handle());
-    let others = Arc::new(BackupPeers { node: node.handle(), api: Arc::clone(&api) });
     let services = BackgroundServices::start(config, &mut components, &node.handle(), &api)
         .map_err(to_error)?;
     let mut poll_tasks = vec![Some(pending.poll_task(&api)), components.poll_task()];
     let front = setup_api.clone().map_or(api as Arc<dyn http::Handler>, |setup_api| setup_api);
     let server = listener.start("api", front).map_err(to_error)?;
     node.join(&settings).map_err(to_error)?;
-    components.start_backups(node.handle(), others).map_err(to_error)?;
-    let page_repair = start_page_repair(config, &node).map_err(to_error)?;
+    poll_tasks.extend([Some(services.poll_task()), backups.poll_task()]);
+    components.running_backups.insert(backups).start().map_err(to_error)?;
     let restore = restore::install(restore, &node)?;
     announce(config);
     let watchdog = supervisor::report(&node.handle(), config).map_err(to_error)?;
@@ -149,9 +142,8 @@ pub(crate) fn serve(
     }
     services::end_polling(files);
     let restored = restore::end(restore);
-    let backups = components.running_backups.take().and_then(backup::ReloadingBackups::end);
-    let started =
-        StartedServer { node, socket, server, queue, backups, services, page_repair, nodes_server };
+    let backups = components.running_backups.take().and_then(ReloadingBackups::end);
+    let started = StartedServer { node, socket, server, queue, backups, services, nodes_server };
     *queued = started.shut_down(&mut signals, &mut end);
     restored.map(|()| confirm_restart(end, &mut signals))
 }
@@ -164,7 +156,6 @@ struct StartedServer {
     queue: api::QueueThread,
     backups: Option<backup::Thread>,
     services: BackgroundServices,
-    page_repair: Option<backup::BackupRepairThread>,
     nodes_server: http::Server,
 }
 
@@ -181,7 +172,7 @@ impl StartedServer {
         self.server.shutdown(GRACE);
         let queued = self.queue.end(*end == AfterStop::Restart);
         drain_archives(self.backups.as_mut(), signals, end);
-        drop((self.backups, self.services, self.page_repair));
+        drop((self.backups, self.services));
         self.node.stop();
         self.nodes_server.shutdown(Duration::ZERO);
         queued
@@ -201,17 +192,17 @@ fn set_up_resources(
 }
 
 fn start_node(
-    config: &Config,
     extras: &ExtraConfig,
     settings: &Settings,
     components: &Components,
 ) -> Result<Node, StartError> {
-    let file = config.auto_backup.clone().map(ConfiguredArchives);
-    let archives = file.as_ref().map(|file| file as &dyn ArchiveSource);
-    let node = Node::start_with(settings, components.capture(), archives)?;
+    let archives = components.backups.archives();
+    let mut flags = extras.named.clone();
+    flags.extend(components.cdc.iter().map(|it| (Setting::CDC.name.to_owned(), it.given.clone())));
+    let is_founder = SetupFolder::is_founder(&settings.directory);
+    let own = BoxSettings { flags, is_founder, capture_of: Some(cdc::capture_of) };
+    let node = Node::start_with(settings, components.capture(), Some(&archives), own)?;
     node.handle().set_priority(extras.priority);
-    let ExtraConfig { idle_max, blocking_idle_max, blocking_max, .. } = *extras;
-    node.handle().limit_sessions(SessionLimits { idle_max, blocking_idle_max, blocking_max });
     Ok(node)
 }
 
@@ -271,14 +262,6 @@ fn confirm_restart(end: AfterStop, signals: &mut Signals) -> AfterStop {
     }
     log::info!("Quorlite has stopped; for scripts: rqlite server stopped");
     AfterStop::Stop
-}
-
-fn start_page_repair(
-    config: &Config,
-    node: &Node,
-) -> std::io::Result<Option<backup::BackupRepairThread>> {
-    let start = |file| backup::start_page_repair(node.handle(), file, &config.folder);
-    config.auto_backup.clone().map(start).transpose()
 }
 
 /// Waits until the archive can restore all writes so far. Another SIGINT or SIGTERM ends the wait.

@@ -2,8 +2,9 @@
 //!
 //! Raft messages go to the transport, and small JSON requests ("questions") go to the node.
 //! Forwarded client requests never get here. Every request needs the cluster's secret, if one is
-//! set. If this node has users, a membership change also needs a permission. Adding a voter or
+//! set. If this node has `-auth`, a membership change also needs a permission. Adding a voter or
 //! replica needs the matching join permission. Removing one needs that permission or `remove`.
+//! The cluster's users alone do not ask for that: nodes without a file have no password to show.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -20,7 +21,6 @@ use crate::config::Config;
 use crate::http::{Content, Handler, Listener, Method, Reply, Request, Server};
 use crate::node::{self, Node, Reach};
 use crate::stats::{self, Stat};
-use crate::storage::outbox::Outbox;
 use crate::transport::{self, Inbound, SECRET_HEADER};
 use crate::util::streams;
 use crate::{api, backup, cdc};
@@ -45,14 +45,17 @@ pub(super) fn serve(
     setup_api: Option<Arc<SetupHandler>>,
 ) -> Result<Server, ServerError> {
     api.count_nodes(listener.tally());
+    config.users.join_as.iter().for_each(|name| api.set_join_user(name));
+    let tls = &config.node_tls;
+    api.set_verifies_nodes(tls.identity.is_some() && tls.verifies_clients);
     let nodes = PeerHandler {
         inbound: node.inbound(),
         neighbours: node.neighbours(),
         api: Arc::clone(api),
         users: components.users.clone(),
-        board: components.backup_board(),
+        board: components.backups.board.clone(),
         local_catalogue: backup::Keeper::new(&config.folder),
-        outbox: node.handle().outbox(),
+        node: node.handle(),
         setup_api,
     };
     let neighbours = node.neighbours();
@@ -69,9 +72,9 @@ struct PeerHandler {
     api: Arc<api::Api>,
     users: Option<Arc<Users>>,
     /// The status of backups, and their catalogue.
-    board: Option<backup::Board>,
+    board: backup::Board,
     local_catalogue: backup::Keeper,
-    outbox: Option<Arc<Outbox>>,
+    node: node::Handle,
     setup_api: Option<Arc<SetupHandler>>,
 }
 
@@ -152,9 +155,17 @@ impl PeerHandler {
 
     fn answer_to(&self, name: &str, question: &Value) -> Result<Value, Box<dyn Error>> {
         let mut answer = match name {
-            "backups" => backup::answer(self.board.as_ref(), &self.local_catalogue, question),
-            "cdc" => cdc::answer(self.outbox.as_deref(), question)?,
+            "trial" => self.api.answer_trial(question).unwrap_or_default(),
+            "founder" => self.api.answer_founder(question).unwrap_or_default(),
+            "backups" => backup::answer(Some(&self.board), &self.local_catalogue, question),
+            "cdc" => cdc::answer(self.node.outbox().as_deref(), question)?,
             "token" if let Some(setup_api) = &self.setup_api => setup_api.exchange(question)?,
+            "in-effect" => self.api.answer_in_effect(question),
+            "settings" => {
+                let answer = self.api.answer_settings(question);
+                self.setup_api.iter().for_each(|setup_api| setup_api.keep_client_working());
+                answer
+            }
             "overview" => api::own_report(&self.api),
             _ => self.neighbours.dispatch(name, question)?,
         };
@@ -182,7 +193,7 @@ impl PeerHandler {
             Verdict::Allowed => return None,
             Verdict::Refused => format!(
                 "not authorized: this takes a user with the permission {words} in the file of \
-                 users here; -join-as names one"
+                 users here; -join-as names one. A command overrides that file: see quorlite users"
             ),
             Verdict::Busy(why) => return Some(text(503, why)),
             Verdict::Closed(_) => return Some(text(429, CLOSED)),

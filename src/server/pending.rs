@@ -23,11 +23,11 @@ pub(super) struct PendingSettings {
     folder: PathBuf,
     /// The remembered flags of this start.
     flags: Option<String>,
-    backups: Option<Board>,
+    backups: Board,
 }
 
 impl PendingSettings {
-    pub(super) fn new(config: &Config, flags: &FlagValues, backups: Option<Board>) -> Arc<Self> {
+    pub(super) fn new(config: &Config, flags: &FlagValues, backups: Board) -> Arc<Self> {
         let read = |(flag, path): (_, PathBuf)| FileDigest::of(&path).map(|it| (flag, path, it));
         let files = remembered::files_of_a_start(flags).filter_map(read).collect();
         let (folder, flags) = (config.folder.clone(), SetupFolder::flags_in(&config.folder));
@@ -37,7 +37,7 @@ impl PendingSettings {
     /// Applies what needs no restart, and returns what is left.
     pub(super) fn after_reload(&self) -> PendingReasons {
         let mut all = self.changed_files();
-        if let Some(Err(why)) = self.backups.as_ref().map(Board::reload) {
+        if let Err(why) = self.backups.reload() {
             all.insert("auto-backup".to_owned(), why.to_string());
         }
         let given: Vec<_> = std::env::args_os().skip(1).collect();

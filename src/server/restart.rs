@@ -10,9 +10,10 @@ use super::components::Components;
 use super::setup::SetupFolder;
 use super::{ServerError, socket, supervisor};
 use crate::api::UnwrittenBatch;
+use crate::backup::Board;
 use crate::config::extras::ExtraConfig;
 use crate::config::{self, Config, Failure, FlagValues, Parsed, remembered};
-use crate::node::{ProcessHooks, StartError};
+use crate::node::{Handle, ProcessHooks, StartError};
 use crate::os;
 
 /// The running program, even if an upgrade has removed its file. The process is then named `exe`.
@@ -45,13 +46,16 @@ pub(super) fn watch_flags(config: &Config) -> impl Fn() -> bool + use<> {
 
 /// Describes this process to its node. `stop` ends the wait for signals.
 pub(super) fn process(
-    config: &Config,
+    node: &Handle,
+    backups: Board,
     stop: impl Fn() + Send + Sync + 'static,
     outcome: Option<Result<(), StartError>>,
 ) -> ProcessHooks {
-    let flags =
-        [("-auto-backup", config.auto_backup.is_some()), ("-cdc-config", config.cdc.is_some())];
-    let lacking_flags = flags.into_iter().filter(|(_, has)| !has).map(|(flag, _)| flag).collect();
+    let has_cdc = node.capture_probe();
+    let lacking_flags = Box::new(move || {
+        let flags = [("-auto-backup", backups.has_targets()), ("-cdc-config", has_cdc())];
+        flags.into_iter().filter(|(_, has)| !has).map(|(flag, _)| flag).collect()
+    });
     let (restart, report) = (Box::new(stop), supervisor::notify_status);
     ProcessHooks { restart, report, restart_error, lacking_flags, outcome }
 }
@@ -63,8 +67,9 @@ fn restart_error() -> Option<String> {
         Ok((Parsed::Start(config), extras)) => (config, extras),
         other => return other.err().map(|failure| failure.text),
     };
-    let checked =
-        Components::check(*config).and_then(|it| socket::check(&extras, it.users.as_ref()));
+    let folder = config.folder.clone();
+    let checked = Components::check(*config)
+        .and_then(|it| socket::check(&extras, it.users.as_ref(), &folder));
     checked.err().map(|why| why.0)
 }
 

@@ -11,12 +11,13 @@ use serde_json::{Value, json};
 
 use super::components::Components;
 use crate::api::{self, Api};
+use crate::cdc::{CdcConfig, CdcService};
 use crate::config::Config;
+use crate::db;
 use crate::extensions::{self, ExtensionMonitor};
 use crate::node::Handle;
 use crate::os::{self, Worker};
 use crate::otlp::{Collector, MetricsPusher};
-use crate::{cdc, db};
 
 /// The polling interval.
 const POLL_EVERY: Duration = Duration::from_secs(1);
@@ -24,7 +25,8 @@ const POLL_EVERY: Duration = Duration::from_secs(1);
 /// Dropping this stops the threads.
 pub(super) struct BackgroundServices {
     _activity: Worker,
-    _cdc: Option<cdc::CdcThread>,
+    _differences: Worker,
+    cdc: Arc<CdcService>,
     _extensions: Option<ExtensionMonitor>,
     /// It stops last, so that its last push counts the work of the others.
     _metrics: Option<MetricsPusher>,
@@ -46,25 +48,28 @@ impl BackgroundServices {
         let has_extensions = !config.extensions.is_empty();
         Ok(Self {
             _activity: api::record_activity(api)?,
-            _cdc: components.cdc.take().map(|cdc| deliver_changes(cdc, node, api)).transpose()?,
+            _differences: api::watch_differences(api)?,
+            cdc: deliver_changes(components.cdc.take(), node, api),
             _extensions: has_extensions.then(|| watch_extensions(config, node, api)).transpose()?,
             _metrics: pushed.map(|(to, every)| push_metrics(to, every, node, api)).transpose()?,
         })
     }
+
+    pub(super) fn poll_task(&self) -> PollTask {
+        let cdc = Arc::clone(&self.cdc);
+        Box::new(move || cdc.follow())
+    }
 }
 
-fn deliver_changes(
-    config: cdc::CdcConfig,
-    node: &Handle,
-    api: &Arc<Api>,
-) -> io::Result<cdc::CdcThread> {
+fn deliver_changes(of_flag: Option<CdcConfig>, node: &Handle, api: &Arc<Api>) -> Arc<CdcService> {
     let caller = Arc::clone(api);
     let ask = move |address: &str, question: &Value, timeout| {
         caller.ask_within(address, "cdc", question, timeout).ok()
     };
-    let thread = cdc::CdcThread::start(config, node.clone(), Box::new(ask))?;
-    api.show("cdc", thread.status());
-    Ok(thread)
+    let service = CdcService::start(of_flag, node.clone(), Arc::new(ask));
+    let shown = Arc::downgrade(&service);
+    api.show("cdc", move || shown.upgrade().map(|it| it.status()).unwrap_or_default());
+    service
 }
 
 fn watch_extensions(

@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 
 use super::ServerError;
 use super::components::Components;
-use crate::backup::Configured;
+use crate::backup::BackupNeeds;
+use crate::cdc::CDC_BYTES;
 use crate::config::extras::ExtraConfig;
 use crate::config::{Also, Config, DiskLimits, Queue, Secret};
 use crate::memory::{self, BudgetOptions, MemoryShares};
@@ -26,13 +27,6 @@ const CACHE_PAGES_MIN: usize = 32;
 /// The largest block that malloc reuses under a small budget. Larger ones leave gaps in the heap,
 /// which stay resident and which no share of the budget covers.
 const SMALL_REUSED_BYTES: i32 = 256 << 10;
-
-/// The outbox's recent events, and a batch both as events and as a message.
-const CDC_BYTES: u64 = 2 * MIB;
-
-/// The archive adds entries by rewriting its last file. It then holds that file three times: the
-/// old content, the new content and the compressed result. The compressor needs memory too.
-const ARCHIVE_BYTES: u64 = 4 * MIB;
 
 pub(super) fn node(config: &Config, components: &Components, restores: bool) -> node::Settings {
     let DiskLimits { free_bytes_min, reserve_bytes } =
@@ -175,7 +169,7 @@ pub(super) fn api(config: &Config, components: &Components) -> api::Settings {
         caller: components.caller.clone(),
         users: components.users.clone(),
         store: store(config),
-        backups: components.backup_board(),
+        backups: Some(components.backups.board.clone()),
     }
 }
 
@@ -217,7 +211,11 @@ pub(super) fn install_budget(
     extras: &ExtraConfig,
     components: &Components,
 ) -> Result<(), ServerError> {
-    let (machine, needs) = (os::MachineMemory::read(), needs(config, extras, components));
+    let machine = os::MachineMemory::read();
+    let with = |backups| needs(config, extras, components, backups);
+    let available = extras.memory_bytes_max.unwrap_or(MemoryShares::bytes_max(&machine));
+    let fit = |backups| MemoryShares::of(&machine, with(backups)).bytes_min <= available;
+    let needs = with(components.backups.budget(fit));
     let shares = MemoryShares::of(&machine, needs);
     if let Some(asked) = extras.memory_bytes_max.filter(|asked| *asked < shares.bytes_min) {
         let least = shares.bytes_min / MIB;
@@ -260,15 +258,18 @@ pub(super) fn install_budget(
     Ok(())
 }
 
-fn needs(config: &Config, extras: &ExtraConfig, components: &Components) -> BudgetOptions {
-    let backups = components.backups.as_ref();
-    let archive = backups.map_or(0, |backups| backups.archives() as u64 * ARCHIVE_BYTES);
-    let cdc = if components.cdc.is_some() { CDC_BYTES } else { 0 };
+fn needs(
+    config: &Config,
+    extras: &ExtraConfig,
+    components: &Components,
+    backups: BackupNeeds,
+) -> BudgetOptions {
+    let cdc = if components.cdc.is_some() { CDC_BYTES as u64 } else { 0 };
     let hash = components.users.as_ref().map_or(0, |users| users.hash_bytes());
     BudgetOptions {
         bytes: extras.memory_bytes_max,
         is_encrypted: config.http_tls.identity.is_some(),
-        standing_bytes: archive + cdc,
-        block_bytes: hash.max(backups.map_or(0, Configured::part_bytes)),
+        standing_bytes: backups.archive_bytes + cdc,
+        block_bytes: hash.max(backups.part_bytes),
     }
 }

@@ -10,8 +10,10 @@ use std::sync::Arc;
 use super::error::{failed_to, to_error};
 use super::{GRACE, ServerError};
 use crate::api::Api;
-use crate::auth::{Credentials, Users};
+use crate::auth::{ClusterUser, Credentials, EVERYBODY, Users};
+use crate::config::Config;
 use crate::config::extras::{ExtraConfig, SocketFlags};
+use crate::db::mark::Mark;
 use crate::http::{self, Handler, Reply, Request};
 
 /// A socket that serves. Its file goes with it.
@@ -20,12 +22,10 @@ pub(super) struct UnixSocketServer {
     server: Option<http::Server>,
 }
 
-/// The user of clients that do not log in.
-type SocketUser = (Arc<Users>, String);
-
 struct UnixSocketHandler {
     api: Arc<Api>,
-    user: Option<SocketUser>,
+    /// The user of clients that do not log in.
+    user: Option<String>,
 }
 
 impl Handler for UnixSocketHandler {
@@ -37,7 +37,7 @@ impl Handler for UnixSocketHandler {
         }
         // libSQL's clients send an empty token.
         if Credentials::read(request.headers_named("Authorization")) == Credentials::None
-            && let Some(voucher) = self.user.as_ref().and_then(|(users, name)| users.voucher(name))
+            && let Some(voucher) = self.user.as_ref().and_then(|it| self.api.all_users.voucher(it))
         {
             request.headers.retain(|(name, _)| !name.eq_ignore_ascii_case("Authorization"));
             request.headers.push(("Authorization".to_owned(), voucher));
@@ -48,20 +48,23 @@ impl Handler for UnixSocketHandler {
 
 impl UnixSocketServer {
     pub(super) fn serve(
+        config: &Config,
         extras: &ExtraConfig,
         limits: http::Limits,
-        users: Option<&Arc<Users>>,
         api: &Arc<Api>,
     ) -> Result<Option<Self>, ServerError> {
         let Some(SocketFlags { path, mode, user }) = &extras.socket else { return Ok(None) };
-        let user = user.as_ref().map(|name| find_user(name, users)).transpose()?;
+        let users = config.users.file.is_some().then_some(&api.all_users);
+        user.iter().try_for_each(|name| check_user(name, users, &config.folder))?;
         let failed = &failed_to(format!("listen on {}", path.display()));
         remove_stale(path).map_err(failed)?;
         // The umask keeps everybody out until the mode is set.
         let listener = http::Listener::bind_unix(path, limits).map_err(failed)?;
         fs::set_permissions(path, Permissions::from_mode(*mode)).map_err(failed)?;
-        let server =
-            listener.start("local", Arc::new(UnixSocketHandler { api: Arc::clone(api), user }));
+        let server = listener.start(
+            "local",
+            Arc::new(UnixSocketHandler { api: Arc::clone(api), user: user.clone() }),
+        );
         Ok(Some(Self { path: path.clone(), server: Some(server.map_err(failed)?) }))
     }
 }
@@ -77,19 +80,31 @@ impl Drop for UnixSocketServer {
 }
 
 /// Fails as a start would, but leaves the socket alone: this node may be listening there.
-pub(super) fn check(extras: &ExtraConfig, users: Option<&Arc<Users>>) -> Result<(), ServerError> {
+pub(super) fn check(
+    extras: &ExtraConfig,
+    users: Option<&Arc<Users>>,
+    folder: &Path,
+) -> Result<(), ServerError> {
     let Some(SocketFlags { path, user, .. }) = &extras.socket else { return Ok(()) };
-    user.as_ref().map(|name| find_user(name, users)).transpose()?;
+    user.iter().try_for_each(|name| check_user(name, users, folder))?;
     let checked = fs::metadata(path.with_file_name(".")).and_then(|_| exists(path));
     checked.map(drop).map_err(failed_to(format!("listen on {}", path.display())))
 }
 
-fn find_user(name: &str, users: Option<&Arc<Users>>) -> Result<SocketUser, ServerError> {
-    let users = users.ok_or_else(|| to_error("-http-socket-user needs -auth"))?;
-    if users.voucher(name).is_none() {
-        return Err(to_error(format!("-http-socket-user: the file of -auth has no user {name:?}")));
+/// A user that a command has removed does not stop the node. Its clients then have to log in.
+fn check_user(name: &str, users: Option<&Arc<Users>>, folder: &Path) -> Result<(), ServerError> {
+    let state = Mark::read(&folder.join("db")).ok().map(|it| it.standing.cluster_state());
+    if name != EVERYBODY && state.is_some_and(|state| state.get::<ClusterUser>(name).is_some()) {
+        return Ok(());
     }
-    Ok((Arc::clone(users), name.to_owned()))
+    let none = || to_error(format!("-http-socket-user needs -auth, or quorlite users add {name}"));
+    if users.ok_or_else(none)?.voucher(name).is_none() {
+        return Err(to_error(format!(
+            "-http-socket-user: the file of -auth has no user {name:?}, and this node knows no \
+             such user of the cluster. Set the flag once quorlite users lists it on this box"
+        )));
+    }
+    Ok(())
 }
 
 /// Whether there is a socket. Fails if there is something else.

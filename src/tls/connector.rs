@@ -34,6 +34,11 @@ impl Layer {
         Ok(Layer { caller, host: None })
     }
 
+    /// Creates a connector that trusts only these certificates.
+    pub(crate) fn trusting(pem: &str) -> Result<Layer, Unusable> {
+        Ok(Layer { caller: Arc::new(Caller::trusting(pem)?), host: None })
+    }
+
     /// Creates a connector that verifies `host` instead of the URL's host. Its handshake errors are
     /// recognized by [`super::is_not_begun`].
     pub fn to(caller: Arc<Caller>, host: &str) -> Layer {

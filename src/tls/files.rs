@@ -52,8 +52,20 @@ fn read(path: &Path) -> Result<Vec<u8>, Unusable> {
 
 /// Loads all certificates in a file. Fails if there are none.
 pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Unusable> {
-    let text = read(path)?;
-    match CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>() {
+    certificates_in(&read(path)?, path)
+}
+
+/// Whether a setting holds certificates, and not the name of their file.
+pub(crate) fn is_pem(text: &str) -> bool {
+    text.contains("-----BEGIN CERTIFICATE-----")
+}
+
+/// `path` is used only in errors.
+pub(super) fn certificates_in(
+    text: &[u8],
+    path: &Path,
+) -> Result<Vec<CertificateDer<'static>>, Unusable> {
+    match CertificateDer::pem_slice_iter(text).collect::<Result<Vec<_>, _>>() {
         Ok(found) if found.is_empty() => Err(Unusable::new(path, "it holds no certificate (PEM)")),
         Ok(found) => Ok(found),
         Err(error) => Err(Unusable::new(path, &error.to_string())),

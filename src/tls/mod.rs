@@ -23,6 +23,7 @@ mod watched;
 pub(crate) use authority::{CannotIssue, issue, new_authority};
 pub use connector::{Encrypted, Layer};
 pub use files::Unusable;
+pub(crate) use files::is_pem;
 pub use incoming::{Demands, Doorkeeper};
 pub(crate) use outgoing::is_bad_certificate;
 pub use outgoing::{Caller, Trust};

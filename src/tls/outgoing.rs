@@ -61,6 +61,15 @@ impl Caller {
         Ok(caller)
     }
 
+    /// Trusts only these certificates, and reads no file.
+    pub(super) fn trusting(pem: &str) -> Result<Self, Unusable> {
+        let shown = PathBuf::from("the given certificates");
+        let named = files::certificates_in(pem.as_bytes(), &shown)?;
+        let trust = Trust { authorities: Some(shown), ..Trust::default() };
+        let config = Watched::new(Vec::new(), Box::new(move || config_with(&trust, named.clone())));
+        Ok(Self { trust: Trust::default(), config: config?.into() })
+    }
+
     /// Creates a session for a host name or IP address. Fails if the name is invalid or the
     /// system's CAs cannot be loaded.
     pub fn session(&self, host: &str) -> io::Result<Session> {
@@ -117,9 +126,16 @@ pub(crate) fn is_bad_certificate(error: &io::Error) -> bool {
 }
 
 fn config_of(trust: &Trust) -> Result<ClientConfig, Unusable> {
-    let provider = Arc::new(ring::default_provider());
     let named = trust.authorities.as_deref().map(files::certificates).transpose()?;
-    let named = named.unwrap_or_default();
+    config_with(trust, named.unwrap_or_default())
+}
+
+/// `named` are the certificates of `trust.authorities`.
+fn config_with(
+    trust: &Trust,
+    named: Vec<CertificateDer<'static>>,
+) -> Result<ClientConfig, Unusable> {
+    let provider = Arc::new(ring::default_provider());
     let checks: Option<Arc<dyn ServerCertVerifier>> = match &trust.authorities {
         _ if trust.trusts_any => None,
         None => {

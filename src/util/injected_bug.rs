@@ -37,6 +37,12 @@ pub(crate) enum InjectedBug {
     IgnoresReplicas,
     /// A node answers reads before it has its data.
     ReadsWithoutData,
+    /// A change of the settings is taken although it has not seen the one before it.
+    OverwritesSettings,
+    /// A change of the settings waits for the next regular checkpoint.
+    SettingsOnlyInLog,
+    /// A change of the members, such as a takeover, drops the cluster state.
+    MembersDropState,
 }
 
 /// Always false outside unit tests.

@@ -148,11 +148,13 @@ fn old_copies_are_removed_by_a_command_also_after_a_restart() {
     let more: Value = json!({ "timestamp": true, "keep": { "count": 2 } });
     let mut server = server(&target.exec_config(&sub, &more));
     await_backup(&server);
+    // A first backup may have come before the table.
+    let before = status(&server)["sequence"].as_u64().expect("a number");
     server.restart();
     for turn in 0..3 {
         server.execute(&[&format!("INSERT INTO t(v) VALUES({turn})")]);
         await_backup(&server);
     }
     eventually("two are left", WAIT_MAX, || (target.backups().len() == 2).then_some(()));
-    assert_eq!(status(&server)["sequence"].as_u64(), Some(4));
+    assert_eq!(status(&server)["sequence"].as_u64(), Some(before + 3));
 }

@@ -3,6 +3,7 @@
 mod archive;
 mod bucket;
 mod clocks;
+mod cluster_targets;
 mod clusters;
 mod commands;
 mod configs;

@@ -2,10 +2,13 @@
 
 pub(crate) mod backup;
 mod connection;
+#[cfg(test)]
+mod doctor;
 mod fake;
 #[cfg(test)]
 pub(crate) mod guides;
 mod hashing;
+mod key_table;
 #[cfg(test)]
 mod locks;
 mod long;
@@ -20,6 +23,8 @@ mod pty;
 mod restore;
 #[cfg(test)]
 mod sessions;
+#[cfg(test)]
+mod settings;
 mod shell;
 #[cfg(test)]
 mod shop;

@@ -80,12 +80,8 @@ fn what_cannot_be_kept_is_refused_and_writes_nothing() {
     assert_eq!(server.post("/db/once/execute", &json!([PAY])).status(), 400);
     let large = "INSERT INTO t VALUES(1) RETURNING zeroblob(900000)";
     assert_eq!(keyed(&server, "/db/execute", "k", &[PAY, large]).status(), 413);
-    assert_eq!(
-        keyed(&server, "/db/execute", "k", &[PAY, "CREATE VIEW quorlite_keys AS SELECT 1"])
-            .status(),
-        409
-    );
-    server.execute(&["CREATE TABLE quorlite_keys(own)"]);
+    keyed(&server, "/db/execute", "k", &[PAY]);
+    server.execute(&["DELETE FROM t", "UPDATE quorlite_keys SET answer = 'changed'"]);
     assert_eq!(keyed(&server, "/db/execute", "k", &[PAY]).status(), 409);
     assert_eq!(rows(&server), 0);
     quorlite(&server, &["execute", "--once=", PAY]).run().fails(2, "1 to 255");

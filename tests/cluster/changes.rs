@@ -11,10 +11,11 @@ use quorlite::os::{lock, spawn};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::client::program::quorlite;
 use crate::cluster::harness::{Cluster, Plan};
 use crate::support::eventually;
 use crate::support::hrana::Stream;
-use crate::support::server::Options;
+use crate::support::server::{Options, Server};
 
 const WAIT_MAX: Duration = Duration::from_secs(120);
 
@@ -260,4 +261,68 @@ fn only_the_committed_rows_of_a_transaction_are_events() {
     stream.all(&[TABLE, "BEGIN", &one, "ROLLBACK"]);
     stream.all(&["BEGIN", &two, "SAVEPOINT a", &three, "ROLLBACK TO a", &four, "COMMIT"]);
     assert_eq!(endpoint.until(4), [2, 4]);
+}
+
+#[test]
+fn the_setting_starts_moves_and_ends_the_events_without_a_loss() {
+    let (broken, working) = (Endpoint::start(500, json!({})), Endpoint::start(200, json!({})));
+    let mut server = Options::default().start();
+    let set = |server: &Server, value| {
+        quorlite(server, &["settings", "set", "cdc-config", value]).run().expect()
+    };
+    let write = |server: &Server, id| server.execute(&[&format!("INSERT INTO t(id) VALUES({id})")]);
+    server.execute(&[TABLE]);
+    write(&server, 1);
+    set(&server, broken.flags[1]);
+    write(&server, 2);
+    let end = json!({ "name": "cdc-config", "value": "off" });
+    assert!(server.post("/settings?timeout=200ms", &end).text().contains("events still wait"));
+    server.kill9();
+    server.start();
+    set(&server, working.flags[1]);
+    write(&server, 3);
+    let shown = ["/settings", "/status", "/db/history"].map(|it| server.get(it).text()).concat();
+    assert!(!(shown + &server.log()).contains("/secret"));
+    eventually("the end", WAIT_MAX, || {
+        (server.post("/settings", &end).status() == 200).then_some(())
+    });
+    assert_eq!(server.get("/status").json().get("cdc"), None);
+    write(&server, 4);
+    set(&server, working.flags[1]);
+    write(&server, 5);
+    assert_eq!(working.until(5), [2, 3, 5]);
+}
+
+#[test]
+fn a_box_that_was_off_delivers_all_events_since_the_setting() {
+    let endpoint = Endpoint::start(500, json!({}));
+    let mut cluster = Cluster::start(Plan::steady()).unwrap();
+    insert(&cluster, 1);
+    let late = cluster.others(cluster.leader())[0];
+    cluster.kill9(late);
+    let value: Value = serde_json::from_slice(&fs::read(endpoint.flags[1]).unwrap()).unwrap();
+    let body = json!({ "name": "cdc-config", "value": value }).to_string();
+    let post = |path, body: &[u8]| {
+        let send = || cluster.node(cluster.leader()).request("POST", path, body);
+        eventually(path, WAIT_MAX, || (send().status() == 200).then_some(()));
+    };
+    post("/settings", body.as_bytes());
+    (2..=5).for_each(|id| insert(&cluster, id));
+    // A load cuts the log, so the setting reaches that box in a snapshot.
+    post("/db/load", &cluster.node(cluster.leader()).get("/db/backup").body);
+    cluster.spawn(late);
+    let has_it = || cluster.node(late).said().find("took over the leader's");
+    eventually("the node gets a copy", WAIT_MAX, has_it);
+    cluster.await_all_ready(WAIT_MAX);
+    let successor = json!({ "id": cluster.node(late).id() }).to_string();
+    eventually("that box leads", WAIT_MAX, || {
+        let leader = cluster.leader();
+        if leader != late {
+            cluster.node(leader).request("POST", "/leader?wait", successor.as_bytes());
+        }
+        (leader == late).then_some(())
+    });
+    insert(&cluster, 6);
+    endpoint.answer(200);
+    assert_eq!(endpoint.until(6), Vec::from_iter(2..=6));
 }

@@ -46,5 +46,7 @@ mod sessions;
 mod setup;
 mod single_nodes;
 mod slow;
+#[cfg(test)]
+mod state;
 mod takeover;
 mod torture;

@@ -19,6 +19,7 @@ use crate::support::programs::{client_program, server_program};
 use crate::support::skipping::{lacks, skip};
 
 mod changes;
+mod users;
 
 const PATIENCE: Duration = Duration::from_secs(120);
 

@@ -97,6 +97,16 @@ fn assert_all_have(cluster: &mut Cluster, names: &[&str]) {
 }
 
 #[test]
+fn no_lock_runs_its_command_within_a_lease_after_a_takeover() {
+    let mut cluster = voters(2);
+    cluster.kill9(1);
+    take_over(&cluster, 2);
+    quorlite(&cluster, 2, &["lock", "x", "--lease", "6s", "--", "true"]).expect();
+    let reply = cluster.node(2).request("GET", "/db/query?watch=1s&q=SELECT+1", b"");
+    assert!(reply.header("X-QUORLITE-REPLACED").parse::<u64>().unwrap() >= 5900);
+}
+
+#[test]
 fn a_founder_with_a_new_disk_is_called_back_after_a_takeover() {
     let mut cluster = voters(2);
     cluster.kill9(1);

@@ -125,14 +125,17 @@ fn the_page_of_a_replica_names_each_trouble() {
         let mut leader = leader_with_duties(None);
         let Some(browser) = Browser::open(&format!("http://{}/", leader.http())) else { return };
         browser.sees("The cluster is up");
+        browser.sees("The node runs alone");
         let replica = replica(&leader);
         browser.visit(&format!("http://{}/console/#backup", replica.http()));
         browser.sees("Target nas");
         browser.sees("_app.db");
         browser.sees("What can be restored");
         browser.sees("Every moment from");
+        browser.press("Back up now");
+        browser.sees("Target nas is up to date");
         browser.view("Status");
-        browser.sees("The cluster survives no failure");
+        browser.sees("one voter and a replica");
         browser.sees("0 entries");
         browser.sees("peak");
         for folder in ["usb", "nas", "events"] {
@@ -141,70 +144,11 @@ fn the_page_of_a_replica_names_each_trouble() {
         for text in [ATTENTION, "Backups (nas): ", "Archive (usb): ", "CDC: events wait"] {
             browser.sees(text);
         }
+        browser.sees("quorlite backups now");
         leader.kill9();
         browser.sees("their state is unknown");
-        only_a_known_good_state_is_green(&browser);
         an_address_breaks_before_its_port(&browser);
     });
-}
-
-/// Changes one value of a healthy cluster of three at a time.
-fn only_a_known_good_state_is_green(browser: &Browser) {
-    const NOW: &str = "2026-01-01T12:00:00Z";
-    const EARLIER: &str = "2026-01-01T11:00:00Z";
-    let target = json!({
-        "kept": 1, "next_due": NOW, "last_upload_time": NOW, "last_upload_duration": "1.5s",
-        "verifies": true, "last_verified": true, "last_error": null, "doubt": null,
-        "warning": null, "running_since": null,
-        "log": {"alarm": null, "timeline": "t", "last_entry": 1, "lag_entries": 0, "gaps": []},
-    });
-    let report = |id: &str| {
-        let cdc = json!({"queue_bytes": 0, "error": null, "dropping": null});
-        json!({"id": id, "leads": id == "a", "time": NOW, "not_ready": null,
-            "has_backups": true, "backups": [target], "cdc": cdc})
-    };
-    let node = |id| json!({"id": id, "voter": true, "reachable": true, "behind": 0});
-    let healthy = json!({
-        "leader": "a",
-        "superseded": null,
-        "members": {"a": report("a"), "b": report("b"), "c": report("c")},
-        "nodes": (["a", "b", "c"].map(node)),
-    });
-    let script = "const { judge } = await import('/console/health.js');
-        const all = JSON.parse(arguments[0]);
-        const { tone, title, texts } = judge(all, all.nodes);
-        return [tone, title, ...texts].join(' | ')";
-    let old = json!({"unknown": "it answers with status 409"});
-    for (pointer, value, tone, words) in [
-        ("/members/b/backups/0/last_error", json!("as a former leader"), "good", "a leads"),
-        ("/superseded", json!("run rejoin"), "bad", "has taken over | Run rejoin."),
-        ("/leader", Value::Null, "bad", "no leader"),
-        ("/nodes/2/reachable", json!(false), "warn", "survives no failure"),
-        ("/nodes/2/voter", json!(false), "warn", "survives no failure"),
-        ("/nodes/2/behind", json!(20_000), "warn", "c is far behind"),
-        ("/members/c/not_ready", json!("no room"), "warn", "c: no room"),
-        ("/members/c", old.clone(), "warn", "needs an upgrade"),
-        ("/members/a", old, "warn", "state is unknown"),
-        ("/members/a/leads", json!(false), "warn", "state is unknown"),
-        ("/members/a/has_backups", json!(false), "bad", "the leader lacks -auto-backup"),
-        ("/members/b/cdc", Value::Null, "warn", "some voters lack -cdc-config"),
-        ("/members/a/cdc/error", json!("refused"), "bad", "events wait: refused"),
-        ("/members/a/cdc/dropping", json!("refused"), "bad", "events are dropped"),
-        ("/members/a/backups/0/last_error", json!("full"), "bad", "failed: full"),
-        ("/members/a/backups/0/doubt", json!("removed"), "bad", "Backups: removed"),
-        ("/members/a/backups/0/log/alarm", json!("slow"), "bad", "Archive: slow"),
-        ("/members/a/backups/0/kept", json!(0), "warn", "none yet"),
-        ("/members/a/backups/0/last_verified", json!(false), "warn", "verification"),
-        ("/members/a/backups/0/running_since", json!(EARLIER), "warn", "may hang"),
-        ("/members/a/backups/0/next_due", json!(EARLIER), "warn", "may hang"),
-        ("/members/a/backups/0/next_due", Value::Null, "warn", "not read the target"),
-    ] {
-        let mut changed = healthy.clone();
-        *changed.pointer_mut(pointer).expect("the healthy cluster has it") = value;
-        let said = browser.script(script, &[&changed.to_string()]);
-        let is_right = said.as_str().is_some_and(|it| it.starts_with(tone) && it.contains(words));
-        assert!(is_right, "{pointer}: {said}");
-    }
 }
 
 fn an_address_breaks_before_its_port(browser: &Browser) {

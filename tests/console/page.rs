@@ -15,7 +15,7 @@ fn data_is_text_exact_or_visibly_cut() {
     scenario(|| {
         let mut server = Server::fresh();
         let Some(browser) = Browser::open(&format!("http://{}/", server.http())) else { return };
-        browser.sees("The node runs alone");
+        browser.sees("Backups: none are taken");
         browser.view("Timeline");
         browser.sees("This node keeps no archive");
         browser.view("Query");
@@ -107,6 +107,8 @@ fn an_admin_restores_a_download_and_a_reader_is_never_refused() {
         let open =
             |user: &str| Browser::open(&format!("http://{user}:{user}@{}/console/", server.http()));
         let Some(browser) = open("root") else { return };
+        browser.view("Users");
+        browser.sees("reader");
         browser.view("Backup");
         browser.press("Download");
         let file = browser.until("the download is complete", || {

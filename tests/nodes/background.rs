@@ -36,7 +36,7 @@ impl Background {
     pub(super) fn process(&self) -> ProcessHooks {
         let restarts = Arc::clone(&self.restarts);
         let restart = Box::new(move || restarts.store(true, Ordering::Relaxed));
-        let (lacking_flags, outcome) = (Vec::new(), None);
+        let (lacking_flags, outcome) = (Box::new(Vec::new), None);
         ProcessHooks { restart, report: |_| (), restart_error: || None, lacking_flags, outcome }
     }
 }

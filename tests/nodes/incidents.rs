@@ -7,7 +7,7 @@
 //! * Two clusters do not both serve once their nodes have reached each other for a while.
 //! * An empty node serves nothing by then, because a former peer claims it.
 //! * No refusal advises removing data, and no node gives up what a client has written.
-//! * Afterwards there is one cluster again, and each node has every row.
+//! * Afterwards there is one cluster again, and each node has every row and every user.
 
 use std::collections::BTreeSet;
 
@@ -15,6 +15,7 @@ use serde_json::json;
 
 use super::background::TABLE;
 use super::clients::propose;
+use super::cluster_state::add_user;
 use super::node::{ELECTION, Node, copy_folder};
 use super::random::place;
 use super::world::World;
@@ -209,9 +210,16 @@ impl World {
             for (at, handle) in self.handles().into_iter().filter(|(_, it)| it.is_leader()) {
                 self.enter(at);
                 propose(&handle.inner, &sql);
+                if !self.has_users(&handle, id) {
+                    add_user(&handle, id);
+                }
             }
             self.pass(ELECTION, false);
-            if self.handles().iter().any(|(_, handle)| rows_of(handle) == Some(id)) {
+            if self
+                .handles()
+                .iter()
+                .any(|(_, it)| rows_of(it) == Some(id) && self.has_users(it, id))
+            {
                 return;
             }
         }
@@ -278,6 +286,7 @@ impl World {
                 && handle.has_leader()
                 && handle.superseded().is_none()
                 && rows_of(handle) == Some(rows)
+                && self.has_users(handle, rows)
         };
         handles.len() == self.machines() && handles.iter().all(|(_, handle)| is_well(handle))
     }

@@ -14,6 +14,7 @@ mod background;
 mod backups;
 mod calls;
 mod clients;
+mod cluster_state;
 mod corruption;
 mod delivery;
 mod faults;

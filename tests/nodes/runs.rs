@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
+use super::cluster_state::StateClients;
 use super::world::World;
 use crate::util::injected_bug::{InjectedBug, plant};
 
@@ -22,6 +23,9 @@ const ROT: u64 = 8_000;
 /// The runs of as many seeds from this one on are those of `incidents`, and every fourth later one.
 const MISHAPS_FROM: u64 = 100_000;
 
+/// The cluster state changes from this seed on, and in every second block of as many seeds.
+const STATE_FROM: u64 = 50_000;
+
 /// Mishaps in such a run.
 const MISHAPS: usize = 5;
 
@@ -29,6 +33,11 @@ const MISHAPS: usize = 5;
 fn run(seed: u64) -> Result<(u64, BTreeMap<&'static str, u64>), String> {
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let mut world = World::new(seed);
+        // A run of `scripts/simulate` stays within one block.
+        let is_mixed_in = seed >= 2 * MISHAPS_FROM && seed.is_multiple_of(3);
+        if (seed / STATE_FROM) % 2 == 1 || is_mixed_in {
+            world.state_clients = Some(StateClients::default());
+        }
         if seed >= ROTTEN_FROM && seed.is_multiple_of(2) {
             (world.plan.corruption, world.plan.removals) = (ROT, 0);
         }
@@ -104,6 +113,37 @@ fn every_planted_mistake_about_belonging_is_found() {
     ] {
         find(flaw, MISHAPS_FROM + first, words);
     }
+}
+
+#[test]
+#[ignore = "long: scripts/check --all runs it"]
+fn every_planted_mistake_about_settings_is_found() {
+    for (flaw, first, words) in [
+        (InjectedBug::OverwritesSettings, 0, "a change has missed another"),
+        (InjectedBug::SettingsOnlyInLog, 2, "has set its settings back"),
+        (InjectedBug::MembersDropState, MISHAPS_FROM, "has set its settings back"),
+    ] {
+        find(flaw, STATE_FROM + first, words);
+    }
+}
+
+/// `SIMULATE_SETTINGS` asks for more seeds.
+#[test]
+fn whole_nodes_keep_their_settings() {
+    let seeds = setting("SIMULATE_SETTINGS").unwrap_or(SEEDS / 2);
+    let mut counts = BTreeMap::<&str, u64>::new();
+    for seed in 1..=seeds {
+        println!("seed {seed}");
+        let mut world = World::new(seed);
+        world.state_clients = Some(StateClients::default());
+        (world.plan.length, world.plan.large) = (3 * SHORT_LENGTH, 0);
+        (world.plan.kills, world.plan.loads, world.clients.large) = (1_000, 50, 0);
+        world.run();
+        world.counts.iter().for_each(|(what, count)| *counts.entry(what).or_default() += count);
+    }
+    println!("{counts:#?}");
+    assert!(counts["settings acknowledged"] > 0 && counts["restores"] > 0 && counts["kills"] > 0);
+    run_many(MISHAPS_FROM + STATE_FROM, seeds / 3, Duration::ZERO);
 }
 
 /// `SIMULATE_MISHAPS` asks for more seeds.

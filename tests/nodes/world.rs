@@ -8,6 +8,7 @@ use crossbeam_channel::{TryRecvError, bounded};
 
 use super::calls::CallNetwork;
 use super::clients::Clients;
+use super::cluster_state::StateClients;
 use super::corruption::{LogLoss, SparePages};
 use super::invariants::Invariants;
 use super::network::{InFlight, Packet};
@@ -47,6 +48,7 @@ pub(super) struct World {
     pub(super) finds_peers: bool,
     pub(super) heals_at: u64,
     pub(super) clients: Clients,
+    pub(super) state_clients: Option<StateClients>,
     pub(super) transactions: Transactions,
     /// No backup begins before this time.
     pub(super) backs_up_at: u64,
@@ -94,6 +96,7 @@ impl World {
             finds_peers: false,
             heals_at: 0,
             clients,
+            state_clients: None,
             transactions: Transactions::new(seed),
             backs_up_at: 0,
             last: 0,
@@ -160,7 +163,9 @@ impl World {
             leads |= shared.consensus.is_leading();
             ends.insert(raft.last);
         }
-        let is_quiet = self.clients.is_quiet() && self.transactions.waiting() == 0;
+        let is_quiet = self.clients.is_quiet()
+            && self.transactions.waiting() == 0
+            && self.state_clients.as_ref().is_none_or(StateClients::is_quiet);
         leads && ends.len() == 1 && self.clients.has_table() && is_quiet
     }
 
@@ -219,6 +224,7 @@ impl World {
         if self.random.chance(3) {
             self.nodes.iter().for_each(|node| self.invariants.audit(node, &self.clients));
         }
+        self.change_state(asked);
         self.let_in(asked);
         self.transact();
     }
@@ -303,6 +309,7 @@ impl World {
             self.count("kills amid a write");
             self.kill(at);
         }
+        self.check_state(at);
     }
 
     pub(super) fn kill(&mut self, at: usize) {
@@ -337,7 +344,12 @@ impl World {
             let member = other.parts.consensus.own();
             let member = member.expect("it runs");
             if members.get(&member.id).is_none_or(|listed| listed.node_id() != member.node_id()) {
-                let request = ChangeRequest::Join { member, cluster: None, may_replace: true };
+                let request = ChangeRequest::Join {
+                    member,
+                    cluster: None,
+                    may_replace: true,
+                    is_upgraded: true,
+                };
                 let (reply, _) = bounded(1);
                 inner.events.send(ConsensusEvent::Change { request, reply }).expect("it runs");
                 return;

@@ -8,8 +8,8 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     (
         "cdc",
         &[
-            "auth", "command", "db", "fields", "node", "os", "outbound", "backends", "proxy",
-            "stats", "storage", "text", "tls",
+            "auth", "command", "db", "fields", "memory", "node", "os", "outbound", "backends",
+            "proxy", "stats", "storage", "text", "tls",
         ],
     ),
     ("extensions", &["db", "node", "os", "storage"]),
@@ -79,8 +79,8 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     (
         "api",
         &[
-            "auth", "backup", "command", "db", "duration", "encrypt", "http", "memory", "restore",
-            "node", "stats", "os", "outbound", "text", "tls",
+            "auth", "backup", "cdc", "command", "db", "duration", "encrypt", "http", "memory",
+            "restore", "node", "stats", "os", "outbound", "text", "tls",
         ],
     ),
     ("auth", &["memory", "os", "text"]),
@@ -90,6 +90,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
             "api",
             "auth",
             "backup",
+            "cdc",
             "command",
             "db",
             "duration",
@@ -114,6 +115,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("proxy", &[]),
     ("manual", &[]),
     ("inspect", &["command", "raft", "storage"]),
+    ("settings", &["duration", "os", "raft", "size"]),
     ("size", &[]),
     ("stats", &[]),
     ("text", &[]),
@@ -170,6 +172,7 @@ pub(super) const UNSAFE: &[&str] = &[
     "db/capture/hooks.rs",
     "db/files/mapping.rs",
     "db/files/resident.rs",
+    "db/locks/virtual_table.rs",
     "db/run/vfs.rs",
     "db/run/checksum_vfs.rs",
     "db/write/draft/file.rs",

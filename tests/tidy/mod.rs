@@ -69,7 +69,11 @@ fn layers(path: &str, text: &str) -> Vec<Finding> {
                     item.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(item.len());
                 let named = &item[..end];
                 let is_module = LAYERS.iter().any(|(folder, _)| *folder == named);
-                if is_module && named != top && named != "util" && !allowed.contains(&named) {
+                if is_module
+                    && named != top
+                    && !["settings", "util"].contains(&named)
+                    && !allowed.contains(&named)
+                {
                     findings.push((number + 1, format!("{top} may not name {named}")));
                 }
             }

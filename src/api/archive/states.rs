@@ -30,7 +30,7 @@ use crate::restore::{ArchiveError, Moment, Step};
 use crate::util::stop::Stop;
 
 const NO_ARCHIVE: &str = "the leader keeps no archive: add \"log\": \"10s\" to the file of \
-    -auto-backup on every node";
+    -auto-backup on every node, or to that of quorlite backups add";
 
 pub(super) const LOCKED: &str = "the archive is encrypted, and the leader lacks the key. Use the \
     client with --identity, or give \"encrypt\" an \"identity_file\" with old and new keys";
@@ -58,8 +58,7 @@ pub(in crate::api) fn state(call: &mut RouteCall<'_, '_>) -> RouteResult {
 
 /// Answers as `/db/query` would have.
 pub(in crate::api) fn query(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    let (limits, form) =
-        (&call.api.settings.limits, ResultOptions::new(SqlEndpoint::Query, call.params));
+    let (limits, form) = (&call.api.limits(), ResultOptions::new(SqlEndpoint::Query, call.params));
     let body = call.body()?;
     let body::Submission { statements, payload, held } =
         call.parse(body, body::BodyFormat::JsonOrText)?;

@@ -13,6 +13,7 @@ use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
 use crate::api::params::{Params, QueryFlag};
 use crate::api::remote::{ForwardBody, ForwardKind};
+use crate::auth::{Needed, Permission};
 use crate::db::delta::{self, Checksums, Patched};
 use crate::db::lineage::{Lineage, TermRange};
 use crate::db::mirror::MirrorPosition;
@@ -143,6 +144,8 @@ pub(in crate::api) fn follow(call: &mut RouteCall<'_, '_>) -> RouteResult {
             }
             drop(steps);
             call.node.await_change(seen, left)?;
+            // The user may have lost the permission meanwhile.
+            call.api.authorize(call.request, Needed::All(&[Permission::Backup]))?;
             if !call.node.is_leader() {
                 return Ok(call.not_leader());
             }

@@ -125,7 +125,7 @@ fn take(call: &mut RouteCall<'_, '_>, start: &[u8], accept: Accept) -> Result<An
 /// What a loaded file descends from. Only scheduled backups need to know.
 pub(super) fn origin<'a>(call: &RouteCall<'a, '_>) -> Option<&'a Lineage> {
     let ancestors = &call.params.ancestors;
-    (call.api.settings.backups.is_some() || !ancestors.is_empty()).then_some(ancestors)
+    (call.api.backups().is_some() || !ancestors.is_empty()).then_some(ancestors)
 }
 
 /// Whether the body has only disallowed pragmas. A script with other statements skips them.

@@ -19,6 +19,7 @@ use super::peers::{MemberProbe, ProbeError};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::json::without_nulls;
 use crate::api::encode::reply;
+use crate::api::monitoring::differences::compare::differences;
 use crate::api::params::QueryFlag;
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::api::{Api, body};
@@ -41,24 +42,45 @@ pub(in crate::api) fn nodes(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let cluster = call.node.cluster();
     let is_shown = |member: &&Member| member.is_voter || call.has(QueryFlag::NonVoters);
     let shown: Vec<&Member> = cluster.members.values().filter(is_shown).collect();
-    let health = call.api.ask_members(&shown, &cluster, call.params.timeout());
-    let behind = behind(call.api, &health);
-    let described = shown.into_iter().map(|member| {
-        let mut node = describe(call.api, member, &cluster, health.get(member.id.as_str()));
-        let release = health.get(member.id.as_str()).and_then(|it| it.release.as_ref());
+    let nodes = probe(call.api, &shown, &cluster, call.params.timeout());
+    if !call.params.wants_node_list {
+        let by_id = shown.iter().zip(nodes).map(|(member, mut node)| {
+            node["quorlite_version"].take();
+            (member.id.clone(), without_nulls(node))
+        });
+        return Ok(call.json(&by_id.collect::<Value>()));
+    }
+    let found = differences(&call.api.ask_settings(&reachable(&shown, &nodes)));
+    Ok(call.json(&without_nulls(json!({
+        "nodes": nodes,
+        "superseded": call.node.superseded(),
+        "settings_differ": (!found.is_empty()).then_some(found),
+    }))))
+}
+
+/// Probes members, and describes them in the same order.
+pub(in crate::api) fn probe(
+    api: &Api,
+    members: &[&Member],
+    cluster: &Cluster,
+    timeout: Duration,
+) -> Vec<Value> {
+    let health = api.ask_members(members, cluster, timeout);
+    let behind = behind(api, &health);
+    let described = members.iter().map(|member| {
+        let health = health.get(member.id.as_str());
+        let mut node = describe(api, member, cluster, health);
         node["behind"] = json!(behind.get(&member.id));
-        if call.params.wants_node_list {
-            node["quorlite_version"] = json!(release);
-        }
-        (member.id.clone(), without_nulls(node))
+        node["quorlite_version"] = json!(health.and_then(|it| it.release.as_ref()));
+        without_nulls(node)
     });
-    let answer = if call.params.wants_node_list {
-        let nodes: Value = described.map(|(_, node)| node).collect();
-        without_nulls(json!({ "nodes": nodes, "superseded": call.node.superseded() }))
-    } else {
-        Value::Object(described.collect())
-    };
-    Ok(call.json(&answer))
+    described.collect()
+}
+
+/// The members that have answered a [`probe`].
+pub(in crate::api) fn reachable<'m>(members: &[&'m Member], probed: &[Value]) -> Vec<&'m Member> {
+    let answered = members.iter().zip(probed).filter(|(_, node)| node["reachable"] == true);
+    answered.map(|(member, _)| *member).collect()
 }
 
 /// Returns how many entries each member has yet to apply. For an unreachable member, the leader
@@ -299,6 +321,7 @@ pub(in crate::api) fn order(call: &RouteCall<'_, '_>, step: RecoveryCommand) -> 
     match plan {
         Ok(plan) => {
             fields["warning"] = json!(plan.warning);
+            fields["lost_settings"] = json!(plan.lost_settings);
             fields["file"] = json!(plan.file.map(|file| file.display().to_string()));
         }
         Err(why) if orders => return Ok(reply::text(409, &why.to_string())),

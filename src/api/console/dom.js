@@ -1,7 +1,7 @@
 // Builds elements. A string always becomes a text node, so nothing here can produce markup.
 
 /** @typedef {Node | string | false | null | undefined} Child */
-/** @typedef {"" | "good" | "warn" | "bad"} Tone */
+/** @typedef {"" | "neutral" | "good" | "warn" | "bad"} Tone */
 
 /** Long enough to read one sentence. */
 const TOAST_MS = 4000;
@@ -106,6 +106,13 @@ export function folded(summary, content) {
 export function table(label, heads, body, className = "") {
   const frame = { className: "scroll", tabIndex: 0, role: "group", ariaLabel: label };
   return el("div", frame, el("table", className, el("thead", {}, el("tr", {}, ...heads)), body));
+}
+
+/** @type {(label: string, heads: string[], lines: string[][]) => HTMLElement} */
+export function textTable(label, heads, lines) {
+  const rows = lines.map((cells) => el("tr", {}, ...cells.map((it) => el("td", {}, it))));
+  const titles = heads.map((it) => el("th", {}, it));
+  return table(label, titles, el("tbody", {}, ...rows));
 }
 
 /** @type {(viewBox: string, ...outlines: string[]) => SVGSVGElement} */

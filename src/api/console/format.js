@@ -27,16 +27,6 @@ export function duration(seconds) {
     : `${Math.floor(hours / 24)} d ${hours % 24} h`;
 }
 
-/** @type {Record<string, number>} */
-const UNITS = { h: 3600, m: 60, s: 1, ms: 0.001 };
-
-/**
- * Reads a duration of the server, such as 1h2m3.5s, to the millisecond.
- * @param {string} text
- */
-export const seconds = (text) =>
-  [...text.matchAll(/([\d.]+)(ms|[hms])/g)].reduce((sum, it) => sum + +it[1] * UNITS[it[2]], 0);
-
 /** @param {number | string} time */
 export const day = (time) => new Date(time).toLocaleDateString("en-GB", { dateStyle: "long" });
 

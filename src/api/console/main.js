@@ -22,6 +22,7 @@ import { restoreView } from "./views/restore.js";
 import { schemaView } from "./views/schema.js";
 import { statusView } from "./views/status.js";
 import { timelineView } from "./views/timeline.js";
+import { usersView } from "./views/users.js";
 
 /**
  * A view is built once, so its input and its uploads outlast a visit to another one.
@@ -41,6 +42,12 @@ const VIEWS = [
   },
   { name: "Backup", needs: ["backup"], build: backupView, icon: "M12 4v11m-5-5 5 5 5-5M4 20h16" },
   { name: "Restore", needs: ["load"], build: restoreView, icon: "M12 15V4M7 9l5-5 5 5M4 20h16" },
+  {
+    name: "Users",
+    needs: ["settings"],
+    build: usersView,
+    icon: "M12 4a4 4 0 0 0 0 8 4 4 0 0 0 0-8M4 20c2-6 14-6 16 0",
+  },
 ].map((view) => ({
   ...view,
   link: el("a", { href: `#${view.name.toLowerCase()}` }, icon(view.icon), view.name),
@@ -54,7 +61,7 @@ const isAllowed = ({ needs }) => needs.some((one) => may(one));
 
 /** @type {(view: { name: string, needs: string[] }) => View} */
 function forbidden({ name, needs }) {
-  const text = `It needs the permission ${needs.join(" or ")} in the users file.`;
+  const text = `It needs the permission ${needs.join(" or ")}.`;
   return { element: stack(heading(name), empty("You may not use this view", text)) };
 }
 

@@ -9,7 +9,7 @@ use super::backups::conditions;
 use super::call::{RouteCall, RouteResult};
 use super::dispatch;
 use super::encode::reply;
-use crate::auth::{Credentials, Needed, Permission, Verdict};
+use crate::auth::{Credentials, Needed, Permission, SETTINGS, SETTINGS_NAME, Verdict};
 use crate::backup::Board;
 use crate::http::{Reply, Request};
 
@@ -64,6 +64,7 @@ static FILES: &[(&str, &str)] = files![
     "views/schema.js",
     "views/status.js",
     "views/timeline.js",
+    "views/users.js",
 ];
 
 /// Serves every path that starts with `/console`.
@@ -99,16 +100,17 @@ fn file(name: &str, request: &Request<'_>) -> Option<Reply> {
 
 /// Says what the caller may do. The page cannot try it out, because a 401 opens a password prompt.
 fn session(call: &RouteCall<'_, '_>) -> Reply {
-    let (users, address) = (call.api.settings.users.as_ref(), call.request.peer.ip());
+    let (users, address) = (call.api.users(), call.request.peer.ip());
     let mut caller = Credentials::read(call.request.headers_named("Authorization"));
     // If everybody may use the console, nobody has verified the password yet.
     if !users.is_some_and(|users| matches!(users.identify(&caller, address), Verdict::Allowed)) {
         caller = Credentials::None;
     }
-    let granted = Permission::ALL.into_iter().filter(|&one| {
-        let verdict = users.map(|users| users.check(&caller, address, Needed::All(&[one])));
-        matches!(verdict, None | Some(Verdict::Allowed))
-    });
+    let may = |needed: Needed<'_>| {
+        users.is_none_or(|users| users.check(&caller, address, needed) == Verdict::Allowed)
+    };
+    let granted = Permission::ALL.into_iter().filter(|&one| may(Needed::All(&[one])));
+    let granted = granted.map(Permission::name).chain(may(SETTINGS).then_some(SETTINGS_NAME));
     let user = match &caller {
         Credentials::Basic { name, .. } => Some(String::from_utf8_lossy(name)),
         Credentials::None | Credentials::Malformed => None,
@@ -117,7 +119,7 @@ fn session(call: &RouteCall<'_, '_>) -> Reply {
     let session = json!({
         "user": user,
         "has_users": users.is_some(),
-        "permissions": granted.map(Permission::name).collect::<Vec<_>>(),
+        "permissions": granted.collect::<Vec<_>>(),
         "has_archive": call.api.settings.backups.as_ref().is_some_and(Board::has_archive),
         "is_alone": nodes.members.len() == 1,
         "has_leader": nodes.leader.is_some(),
@@ -128,8 +130,7 @@ fn session(call: &RouteCall<'_, '_>) -> Reply {
 /// Makes the browser ask for a password, even if everybody may use the console.
 fn sign_in(call: &RouteCall<'_, '_>) -> Reply {
     let caller = Credentials::read(call.request.headers_named("Authorization"));
-    let verdict =
-        call.api.settings.users.as_ref().map(|it| it.identify(&caller, call.request.peer.ip()));
+    let verdict = call.api.users().map(|it| it.identify(&caller, call.request.peer.ip()));
     verdict.and_then(|it| dispatch::enforce(&it).err()).unwrap_or_else(|| reply::empty(204))
 }
 

@@ -1,9 +1,9 @@
-// Lists the scheduled backups at each target, as the leader knows them.
+// Lists the targets and their backups, and takes those at once.
 
 import { json } from "./api.js";
-import { badge, card, el, empty, notice, row, table } from "./dom.js";
+import { badge, card, el, empty, notice, row, table, textTable } from "./dom.js";
 import { bytes, moment, number, sentence } from "./format.js";
-import { backupState, ofLeader } from "./health.js";
+import { ofLeader, problemLine } from "./health.js";
 
 /** @param {any} copy */
 function line({
@@ -38,7 +38,8 @@ function line({
 
 /** @returns {Promise<HTMLElement[]>} */
 export async function scheduledBackups() {
-  const leader = ofLeader(await json("overview"));
+  const overview = await json("overview");
+  const leader = ofLeader(overview);
   if (!leader) {
     const why = "Only a leader of release 0.3.0 or later has it. See the view Status.";
     return [notice("warn", "The list is unknown", why)];
@@ -46,10 +47,15 @@ export async function scheduledBackups() {
   /** @type {any[]} */
   const targets = leader.backups ?? [];
   if (targets.length === 0)
-    return [empty("The leader takes no backups", "The flag -auto-backup turns them on.")];
+    return [empty("The leader takes no backups", "Run quorlite backups add FILE.")];
+  /** @type {import("./health.js").Check[]} */
+  const checks = overview.doctor.checks;
   return targets.map((target) => {
     const { label, copies, kept, before_takeover } = target;
-    const { tone, state, detail, trouble } = backupState(target, leader.time);
+    const checkName = targets.length > 1 ? `Backups (${label})` : "Backups";
+    // After a takeover by another node, that is the only check.
+    const { tone, state, detail, problems } =
+      checks.find((it) => it.name === checkName) ?? checks[0];
     const heads = ["Taken", "File", "Size", "Entry", "State"].map((name) =>
       el("th", ["Size", "Entry"].includes(name) ? "number" : "", name),
     );
@@ -61,12 +67,40 @@ export async function scheduledBackups() {
         row(el("h3", {}, title), badge(tone, state)),
         el("p", "quiet", `At ${target.upload_destination}. ${detail}`),
       ),
-      trouble && notice(tone, sentence(trouble)),
+      problems.length > 0 && notice(tone, "It needs attention", ...problems.map(problemLine)),
       copies.length > 0 && table(title, heads, el("tbody", {}, ...copies.map(line))),
       copies.length < kept + before_takeover &&
         el("small", {}, `These are the newest ${copies.length}.`),
       before_takeover > 0 &&
         el("small", {}, "Copies from before the takeover stay until you delete them."),
     );
+  });
+}
+
+/** @type {Record<string, string>} */
+const SOURCES = { cluster: "the cluster", file: "this box's file", both: "both; the file counts" };
+
+export async function targetList() {
+  /** @type {{ targets: any[] }} */
+  const { targets } = await json("backups/targets");
+  const lines = targets.map((it) => [
+    it.label,
+    it.error ? `not run: ${it.error}` : it.every,
+    it.log ?? "off",
+    it.recipients.length > 0 ? "yes" : "no",
+    SOURCES[it.source],
+    it.place,
+  ]);
+  const heads = ["Target", "Schedule", "Archive", "Encrypted", "From", "Place"];
+  return [lines.length > 0 && card(textTable("Targets", heads, lines))];
+}
+
+export async function backUpNow() {
+  /** @type {{ targets: any[] }} */
+  const { targets } = await json("backups", { method: "POST" });
+  return targets.map(({ label, result, copy, error }) => {
+    if (error) return notice("bad", `Target ${label} has failed`, sentence(error));
+    const text = result === "taken" ? `Stored ${copy}.` : `Nothing has changed since ${copy}.`;
+    return notice("good", `Target ${label} is up to date`, text);
   });
 }

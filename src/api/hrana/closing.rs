@@ -77,7 +77,9 @@ pub(super) fn refuse_lost_state(steps: Vec<&mut SessionStep>, is_alone: bool) {
                 if pragma.value.map(is_on) == Some(has_recursive_triggers()) {
                     continue;
                 }
-                ("setting", "send it with the statements that need it, or set -recursive-triggers")
+                let way_out = "send it with the statements that need it, or change \
+                               -recursive-triggers with quorlite settings set";
+                ("setting", way_out)
             }
             (
                 StatementClass::Pragma,

@@ -24,6 +24,7 @@ use crate::db::session_step::ResultBudget;
 use crate::http::{Content, Reply};
 use crate::memory::Reservation;
 use crate::node::{ClientRequestState, SessionClient, SessionError};
+use crate::settings::Setting;
 
 /// JavaScript's client reads an error only if the type has no charset.
 const JSON: &str = "application/json";
@@ -162,7 +163,7 @@ fn caller<'a>(call: &RouteCall<'a, '_>) -> Result<HranaCaller<'a>, Reply> {
         return Err(reply::text(400, &format!("the header {name} is not supported")));
     }
     let (mut user, mut may) = (None, [true; 2]);
-    if let Some(users) = &api.settings.users {
+    if let Some(users) = api.users() {
         let given = Credentials::read(request.headers_named("Authorization"));
         let address = request.peer.ip();
         if given != Credentials::None {
@@ -173,7 +174,7 @@ fn caller<'a>(call: &RouteCall<'a, '_>) -> Result<HranaCaller<'a>, Reply> {
         may = [Permission::Query, Permission::Execute].map(check);
     }
     let [may_read, may_write] = may;
-    let limits = &api.settings.limits;
+    let limits = api.limits();
     let write_time_max = shorter(params.db_timeout, limits.write_time_max);
     let query_time_max = shorter(params.db_timeout, limits.query_time_max);
     let request_state = ClientRequestState {
@@ -192,11 +193,14 @@ fn caller<'a>(call: &RouteCall<'a, '_>) -> Result<HranaCaller<'a>, Reply> {
         has_committed: false,
         held: None,
     };
-    let foreign_keys = request.header(FOREIGN_KEYS).and_then(|setting| match setting {
-        "cluster" => Some(api.node.has_foreign_keys()),
-        "rows" if !api.node.has_foreign_keys() => None,
-        other => Some(other != "off"),
-    });
+    let foreign_keys = match request.header(FOREIGN_KEYS) {
+        Some("cluster") => Some(api.node.has_foreign_keys()),
+        Some("rows") if api.node.has_foreign_keys() => Some(true),
+        Some("rows") => None,
+        Some(other) => Some(other != "off"),
+        None if api.node.setting_values().is_on(Setting::SESSION_FOREIGN_KEYS) => None,
+        None => Some(false),
+    };
     let is_knex = request.header("User-Agent").is_some_and(|it| it.starts_with(KNEX_AGENT));
     Ok(HranaCaller {
         api,

@@ -4,7 +4,8 @@
 //!
 //! `/readyz?leader`: the node is ready, and a majority confirms that it leads.
 //!
-//! `/readyz?backup_max_age`: the last automatic backup is recent enough.
+//! `/readyz?backup_max_age`: the last automatic backup is recent enough, and no voter would take
+//! fewer backups than another.
 //! Only the leader takes backups, so a follower asks it for the age of the last one. The follower
 //! caches the response for a few seconds, because probes are frequent.
 
@@ -13,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use super::differences::compare::fewer_backups;
 use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
@@ -174,6 +176,10 @@ fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String>
     if let Err(why) = check_age(api, age_max, params.backup_target.as_deref()) {
         return Some(format!("[+]backup not ok: {why}"));
     }
+    let fewer = fewer_backups(&api.recent_settings(), params.backup_target.as_deref());
+    if let Some(first) = fewer.first() {
+        return Some(format!("[+]backup not ok: {}; {}", first.text, first.fix));
+    }
     report.push("[+]backup ok".to_owned());
     None
 }
@@ -198,7 +204,7 @@ pub(in crate::api) enum NoRecentBackup {
     NotConfigured,
     #[error("there is no verified backup of known age")]
     NoneVerified,
-    #[error("the file of -auto-backup has no target with the label {0}")]
+    #[error("the leader has no target with the label {0}")]
     NoTarget(String),
     #[error("target {0}: {1}")]
     At(String, Box<Self>),

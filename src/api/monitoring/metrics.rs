@@ -113,7 +113,7 @@ pub(in crate::api) fn metrics(call: &mut RouteCall<'_, '_>) -> RouteResult {
     for sample in samples(call.api) {
         push_metric(&mut text, sample);
     }
-    for (name, help, values) in call.api.settings.backups.iter().flat_map(Board::target_gauges) {
+    for (name, help, values) in call.api.backups().into_iter().flat_map(Board::target_gauges) {
         text += &format!("# HELP quorlite_{name} {help}\n# TYPE quorlite_{name} gauge\n");
         for (label, value) in values {
             let label = label.replace('\\', "\\\\").replace('"', "\\\"");
@@ -198,7 +198,7 @@ fn gauges(status: &Status, api: &Api) -> Vec<(&'static str, &'static str, u64)> 
 
 /// Returns the automatic backup gauges. Unknown ages are omitted, so alerts can test for absence.
 fn backups(api: &Api) -> Vec<(&'static str, &'static str, u64)> {
-    let Some(gauges) = api.settings.backups.as_ref().map(Board::gauges) else {
+    let Some(gauges) = api.backups().map(Board::gauges) else {
         return Vec::new();
     };
     let failures = u64::from(gauges.failures);

@@ -1,6 +1,8 @@
 //! The routes that report on the node.
 
 pub(super) mod activity;
+pub(super) mod differences;
+mod doctor;
 pub(super) mod health;
 pub(super) mod metrics;
 pub(super) mod overview;

@@ -53,12 +53,16 @@ fn tree(api: &Api) -> Value {
     put("os", operating_system());
     put("runtime", runtime());
     put("sessions", sessions(api));
+    put("settings_differ", json!(api.known_differences()));
     put("store", store(api, &status));
-    if let Some(backups) = &api.settings.backups {
+    if let Some(backups) = api.backups() {
         put("auto_backups", backups.status());
     }
     for (key, section) in os::lock(&api.sections).iter() {
-        put(key, section());
+        let section = section();
+        if !section.is_null() {
+            put(key, section);
+        }
     }
     let last_backup = api.last_backup.load(Ordering::Relaxed);
     if last_backup != 0 {
@@ -102,7 +106,7 @@ fn http(api: &Api) -> Value {
     let (waiting, waiting_max) = api.waiters.usage();
     without_nulls(json!({
         "watch": { "waiting": waiting, "waiting_max": waiting_max },
-        "auth": if api.settings.users.is_some() { "enabled" } else { "disabled" },
+        "auth": if api.users().is_some() { "enabled" } else { "disabled" },
         "bind_addr": api.settings.http_bind_address,
         "queue": { "_default": {
             "batch_size": queue.batch_size,
@@ -363,7 +367,7 @@ fn unix_moment(milliseconds: i64) -> String {
 }
 
 /// Formats a size in powers of 1024, such as `4.2 MB`.
-fn friendly(bytes: u64) -> String {
+pub(super) fn friendly(bytes: u64) -> String {
     const UNITS: &[&str] = &["KB", "MB", "GB", "TB"];
     let mut unit = "B";
     let mut tenths = bytes.saturating_mul(10);

@@ -11,10 +11,12 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use crate::api::forward::{Fate, LeaderClient, Outgoing, Passed, Terms, Upload};
+use crate::api::guards::limits::instructions;
 use crate::command::{Batch, Statement};
 use crate::db::outcome::StatementResult;
 use crate::http::{Content, Method, Reply};
 use crate::node::ProposeError;
+use crate::settings::Setting;
 use crate::stats::{self, Stat};
 use crate::util::error_code::ErrorCode;
 
@@ -57,8 +59,8 @@ pub(super) struct BatchSender {
     pub(super) remote: std::sync::Arc<LeaderClient>,
     pub(super) apply_timeout: Duration,
     pub(super) is_transaction: bool,
-    /// Instruction limit per statement; 0 means the default. A remote leader applies its own.
-    pub(super) instructions_max: u64,
+    /// This box's limit for a statement. A remote leader applies its own.
+    pub(super) write_time_max: Option<Duration>,
 }
 
 impl BatchSender {
@@ -74,12 +76,14 @@ impl BatchSender {
         {
             return result;
         }
+        let values = self.remote.node.setting_values();
+        let time_max = values.time_or(Setting::WRITE_TIMEOUT, self.write_time_max);
         let batch = Batch {
             statements,
             transaction: self.is_transaction,
             returns_rows: false,
             qualify_columns: false,
-            instructions_max: self.instructions_max,
+            instructions_max: time_max.map_or(0, instructions),
         };
         let node = &self.remote.node;
         let answer = stats::timed_write(|| node.execute(batch, payload, self.apply_timeout));

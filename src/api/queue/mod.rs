@@ -31,7 +31,6 @@ use self::deliver::{BatchSender, BatchWriteError, FailedStatement};
 use self::pending::{QueuedBatch, QueuedWriteError, WriteQueueItem};
 use super::Limits;
 use super::forward::LeaderClient;
-use super::guards::limits::instructions;
 use crate::command::{Statement, parse_statements};
 use crate::os;
 use crate::stats::{self, Stat};
@@ -117,9 +116,9 @@ pub(super) fn start(
         handed_on: OnceLock::new(),
         unwritten: AtomicU64::new(0),
     });
-    let instructions_max = limits.write_time_max.map_or(0, instructions);
+    let write_time_max = limits.write_time_max;
     let is_transaction = settings.transaction;
-    let delivery = BatchSender { remote, apply_timeout, is_transaction, instructions_max };
+    let delivery = BatchSender { remote, apply_timeout, is_transaction, write_time_max };
     let writer = QueueWriter {
         delivery,
         settings,

@@ -1,4 +1,4 @@
-//! The header `Idempotency-Key`, which makes a write happen once. `db::once` keeps the keys.
+//! The header `Idempotency-Key`, which makes a write happen once. `db::idempotency` keeps the keys.
 //!
 //! A server without keys would ignore the header. So a request that has it is forwarded and
 //! redirected to a path that such a server does not know.
@@ -12,8 +12,9 @@ use crate::api::encode::reply;
 use crate::api::params::QueryFlag;
 use crate::command::Batch;
 use crate::db::idempotency::{
-    AGE_SECONDS, ANSWER_BYTES_MAX, IdempotencyKey, KEY_RULE, SLOTS_MAX, SkipReason, TABLE, is_key,
+    AGE_SECONDS, ANSWER_BYTES_MAX, IdempotencyKey, KEY_RULE, SLOTS_MAX, SkipReason, is_key,
 };
+use crate::db::keys::PLAIN;
 use crate::http::{Reply, Request};
 
 const HEADER: &str = "Idempotency-Key";
@@ -103,7 +104,7 @@ pub(super) fn refused(skip_reason: &SkipReason) -> Reply {
         SkipReason::TableFull => {
             let why = format!(
                 "the {SLOTS_MAX} places for keys were all taken within {} hours: try later, or \
-                 forget the keys that no client will repeat, as in DELETE FROM {TABLE} WHERE at < \
+                 forget the keys that no client will repeat, as in DELETE FROM {PLAIN} WHERE at < \
                  unixepoch('now', '-1 hour')",
                 AGE_SECONDS / 3600
             );
@@ -118,7 +119,8 @@ pub(super) fn refused(skip_reason: &SkipReason) -> Reply {
             (413, why)
         }
         SkipReason::BadTable(why) => {
-            (409, format!("the table {TABLE} cannot keep keys ({why}): rename it or drop it"))
+            let advice = "rename it if it is yours, or else delete the rows that were changed";
+            (409, format!("the table {PLAIN} cannot keep keys ({why}): {advice}"))
         }
     };
     reply::text(status, &format!("nothing was written: {why}"))

@@ -129,7 +129,7 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
         return Ok(results(call, Answer { index: 0, outcomes: Vec::new() }, held, mode));
     }
     check_legacy(call.node, &statements)?;
-    let limits = &call.api.settings.limits;
+    let limits = call.api.limits();
     let batch = Batch {
         statements,
         transaction: call.has(QueryFlag::Transaction),
@@ -150,7 +150,7 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
         begin_by,
         client: Some((mode.started, call.gone())),
         key,
-        barrier_since: None,
+        ..WriteOptions::default()
     };
     let write = || call.node.execute_by(batch, &payload, wait_max, allowance, &terms);
     Ok(
@@ -178,7 +178,7 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
 
 /// The sender of an admitted write. If everybody may write, nobody has verified the name.
 fn writing_user(call: &RouteCall<'_, '_>) -> Option<String> {
-    let (users, needed) = (call.api.settings.users.as_ref()?, Needed::All(&[Permission::Execute]));
+    let (users, needed) = (call.api.users()?, Needed::All(&[Permission::Execute]));
     let anybody = users.check(&Credentials::None, call.request.peer.ip(), needed);
     if anybody != Verdict::Refused {
         return None;
@@ -212,7 +212,7 @@ pub(super) fn begin_read(
     mode: RequestMode,
 ) -> Result<Option<StartedRead>, Reply> {
     let RequestMode { form, level, started } = mode;
-    let limits = &call.api.settings.limits;
+    let limits = call.api.limits();
     let query = Query {
         statements: &statements,
         transaction: call.has(QueryFlag::Transaction),

@@ -35,7 +35,7 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 /// Limit of a result. It is held in memory, because its tag is sent before it.
 const RESULT_BYTES_MAX: usize = 16 << 20;
 
-/// The milliseconds since the database was replaced. A lock may then have a holder without a row.
+/// The milliseconds since a restore or a takeover may have taken the row of a lock from its holder.
 const REPLACED: &str = "X-QUORLITE-REPLACED";
 
 const UNCHANGED: u16 = 304;
@@ -163,7 +163,7 @@ fn run_once(
     };
     if status == 200 {
         reply = reply.with("ETag", tag).with("Cache-Control", "no-store");
-        let ago = call.node.replaced_ago().map(|ago| ago.as_millis().to_string());
+        let ago = call.node.locks_replaced_ago().map(|ago| ago.as_millis().to_string());
         reply.headers.extend(ago.map(|ago| (REPLACED, ago.into())));
     }
     Ok(call.served(reply::with_unapplied(reply, unapplied)))

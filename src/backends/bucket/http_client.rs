@@ -73,9 +73,9 @@ impl<'a> BucketRequest<'a> {
 }
 
 impl BucketHttpClient {
-    /// Fails if the CA certificates are unusable. `None` uses the system's.
+    /// `authorities` are CA certificates in PEM, or their file. `None` uses the system's.
     pub(in crate::backends) fn new(
-        authorities: Option<PathBuf>,
+        authorities: Option<String>,
         purpose: &BackendPurpose,
         stop: &Stop,
     ) -> Result<Self, ConfigError> {
@@ -83,7 +83,13 @@ impl BucketHttpClient {
             BackendPurpose::Restore(timeout) => (*timeout, false),
             BackendPurpose::Backup(_) | BackendPurpose::Archive => (IDLE_TIMEOUT, true),
         };
-        let trust = tls::Trust { authorities, ..Default::default() };
+        let layer = match authorities {
+            Some(text) if tls::is_pem(&text) => tls::Layer::trusting(&text),
+            path => {
+                let authorities = path.map(PathBuf::from);
+                tls::Layer::new(&tls::Trust { authorities, ..Default::default() })
+            }
+        };
         let config = outbound::config()
             .timeout_resolve(Some(CONNECT_MAX))
             .timeout_connect(Some(CONNECT_MAX))
@@ -91,7 +97,7 @@ impl BucketHttpClient {
             .timeout_per_read(Some(stall_timeout))
             .timeout_per_write(Some(stall_timeout))
             .build();
-        let agent = outbound::agent(config, &trust).map_err(ConfigError::rule)?;
+        let agent = outbound::agent_with(config, layer.map_err(ConfigError::rule)?);
         Ok(Self { agent, stall_timeout, rereads, stop: stop.clone() })
     }
 

@@ -42,7 +42,7 @@ const UNFINISHED: &str = ".upload-";
 const PROBE: &str = "touch";
 
 /// rqlite's name for the file that describes the newest backup.
-const METADATA: &str = "METADATA.json";
+pub(crate) const METADATA: &str = "METADATA.json";
 
 /// Permissions of backups, which are as sensitive as the database.
 const MODE: u32 = 0o600;
@@ -258,7 +258,8 @@ impl StorageBackend for FolderBackend {
         })?;
         let probe = self.unfinished(PROBE);
         let file = self.write(&probe, &mut io::empty())?;
-        fs::remove_file(&probe)?;
+        // Another node that probes the same folder may have taken it for a leftover.
+        durable::unlink(&probe)?;
         drop(file);
         disk.warn_if_unsafe();
         Ok(())

@@ -3,7 +3,7 @@
 //! The key file of a service account signs the request for a token (RFC 7523).
 //! No message quotes the file, because it holds the private key.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 
 use super::failure;
-use super::settings::{GcsSettings, encode, is_url};
+use super::settings::{AccountKey, GcsSettings, encode, is_url};
 use crate::backends::BackendPurpose;
 use crate::backends::bucket::{BucketError, BucketHttpClient, BucketRequest, BucketResponse};
 use crate::fields::{ConfigError, Fields};
@@ -171,12 +171,18 @@ pub(super) enum AccountKeyError {
         "credentials_path {} must be the JSON key of a service account, but {}", .0.display(), .1
     )]
     Invalid(PathBuf, &'static str),
+    #[error("credentials must be the JSON key of a service account, but {0}")]
+    Given(&'static str),
     #[error(transparent)]
     Signing(#[from] CannotSign),
 }
 
 impl ServiceAccount {
-    pub(super) fn read(path: &Path) -> Result<Self, AccountKeyError> {
+    pub(super) fn read(key: &AccountKey) -> Result<Self, AccountKeyError> {
+        let path = match key {
+            AccountKey::File(path) => path.as_path(),
+            AccountKey::Given(text) => return Self::parse(text).map_err(AccountKeyError::Given),
+        };
         let unreadable = |error| AccountKeyError::Unreadable(path.to_owned(), error);
         let file = fs::metadata(path).map_err(unreadable)?;
         let account = if file.is_file() && file.len() <= FILE_BYTES_MAX {

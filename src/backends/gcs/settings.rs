@@ -23,20 +23,30 @@ pub(super) struct GcsSettings {
     pub(super) bucket: String,
     /// A leading slash is part of a key, as in rqlite.
     pub(super) keys: ObjectKeys,
-    /// The key file of the service account.
-    pub(super) credentials: PathBuf,
+    pub(super) credentials: AccountKey,
     /// CA certificates to verify the service with; `None` uses the system's.
-    pub(super) authorities: Option<PathBuf>,
+    pub(super) authorities: Option<String>,
+}
+
+/// The JSON key of the service account.
+#[derive(Clone)]
+pub(super) enum AccountKey {
+    File(PathBuf),
+    Given(String),
 }
 
 impl GcsSettings {
     pub(super) fn new(mut sub: Fields) -> Result<Self, ConfigError> {
         let endpoint = sub.non_empty_text("endpoint")?;
         let project = sub.non_empty_text("project_id")?;
-        let authorities = sub.non_empty_text("ca_cert")?.map(PathBuf::from);
+        let authorities = sub.non_empty_text("ca_cert")?;
         let bucket = sub.required_text("bucket")?;
         let path = sub.required_text("name")?;
-        let credentials = sub.required_text("credentials_path")?.into();
+        let credentials = match sub.take("credentials") {
+            Some(key) => AccountKey::Given(key.to_string()),
+            None => AccountKey::File(sub.required_text("credentials_path")?.into()),
+        };
+        forbid(sub.take("credentials_path").is_some(), "give credentials or its path, not both")?;
         sub.finish()?;
         let endpoint = endpoint.as_deref().unwrap_or(ENDPOINT).trim_end_matches('/').to_owned();
         let rule = "endpoint must be like https://HOST[:PORT] or http://HOST[:PORT]";

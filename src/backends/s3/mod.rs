@@ -22,3 +22,4 @@ mod upload;
 mod xml;
 
 pub(super) use client::S3Client;
+pub(crate) use settings::{S3_REGION_DEFAULT, s3_region_in_environment};

@@ -18,8 +18,7 @@ use crate::text;
 const PLAIN: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
-/// The default region.
-const REGION: &str = "us-east-1";
+pub(crate) const S3_REGION_DEFAULT: &str = "us-east-1";
 
 /// The location and credentials of a bucket.
 #[derive(Clone, Debug)]
@@ -30,7 +29,7 @@ pub(super) struct S3Settings {
     /// `None` uses the environment or the credentials file.
     credentials: Option<S3Credentials>,
     /// CA certificates to verify the service with; `None` uses the system's.
-    pub(super) authorities: Option<PathBuf>,
+    pub(super) authorities: Option<String>,
 }
 
 impl S3Settings {
@@ -42,7 +41,7 @@ impl S3Settings {
         let name = sub.required_text("bucket")?;
         let path = sub.required_text("path")?;
         let wants_path_style = sub.flag("force_path_style")?.unwrap_or_default();
-        let authorities = sub.non_empty_text("ca_cert")?.map(PathBuf::from);
+        let authorities = sub.non_empty_text("ca_cert")?;
         sub.finish()?;
         let rule = "access_key_id and secret_access_key must both be given, or neither";
         forbid(id.is_some() != secret.is_some(), rule)?;
@@ -51,11 +50,9 @@ impl S3Settings {
         let path = path.trim_start_matches('/').to_owned();
         let rule = "path must end with the name of the copy, not with a slash";
         forbid(path.is_empty() || path.ends_with('/'), rule)?;
-        let variable = |name| std::env::var(name).ok().filter(|text: &String| !text.is_empty());
         let region = region
-            .or_else(|| variable("AWS_REGION"))
-            .or_else(|| variable("AWS_DEFAULT_REGION"))
-            .unwrap_or_else(|| REGION.to_owned());
+            .or_else(s3_region_in_environment)
+            .unwrap_or_else(|| S3_REGION_DEFAULT.to_owned());
         let bucket = bucket(&endpoint, region, name, wants_path_style)?;
         let keys = ObjectKeys { bucket: format!("s3://{}", bucket.name()), path };
         Ok(Self { bucket, keys, credentials, authorities })
@@ -73,6 +70,11 @@ impl S3Settings {
     pub(super) fn copy_source(&self, key: &str) -> String {
         format!("{}/{}", self.bucket.name(), utf8_percent_encode(key, PLAIN))
     }
+}
+
+pub(crate) fn s3_region_in_environment() -> Option<String> {
+    let variable = |name| std::env::var(name).ok().filter(|text: &String| !text.is_empty());
+    variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"))
 }
 
 fn bucket(

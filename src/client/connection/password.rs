@@ -11,6 +11,7 @@ use rustix::termios::{self, LocalModes, OptionalActions, Termios};
 use super::settings::UserAndPassword;
 use crate::client::failure::{Failure, Status};
 use crate::client::interrupt;
+use crate::client::terminal::warn;
 use crate::text::Utf8;
 
 /// Maximum length of a password line. A longer line suggests the wrong file.
@@ -51,7 +52,11 @@ pub(super) fn complete(
 
 fn read(path: &Path) -> Result<String, Failure> {
     let what = || format!("cannot read the password from {}", path.display());
-    File::open(path).and_then(first_line).map_err(|error| Failure::local(what(), &error))
+    let read = File::open(path).and_then(first_line);
+    if read.as_ref().is_ok_and(String::is_empty) {
+        warn(format_args!("{} holds no password: its first line is empty", path.display()));
+    }
+    read.map_err(|error| Failure::local(what(), &error))
 }
 
 /// Reads the first line, without its line ending.

@@ -5,10 +5,12 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `row` | the lock in the database |
+//! | `row` | the lock on the server |
+//! | `list` | the command `locks` |
 //! | `guard` | the process that runs the command |
 
 pub(super) mod guard;
+pub(super) mod list;
 mod row;
 
 use std::ffi::OsString;
@@ -161,6 +163,21 @@ impl HeldLock {
         matches!(looked, Ok((_, Some(age))) if self.renewed + age <= uptime())
     }
 
+    /// `None` if another attempt may succeed. A refusal would come again, so it ends the run.
+    fn clock_or_release(
+        &self,
+        session: &mut Session,
+    ) -> Result<Option<(i64, Option<Duration>)>, Failure> {
+        match self.claim.clock(session, self.claim.lease / 8) {
+            Err(failure) if !failure.is_retryable() => {
+                self.release(session);
+                let text = format!("the command was not run, because a read has failed: {failure}");
+                Err(Failure { text, ..failure })
+            }
+            answer => Ok(answer.ok()),
+        }
+    }
+
     fn renew_if_due(&mut self, session: &mut Session) {
         let is_due = uptime() >= self.renewed + self.claim.lease / 3 || self.is_in_doubt(session);
         let sent = uptime();
@@ -248,18 +265,21 @@ impl LockCommand {
             }
         };
         let mut held = HeldLock { claim, fence, renewed, renewal_error: None };
-        // A restore takes the row away from a holder, which needs a moment to learn that.
+        // A takeover, or a restore under 0.4.0, takes the row from a holder that learns it late.
         let mut start = None;
         while uptime() < held.end() && start.is_none_or(|start| uptime() < start) {
             if start.is_none()
-                && let Ok((_, replaced)) = held.claim.clock(session, self.lease / 8)
+                && let Some((_, replaced)) = held.clock_or_release(session)?
             {
                 let rest = replaced.map(|age| self.lease.saturating_sub(age)).unwrap_or_default();
                 start = Some(uptime() + rest);
                 if rest.is_zero() {
                     break;
                 }
-                session.terminal.remark("quorlite: the database was just restored, so a holder may still run; waiting for its lease");
+                session.terminal.remark(
+                    "quorlite: there was just a restore or a takeover, so a holder may still run; \
+                     waiting for its lease",
+                );
             }
             sleep(RETRY_AFTER);
             held.renew_if_due(session);
@@ -325,8 +345,7 @@ impl LockCommand {
     }
 
     fn state(&self, row: Option<&LockRow>) -> String {
-        let holder =
-            row.and_then(|row| row.holder.as_deref()?.rsplit_once(' ')?.0.rsplit_once(' '));
+        let holder = row.and_then(|row| row::host_and_process(row.holder.as_deref()?));
         let state = holder.map_or("kept after a run (--at-least)".to_owned(), |(host, process)| {
             format!("held by process {process} on {host}")
         });

@@ -14,11 +14,8 @@ use crate::client::failure::Failure;
 use crate::client::results::{ResponseBody, StatementReply};
 use crate::client::session::Session;
 use crate::client::sql::WatchRequest;
+use crate::db::locks::CREATE;
 use crate::os;
-
-const CREATE: &str = "CREATE TABLE IF NOT EXISTS quorlite_locks(name TEXT PRIMARY KEY, \
-    holder TEXT, token TEXT NOT NULL, fence INTEGER NOT NULL, lease INTEGER NOT NULL, \
-    renewed INTEGER NOT NULL, kept_until INTEGER NOT NULL) WITHOUT ROWID";
 
 /// The leader's clock in milliseconds.
 const NOW: &str = "CAST(unixepoch('subsec') * 1000 AS INTEGER)";
@@ -26,7 +23,7 @@ const NOW: &str = "CAST(unixepoch('subsec') * 1000 AS INTEGER)";
 const SELECT_ROW: &str = "SELECT json_object('holder', holder, 'token', token, 'lease', lease, \
     'renewed', renewed, 'kept_until', kept_until) FROM quorlite_locks WHERE name = ?";
 
-/// The milliseconds since a file has replaced the leader's database.
+/// The milliseconds since a restore or a takeover may have taken rows away.
 const REPLACED_HEADER: &str = "x-quorlite-replaced";
 
 /// The times are in milliseconds, by the leader's clock.
@@ -116,7 +113,7 @@ impl LockClaim {
         value(&ResponseBody::of(response, SideEffect::None)?)
     }
 
-    /// Returns the leader's clock, and how long ago its database was replaced.
+    /// Returns the leader's clock, and how long ago its locks were replaced.
     pub(super) fn clock(
         &self,
         session: &mut Session,
@@ -152,10 +149,40 @@ pub(super) fn next(
     Ok(Some(row.map_err(bad)?))
 }
 
+/// A lock that is held or kept. The times are in milliseconds.
+#[derive(Deserialize)]
+pub(super) struct ListedLock {
+    pub(super) name: String,
+    pub(super) holder: Option<String>,
+    pub(super) fence: i64,
+    pub(super) lease: u64,
+    /// Since its last renewal.
+    pub(super) age: u64,
+    /// The rest of `--at-least`.
+    pub(super) kept: u64,
+}
+
+pub(super) fn list(session: &mut Session) -> Result<Vec<ListedLock>, Failure> {
+    let sql = format!(
+        "SELECT json_group_array(json_object('name', name, 'holder', holder, 'fence', fence, \
+         'lease', lease, 'age', max({NOW} - renewed, 0), 'kept', max(kept_until - {NOW}, 0)) \
+         ORDER BY name) FROM quorlite_locks WHERE holder NOTNULL OR kept_until > {NOW}"
+    );
+    let body = json!([sql]).to_string();
+    let response = session.client.post("db/query", body.as_bytes(), SideEffect::None)?;
+    let text = absent_as_none(value::<String>(&ResponseBody::of(response, SideEffect::None)?))?;
+    serde_json::from_str(text.as_deref().unwrap_or("[]"))
+        .map_err(|error| Failure::refused(format!("a row in quorlite_locks is odd: {error}")))
+}
+
+pub(super) fn host_and_process(holder: &str) -> Option<(&str, &str)> {
+    holder.rsplit_once(' ')?.0.rsplit_once(' ')
+}
+
 /// The row, if there is one.
 pub(super) type ObservedRow = Option<LockRow>;
 
-/// The table appears with the first lock, and a restore may take it away.
+/// The table appears with the first lock. Under release 0.4.0, a restore may take it away.
 fn absent_as_none<T>(found: Result<Option<T>, Failure>) -> Result<Option<T>, Failure> {
     match found {
         Err(failure) if failure.text.starts_with("no such table") => Ok(None),

@@ -12,6 +12,7 @@ use super::raw;
 use crate::client::connection::{CallBody, ClientCall, SideEffect};
 use crate::client::failure::{Failure, Status};
 use crate::client::session::{self, Session};
+use crate::client::terminal::warn;
 use crate::client::values::{BadValue, read_duration};
 
 /// Lists the members, with a short timeout for nodes that are down.
@@ -232,6 +233,9 @@ impl RejoinCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         plan(session, "rejoin")?;
         let accepted = start_and_wait(session, "rejoin", self.wait_option.wait)?;
+        if let Some(lost) = accepted["lost_settings"].as_str() {
+            warn(lost);
+        }
         let id = raw(&accepted["id"]);
         session.terminal.remark(format_args!("node {id} has rejoined; its former data is in"));
         Ok(writeln!(session.output, "{}", raw(&accepted["file"]))?)

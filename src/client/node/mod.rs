@@ -3,17 +3,20 @@
 //! | file       | commands                                                      |
 //! |------------|---------------------------------------------------------------|
 //! | reports    | status, nodes, leader, ready                                  |
+//! | doctor     | doctor                                                        |
 //! | membership | remove, promote, demote, stepdown, snapshot, takeover, rejoin |
 //! | scrub      | scrub, repair                                                 |
 
+mod doctor;
 mod membership;
 mod reports;
 mod scrub;
 
+pub(super) use doctor::DoctorCommand;
 pub(super) use membership::{
     RejoinCommand, RemoveCommand, RoleCommand, SnapshotCommand, StepdownCommand, TakeoverCommand,
 };
-pub(super) use reports::{LeaderCommand, NodesCommand, ReadyCommand, StatusCommand};
+pub(super) use reports::{LeaderCommand, NodesCommand, ReadyCommand, StatusCommand, write_aligned};
 pub(super) use scrub::{RepairCommand, ScrubCommand};
 
 use serde_json::Value;

@@ -70,7 +70,10 @@ impl NodesCommand {
             Some(why) => [Some(format!("warning: {why}")), None, None],
             None => [warning(&nodes), unreachable_replicas(&nodes), bad_disks(&nodes)],
         };
-        let alarms: Vec<String> = nodes.iter().filter_map(lost_writes).collect();
+        let mut alarms: Vec<String> = nodes.iter().filter_map(lost_writes).collect();
+        for found in response["settings_differ"].as_array().into_iter().flatten() {
+            alarms.push(format!("warning: {}; {}", raw(&found["text"]), raw(&found["fix"])));
+        }
         nodes.retain(|node| self.all || node["voter"] != false);
         let output = &mut session.output;
         match self.format {
@@ -140,10 +143,18 @@ fn write_table(output: &mut dyn Write, nodes: &[Value]) -> Result<(), Failure> {
             row.push(cell);
         }
     }
+    write_aligned(output, &rows)
+}
+
+/// Writes rows of equal length in columns.
+pub(in crate::client) fn write_aligned(
+    output: &mut dyn Write,
+    rows: &[Vec<String>],
+) -> Result<(), Failure> {
     let width = |column: usize| rows.iter().map(|row| row[column].width()).max().unwrap_or(0);
     let padded =
         |(at, cell): (usize, &String)| cell.clone() + &" ".repeat(width(at) - cell.width() + 2);
-    for row in &rows {
+    for row in rows {
         writeln!(output, "{}", row.iter().enumerate().map(padded).collect::<String>().trim_end())?;
     }
     Ok(())

@@ -18,6 +18,6 @@ mod targets;
 
 pub(super) use files::scratch_in;
 pub(super) use moment::PastStateOptions;
-pub(super) use search::ArchiveOptions;
+pub(super) use search::{ASK_EVERY, ArchiveOptions, WAIT_MAX};
 pub(super) use state::PastState;
 pub(super) use targets::targets;

@@ -1,6 +1,7 @@
 //! `--from` and `--timeline`: chooses a timeline at the targets, and finds a moment in it.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde_json::Value;
 
@@ -11,8 +12,15 @@ use crate::client::history::warn_of_shared_entry;
 use crate::client::session::Session;
 use crate::client::terminal::warn;
 use crate::client::{live_cluster, private_folder};
+use crate::os;
 use crate::restore::{Archive, ArchiveError, ArchiveSet, Moment, TargetLocation, TimelineOptions};
 use crate::util::stop::Stop;
+
+/// How long the archive may take to get an entry. It is six times the usual interval of `log`.
+pub(in crate::client) const WAIT_MAX: Duration = Duration::from_mins(1);
+
+/// How often the archive is looked at meanwhile. Each look is a few requests to the target.
+pub(in crate::client) const ASK_EVERY: Duration = Duration::from_millis(250);
 
 /// The options that name an archive.
 #[derive(Debug, clap::Args)]
@@ -130,14 +138,46 @@ impl ArchiveOptions {
         moment: Moment,
         session: &mut Session,
     ) -> Result<(PastState, bool), Failure> {
-        let (archive, terminal) = (self.open(moment, session)?, session.terminal);
+        let (mut archive, terminal) = (self.open(moment, session)?, session.terminal);
         let _waiting = terminal.spinner("searching the archive");
         let was_idle =
             |entry, time| live_cluster::was_idle(&archive, entry, time, &mut session.client);
-        let (point, is_end) = archive.locate_confirmed(moment, was_idle)?;
+        let mut found = archive.locate_confirmed(moment, was_idle);
+        if moment == Moment::Latest && await_copy_of_load(&archive, session)? {
+            archive = self.open(moment, session)?;
+            found = archive.locate_confirmed(moment, |_, _| false);
+        }
+        let (point, is_end) = found?;
         let is_named = self.timeline.is_some();
         Ok((PastState { archive, point, terminal, is_named, unarchived: None }, is_end))
     }
+}
+
+/// The log cannot be followed across a load, so this waits for the copy that the leader takes after
+/// one. Returns whether the target now has such a copy that `archive` does not know.
+fn await_copy_of_load(archive: &Archive, session: &mut Session) -> Result<bool, Failure> {
+    let (mut fresh, deadline) = (archive.clone(), os::now() + WAIT_MAX);
+    // If the index cannot be read again, the search has the better message.
+    if fresh.catch_up().is_err() || fresh.load_since(archive.last_copied() + 1).is_none() {
+        return Ok(false);
+    }
+    while let Some(load) = fresh.load_since(fresh.last_copied() + 1) {
+        // A lost cluster takes no copy.
+        let page = live_cluster::archive_page(1, &mut session.client);
+        if !page.is_ok_and(|page| live_cluster::writes_timeline(&page, &fresh)) {
+            return Ok(false);
+        }
+        if os::now() > deadline {
+            return Err(Failure::not_ready(format!(
+                "entry {load} has replaced the database, and the leader has not stored its copy \
+                 yet. See quorlite status auto_backups on the leader, and try again. --before \
+                 {load} gives the state before it"
+            )));
+        }
+        std::thread::sleep(ASK_EVERY);
+        fresh.catch_up()?;
+    }
+    Ok(true)
 }
 
 /// The command that is running, as a shell takes it. It leaves out passwords.

@@ -12,7 +12,7 @@ use super::buffer::EventBuffer;
 use super::ddl::{TableSummaries, may_change};
 use super::event::{self, CapturedTable};
 use super::hooks::{self, ChangeObserver, RowChange, TransactionEvent};
-use crate::db::idempotency;
+use crate::db::keys;
 use crate::db::run::raw;
 use crate::db::run::schema::SchemaSummary;
 use crate::db::sql::class::StatementClass;
@@ -122,7 +122,8 @@ impl ChangeRecorder {
 
     fn describe(&self, connection: &Connection, name: &str) -> Result<Option<CapturedTable>> {
         // The stored answers of idempotency keys are not application data.
-        if name.starts_with("sqlite_") || name == idempotency::TABLE || !(self.wanted.table)(name) {
+        let holds_keys = keys::NAMES.contains(&name) && keys::tables(connection)?.contains(&name);
+        if name.starts_with("sqlite_") || holds_keys || !(self.wanted.table)(name) {
             return Ok(None);
         }
         let (mut is_shadow, mut has_rowid) = (false, true);

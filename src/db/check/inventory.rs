@@ -8,14 +8,12 @@ use std::io::Read as _;
 use std::path::Path;
 
 use super::load::{self, LoadError};
-use crate::db::export::dump::literal::quote_name;
 use crate::db::export::dump::{ShadowTables, lossy};
 use crate::db::files::header::{DatabaseHeader, HEADER_BYTES, TextEncoding};
 use crate::db::sql::scan;
+use crate::db::{keys, locks};
 
-/// Selects the schema, without SQLite's internal tables. Shadow tables are included.
-pub const SCHEMA_SQL: &str = "SELECT type, name, tbl_name, sql FROM sqlite_schema \
-     WHERE sql IS NOT NULL AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY name, type";
+pub use crate::db::schema::queries::{SCHEMA_SQL, count_sql};
 
 /// The header fields of a database.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,11 +45,6 @@ pub struct Element {
     pub sql: String,
     /// The row count. `None` for non-tables and unreadable virtual tables.
     pub rows: Option<u64>,
-}
-
-/// The SQL that counts the rows of a table.
-pub fn count_sql(table: &str) -> String {
-    format!("SELECT count(*) FROM main.{}", quote_name(table))
 }
 
 /// Reads the header of a database file.
@@ -107,10 +100,12 @@ pub fn elements(path: &Path) -> Result<Vec<Element>, LoadError> {
     Ok(elements)
 }
 
-/// Removes the shadow tables from the result of [`SCHEMA_SQL`].
+/// Removes the shadow tables, the idempotency keys and the locks from the result of [`SCHEMA_SQL`].
 pub(crate) fn remove_shadows(elements: &mut Vec<Element>) {
     let shadows = ShadowTables::of(elements.iter().map(|element| (&element.name, &element.sql)));
     elements.retain(|element| element.kind != "table" || !shadows.has(&element.name));
+    let of_locks = locks::definition();
+    elements.retain(|element| !keys::is_definition(&element.sql) && element.sql != of_locks);
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use crate::db::export::dump::literal::literal_of;
 use crate::db::schema::{KeyPart, TableInfo};
 
 /// Keys kept as examples of each kind of difference. They fit on a line or two.
-const KEYS_MAX: usize = 5;
+pub(in crate::db) const KEYS_MAX: usize = 5;
 
 /// Characters kept of such a key. It is enough for a UUID or an email address.
 const KEY_CHARACTERS_MAX: usize = 60;

@@ -250,7 +250,8 @@ impl Marked {
         (pages, database_pages): (Vec<(u32, u32)>, u32),
     ) {
         if let Ok(checksum) = self.checksum_after(&FrameSummary { pages, database_pages }) {
-            let mark = Mark { standing: standing.clone(), ..self.mark.clone() };
+            let mut mark = Mark { standing: standing.clone(), ..self.mark.clone() };
+            mark.standing.shorten_cluster_state(&self.mark.standing);
             spare_mark::append(&self.folder, &mark.to_text(Some(checksum)));
         }
     }

@@ -25,6 +25,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::mark::Standing;
 use crate::command::Stamp;
 use crate::raft::EntryId;
+use crate::util::injected_bug::{InjectedBug, planted};
 
 /// More than half a year of daily restarts. A term range takes about 18 bytes in each mark, and in
 /// each backup's record in a catalogue.
@@ -202,7 +203,11 @@ impl Standing {
 
     /// Takes the body of a membership entry.
     pub(crate) fn set_membership(&mut self, membership: &str) {
+        let state = self.cluster_state();
         self.edit_lineage(Some(membership), |_| ());
+        if !planted(InjectedBug::MembersDropState) {
+            self.set_cluster_state(&state);
+        }
     }
 
     /// Makes `id` the last entry that changed data.

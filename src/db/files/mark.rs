@@ -34,6 +34,12 @@ pub(super) const NAME_AFTER: &str = ".sqlite";
 /// Version of the file format.
 const VERSION: u64 = 1;
 
+/// The version of a mark with a cluster state, which release 0.4.0 would drop.
+const VERSION_WITH_STATE: u64 = 2;
+
+/// Makes that release refuse a snapshot with a cluster state.
+const PREFIX_WITH_STATE: &[u8] = b"version 2 ";
+
 /// Maximum size of a mark. A membership of a thousand nodes needs a tenth of this.
 const BYTES_MAX: u64 = 4 << 20;
 
@@ -59,7 +65,8 @@ pub struct Standing {
     pub changed_seed: u64,
     /// The last applied timestamp, in Unix milliseconds. It is the lower bound for new stamps.
     pub clock: i64,
-    /// The membership as of `applied`, as a JSON object. The lineage is one of its keys.
+    /// The membership as of `applied`, as a JSON object. The lineage is one of its keys. Another
+    /// is the cluster state, which holds secrets.
     pub membership: String,
     /// The settings as of `applied`.
     pub settings: Settings,
@@ -135,12 +142,14 @@ impl Standing {
         let mut value = json!(self);
         // The receiver decides this for its own log.
         value.as_object_mut().expect("a struct is an object").remove("begins_log");
-        value.to_string().into_bytes()
+        let prefix = if self.has_cluster_state() { PREFIX_WITH_STATE } else { b"" };
+        [prefix, value.to_string().as_bytes()].concat()
     }
 
     /// Parses the output of [`Standing::encode`]. Returns `None` for invalid input.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        serde_json::from_slice(bytes).ok()
+        let json = bytes.strip_prefix(PREFIX_WITH_STATE).unwrap_or(bytes);
+        serde_json::from_slice(json).ok().filter(Self::is_cluster_state_readable)
     }
 }
 
@@ -218,7 +227,8 @@ impl Mark {
     pub(in crate::db) fn to_text(&self, checksum: Option<DatabaseChecksum>) -> String {
         // `json!` sorts the keys, as every release has written them.
         let mut value = json!(self);
-        value["version"] = json!(VERSION);
+        value["version"] =
+            json!(if self.standing.has_cluster_state() { VERSION_WITH_STATE } else { VERSION });
         value["seal"] = json!(checksum.map(|checksum| checksum.0));
         let line = value.to_string();
         let sum = crc32c::crc32c(line.as_bytes());
@@ -236,15 +246,17 @@ impl Mark {
         }
         let value: Value = serde_json::from_str(line)?;
         match value["version"].as_u64() {
-            Some(VERSION) => {}
+            Some(VERSION | VERSION_WITH_STATE) => {}
             Some(later) => return Err(BadMark::Newer(later)),
             None => return Err(BadMark::NoVersion),
         }
-        let is_inside =
-            |mark: &Self| mark.undo.iter().chain([&mark.database]).all(|name| is_file_name(name));
+        let is_usable = |mark: &Self| {
+            mark.undo.iter().chain([&mark.database]).all(|name| is_file_name(name))
+                && mark.standing.is_cluster_state_readable()
+        };
         let checksum = value["seal"].as_u64().map(DatabaseChecksum);
         Ok((
-            Self::deserialize(value).ok().filter(is_inside).ok_or(BadMark::MissingField)?,
+            Self::deserialize(value).ok().filter(is_usable).ok_or(BadMark::MissingField)?,
             checksum,
         ))
     }

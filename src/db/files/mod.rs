@@ -2,6 +2,7 @@
 
 pub mod checkpoint;
 pub(super) mod checksum;
+pub(crate) mod cluster_state;
 pub(super) mod header;
 pub(super) mod healing;
 pub(crate) mod lineage;

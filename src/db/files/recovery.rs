@@ -256,12 +256,14 @@ fn recognize(
         let is_later = other.standing.applied.index > mark.standing.applied.index;
         *expected_checksum == checksum && other.database == mark.database && is_later
     };
-    Ok(later.find(is_it).inspect(|(found, _)| {
+    Ok(later.find(is_it).map(|(mut found, checksum)| {
+        found.standing.complete_cluster_state(&mark.standing);
         log::warn!(
             "another program has opened {} after a crash, and changed no data; it is as of entry {}",
             database.display(),
             found.standing.applied.index
         );
+        (found, checksum)
     }))
 }
 

@@ -24,6 +24,7 @@ use crate::db::run::outcome::Outcome;
 use crate::db::run::{compile, connection};
 use crate::memory;
 use crate::os::{self, lock};
+use crate::settings::{ClusterState, SharedClusterState};
 
 pub use super::reading::Reading;
 
@@ -96,6 +97,7 @@ struct ReadersInner {
     foreign_keys: AtomicBool,
     epoch: Instant,
     clock: OnceLock<QueryClock>,
+    cluster_state: OnceLock<SharedClusterState>,
 }
 
 #[derive(Default)]
@@ -123,6 +125,7 @@ impl Readers {
             foreign_keys: AtomicBool::new(false),
             epoch: os::now(),
             clock: OnceLock::new(),
+            cluster_state: OnceLock::new(),
         });
         Self { shared }
     }
@@ -225,6 +228,15 @@ impl Readers {
         self.shared.clock.get_or_init(|| Arc::new(now));
     }
 
+    /// Makes SQL see the locks of this state. Only the first call counts.
+    pub(crate) fn set_cluster_state(&self, state: SharedClusterState) {
+        self.shared.cluster_state.get_or_init(|| state);
+    }
+
+    pub(in crate::db) fn cluster_state(&self) -> Option<Arc<ClusterState>> {
+        self.shared.cluster_state.get().map(SharedClusterState::get)
+    }
+
     /// Ends all queries and refuses new ones: for shutdown.
     pub fn stop(&self) {
         self.shared.stopped.store(true, Ordering::Relaxed);
@@ -308,6 +320,8 @@ impl Readers {
             lent.reader = Some(reader);
         }
         lent.reader_mut().set_foreign_keys(shared.foreign_keys.load(Ordering::Relaxed))?;
+        let connection = &lent.reader_mut().connection;
+        connection.locks.show(connection, self.cluster_state()).map_err(|it| Fault::of(&it))?;
         Ok(lent)
     }
 }

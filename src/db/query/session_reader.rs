@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::readers::{Gone, PooledReader, ReadError, Readers};
 use crate::command::Statement;
+use crate::db::locks::SeenLocks;
 use crate::db::run::denial::AuthorizerDenial;
 use crate::db::run::execute::{ExecError, Executor};
 use crate::db::run::fault::Fault;
@@ -103,6 +104,10 @@ impl SessionReader {
     pub(crate) fn has_snapshot(&self) -> bool {
         let state = self.pooled.reader().connection.transaction_state(Some("main"));
         !matches!(state, Ok(rusqlite::TransactionState::None))
+    }
+
+    pub(crate) fn seen_locks(&self) -> SeenLocks {
+        self.pooled.reader().connection.locks.seen()
     }
 
     /// Whether the snapshot must end, because the WAL has grown too large.

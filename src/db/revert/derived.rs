@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::io::Write;
 
+use super::hidden::Origins;
 use super::later_writes::Assumption;
 use super::script::{RevertScript, refuse};
 use super::staging::{copy_rows, differ, staged};
@@ -42,8 +43,9 @@ pub(super) enum MergeRule {
     Timestamp,
     /// The later value stays.
     Latest,
-    /// The user decides. No option is advised if the later value was computed from the wrong one.
-    Ask { is_computed: bool },
+    /// The user decides, except in a row to which later writes have only added. `has_sums` says
+    /// whether any write has added.
+    Ask { origins: Origins, has_sums: bool },
     /// The revert refuses, with this advice.
     Refuse(String),
 }
@@ -198,7 +200,9 @@ impl RevertScript<'_> {
     pub(super) fn merge_rule(&self, table: &str, column: &str) -> MergeRule {
         let derived_columns =
             self.derived_columns.iter().filter(|derived| derived.maintains(table, column));
-        let Some(entry) = self.entry else { return MergeRule::Ask { is_computed: false } };
+        let Some(entry) = self.entry else {
+            return MergeRule::Ask { origins: Origins::Set, has_sums: false };
+        };
         let kept: BTreeSet<Formula> =
             derived_columns.clone().map(|derived| derived.formula).collect();
         let is_gone = |it: &&SchemaObject| self.resulting("trigger", &it.name).is_none();
@@ -213,7 +217,9 @@ impl RevertScript<'_> {
         let (later, is_whole) = entry.later.formulas(table, column, &key);
         let mut all = &later | &kept;
         all.extend(gone.iter().map(|derived| derived.formula));
-        if is_whole && all == [Formula::Sum].into() {
+        let is_copied = self.is_copied(table, column);
+        let reads_old = later.contains(&Formula::Sum) || later.contains(&Formula::OldValue);
+        if is_whole && all == [Formula::Sum].into() && !is_copied {
             let (table, column) = (table.to_owned(), column.to_owned());
             entry.assumed.borrow_mut().push(Assumption::Sum { table, column, key });
             MergeRule::Add
@@ -221,14 +227,60 @@ impl RevertScript<'_> {
             MergeRule::Refuse(derived.conflict_message())
         } else if derived_columns.clone().any(DerivedColumn::is_update_timestamp) {
             MergeRule::Timestamp
-        } else if kept.contains(&Formula::Clock)
+        } else if kept.contains(&Formula::Clock) && !reads_old
             || is_whole && (all == [Formula::Clock].into() || !kept.is_empty() && later.is_empty())
         {
             MergeRule::Latest
         } else {
-            let is_computed = later.contains(&Formula::Sum) || later.contains(&Formula::OldValue);
-            MergeRule::Ask { is_computed: is_computed || gone.iter().any(DerivedColumn::is_shared) }
+            let is_traced = !is_copied && gone.is_empty() && !self.has_newer_trigger_to(table);
+            let origins = match entry.origins(table, column, &key) {
+                _ if gone.iter().any(DerivedColumn::is_shared) => Origins::Unknown,
+                Origins::ByRow(_) if !is_traced => Origins::Unknown,
+                origins => origins,
+            };
+            // Otherwise the script itself refuses a further write, or the user accepts it.
+            let is_assumed = match origins {
+                Origins::Set => self.options.keep_columns || self.options.skip_rows,
+                Origins::ByRow(_) => true,
+                Origins::Unknown => false,
+            };
+            if is_assumed {
+                let (table, column, origins) =
+                    (table.to_owned(), column.to_owned(), origins.clone());
+                entry.assumed.borrow_mut().push(Assumption::Origins {
+                    table,
+                    column,
+                    key,
+                    origins,
+                });
+            }
+            MergeRule::Ask { origins, has_sums: all.contains(&Formula::Sum) }
         }
+    }
+
+    /// Whether a trigger copies the later values of a column. The copy would miss a corrected sum.
+    fn is_copied(&self, table: &str, column: &str) -> bool {
+        let is_it = |name: &String| name.eq_ignore_ascii_case(column);
+        let copies = |it: &DerivedColumn<'_>| {
+            (it.formula, it.event) == (Formula::Copy, WriteVerb::Update)
+                && it.trigger.owner.eq_ignore_ascii_case(table)
+                && it.inputs.iter().any(is_it)
+        };
+        let is_fed = |index: &&str| {
+            let feeders: Vec<_> = self.live.triggers_writing_to(index).collect();
+            let updates = feeders.iter().filter(|it| it.event == WriteVerb::Update);
+            let tokens = updates.flat_map(|it| it.steps_to(index)).flat_map(|step| &step.rest);
+            tokens.filter_map(name_of).any(|name| is_it(&quote_name(&name)))
+        };
+        self.derived_columns.iter().any(copies) || self.indexes_around(table).iter().any(is_fed)
+    }
+
+    /// Whether a trigger writes to the table that the module `hidden` does not know.
+    fn has_newer_trigger_to(&self, table: &str) -> bool {
+        self.derived_columns.iter().any(|DerivedColumn { target, trigger, .. }| {
+            target.eq_ignore_ascii_case(table)
+                && self.seen.find("trigger", &trigger.name).is_none_or(|it| it.sql != trigger.sql)
+        })
     }
 
     /// Records a conflict for each trigger whose data would be wrong, although no row conflicts.

@@ -75,11 +75,8 @@ impl RevertPlan {
         scratch: &Path,
         read: impl FnOnce(&mut dyn FnMut(&Value)) -> Result<(), E>,
     ) -> Result<Result<bool, RevertError>, E> {
-        let Some(RevertedEntry { number, request, later, table_changes, hidden, assumed }) =
-            &mut self.entry
-        else {
-            return Ok(Ok(true));
-        };
+        let Some(entry) = &mut self.entry else { return Ok(Ok(true)) };
+        let RevertedEntry { number, request, later, table_changes, .. } = &mut *entry;
         *later = LaterWrites::default();
         later.is_whole = true;
         let mut candidates = ReplayCandidates::new(&self.preview, table_changes);
@@ -91,11 +88,12 @@ impl RevertPlan {
             if self.options.reset_columns {
                 found.keep_nothing();
             }
-            let earlier = std::mem::replace(hidden, found);
+            let earlier = std::mem::replace(&mut entry.hidden, found);
+            let RevertedEntry { later, hidden, assumed, .. } = &*entry;
             !later.is_reverted
                 && hidden.keeps_the_same(&earlier)
                 && (hidden.uncertain.is_empty() || self.options.skip_statements)
-                && assumed.borrow().iter().all(|it| later.confirms(it, &self.preview.old))
+                && assumed.borrow().iter().all(|it| entry.confirms(it, &self.preview.old))
         }))
     }
 

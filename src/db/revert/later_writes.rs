@@ -8,17 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::hidden::{HiddenWrites, TableChanges};
+use super::hidden::{HiddenWrites, Origins, TableChanges};
 use crate::command::history;
 use crate::db::export::dump::literal::quote_name;
 use crate::db::schema::{FileSchema, Formula, SchemaObject, WriteStatement, WriteVerb, name_of};
 use crate::db::sql::lexer::{self, Token};
-
-/// Begins the script of a revert. The number of the entry follows.
-pub(super) const COMMENT: &str = "/* revert of entry ";
-
-/// Begins the script of a restore of tables.
-pub(super) const RESTORE_COMMENT: &str = "/* restore of tables */";
+use crate::db::sql::part::REVERT_COMMENT;
 
 /// The entry that is reverted.
 pub(super) struct RevertedEntry {
@@ -34,6 +29,7 @@ pub(super) struct RevertedEntry {
 /// What the script takes from the statements so far, and cannot check itself. Columns are quoted.
 pub(super) enum Assumption {
     Sum { table: String, column: String, key: Vec<String> },
+    Origins { table: String, column: String, key: Vec<String>, origins: Origins },
     Keys { table: SchemaObject, key: Vec<String>, reuse: KeyReuse },
 }
 
@@ -84,6 +80,23 @@ pub(super) struct AlterTable {
     pub(super) column: Option<String>,
     /// `None` if the column is dropped.
     pub(super) to: Option<String>,
+}
+
+impl RevertedEntry {
+    pub(super) fn confirms(&self, assumed: &Assumption, seen: &FileSchema) -> bool {
+        match assumed {
+            Assumption::Sum { table, column, key } => {
+                let (formulas, is_whole) = self.later.formulas(table, column, key);
+                is_whole && formulas.iter().all(|formula| *formula == Formula::Sum)
+            }
+            Assumption::Origins { table, column, key, origins } => {
+                self.origins(table, column, key) == *origins
+            }
+            Assumption::Keys { table, key, reuse } => {
+                self.later.reuse(table, key, &[seen]) <= *reuse
+            }
+        }
+    }
 }
 
 impl AlterTable {
@@ -144,7 +157,7 @@ impl LaterWrites {
             rest.starts_with("request")
                 && request.is_some_and(|it| !rest.starts_with(&format!("request {it} ")))
         };
-        let comment = sql.strip_prefix(COMMENT).and_then(|it| it.split_once(' '));
+        let comment = sql.strip_prefix(REVERT_COMMENT).and_then(|it| it.split_once(' '));
         match comment.and_then(|(entry, rest)| Some((entry.parse::<u64>().ok()?, rest))) {
             Some(_) if has_failed => {}
             Some((entry, rest)) if entry > own && rest.starts_with("*/") => {
@@ -204,16 +217,6 @@ impl LaterWrites {
         let is_put_back =
             writes.removes && writes.gives(key.iter().map(|it| it.to_ascii_lowercase()));
         (formulas, self.is_whole && !writes.is_replaced && !is_put_back)
-    }
-
-    pub(super) fn confirms(&self, assumed: &Assumption, seen: &FileSchema) -> bool {
-        match assumed {
-            Assumption::Sum { table, column, key } => {
-                let (formulas, is_whole) = self.formulas(table, column, key);
-                is_whole && formulas.iter().all(|formula| *formula == Formula::Sum)
-            }
-            Assumption::Keys { table, key, reuse } => self.reuse(table, key, &[seen]) <= *reuse,
-        }
     }
 
     /// `key` has quoted columns of `table`. Any trigger of the `schemas` may have fired.

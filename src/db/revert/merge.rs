@@ -8,9 +8,10 @@
 
 use std::io;
 
-use super::derived::MergeRule;
+use super::derived::{DerivedColumn, MergeRule};
+use super::hidden::{Origin, Origins};
 use super::rows::{TableScript, exists, is_same};
-use super::staging::{StagingTable, same, staged};
+use super::staging::{StagingTable, differs, staged};
 use crate::db::diff::DiffError;
 use crate::db::export::dump::literal::literal_of;
 use crate::db::schema::Formula;
@@ -18,11 +19,19 @@ use crate::db::schema::Formula;
 const UNCERTAIN: &str = "it has been changed, or is a new row with a reused key; if it is the same \
     row, give --same-rows";
 
-const COMPUTED: &str = "a later statement has computed it from the value that the entry left; if \
-    you will correct it yourself, quorlite help rescue says how to keep it";
+const SET: &str = "--keep-columns keeps that change";
+
+const COMPUTED: &str =
+    "a later statement has read a value that the entry left, and would have given another result";
+
+const UNKNOWN: &str = "a later statement may have computed it from the value that the entry left";
+
+const NO_SUM: &str = "nothing shows what was added to the wrong value";
+
+const CORRECT: &str = "--keep-computed keeps the present value for you to correct";
 
 const HIDDEN: &str = "the entry left NULL or a huge number, which hides what later statements \
-    have added; if you will correct that yourself, quorlite help rescue says how to go on";
+    have added; --keep-computed reverts all the same, and you must add that again";
 
 /// A real number above this has lost digits of the small ones that were added to it.
 const PRECISE_MAX: f64 = 1e7;
@@ -53,8 +62,14 @@ struct MergeRows<'p> {
 }
 
 impl MergeColumn<'_> {
-    fn differs(&self, other: &String) -> String {
-        format!("NOT {}", same(std::slice::from_ref(&self.new), std::slice::from_ref(other)))
+    fn differs(&self, other: &str) -> String {
+        differs(&self.new, other)
+    }
+
+    /// The live value if it was changed again, or else the old one.
+    fn latest(&self) -> String {
+        let old = self.old.as_deref().unwrap_or("NULL");
+        format!("iif({},{},{old})", self.differs(&self.now), self.now)
     }
 
     /// An SQL condition that holds if the entry has changed it.
@@ -145,6 +160,9 @@ impl TableScript<'_> {
                 pairs.name
             )?;
         }
+        if !is_anew {
+            self.note_changed(made, &pairs.all)?;
+        }
         Ok(())
     }
 
@@ -155,42 +173,146 @@ impl TableScript<'_> {
         column: &MergeColumn<'_>,
         can_skip: bool,
     ) -> io::Result<String> {
-        let (MergeColumn { name, new, now, .. }, mut twice) = (column, column.is_changed_twice());
-        let old = column.old.as_deref().unwrap_or("NULL");
-        let mut value = format!("iif({},{now},{old})", column.differs(now));
-        let (advice, can_skip) = match self.script.merge_rule(self.table, name) {
-            _ if column.old.is_none() => ("that column would go".to_owned(), false),
+        let (MergeColumn { name, now, .. }, options) = (column, self.script.options);
+        let (mut value, twice) = (column.latest(), column.is_changed_twice());
+        let advice = match self.script.merge_rule(self.table, name) {
+            _ if column.old.is_none() => "that column would go".to_owned(),
+            MergeRule::Refuse(advice) => advice,
             MergeRule::Timestamp => return Ok(now.clone()),
             MergeRule::Latest => return Ok(value),
-            MergeRule::Ask { .. } if self.script.options.keep_columns => return Ok(value),
-            MergeRule::Ask { is_computed: true } => {
-                (COMPUTED.to_owned(), can_skip && self.script.options.skip_rows)
-            }
-            MergeRule::Ask { .. } => ("--keep-columns keeps that change".to_owned(), can_skip),
-            MergeRule::Refuse(advice) => (advice, false),
             MergeRule::Add => {
-                value = format!("iif({twice},{old}+({now}-{new}),{value})");
-                let is_number =
-                    [old, new, now].map(|it| format!("typeof({it}) IN ('integer','real')"));
-                let is_rounded =
-                    format!("typeof({now})='real' AND abs({now})>{PRECISE_MAX}+1000*abs({value})");
-                twice += &format!(" AND NOT ({} AND NOT ({is_rounded}))", is_number.join(" AND "));
-                let derived =
-                    self.script.derived_columns.iter().find(|it| it.maintains(self.table, name));
-                if derived.is_none() && !self.script.options.keep_columns {
-                    let hides = format!("({new} ISNULL OR abs({new}+0.0)>1e15)");
-                    let rows = format!("{} WHERE {} AND {hides}", pairs.all, column.was_changed());
-                    self.conflict(pairs, &format!("in {name}, {HIDDEN}"), &rows, false)?;
+                if self.keeper_of(column).is_none() {
+                    self.refuse_hidden_sums(pairs, column, "1")?;
                 }
-                let way = derived
-                    .map(|it| format!(", and {}", it.conflict_message()))
-                    .unwrap_or_default();
-                (format!("nothing shows what was added to the wrong value{way}"), false)
+                return self.add(pairs, column, "1");
+            }
+            MergeRule::Ask { origins, has_sums } => {
+                let origin = self.origin(pairs, &twice, &origins)?;
+                let is_added = Origin::Added.is(&origin);
+                if has_sums {
+                    self.refuse_hidden_sums(pairs, column, &is_added)?;
+                }
+                if !options.keep_columns {
+                    self.changed_again(pairs, column, SET, &Origin::Set.is(&origin), can_skip)?;
+                }
+                if origins != Origins::Set {
+                    self.refuse_wrong(pairs, column, COMPUTED, &Origin::Computed.is(&origin))?;
+                    self.refuse_wrong(pairs, column, UNKNOWN, &Origin::Unknown.is(&origin))?;
+                    value =
+                        format!("iif({is_added},{},{now})", self.add(pairs, column, &is_added)?);
+                }
+                return Ok(value);
             }
         };
-        let why = format!("it has been changed again in {name}; {advice}");
-        self.conflict(pairs, &why, &format!("{} WHERE {twice}", pairs.live), can_skip)?;
+        self.changed_again(pairs, column, &advice, &twice, false)?;
         Ok(value)
+    }
+
+    /// Returns an expression for the [`Origin`] of a row. `twice` holds if it was changed again.
+    fn origin(
+        &mut self,
+        pairs: &MergeRows<'_>,
+        twice: &str,
+        origins: &Origins,
+    ) -> io::Result<String> {
+        let for_all =
+            |origin: Origin| format!("iif({twice},{},{})", origin as u8, Origin::Added as u8);
+        let rows = match origins {
+            Origins::Set => return Ok(for_all(Origin::Set)),
+            Origins::Unknown => return Ok(for_all(Origin::Unknown)),
+            Origins::ByRow(rows) => rows,
+        };
+        let MergeRows { name, all, made: StagingTable { shape, .. }, .. } = pairs;
+        let origin = rows.write(&shape.key_of(&staged("g.", shape.columns.len())), self.out)?;
+        // An addition may have brought a value that was set back to the one that the entry left.
+        writeln!(
+            self.out,
+            "INSERT INTO {name} SELECT s.rowid,g.rowid,0 FROM {all}
+               WHERE NOT {} AND s.rowid NOT IN (SELECT made FROM {name});",
+            Origin::Added.is(&origin)
+        )?;
+        Ok(origin)
+    }
+
+    /// Returns the old value plus what was added since. Records a conflict for each row that passes
+    /// `test` and has no such sum.
+    fn add(
+        &mut self,
+        pairs: &MergeRows<'_>,
+        column: &MergeColumn<'_>,
+        test: &str,
+    ) -> io::Result<String> {
+        let (MergeColumn { new, now, .. }, twice) = (column, column.is_changed_twice());
+        let old = column.old.as_deref().unwrap_or("NULL");
+        let sum = format!("{old}+({now}-{new})");
+        let is_number = [old, new, now].map(|it| format!("typeof({it}) IN ('integer','real')"));
+        let is_rounded =
+            format!("typeof({now})='real' AND abs({now})>{PRECISE_MAX}+1000*abs({sum})");
+        let is_exact = format!("({} AND NOT ({is_rounded}))", is_number.join(" AND "));
+        let has_none = format!("{test} AND {twice} AND NOT {is_exact}");
+        match self.keeper_of(column).map(DerivedColumn::conflict_message) {
+            Some(way) => {
+                self.changed_again(
+                    pairs,
+                    column,
+                    &format!("{NO_SUM}, and {way}"),
+                    &has_none,
+                    false,
+                )?;
+            }
+            None => self.refuse_wrong(pairs, column, NO_SUM, &has_none)?,
+        }
+        Ok(format!("iif({twice} AND {is_exact},{sum},{})", column.latest()))
+    }
+
+    /// The statement of a trigger that maintains the column.
+    fn keeper_of(&self, column: &MergeColumn<'_>) -> Option<&DerivedColumn<'_>> {
+        self.script.derived_columns.iter().find(|it| it.maintains(self.table, column.name))
+    }
+
+    /// Records a conflict for each row that passes `test`, and in which no addition shows.
+    fn refuse_hidden_sums(
+        &mut self,
+        pairs: &MergeRows<'_>,
+        column: &MergeColumn<'_>,
+        test: &str,
+    ) -> io::Result<()> {
+        if self.script.options.keep_computed {
+            return Ok(());
+        }
+        let (MergeColumn { name, new, .. }, changed) = (column, column.was_changed());
+        let hides = format!("({new} ISNULL OR abs({new}+0.0)>1e15)");
+        let rows =
+            format!("{} WHERE {changed} AND {hides} AND {}", pairs.all, exists(pairs.made, test));
+        self.conflict(pairs, &format!("in {name}, {HIDDEN}"), &rows, false)
+    }
+
+    /// Records a conflict for each row that passes `test`, because its value may be wrong. The
+    /// options that other rows call for must not let it pass unseen.
+    fn refuse_wrong(
+        &mut self,
+        pairs: &MergeRows<'_>,
+        column: &MergeColumn<'_>,
+        why: &str,
+        test: &str,
+    ) -> io::Result<()> {
+        if self.script.options.keep_computed {
+            return Ok(());
+        }
+        let (advice, test) = (format!("{why}; {CORRECT}"), format!("{test} AND NOT p.skips"));
+        self.changed_again(pairs, column, &advice, &test, false)
+    }
+
+    fn changed_again(
+        &mut self,
+        pairs: &MergeRows<'_>,
+        column: &MergeColumn<'_>,
+        advice: &str,
+        test: &str,
+        can_skip: bool,
+    ) -> io::Result<()> {
+        let why = format!("it has been changed again in {}; {advice}", column.name);
+        self.conflict(pairs, &why, &format!("{} WHERE {test}", pairs.live), can_skip)
     }
 
     fn pair<'p>(

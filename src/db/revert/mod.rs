@@ -28,6 +28,7 @@
 //! | `staging` | copies rows of a state into a temporary table |
 //! | `rows` | compares those rows with the live ones, and removes or inserts them |
 //! | `merge` | merges by column the rows that were changed again |
+//! | `recount` | counts the rows that really change |
 //! | `derived` | the columns that triggers maintain |
 //! | `indexes` | keeps full-text indexes right |
 //! | `key_reuse` | notices a row or a parent whose key may have been reused |
@@ -44,6 +45,7 @@ mod key_reuse;
 mod later_writes;
 mod merge;
 mod plan;
+mod recount;
 mod restore_derived;
 mod restore_rows;
 mod restore_tables;

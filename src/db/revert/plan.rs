@@ -1,11 +1,12 @@
 //! The entry point of a revert or a restore of tables: writes the script and dry-runs it.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, Read as _, Write};
 use std::path::Path;
 
 use super::error::RevertError;
 use super::later_writes::RevertedEntry;
+use super::recount;
 use super::script::{RevertOptions, RevertScript};
 use crate::db::check::rehearse::{self, RehearsalError};
 use crate::db::diff::{self, Comparison, DiffError, Purpose};
@@ -32,7 +33,8 @@ impl RevertPlan {
         out.flush()?;
         let (uses, way) = (writer.compile_checks(), writer.advice()?);
         drop(live);
-        match rehearse::rehearse_on_copy(&mut File::open(script)?, copy) {
+        let end = if self.entry.is_some() { recount::SAVE } else { "" };
+        match rehearse::rehearse_on_copy(&mut File::open(script)?.chain(end.as_bytes()), copy) {
             Ok(()) => uses.check(copy).and_then(|()| self.check_hidden()),
             Err(RehearsalError::Failed(why)) => Err(RevertError::of_script(&why, way)),
             Err(RehearsalError::Fault(fault)) => Err(io::Error::other(fault.to_string()).into()),

@@ -11,14 +11,16 @@ use rusqlite::config::DbConfig;
 use super::derived::DerivedColumn;
 use super::error::{CONFLICTS, LISTED_MAX, OUTDATED};
 use super::indexes::IndexAction;
-use super::later_writes::{COMMENT, RESTORE_COMMENT, RevertedEntry};
+use super::later_writes::RevertedEntry;
+use super::recount;
 use super::rows::TableScript;
 use crate::db::diff::{Change, Comparison, DiffError, Number};
 use crate::db::export::dump::literal::{literal_of, quote_name};
 use crate::db::schema::{FileSchema, SchemaObject};
+use crate::db::sql::part::{RESTORE_COMMENT, REVERT_COMMENT};
 
 /// Characters shown of a row's key. It is enough for a UUID or an email address.
-const LABEL_CHARACTERS_MAX: usize = 60;
+pub(super) const LABEL_CHARACTERS_MAX: usize = 60;
 
 /// Only a trigger can raise an error in SQL. A row keeps the first conflict that is found for it.
 const BEGINNING: &str = "\
@@ -42,8 +44,10 @@ pub(crate) struct RevertOptions {
     pub(crate) trusted: Vec<String>,
     /// Equal names mean the same table and column.
     pub(crate) same_columns: bool,
-    /// A column that was changed again keeps its value.
+    /// A column that was set again keeps its value.
     pub(crate) keep_columns: bool,
+    /// So does one whose later value may follow from the wrong one. The user will correct it.
+    pub(crate) keep_computed: bool,
     /// A row that the entry updated, and that still conflicts, stays as it is. A conflict in a row
     /// that it inserted or deleted refuses all the same.
     pub(crate) skip_rows: bool,
@@ -165,24 +169,27 @@ impl<'p> RevertScript<'p> {
             return RESTORE_COMMENT.to_owned();
         };
         let request = request.map(|request| format!("request {request} ")).unwrap_or_default();
-        let part = if options.skip_rows || options.keep_columns { "in part " } else { "" };
-        format!("{COMMENT}{number} {request}{part}*/")
+        let is_partial = options.skip_rows || options.keep_columns || options.keep_computed;
+        let part = if is_partial { "in part " } else { "" };
+        format!("{REVERT_COMMENT}{number} {request}{part}*/")
     }
 
     pub(super) fn write(&self, out: &mut dyn Write) -> Result<(), DiffError> {
+        let schema = format!("{SCHEMA} AND {}", crate::db::keys::is_of_user_sql());
         let seen =
-            self.live.connection.query_row(SCHEMA, [], |row| row.get_ref(0).map(literal_of))?;
+            self.live.connection.query_row(&schema, [], |row| row.get_ref(0).map(literal_of))?;
         writeln!(out, "{}", Self::comment(self.entry, self.options))?;
         writeln!(
             out,
             "{BEGINNING}
-             INSERT INTO quorlite_refusals SELECT '{OUTDATED}' WHERE ({SCHEMA}) IS NOT {seen};"
+             INSERT INTO quorlite_refusals SELECT '{OUTDATED}' WHERE ({schema}) IS NOT {seen};"
         )?;
         self.record_existing_orphans(out)?;
         if let Some(RevertedEntry { number, later, .. }) = self.entry {
             let test = if later.is_reverted { "1" } else { "0" };
             refuse(&format!("entry {number}"), "it is taken back already", test, out)?;
             self.refuse_stale_data(out)?;
+            writeln!(out, "{}", recount::CREATE)?;
         }
         self.refuse_new_parents(out)?;
         self.check_indexes(out)?;

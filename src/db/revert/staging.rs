@@ -237,6 +237,11 @@ pub(super) fn same(left: &[String], right: &[String]) -> String {
     format!("({}) IS ({})", exact(left, ""), exact(right, "+"))
 }
 
+/// The opposite of [`same`], for one value on each side.
+pub(super) fn differs(left: &str, right: &str) -> String {
+    format!("NOT {}", same(&[left.to_owned()], &[right.to_owned()]))
+}
+
 /// An SQL condition that holds if one of two queries has a row that the other lacks.
 pub(super) fn differ(now: &str, then: &str) -> String {
     format!("EXISTS({now} EXCEPT {then}) OR EXISTS({then} EXCEPT {now})")

@@ -119,6 +119,8 @@ pub(in crate::db) struct Authorizer {
     pub(in crate::db) pragma_affects_writes: SharedFlag,
     /// Whether a query has set a pragma that only a write can set.
     pub(in crate::db) pragma_ignored: SharedFlag,
+    /// Whether the stored table of locks is outdated. No statement may read it then.
+    pub(in crate::db) outdated_locks: SharedFlag,
     /// Whether a read connection may begin and end transactions.
     pub(in crate::db) allows_transactions: SharedFlag,
     /// The pragmas that a session keeps, as they were set since the last call of `take_pragmas`.
@@ -379,6 +381,15 @@ impl Authorizer {
                 if table_name.eq_ignore_ascii_case("sqlite_dbpage") =>
             {
                 Err(AuthorizerDenial::Internal)
+            }
+            A::DropTable { table_name } if is_in(&lock(&self.schema).key_tables, table_name) => {
+                Err(AuthorizerDenial::DropKeys)
+            }
+            A::Read { table_name, .. }
+                if self.outdated_locks.get()
+                    && table_name.eq_ignore_ascii_case("quorlite_locks") =>
+            {
+                Err(AuthorizerDenial::OutdatedLocks)
             }
             A::CreateVtable { module_name, .. } if shows_pages(module_name) => {
                 Err(AuthorizerDenial::Internal)

@@ -7,6 +7,7 @@
 use rusqlite::fallible_iterator::FallibleIterator as _;
 use rusqlite::{Batch, Connection, Error, Result, Statement};
 
+use crate::db::keys::hiding;
 use crate::db::sql::class::StatementClass;
 use crate::memory;
 
@@ -41,12 +42,14 @@ pub(in crate::db) fn one<'c>(
     connection: &'c Connection,
     sql: &str,
 ) -> Result<Option<Statement<'c>>> {
-    let mut batch = Batch::new(connection, sql);
-    let first = batch.next()?;
-    if first.is_some() && batch.next()?.is_some() {
-        return Err(Error::MultipleStatement);
-    }
-    Ok(first)
+    hiding::compile(connection, sql, |sql| {
+        let mut batch = Batch::new(connection, sql);
+        let first = batch.next()?;
+        if first.is_some() && batch.next()?.is_some() {
+            return Err(Error::MultipleStatement);
+        }
+        Ok(first)
+    })
 }
 
 #[cfg(test)]

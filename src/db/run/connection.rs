@@ -234,6 +234,20 @@ pub(in crate::db) fn open_writer(
     writer.and_then(with_seeded_random).map_err(|error| Fault::of(&error))
 }
 
+/// Opens a connection that runs user SQL on an empty database in memory.
+pub(in crate::db) fn open_in_memory(
+    settings: WriterSettings,
+    interrupter: Interrupter,
+) -> Result<WriteConnection, Fault> {
+    let vfs = WriterVfs::register();
+    let open = || {
+        let connection = Connection::open_in_memory_with_flags_and_vfs(TO_WRITE, vfs.name())?;
+        prepare(&connection, Dialect::Plain)?;
+        configure(vfs, connection, settings, interrupter, Dialect::Plain)
+    };
+    open().map_err(|error| Fault::of(&error))
+}
+
 /// Opens a connection that runs user SQL on a draft.
 pub(in crate::db) fn open_draft(
     files: draft::DraftFiles,

@@ -31,6 +31,16 @@ pub(in crate::db) enum AuthorizerDenial {
          use GLOB instead"
     )]
     LikeInIndex,
+    #[error(
+        "not authorized: this table holds the idempotency keys, and without them a repeated write \
+         would run twice; to forget them all the same, DELETE its rows"
+    )]
+    DropKeys,
+    #[error(
+        "a backup has brought back an outdated table quorlite_locks, whose fences do not count: \
+         run DROP TABLE IF EXISTS quorlite_locks, and the name shows the cluster's locks again"
+    )]
+    OutdatedLocks,
     #[error("not authorized")]
     Unknown,
 }

@@ -136,6 +136,8 @@ impl Executor<'_> {
         if statement.sql.as_bytes().contains(&0) {
             return Err(ExecError::Failed("the SQL text holds a NUL character".to_owned()));
         }
+        let redirected = self.past_stored_locks(statement)?;
+        let statement = redirected.as_ref().unwrap_or(statement);
         let row = self.as_row(statement);
         let statement = row.as_ref().unwrap_or(statement);
         let sql = statement.sql.as_str();
@@ -147,8 +149,10 @@ impl Executor<'_> {
             return Ok(StatementResult::Written { last_insert_id: 0, rows_affected: 0 });
         }
         if (self.keep_compiled || row.is_some()) && compile::is_cacheable(sql) {
-            self.follow_keys(sql)?;
-            self.prepare_to_compile()?;
+            if !self.prepare_for(sql)? {
+                sink.begin(true);
+                return Ok(self.skip(sql));
+            }
             let ran = self.connection.with_compiled(sql, |compiled| {
                 if self.authorizer.take_event().is_some() {
                     return (None, false);
@@ -183,8 +187,9 @@ impl Executor<'_> {
         values: &mut Bindings<'_>,
         sink: &mut dyn RowSink,
     ) -> Result<StatementResult<()>, ExecError> {
-        self.follow_keys(sql)?;
-        self.prepare_to_compile()?;
+        if !self.prepare_for(sql)? {
+            return Ok(self.skip(sql));
+        }
         if self.access == ConnectionMode::Write && StatementClass::of(sql) == StatementClass::Vacuum
         {
             self.ask_for_layout().map_err(|error| self.exec_error(&error))?;
@@ -195,16 +200,29 @@ impl Executor<'_> {
             return self.redefine(sql, &redefinition);
         }
         let (compiled, event) = self.compile(sql)?;
-        let Some(mut compiled) = compiled else {
-            self.effects.inspect(|effects| effects.borrow_mut().note(sql, false, 0));
-            return Ok(StatementResult::Written { last_insert_id: 0, rows_affected: 0 });
-        };
+        let Some(mut compiled) = compiled else { return Ok(self.skip(sql)) };
         let result =
             self.execute_compiled(&mut compiled, (sql, StatementClass::of(sql)), values, sink)?;
         if event == Some(CompileEvent::Layout) {
             self.lay_out_if_empty().map_err(|error| self.exec_error(&error))?;
         }
         Ok(result)
+    }
+
+    /// Makes the connection ready for one statement. Returns whether that has anything to do.
+    fn prepare_for(&self, sql: &str) -> Result<bool, ExecError> {
+        self.follow_keys(sql)?;
+        self.prepare_to_compile()?;
+        if self.access == ConnectionMode::Read || self.authorizer.is_legacy() {
+            return Ok(true);
+        }
+        self.arrange_keys(sql).map_err(|error| self.exec_error(&error))?;
+        self.protect_locks(sql)
+    }
+
+    fn skip(&self, sql: &str) -> StatementResult<()> {
+        self.effects.inspect(|effects| effects.borrow_mut().note(sql, false, 0));
+        StatementResult::Written { last_insert_id: 0, rows_affected: 0 }
     }
 
     /// SQLite compiles the actions of foreign keys into a statement, so this comes first.
@@ -388,7 +406,7 @@ impl Executor<'_> {
         }
     }
 
-    pub(super) fn exec_error(&self, error: &Error) -> ExecError {
+    pub(in crate::db) fn exec_error(&self, error: &Error) -> ExecError {
         self.authorizer.note_code(error.sqlite_error().map_or(0, |error| error.extended_code));
         let denial = self.authorizer.take_denial();
         match error.sqlite_error().map(|error| error.extended_code & 0xff) {
@@ -407,6 +425,9 @@ impl Executor<'_> {
             // SQLite also refuses the rest of the transaction with this code.
             Some(ffi::SQLITE_CORRUPT) if self.authorizer.unparsed.get() => {
                 ExecError::Failed(fault::message(error))
+            }
+            Some(ffi::SQLITE_ERROR) if let Some(why) = self.explain_locks(error) => {
+                ExecError::Failed(why.to_owned())
             }
             _ => ExecError::of(error),
         }

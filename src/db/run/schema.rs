@@ -10,6 +10,7 @@ use rusqlite::{Connection, Result};
 
 use super::raw;
 use crate::db::export::dump::{RowStorage, ShadowTables, VirtualModule};
+use crate::db::keys;
 use crate::db::sql::lexer::Tokens;
 use crate::db::sql::scan;
 use crate::memory;
@@ -27,6 +28,7 @@ pub(in crate::db) struct SchemaSummary {
     pub(super) has_like_in_index: bool,
     /// Whether a foreign key may be checked only at the commit.
     pub(super) has_deferred_keys: bool,
+    pub(super) key_tables: Vec<&'static str>,
     /// In lower case.
     shadows: BTreeSet<String>,
 }
@@ -64,6 +66,7 @@ impl SchemaSummary {
             has_virtual_tables: !tables.is_empty(),
             has_like_in_index: has_like_in_index(connection)?,
             has_deferred_keys: connection.query_row(HAS_DEFERRED, [], |row| row.get(0))?,
+            key_tables: keys::tables(connection)?,
             shadows,
         })
     }
@@ -77,9 +80,12 @@ pub(in crate::db) fn version(connection: &Connection) -> Result<i32> {
     connection.pragma_query_value(Some("main"), "schema_version", |row| row.get(0))
 }
 
+pub(in crate::db) fn next_version(connection: &Connection) -> Result<i32> {
+    Ok(version(connection)?.checked_add(1).unwrap_or(1))
+}
+
 pub(in crate::db) fn is_empty(connection: &Connection) -> Result<bool> {
-    connection
-        .query_row("SELECT NOT EXISTS(SELECT 1 FROM main.sqlite_schema)", [], |row| row.get(0))
+    connection.query_row(keys::IS_EMPTY, [], |row| row.get(0))
 }
 
 fn has_like_in_index(connection: &Connection) -> Result<bool> {

@@ -117,6 +117,7 @@ impl Executor<'_> {
             return Ok(StatementDescription::default());
         }
         (self.before_each)();
+        self.authorizer.outdated_locks.set(false);
         let compiled = compile::one(self.connection, sql).map_err(|error| self.exec_error(&error));
         self.authorizer.take_event();
         self.authorizer.take_pragmas();

@@ -6,11 +6,14 @@
 
 #![allow(unsafe_code, reason = "a statement borrows the connection that owns it")]
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::ops::Deref;
 use std::rc::Rc;
 
 use rusqlite::{Connection, PrepFlags, Result, Statement};
+
+use crate::db::keys::{DumpProgress, hiding};
+use crate::db::locks::LockView;
 
 /// Field order matters: the statements must drop before the connection.
 pub(in crate::db) struct CachingConnection {
@@ -19,6 +22,8 @@ pub(in crate::db) struct CachingConnection {
     statements_max: usize,
     /// It is never cloned. It only gives the connection an address that stays valid.
     connection: Rc<Connection>,
+    pub(in crate::db) locks: LockView,
+    pub(in crate::db) dump: Cell<DumpProgress>,
 }
 
 // SAFETY: a connection may move between threads, and all that refers to this one moves with it.
@@ -26,7 +31,14 @@ unsafe impl Send for CachingConnection {}
 
 impl CachingConnection {
     pub(in crate::db) fn new(connection: Connection, statements_max: usize) -> Self {
-        Self { statements: RefCell::default(), statements_max, connection: Rc::new(connection) }
+        let (connection, locks) = (Rc::new(connection), LockView::default());
+        Self {
+            statements: RefCell::default(),
+            statements_max,
+            connection,
+            locks,
+            dump: Cell::default(),
+        }
     }
 
     /// Passes the compiled form of `sql` to `work`, which returns whether to keep it. The
@@ -44,7 +56,7 @@ impl CachingConnection {
             None => (sql.into(), self.compile(sql)?),
         };
         let (result, keeps) = work(&mut compiled);
-        if keeps {
+        if keeps && (position.is_some() || !hiding::may_have_plain_name(sql)) {
             let mut statements = self.statements.borrow_mut();
             if statements.len() >= self.statements_max {
                 statements.remove(0);
@@ -58,7 +70,9 @@ impl CachingConnection {
         // SAFETY: the statement never leaves `self`, and is dropped before the connection is freed
         // or changed.
         let connection: &'static Connection = unsafe { &*Rc::as_ptr(&self.connection) };
-        connection.prepare_with_flags(sql, PrepFlags::SQLITE_PREPARE_PERSISTENT)
+        hiding::compile(connection, sql, |sql| {
+            connection.prepare_with_flags(sql, PrepFlags::SQLITE_PREPARE_PERSISTENT)
+        })
     }
 
     /// Forgets all compiled statements, also those of `prepare_cached`.

@@ -9,9 +9,11 @@
 //! | `assignment` | what the new value of a column depends on |
 //! | `trigger` | the parts of a trigger |
 //! | `tokens` | helpers for those three |
+//! | `queries` | what a client asks to compare a file with the live database |
 
 mod assignment;
 mod migration;
+pub(super) mod queries;
 mod row_pairs;
 mod statement;
 mod table;
@@ -74,6 +76,11 @@ impl FileSchema {
             connection.prepare(sql)?.query_map([], SchemaObject::of)?.collect::<Result<_>>()?;
         let shadows = ShadowTables::of(objects.iter().map(|object| (&object.name, &object.sql)));
         objects.retain(|object| !shadows.has(&object.owner));
+        let key_tables = super::keys::tables(&connection)?;
+        objects.retain(|object| !key_tables.contains(&object.owner.as_str()));
+        if super::locks::is_stored(&connection)? {
+            objects.retain(|object| object.owner != super::locks::NAME);
+        }
         let mut positions = BTreeMap::new();
         for (place, object) in objects.iter_mut().enumerate() {
             positions.insert((object.kind.clone(), object.name.to_ascii_lowercase()), place);

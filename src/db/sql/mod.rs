@@ -11,3 +11,4 @@ pub(super) mod redefinition;
 pub(super) mod row;
 pub mod scan;
 pub mod splitter;
+pub(super) mod table_names;

@@ -6,12 +6,24 @@ use super::class::{StatementClass, statement};
 use super::lexer::{Kind, Token};
 use super::pragmas::Pragma;
 use super::scan;
+use crate::db::keys;
 
 /// Names of the schema table. The sqlite3 shell dumps a virtual table as an INSERT into it.
 const SCHEMA_TABLES: &[&str] = &["sqlite_schema", "sqlite_master"];
 
 /// The words of [`ScriptStatement::SequenceTable`].
 const COUNTERS: &str = "CREATE TABLE IF NOT EXISTS sqlite_sequence name seq";
+
+/// Begins the script of a revert. The number of the entry follows.
+pub(in crate::db) const REVERT_COMMENT: &str = "/* revert of entry ";
+
+/// Begins the script of a restore of tables.
+pub(in crate::db) const RESTORE_COMMENT: &str = "/* restore of tables */";
+
+/// Whether this begins the script of a revert, or of a restore of tables.
+pub(in crate::db) fn is_own_script(sql: &str) -> bool {
+    sql.starts_with(REVERT_COMMENT) || sql.starts_with(RESTORE_COMMENT)
+}
 
 /// The kind of a statement in a script.
 #[derive(Debug, PartialEq, Eq)]
@@ -40,6 +52,8 @@ pub(in crate::db) enum ScriptStatement {
     },
     /// The creation of `sqlite_sequence`, which newer shells write.
     SequenceTable,
+    /// The creation of a table of idempotency keys.
+    KeyTable,
     /// Anything else.
     Other,
 }
@@ -62,6 +76,9 @@ impl ScriptStatement {
             }
             StatementClass::Create if scan::words(sql, 9).join(" ") == COUNTERS => {
                 Self::SequenceTable
+            }
+            StatementClass::Create if keys::is_definition(sql.trim().trim_end_matches(';')) => {
+                Self::KeyTable
             }
             StatementClass::Change if names(1, &["sqlite_schema"]) => {
                 definition(sql).unwrap_or(Self::Other)

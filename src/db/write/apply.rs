@@ -51,14 +51,15 @@ pub struct Task<'a> {
 #[derive(Clone, Copy)]
 pub(crate) enum DraftRequest<'a> {
     Batch(Task<'a>),
-    Keyed(Task<'a>, &'a IdempotencyKey),
+    /// With the name that the table of keys should have.
+    Keyed(Task<'a>, &'a IdempotencyKey, &'static str),
     Call(Stamp, &'a SessionCall),
 }
 
 impl DraftRequest<'_> {
     pub(super) fn stamp(self) -> Stamp {
         let (Self::Batch(Task { stamp, .. })
-        | Self::Keyed(Task { stamp, .. }, _)
+        | Self::Keyed(Task { stamp, .. }, ..)
         | Self::Call(stamp, _)) = self;
         stamp
     }
@@ -128,7 +129,7 @@ impl Applier {
         Self::at(WriteDestination::File(path.to_owned()), settings, interrupter)
     }
 
-    pub(super) fn at(
+    pub(in crate::db) fn at(
         destination: WriteDestination,
         settings: WriterSettings,
         interrupter: Interrupter,
@@ -325,7 +326,7 @@ impl Applier {
     }
 
     /// Undoes changes to the connection's state after a script or a request that ran alone.
-    pub(super) fn clean_up(&mut self) -> Result<(), Fault> {
+    pub(in crate::db) fn clean_up(&mut self) -> Result<(), Fault> {
         self.clean_up_within(memory::shares().schema_bytes_max())
     }
 
@@ -334,6 +335,7 @@ impl Applier {
         self.writer.meter.start(0);
         let connection = &self.writer.connection;
         let error = |error| Fault::of(&error);
+        self.end_dump().map_err(error)?;
         if self.writer.authorizer.deferred.take() {
             // Run this only when needed, because it makes SQLite recompile all statements.
             connection.execute_batch("PRAGMA defer_foreign_keys=OFF").map_err(error)?;
@@ -351,6 +353,8 @@ impl Applier {
             let settings = WriterSettings { foreign_keys: self.foreign_keys };
             let writer = self.destination.open(settings, self.interrupter.clone())?;
             writer.authorizer.inherit(&self.writer.authorizer);
+            let locks = &self.writer.connection.locks;
+            writer.connection.locks.inherit(&writer.connection, locks).map_err(error)?;
             (self.writer, self.session_foreign_keys) = (writer, None);
             self.learn_page_size()?;
         } else if self.writer.authorizer.schema_changed.take() {
@@ -385,7 +389,7 @@ impl Applier {
     /// Makes all connections load the schema again, and with it the query planner's statistics.
     pub(super) fn raise_schema_version(&mut self) -> rusqlite::Result<()> {
         self.as_trusted(|connection| {
-            let next = schema::version(connection)?.checked_add(1).unwrap_or(1);
+            let next = schema::next_version(connection)?;
             connection.pragma_update(Some("main"), "schema_version", next)
         })
     }

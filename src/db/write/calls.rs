@@ -281,6 +281,9 @@ impl Applier {
             perform()
         };
         let done = match done {
+            Ok(SessionStepResult::Failed(why)) => {
+                SessionStepResult::Failed(context.explain(step, why))
+            }
             Ok(done) => done,
             Err(ExecError::Interrupted) if self.writer.meter.take_exceeded() => {
                 SessionStepResult::Failed(StepError::new("SQLITE_INTERRUPT", "execute timeout"))

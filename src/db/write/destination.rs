@@ -13,6 +13,7 @@ use crate::db::run::instruction_limit::Interrupter;
 /// The storage that an applier writes to.
 pub(in crate::db) enum WriteDestination {
     File(PathBuf),
+    Memory,
     /// The leader's draft, with a recorder if changes are captured.
     Draft(draft::DraftFiles, Option<Arc<ChangeRecorder>>),
     /// A draft for SQL from the log. All nodes must run it alike, so it has no extensions.
@@ -26,7 +27,12 @@ impl WriteDestination {
         interrupter: Interrupter,
     ) -> Result<WriteConnection, Fault> {
         let mut writer = match self {
-            Self::File(path) => connection::open_writer(path, settings, interrupter)?,
+            Self::File(path) => {
+                let writer = connection::open_writer(path, settings, interrupter)?;
+                writer.connection.locks.install(&writer.connection).map_err(|it| Fault::of(&it))?;
+                writer
+            }
+            Self::Memory => connection::open_in_memory(settings, interrupter)?,
             Self::Draft(files, _) | Self::Legacy(files) => {
                 let is_legacy = matches!(self, Self::Legacy(_));
                 let dialect = if is_legacy { Dialect::Legacy } else { Dialect::Plain };
@@ -44,7 +50,7 @@ impl WriteDestination {
     pub(super) fn recorder(&self) -> Option<&ChangeRecorder> {
         match self {
             Self::Draft(_, recorder) => recorder.as_deref(),
-            Self::File(_) | Self::Legacy(_) => None,
+            Self::File(_) | Self::Memory | Self::Legacy(_) => None,
         }
     }
 }

@@ -119,6 +119,10 @@ impl StateMachine {
         (self.capture_options, self.drafting) = (Some(wanted), None);
     }
 
+    pub(crate) fn end_capture(&mut self) {
+        (self.capture_options, self.drafting) = (None, None);
+    }
+
     /// Runs requests in the draft, on top of earlier ones. A fault discards the draft.
     pub fn draft(&mut self, tasks: &[Task<'_>]) -> Result<Drafted, Fault> {
         let requests: Vec<_> = tasks.iter().copied().map(DraftRequest::Batch).collect();
@@ -160,7 +164,7 @@ impl StateMachine {
 
     /// Charges the work for some requests to the memory budget. A request that could have fitted
     /// keeps nothing, because any of its statements may have failed through no fault of its own.
-    fn within_budget<T>(
+    pub(in crate::db) fn within_budget<T>(
         &mut self,
         mut job: MemoryJob,
         work: impl FnOnce(&mut Self) -> Result<T, Fault>,
@@ -216,7 +220,7 @@ impl StateMachine {
         pause: PauseHook<'_>,
         work: impl FnOnce(&mut Applier) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
-        self.drafting()?;
+        self.show_locks_to_draft().inspect_err(|_| self.drop_draft())?;
         let mut drafting = self.drafting.take().expect("it was just made");
         let mut pause = || memory::uncharged(|| pause(self));
         let done = meanwhile::with_pauses(&mut pause, || work(&mut drafting.applier))?;
@@ -302,7 +306,7 @@ impl StateMachine {
     }
 
     /// Returns the draft, creating one from the current database if needed.
-    pub(super) fn drafting(&mut self) -> Result<&mut OpenDraft, Fault> {
+    pub(in crate::db) fn drafting(&mut self) -> Result<&mut OpenDraft, Fault> {
         self.drafting_at(|files, wanted| {
             let recorder = wanted.map(|wanted| ChangeRecorder::new(wanted, &files.folder));
             WriteDestination::Draft(files, recorder)
@@ -345,7 +349,7 @@ impl StateMachine {
 
 impl OpenDraft {
     /// Adds the latest requests to the kept part of the entry. Returns the bytes of its pages.
-    fn keep(&self) -> u64 {
+    pub(in crate::db) fn keep(&self) -> u64 {
         if let Some(recorder) = self.applier.destination.recorder() {
             recorder.keep();
         }

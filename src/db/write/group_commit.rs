@@ -43,7 +43,7 @@ impl Applier {
             if count <= 1 {
                 return match requests[0] {
                     DraftRequest::Batch(task) => self.run_alone(&task),
-                    DraftRequest::Keyed(task, key) => self.run_once(&task, key),
+                    DraftRequest::Keyed(task, key, table) => self.run_once(&task, key, table),
                     DraftRequest::Call(stamp, call) => self.call(call, stamp),
                 };
             }

@@ -1,6 +1,6 @@
 //! Idempotency keys: a request that is sent again with the same key runs only once.
 //!
-//! The keys are rows of an ordinary table. A row is written in the draft together with its request,
+//! The keys are rows of a table, see [`keys`]. A row is written in the draft with its request,
 //! so both are in one entry. A repeat has an entry too, which changes nothing. So it is answered
 //! only after the first has committed.
 
@@ -8,16 +8,15 @@ use std::sync::Mutex;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use rusqlite::{Connection, OptionalExtension as _};
+use rusqlite::{CachedStatement, Connection, OptionalExtension as _};
 use serde::{Deserialize, Serialize};
 
 use super::apply::{Applied, Applier, CommittedGroup, Task};
 use crate::command::Value;
+use crate::db::keys::{self, gathering};
 use crate::db::run::fault::{self, Fault, FaultKind};
 use crate::db::run::outcome::{Outcome, Rows, StatementResult};
 use crate::os;
-
-pub(crate) const TABLE: &str = "quorlite_keys";
 
 /// A key is kept at least this long. A script can then repeat its request on the next morning.
 pub(crate) const AGE_SECONDS: i64 = 24 * 3600;
@@ -37,22 +36,18 @@ pub(crate) const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// Old keys that each new one removes. More than one lets the table shrink, and few cost little.
 const FORGOTTEN_AT_ONCE: i64 = 4;
 
-/// `place` rises by the slots of each row, so the first and the last row give the table's size.
-const CREATE: &str = "CREATE TABLE IF NOT EXISTS main.quorlite_keys(place INTEGER PRIMARY KEY, \
-    user TEXT NOT NULL, key TEXT NOT NULL, at INTEGER NOT NULL, request BLOB NOT NULL, \
-    answer TEXT NOT NULL, UNIQUE(user, key))";
+/// In these statements, `KEYS` stands for the table.
+const FIND: &str = "SELECT request, answer FROM main.KEYS WHERE user = ?1 AND key = ?2";
 
-const FIND: &str = "SELECT request, answer FROM main.quorlite_keys WHERE user = ?1 AND key = ?2";
+const IS_FULL: &str = "SELECT (SELECT max(place) FROM main.KEYS) - place >= ?1 \
+    AND at >= ?2 FROM main.KEYS ORDER BY place LIMIT 1";
 
-const IS_FULL: &str = "SELECT (SELECT max(place) FROM main.quorlite_keys) - place >= ?1 \
-    AND at >= ?2 FROM main.quorlite_keys ORDER BY place LIMIT 1";
+const FORGET: &str = "DELETE FROM main.KEYS \
+    WHERE place IN (SELECT place FROM main.KEYS ORDER BY place LIMIT ?1) \
+    AND at < ?2 AND place <= (SELECT max(place) FROM main.KEYS) - ?3";
 
-const FORGET: &str = "DELETE FROM main.quorlite_keys \
-    WHERE place IN (SELECT place FROM main.quorlite_keys ORDER BY place LIMIT ?1) \
-    AND at < ?2 AND place <= (SELECT max(place) FROM main.quorlite_keys) - ?3";
-
-const INSERT: &str = "INSERT INTO main.quorlite_keys(place, user, key, at, request, answer) \
-    VALUES((SELECT ifnull(max(place), 0) FROM main.quorlite_keys) + ?1, ?2, ?3, ?4, ?5, ?6)";
+const INSERT: &str = "INSERT INTO main.KEYS(place, user, key, at, request, answer) \
+    VALUES((SELECT ifnull(max(place), 0) FROM main.KEYS) + ?1, ?2, ?3, ?4, ?5, ?6)";
 
 pub(crate) const KEY_RULE: &str = "a key has 1 to 255 printable ASCII characters";
 
@@ -115,6 +110,7 @@ impl Applier {
         &mut self,
         task: &Task<'_>,
         key: &IdempotencyKey,
+        table: &'static str,
     ) -> Result<CommittedGroup, Fault> {
         let now = task.stamp.unix_milliseconds / 1000;
         self.start(task.stamp);
@@ -133,7 +129,7 @@ impl Applier {
         let committed = self.run_alone(task)?;
         let outcomes = committed.applied.iter().flat_map(|applied| &applied.outcomes);
         let skip_reason = match encode(outcomes) {
-            Some(answer) => self.store_key(key, now, &answer)?,
+            Some(answer) => self.store_key(key, table, now, &answer)?,
             None => Some(SkipReason::AnswerTooLarge),
         };
         let Some(skip_reason) = skip_reason else { return Ok(committed) };
@@ -144,6 +140,7 @@ impl Applier {
     fn store_key(
         &mut self,
         key: &IdempotencyKey,
+        table: &'static str,
         now: i64,
         answer: &str,
     ) -> Result<Option<SkipReason>, Fault> {
@@ -153,23 +150,60 @@ impl Applier {
         let connection = &self.writer.connection;
         let slots = i64::try_from(answer.len().div_ceil(SLOT_BYTES)).unwrap_or(SLOTS_MAX);
         let keep = || {
-            if !has_table(connection)? {
-                connection.execute_batch(CREATE)?;
-            }
+            let table = self.gather_keys(table)?;
             let old = (FORGOTTEN_AT_ONCE.max(slots), now - AGE_SECONDS, SLOTS_KEPT);
-            connection.prepare_cached(FORGET)?.execute(old)?;
+            prepare(connection, FORGET, table)?.execute(old)?;
             let row = (slots, &key.user, &key.name, now, key.request, answer);
-            connection.prepare_cached(INSERT)?.execute(row)?;
+            prepare(connection, INSERT, table)?.execute(row)?;
             self.commit()
         };
         let skip_reason = keep().map(|()| None).or_else(bad_table)?;
         self.rollback()?;
         self.clean_up().map(|()| skip_reason)
     }
+
+    /// Gives our keys the plain name back after a dump, because a node of 0.4.0 may lead.
+    pub(super) fn end_dump(&self) -> rusqlite::Result<()> {
+        let connection = &self.writer.connection;
+        if connection.dump.take().has_taken_plain_name && !keys::tables(connection)?.is_empty() {
+            self.gather_keys(keys::PLAIN)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn gather_keys(&self, wanted: &'static str) -> rusqlite::Result<&'static str> {
+        gathering::gather(&self.writer.connection, &self.writer.authorizer, wanted)
+    }
+
+    /// A load into a database without tables sets the keys back with the data.
+    pub(super) fn forget_keys_if_empty(&self) -> rusqlite::Result<()> {
+        let connection = &self.writer.connection;
+        if gathering::has_user_tables(connection)? {
+            Ok(())
+        } else {
+            gathering::forget_all(connection)
+        }
+    }
+
+    /// The name that our own keys have.
+    pub(super) fn key_table(&self) -> rusqlite::Result<Option<&'static str>> {
+        Ok(keys::tables(&self.writer.connection)?.first().copied())
+    }
 }
 
-fn has_table(connection: &Connection) -> rusqlite::Result<bool> {
-    connection.table_exists(Some("main"), TABLE)
+fn prepare<'c>(
+    connection: &'c Connection,
+    sql: &str,
+    table: &str,
+) -> rusqlite::Result<CachedStatement<'c>> {
+    connection.prepare_cached(&sql.replace("KEYS", table))
+}
+
+/// Release 0.4.0 has also kept keys in a table that a user had altered or rebuilt.
+fn may_hold_keys(connection: &Connection, table: &str) -> rusqlite::Result<bool> {
+    ["place", "user", "key", "at", "request", "answer"].into_iter().try_fold(true, |all, column| {
+        Ok(all && connection.column_exists(Some("main"), table, column)?)
+    })
 }
 
 fn find(
@@ -177,22 +211,25 @@ fn find(
     key: &IdempotencyKey,
     now: i64,
 ) -> rusqlite::Result<Option<SkipReason>> {
-    if !has_table(connection)? {
-        return Ok(None);
-    }
     let read = |row: &rusqlite::Row<'_>| Ok((row.get::<_, Vec<u8>>(0)?, row.get::<_, String>(1)?));
-    match connection.prepare_cached(FIND)?.query_row((&key.user, &key.name), read).optional()? {
-        Some((request, _)) if request != key.request => Ok(Some(SkipReason::OtherRequest)),
-        Some((_, answer)) => Ok(Some(decode(&answer).map_or_else(
-            || SkipReason::BadTable("the answer of this key was changed".to_owned()),
-            SkipReason::Repeat,
-        ))),
-        None => {
-            let mut is_full = connection.prepare_cached(IS_FULL)?;
-            let is_full = is_full.query_row((SLOTS_MAX, now - AGE_SECONDS), |row| row.get(0));
-            Ok((is_full.optional()? == Some(true)).then_some(SkipReason::TableFull))
+    let mut is_full = false;
+    for table in keys::NAMES {
+        if !may_hold_keys(connection, table)? {
+            continue;
         }
+        let found = prepare(connection, FIND, table)?.query_row((&key.user, &key.name), read);
+        if let Some((request, answer)) = found.optional()? {
+            if request != key.request {
+                return Ok(Some(SkipReason::OtherRequest));
+            }
+            let changed = || SkipReason::BadTable("the answer of this key was changed".to_owned());
+            return Ok(Some(decode(&answer).map_or_else(changed, SkipReason::Repeat)));
+        }
+        let limits = (SLOTS_MAX, now - AGE_SECONDS);
+        let answer = prepare(connection, IS_FULL, table)?.query_row(limits, |row| row.get(0));
+        is_full |= answer.optional()? == Some(true);
     }
+    Ok(is_full.then_some(SkipReason::TableFull))
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is given to `or_else`")]

@@ -22,7 +22,7 @@ use crate::db::run::outcome::{Outcome, StatementResult};
 use crate::db::run::{authorizer, raw, schema};
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::foreign_keys::ForeignKeysTracker;
-use crate::db::sql::part::ScriptStatement;
+use crate::db::sql::part::{ScriptStatement, is_own_script};
 use crate::db::sql::pragmas::{Pragma, PragmaPolicy};
 use crate::db::sql::splitter::Statements;
 
@@ -31,6 +31,17 @@ const CUT_SHORT: &str = "the text is cut short: it begins a transaction and does
 
 /// How SQLite says that the table or the unique index of a parent does not exist.
 const LACKS_PARENT: [&str; 2] = ["no such table: main.", "foreign key mismatch"];
+
+/// What a script leaves to do before its commit.
+#[derive(Default)]
+struct ScriptEnd {
+    /// The table that takes in the script's idempotency keys.
+    key_table: Option<&'static str>,
+    /// Whether rows were inserted without a check of their foreign keys.
+    checks_keys: bool,
+    /// Whether the schema table was written directly.
+    raises_version: bool,
+}
 
 impl Applier {
     /// Runs a script atomically, then undoes its settings and temporary objects. Returns the first
@@ -91,11 +102,12 @@ impl Applier {
         statements.is_legacy = is_legacy;
         let (mut number, mut begun, mut is_open) = (0_u64, false, false);
         let mut last = StatementResult::Written { last_insert_id: 0, rows_affected: 0 };
-        let (mut has_added, mut loosened) = (false, LoosenedTable::default());
-        let mut checks_keys_last = false;
+        let (mut end, mut loosened) = (ScriptEnd::default(), LoosenedTable::default());
         let mut keys = ForeignKeysTracker::of_load(self.foreign_keys);
+        let mut keeps_keys = is_legacy;
         while let Some(sql) = next(&mut statements)? {
             number += 1;
+            keeps_keys |= is_own_script(&sql);
             if !is_legacy {
                 self.enforce_foreign_keys(keys.follow(&sql)).map_err(ExecError::Fault)?;
             }
@@ -111,19 +123,23 @@ impl Applier {
                 ScriptStatement::Ignored | ScriptStatement::ForeignKeys(_) => {}
                 part => {
                     if !begun {
-                        self.begin().map_err(ExecError::Fault)?;
+                        self.begin_script(keeps_keys)?;
                         begun = true;
+                    }
+                    if part == ScriptStatement::KeyTable {
+                        let name = self.key_table().map_err(|error| ExecError::of(&error))?;
+                        end.key_table = end.key_table.or(name);
                     }
                     if let ScriptStatement::VirtualTable { name, sql } = &part {
                         self.add_virtual_table(name, sql, number)?;
-                        has_added = true;
+                        end.raises_version = true;
                     } else if let ScriptStatement::Definition { name, sql } = &part {
                         self.define(&mut loosened, name, sql, number)?;
-                        has_added = true;
+                        end.raises_version = true;
                     } else if part == ScriptStatement::SequenceTable {
                         self.as_trusted(add_counters).map_err(|error| ExecError::of(&error))?;
                     } else if let Some(written) =
-                        self.script_work(sql, &mut statements, &mut number, &mut checks_keys_last)?
+                        self.script_work(sql, &mut statements, &mut number, &mut end.checks_keys)?
                     {
                         last = written;
                     }
@@ -133,16 +149,31 @@ impl Applier {
         if is_open {
             return Err(ExecError::Failed(CUT_SHORT.to_owned()));
         }
-        if checks_keys_last {
-            self.check_keys()?;
-        }
-        if has_added {
-            self.raise_schema_version().map_err(|error| ExecError::of(&error))?;
-        }
         if begun {
-            self.commit().map_err(|error| ExecError::of(&error))?;
+            self.commit_script(&end)?;
         }
         Ok(last)
+    }
+
+    fn begin_script(&mut self, keeps_keys: bool) -> Result<(), ExecError> {
+        self.begin().map_err(ExecError::Fault)?;
+        if !keeps_keys {
+            self.forget_keys_if_empty().map_err(|error| ExecError::of(&error))?;
+        }
+        Ok(())
+    }
+
+    fn commit_script(&mut self, end: &ScriptEnd) -> Result<(), ExecError> {
+        if let Some(name) = end.key_table {
+            self.gather_keys(name).map_err(|error| ExecError::of(&error))?;
+        }
+        if end.checks_keys {
+            self.check_keys()?;
+        }
+        if end.raises_version {
+            self.raise_schema_version().map_err(|error| ExecError::of(&error))?;
+        }
+        self.commit().map_err(|error| ExecError::of(&error))
     }
 
     /// Runs one statement, and the rows like it that follow. Returns the last result that changed

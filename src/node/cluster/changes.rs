@@ -38,7 +38,11 @@ pub(in crate::node) enum ChangeRequest {
         cluster: Option<String>,
         /// Whether a new node can be meant to replace a silent member that had its Raft address.
         may_replace: bool,
+        /// Whether it understands the cluster state.
+        is_upgraded: bool,
     },
+    /// Records whether the member with this Raft id understands the cluster state.
+    Release { node: String, is_upgraded: bool },
     /// Removes a member. If forced, it does so even if the cluster loses its quorum.
     Remove { id: String, is_forced: bool },
     /// Turns a learner that has caught up into a voter.
@@ -61,6 +65,16 @@ pub(in crate::node) enum NextChange {
 #[error("{0}")]
 pub(in crate::node) struct ChangeRefused(pub(in crate::node) String);
 
+impl ChangeRefused {
+    pub(in crate::node) fn older_release(member: &Member) -> Self {
+        Self(format!(
+            "node {} runs an older release, which cannot read the log of this cluster: upgrade it \
+             first",
+            member.id
+        ))
+    }
+}
+
 /// How long members may be unreachable before they are removed. `None` disables removal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::node) struct ReapAfter {
@@ -76,7 +90,7 @@ pub(in crate::node) fn next(
     is_heard: impl Fn(&Member) -> bool,
 ) -> Result<NextChange, ChangeRefused> {
     let change = match request {
-        ChangeRequest::Join { member, cluster, may_replace } => {
+        ChangeRequest::Join { member, cluster, may_replace, is_upgraded } => {
             if let Some(other) = cluster.as_ref().filter(|it| **it != membership.cluster) {
                 return Err(ChangeRefused(format!(
                     "node {} belongs to cluster {other}, and this is cluster {}: start it with an \
@@ -84,7 +98,17 @@ pub(in crate::node) fn next(
                     member.id, membership.cluster
                 )));
             }
-            join(membership, member, *may_replace && cluster.is_none(), &is_heard)?
+            let mut change =
+                join(membership, member, *may_replace && cluster.is_none(), &is_heard)?;
+            if let NextChange::Propose(after) = &mut change {
+                after.set_upgraded(&member.node_id(), *is_upgraded);
+            }
+            change
+        }
+        ChangeRequest::Release { node, is_upgraded } => {
+            let mut after = membership.clone();
+            after.set_upgraded(node, *is_upgraded);
+            if after == *membership { NextChange::Nothing } else { NextChange::Propose(after) }
         }
         ChangeRequest::Remove { id, .. } => remove(membership, id)?,
         ChangeRequest::Promote { id } => promote(membership, id),
@@ -147,10 +171,7 @@ fn join(
 ) -> Result<NextChange, ChangeRefused> {
     validate(member)?;
     if !membership.is_legacy() && !member.writes_pages {
-        return Err(ChangeRefused(format!(
-            "node {} runs an older release, which cannot read the log of this cluster: upgrade it first",
-            member.id
-        )));
+        return Err(ChangeRefused::older_release(member));
     }
     let same_address =
         |other: &&Member| other.id != member.id && other.raft_address == member.raft_address;
@@ -292,7 +313,12 @@ mod tests {
 
     fn cluster(voters: &[&str]) -> Membership {
         let members = voters.iter().map(|id| ((*id).to_owned(), member(id, "i", true)));
-        Membership { cluster: "c".to_owned(), members: members.collect(), since: 4, takeover: None }
+        Membership {
+            cluster: "c".to_owned(),
+            members: members.collect(),
+            since: 4,
+            ..Membership::default()
+        }
     }
 
     /// Repeats a request until it is done, as a leader does. Returns the steps and the result.
@@ -334,7 +360,12 @@ mod tests {
     }
 
     fn joins(member: &Member) -> ChangeRequest {
-        ChangeRequest::Join { member: member.clone(), cluster: None, may_replace: true }
+        ChangeRequest::Join {
+            member: member.clone(),
+            cluster: None,
+            may_replace: true,
+            is_upgraded: true,
+        }
     }
 
     #[test]
@@ -387,8 +418,12 @@ mod tests {
         let member = Member { raft_address: "c:2".to_owned(), ..member("d", "j", true) };
         let (all, heard) = (["a/i@a:2 b/i@b:2 c/i@c:2 d/j?@c:2"], ["a/i", "b/i"]);
         assert_eq!(run_to_end(&cluster(&["a", "b", "c", "d"]), &joins(&member), &heard).0, all);
-        let returns =
-            ChangeRequest::Join { member, cluster: Some("c".to_owned()), may_replace: true };
+        let returns = ChangeRequest::Join {
+            member,
+            cluster: Some("c".to_owned()),
+            may_replace: true,
+            is_upgraded: true,
+        };
         let steps = |heard| run_to_end(&cluster(&["a", "b", "c"]), &returns, heard).0;
         assert_eq!(steps(&heard), all);
         assert!(steps(&["a/i", "c/i"])[0].contains("which is alive"));
@@ -418,6 +453,7 @@ mod tests {
                 member: member.clone(),
                 cluster: cluster_of,
                 may_replace: true,
+                is_upgraded: true,
             };
             let result = next(&cluster(&["a"]), &request, |_| false);
             assert_eq!(result.is_ok(), is_taken, "{own:?}: {result:?}");

@@ -12,6 +12,7 @@
 //! * `seen` is the address at which a new node has found a cluster. It then founds no other.
 //! * `recalled` is the address of a cluster that this node is to rejoin (see `identity`).
 //! * `restored` is the entry that has loaded the backup of `-auto-restore`.
+//! * `settings` is the version that the cluster's settings had when the node joined.
 //! * `forced` is the membership from a manual recovery (see `peers_file`).
 //!
 //! The file is written before the node votes or acknowledges an entry, and is replaced atomically.
@@ -59,6 +60,8 @@ pub(in crate::node) struct IdentityFile {
     recalled: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     restored: Option<Index>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    settings: Option<u64>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -132,8 +135,9 @@ impl IdentityFile {
     ) -> Result<Self, IdentityError> {
         let incarnation = incarnation.unwrap_or_else(os::random_name);
         let path = directory.join(NAME);
-        let (cluster, forced, seen, recalled, restored) = Default::default();
-        let identity = Self { path, id, incarnation, cluster, forced, seen, recalled, restored };
+        let (cluster, forced, seen, recalled, restored, settings) = Default::default();
+        let identity =
+            Self { path, id, incarnation, cluster, forced, seen, recalled, restored, settings };
         identity.write()?;
         Ok(identity)
     }
@@ -202,6 +206,14 @@ impl IdentityFile {
 
     pub(in crate::node) fn note_restored(&mut self, index: Index) -> Result<(), IdentityError> {
         self.store(Self { restored: Some(index), ..self.clone() })
+    }
+
+    pub(in crate::node) fn settings_at_join(&self) -> u64 {
+        self.settings.unwrap_or(0)
+    }
+
+    pub(in crate::node) fn note_settings(&mut self, version: u64) -> Result<(), IdentityError> {
+        self.store(Self { settings: Some(version), ..self.clone() })
     }
 
     /// Takes the `new` state once it is durable.

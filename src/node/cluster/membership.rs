@@ -12,7 +12,7 @@
 //! marks a node that supports page entries. `"since"` appears in a forced membership and in its
 //! successors; see [`Membership::since`]. `"why"` is the reason for the change; see `describe`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -39,6 +39,9 @@ pub(in crate::node) struct Membership {
     /// The last takeover, if there was one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::node) takeover: Option<Takeover>,
+    /// The members that are known to understand the cluster state. An older leader drops the list.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(in crate::node) upgraded: BTreeSet<NodeId>,
 }
 
 /// A manual recovery that has begun a new timeline; see `identity_file::commands`.
@@ -131,6 +134,18 @@ impl Membership {
     /// Whether a member runs release 0.1.0, which cannot apply changed pages.
     pub(in crate::node) fn is_legacy(&self) -> bool {
         self.members.values().any(|member| !member.writes_pages)
+    }
+
+    /// The ids of the members that may not understand the cluster state. The node `own` does.
+    pub(in crate::node) fn not_upgraded(&self, own: &str) -> Vec<String> {
+        let is_unknown = |it: &&Member| it.id != own && !self.upgraded.contains(&it.node_id());
+        self.members.values().filter(is_unknown).map(|member| member.id.clone()).collect()
+    }
+
+    /// Records the release of a member, and forgets those of former members.
+    pub(in crate::node) fn set_upgraded(&mut self, node: &str, is_upgraded: bool) {
+        let stays = |id: &NodeId| if id == node { is_upgraded } else { self.upgraded.contains(id) };
+        self.upgraded = self.members.values().map(Member::node_id).filter(stays).collect();
     }
 
     /// The member with this Raft id.

@@ -139,6 +139,7 @@ pub(in crate::node) fn membership(
         cluster: known.cluster.clone(),
         since: next_since(term),
         takeover: known.takeover.clone(),
+        upgraded: known.upgraded.clone(),
         ..Membership::default()
     };
     for peer in peers {

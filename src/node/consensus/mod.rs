@@ -13,6 +13,7 @@ mod peers;
 mod proposing;
 mod reconfiguration;
 mod tracking;
+mod upgrades;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

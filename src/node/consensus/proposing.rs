@@ -12,8 +12,10 @@ use super::Consensus;
 use crate::command::{Command, Stamp, Work, restamp};
 use crate::node::cluster::membership::Member;
 use crate::node::messages::WriterOrder;
-use crate::node::proposals::{NewEntry, PendingReply, Proposal, WriterRequest, own_statement};
-use crate::node::requests::{Allowance, AnswerReceiver, MemberError, ProposeError};
+use crate::node::proposals::{
+    NewEntry, PendingReply, Proposal, ReplyTo, WriterRequest, own_statement,
+};
+use crate::node::requests::{Allowance, AnswerReceiver, HANDING_OVER, MemberError, ProposeError};
 use crate::raft::{EntryId, EntryKind, Index, Refusal};
 use crate::storage::Entry;
 
@@ -39,6 +41,16 @@ impl Consensus {
     }
 
     pub(super) fn propose_as_is(&mut self, mut proposal: Proposal) {
+        if let ReplyTo::Each(batch) = &proposal.reply
+            && batch.required_term.is_some_and(|term| term != self.core.term())
+        {
+            return proposal.refuse(ProposeError::NotLeader);
+        }
+        if Command::is_state_change(&proposal.body)
+            && let Err(error) = self.admit_state_change()
+        {
+            return proposal.refuse(error);
+        }
         match self.core.propose() {
             Err(refusal) => proposal.refuse(refused(refusal)),
             Ok(id) => {
@@ -95,7 +107,9 @@ impl Consensus {
             }
             NewEntry { entry: Entry { id, kind, body }, is_own: false, waiting: None }
         };
-        let is_read = new.waiting.as_ref().is_some_and(|it| matches!(it.command.work, Work::Read));
+        // A query can read the locks.
+        let is_read = new.waiting.as_ref().is_some_and(|it| matches!(it.command.work, Work::Read))
+            && !Command::is_state_change(&new.entry.body);
         self.state.read_only_tail.note(id.index, is_read || kind == EntryKind::Membership);
         self.peers.keep_recent(&new.entry, self.core.durable());
         new
@@ -186,9 +200,7 @@ impl Consensus {
 
 fn refused(refusal: Refusal) -> ProposeError {
     match refusal {
-        Refusal::Transferring => {
-            ProposeError::Refused("leadership is being handed over; try again".to_owned())
-        }
+        Refusal::Transferring => ProposeError::Refused(HANDING_OVER.to_owned()),
         _ => ProposeError::NotLeader,
     }
 }

@@ -19,7 +19,8 @@ use crate::node::proposals::NewEntry;
 use crate::node::requests::MemberError;
 use crate::node::settings::{Settings, TICKS_PER_ELECTION};
 use crate::os;
-use crate::raft::{EntryId, EntryKind, Index, NodeId, Refusal};
+use crate::raft::{EntryId, EntryKind, Index, NodeId, Refusal, Term};
+use crate::settings::Setting;
 use crate::stats::{self, Stat};
 
 /// Limit on queued requests, far above the size of a cluster.
@@ -51,6 +52,8 @@ pub(super) struct ChangeQueue {
     stops_when_removed: bool,
     /// The file that exists while this node is away by its own request.
     leave_marker: PathBuf,
+    /// The last term in which this node has proposed a change of the cluster state.
+    pub(super) state_proposed_in: Option<Term>,
 }
 
 impl ChangeQueue {
@@ -98,6 +101,9 @@ impl Consensus {
         }
         while self.changes.pending.is_none() && !self.core.is_transferring() {
             let Some((request, _)) = self.changes.waiting.front() else { return };
+            if self.awaits_cluster_state(request) {
+                return;
+            }
             let needs_liveness = matches!(
                 request,
                 ChangeRequest::Remove { is_forced: false, .. } | ChangeRequest::Assign { .. }
@@ -166,6 +172,7 @@ impl Consensus {
             id == self.own.node_id() || self.has_heard(&id, TICKS_PER_ELECTION)
         };
         let members = self.memberships.latest();
+        self.check_release(request)?;
         let change = changes::next(members, request, is_heard)?;
         if let (ChangeRequest::Assign { id, is_voter: true }, NextChange::Propose(_)) =
             (request, &change)
@@ -210,7 +217,12 @@ impl Consensus {
             let since = silent_since.get(&member.node_id());
             since.map(|since| now.duration_since(*since))
         };
-        if let Some(request) = changes::reap(members, self.changes.reap_after, silence) {
+        let (values, own) = (self.shared.writer.setting_values.get(), self.changes.reap_after);
+        let reap_after = ReapAfter {
+            voters: values.time_or(Setting::REAP_VOTERS, own.voters),
+            replicas: values.time_or(Setting::REAP_REPLICAS, own.replicas),
+        };
+        if let Some(request) = changes::reap(members, reap_after, silence) {
             log::warn!("a member has been away for too long and is removed: {request:?}");
             self.changes.waiting.push_back((request, None));
         }
@@ -233,7 +245,8 @@ impl Consensus {
         drop(reply.try_send(result));
     }
 
-    fn accept_members(&mut self, id: EntryId, members: Membership, why: &str) {
+    fn accept_members(&mut self, id: EntryId, mut members: Membership, why: &str) {
+        members.set_upgraded(&self.own.node_id(), true);
         self.accept(id, describe::body(&members, why), None);
         self.memberships.push(id, members, why);
         self.members_changed();

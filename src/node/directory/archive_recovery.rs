@@ -14,6 +14,7 @@ use crate::db::lineage::{Lineage, TermRange};
 use crate::db::mark::Standing;
 use crate::memory;
 use crate::raft::{EntryId, HardState, Index};
+use crate::settings::ClusterState;
 use crate::storage::bodies::Bodies;
 use crate::storage::{Entry, Log, durable};
 
@@ -30,13 +31,29 @@ const READ_BYTES: usize = 4 << 20;
 /// The folder for downloads, inside that of the log.
 const SCRATCH: &str = "refill";
 
-/// The archives of `-auto-backup`.
+/// The cluster state after all entries of the log. The replay reports an unreadable entry.
+pub(in crate::node) fn state_at_end(checkpoint: &Standing, log: &Log) -> ClusterState {
+    let mut state = checkpoint.cluster_state();
+    let mut next = checkpoint.applied.index + 1;
+    while next <= log.last().index
+        && let Ok(entries) = log.entries(next, memory::scaled(READ_BYTES))
+        && let Some(last) = entries.last()
+    {
+        next = last.id.index + 1;
+        let changes = entries.iter().filter_map(|it| Command::state_change(it.command()?));
+        changes.for_each(|change| state.apply(change));
+    }
+    state
+}
+
+/// The archives of `-auto-backup`, and those of the cluster's targets.
 pub(crate) trait ArchiveSource {
     /// Returns the newest timeline under this cluster name at each target, or why it cannot be
     /// read.
     fn timelines(
         &self,
         history: &str,
+        state: &ClusterState,
         wait_max: Duration,
     ) -> Vec<io::Result<Box<dyn ArchivedTimeline>>>;
 }
@@ -96,7 +113,9 @@ impl ArchiveRecovery<'_> {
     pub(super) fn refill(&self, log: &mut Log, end: LogTail) -> io::Result<RefillOutcome> {
         let wait_max = if end == LogTail::Damaged { WAIT_MAX_DAMAGED } else { WAIT_MAX };
         let (mut refill, mut ahead, last) = (RefillOutcome::default(), Vec::new(), log.last());
-        for found in self.archives.timelines(self.history, wait_max) {
+        for found in
+            self.archives.timelines(self.history, &state_at_end(self.checkpoint, log), wait_max)
+        {
             match found {
                 Ok(timeline) if self.is_ahead(&*timeline, log, end)? => ahead.push(timeline),
                 Ok(_) => {}
@@ -115,6 +134,13 @@ impl ArchiveRecovery<'_> {
                 last.index + 1,
                 log.last().index
             );
+            if state_at_end(self.checkpoint, log).has_begun() {
+                log::warn!(
+                    "an archive has no locks, so they are as of entry {}: stop the jobs that took \
+                     one since. Users and settings are not affected",
+                    last.index
+                );
+            }
         }
         refill.ahead = ahead.pop();
         Ok(refill)

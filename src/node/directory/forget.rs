@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use super::{DataDirectory, SCAN_BYTES, StartError, start_error};
 use crate::command::{Command, Pages, Work};
+use crate::db::mark::Mark;
 use crate::memory;
 use crate::node::cluster::identity_file;
 use crate::node::identity::facts::LocalData;
@@ -47,17 +48,28 @@ pub fn forget(directory: &Path) -> Result<String, StartError> {
     }
     let _lock = DirectoryLock::take(directory).map_err(start_error)?;
     remove_order(directory).map_err(start_error)?;
+    let settings = settings_warning(directory);
     let aside = move_aside(directory)?;
     Ok(format!(
         "What {} held is in {} now; nothing was deleted.\n\
          In a cluster: start the node as before, under the same -node-id and addresses, with \
          -join and the Raft address of another node. It gets everything from the leader.\n\
          A node that was alone: start it as before, and load a backup (quorlite restore).\n\
-         When all is well, remove {}.\n",
+         {settings}When all is well, remove {}.\n",
         directory.display(),
         aside.display(),
         aside.display()
     ))
+}
+
+/// A line for an operator who leaves this directory behind. Empty if it has no settings.
+pub(in crate::node) fn settings_warning(directory: &Path) -> &'static str {
+    let mark = Mark::read(&directory.join("db"));
+    if !mark.is_ok_and(|mark| mark.standing.cluster_state().has_settings()) {
+        return "";
+    }
+    "A new cluster has none of this one's users, backup targets and settings, and may ask for no \
+     password. Add them again before you restore: quorlite users, backups add, settings.\n"
 }
 
 /// Returns the directory that has received the content. The caller holds the lock.

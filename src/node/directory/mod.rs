@@ -23,7 +23,7 @@ use super::cluster::identity_file::IdentityFile;
 use super::cluster::membership::{Member, Membership};
 use super::cluster::peers_file;
 use super::identity::files::SUPERSEDED;
-use super::settings::Settings;
+use super::settings::{BoxSettings, Settings};
 use crate::db::mark;
 use crate::db::state_machine::{self, OpenError, StateMachine};
 use crate::os;
@@ -63,6 +63,7 @@ pub(super) struct DataDirectory {
     pub(super) changed: EntryId,
     pub(super) outbox: Option<Arc<Outbox>>,
     pub(super) announces_loads: bool,
+    pub(super) box_settings: BoxSettings,
     /// Entries that the operator has listed to be skipped.
     pub(super) skipped: BTreeSet<Index>,
     pub(super) body_refs: Arc<BodyRefs>,
@@ -138,6 +139,7 @@ impl DataDirectory {
             machine,
             changed,
             outbox: None,
+            box_settings: BoxSettings::default(),
             announces_loads: false,
             skipped,
             body_refs: Arc::new(body_refs),

@@ -255,14 +255,13 @@ impl DataDirectory {
         settings: &Settings,
         capture: &Capture,
     ) -> Result<(), StartError> {
-        let folder = settings.directory.join("cdc");
+        let folder = settings.outbox_folder();
         let opening = Opening {
             applied: self.machine.applied().index,
             last: self.log.last().index,
             had_events: folder.exists() || self.has_applied_events()?,
             bytes_max: capture.wanted.bytes_max,
-            // Writes stop at the limit itself, and resume only well above it.
-            free_bytes_min: settings.disk.free_bytes_min.saturating_mul(2),
+            free_bytes_min: settings.outbox_free_bytes_min(),
         };
         self.outbox = Some(Arc::new(Outbox::open(&folder, opening).map_err(start_error)?));
         self.announces_loads = capture.announces_loads;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::{Handle, backups};
-use crate::command::history;
+use crate::command::{Command, history};
 use crate::db::lineage::Lineage;
 use crate::node::requests::Content;
 use crate::raft::{EntryKind, Index};
@@ -18,7 +18,8 @@ const HISTORY_PAGE: usize = 100;
 
 impl Handle {
     /// Returns consecutive applied entries of about `bytes_max` bytes. They begin at `from`, or
-    /// later if the node no longer has that entry. Empty if it has none.
+    /// later if the node no longer has that entry. Empty if it has none. A change of users,
+    /// settings or locks comes as an empty read, because it may hold secrets.
     pub fn applied_entries(&self, mut from: Index, bytes_max: usize) -> Result<Vec<Entry>, String> {
         let applied = self.inner.shared.writer.applied();
         let mut entries = loop {
@@ -35,6 +36,11 @@ impl Handle {
             }
         };
         entries.retain(|entry| entry.id.index <= applied);
+        for entry in &mut entries {
+            if let Some(read) = entry.command().and_then(Command::redacted) {
+                entry.body = read.into();
+            }
+        }
         Ok(entries)
     }
 
@@ -67,7 +73,13 @@ impl Handle {
 
     /// The undelivered change events, if the node captures changes.
     pub fn outbox(&self) -> Option<Arc<Outbox>> {
-        self.inner.outbox.clone()
+        self.inner.shared.writer.outbox.get()
+    }
+
+    /// Returns a test of whether the node captures changes. It does not keep the node alive.
+    pub(crate) fn capture_probe(&self) -> impl Fn() -> bool + Send + Sync + use<> {
+        let shared = Arc::downgrade(&self.inner.shared);
+        move || shared.upgrade().is_some_and(|it| it.writer.outbox.get().is_some())
     }
 
     /// The current Raft term.

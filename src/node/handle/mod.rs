@@ -5,9 +5,11 @@
 
 mod admin;
 pub(super) mod backups;
+pub(super) mod cluster_state;
 pub(super) mod digest;
 mod entries;
 pub(super) mod liveness;
+mod locks;
 pub(super) mod mirror;
 pub(super) mod reads;
 mod repair;
@@ -36,7 +38,6 @@ use crate::db::outcome::{Rows, StatementResult};
 use crate::db::readers::{Gone, QueryOptions, ReadError, Readers};
 use crate::raft::Index;
 use crate::storage::Reader;
-use crate::storage::outbox::Outbox;
 
 /// A cloneable handle to the running node.
 #[derive(Clone)]
@@ -55,7 +56,6 @@ pub(super) struct HandleInner {
     pub(super) backups: BackupTracker,
     pub(super) loads: UploadStore,
     pub(super) log: Reader,
-    pub(super) outbox: Option<Arc<Outbox>>,
     pub(super) tasks: Sender<ScrubTask>,
     pub(super) scrub: Mutex<SharedScrub>,
     pub(super) monitor: IdentityMonitor,

@@ -314,7 +314,7 @@ impl Handle {
 
     /// How long ago a load or a snapshot has replaced the database, if one has. Across a restart,
     /// only the wall clock can tell.
-    pub(crate) fn replaced_ago(&self) -> Option<Duration> {
+    pub(super) fn replaced_ago(&self) -> Option<Duration> {
         let readers = &self.inner.readers;
         readers.replaced_at().map(os::since).or_else(|| {
             let path = readers.path();

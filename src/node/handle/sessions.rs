@@ -27,6 +27,7 @@ pub(crate) struct SessionsStatus {
 }
 
 impl Handle {
+    #[cfg(test)]
     pub(crate) fn limit_sessions(&self, limits: SessionLimits) {
         self.inner.sessions.limits.set(limits);
     }

@@ -11,10 +11,13 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{RecvTimeoutError, bounded};
 
+use super::locks::StoredLocks;
 use super::{Handle, HandleInner};
 use crate::command::{Batch, Statement, Value, Work, parse_statements};
 use crate::db::fault::{Fault, FaultKind};
+use crate::db::keys::IS_EMPTY;
 use crate::db::lineage::Lineage;
+use crate::db::locks::is_lock_request;
 use crate::db::outcome::StatementResult;
 use crate::memory;
 use crate::node::loads::{BODY_STALL_MAX, Replaces, StagedBody, stalled};
@@ -36,9 +39,6 @@ const POLLS_ALONE: u32 = 200;
 
 pub(super) const RESTORING: &str =
     "this node restores its first database; try again when /readyz says that it is ready";
-
-/// The same emptiness test that the write connection uses.
-const IS_EMPTY: &str = "SELECT NOT EXISTS(SELECT 1 FROM sqlite_schema)";
 
 /// Counts a caller in `WAITING` until dropped.
 struct WaiterGuard {
@@ -80,14 +80,30 @@ impl Handle {
         options: &WriteOptions,
     ) -> Result<Answer, ProposeError> {
         self.check_ready()?;
-        let SharedState { consensus, writer, .. } = &*self.inner.shared;
-        if allowance == Allowance::Reserve && consensus.is_leading() && writer.disk_space().is_short
+        if allowance == Allowance::Reserve {
+            self.open_reserve_if_short()?;
+        }
+        if options.key.is_none()
+            && is_lock_request(&batch)
+            && let stored = self.stored_locks()?
+            && stored != StoredLocks::OfUser
         {
-            ask(&self.inner.orders, |reply| WriterOrder::OpenReserve { reply })
-                .ok_or(ProposeError::Stopped)?;
+            return self.write_locks(batch, payload, wait_max, options, stored);
+        }
+        if options.key.is_some() && self.is_leader() {
+            // If this fails, the key goes into the table that older releases know too.
+            self.begin_cluster_state::<()>(options).ok();
         }
         let _under_way = Arc::clone(&self.inner.shared.writes);
         self.propose(Work::Batch(batch), payload, wait_max, (allowance, None, options))
+    }
+
+    pub(super) fn open_reserve_if_short(&self) -> Result<(), ProposeError> {
+        if self.is_leader() && self.disk().is_short {
+            ask(&self.inner.orders, |reply| WriterOrder::OpenReserve { reply })
+                .ok_or(ProposeError::Stopped)?;
+        }
+        Ok(())
     }
 
     /// Proposes `work` and waits for its outcome. The entry keeps `staged` alive even if the caller
@@ -170,7 +186,7 @@ impl Handle {
     }
 
     /// Refuses writes until the initial restore is done, and on a wiped member.
-    pub(super) fn check_ready(&self) -> Result<(), ProposeError> {
+    pub(crate) fn check_ready(&self) -> Result<(), ProposeError> {
         if let Some(why) = self.monitor().wiped_member_error() {
             return Err(ProposeError::NotReady(why));
         }
@@ -250,7 +266,7 @@ impl HandleInner {
             let request = WriterRequest { options, ..WriterRequest::new(proposal, &self.shared) };
             return self.orders.send(WriterOrder::Run(request)).map_err(|_| ProposeError::Stopped);
         }
-        if options.key.is_some() {
+        if options.key.is_some() || options.is_lock_request {
             return Err(ProposeError::NotLeader);
         }
         self.events.send(ConsensusEvent::Propose(proposal)).map_err(|_| ProposeError::Stopped)

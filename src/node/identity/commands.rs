@@ -9,7 +9,7 @@
 
 use std::path::PathBuf;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::files::{self, RecoveryOrder};
 use super::monitor::{IdentityMonitor, ProcessHooks};
@@ -32,6 +32,8 @@ pub(crate) struct RecoveryPlan {
     pub(crate) warning: String,
     /// The file that gets this node's data.
     pub(crate) file: Option<PathBuf>,
+    /// The part of the warning about users, targets and settings that a rejoin gives up.
+    pub(crate) lost_settings: Option<String>,
     order: RecoveryOrder,
 }
 
@@ -59,7 +61,7 @@ impl IdentityMonitor {
         }
         let process = self.process.get().ok_or(RecoveryRefusal::Embedded)?;
         let plan = match command {
-            RecoveryCommand::Takeover => self.plan_takeover(node, &process.lacking_flags)?,
+            RecoveryCommand::Takeover => self.plan_takeover(node, &(process.lacking_flags)())?,
             RecoveryCommand::Rejoin => self.plan_rejoin()?,
         };
         if let Some(why) = (process.restart_error)() {
@@ -89,6 +91,8 @@ impl IdentityMonitor {
         let mut warning = rules::takeover_warning(&facts, &answers, lacking);
         warning += " An archive may have the lost writes: before the takeover, save them with \
                     `quorlite restore --at latest -o FILE`, or afterwards with --timeline.";
+        warning += " It may also have missed changes of users, backup targets and settings, so a \
+                    removed user may be back: afterwards, check `quorlite users`.";
         if !lacking_flags.is_empty() {
             let flags = lacking_flags.join(" and ");
             warning += &format!(" It runs without {flags}: add what the others had.");
@@ -96,6 +100,7 @@ impl IdentityMonitor {
         Ok(RecoveryPlan {
             warning,
             file: None,
+            lost_settings: None,
             order: RecoveryOrder::Takeover { history: os::random_name() },
         })
     }
@@ -125,12 +130,14 @@ impl IdentityMonitor {
         let admitted = caller.call(&address, "notify", &json!({ "member": own }));
         admitted.map_err(|why| RecoveryRefusal::NotAdmitted(why.to_string()))?;
         let file = files::unused_path(&settings.directory, prefix)?;
-        let warning = format!(
+        let mut warning = format!(
             "Node {} joins the cluster of node {node} and gets its data. The data here is kept as \
              {}.",
             own.id,
             file.display()
         );
+        let lost_settings = self.lost_settings(&address);
+        warning.extend(lost_settings.iter().map(|lost| format!(" Note that {lost}.")));
         let order = RecoveryOrder::Rejoin {
             id: own.id.clone(),
             incarnation: own.incarnation.clone(),
@@ -139,7 +146,28 @@ impl IdentityMonitor {
             is_listed: diverged.is_some(),
             file: file.file_name().unwrap_or_default().to_string_lossy().into_owned(),
         };
-        Ok(RecoveryPlan { warning, file: Some(file), order })
+        Ok(RecoveryPlan { warning, file: Some(file), lost_settings, order })
+    }
+
+    /// Says what the cluster at `address` has otherwise. Only the operator knows which is newer.
+    fn lost_settings(&self, address: &str) -> Option<String> {
+        let state = self.shared.writer.cluster_state.with_logged();
+        if state.settings_version() == 0 {
+            return None;
+        }
+        let question = json!({ "records": state.record_digests() });
+        let mut answer = self.caller.call(address, "settings", &question).unwrap_or_default();
+        let names = answer.get_mut("differ").map(Value::take).unwrap_or_default();
+        let what = match serde_json::from_value::<Vec<String>>(names) {
+            Ok(names) if names.is_empty() => return None,
+            Ok(names) => format!("differ in: {}", names.join(", ")),
+            Err(_) => "could not be compared".to_owned(),
+        };
+        Some(format!(
+            "the cluster's users, targets and settings replace this node's, which {what}. A \
+             removed user or an old password may work again. Repeat what the cluster has missed \
+             with `quorlite users`, `backups` or `settings`"
+        ))
     }
 
     /// The leader that has a majority although it lacks committed entries of this node.

@@ -20,7 +20,8 @@
 //! node of a cluster after its disk was replaced.
 //!
 //! A backup from `-auto-restore` counts as data against `-join`. It gives way only to a recall by a
-//! leader that has data, because that cluster has the later writes too.
+//! leader that has data, because that cluster has the later writes too. Users and other settings
+//! count as data too, except against a recall.
 
 use super::facts::{LocalData, NodeFacts, NodePhase, PeerAnswers};
 use super::files::Successor;
@@ -72,7 +73,7 @@ pub(super) enum StartRefusal {
         "this node is a cluster of its own and has data, but -join names another cluster, at {0}. \
          To keep this data, start without -join, and give the other nodes -join with this node's \
          address alone. To join the other cluster, run `quorlited forget DIR`, which moves the \
-         data here aside, and start again"
+         data here aside, and start again. Users and settings count as data"
     )]
     HasData(String),
 }
@@ -156,7 +157,8 @@ fn for_single_node(
     flags: &ClusterSettings,
     answers: &PeerAnswers,
 ) -> Option<IdentityAction> {
-    let is_empty = facts.local_data == LocalData::Empty || planted(InjectedBug::DataGivesWay);
+    let is_empty = (facts.local_data == LocalData::Empty && !facts.has_settings)
+        || planted(InjectedBug::DataGivesWay);
     if is_empty && was_bootstrapped_without_flags(facts) && looks_for_peers(flags) {
         let why = "is now to find other nodes".to_owned();
         return Some(IdentityAction::Reset { why, yields: false });

@@ -34,6 +34,8 @@ pub(in crate::node) struct NodeFacts {
     /// It may have lost entries, and so votes only after it has heard from all voters.
     pub(super) is_in_doubt: bool,
     pub(super) local_data: LocalData,
+    /// Its cluster keeps users, backup targets or named settings.
+    pub(super) has_settings: bool,
     /// Its identity file names a cluster.
     pub(super) is_bound: bool,
     /// The Raft address of a cluster that has recalled it.

@@ -46,7 +46,7 @@ pub(crate) struct ProcessHooks {
     /// Says why a restart would fail, if it would.
     pub(crate) restart_error: fn() -> Option<String>,
     /// The flags that a leader should have, and that this process lacks.
-    pub(crate) lacking_flags: Vec<&'static str>,
+    pub(crate) lacking_flags: Box<dyn Fn() -> Vec<&'static str> + Send + Sync>,
     /// The outcome of the order that this start has carried out.
     pub(crate) outcome: Option<RecoveryOutcome>,
 }
@@ -281,6 +281,7 @@ impl IdentityMonitor {
             last: (raft.last.term, raft.last.index),
             is_in_doubt: raft.is_in_doubt,
             local_data: self.local_data(),
+            has_settings: shared.writer.cluster_state.get().has_settings(),
             is_bound: self.join_state.cluster().is_some(),
             recalled: self.join_state.recalled(),
             successor: shared.successor.get().cloned(),

@@ -125,6 +125,7 @@ impl NodeFacts {
             last: (last.term, last.index),
             is_in_doubt: directory.log.hard_state().is_in_doubt(),
             local_data: directory.local_data()?,
+            has_settings: directory.machine.standing().cluster_state().has_settings(),
             is_bound: identity.cluster().is_some(),
             recalled: identity.recalled().map(str::to_owned),
             successor: files::successor(&settings.directory).map_err(start_error)?,

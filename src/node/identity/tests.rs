@@ -34,6 +34,7 @@ fn view(ids: &[&str]) -> NodeFacts {
         membership,
         last,
         local_data,
+        has_settings: false,
         is_in_doubt: false,
         is_bound: true,
         recalled,

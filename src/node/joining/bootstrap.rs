@@ -46,7 +46,7 @@
 //! voter that responds, and they must be a majority of the list. Two founders that see a common
 //! node, or the same list, then need the same node, and only one gets it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 
@@ -117,6 +117,8 @@ struct BootstrapPoll {
     binding: Option<ClusterBinding>,
     /// Voters without a membership, by incarnation: one node may respond at several addresses.
     found: BTreeMap<String, Member>,
+    /// The Raft ids of those that understand the cluster state.
+    upgraded: BTreeSet<String>,
     /// The cluster that each incarnation is bound to.
     bound: BTreeMap<String, Option<String>>,
     /// The response and the address of each node with a membership that is not unused.
@@ -151,6 +153,7 @@ impl BootstrapPoll {
             } else if info.members > 0 {
                 poll.in_cluster.push((info, address));
             } else if info.member.is_voter {
+                poll.upgraded.extend(info.upgraded.then(|| info.member.node_id()));
                 poll.found.insert(info.member.incarnation.clone(), info.member);
             }
         }
@@ -220,7 +223,7 @@ impl BootstrapPoll {
         }
         match join_state.check_unseen().map_err(JoinError::from).and(voters) {
             Ok(voters) => {
-                claim(&voters, node)?;
+                claim(&voters, self.upgraded.clone(), node)?;
                 Ok(RoundOutcome::Done)
             }
             Err(why) => {
@@ -288,7 +291,11 @@ fn founders(expected: usize, mut found: Vec<Member>) -> Result<Vec<Member>, Join
 }
 
 /// Carries out steps 1 to 3 of the module documentation.
-fn claim(voters: &[Member], node: BootstrapNode<'_>) -> Result<(), JoinError> {
+fn claim(
+    voters: &[Member],
+    upgraded: BTreeSet<String>,
+    node: BootstrapNode<'_>,
+) -> Result<(), JoinError> {
     let cluster = node.join_state.own().incarnation.clone();
     node.join_state.bind(&cluster, node.host)?;
     for voter in &voters[1..] {
@@ -301,5 +308,5 @@ fn claim(voters: &[Member], node: BootstrapNode<'_>) -> Result<(), JoinError> {
     }
     let members = voters.iter().map(|voter| (voter.id.clone(), voter.clone())).collect();
     log::info!("founding cluster {cluster} of {} nodes", voters.len());
-    node.host.found(Membership { cluster, members, ..Membership::default() })
+    node.host.found(Membership { cluster, members, upgraded, ..Membership::default() })
 }

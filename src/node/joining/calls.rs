@@ -9,6 +9,9 @@
 //! | `leave` | `{"member":{..}}` | `{"absent":false}`, or `{"leader":"host:port"}` |
 //! | `info` | empty, or what the caller knows (see `identity`) | an [`NodeInfo`] |
 //!
+//! From release 0.5.0 on, `join` has `"upgraded":true`. Its response names the version of the
+//! cluster's `settings`, if there are any.
+//!
 //! More calls are handled elsewhere. `compare` handles `digest`. `repair` handles `state` and
 //! `body`, which request the whole database or a detached body. A higher layer handles `backups`,
 //! which lists the backups and the age of the latest. `neighbours` handles `greet`, and
@@ -75,6 +78,10 @@ pub(in crate::node) trait JoinHost {
 
     /// On the leader, returns the last committed entry that the member `id` has confirmed, or 0.
     fn confirmed(&self, _id: &str) -> Index {
+        0
+    }
+
+    fn settings_version(&self) -> u64 {
         0
     }
 
@@ -218,7 +225,7 @@ impl JoinState {
 
     /// Returns the JSON that identifies this node in a call.
     pub(in crate::node) fn introduction(&self) -> Value {
-        let mut value = json!({ "member": self.own });
+        let mut value = json!({ "member": self.own, "upgraded": true });
         if let Some(cluster) = self.cluster() {
             value["cluster"] = json!(cluster);
         }
@@ -235,6 +242,8 @@ pub(in crate::node) struct MemberRequest {
     known: bool,
     #[serde(default)]
     left: bool,
+    #[serde(default)]
+    upgraded: bool,
     pub(in crate::node) to: Option<String>,
     /// The id of a node that a takeover has left out.
     pub(in crate::node) former: Option<String>,
@@ -290,8 +299,9 @@ fn join(
     join_state: &JoinState,
     host: &dyn JoinHost,
 ) -> Result<Value, CallRefusal> {
-    let MemberRequest { member, cluster, known: was_listed, left: has_left, history, .. } =
-        MemberRequest::from_json(question)?;
+    let MemberRequest {
+        member, cluster, known: was_listed, left: has_left, history, upgraded, ..
+    } = MemberRequest::from_json(question)?;
     if let Some(why) = host.wiped_member_error() {
         return Err(CallRefusal::WipedMember(why));
     }
@@ -324,12 +334,17 @@ fn join(
         return Err(CallRefusal::Removed(member.id));
     }
     let (id, address) = (member.id.clone(), member.raft_address.clone());
-    let request = ChangeRequest::Join { member, cluster, may_replace: !host.is_discovered() };
+    let may_replace = !host.is_discovered();
+    let request = ChangeRequest::Join { member, cluster, may_replace, is_upgraded: upgraded };
     change(host, request, || {
         if !is_known {
             log::info!("node {id} at {address} belongs to the cluster");
         }
-        json!({ "cluster": host.membership().cluster })
+        let mut answer = json!({ "cluster": host.membership().cluster });
+        if let version @ 1.. = host.settings_version() {
+            answer["settings"] = json!(version);
+        }
+        answer
     })
 }
 
@@ -410,5 +425,6 @@ fn info(join_state: &JoinState, host: &dyn JoinHost) -> Value {
         takeover: membership.takeover.clone(),
         superseded: host.is_superseded(),
         in_doubt: host.is_in_doubt(),
+        upgraded: true,
     })
 }

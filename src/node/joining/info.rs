@@ -44,6 +44,9 @@ pub(in crate::node) struct NodeInfo {
     /// It may have lost entries or a vote. Older versions omit it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) in_doubt: bool,
+    /// It understands the cluster state. Older versions omit it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::node) upgraded: bool,
 }
 
 impl NodeInfo {

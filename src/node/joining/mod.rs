@@ -32,6 +32,7 @@ pub(super) mod permissions;
 mod priorities;
 #[cfg(test)]
 mod tests;
+mod upgrades;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -299,7 +300,8 @@ impl Joiner<'_> {
         };
         let is_voter = self.leave_marker.role().unwrap_or(own.is_voter);
         let (member, cluster) = (Member { is_voter, ..own.clone() }, self.join_state.cluster());
-        let request = ChangeRequest::Join { member, cluster, may_replace: false };
+        let request =
+            ChangeRequest::Join { member, cluster, may_replace: false, is_upgraded: true };
         match self.host.change(request) {
             Ok(()) => watch.was_member = true,
             Err(MemberError::Refused(why)) => watch.warn(&own.raft_address, &why),
@@ -377,6 +379,10 @@ impl Joiner<'_> {
             }
             let answer = self.caller.call(&address, "join", question)?;
             if let Some(cluster) = answer["cluster"].as_str() {
+                let is_new = question["known"] != true;
+                if is_new && let Some(version) = answer["settings"].as_u64() {
+                    self.join_state.identity().note_settings(version)?;
+                }
                 self.join_state.bind(cluster, self.host)?;
                 return Ok(address);
             }

@@ -138,7 +138,11 @@ impl Neighbours {
             let joining =
                 Joiner { leave_marker, settings, join_state, host: node, caller: node, stop };
             let mut poll_state = PollState::default();
-            if let Err(why) = joining.run(&mut || node.handle.monitor().poll(&mut poll_state)) {
+            let mut poll = || {
+                node.handle.monitor().poll(&mut poll_state);
+                node.poll_upgrades();
+            };
+            if let Err(why) = joining.run(&mut poll) {
                 os::die(&why.to_string());
             }
         })?;
@@ -252,6 +256,11 @@ impl JoinHost for Neighbours {
         let commit = self.handle.inner.shared.consensus.with_raft(|view| view.commit);
         let peer = self.handle.peers().into_iter().find(|peer| peer.id == id);
         peer.and_then(|peer| peer.matched).map_or(0, |matched| matched.min(commit))
+    }
+
+    fn settings_version(&self) -> u64 {
+        self.handle.inner.shared.wait_inherited(POLL_SILENCE_MAX).ok();
+        self.handle.cluster_state().get().settings_version()
     }
 
     fn local_data(&self) -> LocalData {

@@ -3,7 +3,8 @@
 //! The request is `{"reached":["3"]}`, the ids of the members that the voter must reach. The
 //! response is a [`RankReport`]. The call changes nothing.
 //!
-//! A member that starts sends `{"started":"2/9a3e..."}` to the others. The leader then asks again.
+//! A member that starts sends `{"started":"2/9a3e...","upgraded":true}` to the others. The leader
+//! then asks again, and records its release.
 
 use std::thread;
 
@@ -26,7 +27,8 @@ impl Neighbours {
     /// Tells all other members at once that this node has started.
     pub(super) fn announce_start(&self) {
         let own = self.join_state().own();
-        let (question, members) = (json!({ "started": own.node_id() }), self.membership().members);
+        let question = json!({ "started": own.node_id(), "upgraded": true });
+        let members = self.membership().members;
         thread::scope(|scope| {
             for member in members.values().filter(|member| member.id != own.id) {
                 // A leader that misses the call also misses a reply to its heartbeats.
@@ -58,6 +60,7 @@ impl Neighbours {
         if let Some(id) = question["started"].as_str() {
             let event = ConsensusEvent::Restarted { id: id.to_owned() };
             self.handle.inner.events.send(event).map_err(|_| JoinError::Stopping)?;
+            self.note_release(id.to_owned(), question["upgraded"] == true);
             return Ok(json!({}));
         }
         let ids = question["reached"].as_array().map(Vec::as_slice).unwrap_or_default();

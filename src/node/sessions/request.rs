@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use crate::command::{Asked, with_user};
 use crate::db::calls::{CallResult, SessionCall};
+use crate::db::locks::SeenLocks;
 use crate::db::session::StepError;
 use crate::os;
 use crate::raft::EntryId;
@@ -17,6 +18,8 @@ pub(in crate::node) struct SessionRequest {
     pub(in crate::node) token: Arc<TransactionToken>,
     /// The last change that the transaction's snapshot holds, if it has read one.
     pub(in crate::node) read_at: Option<EntryId>,
+    /// The locks of that snapshot.
+    pub(in crate::node) locks: SeenLocks,
     /// The writer fills this each time it runs the call. It counts once the caller has its answer.
     pub(in crate::node) called: Mutex<Option<CallResult>>,
 }

@@ -5,12 +5,15 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use super::{SharedValue, elapsed};
+use crate::db::cluster_state::state_in;
 use crate::db::fault::Fault;
 use crate::db::mark::Standing;
 use crate::node::sessions::request::SessionClient;
 use crate::node::status::DiskStatus;
 use crate::os::{self, lock};
 use crate::raft::{EntryId, Index};
+use crate::settings::{SettingValues, SharedClusterState};
+use crate::storage::outbox::Outbox;
 
 /// How often a waiting thread checks whether the node is stopping.
 const STOP_CHECK_EVERY: Duration = Duration::from_millis(200);
@@ -66,6 +69,9 @@ pub(crate) struct LeaseHolder {
 pub(in crate::node) struct SharedWriter {
     pub(in crate::node) changes: ChangeNotifier,
     pub(in crate::node) lease_holder: SharedValue<Option<LeaseHolder>>,
+    pub(in crate::node) cluster_state: SharedClusterState,
+    pub(in crate::node) setting_values: SharedValue<Arc<SettingValues>>,
+    pub(in crate::node) outbox: SharedValue<Option<Arc<Outbox>>>,
     disk: Mutex<DiskView>,
     /// Signalled when `disk.applied` advances and a thread is waiting.
     moved: Condvar,
@@ -90,9 +96,15 @@ pub(in crate::node) struct SharedWriter {
 impl SharedWriter {
     pub(in crate::node) fn update_disk(&self, change: impl FnOnce(&mut DiskView)) {
         let mut disk = lock(&self.disk);
-        let before = disk.changed;
+        let (before, membership) = (disk.changed, Arc::clone(&disk.membership));
         change(&mut disk);
-        let has_changed = disk.changed != before;
+        let may_have_new_state = !Arc::ptr_eq(&membership, &disk.membership);
+        if may_have_new_state {
+            self.cluster_state.set(state_in(&disk.membership));
+        }
+        self.cluster_state.note_applied(disk.applied);
+        // A watched query may read the locks.
+        let has_changed = disk.changed != before || may_have_new_state;
         drop(disk);
         if has_changed {
             self.changes.add();

@@ -276,6 +276,9 @@ impl Writer {
         let outcomes = match &command.work {
             Work::Read => {
                 self.machine.skip(id, Some(stamp));
+                if let Some(change) = Command::state_change(&entry.body) {
+                    self.apply_state_change(change);
+                }
                 Vec::new()
             }
             // Check at apply time, so that every node sees the same earlier writes and agrees.

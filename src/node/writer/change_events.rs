@@ -4,6 +4,9 @@
 //! The outbox ignores repeats.
 
 use std::io::{Seek as _, SeekFrom};
+use std::sync::Arc;
+
+use serde_json::Value;
 
 use super::Writer;
 use crate::command::{Command, Pages, Work, events};
@@ -18,11 +21,49 @@ const NOT_CAPTURED: &str = "changes from this entry on have no events, until the
 const LOADED: &str = "the database was restored from a file: read the tables again";
 
 impl Writer {
+    /// Follows a new value of `cdc-config`. Waiting events stay for the next endpoint.
+    pub(super) fn change_capture(&mut self, value: &Value, is_at_entry: bool) {
+        let Some(capture) = self.box_settings.capture_of.and_then(|read| read(value)) else {
+            return self.end_capture();
+        };
+        let bytes_max = capture.wanted.bytes_max;
+        self.announces_loads = capture.announces_loads;
+        self.machine.capture(capture.wanted);
+        if let Some(outbox) = &self.outbox {
+            return outbox.set_bytes_max(bytes_max);
+        }
+        self.outbox_opener.request(self.machine.applied().index, !is_at_entry, bytes_max);
+        if let Err(fault) = self.open_outbox() {
+            log::error!("writes wait until this node can keep change events: {fault}");
+        }
+    }
+
+    fn open_outbox(&mut self) -> Result<(), Fault> {
+        if self.outbox_opener.is_due() {
+            let (applied, last) = (self.machine.applied().index, self.saver().log.last().index);
+            self.outbox = self.outbox_opener.open(applied, last)?.map(Arc::new);
+            self.shared.writer.outbox.set(self.outbox.clone());
+        }
+        Ok(())
+    }
+
+    fn end_capture(&mut self) {
+        self.machine.end_capture();
+        (self.outbox, self.lacks_events) = (None, false);
+        self.shared.writer.outbox.set(None);
+        self.outbox_opener.remove();
+    }
+
     /// Publishes the events of the entries that are applied next.
     pub(super) fn publish_events<'e>(
         &mut self,
         entries: impl IntoIterator<Item = (&'e Entry, &'e Command)>,
     ) -> Result<(), Fault> {
+        let mut entries = entries.into_iter().peekable();
+        // A full disk must not hold up the entry that ends the capture.
+        if entries.peek().is_some_and(|(_, first)| !matches!(first.work, Work::Read)) {
+            self.open_outbox()?;
+        }
         let Some(outbox) = self.outbox.clone() else { return Ok(()) };
         let mut chain = self.machine.standing().chain;
         for (entry, command) in entries {

@@ -13,7 +13,7 @@ use crate::db::WriteBackGoal;
 use crate::db::checkpoint::Checkpoint;
 use crate::db::fault::{Fault, FaultKind};
 use crate::node::shared::RaftView;
-use crate::raft::EntryId;
+use crate::raft::{EntryId, Index};
 use crate::stats::{self, Stat};
 use crate::{memory, os};
 
@@ -89,6 +89,8 @@ pub(super) struct Checkpoints {
     policy: CheckpointThresholds,
     /// The last entry that a checkpoint covers.
     pub(super) last: EntryId,
+    /// A checkpoint is due until one covers this entry.
+    pub(super) settings_changed_at: Index,
     /// Log bytes when the last checkpoint was made.
     log_bytes: u64,
     /// Time spent applying entries since the last checkpoint.
@@ -117,6 +119,7 @@ impl Checkpoints {
         Self {
             policy,
             last,
+            settings_changed_at: 0,
             log_bytes: 0,
             applying: Duration::ZERO,
             policy_checked_at: now,
@@ -303,7 +306,7 @@ impl Writer {
         self.report_failure("writing the WAL", fault);
     }
 
-    fn report_failure(&mut self, what: &str, fault: &Fault) {
+    pub(super) fn report_failure(&mut self, what: &str, fault: &Fault) {
         log::error!("{what} failed: {fault}; trying again");
         if fault.kind == FaultKind::DiskFull {
             self.met_full_disk();
@@ -334,6 +337,7 @@ impl Writer {
         if (is_large && !is_blocked)
             || log_bytes > LOG_BYTES_AT_ONCE.min(share)
             || state.applying > APPLYING_AT_ONCE
+            || state.settings_changed_at > state.last.index
             || is_overdue
         {
             return true;

@@ -34,7 +34,7 @@ pub(super) fn build_entry(
         drafted;
     let returns_rows = |request: &WriterRequest| match &request.job {
         WriteJob::Batch(batch) => batch.returns_rows,
-        WriteJob::Script(_) | WriteJob::Call(_) => false,
+        WriteJob::Script(_) | WriteJob::Call(_) | WriteJob::State(_) => false,
     };
     let all = requests.iter().zip(&applied).zip(all_effects);
     let asked: Vec<Asked> = all
@@ -81,6 +81,7 @@ fn asked(request: &WriterRequest, applied: &Applied, effects: Option<&RequestEff
             Asked { payload: beginning_of(staged, redact), outcomes }
         }
         WriteJob::Call(session_request) => session_request.take_asked(),
+        WriteJob::State(_) => unreachable!("it has an entry of its own"),
     };
     Asked { payload: redact::request(payload, effects), outcomes }
 }

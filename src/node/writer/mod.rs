@@ -17,12 +17,16 @@
 mod applying;
 mod change_events;
 mod checkpoints;
+mod cluster_state;
 mod compaction;
 mod detaching;
 mod disk_space;
 mod entry;
 mod entry_bodies;
+mod locks;
 mod maintenance;
+mod named_settings;
+mod outbox_opener;
 mod overdue;
 mod pending;
 mod pinning;
@@ -44,6 +48,7 @@ use self::detaching::DetachedUpload;
 use self::disk_space::{DiskSpace, IdleTimer};
 use self::entry_bodies::EntryBodies;
 use self::maintenance::Maintenance;
+use self::outbox_opener::OutboxOpener;
 use self::saving::LogSaver;
 use self::transactions::OpenTransaction;
 use super::consensus::ConsensusDriver;
@@ -51,12 +56,12 @@ use super::directory::DataDirectory;
 use super::messages::{ApplyHold, NodeChannels, PinAt, WriterOrder};
 use super::proposals::AnswerQueue;
 use super::sessions::table::Sessions;
-use super::settings::Settings;
+use super::settings::{BoxSettings, Settings};
 use super::shared::SharedState;
 use crate::db::meanwhile::do_meanwhile;
 use crate::db::state_machine::StateMachine;
 use crate::os;
-use crate::raft::Index;
+use crate::raft::{Index, Term};
 use crate::storage::lock::DirectoryLock;
 use crate::storage::outbox::Outbox;
 
@@ -85,6 +90,10 @@ pub(super) struct Writer {
     skipped: BTreeSet<Index>,
     /// Cloned into each in-flight entry made here, so the reference count counts them.
     under_way: Arc<()>,
+    /// The last request that was taken from the queue changes the cluster state.
+    has_proposed_state: bool,
+    /// The term in which that request has seen the cluster state.
+    required_term: Option<Term>,
     /// How many requests to run one by one because their batch hit a fault.
     one_by_one: usize,
     /// The seed of the last stamp that the writer issued.
@@ -100,6 +109,8 @@ pub(super) struct Writer {
     /// Whether the outbox has been told that the latest changes came without events.
     lacks_events: bool,
     announces_loads: bool,
+    outbox_opener: OutboxOpener,
+    box_settings: BoxSettings,
 }
 
 impl Writer {
@@ -132,7 +143,8 @@ impl Writer {
             wal_bytes_max: settings.checkpoint_wal_bytes,
             interval: settings.checkpoint_interval,
         };
-        let writer = Self {
+        channels.shared.writer.outbox.set(outbox.clone());
+        let mut writer = Self {
             saver: Arc::new(Mutex::new(saver)),
             shared: Arc::clone(&channels.shared),
             answers: AnswerQueue::start(),
@@ -158,11 +170,16 @@ impl Writer {
             detaching: None,
             transaction: None,
             sessions: Arc::clone(&channels.sessions),
+            has_proposed_state: false,
+            required_term: None,
             one_by_one: 0,
             outbox,
             lacks_events: false,
             announces_loads: directory.announces_loads,
+            outbox_opener: OutboxOpener::new(settings),
+            box_settings: directory.box_settings,
         };
+        writer.follow_settings(false);
         (writer, lock)
     }
 

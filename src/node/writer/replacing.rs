@@ -170,8 +170,10 @@ impl Writer {
         self.end_pause(Ok(last));
     }
 
-    /// Records the entries that a snapshot from the leader has skipped.
-    fn note_skipped_events(&self) {
+    /// Records the entries that a snapshot from the leader has skipped. They may have changed
+    /// the settings.
+    fn note_skipped_events(&mut self) {
+        self.follow_settings(false);
         if let Some(outbox) = &self.outbox {
             outbox.jump_to(self.machine.applied().index);
         }
@@ -182,6 +184,8 @@ impl Writer {
 fn carry_over(entry: &Entry, standing: &mut Standing) {
     if entry.kind == EntryKind::Membership {
         standing.set_membership(&String::from_utf8_lossy(&entry.body));
+    } else if let Some(change) = Command::state_change(&entry.body) {
+        standing.change_cluster_state(change);
     } else if let Ok(Command { work: Work::Pages(pages), stamp }) = Command::decode(&entry.body)
         && standing.chain == Some(pages.from)
     {

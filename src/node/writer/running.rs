@@ -17,6 +17,7 @@ use crate::command::Asked;
 use crate::db::apply::{self, Task};
 use crate::db::drafting::Drafted;
 use crate::db::fault::{Fault, FaultKind};
+use crate::db::keys;
 use crate::node::legacy::{self, WriteRoute};
 use crate::node::loads::StagedBody;
 use crate::node::messages::ConsensusEvent;
@@ -104,7 +105,9 @@ impl Writer {
         let mut is_cut_short = false;
         while self.can_run(is_cut_short) {
             let mut requests = self.next_requests();
-            let Some(first) = self.refuse_if_stale(requests.remove(0)) else {
+            let first = self.propose_if_state(requests.remove(0));
+            let first = first.and_then(|first| self.run_if_locks(first));
+            let Some(first) = first.and_then(|first| self.refuse_if_stale(first)) else {
                 self.put_back(requests);
                 continue;
             };
@@ -124,9 +127,10 @@ impl Writer {
         // The client of a new transaction thinks while the last entry is synced.
         let is_urgent = is_cut_short || first.is_some_and(SessionRequest::opens);
         let has_read = first.is_some_and(|session_request| session_request.read_at.is_some());
+        let is_of_locks = saver.requests.front().is_some_and(|it| it.options.is_lock_request);
         drop(saver);
-        if has_read {
-            // What it has read is compared with the database, so nothing may be in flight.
+        if has_read || is_of_locks {
+            // Both depend on the database as it is committed, so nothing may be in flight.
             self.drop_draft_if_orphaned();
             return self.is_idle() && self.is_free();
         }
@@ -149,7 +153,10 @@ impl Writer {
         } else {
             under_way == 0 && self.machine.applied().index >= commit
         };
-        is_ready && self.retry_at.is_none() && self.apply_pause.is_none()
+        is_ready
+            && self.has_applied_cluster_state()
+            && self.retry_at.is_none()
+            && self.apply_pause.is_none()
     }
 
     /// Takes the next requests that can share an entry. A script runs alone.
@@ -158,6 +165,7 @@ impl Writer {
         let mut recorded = 0;
         let shares = |(place, request): &(usize, &WriterRequest)| {
             recorded += match &request.job {
+                WriteJob::Batch(_) if request.options.is_lock_request => return false,
                 WriteJob::Batch(batch) => {
                     Asked::bytes(request.payload.len(), batch.statements.len())
                 }
@@ -166,7 +174,7 @@ impl Writer {
                 {
                     session_request.recorded_bytes
                 }
-                WriteJob::Call(_) | WriteJob::Script(_) => return false,
+                WriteJob::Call(_) | WriteJob::Script(_) | WriteJob::State(_) => return false,
             };
             recorded <= memory::scaled(RECORDS_BYTES_MAX) && !request.options.is_abandoned()
         };
@@ -275,13 +283,15 @@ impl Writer {
 
     /// Runs the first requests in the draft. Returns their entries, and how many have run.
     fn draft(&mut self, requests: &[WriterRequest]) -> Result<(Vec<Drafted>, usize), Fault> {
+        let has_begun = self.shared.writer.cluster_state.get().has_begun();
+        let key_table = if has_begun { keys::HIDDEN } else { keys::PLAIN };
         let pause = &mut pinning::meanwhile(&self.saver, &mut self.waiting_pins);
         let mut all = Vec::with_capacity(requests.len());
         for &WriterRequest { stamp, ref job, ref options, .. } in requests {
             all.push(match job {
                 WriteJob::Batch(batch) => {
                     let (task, key) = (Task { id: EntryId::default(), stamp, batch }, &options.key);
-                    let keyed = |key| apply::DraftRequest::Keyed(task, key);
+                    let keyed = |key| apply::DraftRequest::Keyed(task, key, key_table);
                     key.as_deref().map_or(apply::DraftRequest::Batch(task), keyed)
                 }
                 WriteJob::Call(session_request) => {
@@ -291,6 +301,7 @@ impl Writer {
                     let drafted = self.machine.draft_script_with(stamp, staged.path(), pause)?;
                     return Ok((vec![drafted], 1));
                 }
+                WriteJob::State(_) => unreachable!("it needs no draft"),
             });
         }
         let (parts, called) = self.machine.draft_entries(&all, true, pause)?;
@@ -307,7 +318,7 @@ impl Writer {
     }
 
     /// Proposes an entry.
-    fn propose(&mut self, made: PreparedEntry, staged: Option<Arc<StagedBody>>) {
+    pub(super) fn propose(&mut self, made: PreparedEntry, staged: Option<Arc<StagedBody>>) {
         let PreparedEntry { mut command, body, ran } = made;
         // Nobody has seen these changes yet, so the state of an earlier time must not have them.
         command.stamp.unix_milliseconds = self.shared.next_stamp(&mut self.seed).unix_milliseconds;
@@ -316,7 +327,12 @@ impl Writer {
         }
         let results = ran.iter().map(ExecutedRequest::bytes).sum();
         let (_memory, under_way) = (memory::work().record(results), Arc::clone(&self.under_way));
-        let reply = ReplyTo::Each(ExecutedBatch { ran, under_way: Some(under_way), _memory });
+        let reply = ReplyTo::Each(ExecutedBatch {
+            ran,
+            under_way: Some(under_way),
+            required_term: self.required_term,
+            _memory,
+        });
         let allowance = Allowance::Reserve;
         // If the entry is refused, its file must not be deleted under the consensus lock.
         let _kept = staged.as_ref().map(Arc::clone);
@@ -359,7 +375,7 @@ impl Writer {
 
     /// Fails the first request and queues the others, which may still succeed. A request that found
     /// the disk full is queued too if space could be freed, unless its transaction is gone.
-    fn refuse_first(&mut self, mut requests: Vec<WriterRequest>, fault: &Fault) {
+    pub(super) fn refuse_first(&mut self, mut requests: Vec<WriterRequest>, fault: &Fault) {
         self.put_back(requests.split_off(requests.len().min(1)));
         let Some(mut request) = requests.pop() else { return };
         let is_full = fault.kind == FaultKind::DiskFull;

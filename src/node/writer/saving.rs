@@ -374,14 +374,17 @@ impl LogSaver {
     }
 
     /// Whether to refuse a leader's commands because space is low. This node's own entries were
-    /// already admitted. Votes and other entries are small and essential.
+    /// already admitted. Votes, locks, settings and other entries are small and essential.
     fn lacks_space_for(&self, append: &AppendBatch) -> bool {
         let foreign = append.entries.iter().filter(|new| !new.is_own);
-        let mut commands = foreign.filter(|new| new.entry.kind == EntryKind::Command).peekable();
+        let mut commands = foreign
+            .filter_map(|new| new.entry.command())
+            .filter(|body| !Command::is_state_change(body))
+            .peekable();
         if commands.peek().is_none() {
             return false;
         }
-        let bytes: u64 = commands.map(|new| new.entry.body.len() as u64).sum();
+        let bytes: u64 = commands.map(|body| body.len() as u64).sum();
         self.shared.writer.disk_space().lacks_space_to_follow(bytes + self.unseen_bytes)
     }
 

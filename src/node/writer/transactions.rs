@@ -182,9 +182,14 @@ impl Writer {
 
     /// Fails the first write of a transaction whose snapshot is outdated. Returns it if it may run.
     /// No entry may be in flight.
-    pub(super) fn refuse_if_stale(&self, request: WriterRequest) -> Option<WriterRequest> {
+    pub(super) fn refuse_if_stale(&mut self, request: WriterRequest) -> Option<WriterRequest> {
         let changed = self.machine.standing().changed;
-        let is_stale = |it: &&SessionRequest| it.read_at.is_some_and(|read_at| read_at != changed);
+        let is_stale = |it: &&SessionRequest| {
+            it.read_at.is_some_and(|read_at| {
+                let state = self.shared.writer.cluster_state.get();
+                read_at != changed || it.locks.is_outdated(&state, &mut self.machine)
+            })
+        };
         let stale = request.session_request().filter(is_stale);
         let Some(SessionRequest { call, called, .. }) = stale else { return Some(request) };
         if planted(InjectedBug::WritesOnStaleRead) {

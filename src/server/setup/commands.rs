@@ -16,8 +16,8 @@ use super::handler::{NEW_TOKEN_PATH, SetupFiles, SetupGrant, TOKEN_PATH};
 use super::requests;
 use super::token::{JoinToken, TOKEN_NAME, TokenSecret, digest};
 use super::{
-    AUTHORITY, AUTHORITY_KEY, CERTIFICATE, CLIENT, FLAGS, FRESH, MEMBERS, NODE_NAME, PASSWORD,
-    SECRET, SETUP, SHARED, SetupError, SetupFolder, USERS,
+    AUTHORITY, AUTHORITY_KEY, CERTIFICATE, CLIENT, FLAGS, FOUNDER, FOUNDING, FRESH, MEMBERS,
+    NODE_NAME, OWNER_PASSWORD, PASSWORD, SECRET, SETUP, SHARED, SetupError, SetupFolder, USERS,
 };
 use crate::config::extras::ExtraConfig;
 use crate::config::{self, Config, Parsed, remembered};
@@ -317,8 +317,13 @@ impl SetupJob {
             for name in SHARED {
                 draft.write(name, files.get(name).ok_or(SetupError::NotAMember)?)?;
             }
+            files.get(OWNER_PASSWORD).map(|it| draft.write(OWNER_PASSWORD, it)).transpose()?;
             draft.certify(&[])?;
             draft.write(FRESH, "")?;
+            if members.is_none() {
+                draft.write(FOUNDER, "")?;
+                draft.write(FOUNDING, "")?;
+            }
         }
         let written = old.as_ref().unwrap_or(&draft);
         members.map(|lines| written.write(MEMBERS, lines)).transpose()?;
@@ -394,9 +399,10 @@ impl SetupJob {
         format!(
             "{directory} is set up; {state}\n  \
              quorlite:    QUORLITE_CONFIG={directory}/{CLIENT} quorlite nodes\n  \
-             curl:        curl --cacert {folder}/{AUTHORITY} -u \"admin:$(cat {folder}/{PASSWORD})\" \
+             curl:        curl --cacert {folder}/{AUTHORITY} -u \"admin:$(cat {folder}/{})\" \
              https://{}/nodes\n  \
-             application: give it {AUTHORITY}, and a user of its own in {folder}/{USERS}\n",
+             application: give it {AUTHORITY}, and a user of its own: quorlite users add\n",
+            setup.password_file(),
             setup.local_address().unwrap_or_default()
         )
     }

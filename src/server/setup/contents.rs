@@ -9,6 +9,7 @@ use rustix::process::Pid;
 use serde_json::Value;
 
 use super::{FRESH, SetupError, SetupFolder};
+use crate::db::cluster_state::state_in;
 use crate::node::{EMPTY_BYTES_MAX, may_write};
 use crate::raft::EntryKind;
 use crate::storage::{Kind, inspect};
@@ -39,7 +40,9 @@ impl DirectoryContents {
         // The log may no longer hold the last write, or the last change of members.
         let mark = first_line(&directory.join("db/mark"));
         found.has_data |= mark["changed"]["index"].as_u64().is_some_and(|index| index > 0);
-        found.note_members(mark["membership"].as_str().unwrap_or_default().as_bytes());
+        let membership = mark["membership"].as_str().unwrap_or_default();
+        found.has_data |= state_in(membership).has_settings();
+        found.note_members(membership.as_bytes());
         if !directory.join("raft").is_dir() {
             return Ok(found);
         }

@@ -13,7 +13,10 @@ use serde_json::{Value, json};
 use subtle::ConstantTimeEq as _;
 
 use super::token::{TokenSecret, digest};
-use super::{AUTHORITY, AUTHORITY_KEY, FLAGS, MEMBERS, SECRET, SHARED, SetupError, SetupFolder};
+use super::{
+    ADMIN, AUTHORITY, AUTHORITY_KEY, FLAGS, FOUNDER, FOUNDING, MEMBERS, OWNER_PASSWORD, SECRET,
+    SHARED, SetupError, SetupFolder,
+};
 use crate::api::Api;
 use crate::config::Config;
 use crate::http::{Handler, Method, Reply, Request};
@@ -22,6 +25,7 @@ use crate::os;
 use crate::server::peers::text;
 use crate::server::pending::{PendingReasons, PendingSettings};
 use crate::server::services::PollTask;
+use crate::storage::durable;
 use crate::util::hex;
 
 pub(super) const AUTHORITY_PATH: &str = "/setup/ca";
@@ -61,10 +65,17 @@ pub(in crate::server) struct SetupHandler {
     pending: Arc<PendingSettings>,
     /// Held while the file of the secret is compared and replaced.
     storing: Mutex<()>,
+    /// Whether the client's file has got the owner's password since the start.
+    has_owner_login: Mutex<bool>,
 }
 
 impl Handler for SetupHandler {
     fn answer(&self, request: &mut Request<'_>) -> Reply {
+        if request.path.starts_with("/users") {
+            let reply = self.api.answer(request);
+            self.keep_client_working();
+            return reply;
+        }
         if request.method != Method::Post {
             return self.api.answer(request);
         }
@@ -103,7 +114,30 @@ impl SetupHandler {
         let (setup, api) = (SetupFolder::of(&config.folder)?, Arc::clone(api));
         let flags = setup.read(FLAGS).unwrap_or_default();
         let pending = Arc::clone(pending);
-        Some(Self { setup, node, api, own, flags, pending, storing: Mutex::default() })
+        if let Ok(password) = setup.owner_password() {
+            api.all_users.admit_owner(ADMIN, &password);
+        }
+        let (storing, has_owner_login) = Default::default();
+        Some(Self { setup, node, api, own, flags, pending, storing, has_owner_login })
+    }
+
+    /// Waits for the cluster state, because an older leader would refuse the owner's password.
+    pub(in crate::server) fn keep_client_working(&self) {
+        let mut is_done = os::lock(&self.has_owner_login);
+        if !*is_done && self.node.cluster_state().get().has_begun() {
+            // On a full disk, the next poll tries again.
+            *is_done = self.setup.use_owner_password().is_ok();
+        }
+    }
+
+    /// Makes the settings of the first box the cluster's. A second call changes nothing.
+    fn finish_founding(&self) {
+        let marker = self.setup.0.join(FOUNDING);
+        if marker.exists() && self.api.import_at_init() {
+            // The next poll removes a file that stays.
+            durable::remove(&marker).ok();
+        }
+        self.keep_client_working();
     }
 
     fn grant(&self, path: &str, proof: &[u8]) -> Result<String, SetupError> {
@@ -120,20 +154,24 @@ impl SetupHandler {
                 return Err(SetupError::OldFlags);
             }
             pending = self.pending.after_reload();
+            pending.extend(self.node.setting_values().overridden());
             if self.flags.lines().any(|line| line == "-fk=false") && self.node.has_foreign_keys() {
                 let why = "the cluster still enforces foreign keys, because -fk=false only leaves \
                            them as they are: run quorlite execute 'PRAGMA foreign_keys=OFF'";
                 pending.insert("fk".to_owned(), why.to_owned());
             }
             let old = self.sync_secret()?;
+            pending.extend(self.api.follow_founder().map(|why| (FOUNDER.to_owned(), why)));
             if path == NEW_TOKEN_PATH {
                 self.store(Some(TokenSecret::after(Some(old))))?;
                 self.sync_secret()?;
             }
         }
+        self.finish_founding();
         let others = self.others().into_iter().map(|it| (it.raft_address, it.http_address));
         let files = SHARED.iter().map(|name| Ok(((*name).to_owned(), self.setup.read(name)?)));
-        let files = files.collect::<Result<_, SetupError>>()?;
+        let mut files = files.collect::<Result<SetupFiles, SetupError>>()?;
+        files.extend(self.setup.read(OWNER_PASSWORD).map(|it| (OWNER_PASSWORD.to_owned(), it)));
         let members = [self.own.clone()].into_iter().chain(others).collect();
         Ok(json!(SetupGrant { members, files, pending: Some(pending) }).to_string())
     }
@@ -185,7 +223,10 @@ impl SetupHandler {
     /// second cluster. A new member gets the secret, which may have changed since its `join`.
     pub(in crate::server) fn poll_task(self: Arc<Self>) -> PollTask {
         let known = Mutex::new(String::new());
+        self.finish_founding();
         Box::new(move || {
+            self.finish_founding();
+            self.api.follow_founder();
             let line =
                 |member: Member| format!("{} {}\n", member.raft_address, member.http_address);
             let lines: String = self.others().into_iter().map(line).collect();

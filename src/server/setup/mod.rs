@@ -25,6 +25,7 @@ use std::{fs, io};
 use crate::config::remembered::{AUTHORITY_KEY, CLIENT, FLAGS, MEMBERS, SETUP};
 use crate::config::{Address, Config, Failure};
 use crate::storage::durable;
+use crate::util::hex;
 use crate::{node, tls};
 
 pub(super) use commands::set_up;
@@ -36,11 +37,22 @@ const USERS: &str = "users.json";
 const PASSWORD: &str = "admin.password";
 const SECRET: &str = "token.secret";
 
+/// A second password for the name [`ADMIN`], which no command changes. It derives from the
+/// authority's key, so all members accept it, and it gives the reader of a set-up nothing new.
+const OWNER_PASSWORD: &str = "owner.password";
+const ADMIN: &str = "admin";
+
 /// The files that a joining box gets from a member.
 const SHARED: [&str; 5] = [AUTHORITY, AUTHORITY_KEY, USERS, PASSWORD, SECRET];
 
 /// Exists until the first start with the set-up.
 const FRESH: &str = "fresh";
+
+/// Exists on the box of `init` until the cluster has its targets and flags.
+const FOUNDING: &str = "founding";
+
+/// Stays on the box of `init`, whose targets and flags the cluster follows.
+const FOUNDER: &str = "founder";
 
 /// The name in every node's certificate. Nodes check it in place of an address, which may change.
 const NODE_NAME: &str = "node.quorlite.internal";
@@ -53,6 +65,10 @@ impl SetupFolder {
     pub(super) fn of(directory: &Path) -> Option<Self> {
         let folder = directory.join(SETUP);
         [FLAGS, AUTHORITY_KEY].iter().any(|name| folder.join(name).exists()).then_some(Self(folder))
+    }
+
+    pub(super) fn is_founder(directory: &Path) -> bool {
+        directory.join(SETUP).join(FOUNDER).exists()
     }
 
     /// The remembered flags as they are stored now.
@@ -106,7 +122,7 @@ impl SetupFolder {
             format!(
                 "# Options of quorlite for the node on this box. Each start sets --host.\n\
                  # curl:        curl --cacert {SETUP}/{AUTHORITY} -u \"admin:$(cat {SETUP}/{PASSWORD})\" URL\n\
-                 # application: trust {SETUP}/{AUTHORITY}, and log in as a user of {SETUP}/{USERS}\n\
+                 # application: trust {SETUP}/{AUTHORITY}, and get a login by quorlite users add\n\
                  # More:        quorlite help three-boxes\n\
                  --scheme=https\n--ca-cert={SETUP}/{AUTHORITY}\n\
                  --user=admin\n--password-file={SETUP}/{PASSWORD}\n"
@@ -114,7 +130,33 @@ impl SetupFolder {
         });
         let kept = old.lines().filter(|line| !line.starts_with("--host="));
         let new = kept.flat_map(|line| [line, "\n"]).collect::<String>();
-        let new = format!("{new}--host={address}\n");
+        let new = self.with_own_password(&format!("{new}--host={address}\n"));
+        Ok(if new == old { Ok(()) } else { durable::replace(&path, new.as_bytes()) }?)
+    }
+
+    fn owner_password(&self) -> Result<String, SetupError> {
+        Ok(hex::encode(&token::digest(&format!("owner {}", self.read(AUTHORITY_KEY)?))))
+    }
+
+    /// The file with which this box logs in.
+    fn password_file(&self) -> &'static str {
+        if self.0.join(OWNER_PASSWORD).exists() { OWNER_PASSWORD } else { PASSWORD }
+    }
+
+    /// Leaves a client's file alone if the operator has chosen another login.
+    fn with_own_password(&self, client: &str) -> String {
+        if !client.contains(&format!("\n--user={ADMIN}\n")) {
+            return client.to_owned();
+        }
+        client.replace(&format!("{SETUP}/{PASSWORD}"), &format!("{SETUP}/{}", self.password_file()))
+    }
+
+    /// Makes the client's file independent of what commands do to the user [`ADMIN`].
+    fn use_owner_password(&self) -> Result<(), SetupError> {
+        self.write(OWNER_PASSWORD, &(self.owner_password()? + "\n"))?;
+        let path = self.0.with_file_name(CLIENT);
+        let old = fs::read_to_string(&path).unwrap_or_default();
+        let new = self.with_own_password(&old);
         Ok(if new == old { Ok(()) } else { durable::replace(&path, new.as_bytes()) }?)
     }
 

@@ -12,6 +12,7 @@ mod tests;
 use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use std::{fs, io};
 
@@ -76,7 +77,7 @@ pub struct Backlog {
 pub struct Outbox {
     files: OutboxFiles,
     free_bytes_min: u64,
-    bytes_max: u64,
+    bytes_max: AtomicU64,
     state: Mutex<Undelivered>,
     /// The content of the file `delivered`. Its own lock keeps the writer from waiting for a sync.
     recorded: Mutex<Position>,
@@ -122,7 +123,7 @@ impl Outbox {
         let outbox = Self {
             files,
             free_bytes_min,
-            bytes_max,
+            bytes_max: bytes_max.into(),
             state,
             recorded: recorded.into(),
             wakeup: bounded(1),
@@ -131,6 +132,15 @@ impl Outbox {
         outbox.jump_to(applied);
         outbox.save()?;
         Ok(outbox)
+    }
+
+    pub(crate) fn set_bytes_max(&self, bytes: u64) {
+        self.bytes_max.store(bytes, Ordering::Relaxed);
+    }
+
+    /// The position behind all groups so far.
+    pub(crate) fn end(&self) -> Position {
+        lock(&self.state).covered
     }
 
     /// Adds a group, unless an earlier attempt or run has added it.
@@ -264,7 +274,7 @@ impl Outbox {
         let mut bytes = state.disk_bytes();
         let space = os::free_bytes(&self.files.0).unwrap_or(u64::MAX).saturating_add(bytes);
         let share = space.saturating_sub(self.free_bytes_min) / 2;
-        let bytes_max = self.bytes_max.min(share.max(DISK_BYTES_MIN));
+        let bytes_max = self.bytes_max.load(Ordering::Relaxed).min(share.max(DISK_BYTES_MIN));
         for segment in &mut state.segments {
             if bytes <= bytes_max && segment.bytes > 0 {
                 break;

@@ -179,3 +179,21 @@ fn a_statement_that_cannot_run_again_leaves_the_others_certain() {
         }
     }
 }
+
+#[test]
+fn a_row_that_was_added_to_is_corrected_beside_one_that_was_set() {
+    for option in ["--keep-columns", "--skip-rows"] {
+        let incident = Incident::of("UPDATE users SET active = 100 WHERE id < 5", &[]);
+        for (value, id) in [("active + 8", 2), ("50", 3), ("100", 4)] {
+            incident
+                .server
+                .execute(&[&format!("UPDATE users SET active = {value} WHERE id = {id}")]);
+        }
+        let only = "with it:\n  users, row 3: it has been changed again in \"active\"; \
+            --keep-columns keeps that change; --skip-rows leaves the row as it is\nRevert";
+        incident.revert(&[], 1, only);
+        incident.revert(&[option], 0, "  2 rows changed: 1, 2\n");
+        let values = incident.server.value("SELECT group_concat(active) FROM users WHERE id < 5");
+        assert_eq!(values, "1,9,50,100");
+    }
+}

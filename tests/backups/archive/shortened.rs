@@ -87,6 +87,19 @@ fn the_node_takes_what_it_has_lost_and_goes_on_with_its_timeline() {
 }
 
 #[test]
+fn a_target_of_the_cluster_serves_although_no_checkpoint_has_it() {
+    let (target, mut server) = (TestTarget::new(), Server::fresh());
+    server.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY, v)"]);
+    let (host, config) = (server.http().to_string(), target.config(&fields()));
+    let (status, _, said) = client(&target, &["-H", &host, "backups", "add", &config]);
+    assert_eq!(status, 0, "{said}");
+    await_copy(&server, 0);
+    let before = lose_rows(&mut server, 0, Watermark::Current);
+    server.start();
+    assert_eq!(contents(&server), before, "{}", server.log());
+}
+
+#[test]
 fn a_large_change_comes_back_with_its_body() {
     let target = TestTarget::new();
     let config = target.config(&fields());

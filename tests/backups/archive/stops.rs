@@ -167,3 +167,27 @@ fn a_restore_never_runs_the_command_that_stores() {
     restore::flags(source.scratch(), &json!({ "type": "exec", "sub": sub }));
     assert_eq!(contents(&Options::default().flags(&[&flag, &path]).start()), state);
 }
+
+#[test]
+fn the_latest_state_waits_for_the_copy_after_a_load() {
+    let target = TestTarget::new();
+    let server = archiving(&target.exec_config(&commands(&target), &fields()));
+    let file = server.get("/db/backup").body;
+    server.execute(&["INSERT INTO t DEFAULT VALUES"]);
+    fs::write(target.beside("waits"), "").unwrap();
+    server.post_bytes("/db/load", &file);
+    // Without the cluster, nothing says that a copy will come.
+    eventually("the archive has the load", WAIT_MAX, || {
+        restored(&target, &["--at", "latest"]).err()?.1.contains("no copy yet").then_some(())
+    });
+    let (host, state) = (server.http().to_string(), contents(&server));
+    std::thread::scope(|scope| {
+        let asking = scope.spawn(|| restored(&target, &["-H", &host, "--at", "latest"]));
+        // A client that does not wait would end in about the time that these take.
+        for _ in 0..3 {
+            assert_eq!(super::client(&target, &["query", "--at", "latest", "SELECT 1"]).0, 7);
+        }
+        fs::remove_file(target.beside("waits")).unwrap();
+        assert_eq!(asking.join().unwrap(), Ok(state));
+    });
+}

@@ -104,3 +104,96 @@ fn init_says_how_to_turn_foreign_keys_off() {
     node.client(&["execute", "INSERT INTO t VALUES(1, 2)"]);
     done(ran(&mut node.set_up("init", &["-fk=false"])));
 }
+
+#[test]
+fn a_joining_box_inherits_the_flags_and_targets_of_init() {
+    let (mut first, mut second) = (SetupNode::new(), SetupNode::new());
+    let file = first.scratch.path().join("backup.json");
+    let sub = json!({ "dir": first.scratch.path().join("copies"), "name": "b.gz" });
+    fs::write(&file, json!({ "type": "file", "interval": "1000h", "sub": sub }).to_string())
+        .unwrap();
+    let flags = ["-auto-backup", file.to_str().unwrap(), "-tx-idle-timeout", "77s"];
+    let token = done(ran(&mut first.set_up("init", &flags)));
+    first.start();
+    done(ran(&mut second.set_up("join", &["-raft-non-voter", &token])));
+    second.start();
+    eventually("the target", PATIENCE, || second.client(&["backups", "targets"]).find("copies"));
+    assert!(second.client(&["settings"]).contains("1m17s"));
+
+    // As after a crash between the entry and the removal of this file.
+    let marker = first.data().join("setup/founding");
+    first.kill();
+    fs::write(&marker, "").unwrap();
+    done(ran(&mut first.set_up("init", &["-tx-idle-timeout", "88s"])));
+    first.start();
+    eventually("the second attempt", PATIENCE, || (!marker.exists()).then_some(()));
+    assert!(first.client(&["settings"]).contains("1m28s"), "a changed flag counts on its box");
+    eventually("the copy follows", PATIENCE, || second.client(&["settings"]).find("1m28s"));
+
+    first.client(&["settings", "set", "tx-idle-timeout", "1h"]);
+    let (code, _, err) = ran(&mut first.set_up("init", &["-tx-idle-timeout", "88s"]));
+    assert!(code == Some(1) && err.contains("settings unset tx-idle-timeout"), "{err}");
+}
+
+/// Writes a file of `-auto-backup` with a target in each of these folders, and returns its path.
+fn targets_in(node: &SetupNode, name: &str, folders: &[&str]) -> String {
+    let path = |name: &str| node.scratch.path().join(name);
+    let target = |folder: &&str| {
+        let sub = json!({ "dir": path(folder), "name": "b.gz" });
+        json!({ "type": "file", "interval": "1000h", "min_free": 0, "sub": sub })
+    };
+    let all: Vec<_> = folders.iter().map(target).collect();
+    fs::write(path("draft"), json!(all).to_string()).expect("a scratch folder");
+    fs::rename(path("draft"), path(name)).expect("a scratch folder");
+    path(name).display().to_string()
+}
+
+fn await_targets(node: &SetupNode, folders: &[&str]) {
+    eventually(&format!("only {folders:?}"), PATIENCE, || {
+        let all = node.client(&["backups", "targets", "--json"]);
+        let has_all = folders.iter().all(|it| all.contains(it));
+        (has_all && all.matches("\"place\"").count() == folders.len()).then_some(())
+    });
+}
+
+#[test]
+fn the_copies_of_init_follow_its_box_until_a_command_touches_them() {
+    let (mut first, mut second) = (SetupNode::new(), SetupNode::new());
+    let file = targets_in(&first, "init.json", &["to-a", "to-b", "to-c"]);
+    let flags = ["-auto-backup", &file, "-tx-idle-timeout", "77s"];
+    let token = done(ran(&mut first.set_up("init", &flags)));
+    first.start();
+    eventually("the copies", PATIENCE, || first.client(&["backups", "targets"]).find("in place"));
+    first.client(&["backups", "remove", "1"]);
+    first.client(&["backups", "add", &targets_in(&first, "add.json", &["to-b"])]);
+    done(ran(&mut second.set_up("join", &["-raft-priority", "9", &token])));
+    second.start();
+    first.await_voters(2);
+    targets_in(&first, "init.json", &["to-a", "to-d"]);
+    await_targets(&second, &["to-b", "to-d"]);
+    await_targets(&first, &["to-a", "to-b", "to-d"]);
+
+    // One of two voters elects no leader.
+    eventually("the copy", PATIENCE, || first.client(&["backups", "targets"]).find("in place"));
+    second.kill();
+    first.kill();
+    done(ran(&mut first.set_up("init", &["-auto-backup="])));
+    let flags = first.read("setup/flags").replace("-tx-idle-timeout", "# -tx-idle-timeout");
+    fs::write(first.data().join("setup/flags"), flags).unwrap();
+    first.spawn(&[]);
+    let fix = "quorlite settings unset tx-idle-timeout";
+    first.await_line(fix);
+    first.await_line("quorlite backups remove");
+    await_targets(&first, &["to-b"]);
+    assert!(!first.client(&["settings"]).contains("1m17s"));
+    let mut doctor = Command::new(client_program());
+    doctor.env_clear().env("QUORLITE_CONFIG", first.data().join("client.conf"));
+    let (_, out, err) = ran(doctor.args(["doctor", "--json"]));
+    assert!(out.contains(fix), "{out} {err}");
+
+    second.start();
+    await_targets(&second, &["to-b"]);
+    eventually("the default", PATIENCE, || {
+        (!second.client(&["settings"]).contains("1m17s")).then_some(())
+    });
+}

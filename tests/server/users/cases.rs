@@ -5,8 +5,8 @@ use serde_json::Value;
 use super::user;
 use crate::support::server::basic;
 
-/// Every permission of rqlite's.
-pub(super) const PERMISSIONS: [&str; 14] = [
+/// Every permission of rqlite's, and `settings`.
+pub(super) const PERMISSIONS: [&str; 15] = [
     "all",
     "execute",
     "query",
@@ -21,13 +21,14 @@ pub(super) const PERMISSIONS: [&str; 14] = [
     "join",
     "join-read-only",
     "join-read-replica",
+    "settings",
 ];
 
 /// Either permission opens a session.
 const BY_STATEMENT: &str = "query or execute";
 
 /// Every route with all the permissions it requires. An unlisted route fails the test.
-pub(super) const NEEDS: [(&str, &str, &[&str]); 67] = [
+pub(super) const NEEDS: [(&str, &str, &[&str]); 82] = [
     ("POST", "/db/execute", &["execute"]),
     ("GET", "/db/query", &["query"]),
     ("POST", "/db/query", &["query"]),
@@ -53,6 +54,21 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 67] = [
     ("POST", "/db/archive/revert", &["backup", "load"]),
     ("GET", "/backups", &["backup"]),
     ("POST", "/backups", &["backup"]),
+    ("GET", "/backups/targets", &["backup or status"]),
+    ("POST", "/backups/targets", &["settings"]),
+    ("DELETE", "/backups/targets", &["settings"]),
+    ("GET", "/settings", &["status"]),
+    ("POST", "/settings", &["settings"]),
+    ("DELETE", "/settings", &["settings"]),
+    ("POST", "/settings/import", &["settings"]),
+    ("GET", "/users", &["settings"]),
+    ("POST", "/users", &["settings"]),
+    ("DELETE", "/users", &["settings"]),
+    ("POST", "/users/password", &["settings"]),
+    ("POST", "/users/perms", &["settings"]),
+    ("POST", "/users/token", &["settings"]),
+    ("DELETE", "/users/token", &["settings"]),
+    ("GET", "/doctor", &["status"]),
     ("POST", "/db/inspect", &["load"]),
     ("POST", "/db/load", &["load"]),
     ("GET", "/db/undo", &["load"]),
@@ -98,7 +114,7 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 67] = [
 ];
 
 /// Routes that a node serves when another node forwards them.
-pub(super) const FORWARDED: [&str; 29] = [
+pub(super) const FORWARDED: [&str; 36] = [
     "/db/history",
     "/db/execute",
     "/db/query",
@@ -123,6 +139,13 @@ pub(super) const FORWARDED: [&str; 29] = [
     "/demote",
     "/leader",
     "/clock",
+    "/backups/targets",
+    "/settings",
+    "/settings/import",
+    "/users",
+    "/users/password",
+    "/users/perms",
+    "/users/token",
     "/v2/pipeline",
     "/v3/pipeline",
     "/v3/cursor",

@@ -98,7 +98,7 @@ fn is_asked(client: &RotatingClient, path: &str) -> bool {
 fn rows() -> Vec<(&'static str, &'static str, &'static [&'static str])> {
     let mut rows = NEEDS.to_vec();
     for (_, path, needs) in NEEDS {
-        if !rows.contains(&("PUT", path, needs)) {
+        if !rows.iter().any(|row| (row.0, row.1) == ("PUT", path)) {
             rows.push(("PUT", path, needs));
         }
     }

@@ -1,6 +1,7 @@
 //! Users, passwords and permissions, against real processes.
 
 mod cases;
+mod commands;
 mod files;
 mod joining;
 mod matrix;

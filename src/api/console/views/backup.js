@@ -7,7 +7,7 @@ import { readSchema } from "../catalog.js";
 import { button, card, checkbox, el, heading, notice, row, stack } from "../dom.js";
 import { bytes } from "../format.js";
 import { restorable } from "../restorable.js";
-import { scheduledBackups } from "../scheduled.js";
+import { backUpNow, scheduledBackups, targetList } from "../scheduled.js";
 
 const FORMATS = [
   ["binary", "SQLite file", "An exact copy in WAL mode. The usual choice."],
@@ -101,14 +101,25 @@ export function backupView() {
     ),
   );
   const element = stack(heading("Backup"), form, outcome);
-  if (!may("status")) return { element };
-  const [list, found] = [stack(), stack()];
+  const [taken, targets, list, found] = [stack(), stack(), stack(), stack()];
   const reload = () => {
+    attempt(targets, { doing: "Asking the node", failed: "The targets are unknown" }, targetList);
+    if (!may("status")) return;
     attempt(list, { doing: "Asking the leader", failed: "The list is unknown" }, scheduledBackups);
-    attempt(found, { doing: "Reading the targets", failed: "The targets are unknown" }, restorable);
+    attempt(
+      found,
+      { doing: "Reading the targets", failed: "Their content is unknown" },
+      restorable,
+    );
   };
+  const now = button("Back up now", async () => {
+    await attempt(taken, { doing: "Backing up", failed: "No backup is confirmed" }, backUpNow);
+    reload();
+  });
   element.append(
-    row(el("h2", "grow", "Scheduled backups"), button("Refresh", reload)),
+    row(el("h2", "grow", "Scheduled backups"), row(now, button("Refresh", reload))),
+    taken,
+    targets,
     list,
     found,
   );

@@ -20,11 +20,24 @@ import {
   waiting,
 } from "../dom.js";
 import { bytes, clock, duration, moment, number } from "../format.js";
-import { judge, memberState, ofLeader } from "../health.js";
+import { ofLeader, problemLine } from "../health.js";
 import { recall, remember } from "../stored.js";
 
-/** @import { Check, Member as Listed } from "../health.js" */
-/** @typedef {Listed & Omit<Check, "name">} Member */
+/**
+ * @import { Check } from "../health.js"
+ *
+ * @typedef {object} Listed
+ * @property {string} id
+ * @property {string} addr
+ * @property {string} [api_addr]
+ * @property {boolean} leader
+ * @property {boolean} voter
+ * @property {boolean} reachable
+ * @property {number} time
+ * @property {number} [behind]
+ *
+ * @typedef {Listed & Check} Member
+ */
 
 const REFRESH_MS = 5000;
 
@@ -157,7 +170,7 @@ export function statusView() {
       json("nodes?ver=2&nonvoters&timeout=2s", options),
       json("overview", options),
     ]);
-    const verdict = judge(overview, nodes);
+    const verdict = overview.doctor;
     fill(checks, ...verdict.checks.map(checkLine));
     fill(hour, ...charts(overview.last_hour));
     fill(cards, ...figures(JSON.parse(text)));
@@ -167,12 +180,14 @@ export function statusView() {
     const described = (it) => ({
       behind: ofLeader(overview)?.lacking[it.id],
       ...it,
-      ...memberState(it, overview.members[it.id]),
+      ...(verdict.members[it.id] ?? { tone: "warn", state: "unknown" }),
     });
     members.draw(nodes.map(described));
     details.hidden = false;
     details.classList.remove("stale");
-    return notice(verdict.tone, verdict.title, ...verdict.texts);
+    const who = nodes.length > 1 ? `All ${nodes.length} nodes answer` : "The node runs alone";
+    const well = verdict.ok && `${who}, and ${overview.leader} leads.`;
+    return notice(verdict.tone, verdict.title, well, ...verdict.problems.map(problemLine));
   };
   const refresh = button("Refresh", async () => {
     const said = await read().catch((error) => {

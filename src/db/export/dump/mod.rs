@@ -31,7 +31,7 @@ use rusqlite::Connection;
 
 use self::plan::{DumpObject, DumpPlan, DumpVirtualTable};
 use self::rows::InsertFormat;
-use self::schema_sql::{terminated, with_writable_schema};
+use self::schema_sql::terminated;
 use super::compress;
 use super::pipe::{Pipe, PipeSink, chunk_bytes};
 use super::snapshot::Snapshot;
@@ -41,11 +41,11 @@ pub(in crate::db) use column::lossy;
 pub(in crate::db) use loose::LoosenedTable;
 pub(crate) use module::ShadowTables;
 pub(in crate::db) use module::{RowStorage, VirtualModule};
-pub(in crate::db) use schema_sql::quote;
+pub(in crate::db) use schema_sql::{quote, with_writable_schema};
 
 /// The version of the dump's text. Raise it with every change of the text, because a scrub compares
 /// digests of the text only between nodes with the same version.
-pub(crate) const TEXT_VERSION: u64 = 3;
+pub(crate) const TEXT_VERSION: u64 = 4;
 
 /// Which tables a dump holds.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,6 +13,7 @@ use super::literal::{push_value, quote_name};
 use super::module::{RowStorage, ShadowTables, VirtualModule};
 use super::rows::InsertFormat;
 use super::{Selection, at};
+use crate::db::keys;
 use crate::db::sql::lexer::Tokens;
 use crate::db::sql::scan;
 
@@ -28,6 +29,8 @@ const AUTOMERGE_ROW: i64 = 2;
 pub(super) struct DumpObject {
     kind: String,
     pub(super) name: String,
+    /// Its name in the database. Only the table of keys has another in the dump.
+    pub(super) source: String,
     table: String,
     pub(super) sql: String,
     /// Whether its name is not UTF-8, so that `name` has U+FFFD.
@@ -65,7 +68,8 @@ impl DumpPlan {
     /// Builds the plan. Fails if a selected table cannot be written as SQL.
     pub(super) fn read(connection: &Connection, selection: &Selection) -> io::Result<Self> {
         let mut plan = Self::empty(connection, selection).map_err(io::Error::other)?;
-        let elements = elements(connection).map_err(io::Error::other)?;
+        let mut elements = elements(connection).map_err(io::Error::other)?;
+        rename_keys(&mut elements)?;
         for element in elements.iter().filter(|element| selection.has(&element.table)) {
             element.check_names(connection)?;
         }
@@ -173,7 +177,7 @@ fn elements(connection: &Connection) -> rusqlite::Result<Vec<DumpObject>> {
     let elements = statement.query_map([], |row| {
         let (name, table, sql) = (lossy(row, 1)?, lossy(row, 2)?, lossy(row, 3)?);
         let is_misnamed = row.get_ref(1)?.as_str().is_err();
-        Ok(DumpObject { kind: row.get(0)?, name, table, sql, is_misnamed })
+        Ok(DumpObject { kind: row.get(0)?, source: name.clone(), name, table, sql, is_misnamed })
     })?;
     let mut elements: Vec<DumpObject> = elements.collect::<Result<_, _>>()?;
     // A trigger may spell its table in another case. SQL ignores that, but a selection does not.
@@ -186,6 +190,20 @@ fn elements(connection: &Connection) -> rusqlite::Result<Vec<DumpObject>> {
         }
     }
     Ok(elements)
+}
+
+/// Gives the hidden table of keys a name that plain SQL can create.
+fn rename_keys(elements: &mut [DumpObject]) -> io::Result<()> {
+    let is_free = |name: &&str| !elements.iter().any(|it| it.name.eq_ignore_ascii_case(name));
+    let free = [keys::PLAIN, keys::SPARE].into_iter().find(is_free);
+    let Some(table) = elements.iter_mut().find(|it| it.name == keys::HIDDEN) else { return Ok(()) };
+    let name = free.ok_or_else(|| {
+        let sentence =
+            format!("a dump needs the name {} for the idempotency keys: rename yours", keys::SPARE);
+        io::Error::new(io::ErrorKind::Unsupported, sentence)
+    })?;
+    (table.name, table.table, table.sql) = (name.into(), name.into(), keys::definition(name));
+    Ok(())
 }
 
 /// What follows the CREATE of a virtual table.

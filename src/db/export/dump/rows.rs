@@ -44,10 +44,10 @@ pub(super) struct InsertFormat {
 
 impl InsertFormat {
     pub(super) fn of_table(connection: &Connection, table: &DumpObject) -> rusqlite::Result<Self> {
-        let mut columns = DumpColumn::all(connection, &table.name)?;
+        let mut columns = DumpColumn::all(connection, &table.source)?;
         // A key without an index is the row id. `INTEGER PRIMARY KEY DESC` has an index.
         let sql = "SELECT EXISTS(SELECT 1 FROM pragma_index_list(?1, 'main') WHERE origin = 'pk')";
-        let has_index: bool = connection.query_row(sql, [&table.name], |row| row.get(0))?;
+        let has_index: bool = connection.query_row(sql, [&table.source], |row| row.get(0))?;
         let has_alias = !has_index && columns.iter().any(|column| column.key > 0);
         let has_hidden_id = !has_alias && !has_option(&table.sql, "WITHOUT");
         let free_name = rowid_name(&columns);
@@ -104,7 +104,7 @@ impl DumpWriter<'_> {
     pub(super) fn rows(&mut self, table: &DumpObject, form: &InsertFormat) -> io::Result<()> {
         let (connection, name) = (self.connection, &table.name);
         let failed = |error| at(name, &error);
-        let select = form.select(name);
+        let select = form.select(&table.source);
         let mut statement = connection.prepare(&select).map_err(failed)?;
         let plain = form.beginning(name, None);
         let (with_id, first) = (form.beginning(name, form.id), usize::from(form.id.is_some()));
@@ -135,8 +135,8 @@ impl DumpWriter<'_> {
                 let is_kept = rule.keeps(value)
                     && (!is_large(value) || (first..).zip(&form.rules).all(keeps));
                 if !is_kept && !is_loose {
-                    let sql =
-                        loose::loose_definition(connection, name, &table.sql).map_err(failed)?;
+                    let sql = loose::loose_definition(connection, &table.source, &table.sql)
+                        .map_err(failed)?;
                     self.sink
                         .chunk()
                         .splice(start..start, loose::loosening(name, &sql).into_bytes());

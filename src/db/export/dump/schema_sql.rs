@@ -41,7 +41,7 @@ fn ends_a_statement_in_the_shell(before: &str, token: &Token<'_>, after: &[Token
 }
 
 /// Encloses a statement that writes the schema table. RESET makes SQLite read the schema anew.
-pub(super) fn with_writable_schema(statement: &str) -> String {
+pub(in crate::db) fn with_writable_schema(statement: &str) -> String {
     format!("PRAGMA writable_schema=ON;\n{statement}\nPRAGMA writable_schema=RESET;\n")
 }
 

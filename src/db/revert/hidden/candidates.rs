@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::super::later_writes::{COMMENT, LaterWrites, RESTORE_COMMENT};
+use super::super::later_writes::LaterWrites;
 use super::StatementList;
 use super::renames::Renames;
 use super::table_changes::{ColumnSet, RowsMatched, TableChanges, has_query, names};
@@ -17,6 +17,7 @@ use crate::db::export::dump::literal::quote_name;
 use crate::db::schema::{Formula, Trigger, WriteStatement, WriteVerb, name_of};
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::lexer::{self, Token};
+use crate::db::sql::part;
 use crate::db::sql::splitter::Splitter;
 use crate::db::write::redact;
 use crate::memory;
@@ -61,6 +62,8 @@ pub(super) struct TableCandidates<'p> {
     pub(super) has_grown: bool,
     /// The changed columns that `writes` may have set again.
     pub(super) set_again: ColumnSet,
+    /// The columns that may have been set in other rows than a run of `writes` shows.
+    pub(super) untraced: ColumnSet,
     /// The columns that were written while they or the table had another name.
     written_renamed: ColumnSet,
 }
@@ -100,6 +103,7 @@ impl<'p> ReplayCandidates<'p> {
             writes: Vec::new(),
             has_grown: false,
             set_again: ColumnSet::new(),
+            untraced: ColumnSet::new(),
             written_renamed: ColumnSet::new(),
         };
         Self {
@@ -135,7 +139,7 @@ impl<'p> ReplayCandidates<'p> {
             }
         }
         // These write only what differs, so nothing of them is hidden.
-        let is_own_script = sql.starts_with(COMMENT) || sql.starts_with(RESTORE_COMMENT);
+        let is_own_script = part::is_own_script(sql);
         self.has_own_script |= is_own_script;
         if is_own_script || later.is_undone(change) {
             return;
@@ -307,6 +311,8 @@ impl<'p> ReplayCandidates<'p> {
         let mut tables = std::mem::take(&mut self.tables);
         for table in &mut tables {
             let unknown = &self.written_otherwise(table.changes) | &table.written_renamed;
+            table.untraced.clone_from(&unknown);
+            table.writes.reverse();
             table.choose(unknown, &mut self.uncertain);
         }
         (tables, self.uncertain)
@@ -353,7 +359,7 @@ impl TableCandidates<'_> {
         for write in self.writes.iter().filter(|write| write.may_hide) {
             needed.extend(names(&tokens_of(&write.sql)));
         }
-        for write in std::mem::take(&mut self.writes).into_iter().rev() {
+        for write in std::mem::take(&mut self.writes) {
             let tokens = tokens_of(&write.sql);
             let Some(step) = WriteStatement::of(&tokens) else { continue };
             let (written, set_again) = (changes.written(&step), changes.set_again(&step));
@@ -363,12 +369,18 @@ impl TableCandidates<'_> {
             let can_run = write.is_exact && changes.can_replay && !tokens[0].is_word("WITH");
             match unknown_after(&step, changes, &unknown) {
                 Some(more) if is_needed && can_run && more.is_disjoint(&set_again) => {
+                    // Which row is in its way may depend on values or rows that the run lacks.
+                    let may_miss = step.verb == WriteVerb::Insert && !unknown.is_subset(&written);
+                    if may_miss || step.ignores || changes.resolves_conflicts {
+                        self.untraced.extend(set_again.iter().cloned());
+                    }
                     unknown.extend(more);
                     self.set_again.extend(set_again);
                     self.writes.push(write);
                 }
                 Some(_) | None => {
                     unknown.extend(written);
+                    self.untraced.extend(set_again);
                     if write.may_hide {
                         uncertain.add_write(&write);
                     }

@@ -10,8 +10,10 @@
 //! | `candidates` | picks the statements from the history, and says which can run again |
 //! | `renames` | the other names under which a statement may have written |
 //! | `replay` | runs them on the entry's rows, with the entry and without it |
+//! | `origins` | what those runs show of a value: it was set, added to or computed |
 
 mod candidates;
+mod origins;
 mod renames;
 mod replay;
 mod table_changes;
@@ -21,12 +23,14 @@ use std::io::{self, Write};
 use std::path::Path;
 
 pub(super) use candidates::ReplayCandidates;
+pub(super) use origins::{Origin, Origins};
 pub(super) use table_changes::TableChanges;
 
 use super::error::RevertError;
 use super::staging::{StagingTable, staged};
 use crate::db::diff::Comparison;
 use candidates::ReplayCandidate;
+use origins::ReplayedColumn;
 
 /// Characters shown of a statement. `quorlite history` has the rest.
 const CHARACTERS_MAX: usize = 200;
@@ -39,6 +43,8 @@ pub(super) struct HiddenWrites {
     /// Those whose values stay.
     pub(super) preserved: StatementList,
     kept: Vec<PreservedColumn>,
+    /// By table and quoted column, in lower case.
+    replayed: BTreeMap<(String, String), ReplayedColumn>,
     /// For a table with later INSERTs, the keys of the entry's rows that were deleted since.
     deleted: BTreeMap<String, TempTableSql>,
 }
@@ -57,7 +63,7 @@ struct PreservedColumn {
 
 /// A temporary table of the script with the columns `c0`, `c1` and so on, and the SQL that makes
 /// it.
-#[derive(PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 struct TempTableSql {
     name: String,
     sql: Vec<u8>,

@@ -16,8 +16,9 @@ use rusqlite::{Connection, params_from_iter};
 use serde_json::json;
 
 use super::super::error::RevertError;
-use super::super::staging::{self, StagedRows, TableShape, same, staged};
+use super::super::staging::{self, StagedRows, TableShape, differs, same, staged};
 use super::candidates::{ReplayCandidate, TableCandidates};
+use super::origins::{Origin, ReplayedColumn, RowOrigins};
 use super::table_changes::ColumnSet;
 use super::{HiddenWrites, PreservedColumn, StatementList, TempTableSql};
 use crate::command::{Batch, Stamp, parse_statements};
@@ -74,6 +75,7 @@ pub(super) fn analyze(
         }
         if failed.is_empty() {
             replay.analyze_rows(hidden)?;
+            replay.analyze_origins(hidden)?;
             return replay.analyze_columns(hidden);
         }
         drop(replay);
@@ -221,6 +223,39 @@ impl ScratchReplay<'_> {
                NOT EXISTS({found}) AND g.other IN (SELECT made FROM quorlite_result))"
         );
         self.list_statements(&writers_of(&rows), &mut hidden.uncertain)
+    }
+
+    /// Analyzes the values that the entry changed, and later statements too.
+    fn analyze_origins(&mut self, hidden: &mut HiddenWrites) -> Result<(), RevertError> {
+        let (shape, table) = (self.shape, self.table);
+        let Some(first) = shape.key.first() else { return Ok(()) };
+        let is_lost = format!("(r.made ISNULL OR l.{} ISNULL)", first.column);
+        for column in &table.set_again {
+            let Some(at) = shape.position(column) else { continue };
+            let [old, new, real] = ["g", "s", "r"].map(|row| format!("{row}.c{at}"));
+            let meant = format!("l.{column}");
+            let (was_changed, is_changed_again) = (differs(&old, &new), differs(&new, &real));
+            let changed = format!(
+                "{GONE} g CROSS JOIN {MADE} s ON s.rowid=g.other
+                 LEFT JOIN quorlite_result r ON r.made=g.other LEFT JOIN {} l ON {}
+                 WHERE {was_changed} AND {is_changed_again}",
+                shape.name,
+                self.is_row_of("g.")
+            );
+            let dependent = format!("{changed} AND NOT {is_lost} AND {}", differs(&real, &meant));
+            let depends_on_entry = self.has(&dependent)?;
+            let mut rows = None;
+            if !table.untraced.contains(column) {
+                let origin = Origin::expression([&old, &new, &real, &meant], &is_lost);
+                let listed = format!("{changed} AND NOT {}", Origin::Added.is(&origin));
+                let list = [shape.key_of(&self.values("g.")), vec![origin]].concat();
+                rows =
+                    Some(RowOrigins(self.export_rows(&format!("{at}_origins"), &list, &listed)?));
+            }
+            let name = (table.changes.table.clone(), column.clone());
+            hidden.replayed.insert(name, ReplayedColumn { depends_on_entry, rows });
+        }
+        Ok(())
     }
 
     /// Analyzes the values that the entry changed, and that still look as it left them.

@@ -28,7 +28,7 @@ pub(in crate::db::revert) struct TableChanges {
     /// The columns of its primary key and its foreign keys.
     pub(super) keys: ColumnSet,
     /// Whether its definition has an ON CONFLICT clause.
-    resolves_conflicts: bool,
+    pub(super) resolves_conflicts: bool,
     /// Whether a scratch table can stand for it in both states.
     pub(super) can_replay: bool,
 }

@@ -24,6 +24,7 @@ fn all_options() -> RevertOptions {
     RevertOptions {
         same_rows: true,
         keep_columns: true,
+        keep_computed: true,
         skip_rows: true,
         ..RevertOptions::default()
     }
@@ -134,7 +135,7 @@ fn a_row_that_was_put_back_gets_no_old_sum() {
     let start =
         "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, n); INSERT INTO t(n) VALUES(9), (9)";
     let later = "DELETE FROM t WHERE id = 1; INSERT INTO t VALUES(1, 7); UPDATE t SET n = n + 1 WHERE id = 2";
-    let why = "t, row 1: it has been changed again in \"n\"; a later statement has computed";
+    let why = "t, row 1: it has been changed again in \"n\"; a later statement may have computed";
     check(
         [start, "UPDATE t SET n = 0", later],
         &RevertOptions::default(),

@@ -74,7 +74,7 @@ const NAMED: &[(&str, &str)] = &[
 ];
 
 /// Runs statements on the live file, and lists them as the history would.
-fn play(scenario: &RevertScenario, later: &str) -> Vec<Value> {
+pub(super) fn play(scenario: &RevertScenario, later: &str) -> Vec<Value> {
     let live = Connection::open(scenario.file("live")).unwrap();
     let play = |(sql, entry): (&str, u64)| {
         let total = live.total_changes();
@@ -85,12 +85,12 @@ fn play(scenario: &RevertScenario, later: &str) -> Vec<Value> {
     later.split("; ").zip(8..).map(play).collect()
 }
 
-fn plan(scenario: &RevertScenario, options: RevertOptions) -> RevertPlan {
+pub(super) fn plan(scenario: &RevertScenario, options: RevertOptions) -> RevertPlan {
     RevertPlan::of_entry((7, None), [&scenario.file("before"), &scenario.file("after")], options)
         .unwrap()
 }
 
-fn holds(plan: &mut RevertPlan, scenario: &RevertScenario, history: &[Value]) -> bool {
+pub(super) fn holds(plan: &mut RevertPlan, scenario: &RevertScenario, history: &[Value]) -> bool {
     let read = plan.read_later(&scenario.file("replay"), |note| -> Result<(), RevertError> {
         history.iter().rev().for_each(note);
         Ok(())

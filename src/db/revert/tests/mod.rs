@@ -11,6 +11,7 @@ use serde_json::json;
 
 mod derived;
 mod hidden;
+mod origins;
 
 const SHOP: &str = "
     CREATE TABLE c(id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT UNIQUE ON CONFLICT REPLACE);
@@ -199,7 +200,7 @@ impl RevertScenario {
         let copy = self.file("copy");
         fs::copy(self.file(name), &copy).unwrap();
         plan.dry_run(&copy, &self.file("script"))?;
-        run(&copy, "PRAGMA journal_mode=DELETE");
+        run(&copy, "DROP TABLE quorlite_recount; PRAGMA journal_mode=DELETE");
         Ok(fs::rename(copy, self.file(name))?)
     }
 }

@@ -1,0 +1,132 @@
+//! Changes one value of a healthy cluster of three at a time.
+
+use super::*;
+use crate::api::monitoring::differences::compare::fewer_backups;
+
+const NOW: &str = "2026-01-01T12:00:00Z";
+const EARLIER: &str = "2026-01-01T11:00:00Z";
+const IDS: [&str; 3] = ["a", "b", "c"];
+
+fn healthy() -> Value {
+    let target = json!({
+        "kept": 1, "next_due": NOW, "last_upload_time": NOW, "last_upload_duration": "1.5s",
+        "verifies": true, "last_verified": true, "log": {"timeline": "t"},
+    });
+    let report = |id: &str| {
+        json!({"id": id, "leads": id == "a", "time": NOW, "has_backups": true, "backups": [target],
+            "cdc": {}, "disk": {"bytes": 1_u64 << 40, "free_bytes": 1 << 30}})
+    };
+    let node = |id| json!({"id": id, "voter": true, "reachable": true, "quorlite_version": "1"});
+    let shared = json!({"id": "nas", "label": "nas", "source": "cluster", "log": "1s"});
+    let own = json!({"id": "usb", "label": "usb", "source": "file", "log": "1s"});
+    let settings = json!({"version": 2, "basis": "new", "users": ["n", "p", "s"],
+        "targets": [shared, own], "values": {"x": "on"}});
+    json!({
+        "leader": "a",
+        "members": {"a": report("a"), "b": report("b"), "c": report("c")},
+        "nodes": IDS.map(node),
+        "settings": {"a": settings, "b": settings, "c": settings},
+    })
+}
+
+fn changed(pointer: &str, value: Value) -> (Value, [MemberSettings; 3]) {
+    let (mut all, (parent, key)) = (healthy(), pointer.rsplit_once('/').unwrap());
+    all.pointer_mut(parent).unwrap()[key] = value;
+    let settings = IDS.map(|id| MemberSettings {
+        id: id.to_owned(),
+        is_voter: true,
+        has_targets: true,
+        in_effect: serde_json::from_value(all["settings"][id].clone()).unwrap(),
+    });
+    (all, settings)
+}
+
+fn expect((pointer, value, tone, words): (&str, Value, &str, &str)) {
+    let (all, settings) = &changed(pointer, value);
+    let verdict = judge(&ClusterFacts { overview: all, nodes: list(&all["nodes"]), settings });
+    let line = |it: &Value| ["check", "text", "fix"].map(|key| text(&it[key])).join(": ");
+    let lines: Vec<_> = list(&verdict["problems"]).iter().map(line).collect();
+    let said = format!("{} | {}", text(&verdict["title"]), lines.join(" | "));
+    assert!(verdict["tone"] == tone && said.contains(words), "{pointer}: {verdict}");
+    assert_eq!(verdict["ok"], tone == "good");
+}
+
+#[test]
+fn only_a_known_good_state_is_green() {
+    let old = json!({"unknown": "it answers with status 409"});
+    let cases = [
+        ("/members/b/backups/0/last_error", json!("as a former leader"), "good", "is up"),
+        ("/superseded", json!("run rejoin"), "bad", "has taken over | Takeover: run rejoin"),
+        ("/leader", Value::Null, "bad", "no leader"),
+        ("/nodes/2/reachable", json!(false), "warn", "survives no failure"),
+        ("/nodes/2/voter", json!(false), "warn", "voter fails: quorlite promote c"),
+        ("/nodes/2/behind", json!(20_000), "warn", "c: it is far behind"),
+        ("/nodes/2/pages_healed", json!(2), "warn", "healed 2 damaged pages"),
+        ("/nodes/2/lost_writes", json!("some"), "warn", "quorlite diff"),
+        ("/nodes/2/quorlite_version", json!("2"), "warn", "node c runs 2"),
+        ("/members/d", json!({"id": "d"}), "warn", "d is not a member"),
+        ("/members/c/not_ready", json!("no room"), "warn", "c: no room"),
+        ("/members/c/disk/free_bytes", json!(1 << 20), "warn", "c: its disk fills up"),
+        ("/members/c/disk/database_bytes", json!(1_u64 << 31), "warn", "2 GB should be"),
+        ("/members/c/time", json!(EARLIER), "warn", "c: its clock is 1h0m0s behind"),
+        ("/members/c/time", json!("1970-01-01T00:00:09Z"), "warn", "never set"),
+        ("/members/c/open_address", json!("box:4001"), "warn", "quorlite users add"),
+        ("/members/c", old.clone(), "warn", "needs an upgrade"),
+        ("/members/a", old, "warn", "state is unknown"),
+        ("/members/a/leads", json!(false), "warn", "state is unknown"),
+        ("/members/a/has_backups", json!(false), "bad", "the leader lacks the targets"),
+        ("/members/a/cdc", Value::Null, "bad", "the leader lacks -cdc-config"),
+        ("/members/b/cdc", Value::Null, "warn", "some voters lack -cdc-config"),
+        ("/members/a/cdc/error", json!("refused"), "bad", "events wait: refused"),
+        ("/members/a/cdc/dropping", json!("refused"), "bad", "events are dropped"),
+        ("/members/a/backups/0/last_error", json!("full"), "bad", "failed: full"),
+        ("/members/a/backups/0/doubt", json!("removed"), "bad", "Backups: removed"),
+        ("/members/a/backups/0/warning", json!("shrunk"), "warn", "Backups: shrunk"),
+        ("/members/a/backups/0/log/alarm", json!("slow"), "bad", "Archive: slow"),
+        ("/members/a/backups/0/log/not_proven_because", json!("full"), "warn", "not proven: full"),
+        ("/members/a/backups/0/kept", json!(0), "warn", "none yet"),
+        ("/members/a/backups/0/verifies", json!(false), "warn", "without a verification"),
+        ("/members/a/backups/0/last_verified", json!(false), "warn", "verification"),
+        ("/members/a/backups/0/running_since", json!(EARLIER), "warn", "may hang"),
+        ("/members/a/backups/0/next_due", json!(EARLIER), "warn", "may hang"),
+        ("/members/a/backups/0/next_due", Value::Null, "warn", "not read the target"),
+    ];
+    cases.into_iter().for_each(expect);
+}
+
+#[test]
+fn only_lasting_differences_count() {
+    let cases = [
+        ("/settings/c/users", json!(["n", "q", "t"]), "warn", "between nodes a, b and node c"),
+        ("/settings/c/users", json!(["n", "p"]), "good", ""),
+        ("/settings/c/values/x", json!("off"), "warn", "setting x differs"),
+        ("/settings/c/version", json!(3), "good", ""),
+        ("/settings/c/targets/0/log", Value::Null, "good", ""),
+        ("/settings/c/targets/0/error", json!("no memory"), "warn", "because no memory"),
+        ("/settings/c/targets/1/log", Value::Null, "warn", "node c keeps no archive"),
+        ("/settings/c/targets/1/id", json!("its own disk"), "good", ""),
+        ("/settings/c/targets/1/digest", json!("keeps 3"), "warn", "options of the backups"),
+        ("/settings/c/targets", json!([]), "warn", "node a: quorlite settings import"),
+        ("/settings/c", Value::Null, "warn", "too old"),
+    ];
+    cases.into_iter().for_each(expect);
+    let own = &healthy()["settings"]["c"]["targets"][1];
+    let late = json!({"version": 1, "basis": "old", "users": ["other"], "targets": [own]});
+    let (_, settings) = changed("/settings/c", late);
+    assert!(differences(&settings).is_empty() && lagging(&settings) == ["c"]);
+    let (_, settings) = changed("/settings/c/targets/1/log", Value::Null);
+    assert_eq!(["nas", "usb"].map(|label| fewer_backups(&settings, Some(label)).len()), [0, 1]);
+}
+
+#[test]
+fn the_advice_for_fewer_backups_can_be_followed() {
+    let own = &healthy()["settings"]["c"]["targets"][1];
+    let weaker = json!({"id": "nas", "source": "both", "digest": "no log"});
+    expect(("/settings/c/targets", json!([weaker, own]), "warn", "file of node c overrides"));
+    let mut stronger = weaker;
+    (stronger["log"], stronger["recipients"]) = (json!("1s"), json!(["age1"]));
+    expect(("/settings/c/targets", json!([stronger, own]), "warn", "file of node c overrides"));
+    let (_, mut settings) = changed("/settings/c/targets", json!([]));
+    settings[1].in_effect = None;
+    assert!(fewer_backups(&settings, None)[0].fix.starts_with("give node c"));
+}

@@ -1,0 +1,156 @@
+//! What all routes share that change the cluster's settings.
+//!
+//! A change needs a user with the permission `settings`. Where everybody has that permission, as on
+//! an open node, a caller without a login must be on a member's own box. The node that the client
+//! has called judges that. Anybody may reach the Raft address, so the leader believes no header: it
+//! asks that member whether it is forwarding this very request.
+
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use sha2::{Digest as _, Sha256};
+
+use super::members::{SETTINGS_ANSWER_MAX, SETTINGS_CALL};
+use crate::api::call::{EarlyReturn, RouteCall};
+use crate::api::encode::errors::ApiError;
+use crate::api::params::RequestOrigin;
+use crate::api::remote::{ForwardBody, ForwardKind};
+use crate::auth::{Credentials, SETTINGS};
+use crate::node::{StateError, WriteOptions};
+use crate::os;
+use crate::settings::{ClusterState, STATE_BYTES_MAX};
+use crate::util::hex;
+
+/// A random name, a blank, and the id of the forwarding member in hex digits.
+const TICKET: &str = "X-QUORLITE-TICKET";
+
+const ONLY_FROM_BOX: &str = "nothing was changed: without a login, users and settings change only \
+    from a member's own box, and not through a proxy or a browser. Run the command there, or \
+    log in as a user with the permission settings";
+
+const UNCONFIRMED: &str = "nothing was changed: the leader cannot reach the member that has \
+    forwarded this request. Try again, or run the command on the leader's box";
+
+const OLD_LEADER: &str =
+    "nothing was changed: all members must run release 0.5.0 or later. Upgrade the leader";
+
+/// Parses a body. An empty one counts as `{}`. An error quotes no value, which may be a secret.
+pub(super) fn parse_request<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
+    serde_json::from_slice(if body.is_empty() { b"{}" } else { body }).map_err(|it| bad_json(&it))
+}
+
+fn bad_json(error: &serde_json::Error) -> ApiError {
+    let mut why = error.to_string();
+    let about_fields = ["missing field", "unknown field", "duplicate field"];
+    if error.is_data() && !about_fields.iter().any(|start| why.starts_with(start)) {
+        why =
+            format!("a value of the wrong kind at line {} column {}", error.line(), error.column());
+    }
+    ApiError::Text(400, format!("nothing was changed: the body is not the expected JSON: {why}"))
+}
+
+impl RouteCall<'_, '_> {
+    /// Checks that the caller may change settings, and returns the JSON of the request. On a
+    /// follower, it ends the route with the leader's response.
+    pub(super) fn settings_request<T: DeserializeOwned>(&mut self) -> Result<T, EarlyReturn> {
+        self.secret_settings_request(|_| false)
+    }
+
+    /// Like [`Self::settings_request`]. A request that `needs_privacy` goes to other nodes only
+    /// over TLS or loopback.
+    pub(super) fn secret_settings_request<T: DeserializeOwned>(
+        &mut self,
+        needs_privacy: fn(&T) -> bool,
+    ) -> Result<T, EarlyReturn> {
+        let body = self.body()?;
+        let request = parse_request(&body.bytes)?;
+        if needs_privacy(&request) {
+            self.api.check_secret_transit()?;
+        }
+        self.forward_settings(&body.bytes)?;
+        Ok(request)
+    }
+
+    /// Goes on if the caller may change settings and this node leads.
+    pub(super) fn forward_settings(&mut self, body: &[u8]) -> Result<(), EarlyReturn> {
+        let is_client = self.params.origin == RequestOrigin::Client;
+        let is_from_box = is_client && self.request.is_from_this_machine();
+        if is_client {
+            self.request.headers.retain(|(name, _)| !name.eq_ignore_ascii_case(TICKET));
+        }
+        if is_from_box {
+            let id = hex::encode(self.node.cluster().id.as_bytes());
+            self.request.headers.push((TICKET.to_owned(), format!("{} {id}", os::random_name())));
+        } else if !self.is_administrator() {
+            self.check_ticket(body)?;
+        }
+        let (tickets, ticket) =
+            (&self.api.box_facts.tickets, is_from_box.then(|| self.ticket(body)));
+        os::lock(tickets).extend(ticket.clone());
+        let passed = self.forward_unless_leader(ForwardBody::AsSent(body), ForwardKind::Settings);
+        os::lock(tickets).retain(|it| Some(it) != ticket.as_ref());
+        match passed {
+            Err(reply) if reply.status == 404 => Err(ApiError::Text(409, OLD_LEADER.into()).into()),
+            passed => Ok(passed?),
+        }
+    }
+
+    fn is_administrator(&self) -> bool {
+        let caller = Credentials::read(self.request.headers_named("Authorization"));
+        self.api.all_users.grants_by_name(&caller, self.request.peer.ip(), SETTINGS)
+    }
+
+    /// A digest of the header and of all that the request asks for.
+    fn ticket(&self, body: &[u8]) -> String {
+        let header = self.request.header(TICKET).unwrap_or_default();
+        let head = format!("{header}\n{} {}\n", self.request.method, self.request.path);
+        hex::encode(&Sha256::new_with_prefix(head).chain_update(body).finalize())
+    }
+
+    fn check_ticket(&self, body: &[u8]) -> Result<(), ApiError> {
+        let refusal = || ApiError::Text(403, ONLY_FROM_BOX.to_owned());
+        let id = self.request.header(TICKET).and_then(|it| hex::decode(it.split_once(' ')?.1));
+        let mut members = self.node.cluster().members.into_values();
+        let sender = members.find(|it| Some(it.id.as_bytes()) == id.as_deref());
+        let address = sender.ok_or_else(refusal)?.raft_address;
+        let question = json!({ "ticket": self.ticket(body) });
+        match self.api.ask_within(&address, SETTINGS_CALL, &question, SETTINGS_ANSWER_MAX) {
+            Ok(answer) if answer["is_own"] == true => Ok(()),
+            Ok(_) => Err(refusal()),
+            Err(_) => Err(ApiError::NotDone(UNCONFIRMED.to_owned())),
+        }
+    }
+
+    /// Changes the cluster state in one entry. `edit` may run several times.
+    pub(in crate::api) fn change_state<T>(
+        &self,
+        edit: impl FnMut(&mut ClusterState) -> Result<T, ApiError>,
+    ) -> Result<T, ApiError> {
+        let options = WriteOptions {
+            begin_by: os::now().checked_add(self.params.timeout()),
+            client: Some((os::now(), self.gone())),
+            ..WriteOptions::default()
+        };
+        let result = self.node.change_cluster_state(&options, edit)?;
+        // The caller's next request may go to any member.
+        let version = self.node.cluster_state().get().version();
+        self.api.ask_about_settings(&json!({ "version": version }));
+        Ok(result)
+    }
+}
+
+impl From<StateError<Self>> for ApiError {
+    fn from(error: StateError<Self>) -> Self {
+        let why = match error {
+            StateError::Refused(why) => return why,
+            StateError::Propose(why) => return why.into(),
+            StateError::NotUpgraded(ids) => format!(
+                "all members must run release 0.5.0 or later. Upgrade and start, or remove: {}",
+                ids.join(", ")
+            ),
+            StateError::TooLarge => format!(
+                "users, targets and locks may take {STATE_BYTES_MAX} bytes together. Remove some"
+            ),
+        };
+        Self::Text(409, format!("nothing was changed: {why}"))
+    }
+}

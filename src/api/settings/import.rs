@@ -1,0 +1,238 @@
+//! Takes one box's users, backup targets and flags into the cluster, in one entry.
+//!
+//! The called node reads its own files and sends them to the leader, so no member ever serves them.
+//! What the cluster has already stays, because an old file must not undo a command. Where that
+//! differs from the box, the import takes the rest and then fails.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::change::parse_request;
+use super::targets::try_on_members;
+use super::values::{checked, refusal, shown};
+use crate::api::Api;
+use crate::api::call::{RouteCall, RouteResult};
+use crate::api::encode::errors::ApiError;
+use crate::api::monitoring::differences::compare::{
+    MemberSettings, SettingsInEffect, differences, lagging,
+};
+use crate::api::params::{QueryFlag, RequestOrigin};
+use crate::auth::UsersImport;
+use crate::backup::{Board, ClusterTarget, FileTargets, InheritedTargets, TargetChange};
+use crate::cdc;
+use crate::node::StateError;
+use crate::settings::{CDC_OFF, ClusterState, ClusterValue, NamedValues, Setting};
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct ImportRequest {
+    /// The id of the called node. Where the members differ, it shows that the caller has chosen.
+    node: Option<String>,
+    dry_run: bool,
+    /// Takes a target in even if a voter cannot use it.
+    force: bool,
+    allow_cleartext: bool,
+    /// The called node adds this.
+    files: Option<BoxFiles>,
+}
+
+/// What a box has that the cluster may have too.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct BoxFiles {
+    users: UsersImport,
+    pub(super) targets: Vec<ClusterTarget>,
+    pub(super) values: NamedValues,
+    /// A sentence for each thing that stays the box's.
+    pub(super) warnings: Vec<String>,
+}
+
+impl BoxFiles {
+    pub(super) fn without_users(api: &Api) -> Result<Self, ApiError> {
+        let file = api.settings.backups.as_ref().and_then(Board::file);
+        let FileTargets { shared, mut unshared, notices } =
+            file.as_deref().map(FileTargets::read).transpose()?.unwrap_or_default();
+        let mut files = Self { values: api.node.setting_values().flags.clone(), ..Self::default() };
+        for target in shared {
+            match target.check(api.node.folder()) {
+                Ok(()) => files.targets.push(target),
+                Err(why) => unshared.push(format!("{} stays this box's: {why}", target.place())),
+            }
+        }
+        // An import must not end the CDC of another box.
+        if let Some(given) = files.values.remove(Setting::CDC.name).filter(|it| it != CDC_OFF) {
+            match cdc::for_cluster(given).and_then(|it| cdc::CdcConfig::of_cluster(&it)) {
+                Ok(config) => drop(files.values.insert(Setting::CDC.name.into(), config.given)),
+                Err(why) => unshared.push(format!("-cdc-config stays this box's: {why}")),
+            }
+        }
+        Ok(Self { warnings: [unshared, notices].concat(), ..files })
+    }
+
+    /// Where another voter has a flag and this box has none, this box's value counts too.
+    fn add_contested_values(&mut self, api: &Api, members: &[MemberSettings]) {
+        let values = api.node.setting_values();
+        for setting in Setting::ALL.iter().filter(|it| **it != Setting::CDC) {
+            let own = values.get(*setting);
+            let text = own.to_string();
+            let voters = members.iter().filter(|it| it.is_voter);
+            let mut all = voters.filter_map(|it| it.in_effect.as_ref()?.values.get(setting.name));
+            if all.any(|other| *other != text) {
+                self.values.entry(setting.name.to_owned()).or_insert(own);
+            }
+        }
+    }
+
+    fn has_secret(&self) -> bool {
+        self.targets.iter().any(ClusterTarget::has_secret)
+            || self.values.values().any(cdc::has_secret)
+    }
+
+    /// Names the cluster's values that stay although this box would have the default.
+    fn note_other_values(&mut self, state: &ClusterState) {
+        for setting in Setting::ALL.iter().filter(|it| !self.values.contains_key(it.name)) {
+            let name = setting.name;
+            if state.get::<ClusterValue>(name).is_some_and(|it| it.value != setting.default_value())
+            {
+                self.warnings.push(format!(
+                    "the cluster's {name} stays, although this box has no such flag. For the \
+                     default, run quorlite settings unset {name}"
+                ));
+            }
+        }
+    }
+
+    /// Returns what has become of each user, target and value.
+    fn add_to(&self, state: &mut ClusterState) -> Result<Vec<Value>, ApiError> {
+        let mut changes = Vec::new();
+        let mut note = |kind: &str, name: &str, value: Value, result: &str, fix: &str| {
+            let mut change =
+                json!({ "kind": kind, "name": name, "value": value, "result": result });
+            if result == "differs" {
+                change["conflict"] = json!(format!(
+                    "the cluster keeps its {kind} {name}, which differs from this box's. If the \
+                     box is right, run quorlite {fix}"
+                ));
+            }
+            changes.push(change);
+        };
+        let kept = |is_same| if is_same { "kept" } else { "differs" };
+        for (name, result) in self.users.add_to(state)? {
+            note("user", &name, Value::Null, result, "users password, perms, token, add or remove");
+        }
+        for target in &self.targets {
+            let (label, result) = match known_target(state, target) {
+                Some(known) => {
+                    let change = target.add_to(&mut state.clone());
+                    (
+                        known.label().to_owned(),
+                        kept(matches!(change, Ok((_, TargetChange::Unchanged)))),
+                    )
+                }
+                None => (target.add_to(state)?.0, "added"),
+            };
+            note("target", &label, target.place().into(), result, "backups add FILE");
+        }
+        for (name, given) in &self.values {
+            let value = checked(name, given)?;
+            let word = if value.is_object() { "FILE".to_owned() } else { value.to_string() };
+            let fix = format!("settings set {name} {}", word.trim_matches('"'));
+            if let Some(known) = state.get::<ClusterValue>(name).filter(|it| !it.is_from_init) {
+                note("setting", name, shown(&known.value), kept(known.value == value), &fix);
+            } else {
+                state.put(name, &ClusterValue { value, is_from_init: false });
+                note("setting", name, shown(given), "added", &fix);
+            }
+        }
+        Ok(changes)
+    }
+}
+
+/// The target that a command has put at the same destination.
+fn known_target(state: &ClusterState, like: &ClusterTarget) -> Option<ClusterTarget> {
+    let inherited = InheritedTargets::of(state);
+    ClusterTarget::all_in(state).into_iter().find(|it| it.id() == like.id() && !inherited.has(it))
+}
+
+/// Asks the members. Returns their answers, and a sentence for each difference that is or may be.
+fn compare_members(api: &Api) -> (Vec<MemberSettings>, Vec<String>) {
+    let members = api.node.cluster().members;
+    let answers = api.ask_settings(&Vec::from_iter(members.values()));
+    let mut found: Vec<_> = differences(&answers).into_iter().map(|it| it.text).collect();
+    let behind = lagging(&answers);
+    for id in members.keys() {
+        if behind.contains(&id.as_str()) || answers.iter().all(|it| it.id != *id) {
+            found.push(format!("node {id} is away or behind, so its files may differ"));
+        }
+    }
+    let mut told = answers.iter().filter_map(|it| it.in_effect.as_ref());
+    if members.len() > 1 && told.any(SettingsInEffect::withholds_passwords) {
+        found.push("plain passwords were not compared, so they may differ".to_owned());
+    }
+    (answers, found)
+}
+
+pub(in crate::api) fn import(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    let (api, body) = (call.api, call.body()?);
+    let mut request: ImportRequest = parse_request(&body.bytes)?;
+    let older = call.node.members_not_upgraded();
+    if !older.is_empty() {
+        return Err(StateError::<ApiError>::NotUpgraded(older).into());
+    }
+    if call.params.origin != RequestOrigin::Client {
+        call.forward_settings(&body.bytes)?;
+        return import_as_leader(call, request);
+    }
+    let id = call.node.cluster().id;
+    let is_for_another = request.node.as_ref().is_some_and(|chosen| *chosen != id);
+    if is_for_another || request.files.is_some() || call.has(QueryFlag::Redirect) {
+        let why = format!("node {id} imports only its own files: call the chosen node itself");
+        return Err(refusal(400, why).into());
+    }
+    let mut files =
+        BoxFiles { users: api.all_users.file_import()?, ..BoxFiles::without_users(api)? };
+    let (members, differences) = compare_members(api);
+    files.add_contested_values(api, &members);
+    files.note_other_values(&call.node.cluster_state().get());
+    if files.has_secret() && !request.allow_cleartext {
+        api.check_secret_transit()?;
+    }
+    if request.dry_run {
+        let mut state = ClusterState::clone(&call.node.cluster_state().get());
+        let changes = files.add_to(&mut state)?;
+        return Ok(call.json(&report(&id, &changes, &differences, &files.warnings)));
+    }
+    if request.node.is_none() && !differences.is_empty() {
+        let found = differences.join("; ");
+        let why = format!("{found}. If this box is right, send \"node\": {}", json!(id));
+        return Err(refusal(409, why).into());
+    }
+    (request.node, request.files) = (Some(id), Some(files));
+    call.forward_settings(json!(request).to_string().as_bytes())?;
+    import_as_leader(call, request)
+}
+
+fn import_as_leader(call: &RouteCall<'_, '_>, request: ImportRequest) -> RouteResult {
+    let ImportRequest { node: Some(id), files: Some(files), force, .. } = request else {
+        return Err(refusal(400, "an import goes to the HTTP address of the chosen node").into());
+    };
+    let (mut new, mut warnings) = (files.targets.clone(), files.warnings.clone());
+    new.retain(|target| known_target(&call.node.cluster_state().get(), target).is_none());
+    new.iter().try_for_each(|target| target.check(call.node.folder()))?;
+    if !new.is_empty() {
+        warnings.extend(try_on_members(call.api, &new, force)?);
+    }
+    let changes = call.change_state(|state| files.add_to(state))?;
+    call.api.reload_targets();
+    let mut conflicts: Vec<_> = changes.iter().filter_map(|it| it["conflict"].as_str()).collect();
+    if !conflicts.is_empty() {
+        conflicts.extend(warnings[files.warnings.len()..].iter().map(String::as_str));
+        let why =
+            format!("the import is incomplete: {}. The rest is imported", conflicts.join("; "));
+        return Err(ApiError::Text(409, why).into());
+    }
+    Ok(call.json(&report(&id, &changes, &compare_members(call.api).1, &warnings)))
+}
+
+fn report(node: &str, changes: &[Value], differences: &[String], warnings: &[String]) -> Value {
+    json!({ "node": node, "changes": changes, "differences": differences, "warnings": warnings })
+}

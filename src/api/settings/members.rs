@@ -1,0 +1,156 @@
+//! The call `settings` between members, before and after a change of the cluster's settings.
+//!
+//! | question | answer |
+//! |---|---|
+//! | `{"ticket":".."}` | `is_own`: whether a client on this box waits for that request |
+//! | `{"user":".."}` | `knows` that name, `joins_as` it, and `is_open` |
+//! | `{"value":".."}` | the `value` of that setting on this node, without secrets |
+//! | `{"records":{..}}` | the names that `differ` from these digests of a node that rejoins |
+//! | `{"version":7}` | `{}`, once this node has applied that version of the state |
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::{Mutex, OnceLock};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use super::founder::FounderStatus;
+use crate::api::Api;
+use crate::api::encode::errors::ApiError;
+use crate::auth::Users;
+use crate::node::Member;
+use crate::os;
+
+pub(super) const SETTINGS_CALL: &str = "settings";
+
+/// Applying a change takes a checkpoint on a slow card. A box that is off costs this each time.
+pub(super) const SETTINGS_ANSWER_MAX: Duration = Duration::from_secs(3);
+
+/// Far less than a command takes anyway.
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+
+/// What only this node can tell the leader.
+#[derive(Default)]
+pub(in crate::api) struct BoxFacts {
+    /// The digests of the changes that this node is forwarding for clients on its own box.
+    pub(super) tickets: Mutex<BTreeSet<String>>,
+    pub(in crate::api) founder: FounderStatus,
+    join_as: OnceLock<String>,
+    /// Whether the Raft address demands a certificate.
+    verifies_nodes: OnceLock<bool>,
+}
+
+impl Api {
+    /// The users, unless this node is open.
+    pub(crate) fn users(&self) -> Option<&Users> {
+        self.all_users.are_enforced().then_some(&*self.all_users)
+    }
+
+    pub(crate) fn set_join_user(&self, name: &str) {
+        self.box_facts.join_as.get_or_init(|| name.to_owned());
+    }
+
+    pub(crate) fn set_verifies_nodes(&self, verifies: bool) {
+        self.box_facts.verifies_nodes.get_or_init(|| verifies);
+    }
+
+    pub(in crate::api) fn is_join_user_refused(&self) -> bool {
+        self.box_facts.join_as.get().is_some_and(|name| self.all_users.refuses_join_of(name))
+    }
+
+    /// A digest of plain passwords would help to guess them. So it travels only as they may, and
+    /// only where the cluster secret or a certificate keeps strangers from asking for it.
+    pub(in crate::api) fn user_digests(&self) -> Vec<String> {
+        let mut digests = self.all_users.digests().to_vec();
+        let is_guarded =
+            self.settings.secret.is_some() || self.box_facts.verifies_nodes.get() == Some(&true);
+        let is_private = is_guarded && self.check_secret_transit().is_ok();
+        if !is_private && self.all_users.has_only_plain_passwords() {
+            digests.pop();
+        }
+        digests
+    }
+
+    /// Fails unless the members reach each other over TLS or loopback.
+    pub(in crate::api) fn check_secret_transit(&self) -> Result<(), ApiError> {
+        match self.address_in_clear() {
+            Some(address) if self.node.cluster().members.len() > 1 => {
+                let why = format!(
+                    "nothing was changed: a secret would cross the network in the clear, because \
+                     the Raft address {address} has no TLS. Set -node-cert and -node-key, or \
+                     insist with --allow-cleartext"
+                );
+                Err(ApiError::Text(409, why))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// The Raft address of a member that is on the network without TLS.
+    pub(super) fn address_in_clear(&self) -> Option<String> {
+        let mut addresses = self.node.cluster().members.into_values().map(|it| it.raft_address);
+        addresses.find(|address| self.settings.caller.is_none() && !is_loopback(address))
+    }
+
+    pub(crate) fn answer_settings(&self, question: &Value) -> Value {
+        if let Some(ticket) = question["ticket"].as_str() {
+            return json!({ "is_own": os::lock(&self.box_facts.tickets).contains(ticket) });
+        }
+        if let Some(digests) = question.get("records") {
+            return json!({ "differ": self.node.cluster_state().get().differing_records(digests) });
+        }
+        if let Some(name) = question["value"].as_str() {
+            let values = self.value_summaries(&self.node.cluster_state().get());
+            return json!({ "value": values.get(name) });
+        }
+        if let Some(name) = question["user"].as_str() {
+            return json!({
+                "knows": self.all_users.knows(name),
+                "joins_as": self.box_facts.join_as.get().is_some_and(|own| own == name),
+                "is_open": self.users().is_none(),
+            });
+        }
+        let (wanted, began) = (question["version"].as_u64().unwrap_or(0), Instant::now());
+        while self.node.cluster_state().get().version() < wanted
+            && began.elapsed() < SETTINGS_ANSWER_MAX
+        {
+            thread::sleep(LOOK_EVERY);
+        }
+        json!({})
+    }
+
+    pub(super) fn ask_about_settings(&self, question: &Value) -> Vec<(Member, Value)> {
+        self.ask_all(SETTINGS_CALL, question, SETTINGS_ANSWER_MAX, &|| {
+            self.answer_settings(question)
+        })
+    }
+
+    /// Asks all members at once. Returns each with its answer, or with `null`.
+    pub(super) fn ask_all(
+        &self,
+        call: &str,
+        question: &Value,
+        timeout: Duration,
+        own_answer: &(dyn Fn() -> Value + Sync),
+    ) -> Vec<(Member, Value)> {
+        let cluster = self.node.cluster();
+        let ask = |member: &Member| {
+            if member.id == cluster.id {
+                return own_answer();
+            }
+            self.ask_within(&member.raft_address, call, question, timeout).unwrap_or_default()
+        };
+        thread::scope(|scope| {
+            let all = cluster.members.values();
+            let asked: Vec<_> = all.map(|it| (it.clone(), scope.spawn(move || ask(it)))).collect();
+            asked.into_iter().map(|(it, asked)| (it, asked.join().unwrap_or_default())).collect()
+        })
+    }
+}
+
+pub(in crate::api) fn is_loopback(address: &str) -> bool {
+    address.starts_with("localhost:")
+        || address.parse::<SocketAddr>().is_ok_and(|it| it.ip().to_canonical().is_loopback())
+}

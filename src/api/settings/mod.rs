@@ -1,0 +1,9 @@
+//! The routes for the cluster's users, backup targets and named settings.
+
+mod change;
+mod founder;
+pub(super) mod import;
+pub(super) mod members;
+pub(super) mod targets;
+pub(super) mod users;
+pub(super) mod values;

@@ -1,0 +1,200 @@
+//! `/backups/targets`: lists the backup targets, and adds or removes those of the cluster.
+
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use super::members::{SETTINGS_ANSWER_MAX, SETTINGS_CALL};
+use crate::api::Api;
+use crate::api::call::{RouteCall, RouteResult};
+use crate::api::encode::errors::ApiError;
+use crate::backup::{
+    self, Board, ClusterTarget, TRIAL_MAX, TargetError, TargetSource, TargetSummary, TargetTrial,
+};
+use crate::node::{Member, StateError};
+use crate::os;
+use crate::settings::ClusterState;
+use crate::util::hex;
+
+/// How long a member has for an answer, beside the time of its trial. It may read its file first.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct AddTargets {
+    targets: Vec<ClusterTarget>,
+    /// Adds them even if a voter cannot use them.
+    #[serde(default)]
+    force: bool,
+    #[serde(default)]
+    allow_cleartext: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RemoveTarget {
+    label: String,
+}
+
+impl Api {
+    /// The status of the backups, if this node has a target.
+    pub(in crate::api) fn backups(&self) -> Option<&Board> {
+        self.settings.backups.as_ref().filter(|board| board.has_targets())
+    }
+
+    /// The targets that are in effect on this node.
+    pub(crate) fn target_summaries(&self) -> Vec<TargetSummary> {
+        self.settings.backups.as_ref().map(Board::tested_summaries).unwrap_or_default()
+    }
+
+    /// Has the members put the cluster's targets into effect now. One that is late does so at
+    /// its next poll.
+    pub(in crate::api) fn reload_targets(&self) {
+        self.ask_about_backups(&json!({ "reload": true }), SETTINGS_ANSWER_MAX);
+    }
+
+    fn ask_about_backups(&self, question: &Value, timeout: Duration) -> Vec<(Member, Value)> {
+        let own_answer = || backup::report(self.settings.backups.as_ref(), question);
+        self.ask_all("backups", question, timeout, &own_answer)
+    }
+
+    /// Tries targets for a member. Anybody may reach the Raft address, and a trial writes files, so
+    /// that member must confirm that it has asked.
+    pub(crate) fn answer_trial(&self, question: &Value) -> Option<Value> {
+        self.confirm_sender(question)?;
+        let targets = Vec::<ClusterTarget>::deserialize(&question["targets"]).ok()?;
+        Some(self.try_targets(&targets))
+    }
+
+    /// Lets the members confirm, while `ask` runs, that the question is from this node.
+    pub(super) fn with_ticket<T>(&self, mut question: Value, ask: impl FnOnce(&Value) -> T) -> T {
+        question["sender"] = json!(self.node.cluster().id);
+        question["name"] = json!(os::random_name());
+        let (tickets, ticket) = (&self.box_facts.tickets, ticket_of(&question));
+        os::lock(tickets).extend([ticket.clone()]);
+        let answer = ask(&question);
+        os::lock(tickets).retain(|it| *it != ticket);
+        answer
+    }
+
+    pub(super) fn confirm_sender(&self, question: &Value) -> Option<()> {
+        let sender = self.node.cluster().members.remove(question["sender"].as_str()?)?;
+        let ticket = json!({ "ticket": ticket_of(question) });
+        let answer = self.ask_within(&sender.raft_address, SETTINGS_CALL, &ticket, ANSWER_MAX);
+        (answer.ok()?["is_own"] == true).then_some(())
+    }
+
+    fn try_targets(&self, targets: &[ClusterTarget]) -> Value {
+        json!(self.settings.backups.as_ref().map(|board| TargetTrial::run(board, targets)))
+    }
+}
+
+fn ticket_of(question: &Value) -> String {
+    hex::encode(&Sha256::digest(question.to_string()))
+}
+
+impl From<TargetError> for ApiError {
+    fn from(error: TargetError) -> Self {
+        let status = match error {
+            TargetError::Invalid(_) | TargetError::BoxOnly(_) | TargetError::Twice(_) => 400,
+            _ => 409,
+        };
+        Self::Text(status, format!("nothing was changed: {error}"))
+    }
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "the signature of a route")]
+pub(in crate::api) fn list(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    Ok(call.json(&json!({ "targets": call.api.target_summaries() })))
+}
+
+pub(in crate::api) fn add(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    let AddTargets { targets, force, .. } = call.secret_settings_request(|it: &AddTargets| {
+        !it.allow_cleartext && it.targets.iter().any(ClusterTarget::has_secret)
+    })?;
+    check(call, &targets)?;
+    let mut warnings = try_on_members(call.api, &targets, force)?;
+    let before = call.api.target_summaries();
+    let added = call.change_state(|state| Ok(add_all(&targets, state)?))?;
+    call.api.reload_targets();
+    warnings.extend(backup::shortfalls(&call.api.target_summaries(), &before).iter().map(|less| {
+        format!("the cluster now {less}. If you did not mean that, add the earlier file again")
+    }));
+    Ok(call.json(&json!({ "targets": added, "warnings": warnings })))
+}
+
+/// Refuses what it can before a trial leaves traces, and before a secret leaves this node.
+fn check(call: &RouteCall<'_, '_>, targets: &[ClusterTarget]) -> Result<(), ApiError> {
+    if targets.is_empty() {
+        return Err(ApiError::Text(400, "nothing was changed: targets is empty".to_owned()));
+    }
+    add_all(targets, &mut ClusterState::clone(&call.node.cluster_state().get()))?;
+    targets.iter().try_for_each(|target| target.check(call.node.folder()))?;
+    let older = call.node.members_not_upgraded();
+    if older.is_empty() { Ok(()) } else { Err(StateError::<ApiError>::NotUpgraded(older).into()) }
+}
+
+fn add_all(targets: &[ClusterTarget], state: &mut ClusterState) -> Result<Vec<Value>, TargetError> {
+    let mut added = Vec::new();
+    for (position, target) in targets.iter().enumerate() {
+        let (label, change) = target.add_to(state)?;
+        if targets[..position].iter().any(|earlier| earlier.id() == target.id()) {
+            return Err(TargetError::Twice(target.place()));
+        }
+        added.push(json!({ "label": label, "place": target.place(), "result": change.name() }));
+    }
+    Ok(added)
+}
+
+/// Returns the warnings. A replica takes no backups, so its failure is one of them.
+pub(super) fn try_on_members(
+    api: &Api,
+    targets: &[ClusterTarget],
+    is_forced: bool,
+) -> Result<Vec<String>, ApiError> {
+    let (mut refusals, mut warnings) = (Vec::new(), Vec::new());
+    let answers = api.with_ticket(json!({ "targets": targets }), |question| {
+        api.ask_all("trial", question, TRIAL_MAX + ANSWER_MAX, &|| api.try_targets(targets))
+    });
+    for (member, answer) in answers {
+        let name = |phrase: String| format!("node {} {phrase}", member.id);
+        let trial = serde_json::from_value(answer).unwrap_or_else(|_| {
+            let off = "does not answer, so it has not tried the target. It gets it when it is back";
+            TargetTrial { failures: Vec::new(), notices: vec![off.to_owned()] }
+        });
+        let failures = if member.is_voter && !is_forced { &mut refusals } else { &mut warnings };
+        failures.extend(trial.failures.into_iter().map(name));
+        warnings.extend(trial.notices.into_iter().map(name));
+    }
+    if refusals.is_empty() {
+        return Ok(warnings);
+    }
+    let why = refusals.join("; ");
+    let advice = "Backups would fail while such a node leads. Mend that, or insist with --force";
+    Err(ApiError::Text(409, format!("nothing was changed: {why}. {advice}")))
+}
+
+pub(in crate::api) fn remove(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    let RemoveTarget { label } = call.settings_request()?;
+    // Afterwards, a member would not know which of its targets has stood in for this one.
+    let answers = call.api.ask_about_backups(&json!({ "reload": true }), ANSWER_MAX);
+    let removed = call.change_state(|state| Ok(ClusterTarget::remove_from(state, &label)?))?;
+    call.api.reload_targets();
+    let is_in_file =
+        |it: &TargetSummary| it.source != TargetSource::Cluster && it.id == removed.id();
+    let warning = |(member, mut answer): (Member, Value)| {
+        let what = match serde_json::from_value::<Vec<_>>(answer["targets"].take()) {
+            Ok(own) if !own.iter().any(is_in_file) => return None,
+            Ok(_) => "still backs up there when it leads: take the target out of its file",
+            Err(_) => {
+                "does not answer. It drops the target when it is back, unless it is in its file"
+            }
+        };
+        Some(format!("node {} {what} of -auto-backup", member.id))
+    };
+    let warnings: Vec<_> = answers.into_iter().filter_map(warning).collect();
+    let target = json!({ "label": removed.label(), "place": removed.place(), "result": "removed" });
+    Ok(call.json(&json!({ "targets": [target], "warnings": warnings })))
+}

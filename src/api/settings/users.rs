@@ -1,0 +1,191 @@
+//! `/users` and the routes below it: lists the users, and changes those of the cluster.
+//!
+//! The client makes and hashes secrets itself. So none travels, and it knows them even if the
+//! response is lost. Other callers may send a password, or get a random one.
+
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use super::change::parse_request;
+use crate::api::Api;
+use crate::api::call::{RouteCall, RouteResult};
+use crate::api::encode::errors::ApiError;
+use crate::auth::{self, EVERYBODY, UserChange, UserError};
+use crate::node::Member;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::api) enum UserRoute {
+    Add,
+    Remove,
+    Password,
+    Perms,
+    Token,
+    Revoke,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct UserRequest {
+    username: String,
+    perms: Option<Vec<String>>,
+    password: Option<String>,
+    hash: Option<String>,
+    keep_newest: bool,
+    force: bool,
+    allow_cleartext: bool,
+}
+
+impl UserRoute {
+    fn fields(self) -> &'static [&'static str] {
+        match self {
+            Self::Add => &["username", "perms", "password", "hash", "force", "allow_cleartext"],
+            Self::Remove => &["username", "force"],
+            Self::Password => &["username", "password", "hash", "force", "allow_cleartext"],
+            Self::Perms => &["username", "perms", "force"],
+            Self::Token => &["username", "hash", "allow_cleartext"],
+            Self::Revoke => &["username", "keep_newest"],
+        }
+    }
+}
+
+impl From<UserError> for ApiError {
+    fn from(error: UserError) -> Self {
+        let status = match error {
+            UserError::Exists(_) | UserError::Unknown(_) | UserError::LastAdministrator(_) => 409,
+            _ => 400,
+        };
+        unchanged(status, &error.to_string())
+    }
+}
+
+fn unchanged(status: u16, why: &str) -> ApiError {
+    ApiError::Text(status, format!("nothing was changed: {why}"))
+}
+
+impl UserRequest {
+    fn parse(body: &[u8], route: UserRoute) -> Result<Self, ApiError> {
+        let given: Map<String, Value> = parse_request(body)?;
+        let request: Self = parse_request(body)?;
+        if given.keys().any(|field| !route.fields().contains(&field.as_str())) {
+            Err(unchanged(400, &format!("the only fields are {}", route.fields().join(", "))))
+        } else if request.username.is_empty() {
+            Err(unchanged(400, "username is missing or empty"))
+        } else if request.perms.is_none() && route.fields().contains(&"perms") {
+            Err(unchanged(400, "perms is missing"))
+        } else if request.password.is_some() && request.hash.is_some() {
+            Err(unchanged(400, "give either password or hash"))
+        } else {
+            Ok(request)
+        }
+    }
+
+    /// Puts a secret that it makes into `answer`.
+    fn to_change(&self, route: UserRoute, answer: &mut Value) -> Result<UserChange, UserError> {
+        let mut hash =
+            |field: &str, make: fn() -> auth::NewSecret| match (&self.hash, &self.password) {
+                (Some(hash), _) => Ok(hash.clone()),
+                (None, Some(password)) => auth::hash_chosen(password),
+                (None, None) => {
+                    let made = make();
+                    answer[field] = json!(made.text);
+                    Ok(made.hash)
+                }
+            };
+        let perms = self.perms.clone().unwrap_or_default();
+        Ok(match route {
+            UserRoute::Add => {
+                UserChange::Add { password: hash("password", auth::NewSecret::password)?, perms }
+            }
+            UserRoute::Remove => UserChange::Remove,
+            UserRoute::Password => {
+                UserChange::Password(hash("password", auth::NewSecret::password)?)
+            }
+            UserRoute::Perms => UserChange::Perms(perms),
+            UserRoute::Token => UserChange::AddToken(hash("token", auth::NewSecret::token)?),
+            UserRoute::Revoke => UserChange::RevokeTokens { keeps_newest: self.keep_newest },
+        })
+    }
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "the signature of a route")]
+pub(in crate::api) fn list(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    Ok(call.json(&call.api.all_users.listing()))
+}
+
+pub(in crate::api) fn change(call: &mut RouteCall<'_, '_>, route: UserRoute) -> RouteResult {
+    let body = call.body()?;
+    let request = UserRequest::parse(&body.bytes, route)?;
+    if route.fields().contains(&"hash") && request.hash.is_none() && !request.allow_cleartext {
+        call.api.check_secret_transit()?;
+    }
+    call.forward_settings(&body.bytes)?;
+    let (api, name) = (call.api, request.username.as_str());
+    let mut answer = json!({ "username": name });
+    let change = request.to_change(route, &mut answer)?;
+    let edit = api.all_users.prepare(name, &change)?;
+    let members = api.ask_about_settings(&json!({ "user": name }));
+    call.change_state(|state| {
+        edit(state)?;
+        if request.force { Ok(()) } else { check_members(name, &change, &members) }
+    })?;
+    log::info!("{} {} has changed the user {name:?}", call.request.method, call.request.path);
+    answer["warnings"] = json!(warnings(api, route, name, &members));
+    Ok(call.json(&answer).with("Cache-Control", "no-store"))
+}
+
+/// Refuses what is probably a mistake, judging by the members that have answered.
+fn check_members(
+    name: &str,
+    change: &UserChange,
+    members: &[(Member, Value)],
+) -> Result<(), ApiError> {
+    let is_stopped = |(member, said): &&(Member, Value)| {
+        said["joins_as"] == true && change.may_stop_joins(member.is_voter)
+    };
+    let why = if let Some((member, _)) = members.iter().find(is_stopped) {
+        format!(
+            "node {} joins as {name:?} with the password in its file, and could no longer join or \
+             announce a new address. Give it another -join-as first, or insist with --force",
+            member.id
+        )
+    } else if matches!(change, UserChange::Remove)
+        && name != EVERYBODY
+        && !members.iter().any(|(_, said)| said["knows"] == true)
+    {
+        format!(
+            "no member that answers has a user {name:?}. If the file of a box that is off has it, \
+             insist with --force"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(unchanged(409, &why))
+}
+
+fn warnings(api: &Api, route: UserRoute, name: &str, members: &[(Member, Value)]) -> Vec<String> {
+    let mut all = Vec::new();
+    let open = members.iter().find(|(_, said)| said["is_open"] == true);
+    if let Some((member, _)) = open
+        && name != EVERYBODY
+    {
+        all.push(format!(
+            "node {} still lets everybody do everything without a password. Once all clients log \
+             in, close the cluster: quorlite users remove '*'",
+            member.id
+        ));
+    } else if open.is_some()
+        && api.settings.secret.is_none()
+        && let Some(address) = api.address_in_clear()
+    {
+        all.push(format!(
+            "whoever reaches the Raft address {address} can still pose as a node, which needs no \
+             password: set -cluster-secret on all nodes"
+        ));
+    }
+    if route == UserRoute::Password && api.all_users.token_count(name) > 0 {
+        all.push(format!(
+            "the tokens of {name:?} still work. To end them: quorlite users token NAME --revoke all"
+        ));
+    }
+    all
+}

@@ -1,0 +1,247 @@
+//! Combines the box's file with the cluster's records into the users that are in effect.
+//!
+//! A node without a file acts as if its file gave everything to `*`. So the first user locks nobody
+//! out, and a record for `*` closes the node.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use super::password::{DigestKey, StoredPassword};
+use super::permission::{Needed, Permission};
+use super::record::{ClusterUser, ClusterUsers, UserChange, UserError, UsersImport};
+use super::users::{LoadedUsers, Users};
+use super::users_file::{EVERYBODY, UsersFile};
+use crate::settings::{ClusterState, SharedClusterState};
+use crate::util::hex;
+use crate::{memory, os};
+
+pub(super) struct UserSources {
+    pub(super) file: Arc<UsersFile>,
+    /// Unix time at which `file` was read.
+    pub(super) loaded: Duration,
+    cluster: SharedClusterState,
+    /// The state that `records` are from.
+    seen: Arc<ClusterState>,
+    records: ClusterUsers,
+    /// The names whose entry in the file was edited after their record, and differs from it.
+    ignored_edits: BTreeSet<String>,
+}
+
+impl UserSources {
+    pub(super) fn new(file: Arc<UsersFile>) -> Self {
+        let (cluster, seen, records, ignored_edits) = Default::default();
+        Self { file, loaded: os::wall_clock(), cluster, seen, records, ignored_edits }
+    }
+}
+
+impl Users {
+    /// Lets the cluster's users count from now on.
+    pub(crate) fn follow(&self, cluster: SharedClusterState) {
+        os::lock(&self.sources).cluster = cluster;
+        self.in_effect();
+    }
+
+    /// The users as of the last entry that this node has applied, or has started with.
+    pub(super) fn in_effect(&self) -> Arc<LoadedUsers> {
+        let mut sources = os::lock(&self.sources);
+        let state = sources.cluster.with_logged();
+        if !Arc::ptr_eq(&state, &sources.seen) {
+            let before = std::mem::replace(&mut sources.records, state.all());
+            sources.seen = state;
+            if before != sources.records {
+                let UserSources { records, ignored_edits, .. } = &mut *sources;
+                ignored_edits.retain(|name| before.get(name) == records.get(name));
+                self.combine(&sources);
+                self.announce_records(&sources, &before);
+            }
+        }
+        Arc::clone(&os::lock(&self.current))
+    }
+
+    pub(super) fn replace_file(&self, file: UsersFile) {
+        self.in_effect();
+        let (old, mut edited) = (self.file(), os::lock(&self.sources).records.clone());
+        edited.retain(|name, _| !file.has_same(name, &old));
+        // This may take slow hashes, so it holds no lock that a login needs.
+        let users = file.overridden_by(&edited);
+        let ignored: Vec<_> = edited.iter().filter(|it| !agrees(it.0, &file, &users)).collect();
+        let mut sources = os::lock(&self.sources);
+        sources.ignored_edits.retain(|name| !edited.contains_key(name));
+        for (name, record) in ignored {
+            if sources.records.get(name) == Some(record) {
+                sources.ignored_edits.insert(name.clone());
+            }
+            log::warn!(
+                "{}: the edit of user {name:?} has no effect, because a command has made that \
+                 name the cluster's: change it with quorlite users",
+                self.path.display()
+            );
+        }
+        (sources.file, sources.loaded) = (Arc::new(file), os::wall_clock());
+        self.combine(&sources);
+    }
+
+    pub(crate) fn has_ignored_edits(&self) -> bool {
+        self.in_effect();
+        !os::lock(&self.sources).ignored_edits.is_empty()
+    }
+
+    /// Whether a command has shut out a node that joins as this user of the file. It tries no slow
+    /// hash, because a report of health cannot wait for one.
+    pub(crate) fn refuses_join_of(&self, name: &str) -> bool {
+        use Permission::{Join, JoinReadOnly, JoinReadReplica};
+        let joins = Needed::OneOf(&[Join, JoinReadOnly, JoinReadReplica]);
+        let (users, file) = (Arc::clone(&self.in_effect().users_file), self.file());
+        let both = file.find(name.as_bytes()).zip(users.find(name.as_bytes()));
+        let is_accepted = both.is_some_and(|((_, own), (_, user))| {
+            user.permissions.cover(joins)
+                && (user.password.scheme().is_some() || is_same(&own.password, &user.password))
+        });
+        self.is_of_cluster(name) && !is_accepted && !users.everybody.cover(joins)
+    }
+
+    fn combine(&self, sources: &UserSources) {
+        let users = if sources.records.is_empty() {
+            Arc::clone(&sources.file)
+        } else {
+            Arc::new(sources.file.overridden_by(&sources.records))
+        };
+        let mut current = os::lock(&self.current);
+        *current = Arc::new(current.followed_by(users));
+    }
+
+    fn announce_records(&self, sources: &UserSources, before: &ClusterUsers) {
+        let users = Arc::clone(&os::lock(&self.current).users_file);
+        for name in sources.records.keys().filter(|name| !before.contains_key(*name)) {
+            if self.has_file() && sources.file.permissions_of(name).is_some() {
+                let path = self.path.display();
+                log::info!("the name {name:?} is the cluster's: its entry in {path} has no effect");
+            }
+            if let Some((_, user)) = users.find(name.as_bytes())
+                && user.password.memory_bytes() > memory::shares().block_bytes_max
+            {
+                log::warn!(
+                    "the hash of user {name:?} exceeds the memory budget: replace it with \
+                     quorlite users password"
+                );
+            }
+        }
+    }
+
+    fn has_file(&self) -> bool {
+        !self.path.as_os_str().is_empty()
+    }
+
+    /// False while the node is open: it has no file, and no command has restricted `*`.
+    pub(crate) fn are_enforced(&self) -> bool {
+        self.has_file() || self.is_of_cluster(EVERYBODY)
+    }
+
+    fn is_of_cluster(&self, name: &str) -> bool {
+        self.in_effect();
+        os::lock(&self.sources).records.contains_key(name)
+    }
+
+    /// Whether the file or a record has this name, also as a removed one.
+    pub(crate) fn knows(&self, name: &str) -> bool {
+        self.is_of_cluster(name) || self.file().permissions_of(name).is_some()
+    }
+
+    pub(crate) fn token_count(&self, name: &str) -> usize {
+        self.in_effect().users_file.tokens_of(name).count()
+    }
+
+    pub(super) fn file(&self) -> Arc<UsersFile> {
+        Arc::clone(&os::lock(&self.sources).file)
+    }
+
+    /// The users in effect, without secrets and hashes.
+    pub(crate) fn listing(&self) -> Value {
+        let users = Arc::clone(&self.in_effect().users_file);
+        let records = os::lock(&self.sources).records.clone();
+        let own = if self.has_file() { "file" } else { "default" };
+        let rows = users.entries().map(|(name, permissions)| {
+            json!({
+                "username": name,
+                "perms": permissions.names(),
+                "tokens": users.tokens_of(name).count(),
+                "source": if records.contains_key(name) { "cluster" } else { own },
+            })
+        });
+        let removed = records.iter().filter(|(_, it)| it.is_removed).map(|(name, _)| name);
+        json!({ "users": rows.collect::<Vec<_>>(), "removed": removed.collect::<Vec<_>>() })
+    }
+
+    /// Otherwise the salt of a hash keeps [`Self::digests`] from confirming a guess.
+    pub(crate) fn has_only_plain_passwords(&self) -> bool {
+        self.in_effect().users_file.decoy.as_ref().is_some_and(|it| it.scheme().is_none())
+    }
+
+    /// A digest of all names, one of all permissions, and one of all passwords and tokens.
+    pub(crate) fn digests(&self) -> [String; 3] {
+        let loaded = self.in_effect();
+        let compute = || {
+            let users = &loaded.users_file;
+            let [mut names, mut granted, mut secrets] = <[Sha256; 3]>::default();
+            for (name, permissions) in users.entries() {
+                names.update(format!("{name:?}"));
+                granted.update(format!("{:?}", permissions.names()));
+                let user = users.find(name.as_bytes());
+                secrets.update(user.map(|(_, it)| it.password.proof()).unwrap_or_default());
+                users.tokens_of(name).for_each(|hash| secrets.update(hash));
+            }
+            [names, granted, secrets].map(|it| hex::encode(&it.finalize()))
+        };
+        loaded.digests.get_or_init(compute).clone()
+    }
+
+    /// The users of this box's file. Each plain password takes a slow hash.
+    pub(crate) fn file_import(&self) -> Result<UsersImport, UserError> {
+        let mut known: ClusterUsers = os::lock(&self.sources).cluster.get().all();
+        if self.has_file() {
+            let file = self.file();
+            let users = file.overridden_by(&known);
+            known.retain(|name, _| agrees(name, &file, &users));
+            UsersImport::of(&file, &known)
+        } else {
+            Ok(UsersImport::default())
+        }
+    }
+
+    /// Does the slow work of a change, and returns the edit of the cluster state. A user of this
+    /// box's file keeps all that the change does not name.
+    pub(crate) fn prepare(
+        &self,
+        name: &str,
+        change: &UserChange,
+    ) -> Result<impl Fn(&mut ClusterState) -> Result<(), UserError>, UserError> {
+        let file = self.file();
+        let of_file = match change {
+            UserChange::Add { .. } | UserChange::Remove => None,
+            _ if self.is_of_cluster(name) => None,
+            _ => ClusterUser::of_file(&file, name)?,
+        };
+        Ok(move |state: &mut ClusterState| change.apply(name, &file, of_file.as_ref(), state))
+    }
+}
+
+/// Whether the file says of this name what is in effect anyway.
+fn agrees(name: &str, file: &UsersFile, in_effect: &UsersFile) -> bool {
+    let both = file.find(name.as_bytes()).zip(in_effect.find(name.as_bytes()));
+    file.permissions_of(name) == in_effect.permissions_of(name)
+        && file.tokens_of(name).eq(in_effect.tokens_of(name))
+        && both.is_none_or(|((_, own), (_, user))| is_same(&own.password, &user.password))
+}
+
+fn is_same(of_file: &StoredPassword, in_effect: &StoredPassword) -> bool {
+    match of_file {
+        StoredPassword::Plain(text) if in_effect.fits_any_budget() => {
+            in_effect.verify(text.as_bytes(), &DigestKey::new()) == Ok(true)
+        }
+        _ => of_file == in_effect,
+    }
+}

@@ -1,0 +1,84 @@
+//! Decides which targets a node runs.
+//!
+//! All targets of its file run as they are written. Each target of the cluster is added, unless one
+//! of the file has the same destination. So no two runners share a destination.
+
+use std::path::Path;
+
+use super::destination::TargetDestination;
+use super::record::{ClusterTarget, LABEL_PREFIX, TargetError};
+use super::summary::{TargetSource, TargetSummary};
+use crate::backup::config::BackupPlan;
+use crate::backup::needs::BackupNeeds;
+
+pub(in crate::backup) struct CombinedTargets {
+    /// Those of the file come first.
+    pub(in crate::backup) plans: Vec<BackupPlan>,
+    /// The cluster's targets among the plans.
+    pub(in crate::backup) added: Vec<ClusterTarget>,
+    /// One for each plan, and then one for each target that this node cannot run.
+    pub(in crate::backup) summaries: Vec<TargetSummary>,
+}
+
+impl CombinedTargets {
+    /// `data` is the data directory, and `room` the memory that all targets may take.
+    pub(in crate::backup) fn new(
+        file: &[BackupPlan],
+        cluster: &[ClusterTarget],
+        data: &Path,
+        room: BackupNeeds,
+    ) -> Self {
+        let summaries = file.iter().map(TargetSummary::of).collect();
+        let mut all = Self { plans: file.to_vec(), added: Vec::new(), summaries };
+        for target in cluster {
+            if let Err(why) = all.add(target, data, room) {
+                all.summaries.push(TargetSummary {
+                    label: all.free_label(target),
+                    cluster_label: Some(target.label().to_owned()),
+                    place: target.place(),
+                    id: target.id(),
+                    error: Some(why.to_string()),
+                    ..TargetSummary::default()
+                });
+            }
+        }
+        all
+    }
+
+    fn add(
+        &mut self,
+        target: &ClusterTarget,
+        data: &Path,
+        room: BackupNeeds,
+    ) -> Result<(), TargetError> {
+        let destination = TargetDestination::on_this_box(&target.address()?);
+        let is_same = |it: &BackupPlan| TargetDestination::on_this_box(&it.address) == destination;
+        let cluster_label = Some(target.label().to_owned());
+        if let Some(position) = self.plans.iter().position(is_same) {
+            let same = &mut self.summaries[position];
+            if same.source != TargetSource::File {
+                return Err(TargetError::Twice(destination.describe()));
+            }
+            (same.source, same.id) = (TargetSource::Both, target.id());
+            same.cluster_label = cluster_label;
+            return Ok(());
+        }
+        let plan = BackupPlan { label: self.free_label(target), ..target.plan(data)? };
+        if !BackupNeeds::of(self.plans.iter().chain([&plan])).fits(room) {
+            return Err(TargetError::NeedsMemory);
+        }
+        let summary = TargetSummary { cluster_label, ..TargetSummary::of(&plan) };
+        self.summaries.insert(self.plans.len(), summary);
+        self.plans.push(plan);
+        self.added.push(target.clone());
+        Ok(())
+    }
+
+    fn free_label(&self, target: &ClusterTarget) -> String {
+        let mut label = target.label().to_owned();
+        while self.summaries.iter().any(|it| it.label == label) {
+            label.insert_str(0, LABEL_PREFIX);
+        }
+        label
+    }
+}

@@ -1,0 +1,122 @@
+//! Makes targets for the cluster from a file of `-auto-backup`, on the machine that has the file.
+
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use super::record::{ClusterTarget, TargetError};
+use crate::backends::s3_region_in_environment;
+use crate::backup::config;
+use crate::encrypt::Recipients;
+use crate::fields::{ConfigError, expand};
+use crate::{restore, text, tls};
+
+/// A key or a few certificates. Eight targets must leave most of the cluster state to others.
+const NAMED_FILE_BYTES_MAX: usize = 16 << 10;
+
+const NO_IDENTITY: &str = "the secret key in identity_file is not shared. A box proves the \
+    archive and shows its past only if its own file of -auto-backup names that key";
+
+/// The targets of a file, with this machine's variables and files in place of their names.
+#[derive(Default)]
+pub(crate) struct FileTargets {
+    pub(crate) shared: Vec<ClusterTarget>,
+    /// A sentence for each target that cannot be the cluster's.
+    pub(crate) unshared: Vec<String>,
+    /// A sentence for each setting that a shared target lacks.
+    pub(crate) notices: Vec<String>,
+}
+
+impl FileTargets {
+    pub(crate) fn read(file: &Path) -> Result<Self, TargetError> {
+        let (given, probed) = config::read_file("auto-backup", file, |text, lookup| {
+            let given = expand::parse(text, lookup)?;
+            restore::parse_targets(given.clone(), |_, _| Ok(()))?;
+            // A target that this changes names a variable that only the service may have.
+            let all_set = |name: &str| {
+                let is_variable = name.len() > 1 && !name.contains(char::is_lowercase);
+                lookup(name).or_else(|| is_variable.then(|| "0".to_owned()))
+            };
+            Ok((given, expand::parse(text, &all_set)?))
+        })?;
+        let mut all = Self::default();
+        for (number, (given, probed)) in (1..).zip(list(given).into_iter().zip(list(probed))) {
+            let (mut target, mut probed) =
+                (ClusterTarget::from(given), ClusterTarget::from(probed));
+            let name = match target.label() {
+                "" => format!("target {number}"),
+                label => format!("target {label}"),
+            };
+            let had_identity = target.drop_identity();
+            probed.drop_identity();
+            let is_expanded = target == probed || target.0["sub"].get("command").is_some();
+            match if is_expanded { target.resolve() } else { Err(TargetError::UnsetVariable) } {
+                Ok(()) => {
+                    all.notices.extend(had_identity.then(|| format!("{name}: {NO_IDENTITY}")));
+                    all.shared.push(target);
+                }
+                Err(why) => all.unshared.push(format!("{name} cannot be the cluster's: {why}")),
+            }
+        }
+        Ok(all)
+    }
+}
+
+impl ClusterTarget {
+    /// Returns whether it has named a secret key.
+    fn drop_identity(&mut self) -> bool {
+        let had_it = take(self.0.get_mut("encrypt"), "identity_file").is_some();
+        if had_it {
+            take(Some(&mut self.0), "prove");
+        }
+        had_it
+    }
+
+    /// Replaces the names of files with their contents.
+    fn resolve(&mut self) -> Result<(), TargetError> {
+        if self.lacks_region()
+            && let Some(region) = s3_region_in_environment()
+        {
+            self.0["sub"]["region"] = json!(region);
+        }
+        if let Some(Value::String(path)) = take(self.0.get_mut("sub"), "credentials_path") {
+            let not_json = |_| ConfigError::Rule(format!("credentials_path {path} is not JSON"));
+            let key: Value = serde_json::from_str(&contents(&path)?).map_err(not_json)?;
+            self.0["sub"]["credentials"] = key;
+        }
+        if let Some(Value::String(given)) = self.0.pointer_mut("/sub/ca_cert")
+            && !given.is_empty()
+            && !tls::is_pem(given)
+        {
+            *given = contents(given)?;
+            if given.contains("PRIVATE KEY") {
+                let why = "the file of ca_cert holds a private key too. Take that out";
+                return Err(TargetError::BoxOnly(why));
+            }
+        }
+        if let Some(given) = self.0.pointer_mut("/encrypt/recipients")
+            && let Ok(names) = serde_json::from_value::<Vec<String>>(list(given.clone()).into())
+        {
+            *given = json!(Recipients::read(&names).map_err(ConfigError::rule)?.public_keys());
+        }
+        self.check_rules()
+    }
+}
+
+fn list(value: Value) -> Vec<Value> {
+    if let Value::Array(all) = value { all } else { vec![value] }
+}
+
+fn take(object: Option<&mut Value>, name: &str) -> Option<Value> {
+    object?.as_object_mut()?.remove(name)
+}
+
+fn contents(path: &str) -> Result<String, ConfigError> {
+    match text::read(Path::new(path)) {
+        Ok(text) if text.len() <= NAMED_FILE_BYTES_MAX => Ok(text),
+        Ok(_) => Err(ConfigError::Rule(format!(
+            "{path} has more than {NAMED_FILE_BYTES_MAX} bytes. Keep only what this target needs"
+        ))),
+        Err(why) => Err(ConfigError::Rule(format!("cannot read {path}: {why}"))),
+    }
+}

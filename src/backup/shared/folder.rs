@@ -1,0 +1,74 @@
+//! Keeps a folder target of the cluster away from the other files of a box.
+
+use std::path::{Component, Path};
+
+use serde_json::Value;
+
+use super::destination::{TargetDestination, real_path};
+use super::record::TargetError;
+use crate::backends::{BackendConfig, BackendError, BackendKind, METADATA, optional};
+use crate::backup::config::BackupPlan;
+use crate::backup::target::{BackupTarget, Found};
+use crate::fields::{ConfigError, forbid};
+use crate::restore::catalogue::Catalogue;
+use crate::restore::listing;
+use crate::util::streams;
+
+/// Whoever writes to the database chooses bytes of its backup. Under another name, such as
+/// `.profile`, a program of the box could take them for commands.
+const ENDINGS: [&str; 8] = ["db", "sqlite", "sqlite3", "bak", "gz", "zst", "zstd", "age"];
+
+/// Our own `METADATA.json` has a path and two numbers.
+const METADATA_BYTES_MAX: u64 = 8 << 10;
+
+pub(super) fn check_names(destination: &TargetDestination) -> Result<(), TargetError> {
+    let TargetDestination::Folder { folder, name } = destination else { return Ok(()) };
+    if folder.is_relative() || folder.components().any(|it| it == Component::ParentDir) {
+        return Err(TargetError::BoxOnly("dir in sub must be an absolute path without \"..\""));
+    }
+    let ending = name.rsplit_once('.').map_or("", |(_, ending)| ending).to_ascii_lowercase();
+    let rule = format!("name in sub must end like a backup, in one of .{}", ENDINGS.join(" ."));
+    Ok(forbid(!ENDINGS.contains(&ending.as_str()), &rule)?)
+}
+
+pub(super) fn check_outside(address: &BackendConfig, data: &Path) -> Result<(), ConfigError> {
+    let TargetDestination::Folder { folder, .. } = TargetDestination::on_this_box(address) else {
+        return Ok(());
+    };
+    let rule = "dir in sub lies in the data directory: choose a folder outside it";
+    forbid(folder.starts_with(real_path(data)), rule)
+}
+
+/// Fails if a backup to a cluster's folder would replace or rename a file that is no backup.
+pub(in crate::backup) fn check_no_foreign_file(
+    plan: &BackupPlan,
+    target: &BackupTarget,
+) -> Result<(), BackendError> {
+    let (backend, name) = (&target.backend, target.name());
+    if !plan.is_from_cluster || backend.kind() != BackendKind::Folder {
+        return Ok(());
+    }
+    let foreign = |name| {
+        Err(BackendError::Permanent(format!(
+            "{} is not known as part of a backup, and a target of the cluster never replaces such \
+             a file: move it away, or choose another folder",
+            backend.locate(name)
+        )))
+    };
+    if let Some(file) = optional(backend.get(METADATA))? {
+        let text = streams::start(file, METADATA_BYTES_MAX)?;
+        let found: Value = serde_json::from_slice(&text).unwrap_or_default();
+        let is_ours = found["id"].is_string() && found["timestamp"].is_number();
+        // A power cut can leave ours empty, or full of zeros.
+        if !is_ours && text.iter().any(|byte| *byte != 0) {
+            return foreign(METADATA);
+        }
+    }
+    if plan.timestamp || target.find(name)? == Found::Absent {
+        return Ok(());
+    }
+    let listed = optional(backend.read(&target.catalogue_name()))?.unwrap_or_default();
+    let is_backup = Catalogue::parse(&listed).is_ok_and(|it| it.is_known(name))
+        || backend.get(name).ok().and_then(listing::read_label).is_some();
+    if is_backup { Ok(()) } else { foreign(name) }
+}

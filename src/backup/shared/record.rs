@@ -1,0 +1,232 @@
+//! A target of the cluster: its rules, and how it enters and leaves the cluster state.
+
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::destination::TargetDestination;
+use super::folder;
+use super::inherited::InheritedTargets;
+use crate::backends::{BackendConfig, S3_REGION_DEFAULT};
+use crate::backup::config::{self, BackupPlan};
+use crate::encrypt::Recipients;
+use crate::fields::{ConfigError, Fields};
+use crate::restore::TARGETS_MAX;
+use crate::settings::{ClusterState, Record};
+use crate::tls;
+
+/// Stands before the label of a cluster's target on a box whose file uses that label too.
+pub(super) const LABEL_PREFIX: &str = "cluster:";
+
+/// One target as in the file of `-auto-backup`, but with values in place of variables and paths.
+/// It holds secrets. Each use checks its rules, because it may come from a request.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Value")]
+pub(crate) struct ClusterTarget(pub(super) Value);
+
+impl Record for ClusterTarget {
+    const KIND: &'static str = "target";
+}
+
+/// What adding a target has done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TargetChange {
+    Added,
+    /// The cluster had other settings for that destination.
+    Changed,
+    Unchanged,
+}
+
+/// Why a target cannot be added, removed or used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TargetError {
+    #[error(transparent)]
+    File(#[from] config::ConfigFileError),
+    #[error(transparent)]
+    Invalid(#[from] ConfigError),
+    /// Only a box's own file may have such a target.
+    #[error("{0}")]
+    BoxOnly(&'static str),
+    #[error(
+        "it names a variable that is not set here. Set it; if the $ belongs to the value, put that \
+         value into a variable"
+    )]
+    UnsetVariable,
+    #[error(
+        "the label {label} belongs to the target at {place}: choose another label, or remove that \
+         target first"
+    )]
+    LabelTaken { label: String, place: String },
+    #[error("the target at {0} is encrypted: keep its \"encrypt\", or set \"encrypt\": false")]
+    WasEncrypted(String),
+    #[error("two targets have the destination {0}: keep one of them")]
+    Twice(String),
+    #[error("the cluster has {TARGETS_MAX} targets already: remove one first")]
+    TooMany,
+    #[error(
+        "the cluster has no target with the label {0}; quorlite backups targets lists them. To \
+         remove a target of a box, edit its file of -auto-backup"
+    )]
+    Unknown(String),
+    #[error(
+        "it needs more memory than was set aside at the start: once the cluster has the target, \
+         restart this node, and raise its -memory-max if that does not help"
+    )]
+    NeedsMemory,
+}
+
+impl TargetChange {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Added => "added",
+            Self::Changed => "changed",
+            Self::Unchanged => "unchanged",
+        }
+    }
+}
+
+impl From<Value> for ClusterTarget {
+    fn from(value: Value) -> Self {
+        Self(with_plain_names(value))
+    }
+}
+
+/// The parser ignores the case of names, and fields that are `null`. The rules must do so too.
+fn with_plain_names(value: Value) -> Value {
+    let Value::Object(fields) = value else { return value };
+    let given = fields.into_iter().filter(|(_, value)| !value.is_null());
+    given.map(|(name, value)| (name.to_ascii_lowercase(), with_plain_names(value))).collect()
+}
+
+impl ClusterTarget {
+    /// Those of the cluster, in the order of their labels.
+    pub(crate) fn all_in(state: &ClusterState) -> Vec<Self> {
+        state.all().into_values().collect()
+    }
+
+    /// Empty if it has none yet.
+    pub(crate) fn label(&self) -> &str {
+        self.0["label"].as_str().unwrap_or_default()
+    }
+
+    /// Its destination, without secrets.
+    pub(crate) fn place(&self) -> String {
+        self.address().map(|it| TargetDestination::of(&it).describe()).unwrap_or_default()
+    }
+
+    /// Identifies its destination.
+    pub(crate) fn id(&self) -> String {
+        self.address().map(|it| TargetDestination::of(&it).id()).unwrap_or_default()
+    }
+
+    pub(crate) fn has_secret(&self) -> bool {
+        !self.0["heartbeat"].is_null() || !self.address().is_ok_and(|it| it.kind == "file")
+    }
+
+    pub(super) fn address(&self) -> Result<BackendConfig, ConfigError> {
+        BackendConfig::take(&mut Fields::new("in the file", self.0.clone())?)
+    }
+
+    /// Fails if the target would give its sender power over a box.
+    pub(super) fn check_rules(&self) -> Result<(), TargetError> {
+        let (address, sub, encrypt) = (self.address()?, &self.0["sub"], &self.0["encrypt"]);
+        let text = |name: &str| sub[name].as_str().unwrap_or_default();
+        let is_key = |it: &Value| it.as_str().is_none_or(Recipients::is_like_key);
+        let recipients = &encrypt["recipients"];
+        let why = match address.kind.as_str() {
+            "exec" => "it runs a command, which only a box's own file of -auto-backup may name",
+            "s3" if text("access_key_id").is_empty() || text("secret_access_key").is_empty() => {
+                "it would use the credentials of each box. Give it access_key_id and \
+                 secret_access_key, such as \"$AWS_ACCESS_KEY_ID\" and \"$AWS_SECRET_ACCESS_KEY\""
+            }
+            _ if !sub["credentials_path"].is_null() => {
+                "credentials_path names a file of the box. Send the key itself as credentials"
+            }
+            _ if !text("ca_cert").is_empty() && !tls::is_pem(text("ca_cert")) => {
+                "ca_cert must hold the certificates themselves, in PEM"
+            }
+            _ if !encrypt["identity_file"].is_null() => {
+                "identity_file names a secret key, which only a box's own file of -auto-backup may \
+                 do. Leave it out"
+            }
+            _ if !recipients.as_array().into_iter().flatten().chain([recipients]).all(is_key) => {
+                "recipients must be the public keys themselves, such as \"age1...\""
+            }
+            _ => return folder::check_names(&TargetDestination::of(&address)),
+        };
+        Err(TargetError::BoxOnly(why))
+    }
+
+    /// Fails if the node with this data directory could not run it.
+    pub(crate) fn check(&self, data: &Path) -> Result<(), TargetError> {
+        self.plan(data).map(drop)
+    }
+
+    /// Its settings on the node with this data directory. No variable is expanded.
+    pub(super) fn plan(&self, data: &Path) -> Result<BackupPlan, TargetError> {
+        self.check_rules()?;
+        let (address, mut value) = (self.address()?, self.0.clone());
+        folder::check_outside(&address, data)?;
+        if self.lacks_region() {
+            // The box's AWS_REGION would make it depend on who leads.
+            value["sub"]["region"] = json!(S3_REGION_DEFAULT);
+        }
+        Ok(BackupPlan { is_from_cluster: true, ..config::parse_value(value, data)? })
+    }
+
+    pub(super) fn lacks_region(&self) -> bool {
+        let region = &self.0["sub"]["region"];
+        (region.is_null() || region == "") && self.address().is_ok_and(|it| it.kind == "s3")
+    }
+
+    /// Adds it, in place of a target with the same destination. Returns the label that it gets.
+    pub(crate) fn add_to(
+        &self,
+        state: &mut ClusterState,
+    ) -> Result<(String, TargetChange), TargetError> {
+        self.check_rules()?;
+        let mut others = state.all::<Self>();
+        let old = others.values().find(|it| it.id() == self.id()).cloned();
+        let old_label = old.as_ref().map(|old| old.label().to_owned());
+        others.retain(|label, _| Some(label) != old_label.as_ref());
+        if others.len() >= TARGETS_MAX {
+            return Err(TargetError::TooMany);
+        }
+        let label = if self.label().is_empty() {
+            let mut numbers = (1..=TARGETS_MAX).map(|number| number.to_string());
+            old_label.or_else(|| numbers.find(|it| !others.contains_key(it))).unwrap_or_default()
+        } else {
+            self.label().to_owned()
+        };
+        if let Some(other) = others.get(&label) {
+            return Err(TargetError::LabelTaken { label, place: other.place() });
+        }
+        let mut new = self.clone();
+        new.0["label"] = json!(label);
+        let change = match old {
+            None => TargetChange::Added,
+            Some(old) if old == new => TargetChange::Unchanged,
+            // The leader would refuse each later backup.
+            Some(old) if old.0["encrypt"].is_object() && new.0["encrypt"].is_null() => {
+                return Err(TargetError::WasEncrypted(old.place()));
+            }
+            Some(old) => {
+                state.remove::<Self>(old.label());
+                TargetChange::Changed
+            }
+        };
+        state.put(&label, &new);
+        InheritedTargets::release(self, state);
+        Ok((label, change))
+    }
+
+    /// Removes the target with this label, and returns it.
+    pub(crate) fn remove_from(state: &mut ClusterState, label: &str) -> Result<Self, TargetError> {
+        let found = state.get(label).or_else(|| state.get(label.trim_start_matches(LABEL_PREFIX)));
+        let target: Self = found.ok_or_else(|| TargetError::Unknown(label.to_owned()))?;
+        state.remove::<Self>(target.label());
+        InheritedTargets::release(&target, state);
+        Ok(target)
+    }
+}

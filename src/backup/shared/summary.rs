@@ -1,0 +1,140 @@
+//! Describes the targets of a node without secrets, so that nodes can be compared.
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::destination::{TargetDestination, short_hash};
+use crate::backup::config::{BackupFrequency, BackupPlan};
+use crate::{duration, os};
+
+/// Where a node has a target from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum TargetSource {
+    #[default]
+    Cluster,
+    File,
+    /// The file's target stands in for the cluster's.
+    Both,
+}
+
+/// A target as it is in effect on one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct TargetSummary {
+    /// Its name in this node's `/status`.
+    pub(crate) label: String,
+    /// Its name in the cluster, unless only the file has it.
+    pub(crate) cluster_label: Option<String>,
+    pub(crate) place: String,
+    /// Equal for the same destination.
+    pub(crate) id: String,
+    pub(crate) source: TargetSource,
+    /// The interval or the schedule.
+    pub(crate) every: String,
+    pub(crate) every_ms: Option<i64>,
+    /// The interval of the archive.
+    pub(crate) log: Option<String>,
+    pub(crate) log_ms: Option<i64>,
+    /// The beginning of each key that it encrypts to.
+    pub(crate) recipients: Vec<String>,
+    /// Equal for settings that store the same files. It covers no secret.
+    pub(crate) digest: String,
+    /// Why this node does not run it.
+    pub(crate) error: Option<String>,
+}
+
+impl TargetSummary {
+    pub(in crate::backup) fn of(plan: &BackupPlan) -> Self {
+        let destination = TargetDestination::of(&plan.address);
+        let (every, recipients) = (plan.describe_frequency(), plan.keys.short_names());
+        let log = plan.log.as_ref().map(|log| log.every);
+        let log_ms = log.map(os::milliseconds);
+        let keep = plan.keep.map(|it| [it.count, it.daily, it.weekly, it.monthly]);
+        let has_heartbeat = plan.heartbeat.is_some();
+        let flags = [plan.timestamp, plan.vacuum, plan.verify, plan.is_append_only, has_heartbeat];
+        let settings = json!([every, log_ms, recipients, keep, plan.compression.name(), flags]);
+        Self {
+            label: plan.label.clone(),
+            cluster_label: None,
+            place: destination.describe(),
+            id: destination.id(),
+            source: if plan.is_from_cluster { TargetSource::Cluster } else { TargetSource::File },
+            every,
+            every_ms: match &plan.frequency {
+                BackupFrequency::Every(interval) => Some(os::milliseconds(*interval)),
+                BackupFrequency::At(schedule) => schedule.mean_gap(),
+            },
+            log: log.map(duration::print),
+            log_ms,
+            recipients,
+            digest: short_hash(&settings.to_string()),
+            error: None,
+        }
+    }
+
+    fn shortfall(&self, other: &Self) -> Option<String> {
+        let is_slower = |own: Option<i64>, its| own.zip(its).is_some_and(|(own, its)| own > its);
+        let Self { place, every, .. } = self;
+        Some(match (&self.error, &self.log) {
+            (Some(why), _) => format!("takes no backups to {place}, because {why}"),
+            (_, None) if other.log.is_some() => format!("keeps no archive at {place}"),
+            _ if self.recipients.is_empty() && !other.recipients.is_empty() => {
+                format!("takes no encrypted backups to {place}")
+            }
+            _ if is_slower(self.every_ms, other.every_ms) => {
+                format!("backs up to {place} less often ({every})")
+            }
+            (_, Some(log)) if is_slower(self.log_ms, other.log_ms) => {
+                format!("sends its log to {place} only every {log}")
+            }
+            _ => return None,
+        })
+    }
+}
+
+/// Says how a node with the targets `own` takes fewer backups than one with `other`. Each phrase
+/// follows the name of that node.
+pub(crate) fn shortfalls(own: &[TargetSummary], other: &[TargetSummary]) -> Vec<String> {
+    let is_unmatched = |it: &&TargetSummary| other.iter().all(|its| its.id != it.id);
+    // The files of two boxes may each name a place of their own, such as a USB disk.
+    let mut spare = own.iter().filter(|it| it.source == TargetSource::File).filter(is_unmatched);
+    let compare = |wanted: &TargetSummary| {
+        let mut same: Vec<_> = own.iter().filter(|it| it.id == wanted.id).collect();
+        if same.is_empty() && wanted.source == TargetSource::File {
+            same.extend(spare.next());
+        }
+        // Several commands can have one id, and then the best counts.
+        let least = same.iter().map(|it| it.shortfall(wanted)).min();
+        least.unwrap_or_else(|| Some(format!("takes no backups to {}", wanted.place)))
+    };
+    other.iter().filter(|it| it.error.is_none()).filter_map(compare).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::backup::config;
+
+    fn node(more: &str) -> [TargetSummary; 1] {
+        let sub = r#""type": "file", "timestamp": true, "sub": {"dir": "/backups", "name": "b"}"#;
+        let parsed = config::parse(&format!("{{{sub}, {more}}}"), &|_| None, Path::new("/data"));
+        [TargetSummary::of(&parsed.unwrap()[0].0)]
+    }
+
+    #[test]
+    fn only_the_weaker_node_falls_short() {
+        let best = node(r#""interval": "1h", "log": "1s""#);
+        for (weaker, words) in [
+            (&node(r#""interval": "1h""#)[..], "keeps no archive"),
+            (&node(r#""interval": "1h", "log": "9s""#), "only every 9s"),
+            (&node(r#""schedule": "0 3 * * *", "log": "1s""#), "less often"),
+            (&[], "takes no backups"),
+        ] {
+            assert!(shortfalls(weaker, &best).concat().contains(words), "{words}");
+            assert!(shortfalls(&best, weaker).is_empty(), "{words}");
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! What a node must know of its backups before it runs: their memory, and their archives.
+
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use super::Board;
+use super::config::{self, BackupPlan, ConfigFileError};
+use super::fingerprint::ConfigFingerprint;
+use super::needs::BackupNeeds;
+use super::shared::combination::CombinedTargets;
+use super::shared::record::ClusterTarget;
+use crate::db::mark::Mark;
+use crate::restore::ConfiguredArchives;
+use crate::settings::ClusterState;
+
+/// The file of `-auto-backup` as it was read. The default stands for a box without one.
+#[derive(Clone, Default)]
+pub(super) struct BackupFile {
+    pub(super) fingerprint: Option<ConfigFingerprint>,
+    pub(super) plans: Vec<BackupPlan>,
+}
+
+impl BackupFile {
+    pub(super) fn read(path: &Path, folder: &Path) -> Result<Self, ConfigFileError> {
+        // This comes first, so that an edit in between counts as a change.
+        let fingerprint = Some(ConfigFingerprint::read(path));
+        let plans = config::read(path, folder)?.into_iter().map(|(plan, _)| plan).collect();
+        Ok(Self { fingerprint, plans })
+    }
+}
+
+/// The backups of a node that starts.
+pub(crate) struct StartingBackups {
+    /// The data directory.
+    folder: PathBuf,
+    pub(super) file: BackupFile,
+    pub(super) budgeted: OnceLock<BackupNeeds>,
+    pub(crate) board: Board,
+}
+
+impl StartingBackups {
+    pub(crate) fn read(path: Option<&Path>, folder: &Path) -> Result<Self, ConfigFileError> {
+        let file = path.map(|path| BackupFile::read(path, folder)).transpose()?.unwrap_or_default();
+        let board = Board::new([].into());
+        Ok(Self { folder: folder.to_owned(), file, budgeted: OnceLock::new(), board })
+    }
+
+    /// Decides what the memory budget sets aside. The cluster's targets of the last checkpoint
+    /// count only if they `fit`, because they must not keep a box from starting.
+    pub(crate) fn budget(&self, fit: impl FnOnce(BackupNeeds) -> bool) -> BackupNeeds {
+        *self.budgeted.get_or_init(|| {
+            let state = Mark::read(&self.folder.join("db")).map(|it| it.standing.cluster_state());
+            let all = BackupNeeds::of(&self.plans_with(&state.unwrap_or_default()));
+            if fit(all) { all } else { BackupNeeds::of(&self.file.plans) }
+        })
+    }
+
+    /// The archives from which a sole voter takes the lost end of its log.
+    pub(crate) fn archives(&self) -> ConfiguredArchives<'_> {
+        ConfiguredArchives(Box::new(|state| {
+            let name = |plan: &BackupPlan| match &self.file.fingerprint {
+                Some(file) if !plan.is_from_cluster => file.path.clone(),
+                Some(_) | None => "FILE_OF_BACKUPS_ADD".into(),
+            };
+            let archives = self.plans_with(state).into_iter().filter(|plan| plan.log.is_some());
+            archives.map(|plan| (plan.location(), name(&plan))).collect()
+        }))
+    }
+
+    fn plans_with(&self, state: &ClusterState) -> Vec<BackupPlan> {
+        let cluster = ClusterTarget::all_in(state);
+        CombinedTargets::new(&self.file.plans, &cluster, &self.folder, BackupNeeds::UNLIMITED).plans
+    }
+}

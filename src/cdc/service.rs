@@ -1,0 +1,83 @@
+//! Starts, replaces and ends the thread `cdc` as the setting `cdc-config` changes.
+//!
+//! The writer opens the outbox at the entry of the change. Events wait there until this follows.
+
+use std::io;
+use std::sync::{Arc, Mutex};
+
+use serde_json::{Value, json};
+
+use super::config::{CdcConfig, describe};
+use super::delivery::{AskPeer, CdcThread};
+use crate::memory::{self, Reservation};
+use crate::node::Handle;
+use crate::os::lock;
+use crate::settings::Setting;
+use crate::stats::{self, Stat};
+
+/// The outbox's recent events, and a batch both as events and as a message.
+pub(crate) const CDC_BYTES: usize = 2 << 20;
+
+pub(crate) struct CdcService {
+    node: Handle,
+    of_flag: Option<Arc<CdcConfig>>,
+    ask: AskPeer,
+    running: Mutex<Option<(CdcThread, Reservation)>>,
+    /// Why the thread could not start.
+    failure: Mutex<Option<String>>,
+}
+
+impl CdcService {
+    pub(crate) fn start(of_flag: Option<CdcConfig>, node: Handle, ask: AskPeer) -> Arc<Self> {
+        let (running, failure) = Default::default();
+        let service = Self { node, of_flag: of_flag.map(Arc::new), ask, running, failure };
+        service.follow();
+        Arc::new(service)
+    }
+
+    /// Only one thread may call this.
+    pub(crate) fn follow(&self) {
+        let outdated = lock(&self.running).take_if(|(thread, _)| !thread.is_current());
+        if let Some(outdated) = outdated {
+            drop(outdated);
+            stats::set(Stat::CdcQueueBytes, 0);
+        }
+        if lock(&self.running).is_some() {
+            return;
+        }
+        let failure = self.start_thread().err().map(|why| why.to_string());
+        let before = std::mem::replace(&mut *lock(&self.failure), failure.clone());
+        if let (None, Some(why)) = (before, failure) {
+            log::error!("this node cannot deliver change events: {why}");
+        }
+    }
+
+    fn start_thread(&self) -> io::Result<()> {
+        let Some(outbox) = self.node.outbox() else { return Ok(()) };
+        let config = match (self.node.setting_values().of_cluster(Setting::CDC), &self.of_flag) {
+            (Some(value), _) if value.is_object() => {
+                Arc::new(CdcConfig::of_cluster(value).map_err(io::Error::other)?)
+            }
+            (None, Some(config)) => Arc::clone(config),
+            _ => return Ok(()),
+        };
+        // With the flag, the start has set the memory aside.
+        let bytes = if self.of_flag.is_some() { 0 } else { memory::scaled(CDC_BYTES) };
+        let thread = CdcThread::start(config, self.node.clone(), outbox, Arc::clone(&self.ask))?;
+        *lock(&self.running) = Some((thread, memory::work().record(bytes as u64)));
+        Ok(())
+    }
+
+    /// `cdc` in `/status`. It is null while there is no endpoint.
+    pub(crate) fn status(&self) -> Value {
+        if let Some((thread, _)) = lock(&self.running).as_ref().filter(|it| it.0.is_current()) {
+            return thread.status();
+        }
+        let Some(outbox) = self.node.outbox() else { return Value::Null };
+        json!({
+            "endpoint": describe(&self.node.setting_values().get(Setting::CDC)),
+            "queue_bytes": outbox.backlog().bytes,
+            "error": *lock(&self.failure),
+        })
+    }
+}

@@ -1,0 +1,38 @@
+//! Calls the routes of the cluster's users, backup targets and named settings.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
+use super::failure::Failure;
+use super::session::Session;
+
+/// The members try a target first, and the leader then waits for its running backup to end.
+const ANSWER_MAX: Duration = Duration::from_mins(2);
+
+pub(super) fn get(route: &str, session: &mut Session) -> Result<Value, Failure> {
+    send(ClientCall::get(route), session)
+}
+
+pub(super) fn change(
+    method: &'static str,
+    route: &str,
+    body: &Value,
+    session: &mut Session,
+) -> Result<Value, Failure> {
+    let body = body.to_string();
+    let call = ClientCall::post(route, CallBody::Json(body.as_bytes()), SideEffect::Some);
+    send(ClientCall { method, ..call.with_timeout(TimeoutPolicy::Within(ANSWER_MAX)) }, session)
+}
+
+fn send(call: ClientCall<'_>, session: &mut Session) -> Result<Value, Failure> {
+    let response = session.client.send(call)?;
+    if response.lacks_route() {
+        return Err(Failure::refused(
+            "the server is too old for this command: upgrade all nodes, or use the files and flags \
+             of each box",
+        ));
+    }
+    response.json()
+}

@@ -1,0 +1,195 @@
+//! `users`: lists the users, and changes those of the cluster.
+//!
+//! Secrets are made and hashed here, so only hashes leave this machine.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use super::backups::{list, text};
+use super::connection::first_line;
+use super::failure::{Failure, Status};
+use super::node::write_aligned;
+use super::session::Session;
+use super::terminal::warn;
+use super::{secrets, settings_call};
+use crate::auth::{NewSecret, hash_chosen};
+
+const DETAILS: &str = "\
+A change reaches all members without a restart. add, password and token print the new secret,
+which cannot be shown again. The user * is everybody.
+
+  quorlite users add app --perms query,execute > app.password
+  quorlite users password app --new-password-file chosen.txt
+  quorlite users token app
+  quorlite users perms app query
+  quorlite users remove app";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum UserAction {
+    List,
+    Add,
+    Password,
+    Token,
+    Perms,
+    Remove,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = DETAILS)]
+pub(super) struct UsersCommand {
+    /// list, add, password, token, perms or remove
+    #[arg(value_enum, default_value = "list", hide_possible_values = true)]
+    action: UserAction,
+    /// The user's name
+    name: Option<String>,
+    /// The same as --perms
+    #[arg(value_name = "PERMS", conflicts_with = "perms")]
+    listed_perms: Option<String>,
+    /// For add and perms: all permissions of the user, such as query,execute; '' for none
+    #[arg(long, value_name = "PERMS")]
+    perms: Vec<String>,
+    /// For add and password: take the first line of this file; - is standard input
+    #[arg(long, value_name = "FILE|-")]
+    new_password_file: Option<PathBuf>,
+    /// For token: make none, but end all tokens, or the old ones before the newest
+    #[arg(long, value_name = "all|old", value_parser = ["all", "old"], hide_possible_values = true)]
+    revoke: Option<String>,
+    /// Change a user that a node joins as, or remove one that no running member has
+    #[arg(long)]
+    force: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl UsersCommand {
+    pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        self.check()?;
+        let (method, route) = match self.action {
+            UserAction::List => return self.show(session),
+            UserAction::Add => ("POST", "users"),
+            UserAction::Password => ("POST", "users/password"),
+            UserAction::Token if self.revoke.is_some() => ("DELETE", "users/token"),
+            UserAction::Token => ("POST", "users/token"),
+            UserAction::Perms => ("POST", "users/perms"),
+            UserAction::Remove => ("DELETE", "users"),
+        };
+        let (body, secret) = self.request()?;
+        match settings_call::change(method, route, &body, session) {
+            Ok(answer) => self.report(answer, secret, session),
+            // An administrator who has changed the own password would be locked out without it.
+            Err(failure) if failure.status == Status::Unknown && secret.is_some() => {
+                let note = "the printed secret works only if the change was made: try it";
+                self.report(json!({ "username": self.name, "warnings": [note] }), secret, session)?;
+                Err(failure)
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    fn check(&self) -> Result<(), Failure> {
+        use UserAction::{Add, List, Password, Perms, Token};
+        let action = self.action;
+        let why = if self.name.is_some() && action == List {
+            "list takes no name: it shows all users"
+        } else if self.name.is_none() && action != List {
+            "this action needs the name of a user"
+        } else if self.permissions().is_none() && matches!(action, Add | Perms) {
+            "this action needs permissions, such as --perms query,execute"
+        } else if self.listed_perms.is_some() && action == Password {
+            "a password is no argument, because others can see those: use --new-password-file"
+        } else if self.permissions().is_some() && !matches!(action, Add | Perms) {
+            "only add and perms take permissions"
+        } else if self.new_password_file.is_some() && !matches!(action, Add | Password) {
+            "--new-password-file is for add and password"
+        } else if self.revoke.is_some() && action != Token {
+            "--revoke is for token"
+        } else if self.force && matches!(action, List | Token) {
+            "--force is for add, password, perms and remove"
+        } else {
+            return Ok(());
+        };
+        Err(Failure::usage(why))
+    }
+
+    fn permissions(&self) -> Option<Vec<&str>> {
+        let mut lists = self.perms.iter().chain(&self.listed_perms).peekable();
+        lists.peek()?;
+        Some(lists.flat_map(|it| it.split([',', ' '])).filter(|it| !it.is_empty()).collect())
+    }
+
+    /// The body, and the secret that was made for it.
+    fn request(&self) -> Result<(Value, Option<String>), Failure> {
+        let mut body = json!({ "username": self.name });
+        if let Some(perms) = self.permissions() {
+            body["perms"] = json!(perms);
+        }
+        if self.force {
+            body["force"] = json!(true);
+        }
+        if let Some(which) = &self.revoke {
+            body["keep_newest"] = json!(which == "old");
+            return Ok((body, None));
+        }
+        if let Some(path) = &self.new_password_file {
+            let hash = hash_chosen(&read_password(path)?);
+            body["hash"] = json!(hash.map_err(|why| Failure::usage(why.to_string()))?);
+            return Ok((body, None));
+        }
+        let made = match self.action {
+            UserAction::Add | UserAction::Password => NewSecret::password(),
+            UserAction::Token => NewSecret::token(),
+            UserAction::List | UserAction::Perms | UserAction::Remove => return Ok((body, None)),
+        };
+        body["hash"] = json!(made.hash);
+        Ok((body, Some(made.text)))
+    }
+
+    fn report(
+        &self,
+        mut answer: Value,
+        secret: Option<String>,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        list(&answer["warnings"]).iter().map(text).for_each(warn);
+        let field = if self.action == UserAction::Token { "token" } else { "password" };
+        let fields = answer.as_object_mut().ok_or_else(Failure::not_of_this_api)?;
+        fields.extend(secret.iter().map(|secret| (field.to_owned(), json!(secret))));
+        let Some(line) = (if self.json { Some(answer.to_string()) } else { secret }) else {
+            return Ok(());
+        };
+        let printed = writeln!(session.output, "{line}").and_then(|()| session.output.flush());
+        printed.map_err(|error| {
+            Failure::local_file(format!(
+                "the change was sent, but its result cannot be printed: {error}. If that has lost \
+                 a new {field}, make another with quorlite users {field}"
+            ))
+        })
+    }
+
+    fn show(&self, session: &mut Session) -> Result<(), Failure> {
+        let answer = settings_call::get("users", session)?;
+        if self.json {
+            return Ok(writeln!(session.output, "{answer}")?);
+        }
+        let mut rows = vec![["NAME", "PERMS", "TOKENS", "FROM"].map(str::to_owned).to_vec()];
+        for user in list(&answer["users"]) {
+            let perms = list(&user["perms"]).iter().map(text).collect::<Vec<_>>().join(",");
+            let perms = if perms.is_empty() { "-".to_owned() } else { perms };
+            let [name, tokens, source] = ["username", "tokens", "source"].map(|it| text(&user[it]));
+            rows.push(vec![name, perms, tokens, source]);
+        }
+        write_aligned(&mut session.output, &rows)
+    }
+}
+
+fn read_password(path: &Path) -> Result<String, Failure> {
+    if path == Path::new("-") {
+        return secrets::ask();
+    }
+    let read = File::open(path).and_then(first_line);
+    read.map_err(|error| Failure::unreadable(path.display(), &error))
+}

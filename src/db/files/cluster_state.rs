@@ -1,0 +1,121 @@
+//! Keeps the cluster state as the last key in the JSON of [`Standing::membership`].
+//!
+//! So the mark stores it, a snapshot carries it, and a load leaves it alone.
+
+use super::mark::Standing;
+use crate::settings::{ClusterState, StateChange};
+
+/// No JSON string can hold this, because its quotes would be escaped.
+const KEY: &str = ",\"cluster_state\":";
+
+fn text_in(membership: &str) -> Option<&str> {
+    membership.split_once(KEY)?.1.strip_suffix('}')
+}
+
+/// The state in the text of a [`Standing::membership`].
+pub(crate) fn state_in(membership: &str) -> ClusterState {
+    text_in(membership).and_then(ClusterState::decode).unwrap_or_default()
+}
+
+impl Standing {
+    pub(crate) fn cluster_state(&self) -> ClusterState {
+        state_in(&self.membership)
+    }
+
+    pub(super) fn has_cluster_state(&self) -> bool {
+        self.membership.contains(KEY)
+    }
+
+    /// An unreadable state must not pass for one without users.
+    pub(super) fn is_cluster_state_readable(&self) -> bool {
+        !self.has_cluster_state() || self.cluster_state().has_begun()
+    }
+
+    pub(super) fn set_cluster_state(&mut self, state: &ClusterState) {
+        if state.has_begun() {
+            self.set_state_text(&state.encode());
+        }
+    }
+
+    fn set_state_text(&mut self, text: &str) {
+        let members = self.membership.split_once(KEY).map(|(members, _)| members);
+        let members = members.or_else(|| self.membership.strip_suffix('}'));
+        let members = members.expect("a log begins with a membership");
+        self.membership = format!("{members}{KEY}{text}}}");
+    }
+
+    pub(crate) fn change_cluster_state(&mut self, change: StateChange) {
+        let mut state = self.cluster_state();
+        if !change.follows(&state) {
+            // A record is always replaced whole, so the change is still right for its own records.
+            log::warn!(
+                "the leader's change does not follow version {} of the locks and settings here, \
+                 because a log has lost entries: `quorlite repair` on this node takes the leader's",
+                state.version()
+            );
+        }
+        state.apply(change);
+        self.set_cluster_state(&state);
+    }
+
+    /// Keeps only the records that differ from `base`, because `mark.spare` gets a mark for each
+    /// commit.
+    pub(super) fn shorten_cluster_state(&mut self, base: &Self) {
+        if self.has_cluster_state() {
+            let changes = base.cluster_state().changes_up_to(&self.cluster_state());
+            self.set_state_text(&String::from_utf8_lossy(&changes.encode()));
+        }
+    }
+
+    /// Undoes [`Self::shorten_cluster_state`].
+    pub(super) fn complete_cluster_state(&mut self, base: &Self) {
+        let text = text_in(&self.membership).unwrap_or_default();
+        if let Some(changes) = StateChange::decode(text.as_bytes()) {
+            let mut state = base.cluster_state();
+            state.apply(changes);
+            self.set_cluster_state(&state);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::command::Stamp;
+    use crate::raft::EntryId;
+
+    fn with(records: &Value, version: u64) -> Standing {
+        let mut standing = Standing::default();
+        standing.set_membership(&json!({ "cluster": KEY }).to_string());
+        let change = json!({ "version": version, "settings_version": 1, "records": records });
+        standing.change_cluster_state(serde_json::from_value(change).unwrap());
+        standing
+    }
+
+    #[test]
+    fn the_state_outlives_members_and_loads_and_no_older_release_takes_it() {
+        let mut standing = with(&json!({ "a/b": { "a": KEY, "cluster_state": 1 } }), 1);
+        let state = standing.cluster_state();
+        standing = standing.after_load(EntryId { term: 2, index: 5 }, Stamp::default(), "");
+        standing.set_membership(r#"{"cluster":"d"}"#);
+        assert!(state.has_settings() && standing.cluster_state() == state);
+        assert_eq!(serde_json::from_str::<Value>(&standing.membership).unwrap()["cluster"], "d");
+        assert!(serde_json::from_slice::<Standing>(&standing.encode()).is_err());
+        assert_eq!(Standing::decode(&standing.encode()).as_ref(), Some(&standing));
+        standing.set_state_text("{}");
+        assert_eq!(Standing::decode(&standing.encode()), None);
+    }
+
+    #[test]
+    fn a_later_mark_holds_only_what_has_changed() {
+        let base = with(&json!({ "a/same": 1, "a/gone": 1 }), 1);
+        let later = with(&json!({ "a/same": 1, "a/new": 1 }), 9);
+        let mut short = later.clone();
+        short.shorten_cluster_state(&base);
+        assert!(!short.membership.contains("same") && short.is_cluster_state_readable());
+        short.complete_cluster_state(&base);
+        assert_eq!(short, later);
+    }
+}

@@ -1,0 +1,99 @@
+//! Keeps user SQL from taking a stored table for the locks.
+
+use rusqlite::{Error, Result};
+
+use super::view::SECOND_NAME;
+use super::{CREATE, NAME, definition, has_fences};
+use crate::command::Statement;
+use crate::db::run::authorizer::ConnectionMode;
+use crate::db::run::denial::AuthorizerDenial;
+use crate::db::run::execute::{ExecError, Executor};
+use crate::db::schema::queries::count_sql;
+use crate::db::sql::class::StatementClass;
+use crate::db::sql::scan::contains;
+use crate::db::sql::table_names::{NameUse, renamed};
+
+const NOT_ALONE: &str = "quorlite_locks shows the cluster's locks, which are not in the database: \
+    change them with `quorlite lock`, or with a request to /db/execute that has no key and only \
+    writes rows of this table";
+
+const NAME_TAKEN: &str = "a table or view of yours has the name quorlite_locks, and hides the \
+    cluster's locks: rename it";
+
+const NAME_RESERVED: &str = "table quorlite_locks already exists, and shows the cluster's locks: \
+    leave this statement out, or choose another name";
+
+impl Executor<'_> {
+    /// Leads a query past an outdated table. Returns the text to run instead.
+    pub(in crate::db) fn past_stored_locks(
+        &self,
+        Statement { sql, parameters }: &Statement,
+    ) -> Result<Option<Statement>, ExecError> {
+        if !self.connection.locks.has_moved() || self.access == ConnectionMode::Write {
+            return Ok(None);
+        }
+        // A read connection is not reused after a change of the schema, so other queries ask once.
+        let is_stored = match self.connection.locks.is_stored.get() {
+            Some(known) if !contains(sql, NAME) => known,
+            _ => {
+                (self.before_each)();
+                // Only a query makes SQLite notice a change that has just been applied.
+                let read =
+                    self.connection.execute_batch("SELECT 1 FROM main.sqlite_schema LIMIT 0");
+                read.map_err(|error| self.exec_error(&error))?;
+                self.has_outdated_locks()?
+            }
+        };
+        // After a restore, the client of 0.4.0 compares the result of `count_sql` with its file.
+        let is_outdated = is_stored && *sql != count_sql(NAME);
+        self.authorizer.outdated_locks.set(is_outdated);
+        let led_past =
+            || Statement { sql: renamed(sql, NAME, SECOND_NAME), parameters: parameters.clone() };
+        Ok(is_outdated.then(led_past))
+    }
+
+    /// Call it before each statement of a write. Returns whether that has anything to do.
+    pub(in crate::db) fn protect_locks(&self, sql: &str) -> Result<bool, ExecError> {
+        let used = if contains(sql, NAME) { NameUse::of(sql, NAME) } else { None };
+        let is_absent = || self.connection.table_exists(None, NAME) == Ok(false);
+        // A schema tool may have put the table into a migration while it was stored.
+        if used == Some(NameUse::DropsIfPresent) && is_absent() {
+            return Ok(false);
+        }
+        if !self.connection.locks.has_moved() {
+            return Ok(true);
+        }
+        let is_outdated = self.has_outdated_locks()?;
+        let may_read =
+            || used == Some(NameUse::Indexes) || StatementClass::of(sql) == StatementClass::Drop;
+        self.authorizer.outdated_locks.set(is_outdated && !may_read());
+        let is_of_dump =
+            || self.may_write_shadows || sql.trim().trim_end_matches(';') == definition();
+        Err(ExecError::Failed(match used {
+            _ if sql == CREATE => {
+                if is_absent() || is_outdated { NOT_ALONE } else { NAME_TAKEN }.into()
+            }
+            Some(NameUse::CreatesIfAbsent) => return Ok(false),
+            Some(NameUse::Takes) if !is_of_dump() => NAME_RESERVED.into(),
+            // The triggers and views that check fences would follow the table to a new name.
+            Some(NameUse::Alters) if is_outdated => AuthorizerDenial::OutdatedLocks.to_string(),
+            _ => return Ok(true),
+        }))
+    }
+
+    fn has_outdated_locks(&self) -> Result<bool, ExecError> {
+        let found = has_fences(self.connection).map_err(|error| self.exec_error(&error))?;
+        if self.connection.locks.is_stored.replace(Some(found)) != Some(found) {
+            self.connection.forget_compiled();
+        }
+        Ok(found)
+    }
+
+    /// What to say if SQLite has refused to change the virtual table.
+    pub(in crate::db) fn explain_locks(&self, error: &Error) -> Option<&'static str> {
+        // By these words, a holder learns that a restore has taken the stored table away.
+        const MISSING: &str = "no such table: quorlite_locks";
+        let why = if self.connection.locks.has_moved() { NOT_ALONE } else { MISSING };
+        error.to_string().starts_with("table quorlite_locks may not be").then_some(why)
+    }
+}

@@ -1,0 +1,62 @@
+//! What one connection sees of the locks. Before the move, that is a stored table or no row.
+
+use std::cell::Cell;
+use std::sync::{Arc, Mutex};
+
+use rusqlite::{Connection, Result};
+
+use super::NAME;
+use super::records::has_moved;
+use super::virtual_table::{self, SeenLocks};
+use crate::os;
+use crate::settings::ClusterState;
+
+/// A second name of the virtual table, because SQLite prefers a stored table of the same name.
+pub(super) const SECOND_NAME: &str = "quorlite_locks_of_cluster";
+
+#[derive(Default)]
+pub(in crate::db) struct LockView {
+    seen: Arc<Mutex<SeenLocks>>,
+    has_moved: Cell<bool>,
+    pub(super) is_stored: Cell<Option<bool>>,
+}
+
+impl LockView {
+    /// Shows the locks of this state until the next call.
+    pub(in crate::db) fn show(
+        &self,
+        connection: &Connection,
+        state: Option<Arc<ClusterState>>,
+    ) -> Result<()> {
+        let Some(state) = state else { return Ok(()) };
+        let mut seen = os::lock(&self.seen);
+        let is_known = seen.state.as_ref().is_some_and(|known| Arc::ptr_eq(known, &state));
+        if !is_known && !self.has_moved.get() && has_moved(&state) {
+            self.has_moved.set(true);
+        }
+        if seen.state.is_none() {
+            self.install(connection)?;
+        }
+        *seen = SeenLocks { state: Some(state), was_read: false };
+        Ok(())
+    }
+
+    /// Shows what a connection did that is being replaced.
+    pub(in crate::db) fn inherit(&self, connection: &Connection, old: &Self) -> Result<()> {
+        self.show(connection, old.seen().state)
+    }
+
+    /// Adds the table, which is empty without a state. A user's views and triggers may name it.
+    pub(in crate::db) fn install(&self, connection: &Connection) -> Result<()> {
+        virtual_table::install(connection, NAME, &self.seen)?;
+        virtual_table::install(connection, SECOND_NAME, &self.seen)
+    }
+
+    pub(super) fn has_moved(&self) -> bool {
+        self.has_moved.get()
+    }
+
+    pub(in crate::db) fn seen(&self) -> SeenLocks {
+        os::lock(&self.seen).clone()
+    }
+}

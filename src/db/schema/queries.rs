@@ -1,0 +1,13 @@
+//! The queries with which a client compares a file with the live database. The server recognises
+//! those of older clients by their text, so it never changes.
+
+use crate::db::export::dump::literal::quote_name;
+
+/// Selects the schema, without SQLite's internal tables. Shadow tables are included.
+pub const SCHEMA_SQL: &str = "SELECT type, name, tbl_name, sql FROM sqlite_schema \
+     WHERE sql IS NOT NULL AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY name, type";
+
+/// The SQL that counts the rows of a table.
+pub fn count_sql(table: &str) -> String {
+    format!("SELECT count(*) FROM main.{}", quote_name(table))
+}

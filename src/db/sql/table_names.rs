@@ -1,0 +1,103 @@
+//! Finds the places where a statement uses a name for a table.
+
+use super::class::statement;
+use super::lexer::{Kind, Token, Tokens};
+
+/// The words behind which names are those of columns.
+const BEFORE_COLUMNS: [&str; 8] =
+    ["SELECT", "WHERE", "SET", "BY", "HAVING", "LIMIT", "RETURNING", "VALUES"];
+
+/// What the names in a part of a statement mean.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Clause {
+    Columns,
+    Tables,
+    /// The table that is written. Its columns may follow in brackets.
+    Target,
+    /// The condition of a join, which a comma ends.
+    Condition,
+}
+
+pub(in crate::db) fn is_named(token: &Token<'_>, name: &str) -> bool {
+    token.name().is_some_and(|it| it.eq_ignore_ascii_case(name))
+}
+
+/// Replaces the name of a table that is read or written, and leaves columns of that name alone.
+pub(in crate::db) fn renamed(sql: &str, from: &str, to: &str) -> String {
+    let (mut clause, mut outer, mut before) = (Clause::Columns, Vec::new(), "");
+    let (mut tokens, mut result) = (Tokens::of(sql), String::new());
+    while let Some(token) = tokens.next() {
+        let is = |words: &[&str]| words.iter().any(|word| token.is_word(word));
+        clause = match clause {
+            _ if token.is_sign("(") => {
+                outer.push(clause);
+                if clause == Clause::Tables { clause } else { Clause::Columns }
+            }
+            _ if token.is_sign(")") => outer.pop().unwrap_or(clause),
+            _ if is(&["FROM", "JOIN"]) && !before.eq_ignore_ascii_case("DISTINCT") => {
+                Clause::Tables
+            }
+            _ if is(&["INTO", "UPDATE"]) => Clause::Target,
+            _ if is(&BEFORE_COLUMNS) => Clause::Columns,
+            Clause::Tables if is(&["ON", "USING"]) => Clause::Condition,
+            Clause::Condition if token.is_sign(",") => Clause::Tables,
+            _ => clause,
+        };
+        let next = || tokens.clone().find(|it| it.kind != Kind::Blank);
+        let is_table = token.kind != Kind::Text
+            && is_named(&token, from)
+            && (matches!(clause, Clause::Tables | Clause::Target)
+                || next().is_some_and(|it| it.is_sign(".")));
+        result.push_str(if is_table { to } else { token.text });
+        if token.kind != Kind::Blank {
+            before = token.text;
+        }
+    }
+    result
+}
+
+/// What a statement does to the table or view of some name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::db) enum NameUse {
+    /// It creates one, or gives the name to another table.
+    Takes,
+    CreatesIfAbsent,
+    DropsIfPresent,
+    Alters,
+    Indexes,
+}
+
+impl NameUse {
+    pub(in crate::db) fn of(sql: &str, name: &str) -> Option<Self> {
+        /// More than come before the columns or the query of any of these statements.
+        const TOKENS_MAX: usize = 12;
+        let mut words = Vec::new();
+        for token in statement(sql).take(TOKENS_MAX) {
+            let is_kind =
+                ["TEMP", "TEMPORARY", "VIRTUAL", "UNIQUE"].iter().any(|it| token.is_word(it));
+            if token.is_sign(".") {
+                // That was the name of a schema.
+                words.pop();
+            } else if words.len() != 1 || !is_kind {
+                words.push(token.name().unwrap_or(token.text).to_ascii_lowercase());
+            }
+        }
+        Some(match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+            ["create", "table" | "view", "if", _, _, it, ..] if it == name => Self::CreatesIfAbsent,
+            ["create", "table" | "view", it, ..] | ["alter", _, _, "rename", "to", it]
+                if it == name =>
+            {
+                Self::Takes
+            }
+            ["drop", "table", "if", "exists", it] if it == name => Self::DropsIfPresent,
+            ["alter", _, it, ..] if it == name => Self::Alters,
+            ["create", "index", _, "on", it, ..]
+            | ["create", "index", "if", _, _, _, _, it, ..]
+                if it == name =>
+            {
+                Self::Indexes
+            }
+            _ => return None,
+        })
+    }
+}

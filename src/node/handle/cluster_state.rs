@@ -1,0 +1,138 @@
+//! Reads and changes the cluster state.
+//!
+//! The caller edits a copy. The writer proposes the difference unless a setting has changed
+//! meanwhile, and then the caller edits again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Handle, writes};
+use crate::node::messages::WriterOrder;
+use crate::node::proposals::{WriteOptions, WriterRequest};
+use crate::node::requests::{HANDING_OVER, ProposeError};
+use crate::os;
+use crate::settings::{
+    ClusterState, STATE_BYTES_MAX, SettingValues, SharedClusterState, StateChange,
+};
+
+/// How long a caller waits for a majority's confirmation, or for a writer that a fault has stalled.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// A leader with a full disk keeps offering its place, for one election timeout each time.
+const HANDOVER_POLL_EVERY: Duration = Duration::from_millis(100);
+
+/// Why the cluster state was not changed, or may not have been.
+#[derive(Debug)]
+pub(crate) enum StateError<E> {
+    /// The edit's own refusal.
+    Refused(E),
+    /// These members may run an older release.
+    NotUpgraded(Vec<String>),
+    /// The state would exceed [`STATE_BYTES_MAX`].
+    TooLarge,
+    Propose(ProposeError),
+}
+
+impl Handle {
+    /// The state as of the last entry that this node has applied.
+    pub(crate) fn cluster_state(&self) -> SharedClusterState {
+        self.inner.shared.writer.cluster_state.clone()
+    }
+
+    /// The named settings that are in effect on this node.
+    pub(crate) fn setting_values(&self) -> Arc<SettingValues> {
+        self.inner.shared.writer.setting_values.get()
+    }
+
+    /// Changes the state on the leader, and returns once that is committed and applied here. `edit`
+    /// may run several times. If it refuses or changes nothing, it has seen the current settings.
+    pub(crate) fn change_cluster_state<T, E>(
+        &self,
+        options: &WriteOptions,
+        mut edit: impl FnMut(&mut ClusterState) -> Result<T, E>,
+    ) -> Result<T, StateError<E>> {
+        let began = os::now();
+        loop {
+            let before = self.cluster_state().get();
+            let mut after = ClusterState::clone(&before);
+            let result = edit(&mut after).map_err(StateError::Refused);
+            let is_final = if result.is_err() || after == *before {
+                self.is_current(&before).map_err(StateError::Propose)?
+            } else if after.encode().len() > STATE_BYTES_MAX.max(before.encode().len()) {
+                return Err(StateError::TooLarge);
+            } else {
+                match self.propose_change(before.change_to(&after), options) {
+                    Err(StateError::Propose(ProposeError::Refused(why)))
+                        if why == HANDING_OVER && os::since(began) < WAIT_MAX =>
+                    {
+                        std::thread::sleep(HANDOVER_POLL_EVERY);
+                        false
+                    }
+                    result => result?,
+                }
+            };
+            if is_final {
+                return result;
+            }
+        }
+    }
+
+    /// Begins the state unless it has begun. No older release can be a member afterwards.
+    pub(crate) fn begin_cluster_state<E>(
+        &self,
+        options: &WriteOptions,
+    ) -> Result<(), StateError<E>> {
+        let empty = ClusterState::default();
+        if !self.cluster_state().get().has_begun() {
+            self.propose_change(empty.change_to(&empty), options)?;
+        }
+        Ok(())
+    }
+
+    /// The ids of the members that are not known to understand the cluster state.
+    pub(crate) fn members_not_upgraded(&self) -> Vec<String> {
+        if self.cluster_state().get().has_begun() {
+            return Vec::new();
+        }
+        let own = &self.inner.monitor.join_state.own().id;
+        self.inner.shared.consensus.with_raft(|view| view.membership.not_upgraded(own))
+    }
+
+    /// Whether this node has joined a cluster with settings, and has not received them yet. It may
+    /// have some of the data already, without the users that protect it.
+    pub(crate) fn awaits_settings(&self) -> bool {
+        !self.inner.shared.is_caught_up()
+            && self.cluster_state().get().settings_version()
+                < self.inner.monitor.join_state.identity().settings_at_join()
+    }
+
+    fn is_current(&self, state: &ClusterState) -> Result<bool, ProposeError> {
+        self.confirm_lead(WAIT_MAX).map_err(|_| ProposeError::NotLeader)?;
+        self.wait_applied(WAIT_MAX).map_err(ProposeError::NotReady)?;
+        Ok(state.settings_version() == self.cluster_state().get().settings_version())
+    }
+
+    /// Returns false if another change came first.
+    fn propose_change<E>(
+        &self,
+        change: StateChange,
+        options: &WriteOptions,
+    ) -> Result<bool, StateError<E>> {
+        let older = self.members_not_upgraded();
+        if !older.is_empty() {
+            return Err(StateError::NotUpgraded(older));
+        }
+        if let Some(why) = self.monitor().wiped_member_error() {
+            return Err(StateError::Propose(ProposeError::NotReady(why)));
+        }
+        self.open_reserve_if_short().map_err(StateError::Propose)?;
+        let _permit = self.inner.shared.request_gate.enter();
+        self.check_fault(false).map_err(StateError::Propose)?;
+        let (reply, answer) = oneshot::channel();
+        let request = WriterRequest::of_state(change, reply, options.clone());
+        let sent = self.inner.orders.send(WriterOrder::Run(request));
+        sent.map_err(|_| StateError::Propose(ProposeError::Stopped))?;
+        let answer = writes::wait(&self.inner.shared, &answer, WAIT_MAX);
+        Ok(answer.map_err(StateError::Propose)?.index > 0)
+    }
+}

@@ -1,0 +1,52 @@
+//! Opens and removes the outbox while the node runs, as `cdc-config` is set and unset.
+
+use std::path::PathBuf;
+
+use crate::db::fault::Fault;
+use crate::node::settings::Settings;
+use crate::raft::Index;
+use crate::storage::durable;
+use crate::storage::outbox::{Opening, Outbox};
+
+pub(super) struct OutboxOpener {
+    folder: PathBuf,
+    free_bytes_min: u64,
+    /// Set until the outbox is open. No write is applied meanwhile.
+    due: Option<Opening>,
+}
+
+impl OutboxOpener {
+    pub(super) fn new(settings: &Settings) -> Self {
+        let (folder, free_bytes_min) = (settings.outbox_folder(), settings.outbox_free_bytes_min());
+        Self { folder, free_bytes_min, due: None }
+    }
+
+    /// Asks for an outbox that begins after `applied`, or where an earlier request began.
+    pub(super) fn request(&mut self, applied: Index, had_events: bool, bytes_max: u64) {
+        let free_bytes_min = self.free_bytes_min;
+        let first = Opening { applied, had_events, free_bytes_min, ..Opening::default() };
+        self.due.get_or_insert(first).bytes_max = bytes_max;
+    }
+
+    pub(super) fn is_due(&self) -> bool {
+        self.due.is_some()
+    }
+
+    /// Opens the requested outbox. `last` is the end of the log.
+    pub(super) fn open(&mut self, applied: Index, last: Index) -> Result<Option<Outbox>, Fault> {
+        let Some(due) = self.due else { return Ok(None) };
+        let opened = Outbox::open(&self.folder, Opening { last, ..due });
+        let outbox = opened.map_err(|error| Fault::unwritable(&error))?;
+        // A snapshot may have come since the first attempt.
+        outbox.jump_to(applied);
+        self.due = None;
+        Ok(Some(outbox))
+    }
+
+    pub(super) fn remove(&mut self) {
+        self.due = None;
+        if let Err(error) = durable::remove_folder(&self.folder) {
+            log::warn!("old change events stay, and a later endpoint may get them: {error}");
+        }
+    }
+}

@@ -1,0 +1,13 @@
+//! What belongs to the cluster and is not data: users, backup targets, named settings and locks.
+//!
+//! Together these records are the *cluster state*. A change is one entry of the log. The mark and
+//! each snapshot hold the whole state. A restore leaves it alone, and no backup or archive has it.
+//! This module does no I/O. Each kind of [`Record`] is defined where it is used.
+
+mod named;
+mod state;
+
+pub(crate) use named::{CDC_OFF, ClusterValue, NamedValues, Setting, SettingValues};
+pub(crate) use state::{
+    ClusterState, LOCK_KINDS, Record, STATE_BYTES_MAX, SharedClusterState, StateChange,
+};

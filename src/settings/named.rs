@@ -1,0 +1,218 @@
+//! The table of named settings, and how the cluster's values combine with a box's flags.
+//!
+//! The first of these counts: a value that a command has set, the box's flag, a value that `init`
+//! has taken from the first box, the default. The first box itself skips the third.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::state::{ClusterState, Record};
+use crate::duration::{self, Span};
+use crate::size;
+
+/// The value of [`Setting::CDC`] without an endpoint.
+pub(crate) const CDC_OFF: &str = "off";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SettingKind {
+    Switch,
+    /// A duration. Zero means never, or no limit.
+    Time,
+    Bytes,
+    /// An object with the fields of `-cdc-config`, which may hold secrets.
+    Endpoint,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Setting {
+    /// It is also the name of its flag, if it has one.
+    pub(crate) name: &'static str,
+    kind: SettingKind,
+    default: &'static str,
+}
+
+/// Defines a constant for each setting, and the list of all.
+macro_rules! settings {
+    ($($constant:ident = $name:literal, $kind:ident, $default:expr;)*) => {
+        impl Setting {
+            $(pub(crate) const $constant: Self =
+                Self { name: $name, kind: SettingKind::$kind, default: $default };)*
+            pub(crate) const ALL: &[Self] = &[$(Self::$constant),*];
+        }
+    };
+}
+
+settings! {
+    OPTIMIZE_INTERVAL = "auto-optimize-int", Time, "24h";
+    VACUUM_INTERVAL = "auto-vacuum-int", Time, "0s";
+    CDC = "cdc-config", Endpoint, CDC_OFF;
+    RESULT_BYTES = "db-max-result", Bytes, "0";
+    QUERY_TIMEOUT = "db-query-timeout", Time, "10m";
+    WRITE_TIMEOUT = "db-write-timeout", Time, "0s";
+    NO_PARAMETERS = "history-no-parameters", Switch, "false";
+    REAP_VOTERS = "raft-reap-node-timeout", Time, "0s";
+    REAP_REPLICAS = "raft-reap-read-only-node-timeout", Time, "0s";
+    RECURSIVE_TRIGGERS = "recursive-triggers", Switch, "false";
+    SESSION_FOREIGN_KEYS = "session-foreign-keys", Switch, "true";
+    BLOCKING_IDLE_TIMEOUT = "tx-blocking-idle-timeout", Time, "5s";
+    BLOCKING_TIMEOUT = "tx-blocking-timeout", Time, "20s";
+    IDLE_TIMEOUT = "tx-idle-timeout", Time, "10m";
+}
+
+/// It quotes nothing that was given, because that may be a secret in the wrong place.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SettingError {
+    #[error("no setting has that name: quorlite settings lists them. Other flags are a box's own")]
+    Unknown,
+    #[error(
+        "foreign keys have two switches. For rqlite's API, run quorlite execute 'PRAGMA \
+         foreign_keys=ON' or OFF. For libSQL's clients, set session-foreign-keys"
+    )]
+    ForeignKeys,
+    #[error("{0} takes {1}")]
+    Invalid(&'static str, &'static str),
+}
+
+impl Setting {
+    pub(crate) fn named(name: &str) -> Result<Self, SettingError> {
+        match name.replace('_', "-").as_str() {
+            "fk" | "foreign-keys" => Err(SettingError::ForeignKeys),
+            name => {
+                Self::ALL.iter().copied().find(|it| it.name == name).ok_or(SettingError::Unknown)
+            }
+        }
+    }
+
+    /// Returns the one form in which a value is stored and compared.
+    pub(crate) fn parse(self, given: &Value) -> Result<Value, SettingError> {
+        let text = given.as_str().map_or_else(|| given.to_string(), str::to_owned);
+        let (value, wanted) = match self.kind {
+            SettingKind::Switch => (switch(&text).map(Value::from), "true or false"),
+            SettingKind::Time => {
+                let days = text.strip_suffix('d').and_then(|days| days.parse::<u32>().ok());
+                let text = days.map_or(text, |days| format!("{}h", u64::from(days) * 24));
+                let span = text.parse::<Span>().ok().filter(|span| span.nanoseconds >= 0);
+                let value = span.map(|span| duration::print(span.or_zero()).into());
+                (value, "a duration such as 10s, 1h30m or 7d, or 0")
+            }
+            SettingKind::Bytes => {
+                let short = text.strip_suffix("iB").or(text.strip_suffix('B')).unwrap_or(&text);
+                (size::parse(short).map(Value::from), "a size such as 64K, or 0")
+            }
+            SettingKind::Endpoint if given.is_object() || text == CDC_OFF => {
+                return Ok(given.clone());
+            }
+            SettingKind::Endpoint => {
+                let value = text.contains("://").then(|| json!({ "endpoint": text }));
+                (value, "a URL, an object with the fields of -cdc-config, or off")
+            }
+        };
+        value.ok_or(SettingError::Invalid(self.name, wanted))
+    }
+
+    pub(crate) fn default_value(self) -> Value {
+        self.parse(&json!(self.default)).expect("the table is right")
+    }
+}
+
+fn switch(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "true" | "on" | "1" => Some(true),
+        "false" | "off" | "0" => Some(false),
+        _ => None,
+    }
+}
+
+/// A named setting in the cluster state.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClusterValue {
+    pub(crate) value: Value,
+    /// Nobody has asked for it to replace the flags, so a changed flag keeps working.
+    pub(crate) is_from_init: bool,
+}
+
+impl Record for ClusterValue {
+    const KIND: &'static str = "value";
+}
+
+/// Values by the names of their settings.
+pub(crate) type NamedValues = BTreeMap<String, Value>;
+
+/// The named settings on one node.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct SettingValues {
+    /// The flags that this box was given.
+    pub(crate) flags: NamedValues,
+    /// Whether this is the box of `init`.
+    pub(crate) is_founder: bool,
+    /// The cluster's values that count on this box.
+    cluster: NamedValues,
+}
+
+/// Leaves out the values, because they may hold secrets.
+impl std::fmt::Debug for SettingValues {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:?} over {:?}", self.cluster.keys(), self.flags.keys())
+    }
+}
+
+impl SettingValues {
+    pub(crate) fn new(flags: &NamedValues, is_founder: bool, state: &ClusterState) -> Self {
+        let mut cluster = NamedValues::new();
+        for Setting { name, .. } in Setting::ALL {
+            let inherits = !is_founder && !flags.contains_key(*name);
+            let counts = |it: &ClusterValue| inherits || !it.is_from_init;
+            cluster.extend(state.get(name).filter(counts).map(|it| ((*name).to_owned(), it.value)));
+        }
+        Self { flags: flags.clone(), is_founder, cluster }
+    }
+
+    pub(crate) fn of_cluster(&self, setting: Setting) -> Option<&Value> {
+        self.cluster.get(setting.name)
+    }
+
+    /// The value in effect.
+    pub(crate) fn get(&self, setting: Setting) -> Value {
+        let given = self.of_cluster(setting).or_else(|| self.flags.get(setting.name));
+        given.cloned().unwrap_or_else(|| setting.default_value())
+    }
+
+    pub(crate) fn source(&self, setting: Setting) -> &'static str {
+        match self.of_cluster(setting) {
+            Some(_) => "cluster",
+            None if self.flags.contains_key(setting.name) => "flag",
+            None => "default",
+        }
+    }
+
+    pub(crate) fn is_on(&self, setting: Setting) -> bool {
+        self.get(setting) == true
+    }
+
+    /// `None` stands for zero.
+    pub(crate) fn time(&self, setting: Setting) -> Option<Duration> {
+        self.get(setting).as_str()?.parse::<Span>().ok()?.if_positive()
+    }
+
+    /// The cluster's time, or else `own`, which a user of the library sets without a flag.
+    pub(crate) fn time_or(&self, setting: Setting, own: Option<Duration>) -> Option<Duration> {
+        if self.of_cluster(setting).is_some() { self.time(setting) } else { own }
+    }
+
+    /// The flags that the cluster's values replace, each with a sentence that says so.
+    pub(crate) fn overridden(&self) -> impl Iterator<Item = (String, String)> {
+        let differs = |(name, own): &(&String, &Value)| {
+            self.cluster.get(*name).is_some_and(|value| value != *own)
+        };
+        self.flags.iter().filter(differs).map(|(name, _)| {
+            let why = format!(
+                "the cluster's setting overrides -{name} of this box: to use the flag, run \
+                 quorlite settings unset {name}"
+            );
+            (name.clone(), why)
+        })
+    }
+}

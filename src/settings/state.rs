@@ -1,0 +1,311 @@
+//! The cluster state, and a change of it.
+//!
+//! Both are JSON. In a change, `null` removes a record. Records of an unknown kind are kept.
+//!
+//! ```json
+//! {"version":7,"settings_version":2,"records":{"lock/nightly":{...},"user/app":{...}}}
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::{Arc, Mutex};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use crate::os;
+use crate::raft::EntryId;
+use crate::util::hex;
+use crate::util::injected_bug::{InjectedBug, planted};
+
+/// Each checkpoint writes the whole state. This holds about a thousand users or locks.
+pub(crate) const STATE_BYTES_MAX: usize = 256 << 10;
+
+/// The kinds that change every few seconds. All other records are *settings*.
+pub(crate) const LOCK_KINDS: [&str; 2] = ["lock", "locks"];
+
+/// A kind of record. A field that a later release adds needs a default.
+pub(crate) trait Record: Serialize + DeserializeOwned {
+    /// It is stored, so it never changes. It has no slash.
+    const KIND: &'static str;
+}
+
+/// All records, each under `KIND/NAME`. They may hold secrets.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClusterState {
+    /// The number of changes so far.
+    version: u64,
+    /// How many of them have changed a setting.
+    settings_version: u64,
+    records: BTreeMap<String, Value>,
+}
+
+/// The payload of an entry that changes the state.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StateChange {
+    /// The versions that it leads to.
+    version: u64,
+    settings_version: u64,
+    records: BTreeMap<String, Value>,
+}
+
+impl ClusterState {
+    pub(crate) fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Unlike [`Self::version`], it ignores the locks.
+    pub(crate) fn settings_version(&self) -> u64 {
+        self.settings_version
+    }
+
+    pub(crate) fn has_settings(&self) -> bool {
+        self.records.keys().any(|key| is_setting(key))
+    }
+
+    /// Whether it has had a change. From then on, all members understand it.
+    pub(crate) fn has_begun(&self) -> bool {
+        self.version > 0
+    }
+
+    pub(crate) fn get<R: Record>(&self, name: &str) -> Option<R> {
+        R::deserialize(self.records.get(&key::<R>(name))?).ok()
+    }
+
+    /// The records of a kind, by name.
+    pub(crate) fn all<R: Record>(&self) -> BTreeMap<String, R> {
+        let prefix = key::<R>("");
+        let parse = |(key, value): (&String, &Value)| {
+            Some((key.strip_prefix(&prefix)?.to_owned(), R::deserialize(value).ok()?))
+        };
+        self.records.iter().filter_map(parse).collect()
+    }
+
+    pub(crate) fn put<R: Record>(&mut self, name: &str, record: &R) {
+        let value = json!(record);
+        assert!(!value.is_null(), "null stands for a removal");
+        self.records.insert(key::<R>(name), value);
+    }
+
+    /// Returns whether there was such a record.
+    pub(crate) fn remove<R: Record>(&mut self, name: &str) -> bool {
+        self.records.remove(&key::<R>(name)).is_some()
+    }
+
+    /// Equal for states that differ only in their locks.
+    pub(crate) fn settings_digest(&self) -> String {
+        /// Enough to tell two states apart, and too few to confirm a guess at a secret.
+        const BYTES: usize = 2;
+        let settings = self.records.iter().filter(|(key, _)| !key.starts_with("lock"));
+        let text = json!(settings.collect::<Vec<_>>()).to_string();
+        hex::encode(&Sha256::digest(text)[..BYTES])
+    }
+
+    /// A digest of each user, target and named setting, under a name such as `user app`.
+    pub(crate) fn record_digests(&self) -> BTreeMap<String, String> {
+        /// No two records have the same by chance.
+        const BYTES: usize = 8;
+        let digest = |(key, value): (&String, &Value)| {
+            let name = match key.split_once('/')? {
+                (kind @ ("user" | "target"), name) => format!("{kind} {name}"),
+                ("value", name) => format!("setting {name}"),
+                _ => return None,
+            };
+            Some((name, hex::encode(&Sha256::digest(value.to_string())[..BYTES])))
+        };
+        self.records.iter().filter_map(digest).collect()
+    }
+
+    /// Names what differs from the [`Self::record_digests`] of another node. It tells that node no
+    /// new name of a user: a removed user keeps a record, so that node has not removed them.
+    pub(crate) fn differing_records(&self, other: &Value) -> BTreeSet<String> {
+        let own = self.record_digests();
+        let names = other.as_object().into_iter().flat_map(|all| all.keys());
+        let names = names.chain(own.keys().filter(|name| !name.starts_with("user ")));
+        names
+            .filter(|it| own.get(*it).map(String::as_str) != other[*it].as_str())
+            .cloned()
+            .collect()
+    }
+
+    /// The change that leads from this state to the records of `wanted`.
+    pub(crate) fn change_to(&self, wanted: &Self) -> StateChange {
+        let mut records = wanted.records.clone();
+        records.retain(|key, value| self.records.get(key) != Some(value));
+        let removed = self.records.keys().filter(|key| !wanted.records.contains_key(*key));
+        records.extend(removed.map(|key| (key.clone(), Value::Null)));
+        let settings_version = self.settings_version + settings_step(&records);
+        StateChange { version: self.version + 1, settings_version, records }
+    }
+
+    /// The change that leads from this state to a `later` one, with all changes in between.
+    pub(crate) fn changes_up_to(&self, later: &Self) -> StateChange {
+        let Self { version, settings_version, .. } = *later;
+        StateChange { version, settings_version, ..self.change_to(later) }
+    }
+
+    pub(crate) fn apply(&mut self, change: StateChange) {
+        (self.version, self.settings_version) = (change.version, change.settings_version);
+        self.records.extend(change.records);
+        self.records.retain(|_, value| !value.is_null());
+    }
+
+    pub(crate) fn encode(&self) -> String {
+        json!(self).to_string()
+    }
+
+    pub(crate) fn decode(text: &str) -> Option<Self> {
+        serde_json::from_str(text).ok()
+    }
+}
+
+/// Leaves out the records, because they may hold secrets.
+impl fmt::Debug for ClusterState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "version {} of {:?}", self.version, self.records.keys())
+    }
+}
+
+impl StateChange {
+    /// Whether it was made from this state.
+    pub(crate) fn follows(&self, state: &ClusterState) -> bool {
+        self.version == state.version + 1
+    }
+
+    /// The same change for a later `state`, unless that has other settings or does not need it.
+    /// Otherwise busy locks could keep a setting from ever changing.
+    pub(crate) fn moved_to(&self, state: &ClusterState) -> Option<Self> {
+        let is_of_settings =
+            self.changes_settings() && self.records.keys().all(|it| is_setting(it));
+        let is_next = self.settings_version == state.settings_version + 1
+            || planted(InjectedBug::OverwritesSettings);
+        (self.follows(state) || (is_of_settings && is_next))
+            .then(|| Self { version: state.version + 1, ..self.clone() })
+    }
+
+    pub(crate) fn changes_settings(&self) -> bool {
+        settings_step(&self.records) > 0
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        json!(self).to_string().into_bytes()
+    }
+
+    pub(crate) fn decode(payload: &[u8]) -> Option<Self> {
+        serde_json::from_slice(payload).ok()
+    }
+}
+
+fn is_setting(key: &str) -> bool {
+    key.split_once('/').is_none_or(|(kind, _)| !LOCK_KINDS.contains(&kind))
+}
+
+fn settings_step(records: &BTreeMap<String, Value>) -> u64 {
+    records.keys().any(|key| is_setting(key)).into()
+}
+
+fn key<R: Record>(name: &str) -> String {
+    format!("{}/{name}", R::KIND)
+}
+
+/// The state as of a node's last applied entry. Clones share it, and only the writer sets it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SharedClusterState(Arc<Mutex<NodeStates>>);
+
+#[derive(Debug, Default)]
+struct NodeStates {
+    applied: Arc<ClusterState>,
+    logged: Option<LoggedState>,
+}
+
+/// The state at the end of the log that a node has started with.
+#[derive(Debug)]
+struct LoggedState {
+    state: Arc<ClusterState>,
+    last: EntryId,
+}
+
+impl SharedClusterState {
+    /// Cheap enough for each request. A changed state is another `Arc`.
+    pub(crate) fn get(&self) -> Arc<ClusterState> {
+        Arc::clone(&os::lock(&self.0).applied)
+    }
+
+    /// Also has the changes that were only in the log at the start. A full disk can keep the
+    /// removal of a user out of the mark, and a node without a leader applies no entry.
+    pub(crate) fn with_logged(&self) -> Arc<ClusterState> {
+        let states = os::lock(&self.0);
+        Arc::clone(states.logged.as_ref().map_or(&states.applied, |logged| &logged.state))
+    }
+
+    pub(crate) fn set_logged(&self, state: ClusterState, last: EntryId) {
+        let mut states = os::lock(&self.0);
+        if state.settings_version != states.applied.settings_version {
+            states.logged = Some(LoggedState { state: Arc::new(state), last });
+        }
+    }
+
+    /// Drops the logged state once its entries are applied, or a later leader has replaced them.
+    pub(crate) fn note_applied(&self, applied: EntryId) {
+        let logged = &mut os::lock(&self.0).logged;
+        logged.take_if(|it| applied.index >= it.last.index || applied.term > it.last.term);
+    }
+
+    pub(crate) fn set(&self, state: ClusterState) {
+        let current = &mut os::lock(&self.0).applied;
+        if **current != state {
+            *current = Arc::new(state);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn setting(state: &ClusterState, key: &str, value: Value) -> StateChange {
+        let mut wanted = state.clone();
+        wanted.records.insert(key.to_owned(), value);
+        wanted.records.retain(|_, value| !value.is_null());
+        state.change_to(&wanted)
+    }
+
+    #[test]
+    fn a_change_holds_only_the_difference_and_its_bytes_stay() {
+        let mut state = ClusterState::default();
+        for key in ["user/a", "unknown/b", "lock/c"] {
+            state.apply(setting(&state, key, json!("secret")));
+        }
+        let removal = setting(&state, "user/a", Value::Null).encode();
+        assert_eq!(removal, br#"{"records":{"user/a":null},"settings_version":3,"version":4}"#);
+        state.apply(StateChange::decode(&removal).unwrap());
+        assert_eq!(format!("{state:?}"), r#"version 4 of ["lock/c", "unknown/b"]"#);
+        assert_eq!(ClusterState::decode(&state.encode()), Some(state));
+    }
+
+    #[test]
+    fn a_logged_change_counts_until_it_is_applied_or_replaced() {
+        let (shared, mut logged) = (SharedClusterState::default(), ClusterState::default());
+        logged.apply(setting(&logged, "user/a", json!(1)));
+        for (term, index, counts) in [(2, 8, true), (2, 9, false), (3, 7, false)] {
+            shared.set_logged(logged.clone(), EntryId { term: 2, index: 9 });
+            shared.note_applied(EntryId { term, index });
+            assert_eq!(shared.with_logged().has_settings(), counts);
+        }
+    }
+
+    #[test]
+    fn a_setting_passes_a_lock_but_no_other_setting() {
+        let mut state = ClusterState::default();
+        let [user, lock] = ["user/a", "lock/b"].map(|key| setting(&state, key, json!(1)));
+        let beginning = state.change_to(&state);
+        state.apply(lock.clone());
+        assert!(state.has_begun() && !state.has_settings());
+        assert!(lock.moved_to(&state).is_none() && beginning.moved_to(&state).is_none());
+        state.apply(user.moved_to(&state).unwrap());
+        assert_eq!((state.version(), state.settings_version()), (2, 1));
+        assert!(user.moved_to(&state).is_none());
+    }
+}

@@ -1,0 +1,127 @@
+//! Clients that change the cluster state, and its invariants. Only some runs have them.
+//!
+//! * All nodes have the same state after the same entry, whatever was restored.
+//! * An acknowledged setting is on every node that has applied its entry.
+//! * Of two changes at once, none overwrites the other.
+//! * No restart sets a node's settings back, and no entry for the archive holds them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use oneshot::TryRecvError;
+use serde::{Deserialize, Serialize};
+
+use super::world::World;
+use crate::command::Command;
+use crate::node::messages::WriterOrder;
+use crate::node::proposals::WriterRequest;
+use crate::node::requests::AnswerReceiver;
+use crate::node::{Handle, WriteOptions};
+use crate::raft::{Index, NodeId};
+use crate::settings::{ClusterState, LOCK_KINDS, Record};
+
+/// Steps in a thousand in which a node is asked for changes.
+const RATE: u64 = 25;
+
+/// It holds the number of users before it, so two with one number have missed each other.
+#[derive(Serialize, Deserialize)]
+struct User(usize);
+
+impl Record for User {
+    const KIND: &'static str = "simulated";
+}
+
+#[derive(Serialize, Deserialize)]
+struct Renewal(u64);
+
+impl Record for Renewal {
+    const KIND: &'static str = LOCK_KINDS[0];
+}
+
+#[derive(Default)]
+pub(super) struct StateClients {
+    next: i64,
+    waiting: Vec<(i64, AnswerReceiver)>,
+    acknowledged: Vec<(i64, Index)>,
+    states: BTreeMap<Index, Arc<ClusterState>>,
+    /// The applied index and the version of the settings that each node has last shown.
+    shown: BTreeMap<NodeId, (Index, u64)>,
+}
+
+impl StateClients {
+    pub(super) fn is_quiet(&self) -> bool {
+        self.waiting.is_empty()
+    }
+}
+
+fn propose(handle: &Handle, edit: impl FnOnce(&mut ClusterState)) -> AnswerReceiver {
+    let before = handle.cluster_state().get();
+    let (mut after, (reply, answer)) = (ClusterState::clone(&before), oneshot::channel());
+    edit(&mut after);
+    let request = WriterRequest::of_state(before.change_to(&after), reply, WriteOptions::default());
+    handle.inner.orders.send(WriterOrder::Run(request)).expect("it runs");
+    answer
+}
+
+pub(super) fn add_user(handle: &Handle, id: i64) -> AnswerReceiver {
+    propose(handle, |state| {
+        if state.get::<User>(&id.to_string()).is_none() {
+            state.put(&id.to_string(), &User(state.all::<User>().len()));
+        }
+    })
+}
+
+impl World {
+    /// Whether a node has the users from 1 to `last`, or this run has none.
+    pub(super) fn has_users(&self, handle: &Handle, last: i64) -> bool {
+        let state = handle.cluster_state().get();
+        self.state_clients.is_none()
+            || (1..=last).all(|id| state.get::<User>(&id.to_string()).is_some())
+    }
+
+    pub(super) fn change_state(&mut self, at: usize) {
+        let leader = self.handle(at).filter(Handle::is_leader);
+        let Some(clients) = &mut self.state_clients else { return };
+        clients.waiting.retain(|(id, answer)| match answer.try_recv() {
+            Ok(Ok(answer)) if answer.index > 0 => {
+                clients.acknowledged.push((*id, answer.index));
+                *self.counts.entry("settings acknowledged").or_default() += 1;
+                false
+            }
+            other => matches!(other, Err(TryRecvError::Empty)),
+        });
+        let Some(leader) = leader else { return };
+        if self.now < self.plan.length && self.random.chance(RATE) {
+            propose(&leader, |state| state.put("job", &Renewal(self.now)));
+            for _ in 0..self.random.below(3) {
+                clients.next += 1;
+                clients.waiting.push((clients.next, add_user(&leader, clients.next)));
+            }
+        }
+    }
+
+    pub(super) fn check_state(&mut self, at: usize) {
+        let (Some(handle), Some(clients)) = (self.handle(at), &mut self.state_clients) else {
+            return;
+        };
+        let (state, applied) = (handle.cluster_state().get(), handle.progress().1);
+        let now = (applied, state.settings_version());
+        let before = clients.shown.insert(handle.inner.own.id().clone(), now).unwrap_or_default();
+        assert!(before.1 <= now.1, "node {at} has set its settings back: {before:?} to {now:?}");
+        // After a takeover, an index no longer names one entry.
+        if before == now || self.finds_peers {
+            return;
+        }
+        let known = clients.states.entry(applied).or_insert_with(|| Arc::clone(&state));
+        assert_eq!(*known, state, "the states differ after entry {applied}");
+        let users = state.all::<User>();
+        let places = users.values().map(|user| user.0 + 1).max().unwrap_or(0);
+        assert_eq!(places, users.len(), "a change has missed another");
+        for (id, _) in clients.acknowledged.iter().filter(|(_, index)| *index <= applied) {
+            assert!(users.contains_key(&id.to_string()), "node {at} lacks user {id}");
+        }
+        for entry in handle.applied_entries(applied, 0).unwrap_or_default() {
+            assert!(!Command::is_state_change(&entry.body), "the archive would get a secret");
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! `quorlite users`. The second node is a read replica, so the first one always leads.
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::{ROOT, SOON, prepared, root, stranger, user, write};
+use crate::client::guides::{blocks, start_as, succeed};
+use crate::client::program::{RunOutput, quorlite, quorlite_alone};
+use crate::support::eventually;
+use crate::support::server::{Options, START_MAX, Server, basic};
+
+const READ: &str = "/db/query?level=none&q=SELECT+1";
+
+/// Runs `quorlite users`. An empty `login` stands for none.
+fn users(server: &Server, login: &str, words: &str) -> RunOutput {
+    let words: Vec<_> = ["users"].into_iter().chain(words.split_whitespace()).collect();
+    quorlite(server, &words).environment("QUORLITE_USER", login).input("chosen one\n").run()
+}
+
+fn secret(ran: RunOutput) -> String {
+    let line = ran.expect();
+    assert_eq!((line.len(), line.lines().count()), (33, 1), "{line}");
+    line.trim().to_owned()
+}
+
+/// Waits for this status of a local read. An empty token counts as no login.
+fn reads(server: &Server, token: &str, status: u16) {
+    let header = format!("Bearer {token}");
+    eventually(&format!("{status} for {token:?}"), SOON, || {
+        let reply =
+            stranger(server.http()).request("GET", READ, &[("Authorization", &header)], b"");
+        (reply.expect("a reply").status() == status).then_some(())
+    });
+}
+
+fn start_closed(server: &mut Server) {
+    server.spawn();
+    eventually("it listens", SOON, || std::net::TcpStream::connect(server.http()).ok());
+}
+
+fn replica_of(leader: &Server, id: &str) -> Options {
+    let join = leader.raft().to_string();
+    Options::default().flags(&["-node-id", id, "-raft-non-voter", "-join", &join])
+}
+
+#[test]
+fn an_open_cluster_closes_on_command_also_on_boxes_that_are_off_or_new() {
+    let mut leader = Server::fresh();
+    let mut replica = replica_of(&leader, "2").start();
+    let added = users(&replica, "", "add app --perms query");
+    assert!(added.stderr.contains("users remove '*'"), "{added:?}");
+    let app = format!("app:{}", secret(added));
+    reads(&replica, "", 200);
+    users(&replica, "", "remove *").fails(1, "last administrator");
+    let boss = format!("boss:{}", secret(users(&replica, "", "add boss --perms settings")));
+    users(&replica, "", "remove *").expect();
+    reads(&replica, "", 401);
+    reads(&replica, &app, 200);
+    users(&replica, &app, "perms app all").fails(5, "401");
+
+    replica.kill9();
+    let renewed = format!("app:{}", secret(users(&leader, &boss, "password app")));
+    let mut late = replica_of(&leader, "3").build();
+    replica.change_http();
+    for node in [&mut replica, &mut late] {
+        start_closed(node);
+        for (login, status) in [(&*app, 401), (&renewed, 200), ("", 401)] {
+            reads(node, login, status);
+        }
+    }
+    leader.kill9();
+    replica.kill9();
+    start_closed(&mut replica);
+    reads(&replica, &app, 401);
+    users(&replica, &boss, "remove app").fails(4, "nothing was changed");
+}
+
+#[test]
+fn a_command_overrides_the_file_and_leaves_its_other_names() {
+    // The password is U*U.
+    let hash = "$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
+    let mut file = vec![root(), user("gone", "pw", &["query"]), user("hashed", hash, &[])];
+    let (mut server, path) = prepared(&file, &[]);
+    server.start();
+    let login = format!("{}:{}", ROOT.0, ROOT.1);
+    let run = |words: &str| users(&server, &login, words);
+    reads(&server, "gone:pw", 200);
+    let backup = server.get("/db/backup").body;
+    assert_eq!(run("remove gone").expect() + &run("perms hashed query").expect(), "");
+    assert_eq!(run("add own --perms query --new-password-file -").expect(), "");
+    let [old, new] = [(); 2].map(|()| secret(run("token own")));
+    reads(&server, &old, 200);
+    run("token own --revoke old").expect();
+    assert_eq!(server.post_bytes("/db/load", &backup).status(), 200);
+    file[1] = user("gone", "again", &["all"]);
+    file.push(user("edited", "pw", &["query"]));
+    write(&path, &file);
+    server.signal(Signal::HUP);
+    for token in ["edited:pw", "hashed:U*U", "own:chosen one", &new] {
+        reads(&server, token, 200);
+    }
+    for token in ["gone:pw", "gone:again", &old] {
+        reads(&server, token, 401);
+    }
+    assert!(server.log().contains("the edit of user \"gone\" has no effect"));
+    let listed: Value = serde_json::from_str(&run("--json").expect()).unwrap();
+    let own = json!({"username": "own", "perms": ["query"], "tokens": 1, "source": "cluster"});
+    assert_eq!((&listed["users"][2], &listed["removed"]), (&own, &json!(["gone"])));
+    let shown = server.log() + &server.get("/status").text() + &run("").expect();
+    let stored = std::fs::read_to_string(server.directory().join("db/mark")).unwrap();
+    assert!(stored.contains("$2b$") && !shown.contains("$2b$"));
+    assert!(["chosen one", &new].iter().all(|it| !stored.contains(it) && !shown.contains(it)));
+
+    for (words, status, why) in [
+        ("remove root", 1, "last administrator"),
+        ("remove nobody", 1, "no member that answers has"),
+        ("password gone", 1, "neither the cluster nor"),
+        ("add edited --perms query", 1, "exists"),
+        ("add x --perms qurey", 1, "no permission \"qurey\""),
+        ("add a:b --perms query", 1, "no colon"),
+        ("token *", 1, "everybody"),
+        ("add x", 2, "--perms"),
+        ("remove own --revoke all", 2, "is for token"),
+    ] {
+        run(words).fails(status, why);
+    }
+    for body in [json!("hunter2"), json!({"username": "own", "hash": "hunter2"})] {
+        let reply = server.post("/users/password", &body);
+        assert!(reply.status() == 400 && !reply.text().contains("hunter2"), "{}", reply.text());
+    }
+}
+
+#[test]
+fn without_a_login_only_the_box_itself_changes_users() {
+    let leader = Server::fresh();
+    let replica = replica_of(&leader, "2").start();
+    let body = br#"{"username": "x", "perms": ["all"]}"#;
+    let (relayed, ticket) = (("X-Forwarded-For", "127.0.0.9"), ("X-QUORLITE-TICKET", "1 32"));
+    for (address, path, headers) in [
+        (leader.http(), "/users", &[relayed][..]),
+        (replica.http(), "/users", &[relayed, ticket]),
+        (leader.raft(), "/forward/users", &[]),
+        (leader.raft(), "/forward/users", &[ticket]),
+    ] {
+        let reply = stranger(address).request("POST", path, headers, body).unwrap();
+        assert!(reply.status() == 403 && reply.text().contains("own box"), "{}", reply.text());
+    }
+    let made = replica.post_bytes("/users", body).json();
+    let login = basic("x", made["password"].as_str().unwrap());
+    let headers = [relayed, ("Authorization", &login)];
+    assert_eq!(leader.request("POST", "/users/perms", &headers, body).status(), 200);
+}
+
+#[test]
+fn two_changes_at_once_leave_an_administrator_and_the_owner_gets_back_in() {
+    let mut server = Server::fresh();
+    let logins = ["a", "b"].map(|name| {
+        format!("{name}:{}", secret(users(&server, "", &format!("add {name} --perms all"))))
+    });
+    users(&server, "", "add admin --perms query").expect();
+    users(&server, "", "perms * ready").expect();
+    let leave = |login: &str| users(&server, login, &format!("remove {}", &login[..1])).status;
+    let mut statuses = std::thread::scope(|scope| {
+        logins.each_ref().map(|it| scope.spawn(|| leave(it))).map(|it| it.join().unwrap())
+    });
+    statuses.sort_unstable();
+    assert_eq!(statuses, [Some(0), Some(1)]);
+
+    let advice = blocks("users", "sh").into_iter().find(|it| it.contains("rescue.json")).unwrap();
+    let file = server.scratch().join("rescue.json");
+    let advice = advice.replace("rescue.json", file.to_str().unwrap());
+    let [make, start, renew] = advice.lines().collect::<Vec<_>>()[..] else { panic!("{advice}") };
+    succeed(&server, make);
+    server.kill9();
+    start_as(&mut server, start);
+    let admin = format!("admin:{}", succeed(&server, renew).trim());
+    server.kill9();
+    let socket = server.scratch().join("api.sock").display().to_string();
+    server.change_flags(&["-http-socket", &socket, "-http-socket-user", "admin"]);
+    server.start();
+    reads(&server, &admin, 200);
+    quorlite_alone(server.scratch(), &["-H", &socket, "query", "SELECT 1"]).run().expect();
+}
+
+#[test]
+fn a_removal_that_no_checkpoint_could_keep_counts_after_a_restart_without_a_leader() {
+    let mut leader = Server::fresh();
+    let mut replica = replica_of(&leader, "2").start();
+    let [boss, bob] = ["boss", "bob"].map(|name| {
+        format!("{name}:{}", secret(users(&leader, "", &format!("add {name} --perms all"))))
+    });
+    users(&leader, "", "remove *").expect();
+    reads(&replica, "", 401);
+    // No mark can be written, as on a full disk.
+    let obstacle = replica.directory().join("db/mark.tmp");
+    eventually("no checkpoint runs", SOON, || std::fs::create_dir(&obstacle).ok());
+    users(&leader, &boss, "remove bob").expect();
+    reads(&replica, &bob, 401);
+    leader.kill9();
+    replica.kill9();
+    assert!(replica.log().contains("the checkpoint for the new settings failed"));
+    std::fs::remove_dir(obstacle).unwrap();
+    start_closed(&mut replica);
+    reads(&replica, &boss, 200);
+    reads(&replica, &bob, 401);
+}
+
+#[test]
+fn a_rejoin_names_the_changes_that_the_survivor_has_missed() {
+    let mut old = Server::fresh();
+    let mut survivor = replica_of(&old, "2").start();
+    for name in ["boss", "eve"] {
+        users(&old, "", &format!("add {name} --perms all")).expect();
+    }
+    quorlite(&old, &["settings", "set", "tx-idle-timeout", "77s"]).run().expect();
+    eventually("it has all", SOON, || survivor.get("/settings").text().find("1m17s"));
+    survivor.kill9();
+    users(&old, "", "remove eve").expect();
+    quorlite(&old, &["settings", "unset", "tx-idle-timeout"]).run().expect();
+    old.kill9();
+    let recover = |node: &mut Server, words: &[&str]| {
+        node.spawn();
+        eventually(words[0], START_MAX, || {
+            let ran = quorlite(node, words).run();
+            (ran.status == Some(0)).then_some(ran.stderr)
+        })
+    };
+    assert!(recover(&mut survivor, &["takeover", "--yes"]).contains("removed user may be back"));
+    let (said, lost) =
+        (recover(&mut old, &["rejoin", "-q"]), "in: setting tx-idle-timeout, user eve.");
+    assert!(said.contains(lost) && old.log().contains(lost), "{said}");
+}
