@@ -3,6 +3,7 @@
 //! PowerShell and Excel save UTF-16, and many Windows editors add a BOM to UTF-8. Read every file
 //! that a person may have saved through [`Utf8`], which yields plain UTF-8.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
@@ -197,6 +198,22 @@ fn encoding_of(start: &[u8]) -> Option<(usize, Option<Utf16>)> {
 /// Reads and decodes a whole text file. Fails on I/O errors and invalid encoding.
 pub fn read(path: &Path) -> io::Result<String> {
     io::read_to_string(Utf8::new(File::open(path)?))
+}
+
+/// Escapes the characters that match `is_one`.
+pub(crate) fn escaped(text: Cow<'_, str>, is_one: fn(char) -> bool) -> Cow<'_, str> {
+    if !text.contains(is_one) {
+        return text;
+    }
+    let mut escaped = String::with_capacity(text.len() + 8);
+    for letter in text.chars() {
+        if is_one(letter) {
+            escaped.extend(letter.escape_default());
+        } else {
+            escaped.push(letter);
+        }
+    }
+    escaped.into()
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ use crate::db::scan::disallowed_pragma;
 use crate::http::{Client, Reply, Request};
 use crate::memory::{MemoryJob, MemoryTimeout};
 use crate::node::Handle;
+use crate::restore::OLDEST_HEADER;
 use crate::util::error_code::ErrorCode;
 
 /// Status of a request rejected for lack of disk space (RFC 4918, section 11.5).
@@ -165,6 +166,9 @@ impl RouteCall<'_, '_> {
             ApiError::NoSpace(why) => reply::text(NO_SPACE, &why),
             ApiError::Text(status, sentence) => reply::text(status, &sentence),
             ApiError::Busy(sentence) => reply::busy(&sentence),
+            ApiError::TooOld(oldest, why) => {
+                reply::text(409, &why).with(OLDEST_HEADER, oldest.to_header())
+            }
         }
     }
 
@@ -184,6 +188,7 @@ impl RouteCall<'_, '_> {
             ApiError::NotLeader
             | ApiError::MemoryLimit(_)
             | ApiError::Text(..)
+            | ApiError::TooOld(..)
             | ApiError::Busy(..) => self.fail(failure),
         }
     }

@@ -29,6 +29,9 @@ const TOO_MANY: &str =
 const AWAITS_SETTINGS: &str = "this node has not received the cluster's users and settings yet: \
     ask another node, or try again when /readyz says that it is ready";
 
+const ONLY_PRESENT: &str = "nothing was done: this route takes neither at nor before. Read the \
+    past with /db/query or /db/backup";
+
 /// A route's response, or the refusal to call it.
 type DispatchResult = Result<Reply, Reply>;
 
@@ -128,6 +131,9 @@ impl Api {
         let parsed = Params::parse(&request.query);
         let mut params = parsed.map_err(|bad| reply::text(400, &bad.to_string()))?;
         params.origin = origin;
+        if params.names_moment() && route.uses_database() && !route.takes_moment() {
+            return Err(reply::text(400, ONLY_PRESENT));
+        }
         let call = &mut RouteCall { api: self, node: &self.node, request, params: &params };
         keys::check(call, route.is_load() || route.permission == BY_STATEMENT)?;
         if route.uses_database() { within_budget(call, route) } else { Ok(call.run(route.answer)) }

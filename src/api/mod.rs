@@ -14,7 +14,7 @@
 //! | `sql/`, `queue/` | `/db/execute`, `/db/query`, `/db/request`, `/db/sql` |
 //! | `hrana/` | libSQL's protocol, with sessions: `/v2/pipeline` and the routes beside it |
 //! | `backups/` | `/db/backup`, `/db/load`, `/boot`, deltas, `/db/inspect`, `/db/undo`, `/backups` |
-//! | `archive/` | `/db/history`, `/db/archive` and the routes below it |
+//! | `archive/` | `/db/history`, `/db/archive` and the routes below it; `at` and `before` |
 //! | `cluster/` | `/nodes`, `/leader`, `/remove`, `/snapshot`, `/reap`, `/scrub`, `/repair` |
 //! | `monitoring/` | `/readyz`, `/status`, `/overview`, `/doctor`, `/debug/vars`, `/metrics`, `/licenses` |
 //! | `console/` | `/console/` |

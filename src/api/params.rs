@@ -17,7 +17,7 @@ use crate::stats::{self, Stat};
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
 /// At least the number of names that [`Params::set`] knows.
-const VALUES_MAX: usize = 24;
+const VALUES_MAX: usize = 28;
 
 /// Parameters that are on or off.
 #[derive(Clone, Copy)]
@@ -30,6 +30,7 @@ pub(super) enum QueryFlag {
     FreshnessStrict,
     Redirect,
     NoLeader,
+    NoArchive,
     Associative,
     BlobArray,
     Stored,
@@ -47,6 +48,15 @@ pub(super) enum QueryFlag {
     UseReserve,
     Force,
     SkipStatements,
+    SkipRows,
+    KeepColumns,
+    KeepComputed,
+    ResetColumns,
+    SameRows,
+    SameColumns,
+    NewIds,
+    DropEdits,
+    Report,
     Incomplete,
     Fail,
     Leader,
@@ -96,7 +106,7 @@ impl RequestOrigin {
 /// All parameters of a request.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Params {
-    flags: u32,
+    flags: u64,
     /// Determined by the listener that received the request, not by the query string.
     pub(super) origin: RequestOrigin,
     /// Extra attempts to reach the leader.
@@ -128,6 +138,12 @@ pub(super) struct Params {
     pub(super) before: Option<u64>,
     /// The request of the entry `index` that is reverted.
     pub(super) request: Option<usize>,
+    /// What is reverted, in place of `index`.
+    pub(super) entries: Option<String>,
+    /// The checksum of the preview that a revert must match.
+    pub(super) shown: Option<String>,
+    /// The tables for which a revert assumes `same_rows`.
+    pub(super) trusted: Vec<String>,
     /// The time of a past state.
     pub(super) at: Option<String>,
     /// Text that the listed statements hold.
@@ -184,6 +200,10 @@ impl Params {
         self.given_timeout.unwrap_or(TIMEOUT_DEFAULT)
     }
 
+    pub(super) fn names_moment(&self) -> bool {
+        self.at.is_some() || self.before.is_some()
+    }
+
     pub(super) fn has(&self, flag: QueryFlag) -> bool {
         self.flags & (1 << flag as u32) != 0
     }
@@ -208,10 +228,10 @@ impl Params {
             "q" if value.is_empty() => return Err(BadParam::EmptySql),
             "q" => self.sql = Some(value.into_owned()),
             "fmt" => self.format = read_format(&value),
-            "tables" => {
-                let names = value.split(',').map(str::trim).filter(|name| !name.is_empty());
-                self.tables = names.map(str::to_owned).collect();
-            }
+            "tables" => self.tables = read_names(&value),
+            "trust_keys" => self.trusted = read_names(&value),
+            "entries" => self.entries = Some(value.into_owned()),
+            "shown" => self.shown = Some(value.into_owned()),
             "before" => self.before = Some(count()?),
             "request" => self.request = Some(count()?.try_into().unwrap_or_default()),
             "at" => self.at = Some(value.into_owned()),
@@ -251,6 +271,7 @@ fn flag(name: &str) -> Option<QueryFlag> {
         "freshness_strict" => QueryFlag::FreshnessStrict,
         "redirect" => QueryFlag::Redirect,
         "noleader" => QueryFlag::NoLeader,
+        "no_archive" => QueryFlag::NoArchive,
         "associative" => QueryFlag::Associative,
         "blob_array" => QueryFlag::BlobArray,
         "stored" => QueryFlag::Stored,
@@ -267,6 +288,15 @@ fn flag(name: &str) -> Option<QueryFlag> {
         "sync" => QueryFlag::Sync,
         "use_reserve" => QueryFlag::UseReserve,
         "skip_statements" => QueryFlag::SkipStatements,
+        "skip_rows" => QueryFlag::SkipRows,
+        "keep_columns" => QueryFlag::KeepColumns,
+        "keep_computed" => QueryFlag::KeepComputed,
+        "reset_columns" => QueryFlag::ResetColumns,
+        "same_rows" => QueryFlag::SameRows,
+        "same_columns" => QueryFlag::SameColumns,
+        "new_ids" => QueryFlag::NewIds,
+        "drop_edits" => QueryFlag::DropEdits,
+        "report" => QueryFlag::Report,
         "force" => QueryFlag::Force,
         "incomplete" => QueryFlag::Incomplete,
         "fail" => QueryFlag::Fail,
@@ -300,6 +330,10 @@ fn read_level(value: &str) -> RequestedLevel {
     ];
     let named = LEVELS.iter().find(|(name, _)| name.eq_ignore_ascii_case(value));
     named.map_or_else(RequestedLevel::default, |(_, level)| *level)
+}
+
+fn read_names(value: &str) -> Vec<String> {
+    value.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }
 
 /// Unknown formats mean the default one.

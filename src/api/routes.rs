@@ -5,7 +5,7 @@
 use Method::{Delete, Get, Head, Post};
 use PathPattern::{Exact, Prefix};
 
-use super::archive::{history, revert, states};
+use super::archive::{diff, history, keys, revert, states};
 use super::backups::{backup, delta, inspect, load, scheduled};
 use super::call::{RouteCall, RouteResult};
 use super::cluster::{members, scrub};
@@ -15,7 +15,7 @@ use super::hrana::parse::HranaEndpoint;
 use super::hrana::routes as hrana;
 use super::monitoring::{health, metrics, overview, status};
 use super::settings::users::{self, UserRoute};
-use super::settings::{import, targets, values};
+use super::settings::{forget, import, targets, values};
 use super::sql::{analyze, statements, watch};
 use crate::auth::Needed::{self, All};
 use crate::auth::Permission::{
@@ -100,7 +100,17 @@ impl Route {
     pub(super) fn works_on_files(&self) -> bool {
         self.is_load()
             || self.method == Post && matches!(self.path, Exact("/db/delta" | "/db/mirror"))
-            || self.permission == All(&[Backup]) && self.path.text().starts_with("/db/archive")
+            || matches!(self.path, Exact("/db/archive" | "/db/archive/state"))
+            || self.path == Exact("/db/archive/preview")
+    }
+
+    /// Whether it heeds the parameters `at` and `before`.
+    pub(super) fn takes_moment(&self) -> bool {
+        matches!(
+            self.path,
+            Prefix("/db/query" | "/db/backup")
+                | Exact("/db/archive/state" | "/db/archive/query" | "/db/archive/restore")
+        )
     }
 }
 
@@ -170,6 +180,9 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Exact("/db/archive/restore"), All(&[Backup, Load]), states::restore, Some(Stat::Loads), Some(JSON)),
     route(Post, Exact("/db/archive/preview"), All(&[Backup]), revert::preview, None, Some(JSON)),
     route(Post, Exact("/db/archive/revert"), All(&[Backup, Load]), revert::revert, Some(Stat::Loads), Some(JSON)),
+    route(Post, Exact("/db/archive/diff"), All(&[Backup]), diff::diff, None, Some(JSON)),
+    route(Post, Exact("/db/archive/keys"), All(&[Backup]), keys::same_rows, None, Some(JSON)),
+    route(Post, Exact("/db/archive/forget"), SETTINGS, forget::forget, None, Some(JSON)),
     route(Post, Exact("/db/inspect"), All(&[Load]), inspect::inspect, None, Some(JSON)),
     route(Post, Exact("/reap"), All(&[Snapshot]), members::reap, Some(Stat::UserReaps), Some(JSON)),
     route(Delete, Prefix("/remove"), All(&[Remove]), members::remove, None, None),

@@ -125,6 +125,7 @@ impl ScratchGuard {
         let scratch = Arc::clone(&self.scratch);
         let room = Room { folder: scratch.folder.clone(), reserve: scratch.reserve() };
         fs::remove_dir_all(&room.folder).ok();
+        drop(os::make_room(&scratch.directory, scratch.reserve()));
         if scratch.is_short() {
             return Err(scratch.no_space());
         }

@@ -12,12 +12,10 @@ use serde_json::Value;
 use crate::node::{Handle, ReadError};
 use crate::os;
 use crate::restore::index::ClockSetback;
+use crate::util::clock_steps::ClockSteps;
 
 /// Timeout for a majority to confirm this node's leadership.
 const CONFIRM_MAX: Duration = Duration::from_secs(10);
-
-/// A smaller step back is not a clock's: two threads stamp entries just before they are appended.
-pub(super) const SETBACK_MIN_MS: i64 = 1000;
 
 /// The other nodes of the cluster, for targets that keep their catalogue with the nodes.
 pub trait Peers: Send + Sync {
@@ -54,13 +52,10 @@ pub(crate) fn confirm_lead(node: &Handle) -> Result<u64, NotLeading> {
     })
 }
 
-/// The times that the clock has shown since its last step, in milliseconds since 1970.
+/// The readings of the clock, and the last entry at the latest one.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClockWatch {
-    first: i64,
-    last: i64,
-    /// When it showed `last`, and the last entry by then.
-    at: Instant,
+    steps: ClockSteps,
     entry: u64,
 }
 
@@ -71,20 +66,14 @@ impl ClockWatch {
     }
 
     const fn new(time: i64, at: Instant, entry: u64) -> Self {
-        Self { first: time, last: time, at, entry }
+        Self { steps: ClockSteps::new(time, at), entry }
     }
 
     /// Records the next reading of the clock. Returns the times that it will show again.
     pub(super) fn observe(&mut self, now: Self) -> Option<ClockSetback> {
-        let passed = os::milliseconds(now.at.saturating_duration_since(self.at));
-        let expected = self.last.saturating_add(passed);
-        let before = std::mem::replace(self, now);
-        if expected.abs_diff(now.last) <= SETBACK_MIN_MS.unsigned_abs() {
-            self.first = before.first;
-            return None;
-        }
-        let to = now.last.max(before.first);
-        (to < expected).then_some(ClockSetback { entry: before.entry + 1, from: expected, to })
+        let entry = std::mem::replace(&mut self.entry, now.entry) + 1;
+        let times = self.steps.observe(now.steps).filter(|times| !times.is_empty())?;
+        Some(ClockSetback { entry, from: times.end, to: times.start })
     }
 }
 

@@ -383,7 +383,7 @@ fn prove(
     os::yield_priority();
     let data = scratch.parent().unwrap_or(scratch);
     let local = |error: io::Error| ArchiveError::Local(format!("{}: {error}", data.display()));
-    let free = os::free_bytes(data).map_err(local)?;
+    let free = os::make_room(data, needed).map_err(local)?;
     if free < needed {
         return Err(local(io::Error::other(format!("{needed} bytes must be free, {free} are"))));
     }

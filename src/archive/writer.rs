@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
-use super::cluster::{SETBACK_MIN_MS, confirm_lead};
+use super::cluster::confirm_lead;
 use super::error::ArchiveWriteError;
 use super::expiry;
 use super::timeline_lookup::TimelineLookup;
@@ -24,6 +24,7 @@ use crate::restore::index::{
 use crate::restore::log_file::{self, FileDefect, LogFileSummary, ZSTD_LEVEL, is_load, time_of};
 use crate::restore::store::{ArchiveDamage, ArchiveError, ArchiveStore};
 use crate::storage::Entry;
+use crate::util::clock_steps::SETBACK_MIN_MS;
 use crate::util::stop::Stop;
 use crate::{memory, os};
 

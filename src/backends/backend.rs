@@ -31,6 +31,9 @@ pub(crate) trait StorageBackend: Send + Sync {
         true
     }
 
+    /// Lets the local past give way, if the target is on the node's own disk.
+    fn make_room(&self, _needed: u64) {}
+
     /// Free space, if known.
     fn free_bytes(&self) -> Option<u64> {
         None

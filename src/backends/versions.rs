@@ -163,6 +163,10 @@ impl StorageBackend for VersionedBackend {
         !self.is_append_only && self.backend.can_remove()
     }
 
+    fn make_room(&self, needed: u64) {
+        self.backend.make_room(needed);
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         self.backend.free_bytes()
     }

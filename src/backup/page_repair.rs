@@ -146,7 +146,7 @@ fn repair_pages(
     mut wanted: Vec<u32>,
 ) -> Vec<u32> {
     let needed = os::folder_bytes(&node.folder().join("db")).saturating_mul(FREE_SPACE_FACTOR);
-    let failures = if os::free_bytes(node.folder()).is_ok_and(|free| free < needed) {
+    let failures = if os::make_room(node.folder(), needed).is_ok_and(|free| free < needed) {
         vec![ArchiveError::Local(format!("that needs {needed} free bytes on the disk"))]
     } else {
         let locations: Vec<_> = board.targets().iter().map(|it| it.plan.location()).collect();

@@ -181,12 +181,13 @@ impl BackupRunner {
         stored_bytes: Option<u64>,
         bytes: u64,
     ) -> Result<(), BackupError> {
-        let Some(free) = self.target.backend.free_bytes() else { return Ok(()) };
         // Estimate the size from the previous backup, if that used the same compression.
         let alike =
             catalogue.newest().filter(|newest| newest.packed == self.plan.compression.name());
         let guess = alike.map_or(0, |newest| newest.stored_bytes.min(bytes));
         let needed = stored_bytes.unwrap_or(guess).saturating_add(self.plan.min_free);
+        self.target.backend.make_room(needed);
+        let Some(free) = self.target.backend.free_bytes() else { return Ok(()) };
         if free < needed {
             return Err(BackupError::NoSpaceAtTarget { needed, free });
         }

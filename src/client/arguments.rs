@@ -67,7 +67,7 @@ pub(super) enum Command {
     Backup(backup::BackupCommand),
     /// Write the database as SQL text
     Dump(backup::DumpCommand),
-    /// Atomically replace the database with a SQLite file, or run a dump
+    /// Atomically replace the database with a SQLite file or a past state, or run a dump
     Restore(restore::RestoreCommand),
     /// Replace the database of a single node with a SQLite file
     Boot(restore::BootCommand),
@@ -75,7 +75,7 @@ pub(super) enum Command {
     Undo(restore::UndoCommand),
     /// Take back one entry of the history, and keep all later writes
     Revert(revert::RevertCommand),
-    /// Compare two databases: files, or the live one
+    /// Compare two databases: files, past states, or the live one
     Diff(diff::DiffCommand),
     /// Print the node's status
     Status(node::StatusCommand),

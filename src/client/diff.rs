@@ -1,24 +1,26 @@
 //! `diff`: how two databases differ, as text, JSON or SQL.
 
-use std::io::{self, Write};
-use std::path::PathBuf;
+use std::io::Write;
+use std::path::{Path, PathBuf};
 
-use serde_json::{Value, json};
-
+use super::connection::{CallBody, ClientCall, ServerResponse, SideEffect, TimeoutPolicy};
 use super::failure::Failure;
-use super::local::LocalDatabase;
-use super::point_in_time::ArchiveOptions;
-use super::screen;
+use super::local::{COPY_BYTES, LIVE, LocalDatabase, OnBrokenIndex, RESPONSE_TIMEOUT};
+use super::point_in_time::{ArchiveOptions, FoundState};
 use super::session::Session;
-use crate::db::diff::{Change, Comparison, Counts, DiffError, Difference, Number, Tally};
+use crate::db::diff::{Comparison, DiffError};
+use crate::restore::Moment;
+
+pub(super) use crate::db::diff::report::{json, write};
 
 /// Help text below the options.
 const DETAILS: &str = "\
 A and B are each a SQLite file, a dump, or the word live for the database of the cluster. A file may
-be packed with gzip or zstd. at:TIME and before:ENTRY are moments of the archive of --from.
+be packed with gzip or zstd. at:TIME and before:ENTRY are past states of the cluster, or of --from.
 The exit status is 0 whether or not they differ.
 
   quorlite diff monday.db live
+  quorlite diff at:10:42 live
   quorlite diff old.db new.db --sql --table users
 
 More: quorlite help compare";
@@ -47,8 +49,12 @@ pub(super) struct DiffCommand {
 
 impl DiffCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let old = LocalDatabase::named(&self.old, &self.origin, session)?;
-        let new = LocalDatabase::named(&self.new, &self.origin, session)?;
+        let old = DiffSide::named(&self.old, &self.origin, session)?;
+        let new = DiffSide::named(&self.new, &self.origin, session)?;
+        if let Some(response) = self.ask_node([&old, &new], session)? {
+            return self.print(response, session);
+        }
+        let (old, new) = (old.open(session)?, new.open(session)?);
         let waiting = session.terminal.spinner("comparing");
         let comparison = Comparison::exact([&old.path, &new.path], &self.tables)
             .map_err(|error| failure(error, &format!("{} or {}", old.name, new.name)))?;
@@ -63,6 +69,93 @@ impl DiffCommand {
             write(&comparison, &mut session.output)?;
         }
         Ok(())
+    }
+
+    /// Lets the leader compare, which needs no download. `None` if its local past lacks a side.
+    fn ask_node(
+        &self,
+        sides: [&DiffSide<'_>; 2],
+        session: &mut Session,
+    ) -> Result<Option<ServerResponse>, Failure> {
+        let [Some(old), Some(new)] = sides.map(DiffSide::name_on_node) else { return Ok(None) };
+        // Only a moment has shown that the server is a quorlited.
+        if old == LIVE && new == LIVE {
+            return Ok(None);
+        }
+        let _waiting = session.terminal.spinner("the node compares");
+        let asked =
+            serde_json::json!({ "old": old, "new": new, "tables": self.tables, "sql": self.sql });
+        let body = asked.to_string().into_bytes();
+        let call = ClientCall::post("db/archive/diff", CallBody::Json(&body), SideEffect::None)
+            .with_timeout(TimeoutPolicy::Transfer(RESPONSE_TIMEOUT));
+        let response = session.client.send(call)?;
+        if response.status == 409 { Ok(None) } else { response.successful().map(Some) }
+    }
+
+    fn print(&self, response: ServerResponse, session: &mut Session) -> Result<(), Failure> {
+        if self.sql {
+            let (mut read, mut buffer) = (response.into_source(), vec![0; COPY_BYTES]);
+            while let count @ 1.. = read(&mut buffer)? {
+                session.output.write_all(&buffer[..count])?;
+            }
+            return Ok(());
+        }
+        let answer = response.json()?;
+        let text = answer["text"].as_str().ok_or_else(Failure::not_of_this_api)?;
+        if self.json {
+            writeln!(session.output, "{}", answer["diff"])?;
+        } else if answer["diff"]["equal"] == true {
+            session.terminal.remark("no differences");
+        } else {
+            session.output.write_all(text.as_bytes())?;
+        }
+        Ok(())
+    }
+}
+
+/// One of the two databases.
+enum DiffSide<'a> {
+    Live,
+    Past(FoundState),
+    File(&'a Path),
+}
+
+impl<'a> DiffSide<'a> {
+    /// Reads a command-line argument: `live`, `at:TIME`, `before:ENTRY`, or a file.
+    fn named(
+        argument: &'a Path,
+        origin: &ArchiveOptions,
+        session: &mut Session,
+    ) -> Result<Self, Failure> {
+        if argument.as_os_str() == LIVE {
+            return Ok(Self::Live);
+        }
+        let moment = match argument.to_str().and_then(|text| text.split_once(':')) {
+            Some(("at", time)) => Moment::parse(time),
+            Some(("before", entry)) => entry.parse().map(Moment::Before).map_err(|_| {
+                format!("\"{entry}\" is no entry: quorlite history lists their numbers")
+            }),
+            _ => return Ok(Self::File(argument)),
+        };
+        FoundState::locate(origin, moment.map_err(Failure::usage)?, session).map(Self::Past)
+    }
+
+    fn name_on_node(&self) -> Option<String> {
+        match self {
+            Self::Live => Some(LIVE.to_owned()),
+            Self::Past(FoundState::Node(state)) => {
+                Some(format!("before:{}", state.point.entry.saturating_add(1)))
+            }
+            Self::Past(FoundState::Archive(_)) | Self::File(_) => None,
+        }
+    }
+
+    fn open(&self, session: &mut Session) -> Result<LocalDatabase, Failure> {
+        match self {
+            Self::Live => LocalDatabase::live(session),
+            Self::Past(state) => state.open(session),
+            Self::File(path) => LocalDatabase::verified(path, OnBrokenIndex::Reindex, session),
+        }
     }
 }
 
@@ -82,93 +175,4 @@ pub(super) fn failure(error: DiffError, place: &str) -> Failure {
     Failure::refused(format!(
         "{error} in {place}; \"quorlite restore --dry-run FILE\" lists the tables of a file"
     ))
-}
-
-/// Prints the differences for a reader.
-pub(super) fn write(comparison: &Comparison, out: &mut dyn Write) -> io::Result<()> {
-    for difference in &comparison.differences {
-        let Difference { kind, name, old_sql, new_sql, rows, counter } = difference;
-        writeln!(out, "{kind} {}: {}", visible(name), difference.change().word())?;
-        if let (Change::Redefined, Some(old), Some(new)) = (difference.change(), old_sql, new_sql) {
-            write_definitions(old, new, out)?;
-        }
-        for (verb, tally) in rows.iter().flat_map(tallies).filter(|(_, tally)| tally.rows > 0) {
-            let noun = if tally.rows == 1 { "row" } else { "rows" };
-            let more = (tally.rows > tally.keys.len() as u64).then_some("...");
-            let keys: Vec<&str> = tally.keys.iter().map(String::as_str).chain(more).collect();
-            let keys = visible(&keys.join(", "));
-            writeln!(out, "  {} {noun} {verb}: {keys}", tally.rows)?;
-        }
-        if counter.old != counter.new {
-            writeln!(out, "  AUTOINCREMENT: {} -> {}", counter.old, counter.new)?;
-        }
-    }
-    for (pragma, Number { old, new }) in &comparison.pragmas {
-        writeln!(out, "{pragma}: {old} -> {new}")?;
-    }
-    Ok(())
-}
-
-/// Prints both definitions of an element. Lines that differ show their invisible characters.
-fn write_definitions(old: &str, new: &str, out: &mut dyn Write) -> io::Result<()> {
-    for (sign, own, other) in [('-', old, new), ('+', new, old)] {
-        let mut others = other.split('\n');
-        for line in own.split('\n') {
-            if others.next() == Some(line) {
-                writeln!(out, "  {sign} {}", line.trim_end())?;
-            } else {
-                writeln!(out, "  {sign} {}", visible(line))?;
-            }
-        }
-    }
-    if old.replace("\r\n", "\n") == new.replace("\r\n", "\n") {
-        writeln!(out, "  the definitions differ only in their line ends")?;
-    } else if old.split_whitespace().eq(new.split_whitespace()) {
-        writeln!(out, "  the definitions differ only in white space")?;
-    }
-    Ok(())
-}
-
-/// Escapes what a reader would not see, so that different texts look different.
-fn visible(text: &str) -> String {
-    let inner = text.trim_end_matches(' ');
-    let blanks = "\\u{20}".repeat(text.len() - inner.len());
-    screen::escaped(inner.into(), |letter| letter == '\\' || is_invisible(letter)).into_owned()
-        + &blanks
-}
-
-fn is_invisible(letter: char) -> bool {
-    // A letter with a separate accent looks like the accented letter.
-    let is_accent = matches!(letter, '\u{300}'..='\u{36f}');
-    let is_format = matches!(letter, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}'
-        | '\u{2060}'..='\u{206f}' | '\u{fe00}'..='\u{fe0f}' | '\u{feff}');
-    is_accent || is_format || letter.is_control() || (letter.is_whitespace() && letter != ' ')
-}
-
-pub(super) fn json(comparison: &Comparison) -> Value {
-    let number = |Number { old, new }| (old != new).then(|| json!({ "old": old, "new": new }));
-    let rows = |counts: &Counts| -> Value {
-        let described = |tally: &Tally| json!({ "count": tally.rows, "first_keys": tally.keys });
-        tallies(counts).into_iter().map(|(verb, tally)| (verb, described(tally))).collect()
-    };
-    let differences = comparison.differences.iter().map(|difference| {
-        json!({
-            "type": difference.kind,
-            "name": difference.name,
-            "change": difference.change().word(),
-            "sql": { "old": difference.old_sql, "new": difference.new_sql },
-            "rows": difference.rows.as_ref().map(rows),
-            "autoincrement": number(difference.counter),
-        })
-    });
-    let pragmas = comparison.pragmas.iter().map(|&(pragma, values)| (pragma, number(values)));
-    json!({
-        "equal": comparison.is_empty(),
-        "differences": differences.collect::<Value>(),
-        "pragmas": pragmas.collect::<Value>(),
-    })
-}
-
-fn tallies(counts: &Counts) -> [(&'static str, &Tally); 3] {
-    [("added", &counts.added), ("removed", &counts.removed), ("changed", &counts.changed)]
 }

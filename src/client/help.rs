@@ -80,7 +80,7 @@ fn statuses_and_pages(heading: &Style) -> String {
          {heading}Pages of the manual{heading:#} (quorlite help TOPIC; help COMMAND explains a \
          command), the guides first:\n{}",
         statuses.concat(),
-        manual::topics().trim_start_matches(" Guides\n").trim_end()
+        manual::topics().replace(" Guides\n", "").replace(" Reference\n", "").trim_end()
     )
 }
 

@@ -9,7 +9,9 @@ use super::failure::{Failure, Status};
 use super::point_in_time::ArchiveOptions;
 use super::session::Session;
 use super::terminal::warn;
+use super::{forget, live_cluster};
 use crate::command::history::{LEFT_OUT, RepeatFilter, TRUNCATED, has_changed, is_partial};
+use crate::db::part::own_comment;
 use crate::restore::{Archive, Moment, local_time, parse_time};
 
 /// Characters of a statement that a line shows. `--json` shows all.
@@ -21,10 +23,13 @@ const SHARED_MAX: usize = 8;
 /// Marks a request that is listed although the part that the log keeps does not match.
 const MAY_MATCH: &str = "-- may match: the log keeps only the beginning of this request:";
 
+/// The leader goes on in the local past of the member that reaches furthest back.
+const OF_MEMBERS: &str = "db/history?leader&";
+
 /// Help text below the options.
 const DETAILS: &str = "\
-A node knows the recent entries, and an archive the older ones. To get the state before a statement,
-give its entry to --before of query or restore. See: quorlite help archive
+The nodes know up to a week by default, and an archive the older entries. Give an entry to revert,
+or to --before of query or restore. See: quorlite help archive
 
 Example: quorlite history --table users --since 1h";
 
@@ -46,6 +51,12 @@ pub(super) struct HistoryCommand {
     /// Print one JSON object a line
     #[arg(long)]
     json: bool,
+    /// Remove the local past of all members, with the deleted data in it
+    #[arg(long, conflicts_with_all = ["table", "grep", "since", "limit", "from", "timeline"])]
+    forget: bool,
+    /// With --forget: do not ask for confirmation
+    #[arg(short, long, requires = "forget")]
+    yes: bool,
     #[command(flatten)]
     origin: ArchiveOptions,
     /// Whether a search has passed a write whose parameters it could not see.
@@ -57,33 +68,71 @@ pub(super) struct HistoryCommand {
 
 impl HistoryCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        if self.origin.is_given() {
+        if self.forget {
+            if !self.yes {
+                forget::confirm(session)?;
+            }
+            forget::run(self.json, session)
+        } else if self.origin.is_given() {
             self.read_archive(&self.origin.open(Moment::Latest, session)?, None, 0, session)
         } else {
             self.ask_node(session)
         }
     }
 
+    /// Begins with the node's own history, which needs no leader.
     fn ask_node(&self, session: &mut Session) -> Result<(), Failure> {
-        let (mut printed, mut next) = (0, 0);
-        loop {
-            let page = session.client.fetch(&format!("db/history?index={next}"))?;
-            let changes = page["changes"].as_array().ok_or_else(Failure::not_of_this_api)?;
-            for entry in changes.chunk_by(|one, other| one["entry"] == other["entry"]) {
-                if !self.take_entry(entry, &mut printed, session)? {
-                    return Ok(());
-                }
+        let (mut printed, mut route) = (0, "db/history?");
+        let mut page = session.client.fetch("db/history?index=0")?;
+        let next = loop {
+            let next = page["next"].as_u64().unwrap_or(0);
+            if !self.take_page(&page, &mut printed, session)? || next == 0 {
+                return Ok(());
             }
-            next = page["next"].as_u64().unwrap_or(0);
-            if page["more"] != true {
-                break;
+            let has_more = page["more"] == true;
+            if !has_more && std::mem::replace(&mut route, OF_MEMBERS) == OF_MEMBERS {
+                break next;
             }
-        }
-        if next > 0 && ArchiveOptions::is_in_environment() {
+            page = match session.client.fetch(&format!("{route}index={next}")) {
+                Err(_) if !has_more => break next,
+                older => older?,
+            };
+        };
+        if ArchiveOptions::is_in_environment() {
             if let Some(archive) = self.origin.open_live(session)? {
                 return self.read_archive(&archive, Some(next), printed, session);
             }
             warn("the archive of QUORLITE_ARCHIVE is not known to be this cluster's");
+        }
+        self.ask_for_archive(next, printed, session)
+    }
+
+    /// Lists the statements from entry `next` backwards, if the leader can read its archive.
+    fn ask_for_archive(
+        &self,
+        mut next: u64,
+        mut printed: u64,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        let (mut is_whole, first) = (true, next);
+        while next > 0 {
+            let mut page = match live_cluster::archive_page(next, &mut session.client) {
+                Ok(page) if page["timeline"].is_string() && page["locked"].is_null() => page,
+                Err(failure) if next != first => return Err(failure),
+                Ok(_) | Err(_) => break,
+            };
+            for change in page["changes"].as_array_mut().into_iter().flatten() {
+                if let Some(Ok(parsed)) = change["parameters"].as_str().map(str::parse) {
+                    change["parameters"] = parsed;
+                }
+            }
+            let goes_on = self.take_page(&page, &mut printed, session)?;
+            session.output.flush()?;
+            for why in page["gaps"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+                is_whole = false;
+                warn(format_args!("the history is not complete: {why}"));
+            }
+            next = if goes_on { page["next"].as_u64().unwrap_or(0) } else { 0 };
         }
         if next > 0 {
             session.output.flush()?;
@@ -91,7 +140,23 @@ impl HistoryCommand {
                 "the node no longer has the entries up to {next}; --from CONFIG reads an archive"
             ));
         }
-        Ok(())
+        if is_whole { Ok(()) } else { Err(Failure::silent(Status::BadFile)) }
+    }
+
+    /// Prints the wanted statements of a node's answer. Returns whether older ones may be wanted.
+    fn take_page(
+        &self,
+        page: &Value,
+        printed: &mut u64,
+        session: &mut Session,
+    ) -> Result<bool, Failure> {
+        let changes = page["changes"].as_array().ok_or_else(Failure::not_of_this_api)?;
+        for entry in changes.chunk_by(|one, other| one["entry"] == other["entry"]) {
+            if !self.take_entry(entry, printed, session)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Lists the statements from entry `last` backwards.
@@ -202,6 +267,7 @@ impl HistoryCommand {
         let unknown = if change["failed"] == true { "failed" } else { "-" };
         let rows = change["rows"].as_u64().map_or(unknown.to_owned(), |rows| rows.to_string());
         let (entry, user) = (change["entry"].to_string(), change["user"].as_str());
+        let text = own_comment(sql).map_or(text, str::to_owned);
         let marked = format!("{MAY_MATCH} {}", text.trim_end_matches(TRUNCATED));
         let mut text = short(if matches { &text } else { &marked });
         if !has_changed(change) {

@@ -12,6 +12,17 @@ pub(super) fn archive_page(entry: u64, client: &mut Client) -> Result<Value, Fai
     client.fetch(&format!("db/archive?index={entry}"))
 }
 
+/// The statements of one entry, as far as the cluster can list them.
+pub(super) fn changes_of(entry: u64, client: &mut Client) -> Vec<Value> {
+    let recent = client.fetch(&format!("db/history?leader&index={entry}"));
+    let page = match recent {
+        Ok(page) if page["next"] != entry => page,
+        Ok(_) | Err(_) => archive_page(entry, client).unwrap_or_default(),
+    };
+    let changes = page["changes"].as_array().into_iter().flatten();
+    changes.filter(|change| change["entry"] == entry).cloned().collect()
+}
+
 /// Whether a page comes from the cluster that writes this timeline.
 pub(super) fn writes_timeline(archive_page: &Value, archive: &Archive) -> bool {
     // Older servers do not name their timeline, but its first millisecond tells it from others.

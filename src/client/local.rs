@@ -9,26 +9,25 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::connection::{ClientCall, TimeoutPolicy};
+use super::connection::{ClientCall, ServerResponse, TimeoutPolicy};
 use super::decrypt;
 use super::failure::Failure;
 use super::inspect::{self, VerifiedFile};
 use super::interrupt::TempPath;
-use super::point_in_time::{ArchiveOptions, PastState};
+use super::point_in_time::PastState;
 use super::session::Session;
 use super::sidecar::Sidecar;
 use super::terminal::{Terminal, warn};
 use crate::db::load;
-use crate::restore::Moment;
 use crate::util::streams;
 
 /// The argument that means the cluster's database. A file of this name is `./live`.
-const LIVE: &str = "live";
+pub(super) const LIVE: &str = "live";
 
 /// How long a server may take to begin a backup. rqlite first writes all of it to its disk.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
 
-const COPY_BYTES: usize = 256 << 10;
+pub(super) const COPY_BYTES: usize = 256 << 10;
 
 /// A closed SQLite file.
 pub(super) struct LocalDatabase {
@@ -40,25 +39,6 @@ pub(super) struct LocalDatabase {
 }
 
 impl LocalDatabase {
-    /// Opens a command-line argument: `live`, `at:TIME`, `before:ENTRY`, or a file.
-    pub(super) fn named(
-        argument: &Path,
-        origin: &ArchiveOptions,
-        session: &mut Session,
-    ) -> Result<LocalDatabase, Failure> {
-        if argument.as_os_str() == LIVE {
-            return LocalDatabase::live(session);
-        }
-        let moment = match argument.to_str().and_then(|text| text.split_once(':')) {
-            Some(("at", time)) => Moment::parse(time),
-            Some(("before", entry)) => entry.parse().map(Moment::Before).map_err(|_| {
-                format!("\"{entry}\" is no entry: quorlite history lists their numbers")
-            }),
-            _ => return LocalDatabase::verified(argument, OnBrokenIndex::Reindex, session),
-        };
-        LocalDatabase::past(&origin.locate(moment.map_err(Failure::usage)?, session)?)
-    }
-
     /// Builds a state of an archive, or finds it in the cache.
     pub(super) fn past(state: &PastState) -> Result<LocalDatabase, Failure> {
         let (path, scratch) = state.cached()?;
@@ -105,9 +85,19 @@ impl LocalDatabase {
     pub(super) fn live(session: &mut Session) -> Result<LocalDatabase, Failure> {
         let call =
             ClientCall::get("db/backup").with_timeout(TimeoutPolicy::Transfer(RESPONSE_TIMEOUT));
-        let mut response = session.client.send(call)?.successful()?;
-        let (mut file, copy) = inspect::make_scratch(&inspect::scratch_folder())?;
-        let progress = session.terminal.progress("copying", response.length());
+        let response = session.client.send(call)?.successful()?;
+        LocalDatabase::received(response, LIVE, &inspect::scratch_folder(), session.terminal)
+    }
+
+    /// Copies the body of a response into a temporary file within `folder`.
+    pub(super) fn received(
+        mut response: ServerResponse,
+        name: &str,
+        folder: &Path,
+        terminal: Terminal,
+    ) -> Result<LocalDatabase, Failure> {
+        let (mut file, copy) = inspect::make_scratch(folder)?;
+        let progress = terminal.progress("copying", response.length());
         let (mut reader, mut buffer) = (response.reader(), vec![0; COPY_BYTES]);
         let cut = |error| {
             let text = format!("the copy of the database was cut short: {error}; try again");
@@ -118,8 +108,7 @@ impl LocalDatabase {
             progress.add(count as u64);
         }
         drop(progress);
-        let mut local =
-            LocalDatabase::of(inspect::check_header(LIVE, copy.path(), session.terminal)?);
+        let mut local = LocalDatabase::of(inspect::check_header(name, copy.path(), terminal)?);
         local.scratch.push(copy);
         Ok(local)
     }
@@ -140,6 +129,9 @@ fn refuse_stream(path: &Path) -> Result<(), Failure> {
 
 /// The failure for a temporary file that cannot be written.
 pub(super) fn unwritable(file: &TempPath, error: &io::Error) -> Failure {
+    if !file.path().starts_with(inspect::scratch_folder()) {
+        return Failure::unwritable(file.path(), error);
+    }
     let path = file.path().display();
     Failure::local_file(format!("cannot write {path}: {error}; set TMPDIR to a folder with room"))
 }

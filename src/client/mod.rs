@@ -35,8 +35,9 @@
 //! | `revert`         | revert                                                |
 //! | `diff`           | diff                                                  |
 //! | `history`        | history                                               |
+//! | `forget`         | history --forget                                      |
 //! | `parts`          | cuts a long response into parts as it arrives         |
-//! | `point_in_time`  | rebuilds a past state from backups and their archive  |
+//! | `point_in_time`  | gets a past state from the cluster or from an archive |
 //! | `live_cluster`   | what the live cluster knows about an archive          |
 //! | `local`          | a backup or the live database as a plain SQLite file  |
 //! | `node`           | the commands that inspect and manage nodes            |
@@ -59,6 +60,7 @@ mod connection;
 mod decrypt;
 mod diff;
 mod failure;
+mod forget;
 mod help;
 mod history;
 mod hrana;

@@ -8,6 +8,8 @@ use std::borrow::Cow;
 use std::fmt;
 use std::io::{self, BufWriter, IsTerminal, Write};
 
+pub(super) use crate::text::escaped;
+
 /// Switches to red.
 pub(super) const RED: &str = "\u{fdd1}";
 /// Switches to cyan.
@@ -77,22 +79,6 @@ impl<W: Write> Write for Screen<W> {
 /// Escapes a message for any destination, because logs are also read on terminals.
 pub(super) fn message(what: impl fmt::Display) -> String {
     escaped(what.to_string().into(), is_control_code).into_owned()
-}
-
-/// Escapes the characters that match `is_one`.
-pub(super) fn escaped(text: Cow<'_, str>, is_one: fn(char) -> bool) -> Cow<'_, str> {
-    if !text.contains(is_one) {
-        return text;
-    }
-    let mut escaped = String::with_capacity(text.len() + 8);
-    for letter in text.chars() {
-        if is_one(letter) {
-            escaped.extend(letter.escape_default());
-        } else {
-            escaped.push(letter);
-        }
-    }
-    escaped.into()
 }
 
 /// Reads backslash escapes. A letter that `meanings` lacks stands for itself.

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use serde_json::{Deserializer, Value, json};
 
-use super::pages::{Asked, split_user};
+use super::pages::{Asked, split_json, split_user};
 use super::{Command, HEAD_LENGTH, Work};
 
 /// Stands for the statements behind the part of a request that an entry keeps.
@@ -83,6 +83,7 @@ pub(crate) fn by_request(index: u64, body: &[u8]) -> Vec<Vec<Value>> {
     for Asked { payload, outcomes } in &requests {
         let mut changes = all.push_mut(Vec::new());
         let (payload, user) = split_user(payload);
+        let (payload, summary) = split_json(payload);
         // A transaction ends at its first failure.
         let run = if outcomes.is_empty() { usize::MAX } else { outcomes.len() };
         let (statements, boundaries) = statements(payload);
@@ -94,12 +95,22 @@ pub(crate) fn by_request(index: u64, body: &[u8]) -> Vec<Vec<Value>> {
             let mut change = json!({
                 "entry": index,
                 "unix_ms": stamp.unix_milliseconds,
-                "user": user.map(String::from_utf8_lossy),
+                "user": user.filter(|name| !name.is_empty()).map(String::from_utf8_lossy),
                 "rows": rows,
                 "failed": outcomes.get(position) == Some(&None),
                 "sql": sql,
                 "parameters": parameters,
             });
+            // A failure behind the cut may have undone the statements before it.
+            if sql.ends_with(TRUNCATED)
+                && !succeeded.contains(&false)
+                && let Some(rest) = summarized(summary, position)
+            {
+                change["rest"] = rest;
+            }
+            if user.is_some_and(<[u8]>::is_empty) {
+                change["by_client"] = json!(true);
+            }
             if is_redacted {
                 change["left_out"] = json!(true);
             }
@@ -124,6 +135,14 @@ pub(crate) fn by_request(index: u64, body: &[u8]) -> Vec<Vec<Value>> {
         }
     }
     all
+}
+
+/// The different statements of a request from the text at `position` on, without their values.
+fn summarized(summary: &[u8], position: usize) -> Option<Value> {
+    let summary: Value = serde_json::from_slice(summary.get(1..)?).ok()?;
+    let is_behind = |one: &&Value| one[0].as_u64() >= Some(position as u64) && one[1] != "";
+    let rest = summary[1].as_array()?.iter().filter(is_behind).map(|one| one[1].clone());
+    (summary[0].as_u64()? <= position as u64).then(|| rest.collect())
 }
 
 /// Whether a request has a write that was acknowledged.

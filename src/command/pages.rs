@@ -29,6 +29,10 @@ const FLAG_CHANGES: u8 = 32;
 /// Requests are truncated to this length. They are only informational; the pages hold the data.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 
+/// Stands between the JSON of a truncated request and the summary of its statements. JSON holds no
+/// such byte.
+pub(crate) const SUMMARY_MARK: u8 = 1;
+
 /// Where the changes of an entry are.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Changes {
@@ -55,6 +59,19 @@ pub struct Pages {
     pub changes: Changes,
 }
 
+impl Pages {
+    /// The parts of its entry's `body` that make the same entry with empty changes.
+    pub(crate) fn without_changes<'b>(&self, body: &'b [u8]) -> [&'b [u8]; 3] {
+        const EMPTY: &[u8] = &0_u32.to_le_bytes();
+        match &self.changes {
+            Changes::Here(range) if !body.is_empty() => {
+                [&body[..range.start - EMPTY.len()], EMPTY, &body[range.end..]]
+            }
+            Changes::Here(_) | Changes::InBody(_) => [body, &[], &[]],
+        }
+    }
+}
+
 /// A request and its results.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Asked {
@@ -71,10 +88,11 @@ impl Asked {
     /// The recorded part of a request holds no more statements than this.
     pub(crate) const OUTCOMES_MAX: usize = REQUEST_BYTES_MAX / 4;
 
-    /// The part of a payload that an entry records.
-    pub(crate) fn recorded(payload: &[u8]) -> Vec<u8> {
+    /// The part of a payload that an entry records, with the `summary` of one that is too long.
+    pub(crate) fn recorded(payload: &[u8], summary: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
         let (json, user) = payload.split_at(split_user(payload).0.len());
-        [&json[..json.len().min(REQUEST_BYTES_MAX)], user].concat()
+        let summary = if json.len() > REQUEST_BYTES_MAX { summary() } else { Vec::new() };
+        [&json[..json.len().min(REQUEST_BYTES_MAX)], &summary, user].concat()
     }
 
     /// About the bytes that a request takes in an entry.
@@ -125,11 +143,11 @@ impl PagesEntry<'_> {
             Err(sha256) => bytes.extend(hex::sha256(sha256).expect("it is a SHA-256")),
         }
         for request in self.requests {
-            let (json, user) = request.payload.split_at(split_user(&request.payload).0.len());
+            let (json, rest) = split_json(&request.payload);
             let json = &json[..json.len().min(REQUEST_BYTES_MAX)];
-            put_length(&mut bytes, json.len() + user.len());
+            put_length(&mut bytes, json.len() + rest.len());
             bytes.extend_from_slice(json);
-            bytes.extend_from_slice(user);
+            bytes.extend_from_slice(rest);
             put_length(&mut bytes, request.outcomes.len());
             for rows in &request.outcomes {
                 let rows = rows.map_or(-1, |rows| i64::try_from(rows).unwrap_or(i64::MAX));
@@ -150,6 +168,11 @@ pub fn with_user(json: &[u8], user: &[u8]) -> Vec<u8> {
 pub fn split_user(payload: &[u8]) -> (&[u8], Option<&[u8]>) {
     memchr::memchr(0, payload)
         .map_or((payload, None), |at| (&payload[..at], Some(&payload[at + 1..])))
+}
+
+/// Splits a recorded request into its JSON and all that follows: its summary and its sender.
+pub(crate) fn split_json(payload: &[u8]) -> (&[u8], &[u8]) {
+    payload.split_at(memchr::memchr2(0, SUMMARY_MARK, payload).unwrap_or(payload.len()))
 }
 
 fn put_length(bytes: &mut Vec<u8>, length: usize) {

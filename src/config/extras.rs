@@ -74,7 +74,9 @@ mod tests {
     #[test]
     fn a_setting_has_the_default_of_its_flag() {
         let flags = FlagValues::default();
-        for setting in Setting::ALL.iter().filter(|it| **it != Setting::SESSION_FOREIGN_KEYS) {
+        let has_flag =
+            |it: &&Setting| **it != Setting::SESSION_FOREIGN_KEYS && !it.name.starts_with("past-");
+        for setting in Setting::ALL.iter().filter(has_flag) {
             assert_eq!(
                 as_setting(&flags.all[setting.name]),
                 setting.default_value(),

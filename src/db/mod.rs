@@ -19,6 +19,9 @@
 //! | `state_machine` | applies log entries, using the modules below |
 //! | `write_back/` | flushes and checkpoints, in slices between entries |
 //! | `sizes` | the disk space that the database uses |
+//! | `state_pages` | one state of a database, as its pages |
+//! | `virtual_file/` | shows such a state to SQLite under a path |
+//! | `changed_rows/` | the rows in which two states differ, from their changed pages |
 //! | `sql/` | SQL as text: tokens, what statements do, the pragmas |
 //! | `run/` | running SQL on a connection: authorizer, VFS, limits, results, faults |
 //! | `write/` | requests and scripts in the draft; changed pages into the cache and the WAL |
@@ -30,6 +33,7 @@
 //! | `query/` | the pool of read connections |
 //! | `files/` | mark, WAL, page checksums, healing, checkpoints, recovery |
 //! | `export/` | snapshots and backup formats |
+//! | `past/` | the undo log, and the earlier states that it gives |
 //! | `schema/` | the tables, keys and triggers of a file |
 //! | `diff/` | the differences between two files, and their SQL |
 //! | `revert/` | the SQL that reverts one entry, or restores tables |
@@ -53,6 +57,7 @@
 
 mod cache;
 pub mod capture;
+mod changed_rows;
 mod check;
 pub mod diff;
 mod export;
@@ -62,6 +67,7 @@ pub(crate) mod fuzz;
 pub(crate) mod keys;
 mod legacy;
 pub(crate) mod locks;
+pub(crate) mod past;
 mod query;
 pub(crate) mod revert;
 mod run;
@@ -70,6 +76,8 @@ pub(crate) mod session;
 mod sizes;
 mod sql;
 pub mod state_machine;
+pub(crate) mod state_pages;
+pub(crate) mod virtual_file;
 mod write;
 mod write_back;
 
@@ -88,5 +96,5 @@ pub(crate) use run::{effects, extensions, heap, session_step};
 pub(crate) use sql::{class, nesting, pragmas};
 pub use sql::{incomplete, lexer, part, scan, splitter};
 pub use write::{apply, drafting};
-pub(crate) use write::{calls, idempotency, mirror, redact};
+pub(crate) use write::{calls, idempotency, mirror, redact, summary};
 pub(crate) use write_back::WriteBackGoal;

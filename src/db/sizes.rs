@@ -100,7 +100,7 @@ impl StateMachine {
         move |database_bytes| {
             let main = mark::Stamp::of(&database).map_or(u64::MAX, |main| main.bytes);
             let needed = database_bytes.saturating_sub(main).saturating_sub(freeable_bytes);
-            match os::free_bytes(&database) {
+            match os::make_room(&database, needed) {
                 Ok(free) if free < needed => Err(Fault::disk_full(&format!(
                     "the next checkpoint would need {needed} bytes, and {free} would be free"
                 ))),
@@ -114,7 +114,7 @@ impl StateMachine {
     /// After pending growth, it may use half of the free space above `free_bytes_min`, because new
     /// data goes to the WAL first. It also gets some of that reserve, as deletes can add pages.
     pub fn bytes_max(&mut self, free_bytes_min: u64) -> Option<u64> {
-        let free = os::free_bytes(self.marked.folder()).ok()?;
+        let free = os::free_bytes(self.marked.folder()).ok()?.saturating_add(self.past.log.bytes());
         let (bytes, main) = self.sizes()?;
         let free = free.saturating_sub(bytes.saturating_sub(main));
         // Below the limit, more growth would take the space that writes to freed pages need.

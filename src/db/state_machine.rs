@@ -19,6 +19,7 @@ use super::files::mark::Standing;
 use super::files::page_sums::SnapshotVerifier;
 use super::files::recovery::{self, RecoveryError};
 use super::files::replace::{self, ReplaceError};
+use super::past::recorder::UndoRecorder;
 use super::query::readers::Readers;
 use super::run::connection::{self, Pragmas};
 use super::run::fault::{Fault, FaultKind};
@@ -62,6 +63,7 @@ pub struct StateMachine {
     /// The committed database.
     pub(super) base: BaseDatabase,
     pub(super) write_back: WriteBack,
+    pub(super) past: UndoRecorder,
     /// The draft in which SQL runs, created on demand.
     pub(super) drafting: Option<OpenDraft>,
     /// The changes that drafts capture.
@@ -99,6 +101,7 @@ impl StateMachine {
         Ok(Self {
             base,
             write_back: WriteBack::default(),
+            past: UndoRecorder::default(),
             drafting: None,
             capture_options: None,
             marked,
@@ -157,7 +160,12 @@ impl StateMachine {
         // All nodes now have identical files, so a new chain can start.
         after.chain = Some(ChainChecksum::begun_by(after.applied).0);
         let old = self.checkpoint(UNDO_TIMEOUT)?;
-        match replace::replace(&mut self.marked, Some(&old), file, after.clone()) {
+        self.record_load(file, &after);
+        let replaced = replace::replace(&mut self.marked, Some(&old), file, after.clone());
+        if replaced.is_err() && self.past.is_on() {
+            self.settle_past();
+        }
+        match replaced {
             Ok(path) => self.switch_to(&path, after).map(Ok),
             Err(ReplaceError::Unusable(error)) => Ok(Err(error)),
             Err(error) => Err(error.fault()),
@@ -175,6 +183,8 @@ impl StateMachine {
     /// Unless the fault needs a restart, the old database is in place and the caller may retry.
     pub fn install(&mut self, file: &Path, standing: Standing) -> Result<(), Fault> {
         self.finish_write_back()?;
+        // A repair at the same entry keeps the past.
+        self.save_past();
         let path = replace::replace(&mut self.marked, None, file, standing.clone())
             .map_err(|error| error.fault())?;
         self.switch_to(&path, standing)
@@ -188,6 +198,7 @@ impl StateMachine {
             .map_err(|fault| Fault { needs_restart: true, ..fault })?;
         self.readers.switch_to(path, Some(base.cache.clone()));
         self.base = base;
+        self.settle_past();
         self.readers.set_foreign_keys(self.standing.settings.foreign_keys);
         Ok(())
     }
@@ -226,6 +237,8 @@ impl StateMachine {
     pub fn pin(&mut self, connection: Unpinned) -> Result<Snapshot, Fault> {
         let connection = connection.to(&self.marked.database())?;
         let verifier = self.verifier()?;
+        // The local past is read from a snapshot.
+        self.past.end_block();
         let pinned = connection.pin(self.standing.applied, &self.pins)?;
         Ok(pinned.with_checksums(verifier, self.standing.clone()))
     }
@@ -324,7 +337,15 @@ impl StateMachine {
         );
     }
 
+    /// Passes an entry that holds no pages.
     pub(super) fn advance(&mut self, id: EntryId, stamp: Option<Stamp>, changes: bool) {
+        self.stand_at(id, stamp, changes);
+        self.past.begin_entries(self.standing.clock);
+        self.past.note_entry(&self.standing, None);
+        self.settle_past();
+    }
+
+    pub(super) fn stand_at(&mut self, id: EntryId, stamp: Option<Stamp>, changes: bool) {
         self.standing.applied = id;
         if changes {
             self.standing.note_change(id, stamp.map_or(0, |stamp| stamp.seed));

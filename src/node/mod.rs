@@ -117,7 +117,7 @@ pub(crate) use directory::forget::{EMPTY_BYTES_MAX, may_write};
 pub(crate) use directory::tests::settings as test_settings;
 pub use directory::{StartError, forget::forget};
 pub use handle::Handle;
-pub(crate) use handle::backups::is_strong_tag;
+pub(crate) use handle::backups::{EarlierState, is_strong_tag};
 pub(crate) use handle::cluster_state::StateError;
 pub use handle::liveness::{Dead, Pulse};
 pub(crate) use handle::mirror::MirrorSteps;

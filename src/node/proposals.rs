@@ -87,6 +87,8 @@ const ABANDONED_AFTER: Duration = Duration::from_millis(100);
 /// The conditions under which a queued write is dropped instead of run.
 #[derive(Clone, Default)]
 pub(crate) struct WriteOptions {
+    /// The name that the log keeps with a script. A batch has it in its payload.
+    pub(crate) script_sender: Option<String>,
     /// The request is dropped if it still waits to run then.
     pub(crate) begin_by: Option<Instant>,
     /// When the request arrived, and whether its client has gone.
@@ -161,7 +163,8 @@ impl WriterRequest {
     }
 
     pub(super) fn user(&self) -> Option<String> {
-        let recorded = || split_user(&self.payload).1.map(|it| String::from_utf8_lossy(it).into());
+        let name = split_user(&self.payload).1.filter(|name| !name.is_empty());
+        let recorded = || name.map(|it| String::from_utf8_lossy(it).into());
         self.session_request()
             .map_or_else(recorded, |session_request| session_request.token.sender.user.clone())
     }
@@ -324,6 +327,7 @@ impl SharedState {
         if allowance == Allowance::Usual
             && self.consensus.is_leading()
             && let Some(why) = self.writer.disk_space().refusal(bytes)
+            && self.writer.disk_space_without_past().refusal(bytes).is_some()
         {
             stats::add(Stat::NoRoom, 1);
             return Err(ProposeError::NoRoom(why));

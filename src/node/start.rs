@@ -28,6 +28,7 @@ use super::settings::{BoxSettings, Capture, ClusterSettings, Settings};
 use super::shared::SharedState;
 use super::writer::Writer;
 use super::{clocks, maintenance, page_source, scrub};
+use crate::db::past::{self, UndoLog};
 use crate::db::readers::Readers;
 use crate::db::work::Interrupter;
 use crate::os;
@@ -219,6 +220,7 @@ fn run(directory: DataDirectory, settings: &Settings) -> Result<Node, StartError
         move || Some(shared.upgrade()?.consensus.with_raft(|view| view.membership.clone()));
     let peers = page_source::peers(&settings.cluster, &settings.raft_address, members);
     handle.inner.readers.healer().set_source(Some(peers));
+    os::offer_room(&settings.directory, Arc::<UndoLog>::downgrade(&handle.undo_log()));
     let (ends, writer_ended) = bounded(0);
     let consensus = move || consensus.run();
     let writer = move || {
@@ -313,6 +315,7 @@ pub(super) fn assemble<T>(
     let machine = &mut directory.machine;
     let (readers, interrupter) = (machine.readers(), machine.interrupter());
     share_with_reads(&readers, &channels.shared);
+    channels.shared.writer.undo_log.set(machine.open_past(settings.directory.join(past::FOLDER)));
     let backups = BackupTracker::new(machine.pins());
     let writer_pragmas = machine.pragmas().map_err(start_error)?;
     channels.shared.writer.cluster_state.set(machine.standing().cluster_state());

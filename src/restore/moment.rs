@@ -5,11 +5,18 @@ use std::fmt;
 use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Span, Timestamp};
+use serde_json::{Value, json};
 
 use crate::os;
 
 /// Digits of a Unix time since 2001. A shorter number may be meant as an entry or a date.
 const UNIX_DIGITS: usize = 10;
+
+/// Names the state in a response. Without it, a node may have ignored the moment of the request.
+pub(crate) const MOMENT_HEADER: &str = "X-QUORLITE-MOMENT";
+
+/// Names the oldest state in the refusal of an older one.
+pub(crate) const OLDEST_HEADER: &str = "X-QUORLITE-OLDEST";
 
 /// The state of the database that a user asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +62,35 @@ impl Moment {
     /// Like [`Self::parse`], with a typed error.
     pub(crate) fn read(text: &str) -> Result<Self, TimeError> {
         if text == "latest" { Ok(Self::Latest) } else { read_time(text).map(Self::At) }
+    }
+}
+
+impl Point {
+    /// Whether the `moment` is this state or a later one.
+    pub(crate) fn reaches(self, moment: Moment) -> bool {
+        match moment {
+            Moment::Latest => true,
+            Moment::At(time) => self.time <= time,
+            Moment::Before(entry) => self.entry < entry,
+        }
+    }
+
+    pub(crate) fn to_json(self) -> Value {
+        json!({ "entry": self.entry, "unix_ms": self.time })
+    }
+
+    pub(crate) fn from_json(value: &Value) -> Option<Self> {
+        Some(Self { entry: value["entry"].as_u64()?, time: value["unix_ms"].as_i64()? })
+    }
+
+    pub(crate) fn to_header(self) -> String {
+        format!("entry={}, unix_ms={}", self.entry, self.time)
+    }
+
+    /// Reads [`MOMENT_HEADER`] or [`OLDEST_HEADER`].
+    pub(crate) fn from_header(value: &str) -> Option<Self> {
+        let field = |name: &str| value.split(',').find_map(|it| it.trim().strip_prefix(name));
+        Some(Self { entry: field("entry=")?.parse().ok()?, time: field("unix_ms=")?.parse().ok()? })
     }
 }
 

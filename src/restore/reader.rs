@@ -11,10 +11,8 @@ use super::store::{ArchiveDamage, ArchiveError, ArchiveStore, OrDamage};
 use super::takeover::SuccessorTimeline;
 use crate::os;
 use crate::storage::Entry;
+use crate::util::clock_steps::SKEW_MAX_MS;
 use crate::util::stop::Stop;
-
-/// An entry that is further ahead of this machine's clock was dated by a wrong clock.
-const SKEW_MAX_MS: i64 = 600_000;
 
 /// One timeline of an archive, as it was when it was opened.
 #[derive(Clone)]

@@ -186,7 +186,7 @@ impl Archive {
         // A body goes into the WAL, and from there into the database.
         let needed =
             reserve.saturating_add(2 * body + replay.machine().wal().map_err(local)?.to_copy);
-        let free = os::free_bytes(scratch)?;
+        let free = os::make_room(scratch, needed)?;
         if free < needed { Err(local(LoadError::NoSpace { free, needed })) } else { Ok(()) }
     }
 

@@ -4,9 +4,11 @@
 //! each snapshot hold the whole state. A restore leaves it alone, and no backup or archive has it.
 //! This module does no I/O. Each kind of [`Record`] is defined where it is used.
 
+mod forgotten;
 mod named;
 mod state;
 
+pub(crate) use forgotten::ForgottenPast;
 pub(crate) use named::{CDC_OFF, ClusterValue, NamedValues, Setting, SettingValues};
 pub(crate) use state::{
     ClusterState, LOCK_KINDS, Record, STATE_BYTES_MAX, SharedClusterState, StateChange,

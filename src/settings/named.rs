@@ -22,6 +22,7 @@ enum SettingKind {
     /// A duration. Zero means never, or no limit.
     Time,
     Bytes,
+    Percent,
     /// An object with the fields of `-cdc-config`, which may hold secrets.
     Endpoint,
 }
@@ -53,6 +54,9 @@ settings! {
     QUERY_TIMEOUT = "db-query-timeout", Time, "10m";
     WRITE_TIMEOUT = "db-write-timeout", Time, "0s";
     NO_PARAMETERS = "history-no-parameters", Switch, "false";
+    PAST_DISK_PERCENT = "past-disk-percent", Percent, "5";
+    PAST_KEEP = "past-keep", Time, "7d";
+    PAST_BYTES = "past-size-max", Bytes, "256M";
     REAP_VOTERS = "raft-reap-node-timeout", Time, "0s";
     REAP_REPLICAS = "raft-reap-read-only-node-timeout", Time, "0s";
     RECURSIVE_TRIGGERS = "recursive-triggers", Switch, "false";
@@ -91,6 +95,7 @@ impl Setting {
         let text = given.as_str().map_or_else(|| given.to_string(), str::to_owned);
         let (value, wanted) = match self.kind {
             SettingKind::Switch => (switch(&text).map(Value::from), "true or false"),
+            SettingKind::Time if text == "off" => return self.parse(&json!("0s")),
             SettingKind::Time => {
                 let days = text.strip_suffix('d').and_then(|days| days.parse::<u32>().ok());
                 let text = days.map_or(text, |days| format!("{}h", u64::from(days) * 24));
@@ -101,6 +106,10 @@ impl Setting {
             SettingKind::Bytes => {
                 let short = text.strip_suffix("iB").or(text.strip_suffix('B')).unwrap_or(&text);
                 (size::parse(short).map(Value::from), "a size such as 64K, or 0")
+            }
+            SettingKind::Percent => {
+                let number = text.strip_suffix('%').unwrap_or(&text).parse::<u8>().ok();
+                (number.filter(|it| *it <= 100).map(Value::from), "a whole number from 0 to 100")
             }
             SettingKind::Endpoint if given.is_object() || text == CDC_OFF => {
                 return Ok(given.clone());

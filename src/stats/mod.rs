@@ -52,6 +52,18 @@ pub(crate) fn timed_write<T, E>(write: impl FnOnce() -> Result<T, E>) -> Result<
     })
 }
 
+/// Bytes written to the undo log. It belongs to the group [`WRITTEN`], and is not in the table
+/// for the same reason as `WRITES`.
+static WRITTEN_PAST: AtomicU64 = AtomicU64::new(0);
+
+pub(crate) fn add_written_past(bytes: u64) {
+    WRITTEN_PAST.fetch_add(bytes, Ordering::Relaxed);
+}
+
+pub(crate) fn written_past() -> u64 {
+    WRITTEN_PAST.load(Ordering::Relaxed)
+}
+
 /// Sets a gauge.
 pub fn set(stat: Stat, value: u64) {
     COUNTERS[stat as usize].store(value, Ordering::Relaxed);

@@ -229,10 +229,10 @@ impl IncomingTransfers {
     ) -> Result<Arc<Mutex<PartialTransfer>>, InboundError> {
         let to_come = partials.bodies.values().chain(partials.snapshot.iter().map(|(_, it)| it));
         let to_come: u64 = to_come.map(to_come_of).sum();
-        let free = os::free_bytes(self.folder.folder()).map_err(|error| {
+        let needed = bytes.saturating_add(to_come).saturating_add(SPACE_RESERVE);
+        let free = os::make_room(self.folder.folder(), needed).map_err(|error| {
             InboundError::new(500, format!("cannot check the disk space: {error}"))
         })?;
-        let needed = bytes.saturating_add(to_come).saturating_add(SPACE_RESERVE);
         if needed > free {
             let text = format!(
                 "no room for {bytes} bytes: {free} are free, and {} are reserved for other writes",

@@ -88,6 +88,10 @@ fn a_box_that_was_off_goes_on_with_the_archive() {
     for route in ["/readyz?backup_max_age=1h&backup_target=2", "/db/archive"] {
         eventually(route, WAIT_MAX, || (third.get(route).status() == 200).then_some(()));
     }
+    eventually("the archive can be read", WAIT_MAX, || {
+        let page: Value = serde_json::from_str(&third.try_get("/db/archive")?).ok()?;
+        page["timeline"].is_string().then_some(())
+    });
 }
 
 #[test]
@@ -95,8 +99,9 @@ fn a_target_outlives_a_restore_and_a_crash_and_leaves_no_trace() {
     let (target, mut node) = (TestTarget::new(), Server::fresh());
     node.execute(&["CREATE TABLE t (v)"]);
     let answers = |node: &Server| {
-        let routes = ["/backups", "/db/archive", "/readyz?backup_max_age=1h"];
-        (status(node), routes.map(|route| node.get(route).text()))
+        let routes = ["/backups", "/readyz?backup_max_age=1h"];
+        let timelines = node.get("/db/archive").json()["timelines"].take();
+        (status(node), timelines, routes.map(|route| node.get(route).text()))
     };
     let (before, copy) = (answers(&node), target.beside("copy.db"));
     works(&node, &["backup", "-o", copy.to_str().unwrap()], "");

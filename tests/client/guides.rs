@@ -123,9 +123,10 @@ fn rescue(what: &str, command: &str) {
     // The machine whose disk is lost holds the target of this test, so it must outlast the command.
     let mut lost = None;
     let expected = match what {
-        "a wrong statement" | "rows are gone; no archive" => "1,2,3,9",
-        "a table is wrong; no archive" => "1,2,3",
-        "all is wrong since some time" | "all is wrong; no archive" => "1,2,3",
+        "your last write was wrong" => "1,3",
+        "a wrong statement" | "rows were deleted long ago" => "1,2,3,9",
+        "a table went wrong long ago" => "1,2,3",
+        "all is wrong since some time" | "all went wrong long ago" => "1,2,3",
         "the wrong file was restored" => {
             incident.mend("restore FILE", &entry);
             "1,3,9"

@@ -24,6 +24,9 @@ const COLUMNS_MAX: usize = 80;
 /// The day that examples show.
 const DAY: &str = "20261121";
 
+/// The time that examples show for an entry.
+const TIME: &str = "2026-11-21 10:42:00.000+00:00";
+
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
@@ -241,6 +244,12 @@ pub(super) fn run(server: &Server, typed: &str) -> String {
     printed = printed.replace(&address, "127.0.0.1:4001");
     let mut steady = String::new();
     for line in printed.lines() {
+        if let Some((start, time)) = line.rsplit_once(" of ")
+            && time.parse::<jiff::Timestamp>().is_ok()
+        {
+            steady.push_str(&format!("{start} of {TIME}\n"));
+            continue;
+        }
         // Normalize the duration at the end of the line, which varies between runs.
         let is_timed = |mark: &&&str| line.contains(**mark);
         let mark = ["verified, ", " bytes in "].iter().find(is_timed);

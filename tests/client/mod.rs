@@ -22,6 +22,8 @@ pub(crate) mod program;
 mod pty;
 mod restore;
 #[cfg(test)]
+mod revert;
+#[cfg(test)]
 mod sessions;
 #[cfg(test)]
 mod settings;

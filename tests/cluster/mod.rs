@@ -36,7 +36,11 @@ mod loads;
 pub(crate) mod logs;
 mod machines;
 mod members;
+#[cfg(test)]
+mod moments;
 mod partitions;
+#[cfg(test)]
+mod past;
 #[cfg(test)]
 mod recipes;
 mod roles;

@@ -37,7 +37,7 @@ fn with_users(everybody: &[&str]) -> Server {
     })
 }
 
-/// Starts a server with an archive, and deletes its two customers. Returns that entry.
+/// Starts a server with only an archive, and deletes its two customers. Returns that entry.
 fn after_an_accident(options: Options) -> (Server, u64) {
     let server = configured(options, "-auto-backup", |server| {
         let folder = server.scratch().join("archive");
@@ -45,11 +45,17 @@ fn after_an_accident(options: Options) -> (Server, u64) {
         let sub = json!({"dir": folder, "name": "app.db.gz"});
         json!({"type": "file", "sub": sub, "interval": "24h", "timestamp": true, "log": "100ms"})
     });
+    turn_past_off(&server);
     await_archive(&server, 0);
     server.execute(&["CREATE TABLE customers (name)"]);
     server.execute(&["INSERT INTO customers VALUES ('fiona'), ('declan')"]);
     let entry = archived(&server, &json!(["DELETE FROM customers"]));
     (server, entry)
+}
+
+fn turn_past_off(server: &Server) {
+    let reply = server.post("/settings", &json!({"name": "past-keep", "value": "0"}));
+    assert_eq!(reply.status(), 200, "{}", reply.text());
 }
 
 /// Writes, and returns the entry once the archive has it.

@@ -17,7 +17,7 @@ fn data_is_text_exact_or_visibly_cut() {
         let Some(browser) = Browser::open(&format!("http://{}/", server.http())) else { return };
         browser.sees("Backups: none are taken");
         browser.view("Timeline");
-        browser.sees("This node keeps no archive");
+        browser.sees("No changes yet");
         browser.view("Query");
         browser.run(&format!(
             "CREATE TABLE \"{MARKUP}\" AS {ENDLESS} SELECT '<b>' || i FROM n LIMIT 1e6"
@@ -236,6 +236,42 @@ fn the_timeline_reverts_an_entry() {
         browser.press("All changes");
         browser.press(&format!("Revert entry {entry}"));
         browser.sees("it is back already");
+    });
+}
+
+#[test]
+#[ignore = "needs chromedriver"]
+fn a_phone_looks_back_and_reverts_on_a_node_without_flags() {
+    scenario(|| {
+        let (server, table) = (Server::fresh(), "customers_of_the_northern_region");
+        server.execute(&[
+            &format!("CREATE TABLE {table} (id INTEGER PRIMARY KEY, name)"),
+            &format!("INSERT INTO {table} VALUES (1, 'fiona'), (2, 'declan')"),
+        ]);
+        let mistake = json!([format!("DELETE FROM {table} WHERE id > 1")]);
+        let entry = server.post("/db/execute?raft_index", &mistake).json()["raft_index"].take();
+        server.execute(&[&format!("INSERT INTO {table} (name) VALUES ('ann')")]);
+        let names = || server.value(&format!("SELECT group_concat(name) FROM {table}"));
+        let url = format!("http://{}/console/#timeline", server.http());
+        let Some(browser) = Browser::open(&url) else { return };
+        browser.press(&format!("Revert entry {entry}"));
+        browser.press("Preview with new ids");
+        browser.sees("2 becomes 3");
+        let is_shown = "const frame = document.querySelector('[aria-label=Changes]');
+            return frame.scrollWidth <= frame.clientWidth";
+        assert_eq!(browser.script(is_shown, &[]), true, "all columns are on the screen");
+        browser.press("Revert this entry");
+        browser.press("Take it back");
+        browser.sees("is reverted");
+        assert_eq!(names(), "fiona,declan,ann");
+        browser.press("All changes");
+        browser.press(&format!("Data before entry {entry}"));
+        browser.press("Run");
+        browser.sees("declan");
+        browser.press("Go back to this point");
+        browser.press("Replace the data");
+        browser.sees("The database is back");
+        assert_eq!(names(), "fiona,declan");
     });
 }
 

@@ -34,6 +34,7 @@ fn files_are_guarded_counted_and_revalidated() {
         refused(&server.get(path), 404, "404 page not found");
     }
     assert_eq!(server.get("/debug/vars").json()["http"]["ui"], 6);
+    super::turn_past_off(&server);
     refused(&server.get("/db/archive"), 409, "keeps no archive");
 }
 

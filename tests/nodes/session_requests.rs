@@ -35,7 +35,11 @@ pub(super) struct PolledRequest {
 impl PolledRequest {
     pub(super) fn new(at: usize, session: Session, steps: Vec<SessionStep>) -> Self {
         let request_state = ClientRequestState {
-            sender: SessionClient { user: None, address: ([127, 0, 0, 1], 0).into() },
+            sender: SessionClient {
+                user: None,
+                recorded: None,
+                address: ([127, 0, 0, 1], 0).into(),
+            },
             may_write: true,
             gone: Arc::new(|| false),
             memory_timeout: MemoryTimeout::DEFAULT,

@@ -37,6 +37,7 @@ mod secrets;
 mod small_box;
 mod sqlite;
 mod supervised;
+mod undo_log;
 mod users;
 mod waits;
 #[cfg(test)]

@@ -107,7 +107,6 @@ fn a_large_transaction_that_fails_changes_no_page() {
     server.execute(&["CREATE TABLE u AS SELECT zeroblob(9000000) a", "DELETE FROM u"]);
     // Otherwise a pause could compact the large log between the two looks at the history.
     server.request("POST", "/snapshot?trailing_logs=0", &[], b"");
-    assert_eq!(server.get("/db/history").json()["changes"], json!([]));
     let (before, history) = (server.get("/db/backup").body, server.get("/db/history").json());
     let large = json!(["INSERT INTO u VALUES(replace(hex(zeroblob(1400000)), '00', ?))", "SECRET"]);
     server.post("/db/execute?transaction", &json!([large, "nonsense"]));

@@ -175,6 +175,7 @@ pub(super) const UNSAFE: &[&str] = &[
     "db/locks/virtual_table.rs",
     "db/run/vfs.rs",
     "db/run/checksum_vfs.rs",
+    "db/virtual_file/vfs.rs",
     "db/write/draft/file.rs",
     "db/run/heap.rs",
     "db/run/statement_cache.rs",

@@ -1,17 +1,18 @@
 //! The routes that list the writes to the database, newest first.
 //!
-//! `/db/history` reads only the log. `/db/archive` begins with the leader's log, because the
-//! archive may not have the newest writes yet, and goes on in the archive.
+//! `/db/history` reads the log and the local past. `/db/archive` begins with those of the leader,
+//! because the archive may not have the newest writes yet, and goes on in the archive.
 
 use serde_json::{Value, json};
 
-use super::states::{LOCKED, board};
+use super::source::{self, LOCKED, NO_PAST};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
 use crate::api::params::QueryFlag;
 use crate::api::remote::{ForwardBody, ForwardKind};
+use crate::backup::Board;
 use crate::command::history::{self, is_partial};
-use crate::restore::ArchiveError;
+use crate::restore::{Archive, ArchiveError, Point};
 use crate::util::stop::Stop;
 
 /// A page ends with the entry that gives it this many statements.
@@ -23,19 +24,29 @@ const SEARCHED_MAX: usize = 20_000;
 /// Returns one page, from the entry `index` or the newest one backwards.
 pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
-    let board = board(call.api)?;
-    let archive = board.archive_of(&board.own_timeline()?, &Stop::default())?;
+    let board = source::archives(call);
+    let archive = board.map(|board| board.archive_of(&board.own_timeline()?, &Stop::default()));
+    // A target that does not answer must not hide the local past.
+    let (archive, unread) = match (archive.transpose(), call.node.past_reach()) {
+        (Ok(None), None) if !call.node.undo_log().limits().is_on() => {
+            return Err(ApiError::Text(409, NO_PAST.to_owned()).into());
+        }
+        (Err(why), None) => return Err(why.into()),
+        (Ok(archive), _) => (archive, None),
+        (Err(why), Some(_)) => (None, Some(why.to_string())),
+    };
     let mut page =
         ChangesPage { wanted: call.params.grep.to_lowercase(), ..ChangesPage::default() };
     let mut last = if call.params.index == 0 { u64::MAX } else { call.params.index };
     let (mut is_in_log, mut gaps) = (true, Vec::new());
     while is_in_log && last > 0 && page.next.is_none() {
         let changes;
-        (changes, last, is_in_log) = call.node.history(last).map_err(ApiError::InResults)?;
+        (changes, last, is_in_log) = source::page(call.api, last)?;
         is_in_log &= changes.into_iter().all(|change| page.take(change));
     }
     let mut locked = None;
-    if last > 0 && page.next.is_none() {
+    let goes_on = last > 0 && page.next.is_none();
+    if goes_on && let Some(archive) = &archive {
         let read = archive.statements_from(Some(last), &mut |change| match change {
             Ok(change) => page.take(change),
             Err(why) => {
@@ -46,17 +57,23 @@ pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
         match read {
             // A client that has the key still learns whose timeline this is.
             Err(ArchiveError::Locked(_)) => locked = Some(json!({ "entry": last, "why": LOCKED })),
+            Err(why) if call.node.past_reach().is_some() => gaps.push(why.to_string()),
             read => read?,
         }
+    } else if goes_on {
+        gaps.extend(unread);
     }
-    let oldest = json!({ "entry": archive.first().entry, "unix_ms": archive.first().time });
+    let local = call.node.past_reach().map(Point::from);
+    let oldest = archive.iter().map(Archive::first).chain(local).min_by_key(|it| it.entry);
+    let timelines = board.map(Board::timelines).unwrap_or_default();
     let listed = json!({
         "changes": page.changes,
         "next": page.next,
         "gaps": gaps,
-        "oldest": oldest,
-        "timeline": archive.timeline(),
-        "timelines": board.timelines(),
+        "oldest": oldest.map(Point::to_json),
+        "local_oldest": local.map(Point::to_json),
+        "timeline": timelines.first(),
+        "timelines": timelines,
         "locked": locked,
     });
     Ok(call.served(call.json(&listed)))
@@ -106,7 +123,7 @@ pub(in crate::api) fn history(call: &mut RouteCall<'_, '_>) -> RouteResult {
         call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Small)?;
     }
     let last = if call.params.index == 0 { u64::MAX } else { call.params.index };
-    let (changes, next, has_more) = call.node.history(last).map_err(ApiError::InResults)?;
+    let (changes, next, has_more) = source::page(call.api, last)?;
     let more = has_more && next > 0;
     let page = json!({ "changes": changes, "next": next, "more": more, "lists_unchanged": true });
     Ok(call.served(call.json(&page)))

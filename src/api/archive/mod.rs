@@ -1,5 +1,10 @@
-//! The routes for the history of writes, and for point-in-time recovery from the archive.
+//! The routes for the history of writes, and for the states of the local past and the archive.
 
+pub(super) mod borrowing;
+pub(super) mod diff;
 pub(super) mod history;
+pub(super) mod keys;
+pub(super) mod moments;
 pub(super) mod revert;
+pub(super) mod source;
 pub(super) mod states;

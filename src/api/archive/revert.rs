@@ -1,30 +1,34 @@
-//! `/db/archive/preview` and `/db/archive/revert`: take back one entry, as `quorlite revert` does.
+//! `/db/archive/preview` and `/db/archive/revert`: the leader runs the steps of a revert.
 //!
-//! Both build the states around the entry, and rehearse the script on a copy of the live database.
+//! With `report`, they answer with what `quorlite revert` prints, and a refusal is a part of that.
 
 use std::fs::{self, File};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::states;
-use crate::api::Api;
+use super::source::{self, PastSource};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
-use crate::api::params::QueryFlag;
+use crate::api::params::{Params, QueryFlag};
 use crate::api::remote::{ForwardBody, ForwardKind};
-use crate::api::scratch::{self, ScratchGuard};
-use crate::db::diff::Difference;
+use crate::api::scratch;
+use crate::api::sql::statements::{recorded_sender, writing_user};
+use crate::db::diff::{Counts, DiffError, Difference};
 use crate::db::outcome::StatementResult;
-use crate::db::revert::{RevertError, RevertOptions};
+use crate::db::revert::{RevertError, RevertOptions, RevertTarget};
 use crate::db::upload::Room;
-use crate::node::{Accept, Format};
-use crate::restore::revert::{self, HistoryPage, PlannedRevert, RevertRefusal, RevertRequest};
+use crate::node::{Format, Level};
+use crate::restore::revert::{
+    HistoryPage, LastWrite, PlannedRevert, RefusalKind, RevertFailure, RevertHost, RevertRefusal,
+    RevertReport, RevertSource,
+};
 use crate::restore::{Archive, Moment};
 use crate::util::stop::Stop;
 
-const NO_ENTRY: &str = "name the entry: index=ENTRY";
+const NO_ENTRY: &str = "name the entry: index=ENTRY, or entries=FROM..TO without request. A \
+    preview also takes entries=last";
 
 const SHARED: &str =
     "several requests share it; the parameter request takes back one of them, and force all";
@@ -34,110 +38,199 @@ const OUTDATED: &str = "this is not the entry that was shown, because the cluste
 
 const ABANDONED: &str = "the client hung up before the revert began; nothing was done";
 
-/// An entry that was rehearsed.
-struct RevertDryRun {
-    described: Value,
-    planned: PlannedRevert,
-    /// The file of a script that has worked, or why the entry cannot be taken back.
-    script: Result<PathBuf, RevertError>,
+type NodeResult<T> = Result<T, RevertFailure<ApiError>>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RevertGoal {
+    Preview,
+    Apply,
 }
 
 /// Describes what a revert would do, or why it would be refused.
 pub(in crate::api) fn preview(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
-    let mut guard = call.api.scratch.lock(call.params.timeout())?;
-    let RevertDryRun { mut described, script, .. } = rehearse(call, &mut guard)?;
-    described["can_skip"] = json!(matches!(script, Err(RevertError::Hidden(_))));
-    described["refusal"] = json!(script.err().map(|error| error.to_string()));
-    Ok(call.served(call.json(&described)))
+    Ok(call.served(call.json(&answer(call, RevertGoal::Preview)?)))
 }
 
-/// Takes the entry back, and describes what that did.
+/// Takes the entries back, and describes what that did.
 pub(in crate::api) fn revert(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Transfer)?;
-    Ok(call.served(call.json(&apply(call)?)))
+    Ok(call.served(call.json(&answer(call, RevertGoal::Apply)?)))
 }
 
-fn apply(call: &RouteCall<'_, '_>) -> Result<Value, ApiError> {
-    let (entry, mut guard) = (call.params.index, call.api.scratch.lock(call.params.timeout())?);
-    let RevertDryRun { described, mut planned, script } = rehearse(call, &mut guard)?;
-    if described["shared"] == true && !call.has(QueryFlag::Force) {
-        return Err(refused(entry, SHARED));
+fn answer(call: &RouteCall<'_, '_>, goal: RevertGoal) -> Result<Value, ApiError> {
+    let mut report = RevertReport::default();
+    match run(call, goal, &mut report) {
+        Err(RevertFailure::Refused(RevertRefusal::Script(RevertError::File(error)))) => {
+            return Err(match error {
+                DiffError::Output(why) => scratch::failed(why),
+                why => ApiError::Text(500, format!("cannot rehearse the revert: {why}")),
+            });
+        }
+        done if !call.has(QueryFlag::Report) => return done.map_err(|why| failure(why, &report)),
+        Ok(_) => {}
+        Err(RevertFailure::Refused(why)) => report.refuse(&why),
+        Err(RevertFailure::Host(ApiError::Text(400, why))) => {
+            report.refusal = Some((RefusalKind::Usage, why));
+        }
+        Err(RevertFailure::Host(ApiError::Text(409, why) | ApiError::TooOld(_, why))) => {
+            let why = why.replace("with before=", "with --before ");
+            report.refusal = Some((RefusalKind::OutOfReach, why));
+        }
+        Err(RevertFailure::Host(error)) => return Err(error),
     }
-    let script = script.map_err(|error| refused(entry, &error.to_string()))?;
-    // The rehearsal may have taken long.
-    let (revert, mut archive) = open(call, &Stop::default())?;
-    revert.confirm(&mut planned, &archive, |last| page(call.api, last))?;
-    if call.request.client.is_gone() {
-        return Err(ApiError::NotDone(ABANDONED.to_owned()));
-    }
-    log::info!("reverting entry {entry}");
-    let mut script = File::open(script).map_err(scratch::failed)?;
-    let answer =
-        call.node.load(&mut script, Accept::FileOrText, call.api.settings.apply_timeout)?;
-    if let Some(StatementResult::Failed(why)) = answer.outcomes.first().map(|it| &it.result) {
-        return Err(refused(entry, &RevertError::since_preview(why).to_string()));
-    }
-    let describe = |failure| match failure {
-        ApiError::Text(_, why) | ApiError::NotDone(why) => why,
-        _ => "the history cannot be read".to_owned(),
+    Ok(json!({ "report": report }))
+}
+
+fn run(call: &RouteCall<'_, '_>, goal: RevertGoal, report: &mut RevertReport) -> NodeResult<Value> {
+    let target = find_target(call, goal, report)?;
+    report.target = Some(target);
+    let (tag, stop) = (check_timeline(call)?, Stop::default());
+    let mut guard = call.api.scratch.lock(call.params.timeout())?;
+    let found = source::find(call, Moment::Before(target.first), &stop)?;
+    let only_describes = goal == RevertGoal::Preview && !call.has(QueryFlag::Report);
+    let rehearse = |room: &Room| -> NodeResult<_> {
+        let (folder, reserve) = (room.folder.clone(), room.reserve);
+        let mut source = match found {
+            PastSource::Local(past) => RevertSource::local(past, call.node.clone(), folder.clone()),
+            PastSource::Archive(archive) => RevertSource::archive(archive.leaving(reserve)),
+        };
+        let mut host = NodeRevertHost { call, room: Room { folder, reserve }, files: 0, bytes: 0 };
+        source.check(target, &mut host)?;
+        let options = options(call.params);
+        let mut planned = PlannedRevert::new(target, options, &mut source, &mut host, report)?;
+        if !only_describes && !call.has(QueryFlag::Force) {
+            planned.check_unshared()?;
+        }
+        let script = planned.rehearse(&mut source, &mut host, report);
+        Ok((source, host, planned, script))
     };
-    revert.review(&mut planned, &mut archive, |last| page(call.api, last), describe)?;
-    Ok(described)
-}
-
-/// Opens the archive, if it has the entry and the database was not loaded since.
-fn open(call: &RouteCall<'_, '_>, stop: &Stop) -> Result<(RevertRequest, Archive), ApiError> {
-    let (entry, board) = (call.params.index, states::board(call.api)?);
-    let timeline = board.own_timeline()?;
-    if entry == 0 {
-        return Err(ApiError::Text(400, NO_ENTRY.to_owned()));
-    }
-    let wanted = call.request.header("If-Match");
-    if wanted.is_some_and(|it| it != "*" && it.trim_matches('"') != timeline) {
-        return Err(ApiError::Text(412, OUTDATED.to_owned()));
-    }
-    let mut archive = board.archive_of(&timeline, stop)?;
-    let options = RevertOptions {
-        skip_statements: call.has(QueryFlag::SkipStatements),
-        ..RevertOptions::default()
+    let (mut source, mut host, mut planned, script) =
+        guard.fill(call.gone(), move || stop.set(), |room| Ok(rehearse(room)))??;
+    let refusal = match script {
+        Err(RevertFailure::Refused(RevertRefusal::Script(why)))
+            if only_describes && !matches!(why, RevertError::File(_)) =>
+        {
+            Some(why)
+        }
+        Err(why) => return Err(why),
+        Ok(_) if goal == RevertGoal::Preview => None,
+        Ok(script) => {
+            if call.params.shown.as_ref().is_some_and(|shown| *shown != report.shown) {
+                return Err(RevertRefusal::Outdated.into());
+            }
+            // The rehearsal may have taken long.
+            source.check(target, &mut host)?;
+            log::info!("reverting {target}");
+            planned.apply(&script, &mut source, &mut host, report)?;
+            None
+        }
     };
-    let revert = RevertRequest { entry, request: call.params.request, options };
-    revert.check_archived(&mut archive, 0, |last| page(call.api, last))??;
-    Ok((revert, archive))
+    let PlannedRevert { plan, requests, .. } = &planned;
+    Ok(json!({
+        "entry": target.first,
+        "last_entry": target.last,
+        "tag": tag,
+        "shown": report.shown,
+        "doubt": report.doubt,
+        "request": target.request,
+        "numbers": requests.numbers(),
+        "shared": requests.is_shared(),
+        "requests": requests.lines().lines().map(str::trim).collect::<Value>(),
+        "kept_statements": plan.kept_statements(),
+        "doubtful_statements": plan.uncertain_statements(),
+        "new_ids": plan.new_ids(),
+        "changes": plan.preview.differences.iter().map(describe).collect::<Value>(),
+        "pragmas": plan.preview.pragmas.iter().map(|(name, _)| *name).collect::<Value>(),
+        "can_skip": matches!(refusal, Some(RevertError::Hidden(_))),
+        "refusal": refusal.map(|why| why.to_string()),
+    }))
 }
 
-fn page(api: &Api, last: u64) -> Result<HistoryPage, ApiError> {
-    api.node.history(last).map_err(ApiError::NotDone)
+fn find_target(
+    call: &RouteCall<'_, '_>,
+    goal: RevertGoal,
+    report: &mut RevertReport,
+) -> NodeResult<RevertTarget> {
+    let request = call.params.request;
+    let named = match (call.params.entries.as_deref(), call.params.index) {
+        (Some("last"), 0) if goal == RevertGoal::Preview && request.is_none() => {
+            // A new leader may not have applied the last writes yet.
+            let wait_max = call.api.settings.apply_timeout;
+            call.node.await_leader(Level::Linearizable, wait_max).map_err(ApiError::from)?;
+            let user = writing_user(call);
+            let found = LastWrite::find(user.as_deref(), |last| source::page(call.api, last))?;
+            report.doubt = found.doubt;
+            let target = found.target?;
+            report.choice = found.choice;
+            return Ok(target);
+        }
+        (Some(text), 0) => RevertTarget::parse(text),
+        (None, entry @ 1..) => Some(RevertTarget::entry(entry, None)),
+        _ => None,
+    };
+    match named {
+        Some(named) if request.is_none() || !named.is_range() => {
+            Ok(RevertTarget { request, ..named })
+        }
+        _ => Err(ApiError::Text(400, NO_ENTRY.to_owned()).into()),
+    }
+}
+
+/// Returns the tag of the timeline in which the entries are numbered, unless another is wanted.
+fn check_timeline(call: &RouteCall<'_, '_>) -> Result<String, ApiError> {
+    let local = source::local_timeline(call.api);
+    let archived = source::archives(call).and_then(|board| board.own_timeline().ok());
+    let wanted = call.request.header("If-Match").map(|it| it.trim_matches('"'));
+    if [None, Some("*"), Some(&local), archived.as_deref()].contains(&wanted) {
+        Ok(archived.unwrap_or(local))
+    } else {
+        Err(ApiError::Text(412, OUTDATED.to_owned()))
+    }
+}
+
+fn options(params: &Params) -> RevertOptions {
+    RevertOptions {
+        same_rows: params.has(QueryFlag::SameRows),
+        trusted: params.trusted.clone(),
+        same_columns: params.has(QueryFlag::SameColumns),
+        keep_columns: params.has(QueryFlag::KeepColumns),
+        keep_computed: params.has(QueryFlag::KeepComputed),
+        skip_rows: params.has(QueryFlag::SkipRows),
+        skip_statements: params.has(QueryFlag::SkipStatements),
+        reset_columns: params.has(QueryFlag::ResetColumns),
+        new_ids: params.has(QueryFlag::NewIds),
+        drop_edits: params.has(QueryFlag::DropEdits),
+    }
 }
 
 /// Makes the files of a revert in the node's scratch folder.
-struct NodeRevertHost<'s> {
-    api: &'s Api,
-    room: &'s Room,
-    archive: &'s Archive,
+struct NodeRevertHost<'s, 'a, 'c> {
+    call: &'s RouteCall<'a, 'c>,
+    room: Room,
     files: u32,
-    /// The size of the last database. The next file may be as large.
+    /// The size of the last database that was copied. The next file may be as large.
     bytes: u64,
 }
 
-impl revert::RevertHost for NodeRevertHost<'_> {
+impl RevertHost for NodeRevertHost<'_, '_, '_> {
     type Error = ApiError;
 
     fn page(&mut self, last: u64) -> Result<HistoryPage, ApiError> {
-        page(self.api, last)
+        self.call.node.history(last).map_err(ApiError::NotDone)
     }
 
-    fn state(&mut self, entry: u64) -> Result<PathBuf, ApiError> {
+    fn rebuild(&mut self, archive: &Archive, entry: u64) -> Result<PathBuf, ApiError> {
+        archive.locate_confirmed(Moment::Before(entry + 1), |_, _| false)?;
         let folder = self.scratch()?;
         fs::create_dir(&folder).map_err(scratch::failed)?;
-        let state = self.archive.build(entry, &folder, &mut drop)?;
+        let state = archive.build(entry, &folder, &mut drop)?;
         self.bytes = fs::metadata(&state).map_err(scratch::failed)?.len();
         Ok(state)
     }
 
-    fn live(&mut self) -> Result<PathBuf, ApiError> {
-        let mut live = self.api.node.backup(&Format::Binary, false)?;
+    fn copy_live(&mut self) -> Result<PathBuf, ApiError> {
+        let mut live = self.call.node.backup(&Format::Binary, false)?;
         self.bytes = live.length.unwrap_or(0);
         let copy = self.scratch()?;
         let copied = File::create(&copy).and_then(|mut file| io::copy(&mut live.source, &mut file));
@@ -145,7 +238,7 @@ impl revert::RevertHost for NodeRevertHost<'_> {
     }
 
     fn scratch(&mut self) -> Result<PathBuf, ApiError> {
-        let Room { folder, reserve, .. } = self.room;
+        let Room { folder, reserve, .. } = &self.room;
         let free = crate::os::free_bytes(folder).map_err(scratch::failed)?;
         if free < reserve.saturating_add(self.bytes) {
             return Err(scratch::no_space(folder, *reserve));
@@ -153,67 +246,62 @@ impl revert::RevertHost for NodeRevertHost<'_> {
         self.files += 1;
         Ok(folder.join(self.files.to_string()))
     }
-}
 
-fn rehearse(call: &RouteCall<'_, '_>, guard: &mut ScratchGuard) -> Result<RevertDryRun, ApiError> {
-    let (entry, stop) = (call.params.index, Stop::default());
-    let (revert, archive) = open(call, &stop)?;
-    archive.locate_confirmed(Moment::Before(entry), |_, _| false)?;
-    let work = |room: &Room| {
-        let archive = &archive.leaving(room.reserve);
-        let mut host = NodeRevertHost { api: call.api, room, archive, files: 0, bytes: 0 };
-        let mut planned = revert.plan(archive, &mut host)?;
-        let script = match revert.dry_run(&mut planned, archive, &mut host)? {
-            Err(error @ RevertError::File(_)) => return Err(RevertRefusal::Script(error).into()),
-            tried => tried,
-        };
-        let PlannedRevert { plan, requests, .. } = &planned;
-        let described = json!({
-            "entry": entry,
-            "tag": archive.timeline(),
-            "request": call.params.request,
-            "numbers": requests.numbers(),
-            "shared": requests.is_shared(),
-            "requests": requests.lines().lines().map(str::trim).collect::<Value>(),
-            "kept_statements": plan.kept_statements(),
-            "doubtful_statements": plan.uncertain_statements(),
-            "changes": plan.preview.differences.iter().map(describe).collect::<Value>(),
-            "pragmas": plan.preview.pragmas.iter().map(|(name, _)| *name).collect::<Value>(),
-        });
-        Ok(RevertDryRun { described, planned, script })
-    };
-    guard.fill(call.gone(), move || stop.set(), work)
-}
+    fn apply(&mut self, script: &Path) -> NodeResult<Option<u64>> {
+        let RouteCall { api, node, request, .. } = self.call;
+        if request.client.is_gone() {
+            return Err(ApiError::NotDone(ABANDONED.to_owned()).into());
+        }
+        let mut script = File::open(script).map_err(scratch::failed)?;
+        let sender = recorded_sender(self.call, writing_user(self.call));
+        let answer = node.load_as(&mut script, api.settings.apply_timeout, sender);
+        let answer = answer.map_err(ApiError::from)?;
+        match answer.outcomes.first().map(|it| &it.result) {
+            Some(StatementResult::Failed(why)) => Err(RevertError::since_preview(why).into()),
+            _ => Ok(Some(answer.index)),
+        }
+    }
 
-fn describe(difference: &Difference) -> Value {
-    let change = difference.change().word();
-    let rows = difference.rows.as_ref().map(|rows| {
-        json!({ "added": rows.added.rows, "removed": rows.removed.rows, "changed": rows.changed.rows })
-    });
-    json!({ "type": difference.kind, "name": difference.name, "change": change, "rows": rows })
-}
-
-impl From<RevertRefusal> for ApiError {
-    fn from(refusal: RevertRefusal) -> Self {
-        match refusal {
-            RevertRefusal::Script(RevertError::File(why)) => {
-                Self::Text(500, format!("cannot rehearse the revert: {why}"))
-            }
-            RevertRefusal::Behind { .. }
-            | RevertRefusal::NoEntry { .. }
-            | RevertRefusal::NoRequest(_) => {
-                Self::Text(400, format!("{refusal}; nothing was done, so try again"))
-            }
-            RevertRefusal::Overtaken(_) | RevertRefusal::Unchecked(..) => {
-                Self::Text(500, refusal.to_string())
-            }
-            refusal => {
-                Self::Text(409, format!("nothing was changed; cannot revert the entry: {refusal}"))
-            }
+    fn describe(error: ApiError) -> String {
+        match error {
+            ApiError::Text(_, why) | ApiError::NotDone(why) => why,
+            _ => "the history cannot be read".to_owned(),
         }
     }
 }
 
-fn refused(entry: u64, why: &str) -> ApiError {
-    ApiError::Text(409, format!("nothing was changed; cannot revert entry {entry}: {why}"))
+fn describe(difference: &Difference) -> Value {
+    let change = difference.change().word();
+    let rows = difference.rows.as_ref().map(|Counts { added, removed, changed }| {
+        json!({ "added": added.rows, "removed": removed.rows, "changed": changed.rows })
+    });
+    json!({ "type": difference.kind, "name": difference.name, "change": change, "rows": rows })
+}
+
+fn failure(failure: RevertFailure<ApiError>, report: &RevertReport) -> ApiError {
+    let refusal = match failure {
+        RevertFailure::Refused(refusal) => refusal,
+        RevertFailure::Host(error) => return error,
+    };
+    let why = match refusal {
+        RevertRefusal::Shared(_) => SHARED.to_owned(),
+        RevertRefusal::Mixed { .. } => refusal.to_string().replace("--whole-range", "force"),
+        _ => refusal.to_string(),
+    };
+    match refusal.kind() {
+        RefusalKind::Usage | RefusalKind::Behind => {
+            ApiError::Text(400, format!("{why}; nothing was done, so try again"))
+        }
+        RefusalKind::Unavailable => ApiError::NotDone(report.nothing_changed(&why)),
+        RefusalKind::Unchecked => ApiError::Unknown(why),
+        RefusalKind::OutOfReach | RefusalKind::Refused => {
+            ApiError::Text(409, report.after_doubt(&report.nothing_changed(&why)))
+        }
+    }
+}
+
+impl From<ApiError> for RevertFailure<ApiError> {
+    fn from(error: ApiError) -> Self {
+        Self::Host(error)
+    }
 }

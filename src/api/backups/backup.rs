@@ -23,13 +23,14 @@ use std::sync::atomic::Ordering;
 
 use super::conditions;
 use crate::api::Api;
+use crate::api::archive::moments::{self, AnsweredBy};
 use crate::api::call::{EarlyReturn, RouteCall, RouteResult};
 use crate::api::encode::reply;
 use crate::api::params::{self, Params, QueryFlag};
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::db::pages::Journal;
 use crate::http::{Method, Reply};
-use crate::node::{self, Backup, BackupHead, Format};
+use crate::node::{self, Backup, BackupHead, EarlierState, Format};
 use crate::os;
 use crate::stats::{self, Stat};
 
@@ -58,7 +59,15 @@ const NO_PAGES: &str = "a backup with fmt=sql, vacuum or compress cannot be resu
 /// Returns a backup for GET, and only its headers for HEAD.
 pub(in crate::api) fn backup(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let format = format(call.params).ok_or_else(|| reply::text(400, "invalid backup format"))?;
-    serve(call, ForwardBody::AsSent(&[]), &|call| serve_locally(call, &format))
+    let body = ForwardBody::AsSent(&[]);
+    if !call.params.names_moment() {
+        return serve(call, body, &|call| serve_locally(call, None, &format));
+    }
+    let node =
+        if call.has(QueryFlag::NoLeader) { AnsweredBy::ThisNode } else { AnsweredBy::Leader };
+    let (state, job) = moments::open_or_forward(call, body, node)?;
+    let reply = call.run(|call| serve_locally(call, Some(&state.database), &format));
+    Ok(reply::holding(moments::of_state(call, reply, state), job))
 }
 
 /// Runs `here` if this node may make the backup. Otherwise forwards or refuses the request.
@@ -82,29 +91,40 @@ pub(in crate::api) fn serve(
     Ok(reply::with_unapplied(call.run(here), unapplied))
 }
 
-/// Serves the backup from this node's database.
-fn serve_locally(call: &RouteCall<'_, '_>, format: &Format) -> RouteResult {
+/// Serves the backup from this node's database, or from an `earlier` state.
+fn serve_locally(
+    call: &RouteCall<'_, '_>,
+    earlier: Option<&EarlierState>,
+    format: &Format,
+) -> RouteResult {
     let compress = call.has(QueryFlag::Compress);
-    check_needed(call, format)?;
+    check_needed(call, earlier, format)?;
     let backup = if call.request.method == Method::Head {
-        let BackupHead { id, tag, length } = call.node.backup_head(format, compress)?;
+        let BackupHead { id, tag, length } = call.node.backup_head_of(earlier, format, compress)?;
         Backup { id, tag, length, source: Box::new(std::io::empty()) }
-    } else if let Some(answer) = part_of(call, format) {
+    } else if let Some(answer) = part_of(call, earlier, format) {
         return Ok(answer);
     } else {
-        let backup = call.node.backup(format, compress)?;
-        count(call.api);
+        let backup = call.node.backup_of(earlier, format, compress)?;
+        // A copy of the past does not protect the present.
+        if earlier.is_none() {
+            count(call.api);
+        }
         backup
     };
     Ok(sent(call, backup, format))
 }
 
 /// Answers a request whose conditions rule a backup out, without the cost of making one.
-pub(super) fn check_needed(call: &RouteCall<'_, '_>, format: &Format) -> Result<(), EarlyReturn> {
+pub(super) fn check_needed(
+    call: &RouteCall<'_, '_>,
+    earlier: Option<&EarlierState>,
+    format: &Format,
+) -> Result<(), EarlyReturn> {
     if call.request.header("If-Match").or(call.request.header("If-None-Match")).is_none() {
         return Ok(());
     }
-    let head = call.node.backup_head(format, call.has(QueryFlag::Compress))?;
+    let head = call.node.backup_head_of(earlier, format, call.has(QueryFlag::Compress))?;
     Ok(failed_precondition(call, &head).map_or(Ok(()), Err)?)
 }
 
@@ -179,8 +199,9 @@ pub(in crate::api) fn format(params: &Params) -> Option<Format> {
 }
 
 fn described(reply: Reply, BackupHead { id, tag, .. }: &BackupHead) -> Reply {
-    let reply = reply.with("ETag", etag(tag));
-    reply.with(INDEX_HEADER, id.index.to_string()).with(TERM_HEADER, id.term.to_string())
+    let reply = reply.with("ETag", etag(tag)).with(INDEX_HEADER, id.index.to_string());
+    // The term of an earlier state is not known.
+    if id.term == 0 && id.index > 0 { reply } else { reply.with(TERM_HEADER, id.term.to_string()) }
 }
 
 /// Returns the `ETag` for a backup's tag.
@@ -197,7 +218,11 @@ struct ByteRange {
 }
 
 /// Answers a request for a part of a backup. Returns `None` if the whole backup is the answer.
-fn part_of(call: &RouteCall<'_, '_>, format: &Format) -> Option<Reply> {
+fn part_of(
+    call: &RouteCall<'_, '_>,
+    earlier: Option<&EarlierState>,
+    format: &Format,
+) -> Option<Reply> {
     let range = parse(call.request.header("Range")?)?;
     // A client that asks from the first byte on has nothing to mix.
     let refuse = |status, text| (range.first > 0).then(|| reply::text(status, text));
@@ -208,7 +233,7 @@ fn part_of(call: &RouteCall<'_, '_>, format: &Format) -> Option<Reply> {
     if call.request.header("If-Range").or(call.request.header("If-Match")).is_none() {
         return refuse(428, UNNAMED);
     }
-    let rest = match call.node.backup_from(journal, range.first) {
+    let rest = match call.node.backup_rest_of(earlier, journal, range.first) {
         Ok(Some(rest)) => rest,
         Ok(None) => return refuse(412, UNCOMPARED),
         Err(error) => return Some(call.fail(error.into())),

@@ -36,7 +36,7 @@ const TOO_MANY: &str =
 pub(in crate::api) fn delta(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let format = format(call.params).ok_or_else(|| reply::text(400, NO_PAGES))?;
     backup::serve(call, ForwardBody::Unread, &|call| {
-        backup::check_needed(call, &format)?;
+        backup::check_needed(call, None, &format)?;
         // The backup starts first, so the limit on backups also bounds the checksums in memory.
         let new = call.node.backup(&format, false)?;
         let old = Checksums::read(&mut call.request.body).map_err(|error| {

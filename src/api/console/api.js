@@ -26,7 +26,6 @@ export const session = {
   user: /** @type {string | null} */ (null),
   permissions: /** @type {string[]} */ ([]),
   has_users: false,
-  has_archive: false,
   is_alone: false,
 };
 

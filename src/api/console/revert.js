@@ -10,7 +10,8 @@ import { number, sentence } from "./format.js";
  * @typedef {{ shared: boolean, requests: string[], changes: Change[], pragmas: string[] }} Effect
  * @typedef {{ request: number | null, numbers: (number | null)[] }} Part
  * @typedef {{ kept_statements?: string[], doubtful_statements?: string[], can_skip?: boolean }} Later
- * @typedef {Effect & Part & Later & { entry: number, tag: string, refusal: string | null }} Preview
+ * @typedef {{ table: string, old: number, new: number }} NewId
+ * @typedef {Effect & Part & Later & { entry: number, tag: string, shown?: string, refusal: string | null, new_ids?: NewId[] }} Preview
  */
 
 const KINDS = /** @type {const} */ (["added", "removed", "changed"]);
@@ -18,25 +19,28 @@ const KINDS = /** @type {const} */ (["added", "removed", "changed"]);
 const REPEAT =
   "Afterwards, repeat the listed statements that were meant for its rows, and only on those rows: they have already run on the others.";
 
-/** Later statements that a notice lists. They fit on a screen. */
+/** Lines that a notice lists. They fit on a screen. */
 const LISTED_MAX = 20;
 
 /** @type {(title: string, all?: string[]) => HTMLElement | false} */
-function statements(title, all = []) {
+function listed(title, all = []) {
   const more = all.length > LISTED_MAX ? [`and ${number(all.length - LISTED_MAX)} more`] : [];
   return all.length > 0 && notice("warn", title, ...all.slice(0, LISTED_MAX), ...more);
 }
+
+/** @param {NewId} id */
+const pair = (id) => `${id.table}: ${id.old} becomes ${id.new}`;
 
 /** @param {Change} change */
 function line({ type, name, change, rows }) {
   const kind = type !== "table" && el("span", "quiet", `${type} `);
   const mark = change !== "changed" && badge(change === "added" ? "good" : "warn", change);
-  const cells = KINDS.map((it) => el("td", "number", rows ? number(rows[it]) : "\u2013"));
-  return el("tr", {}, el("td", {}, kind, name, " ", mark), ...cells);
+  const counts = KINDS.map((it) => (rows?.[it] ? el("p", {}, `${number(rows[it])} ${it}`) : null));
+  return el("tr", {}, el("td", {}, kind, name, " ", mark), el("td", "number", ...counts));
 }
 
 /** @type {(preview: Preview, onChange: () => void) => HTMLElement} */
-function control({ entry, tag, shared, request, can_skip }, onChange) {
+function control({ entry, tag, shown, shared, request, can_skip, new_ids }, onChange) {
   const part = request ? `request ${request} of ` : "";
   const [element, outcome] = [stack(), stack()];
   const later = can_skip ? REPEAT : "All later writes are kept.";
@@ -44,9 +48,11 @@ function control({ entry, tag, shared, request, can_skip }, onChange) {
     const options = { method: "POST", headers: { "If-Match": `"${tag}"` }, writes: true };
     const which = shared ? "&force" : request ? `&request=${request}` : "";
     const skip = can_skip ? "&skip_statements" : "";
-    await json(`db/archive/revert?index=${entry}${which}${skip}`, options);
+    const ids = new_ids?.length ? "&new_ids" : "";
+    const path = `db/archive/revert?index=${entry}${which}${skip}${ids}`;
+    const done = await json(shown ? `${path}&shown=${shown}` : path, options);
     const what = request ? `Request ${request} of entry ${entry}` : `Entry ${entry}`;
-    fill(element, notice("good", `${what} is reverted`, later));
+    fill(element, notice("good", `${what} is reverted`, later, ...(done.new_ids ?? []).map(pair)));
     onChange();
     return [];
   };
@@ -62,27 +68,29 @@ function control({ entry, tag, shared, request, can_skip }, onChange) {
 }
 
 /**
- * `choose` shows the preview for one request of a shared entry.
- * @type {(preview: Preview, onChange: () => void, choose: (request: number) => void) => HTMLElement}
+ * `choose` shows the preview with one more parameter.
+ * @type {(preview: Preview, onChange: () => void, choose: (parameter: string) => void) => HTMLElement}
  */
 export function revertView(preview, onChange, choose) {
   /** @param {number | null | undefined} request */
   const only = (request) =>
-    shared && request ? row(button(`Only request ${request}`, () => choose(request))) : null;
+    shared && request
+      ? row(button(`Only request ${request}`, () => choose(`request=${request}`)))
+      : null;
   const { shared, numbers, requests, changes, pragmas, refusal } = preview;
-  const heads = [
-    el("th", {}, "What the revert changes"),
-    ...KINDS.map((kind) => el("th", "number", `Rows ${kind}`)),
-  ];
+  const heads = [el("th", {}, "What the revert changes"), el("th", "number", "Rows")];
   return card(
     shared && notice("warn", "Several requests share this entry", "Take back one, or all."),
     ...requests.flatMap((text, at) => [el("pre", {}, text), only(numbers[at])]),
-    changes.length > 0 && table("Changes", heads, el("tbody", {}, ...changes.map(line))),
+    changes.length > 0 &&
+      table("Changes", heads, el("tbody", {}, ...changes.map(line)), "comparison"),
+    listed("Newer rows get other ids", preview.new_ids?.map(pair)),
     ...pragmas.map((name) => el("p", {}, `${name} gets its earlier value.`)),
-    statements("Values that these later statements set again stay", preview.kept_statements),
-    statements("The revert may undo these later statements", preview.doubtful_statements),
+    listed("Values that these later statements set again stay", preview.kept_statements),
+    listed("The revert may undo these later statements", preview.doubtful_statements),
     refusal && !preview.can_skip
       ? notice("bad", "This entry cannot be reverted", ...sentence(refusal).split("\n"))
       : control(preview, onChange),
+    refusal?.includes("--new-ids") && row(button("Preview with new ids", () => choose("new_ids"))),
   );
 }

@@ -6,6 +6,7 @@
 use super::reply::NOT_DONE;
 use crate::memory::MemoryShortage;
 use crate::node::{BackupError, LoadError, MemberError, ProposeError, ReadError};
+use crate::restore::Point;
 use crate::util::error_code::ErrorCode;
 
 /// How a failure is reported to the client.
@@ -30,6 +31,8 @@ pub(in crate::api) enum ApiError {
     Text(u16, String),
     /// Status 503 with a plain-text message and `Retry-After`.
     Busy(String),
+    /// Status 409 for a moment before this oldest state.
+    TooOld(Point, String),
 }
 
 const STOPPING: &str = "node is stopping";
@@ -44,7 +47,7 @@ impl ApiError {
             Self::NotDone(error) | Self::NotDoneBecause(_, error) => (NOT_DONE, error),
             Self::MemoryLimit(error) => (413, error),
             Self::Text(status, error) => (status, error),
-            Self::NotLeader | Self::Busy(_) | Self::NoSpace(_) => {
+            Self::NotLeader | Self::Busy(_) | Self::NoSpace(_) | Self::TooOld(..) => {
                 unreachable!("it was asked before, and reading needs no room")
             }
         }

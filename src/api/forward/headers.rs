@@ -9,6 +9,7 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use ureq::http::HeaderMap;
 
 use crate::http::Header;
+use crate::restore::{MOMENT_HEADER, OLDEST_HEADER};
 use crate::util::error_code;
 
 /// Header set by a node that gets a forwarded request but is not the leader.
@@ -36,7 +37,7 @@ const NOT_FORWARDED: [&str; 14] = [
 ];
 
 /// Response headers relayed to the client, in the spelling that this node sends.
-const RELAYED: [&str; 21] = [
+const RELAYED: [&str; 23] = [
     "Accept-Ranges",
     "Allow",
     "Cache-Control",
@@ -52,6 +53,8 @@ const RELAYED: [&str; 21] = [
     "WWW-Authenticate",
     "X-Content-Type-Options",
     error_code::HEADER,
+    MOMENT_HEADER,
+    OLDEST_HEADER,
     "X-QUORLITE-OUTCOME",
     "X-QUORLITE-RAFT-INDEX",
     "X-QUORLITE-RAFT-TERM",

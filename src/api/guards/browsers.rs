@@ -80,8 +80,12 @@ fn without_port(authority: &str) -> &str {
 /// Whether a request can change state and comes from a web site that is not allowed.
 pub(in crate::api) fn is_foreign(request: &Request<'_>, allowed: Option<&str>) -> bool {
     let is_harmless = matches!(request.method, Method::Get | Method::Head | Method::Options);
+    !is_harmless && is_from_other_site(request, allowed)
+}
+
+pub(in crate::api) fn is_from_other_site(request: &Request<'_>, allowed: Option<&str>) -> bool {
     let origin = request.header("Origin");
-    if is_harmless || allowed.is_some_and(|one| one == "*" || origin == Some(one)) {
+    if allowed.is_some_and(|one| one == "*" || origin == Some(one)) {
         return false;
     }
     match (request.header("Sec-Fetch-Site"), origin) {

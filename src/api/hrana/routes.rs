@@ -18,6 +18,7 @@ use crate::api::guards::limits::{instructions, shorter};
 use crate::api::guards::memory::refusal;
 use crate::api::params::Params;
 use crate::api::remote::ForwardKind;
+use crate::api::sql::statements::recorded_sender;
 use crate::auth::{Credentials, Needed, Permission, Verdict};
 use crate::db::session::{SessionStepResult, StepError};
 use crate::db::session_step::ResultBudget;
@@ -177,8 +178,9 @@ fn caller<'a>(call: &RouteCall<'a, '_>) -> Result<HranaCaller<'a>, Reply> {
     let limits = api.limits();
     let write_time_max = shorter(params.db_timeout, limits.write_time_max);
     let query_time_max = shorter(params.db_timeout, limits.query_time_max);
+    let recorded = recorded_sender(call, user.clone());
     let request_state = ClientRequestState {
-        sender: SessionClient { user, address: request.peer },
+        sender: SessionClient { user, recorded, address: request.peer },
         may_write,
         gone: call.gone(),
         memory_timeout: call.memory_timeout(),
@@ -238,6 +240,7 @@ fn with_outcome(failure: errors::ApiError, has_committed: bool) -> errors::ApiEr
         | F::MemoryLimit(why)
         | F::NoSpace(why)
         | F::Text(_, why)
+        | F::TooOld(_, why)
         | F::Busy(why) => {
             format!("its first statements are committed, and a later one has failed: {why}")
         }

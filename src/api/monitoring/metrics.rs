@@ -28,7 +28,7 @@ const LISTENER: &str = "listener";
 
 /// Reads all counters and gauges.
 pub(crate) fn samples(api: &Api) -> Vec<Sample> {
-    let gauges = gauges(&api.node.status(), api).into_iter().chain(backups(api));
+    let gauges = gauges(&api.node.status(), api).into_iter().chain(backups(api)).chain(past(api));
     let gauge = |(key, help, value)| Sample { group: None, key, help, is_gauge: true, value };
     let [held, waits] = memory::metrics(&api.requests);
     let counters = waits.into_iter().map(|row| Sample { is_gauge: false, ..gauge(row) });
@@ -94,6 +94,7 @@ fn counters(clients: &Counters, nodes: &Counters) -> Vec<Sample> {
         ("mux", "num_tls_cert_fetched", "TLS handshakes that nodes began.", false, shown(nodes)),
         ("mux", "num_connections_handled", "Connections of nodes accepted.", false, accepted),
         ("cluster", "num_conn_rejected", "Connections of nodes over the limit.", false, refused),
+        (stats::WRITTEN, "past", "Bytes written to the undo log.", false, stats::written_past()),
     ];
     let listener = clients
         .iter()
@@ -148,6 +149,14 @@ fn in_base_unit(key: &str, value: u64) -> (String, String) {
         _ => return (key.to_owned(), value.to_string()),
     };
     (format!("{stem}_seconds"), time.as_secs_f64().to_string())
+}
+
+fn past(api: &Api) -> [(&'static str, &'static str, u64); 2] {
+    let age = api.node.past_reach().map_or(0, |it| api.node.sql_time().0.saturating_sub(it.time));
+    [
+        ("past_bytes", "Bytes of the undo log.", api.node.undo_log().bytes()),
+        ("past_seconds", "How far the local past reaches back.", age.max(0).cast_unsigned() / 1000),
+    ]
 }
 
 fn gauges(status: &Status, api: &Api) -> Vec<(&'static str, &'static str, u64)> {

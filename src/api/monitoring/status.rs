@@ -204,6 +204,7 @@ fn store(api: &Api, status: &Status) -> Value {
         "fsm_term": status.applied.term,
         "fsm_update_time": unix_moment(status.applied_unix_milliseconds),
         "leader": { "addr": raft_address(status, leader), "node_id": leader },
+        "local_past": local_past(api),
         "node_id": status.cluster.id,
         "nodes": status.cluster.members.values().map(|member| json!({
             "id": member.id,
@@ -227,6 +228,20 @@ fn store(api: &Api, status: &Status) -> Value {
         store[*name] = value.clone();
     }
     store
+}
+
+fn local_past(api: &Api) -> Value {
+    let log = api.node.undo_log();
+    let (limits, oldest) = (log.limits(), log.oldest());
+    json!({
+        "enabled": limits.is_on(),
+        "bytes": log.bytes(),
+        "bytes_max": limits.bytes_max,
+        "keep": duration::print(limits.keep),
+        "oldest_entry": oldest.map(|it| it.entry),
+        "oldest_time": oldest.map(|it| unix_moment(it.time)),
+        "oldest_unix_ms": oldest.map(|it| it.time),
+    })
 }
 
 /// Builds the fields that rqlite does not have.
@@ -274,7 +289,7 @@ fn quorlite(api: &Api, status: &Status) -> Value {
 /// Bytes written to disk since startup, by purpose.
 fn written() -> Value {
     let rows = stats::snapshot().filter(|(row, _)| row.group == stats::WRITTEN);
-    Value::Object(rows.map(|(row, value)| (row.key.to_owned(), json!(value))).collect())
+    rows.map(|(row, value)| (row.key, value)).chain([("past", stats::written_past())]).collect()
 }
 
 fn raft(api: &Api, status: &Status) -> Value {

@@ -9,7 +9,6 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
-use super::members::{SETTINGS_ANSWER_MAX, SETTINGS_CALL};
 use crate::api::call::{EarlyReturn, RouteCall};
 use crate::api::encode::errors::ApiError;
 use crate::api::params::RequestOrigin;
@@ -109,13 +108,9 @@ impl RouteCall<'_, '_> {
     fn check_ticket(&self, body: &[u8]) -> Result<(), ApiError> {
         let refusal = || ApiError::Text(403, ONLY_FROM_BOX.to_owned());
         let id = self.request.header(TICKET).and_then(|it| hex::decode(it.split_once(' ')?.1));
-        let mut members = self.node.cluster().members.into_values();
-        let sender = members.find(|it| Some(it.id.as_bytes()) == id.as_deref());
-        let address = sender.ok_or_else(refusal)?.raft_address;
-        let question = json!({ "ticket": self.ticket(body) });
-        match self.api.ask_within(&address, SETTINGS_CALL, &question, SETTINGS_ANSWER_MAX) {
-            Ok(answer) if answer["is_own"] == true => Ok(()),
-            Ok(_) => Err(refusal()),
+        match self.api.has_ticket(&id.ok_or_else(refusal)?, &self.ticket(body)) {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(refusal()),
             Err(_) => Err(ApiError::NotDone(UNCONFIRMED.to_owned())),
         }
     }

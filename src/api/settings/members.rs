@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use super::founder::FounderStatus;
 use crate::api::Api;
 use crate::api::encode::errors::ApiError;
+use crate::api::forward::NodeCallError;
 use crate::auth::Users;
 use crate::node::Member;
 use crate::os;
@@ -26,16 +27,17 @@ use crate::os;
 pub(super) const SETTINGS_CALL: &str = "settings";
 
 /// Applying a change takes a checkpoint on a slow card. A box that is off costs this each time.
-pub(super) const SETTINGS_ANSWER_MAX: Duration = Duration::from_secs(3);
+pub(in crate::api) const SETTINGS_ANSWER_MAX: Duration = Duration::from_secs(3);
 
 /// Far less than a command takes anyway.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+pub(in crate::api) const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// What only this node can tell the leader.
 #[derive(Default)]
 pub(in crate::api) struct BoxFacts {
-    /// The digests of the changes that this node is forwarding for clients on its own box.
-    pub(super) tickets: Mutex<BTreeSet<String>>,
+    /// The digests of the changes that this node is forwarding for clients on its own box, and
+    /// the names under which it asks for the past of others.
+    pub(in crate::api) tickets: Mutex<BTreeSet<String>>,
     pub(in crate::api) founder: FounderStatus,
     join_as: OnceLock<String>,
     /// Whether the Raft address demands a certificate.
@@ -121,6 +123,19 @@ impl Api {
         json!({})
     }
 
+    /// Asks the member with this id whether a ticket is its own.
+    pub(in crate::api) fn has_ticket(
+        &self,
+        id: &[u8],
+        ticket: &str,
+    ) -> Result<bool, NodeCallError> {
+        let mut members = self.node.cluster().members.into_values();
+        let Some(member) = members.find(|it| it.id.as_bytes() == id) else { return Ok(false) };
+        let question = json!({ "ticket": ticket });
+        self.ask_within(&member.raft_address, SETTINGS_CALL, &question, SETTINGS_ANSWER_MAX)
+            .map(|answer| answer["is_own"] == true)
+    }
+
     pub(super) fn ask_about_settings(&self, question: &Value) -> Vec<(Member, Value)> {
         self.ask_all(SETTINGS_CALL, question, SETTINGS_ANSWER_MAX, &|| {
             self.answer_settings(question)
@@ -128,7 +143,7 @@ impl Api {
     }
 
     /// Asks all members at once. Returns each with its answer, or with `null`.
-    pub(super) fn ask_all(
+    pub(in crate::api) fn ask_all(
         &self,
         call: &str,
         question: &Value,

@@ -1,6 +1,7 @@
 //! The routes for the cluster's users, backup targets and named settings.
 
 mod change;
+pub(super) mod forget;
 mod founder;
 pub(super) mod import;
 pub(super) mod members;

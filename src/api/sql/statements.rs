@@ -7,6 +7,7 @@
 use std::time::{Duration, Instant};
 
 use super::keys;
+use crate::api::archive::moments::{self, AnsweredBy};
 use crate::api::body::{self, Submission};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
@@ -16,7 +17,7 @@ use crate::api::guards::limits::{instructions, shorter};
 use crate::api::guards::memory::{READ_BYTES, refusal};
 use crate::api::params::{self, Params, QueryFlag, RequestOrigin};
 use crate::api::queue;
-use crate::api::remote::ForwardKind;
+use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::auth::{Credentials, Needed, Permission, Verdict};
 use crate::command::{Batch, Statement, with_user};
 use crate::db::idempotency::SkipReason;
@@ -29,6 +30,10 @@ use crate::stats::{self, Stat};
 
 /// Larger results of a write are encoded while they are sent.
 const RESULTS_BYTES_BUFFERED: u64 = 32 << 10;
+
+/// Begins the `User-Agent` of our client. Without a user, its writes are recorded with an empty
+/// name, so that `revert last` can tell them from an application's.
+const CLIENT_AGENT: &str = "quorlite/";
 
 /// About the JSON of an outcome without rows.
 const OUTCOME_BYTES: u64 = 16;
@@ -54,6 +59,21 @@ pub(super) fn read_once(call: &mut RouteCall<'_, '_>, mode: RequestMode) -> Rout
     let submission = submission(call, body::BodyFormat::JsonOrText, mode)?;
     stats::add(Stat::QueryStatements, submission.statements.len() as u64);
     read(call, submission, mode)
+}
+
+/// Runs statements that read the state of `at` or `before`.
+pub(super) fn read_past(call: &mut RouteCall<'_, '_>, mode: RequestMode) -> RouteResult {
+    // The past holds what was deleted, as a backup does.
+    call.api.authorize(call.request, Needed::All(&[Permission::Backup]))?;
+    if call.params.watch.is_some() {
+        return Ok(reply::text(400, "the past does not change: leave out watch, or at and before"));
+    }
+    let here = RequestMode { level: Level::None, ..mode };
+    let submission = submission(call, body::BodyFormat::JsonOrText, here)?;
+    call.check_pragmas(&submission.statements, mode.form)?;
+    let node = if mode.level == Level::None { AnsweredBy::ThisNode } else { AnsweredBy::Leader };
+    let opened = moments::open_or_forward(call, ForwardBody::AsJson(&submission.payload), node)?;
+    moments::read(call, opened, submission, mode.form)
 }
 
 /// Runs statements of both kinds, through the log if one of them writes.
@@ -142,7 +162,8 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
     let json_bytes = payload.len();
     let user = writing_user(call);
     let key = keys::of(call.request, user.as_deref(), &batch, &payload);
-    payload.extend(user.iter().flat_map(|user| with_user(&[], user.as_bytes())));
+    let sender = recorded_sender(call, user);
+    payload.extend(sender.iter().flat_map(|name| with_user(&[], name.as_bytes())));
     let allowance =
         if call.has(QueryFlag::UseReserve) { Allowance::Reserve } else { Allowance::Usual };
     let begin_by = queue_timeout(call.params).and_then(|wait| Instant::now().checked_add(wait));
@@ -176,8 +197,16 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
     )
 }
 
+/// The name that the log keeps with a write of `user`.
+pub(in crate::api) fn recorded_sender(
+    call: &RouteCall<'_, '_>,
+    user: Option<String>,
+) -> Option<String> {
+    user.or_else(|| call.request.header("User-Agent")?.starts_with(CLIENT_AGENT).then(String::new))
+}
+
 /// The sender of an admitted write. If everybody may write, nobody has verified the name.
-fn writing_user(call: &RouteCall<'_, '_>) -> Option<String> {
+pub(in crate::api) fn writing_user(call: &RouteCall<'_, '_>) -> Option<String> {
     let (users, needed) = (call.api.users()?, Needed::All(&[Permission::Execute]));
     let anybody = users.check(&Credentials::None, call.request.peer.ip(), needed);
     if anybody != Verdict::Refused {

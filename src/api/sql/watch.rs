@@ -7,7 +7,7 @@
 use std::io::{self, Cursor};
 use std::time::{Duration, Instant};
 
-use super::statements::{RequestMode, begin_read, level, read_once};
+use super::statements::{RequestMode, begin_read, level, read_once, read_past};
 use crate::api::backups::conditions::is_known;
 use crate::api::body::{self, Submission};
 use crate::api::call::{RouteCall, RouteResult};
@@ -220,6 +220,9 @@ pub(in crate::api) fn query(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let fails = call.has(QueryFlag::Fail) || text.is_some() || call.params.watch.is_some();
     let form = ResultOptions { fails, text, ..ResultOptions::new(SqlEndpoint::Query, call.params) };
     let mode = RequestMode::new(form, level(call));
+    if call.params.names_moment() {
+        return read_past(call, mode);
+    }
     // A follower's route ends early with the leader's response, which must be checked too.
     let reply = call.run(|call| match call.params.watch {
         Some(wait) => watch(call, mode, wait),

@@ -244,6 +244,10 @@ impl StorageBackend for FolderBackend {
         format!("dir:{}, file:{}", self.folder.display(), self.name)
     }
 
+    fn make_room(&self, needed: u64) {
+        drop(os::make_room(&self.folder, needed));
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         os::free_bytes(&self.folder).ok()
     }

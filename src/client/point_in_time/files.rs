@@ -1,6 +1,7 @@
 //! Checks the name of the output file, and makes the temporary folder that it is built in.
 
 use std::fs::{self, DirBuilder};
+use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
@@ -8,6 +9,7 @@ use crate::client::failure::Failure;
 use crate::client::inspect;
 use crate::client::interrupt::TempPath;
 use crate::os;
+use crate::storage::copies;
 
 /// Databases are private.
 pub(super) const FOLDER_MODE: u32 = 0o700;
@@ -34,4 +36,25 @@ pub(in crate::client) fn scratch_in(folder: &Path) -> Result<(PathBuf, TempPath)
     let make = || DirBuilder::new().mode(FOLDER_MODE).create(&path);
     let (scratch, ()) = TempPath::create(&path, make).map_err(failed)?;
     Ok((path, scratch))
+}
+
+/// Writes a database to a new file. `build` makes it in a temporary folder within the given one.
+pub(in crate::client) fn write_new(
+    file: &Path,
+    build: impl FnOnce(&Path) -> Result<(PathBuf, TempPath), Failure>,
+) -> Result<(), Failure> {
+    let folder = folder_of_new(file)?;
+    let failed = |error| Failure::unwritable(file, &error);
+    let (built, _scratch) = if copies::only_streams(&folder) {
+        let (local, _scratch) = build(&inspect::scratch_folder())?;
+        let (path, scratch) = scratch_in(&folder)?;
+        let sent = path.join("state.db");
+        fs::File::create_new(&sent)
+            .and_then(|mut it| io::copy(&mut fs::File::open(local)?, &mut it))
+            .map_err(failed)?;
+        (sent, scratch)
+    } else {
+        build(&folder)?
+    };
+    copies::rename_new(&built, &std::path::absolute(file).map_err(failed)?).map_err(failed)
 }

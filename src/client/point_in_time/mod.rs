@@ -1,8 +1,10 @@
-//! Point-in-time recovery on this machine: rebuilds a past state from backups and their archive.
+//! Point-in-time recovery: gets a past state from the cluster, or rebuilds it from an archive.
 //!
 //! | file    | purpose                                       |
 //! |---------|-----------------------------------------------|
 //! | moment  | the options that ask for a past state         |
+//! | found   | chooses between the cluster and an archive    |
+//! | on_node | asks the cluster                              |
 //! | targets | reads the configuration of the backup targets |
 //! | search  | chooses the timeline and finds the entry      |
 //! | state   | rebuilds the database at that entry           |
@@ -11,13 +13,17 @@
 
 mod cache;
 mod files;
+mod found;
 mod moment;
+mod on_node;
 mod search;
 mod state;
 mod targets;
 
-pub(super) use files::scratch_in;
+pub(super) use files::{scratch_in, write_new};
+pub(super) use found::FoundState;
 pub(super) use moment::PastStateOptions;
+pub(super) use on_node::NodeState;
 pub(super) use search::{ASK_EVERY, ArchiveOptions, WAIT_MAX};
 pub(super) use state::PastState;
 pub(super) use targets::targets;

@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use super::files::{folder_of_new, scratch_in};
+use super::found::FoundState;
+use super::on_node::NodeState;
 use super::search::ArchiveOptions;
 use super::state::PastState;
 use super::targets::config_file;
@@ -16,15 +18,15 @@ use crate::restore::{self, BackupCandidates, FetchedBackup, Moment};
 use crate::storage::copies;
 use crate::util::stop::Stop;
 
-/// The options that name a moment of an archive.
+/// The options that name a moment.
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct PastStateOptions {
     #[command(flatten)]
     origin: ArchiveOptions,
-    /// The archived state at a time: '2026-12-18 10:42', '1 hour ago' or latest
+    /// The state at a time: '2026-12-18 10:42', '1 hour ago', or latest for the end of an archive
     #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
     at: Option<Moment>,
-    /// The archived state just before an entry of the history
+    /// The state just before an entry of the history
     #[arg(long, value_name = "ENTRY", conflicts_with = "at")]
     before: Option<u64>,
 }
@@ -59,18 +61,17 @@ impl PastStateOptions {
     /// What a database descends from that is restored from `state`.
     pub(in crate::client) fn lineage(
         &self,
-        state: &PastState,
+        state: &FoundState,
         session: &Session,
     ) -> Result<Lineage, Failure> {
-        let (locations, timeline) = (self.origin.locations(session)?, state.archive.timeline());
+        let (timeline, is_named) = match state {
+            FoundState::Archive(state) => (state.archive.timeline(), state.is_named),
+            FoundState::Node(NodeState { timeline: Some(name), .. }) => (name.as_str(), false),
+            FoundState::Node(_) => return Ok(Lineage::default()),
+        };
+        let (locations, entry) = (self.origin.locations(session)?, state.point().entry);
         show_logged_warnings();
-        Ok(restore::ancestry(
-            &locations,
-            timeline,
-            state.point.entry,
-            state.is_named,
-            &Stop::default(),
-        ))
+        Ok(restore::ancestry(&locations, timeline, entry, is_named, &Stop::default()))
     }
 
     /// Adds to a refusal where the user can see what there is.
@@ -86,13 +87,27 @@ impl PastStateOptions {
         Failure::new(failure.status, format!("{failure}{gap}{}", restore::backups_hint(&file)))
     }
 
+    /// Finds a state of the cluster in its archive, if this client can read that.
+    pub(in crate::client) fn archived(
+        &self,
+        state: &NodeState,
+        session: &mut Session,
+    ) -> Option<PastState> {
+        state.timeline.as_ref()?;
+        self.origin.find(state.moment(), session).ok().map(|(state, _)| state)
+    }
+
     /// Finds the moment; `None` if the options ask for none.
     pub(in crate::client) fn locate(
         &self,
+        is_offline: bool,
         session: &mut Session,
-    ) -> Result<Option<PastState>, Failure> {
+    ) -> Result<Option<FoundState>, Failure> {
         match self.at.or(self.before.map(Moment::Before)) {
-            Some(moment) => self.origin.locate(moment, session).map(Some),
+            Some(moment) if is_offline => {
+                FoundState::in_archive(&self.origin, moment, session).map(Some)
+            }
+            Some(moment) => FoundState::locate(&self.origin, moment, session).map(Some),
             None if self.origin.is_given() => Err(Failure::usage(
                 "name a moment: --at TIME, --at latest or --before ENTRY. Without an archive, use restore --newest-copy",
             )),

@@ -25,7 +25,7 @@ pub(in crate::client) const ASK_EVERY: Duration = Duration::from_millis(250);
 /// The options that name an archive.
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct ArchiveOptions {
-    /// The file of -auto-backup that names the archive
+    /// Read the archive that this file of -auto-backup names, and not the cluster's past
     #[arg(long, value_name = "CONFIG")]
     pub(super) from: Option<PathBuf>,
     /// The history, as quorlite backups names it, if there are rivals or it is another cluster's
@@ -108,12 +108,13 @@ impl ArchiveOptions {
     }
 
     /// Finds a moment, and says which entry it is.
-    pub(in crate::client) fn locate(
+    pub(super) fn locate_in(
         &self,
+        archive: Archive,
         moment: Moment,
         session: &mut Session,
     ) -> Result<PastState, Failure> {
-        let (mut state, is_end) = self.find(moment, session)?;
+        let (mut state, is_end) = self.find_in(archive, moment, session)?;
         let before = if let Moment::Before(entry) = moment { Some(entry) } else { None };
         // Behind the shared entries, an ancestor has other statements than the live cluster.
         let before = before.filter(|entry| *entry <= state.archive.last_shared());
@@ -138,7 +139,16 @@ impl ArchiveOptions {
         moment: Moment,
         session: &mut Session,
     ) -> Result<(PastState, bool), Failure> {
-        let (mut archive, terminal) = (self.open(moment, session)?, session.terminal);
+        self.find_in(self.open(moment, session)?, moment, session)
+    }
+
+    fn find_in(
+        &self,
+        mut archive: Archive,
+        moment: Moment,
+        session: &mut Session,
+    ) -> Result<(PastState, bool), Failure> {
+        let terminal = session.terminal;
         let _waiting = terminal.spinner("searching the archive");
         let was_idle =
             |entry, time| live_cluster::was_idle(&archive, entry, time, &mut session.client);

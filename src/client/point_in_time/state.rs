@@ -1,18 +1,17 @@
 //! Rebuilds the database as it was at one entry of an archive.
 
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 
-use super::files::{folder_of_new, scratch_in};
+use super::files::scratch_in;
 use super::targets::ARCHIVE_VARIABLE;
 use crate::client::failure::{Failure, Status};
 use crate::client::history::warn_of_shared_entry;
 use crate::client::interrupt::TempPath;
+use crate::client::live_cluster;
 use crate::client::local::OnBrokenIndex;
 use crate::client::session::Session;
 use crate::client::terminal::{Terminal, warn};
-use crate::client::{inspect, live_cluster};
 use crate::restore::{Archive, ArchiveError, Point, Step};
 use crate::storage::copies;
 
@@ -85,23 +84,5 @@ impl PastState {
         copies::make_private(&built).map_err(failed)?;
         fs::rename(&built, &file).map_err(failed)?;
         Ok((file, scratch))
-    }
-
-    /// Writes the database to a new file.
-    pub(in crate::client) fn write(&self, file: &Path) -> Result<(), Failure> {
-        let folder = folder_of_new(file)?;
-        let failed = |error| Failure::local(format!("cannot write {}", file.display()), &error);
-        let (built, _scratch) = if copies::only_streams(&folder) {
-            let (local, _scratch) = self.build(&inspect::scratch_folder())?;
-            let (path, scratch) = scratch_in(&folder)?;
-            let sent = path.join("state.db");
-            fs::File::create_new(&sent)
-                .and_then(|mut it| io::copy(&mut fs::File::open(local)?, &mut it))
-                .map_err(failed)?;
-            (sent, scratch)
-        } else {
-            self.build(&folder)?
-        };
-        copies::rename_new(&built, &std::path::absolute(file).map_err(failed)?).map_err(failed)
     }
 }

@@ -10,11 +10,13 @@
 //! | describe | the report of `--dry-run`                 |
 //! | live     | a summary of the live database            |
 //! | table    | `restore --table`                         |
+//! | `same_rows` | asks the node whether keys were reused |
 //! | undo     | the `undo` command                        |
 
 mod delta;
 mod describe;
 mod live;
+mod same_rows;
 mod source;
 mod table;
 mod undo;
@@ -34,7 +36,7 @@ use super::failure::{Failure, Status};
 use super::inspect::{self, VerifiedFile};
 use super::interrupt::TempPath;
 use super::local::{self, LocalDatabase, OnBrokenIndex};
-use super::point_in_time::PastStateOptions;
+use super::point_in_time::{self, FoundState, PastStateOptions};
 use super::results::{ResponseBody, StatementReply};
 use super::session::Session;
 use super::sidecar::Sidecar;
@@ -58,7 +60,9 @@ the sidecar FILE.json of a backup. Then the server checks it too. An invalid fil
 On a terminal restore asks before it goes on. It does not ask in a script, where standard input is
 no terminal, or if FILE is -.
 
-Example: quorlite restore --from backup.json --at '1 hour ago' -o earlier.db";
+--at and --before take a past state of the cluster in place of FILE. See: quorlite help archive
+
+Example: quorlite restore --at '1 hour ago' -o earlier.db";
 
 /// Help text below the options of `boot`.
 const BOOT_HELP: &str = "\
@@ -82,7 +86,7 @@ pub(super) struct RestoreCommand {
     /// The newest sound scheduled backup at the targets of --from, without any log
     #[arg(long, conflicts_with_all = ["file", "at", "before"])]
     newest_copy: bool,
-    /// Write the archived state to this new file, and leave the cluster alone
+    /// Write the past state to this new file, and leave the cluster alone
     #[arg(short, long, value_name = "FILE")]
     #[arg(conflicts_with_all = ["file", "dry_run", "tables", "delta"])]
     output: Option<PathBuf>,
@@ -154,6 +158,7 @@ impl RestoreCommand {
                 file,
                 file.display().to_string(),
                 &ancestry::of_file(file),
+                None,
                 session,
             );
         }
@@ -164,27 +169,32 @@ impl RestoreCommand {
             let (file, FetchedBackup { place, ancestry, .. }, _scratch) = copy;
             return match &self.output {
                 Some(output) => self.written(output, json!({ "copy": place }), &ancestry, session),
-                None => self.restore(&file, place, &ancestry, session),
+                None => self.restore(&file, place, &ancestry, None, session),
             };
         }
-        let state = self.past.locate(session).map_err(with_hint)?;
-        let state = state
-            .expect("a file is required without a moment")
-            .on_broken_index(self.on_broken_index());
-        let (Point { entry, time }, ancestry) = (state.point, self.past.lineage(&state, session)?);
+        let state = self.past.locate(self.offline, session).map_err(with_hint)?;
+        let state = state.expect("a file is required without a moment");
+        let (Point { entry, time }, ancestry) =
+            (state.point(), self.past.lineage(&state, session)?);
         let Some(output) = &self.output else {
-            if !self.offline {
+            if !self.offline
+                && let FoundState::Archive(state) = &state
+            {
                 state.require_cluster(session).map_err(with_hint)?;
             }
-            let (file, _scratch) = state.build(&inspect::scratch_folder()).map_err(with_hint)?;
+            let (file, _scratch) = state
+                .build(&inspect::scratch_folder(), self.on_broken_index(), session)
+                .map_err(with_hint)?;
             return self.restore(
                 &file,
                 format!("the state after entry {entry}"),
                 &ancestry,
+                Some(Point { entry, time }),
                 session,
             );
         };
-        state.write(output).map_err(with_hint)?;
+        let build = |folder: &Path| state.build(folder, self.on_broken_index(), session);
+        point_in_time::write_new(output, build).map_err(with_hint)?;
         self.written(output, json!({ "entry": entry, "unix_ms": time }), &ancestry, session)
     }
 
@@ -213,12 +223,13 @@ impl RestoreCommand {
         file: &Path,
         name: String,
         origin: &Lineage,
+        moment: Option<Point>,
         session: &mut Session,
     ) -> Result<(), Failure> {
         if !self.tables.is_empty() {
             let mut local = LocalDatabase::verified(file, self.on_broken_index(), session)?;
             local.name = name;
-            return self.restore_tables(&local, session);
+            return self.restore_tables(&local, moment, session);
         }
         let source = RestoreInput::of(file)?.named(name);
         if self.dry_run {

@@ -6,9 +6,10 @@
 
 use std::io::Write as _;
 
+use super::same_rows::SameRows;
 use super::{RestoreCommand, RestoreInput, upload};
 use crate::client::connection::SideEffect;
-use crate::client::failure::Failure;
+use crate::client::failure::{Failure, Status};
 use crate::client::interrupt::TempPath;
 use crate::client::local::LocalDatabase;
 use crate::client::results::ResponseBody;
@@ -18,6 +19,7 @@ use crate::client::{diff, inspect, revert};
 use crate::db::diff::{Change, Purpose};
 use crate::db::rehearse;
 use crate::db::revert::{RevertError, RevertOptions, RevertPlan};
+use crate::restore::Point;
 
 /// What only the user can know, for `restore --table` and for `revert`.
 #[derive(Debug, clap::Args)]
@@ -50,13 +52,20 @@ impl RestoreCommand {
     pub(super) fn restore_tables(
         &self,
         file: &LocalDatabase,
+        moment: Option<Point>,
         session: &mut Session,
     ) -> Result<(), Failure> {
         let asks = !self.dry_run && !self.common.yes && session::is_interactive()?;
         let live = LocalDatabase::live(session)?;
         let purpose = if self.only_missing { Purpose::Missing } else { Purpose::Restore };
         let waiting = session.terminal.spinner("comparing");
-        let choices = self.vouching.choices();
+        let mut choices = self.vouching.choices();
+        let since = if choices.same_rows { None } else { moment };
+        let same = SameRows::ask(since, &self.tables, session);
+        choices.trusted.extend(same.tables.iter().cloned());
+        // The node vouches for no table whose columns were renamed or dropped.
+        choices.same_columns |=
+            self.tables.iter().all(|name| same.tables.contains(&name.to_ascii_lowercase()));
         let plan = RevertPlan::of_tables([&live.path, &file.path], &self.tables, purpose, choices)
             .map_err(|error| diff::failure(error, &file.name))?;
         drop(waiting);
@@ -98,12 +107,7 @@ impl RestoreCommand {
         if asks {
             session::confirm(&format!("This restores {what} on {node}, with the changes above."))?;
         }
-        let source = RestoreInput::of(script.path())?;
-        let sent = upload::send(session, "db/load", &source)?;
-        let received = ResponseBody::of_success(sent.response, SideEffect::Some)?;
-        if let Some((_, why)) = received.results()?.failure() {
-            return Err(refusal(&RevertError::since_preview(why).to_string()));
-        }
+        apply(&script, same, session)?;
         session.terminal.remark(format_args!("restored {what} on {node}"));
         Ok(())
     }
@@ -138,6 +142,26 @@ impl RestoreCommand {
             tried => tried.map(|()| script).map_err(|error| refusal(&error.to_string())),
         }
     }
+}
+
+/// Runs the script on the node. It cannot check the keys for which the node has vouched.
+fn apply(script: &TempPath, same: SameRows<'_>, session: &mut Session) -> Result<(), Failure> {
+    if let Some(table) = same.outdated(session) {
+        let why = format!("a key of {table} may have been used again since the preview; try again");
+        return Err(refusal(&why));
+    }
+    let source = RestoreInput::of(script.path())?;
+    let sent = upload::send(session, "db/load", &source)?;
+    let received = ResponseBody::of_success(sent.response, SideEffect::Some)?;
+    if let Some((_, why)) = received.results()?.failure() {
+        return Err(refusal(&RevertError::since_preview(why).to_string()));
+    }
+    let Some(table) = same.of_parents().outdated(session) else { return Ok(()) };
+    let text = format!(
+        "the tables are restored, but a write at the same moment may have reused a key of their \
+         parent {table}. Check the rows of the last writes in quorlite history"
+    );
+    Err(Failure::new(Status::Unknown, text))
 }
 
 fn refusal(why: &str) -> Failure {

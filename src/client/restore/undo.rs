@@ -14,7 +14,7 @@ const DETAILS: &str = "\
 When a SQLite file replaces the database, each node keeps the previous one. undo loads it again, so
 it also takes back every write since. A second undo takes back the first.
 
-SQL text and restore --table are ordinary writes: undo cannot take them back alone.
+Statements, SQL text and restore --table are ordinary writes: quorlite revert last takes one back.
 
 On a terminal undo asks before it goes on.
 
@@ -36,7 +36,14 @@ pub(in crate::client) struct UndoCommand {
 
 impl UndoCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let response = session.client.get("db/undo")?.successful()?;
+        let response = session.client.get("db/undo")?;
+        let has_no_previous = response.status == 409;
+        let response = response.successful().map_err(|mut failure| {
+            if has_no_previous {
+                failure.text += ". To take back a statement, run: quorlite revert last";
+            }
+            failure
+        })?;
         let tag = response.header("etag").map(str::to_owned);
         let previous: Value = serde_json::from_slice(&response.bytes()?).unwrap_or_default();
         let (Some(tag), Some(bytes), Some(time)) =

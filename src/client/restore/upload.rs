@@ -20,7 +20,7 @@ use crate::util::streams;
 
 /// Longest time a server may check a file and replicate it to a quorum: a terabyte at the pace of
 /// a slow disk takes some hours.
-pub(super) const LOAD_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+pub(in crate::client) const LOAD_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// An upload that was answered.
 pub(in crate::client) struct SentUpload {

@@ -9,6 +9,7 @@ use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy,
 use crate::client::failure::Failure;
 use crate::client::local::LocalDatabase;
 use crate::client::parts::ResponseParts;
+use crate::client::point_in_time::NodeState;
 use crate::client::results::ResponseBody;
 use crate::client::session::Session;
 use crate::os;
@@ -80,6 +81,20 @@ impl SqlBatch {
         let call = ClientCall::post(&target, CallBody::Json(&self.body), effect)
             .with_timeout(TimeoutPolicy::Idle);
         Ok(ResponseParts::of_success(session.client.send(call)?.successful()?, effect))
+    }
+
+    /// Like `stream`, for queries of a past state. The batch can be used again.
+    pub(super) fn stream_past(
+        &self,
+        session: &mut Session,
+        state: &NodeState,
+        parameters: &[String],
+    ) -> Result<ResponseParts, Failure> {
+        let body = [&self.body[..], b"]"].concat();
+        let target = with_query("db/query", &[parameters, &[state.parameters()]].concat());
+        let call = ClientCall::post(&target, CallBody::Json(&body), SideEffect::None)
+            .with_timeout(TimeoutPolicy::Idle);
+        Ok(ResponseParts::of_success(state.send(call, &mut session.client)?, SideEffect::None))
     }
 
     /// Like `stream`, for a write that may have a key.

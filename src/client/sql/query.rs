@@ -11,7 +11,8 @@ use crate::client::connection::SideEffect;
 use crate::client::failure::Failure;
 use crate::client::local::LocalDatabase;
 use crate::client::output::{ExportLoss, RowStyle};
-use crate::client::point_in_time::PastStateOptions;
+use crate::client::parts::ResponseParts;
+use crate::client::point_in_time::{FoundState, PastStateOptions};
 use crate::client::results::Results;
 use crate::client::session::Session;
 
@@ -23,6 +24,7 @@ Several statements are printed one after the other; PARAM is for a single one.
   quorlite query 'SELECT name FROM users WHERE zip = ?' 01234
   quorlite query --named 'SELECT :a || :b' a=x b=y
   quorlite query --json-params 'SELECT ? IS NULL, hex(?)' null '[0,255]'
+  quorlite query --at '5 minutes ago' 'SELECT count(*) FROM users'
   quorlite query --in backup.db.gz 'SELECT count(*) FROM users'
   echo 'SELECT * FROM users' | quorlite query --format csv > users.csv
 ";
@@ -53,9 +55,17 @@ impl QueryCommand {
         let mut url_parameters = self.levels.parameters()?;
         self.printing.add_to(&style, &mut url_parameters);
         let (mut batch, _) = batch(self.sql.as_deref(), &self.parameters)?;
-        let state = self.past.locate(session)?;
-        let local = match (&self.file, &state) {
-            (_, Some(state)) => Some(LocalDatabase::past(state)?),
+        let count = batch.len();
+        let local = match (&self.file, self.past.locate(false, session)?) {
+            (_, Some(FoundState::Node(state))) => {
+                let failure = match batch.stream_past(session, &state, &url_parameters) {
+                    Ok(parts) => return print(session, &style, (parts, count)),
+                    Err(failure) => failure,
+                };
+                // Whoever can read the archive needs no permission to query it.
+                Some(LocalDatabase::past(&self.past.archived(&state, session).ok_or(failure)?)?)
+            }
+            (_, Some(state)) => Some(state.open(session)?),
             (Some(file), None) => Some(LocalDatabase::unverified(file, session)?),
             (None, None) => None,
         };
@@ -63,12 +73,20 @@ impl QueryCommand {
             Some(file) => batch.query(file, &url_parameters)?,
             None => batch.stream(session, "db/query", &url_parameters, SideEffect::None)?,
         };
-        let check = |_: &mut Session, results: &Results<'_>| check_exact(&style, results);
-        printing::print_all(session, &style, (parts, batch.len()), check, |session, _, done| {
-            printing::print_seconds(session, done.seconds);
-            Ok(())
-        })
+        print(session, &style, (parts, count))
     }
+}
+
+fn print(
+    session: &mut Session,
+    style: &RowStyle,
+    results: (ResponseParts, usize),
+) -> Result<(), Failure> {
+    let check = |_: &mut Session, results: &Results<'_>| check_exact(style, results);
+    printing::print_all(session, style, results, check, |session, _, done| {
+        printing::print_seconds(session, done.seconds);
+        Ok(())
+    })
 }
 
 /// Fails if the style promises the stored text, and the server has not given it.

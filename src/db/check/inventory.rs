@@ -4,14 +4,14 @@
 //! server to compare the file with the live database.
 
 use std::fs::File;
-use std::io::Read as _;
+use std::io::{self, Read as _};
 use std::path::Path;
 
 use super::load::{self, LoadError};
 use crate::db::export::dump::{ShadowTables, lossy};
 use crate::db::files::header::{DatabaseHeader, HEADER_BYTES, TextEncoding};
 use crate::db::sql::scan;
-use crate::db::{keys, locks};
+use crate::db::{keys, locks, virtual_file};
 
 pub use crate::db::schema::queries::{SCHEMA_SQL, count_sql};
 
@@ -50,9 +50,7 @@ pub struct Element {
 /// Reads the header of a database file.
 pub fn form(path: &Path) -> Result<Form, LoadError> {
     let mut head = [0; HEADER_BYTES];
-    let mut file = File::open(path).map_err(LoadError::Read)?;
-    file.read_exact(&mut head).map_err(LoadError::Read)?;
-    let bytes = file.metadata().map_err(LoadError::Read)?.len();
+    let bytes = read_header(path, &mut head).map_err(LoadError::Read)?;
     let header = DatabaseHeader::parse(&head)?;
     let encoding = match header.encoding {
         TextEncoding::Utf8 => "UTF-8",
@@ -71,6 +69,19 @@ pub fn form(path: &Path) -> Result<Form, LoadError> {
         application_id: header.application_id,
         sqlite_version: (number > 0).then_some(version),
     })
+}
+
+/// Returns the length of the database.
+fn read_header(path: &Path, head: &mut [u8; HEADER_BYTES]) -> io::Result<u64> {
+    let Some(state) = virtual_file::pages_at(path) else {
+        let mut file = File::open(path)?;
+        file.read_exact(head)?;
+        return Ok(file.metadata()?.len());
+    };
+    let mut first = vec![0; state.page_bytes() as usize];
+    state.read(1, &mut first)?;
+    head.copy_from_slice(&first[..HEADER_BYTES]);
+    Ok(u64::from(state.pages()) * u64::from(state.page_bytes()))
 }
 
 /// Reads a database file's schema and counts all rows. The file must not change meanwhile.

@@ -2,7 +2,7 @@
 
 pub mod archive;
 pub(super) mod error;
-mod index_scan;
+pub(super) mod index_scan;
 mod integrity;
 pub mod inventory;
 pub mod load;

@@ -11,6 +11,7 @@ use rusqlite::{Connection, OpenFlags};
 
 use super::error::LoadError;
 use crate::db::run::extensions;
+use crate::db::virtual_file;
 use crate::os;
 
 /// SQLite instructions between cancellation checks: a few milliseconds of work.
@@ -41,6 +42,9 @@ pub(super) fn harden(connection: Connection) -> rusqlite::Result<Connection> {
 pub(in crate::db) fn immutable_uri(path: &Path) -> String {
     const ESCAPED: &AsciiSet =
         &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
+    if virtual_file::pages_at(path).is_some() {
+        return format!("{}&immutable=1", path.display());
+    }
     format!("file:{}?immutable=1", percent_encode(path.as_os_str().as_encoded_bytes(), ESCAPED))
 }
 

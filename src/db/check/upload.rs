@@ -155,9 +155,9 @@ impl<'a> Upload<'a> {
     }
 
     fn check_disk_space(&mut self) -> Result<(), LoadError> {
-        let free = os::free_bytes(&self.room.folder).map_err(LoadError::Read)?;
         let needed = self.header.and_then(|header| header.bytes()).unwrap_or(0);
         let needed = needed.saturating_sub(self.bytes_read).saturating_add(self.room.reserve);
+        let free = os::make_room(&self.room.folder, needed).map_err(LoadError::Read)?;
         if free < needed {
             return Err(LoadError::NoSpace { free, needed });
         }

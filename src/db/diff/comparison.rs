@@ -9,16 +9,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::path::Path;
+use std::sync::Arc;
+
+use rusqlite::Connection;
 
 use super::DiffError;
+use super::narrowing::find_filters;
 use super::rows::{self, Counts};
 use crate::db::check::load;
 use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::{literal_of, quote_name};
+use crate::db::run::connection::cache_kib;
 use crate::db::schema::{FileSchema, RowPairs, SchemaObject, TableInfo};
 
 /// The header fields that applications set.
 const PRAGMAS: [&str; 2] = ["user_version", "application_id"];
+
+/// SQLite's usual page cache. A revert has up to eight, so a small budget makes them smaller.
+const CACHE_KIB: u32 = 2_000;
 
 /// Two open files and their differences.
 pub struct Comparison {
@@ -121,7 +129,15 @@ impl Comparison {
         tables: &[String],
         purpose: Purpose,
     ) -> Result<Self, DiffError> {
-        let (old, new) = (open(files[0])?, open(files[1])?);
+        let (mut old, mut new) = (open(files[0])?, open(files[1])?);
+        let changed = Arc::new(find_filters(files, [&old, &new])?);
+        for side in [&mut old, &mut new] {
+            side.changed = Arc::clone(&changed);
+            // A restore also pairs rows that are equal.
+            if purpose == Purpose::Exact {
+                side.keyed = Arc::clone(&changed);
+            }
+        }
         let exists = |name: &str| {
             new.find("table", name).is_some()
                 || (purpose == Purpose::Exact && old.find("table", name).is_some())
@@ -378,10 +394,22 @@ const NOT_UTF8: &str = "the schema has text that is not UTF-8, so its tables can
 /// Opens a file that must not change meanwhile.
 pub(in crate::db) fn open(path: &Path) -> Result<FileSchema, DiffError> {
     let opened = load::open_untrusted(path);
-    match FileSchema::read(opened.map_err(|error| DiffError::Unreadable(error.to_string()))?) {
+    let connection = opened.map_err(|error| DiffError::Unreadable(error.to_string()))?;
+    limit_cache(&connection, "main")?;
+    match FileSchema::read(connection) {
         Err(rusqlite::Error::Utf8Error(..)) => Err(DiffError::Unreadable(NOT_UTF8.to_owned())),
         read => Ok(read?),
     }
+}
+
+/// Adds such a file to a connection, as the schema `name`.
+pub(in crate::db) fn attach(to: &Connection, path: &Path, name: &str) -> rusqlite::Result<()> {
+    to.execute("ATTACH ?1 AS ?2", [&load::immutable_uri(path), name])?;
+    limit_cache(to, name)
+}
+
+fn limit_cache(connection: &Connection, schema: &str) -> rusqlite::Result<()> {
+    connection.execute_batch(&format!("PRAGMA {schema}.cache_size=-{}", cache_kib(CACHE_KIB)))
 }
 
 impl Change {

@@ -6,17 +6,21 @@
 //! | file | purpose |
 //! |---|---|
 //! | `comparison` | finds all differences; puts the statements in order |
+//! | `report` | the differences as text and as JSON |
+//! | `narrowing` | leaves out the rows on unchanged pages of two virtual databases |
 //! | `rows` | pairs the rows of a table, and counts or writes their differences |
 
 mod comparison;
+mod narrowing;
+pub(crate) mod report;
 pub(super) mod rows;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 use std::io;
 
-pub(super) use comparison::open;
 pub use comparison::{Change, Comparison, Difference, Number, Purpose};
+pub(super) use comparison::{attach, open};
 pub use rows::{Counts, Tally};
 
 /// Why two files were not compared, or their SQL was not written.

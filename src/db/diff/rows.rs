@@ -9,6 +9,7 @@ use rusqlite::Row;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 
 use super::DiffError;
+use crate::db::changed_rows::RowFilter;
 use crate::db::export::dump::literal::literal_of;
 use crate::db::schema::{KeyPart, TableInfo};
 
@@ -46,6 +47,8 @@ struct DiffScan<'t> {
     key: Vec<KeyPart>,
     columns: Vec<&'t String>,
     extra: &'t [String],
+    /// Leaves out rows that are known to equal their pair.
+    only: Option<&'t RowFilter>,
 }
 
 /// Counts the differences. A missing table has no rows.
@@ -128,7 +131,7 @@ pub(in crate::db) fn first_of_last_changes(
     old: &TableInfo<'_>,
     new: &TableInfo<'_>,
 ) -> Result<Option<String>, DiffError> {
-    let (scan, mut first) = (DiffScan::new(new, Some(old)), None);
+    let (scan, mut first) = (DiffScan { only: None, ..DiffScan::new(new, Some(old)) }, None);
     scan.run(|row, pair| {
         match pair {
             Some(pair) if scan.changes(row, pair).next().is_none() => first = None,
@@ -145,7 +148,12 @@ impl<'t> DiffScan<'t> {
         let other = other.filter(|other| !table.key_towards(other).is_empty());
         let towards = other.unwrap_or(table);
         let columns = table.columns.iter().filter(|column| towards.has(column)).collect();
-        Self { table, other, key: table.key_towards(towards), columns, extra: &[] }
+        // A filter holds only between the two tables for which it was made.
+        let theirs = other.and_then(|other| other.changed);
+        let only = table.changed.filter(|own| {
+            table.row_pairs.is_none() && theirs.is_some_and(|theirs| std::ptr::eq(*own, theirs))
+        });
+        Self { table, other, key: table.key_towards(towards), columns, extra: &[], only }
     }
 
     /// Visits each row, with its pair in the other table.
@@ -159,7 +167,10 @@ impl<'t> DiffScan<'t> {
             other.connection.prepare(&(select + &filter(&key, |_| "?".into())))
         });
         let mut lookup = lookup.transpose()?;
-        let sql = self.select(self.table, &self.key, self.extra) + " NOT INDEXED";
+        let mut sql = self.select(self.table, &self.key, self.extra) + " NOT INDEXED";
+        if let Some(only) = self.only {
+            sql += &format!(" WHERE {}", only.on(""));
+        }
         let mut all = self.table.connection.prepare(&sql)?;
         let mut rows = all.query([])?;
         while let Some(row) = rows.next()? {

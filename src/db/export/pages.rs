@@ -114,14 +114,20 @@ impl Pages {
             Journal::Delete => put(JOURNAL_BYTES_AT, &ROLLBACK_BYTES),
         }
         if self.is_uniform {
-            // The counters count transactions, and each node batches its entries differently.
-            for at in COUNTERS_AT {
-                put(at, &1_u32.to_be_bytes());
-            }
-            put(PAGE_COUNT_AT, &self.snapshot.pages().to_be_bytes());
-            put(VERSION_AT, &rusqlite::version_number().to_be_bytes());
+            make_uniform(header, self.snapshot.pages());
         }
     }
+}
+
+/// Gives the fields of a header that differ between nodes the same valid values everywhere.
+pub(in crate::db) fn make_uniform(header: &mut [u8], pages: u32) {
+    let mut put = |at: usize, bytes: [u8; 4]| header[at..at + 4].copy_from_slice(&bytes);
+    // The counters count transactions, and each node batches its entries differently.
+    for at in COUNTERS_AT {
+        put(at, 1_u32.to_be_bytes());
+    }
+    put(PAGE_COUNT_AT, pages.to_be_bytes());
+    put(VERSION_AT, rusqlite::version_number().to_be_bytes());
 }
 
 impl Read for Pages {

@@ -6,18 +6,13 @@
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use super::pages::{Journal, Pages};
-use super::snapshot::{self, Limits, Pins};
+use super::snapshot::{self, NO_LIMITS, Pins};
 use crate::db::files::mark::{Mark, Stamp};
 use crate::db::files::{undo_checksum, wal};
 use crate::raft::EntryId;
 use crate::storage::durable;
-
-/// A snapshot of this file holds up no writer.
-const NO_LIMITS: Limits =
-    Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
 
 /// The previous database, open for reading. A later load does not disturb it.
 pub struct Previous {

@@ -16,10 +16,11 @@ use std::{fmt, io};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, InterruptHandle, OpenFlags};
 
+use crate::db::check::load::immutable_uri;
 use crate::db::files::checksum;
 use crate::db::files::mark::Standing;
 use crate::db::files::page_sums::{PageLocation, SnapshotVerifier};
-use crate::db::run::fault::Fault;
+use crate::db::run::fault::{self, Fault};
 use crate::db::run::{checksum_vfs, extensions, raw};
 use crate::os;
 use crate::raft::EntryId;
@@ -28,11 +29,15 @@ use crate::raft::EntryId;
 const CACHE_KIBIBYTES: i32 = 512;
 
 /// The page at this offset is never used, and SQLite reads it as zeros (fileformat2.html, 1.4).
-const LOCK_BYTE: u32 = 1 << 30;
+pub(in crate::db) const LOCK_BYTE: u32 = 1 << 30;
 
 /// Low disk space aborts a snapshot only if the WAL is larger than this. Otherwise aborting would
 /// free little, just when a backup may be needed.
 pub const WAL_BYTES_WORTH_FREEING: u64 = 8 << 20;
+
+/// For a snapshot that holds up no writer.
+pub(super) const NO_LIMITS: Limits =
+    Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
 
 /// Limits at which a snapshot is aborted, so that writes can continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -177,6 +182,13 @@ pub(in crate::db) fn read_page<T>(
 }
 
 impl Snapshot {
+    /// Opens a database that nothing changes, and whose last entry has this index.
+    pub(crate) fn of_closed(path: &Path, index: u64) -> io::Result<Self> {
+        connect(Path::new(&immutable_uri(path)))
+            .and_then(|unpinned| unpinned.pin(EntryId { term: 0, index }, &Pins::new(NO_LIMITS)))
+            .map_err(|fault| io::Error::other(fault.to_string()))
+    }
+
     fn begin(unpinned: Unpinned, at: EntryId, pins: &Pins) -> rusqlite::Result<Self> {
         let Unpinned { connection, purpose } = unpinned;
         connection.execute_batch("BEGIN")?;
@@ -239,9 +251,13 @@ impl Snapshot {
         let offset = i64::from(first - 1) * i64::from(self.page_bytes);
         self.read(|connection| {
             // One bad sector fails the large read, and each page is then read by itself.
-            let is_read = raw::read_main_file(connection, offset, bytes).is_ok();
+            let is_read =
+                self.verifier.is_some() && raw::read_main_file(connection, offset, bytes).is_ok();
             for (bytes, page) in bytes.chunks_mut(self.page_bytes as usize).zip(first..) {
-                let failed = |why| io::Error::other(format!("page {page} cannot be read: {why}"));
+                let failed = |error| {
+                    let why = fault::message(&error);
+                    io::Error::other(format!("page {page} cannot be read: {why}"))
+                };
                 match self.checksums_of(page) {
                     Some(verifier) if is_read => {
                         verifier.sums.check(PageLocation::Main(page), bytes)?;

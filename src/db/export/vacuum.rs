@@ -37,7 +37,7 @@ pub fn vacuum(
     mut goes_on: impl FnMut() -> bool + Send + 'static,
 ) -> io::Result<Vacuumed> {
     let needed = snapshot.bytes().saturating_mul(2).saturating_add(reserve);
-    let free = os::free_bytes(folder).map_err(|error| durable::at(folder, &error))?;
+    let free = os::make_room(folder, needed).map_err(|error| durable::at(folder, &error))?;
     if free < needed {
         let sentence = format!("no room to vacuum: {needed} bytes must be free, {free} are");
         return Err(io::Error::new(io::ErrorKind::StorageFull, sentence));

@@ -10,6 +10,15 @@ pub(in crate::db) const MAGIC_PREFIX: &[u8] = b"SQLite format";
 
 const MAGIC: &[u8] = b"SQLite format 3\0";
 
+/// Header offset of the two journal mode bytes (SQLite: fileformat2.html, section 1.3.3).
+pub const JOURNAL_BYTES_AT: usize = 18;
+
+/// The journal mode bytes of a WAL database.
+pub const WAL_BYTES: [u8; 2] = [2, 2];
+
+/// The journal mode bytes of a rollback-journal database.
+pub const ROLLBACK_BYTES: [u8; 2] = [1, 1];
+
 /// How text is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::db) enum TextEncoding {

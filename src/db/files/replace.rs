@@ -17,14 +17,7 @@ use crate::db::run::fault::{Fault, FaultKind};
 use crate::stats::{self, Stat};
 use crate::storage::durable;
 
-/// Header offset of the two journal mode bytes (SQLite: fileformat2.html, section 1.3.3).
-pub const JOURNAL_BYTES_AT: usize = 18;
-
-/// The journal mode bytes of a WAL database.
-pub const WAL_BYTES: [u8; 2] = [2, 2];
-
-/// The journal mode bytes of a rollback-journal database.
-pub const ROLLBACK_BYTES: [u8; 2] = [1, 1];
+pub use super::header::{JOURNAL_BYTES_AT, ROLLBACK_BYTES, WAL_BYTES};
 
 /// Why a database was not replaced.
 #[derive(Debug, thiserror::Error)]

@@ -27,7 +27,7 @@ use super::schema::WriteStatement;
 use super::sql::lexer::non_blank;
 use super::sql::scan::contains;
 use super::sql::splitter::Splitter;
-use crate::command::{Batch, Statement};
+use crate::command::Batch;
 
 pub(crate) use records::{has_moved, moved_at};
 pub(super) use view::LockView;
@@ -79,14 +79,15 @@ pub(super) fn is_stored(connection: &Connection) -> rusqlite::Result<bool> {
 
 /// Whether each statement of the request writes to the table of locks.
 pub(crate) fn is_lock_request(batch: &Batch) -> bool {
+    !batch.statements.is_empty() && batch.statements.iter().all(|it| is_lock_sql(&it.sql))
+}
+
+pub(crate) fn is_lock_sql(sql: &str) -> bool {
     let writes_locks = |piece: &&str| {
         let tokens: Vec<_> = non_blank(piece).take(TOKENS_TO_TARGET).collect();
         WriteStatement::of(&tokens).is_some_and(|write| write.target == NAME)
     };
-    let is_of_locks = |Statement { sql, .. }: &Statement| {
-        contains(sql, NAME) && (sql == CREATE || Splitter::pieces(sql).iter().all(writes_locks))
-    };
-    !batch.statements.is_empty() && batch.statements.iter().all(is_of_locks)
+    contains(sql, NAME) && (sql == CREATE || Splitter::pieces(sql).iter().all(writes_locks))
 }
 
 /// As many as in `INSERT OR REPLACE INTO main.quorlite_locks`. The rest of a statement may be huge.

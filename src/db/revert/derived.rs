@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::io::Write;
 
 use super::hidden::Origins;
-use super::later_writes::Assumption;
+use super::reverted_entry::Assumption;
 use super::script::{RevertScript, refuse};
 use super::staging::{copy_rows, differ, staged};
 use crate::db::diff::{Counts, DiffError, rows};
@@ -348,9 +348,11 @@ impl RevertScript<'_> {
         let (table, column) = (quote_name(&derived.target), derived.column.clone()?);
         let key = self.seen.columns(&derived.target, "pk").ok()?;
         let all = [key, vec![column.clone(), format!("{list} quorlite_key")]].concat().join(",");
+        let among = self.seen.changed.condition(&derived.target, "");
         let sql = format!(
-            "SELECT quorlite_key FROM (SELECT {all} FROM main.{table} WHERE {column} ISNULL OR abs({column}+0.0)>1e15
-               EXCEPT SELECT {all} FROM other.{table})"
+            "SELECT quorlite_key FROM (SELECT {all} FROM main.{table}
+               WHERE {among} AND ({column} ISNULL OR abs({column}+0.0)>1e15)
+               EXCEPT SELECT {all} FROM other.{table} WHERE {among})"
         );
         (derived.formula == Formula::Sum && self.seen.connection.prepare(&sql).is_ok())
             .then_some(sql)
@@ -366,8 +368,9 @@ impl RevertScript<'_> {
     ) -> Option<(&'k str, String)> {
         let RowLink { target_column: to, trigger_column: from } = derived.link.as_ref()?;
         let only = |list: &str, table: &str, [one, other]: [&str; 2]| {
-            let table = quote_name(table);
-            format!("(SELECT {list} FROM {one}.{table} EXCEPT SELECT {list} FROM {other}.{table})")
+            let among = self.seen.changed.condition(table, "");
+            let rows = format!("{} WHERE {among}", quote_name(table));
+            format!("(SELECT {list} FROM {one}.{rows} EXCEPT SELECT {list} FROM {other}.{rows})")
         };
         let (source, list) =
             (&derived.trigger.owner, [&derived.inputs[..], std::slice::from_ref(from)].concat());

@@ -1,19 +1,22 @@
 //! Finds what an entry changed, and whether the live schema still fits that.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::Value;
 
 use super::error::{LISTED_MAX, RevertConflict, RevertError};
-use super::hidden::{HiddenWrites, ReplayCandidates, TableChanges};
-use super::later_writes::{LaterWrites, RevertedEntry};
+use super::hidden::{HiddenWrites, MatchedRows, ReplayCandidates, TableChanges};
+use super::later_rows::LaterRows;
+use super::later_writes::{LaterWrites, summarized};
 use super::plan::RevertPlan;
+use super::reverted_entry::RevertedEntry;
 use super::script::{RevertOptions, RevertScript};
 use super::staging::TableShape;
-use crate::db::check::load::immutable_uri;
-use crate::db::diff::{Change, Comparison, Difference};
+use crate::db::diff::{self, Change, Comparison, Difference};
 use crate::db::export::dump::RowStorage;
+use crate::db::past::LocalPast;
 use crate::db::schema::{FileSchema, SchemaObject, TableMigration};
 
 const REVERT: &str = "Revert the later entries first, or move what is in the way. Unless the entry \
@@ -43,7 +46,7 @@ impl RevertPlan {
     ) -> Result<Self, RevertError> {
         let preview = Comparison::exact([after, before], &[])?;
         for (schema, other) in [(&preview.new, after), (&preview.old, before)] {
-            schema.connection.execute("ATTACH ?1 AS other", [immutable_uri(other)])?;
+            diff::attach(&schema.connection, other, "other")?;
         }
         let mut plan = Self { preview, options, entry: None };
         for mut difference in std::mem::take(&mut plan.preview.differences) {
@@ -58,13 +61,37 @@ impl RevertPlan {
         }
         plan.entry = Some(RevertedEntry {
             number,
+            first: number,
             request,
             later: LaterWrites::default(),
+            rows: LaterRows::default(),
+            reused: BTreeMap::new(),
+            matched: MatchedRows::default(),
             table_changes: TableChanges::all(&plan.preview)?,
             hidden: HiddenWrites::default(),
             assumed: RefCell::default(),
+            new_ids: RefCell::default(),
         });
         Ok(plan)
+    }
+
+    /// Says that the plan's earlier state is the one before the entry `first`.
+    pub(crate) fn begin_at(&mut self, first: u64) {
+        if let Some(entry) = &mut self.entry {
+            entry.first = first;
+        }
+    }
+
+    /// Lets the next [`Self::read_later`] see which rows the entries up to `up_to` have changed.
+    pub(crate) fn use_past(&mut self, past: Option<LocalPast>, up_to: u64) {
+        let Some(RevertedEntry { number, request, rows, matched, .. }) = &mut self.entry else {
+            return;
+        };
+        matched.past.clone_from(&past);
+        // The past has no state between the requests of one entry.
+        if request.is_none() {
+            (rows.past, rows.after, rows.up_to) = (past, *number, up_to);
+        }
     }
 
     /// Learns the statements since the entry. `read` must pass all of them, the newest first, as
@@ -76,18 +103,23 @@ impl RevertPlan {
         read: impl FnOnce(&mut dyn FnMut(&Value)) -> Result<(), E>,
     ) -> Result<Result<bool, RevertError>, E> {
         let Some(entry) = &mut self.entry else { return Ok(Ok(true)) };
-        let RevertedEntry { number, request, later, table_changes, .. } = &mut *entry;
+        let own = entry.target();
+        let RevertedEntry { later, table_changes, matched, .. } = &mut *entry;
         *later = LaterWrites::default();
         later.is_whole = true;
-        let mut candidates = ReplayCandidates::new(&self.preview, table_changes);
+        let mut candidates =
+            ReplayCandidates::new(&self.preview, table_changes, matched, self.options.new_ids);
         read(&mut |change| {
-            later.note((*number, *request), change);
-            candidates.note(change, later);
+            for change in summarized(change).as_deref().unwrap_or(std::slice::from_ref(change)) {
+                later.note(own, change);
+                candidates.note(change, later);
+            }
         })?;
-        Ok(HiddenWrites::find(candidates, &self.preview, scratch).map(|mut found| {
+        Ok(HiddenWrites::find(candidates, later, &self.preview, scratch).map(|mut found| {
             if self.options.reset_columns {
                 found.keep_nothing();
             }
+            entry.find_reused_keys(&self.preview.old);
             let earlier = std::mem::replace(&mut entry.hidden, found);
             let RevertedEntry { later, hidden, assumed, .. } = &*entry;
             !later.is_reverted
@@ -220,7 +252,7 @@ impl RevertScript<'_> {
                     None => format!(
                         "quorlite restore --before {} --table {name} --only-missing adds the old \
                          rows to the new table",
-                        entry.number
+                        entry.first
                     ),
                 });
             }

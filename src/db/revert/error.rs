@@ -10,6 +10,9 @@ pub(super) const CONFLICTS: &str = "conflicts of a revert: ";
 /// The script's error if the live schema is not the one that it was written for.
 pub(super) const OUTDATED: &str = "the schema has changed since the preview; try again";
 
+/// Ends the conflict with an earlier revert of the same entry.
+pub(crate) const TAKEN_BACK: &str = "is taken back already";
+
 /// Conflicts that a refusal lists. They fit on a screen.
 pub(super) const LISTED_MAX: usize = 20;
 
@@ -36,7 +39,7 @@ pub(crate) enum RevertError {
         list_statements(.0)
     )]
     Hidden(Vec<String>),
-    #[error("it changed no row and no definition")]
+    #[error("it changed no row and no definition; quorlite history lists the other writes")]
     Nothing,
     /// The entry changed this table, whose rows SQL cannot compare or write.
     #[error(
@@ -139,7 +142,8 @@ pub(super) enum TableRestoreRefusal {
     #[error(
         "row {key} of {table} differs from the file's; if it is the same row, add \
          --same-rows; if a newer row has taken the key, first move that row and its \
-         children to a key that neither side has"
+         children to a key that neither side has, or take back the DELETE with quorlite \
+         revert --new-ids"
     )]
     KeyReused { table: String, key: String },
     /// The name of a column may mean another column now.

@@ -13,6 +13,7 @@ use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use super::error::RevertError;
+use super::orphan_scope;
 use super::script::RevertScript;
 use super::staging::{TableShape, copy_rows, listed};
 use crate::db::diff::{Change, Counts, DiffError, Tally};
@@ -68,7 +69,7 @@ impl RevertScript<'_> {
         Ok(())
     }
 
-    /// Returns a query for each foreign key that the revert may break. `foreign_key_check` would
+    /// Returns queries for each foreign key that the revert may break. `foreign_key_check` would
     /// not do: it names a row only by its row id, if at all.
     fn orphans(
         &self,
@@ -104,13 +105,22 @@ impl RevertScript<'_> {
             } else {
                 shape.label(&shape.values("s"))
             };
-            queries.push(format!(
+            let query = format!(
                 "SELECT {} child,{label} label,{} parent,{value} value FROM main.{} s WHERE {}",
                 literal_of(child.name.as_str()),
                 literal_of(parent.as_str()),
                 shape.name,
                 tests.join(" AND ")
-            ));
+            );
+            if self.entry.is_some()
+                && let Some(filters) =
+                    orphan_scope::find(self.preview, self.live, &child.name, &foreign_key)?
+            {
+                let used = filters.iter().filter(|filter| !filter.is_empty());
+                queries.extend(used.map(|filter| format!("{query} AND {}", filter.on("s."))));
+            } else {
+                queries.push(query);
+            }
         }
         Ok(queries)
     }

@@ -9,6 +9,7 @@ use std::io::{self, Write};
 
 use super::script::{RevertScript, refuse};
 use super::staging::differ;
+use crate::db::changed_rows::take_varint;
 use crate::db::diff::DiffError;
 use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::quote_name;
@@ -20,6 +21,9 @@ const NO_MIRROR: &str = "the index does not hold every row as it is, so it canno
 
 const LOST: &str = "the index did not hold every row as it is, so it cannot be rebuilt; create and \
     fill it yourself, or name it and its tables in quorlite restore --before --table";
+
+/// An index of so many rows is rebuilt in a moment, and that also mends what it has missed.
+const REBUILT_ROWS_MAX: u64 = 1_000;
 
 /// What the script does for an index.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -112,8 +116,18 @@ impl<'p> RevertScript<'p> {
         changed.retain(|table| plan.find("table", table).is_some());
         let is_touched = is_back || !changed.is_empty() || self.reads_changes(source);
         if is_mirror(object, &[self.wanted, self.seen, self.live]) {
-            let is_outdated = is_touched || self.restored_triggers(index).next().is_some();
-            return if is_outdated { IndexAction::Rebuild } else { IndexAction::Nothing };
+            return if is_back || self.restored_triggers(index).next().is_some() {
+                IndexAction::Rebuild
+            } else if !is_touched {
+                IndexAction::Nothing
+            } else if self.can_spare_rebuild(object, &source.owner, &changed) {
+                IndexAction::Follow
+            } else {
+                IndexAction::Rebuild
+            };
+        }
+        if !is_touched {
+            return IndexAction::Nothing;
         }
         let is_partial = !is_plain || lacks_rows(self.wanted, index, &content);
         // No trigger fills the index, and it is the same in both states, so it can stay as it is.
@@ -122,7 +136,7 @@ impl<'p> RevertScript<'p> {
             && !is_back
             && (is_partial || self.entry.is_none())
             && plan.shadows_differ(object).is_ok_and(|it| !it);
-        if !is_touched || is_apart {
+        if is_apart {
             IndexAction::Nothing
         } else if !is_back && !changed.is_empty() && self.can_follow(&changed, index) {
             IndexAction::Follow
@@ -133,6 +147,34 @@ impl<'p> RevertScript<'p> {
         } else {
             IndexAction::TestAndRebuild
         }
+    }
+
+    /// Whether a large index can follow its triggers, because they alone have carried the entry's
+    /// changes into it. The number of its rows shows a REPLACE, which fires no DELETE trigger.
+    fn can_spare_rebuild(
+        &self,
+        object: &SchemaObject,
+        content: &str,
+        changed: &BTreeSet<String>,
+    ) -> bool {
+        let (index, counts) = (&object.owner, self.preview.counts(content));
+        let [Some(before), Some(after)] = [self.wanted, self.seen].map(|it| fts5_rows(it, object))
+        else {
+            return false;
+        };
+        let feeders: Vec<_> = self.seen.triggers_writing_to(index).collect();
+        let may_update = counts.changed.rows > 0 || counts.added.rows.min(counts.removed.rows) > 0;
+        let sees_all =
+            |it: &Trigger<'_>| it.event == WriteVerb::Update && !it.object.has_word("of");
+        self.entry.is_some()
+            && !self.options.new_ids
+            && after > REBUILT_ROWS_MAX
+            && self.seen.changed.get(content).is_some()
+            && after + counts.added.rows == before + counts.removed.rows
+            && feeders.iter().all(|it| it.condition.is_empty() && it.object.owner == content)
+            && (!may_update || feeders.iter().any(sees_all))
+            && changed.contains(content)
+            && self.can_follow(changed, index)
     }
 
     fn restored_triggers<'f>(&'f self, index: &'f str) -> impl Iterator<Item = &'f SchemaObject> {
@@ -234,6 +276,17 @@ pub(super) fn is_mirror(index: &SchemaObject, schemas: &[&FileSchema]) -> bool {
         it.find("table", &content).is_some() && it.triggers_writing_to(&index.owner).any(copies)
     };
     is_fed_plainly(&index.owner, schemas) && schemas.iter().any(is_fed)
+}
+
+/// The number of rows that an FTS5 index has in its record of averages.
+fn fts5_rows(schema: &FileSchema, index: &SchemaObject) -> Option<u64> {
+    if !index.is_of_module("fts5") {
+        return None;
+    }
+    let data = quote_name(&format!("{}_data", index.name));
+    let sql = format!("SELECT block FROM main.{data} WHERE id=1");
+    let record: Vec<u8> = schema.connection.query_row(&sql, [], |row| row.get(0)).ok()?;
+    u64::try_from(take_varint(&mut &record[..])?).ok()
 }
 
 /// Whether a state has the index, and does not show that it has an entry for each row.

@@ -9,7 +9,10 @@ use std::io::Write;
 use rusqlite::Statement;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 
-use super::later_writes::{Assumption, KeyReuse};
+use super::later_rows::is_primary_key;
+use super::later_writes::KeyReuse;
+use super::orphan_scope::count_stored;
+use super::reverted_entry::Assumption;
 use super::rows::{TableScript, exists, is_same};
 use super::script::RevertScript;
 use super::staging::{InsertBatch, StagingTable, TableShape, copy_rows, listed, staged, values};
@@ -54,6 +57,14 @@ impl TableScript<'_> {
         }
         let (reuse, list) =
             (entry.later.reuse(tables[1], &key, &[seen, live]), shape.values("s").join(","));
+        if reuse != KeyReuse::None
+            && is_parent
+            && is_primary_key(seen, self.table, &key)
+            && entry.rows.has_same_rows(seen, self.table)
+        {
+            entry.assumed.borrow_mut().push(Assumption::SameRows { table: self.table.to_owned() });
+            return Ok("0".to_owned());
+        }
         if reuse == KeyReuse::None || is_parent && is_id && reuse == KeyReuse::Highest {
             let (table, key) = (tables[1].clone(), key.clone());
             entry.assumed.borrow_mut().push(Assumption::Keys { table, key, reuse });
@@ -105,6 +116,7 @@ impl RevertScript<'_> {
             let is_overwritten = self.is_restored(&foreign_key.parent);
             if (counts.added.rows + counts.changed.rows > 0 || is_overwritten)
                 && !self.is_restored(child)
+                && (is_overwritten || self.may_bring_keys_back(foreign_key)?)
             {
                 self.guard_live_children(
                     child,
@@ -115,6 +127,15 @@ impl RevertScript<'_> {
             }
         }
         Ok(())
+    }
+
+    fn may_bring_keys_back(&self, link: &ForeignKey) -> Result<bool, DiffError> {
+        // Without a filter, counting costs as much as the check that it would spare.
+        if self.wanted.changed.get(&link.parent).is_none() {
+            return Ok(true);
+        }
+        let counts = count_stored(self.preview, &link.parent, &link.to)?;
+        Ok(counts.is_none_or(|counts| counts.added.rows + counts.changed.rows > 0))
     }
 
     /// Whether all rows of a table become those of the wanted state.
@@ -179,6 +200,7 @@ impl RevertScript<'_> {
             columns: columns.to_vec(),
             key: foreign_key.to.iter().map(|column| KeyPart::plain(column)).collect(),
             rowid: None,
+            changed: None,
         };
         let unknown = work.stage("unknown", &shape(&foreign_key.to))?;
         let known = work.stage("known", &shape(columns.as_ref().unwrap_or(&foreign_key.to)))?;
@@ -300,7 +322,8 @@ impl RevertScript<'_> {
             list += &format!(",{}", qualified("c", child_columns));
             tables += &format!(" LEFT JOIN main.{} c ON ({to})=({from})", quote_name(child));
         }
-        format!("SELECT {list} FROM {tables}")
+        let may_differ = self.wanted.changed.condition(&foreign_key.parent, "p.");
+        format!("SELECT {list} FROM {tables} WHERE {may_differ}")
     }
 }
 

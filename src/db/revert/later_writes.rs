@@ -3,35 +3,19 @@
 //! States can look alike although a name has passed to another column, or a key to another row. Nor
 //! do they show whether a number was added to, or set.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::hidden::{HiddenWrites, Origins, TableChanges};
+use super::target::RevertTarget;
 use crate::command::history;
 use crate::db::export::dump::literal::quote_name;
 use crate::db::schema::{FileSchema, Formula, SchemaObject, WriteStatement, WriteVerb, name_of};
+use crate::db::sql::class::StatementClass;
 use crate::db::sql::lexer::{self, Token};
-use crate::db::sql::part::REVERT_COMMENT;
 
-/// The entry that is reverted.
-pub(super) struct RevertedEntry {
-    pub(super) number: u64,
-    /// `None` for all its requests.
-    pub(super) request: Option<usize>,
-    pub(super) later: LaterWrites,
-    pub(super) table_changes: Vec<TableChanges>,
-    pub(super) hidden: HiddenWrites,
-    pub(super) assumed: RefCell<Vec<Assumption>>,
-}
-
-/// What the script takes from the statements so far, and cannot check itself. Columns are quoted.
-pub(super) enum Assumption {
-    Sum { table: String, column: String, key: Vec<String> },
-    Origins { table: String, column: String, key: Vec<String>, origins: Origins },
-    Keys { table: SchemaObject, key: Vec<String>, reuse: KeyReuse },
-}
+/// No quoted column has this name.
+const ALL_BUT_FIRST: &str = "-";
 
 /// The statements since an entry. All names are in lower case.
 #[derive(Default)]
@@ -39,7 +23,7 @@ pub(super) struct LaterWrites {
     /// The statements that took a name away, the newest first.
     alters: Vec<AlterTable>,
     /// The later entries that were taken back, so that their statements do not count.
-    reverted: BTreeSet<u64>,
+    reverted: Vec<RevertTarget>,
     /// The triggers that were dropped.
     dropped: BTreeSet<String>,
     /// Whether the statements were read, and the history shows all of each.
@@ -48,7 +32,11 @@ pub(super) struct LaterWrites {
     has_revert: bool,
     /// Whether the entry itself is taken back.
     pub(super) is_reverted: bool,
+    /// An earlier entry that was reverted while some of its rows were deleted.
+    pub(super) earlier_revert: Option<RevertTarget>,
     writes: BTreeMap<String, TableWrites>,
+    /// The tables in which the local past shows that no row of the entry was replaced.
+    pub(super) spared: BTreeSet<String>,
 }
 
 /// What statements have done to one table.
@@ -58,6 +46,9 @@ struct TableWrites {
     adds: bool,
     /// The quoted columns to which an INSERT has given values. An empty name stands for all.
     given: BTreeSet<String>,
+    /// The same, without a first column that got only NULL. If the INSERT lists no columns,
+    /// [`ALL_BUT_FIRST`] then stands for them.
+    named: BTreeSet<String>,
     /// How each quoted column was set.
     sets: BTreeMap<String, BTreeSet<Formula>>,
     /// The table was dropped or renamed, or rows have replaced others.
@@ -82,19 +73,27 @@ pub(super) struct AlterTable {
     pub(super) to: Option<String>,
 }
 
-impl RevertedEntry {
-    pub(super) fn confirms(&self, assumed: &Assumption, seen: &FileSchema) -> bool {
-        match assumed {
-            Assumption::Sum { table, column, key } => {
-                let (formulas, is_whole) = self.later.formulas(table, column, key);
-                is_whole && formulas.iter().all(|formula| *formula == Formula::Sum)
-            }
-            Assumption::Origins { table, column, key, origins } => {
-                self.origins(table, column, key) == *origins
-            }
-            Assumption::Keys { table, key, reuse } => {
-                self.later.reuse(table, key, &[seen]) <= *reuse
-            }
+/// The statements behind the cut of a long request, if the entry's summary shows that they have
+/// only written rows. Their values, their order and their number are unknown.
+pub(super) fn summarized(change: &Value) -> Option<Vec<Value>> {
+    let statement = |sql: &Value| {
+        let class = StatementClass::of(sql.as_str()?);
+        let is_idle = class.begins() || class.commits() || class == StatementClass::Query;
+        (is_idle || class.changes_rows()).then(|| {
+            let (entry, request) = (&change["entry"], &change["request"]);
+            json!({ "entry": entry, "request": request, "sql": sql, "summarized": true })
+        })
+    };
+    change["rest"].as_array()?.iter().map(statement).collect()
+}
+
+impl KeyReuse {
+    /// Whether no key of this table can have passed to another row.
+    pub(super) fn spares(self, table: &SchemaObject) -> bool {
+        match self {
+            Self::None => true,
+            Self::Highest => table.has_word("autoincrement"),
+            Self::Any => false,
         }
     }
 }
@@ -131,7 +130,15 @@ impl TableWrites {
         if step.verb == WriteVerb::Insert {
             self.adds = true;
             let given = step.columns().map(|all| all.iter().map(|it| quote_name(it)).collect());
-            self.given.extend(given.unwrap_or_else(|| vec![String::new()]));
+            let mut given: Vec<String> = given.unwrap_or_else(|| vec![String::new()]);
+            self.given.extend(given.clone());
+            match given.first_mut() {
+                Some(_) if !step.begins_rows_with_null() => {}
+                Some(first) if first.is_empty() => ALL_BUT_FIRST.clone_into(first),
+                Some(_) => drop(given.remove(0)),
+                None => {}
+            }
+            self.named.extend(given);
         }
         for one in step.assignments() {
             self.sets.entry(quote_name(&one.column)).or_default().insert(one.formula());
@@ -140,9 +147,18 @@ impl TableWrites {
 }
 
 impl LaterWrites {
+    /// The statements of one entry alone, the oldest first.
+    pub(super) fn of_entry(changes: &[Value]) -> Self {
+        let mut own = Self { is_whole: true, ..Self::default() };
+        // Any revert among them then counts as one that has moved rows.
+        let none = RevertTarget::entry(u64::MAX, None);
+        changes.iter().rev().for_each(|change| own.note(none, change));
+        own
+    }
+
     /// Takes note of a statement after the entry `own`, as the history lists it. The newest must
     /// come first.
-    pub(super) fn note(&mut self, (own, request): (u64, Option<usize>), change: &Value) {
+    pub(super) fn note(&mut self, own: RevertTarget, change: &Value) {
         let sql = change["sql"].as_str().unwrap_or_default();
         let mut tokens: Vec<_> = lexer::non_blank(sql).collect();
         tokens.pop_if(|token| token.is_sign(";"));
@@ -153,18 +169,18 @@ impl LaterWrites {
         if is_single && (has_failed || change["rows"] == 0) || self.is_undone(change) {
             return;
         }
-        let is_other = |rest: &str| {
-            rest.starts_with("request")
-                && request.is_some_and(|it| !rest.starts_with(&format!("request {it} ")))
-        };
-        let comment = sql.strip_prefix(REVERT_COMMENT).and_then(|it| it.split_once(' '));
-        match comment.and_then(|(entry, rest)| Some((entry.parse::<u64>().ok()?, rest))) {
+        match RevertTarget::of_comment(sql) {
             Some(_) if has_failed => {}
-            Some((entry, rest)) if entry > own && rest.starts_with("*/") => {
-                self.reverted.insert(entry);
+            Some((other, false)) if other.first > own.last && other.request.is_none() => {
+                self.reverted.push(other);
             }
-            Some((entry, rest)) if entry == own && !is_other(rest) => self.is_reverted = true,
-            Some(_) => self.has_revert = true,
+            Some((other, _)) if other.overlaps(own) => self.is_reverted = true,
+            Some((other, _)) => {
+                self.has_revert = true;
+                if other.last <= own.first {
+                    self.earlier_revert = RevertTarget::except_deleted(sql).or(self.earlier_revert);
+                }
+            }
             None => {
                 self.is_whole &= !history::is_partial(sql);
                 statements.for_each(|statement| self.note_statement(statement));
@@ -172,9 +188,13 @@ impl LaterWrites {
         }
     }
 
+    pub(super) fn has_written(&self, table: &str) -> bool {
+        self.writes.contains_key(table)
+    }
+
     pub(super) fn is_undone(&self, change: &Value) -> bool {
-        change["rolled_back"] == true
-            || change["entry"].as_u64().is_some_and(|entry| self.reverted.contains(&entry))
+        let is_reverted = |entry| self.reverted.iter().any(|it| it.entries().contains(&entry));
+        change["rolled_back"] == true || change["entry"].as_u64().is_some_and(is_reverted)
     }
 
     fn note_statement(&mut self, tokens: &[Token<'_>]) {
@@ -213,9 +233,15 @@ impl LaterWrites {
         key: &[String],
     ) -> (BTreeSet<Formula>, bool) {
         let writes = self.writes.get(&table.to_ascii_lowercase()).cloned().unwrap_or_default();
-        let formulas = writes.sets.get(&column.to_ascii_lowercase()).cloned().unwrap_or_default();
+        let mut formulas =
+            writes.sets.get(&column.to_ascii_lowercase()).cloned().unwrap_or_default();
         let is_put_back =
             writes.removes && writes.gives(key.iter().map(|it| it.to_ascii_lowercase()));
+        if self.spared.contains(&table.to_ascii_lowercase()) {
+            // A REPLACE may have set a row to the values that it had.
+            formulas.extend(writes.is_replaced.then_some(Formula::Input));
+            return (formulas, true);
+        }
         (formulas, self.is_whole && !writes.is_replaced && !is_put_back)
     }
 
@@ -252,6 +278,62 @@ impl LaterWrites {
         } else {
             KeyReuse::Highest
         }
+    }
+
+    /// Whether a row may have left its primary key in another way than by being deleted.
+    pub(super) fn may_move_rows(&self, schema: &FileSchema, table: &str) -> rusqlite::Result<bool> {
+        let writes = self.writes.get(table).cloned().unwrap_or_default();
+        let mut set = self.set_by_foreign_keys(schema, table)?;
+        set.extend(writes.sets.into_keys());
+        let mut key = schema.columns(table, "pk")?;
+        key.extend(["rowid", "oid", "_rowid_"].map(quote_name));
+        let is_key_set = key.iter().any(|column| set.contains(&column.to_ascii_lowercase()));
+        Ok(!self.is_whole || writes.is_replaced || is_key_set)
+    }
+
+    /// Whether a row may have an id that SQLite has not chosen. `id` is quoted, and `is_first`
+    /// says whether it is the table's first column.
+    pub(super) fn may_name_id(
+        &self,
+        table: &str,
+        id: &str,
+        is_first: bool,
+        schema: &FileSchema,
+    ) -> bool {
+        let mut writes = self.writes.get(table).cloned().unwrap_or_default();
+        let triggers: Vec<_> = schema.triggers().collect();
+        triggers.iter().flat_map(|it| it.steps_to(table)).for_each(|it| writes.note(it));
+        let aliases = ["rowid", "oid", "_rowid_"].map(quote_name);
+        let mut names = aliases.iter().map(String::as_str).chain([id, ""]);
+        !self.is_whole
+            || !is_first && writes.named.contains(ALL_BUT_FIRST)
+            || names.any(|name| writes.named.contains(name) || writes.sets.contains_key(name))
+    }
+
+    /// The quoted columns of `table` that an action of a foreign key may have set.
+    pub(super) fn set_by_foreign_keys(
+        &self,
+        schema: &FileSchema,
+        table: &str,
+    ) -> rusqlite::Result<BTreeSet<String>> {
+        let sql = "SELECT lower(\"from\"), lower(\"table\"), \"to\", on_delete LIKE 'SET%'
+                   FROM pragma_foreign_key_list(?1, 'main')
+                   WHERE on_delete LIKE 'SET%' OR on_update NOT IN ('NO ACTION', 'RESTRICT')";
+        let mut columns = BTreeSet::new();
+        for link in schema.connection.prepare(sql)?.query_map([table], |row| row.try_into())? {
+            let (from, parent, to, is_set_on_delete): (String, String, Option<String>, bool) =
+                link?;
+            let mut key = schema.columns(&parent, "pk")?;
+            key.extend(to.as_deref().map(quote_name));
+            // The parent's key may itself follow another one.
+            let mut own = schema.foreign_keys(&parent)?.into_iter().flat_map(|link| link.from);
+            let follows = own.any(|from| key.iter().any(|it| it.eq_ignore_ascii_case(&from)));
+            let may_move = |parent| self.reuse(parent, &key, &[schema]) == KeyReuse::Any;
+            if is_set_on_delete || follows || schema.find("table", &parent).is_none_or(may_move) {
+                columns.insert(quote_name(&from));
+            }
+        }
+        Ok(columns)
     }
 
     /// Says which name of the live table `now` has passed to another table or column.

@@ -10,6 +10,7 @@ use std::io;
 
 use super::derived::{DerivedColumn, MergeRule};
 use super::hidden::{Origin, Origins};
+use super::reverted_entry::Assumption;
 use super::rows::{TableScript, exists, is_same};
 use super::staging::{StagingTable, differs, staged};
 use crate::db::diff::DiffError;
@@ -18,6 +19,8 @@ use crate::db::schema::Formula;
 
 const UNCERTAIN: &str = "it has been changed, or is a new row with a reused key; if it is the same \
     row, give --same-rows";
+
+const REUSED: &str = "it has been deleted, and a newer row has its key";
 
 const SET: &str = "--keep-columns keeps that change";
 
@@ -120,9 +123,7 @@ impl TableScript<'_> {
         let can_skip = indexes.is_empty() && !is_anew;
         let is_index = indexes.iter().any(|index| index.eq_ignore_ascii_case(self.table));
         if !script.options.trusts(self.table) && !is_index {
-            let may_be_new = self.may_be_new(made, false)?;
-            let uncertain = format!("{} WHERE NOT {} AND {may_be_new}", pairs.live, is_same(made));
-            self.conflict(&pairs, UNCERTAIN, &uncertain, can_skip)?;
+            self.refuse_new_rows(&pairs, can_skip)?;
         }
         let readers = script
             .derived_columns
@@ -164,6 +165,24 @@ impl TableScript<'_> {
             self.note_changed(made, &pairs.all)?;
         }
         Ok(())
+    }
+
+    /// Records a conflict for each row that may be a new one with a reused key.
+    fn refuse_new_rows(&mut self, pairs: &MergeRows<'_>, can_skip: bool) -> Result<(), DiffError> {
+        let (made, table) = (pairs.made, self.table.to_ascii_lowercase());
+        let may_be_new = self.may_be_new(made, false)?;
+        let mut rows = format!("{} WHERE NOT {} AND {may_be_new}", pairs.live, is_same(made));
+        if let Some(entry) = self.script.entry
+            && let Some(keys) = entry.reused.get(&table)
+        {
+            let (name, key) =
+                (format!("{}_reused", self.prefix), made.shape.key_of(&made.values()));
+            let is_certain = keys.write(&name, &key, self.out)?;
+            entry.assumed.borrow_mut().push(Assumption::Reused { table, keys: keys.clone() });
+            self.conflict(pairs, REUSED, &format!("{rows} AND {is_certain}"), can_skip)?;
+            rows += &format!(" AND NOT {is_certain}");
+        }
+        Ok(self.conflict(pairs, UNCERTAIN, &rows, can_skip)?)
     }
 
     /// Records the conflicts of a column, and returns its merged value.

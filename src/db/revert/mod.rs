@@ -17,9 +17,12 @@
 //! | file | purpose |
 //! |---|---|
 //! | `plan` | the entry point, and the dry run |
+//! | `target` | which entries or which request a revert takes back |
 //! | `entry` | what an entry changed, and whether the live schema still fits |
 //! | `shared_entry` | the states around one request of a shared entry |
+//! | `reverted_entry` | what is known of the writes since, and what the script assumes |
 //! | `later_writes` | what the statements since an entry may have done |
+//! | `later_rows` | which keys those entries have really given to other rows |
 //! | `hidden` | the later writes that changed nothing because of the entry |
 //! | `restore_tables` | which definitions a restore keeps, and what identifies a row |
 //! | `restore_derived` | how a restore keeps indexes and sums correct |
@@ -28,35 +31,49 @@
 //! | `staging` | copies rows of a state into a temporary table |
 //! | `rows` | compares those rows with the live ones, and removes or inserts them |
 //! | `merge` | merges by column the rows that were changed again |
+//! | `ended_rows` | the rows that would not exist without the entry, and were deleted or edited |
 //! | `recount` | counts the rows that really change |
 //! | `derived` | the columns that triggers maintain |
 //! | `indexes` | keeps full-text indexes right |
 //! | `key_reuse` | notices a row or a parent whose key may have been reused |
+//! | `taken_ids`, `renumbering` | finds the newer rows with reused ids; gives them free ones |
+//! | `id_origins` | when those rows got their ids, and whether a statement named them |
 //! | `guards` | checks foreign keys; finds the views and triggers that the script breaks |
+//! | `orphan_scope` | the only rows whose foreign keys need that check |
 //! | `error` | why nothing is changed |
 
 mod derived;
+mod ended_rows;
 mod entry;
 mod error;
 mod guards;
 mod hidden;
+mod id_origins;
 mod indexes;
 mod key_reuse;
+mod later_rows;
 mod later_writes;
 mod merge;
+mod orphan_scope;
 mod plan;
 mod recount;
+mod renumbering;
 mod restore_derived;
 mod restore_rows;
 mod restore_tables;
+mod reverted_entry;
 mod rows;
 mod script;
 mod shared_entry;
 mod staging;
+mod taken_ids;
+mod target;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use error::{RevertError, list_statements};
+pub(crate) use error::{RevertError, TAKEN_BACK, list_statements};
+pub(crate) use later_rows::tables_with_same_rows;
 pub(crate) use plan::RevertPlan;
 pub(crate) use script::RevertOptions;
 pub(crate) use shared_entry::SharedEntry;
+pub(crate) use target::RevertTarget;

@@ -5,9 +5,10 @@ use std::io::{self, BufWriter, Read as _, Write};
 use std::path::Path;
 
 use super::error::RevertError;
-use super::later_writes::RevertedEntry;
 use super::recount;
+use super::reverted_entry::RevertedEntry;
 use super::script::{RevertOptions, RevertScript};
+use super::taken_ids::{NewId, TakenIds};
 use crate::db::check::rehearse::{self, RehearsalError};
 use crate::db::diff::{self, Comparison, DiffError, Purpose};
 
@@ -22,12 +23,25 @@ pub(crate) struct RevertPlan {
 }
 
 impl RevertPlan {
+    /// The ids that the script of the last dry run changes.
+    pub(crate) fn new_ids(&self) -> Vec<NewId> {
+        self.entry.iter().flat_map(|entry| entry.new_ids.borrow().clone()).collect()
+    }
+
     /// Writes the script into the file `script`, and tries it on `copy`, a scratch copy of the live
     /// database. Discard all its [`rehearse::files`] afterwards.
     pub(crate) fn dry_run(&self, copy: &Path, script: &Path) -> Result<(), RevertError> {
-        let live = diff::open(copy)?;
-        let writer = RevertScript::new(&self.preview, &live, self.entry.as_ref(), &self.options)?;
+        let mut live = diff::open(copy)?;
+        live.keyed.clone_from(&self.preview.old.keyed);
+        let mut writer =
+            RevertScript::new(&self.preview, &live, self.entry.as_ref(), &self.options)?;
         writer.check_schema()?;
+        if self.options.new_ids
+            && let Some(entry) = &self.entry
+        {
+            writer.taken_ids = TakenIds::find(&self.preview, &live)?;
+            entry.new_ids.replace(writer.taken_ids.iter().flat_map(TakenIds::pairs).collect());
+        }
         let mut out = BufWriter::new(File::create(script)?);
         writer.write(&mut out)?;
         out.flush()?;

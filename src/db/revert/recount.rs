@@ -16,7 +16,7 @@ use crate::db::diff::{Change, Comparison, Counts};
 use crate::db::export::dump::literal::literal_of;
 
 /// Comes before the tables in the script of a revert.
-pub(super) const CREATE: &str = "CREATE TEMP TABLE quorlite_changed(name,count,keys);";
+pub(super) const CREATE: &str = "CREATE TEMP TABLE quorlite_changed(name,kind,count,keys);";
 
 /// Follows that script in a dry run.
 pub(super) const SAVE: &str =
@@ -30,13 +30,23 @@ impl TableScript<'_> {
         // A row whose key gets other bytes counts as removed and added.
         let has_key = same(&shape.key_of(&now), &shape.key_of(&merged));
         let rows = format!("{pairs} WHERE {has_key} AND NOT {}", same(&now, &merged));
+        self.note_count("changed", made, &rows)
+    }
+
+    /// `rows` is the rest of a query for the rows `s` of `made` that are "changed" or "removed".
+    pub(super) fn note_count(
+        &mut self,
+        kind: &str,
+        made: &StagingTable,
+        rows: &str,
+    ) -> io::Result<()> {
         writeln!(
             self.out,
-            "INSERT INTO quorlite_changed SELECT {},(SELECT count(*) FROM {rows}),
+            "INSERT INTO quorlite_changed SELECT {},'{kind}',(SELECT count(*) FROM {rows}),
                json_group_array(substr(label,1,{LABEL_CHARACTERS_MAX}))
                FROM (SELECT {} label FROM {rows} LIMIT {KEYS_MAX});",
             literal_of(self.table),
-            shape.label(&now)
+            made.shape.label(&made.values())
         )
     }
 }
@@ -47,13 +57,13 @@ impl Comparison {
         let (connection, all) = (Connection::open(copy)?, &mut self.differences);
         let mut select = connection.prepare("SELECT * FROM quorlite_recount")?;
         for row in select.query_map([], |row| row.try_into())? {
-            let (name, count, keys): (String, i64, String) = row?;
+            let (name, kind, count, keys): (String, String, i64, String) = row?;
             let table = all.iter_mut().find(|it| it.kind == "table" && it.name == name);
-            if let Some(Counts { changed, .. }) = table.and_then(|it| it.rows.as_mut())
-                && changed.rows != count.unsigned_abs()
-            {
-                changed.rows = count.unsigned_abs();
-                changed.keys = serde_json::from_str(&keys).map_err(io::Error::other)?;
+            let Some(counts) = table.and_then(|it| it.rows.as_mut()) else { continue };
+            let tally = if kind == "removed" { &mut counts.removed } else { &mut counts.changed };
+            if tally.rows != count.unsigned_abs() {
+                tally.rows = count.unsigned_abs();
+                tally.keys = serde_json::from_str(&keys).map_err(io::Error::other)?;
             }
         }
         all.retain(|it| {

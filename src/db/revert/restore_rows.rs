@@ -29,6 +29,7 @@ impl TableScript<'_> {
             columns: by_id.map(str::to_owned).into_iter().chain(columns.iter().cloned()).collect(),
             key: key.clone(),
             rowid: if by_id.is_some() { None } else { old.rowid },
+            changed: None,
         };
         let (now, shared) = (shape(&old.columns), new.shared_with(&old));
         let (made, gone) = (self.stage("made", &now)?, self.stage("gone", &shape(&shared))?);

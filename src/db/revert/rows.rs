@@ -9,6 +9,8 @@ use std::io::{self, Write};
 
 use super::script::{RevertScript, refuse};
 use super::staging::{StagedRows, StagingTable, TableShape, copy_rows, copy_table, same, staged};
+use super::taken_ids::IdColumn;
+use crate::db::changed_rows::RowFilter;
 use crate::db::check::inventory::count_sql;
 use crate::db::diff::DiffError;
 use crate::db::export::dump::RowStorage;
@@ -39,7 +41,7 @@ impl TableScript<'_> {
         else {
             return Ok(());
         };
-        let mut shape = now.clone();
+        let mut shape = TableShape { changed: after.changed.clone(), ..now.clone() };
         shape.columns.retain(|column| after.position(column).is_some());
         if now.rowid != after.rowid {
             shape.rowid = None;
@@ -57,7 +59,7 @@ impl TableScript<'_> {
             self.remove_by_value(&made, &has_values)?;
         } else {
             entry.hidden.keep(self.table, &gone, self.out)?;
-            self.merge(&made, &gone)?;
+            self.merge_and_settle(entry, [&made, &gone], &has_values)?;
             if !self.script.options.skip_statements
                 && let Some(was_deleted) = entry.hidden.was_deleted(self.table, &made, self.out)?
             {
@@ -245,11 +247,14 @@ impl TableScript<'_> {
         let TableShape { name, key, .. } = &made.shape;
         self.refuse_staged(made, "it has been deleted", &format!("NOT {}", exists(made, "1")))?;
         self.refuse_staged(made, CHANGED, &format!("NOT {}", exists(made, &is_same(made))))?;
-        let key: Vec<String> =
-            key.iter().map(|it| format!("l.{}{}", it.column, it.collate)).collect();
+        let key: Vec<_> = key.iter().map(|it| (it.column.clone(), it.collate.clone())).collect();
         let is_in = |stage: &StagingTable| {
-            let staged = stage.shape.key_of(&stage.values()).join(",");
-            format!("({}) IN (SELECT {staged} FROM {} s)", key.join(","), stage.name)
+            let mut staged = stage.shape.key_of(&stage.values());
+            if let Some(first) = staged.first_mut() {
+                *first += " column1";
+            }
+            let query = format!("SELECT {} FROM {} s", staged.join(","), stage.name);
+            RowFilter::of_query(&key, query).on("l.")
         };
         if let Some(kept) = kept {
             let loses = format!("({has_values}) AND NOT {}", is_in(kept));
@@ -329,10 +334,16 @@ impl TableScript<'_> {
         let (table, mut columns, mut values) = (&shape.name, shape.columns.clone(), stage.values());
         if !shape.key.is_empty() {
             self.refuse_staged(stage, "it is back already", &exists(stage, &is_same(stage)))?;
+            let RevertScript { entry, options, live, preview, .. } = self.script;
+            let can_move = entry.is_some()
+                && !options.new_ids
+                && !preview.replaces("table", self.table)
+                && matches!(IdColumn::of(live, self.table), Ok(Some(_)));
+            let way = if can_move { "; --new-ids gives that row a free id" } else { "" };
             // This says more than a conflict of the same row as a parent.
             writeln!(
                 self.out,
-                "REPLACE INTO quorlite_conflicts SELECT {0},{1},'another row has taken its key'
+                "REPLACE INTO quorlite_conflicts SELECT {0},{1},'another row has taken its key{way}'
                    FROM {name} s WHERE {2} AND NOT EXISTS(SELECT 1 FROM quorlite_conflicts
                      WHERE name={0} AND label={1} AND why NOT LIKE '%wrong parent%');",
                 literal_of(self.table),

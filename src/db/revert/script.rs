@@ -9,11 +9,13 @@ use std::io::{self, Write};
 use rusqlite::config::DbConfig;
 
 use super::derived::DerivedColumn;
-use super::error::{CONFLICTS, LISTED_MAX, OUTDATED};
+use super::error::{CONFLICTS, LISTED_MAX, OUTDATED, TAKEN_BACK};
 use super::indexes::IndexAction;
-use super::later_writes::RevertedEntry;
 use super::recount;
+use super::reverted_entry::RevertedEntry;
 use super::rows::TableScript;
+use super::taken_ids::TakenIds;
+use super::target::RevertTarget;
 use crate::db::diff::{Change, Comparison, DiffError, Number};
 use crate::db::export::dump::literal::{literal_of, quote_name};
 use crate::db::schema::{FileSchema, SchemaObject};
@@ -55,6 +57,10 @@ pub(crate) struct RevertOptions {
     pub(crate) skip_statements: bool,
     /// A column is set back even if a later statement has given it the entry's value again.
     pub(crate) reset_columns: bool,
+    /// A newer row that has taken the id of a deleted one gets a free id, with its children.
+    pub(crate) new_ids: bool,
+    /// A row that the entry inserted goes even if it was edited since.
+    pub(crate) drop_edits: bool,
 }
 
 impl RevertOptions {
@@ -79,6 +85,8 @@ pub(super) struct RevertScript<'p> {
     pub(super) indexes: Vec<(&'p SchemaObject, IndexAction)>,
     /// The triggers that run during the script, each with its shortened definition.
     pub(super) running_triggers: Vec<(&'p SchemaObject, String)>,
+    /// The newer rows that get other ids first.
+    pub(super) taken_ids: Vec<TakenIds>,
 }
 
 /// Records a conflict of a whole table or trigger, if `test` holds.
@@ -92,7 +100,7 @@ pub(super) fn refuse(name: &str, why: &str, test: &str, out: &mut dyn Write) -> 
 }
 
 /// Fails if anything conflicts.
-fn fail_on_conflicts(out: &mut dyn Write) -> io::Result<()> {
+pub(super) fn fail_on_conflicts(out: &mut dyn Write) -> io::Result<()> {
     writeln!(
         out,
         "INSERT INTO quorlite_refusals SELECT '{CONFLICTS}'||count(*)||' '||(
@@ -126,6 +134,7 @@ impl<'p> RevertScript<'p> {
             derived_columns,
             indexes,
             running_triggers,
+            taken_ids: Vec::new(),
         };
         own.derived_columns =
             own.result().flat_map(|(schema, one)| DerivedColumn::all(schema, one)).collect();
@@ -165,13 +174,16 @@ impl<'p> RevertScript<'p> {
     /// Begins the script, so that the history shows it. A later revert must know whether all that
     /// the entry did is gone.
     pub(super) fn comment(entry: Option<&RevertedEntry>, options: &RevertOptions) -> String {
-        let Some(RevertedEntry { number, request, .. }) = entry else {
+        let Some(target) = entry.map(RevertedEntry::target) else {
             return RESTORE_COMMENT.to_owned();
         };
-        let request = request.map(|request| format!("request {request} ")).unwrap_or_default();
+        let request = target.request.map(|it| format!("request {it} ")).unwrap_or_default();
         let is_partial = options.skip_rows || options.keep_columns || options.keep_computed;
+        let ids = if options.new_ids { "with new ids " } else { "" };
         let part = if is_partial { "in part " } else { "" };
-        format!("{REVERT_COMMENT}{number} {request}{part}*/")
+        let has_ended = entry.is_some_and(|entry| entry.hidden.has_ended_rows());
+        let ended = if has_ended { RevertTarget::EXCEPT_DELETED } else { "" };
+        format!("{REVERT_COMMENT}{} {request}{part}{ids}{ended}*/", target.numbers())
     }
 
     pub(super) fn write(&self, out: &mut dyn Write) -> Result<(), DiffError> {
@@ -184,10 +196,14 @@ impl<'p> RevertScript<'p> {
             "{BEGINNING}
              INSERT INTO quorlite_refusals SELECT '{OUTDATED}' WHERE ({schema}) IS NOT {seen};"
         )?;
+        self.renumber(out)?;
         self.record_existing_orphans(out)?;
-        if let Some(RevertedEntry { number, later, .. }) = self.entry {
-            let test = if later.is_reverted { "1" } else { "0" };
-            refuse(&format!("entry {number}"), "it is taken back already", test, out)?;
+        if let Some(entry) = self.entry {
+            let test = if entry.later.is_reverted { "1" } else { "0" };
+            let target = entry.target();
+            let what = if target.is_range() { "all or a part of it" } else { "it" };
+            refuse(&target.to_string(), &format!("{what} {TAKEN_BACK}"), test, out)?;
+            self.refuse_reverted_values(entry, out)?;
             self.refuse_stale_data(out)?;
             writeln!(out, "{}", recount::CREATE)?;
         }

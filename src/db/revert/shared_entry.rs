@@ -5,7 +5,6 @@
 //! therefore counts only if the rows of the request pass two checks. Their old values must not
 //! depend on such things, and their new ones must lead to what the entry holds.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
@@ -13,10 +12,10 @@ use serde_json::{Value, json};
 use super::error::RevertError;
 use crate::command::history::{self, LEFT_OUT};
 use crate::command::{Batch, Stamp, parse_statements};
-use crate::db::check::load::immutable_uri;
 use crate::db::check::rehearse;
-use crate::db::diff::Comparison;
+use crate::db::diff::{self, Comparison, Purpose};
 use crate::db::run::outcome::StatementResult;
+use crate::db::virtual_file::ScratchCopy;
 use crate::db::write::apply::Task;
 use crate::raft::EntryId;
 
@@ -36,15 +35,36 @@ pub(crate) struct SharedEntry {
     pub(crate) foreign_keys: bool,
 }
 
+/// A table that the request has changed, as parts of SQL.
+struct CheckedTable {
+    name: String,
+    columns: String,
+    key: String,
+    /// Holds for the rows that the request may have changed.
+    changed: String,
+    /// Holds for the rows that may differ between the schemas `one` and `other`.
+    differing: String,
+}
+
+impl CheckedTable {
+    /// The query for the rows that only the first of two schemas has.
+    fn only_in(&self, schemas: [&str; 2], among: &str) -> String {
+        let Self { name, columns, .. } = self;
+        schemas
+            .map(|it| format!("SELECT {columns} FROM {it}.{name} WHERE {among}"))
+            .join(" EXCEPT ")
+    }
+}
+
 impl SharedEntry {
-    /// Writes the states before and after the request at `place` into the first two `files`. The
-    /// third is for the checks.
+    /// Returns the states before and after the request at `place`. Copies of real files go into
+    /// the first two `files`, and the third is for the checks.
     pub(crate) fn separate(
         &self,
         place: usize,
         states: [&Path; 2],
         files: &[PathBuf; 3],
-    ) -> Result<(), RevertError> {
+    ) -> Result<[ScratchCopy; 2], RevertError> {
         // The entry has the time of its end, and the request may be of the second before.
         let time = self.stamp.unix_milliseconds;
         match self.separate_at(time, place, states, files) {
@@ -61,46 +81,31 @@ impl SharedEntry {
         place: usize,
         [before, after]: [&Path; 2],
         [wanted, seen, spare]: &[PathBuf; 3],
-    ) -> Result<(), RevertError> {
+    ) -> Result<[ScratchCopy; 2], RevertError> {
         let (earlier, rest) = self.requests.split_at(place);
-        self.run(earlier, [before, wanted], time)?;
-        self.run(&rest[..1], [wanted, seen], time)?;
-        let changes = Comparison::exact([seen, wanted], &[])?;
-        let check = |others: &[&Path], test: &dyn Fn([String; 3]) -> String| {
-            let (schema, connection) = (&changes.old, &changes.old.connection);
-            connection.execute_batch("COMMIT").ok();
-            for (path, name) in others.iter().zip(["wanted", "again", "real"]) {
-                connection.execute("ATTACH ?1 AS ?2", [&immutable_uri(path), name])?;
-            }
-            for table in changes.tables() {
-                let Some(table) = schema.table(&table.name)? else { continue };
-                let key: Vec<_> = table.key.iter().map(|part| part.column.as_str()).collect();
-                let key = if key.is_empty() { table.columns.join(",") } else { key.join(",") };
-                let list = table.columns.iter().map(|it| format!("{it} COLLATE BINARY {it}"));
-                let sql = test([table.name, list.collect::<Vec<_>>().join(","), key]);
-                if connection.prepare(&sql)?.exists([])? {
-                    return Err(RevertError::Inseparable(DIFFERENT));
-                }
-            }
-            Ok(connection.execute_batch("DETACH wanted; DETACH again")?)
-        };
-        let rows = |list: &str, table: &str, sides: &[&str]| {
-            let sides = sides.iter().map(|side| format!("SELECT {list} FROM {side}.{table}"));
-            sides.collect::<Vec<_>>().join(" EXCEPT ")
-        };
-        self.run(earlier, [before, spare], time.saturating_sub(SHIFT_MS))?;
-        check(&[wanted, spare], &|[table, list, _]| {
-            rows(&list, &table, &["wanted", "main", "again"])
+        let wanted = self.run(earlier, [before, wanted], time)?;
+        let seen = self.run(&rest[..1], [wanted.path(), seen], time)?;
+        let changes = Comparison::exact([seen.path(), wanted.path()], &[])?;
+        let again = self.run(earlier, [before, spare], time.saturating_sub(SHIFT_MS))?;
+        check(&changes, [wanted.path(), wanted.path(), again.path()], &|table| {
+            let gone = table.only_in(["wanted", "main"], &table.changed);
+            let unstable = table.only_in(["one", "other"], &table.differing);
+            format!("SELECT * FROM ({gone}) INTERSECT SELECT * FROM ({unstable})")
         })?;
-        self.run(&rest[1..], [seen, spare], time)?;
-        check(&[wanted, spare, after], &|[table, list, key]| {
-            let keys = |sides| format!("SELECT {key} FROM ({})", rows(&list, &table, sides));
-            let (made, wrong) = (keys(&["main", "wanted"]), keys(&["again", "real"]));
+        drop(again);
+        let again = self.run(&rest[1..], [seen.path(), spare], time)?;
+        check(&changes, [wanted.path(), again.path(), after], &|table| {
+            let CheckedTable { name, key, changed, differing, .. } = table;
+            let made = table.only_in(["main", "wanted"], changed);
+            let wrong = table.only_in(["one", "other"], differing);
             format!(
-                "SELECT 1 WHERE EXISTS({made} INTERSECT {wrong})
-                   OR (SELECT count(*) FROM again.{table})<>(SELECT count(*) FROM real.{table})"
+                "SELECT 1
+                 WHERE EXISTS(SELECT {key} FROM ({made}) INTERSECT SELECT {key} FROM ({wrong}))
+                   OR (SELECT count(*) FROM one.{name} WHERE {differing})
+                     <>(SELECT count(*) FROM other.{name} WHERE {differing})"
             )
-        })
+        })?;
+        Ok([wanted, seen])
     }
 
     /// Runs requests on a copy of a file. Each statement must change as many rows as it did.
@@ -109,11 +114,11 @@ impl SharedEntry {
         requests: &[Vec<Value>],
         [from, to]: [&Path; 2],
         time: i64,
-    ) -> Result<(), RevertError> {
-        std::io::copy(&mut fs::File::open(from)?, &mut fs::File::create(to)?)?;
+    ) -> Result<ScratchCopy, RevertError> {
+        let copy = ScratchCopy::of(from, to)?;
         let failed = |fault: &dyn ToString| std::io::Error::other(fault.to_string());
         let mut applier =
-            rehearse::open_scratch(to, self.foreign_keys).map_err(|it| failed(&it))?;
+            rehearse::open_scratch(copy.path(), self.foreign_keys).map_err(|it| failed(&it))?;
         for request in requests {
             let (mut texts, mut counts) = (Vec::new(), Vec::new());
             for change in request {
@@ -147,6 +152,37 @@ impl SharedEntry {
                 }
             }
         }
-        Ok(())
+        Ok(copy)
     }
+}
+
+/// Fails if the query of `test` has a row for a changed table. In it, `main` is the state after the
+/// request, and the `attached` ones are `wanted`, `one` and `other`.
+fn check(
+    changes: &Comparison,
+    attached: [&Path; 3],
+    test: &dyn Fn(&CheckedTable) -> String,
+) -> Result<(), RevertError> {
+    let differing = Comparison::open([attached[1], attached[2]], &[], Purpose::Exact)?.old.changed;
+    let (schema, connection) = (&changes.old, &changes.old.connection);
+    connection.execute_batch("COMMIT").ok();
+    for (path, name) in attached.iter().zip(["wanted", "one", "other"]) {
+        diff::attach(connection, path, name)?;
+    }
+    for difference in changes.tables() {
+        let Some(table) = schema.table(&difference.name)? else { continue };
+        let key: Vec<_> = table.key.iter().map(|part| part.column.as_str()).collect();
+        let list = table.columns.iter().map(|it| format!("{it} COLLATE BINARY {it}"));
+        let sql = test(&CheckedTable {
+            columns: list.collect::<Vec<_>>().join(","),
+            key: if key.is_empty() { table.columns.join(",") } else { key.join(",") },
+            name: table.name,
+            changed: schema.changed.condition(&difference.name, ""),
+            differing: differing.condition(&difference.name, ""),
+        });
+        if connection.prepare(&sql)?.exists([])? {
+            return Err(RevertError::Inseparable(DIFFERENT));
+        }
+    }
+    Ok(connection.execute_batch("DETACH wanted; DETACH one; DETACH other")?)
 }

@@ -12,6 +12,7 @@ use std::io::{self, Write};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Row};
 
+use crate::db::changed_rows::RowFilter;
 use crate::db::diff::DiffError;
 use crate::db::export::dump::literal::push_value;
 use crate::db::schema::{FileSchema, KeyPart, SchemaObject, TableInfo};
@@ -31,6 +32,8 @@ pub(super) struct TableShape {
     pub(super) key: Vec<KeyPart>,
     /// The name of the row id, if there is one and no column holds it.
     pub(super) rowid: Option<&'static str>,
+    /// The rows that may differ between the wanted and the seen state. `None` if any may.
+    pub(super) changed: Option<RowFilter>,
 }
 
 /// Which rows of a state are staged.
@@ -56,7 +59,7 @@ pub(super) struct InsertBatch {
 
 impl TableShape {
     pub(super) fn read(schema: &FileSchema, object: &SchemaObject) -> rusqlite::Result<Self> {
-        let TableInfo { name, mut columns, mut key, mut rowid, .. } =
+        let TableInfo { name, mut columns, mut key, mut rowid, changed, .. } =
             TableInfo::read(schema, object)?;
         // The row ids of a virtual table never move, so they are its key.
         if object.module.is_some()
@@ -65,7 +68,7 @@ impl TableShape {
             columns.insert(0, id.to_owned());
             key = vec![KeyPart::plain(id)];
         }
-        Ok(Self { name, columns, key, rowid })
+        Ok(Self { name, columns, key, rowid, changed: changed.cloned() })
     }
 
     pub(super) fn position(&self, column: &str) -> Option<usize> {
@@ -103,12 +106,36 @@ impl TableShape {
         }
     }
 
+    /// An SQL condition that holds at least for the rows `s` that differ between the two states.
+    pub(super) fn may_differ(&self) -> String {
+        self.changed.as_ref().map_or_else(|| "1".to_owned(), |filter| filter.on("s."))
+    }
+
+    /// Like [`Self::may_differ`], but also for all rows with the values of such a row of `main`.
+    fn may_equal_changed(&self) -> String {
+        if self.changed.is_none() {
+            return "1".to_owned();
+        }
+        let list = format!("ifnull({},0)", self.values("s").join(",0),ifnull("));
+        format!("({list}) IN (SELECT {list} FROM main.{} s WHERE {})", self.name, self.may_differ())
+    }
+
     pub(super) fn has_own_rows(&self, schema: &FileSchema) -> rusqlite::Result<bool> {
-        schema.connection.prepare(&self.select(StagedRows::Own))?.exists([])
+        let sql = self.select_among(StagedRows::Own, &self.may_differ());
+        schema.connection.prepare(&sql)?.exists([])
     }
 
     /// The query whose rows fill a staging table.
     pub(super) fn select(&self, taken: StagedRows) -> String {
+        let among = match taken {
+            StagedRows::All => "1".to_owned(),
+            StagedRows::Own if self.key.is_empty() => self.may_equal_changed(),
+            StagedRows::Own => self.may_differ(),
+        };
+        self.select_among(taken, &among)
+    }
+
+    fn select_among(&self, taken: StagedRows, among: &str) -> String {
         let (name, id, values) = (&self.name, self.id("s"), self.values("s"));
         let is_same = same(&values, &self.values("l"));
         let in_other = |found: String| match taken {
@@ -119,15 +146,18 @@ impl TableShape {
         };
         if !self.key.is_empty() {
             let (list, stays) = (values.join(","), in_other(self.has_key(&values)));
-            return format!("SELECT {id},1,1,0,{list} FROM main.{name} s WHERE NOT {stays}");
+            return format!(
+                "SELECT {id},1,1,0,{list} FROM main.{name} s WHERE {among} AND NOT {stays}"
+            );
         }
         let staged = staged("", values.len());
         let named = values.iter().zip(&staged).map(|(value, name)| format!("+{value} {name}"));
         let list = named.collect::<Vec<_>>().join(",");
         let stays = self.rowid.map_or("0".to_owned(), |rowid| in_other(format!("l.{rowid}={id}")));
-        let mut both = format!("SELECT 0 side,{stays} stays,{id} id,{list} FROM main.{name} s");
+        let mut both =
+            format!("SELECT 0 side,{stays} stays,{id} id,{list} FROM main.{name} s WHERE {among}");
         if taken == StagedRows::Own {
-            both += &format!(" UNION ALL SELECT 1,0,NULL,{list} FROM other.{name} s");
+            both += &format!(" UNION ALL SELECT 1,0,NULL,{list} FROM other.{name} s WHERE {among}");
         }
         let (list, exact) = (staged.join(","), exact(&staged, ""));
         format!(

@@ -190,7 +190,7 @@ pub(in crate::db) fn writer_bytes() -> u64 {
     2 * cache + SORT_BYTES_MIN
 }
 
-fn cache_kib(usual: u32) -> u32 {
+pub(in crate::db) fn cache_kib(usual: u32) -> u32 {
     u32::try_from(memory::scaled(usual as usize)).unwrap_or(usual).max(CACHE_KIB_MIN)
 }
 
@@ -250,7 +250,7 @@ pub(in crate::db) fn open_in_memory(
 
 /// Opens a connection that runs user SQL on a draft.
 pub(in crate::db) fn open_draft(
-    files: draft::DraftFiles,
+    files: draft::PagedFiles,
     settings: WriterSettings,
     interrupter: Interrupter,
     dialect: Dialect,

@@ -4,7 +4,7 @@
 //! (full disk, I/O error, out of memory) must never become one. The leader would commit the rest of
 //! the request, and nodes that replay a legacy entry would diverge.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::error::Error as StdError;
 use std::fmt;
 
@@ -83,6 +83,22 @@ impl PageCorruption {
 impl From<PageCorruption> for std::io::Error {
     fn from(damage: PageCorruption) -> Self {
         Self::new(std::io::ErrorKind::InvalidData, damage)
+    }
+}
+
+/// Why a page of a virtual database is missing. That says nothing about the node's own files.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(in crate::db) struct UnreadableState(pub(in crate::db) String);
+
+impl UnreadableState {
+    /// SQLite itself never gives this result code.
+    pub(in crate::db) const CODE: i32 = ffi::SQLITE_IOERR_DATA;
+
+    /// Whether the error is one. It is then kept for [`message`], as a VFS can return no text.
+    pub(in crate::db) fn note(error: &std::io::Error) -> bool {
+        let own = error.get_ref().and_then(|inner| inner.downcast_ref::<Self>());
+        own.inspect(|own| UNREADABLE_STATE.set(Some(own.0.clone()))).is_some()
     }
 }
 
@@ -175,6 +191,11 @@ pub(in crate::db) fn classify(error: &Error) -> Result<String, Fault> {
 
 /// Returns SQLite's error message without rusqlite's additions.
 pub(in crate::db) fn message(error: &Error) -> String {
+    if error.sqlite_error().is_some_and(|error| error.extended_code == UnreadableState::CODE)
+        && let Some(why) = UNREADABLE_STATE.with_borrow(Clone::clone)
+    {
+        return why;
+    }
     match error {
         Error::SqliteFailure(_, Some(message)) | Error::SqlInputError { msg: message, .. } => {
             message.clone()
@@ -187,6 +208,9 @@ pub(in crate::db) fn message(error: &Error) -> String {
 thread_local! {
     /// Whether a write on this thread met a full disk since the last error was classified.
     static DISK_FULL: Cell<bool> = const { Cell::new(false) };
+
+    /// The last [`UnreadableState`] on this thread.
+    static UNREADABLE_STATE: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
 /// Records that the disk is full. SQLite has the same code for a table without free row ids.

@@ -2,7 +2,7 @@
 
 mod alter_column;
 pub(super) mod authorizer;
-mod bind;
+pub(super) mod bind;
 pub(super) mod checksum_vfs;
 mod codes;
 mod columns;

@@ -46,7 +46,7 @@ struct VfsState {
     julian_milliseconds: AtomicI64,
     name: CString,
     /// Set if the database is a draft.
-    files: Option<draft::DraftFiles>,
+    files: Option<draft::PagedFiles>,
 }
 
 /// A registered VFS with a clock of its own; it must outlive the connections opened through it.
@@ -64,7 +64,7 @@ impl WriterVfs {
     }
 
     /// Like `register`. With `files`, the VFS serves that draft.
-    pub(super) fn register_for(files: Option<draft::DraftFiles>) -> Self {
+    pub(super) fn register_for(files: Option<draft::PagedFiles>) -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let name = CString::new(format!("quorlite-{number}")).expect("digits hold no NUL");

@@ -171,11 +171,11 @@ fn is_of_trigger_row(term: &[Token<'_>]) -> bool {
     matches!(term, [row, _, _] if is_any(row, &TRIGGER_ROWS))
 }
 
-/// The column of a term that is `column` or `row.column`.
+/// The column of a term that is `column`, `row.column` or `schema.table.column`.
 fn column_token<'t, 'e>(term: &'t [Token<'e>]) -> Option<&'t Token<'e>> {
     match term {
         [column] => Some(column),
-        [_, dot, column] if dot.is_sign(".") => Some(column),
+        [_, dot, rest @ ..] if dot.is_sign(".") => column_token(rest),
         _ => None,
     }
 }
@@ -281,6 +281,7 @@ mod tests {
             ("n = n + new.n * 2 - 1", &[Sum][..]),
             ("\"N\" = t.n - CASE WHEN new.a > 0 THEN 1 END, m = old.m + 1", &[Sum, Input]),
             ("n = n - 1 WHERE n > 0", &[OldValue]),
+            ("`n` = (`main`.`t`.`n` + ?), m = t.a * t.m + 1", &[Sum, OldValue]),
             (
                 "n = (\"t\".\"n\" - ?), m = 1 + m, k = coalesce(k, 0) + :k RETURNING n",
                 &[Sum, Sum, Sum],

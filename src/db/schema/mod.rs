@@ -3,6 +3,7 @@
 //! | file | purpose |
 //! |---|---|
 //! | `table` | a table's columns and key |
+//! | `filters` | the rows that may differ from those of another state |
 //! | `row_pairs` | pairs rows without a key by their values and order |
 //! | `migration` | whether a name still means the same column |
 //! | `statement` | what a statement writes |
@@ -12,6 +13,7 @@
 //! | `queries` | what a client asks to compare a file with the live database |
 
 mod assignment;
+mod filters;
 mod migration;
 pub(super) mod queries;
 mod row_pairs;
@@ -21,6 +23,7 @@ mod tokens;
 mod trigger;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use rusqlite::{Connection, OptionalExtension as _, Result};
 
@@ -30,11 +33,12 @@ use crate::db::sql::lexer::{Kind, Tokens};
 use crate::db::sql::scan;
 
 pub(in crate::db) use assignment::{Formula, RowLink, TriggerScope};
+pub(in crate::db) use filters::TableFilters;
 pub(in crate::db) use migration::TableMigration;
 pub(in crate::db) use row_pairs::RowPairs;
 pub(in crate::db) use statement::{WriteStatement, WriteVerb};
 pub(in crate::db) use table::{KeyPart, TableInfo};
-pub(in crate::db) use tokens::name_of;
+pub(in crate::db) use tokens::{name_of, top_level};
 pub(in crate::db) use trigger::Trigger;
 
 pub(in crate::db) struct FileSchema {
@@ -43,6 +47,10 @@ pub(in crate::db) struct FileSchema {
     pub(in crate::db) objects: Vec<SchemaObject>,
     /// The position of each object, by kind and lower-case name.
     positions: BTreeMap<(String, String), usize>,
+    /// The rows that may differ from those on the other side of its comparison.
+    pub(in crate::db) changed: Arc<TableFilters>,
+    /// The rows that must be found by their keys. The others may have NULL there.
+    pub(in crate::db) keyed: Arc<TableFilters>,
 }
 
 /// A table, index, view or trigger.
@@ -88,7 +96,7 @@ impl FileSchema {
                 object.sql += &fts5_settings(&connection, &object.name)?;
             }
         }
-        Ok(Self { connection, objects, positions })
+        Ok(Self { connection, objects, positions, changed: Arc::default(), keyed: Arc::default() })
     }
 
     pub(in crate::db) fn find(&self, kind: &str, name: &str) -> Option<&SchemaObject> {

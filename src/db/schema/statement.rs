@@ -117,6 +117,20 @@ impl<'e> WriteStatement<'e> {
         }
     }
 
+    /// Whether it inserts VALUES, and the first one is NULL in each row.
+    pub(in crate::db) fn begins_rows_with_null(&self) -> bool {
+        let rest = &self.rest;
+        let is_null = |at: usize| {
+            matches!(&rest[at + 1..], [open, null, end, ..]
+                if open.is_sign("(") && null.is_word("NULL") && end.is_sign(","))
+        };
+        let starts: Vec<usize> = top_level(rest)
+            .take_while(|at| !is_any(&rest[*at], &["ON", "RETURNING"]))
+            .filter(|at| is_any(&rest[*at], &["VALUES", "SELECT"]) || rest[*at].is_sign(","))
+            .collect();
+        !starts.is_empty() && starts.into_iter().all(is_null)
+    }
+
     /// Those of an UPDATE, or of the upserts of an INSERT.
     pub(in crate::db) fn assignments(&self) -> Vec<Assignment<'_, 'e>> {
         let mut all = Vec::new();

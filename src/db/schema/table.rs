@@ -4,6 +4,7 @@ use rusqlite::{Connection, Result};
 
 use super::row_pairs::RowPairs;
 use super::{FileSchema, SchemaObject};
+use crate::db::changed_rows::RowFilter;
 use crate::db::export::dump::literal::quote_name;
 
 /// Aliases for the row id. A column with the same name hides an alias.
@@ -27,6 +28,8 @@ pub(in crate::db) struct TableInfo<'s> {
     pub(in crate::db) is_numbered: bool,
     /// Set if row ids may have moved. The flag says whether this is the second file.
     pub(in crate::db) row_pairs: Option<(&'s RowPairs, bool)>,
+    /// The rows that may differ on the other side of its comparison. `None` if any may.
+    pub(in crate::db) changed: Option<&'s RowFilter>,
 }
 
 #[derive(Clone)]
@@ -58,6 +61,7 @@ impl<'s> TableInfo<'s> {
             resolves_conflicts: object.has_word("conflict"),
             is_numbered: object.module.is_some(),
             row_pairs: None,
+            changed: schema.changed.get(&object.name),
         };
         if object.module.is_some() {
             table.unique = all;
@@ -69,7 +73,7 @@ impl<'s> TableInfo<'s> {
             table.key = vec![KeyPart::plain(id)];
             table.rowid = None;
             table.is_numbered = true;
-        } else if table.has_null_key()? {
+        } else if table.has_null_key(&schema.keyed.condition(&object.name, ""))? {
             table.key.clear();
         }
         Ok(table)
@@ -105,10 +109,10 @@ impl<'s> TableInfo<'s> {
     }
 
     /// SQLite allows any number of rows with NULL in their key (SQLite: quirks.html).
-    fn has_null_key(&self) -> Result<bool> {
+    fn has_null_key(&self, among: &str) -> Result<bool> {
         let tests = self.key.iter().map(|part| format!("{} IS NULL", part.column));
         let tests = tests.collect::<Vec<_>>().join(" OR ");
-        let sql = format!("SELECT 1 FROM {} WHERE {tests}", self.name);
+        let sql = format!("SELECT 1 FROM {} WHERE ({tests}) AND {among}", self.name);
         Ok(!self.key.is_empty() && self.connection.prepare(&sql)?.exists([])?)
     }
 

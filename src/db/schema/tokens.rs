@@ -3,7 +3,7 @@
 use crate::db::sql::lexer::{Kind, Token};
 
 /// The positions of the tokens that stand in no parentheses.
-pub(super) fn top_level(tokens: &[Token<'_>]) -> impl Iterator<Item = usize> {
+pub(in crate::db) fn top_level(tokens: &[Token<'_>]) -> impl Iterator<Item = usize> {
     let mut depth = 0_usize;
     (0..tokens.len()).filter(move |at| {
         let is_outer = depth == 0;

@@ -25,6 +25,11 @@ pub(in crate::db) fn is_own_script(sql: &str) -> bool {
     sql.starts_with(REVERT_COMMENT) || sql.starts_with(RESTORE_COMMENT)
 }
 
+/// The comment that begins such a script. A reader has no use for its statements.
+pub(crate) fn own_comment(sql: &str) -> Option<&str> {
+    if is_own_script(sql) { sql.split_inclusive("*/").next() } else { None }
+}
+
 /// The kind of a statement in a script.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::db) enum ScriptStatement {

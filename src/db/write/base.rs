@@ -16,6 +16,7 @@ use super::draft::ChainStep;
 use super::page_writer::PageWriter;
 use crate::db::cache::{OldReads, PageSlots, StoredPages, WriteBackCache};
 use crate::db::files::page_sums::PageSums;
+use crate::db::past::recorder::UndoRecorder;
 use crate::db::run::checksum_vfs::{self, ChecksumRegistration};
 use crate::db::run::fault::{Fault, FaultKind};
 use crate::db::run::vfs::WriterVfs;
@@ -24,7 +25,7 @@ use crate::memory;
 
 /// The page with this byte holds SQLite's locks and nothing else (SQLite: fileformat2.html, section
 /// 1.4).
-pub(super) const PENDING_BYTE: usize = 1 << 30;
+pub(in crate::db) const PENDING_BYTE: usize = 1 << 30;
 
 /// The schema's version in page 1 (SQLite: fileformat2.html, section 1.3.9).
 pub(super) const SCHEMA_COOKIE: Range<usize> = 40..44;
@@ -176,9 +177,10 @@ impl BaseDatabase {
         &mut self,
         steps: &mut [StepChanges<'_>],
         check_size: CheckSize<'_>,
+        past: &mut UndoRecorder,
     ) -> Result<WrittenSteps, PageWriteError> {
         self.begin()?;
-        let written = self.write_steps(steps);
+        let written = self.write_steps(steps, past);
         match &written {
             Ok(written) => {
                 self.end(Ok(written.commit), check_size).map_err(PageWriteError::Fault)?;
@@ -188,11 +190,15 @@ impl BaseDatabase {
         written
     }
 
-    fn write_steps(&self, steps: &mut [StepChanges<'_>]) -> Result<WrittenSteps, PageWriteError> {
+    fn write_steps(
+        &self,
+        steps: &mut [StepChanges<'_>],
+        past: &mut UndoRecorder,
+    ) -> Result<WrittenSteps, PageWriteError> {
         let mut writing = PageWriter::new(self, self.page_bytes, self.pages, &self.stale_counts);
         let mut count = 0;
         for StepChanges { changes, step } in steps {
-            writing.apply(*changes, *step)?;
+            writing.apply(*changes, *step, past)?;
             count += 1;
             if writing.must_commit {
                 break;

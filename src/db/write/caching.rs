@@ -13,6 +13,7 @@ use super::base::{
 use super::changes::{ChangeDecoder, without_counters};
 use crate::db::cache::{CacheVersion, CachedPage, CachedPages, ReadPurpose};
 use crate::db::files::wal;
+use crate::db::past::recorder::UndoRecorder;
 use crate::db::run::fault::Fault;
 use crate::os;
 
@@ -41,15 +42,17 @@ impl BaseDatabase {
         changed: &mut StepChanges<'_>,
         pages_max: usize,
         frames_before: usize,
+        past: &mut UndoRecorder,
     ) -> Option<usize> {
         if self.has_stale_count {
             return None;
         }
         let version = self.cache.version();
         let pages_left = pages_max.checked_sub(version.cached())?;
-        let (staged, pages) = self.stage(&version, changed, pages_left)?;
+        let (staged, pages, nonce) = self.stage(&version, changed, pages_left, past)?;
         let count = staged.len();
         self.reserve(&version, frames_before + version.newer.size() + count).ok()?;
+        past.end_step(nonce, pages);
         // A map that nobody else holds is changed in place.
         drop(version);
         if count > 0 {
@@ -61,13 +64,15 @@ impl BaseDatabase {
         Some(count)
     }
 
-    /// Returns the pages that a step changes, and the page count after it.
+    /// Returns the pages that a step changes, the page count after it, and its nonce.
     fn stage(
         &self,
         version: &CacheVersion,
         StepChanges { changes, step }: &mut StepChanges<'_>,
         pages_left: usize,
-    ) -> Option<(StagedPages, u32)> {
+        past: &mut UndoRecorder,
+    ) -> Option<(StagedPages, u32, u64)> {
+        past.begin_step();
         let page_bytes = version.page_bytes();
         let mut changes = ChangeDecoder::new(changes.fill_buf().ok()?, step.from).ok()?;
         let added = changes.pages.checked_sub(version.pages)?;
@@ -93,13 +98,15 @@ impl BaseDatabase {
             version.read_for(ReadPurpose::Change, number, &mut page).ok()?;
             without_counters(number, &mut page);
             let cookie = (number == 1).then(|| page[SCHEMA_COOKIE].to_vec());
+            past.before_change(&page);
             changes.patch(&mut page).ok()?;
+            past.after_change(number, &page, changes.sums);
             if cookie.is_some_and(|cookie| page[SCHEMA_COOKIE] != cookie) {
                 return None;
             }
             keep(number, &page)?;
         }
-        (changes.chain() == step.to).then_some((staged, changes.pages))
+        (changes.chain() == step.to).then_some((staged, changes.pages, changes.nonce))
     }
 
     /// Allocates the WAL up to this many frames. A backup needs a flush, also on a disk that

@@ -12,6 +12,7 @@ use rusqlite::config::DbConfig;
 use serde_json::json;
 
 use super::apply::{Applied, Applier, CommittedGroup};
+use super::summary::RequestSummary;
 use crate::command::{Asked, Parameters, Stamp, Statement, Value};
 use crate::db::run::connection::{WriteConnection, without_foreign_keys};
 use crate::db::run::execute::{ExecError, Executor, RowsOf};
@@ -72,6 +73,8 @@ pub(crate) enum CallEnd {
 pub(super) struct ActiveSession {
     /// The statements as the start of a JSON array. Reads are left out.
     record: RecordedStatements,
+    /// The statements that the record lacks.
+    summary: Option<RequestSummary>,
     outcomes: Vec<Option<u64>>,
     is_read_only: bool,
 }
@@ -340,7 +343,12 @@ impl Applier {
 impl ActiveSession {
     fn note(&mut self, statement: &Statement, rows: Option<u64>) {
         // The error only says that the record is full.
-        if self.record.push(statement).is_ok() || self.outcomes.len() < Asked::OUTCOMES_MAX {
+        let is_recorded = self.record.push(statement).is_ok();
+        if !is_recorded {
+            let begin = || RequestSummary::from_position(self.outcomes.len());
+            self.summary.get_or_insert_with(begin).note(&statement.sql);
+        }
+        if is_recorded || self.outcomes.len() < Asked::OUTCOMES_MAX {
             self.outcomes.push(rows);
         }
     }
@@ -350,6 +358,7 @@ impl ActiveSession {
         if payload.len() < Asked::JSON_BYTES_MAX {
             payload.extend_from_slice(if payload.is_empty() { b"[]" } else { b"]" });
         }
+        payload.extend(self.summary.iter().flat_map(RequestSummary::encode));
         Asked { payload, outcomes: self.outcomes }
     }
 }

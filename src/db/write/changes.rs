@@ -28,7 +28,7 @@ use crate::raft::EntryId;
 const GAP_MAX: usize = 3;
 
 /// SQLite's maximum page size.
-pub(super) const PAGE_BYTES_MAX: usize = 65_536;
+pub(in crate::db) const PAGE_BYTES_MAX: usize = 65_536;
 
 /// Byte ranges of the change counters and SQLite version in page 1. They differ between nodes
 /// (SQLite: fileformat2.html, section 1.3).
@@ -36,7 +36,7 @@ const COUNTERS: [std::ops::Range<usize>; 2] = [24..28, 92..100];
 
 /// The page count in page 1. SQLite before 3.7.0 left it stale, and a later one corrects it when a
 /// write transaction begins.
-pub(super) const PAGE_COUNT: std::ops::Range<usize> = 28..32;
+pub(in crate::db) const PAGE_COUNT: std::ops::Range<usize> = 28..32;
 
 /// The checksum of all changes since a database began.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,17 +51,18 @@ impl ChainChecksum {
     }
 
     /// Mixes a page change into the checksum.
-    pub(super) fn add(&mut self, page: u32, before: &[u8], after: &[u8]) {
+    pub(in crate::db) fn add(&mut self, page: u32, before: &[u8], after: &[u8]) {
         self.add_sums(page, sums(crc32c::crc32c(before), after));
     }
 
-    fn add_sums(&mut self, page: u32, sums: u64) {
+    pub(in crate::db) fn add_sums(&mut self, page: u32, sums: u64) {
         let bits = self.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ sums;
         self.0 = random::mix(bits.wrapping_add(u64::from(page)));
     }
 }
 
-fn sums(sum_before: u32, after: &[u8]) -> u64 {
+/// The checksums of a page before and after a change, as the chain takes them.
+pub(in crate::db) fn sums(sum_before: u32, after: &[u8]) -> u64 {
     u64::from(sum_before) << 32 | u64::from(crc32c::crc32c(after))
 }
 
@@ -158,6 +159,9 @@ pub(super) struct ChangeDecoder<R> {
     pub(super) page_bytes: usize,
     /// Page count after the step.
     pub(super) pages: u32,
+    pub(super) nonce: u64,
+    /// The checksums of the last patched page.
+    pub(super) sums: u64,
     chain: ChainChecksum,
     last: u32,
     /// The chain and page 1 for each of the other forms that the leader may have had of that page.
@@ -183,7 +187,8 @@ impl<R: BufRead> ChangeDecoder<R> {
         let mut nonce = [0; 8];
         from.read_exact(&mut nonce)?;
         chain.add(0, &nonce, &[]);
-        Ok(Self { from, page_bytes, pages, chain, last: 0, others: Vec::new() })
+        let nonce = u64::from_le_bytes(nonce);
+        Ok(Self { from, page_bytes, pages, nonce, sums: 0, chain, last: 0, others: Vec::new() })
     }
 
     /// Returns the number of the next changed page.
@@ -236,10 +241,10 @@ impl<R: BufRead> ChangeDecoder<R> {
                 other[from..end].copy_from_slice(run);
             }
         }
-        let sums = sums(before, page);
-        self.chain.add_sums(self.last, sums);
+        self.sums = sums(before, page);
+        self.chain.add_sums(self.last, self.sums);
         for (chain, _) in &mut self.others {
-            chain.add_sums(self.last, sums);
+            chain.add_sums(self.last, self.sums);
         }
         Ok(())
     }

@@ -9,9 +9,11 @@ use crate::db::run::authorizer::Dialect;
 use crate::db::run::connection::{self, WriteConnection, WriterSettings};
 use crate::db::run::fault::Fault;
 use crate::db::run::instruction_limit::Interrupter;
+use crate::db::virtual_file;
 
 /// The storage that an applier writes to.
 pub(in crate::db) enum WriteDestination {
+    /// A standalone file, or a virtual database.
     File(PathBuf),
     Memory,
     /// The leader's draft, with a recorder if changes are captured.
@@ -28,7 +30,12 @@ impl WriteDestination {
     ) -> Result<WriteConnection, Fault> {
         let mut writer = match self {
             Self::File(path) => {
-                let writer = connection::open_writer(path, settings, interrupter)?;
+                let writer = match virtual_file::files_at(path) {
+                    Some(files) => {
+                        connection::open_draft(files, settings, interrupter, Dialect::Plain)?
+                    }
+                    None => connection::open_writer(path, settings, interrupter)?,
+                };
                 writer.connection.locks.install(&writer.connection).map_err(|it| Fault::of(&it))?;
                 writer
             }
@@ -36,7 +43,8 @@ impl WriteDestination {
             Self::Draft(files, _) | Self::Legacy(files) => {
                 let is_legacy = matches!(self, Self::Legacy(_));
                 let dialect = if is_legacy { Dialect::Legacy } else { Dialect::Plain };
-                connection::open_draft(files.clone(), settings, interrupter, dialect)?
+                let files = draft::PagedFiles::new(&files.draft, &files.folder);
+                connection::open_draft(files, settings, interrupter, dialect)?
             }
         };
         if let Self::Draft(_, Some(recorder)) = self {

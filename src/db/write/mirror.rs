@@ -32,6 +32,7 @@ use super::draft::ChainStep;
 use super::page_writer::PageWriter;
 use crate::db::export::delta::{self, Patched};
 pub(crate) use crate::db::files::wal::beside;
+use crate::db::past::recorder::UndoRecorder;
 use crate::db::run::fault::{Fault, FaultKind};
 use crate::db::run::{raw, schema};
 
@@ -303,7 +304,7 @@ impl Mirror {
                     let step =
                         ChainStep { from: ChainChecksum(reached.chain), to: ChainChecksum(chain) };
                     let mut changes = (&mut *from).take(bytes);
-                    let taken = writing.apply(&mut changes, step);
+                    let taken = writing.apply(&mut changes, step, &mut UndoRecorder::default());
                     // A response that has broken off says nothing about the file.
                     io::copy(&mut changes, &mut io::sink())?;
                     taken?;

@@ -18,5 +18,6 @@ mod resize;
 mod script;
 pub(super) mod size_limit;
 mod statements;
+pub(crate) mod summary;
 #[cfg(test)]
 mod tests;

@@ -19,6 +19,31 @@ impl StateMachine {
     /// # Panics
     /// As for [`Self::apply`].
     pub fn write_pages(&mut self, entries: &mut [PagesTask<'_>]) -> Result<Vec<Written>, Fault> {
+        self.write_entries(entries, &vec![&[][..]; entries.len()])
+    }
+
+    /// Like `write_pages`, with the body of each log entry. The local past keeps its requests.
+    pub(crate) fn write_entries(
+        &mut self,
+        entries: &mut [PagesTask<'_>],
+        bodies: &[&[u8]],
+    ) -> Result<Vec<Written>, Fault> {
+        if let Some(first) = entries.first() {
+            self.past.begin_entries(first.stamp.unix_milliseconds);
+        }
+        let written = self.write_some(entries, bodies);
+        // If the past has given way, the next attempt goes without it too.
+        if written.is_ok() || self.past.is_on() {
+            self.settle_past();
+        }
+        written
+    }
+
+    fn write_some(
+        &mut self,
+        entries: &mut [PagesTask<'_>],
+        bodies: &[&[u8]],
+    ) -> Result<Vec<Written>, Fault> {
         for (entry, place) in entries.iter().zip(1..) {
             self.assert_follows(entry.id, place);
         }
@@ -27,7 +52,7 @@ impl StateMachine {
             && chain == Some(first.pages.from)
             && self.is_resized_by(first.changes)
         {
-            return self.resize(first).map(|written| vec![written]);
+            return self.resize(first, bodies[0]).map(|written| vec![written]);
         }
         let mut written = Vec::with_capacity(entries.len());
         let mut steps = Vec::with_capacity(entries.len());
@@ -66,8 +91,10 @@ impl StateMachine {
                 is_reached
             });
         }
-        for (entry, written) in entries.iter().zip(&written) {
+        for ((entry, written), body) in entries.iter().zip(&written).zip(bodies) {
             self.note_written(entry, *written);
+            let body = entry.pages.without_changes(body);
+            self.past.note_entry(&self.standing, (*written == Written::Done).then_some(&body));
         }
         if is_in_wal {
             self.note_commit(&self.standing);
@@ -83,7 +110,7 @@ impl StateMachine {
     ) -> Result<usize, PageWriteError> {
         self.flush().map_err(PageWriteError::Fault)?;
         let check_size = self.growth_check();
-        let written = self.base.write(steps, &check_size)?;
+        let written = self.base.write(steps, &check_size, &mut self.past)?;
         if written.has_new_schema {
             self.readers.switch(&self.marked.database());
         }
@@ -94,7 +121,7 @@ impl StateMachine {
         let PagesTask { id, stamp, pages, .. } = entry;
         if written == Written::Void {
             self.drafting = None;
-            return self.advance(*id, Some(*stamp), false);
+            return self.stand_at(*id, Some(*stamp), false);
         }
         let step = ChainStep { from: ChainChecksum(pages.from), to: ChainChecksum(pages.to) };
         let is_other = |drafting: &mut OpenDraft| !os::lock(&drafting.draft).note_applied(step);
@@ -102,6 +129,6 @@ impl StateMachine {
         self.standing.chain = Some(pages.to);
         self.standing.settings.foreign_keys = pages.foreign_keys;
         self.readers.set_foreign_keys(pages.foreign_keys);
-        self.advance(*id, Some(*stamp), pages.has_changes);
+        self.stand_at(*id, Some(*stamp), pages.has_changes);
     }
 }

@@ -1,7 +1,7 @@
 //! Decodes page changes and writes them to a database file, within one transaction.
 
 use std::collections::BTreeMap;
-use std::io::BufRead;
+use std::io::{self, BufRead};
 use std::ops::Range;
 
 use rusqlite::types::Null;
@@ -9,6 +9,8 @@ use rusqlite::types::Null;
 use super::base::{INSERT, PENDING_BYTE, PageFile, PageWriteError, SCHEMA_COOKIE};
 use super::changes::{ChangeDecoder, without_counters};
 use super::draft::ChainStep;
+use crate::db::past::recorder::UndoRecorder;
+use crate::db::run::meanwhile;
 
 /// Maximum pages buffered in memory. Few steps change more. Buffering writes a page once even if
 /// many steps change it.
@@ -54,11 +56,14 @@ impl<'b> PageWriter<'b> {
         &mut self,
         changes: &mut dyn BufRead,
         step: ChainStep,
+        past: &mut UndoRecorder,
     ) -> Result<(), PageWriteError> {
         let mut changes = ChangeDecoder::new(changes, step.from)?;
         if changes.page_bytes != self.page_bytes {
             return Err(PageWriteError::Differs);
         }
+        past.begin_step();
+        self.record_lost(changes.pages, past)?;
         let mut last = self.pages;
         while let Some(number) = changes.next_page()? {
             if number > last {
@@ -66,6 +71,7 @@ impl<'b> PageWriter<'b> {
                 last = number;
             }
             let mut page = self.page(number)?;
+            past.before_change(&page);
             if number == 1 {
                 let cookie = page[SCHEMA_COOKIE].to_vec();
                 changes.patch_first(&mut page, self.stale_counts)?;
@@ -73,6 +79,7 @@ impl<'b> PageWriter<'b> {
             } else {
                 changes.patch(&mut page)?;
             }
+            past.after_change(number, &page, changes.sums);
             self.buffer(number, page)?;
         }
         self.add_empty(last + 1..changes.pages.saturating_add(1))?;
@@ -82,8 +89,30 @@ impl<'b> PageWriter<'b> {
         }
         self.must_commit |= self.buffered.len() > BUFFERED_MAX / 2;
         self.pages = changes.pages;
+        past.end_step(changes.nonce, changes.pages);
         if changes.chain() != step.to {
             self.buffered.insert(1, changes.other_first(step.to).ok_or(PageWriteError::Differs)?);
+        }
+        Ok(())
+    }
+
+    /// Records the pages after the first `kept`. It must come first in a step, while `page` is
+    /// sure to be current.
+    fn record_lost(&self, kept: u32, past: &mut UndoRecorder) -> rusqlite::Result<()> {
+        let mut number = kept;
+        while number < self.pages && past.is_on() {
+            number += 1;
+            match self.page(number) {
+                Ok(mut page) => past.lose(number, &mut page),
+                Err(error) => {
+                    past.check(Err(io::Error::other(error.to_string())));
+                    // Only the past needs this page, but the error may have ended the transaction.
+                    if self.base.connection().is_autocommit() {
+                        return Err(error);
+                    }
+                }
+            }
+            meanwhile::run();
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::{Deserializer, Value, json};
 
 use crate::command::history::LEFT_OUT;
-use crate::command::split_user;
+use crate::command::split_json;
 use crate::db::run::effects::{RequestEffects, TextEffects};
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::lexer::{Kind, Token, Tokens};
@@ -32,14 +32,14 @@ pub(crate) fn request(payload: Vec<u8>, effects: Option<&RequestEffects>) -> Vec
     if keeps && effects.is_none() {
         return payload;
     }
-    let (json, user) = payload.split_at(split_user(&payload).0.len());
+    let (json, rest) = split_json(&payload);
     let effect = |position| {
         let mut effect = effects.map_or(TextEffects::WRITTEN, |effects| effects.of_text(position));
         effect.taken = if keeps { effect.taken } else { 0 };
         effect
     };
     let mut redacted = array(json, effect);
-    redacted.extend_from_slice(user);
+    redacted.extend_from_slice(rest);
     redacted
 }
 

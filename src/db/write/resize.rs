@@ -27,10 +27,14 @@ impl StateMachine {
 
     /// Applies the next entry, which must continue the chain. An error changes nothing, unless the
     /// fault needs a restart.
-    pub(super) fn resize(&mut self, entry: &mut PagesTask<'_>) -> Result<Written, Fault> {
+    pub(super) fn resize(
+        &mut self,
+        entry: &mut PagesTask<'_>,
+        body: &[u8],
+    ) -> Result<Written, Fault> {
         let file = durable::temporary_path(&self.marked.folder().join("resized"));
         let done = match write_file(entry, &file) {
-            Ok(()) => self.take_over(entry, &file).map(|()| Written::Done),
+            Ok(()) => self.take_over(entry, body, &file).map(|()| Written::Done),
             Err(PageWriteError::Differs) => Ok(Written::Differs),
             Err(PageWriteError::Fault(fault)) => Err(fault),
         };
@@ -40,11 +44,12 @@ impl StateMachine {
         done
     }
 
-    fn take_over(&mut self, entry: &PagesTask<'_>, file: &Path) -> Result<(), Fault> {
+    fn take_over(&mut self, entry: &PagesTask<'_>, body: &[u8], file: &Path) -> Result<(), Fault> {
         self.finish_write_back()?;
         let mut after = self.standing_after(entry.id, entry.stamp);
         after.chain = Some(entry.pages.to);
         after.settings.foreign_keys = entry.pages.foreign_keys;
+        self.record_resize(file, &after, &entry.pages.without_changes(body));
         let path = replace::rewrite(&mut self.marked, file, after.clone());
         self.switch_to(&path.map_err(|error| error.fault())?, after)
     }

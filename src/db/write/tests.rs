@@ -13,6 +13,7 @@ use super::draft::ChainStep;
 use crate::command::{Batch, Stamp, Statement, Value};
 use crate::db::check::rehearse;
 use crate::db::export::snapshot::Limits;
+use crate::db::past::recorder::UndoRecorder;
 use crate::db::run::connection::WriterSettings;
 use crate::db::run::instruction_limit::Interrupter;
 use crate::db::run::outcome::StatementResult;
@@ -287,12 +288,17 @@ fn an_entry_that_was_made_from_a_stale_header_is_applied() {
         let sums = crate::db::files::page_sums::PageSums::of_file(&old);
         let mut base = BaseDatabase::open(&sums).unwrap();
         // An entry without changes comes first. SQLite corrects the header then.
-        base.write(&mut [], &|_| Ok(())).unwrap();
+        base.write(&mut [], &|_| Ok(()), &mut UndoRecorder::default()).unwrap();
         if is_restarted {
             base = BaseDatabase::open(&sums).unwrap();
         }
         let step = ChainStep { from: ChainChecksum(1), to };
-        base.write(&mut [StepChanges { changes: &mut &changes[..], step }], &|_| Ok(())).unwrap();
+        base.write(
+            &mut [StepChanges { changes: &mut &changes[..], step }],
+            &|_| Ok(()),
+            &mut UndoRecorder::default(),
+        )
+        .unwrap();
         let sql = "SELECT length(a) || (SELECT * FROM pragma_integrity_check) FROM t";
         let found = base.with_connection(|base| base.query_row(sql, [], |row| row.get(0)));
         assert_eq!(found, Ok("5000ok".to_owned()), "{stale}");

@@ -7,6 +7,7 @@
 //!
 //! Whatever else needs the files or the mark first calls `finish_write_back`.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::files::checkpoint::{self, Checkpoint, CheckpointError, Draining, Marked};
@@ -130,8 +131,8 @@ impl StateMachine {
             None => version.stored.frames_in_use() + version.older.size(),
         };
         drop(version);
-        let held =
-            steps.iter_mut().map_while(|step| self.base.apply_to_cache(step, pages_max, frames));
+        let hold = |step| self.base.apply_to_cache(step, pages_max, frames, &mut self.past);
+        let held = steps.iter_mut().map_while(hold);
         held.inspect(|pages| self.write_back.changed += pages).count()
     }
 
@@ -148,6 +149,9 @@ impl StateMachine {
     /// Begins to write all that is applied. Nothing may be under way.
     pub(crate) fn begin_write_back(&mut self, goal: WriteBackGoal) -> Result<(), Fault> {
         self.retry_checkpoint()?;
+        if goal == WriteBackGoal::Checkpoint {
+            self.past.end_block();
+        }
         let phase = WriteBackPhase::Flushing(self.base.begin_flush()?, goal);
         (self.write_back.run, self.write_back.changed) = (Some((phase, self.standing.clone())), 0);
         Ok(())
@@ -204,6 +208,7 @@ impl StateMachine {
         on_marked: &mut dyn FnMut(),
     ) -> Result<Checkpoint, Fault> {
         self.on_base(|_| Ok(()))?;
+        self.save_past();
         let old_reads = self.base.old_reads.clone();
         let mut on_marked = || {
             on_marked();
@@ -342,8 +347,10 @@ impl StateMachine {
     ) -> Result<WriteBackPhase, Fault> {
         let (mut marked, standing) = (self.marked.duplicate(), standing.clone());
         let (at, stored) = (self.position()?, self.base.cache.version().stored);
+        let undo_log = Arc::clone(&self.past.log);
         Ok(WriteBackPhase::Marking(self.write_back.background.start("checkpoint", move || {
             drop(flushed);
+            undo_log.write_out();
             let draining = durable::sync_in_pieces(stored.wal())
                 .map_err(CheckpointError::Sync)
                 .and_then(|()| marked.begin(&standing, (at.frames, at.copied)));

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use super::{DataDirectory, SCAN_BYTES, StartError, start_error};
 use crate::command::{Command, Pages, Work};
 use crate::db::mark::Mark;
+use crate::db::past;
 use crate::memory;
 use crate::node::cluster::identity_file;
 use crate::node::identity::facts::LocalData;
@@ -25,11 +26,12 @@ const ASIDE: &str = "forgotten-";
 
 /// The files to move, in order. A node with an identity but no log knows of its loss, so a crash
 /// midway cannot leave a node that trusts partial data.
-const CONTENT: [&str; 10] = [
+const CONTENT: [&str; 11] = [
     "raft",
     "db",
     "bodies",
     "cdc",
+    past::FOLDER,
     "damage",
     "left",
     CLAIMED,

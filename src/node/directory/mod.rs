@@ -24,8 +24,8 @@ use super::cluster::membership::{Member, Membership};
 use super::cluster::peers_file;
 use super::identity::files::SUPERSEDED;
 use super::settings::{BoxSettings, Settings};
-use crate::db::mark;
 use crate::db::state_machine::{self, OpenError, StateMachine};
+use crate::db::{mark, past};
 use crate::os;
 use crate::raft::{Configuration, EntryId, EntryKind, HardState, Index, Term};
 use crate::stats::{self, Stat};
@@ -288,8 +288,13 @@ impl DataDirectory {
 fn open_reserve(settings: &Settings) -> Result<Reserve, StartError> {
     let directory = &settings.directory;
     let mut reserve = Reserve::open(directory, settings.disk.reserve_bytes).map_err(start_error)?;
-    let is_full = os::free_bytes(directory).is_ok_and(|free| free < START_BYTES);
-    if is_full && reserve.is_held() {
+    let is_full = || os::free_bytes(directory).is_ok_and(|free| free < START_BYTES);
+    if is_full()
+        && let Err(error) = durable::remove_folder(&directory.join(past::FOLDER))
+    {
+        log::warn!("the disk is full, and the local past cannot be removed: {error}");
+    }
+    if is_full() && reserve.is_held() {
         log::warn!("the disk is full: the reserve is given up so that the node can start");
         reserve.give_up().map_err(start_error)?;
     }

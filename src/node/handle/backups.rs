@@ -4,6 +4,7 @@
 //! backup's own threads. A shared registry of pins limits the cost of slow downloads.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -56,6 +57,21 @@ impl From<PinError> for BackupError {
     }
 }
 
+/// An earlier state of the database, of which a backup can be made as of the live one.
+pub(crate) struct EarlierState {
+    pub(crate) path: PathBuf,
+    pub(crate) entry: u64,
+    /// Equal tags mean equal pages.
+    pub(crate) tag: String,
+}
+
+/// The state that a backup copies.
+struct BackupSource {
+    snapshot: snapshot::Snapshot,
+    /// The tag of the backup.
+    tag: String,
+}
+
 /// The backups that run.
 pub(in crate::node) struct BackupTracker {
     pins: Pins,
@@ -96,7 +112,17 @@ impl BackupTracker {
 impl Handle {
     /// Pins a snapshot and starts streaming a backup of it.
     pub fn backup(&self, format: &Format, compress: bool) -> Result<Backup, BackupError> {
-        start(self, format, compress).map(|(backup, _)| backup)
+        self.backup_of(None, format, compress)
+    }
+
+    /// Like [`Self::backup`], of the `earlier` state if there is one.
+    pub(crate) fn backup_of(
+        &self,
+        earlier: Option<&EarlierState>,
+        format: &Format,
+        compress: bool,
+    ) -> Result<Backup, BackupError> {
+        start(self, earlier, format, compress).map(|(backup, _)| backup)
     }
 
     /// Like [`Self::backup`], but the source begins at byte `offset` of the database file. The
@@ -109,32 +135,45 @@ impl Handle {
         journal: Journal,
         offset: u64,
     ) -> Result<Option<Backup>, BackupError> {
-        refuse_damaged(self)?;
+        self.backup_rest_of(None, journal, offset)
+    }
+
+    /// Like [`Self::backup_from`], of the `earlier` state if there is one.
+    pub(crate) fn backup_rest_of(
+        &self,
+        earlier: Option<&EarlierState>,
+        journal: Journal,
+        offset: u64,
+    ) -> Result<Option<Backup>, BackupError> {
         let slot = slot(&self.inner, BUFFER_BYTES)?;
-        let snapshot = pin(&self.inner)?;
-        if snapshot.standing().is_legacy() {
-            return Ok(None);
-        }
         let format = match journal {
             Journal::Wal => Format::Binary,
             Journal::Delete => Format::Delete,
         };
+        let BackupSource { snapshot, tag } = source(self, earlier, &format, false)?;
+        if !is_strong_tag(&tag) {
+            return Ok(None);
+        }
         let (id, length) = (snapshot.at(), Some(snapshot.bytes()));
-        let tag = tag(self, snapshot.standing(), &format, false);
         let source = Pages::uniform(snapshot, journal, offset).map_err(failed)?;
         Ok(Some(Backup { id, tag, length, source: Box::new(ReaderWithPermit(source, slot)) }))
     }
 
     /// Returns a backup's metadata without making the backup.
     pub fn backup_head(&self, format: &Format, compress: bool) -> Result<BackupHead, BackupError> {
-        refuse_damaged(self)?;
-        let snapshot = pin(&self.inner)?;
+        self.backup_head_of(None, format, compress)
+    }
+
+    /// Like [`Self::backup_head`], of the `earlier` state if there is one.
+    pub(crate) fn backup_head_of(
+        &self,
+        earlier: Option<&EarlierState>,
+        format: &Format,
+        compress: bool,
+    ) -> Result<BackupHead, BackupError> {
+        let BackupSource { snapshot, tag } = source(self, earlier, format, compress)?;
         let is_exact = matches!(format, Format::Binary | Format::Delete) && !compress;
-        Ok(BackupHead {
-            id: snapshot.at(),
-            tag: tag(self, snapshot.standing(), format, compress),
-            length: is_exact.then(|| snapshot.bytes()),
-        })
+        Ok(BackupHead { id: snapshot.at(), tag, length: is_exact.then(|| snapshot.bytes()) })
     }
 
     /// Pins a snapshot of the current database for the caller to copy.
@@ -161,16 +200,15 @@ fn refuse_damaged(node: &Handle) -> Result<(), BackupError> {
 /// Pins a snapshot and starts streaming a backup of it. Also returns its chain.
 pub(super) fn start(
     node: &Handle,
+    earlier: Option<&EarlierState>,
     format: &Format,
     compress: bool,
 ) -> Result<(Backup, Option<u64>), BackupError> {
-    refuse_damaged(node)?;
     // A dump has a job of its own, which includes the buffers.
     let buffers = BUFFER_BYTES + if compress { compress::memory_bytes() } else { 0 };
     let slot = slot(&node.inner, if matches!(format, Format::Sql { .. }) { 0 } else { buffers })?;
-    let snapshot = pin(&node.inner)?;
+    let BackupSource { snapshot, tag } = source(node, earlier, format, compress)?;
     let (id, chain) = (snapshot.at(), snapshot.standing().chain);
-    let tag = tag(node, snapshot.standing(), format, compress);
     let (length, source) = stream(node, snapshot, format).map_err(failed)?;
     let (length, source): (_, Box<dyn io::Read + Send>) = if compress {
         (None, Box::new(compress::compress(source).map_err(failed)?))
@@ -179,6 +217,22 @@ pub(super) fn start(
     };
     let source = Box::new(ReaderWithPermit(source, slot));
     Ok((Backup { id, tag, length, source }, chain))
+}
+
+fn source(
+    node: &Handle,
+    earlier: Option<&EarlierState>,
+    format: &Format,
+    compress: bool,
+) -> Result<BackupSource, BackupError> {
+    if let Some(state) = earlier {
+        let snapshot = snapshot::Snapshot::of_closed(&state.path, state.entry).map_err(failed)?;
+        return Ok(BackupSource { snapshot, tag: tag(&state.tag, format, compress) });
+    }
+    refuse_damaged(node)?;
+    let live = content(node, pin(&node.inner)?);
+    let uncompared = if live.snapshot.standing().is_legacy() { UNCOMPARED } else { "" };
+    Ok(BackupSource { tag: tag(&live.tag, format, compress) + uncompared, snapshot: live.snapshot })
 }
 
 pub(super) fn content(node: &Handle, snapshot: snapshot::Snapshot) -> Content {
@@ -236,7 +290,7 @@ fn stream(
 }
 
 /// Returns the content tag followed by the format.
-fn tag(node: &Handle, standing: &Standing, format: &Format, compress: bool) -> String {
+fn tag(content: &str, format: &Format, compress: bool) -> String {
     let form = match format {
         Format::Binary => "binary",
         Format::Delete => "delete",
@@ -248,10 +302,8 @@ fn tag(node: &Handle, standing: &Standing, format: &Format, compress: bool) -> S
         }
     };
     let packed = if compress { COMPRESSED } else { "" };
-    let uncompared = if standing.is_legacy() { UNCOMPARED } else { "" };
-    let content = content_tag(node, standing.changed, standing.changed_seed);
     // SQLite's version is in the header, and it decides how a vacuum or a dump comes out.
-    format!("{content}-{form}.{}{packed}{uncompared}", connection::sqlite_version())
+    format!("{content}-{form}.{}{packed}", connection::sqlite_version())
 }
 
 /// Whether all backups with this tag have the same bytes, and not only the same content.

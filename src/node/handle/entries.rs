@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::{Handle, backups};
 use crate::command::{Command, history};
 use crate::db::lineage::Lineage;
+use crate::db::past::PastError;
 use crate::node::requests::Content;
 use crate::raft::{EntryKind, Index};
 use crate::storage::outbox::Outbox;
@@ -99,15 +100,29 @@ impl Handle {
     }
 
     /// Lists changes from entry `last` backwards. Also returns the entry to continue at, and
-    /// whether the log still has it.
+    /// whether the log or the local past may still have it.
     pub fn history(&self, last: Index) -> Result<(Vec<Value>, Index, bool), String> {
         let mut next = last.min(self.inner.shared.writer.applied());
         let mut changes = Vec::new();
+        let (undo_log, mut older) = (self.undo_log(), None);
+        let forgotten = undo_log.limits().forgotten;
         for _ in 0..HISTORY_PAGE {
+            if next <= forgotten {
+                return Ok((changes, next, false));
+            }
             match self.inner.log.read(next) {
                 Ok(entry) if entry.kind != EntryKind::Command => {}
                 Ok(entry) => changes.extend(history::changes(next, &entry.body)),
-                Err(ReadError::Compacted { .. }) => return Ok((changes, next, false)),
+                Err(ReadError::Compacted { .. }) if undo_log.is_unwritten_at(next) => {
+                    return Ok((changes, 0, false));
+                }
+                Err(ReadError::Compacted { .. }) => {
+                    match older.get_or_insert_with(|| undo_log.changes(next)).next() {
+                        Some(Ok(found)) => changes.extend(found),
+                        Some(Err(why @ PastError::Unavailable(_))) => return Err(why.to_string()),
+                        Some(Err(_)) | None => return Ok((changes, next, false)),
+                    }
+                }
                 Err(error) => return Err(error.to_string()),
             }
             next -= 1;

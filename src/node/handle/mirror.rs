@@ -26,7 +26,7 @@ pub(crate) struct MirrorSteps {
 impl MirrorSteps {
     /// Starts a plain backup, and returns its position.
     pub(crate) fn first_backup(node: &Handle) -> Result<(Backup, MirrorPosition), BackupError> {
-        let (backup, chain) = backups::start(node, &Format::Binary, false)?;
+        let (backup, chain) = backups::start(node, None, &Format::Binary, false)?;
         let position = position(node, backup.id.index, chain);
         Ok((backup, position))
     }

@@ -11,6 +11,7 @@ mod entries;
 pub(super) mod liveness;
 mod locks;
 pub(super) mod mirror;
+mod past;
 pub(super) mod reads;
 mod repair;
 mod sessions;

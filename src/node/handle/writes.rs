@@ -148,7 +148,17 @@ impl Handle {
         wait_max: Duration,
         origin: Option<&Lineage>,
     ) -> Result<Answer, LoadError> {
-        self.load_over(upload, accept, wait_max, (Replaces::Anything, origin))
+        self.load_over(upload, accept, wait_max, (Replaces::Anything, origin), None)
+    }
+
+    /// Like [`Self::load`], for SQL whose `sender` the history shows.
+    pub(crate) fn load_as(
+        &self,
+        script: &mut dyn Read,
+        wait_max: Duration,
+        sender: Option<String>,
+    ) -> Result<Answer, LoadError> {
+        self.load_over(script, Accept::FileOrText, wait_max, (Replaces::Anything, None), sender)
     }
 
     fn load_over(
@@ -157,6 +167,7 @@ impl Handle {
         accept: Accept,
         wait_max: Duration,
         (replaces, origin): (Replaces, Option<&Lineage>),
+        script_sender: Option<String>,
     ) -> Result<Answer, LoadError> {
         let _permit = self.inner.shared.request_gate.enter();
         if !self.inner.shared.consensus.is_leading() {
@@ -174,7 +185,8 @@ impl Handle {
             replicate_body(self, &staged).map_err(LoadError::Propose)?;
         }
         let staged = Arc::new(staged);
-        let options = (Allowance::Usual, Some(&staged), &WriteOptions::default());
+        let options = WriteOptions { script_sender, ..WriteOptions::default() };
+        let options = (Allowance::Usual, Some(&staged), &options);
         let mut origin = if matches!(work, Work::Load { .. }) { origin.cloned() } else { None };
         if let Some(unknown) = origin.as_mut().filter(|it| it.is_empty()) {
             unknown.ancestors.extend(staged.as_ancestor().ok());
@@ -222,7 +234,7 @@ impl Handle {
         origin: &Lineage,
     ) -> Result<Restored, LoadError> {
         let answer =
-            self.load_over(copy, Accept::File, wait_max, (Replaces::Nothing, Some(origin)))?;
+            self.load_over(copy, Accept::File, wait_max, (Replaces::Nothing, Some(origin)), None)?;
         match answer.outcomes.into_iter().next().map(|outcome| outcome.result) {
             None => Ok(Restored::Loaded),
             Some(_) if !self.is_empty().unwrap_or(true) => Ok(Restored::NotEmpty),

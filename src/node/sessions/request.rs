@@ -41,7 +41,7 @@ impl SessionRequest {
     pub(in crate::node) fn take_asked(&self) -> Asked {
         let asked = os::lock(&self.called).as_mut().map(|called| std::mem::take(&mut called.asked));
         let mut asked = asked.unwrap_or_default();
-        if let Some(user) = &self.token.sender.user {
+        if let Some(user) = &self.token.sender.recorded {
             asked.payload = with_user(&asked.payload, user.as_bytes());
         }
         asked
@@ -61,6 +61,8 @@ pub(in crate::node) struct TransactionToken {
 pub(crate) struct SessionClient {
     /// `None` if nobody has verified a name.
     pub(crate) user: Option<String>,
+    /// The name that the log keeps with its writes.
+    pub(crate) recorded: Option<String>,
     /// That of the client, or of the node that forwards its requests.
     pub(crate) address: SocketAddr,
 }

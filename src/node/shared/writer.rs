@@ -8,6 +8,7 @@ use super::{SharedValue, elapsed};
 use crate::db::cluster_state::state_in;
 use crate::db::fault::Fault;
 use crate::db::mark::Standing;
+use crate::db::past::UndoLog;
 use crate::node::sessions::request::SessionClient;
 use crate::node::status::DiskStatus;
 use crate::os::{self, lock};
@@ -72,6 +73,7 @@ pub(in crate::node) struct SharedWriter {
     pub(in crate::node) cluster_state: SharedClusterState,
     pub(in crate::node) setting_values: SharedValue<Arc<SettingValues>>,
     pub(in crate::node) outbox: SharedValue<Option<Arc<Outbox>>>,
+    pub(in crate::node) undo_log: SharedValue<Arc<UndoLog>>,
     disk: Mutex<DiskView>,
     /// Signalled when `disk.applied` advances and a thread is waiting.
     moved: Condvar,
@@ -94,6 +96,13 @@ pub(in crate::node) struct SharedWriter {
 }
 
 impl SharedWriter {
+    /// The state of the disk once the local past has given way.
+    pub(in crate::node) fn disk_space_without_past(&self) -> DiskStatus {
+        let space = self.disk_space();
+        let free_bytes = space.free_bytes.saturating_add(self.undo_log.get().bytes());
+        DiskStatus { free_bytes, ..space }
+    }
+
     pub(in crate::node) fn update_disk(&self, change: impl FnOnce(&mut DiskView)) {
         let mut disk = lock(&self.disk);
         let (before, membership) = (disk.changed, Arc::clone(&disk.membership));

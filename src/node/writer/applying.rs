@@ -209,7 +209,12 @@ impl Writer {
         if self.outbox.is_some() && self.machine.is_resized_by(tasks[0].changes) {
             self.save_outbox()?;
         }
-        let written = self.machine.write_pages(&mut tasks)?;
+        // The local past keeps the entries of one call equally long.
+        let (limits, first) = (self.machine.undo_log().limits(), tasks[0].stamp.unix_milliseconds);
+        let close =
+            tasks.iter().take_while(|it| limits.are_close(first, it.stamp.unix_milliseconds));
+        let bodies: Vec<&[u8]> = close.zip(run).map(|(_, new)| &*new.entry.body).collect();
+        let written = self.machine.write_entries(&mut tasks[..bodies.len()], &bodies)?;
         if written == [Written::Differs] {
             return Err(self.found_different(false));
         }

@@ -4,6 +4,8 @@
 //! checkpoint. Only that checkpoint frees the first two, so a leader admits a change only if all of
 //! it fits, and no node commits a transaction that leaves no space for the checkpoint.
 //!
+//! The local past gives up its space before anything is refused.
+//!
 //! Beyond that, there are three lines of defence:
 //!
 //! 1. Below `-disk-free-min`, a leader refuses new writes so that it can still apply and checkpoint
@@ -25,7 +27,7 @@ use crate::db::fault::{Fault, FaultKind};
 use crate::node::requests::Allowance;
 use crate::node::settings::DiskLimits;
 use crate::node::status::{BYTES_EACH, DiskStatus};
-use crate::os;
+use crate::os::{self, SpareFiles as _};
 use crate::raft::Index;
 use crate::storage::LogError;
 use crate::storage::reserve::Reserve;
@@ -63,6 +65,8 @@ pub(super) struct DiskSpace {
     reclaimed_at: Option<Index>,
     /// Whether the full disk has been logged.
     has_logged: bool,
+    /// Whether the last refused change would not fit without the local past either.
+    is_too_large: bool,
 }
 
 impl DiskSpace {
@@ -81,6 +85,7 @@ impl DiskSpace {
             tried_at: None,
             reclaimed_at: None,
             has_logged: false,
+            is_too_large: false,
         }
     }
 
@@ -150,6 +155,7 @@ impl Writer {
     /// Measures free space, then frees more or recreates the reserve as needed.
     pub(super) fn check_space(&mut self) {
         let was_short = self.space.status.is_short;
+        self.machine.trim_past();
         self.measure_space();
         let DiskStatus { free_bytes, free_bytes_min, is_short, .. } = self.space.status;
         if is_short && !was_short {
@@ -172,6 +178,7 @@ impl Writer {
     /// Releases the reserve and frees space after a full-disk error. Returns whether to log it.
     pub(super) fn met_full_disk(&mut self) -> bool {
         let is_news = !std::mem::replace(&mut self.space.has_logged, true);
+        self.machine.give_up_past();
         if self.space.give_up_reserve() {
             self.space.reclaimed_at = None;
             self.space.tried_at = None;
@@ -183,7 +190,10 @@ impl Writer {
 
     /// Handles any lack of space that the last save ran into.
     pub(super) fn note_shortage(&mut self, shortage: DiskShortage) {
-        if shortage.has_refused && !std::mem::replace(&mut self.space.has_logged, true) {
+        if shortage.has_refused && self.machine.undo_log().bytes() > 0 {
+            self.machine.give_up_past();
+            self.check_space();
+        } else if shortage.has_refused && !std::mem::replace(&mut self.space.has_logged, true) {
             log::error!("entries from the leader are refused until there is free disk space");
         }
         if let Some(error) = shortage.is_full {
@@ -227,8 +237,11 @@ impl Writer {
         let needed = needed + self.shared.bytes_in_flight() + MARGIN_BYTES;
         if self.space_for(drafted) < needed {
             self.reclaim_now();
+            let lacking = needed.saturating_sub(self.space_for(drafted));
+            self.machine.undo_log().give_up(lacking);
         }
         let free = self.space_for(drafted);
+        self.space.is_too_large = free < needed;
         if free >= needed {
             return Ok(());
         }
@@ -249,6 +262,10 @@ impl Writer {
     pub(super) fn gain_space(&mut self, allowance: &mut Allowance) -> bool {
         let before = self.measure();
         self.reclaim_now();
+        let is_too_large = std::mem::take(&mut self.space.is_too_large);
+        if !is_too_large && self.measure() < before.saturating_add(GAIN_BYTES_MIN) {
+            self.machine.give_up_past();
+        }
         let has_gained = self.measure() >= before.saturating_add(GAIN_BYTES_MIN)
             || (std::mem::replace(allowance, Allowance::Usual) == Allowance::Reserve
                 && self.space.give_up_reserve());

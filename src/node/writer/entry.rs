@@ -6,12 +6,13 @@ use std::io::Read as _;
 use serde_json::json;
 
 use crate::command::history::TRUNCATED;
-use crate::command::{Asked, Command, PagesEntry};
+use crate::command::{Asked, Command, PagesEntry, with_user};
 use crate::db::apply::Applied;
 use crate::db::drafting::Drafted;
 use crate::db::effects::RequestEffects;
 use crate::db::outcome::{Outcome, StatementResult};
 use crate::db::redact;
+use crate::db::summary::RequestSummary;
 use crate::node::loads::StagedBody;
 use crate::node::proposals::{ExecutedRequest, PreparedEntry, WriteJob, WriterRequest};
 
@@ -75,10 +76,21 @@ fn asked(request: &WriterRequest, applied: &Applied, effects: Option<&RequestEff
     let Asked { payload, outcomes } = match &request.job {
         // A repeat has not run, so the history must not list it.
         WriteJob::Batch(_) if outcomes.is_empty() => Asked { payload: b"[]".to_vec(), outcomes },
-        WriteJob::Batch(_) => Asked { payload: Asked::recorded(&request.payload), outcomes },
+        WriteJob::Batch(batch) => {
+            let payload = Asked::recorded(&request.payload, || {
+                let mut summary = RequestSummary::default();
+                batch.statements.iter().for_each(|statement| summary.note(&statement.sql));
+                summary.encode()
+            });
+            Asked { payload, outcomes }
+        }
         WriteJob::Script(staged) => {
             let redact = if outcomes.contains(&None) { redact::no_op_sql } else { redact::script };
-            Asked { payload: beginning_of(staged, redact), outcomes }
+            let mut payload = beginning_of(staged, redact);
+            if let Some(name) = &request.options.script_sender {
+                payload = with_user(&payload, name.as_bytes());
+            }
+            Asked { payload, outcomes }
         }
         WriteJob::Call(session_request) => session_request.take_asked(),
         WriteJob::State(_) => unreachable!("it has an entry of its own"),

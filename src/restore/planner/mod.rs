@@ -8,10 +8,13 @@
 //! 3. If only the timeline before a takeover has the wanted entry, that timeline stands in. For a
 //!    time, stage 1 has decided this.
 //!
+//! Before that, on a node, `source` chooses between the local past and the archives.
+//!
 //! A failed read is part of the input. It refuses the restore only if the decision depends on it.
 
 mod compare;
 mod shortlist;
+pub(super) mod source;
 
 use super::descent::{StoredState, TimelineStates};
 use super::index::ArchiveIndex;

@@ -59,6 +59,7 @@ fn a_node_with_only_the_public_key_leaves_nothing_in_clear() {
     let (public, key) = keygen(&target, "key");
     let more = json!({ "encrypt": { "recipients": [public] }, "interval": "300ms", "keep": 50 });
     let mut server = archiving(&target.config(&with(&more)));
+    server.post("/settings", &json!({ "name": "past-keep", "value": "0" }));
     server.execute(&["CREATE TABLE hidden_name (v)", "INSERT INTO hidden_name VALUES('hidden')"]);
     let (first, state) = (await_archived(&server), contents(&server));
     await_copy(&server, first);
@@ -165,6 +166,9 @@ fn a_damaged_or_renamed_file_never_gives_a_wrong_state() {
     let more = json!({ "encrypt": { "recipients": [public] }, "interval": "200ms" });
     let mut server = archiving(&target.config(&with(&more)));
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
+    // The first backup may hold the table already, and the test needs two files of the log.
+    await_archived(&server);
+    server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     await_copy(&server, await_archived(&server));
     let state = contents(&server);
     server.terminate(Signal::TERM);
@@ -183,6 +187,7 @@ fn a_damaged_or_renamed_file_never_gives_a_wrong_state() {
         assert_eq!(client(&target, &["verify", "--identity", &key]).0, 7);
     }
     let logs = log_files(&target);
+    assert!(logs.len() > 1, "{logs:?}");
     for file in &logs[1..] {
         fs::copy(&logs[0], file).unwrap();
     }

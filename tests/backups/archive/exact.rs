@@ -35,6 +35,7 @@ fn place(target: &TestTarget) -> Value {
 fn a_time_behind_the_archive_needs_the_word_of_its_cluster() {
     let (target, mut more) = (TestTarget::new(), fields());
     let mut server = archiving(&target.config(&more));
+    server.post("/settings", &json!({ "name": "past-keep", "value": "0" }));
     server.execute(&[INSERT]);
     let (entry, state) = (await_archived(&server), contents(&server));
     let (host, way) = (server.http().to_string(), format!("--before {}", entry + 1));

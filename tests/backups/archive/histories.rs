@@ -272,7 +272,13 @@ impl History {
         };
         let path = self.target.beside("moment.db");
         fs::remove_file(&path).ok();
-        let is_done = self.run(&["restore", "-o", path.to_str().unwrap(), &moment[0], &moment[1]]);
+        let config = self.target.beside("backup.json");
+        let mut words = vec!["restore", "-o", path.to_str().unwrap(), &moment[0], &moment[1]];
+        // Without it, the state comes from the local past.
+        if place.is_multiple_of(2) {
+            words.extend(["--from", config.to_str().unwrap()]);
+        }
+        let is_done = self.run(&words);
         assert!(is_done, "the archive has every moment");
         assert_eq!(State::of(&database::open(&path)), expected);
         is_done

@@ -45,6 +45,8 @@ struct Trial {
     real: Connection,
     truth: Connection,
     serial: u64,
+    /// Whether the client reads the archive itself, instead of asking the node.
+    gives_from: bool,
     scenario: Vec<String>,
 }
 
@@ -85,6 +87,8 @@ impl Trial {
             real,
             truth,
             serial: 100,
+            // Half of the seeds, and not in step with the choice of the application.
+            gives_from: seed.count_ones() % 2 == 1,
             scenario: Vec::new(),
         }
     }
@@ -165,6 +169,9 @@ impl Trial {
         let (host, mut outcome) = (self.server.http().to_string(), Outcome::AtOnce);
         let mut words: Vec<String> =
             ["-H", &host].into_iter().chain(words).chain(["--yes"]).map(Into::into).collect();
+        if self.gives_from {
+            words.push(format!("--from={}", self.target.beside("backup.json").display()));
+        }
         loop {
             let given: Vec<&str> = words.iter().map(String::as_str).collect();
             let (status, _, said) = match std::env::var("MISTAKE_CLIENT") {

@@ -16,6 +16,8 @@ mod healing;
 #[cfg(test)]
 mod histories;
 mod indexes;
+#[cfg(test)]
+mod later_rows;
 mod lifecycle;
 #[cfg(test)]
 mod mistakes;

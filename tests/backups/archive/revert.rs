@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::{applied, archiving, await_archived, client, contents, fields};
 use crate::backups::test_target::{TestTarget, WAIT_MAX};
+use crate::client::program::quorlite;
 use crate::support::eventually;
 use crate::support::server::Server;
 
@@ -51,7 +52,7 @@ fn the_customers_come_back_while_others_write() {
     assert!(status == 0 && shown.contains("2 rows added: 1, 2"), "{shown}{said}");
     assert_eq!(["customers", "notes", "t"].map(|table| count(&server, table)), [2, 0, written]);
     let (status, _, said) = revert(&target, &server, &[&entry]);
-    assert!(status == 1 && said.contains("customers, row 2: it is back already"), "{said}");
+    assert!(status == 1 && said.contains("it is taken back already"), "{said}");
 }
 
 #[test]
@@ -153,4 +154,34 @@ fn one_request_of_a_shared_entry_is_taken_back() {
     server.execute(&[sql]);
     let reverted = server.post_bytes(&format!("/db/archive/revert?index={entry}&request=1"), b"");
     assert_eq!((reverted.status(), count(&server, "t")), (200, (written - 1).into()));
+}
+
+#[test]
+fn the_node_and_the_archive_give_the_same_report() {
+    let target = TestTarget::new();
+    let server = archiving(&target.config(&fields()));
+    server.execute(&[
+        "CREATE TABLE customers (id INTEGER PRIMARY KEY, name)",
+        "INSERT INTO customers VALUES (1, 'fiona'), (2, 'declan')",
+    ]);
+    server.execute(&["DELETE FROM customers"]);
+    let entry = applied(&server).to_string();
+    server.execute(&["INSERT INTO customers(name) VALUES ('ann')"]);
+    let (range, file) = (format!("{entry}..{}", applied(&server)), target.beside("backup.json"));
+    let from = format!("--from={}", file.display());
+    for (words, status) in [
+        (&[&entry, "--json"][..], 1),
+        (&[&entry, "--new-ids"], 0),
+        (&[&range], 1),
+        (&[&range, "--whole-range", "--json"], 0),
+        (&["last"], 0),
+    ] {
+        let words = [words, &["--dry-run"]].concat();
+        let ran = quorlite(&server, &[&["revert"], &words[..]].concat()).run();
+        assert_eq!(ran.status, Some(status), "{ran:?}");
+        let archived = revert(&target, &server, &[&words[..], &[&from]].concat());
+        assert_eq!(archived, (status, ran.stdout, ran.stderr));
+    }
+    let (status, _, said) = revert(&target, &server, &[&range, "--whole-range", &from]);
+    assert!(status == 0 && count(&server, "customers") == 2, "{said}");
 }

@@ -7,6 +7,8 @@ mod comparing;
 mod confirmation;
 mod describe;
 #[cfg(test)]
+mod past;
+#[cfg(test)]
 mod rows;
 mod tables;
 mod undo;

@@ -28,7 +28,7 @@ pub(super) const PERMISSIONS: [&str; 15] = [
 const BY_STATEMENT: &str = "query or execute";
 
 /// Every route with all the permissions it requires. An unlisted route fails the test.
-pub(super) const NEEDS: [(&str, &str, &[&str]); 82] = [
+pub(super) const NEEDS: [(&str, &str, &[&str]); 85] = [
     ("POST", "/db/execute", &["execute"]),
     ("GET", "/db/query", &["query"]),
     ("POST", "/db/query", &["query"]),
@@ -52,6 +52,9 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 82] = [
     ("POST", "/db/archive/restore", &["backup", "load"]),
     ("POST", "/db/archive/preview", &["backup"]),
     ("POST", "/db/archive/revert", &["backup", "load"]),
+    ("POST", "/db/archive/diff", &["backup"]),
+    ("POST", "/db/archive/keys", &["backup"]),
+    ("POST", "/db/archive/forget", &["settings"]),
     ("GET", "/backups", &["backup"]),
     ("POST", "/backups", &["backup"]),
     ("GET", "/backups/targets", &["backup or status"]),
@@ -114,7 +117,7 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 82] = [
 ];
 
 /// Routes that a node serves when another node forwards them.
-pub(super) const FORWARDED: [&str; 36] = [
+pub(super) const FORWARDED: [&str; 39] = [
     "/db/history",
     "/db/execute",
     "/db/query",
@@ -134,6 +137,9 @@ pub(super) const FORWARDED: [&str; 36] = [
     "/db/archive/restore",
     "/db/archive/preview",
     "/db/archive/revert",
+    "/db/archive/diff",
+    "/db/archive/keys",
+    "/db/archive/forget",
     "/remove",
     "/promote",
     "/demote",

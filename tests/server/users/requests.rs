@@ -229,3 +229,22 @@ fn guesses_at_once_are_no_faster_than_one_by_one_and_keep_no_known_user_out() {
     }
     assert_eq!(server.get("/readyz").status(), 200, "after {:?}", begin.elapsed());
 }
+
+#[test]
+fn a_query_of_the_past_needs_the_permission_backup_too() {
+    let cases: [(&str, &[&str], u16); 3] =
+        [("q", &["query"], 401), ("b", &["backup"], 401), ("qb", &["query", "backup"], 200)];
+    let mut users = cases.map(|(name, permissions, _)| user(name, name, permissions)).to_vec();
+    users.push(root());
+    let (server, _) = server(&users);
+    server.execute(&["CREATE TABLE t (v)"]);
+    for (name, _, status) in cases {
+        for (address, prefix) in [(server.http(), ""), (server.raft(), "/forward")] {
+            let (target, login) =
+                (format!("{prefix}/db/query?at=now&q=SELECT+1"), basic(name, name));
+            let reply =
+                stranger(address).request("GET", &target, &[("Authorization", &login)], b"");
+            assert_eq!(reply.unwrap().status(), status, "{name} {target}");
+        }
+    }
+}

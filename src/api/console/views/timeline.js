@@ -1,6 +1,6 @@
-// The changes in the archive, the data at any point, and the way back to it.
+// The changes in the local past and the archive, the data at any point, and the way back to it.
 
-import { attempt, explain, json, may, run, session, succeeded } from "../api.js";
+import { attempt, explain, json, may, run, succeeded } from "../api.js";
 import { isTable } from "../catalog.js";
 import { comparison, totals } from "../comparison.js";
 import {
@@ -29,7 +29,7 @@ import { undoControl } from "../undo.js";
  * @typedef {{ sql: string, parameters: string, user?: string, rows: number | null }} Statement
  * @typedef {Point & Statement & { failed: boolean, rolled_back?: boolean, unchanged?: boolean }} Change
  * @typedef {{ why: string } | null} Locked
- * @typedef {{ changes: Change[], next: number | null, gaps: string[], oldest: Point, locked?: Locked }} Page
+ * @typedef {{ changes: Change[], next: number | null, gaps: string[], oldest: Point | null, locked?: Locked }} Page
  * @typedef {Point & import("../comparison.js").Description & { tag: string }} State
  * @typedef {(query: string, title: string, sql?: string) => Promise<void>} Open
  */
@@ -60,7 +60,7 @@ function statement({ sql, parameters, rows, failed, rolled_back, unchanged }) {
   return el("pre", {}, coloured(shorten(text, SQL_MAX)), more, " ", outcome);
 }
 
-/** @type {(changes: Change[], oldest: Point, open: Open) => HTMLElement} */
+/** @type {(changes: Change[], oldest: Point | null, open: Open) => HTMLElement} */
 function entryLine(changes, oldest, open) {
   const { entry, unix_ms } = changes[0];
   const users = [...new Set(changes.flatMap((it) => it.user ?? []))].join(", ");
@@ -76,7 +76,8 @@ function entryLine(changes, oldest, open) {
   look.ariaLabel = `Data before entry ${entry}`;
   const revert = button("Revert", () => open(`index=${entry}`, `Revert entry ${entry}`), "plain");
   revert.ariaLabel = `Revert entry ${entry}`;
-  const tools = entry > oldest.entry ? [look, may("load") && kept.length > 0 && revert] : [];
+  const tools =
+    oldest && entry > oldest.entry ? [look, may("load") && kept.length > 0 && revert] : [];
   const rest = changes.slice(STATEMENTS_MAX);
   const content = stack(
     row(el("p", "grow", el("b", {}, clock(unix_ms)), about), ...tools),
@@ -107,11 +108,8 @@ function list(place, grep, index, open) {
       const gaps = page.gaps.concat(locked?.why ?? []);
       const older = stack();
       if (next) fill(older, row(button("Older changes", () => list(older, grep, next, open))));
-      else
-        fill(
-          older,
-          el("small", {}, `The oldest state in the archive is of ${moment(oldest.unix_ms)}.`),
-        );
+      else if (oldest)
+        fill(older, el("small", {}, `You can go back as far as ${moment(oldest.unix_ms)}.`));
       const reach = next
         ? `The search went back to entry ${next + 1}.`
         : "The search reached the end.";
@@ -182,7 +180,7 @@ async function stateView(state, sql, onChange) {
 }
 
 /**
- * The list shows an entry before the archive has it, so this waits for the archive.
+ * Without a local past, the list shows an entry before the archive has it. This waits for that.
  * @type {(path: string, signal: AbortSignal, sign: HTMLElement) => Promise<any>}
  */
 async function readPast(path, signal, sign) {
@@ -236,7 +234,7 @@ function detailView(overview, onChange) {
       history.pushState(step, "");
     }
     stopper = new AbortController();
-    const sign = waiting("The leader rebuilds the database from the archive");
+    const sign = waiting("Reading the past");
     const content = stack(sign);
     const back = button("All changes", () => history.back());
     [overview.hidden, element.hidden] = [true, false];
@@ -245,8 +243,8 @@ function detailView(overview, onChange) {
     const reverts = query.startsWith("index=");
     const path = `db/archive/${reverts ? "preview" : "state"}?${query}`;
     const failed = reverts ? "Cannot revert this entry" : "Cannot show this point";
-    /** @param {number} request */
-    const choose = (request) => open(`${query}&request=${request}`, title, sql);
+    /** @param {string} parameter */
+    const choose = (parameter) => open(`${query}&${parameter}`, title, sql);
     const shown = await readPast(path, stopper.signal, sign)
       .then((past) =>
         reverts ? [revertView(past, onChange, choose)] : stateView(past, sql, onChange),
@@ -269,11 +267,6 @@ function form(action, label, field) {
 
 /** @returns {import("../main.js").View} */
 export function timelineView() {
-  if (!session.has_archive) {
-    const how = `With an archive, you can see every change and go back to any moment. Add
-      "log": "10s" to the file of -auto-backup. The command quorlite help archive explains it.`;
-    return { element: stack(heading("Timeline"), empty("This node keeps no archive", how)) };
-  }
   const changes = stack();
   const overview = stack();
   const { element: detail, open } = detailView(overview, () => reload());

@@ -27,7 +27,8 @@ pub(super) fn judge(facts: &ClusterFacts<'_>) -> Vec<HealthCheck> {
     };
     let mut all: Vec<_> = targets.iter().map(|it| backups(&name("Backups", it), it, now)).collect();
     if leader["has_backups"] != true {
-        let mut check = HealthCheck::new("Backups", Tone::Neutral, "", "The leader has no target.");
+        let detail = "The leader has no target. The local past is no backup.";
+        let mut check = HealthCheck::new("Backups", Tone::Neutral, "", detail);
         if facts.voters().any(|node| facts.report_of(node)["has_backups"] == true) {
             let why = "none are taken, because the leader lacks the targets of other voters";
             let fix = "give it their -auto-backup, or, on their box: quorlite settings import";

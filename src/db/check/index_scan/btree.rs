@@ -13,7 +13,7 @@ use crate::db::check::untrusted::CheckCancellation;
 use crate::db::files::header::{DatabaseHeader, HEADER_BYTES, TextEncoding};
 
 /// Header offset of the number of reserved bytes per page.
-const RESERVED_AT: usize = 20;
+pub(in crate::db) const RESERVED_AT: usize = 20;
 
 /// The first byte of an interior page of an index.
 const INTERIOR: u8 = 2;
@@ -22,7 +22,7 @@ const INTERIOR: u8 = 2;
 const LEAF: u8 = 10;
 
 /// SQLite's cursors give up at 20 levels. A real tree has far fewer.
-const DEPTH_MAX: usize = 18;
+pub(in crate::db) const DEPTH_MAX: usize = 18;
 
 /// Only this much of an entry is read, which bounds the memory. Few keys are longer.
 const ENTRY_BYTES_MAX: usize = 256 << 10;
@@ -98,13 +98,10 @@ impl BtreeWalk<'_, '_> {
 
     fn entry(&mut self, mut cell: &[u8]) -> Result<(), Unproven> {
         let (bytes, usable) = (varint(&mut cell)?, self.trees.usable);
-        let local_max = (usable - 12) * 64 / 255 - 23;
-        if bytes <= local_max {
+        let local = local_bytes(bytes, index_local_max(usable), usable);
+        if bytes == local {
             return (self.visit)(cell.get(..bytes).ok_or(Unproven)?, true);
         }
-        let local_min = (usable - 12) * 32 / 255 - 23;
-        let local = local_min + (bytes - local_min) % (usable - 4);
-        let local = if local <= local_max { local } else { local_min };
         let (start, mut rest) = cell.split_at_checked(local).ok_or(Unproven)?;
         let (mut entry, mut next) = (start.to_vec(), take_number(&mut rest)?);
         let wanted = bytes.min(ENTRY_BYTES_MAX);
@@ -131,6 +128,21 @@ impl BtreeWalk<'_, '_> {
         self.trees.file.read_exact_at(&mut page, at).or(Err(Unproven))?;
         Ok(page)
     }
+}
+
+/// The longest record that a page of an index holds whole.
+pub(in crate::db) fn index_local_max(usable: usize) -> usize {
+    (usable - 12) * 64 / 255 - 23
+}
+
+/// How many of a record's `bytes` are in its cell. The others are in overflow pages.
+pub(in crate::db) fn local_bytes(bytes: usize, local_max: usize, usable: usize) -> usize {
+    if bytes <= local_max {
+        return bytes;
+    }
+    let local_min = (usable - 12) * 32 / 255 - 23;
+    let local = local_min + (bytes - local_min) % (usable - 4);
+    if local <= local_max { local } else { local_min }
 }
 
 /// Takes a page number from the front of `bytes`.

@@ -32,12 +32,13 @@ use rusqlite::types::ValueRef;
 
 use self::btree::BtreeFile;
 use self::plan::{IndexTree, TreeContent};
-use self::record::IndexRecord;
 use super::error::LoadError;
 use super::untrusted::CheckCancellation;
 use crate::db::files::header::TextEncoding;
 
+pub(in crate::db) use self::btree::{DEPTH_MAX, RESERVED_AT, index_local_max, local_bytes};
 pub(super) use self::plan::filter_of;
+pub(in crate::db) use self::record::IndexRecord;
 
 /// A scan reads each page once, so a larger cache would only take memory.
 const SMALL_CACHE: &str = "PRAGMA cache_size=-128";

@@ -26,7 +26,7 @@ enum RecordField {
 
 /// The columns that order an entry. It is reused, so that a scan does not allocate for each entry.
 #[derive(Default)]
-pub(super) struct IndexRecord {
+pub(in crate::db) struct IndexRecord {
     bytes: Vec<u8>,
     fields: Vec<RecordField>,
 }
@@ -39,15 +39,7 @@ impl IndexRecord {
         is_whole: bool,
         index: &IndexTree,
     ) -> Result<(), Unproven> {
-        let mut rest = bytes;
-        let mut at = varint(&mut rest)?;
-        let mut types = bytes.get(bytes.len() - rest.len()..at).ok_or(Unproven)?;
-        self.fields.clear();
-        for _ in &index.columns {
-            self.fields.push(field(varint(&mut types)?, bytes, &mut at)?);
-        }
-        self.bytes.clear();
-        self.bytes.extend_from_slice(&bytes[..at]);
+        let is_all = self.decode(bytes, index.columns.len())?;
         let is_usual = match index.content {
             TreeContent::TableRows => {
                 !self.fields.iter().any(|field| matches!(field, RecordField::Null))
@@ -55,13 +47,33 @@ impl IndexRecord {
             TreeContent::IndexEntries { ends_with_row_id, .. } => {
                 let ends_well = !ends_with_row_id
                     || matches!(self.fields.last(), Some(RecordField::Integer(_)));
-                ends_well && is_whole && types.is_empty() && at == bytes.len()
+                ends_well && is_whole && is_all
             }
         };
         if is_usual { Ok(()) } else { Err(Unproven) }
     }
 
-    pub(super) fn values(&self) -> impl Iterator<Item = ValueRef<'_>> {
+    /// The first `columns` of a record, if `bytes` hold them.
+    pub(in crate::db) fn beginning(bytes: &[u8], columns: usize) -> Option<Self> {
+        let mut record = Self::default();
+        record.decode(bytes, columns).ok().and(Some(record))
+    }
+
+    /// Returns whether `bytes` hold nothing but these columns.
+    fn decode(&mut self, bytes: &[u8], columns: usize) -> Result<bool, Unproven> {
+        let mut rest = bytes;
+        let mut at = varint(&mut rest)?;
+        let mut types = bytes.get(bytes.len() - rest.len()..at).ok_or(Unproven)?;
+        self.fields.clear();
+        for _ in 0..columns {
+            self.fields.push(field(varint(&mut types)?, bytes, &mut at)?);
+        }
+        self.bytes.clear();
+        self.bytes.extend_from_slice(&bytes[..at]);
+        Ok(types.is_empty() && at == bytes.len())
+    }
+
+    pub(in crate::db) fn values(&self) -> impl Iterator<Item = ValueRef<'_>> {
         self.fields.iter().map(|field| match *field {
             RecordField::Null => ValueRef::Null,
             RecordField::Integer(integer) => ValueRef::Integer(integer),

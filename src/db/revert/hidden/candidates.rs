@@ -1,14 +1,16 @@
 //! Picks the later statements that write to the tables of an entry, and says which can run again.
 //!
-//! One can if the log has its values, and if it reads only the row that it writes. Nothing here
-//! runs SQL.
+//! One can if the log has its values, and if it reads only the row that it writes, or the
+//! local past shows which rows it has matched.
 
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
+use super::super::later_rows::has_changed;
 use super::super::later_writes::LaterWrites;
 use super::StatementList;
+use super::matched_rows::{FilteredWrite, MatchedRows};
 use super::renames::Renames;
 use super::table_changes::{ColumnSet, RowsMatched, TableChanges, has_query, names};
 use crate::command::history::{self, LEFT_OUT};
@@ -39,11 +41,14 @@ const VOLATILE: [&str; 7] = [
 /// Collects statements, the newest first.
 pub(in crate::db::revert) struct ReplayCandidates<'p> {
     preview: &'p Comparison,
+    matched: &'p mut MatchedRows,
     triggers: Vec<Trigger<'p>>,
     /// The positions of those that a statement may have fired.
     fired: BTreeSet<usize>,
     /// Whether a revert or a restore has written rows. The history does not say which.
     has_own_script: bool,
+    /// Whether the user has said that the rows which took the ids of deleted ones are other rows.
+    gives_new_ids: bool,
     tables: Vec<TableCandidates<'p>>,
     uncertain: StatementList,
     renames: Renames,
@@ -60,6 +65,10 @@ pub(super) struct TableCandidates<'p> {
     pub(super) writes: Vec<ReplayCandidate>,
     /// Whether a statement has inserted rows.
     pub(super) has_grown: bool,
+    /// Whether the entry's rows have kept their keys, and have stood in for no newer rows.
+    pub(super) is_traced: bool,
+    /// The columns of the statements that found no row, but may have without the entry.
+    missed: ColumnSet,
     /// The changed columns that `writes` may have set again.
     pub(super) set_again: ColumnSet,
     /// The columns that may have been set in other rows than a run of `writes` shows.
@@ -74,10 +83,14 @@ pub(super) struct ReplayCandidate {
     pub(super) entry: u64,
     pub(super) unix_ms: i64,
     pub(super) sql: String,
+    /// What the client has sent, if `sql` has keys in place of its WHERE clause.
+    sent: Option<String>,
     pub(super) parameters: Vec<Value>,
     /// See [`TableChanges::may_hide`]. Any other statement only prepares the rows for such a one.
     pub(super) may_hide: bool,
     matched: RowsMatched,
+    /// The rows that it has counted, if that is known.
+    rows: Option<u64>,
     /// Whether it is known to have lasted, and with which values.
     is_exact: bool,
 }
@@ -85,10 +98,11 @@ pub(super) struct ReplayCandidate {
 impl ReplayCandidate {
     /// The statement with its values.
     pub(super) fn text(&self) -> String {
+        let sql = self.sent.as_ref().unwrap_or(&self.sql);
         if self.parameters.is_empty() {
-            self.sql.clone()
+            sql.clone()
         } else {
-            format!("{} {}", self.sql, json!(self.parameters))
+            format!("{sql} {}", json!(self.parameters))
         }
     }
 }
@@ -97,20 +111,26 @@ impl<'p> ReplayCandidates<'p> {
     pub(in crate::db::revert) fn new(
         preview: &'p Comparison,
         table_changes: &'p [TableChanges],
+        matched: &'p mut MatchedRows,
+        gives_new_ids: bool,
     ) -> Self {
         let table = |changes| TableCandidates {
             changes,
             writes: Vec::new(),
             has_grown: false,
+            is_traced: true,
+            missed: ColumnSet::new(),
             set_again: ColumnSet::new(),
             untraced: ColumnSet::new(),
             written_renamed: ColumnSet::new(),
         };
         Self {
             preview,
+            matched,
             triggers: preview.old.triggers().collect(),
             fired: BTreeSet::new(),
             has_own_script: false,
+            gives_new_ids,
             tables: table_changes.iter().map(table).collect(),
             uncertain: StatementList::default(),
             renames: Renames::default(),
@@ -141,6 +161,12 @@ impl<'p> ReplayCandidates<'p> {
         // These write only what differs, so nothing of them is hidden.
         let is_own_script = part::is_own_script(sql);
         self.has_own_script |= is_own_script;
+        if sql.starts_with(part::RESTORE_COMMENT)
+            && change["failed"] != true
+            && !later.is_undone(change)
+        {
+            self.note_restore(entry, later);
+        }
         if is_own_script || later.is_undone(change) {
             return;
         }
@@ -163,11 +189,24 @@ impl<'p> ReplayCandidates<'p> {
                 entry,
                 unix_ms: change["unix_ms"].as_i64().unwrap_or(0),
                 sql: piece.to_owned(),
+                sent: None,
                 parameters: parameters.clone(),
                 may_hide: false,
+                rows: if is_single { change["rows"].as_u64() } else { None },
                 matched,
-                is_exact: has_lasted && has_values,
+                is_exact: has_lasted && has_values && change["summarized"] != true,
             });
+        }
+    }
+
+    /// Newer writes can make restored rows look as the entry left them. `later` has only those.
+    fn note_restore(&mut self, entry: u64, later: &LaterWrites) {
+        for TableChanges { table, .. } in self.tables.iter().map(|it| it.changes) {
+            let is_spared = |past| has_changed(past, entry, table) == Some(false);
+            if later.has_written(table) && !self.matched.past.as_ref().is_some_and(is_spared) {
+                let text = format!("a restore, which may have taken it back in {table} already");
+                self.uncertain.add(entry, &text);
+            }
         }
     }
 
@@ -181,10 +220,20 @@ impl<'p> ReplayCandidates<'p> {
         };
         self.renames.note_write(write.clone());
         self.note_triggers(&step, &write);
+        let by_keys = self.by_keys(&step, &write);
         let mut tables = self.tables.iter_mut();
         let Some(table) = tables.find(|it| it.changes.table == step.target) else { return };
         table.has_grown |= step.verb == WriteVerb::Insert;
-        write.may_hide = table.changes.may_hide(&step, write.matched);
+        let is_for_newer_rows = self.gives_new_ids
+            && table.changes.changed.is_empty()
+            && write.rows.is_some_and(|rows| table.changes.keys_named_by(&step) == Some(rows));
+        write.may_hide = !is_for_newer_rows && table.changes.may_hide(&step, write.matched);
+        if step.verb == WriteVerb::Insert && table.changes.has_inserted {
+            table.is_traced &= table.changes.only_adds(&step);
+        }
+        if write.matched == RowsMatched::None {
+            table.missed.extend(table.changes.written(&step));
+        }
         if table.changes.only_adds(&step) || write.matched == RowsMatched::None && !write.may_hide {
             return;
         }
@@ -192,6 +241,8 @@ impl<'p> ReplayCandidates<'p> {
         if is_full {
             write.sql = redact::no_op_sql(&write.sql);
             (write.parameters, write.is_exact) = (Vec::new(), false);
+        } else if let Some(sql) = by_keys {
+            write.sent = Some(std::mem::replace(&mut write.sql, sql));
         }
         if write.matched == RowsMatched::None && !write.is_exact {
             self.uncertain.add_write(&write);
@@ -201,6 +252,18 @@ impl<'p> ReplayCandidates<'p> {
             self.bytes += write.parameters.iter().map(value_bytes).sum::<usize>();
             table.writes.push(write);
         }
+    }
+
+    /// The form in which a statement with a subquery can run again, if it needs to.
+    fn by_keys(&mut self, step: &WriteStatement<'_>, write: &ReplayCandidate) -> Option<String> {
+        if !write.is_exact || step.verb == WriteVerb::Insert || !has_query(&step.rest) {
+            return None;
+        }
+        let tables: Vec<_> = self.tables.iter().map(|table| table.changes).collect();
+        let is_target =
+            |it: &&TableChanges| it.table == step.target && it.may_hide(step, write.matched);
+        let target = tables.iter().copied().find(is_target)?;
+        self.matched.by_keys(&FilteredWrite { write, target, tables, preview: self.preview })
     }
 
     fn note_triggers(&mut self, step: &WriteStatement<'_>, write: &ReplayCandidate) {
@@ -303,15 +366,22 @@ impl<'p> ReplayCandidates<'p> {
     }
 
     /// Returns the statements to run again, the oldest first, and those that should but cannot.
-    pub(super) fn finish(mut self) -> (Vec<TableCandidates<'p>>, StatementList) {
+    pub(super) fn finish(
+        mut self,
+        later: &LaterWrites,
+    ) -> (Vec<TableCandidates<'p>>, StatementList) {
         let renames = std::mem::take(&mut self.renames);
         for write in renames.writes() {
             self.note_renamed(write, &renames);
         }
         let mut tables = std::mem::take(&mut self.tables);
         for table in &mut tables {
-            let unknown = &self.written_otherwise(table.changes) | &table.written_renamed;
+            let unknown = &self.written_otherwise(table.changes, later) | &table.written_renamed;
             table.untraced.clone_from(&unknown);
+            table.is_traced &= !self.has_own_script
+                && table.changes.can_replay
+                && !table.changes.resolves_conflicts
+                && !later.may_move_rows(&self.preview.old, &table.changes.table).unwrap_or(true);
             table.writes.reverse();
             table.choose(unknown, &mut self.uncertain);
         }
@@ -319,7 +389,7 @@ impl<'p> ReplayCandidates<'p> {
     }
 
     /// The columns that triggers, foreign keys or our own scripts may have written since.
-    fn written_otherwise(&self, changes: &TableChanges) -> ColumnSet {
+    fn written_otherwise(&self, changes: &TableChanges, later: &LaterWrites) -> ColumnSet {
         let has = |table: &str, words: [&str; 2]| {
             let table = self.preview.old.find("table", table);
             table.is_some_and(|table| words.iter().any(|word| table.has_word(word)))
@@ -327,8 +397,9 @@ impl<'p> ReplayCandidates<'p> {
         let mut columns = ColumnSet::new();
         if self.has_own_script {
             columns.extend(changes.shape.columns.iter().map(|it| it.to_ascii_lowercase()));
-        } else if has(&changes.table, ["update", "set"]) {
-            columns.clone_from(&changes.keys);
+        } else {
+            let set = later.set_by_foreign_keys(&self.preview.old, &changes.table);
+            columns = set.unwrap_or_else(|_| changes.keys.clone());
         }
         for part in &changes.shape.key {
             columns.remove(&part.column.to_ascii_lowercase());
@@ -344,6 +415,12 @@ impl<'p> ReplayCandidates<'p> {
 }
 
 impl TableCandidates<'_> {
+    /// Whether a row that a run of `writes` loses is certain to be deleted.
+    pub(super) fn shows_deletions(&self) -> bool {
+        let may_err = |it: &ReplayCandidate| self.changes.reads(&tokens_of(&it.sql), &self.missed);
+        self.is_traced && !self.writes.iter().any(may_err)
+    }
+
     /// Leaves out the statements at these positions, and those that read what they have written.
     pub(super) fn leave_out(&mut self, places: &[usize], uncertain: &mut StatementList) {
         for place in places {
@@ -365,7 +442,7 @@ impl TableCandidates<'_> {
             let (written, set_again) = (changes.written(&step), changes.set_again(&step));
             let is_needed = write.may_hide
                 || !written.is_disjoint(&needed)
-                || step.verb == WriteVerb::Delete && self.has_grown;
+                || step.verb == WriteVerb::Delete && (self.has_grown || self.is_traced);
             let can_run = write.is_exact && changes.can_replay && !tokens[0].is_word("WITH");
             match unknown_after(&step, changes, &unknown) {
                 Some(more) if is_needed && can_run && more.is_disjoint(&set_again) => {
@@ -396,8 +473,6 @@ fn unknown_after(
     changes: &TableChanges,
     unknown: &ColumnSet,
 ) -> Option<ColumnSet> {
-    let is_volatile =
-        |it: &Token<'_>| VOLATILE.iter().any(|word| it.text.eq_ignore_ascii_case(word));
     let is_unknown =
         |part: &[Token<'_>]| part.iter().any(is_volatile) || changes.reads(part, unknown);
     let set = step.assignments();
@@ -412,6 +487,10 @@ fn unknown_after(
     Some(set.iter().filter(|one| is_unknown(one.value)).map(|it| quote_name(&it.column)).collect())
 }
 
-fn tokens_of(sql: &str) -> Vec<Token<'_>> {
+pub(super) fn is_volatile(token: &Token<'_>) -> bool {
+    VOLATILE.iter().any(|word| token.text.eq_ignore_ascii_case(word))
+}
+
+pub(super) fn tokens_of(sql: &str) -> Vec<Token<'_>> {
     lexer::non_blank(sql).filter(|token| !token.is_sign(";")).collect()
 }

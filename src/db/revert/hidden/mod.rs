@@ -8,11 +8,13 @@
 //! |---|---|
 //! | `table_changes` | what the entry did to a table, and which statements that may hide |
 //! | `candidates` | picks the statements from the history, and says which can run again |
+//! | `matched_rows` | the rows that a statement with a subquery has matched |
 //! | `renames` | the other names under which a statement may have written |
 //! | `replay` | runs them on the entry's rows, with the entry and without it |
 //! | `origins` | what those runs show of a value: it was set, added to or computed |
 
 mod candidates;
+mod matched_rows;
 mod origins;
 mod renames;
 mod replay;
@@ -23,10 +25,12 @@ use std::io::{self, Write};
 use std::path::Path;
 
 pub(super) use candidates::ReplayCandidates;
+pub(super) use matched_rows::MatchedRows;
 pub(super) use origins::{Origin, Origins};
 pub(super) use table_changes::TableChanges;
 
 use super::error::RevertError;
+use super::later_writes::LaterWrites;
 use super::staging::{StagingTable, staged};
 use crate::db::diff::Comparison;
 use candidates::ReplayCandidate;
@@ -44,9 +48,13 @@ pub(super) struct HiddenWrites {
     pub(super) preserved: StatementList,
     kept: Vec<PreservedColumn>,
     /// By table and quoted column, in lower case.
-    replayed: BTreeMap<(String, String), ReplayedColumn>,
+    pub(super) replayed: BTreeMap<(String, String), ReplayedColumn>,
     /// For a table with later INSERTs, the keys of the entry's rows that were deleted since.
     deleted: BTreeMap<String, TempTableSql>,
+    /// The tables whose rows have kept their keys, and have stood in for no newer rows.
+    pub(super) traced: BTreeSet<String>,
+    /// The keys of the entry's rows that were deleted, and would not exist without it either.
+    ended: BTreeMap<String, TempTableSql>,
 }
 
 /// Statements as a message shows them, each with its newest entry.
@@ -73,12 +81,16 @@ impl HiddenWrites {
     /// Analyzes the statements. `scratch` names a file that may be written.
     pub(super) fn find(
         candidates: ReplayCandidates<'_>,
+        later: &LaterWrites,
         preview: &Comparison,
         scratch: &Path,
     ) -> Result<Self, RevertError> {
-        let (mut tables, uncertain) = candidates.finish();
+        let (mut tables, uncertain) = candidates.finish(later);
         let mut hidden = Self { uncertain, ..Self::default() };
         for (number, table) in tables.iter_mut().enumerate() {
+            if table.is_traced {
+                hidden.traced.insert(table.changes.table.clone());
+            }
             replay::analyze(table, number, preview, scratch, &mut hidden)?;
         }
         Ok(hidden)
@@ -90,7 +102,7 @@ impl HiddenWrites {
     }
 
     pub(super) fn keeps_the_same(&self, other: &Self) -> bool {
-        self.kept == other.kept
+        self.kept == other.kept && self.has_ended_rows() == other.has_ended_rows()
     }
 
     /// Puts the values that stay into the rows before the entry, as if it had not changed them.
@@ -118,6 +130,17 @@ impl HiddenWrites {
             )?;
         }
         Ok(())
+    }
+
+    pub(super) fn has_ended_rows(&self) -> bool {
+        !self.ended.is_empty()
+    }
+
+    /// Writes a table with the keys of `ended`, if there are any, and returns its name.
+    pub(super) fn write_ended(&self, table: &str, out: &mut dyn Write) -> io::Result<Option<&str>> {
+        let Some(keys) = self.ended.get(table) else { return Ok(None) };
+        out.write_all(&keys.sql)?;
+        Ok(Some(&keys.name))
     }
 
     /// An SQL condition that holds if a later statement has deleted the row `s`, and another may

@@ -4,10 +4,8 @@
 
 use std::io::{self, Write};
 
-use super::super::later_writes::RevertedEntry;
 use super::super::staging::{differs, staged};
 use super::TempTableSql;
-use crate::db::schema::Formula;
 
 /// The relative error that a sum of real numbers may have, because its terms have another order.
 const ROUNDING_MAX: f64 = 1e-12;
@@ -40,11 +38,11 @@ pub(in crate::db::revert) enum Origin {
 }
 
 /// What the two runs show of a column that later statements have set.
-pub(super) struct ReplayedColumn {
+pub(in crate::db::revert) struct ReplayedColumn {
     /// Whether a later value would be another without the entry.
-    pub(super) depends_on_entry: bool,
+    pub(in crate::db::revert) depends_on_entry: bool,
     /// `None` if the runs lack a write that is no addition.
-    pub(super) rows: Option<RowOrigins>,
+    pub(in crate::db::revert) rows: Option<RowOrigins>,
 }
 
 impl Origin {
@@ -86,30 +84,5 @@ impl RowOrigins {
             key.join(","),
             Origin::Added as u8
         ))
-    }
-}
-
-impl RevertedEntry {
-    /// Judges by the statements alone, not by triggers. `column` and those of `key` are quoted.
-    pub(in crate::db::revert) fn origins(
-        &self,
-        table: &str,
-        column: &str,
-        key: &[String],
-    ) -> Origins {
-        let (formulas, is_whole) = self.later.formulas(table, column, key);
-        let name = (table.to_ascii_lowercase(), column.to_ascii_lowercase());
-        let replayed = self.hidden.replayed.get(&name);
-        let may_depend = formulas.contains(&Formula::Sum)
-            || formulas.contains(&Formula::OldValue)
-            || replayed.is_some_and(|it| it.depends_on_entry);
-        let changes = self.table_changes.iter().find(|it| it.table == name.0);
-        if !may_depend || changes.is_some_and(|it| !it.changed.contains(&name.1)) {
-            return Origins::Set;
-        }
-        match replayed.and_then(|it| it.rows.clone()) {
-            Some(rows) if is_whole => Origins::ByRow(rows),
-            Some(_) | None => Origins::Unknown,
-        }
     }
 }

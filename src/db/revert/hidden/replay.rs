@@ -75,6 +75,7 @@ pub(super) fn analyze(
         }
         if failed.is_empty() {
             replay.analyze_rows(hidden)?;
+            replay.analyze_deletions(hidden)?;
             replay.analyze_origins(hidden)?;
             return replay.analyze_columns(hidden);
         }
@@ -223,6 +224,28 @@ impl ScratchReplay<'_> {
                NOT EXISTS({found}) AND g.other IN (SELECT made FROM quorlite_result))"
         );
         self.list_statements(&writers_of(&rows), &mut hidden.uncertain)
+    }
+
+    /// Finds the rows that the entry updated or inserted, and that neither run ends with.
+    fn analyze_deletions(&mut self, hidden: &mut HiddenWrites) -> Result<(), RevertError> {
+        let (shape, changes) = (self.shape, self.table.changes);
+        if shape.key.is_empty() || !self.table.shows_deletions() {
+            return Ok(());
+        }
+        let [old, key] = ["g.", "s."].map(|row| shape.key_of(&self.values(row)));
+        let rows = format!(
+            "{MADE} s LEFT JOIN {GONE} g ON g.rowid=s.other WHERE iif(s.other ISNULL,{},{})
+               AND s.rowid NOT IN (SELECT made FROM quorlite_result)
+               AND NOT EXISTS(SELECT 1 FROM {} l WHERE {})",
+            changes.has_new_rows(),
+            same(&old, &key),
+            shape.name,
+            self.is_row_of("s.")
+        );
+        if self.has(&rows)? {
+            hidden.ended.insert(changes.table.clone(), self.export_rows("ended", &key, &rows)?);
+        }
+        Ok(())
     }
 
     /// Analyzes the values that the entry changed, and later statements too.

@@ -6,8 +6,8 @@ use super::super::staging::{TableShape, same};
 use crate::db::diff::{Change, Comparison};
 use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::quote_name;
-use crate::db::schema::{Formula, SchemaObject, WriteStatement, WriteVerb, name_of};
-use crate::db::sql::lexer::Token;
+use crate::db::schema::{Formula, SchemaObject, WriteStatement, WriteVerb, name_of, top_level};
+use crate::db::sql::lexer::{Kind, Token};
 
 /// Quoted names of columns, in lower case.
 pub(super) type ColumnSet = BTreeSet<String>;
@@ -15,14 +15,14 @@ pub(super) type ColumnSet = BTreeSet<String>;
 /// The changes of an entry to a table that exists before and after it.
 pub(in crate::db::revert) struct TableChanges {
     /// In lower case.
-    pub(super) table: String,
+    pub(in crate::db::revert) table: String,
     /// The columns and the key that both states have.
-    pub(super) shape: TableShape,
+    pub(in crate::db::revert) shape: TableShape,
     /// The columns that differ in a row of both states.
-    pub(super) changed: ColumnSet,
+    pub(in crate::db::revert) changed: ColumnSet,
     /// Without a key, a changed row counts as deleted and inserted.
-    has_deleted: bool,
-    has_inserted: bool,
+    pub(super) has_deleted: bool,
+    pub(super) has_inserted: bool,
     /// These may follow from any other column.
     pub(super) generated: ColumnSet,
     /// The columns of its primary key and its foreign keys.
@@ -30,7 +30,7 @@ pub(in crate::db::revert) struct TableChanges {
     /// Whether its definition has an ON CONFLICT clause.
     pub(super) resolves_conflicts: bool,
     /// Whether a scratch table can stand for it in both states.
-    pub(super) can_replay: bool,
+    pub(in crate::db::revert) can_replay: bool,
 }
 
 /// Whether a statement has found a row.
@@ -96,16 +96,19 @@ impl TableChanges {
             return Ok(());
         }
         let (name, has_key) = (&shape.name, shape.has_key(&shape.values("s")));
+        let among = shape.may_differ();
         let own = format!(
-            "SELECT 1 FROM main.{name} s WHERE NOT EXISTS(SELECT 1 FROM other.{name} l WHERE {has_key})"
+            "SELECT 1 FROM main.{name} s
+             WHERE {among} AND NOT EXISTS(SELECT 1 FROM other.{name} l WHERE {has_key})"
         );
         self.has_deleted = wanted.connection.prepare(&own)?.exists([])?;
         self.has_inserted = seen.connection.prepare(&own)?.exists([])?;
         let differs =
             |it| format!("total(NOT {})>0", same(&[format!("s.{it}")], &[format!("l.{it}")]));
         let list = shape.columns.iter().map(differs).collect::<Vec<_>>().join(",");
-        let sql =
-            format!("SELECT {list} FROM main.{name} s CROSS JOIN other.{name} l ON {has_key}");
+        let sql = format!(
+            "SELECT {list} FROM main.{name} s CROSS JOIN other.{name} l ON {has_key} WHERE {among}"
+        );
         seen.connection.query_row(&sql, [], |row| {
             for (at, column) in shape.columns.iter().enumerate() {
                 if row.get(at)? {
@@ -114,6 +117,11 @@ impl TableChanges {
             }
             Ok(())
         })
+    }
+
+    /// Whether the entry has inserted rows, and none of them can be an old row under a new key.
+    pub(in crate::db::revert) fn has_new_rows(&self) -> bool {
+        self.has_inserted && !self.has_deleted
     }
 
     /// Whether this is an INSERT that fails if a row is in its way. Its effect always shows.
@@ -143,6 +151,25 @@ impl TableChanges {
         set
     }
 
+    /// How many values a statement lists, if its whole filter is `id = 1` or `id IN (1, 2)`.
+    pub(super) fn keys_named_by(&self, step: &WriteStatement<'_>) -> Option<u64> {
+        let start = top_level(&step.rest).find(|at| step.rest[*at].is_word("WHERE"))?;
+        let mut filter = step.rest[start + 1..].split(|it| it.is_word("RETURNING")).next()?;
+        while let [_, dot, rest @ ..] = filter
+            && dot.is_sign(".")
+        {
+            filter = rest;
+        }
+        let ([id], [column, test, list @ ..]) = (&self.shape.key[..], filter) else { return None };
+        let is_value = |token: &&Token<'_>| token.kind == Kind::Value;
+        let is_plain = step.verb != WriteVerb::Insert
+            && !has_query(&step.rest)
+            && quote_name(&name_of(column)?).eq_ignore_ascii_case(&id.column)
+            && (test.is_sign("=") || test.is_word("IN"))
+            && list.iter().all(|token| is_value(&token) || ["(", ",", ")"].contains(&token.text));
+        is_plain.then(|| list.iter().filter(is_value).count() as u64)
+    }
+
     /// Whether these tokens may read one of the `columns`.
     pub(super) fn reads(&self, tokens: &[Token<'_>], columns: &ColumnSet) -> bool {
         let is_read = |name: String| columns.contains(&name) || self.generated.contains(&name);
@@ -160,7 +187,7 @@ impl TableChanges {
             (WriteVerb::Delete, _) => self.has_deleted || is_misled(&step.rest),
             (_, RowsMatched::None) => {
                 let was_misled = step.assignments().iter().any(|one| is_misled(one.filter));
-                self.has_deleted || sets_again && was_misled
+                self.has_deleted || sets_again && was_misled || step.ignores && self.has_inserted
             }
             // New keys move a row and its children out of the way of those that come back.
             (_, RowsMatched::Perhaps) => {

@@ -196,12 +196,15 @@ fn a_request_is_told_apart_only_if_its_rows_come_out_the_same() {
         let requests = requests.map(|sql| vec![json!({ "sql": sql, "rows": 1 })]).to_vec();
         let files = ["wanted", "seen", "spare"].map(|name| scenario.file(name));
         let shared = SharedEntry { requests, ..SharedEntry::default() };
-        let done = shared.separate(1, [&scenario.file("before"), &scenario.file("after")], &files);
-        assert!(
-            matches!((&done, is_apart), (Ok(()), true) | (Err(RevertError::Inseparable(_)), false)),
-            "{:?}: {done:?}",
-            shared.requests
-        );
+        let real = ["before", "after"].map(|name| scenario.file(name));
+        let states = scenario.virtual_states();
+        for paths in [[&*real[0], &*real[1]], [states[0].path(), states[1].path()]] {
+            match shared.separate(1, paths, &files).map(drop) {
+                Ok(()) if is_apart => {}
+                Err(RevertError::Inseparable(_)) if !is_apart => {}
+                done => panic!("{:?}: {done:?}", shared.requests),
+            }
+        }
     }
 }
 

@@ -1,17 +1,20 @@
 //! A revert gives what plain SQLite gives for the later writes alone, or it refuses.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::path::Path;
 
 use rusqlite::Connection;
 
+use self::scenario::RevertScenario;
 use super::{RevertError, RevertOptions, RevertPlan};
 use crate::db::check::rehearse::rehearse_on_copy;
-use serde_json::json;
 
+mod cost;
 mod derived;
 mod hidden;
+mod new_ids;
 mod origins;
+mod scenario;
 
 const SHOP: &str = "
     CREATE TABLE c(id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT UNIQUE ON CONFLICT REPLACE);
@@ -151,58 +154,6 @@ fn contents(path: &Path) -> Vec<String> {
     }
     lines.sort();
     lines
-}
-
-/// Plays the shop, a mistake and later writes.
-struct RevertScenario(tempfile::TempDir);
-
-impl RevertScenario {
-    fn of(start: &str, mistake: &str, later: &str) -> Self {
-        let scenario = Self(tempfile::tempdir().unwrap());
-        run(
-            &scenario.file("before"),
-            &format!("PRAGMA synchronous=OFF; BEGIN; {SHOP} COMMIT; {start}"),
-        );
-        scenario.branch("before", "after", mistake);
-        scenario.branch("after", "live", later);
-        scenario
-    }
-
-    fn file(&self, name: &str) -> std::path::PathBuf {
-        self.0.path().join(name)
-    }
-
-    fn branch(&self, from: &str, to: &str, sql: &str) {
-        fs::copy(self.file(from), self.file(to)).unwrap();
-        run(&self.file(to), &format!("PRAGMA synchronous=OFF; {sql}"));
-    }
-
-    /// Reverts the mistake in the named file. The history shows nothing.
-    fn revert(&self, name: &str) -> Result<(), RevertError> {
-        self.revert_with(name, RevertOptions::default(), None)
-    }
-
-    /// The history has the text `later`, if there is one.
-    fn revert_with(
-        &self,
-        name: &str,
-        options: RevertOptions,
-        later: Option<&str>,
-    ) -> Result<(), RevertError> {
-        let mut plan =
-            RevertPlan::of_entry((7, None), [&self.file("before"), &self.file("after")], options)?;
-        if let Some(sql) = later {
-            plan.read_later(&self.file("replay"), |note| -> Result<(), RevertError> {
-                note(&json!({ "sql": sql }));
-                Ok(())
-            })??;
-        }
-        let copy = self.file("copy");
-        fs::copy(self.file(name), &copy).unwrap();
-        plan.dry_run(&copy, &self.file("script"))?;
-        run(&copy, "DROP TABLE quorlite_recount; PRAGMA journal_mode=DELETE");
-        Ok(fs::rename(copy, self.file(name))?)
-    }
 }
 
 #[test]
@@ -449,7 +400,8 @@ fn only_the_columns_of_the_entry_are_set_back() {
         (both, twice, none, "d, row 2: it has been changed again in \"pub\";"),
         (both, twice, keep, "a-1 1,a-2 8,a-3 1"),
         (both, twice, skip, "a-1 1,x 8,a-3 1"),
-        (one, "DELETE FROM d WHERE id = 2", none, "d, row 2: it has been deleted"),
+        (one, "DELETE FROM d WHERE id = 2", none, "a-1 1,a-3 1"),
+        (one, "DELETE FROM d WHERE id = 2 AND pub", none, "d, row 2: it has been deleted"),
         (one, "DELETE FROM d WHERE id = 2", skip, "a-1 1,a-3 1"),
     ] {
         let query = "SELECT group_concat(body || ' ' || pub) FROM d";

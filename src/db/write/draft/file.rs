@@ -1,4 +1,4 @@
-//! The VFS files of a draft: the database and its rollback journal.
+//! The VFS files of a draft or a virtual database: the database and its rollback journal.
 
 #![allow(unsafe_code, reason = "a file of SQLite's is a table of C functions")]
 
@@ -9,21 +9,29 @@ use std::{io, ptr};
 
 use rusqlite::ffi;
 
-use super::{Draft, SpooledFile};
-use crate::db::run::fault::{PageCorruption, note_disk_full};
+use super::{Draft, PagedFile, SpooledFile};
+use crate::db::run::fault::{PageCorruption, UnreadableState, note_disk_full};
 use crate::db::run::{meanwhile, vfs};
 use crate::os;
 
-/// The state that the VFS needs to open a draft's files.
-#[derive(Clone)]
-pub(in crate::db) struct DraftFiles {
-    pub(in crate::db) draft: Arc<Mutex<Draft>>,
+/// The state that the VFS needs to open the files of a draft or of a virtual database.
+pub(in crate::db) struct DraftFiles<F: ?Sized = Draft> {
+    pub(in crate::db) draft: Arc<Mutex<F>>,
     pub(in crate::db) folder: PathBuf,
+}
+
+pub(in crate::db) type PagedFiles = DraftFiles<dyn PagedFile>;
+
+impl PagedFiles {
+    pub(in crate::db) fn new(file: &Arc<Mutex<impl PagedFile + 'static>>, folder: &Path) -> Self {
+        let draft = Arc::clone(file);
+        Self { draft, folder: folder.to_owned() }
+    }
 }
 
 /// The storage behind an open file.
 enum FileStorage {
-    Database(Arc<Mutex<Draft>>),
+    Database(Arc<Mutex<dyn PagedFile>>),
     Journal(SpooledFile),
 }
 
@@ -51,7 +59,7 @@ static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
 /// # Safety
 /// `file` must point to [`FILE_BYTES`] bytes allocated by SQLite.
 pub(in crate::db) unsafe fn open(
-    files: &DraftFiles,
+    files: &PagedFiles,
     file: *mut ffi::sqlite3_file,
     flags: c_int,
 ) -> Option<c_int> {
@@ -115,6 +123,7 @@ unsafe extern "C" fn read(
     match read {
         Ok(count) if count < into.len() => ffi::SQLITE_IOERR_SHORT_READ,
         Err(error) if PageCorruption::is(&error) => ffi::SQLITE_CORRUPT,
+        Err(error) if UnreadableState::note(&error) => UnreadableState::CODE,
         read => code(read.map(drop), ffi::SQLITE_IOERR_READ),
     }
 }
@@ -156,7 +165,7 @@ unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, length: ffi::sqlite3
 unsafe extern "C" fn size(file: *mut ffi::sqlite3_file, size: *mut ffi::sqlite3_int64) -> c_int {
     // SAFETY: as for `content`.
     let length = match unsafe { content(file) } {
-        FileStorage::Database(draft) => Ok(os::lock(draft).length),
+        FileStorage::Database(draft) => Ok(os::lock(draft).length()),
         FileStorage::Journal(scratch) => scratch.len(),
     };
     // SAFETY: SQLite passes a valid output pointer.

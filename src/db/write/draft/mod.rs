@@ -8,21 +8,24 @@
 //! is lost, the draft is dropped and a new one starts from the database.
 
 mod file;
+mod paged_file;
 mod scratch;
 mod virtual_file;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, BufWriter, Write};
-use std::ops::Range;
 use std::path::Path;
 
+use self::paged_file::JOURNAL_BYTES;
 use super::changes::{ChainChecksum, ChangeEncoder, PAGE_BYTES_MAX, PAGE_COUNT, without_counters};
 use crate::db::cache::ReadPurpose::{self, Change};
 use crate::db::cache::WriteBackCache;
+use crate::db::files::header::WAL_BYTES;
 use crate::os;
 
-pub(in crate::db) use file::{DraftFiles, FILE_BYTES, open};
+pub(in crate::db) use file::{DraftFiles, FILE_BYTES, PagedFiles, open};
+pub(in crate::db) use paged_file::PagedFile;
 pub(in crate::db) use scratch::SpooledFile;
 
 /// Already applied pages kept in the overlay, because later requests often change them again.
@@ -36,11 +39,6 @@ const VERSION_BYTES: usize = 104;
 
 /// Disk space that a WAL frame takes beyond its page: a header of 24 bytes, and 8 in the WAL index.
 const FRAME_EXTRA_BYTES: u64 = 32;
-
-/// The two bytes of page 1 that select the journal mode (SQLite: fileformat2.html, 1.3.3).
-const JOURNAL_BYTES: Range<usize> = 18..20;
-const WITH_WAL: [u8; 2] = [2, 2];
-const WITHOUT_WAL: [u8; 2] = [1, 1];
 
 /// The page size in page 1. 1 stands for the largest.
 const PAGE_SIZE_AT: u64 = 16;
@@ -246,7 +244,7 @@ impl Draft {
         for number in 1..=pages {
             self.read_at(&mut page, u64::from(number - 1) * page_bytes as u64)?;
             if number == 1 {
-                page[JOURNAL_BYTES].copy_from_slice(&WITH_WAL);
+                page[JOURNAL_BYTES].copy_from_slice(&WAL_BYTES);
             }
             without_counters(number, &mut page);
             encoder.page(number, &zeros, &page)?;

@@ -7,6 +7,7 @@ use rusqlite::Connection;
 
 use super::*;
 use crate::chance::Random;
+use crate::db::past::recorder::UndoRecorder;
 use crate::db::run::authorizer::Dialect;
 use crate::db::run::connection::{self, WriteConnection, WriterSettings};
 use crate::db::run::instruction_limit::Interrupter;
@@ -47,7 +48,7 @@ fn begin(
 ) -> (WriteConnection, Arc<Mutex<Draft>>) {
     let draft = Draft::new(base.cache.clone(), folder, chain);
     let draft = Arc::new(Mutex::new(draft));
-    let files = DraftFiles { draft: Arc::clone(&draft), folder: folder.to_owned() };
+    let files = PagedFiles::new(&draft, folder);
     let settings = WriterSettings::default();
     let writer =
         connection::open_draft(files, settings, Interrupter::default(), Dialect::Plain).unwrap();
@@ -122,7 +123,7 @@ fn run(seed: u64) {
             let changed = |(changes, step)| StepChanges { changes, step };
             let mut steps: Vec<StepChanges<'_>> =
                 sources.iter_mut().map(|(changes, step)| changed((changes, *step))).collect();
-            let written = base.write(&mut steps, &|_| Ok(()));
+            let written = base.write(&mut steps, &|_| Ok(()), &mut UndoRecorder::default());
             let count = written
                 .unwrap_or_else(|error| panic!("seed {seed} batch {batch}: {error:?}"))
                 .count;

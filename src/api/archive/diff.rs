@@ -1,0 +1,111 @@
+//! `/db/archive/diff`: compares two states of the local past, by the pages that differ.
+
+use std::io::{self, BufWriter, Write};
+
+use serde::Deserialize;
+use serde_json::json;
+
+use super::source;
+use crate::api::call::{RouteCall, RouteResult};
+use crate::api::encode::errors::ApiError;
+use crate::api::encode::reply;
+use crate::api::guards::memory::FILE_BYTES;
+use crate::api::remote::{ForwardBody, ForwardKind};
+use crate::db::diff::{Comparison, DiffError, report};
+use crate::db::virtual_file::{self, VirtualDatabase};
+use crate::http::Outlet;
+use crate::restore::{MOMENT_HEADER, Moment, Point};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct DiffRequest {
+    old: String,
+    new: String,
+    #[serde(default)]
+    tables: Vec<String>,
+    #[serde(default)]
+    sql: bool,
+}
+
+/// A comparison, and the old and the new state that it reads.
+struct ComparedStates {
+    comparison: Comparison,
+    points: [Point; 2],
+    databases: [VirtualDatabase; 2],
+}
+
+pub(in crate::api) fn diff(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    let body = call.body()?;
+    let request: DiffRequest = serde_json::from_slice(&body.bytes)
+        .map_err(|why| reply::text(400, &format!("the body is not the expected JSON: {why}")))?;
+    call.forward_unless_leader(ForwardBody::AsSent(&body.bytes), ForwardKind::Backup)?;
+    let mut job = call.job(FILE_BYTES)?;
+    let compared = job.run(|| compare(call, &request));
+    let ComparedStates { comparison, points, databases } =
+        compared.map_err(|why| job.shortage().map_or(why, ApiError::from))?;
+    let reply = if request.sql {
+        let script = reply::pushed(Box::new(move |outlet| {
+            let mut out = BufWriter::new(OutletWriter(outlet));
+            let written = job.run(|| comparison.write_sql(&mut out));
+            let (OutletWriter(outlet), rest) = out.into_parts();
+            let unread = databases.iter().find_map(VirtualDatabase::failure);
+            match unread.or(written.err().map(io::Error::other)) {
+                None => rest.map_err(io::Error::other),
+                Some(why) if outlet.has_begun() => Err(why),
+                Some(why) => {
+                    outlet.set_status(500);
+                    Ok(format!("{why}\n").into_bytes())
+                }
+            }
+        }));
+        script.with("Content-Type", "application/sql")
+    } else {
+        let ([old, new], mut text) = (points.map(Point::to_json), Vec::new());
+        report::write(&comparison, &mut text).expect("it writes to memory");
+        let (diff, text) = (report::json(&comparison), String::from_utf8_lossy(&text));
+        call.json(&json!({ "old": old, "new": new, "diff": diff, "text": text }))
+    };
+    let [old, new] = points.map(Point::to_header);
+    Ok(call.served(reply.with(MOMENT_HEADER, old).with(MOMENT_HEADER, new)))
+}
+
+fn compare(call: &RouteCall<'_, '_>, request: &DiffRequest) -> Result<ComparedStates, ApiError> {
+    let old = source::find_local(call, moment_of(&request.old)?)?;
+    let new = source::find_local(call, moment_of(&request.new)?)?;
+    let (points, [one, other]) = ([old.point, new.point], [old.point.entry, new.point.entry]);
+    let databases = [old.pages, new.pages].map(VirtualDatabase::read_only);
+    let paths = databases.each_ref().map(VirtualDatabase::path);
+    // Without the list, all rows are compared.
+    if let Ok(Some(changed)) = new.past.changed_pages(one.min(other), one.max(other)) {
+        virtual_file::relate(paths, changed);
+    }
+    let comparison = Comparison::exact(paths, &request.tables);
+    databases.iter().try_for_each(source::check)?;
+    let comparison = comparison.map_err(|error| {
+        let status = if matches!(error, DiffError::NoTable(_)) { 422 } else { 500 };
+        ApiError::Text(status, error.to_string())
+    })?;
+    Ok(ComparedStates { comparison, points, databases })
+}
+
+fn moment_of(name: &str) -> Result<Moment, ApiError> {
+    let moment = match name.split_once(':') {
+        None if name == "live" => Ok(Moment::Latest),
+        Some(("at", time)) => Moment::parse(time),
+        Some(("before", entry)) if let Ok(entry) = entry.parse() => Ok(Moment::Before(entry)),
+        _ => Err(format!("\"{name}\" is no moment: write at:TIME, before:ENTRY or live")),
+    };
+    moment.map_err(|why| ApiError::Text(400, why))
+}
+
+struct OutletWriter<'a, 'o>(&'a mut Outlet<'o>);
+
+impl Write for OutletWriter<'_, '_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.send(bytes, &|| true).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

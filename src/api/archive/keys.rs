@@ -1,0 +1,34 @@
+//! `/db/archive/keys`: says in which tables no key has passed to another row since a moment.
+
+use serde::Deserialize;
+use serde_json::json;
+
+use super::source;
+use crate::api::call::{RouteCall, RouteResult};
+use crate::api::encode::errors::ApiError;
+use crate::api::encode::reply;
+use crate::api::guards::memory::FILE_BYTES;
+use crate::api::remote::{ForwardBody, ForwardKind};
+use crate::db::revert::tables_with_same_rows;
+use crate::restore::Moment;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct KeysRequest {
+    before: u64,
+    tables: Vec<String>,
+}
+
+pub(in crate::api) fn same_rows(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    let body = call.body()?;
+    let KeysRequest { before, tables } = serde_json::from_slice(&body.bytes)
+        .map_err(|why| reply::text(400, &format!("the body is not the expected JSON: {why}")))?;
+    call.forward_unless_leader(ForwardBody::AsSent(&body.bytes), ForwardKind::Backup)?;
+    let mut job = call.job(FILE_BYTES)?;
+    let answer = job.run(|| -> Result<_, ApiError> {
+        let since = source::find_local(call, Moment::Before(before))?;
+        let found = tables_with_same_rows(&since.past, since.point.entry, &tables);
+        Ok(json!({ "since": since.point.to_json(), "same_rows": found.unwrap_or_default() }))
+    })?;
+    Ok(call.served(call.json(&answer)))
+}

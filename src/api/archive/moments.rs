@@ -1,0 +1,134 @@
+//! The parameters `at` and `before`: which node answers, and how a client knows that it has.
+//!
+//! A node before release 0.5.0 ignores them on `/db/query` and `/db/backup`, and answers with the
+//! present. So each response of a newer one has [`MOMENT_HEADER`].
+
+use std::time::Instant;
+
+use super::source::{self, OpenState};
+use crate::api::body::Submission;
+use crate::api::call::{RouteCall, RouteResult};
+use crate::api::encode::errors::ApiError;
+use crate::api::encode::reply;
+use crate::api::encode::results::ResultOptions;
+use crate::api::encode::rows::QueryResponder;
+use crate::api::guards::browsers;
+use crate::api::guards::limits::shorter;
+use crate::api::guards::memory::FILE_BYTES;
+use crate::api::params::{Params, QueryFlag, RequestOrigin};
+use crate::api::remote::{ForwardBody, ForwardKind};
+use crate::db::readers::{QueryOptions, Readers};
+use crate::http::Reply;
+use crate::memory::MemoryJob;
+use crate::node::Reading;
+use crate::restore::{MOMENT_HEADER, Moment};
+
+const NO_MOMENT: &str = "name one moment: before=ENTRY, at=TIME or at=latest";
+
+const OLD_LEADER: &str = "the leader is too old for at and before, and would answer with the \
+    present: upgrade it, or transfer the leadership";
+
+const NEEDS_LEADER: &str = "leader not found, and this node alone cannot tell that moment: it may \
+    lack writes. Name an entry that it has with before, or start the other nodes";
+
+/// The node that a request prefers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::api) enum AnsweredBy {
+    Leader,
+    /// The called node, if it is sure of the state.
+    ThisNode,
+}
+
+pub(super) fn requested(params: &Params) -> Result<Moment, ApiError> {
+    match (params.before, &params.at) {
+        (Some(entry), None) => Ok(Moment::Before(entry)),
+        // The plus of an offset arrives as a blank unless the client has escaped it.
+        (None, Some(time)) => Moment::parse(time).or_else(|why| {
+            Moment::parse(&time.replace(' ', "+")).map_err(|_| ApiError::Text(400, why))
+        }),
+        _ => Err(ApiError::Text(400, NO_MOMENT.to_owned())),
+    }
+}
+
+/// Opens the requested state, with the job that pays for it. `Err` holds the final response, which
+/// may be the leader's success.
+pub(in crate::api) fn open_or_forward(
+    call: &mut RouteCall<'_, '_>,
+    body: ForwardBody<'_>,
+    node: AnsweredBy,
+) -> Result<(OpenState, MemoryJob), Reply> {
+    // A link on another site must not make a node rebuild a database.
+    if browsers::is_from_other_site(call.request, call.api.settings.allow_origin.as_deref()) {
+        return Err(reply::text(403, browsers::REFUSAL_OF_SITE));
+    }
+    let refused = |call: &RouteCall<'_, '_>, why| call.fail(why).with(MOMENT_HEADER, "none");
+    if node == AnsweredBy::ThisNode {
+        match open_here(call) {
+            Err(ApiError::NotLeader)
+                if call.node.has_leader() || call.params.origin == RequestOrigin::Node => {}
+            Err(ApiError::NotLeader) => return Err(reply::text(503, NEEDS_LEADER)),
+            opened => return opened.map_err(|why| refused(call, why)),
+        }
+    }
+    call.forward_unless_leader(body, ForwardKind::Backup).map_err(checked)?;
+    open_here(call).map_err(|why| refused(call, why))
+}
+
+pub(super) fn open_here(call: &RouteCall<'_, '_>) -> Result<(OpenState, MemoryJob), ApiError> {
+    let moment = requested(call.params)?;
+    let mut job = MemoryJob::begin(FILE_BYTES, call.memory_timeout())?;
+    Ok((job.run(|| source::open(call, moment))?, job))
+}
+
+/// Lets a leader's response pass, unless it may tell of the present. With `fail`, 400 has rows too.
+fn checked(reply: Reply) -> Reply {
+    let is_of_data = matches!(reply.status, 200..300 | 304 | 400 | 412 | 416);
+    let is_heeded = reply.headers.iter().any(|(name, _)| *name == MOMENT_HEADER);
+    if is_of_data && !is_heeded { reply::text(501, OLD_LEADER) } else { reply }
+}
+
+/// Names the state in a response that reads it, and keeps the state until the last byte.
+pub(in crate::api) fn of_state(call: &RouteCall<'_, '_>, reply: Reply, state: OpenState) -> Reply {
+    let reply = state.check().map_or_else(|why| call.fail(why), |()| reply);
+    reply::holding(reply.with(MOMENT_HEADER, state.header()), state)
+}
+
+/// Answers as `/db/query` would have in that state.
+pub(in crate::api) fn read(
+    call: &RouteCall<'_, '_>,
+    (state, mut job): (OpenState, MemoryJob),
+    Submission { statements, held, .. }: Submission,
+    form: ResultOptions,
+) -> RouteResult {
+    let limits = call.api.limits();
+    let options = QueryOptions {
+        transaction: call.has(QueryFlag::Transaction),
+        qualify_columns: call.has(QueryFlag::QualifyColumns),
+        timeout: shorter(call.params.db_timeout, limits.query_time_max),
+        result_bytes_max: limits.result_bytes_max,
+    };
+    let readers = Readers::of_closed(&state.database.path);
+    let reading = Reading::of_copy(&readers, options, &call.gone());
+    state.check()?;
+    let (reading, started) = (reading?, Instant::now());
+    let responder = QueryResponder { reading, statements, form, started, shows_index: false };
+    let reply = reply::pushed(Box::new(move |outlet| {
+        let _until_the_last_row = (readers, held);
+        job.run(|| responder.run(outlet, None, drop))
+    }));
+    Ok(of_state(call, call.served(form.labelled(reply)), state))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_that_an_old_leader_says_of_the_present_is_relayed() {
+        for status in [200, 206, 304, 400, 416] {
+            assert_eq!(checked(reply::empty(status)).status, 501);
+            assert_eq!(checked(reply::empty(status).with(MOMENT_HEADER, "none")).status, status);
+        }
+        assert_eq!(checked(reply::empty(503)).status, 503);
+    }
+}

@@ -1,0 +1,334 @@
+//! Finds a moment where `restore::choose_source` says, and opens its state under a path.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use super::borrowing::{self, OtherPasts};
+use crate::api::Api;
+use crate::api::call::RouteCall;
+use crate::api::encode::errors::ApiError;
+use crate::api::params::QueryFlag;
+use crate::api::scratch::{RebuiltState, ScratchGuard};
+use crate::backup::Board;
+use crate::command::history;
+use crate::db::past::{LocalPast, PastError};
+use crate::db::state_pages::StatePages;
+use crate::db::upload::Room;
+use crate::db::virtual_file::VirtualDatabase;
+use crate::node::{EarlierState, Level};
+use crate::restore::{
+    Archive, ArchiveError, Moment, Point, SourceChoice, SourceFacts, Step, choose_source,
+};
+use crate::util::stop::Stop;
+
+pub(super) const LOCKED: &str = "the archive is encrypted, and the leader lacks the key. Use the \
+    client with --identity, or give \"encrypt\" an \"identity_file\" with old and new keys";
+
+pub(super) const NO_PAST: &str = "the local past is off, and the leader keeps no archive for \
+    this request. To keep the past from now on: quorlite settings set past-keep 7d";
+
+const NOT_BEGUN: &str = "the local past is empty: it begins with the next write";
+
+/// Where a moment is.
+pub(in crate::api) enum PastSource {
+    /// It reaches from the moment to the applied entry.
+    Local(LocalPast),
+    /// It has not been searched yet.
+    Archive(Box<Archive>),
+}
+
+/// A moment in the local past.
+pub(super) struct LocalMoment {
+    pub(super) past: LocalPast,
+    pub(super) point: Point,
+    pub(super) pages: Arc<dyn StatePages>,
+}
+
+/// The state of a moment. Its path works until it is dropped.
+pub(in crate::api) struct OpenState {
+    pub(in crate::api) database: EarlierState,
+    pub(super) point: Point,
+    pub(super) keeper: StateKeeper,
+}
+
+pub(super) enum StateKeeper {
+    Local(VirtualDatabase),
+    Archive(ScratchGuard),
+}
+
+impl OpenState {
+    pub(super) fn source(&self) -> &'static str {
+        match self.keeper {
+            StateKeeper::Local(_) => "local",
+            StateKeeper::Archive(_) => "archive",
+        }
+    }
+
+    pub(super) fn header(&self) -> String {
+        format!("{}, source={}", self.point.to_header(), self.source())
+    }
+
+    /// Fails if a page could not be read.
+    pub(super) fn check(&self) -> Result<(), ApiError> {
+        if let StateKeeper::Local(database) = &self.keeper { check(database) } else { Ok(()) }
+    }
+}
+
+/// Says why a page could not be read. SQLite knows only that there was an error.
+pub(super) fn check(database: &VirtualDatabase) -> Result<(), ApiError> {
+    let Some(why) = database.failure() else { return Ok(()) };
+    Err(ApiError::NotDone(format!("cannot read the local past: {why}; ask again")))
+}
+
+/// The backup targets, if one has an archive and the request may read it.
+pub(super) fn archives<'a>(call: &RouteCall<'a, '_>) -> Option<&'a Board> {
+    let board = call.api.settings.backups.as_ref()?;
+    (board.has_archive() && !call.has(QueryFlag::NoArchive)).then_some(board)
+}
+
+/// Names the sequence of entries that the local past belongs to.
+pub(in crate::api) fn local_timeline(api: &Api) -> String {
+    api.node.cluster_name()
+}
+
+/// Finds the source of a moment, for a caller that needs several states.
+pub(in crate::api) fn find(
+    call: &RouteCall<'_, '_>,
+    moment: Moment,
+    stop: &Stop,
+) -> Result<PastSource, ApiError> {
+    Ok(match plan(call, moment, archives(call))? {
+        Planned::Local(found) => PastSource::Local(found.past),
+        Planned::Archive(board, refusal) => {
+            PastSource::Archive(Box::new(open_archive(board, moment, refusal, stop)?))
+        }
+    })
+}
+
+/// Like [`find`], without the archive.
+pub(super) fn find_local(call: &RouteCall<'_, '_>, at: Moment) -> Result<LocalMoment, ApiError> {
+    match plan(call, at, None)? {
+        Planned::Local(found) => Ok(found),
+        Planned::Archive(..) => unreachable!("there is none to choose"),
+    }
+}
+
+/// Opens the state of a moment. Fails with `NotLeader` if only the leader can tell it.
+pub(super) fn open(call: &RouteCall<'_, '_>, moment: Moment) -> Result<OpenState, ApiError> {
+    let (timeline, point, path, keeper) = match plan(call, moment, archives(call))? {
+        Planned::Local(LocalMoment { point, pages, .. }) => {
+            let database = VirtualDatabase::read_only(pages);
+            // A cluster whose data was set back by hand keeps its name, and uses a number again.
+            let timeline = format!("{}.{:x}", local_timeline(call.api), point.time);
+            (timeline, point, database.path().to_owned(), StateKeeper::Local(database))
+        }
+        Planned::Archive(board, refusal) => {
+            let mut guard = call.api.scratch.lock(call.params.timeout())?;
+            let state = find_or_build(call, board, moment, refusal, &mut guard)?;
+            (state.timeline, state.point, state.file, StateKeeper::Archive(guard))
+        }
+    };
+    let (entry, tag) = (point.entry, format!("{timeline}-{}", point.entry));
+    Ok(OpenState { database: EarlierState { path, entry, tag }, point, keeper })
+}
+
+/// Like `Handle::history`. A leader goes on in the past of a member that reaches further back.
+pub(in crate::api) fn page(api: &Api, last: u64) -> Result<(Vec<Value>, u64, bool), ApiError> {
+    let read = || api.node.history(last).map_err(ApiError::InResults);
+    let page @ (_, next, has_more) = read()?;
+    if has_more || next == 0 || !api.node.is_leader() {
+        return Ok(page);
+    }
+    let before = api.node.past_reach();
+    borrowing::reach(api, Moment::Before(next), &|| false);
+    if api.node.past_reach() == before { Ok(page) } else { read() }
+}
+
+enum Planned<'a> {
+    Local(LocalMoment),
+    /// With the refusal that there would be without an archive.
+    Archive(&'a Board, Option<ApiError>),
+}
+
+fn plan<'a>(
+    call: &RouteCall<'_, '_>,
+    moment: Moment,
+    archives: Option<&'a Board>,
+) -> Result<Planned<'a>, ApiError> {
+    if moment == Moment::Before(0) {
+        return Err(ApiError::Text(400, "there is no such entry: they count from 1".to_owned()));
+    }
+    let lead = if call.node.is_leader() {
+        let wait_max = call.api.settings.apply_timeout;
+        call.node.await_leader(Level::Linearizable, wait_max).map_err(ApiError::from)
+    } else {
+        Err(ApiError::NotLeader)
+    };
+    let (is_current, has_archive) = (lead.is_ok(), archives.is_some());
+    let (mut has_asked, mut others) = (false, OtherPasts::default());
+    loop {
+        let found = look(call.api, moment);
+        let local = found.as_ref().map(|it| it.past.newest().into());
+        let facts = SourceFacts { moment, local, is_current, has_asked, has_archive };
+        let choice = choose_source(&facts);
+        let found = found.map_err(|error| match error {
+            PastError::Off if call.node.undo_log().limits().is_on() => {
+                ApiError::Text(409, NOT_BEGUN.to_owned())
+            }
+            error => refusal(error, &others),
+        });
+        match (choice, archives) {
+            (SourceChoice::Leader, _) => return lead.and(Err(ApiError::NotLeader)),
+            (SourceChoice::Members, _) => {
+                (has_asked, others) = (true, borrowing::reach(call.api, moment, &*call.gone()));
+            }
+            (SourceChoice::Archive, Some(board)) => {
+                return Ok(Planned::Archive(board, found.err()));
+            }
+            (SourceChoice::Local | SourceChoice::Archive, _) => return found.map(Planned::Local),
+        }
+    }
+}
+
+/// Each damage shortens the past, and there may be more in what is left.
+fn look(api: &Api, moment: Moment) -> Result<LocalMoment, PastError> {
+    let found = look_once(api, moment);
+    if matches!(found, Err(PastError::Damaged(_))) {
+        let rest = || api.node.past().and_then(|past| past.state(past.oldest().entry));
+        let mut checked = None;
+        while let oldest @ Some(_) = api.node.past_reach().map(|it| it.entry)
+            && oldest > checked
+            && matches!(rest(), Err(PastError::Damaged(_)))
+        {
+            checked = oldest;
+        }
+    }
+    found
+}
+
+fn look_once(api: &Api, moment: Moment) -> Result<LocalMoment, PastError> {
+    let past = api.node.past()?;
+    let point = match moment {
+        Moment::Latest => past.newest(),
+        Moment::At(time) => past.locate(time)?,
+        Moment::Before(entry) => past.point(entry - 1)?,
+    };
+    Ok(LocalMoment { pages: past.state(point.entry)?, point: point.into(), past })
+}
+
+fn refusal(error: PastError, others: &OtherPasts) -> ApiError {
+    match error {
+        PastError::Off => ApiError::Text(409, NO_PAST.to_owned()),
+        PastError::TooOld { oldest } => {
+            let oldest = others.oldest.unwrap_or(oldest.into());
+            let way_out = match (&others.holder, others.unread.join(", ")) {
+                (Some(id), _) => format!(
+                    "Node {id} has it, but the leader could not copy it, or has no room for it: \
+                     try again, or run quorlite stepdown {id}"
+                ),
+                (None, ids) if ids.is_empty() => {
+                    "Anything older needs a backup; quorlite history lists what came later".into()
+                }
+                (None, ids) => format!("Node {ids} has not answered, and may reach further back"),
+            };
+            let why = format!(
+                "that moment is before the local past. {way_out}. The oldest state is {oldest}: \
+                 get it with before={}",
+                oldest.entry + 1
+            );
+            ApiError::TooOld(oldest, why)
+        }
+        PastError::NotYet { newest } => {
+            let newest = Point::from(newest);
+            ApiError::Text(400, format!("there is no such entry: the log ends at {newest}"))
+        }
+        PastError::UnclearTime(why) => ApiError::Text(400, why),
+        PastError::Damaged(_) => ApiError::Text(500, error.to_string()),
+        PastError::Unavailable(why) => ApiError::NotDone(why),
+    }
+}
+
+/// Opens the cluster's timeline. If that is too young too, the refusal names the older beginning.
+fn open_archive(
+    board: &Board,
+    moment: Moment,
+    refusal: Option<ApiError>,
+    stop: &Stop,
+) -> Result<Archive, ApiError> {
+    let archive = board.archive_of(&board.own_timeline()?, stop)?;
+    let first = archive.first();
+    match refusal {
+        Some(ApiError::TooOld(oldest, why))
+            if oldest.entry < first.entry && !first.reaches(moment) =>
+        {
+            Err(ApiError::TooOld(oldest, why))
+        }
+        Some(_) | None => Ok(archive),
+    }
+}
+
+fn find_or_build(
+    call: &RouteCall<'_, '_>,
+    board: &Board,
+    moment: Moment,
+    refusal: Option<ApiError>,
+    guard: &mut ScratchGuard,
+) -> Result<RebuiltState, ApiError> {
+    // An entry names its state without a request to the target.
+    if let Moment::Before(next @ 1..) = moment
+        && let Some(state) = guard.find(&board.own_timeline()?, next - 1)
+    {
+        return Ok(state);
+    }
+    let stop = Stop::default();
+    let archive = open_archive(board, moment, refusal, &stop)?;
+    let timeline = archive.timeline().to_owned();
+    let (point, _) =
+        archive.locate_confirmed(moment, |entry, time| was_idle(call.api, entry, time))?;
+    if let Some(state) = guard.find(&timeline, point.entry) {
+        return Ok(state);
+    }
+    let build = |room: &Room| {
+        let built = archive.leaving(room.reserve).build(point.entry, &room.folder, &mut |step| {
+            if let Step::Skipped(why) = step {
+                log::warn!("{why}; an older one is tried");
+            }
+        });
+        Ok(built?)
+    };
+    let file = guard.fill(call.gone(), move || stop.set(), build)?;
+    let state = RebuiltState { timeline, point, file };
+    guard.keep(state.clone())?;
+    Ok(state)
+}
+
+/// Whether this node's log shows that nothing was written after `entry`, up to `time`.
+fn was_idle(api: &Api, entry: u64, time: i64) -> bool {
+    let (mut last, mut is_in_log) = (u64::MAX, true);
+    while is_in_log && last > entry {
+        let Ok((changes, next, has_more)) = api.node.history(last) else { return false };
+        if changes.iter().any(|change| history::is_between(change, entry, time)) {
+            return false;
+        }
+        (last, is_in_log) = (next, has_more);
+    }
+    last <= entry
+}
+
+impl From<ArchiveError> for ApiError {
+    fn from(error: ArchiveError) -> Self {
+        // The sentences name the options of the client. A node reads only its own timeline.
+        let text = error.to_string();
+        let words: Vec<&str> =
+            text.split(' ').filter(|it| !it.starts_with("--timeline=")).collect();
+        let text = words.join(" ").replace("with --before ", "with before=");
+        match error {
+            ArchiveError::Locked(_) => Self::Text(409, LOCKED.to_owned()),
+            ArchiveError::Usage(_) => Self::Text(400, text),
+            ArchiveError::Target(_) => Self::NotDone(text),
+            ArchiveError::Damaged(_) => Self::Text(500, text),
+            ArchiveError::Local(_) => Self::NoSpace(format!("cannot rebuild that state: {text}")),
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! `/db/archive/forget`: all members remove their local past.
+//!
+//! The order is a record of the cluster state, so a member that is off follows it when it is back.
+
+use serde::Deserialize;
+use serde_json::json;
+
+use super::members::SETTINGS_ANSWER_MAX;
+use crate::api::archive::borrowing::PAST_CALL;
+use crate::api::call::{RouteCall, RouteResult};
+use crate::node::Level;
+use crate::settings::ForgottenPast;
+
+const IN_FREE_PAGES: &str = "the unused space of the database and its WAL, until it is written \
+    again. VACUUM clears the database, but its old pages go into the local past: forget after it";
+
+const IN_LOG: &str = "the Raft log of each member, until later writes push the entries out. No \
+    command clears it: to erase at once, start a new cluster from quorlite backup --vacuum";
+
+const IN_PREVIOUS: &str = "the database from before the last load or restore, which members keep \
+    for quorlite undo until the next one";
+
+const IN_TARGETS: &str = "the backups and archives at the targets, until their retention ends";
+
+const IN_COPIES: &str = "downloaded backups, mirrors, receivers of CDC, the boxes of removed \
+    members, and the free blocks of the disks";
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ForgetRequest {}
+
+pub(in crate::api) fn forget(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    let ForgetRequest {} = call.settings_request()?;
+    let api = call.api;
+    api.node.await_leader(Level::Linearizable, api.settings.apply_timeout)?;
+    let has_previous = !matches!(api.node.previous(api.settings.apply_timeout), Ok(None));
+    let entry = call.change_state(|state| {
+        let (_, applied) = api.node.progress();
+        ForgottenPast::set(state, applied);
+        Ok(applied)
+    })?;
+    log::info!("the local past up to entry {entry} is forgotten");
+    let question = json!({ "forgotten": entry });
+    let (mut forgotten, mut pending) = (Vec::new(), Vec::new());
+    let own = || api.answer_past(&question);
+    for (member, answer) in api.ask_all(PAST_CALL, &question, SETTINGS_ANSWER_MAX, &own) {
+        if answer["has_forgotten"] == true { &mut forgotten } else { &mut pending }.push(member.id);
+    }
+    let mut remains = vec![IN_FREE_PAGES, IN_LOG];
+    remains.extend(has_previous.then_some(IN_PREVIOUS));
+    remains.extend([IN_TARGETS, IN_COPIES]);
+    let done =
+        json!({ "entry": entry, "forgotten": forgotten, "pending": pending, "remains": remains });
+    Ok(call.served(call.json(&done)))
+}

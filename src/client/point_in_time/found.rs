@@ -1,0 +1,111 @@
+//! Decides who provides a past state: the cluster, or an archive that this client reads.
+//!
+//! | the user names          | the state comes from                                        |
+//! |-------------------------|-------------------------------------------------------------|
+//! | no archive              | the cluster                                                 |
+//! | `--from`, `--timeline`  | that archive                                                |
+//! | only `QUORLITE_ARCHIVE` | the local past if the cluster writes that archive, else it  |
+
+use std::path::{Path, PathBuf};
+
+use super::on_node::NodeState;
+use super::search::ArchiveOptions;
+use super::state::PastState;
+use super::targets::ARCHIVE_VARIABLE;
+use crate::client::failure::Failure;
+use crate::client::history::warn_of_shared_entry;
+use crate::client::interrupt::TempPath;
+use crate::client::local::{LocalDatabase, OnBrokenIndex};
+use crate::client::session::Session;
+use crate::client::{inspect, live_cluster};
+use crate::restore::{Moment, Point};
+
+/// A past state, and who has it.
+pub(in crate::client) enum FoundState {
+    Node(NodeState),
+    Archive(Box<PastState>),
+}
+
+impl FoundState {
+    /// Finds a moment, and says which entry it is.
+    pub(in crate::client) fn locate(
+        origin: &ArchiveOptions,
+        moment: Moment,
+        session: &mut Session,
+    ) -> Result<Self, Failure> {
+        let is_latest = moment == Moment::Latest;
+        if origin.is_given() || is_latest && ArchiveOptions::is_in_environment() {
+            return Self::in_archive(origin, moment, session);
+        }
+        // `latest` is asked for after a loss, when the node's own latest state is an empty one.
+        if is_latest {
+            return Err(Failure::usage(format!(
+                "latest is the end of an archive: name the file of -auto-backup with --from, or in \
+                 {ARCHIVE_VARIABLE}. For the cluster's present state, give the time now"
+            )));
+        }
+        if !ArchiveOptions::is_in_environment() {
+            return Ok(Self::announced(NodeState::find(moment, None, session)?, moment, session));
+        }
+        let archive = origin.open(moment, session).map_err(|mut failure| {
+            if session.client.fetch("db/archive?index=1&no_archive").is_ok_and(|page| {
+                Point::from_json(&page["local_oldest"]).is_some_and(|it| it.reaches(moment))
+            }) {
+                failure.text += &format!(". To use the node's own past, unset {ARCHIVE_VARIABLE}");
+            }
+            failure
+        })?;
+        if live_cluster::archive_page(1, &mut session.client)
+            .is_ok_and(|page| live_cluster::writes_timeline(&page, &archive))
+            && let Ok(state) = NodeState::find(moment, Some(archive.timeline()), session)
+        {
+            return Ok(Self::announced(state, moment, session));
+        }
+        Ok(Self::Archive(Box::new(origin.locate_in(archive, moment, session)?)))
+    }
+
+    pub(in crate::client) fn in_archive(
+        origin: &ArchiveOptions,
+        moment: Moment,
+        session: &mut Session,
+    ) -> Result<Self, Failure> {
+        let archive = origin.open(moment, session)?;
+        Ok(Self::Archive(Box::new(origin.locate_in(archive, moment, session)?)))
+    }
+
+    fn announced(state: NodeState, moment: Moment, session: &mut Session) -> Self {
+        session.terminal.remark(format_args!("the state after {}", state.point));
+        if let Moment::Before(entry) = moment {
+            warn_of_shared_entry(&live_cluster::changes_of(entry, &mut session.client));
+        }
+        Self::Node(state)
+    }
+
+    pub(in crate::client) fn point(&self) -> Point {
+        match self {
+            Self::Node(state) => state.point,
+            Self::Archive(state) => state.point,
+        }
+    }
+
+    /// Provides the state as a file that is only read.
+    pub(in crate::client) fn open(&self, session: &mut Session) -> Result<LocalDatabase, Failure> {
+        match self {
+            Self::Node(state) => state.download(&inspect::scratch_folder(), session),
+            Self::Archive(state) => LocalDatabase::past(state),
+        }
+    }
+
+    /// Makes a verified file in a temporary folder within `folder`. Returns it and that folder.
+    pub(in crate::client) fn build(
+        self,
+        folder: &Path,
+        on_broken_index: OnBrokenIndex,
+        session: &mut Session,
+    ) -> Result<(PathBuf, TempPath), Failure> {
+        match self {
+            Self::Node(state) => state.build(folder, on_broken_index, session),
+            Self::Archive(state) => state.on_broken_index(on_broken_index).build(folder),
+        }
+    }
+}

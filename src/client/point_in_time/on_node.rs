@@ -1,0 +1,153 @@
+//! Asks the cluster for a past state. It takes the state from its local past or from its archive.
+//!
+//! A server that does not know `at` and `before` answers with the present. So a response counts
+//! only if its header names the state.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use jiff::Timestamp;
+
+use super::files::scratch_in;
+use crate::client::connection::{Client, ClientCall, ServerResponse, TimeoutPolicy};
+use crate::client::failure::{Failure, Status};
+use crate::client::inspect;
+use crate::client::interrupt::TempPath;
+use crate::client::local::{self, LocalDatabase, OnBrokenIndex, RESPONSE_TIMEOUT};
+use crate::client::session::Session;
+use crate::restore::{MOMENT_HEADER, Moment, Point, local_time};
+
+/// How a node writes a time in its messages.
+const TIME_SAMPLE: &str = "2026-12-18 10:42:00.000+01:00";
+
+/// A moment that the cluster has found.
+pub(in crate::client) struct NodeState {
+    pub(in crate::client) point: Point,
+    /// The cluster's timeline in an archive that this client can read itself.
+    pub(super) timeline: Option<String>,
+}
+
+impl NodeState {
+    /// With a `timeline`, the node is spared the work of reading the archive.
+    pub(super) fn find(
+        moment: Moment,
+        timeline: Option<&str>,
+        session: &mut Session,
+    ) -> Result<Self, Failure> {
+        let _waiting = session.terminal.spinner("the node looks for that moment");
+        let target = format!("db/backup?{}", parameters(moment, timeline));
+        let client = &mut session.client;
+        let mut response = client.send(ClientCall { method: "HEAD", ..transfer(&target) })?;
+        // The answer to HEAD has no room for the reason.
+        if response.status != 200 && !response.lacks_route() {
+            response = client.send(transfer(&target))?;
+        }
+        let (point, _) = named_state(response, client)?;
+        Ok(Self { point, timeline: timeline.map(str::to_owned) })
+    }
+
+    /// Names this state by its entry, which does not depend on any clock.
+    pub(super) fn moment(&self) -> Moment {
+        Moment::Before(self.point.entry.saturating_add(1))
+    }
+
+    /// The query parameters that ask for this state.
+    pub(in crate::client) fn parameters(&self) -> String {
+        parameters(self.moment(), self.timeline.as_deref())
+    }
+
+    /// Sends a request with [`Self::parameters`], and fails unless the answer is of this state.
+    pub(in crate::client) fn send(
+        &self,
+        call: ClientCall<'_>,
+        client: &mut Client,
+    ) -> Result<ServerResponse, Failure> {
+        let (point, response) = named_state(client.send(call)?, client)?;
+        if point.entry == self.point.entry { Ok(response) } else { Err(Failure::not_of_this_api()) }
+    }
+
+    /// Copies the state into a temporary file within `folder`.
+    pub(super) fn download(
+        &self,
+        folder: &Path,
+        session: &mut Session,
+    ) -> Result<LocalDatabase, Failure> {
+        let target = format!("db/backup?{}", self.parameters());
+        let response = self.send(transfer(&target), &mut session.client)?;
+        LocalDatabase::received(response, &self.point.to_string(), folder, session.terminal)
+    }
+
+    /// Downloads and verifies the state. Returns its file, and the temporary folder that holds it.
+    pub(super) fn build(
+        &self,
+        folder: &Path,
+        on_broken_index: OnBrokenIndex,
+        session: &mut Session,
+    ) -> Result<(PathBuf, TempPath), Failure> {
+        let (path, scratch) = scratch_in(folder)?;
+        let (copy, file) = (self.download(&path, session)?, path.join("state.db"));
+        let inspect::VerifiedFile { contents, scratch: _reindexed, .. } =
+            local::check_reindexed(&copy.name, &copy.path, on_broken_index, session.terminal)?;
+        // A copy with new indexes may be on another disk.
+        fs::rename(&contents, &file)
+            .or_else(|_| fs::copy(&contents, &file).map(drop))
+            .and_then(|()| crate::storage::durable::sync_file(&file))
+            .map_err(|error| Failure::unwritable(&file, &error))?;
+        Ok((file, scratch))
+    }
+}
+
+/// A time is sent in UTC, because the node may be in another zone.
+fn parameters(moment: Moment, timeline: Option<&str>) -> String {
+    let source = if timeline.is_some() { "&no_archive" } else { "" };
+    match moment {
+        Moment::Latest => format!("at=latest{source}"),
+        Moment::At(time) => {
+            format!("at={}{source}", Timestamp::from_millisecond(time).unwrap_or_default())
+        }
+        Moment::Before(entry) => format!("before={entry}{source}"),
+    }
+}
+
+fn transfer(target: &str) -> ClientCall<'_> {
+    ClientCall::get(target).with_timeout(TimeoutPolicy::Transfer(RESPONSE_TIMEOUT))
+}
+
+fn named_state(
+    response: ServerResponse,
+    client: &Client,
+) -> Result<(Point, ServerResponse), Failure> {
+    let unable = || {
+        Failure::usage(format!(
+            "{} cannot show the past: it or its leader is an older release, or no quorlited. \
+             Upgrade all nodes, or name the file of -auto-backup with --from",
+            client.node()
+        ))
+    };
+    if response.lacks_route() {
+        return Err(unable());
+    }
+    // An archive that lacks a moment gives the same status.
+    let lacks_moment = matches!(response.status, 400 | 409);
+    let response = response.successful().map_err(|failure| {
+        let status = if lacks_moment { Status::Usage } else { failure.status };
+        let mut text = in_own_terms(&failure.text);
+        if status == Status::Unauthorised {
+            text += ". The past needs the permission backup, and a query of it also query";
+        }
+        Failure::new(status, text)
+    })?;
+    let point = response.header(MOMENT_HEADER).and_then(Point::from_header).ok_or_else(unable)?;
+    Ok((point, response))
+}
+
+/// Rewrites a node's message with the options and the time zone of this client.
+fn in_own_terms(text: &str) -> String {
+    let mut own = text.replace(" before=", " --before ").replace(" at=", " --at ");
+    for part in (0..text.len()).filter_map(|at| text.get(at..at + TIME_SAMPLE.len())) {
+        if let Ok(time) = part.parse::<Timestamp>() {
+            own = own.replace(part, &local_time(time.as_millisecond()));
+        }
+    }
+    own
+}

@@ -1,0 +1,47 @@
+//! Asks the node what `--same-rows` would vouch for, when tables come from a past state.
+
+use std::collections::BTreeSet;
+
+use serde_json::json;
+
+use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
+use crate::client::session::Session;
+use crate::restore::Point;
+
+/// The tables and parents in which no key has passed to another row since a state.
+pub(super) struct SameRows<'s> {
+    since: Option<Point>,
+    restored: &'s [String],
+    /// In lower case.
+    pub(super) tables: BTreeSet<String>,
+}
+
+impl<'s> SameRows<'s> {
+    /// Has no table if the node cannot tell. The restore then asks the user where it matters.
+    pub(super) fn ask(since: Option<Point>, restored: &'s [String], session: &mut Session) -> Self {
+        let answer = since.and_then(|since| {
+            let body = json!({ "before": since.entry + 1, "tables": restored }).to_string();
+            let body = CallBody::Json(body.as_bytes());
+            let call = ClientCall::post("db/archive/keys", body, SideEffect::None);
+            let response = session.client.send(call.with_timeout(TimeoutPolicy::Idle)).ok()?;
+            let answer = response.successful().ok()?.json().ok()?;
+            let names = answer["same_rows"].as_array()?.iter().filter_map(|name| name.as_str());
+            // The state may come from the archive of another cluster.
+            (answer["since"] == since.to_json()).then(|| names.map(str::to_owned).collect())
+        });
+        Self { since, restored, tables: answer.unwrap_or_default() }
+    }
+
+    /// Asks again. Returns a table for which the node no longer vouches.
+    pub(super) fn outdated(&self, session: &mut Session) -> Option<String> {
+        self.tables.first()?;
+        let now = Self::ask(self.since, self.restored, session);
+        self.tables.difference(&now.tables).next().cloned()
+    }
+
+    /// Leaves out the restored tables, in which the restore itself takes the old keys again.
+    pub(super) fn of_parents(mut self) -> Self {
+        self.tables.retain(|name| !self.restored.iter().any(|it| it.eq_ignore_ascii_case(name)));
+        self
+    }
+}

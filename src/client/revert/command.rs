@@ -1,0 +1,155 @@
+//! The options of `revert`, and the choice between the node and an archive.
+
+use super::dialogue::{AfterPreview, RevertDialogue};
+use crate::client::connection::SideEffect;
+use crate::client::failure::Failure;
+use crate::client::point_in_time::ArchiveOptions;
+use crate::client::restore::Confirmations;
+use crate::client::session::{self, Session};
+use crate::db::revert::{RevertOptions, RevertTarget};
+
+/// Help text below the options.
+const DETAILS: &str = "\
+It takes back all that the entry did, with cascades and the work of triggers, in one transaction.
+If later writes conflict, it lists the rows and changes nothing. It needs the permissions backup
+and load.
+
+  quorlite revert last
+  quorlite history --grep delete
+  quorlite revert 48213
+  quorlite revert 48213..48950
+
+More: quorlite help revert";
+
+#[derive(Clone, Copy, Debug)]
+enum NamedWrite {
+    Last,
+    Entries(RevertTarget),
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = DETAILS)]
+pub(in crate::client) struct RevertCommand {
+    /// The entry, as quorlite history lists it; FROM..TO for several; last for your last write
+    #[arg(value_parser = named_write)]
+    entry: NamedWrite,
+    #[command(flatten)]
+    origin: ArchiveOptions,
+    /// Take back only this request of the entry, if it has several
+    #[arg(long, value_name = "NUMBER", conflicts_with = "whole_entry")]
+    request: Option<usize>,
+    /// Take back all requests of the entry or the range, whoever has sent them
+    #[arg(long, visible_alias = "whole-range")]
+    whole_entry: bool,
+    #[command(flatten)]
+    vouching: Confirmations,
+    /// Keep the present value of a column that the entry changed and a later write set again
+    #[arg(long)]
+    keep_columns: bool,
+    /// Keep a later value that may follow from the wrong one; you must then correct it
+    #[arg(long)]
+    keep_computed: bool,
+    /// Leave the rows as they are that the entry changed and that still conflict
+    #[arg(long)]
+    skip_rows: bool,
+    /// Revert although that may undo what the listed later statements were meant to do
+    #[arg(long)]
+    skip_statements: bool,
+    /// Set a column back even where a later write set the entry's value again
+    #[arg(long)]
+    reset_columns: bool,
+    /// Give free ids to newer rows that have the ids of deleted ones; their children follow
+    #[arg(long)]
+    new_ids: bool,
+    /// Delete the rows that the entry inserted even if later writes have edited them
+    #[arg(long)]
+    drop_edits: bool,
+    /// Show and check the changes, but change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask before the changes are made
+    #[arg(short, long)]
+    yes: bool,
+    /// Print the preview and the outcome as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl RevertCommand {
+    pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        let mut dialogue = RevertDialogue {
+            options: self.choices(),
+            takes_all: self.whole_entry,
+            is_json: self.json,
+            ..RevertDialogue::default()
+        };
+        let ran = self.revert(&mut dialogue, session);
+        dialogue.finish(ran, session)
+    }
+
+    fn revert(&self, dialogue: &mut RevertDialogue, session: &mut Session) -> Result<(), Failure> {
+        dialogue.report.target = self.target()?;
+        if !self.dry_run {
+            let asks = !self.yes && session::is_interactive()?;
+            dialogue.next = if asks { AfterPreview::Ask } else { AfterPreview::Apply };
+        }
+        let has_archive = ArchiveOptions::is_in_environment();
+        // The archive of another cluster suggests the wrong host, which its own steps explain.
+        let is_foreign = has_archive
+            && !self.origin.is_given()
+            && !matches!(self.origin.open_live(session), Ok(Some(_)));
+        let mut ran = Ok(());
+        if !self.origin.is_given() && !is_foreign {
+            ran = dialogue.run_on_node(session);
+            if !has_archive || !dialogue.may_use_archive(&ran) {
+                return ran;
+            }
+        } else if dialogue.report.target.is_none() {
+            // Only the node knows who the caller is.
+            dialogue.ask_node(SideEffect::None, session)?;
+        }
+        let Some(target) = dialogue.report.target else { return ran };
+        dialogue.run_from_archive(target, &self.origin, session).map_err(|mut failure| {
+            if is_foreign && dialogue.printed.is_null() {
+                failure.text += ". To use the node's own past, unset QUORLITE_ARCHIVE";
+            }
+            failure
+        })
+    }
+
+    /// `None` stands for the last write.
+    fn target(&self) -> Result<Option<RevertTarget>, Failure> {
+        match (self.entry, self.request) {
+            (NamedWrite::Last, None) if self.whole_entry => {
+                Err(Failure::usage("--whole-entry needs the entry's number in place of last"))
+            }
+            (NamedWrite::Last, None) => Ok(None),
+            (NamedWrite::Entries(named), request) if request.is_none() || !named.is_range() => {
+                Ok(Some(RevertTarget { request, ..named }))
+            }
+            _ => Err(Failure::usage("--request needs the number of one entry")),
+        }
+    }
+
+    fn choices(&self) -> RevertOptions {
+        let Self { keep_columns, skip_rows, skip_statements, reset_columns, .. } = *self;
+        RevertOptions {
+            keep_columns,
+            keep_computed: self.keep_computed,
+            skip_rows,
+            skip_statements,
+            reset_columns,
+            new_ids: self.new_ids,
+            drop_edits: self.drop_edits,
+            ..self.vouching.choices()
+        }
+    }
+}
+
+fn named_write(text: &str) -> Result<NamedWrite, &'static str> {
+    if text == "last" {
+        return Ok(NamedWrite::Last);
+    }
+    let wanted = "give an entry's number, FROM..TO with the older entry first, or last";
+    RevertTarget::parse(text).map(NamedWrite::Entries).ok_or(wanted)
+}

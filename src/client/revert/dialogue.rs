@@ -1,0 +1,174 @@
+//! Prints the report of a revert as it grows, and asks whether to go on.
+
+use std::io::Write as _;
+
+use serde_json::{Value, json};
+
+use crate::client::failure::{Failure, Status};
+use crate::client::screen;
+use crate::client::session::{self, Session};
+use crate::client::terminal::warn;
+use crate::db::revert::{RevertOptions, RevertTarget, list_statements};
+use crate::restore::revert::{RefusalKind, RevertReport};
+
+const KEPT: &str = "these later statements set values of the entry again, and those values stay. \
+    --reset-columns sets them back too. To use it after the revert, first revert the revert's own \
+    entry, which quorlite history --grep revert lists";
+
+const DOUBTFUL: &str = "after the revert, repeat those of these statements that were meant for its \
+    rows, and only on those rows: they have already run on the others";
+
+/// What follows the preview.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum AfterPreview {
+    #[default]
+    Stop,
+    Ask,
+    Apply,
+}
+
+/// What the user has asked for, and has been told.
+#[derive(Default)]
+pub(super) struct RevertDialogue {
+    pub(super) options: RevertOptions,
+    /// Whether different requests may be taken back together.
+    pub(super) takes_all: bool,
+    pub(super) next: AfterPreview,
+    pub(super) is_json: bool,
+    pub(super) report: RevertReport,
+    /// The report's fields when it was last printed.
+    pub(super) printed: Value,
+}
+
+impl RevertDialogue {
+    /// Shows the preview, and returns whether the revert is to be applied.
+    pub(super) fn agrees(&mut self, session: &mut Session) -> Result<bool, Failure> {
+        self.print(session)?;
+        let (Some(target), None) = (self.report.target, &self.report.refusal) else {
+            return Ok(false);
+        };
+        if let Some(doubt) = self.report.doubt.take() {
+            if self.next == AfterPreview::Apply {
+                return Err(Failure::refused(format!(
+                    "nothing was changed, because {doubt}\nGive an entry in place of last. For the \
+                     one that is shown: {}",
+                    command_for(target)
+                )));
+            }
+            warn(doubt);
+        }
+        if self.next == AfterPreview::Ask {
+            let (what, node) = (name_of(target), session.client.node());
+            session::confirm(&format!("This reverts {what} on {node}, as shown above."))?;
+        }
+        Ok(self.next != AfterPreview::Stop)
+    }
+
+    /// Prints what is left, and returns the result of the command.
+    pub(super) fn finish(
+        mut self,
+        ran: Result<(), Failure>,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        let target = self.report.target;
+        let ran = ran.map_err(|failure| match (failure.status, target) {
+            (Status::Unknown, Some(target)) => {
+                let check = format!("compare it with \"{} --dry-run\"", command_for(target));
+                let why = failure.text.split("; compare it with").next().unwrap_or_default();
+                Failure::new(Status::Unknown, format!("{why}; {check}"))
+            }
+            _ => failure,
+        });
+        let done = ran.and_then(|()| {
+            // The outcome is told even if the output is closed.
+            let printed = self.print(session);
+            self.outcome(session).and(printed)
+        });
+        let done = done.map_err(|mut failure| {
+            failure.text = self.report.after_doubt(&failure.text);
+            failure
+        });
+        if self.is_json {
+            let RevertReport { mut fields, is_reverted, .. } = self.report;
+            let is_unknown = done.as_ref().is_err_and(|failure| failure.status == Status::Unknown);
+            fields["entry"] = json!(target.map(|it| it.first));
+            fields["last_entry"] = json!(target.map(|it| it.last));
+            fields["request"] = json!(target.and_then(|it| it.request));
+            fields["reverted"] = json!((is_reverted || !is_unknown).then_some(is_reverted));
+            fields["error"] = json!(done.as_ref().err().map(|failure| &failure.text));
+            if fields["conflicts"].is_null() {
+                fields["conflicts"] = json!([]);
+            }
+            writeln!(session.output, "{fields}")?;
+            session.output.flush()?;
+        }
+        done
+    }
+
+    fn outcome(&self, session: &Session) -> Result<(), Failure> {
+        let Some((kind, why)) = &self.report.refusal else {
+            let what = self.report.target.map(name_of).unwrap_or_default();
+            session.terminal.remark(if self.report.is_reverted {
+                format!("reverted {what} on {}", session.client.node())
+            } else {
+                format!("{what} can be reverted; nothing was changed")
+            });
+            return Ok(());
+        };
+        let refused = self.report.nothing_changed(why);
+        Err(match kind {
+            RefusalKind::Usage => Failure::usage(why),
+            RefusalKind::Behind => Failure::not_ready(format!(
+                "{why}; nothing was changed. See quorlite status auto_backups.log on the leader, \
+                 and try again"
+            )),
+            RefusalKind::Unavailable => Failure::not_ready(refused),
+            RefusalKind::Unchecked => Failure::new(Status::Unknown, why),
+            RefusalKind::OutOfReach | RefusalKind::Refused => Failure::refused(refused),
+        })
+    }
+
+    /// Prints the parts of the report that are new.
+    fn print(&mut self, session: &mut Session) -> Result<(), Failure> {
+        let RevertReport { choice, preview, fields, refusal, is_reverted, .. } = &mut self.report;
+        if !choice.is_empty() {
+            session.terminal.remark(std::mem::take(choice));
+        }
+        let printed = std::mem::replace(&mut self.printed, fields.clone());
+        let goes_ahead = refusal.is_none() || *is_reverted;
+        let news = |key: &str| match fields[key].as_array() {
+            Some(all) if goes_ahead && fields[key] != printed[key] => all.as_slice(),
+            _ => &[],
+        };
+        if !self.is_json {
+            if printed.is_null() {
+                write!(session.output, "{preview}")?;
+            } else if !news("new_ids").is_empty() {
+                writeln!(session.output, "because of writes since the preview, these ids hold:")?;
+            }
+            for pair in news("new_ids") {
+                let table = screen::message(pair["table"].as_str().unwrap_or_default());
+                let (old, new) = (&pair["old"], &pair["new"]);
+                writeln!(session.output, "{table}: the newer row {old} gets the id {new}")?;
+            }
+            session.output.flush()?;
+        }
+        for (key, text) in [("kept_statements", KEPT), ("doubtful_statements", DOUBTFUL)] {
+            let all: Vec<_> = news(key).iter().filter_map(Value::as_str).map(From::from).collect();
+            if !all.is_empty() {
+                warn(format_args!("{text}:\n{}", list_statements(&all).trim_end()));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn name_of(target: RevertTarget) -> String {
+    let part = target.request.map(|number| format!("request {number} of "));
+    format!("{}{target}", part.unwrap_or_default())
+}
+
+fn command_for(target: RevertTarget) -> String {
+    let part = target.request.map(|number| format!(" --request {number}"));
+    format!("quorlite revert {}{}", target.numbers(), part.unwrap_or_default())
+}

@@ -1,0 +1,170 @@
+//! Runs the steps of a revert on this machine.
+//!
+//! The client builds the states from the archive, and rehearses the script on a copy of the live
+//! database. It then sends that script to `/db/load`, which runs it in one transaction. The script
+//! holds its own checks; see `db::revert`.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+
+use super::dialogue::RevertDialogue;
+use crate::client::connection::SideEffect;
+use crate::client::failure::Failure;
+use crate::client::inspect;
+use crate::client::interrupt::TempPath;
+use crate::client::local::LocalDatabase;
+use crate::client::point_in_time::{ASK_EVERY, ArchiveOptions, WAIT_MAX};
+use crate::client::restore::{RestoreInput, upload};
+use crate::client::results::ResponseBody;
+use crate::client::session::Session;
+use crate::client::terminal::warn;
+use crate::db::diff::DiffError;
+use crate::db::rehearse;
+use crate::db::revert::{RevertError, RevertTarget};
+use crate::os;
+use crate::restore::revert::{
+    HistoryPage, HostResult, PlannedRevert, RevertFailure, RevertHost, RevertRefusal, RevertSource,
+};
+use crate::restore::{Archive, Moment};
+
+const OLD_LEADER: &str = "the leader's release does not list later writes that changed nothing, so \
+    the revert may undo them. quorlite history --from CONFIG lists them; repeat them afterwards";
+
+/// Gets the files of a revert on this machine, and removes them when it is dropped.
+struct LocalRevertFiles<'s> {
+    origin: &'s ArchiveOptions,
+    session: &'s mut Session,
+    files: Vec<LocalDatabase>,
+    scratch: Vec<TempPath>,
+}
+
+impl RevertDialogue {
+    pub(super) fn run_from_archive(
+        &mut self,
+        target: RevertTarget,
+        origin: &ArchiveOptions,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        let mut host = LocalRevertFiles { origin, session, files: Vec::new(), scratch: Vec::new() };
+        // Of a node's report, only its choice of the last write counts.
+        let report = &mut self.report;
+        (report.preview, report.fields, report.refusal) = Default::default();
+        match host.run(target, self) {
+            Ok(()) => {}
+            Err(RevertFailure::Host(failure)) => return Err(failure),
+            Err(RevertFailure::Refused(RevertRefusal::Script(RevertError::File(error)))) => {
+                return Err(unusable(error));
+            }
+            Err(RevertFailure::Refused(why)) => self.report.refuse(&why),
+        }
+        Ok(())
+    }
+}
+
+impl LocalRevertFiles<'_> {
+    fn run(&mut self, target: RevertTarget, dialogue: &mut RevertDialogue) -> HostResult<(), Self> {
+        // After a takeover, this must be the timeline that has the entry itself.
+        let archive = self.origin.open(Moment::Before(target.last + 1), self.session)?;
+        let source = &mut RevertSource::archive(archive);
+        self.await_archive(target, source)?;
+        let (options, report) = (dialogue.options.clone(), &mut dialogue.report);
+        let mut planned = PlannedRevert::new(target, options, source, self, report)?;
+        if !dialogue.takes_all {
+            planned.check_unshared()?;
+        }
+        let script = planned.rehearse(source, self, report)?;
+        if self.session.client.fetch("db/history?leader&index=1")?["lists_unchanged"] != true {
+            warn(OLD_LEADER);
+        }
+        if !dialogue.agrees(self.session)? {
+            return Ok(());
+        }
+        // The rehearsal and the question may have taken long.
+        self.await_archive(target, source)?;
+        planned.apply(&script, source, self, &mut dialogue.report)
+    }
+
+    /// Like [`RevertSource::check`], but waits for an archive that is behind.
+    fn await_archive(
+        &mut self,
+        target: RevertTarget,
+        source: &mut RevertSource,
+    ) -> HostResult<(), Self> {
+        let deadline = os::now() + WAIT_MAX;
+        let _waiting = self.session.terminal.spinner("waiting for the archive");
+        loop {
+            let checked = source.check(target, self);
+            let is_behind =
+                matches!(checked, Err(RevertFailure::Refused(RevertRefusal::Behind { .. })));
+            if !is_behind || os::now() >= deadline {
+                return checked;
+            }
+            std::thread::sleep(ASK_EVERY);
+        }
+    }
+
+    fn keep(&mut self, file: LocalDatabase) -> PathBuf {
+        self.files.push_mut(file).path.clone()
+    }
+}
+
+impl RevertHost for LocalRevertFiles<'_> {
+    type Error = Failure;
+
+    fn page(&mut self, last: u64) -> Result<HistoryPage, Failure> {
+        let index = if last == u64::MAX { 0 } else { last };
+        let mut page = self.session.client.fetch(&format!("db/history?leader&index={index}"))?;
+        let changes = page.get_mut("changes").and_then(Value::as_array_mut).map(std::mem::take);
+        let changes = changes.ok_or_else(Failure::not_of_this_api)?;
+        Ok((changes, page["next"].as_u64().unwrap_or(0), page["more"] == true))
+    }
+
+    /// Each state may come from another target.
+    fn rebuild(&mut self, _: &Archive, entry: u64) -> Result<PathBuf, Failure> {
+        let (state, _) = self.origin.find(Moment::Before(entry + 1), self.session)?;
+        if self.files.is_empty() {
+            state.require_cluster(self.session)?;
+        }
+        Ok(self.keep(LocalDatabase::past(&state)?))
+    }
+
+    fn copy_live(&mut self) -> Result<PathBuf, Failure> {
+        let live = LocalDatabase::live(self.session)?;
+        self.scratch.extend(rehearse::files(&live.path)[1..].iter().map(|it| TempPath::new(it)));
+        Ok(self.keep(live))
+    }
+
+    fn scratch(&mut self) -> Result<PathBuf, Failure> {
+        let (_, file) = inspect::make_scratch(&inspect::scratch_folder())?;
+        Ok(self.scratch.push_mut(file).path().to_owned())
+    }
+
+    fn apply(&mut self, script: &Path) -> HostResult<Option<u64>, Self> {
+        let sent = upload::send(self.session, "db/load", &RestoreInput::of(script)?)?;
+        let received = ResponseBody::of_success(sent.response, SideEffect::Some)?;
+        match received.results()?.failure() {
+            Some((_, why)) => Err(RevertError::since_preview(why).into()),
+            None => Ok(None),
+        }
+    }
+
+    fn describe(error: Failure) -> String {
+        error.text
+    }
+}
+
+impl From<Failure> for RevertFailure<Failure> {
+    fn from(failure: Failure) -> Self {
+        Self::Host(failure)
+    }
+}
+
+/// The failure for a file that the script cannot be made of, or written to.
+pub(in crate::client) fn unusable(error: DiffError) -> Failure {
+    let DiffError::Output(why) = error else { return error.into() };
+    let folder = inspect::scratch_folder();
+    let text =
+        format!("cannot write in {}: {why}; set TMPDIR to a folder with room", folder.display());
+    Failure::local_file(text)
+}

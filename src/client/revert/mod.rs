@@ -1,0 +1,18 @@
+//! `revert`: takes back an entry, a request or a range, and keeps all that was written since.
+//!
+//! The steps are in `restore::revert`. Whoever runs them, they give the same report.
+//!
+//! | file         | purpose                                   |
+//! |--------------|-------------------------------------------|
+//! | command      | the options; chooses who runs the steps   |
+//! | on_node      | has the leader run them                   |
+//! | from_archive | runs them here, with an archive           |
+//! | dialogue     | prints the report, and asks the question  |
+
+mod command;
+mod dialogue;
+mod from_archive;
+mod on_node;
+
+pub(super) use command::RevertCommand;
+pub(super) use from_archive::unusable;

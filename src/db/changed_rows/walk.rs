@@ -1,0 +1,139 @@
+//! Walks one b-tree in two states, level by level, and skips the subtrees that they share.
+//!
+//! A subtree that only one state has is read whole, because SQLite frees pages without writing
+//! them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, Hasher as _, RandomState};
+
+use super::btree::{BtreeError, BtreePage, BtreeReader};
+use super::parents::PageParents;
+use super::rows::{Presence, RowCollector};
+
+/// Only this much of a record is searched for its key. Few keys are longer.
+const KEY_BYTES_MAX: usize = 16 << 10;
+
+const SIDES: [Presence; 2] = [Presence::First, Presence::Second];
+
+/// The pages of one height above the leaves.
+type TreeLevel = BTreeMap<u32, Presence>;
+
+pub(super) struct PairWalk<'w> {
+    pub(super) readers: [&'w BtreeReader<'w>; 2],
+    /// The changed pages, and those that are thought to lead to one.
+    pub(super) suspects: BTreeSet<u32>,
+    /// The changed pages that no walk has read.
+    pub(super) unmet: &'w mut BTreeSet<u32>,
+    pub(super) parents: &'w mut PageParents,
+    pub(super) hashes: &'w RandomState,
+}
+
+impl PairWalk<'_> {
+    /// Gives `rows` the cells that it reads, and clears it if they cannot all be kept.
+    pub(super) fn run(
+        &mut self,
+        root: u32,
+        presence: Presence,
+        rows: &mut Option<RowCollector>,
+    ) -> Result<(), BtreeError> {
+        if self.skips(root, presence) {
+            return Ok(());
+        }
+        let mut levels = Vec::new();
+        for (reader, side) in self.readers.into_iter().zip(SIDES) {
+            if presence.includes(side) {
+                let height = reader.height(root)?;
+                levels.resize(levels.len().max(height + 1), TreeLevel::new());
+                add(&mut levels[height], &[root], side);
+            }
+        }
+        while let Some(level) = levels.pop() {
+            for (number, presence) in level {
+                if self.skips(number, presence) {
+                    continue;
+                }
+                let children = self.visit(number, presence, rows)?;
+                if children.iter().any(|pages| !pages.is_empty()) {
+                    self.add_children(levels.last_mut().ok_or(BtreeError::Unusual)?, &children);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn skips(&self, page: u32, presence: Presence) -> bool {
+        presence == Presence::Both && !self.suspects.contains(&page)
+    }
+
+    fn add_children(&self, level: &mut TreeLevel, [first, second]: &[Vec<u32>; 2]) {
+        let shared = first.iter().zip(second).take_while(|(one, other)| one == other).count();
+        for page in first[..shared].iter().filter(|page| self.suspects.contains(page)) {
+            level.insert(*page, Presence::Both);
+        }
+        add(level, &first[shared..], Presence::First);
+        add(level, &second[shared..], Presence::Second);
+    }
+
+    /// Returns the children of the page in each state.
+    fn visit(
+        &mut self,
+        number: u32,
+        presence: Presence,
+        rows: &mut Option<RowCollector>,
+    ) -> Result<[Vec<u32>; 2], BtreeError> {
+        self.unmet.remove(&number);
+        let mut children = [Vec::new(), Vec::new()];
+        for (at, side) in SIDES.into_iter().enumerate() {
+            if presence.includes(side) {
+                let page = self.readers[at].page(number)?;
+                children[at] = page.children()?;
+                self.parents.set(&children[at], number);
+                self.read_cells(self.readers[at], &page, side, rows)?;
+            }
+        }
+        Ok(children)
+    }
+
+    fn read_cells(
+        &mut self,
+        reader: &BtreeReader<'_>,
+        page: &BtreePage,
+        side: Presence,
+        rows: &mut Option<RowCollector>,
+    ) -> Result<(), BtreeError> {
+        let mut record = Vec::new();
+        for cell in page.cells()? {
+            let mut hasher = rows.is_some().then(|| self.hashes.build_hasher());
+            record.clear();
+            let mut take = |part: &[u8]| {
+                let Some(hasher) = &mut hasher else { return };
+                hasher.write(part);
+                if cell.rowid.is_none() && record.len() < KEY_BYTES_MAX {
+                    record.extend_from_slice(part);
+                }
+            };
+            take(cell.local);
+            reader.overflow(&cell, &mut |number, part| {
+                self.unmet.remove(&number);
+                self.parents.set(&[number], page.number);
+                take(part);
+            })?;
+            if let (Some(collector), Some(hasher)) = (rows.as_mut(), hasher) {
+                let key = collector.key_of(cell.rowid, &record, reader.encoding);
+                if !key.is_some_and(|key| collector.note(key, hasher.finish(), side)) {
+                    *rows = None;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn add(level: &mut TreeLevel, pages: &[u32], side: Presence) {
+    for page in pages {
+        let known = level.entry(*page).or_insert(side);
+        if *known != side {
+            *known = Presence::Both;
+        }
+    }
+}

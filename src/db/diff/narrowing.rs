@@ -1,0 +1,70 @@
+//! Limits a comparison to the rows on changed pages, where those pages are known.
+
+use std::path::Path;
+
+use super::DiffError;
+use crate::db::changed_rows::{ChangedRow, Presence, RowFilter, RowFinder, RowKey, TableRows};
+use crate::db::export::dump::RowStorage;
+use crate::db::export::dump::literal::quote_name;
+use crate::db::schema::{FileSchema, SchemaObject, TableFilters};
+use crate::db::virtual_file::{self, RelatedStates};
+
+/// Finds the filters outside of which two databases have the same rows.
+pub(super) fn find_filters(
+    files: [&Path; 2],
+    schemas: [&FileSchema; 2],
+) -> Result<TableFilters, DiffError> {
+    let mut filters = TableFilters::default();
+    let Some(RelatedStates { states, changed }) = virtual_file::related(files) else {
+        return Ok(filters);
+    };
+    let found = RowFinder::default().compare(states.each_ref(), &changed, &|_| true);
+    let found = found.map_err(|error| DiffError::Unreadable(error.to_string()))?;
+    for (table, filter) in found.filters() {
+        if let TableRows::Only(rows) = found.of(table)
+            && finds_all(schemas, table, &filter, rows)
+        {
+            filters.insert(table, filter);
+        }
+    }
+    for table in schemas[0].objects.iter().filter(|it| it.module.is_some()) {
+        if table.storage() == RowStorage::Own
+            && schemas[1].find("table", &table.name).is_some_and(|it| it.sql == table.sql)
+            && let Some(filter) = of_virtual(schemas[0], table, &filters)
+        {
+            filters.insert(&table.name, filter);
+        }
+    }
+    Ok(filters)
+}
+
+/// SQL misses a key that is not stored as the type of its column says.
+fn finds_all(
+    schemas: [&FileSchema; 2],
+    table: &str,
+    filter: &RowFilter,
+    rows: &[ChangedRow],
+) -> bool {
+    let Some(ChangedRow { key: RowKey::Primary(_), .. }) = rows.first() else { return true };
+    let sql = format!("SELECT count(*) FROM main.{} WHERE {}", quote_name(table), filter.on(""));
+    schemas.iter().zip([Presence::First, Presence::Second]).all(|(schema, side)| {
+        let expected = rows.iter().filter(|row| row.presence.includes(side)).count();
+        schema.number(&sql).is_ok_and(|count| usize::try_from(count) == Ok(expected))
+    })
+}
+
+/// A full-text table keeps its rows in one shadow table, under their own row ids. Of other virtual
+/// tables, it shows only whether they are unchanged.
+fn of_virtual(
+    schema: &FileSchema,
+    table: &SchemaObject,
+    filters: &TableFilters,
+) -> Option<RowFilter> {
+    if table.is_of_module("fts") {
+        let hides_rowid = !schema.columns(&table.name, "lower(name) = 'rowid'").ok()?.is_empty();
+        let content = filters.get(&format!("{}_content", table.name))?;
+        return (!hides_rowid).then(|| content.clone());
+    }
+    let is_same = |shadow: SchemaObject| filters.get(&shadow.name).is_some_and(RowFilter::is_empty);
+    (table.shadows().next().is_some() && table.shadows().all(is_same)).then(RowFilter::default)
+}

@@ -1,0 +1,97 @@
+//! A comparison as text for a reader, and as JSON.
+
+use std::io::{self, Write};
+
+use serde_json::{Value, json};
+
+use super::comparison::{Change, Comparison, Difference, Number};
+use super::rows::{Counts, Tally};
+use crate::text::escaped;
+
+/// Prints the differences for a reader.
+pub(crate) fn write(comparison: &Comparison, out: &mut dyn Write) -> io::Result<()> {
+    for difference in &comparison.differences {
+        let Difference { kind, name, old_sql, new_sql, rows, counter } = difference;
+        writeln!(out, "{kind} {}: {}", visible(name), difference.change().word())?;
+        if let (Change::Redefined, Some(old), Some(new)) = (difference.change(), old_sql, new_sql) {
+            write_definitions(old, new, out)?;
+        }
+        for (verb, tally) in rows.iter().flat_map(tallies).filter(|(_, tally)| tally.rows > 0) {
+            let noun = if tally.rows == 1 { "row" } else { "rows" };
+            let more = (tally.rows > tally.keys.len() as u64).then_some("...");
+            let keys: Vec<&str> = tally.keys.iter().map(String::as_str).chain(more).collect();
+            let keys = visible(&keys.join(", "));
+            writeln!(out, "  {} {noun} {verb}: {keys}", tally.rows)?;
+        }
+        if counter.old != counter.new {
+            writeln!(out, "  AUTOINCREMENT: {} -> {}", counter.old, counter.new)?;
+        }
+    }
+    for (pragma, Number { old, new }) in &comparison.pragmas {
+        writeln!(out, "{pragma}: {old} -> {new}")?;
+    }
+    Ok(())
+}
+
+/// Prints both definitions of an element. Lines that differ show their invisible characters.
+fn write_definitions(old: &str, new: &str, out: &mut dyn Write) -> io::Result<()> {
+    for (sign, own, other) in [('-', old, new), ('+', new, old)] {
+        let mut others = other.split('\n');
+        for line in own.split('\n') {
+            if others.next() == Some(line) {
+                writeln!(out, "  {sign} {}", line.trim_end())?;
+            } else {
+                writeln!(out, "  {sign} {}", visible(line))?;
+            }
+        }
+    }
+    if old.replace("\r\n", "\n") == new.replace("\r\n", "\n") {
+        writeln!(out, "  the definitions differ only in their line ends")?;
+    } else if old.split_whitespace().eq(new.split_whitespace()) {
+        writeln!(out, "  the definitions differ only in white space")?;
+    }
+    Ok(())
+}
+
+/// Escapes what a reader would not see, so that different texts look different.
+fn visible(text: &str) -> String {
+    let inner = text.trim_end_matches(' ');
+    let blanks = "\\u{20}".repeat(text.len() - inner.len());
+    escaped(inner.into(), |letter| letter == '\\' || is_invisible(letter)).into_owned() + &blanks
+}
+
+fn is_invisible(letter: char) -> bool {
+    // A letter with a separate accent looks like the accented letter.
+    let is_accent = matches!(letter, '\u{300}'..='\u{36f}');
+    let is_format = matches!(letter, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}'
+        | '\u{2060}'..='\u{206f}' | '\u{fe00}'..='\u{fe0f}' | '\u{feff}');
+    is_accent || is_format || letter.is_control() || (letter.is_whitespace() && letter != ' ')
+}
+
+pub(crate) fn json(comparison: &Comparison) -> Value {
+    let number = |Number { old, new }| (old != new).then(|| json!({ "old": old, "new": new }));
+    let rows = |counts: &Counts| -> Value {
+        let described = |tally: &Tally| json!({ "count": tally.rows, "first_keys": tally.keys });
+        tallies(counts).into_iter().map(|(verb, tally)| (verb, described(tally))).collect()
+    };
+    let differences = comparison.differences.iter().map(|difference| {
+        json!({
+            "type": difference.kind,
+            "name": difference.name,
+            "change": difference.change().word(),
+            "sql": { "old": difference.old_sql, "new": difference.new_sql },
+            "rows": difference.rows.as_ref().map(rows),
+            "autoincrement": number(difference.counter),
+        })
+    });
+    let pragmas = comparison.pragmas.iter().map(|&(pragma, values)| (pragma, number(values)));
+    json!({
+        "equal": comparison.is_empty(),
+        "differences": differences.collect::<Value>(),
+        "pragmas": pragmas.collect::<Value>(),
+    })
+}
+
+fn tallies(counts: &Counts) -> [(&'static str, &Tally); 3] {
+    [("added", &counts.added), ("removed", &counts.removed), ("changed", &counts.changed)]
+}

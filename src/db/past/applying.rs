@@ -1,0 +1,143 @@
+//! Keeps the undo log at the state machine's position.
+//!
+//! When another file becomes the database, the record holds the pages in which the two differ. So
+//! the past goes on through any number of restores, and a restore of a recent moment adds little.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read as _};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::format::{PastKind, PastPosition};
+use super::retention::PastLimits;
+use super::undo_log::UndoLog;
+use crate::command::{Command, Stamp, Work};
+use crate::db::cache::ReadPurpose;
+use crate::db::files::header::{DatabaseHeader, HEADER_BYTES};
+use crate::db::files::mark::Standing;
+use crate::db::run::meanwhile;
+use crate::db::state_machine::StateMachine;
+use crate::db::write::base::PENDING_BYTE;
+
+/// Bytes of a new database that are read at a time.
+const READ_BYTES: usize = 256 << 10;
+
+impl StateMachine {
+    /// Opens the undo log in `folder`. `limit_past` must follow before the next entry.
+    pub(crate) fn open_past(&mut self, folder: PathBuf) -> Arc<UndoLog> {
+        self.past.head = self.past_position();
+        self.past.log = UndoLog::open(folder, self.past.head);
+        Arc::clone(&self.past.log)
+    }
+
+    pub(crate) fn undo_log(&self) -> &UndoLog {
+        &self.past.log
+    }
+
+    pub(crate) fn limit_past(&mut self, limits: PastLimits) {
+        self.past.set_limits(limits);
+        self.settle_past();
+    }
+
+    /// Removes what has expired, and what the disk has no room for.
+    pub(crate) fn trim_past(&mut self) {
+        self.past.expire();
+        if self.past.log.bytes() > 0 {
+            let pending = self.pending_bytes().unwrap_or(0);
+            self.past.log.fit_disk(0, pending);
+        }
+    }
+
+    /// Frees all its disk space. The next entry is not recorded, because it may need that space.
+    pub(crate) fn give_up_past(&mut self) {
+        self.past.stop();
+    }
+
+    fn past_position(&self) -> Option<PastPosition> {
+        let page_bytes = u32::try_from(self.base.page_bytes()).ok()?;
+        PastPosition::of(&self.standing, page_bytes, self.base.cache.version().pages)
+    }
+
+    /// Follows each attempt to change the position.
+    pub(in crate::db) fn settle_past(&mut self) {
+        if self.past.limits.is_on() {
+            self.past.end_entries();
+            self.past.continue_at(self.past_position());
+        }
+    }
+
+    /// Comes before a mark at the last noted entry, since no replay writes its record again.
+    pub(in crate::db) fn save_past(&mut self) {
+        self.past.end_block();
+        self.past.log.write_out();
+    }
+
+    /// Records the load of `file` before it happens.
+    pub(in crate::db) fn record_load(&mut self, file: &Path, after: &Standing) {
+        let (unix_milliseconds, seed) = (after.clock, after.changed_seed);
+        let stamp = Stamp { unix_milliseconds, seed, database_blocks_max: 0 };
+        let work = Work::Load { sha256: "0".repeat(64), only_if_empty: false };
+        self.record_file(file, after, PastKind::Load, &[&Command { stamp, work }.encode(b"")]);
+    }
+
+    /// Records a change of the page size before it happens.
+    pub(in crate::db) fn record_resize(&mut self, file: &Path, after: &Standing, body: &[&[u8]]) {
+        self.record_file(file, after, PastKind::Resized, body);
+    }
+
+    fn record_file(&mut self, file: &Path, after: &Standing, kind: PastKind, body: &[&[u8]]) {
+        if !self.past.is_on() || after.applied.index != self.standing.applied.index + 1 {
+            return;
+        }
+        self.past.begin_entries(after.clock);
+        // A restore must not wait for a second copy of the old database, which `undo` keeps anyway.
+        let bytes_max = if kind == PastKind::Load { self.past.limits.bytes_max } else { u64::MAX };
+        match self.record_differences(file, bytes_max) {
+            Ok(page_bytes) => self.past.note(after, kind, page_bytes, Some(body)),
+            // The past stays if the file is rejected too.
+            Err(error) => log::warn!("the local past ends when the database is replaced: {error}"),
+        }
+        self.past.end_entries();
+        self.save_past();
+    }
+
+    /// Records the step from the database to the one at `path`, and returns the new page size.
+    fn record_differences(&mut self, path: &Path, bytes_max: u64) -> io::Result<u32> {
+        let (file, mut head) = (File::open(path)?, [0; HEADER_BYTES]);
+        file.read_exact_at(&mut head, 0)?;
+        let DatabaseHeader { page_bytes, pages, .. } =
+            DatabaseHeader::parse(&head).map_err(io::Error::other)?;
+        let in_file = u32::try_from(file.metadata()?.len() / u64::from(page_bytes));
+        let pages = pages.map_or(in_file, Ok).map_err(io::Error::other)?;
+        let (version, mut file) =
+            (self.base.cache.version(), BufReader::with_capacity(READ_BYTES, file));
+        let (mut old, mut new) = (vec![0; version.page_bytes()], vec![0; page_bytes as usize]);
+        let shared = if old.len() == new.len() { pages } else { 0 };
+        let lost_bytes = u64::from(version.pages.saturating_sub(shared)) * old.len() as u64;
+        for number in 1..=version.pages {
+            if self.past.step_bytes().max(lost_bytes) > bytes_max {
+                return Err(io::Error::other(format!("more than {bytes_max} bytes differ")));
+            }
+            if number <= shared {
+                file.read_exact(&mut new)?;
+            }
+            if number as usize == PENDING_BYTE / old.len() + 1 {
+                old.fill(0);
+                new.fill(0);
+            } else {
+                version.read_for(ReadPurpose::Change, number, &mut old)?;
+            }
+            if !self.past.is_on() {
+                break;
+            } else if number <= shared {
+                self.past.replace(number, &mut old, &mut new);
+            } else {
+                self.past.lose(number, &mut old);
+            }
+            meanwhile::run();
+        }
+        self.past.end_step(0, pages);
+        Ok(page_bytes)
+    }
+}

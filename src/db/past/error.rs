@@ -1,0 +1,46 @@
+//! Why the local past does not give a moment.
+
+use std::fmt;
+
+use crate::util::utc;
+
+/// The state after an entry, and the leader's time then, in milliseconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PastPoint {
+    pub(crate) entry: u64,
+    pub(crate) time: i64,
+}
+
+impl fmt::Display for PastPoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "entry {} ({})", self.entry, shown(self.time))
+    }
+}
+
+pub(super) fn shown(time: i64) -> String {
+    utc::rfc3339(i128::from(time) * 1_000_000).unwrap_or_default()
+}
+
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum PastError {
+    #[error("the local past is off: see past-keep in quorlite settings")]
+    Off,
+    #[error("the local past begins after {oldest}")]
+    TooOld { oldest: PastPoint },
+    #[error("that entry does not exist yet: the newest is {newest}")]
+    NotYet { newest: PastPoint },
+    /// The past now begins behind the damage.
+    #[error("the local past is damaged: {0}")]
+    Damaged(String),
+    /// Another attempt may succeed.
+    #[error("the local past cannot be read now: {0}")]
+    Unavailable(String),
+    #[error("{0}. Find the entry with quorlite history, and use --before")]
+    UnclearTime(String),
+}
+
+impl PastError {
+    pub(crate) fn unavailable(why: impl fmt::Display) -> Self {
+        Self::Unavailable(why.to_string())
+    }
+}

@@ -1,0 +1,88 @@
+//! Copies a segment to a member whose own past begins later.
+//!
+//! The lender cuts its segment at the borrower's oldest state. All members have the same pages, so
+//! it then is an ordinary segment of the borrower.
+
+use std::io::{self, Read};
+use std::sync::Arc;
+
+use super::error::{PastError, PastPoint};
+use super::records::UndoView;
+use super::segment::{self, SegmentCut, UndoSegment};
+use super::undo_log::UndoLog;
+use crate::raft::Index;
+use crate::storage::durable::TemporaryPath;
+use crate::{os, stats};
+
+impl UndoLog {
+    /// Returns a slice of the segment that ends at the entry `up_to`. It is empty at the end.
+    pub(crate) fn lend(
+        self: &Arc<Self>,
+        up_to: Index,
+        offset: u64,
+        bytes_max: usize,
+    ) -> Result<Vec<u8>, PastError> {
+        let view = self.view();
+        let segment = view.segment_of(up_to)?;
+        if offset == 0 {
+            // Damage shortens this past, and the next attempt lends what is left.
+            check(&view, segment.listed.span.start.id.index, up_to)?;
+        }
+        let slice = segment.file().and_then(|file| {
+            let SegmentCut { kept, tail, .. } = segment.listed.cut(file, up_to)?;
+            let Some(sent) = offset.checked_sub(kept) else {
+                return segment::read(file, offset..offset + (kept - offset).min(bytes_max as u64));
+            };
+            let sent = usize::try_from(sent).unwrap_or(usize::MAX);
+            Ok(tail.into_iter().skip(sent).take(bytes_max).collect())
+        });
+        slice.map_err(PastError::unavailable)
+    }
+
+    /// Whether the record of `entry` has left the writer's buffer.
+    pub(crate) fn has_written(&self, entry: Index) -> bool {
+        self.lock().end.is_none_or(|end| entry <= end.id.index)
+    }
+
+    /// Keeps a lent segment if it leads to the oldest state and the limits allow it. Returns the
+    /// oldest state afterwards.
+    pub(crate) fn adopt(self: &Arc<Self>, from: &mut dyn Read) -> Result<PastPoint, PastError> {
+        let (bytes, oldest) = (self.bytes(), self.oldest().ok_or(PastError::Off)?);
+        let room = self.limits().room(bytes, self.free_bytes()).saturating_sub(bytes);
+        let path = segment::new_path(&self.folder, 0);
+        let unlisted = TemporaryPath::new(path.to_path_buf());
+        let copied =
+            self.create(&path).and_then(|mut file| io::copy(&mut from.take(room), &mut file));
+        let copied = copied.map_err(PastError::unavailable)?;
+        stats::add_written_past(copied);
+        if copied == room || copied == 0 {
+            return Err(PastError::TooOld { oldest });
+        }
+        let bad = || PastError::Damaged("what a member has sent does not continue it".to_owned());
+        let segment = UndoSegment::find(&path).map_err(|_| bad())?;
+        let (start, end) = (segment.span.start, segment.span.end);
+        let view = UndoView::of(self, vec![segment.clone()]);
+        check(&view, start.id.index, end.id.index).map_err(|_| bad())?;
+        let mut list = self.lock();
+        match list.start() {
+            Some(own) if own == end && segment.holds(end.id.index) => {}
+            // Another request has borrowed it meanwhile.
+            Some(own) if own.id.index < end.id.index => return Ok(own.point()),
+            Some(own) if own.point() == oldest => return Err(bad()),
+            _ => return Err(list.too_old()),
+        }
+        list.segments.insert(0, segment);
+        if list.limits.surplus(&list.segments) > 0
+            || list.limits.is_expired(end.time, os::unix_milliseconds())
+        {
+            list.segments.remove(0);
+            return Err(list.too_old());
+        }
+        unlisted.keep();
+        Ok(start.point())
+    }
+}
+
+fn check(view: &Arc<UndoView>, after: Index, up_to: Index) -> Result<(), PastError> {
+    view.records(after, up_to).try_for_each(|record| view.visit_pages(&record?, &mut |_, _| ()))
+}

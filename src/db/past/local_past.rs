@@ -1,0 +1,188 @@
+//! The states and the entries of the local past, up to one pinned entry.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use super::error::{PastError, PastPoint};
+use super::format::{PastKind, PastPosition, UndoRecord};
+use super::records::UndoRecords;
+use super::state::{PastPages, PinnedPast};
+use super::times::{self, TimeSearch};
+use super::undo_log::UndoLog;
+use crate::command::{Command, Stamp, Work, history};
+use crate::db::export::snapshot::Snapshot;
+use crate::db::state_pages::StatePages;
+use crate::os;
+use crate::raft::{EntryId, Index};
+
+/// It keeps a snapshot open, and so does each of its states. Clones share it.
+#[derive(Clone)]
+pub(crate) struct LocalPast(Arc<PinnedPast>);
+
+#[derive(Clone, Debug)]
+pub(crate) struct PastEntry {
+    pub(crate) id: EntryId,
+    pub(crate) stamp: Stamp,
+    pub(crate) kind: PastKind,
+    /// Whether its requests have left foreign keys enforced.
+    pub(crate) foreign_keys: bool,
+    body: Vec<u8>,
+}
+
+impl PastEntry {
+    fn of(UndoRecord { after, kind, body, .. }: UndoRecord) -> Self {
+        let Command { stamp, work } = Command::decode(&body).unwrap_or(Command {
+            stamp: Stamp { unix_milliseconds: after.time, ..Stamp::default() },
+            work: Work::Read,
+        });
+        let foreign_keys = matches!(work, Work::Pages(pages) if pages.foreign_keys);
+        Self { id: after.id, stamp, kind, foreign_keys, body }
+    }
+
+    /// The statements of each request, as [`history::by_request`] gives them.
+    pub(crate) fn requests(&self) -> Vec<Vec<Value>> {
+        history::by_request(self.id.index, &self.body)
+    }
+}
+
+/// An entry with the states on both sides.
+pub(crate) struct PastStep {
+    pub(crate) entry: PastEntry,
+    /// As for [`LocalPast::changed_pages`].
+    pub(crate) pages: Option<Vec<u32>>,
+    pub(crate) before: Arc<dyn StatePages>,
+    pub(crate) after: Arc<dyn StatePages>,
+}
+
+/// Consecutive entries, the newest first. Their pages are cheapest to read in that order.
+pub(crate) struct PastWalk(LocalPast, UndoRecords);
+
+impl Iterator for PastWalk {
+    type Item = Result<PastStep, PastError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let Self(past, records) = self;
+        Some(records.next()?.and_then(|record| {
+            let mut pages = BTreeSet::new();
+            let pages = past.add_pages(&record, &mut pages)?.then(|| pages.into_iter().collect());
+            let (before, after) = (past.state_at(record.before), past.state_at(record.after));
+            Ok(PastStep { entry: PastEntry::of(record), pages, before, after })
+        }))
+    }
+}
+
+impl LocalPast {
+    /// `snapshot` comes from the state machine that writes `log`.
+    pub(crate) fn new(snapshot: Snapshot, log: &Arc<UndoLog>) -> Result<Self, PastError> {
+        let newest = PastPosition::of(snapshot.standing(), snapshot.page_bytes(), snapshot.pages());
+        Ok(Self(Arc::new(PinnedPast::new(snapshot, newest.ok_or(PastError::Off)?, log.view()))))
+    }
+
+    pub(crate) fn oldest(&self) -> PastPoint {
+        let start = self.0.view.segments.first().map(|it| it.listed.span.start.point());
+        start.filter(|start| start.entry < self.newest().entry).unwrap_or(self.newest())
+    }
+
+    pub(crate) fn newest(&self) -> PastPoint {
+        self.0.newest.point()
+    }
+
+    /// The state at a time. That is the newest one if no entry is later.
+    pub(crate) fn locate(&self, time: i64) -> Result<PastPoint, PastError> {
+        let (view, newest) = (&self.0.view, self.newest());
+        if let Some(repeated) = view.log.lock().repeated.iter().find(|it| it.contains(&time))
+            && newest.time > time
+        {
+            return Err(times::occurred_twice(time, repeated.end, repeated.start));
+        }
+        let mut search = TimeSearch::new(time, os::unix_milliseconds(), newest);
+        let spans = view.segments.iter().rev().map(|it| it.listed.span);
+        for span in spans.filter(|span| (span.earliest..span.latest).contains(&time)) {
+            for record in view.records(span.start.id.index, span.end.id.index.min(newest.entry)) {
+                match record {
+                    Ok(record) => search.take(record.before.point(), record.after.time)?,
+                    Err(error @ PastError::Unavailable(_)) => return Err(error),
+                    // The time may lie after what is lost.
+                    Err(error) => return search.finish(view.log.oldest().ok_or(error)?),
+                }
+            }
+        }
+        search.finish(self.oldest())
+    }
+
+    /// The state after `entry`.
+    pub(crate) fn point(&self, entry: Index) -> Result<PastPoint, PastError> {
+        self.position(entry).map(|it| it.point())
+    }
+
+    /// The database after `entry`. All records that it needs are checked first.
+    pub(crate) fn state(&self, entry: Index) -> Result<Arc<dyn StatePages>, PastError> {
+        let position = self.position(entry)?;
+        self.0.reach(entry).map(|()| self.state_at(position))
+    }
+
+    pub(crate) fn entry(&self, entry: Index) -> Result<PastEntry, PastError> {
+        self.record(entry).map(PastEntry::of)
+    }
+
+    /// The pages in which the states after two entries may differ, in ascending order. `None` if
+    /// another file has become the database in between.
+    pub(crate) fn changed_pages(
+        &self,
+        after: Index,
+        up_to: Index,
+    ) -> Result<Option<Vec<u32>>, PastError> {
+        let mut pages = BTreeSet::new();
+        for record in self.records(after.min(up_to), after.max(up_to))? {
+            if !self.add_pages(&record?, &mut pages)? {
+                return Ok(None);
+            }
+        }
+        Ok(Some(pages.into_iter().collect()))
+    }
+
+    /// Every entry from `up_to` down to the one that follows `after`.
+    pub(crate) fn walk(&self, after: Index, up_to: Index) -> Result<PastWalk, PastError> {
+        let records = self.records(after, up_to)?;
+        self.0.reach(after).map(|()| PastWalk(self.clone(), records))
+    }
+
+    /// Returns false, and adds none, if the entry has replaced the file.
+    fn add_pages(&self, record: &UndoRecord, pages: &mut BTreeSet<u32>) -> Result<bool, PastError> {
+        if record.kind.replaces() {
+            return Ok(false);
+        }
+        self.0.view.visit_pages(record, &mut |head, _| pages.extend([head.number]))?;
+        pages.extend((record.before.pages..record.after.pages).map(|last| last + 1));
+        Ok(true)
+    }
+
+    fn state_at(&self, position: PastPosition) -> Arc<dyn StatePages> {
+        Arc::new(PastPages(Arc::clone(&self.0), position))
+    }
+
+    fn position(&self, entry: Index) -> Result<PastPosition, PastError> {
+        if entry == self.newest().entry {
+            return Ok(self.0.newest);
+        }
+        self.record(entry.saturating_add(1)).map(|next| next.before)
+    }
+
+    fn record(&self, entry: Index) -> Result<UndoRecord, PastError> {
+        let found = self.records(entry.saturating_sub(1), entry)?.next();
+        found.unwrap_or(Err(PastError::TooOld { oldest: self.oldest() }))
+    }
+
+    fn records(&self, after: Index, up_to: Index) -> Result<UndoRecords, PastError> {
+        let (oldest, newest) = (self.oldest(), self.newest());
+        if up_to > newest.entry {
+            Err(PastError::NotYet { newest })
+        } else if after < oldest.entry {
+            Err(PastError::TooOld { oldest })
+        } else {
+            Ok(self.0.view.records(after, up_to))
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Finds the records of a page, in bounded memory.
+//!
+//! Records arrive from the newest entry backwards. Whenever the memory is full, they are sorted by
+//! page and become a run in a temporary file.
+
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
+
+use super::format::LENGTH_BITS;
+use crate::stats::{self, Stat};
+use crate::storage::durable;
+
+/// A run is read in chunks of this many items. Memory holds the last item of each.
+const CHUNK_ITEMS: usize = 128;
+const ITEM_BYTES: usize = size_of::<u128>();
+const CHUNK_BYTES: usize = CHUNK_ITEMS * ITEM_BYTES;
+
+/// Where the record of a page is.
+#[derive(Clone, Copy)]
+pub(super) struct PageRef {
+    /// How many entries come after its own.
+    pub(super) age: u32,
+    pub(super) address: u64,
+    /// The bytes after its head.
+    pub(super) length: u64,
+}
+
+/// Items sort by page, and then by age.
+fn least_item(page: u32, age: u32) -> u128 {
+    u128::from(page) << 96 | u128::from(age) << 64
+}
+
+#[expect(clippy::cast_possible_truncation, reason = "each cast takes one field")]
+const fn page_ref(item: u128) -> PageRef {
+    let (age, place) = ((item >> 64) as u32, item as u64);
+    PageRef { age, address: place >> LENGTH_BITS, length: place % (1 << LENGTH_BITS) }
+}
+
+pub(super) struct PageIndex {
+    items: Vec<u128>,
+    items_max: usize,
+    is_sorted: bool,
+    /// The newest first.
+    runs: Vec<IndexRun>,
+    path: PathBuf,
+    file: Option<File>,
+}
+
+struct IndexRun {
+    /// No age in it is greater, and none after it is less.
+    age_max: u32,
+    lasts: Vec<u128>,
+    /// The checksum of each chunk. A damaged item could hide a record.
+    sums: Vec<u32>,
+    /// The chunk that was read last. A backup reads the pages in order.
+    chunk: Vec<u128>,
+}
+
+impl PageIndex {
+    pub(super) fn new(path: PathBuf, bytes_max: usize) -> Self {
+        // A vector doubles as it grows.
+        let items_max = 1 << (bytes_max / ITEM_BYTES).max(CHUNK_ITEMS).ilog2();
+        Self { items: Vec::new(), items_max, is_sorted: true, runs: Vec::new(), path, file: None }
+    }
+
+    /// Ages must not fall.
+    pub(super) fn add(&mut self, page: u32, at: PageRef) -> io::Result<()> {
+        if self.items.len() == self.items_max {
+            self.write_run(at.age)?;
+        }
+        let place = at.address << LENGTH_BITS | at.length;
+        self.items.push(least_item(page, at.age) | u128::from(place));
+        self.is_sorted = false;
+        Ok(())
+    }
+
+    fn sort(&mut self) {
+        if !std::mem::replace(&mut self.is_sorted, true) {
+            self.items.sort_unstable();
+        }
+    }
+
+    fn write_run(&mut self, age_max: u32) -> io::Result<()> {
+        self.sort();
+        let file = self.file.take().map_or_else(|| durable::unnamed(&self.path), Ok)?;
+        let (file, mut lasts, mut sums) = (self.file.insert(file), Vec::new(), Vec::new());
+        for chunk in self.items.as_chunks::<CHUNK_ITEMS>().0 {
+            let offset = offset_of(self.runs.len(), self.items_max, lasts.len());
+            let bytes = chunk.map(u128::to_le_bytes);
+            file.write_all_at(bytes.as_flattened(), offset)?;
+            sums.push(crc32c::crc32c(bytes.as_flattened()));
+            stats::add(Stat::WrittenTemporary, CHUNK_BYTES as u64);
+            lasts.push(chunk[CHUNK_ITEMS - 1]);
+        }
+        self.runs.push(IndexRun { age_max, lasts, sums, chunk: Vec::new() });
+        self.items.clear();
+        Ok(())
+    }
+
+    /// Shows the records of a page that have these ages, the newest first.
+    pub(super) fn visit(
+        &mut self,
+        page: u32,
+        ages: Range<u32>,
+        visit: &mut dyn FnMut(PageRef) -> io::Result<()>,
+    ) -> io::Result<()> {
+        self.sort();
+        let (from, to) = (least_item(page, ages.start), least_item(page, ages.end));
+        let mut show = |items: &[u128]| {
+            let found = items[items.partition_point(|item| *item < from)..].iter();
+            found.take_while(|item| **item < to).try_for_each(|item| visit(page_ref(*item)))
+        };
+        let Some(file) = &self.file else { return show(&self.items) };
+        let runs = self.runs.iter_mut().enumerate();
+        for (number, run) in runs.skip_while(|(_, run)| run.age_max < ages.start) {
+            for at in run.lasts.partition_point(|last| *last < from)..run.lasts.len() {
+                if run.chunk.last() != Some(&run.lasts[at]) {
+                    let mut bytes = [[0; ITEM_BYTES]; CHUNK_ITEMS];
+                    let offset = offset_of(number, self.items_max, at);
+                    file.read_exact_at(bytes.as_flattened_mut(), offset)?;
+                    if crc32c::crc32c(bytes.as_flattened()) != run.sums[at] {
+                        return Err(io::Error::other("the disk has damaged a temporary file"));
+                    }
+                    run.chunk = bytes.map(u128::from_le_bytes).to_vec();
+                }
+                show(&run.chunk)?;
+                if run.lasts[at] >= to {
+                    break;
+                }
+            }
+            if run.age_max >= ages.end {
+                return Ok(());
+            }
+        }
+        show(&self.items)
+    }
+}
+
+const fn offset_of(run: usize, run_items: usize, chunk: usize) -> u64 {
+    (run as u64 * run_items as u64 + (chunk * CHUNK_ITEMS) as u64) * ITEM_BYTES as u64
+}

@@ -1,0 +1,354 @@
+//! Buffers and writes the records, on the writer thread.
+//!
+//! The pages of a step arrive while it is applied, and it may still fail. They count once their
+//! entry is noted. No call here fails: after an error, the past begins anew at a later entry.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::format::{
+    self, BlockTrailer, PAGE_HEAD_BYTES, PageHead, PageRole, PagesSummary, PastKind, PastPosition,
+    PastSpan,
+};
+use super::packing;
+use super::retention::PastLimits;
+use super::segment::{self, UndoSegment};
+use super::undo_log::{self, OpenReads, UndoLog};
+use crate::db::files::mark::Standing;
+use crate::db::write::changes::sums;
+use crate::util::clock_steps::ClockSteps;
+use crate::{os, stats};
+
+/// A block ends at this size. Writing it holds up the next write for a tenth of a millisecond.
+const BLOCK_BYTES: u64 = 128 << 10;
+
+/// The pages of an unfinished block go to its file at this size.
+const BUFFER_BYTES: usize = 192 << 10;
+
+/// After a step of the clock, nothing expires for this long, because the step may be a mistake.
+const DOUBT_AFTER_STEP: Duration = Duration::from_hours(1);
+
+/// The default records nothing.
+#[derive(Default)]
+pub(in crate::db) struct UndoRecorder {
+    pub(in crate::db) log: Arc<UndoLog>,
+    pub(super) limits: PastLimits,
+    /// The state after the last noted entry. `None` while nothing is recorded.
+    pub(super) head: Option<PastPosition>,
+    block: OpenBlock,
+    /// The page that is being changed, as it was.
+    old: Vec<u8>,
+    clock: Option<ClockSteps>,
+    stepped_at: Option<Instant>,
+    /// Whether the last block has failed, so that a lasting error is logged once.
+    has_failed: bool,
+}
+
+#[derive(Default)]
+struct OpenBlock {
+    /// That of the noted entries.
+    span: Option<PastSpan>,
+    entries: Vec<u8>,
+    /// The time of the entry that is being applied.
+    time: i64,
+    /// The pages that follow the `written` bytes.
+    pages: Vec<u8>,
+    written: u64,
+    /// The bytes of pages that belong to noted entries, and to all finished steps.
+    noted: u64,
+    finished: u64,
+    /// Finished steps without an entry, each with the page count after it.
+    steps: VecDeque<(PagesSummary, u32)>,
+    /// The checksum of what is written of the unfinished step.
+    sum: u32,
+    file: Option<BlockFile>,
+}
+
+struct BlockFile {
+    file: File,
+    path: Arc<Path>,
+    /// Where the block begins. 0 in a new segment.
+    offset: u64,
+}
+
+impl OpenBlock {
+    fn buffered_before(&self, offset: u64) -> usize {
+        usize::try_from(offset.saturating_sub(self.written)).expect("it lies in the buffer")
+    }
+
+    fn step_sum(&self) -> u32 {
+        crc32c::crc32c_append(self.sum, &self.pages[self.buffered_before(self.finished)..])
+    }
+
+    /// Continues the last segment if it has room, or else begins one.
+    fn open_file(&self, log: &UndoLog) -> io::Result<BlockFile> {
+        let (list, time) = (log.lock(), self.span.map_or(self.time, |it| it.end.time));
+        let (path, offset) = match list.segments.last() {
+            Some(last)
+                if last.bytes < list.limits.segment_bytes()
+                    && list.limits.are_close(last.span.first.time, time) =>
+            {
+                (Arc::clone(&last.path), last.bytes)
+            }
+            _ => (segment::new_path(&log.folder, list.end.map_or(0, |it| it.id.index + 1)), 0),
+        };
+        Ok(BlockFile { file: log.create(&path)?, path, offset })
+    }
+
+    fn write_pages(&mut self, log: &UndoLog) -> io::Result<&BlockFile> {
+        let (at, length) = (self.written, self.pages.len() as u64);
+        if !log.fit_disk(at + length + self.entries.len() as u64, length) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        self.sum = self.step_sum();
+        let open = self.file.take().map_or_else(|| self.open_file(log), Ok)?;
+        let open = self.file.insert(open);
+        open.file.write_all_at(&self.pages, open.offset + at)?;
+        stats::add_written_past(length);
+        self.written += length;
+        self.pages.clear();
+        Ok(open)
+    }
+
+    /// Completes the block, and shows it to readers.
+    fn write(&mut self, own: PastSpan, log: &UndoLog) -> io::Result<()> {
+        let (noted, entries) = (self.noted, std::mem::take(&mut self.entries));
+        let BlockFile { file, path, offset } = self.write_pages(log)?;
+        let mut list = log.lock();
+        let older = list.segments.pop_if(|last| last.path == *path);
+        if older.is_none() && *offset > 0 {
+            // Another thread has removed the segment meanwhile.
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let (span, pages) = (own.after(older.map(|it| it.span)), *offset..offset + noted);
+        let tail = BlockTrailer { span, first: own.first.entry, pages }.encode(&entries)?;
+        file.write_all_at(&tail, offset + noted)?;
+        stats::add_written_past(tail.len() as u64);
+        let bytes = offset + noted + tail.len() as u64;
+        list.segments.push(UndoSegment { path: Arc::clone(path), bytes, span });
+        list.end = Some(span.end);
+        list.remove_surplus(OpenReads::Finish);
+        let (mut entries, pages) = (entries, std::mem::take(&mut self.pages));
+        entries.clear();
+        entries.shrink_to(BUFFER_BYTES);
+        *self = Self { entries, pages, ..Self::default() };
+        Ok(())
+    }
+}
+
+impl UndoRecorder {
+    pub(in crate::db) const fn is_on(&self) -> bool {
+        self.head.is_some()
+    }
+
+    /// Comes before the entries of this time. A block expires as a whole, so an old one ends here.
+    pub(in crate::db) fn begin_entries(&mut self, time: i64) {
+        if self.block.span.is_some_and(|it| !self.limits.are_close(it.first.time, time)) {
+            self.end_block();
+        }
+        self.block.time = time;
+    }
+
+    /// Drops what a failed step has left.
+    pub(in crate::db) fn begin_step(&mut self) {
+        let block = &mut self.block;
+        block.pages.truncate(block.buffered_before(block.finished));
+        block.sum = 0;
+        if let Some(open) = &block.file
+            && block.written > block.finished
+        {
+            block.written = block.finished;
+            let cut = open.file.set_len(open.offset + block.written);
+            self.check(cut);
+        }
+    }
+
+    /// Takes a page just before it is changed.
+    pub(in crate::db) fn before_change(&mut self, page: &[u8]) {
+        if self.is_on() {
+            page.clone_into(&mut self.old);
+        }
+    }
+
+    /// Takes the same page afterwards, with what it has added to the chain.
+    pub(in crate::db) fn after_change(&mut self, number: u32, page: &[u8], sums: u64) {
+        let Some(head) = self.head else { return };
+        let is_new = number > self.block.steps.back().map_or(head.pages, |(_, pages)| *pages);
+        let mut old = std::mem::take(&mut self.old);
+        if is_new || number == 1 {
+            self.put(number, PageRole::ChainOnly, sums, &[], &[]);
+        } else {
+            self.put(number, PageRole::Changed, sums, &old, page);
+        }
+        if number == 1 {
+            self.replace(1, &mut old, &mut page.to_vec());
+        }
+        self.old = old;
+    }
+
+    /// Takes both forms of a page, apart from the chain.
+    pub(super) fn replace(&mut self, number: u32, old: &mut [u8], new: &mut [u8]) {
+        if number == 1 {
+            format::normalize_header(old);
+            format::normalize_header(new);
+        }
+        if old != new {
+            self.put(number, PageRole::Replaced, sums(crc32c::crc32c(old), new), old, new);
+        }
+    }
+
+    /// Takes a page that the database loses.
+    pub(in crate::db) fn lose(&mut self, number: u32, old: &mut [u8]) {
+        let Some(head) = self.head else { return };
+        if number == 1 {
+            format::normalize_header(old);
+        }
+        let mut zeros = std::mem::take(&mut self.old);
+        zeros.clear();
+        zeros.resize(old.len(), 0);
+        let sums = sums(crc32c::crc32c(old), &zeros);
+        self.put(number, PageRole::Lost(head.page_bytes), sums, old, &zeros);
+        self.old = zeros;
+    }
+
+    fn put(&mut self, number: u32, role: PageRole, sums: u64, old: &[u8], new: &[u8]) {
+        if !self.is_on() {
+            return;
+        }
+        let pages = &mut self.block.pages;
+        let (at, packed_at) = (pages.len(), pages.len() + PAGE_HEAD_BYTES);
+        pages.resize(packed_at, 0);
+        packing::pack(old, new, pages);
+        let head = PageHead { number, sums, role, length: pages.len() - packed_at };
+        pages[at..packed_at].copy_from_slice(&head.encode());
+        if pages.len() >= BUFFER_BYTES {
+            let written = self.block.write_pages(&self.log).map(drop);
+            self.check(written);
+        }
+    }
+
+    /// What the unfinished step has recorded.
+    pub(super) fn step_bytes(&self) -> u64 {
+        self.block.written + self.block.pages.len() as u64 - self.block.finished
+    }
+
+    /// Ends a step after which the database has this many pages.
+    pub(in crate::db) fn end_step(&mut self, nonce: u64, pages: u32) {
+        if self.is_on() {
+            let (bytes, block) = (self.step_bytes(), &mut self.block);
+            block.steps.push_back((PagesSummary { nonce, bytes, sum: block.step_sum() }, pages));
+            (block.finished, block.sum) = (block.finished + bytes, 0);
+        }
+    }
+
+    /// Notes the entry that has led to `standing`. With a `body`, the oldest step is its own.
+    pub(in crate::db) fn note_entry(&mut self, standing: &Standing, body: Option<&[&[u8]]>) {
+        let Some(head) = self.head else { return };
+        let has_changed = standing.changed == standing.applied;
+        let kind = if has_changed { PastKind::Changed } else { PastKind::Unchanged };
+        self.note(standing, kind, head.page_bytes, body);
+    }
+
+    pub(super) fn note(
+        &mut self,
+        standing: &Standing,
+        kind: PastKind,
+        page_bytes: u32,
+        body: Option<&[&[u8]]>,
+    ) {
+        let (Some(before), block) = (self.head, &mut self.block) else { return };
+        let step = if body.is_some() { block.steps.pop_front() } else { None };
+        let (summary, pages) = step.unwrap_or((PagesSummary::default(), before.pages));
+        let Some(after) = PastPosition::of(standing, page_bytes, pages) else { return self.stop() };
+        format::put_entry(&before, kind, summary, body.unwrap_or_default(), &mut block.entries);
+        block.noted += summary.bytes;
+        block.span = Some(PastSpan::of_entry(before, after).after(block.span));
+        self.head = Some(after);
+    }
+
+    /// Drops the steps that have got no entry, and writes the block if it is due.
+    pub(in crate::db) fn end_entries(&mut self) {
+        self.block.steps.clear();
+        self.block.finished = self.block.noted;
+        self.begin_step();
+        let bytes = self.block.noted + self.block.entries.len() as u64;
+        if bytes >= BLOCK_BYTES.min(self.limits.segment_bytes()) || self.block.file.is_some() {
+            self.end_block();
+        }
+    }
+
+    /// Hands all noted entries to the kernel. No step may be under way.
+    pub(in crate::db) fn end_block(&mut self) {
+        if let Some(span) = self.block.span {
+            let written = self.block.write(span, &self.log);
+            self.has_failed &= written.is_err();
+            let head = self.head;
+            self.check(written);
+            self.continue_at(head);
+        } else if let Some(BlockFile { path, offset: 0, .. }) = self.block.file.take() {
+            undo_log::discard(&path, OpenReads::Finish);
+        }
+    }
+
+    /// Stops after an error.
+    pub(in crate::db) fn check(&mut self, result: io::Result<()>) {
+        let Err(error) = result else { return };
+        if !std::mem::replace(&mut self.has_failed, true) {
+            log::warn!("the local past in {} begins anew: {error}", self.log.folder.display());
+        }
+        self.stop();
+    }
+
+    /// Removes all records, and makes none until `continue_at`.
+    pub(super) fn stop(&mut self) {
+        if let Some(open) = std::mem::take(&mut self.block).file {
+            undo_log::discard(&open.path, OpenReads::Fail);
+        }
+        self.head = None;
+        self.log.lock().end_at(None);
+    }
+
+    /// Goes on from `position`, with those written records that lead there.
+    pub(super) fn continue_at(&mut self, position: Option<PastPosition>) {
+        if self.head != position {
+            (self.block, self.head) = (OpenBlock::default(), position);
+            self.log.lock().end_at(position);
+        }
+    }
+
+    pub(super) fn set_limits(&mut self, limits: PastLimits) {
+        let is_forgotten = self.block.span.is_some_and(|it| it.first.entry <= limits.forgotten);
+        if is_forgotten || !limits.is_on() {
+            self.stop();
+        }
+        let mut list = self.log.lock();
+        (self.limits, list.limits) = (limits, limits);
+        list.remove_surplus(OpenReads::Fail);
+    }
+
+    /// Removes what is too old. It writes nothing.
+    pub(super) fn expire(&mut self) {
+        let (now, at, limits) = (os::unix_milliseconds(), os::now(), self.limits);
+        let mut list = self.log.lock();
+        let reading = ClockSteps::new(now, at);
+        if let Some(repeated) = self.clock.get_or_insert(reading).observe(reading) {
+            self.stepped_at = Some(at);
+            list.repeated.push(repeated);
+            list.repeated.retain(|times| !times.is_empty() && !limits.is_expired(times.end, now));
+        }
+        if self.stepped_at.is_some_and(|at| os::since(at) < DOUBT_AFTER_STEP.min(limits.keep)) {
+            return;
+        }
+        let count = limits.expired(&list.segments, now);
+        list.remove_oldest(count, OpenReads::Finish);
+        let is_old = |span: PastSpan| limits.is_expired(span.end.time, now);
+        if list.segments.is_empty() && self.block.span.is_some_and(is_old) {
+            (self.block, list.end) = (OpenBlock::default(), self.head);
+        }
+    }
+}

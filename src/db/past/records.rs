@@ -1,0 +1,155 @@
+//! Goes through the entries of the undo log, the newest first.
+
+use std::fs::File;
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+use serde_json::Value;
+
+use super::error::PastError;
+use super::format::{PageHead, PastPosition, UndoRecord, damaged};
+use super::segment::{self, UndoSegment};
+use super::undo_log::UndoLog;
+use crate::command::history;
+use crate::raft::Index;
+
+/// The segments as they were at one time. An address counts bytes from the start of the first.
+pub(super) struct UndoView {
+    pub(super) log: Arc<UndoLog>,
+    pub(super) segments: Vec<ViewedSegment>,
+}
+
+pub(super) struct ViewedSegment {
+    pub(super) listed: UndoSegment,
+    address: u64,
+    /// It stays open, so a read goes on when the segment expires.
+    file: OnceLock<File>,
+}
+
+impl ViewedSegment {
+    pub(super) fn file(&self) -> io::Result<&File> {
+        if let Some(file) = self.file.get() {
+            return Ok(file);
+        }
+        let file = File::open(&self.listed.path)?;
+        if segment::trailer(&file, self.listed.bytes)?.0.span.end != self.listed.span.end {
+            return Err(damaged("another file has taken its place"));
+        }
+        Ok(self.file.get_or_init(|| file))
+    }
+}
+
+impl UndoView {
+    pub(super) fn of(log: &Arc<UndoLog>, segments: Vec<UndoSegment>) -> Arc<Self> {
+        let mut end = 0;
+        let view = |listed: UndoSegment| {
+            end += listed.bytes;
+            ViewedSegment { address: end - listed.bytes, listed, file: OnceLock::new() }
+        };
+        Arc::new(Self { log: Arc::clone(log), segments: segments.into_iter().map(view).collect() })
+    }
+
+    pub(super) fn segment_of(&self, entry: Index) -> Result<&ViewedSegment, PastError> {
+        let at = self.segments.partition_point(|it| it.listed.span.end.id.index < entry);
+        let found = self.segments.get(at).filter(|it| it.listed.holds(entry));
+        found.ok_or_else(|| self.log.lock().too_old())
+    }
+
+    /// The entries from `up_to` down to the one that follows `after`.
+    pub(super) fn records(self: &Arc<Self>, after: Index, up_to: Index) -> UndoRecords {
+        UndoRecords { view: Arc::clone(self), after, next: up_to, reached: None, block: Vec::new() }
+    }
+
+    /// Shows each page of an entry with its address, and checks them all.
+    pub(super) fn visit_pages(
+        &self,
+        record: &UndoRecord,
+        visit: &mut dyn FnMut(PageHead, u64),
+    ) -> Result<(), PastError> {
+        let segment = self.segment_of(record.after.id.index)?;
+        let mut visit = |head, offset| visit(head, segment.address + offset);
+        let visited = segment.file().and_then(|it| segment::visit_pages(it, record, &mut visit));
+        visited.map_err(|why| self.log.failure(&segment.listed.path, record.after, &why))
+    }
+
+    /// Reads the bytes at an address that `visit_pages` has shown.
+    pub(super) fn read(&self, address: u64, length: u64) -> Result<Vec<u8>, PastError> {
+        let segment = &self.segments[self.segments.partition_point(|it| it.address <= address) - 1];
+        let (offset, UndoSegment { path, span, .. }) = (address - segment.address, &segment.listed);
+        let read = segment.file().and_then(|file| segment::read(file, offset..offset + length));
+        read.map_err(|why| self.log.failure(path, span.end, &why))
+    }
+}
+
+/// It ends after an error.
+pub(super) struct UndoRecords {
+    view: Arc<UndoView>,
+    after: Index,
+    next: Index,
+    /// Where the last block began: the state, and the offset in its file.
+    reached: Option<(PastPosition, u64)>,
+    /// What is left of that block.
+    block: Vec<UndoRecord>,
+}
+
+impl UndoRecords {
+    fn read_block(&mut self) -> Result<(), PastError> {
+        let segment = self.view.segment_of(self.next)?;
+        let UndoSegment { path, bytes, span } = &segment.listed;
+        let (mut intact, mut end) = match self.reached {
+            Some(reached) if self.next < span.end.id.index => reached,
+            _ => (span.end, *bytes),
+        };
+        let mut read = |wanted| {
+            let (trailer, mut block) = segment::block_up_to(segment.file()?, end, wanted)?;
+            block.retain(|record| segment.listed.holds(record.after.id.index));
+            let is_joined = wanted < intact.id.index || trailer.span.end == intact;
+            match block.first() {
+                Some(first) if is_joined => (intact, end) = (first.before, trailer.pages.start),
+                _ => return Err(damaged("a block does not lead to the next one")),
+            }
+            Ok(block)
+        };
+        let block = read(self.next);
+        if block.is_err() && self.next < intact.id.index {
+            // Blocks were skipped. Reading each finds where the damage is, and keeps all after it.
+            self.view.records(self.next - 1, intact.id.index).try_for_each(|it| it.map(drop))?;
+        }
+        self.block = block.map_err(|why| self.view.log.failure(path, intact, &why))?;
+        self.reached = Some((intact, end));
+        Ok(())
+    }
+}
+
+impl Iterator for UndoRecords {
+    type Item = Result<UndoRecord, PastError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.next <= self.after {
+            return None;
+        }
+        if self.block.is_empty()
+            && let Err(error) = self.read_block()
+        {
+            self.next = 0;
+            return Some(Err(error));
+        }
+        self.next -= 1;
+        self.block.pop().map(Ok)
+    }
+}
+
+impl UndoLog {
+    pub(super) fn view(self: &Arc<Self>) -> Arc<UndoView> {
+        UndoView::of(self, self.lock().segments.clone())
+    }
+
+    /// The statements of each entry from `last` backwards. An error says why there are no more.
+    pub(crate) fn changes(
+        self: &Arc<Self>,
+        last: Index,
+    ) -> impl Iterator<Item = Result<Vec<Value>, PastError>> + use<> {
+        let changes = |record: UndoRecord| history::changes(record.after.id.index, &record.body);
+        self.view().records(0, last).map(move |record| record.map(changes))
+    }
+}

@@ -1,0 +1,84 @@
+//! Decides which segments must go. They always go from the oldest on.
+
+use std::time::Duration;
+
+use super::segment::UndoSegment;
+use crate::os;
+use crate::raft::Index;
+use crate::util::clock_steps::SKEW_MAX_MS;
+
+/// A segment takes this part of the allowed size and time, so the past ends close to its limits.
+const SEGMENTS: u32 = 32;
+
+/// A smaller file would take as much of the disk.
+const SEGMENT_BYTES_MIN: u64 = 4 << 10;
+
+/// Finding a time reads all entries of one segment.
+const SEGMENT_BYTES_MAX: u64 = 32 << 20;
+
+/// The past leaves this many times `-disk-free-min` alone.
+const FREE_MINS: u64 = 2;
+
+/// The default keeps nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PastLimits {
+    pub(crate) keep: Duration,
+    pub(crate) bytes_max: u64,
+    /// The free disk space below which the node refuses writes.
+    pub(crate) free_bytes_min: u64,
+    /// Nothing of this entry or an earlier one may be kept.
+    pub(crate) forgotten: Index,
+}
+
+impl PastLimits {
+    pub(crate) const fn is_on(&self) -> bool {
+        !self.keep.is_zero() && self.bytes_max > 0
+    }
+
+    pub(super) fn segment_bytes(&self) -> u64 {
+        (self.bytes_max / u64::from(SEGMENTS)).clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)
+    }
+
+    /// Whether entries of these times may expire together.
+    pub(crate) fn are_close(&self, one: i64, other: i64) -> bool {
+        !self.is_on() || Duration::from_millis(one.abs_diff(other)) <= self.keep / SEGMENTS
+    }
+
+    pub(super) fn is_expired(&self, time: i64, now: i64) -> bool {
+        now.saturating_sub(time) > os::milliseconds(self.keep)
+    }
+
+    /// The bytes that the disk allows a past that has `bytes` now: half of the room without it.
+    pub(super) fn room(&self, bytes: u64, free_bytes: u64) -> u64 {
+        let untouched = self.free_bytes_min.saturating_mul(FREE_MINS);
+        free_bytes.saturating_add(bytes).saturating_sub(untouched) / 2
+    }
+
+    /// How many segments exceed the allowed size, or hold what is forgotten.
+    pub(super) fn surplus(&self, segments: &[UndoSegment]) -> usize {
+        // A large change is the likeliest mistake, so the newest that cannot fit is not counted.
+        let large = segments.iter().rposition(|it| it.bytes > self.bytes_max);
+        let sizes = segments.iter().enumerate();
+        let counted = sizes.map(|(at, it)| if Some(at) == large { 0 } else { it.bytes });
+        let forgotten = segments.iter().rposition(|it| it.span.first.entry <= self.forgotten);
+        beyond(counted, self.bytes_max).max(forgotten.map_or(0, |at| at + 1))
+    }
+
+    /// How many segments are too old. One that a wrong clock has dated goes with the next.
+    pub(super) fn expired(&self, segments: &[UndoSegment], now: i64) -> usize {
+        let is_old = |it: &UndoSegment| self.is_expired(it.span.end.time, now);
+        let is_misdated = |it: &UndoSegment| it.span.end.time > now.saturating_add(SKEW_MAX_MS);
+        let count = segments.iter().take_while(|it| is_old(it) || is_misdated(it)).count();
+        segments[..count].iter().rposition(is_old).map_or(0, |at| at + 1)
+    }
+}
+
+/// How many of the first sizes must go, so that the others have `bytes_max` at most.
+pub(super) fn beyond(sizes: impl DoubleEndedIterator<Item = u64>, bytes_max: u64) -> usize {
+    let mut bytes = 0;
+    let fits = |size: &u64| {
+        bytes += size;
+        bytes <= bytes_max
+    };
+    sizes.rev().skip_while(fits).count()
+}

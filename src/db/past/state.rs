@@ -1,0 +1,200 @@
+//! Takes single pages of a pinned database back to an earlier entry.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+
+use super::error::PastError;
+use super::format::{self, PAGE_HEAD_BYTES, PageHead, PageRole, PastPosition};
+use super::packing;
+use super::page_index::{PageIndex, PageRef};
+use super::records::UndoView;
+use crate::db::export::pages;
+use crate::db::export::snapshot::Snapshot;
+use crate::db::state_pages::StatePages;
+use crate::db::write::changes::sums;
+use crate::raft::Index;
+use crate::{memory, os};
+
+/// The memory of the index, and again of the kept pages. Each further reader gets less: it cannot
+/// wait for the pool, because its own query would then wait for what it holds.
+const MEMORY_BYTES: usize = 8 << 20;
+
+/// With less, the index of a long past has so many runs that they take more.
+const MEMORY_BYTES_MIN: usize = 256 << 10;
+
+static READERS: AtomicUsize = AtomicUsize::new(0);
+
+/// A snapshot, and the undo log that leads to it.
+pub(super) struct PinnedPast {
+    pub(super) snapshot: Snapshot,
+    pub(super) newest: PastPosition,
+    pub(super) view: Arc<UndoView>,
+    known: Mutex<KnownPages>,
+}
+
+struct KnownPages {
+    index: PageIndex,
+    /// The oldest state that the index gives.
+    reached: PastPosition,
+    /// Why it cannot go further. It may hold a part of the next entry.
+    failure: Option<PastError>,
+    kept: KeptPages,
+}
+
+/// Pages by their number and by how many entries were taken back. A walk goes on from them.
+#[derive(Default)]
+struct KeptPages {
+    /// The second takes the place of the first when it is full.
+    generations: [BTreeMap<(u32, u32), Vec<u8>>; 2],
+    bytes_max: usize,
+}
+
+impl KeptPages {
+    /// Removes the form of a page that is closest to `depth` and not older.
+    fn take(&mut self, page: u32, depth: u32) -> Option<(u32, Vec<u8>)> {
+        let nearest = self.generations.iter().map(|it| it.range((page, 0)..=(page, depth)));
+        let key = nearest.filter_map(|mut forms| Some(*forms.next_back()?.0)).max()?;
+        Some((key.1, self.generations.iter_mut().find_map(|it| it.remove(&key))?))
+    }
+
+    fn put(&mut self, page: u32, depth: u32, bytes: Vec<u8>) {
+        let [old, young] = &mut self.generations;
+        if 2 * young.len() * bytes.len() >= self.bytes_max {
+            *old = std::mem::take(young);
+        }
+        young.insert((page, depth), bytes);
+    }
+}
+
+impl PinnedPast {
+    pub(super) fn new(snapshot: Snapshot, newest: PastPosition, view: Arc<UndoView>) -> Self {
+        let readers = READERS.fetch_add(1, Ordering::Relaxed) + 1;
+        let bytes_max = (memory::scaled(MEMORY_BYTES) / readers).max(MEMORY_BYTES_MIN);
+        let path = view.log.folder.with_file_name(format!("past-{}", os::random_name()));
+        let (index, kept) =
+            (PageIndex::new(path, bytes_max), KeptPages { bytes_max, ..KeptPages::default() });
+        let known = Mutex::new(KnownPages { index, reached: newest, failure: None, kept });
+        Self { snapshot, newest, view, known }
+    }
+
+    fn depth(&self, entry: Index) -> Result<u32, PastError> {
+        u32::try_from(self.newest.id.index - entry).map_err(PastError::unavailable)
+    }
+
+    /// Checks and indexes the records of all entries after `entry`.
+    pub(super) fn reach(&self, entry: Index) -> Result<(), PastError> {
+        let known = &mut *os::lock(&self.known);
+        if known.failure.is_none() {
+            known.failure = self.extend(known, entry).err();
+        }
+        match &known.failure {
+            Some(error) if entry < known.reached.id.index => Err(error.clone()),
+            _ => Ok(()),
+        }
+    }
+
+    fn extend(&self, known: &mut KnownPages, entry: Index) -> Result<(), PastError> {
+        for record in self.view.records(entry, known.reached.id.index) {
+            let record = record?;
+            if record.after != known.reached {
+                return Err(PastError::unavailable("the database has just been replaced"));
+            }
+            let (age, mut added) = (self.depth(record.after.id.index)?, Ok(()));
+            self.view.visit_pages(&record, &mut |head, address| {
+                if head.role != PageRole::ChainOnly && added.is_ok() {
+                    let length = head.length as u64;
+                    added = known.index.add(head.number, PageRef { age, address, length });
+                }
+            })?;
+            added.map_err(PastError::unavailable)?;
+            known.reached = record.before;
+        }
+        Ok(())
+    }
+
+    /// Empty if the pinned database has no such page.
+    fn newest_page(&self, number: u32) -> io::Result<Vec<u8>> {
+        if number > self.newest.pages {
+            return Ok(Vec::new());
+        }
+        let mut page = vec![0; self.newest.page_bytes as usize];
+        self.snapshot.read_pages(number, &mut page)?;
+        if number == 1 {
+            format::normalize_header(&mut page);
+        }
+        Ok(page)
+    }
+
+    /// Reads a page as it was after `entry`, which must have been reached.
+    fn read(&self, number: u32, entry: Index, into: &mut [u8]) -> io::Result<()> {
+        let wanted = self.depth(entry).map_err(io::Error::other)?;
+        let KnownPages { index, kept, .. } = &mut *os::lock(&self.known);
+        let (mut depth, mut page) = match kept.take(number, wanted) {
+            Some(found) => found,
+            None => (0, self.newest_page(number)?),
+        };
+        let bad = || {
+            let what = format!("page {number} cannot be taken back to entry {entry}");
+            io::Error::other(PastError::Damaged(what))
+        };
+        let (mut newer_depth, mut newer) = (0, Vec::new());
+        index.visit(number, depth..wanted, &mut |PageRef { age, address, length }| {
+            let record = self.view.read(address, PAGE_HEAD_BYTES as u64 + length);
+            std::mem::swap(&mut page, &mut newer);
+            (newer_depth, depth) = (depth, age + 1);
+            take_back(&record.map_err(io::Error::other)?, &newer, &mut page).ok_or_else(bad)
+        })?;
+        if page.len() != into.len() {
+            return Err(bad());
+        }
+        into.copy_from_slice(&page);
+        // A walk reads both sides of an entry, in either order.
+        for (depth, page) in [(newer_depth, newer), (depth, page)] {
+            if depth > 0 {
+                kept.put(number, depth, page);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for PinnedPast {
+    fn drop(&mut self) {
+        READERS.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Makes `old` from `new`. Returns `None` unless both have the record's checksums.
+pub(super) fn take_back(record: &[u8], new: &[u8], old: &mut Vec<u8>) -> Option<()> {
+    let (head, packed) = record.split_first_chunk()?;
+    let head = PageHead::decode(head)?;
+    let new = if let PageRole::Lost(bytes) = head.role { &vec![0; bytes as usize] } else { new };
+    packing::unpack(packed, new, old)?;
+    (sums(crc32c::crc32c(old), new) == head.sums).then_some(())
+}
+
+/// The database at a position that has been reached.
+pub(super) struct PastPages(pub(super) Arc<PinnedPast>, pub(super) PastPosition);
+
+impl StatePages for PastPages {
+    fn page_bytes(&self) -> u32 {
+        self.1.page_bytes
+    }
+
+    fn pages(&self) -> u32 {
+        self.1.pages
+    }
+
+    fn read(&self, number: u32, into: &mut [u8]) -> io::Result<()> {
+        if !(1..=self.pages()).contains(&number) {
+            return Err(io::Error::other(format!("the database had no page {number}")));
+        }
+        self.0.read(number, self.1.id.index, into)?;
+        if number == 1 {
+            pages::make_uniform(into, self.pages());
+        }
+        Ok(())
+    }
+}

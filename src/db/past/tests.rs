@@ -1,0 +1,320 @@
+//! Compares each past state with the pages that the database had then.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::error::{PastError, PastPoint};
+use super::local_past::LocalPast;
+use super::page_index::{PageIndex, PageRef};
+use super::retention::PastLimits;
+use super::times::TimeSearch;
+use super::{format, packing, segment, state};
+use crate::chance::{Random, place};
+use crate::command::{Batch, Changes, Pages, Stamp, Statement};
+use crate::db::export::{pages, snapshot};
+use crate::db::state_machine::{Options, StateMachine};
+use crate::db::state_pages::StatePages;
+use crate::db::write::apply::Task;
+use crate::db::write::drafting::{PagesTask, Written};
+use crate::raft::EntryId;
+
+const LIMITS: PastLimits =
+    PastLimits { keep: Duration::MAX, bytes_max: 8 << 20, free_bytes_min: 0, forgotten: 0 };
+
+/// `?` becomes a random number.
+const STATEMENTS: &[&str] = &[
+    "INSERT INTO t(a, b) VALUES(?, randomblob(? * 9))",
+    "INSERT INTO t(a, b) SELECT ? * value % 997, randomblob(60) FROM generate_series(1, 90)",
+    "UPDATE t SET a = a + 1 WHERE id % 11 = ? % 11",
+    "DELETE FROM t WHERE id % 3 = ? % 3",
+    "DELETE FROM t WHERE 0",
+    "CREATE TABLE IF NOT EXISTS t?(a)",
+    "REPLACE INTO t VALUES(0, 0, randomblob(? % 2 * 250000))",
+    "VACUUM",
+];
+
+struct PastWorld {
+    machine: StateMachine,
+    /// The entries since the last load.
+    log: BTreeMap<u64, (Pages, Vec<u8>)>,
+    states: BTreeMap<u64, Vec<u8>>,
+    folder: PathBuf,
+}
+
+fn open(folder: &Path) -> StateMachine {
+    let backup_limits =
+        snapshot::Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
+    let options = Options { directory: folder.join("db"), readers_max: 0, backup_limits };
+    let mut machine = StateMachine::open(&options).unwrap();
+    machine.allow_cache(8 << 20);
+    machine.open_past(folder.join("past"));
+    machine.limit_past(LIMITS);
+    machine
+}
+
+fn bytes_of(state: &dyn StatePages) -> std::io::Result<Vec<u8>> {
+    let mut bytes = vec![0; (state.pages() * state.page_bytes()) as usize];
+    let mut pages = bytes.chunks_mut(state.page_bytes() as usize).zip(1..);
+    pages.try_for_each(|(page, number)| state.read(number, page)).map(|()| bytes)
+}
+
+impl PastWorld {
+    fn new(folder: &Path) -> Self {
+        let (log, states) = Default::default();
+        let mut world = Self { machine: open(folder), log, states, folder: folder.to_owned() };
+        let sum = world.machine.sum_pages().unwrap();
+        world.machine.begin_pages(world.next(), Stamp::default(), (0, sum)).unwrap();
+        world.machine.checkpoint(Duration::ZERO).unwrap();
+        world.remember();
+        world.run("CREATE TABLE t(id INTEGER PRIMARY KEY, a, b); CREATE INDEX ta ON t(a)");
+        world
+    }
+
+    fn next(&self) -> EntryId {
+        EntryId { term: 1, index: self.machine.applied().index + 1 }
+    }
+
+    fn pin(&mut self) -> snapshot::Snapshot {
+        self.machine.pin(snapshot::connect(&self.machine.readers().path()).unwrap()).unwrap()
+    }
+
+    fn past(&mut self) -> LocalPast {
+        LocalPast::new(self.pin(), &self.machine.past.log).unwrap()
+    }
+
+    fn remember(&mut self) {
+        let mut backup = pages::Pages::uniform(self.pin(), pages::Journal::Wal, 0).unwrap();
+        backup.read_to_end(self.states.entry(self.machine.applied().index).or_default()).unwrap();
+    }
+
+    fn run(&mut self, sql: &str) {
+        let batch = Batch { statements: vec![Statement::plain(sql)], ..Batch::default() };
+        let stamp = Stamp { seed: self.next().index, ..Stamp::default() };
+        let drafted =
+            self.machine.draft(&[Task { id: self.next(), stamp, batch: &batch }]).unwrap();
+        let ((from, to), has_changes) = (drafted.checksums, drafted.has_changes);
+        let changes = Changes::Here(0..0);
+        let pages =
+            Pages { event_bytes: None, from, to, foreign_keys: false, has_changes, changes };
+        self.log.insert(self.next().index, (pages, drafted.all_changes().unwrap()));
+        self.apply_log();
+        self.remember();
+    }
+
+    fn run_any(&mut self, random: &mut Random, statements: &[&str]) {
+        self.run(&random.pick(statements).unwrap().replace('?', &random.below(999).to_string()));
+    }
+
+    fn apply_log(&mut self) {
+        while self.log.contains_key(&self.next().index) {
+            let left = self.log.range(self.next().index..);
+            let mut left: Vec<_> = left.map(|(at, it)| (*at, &it.0, it.1.as_slice())).collect();
+            let mut tasks = Vec::new();
+            for (index, pages, changes) in &mut left {
+                let id = EntryId { term: 1, index: *index };
+                tasks.push(PagesTask { id, stamp: Stamp::default(), pages, changes });
+            }
+            assert_eq!(self.machine.write_pages(&mut tasks).unwrap()[0], Written::Done);
+        }
+    }
+
+    /// Loses all that is in memory.
+    fn restart(self) -> Self {
+        let Self { machine, log, states, folder } = self;
+        drop(machine);
+        let mut world = Self { machine: open(&folder), log, states, folder };
+        world.apply_log();
+        world
+    }
+
+    /// Counts the states that are given. They must be exact, and must be the newest ones.
+    fn exact_states(&mut self) -> usize {
+        let past = self.past();
+        let is_given = |(entry, expected): &(&u64, &Vec<u8>)| {
+            let Ok(state) = past.state(**entry) else { return false };
+            assert!(bytes_of(&*state).unwrap() == **expected, "entry {entry}");
+            true
+        };
+        let count = self.states.iter().filter(is_given).count();
+        assert_eq!(self.past().oldest().entry + count as u64, self.next().index);
+        count
+    }
+}
+
+#[test]
+fn each_state_is_exact_through_crashes_loads_and_new_page_sizes() {
+    for seed in 0..2 {
+        let (folder, mut random) = (tempfile::tempdir().unwrap(), Random::new(seed));
+        let mut world = PastWorld::new(folder.path());
+        for _ in 0..70 {
+            match random.below(20) {
+                0 | 1 => world = world.restart(),
+                2 => drop(world.machine.checkpoint(Duration::ZERO).unwrap()),
+                3 => world.run(&format!("PRAGMA page_size={}; VACUUM", 512 << random.below(6))),
+                4 => {
+                    let (file, id) = (folder.path().join("load"), world.next());
+                    fs::write(&file, &world.states[&(2 + random.below(id.index - 2))]).unwrap();
+                    world.machine.replace(id, Stamp::default(), &file).unwrap().unwrap();
+                    fs::remove_file(file).unwrap();
+                    world.remember();
+                }
+                _ => world.run_any(&mut random, STATEMENTS),
+            }
+        }
+        assert_eq!(world.exact_states(), world.states.len(), "seed {seed}");
+        for step in world.past().walk(1, world.next().index - 1).unwrap().map(Result::unwrap) {
+            let [old, new] = [&step.before, &step.after].map(|it| bytes_of(&**it).unwrap());
+            let (entry, size) = (step.entry.id.index, step.after.page_bytes() as usize);
+            assert!(old == world.states[&(entry - 1)] && new == world.states[&entry], "{entry}");
+            let Some(pages) = step.pages else { continue };
+            for (at, number) in (0..old.len().max(new.len()) / size).zip(1..) {
+                let is_same = old.chunks(size).nth(at) == new.chunks(size).nth(at);
+                assert!(is_same || pages.contains(&number), "page {number} of entry {entry}");
+            }
+        }
+    }
+}
+
+#[test]
+fn damage_costs_only_older_states_and_a_lent_segment_brings_them_back() {
+    let (folder, mut random) = (tempfile::tempdir().unwrap(), Random::new(7));
+    let mut world = PastWorld::new(folder.path());
+    let small = PastLimits { bytes_max: 128 << 10, ..LIMITS };
+    world.machine.limit_past(small);
+    (0..25).for_each(|_| world.run_any(&mut random, &STATEMENTS[..5]));
+    world.machine.checkpoint(Duration::ZERO).unwrap();
+    let lender = folder.path().join("lender");
+    fs::rename(folder.path().join("past"), &lender).unwrap();
+    let lender = super::undo_log::UndoLog::open(lender, world.machine.past.head);
+    assert_eq!(world.exact_states(), 1);
+    for round in 0..60 {
+        let log = std::sync::Arc::clone(&world.machine.past.log);
+        while let Some(PastPoint { entry: up_to @ 2.., .. }) = log.oldest() {
+            let mut lent = Vec::new();
+            while let slice @ [_, ..] = &*lender.lend(up_to, lent.len() as u64, 3000).unwrap() {
+                lent.extend(slice);
+            }
+            assert!(log.adopt(&mut &lent[..lent.len() - 1]).is_err(), "it is cut");
+            log.adopt(&mut lent.as_slice()).unwrap();
+        }
+        let segments = log.lock().segments.clone();
+        let (victim, other) = (random.pick(&segments).unwrap(), random.pick(&segments).unwrap());
+        let (mut bytes, at) = (fs::read(&victim.path).unwrap(), place(random.below(victim.bytes)));
+        match round % 5 {
+            0 => bytes.truncate(at),
+            1 => bytes = fs::read(&other.path).unwrap(),
+            _ => bytes[at] ^= 1 << random.below(8),
+        }
+        fs::write(&victim.path, bytes).unwrap();
+        if round % 2 == 0 {
+            world = world.restart();
+        }
+        let later = world.next().index - victim.span.end.id.index;
+        assert!(world.exact_states() as u64 >= later, "round {round}");
+    }
+}
+
+#[test]
+fn a_read_outlasts_expiry_but_not_forgetting_and_one_large_change_stays() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut world = PastWorld::new(folder.path());
+    let small = PastLimits { bytes_max: 64 << 10, ..LIMITS };
+    world.machine.limit_past(small);
+    let overwrite = "REPLACE INTO t VALUES(0, 0, randomblob(300000))";
+    [overwrite, overwrite, "INSERT INTO t(a) VALUES(1)"].into_iter().for_each(|it| world.run(it));
+    assert_eq!(world.exact_states(), 5);
+    let expiring = world.past().state(3).unwrap();
+    world.run(overwrite);
+    assert!(matches!(world.past().state(3), Err(PastError::TooOld { .. })));
+    assert!(bytes_of(&*expiring).unwrap() == world.states[&3]);
+    let forgotten = world.past().state(5).unwrap();
+    world.machine.limit_past(PastLimits { forgotten: 6, ..small });
+    assert!(bytes_of(&*forgotten).is_err());
+    assert_eq!(crate::os::folder_bytes(&folder.path().join("past")), 0);
+}
+
+/// Checksums would stop nearly all of these bytes before the decoders.
+#[test]
+fn no_bytes_make_a_decoder_panic() {
+    let (folder, mut random) = (tempfile::tempdir().unwrap(), Random::new(3));
+    let mut world = PastWorld::new(folder.path());
+    (0..8).for_each(|_| world.run_any(&mut random, &STATEMENTS[..5]));
+    let mut world = world.restart();
+    drop(world.pin());
+    let view = world.machine.past.log.view();
+    let (file, listed) = (view.segments[0].file().unwrap(), &view.segments[0].listed);
+    let (trailer, _) = segment::trailer(file, listed.bytes).unwrap();
+    let end = listed.bytes - format::TRAILER_BYTES as u64;
+    let entries = zstd::decode_all(&*segment::read(file, trailer.pages.end..end).unwrap()).unwrap();
+    for _ in 0..2000 {
+        let new = world.states[&10].chunks(4096).nth(place(random.below(3))).unwrap();
+        let mut mutate = |bytes: &[u8]| {
+            let mut bytes = bytes.to_vec();
+            let [a, b, c] = [(); 3].map(|()| place(random.below(bytes.len() as u64)));
+            bytes.copy_within(
+                a..a + place(random.below((c.max(a).max(b) - a.max(b)) as u64 + 1)),
+                b,
+            );
+            bytes[c] = random.next().to_le_bytes()[0];
+            bytes
+        };
+        let (old, mut packed, mut found) = (mutate(new), vec![0; 16], Vec::new());
+        packing::pack(&old, new, &mut packed);
+        packing::unpack(&packed[16..], new, &mut found).unwrap();
+        assert!(found == old);
+        assert_eq!(state::take_back(&mutate(&packed), new, &mut found), None);
+        for record in format::take_entries(&mutate(&entries), &trailer).unwrap_or_default() {
+            drop(segment::visit_pages(file, &record, &mut |_, _| ()));
+        }
+    }
+}
+
+#[test]
+fn the_index_finds_what_a_plain_list_has_also_beyond_its_memory() {
+    let (folder, mut random) = (tempfile::tempdir().unwrap(), Random::new(1));
+    let (mut index, mut plain) = (PageIndex::new(folder.path().join("index"), 8 << 10), Vec::new());
+    let mut below = |limit: u32| u32::try_from(random.below(limit.into())).unwrap();
+    for age in 0..1500 {
+        for page in [0, 1 + below(3), 4 + below(9)] {
+            index.add(page, PageRef { age, address: plain.len() as u64, length: 9 }).unwrap();
+            plain.push((page, age));
+        }
+        let (page, ages, mut found) = (below(14), below(age + 1)..below(age + 2), Vec::new());
+        let mut take = |at: PageRef| {
+            found.push(plain[place(at.address)]);
+            Ok(())
+        };
+        index.visit(page, ages.clone(), &mut take).unwrap();
+        assert!(plain.iter().filter(|it| it.0 == page && ages.contains(&it.1)).eq(&found));
+    }
+}
+
+#[test]
+fn a_time_names_one_state_or_is_refused() {
+    let locate = |minutes: &[i64], wanted: i64| {
+        let point = |(minute, entry)| PastPoint { entry, time: minute * 60_000 };
+        let points: Vec<_> = minutes.iter().copied().zip(0..).map(point).collect();
+        let mut search = TimeSearch::new(wanted * 60_000, 6_000_000, points[points.len() - 1]);
+        let taken = points.windows(2).rev().try_for_each(|it| search.take(it[0], it[1].time));
+        taken
+            .and_then(|()| search.finish(points[0]))
+            .map_or_else(|it| it.to_string(), |it| it.to_string())
+    };
+    for (minutes, wanted, expected) in [
+        (&[10, 20, 20, 30], 20, "entry 2"),
+        (&[10, 20, 20, 30], 31, "entry 3"),
+        (&[10, 20, 20, 30], 9, "begins after entry 0"),
+        (&[10, 40, 20, 50], 15, "entry 0"),
+        (&[10, 40, 20, 50], 30, "occurred twice"),
+        (&[40, 20, 25, 50], 30, "occurred twice"),
+        (&[10, 40, 20, 50], 45, "entry 2"),
+        (&[10, 9000, 20, 50], 30, "entry 2"),
+        (&[10, 9000, 20, 50], 15, "in the future"),
+    ] {
+        let found = locate(minutes, wanted);
+        assert!(found.contains(expected), "{wanted} in {minutes:?}: {found}");
+    }
+}

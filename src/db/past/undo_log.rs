@@ -1,0 +1,226 @@
+//! The list of segments. Only the writer appends to it, and any thread may shorten it.
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use super::error::{PastError, PastPoint};
+use super::format::{PastPosition, damaged};
+use super::retention::{self, PastLimits};
+use super::segment::{self, SegmentCut, UndoSegment};
+use crate::os;
+use crate::raft::Index;
+use crate::storage::durable;
+use crate::util::sorting;
+
+/// The default is off.
+#[derive(Debug, Default)]
+pub(crate) struct UndoLog {
+    pub(super) folder: PathBuf,
+    list: Mutex<SegmentList>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct SegmentList {
+    pub(super) limits: PastLimits,
+    /// The oldest first. Each begins where the one before it ends.
+    pub(super) segments: Vec<UndoSegment>,
+    /// Where the next block begins. `None` while nothing is recorded.
+    pub(super) end: Option<PastPosition>,
+    /// The times that this machine's clock has shown twice since the start.
+    pub(super) repeated: Vec<Range<i64>>,
+    /// The records up to this entry have been sent to the device.
+    written_out: Index,
+}
+
+/// What becomes of the reads of a segment that is removed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OpenReads {
+    Finish,
+    /// They fail, because an open file would keep its data and its disk space.
+    Fail,
+}
+
+pub(super) fn discard(path: &Path, reads: OpenReads) {
+    if reads == OpenReads::Fail {
+        drop(File::options().write(true).truncate(true).open(path));
+    }
+    if let Err(error) = durable::unlink(path) {
+        log::warn!("a file of the local past stays until the next start: {error}");
+    }
+}
+
+impl SegmentList {
+    pub(super) fn bytes(&self) -> u64 {
+        self.segments.iter().map(|it| it.bytes).sum()
+    }
+
+    pub(super) fn start(&self) -> Option<PastPosition> {
+        self.segments.first().map(|it| it.span.start).or(self.end)
+    }
+
+    pub(super) fn too_old(&self) -> PastError {
+        self.start().map_or(PastError::Off, |it| PastError::TooOld { oldest: it.point() })
+    }
+
+    pub(super) fn remove_oldest(&mut self, count: usize, reads: OpenReads) {
+        self.segments.drain(..count).for_each(|it| discard(&it.path, reads));
+    }
+
+    pub(super) fn remove_surplus(&mut self, reads: OpenReads) {
+        self.remove_oldest(self.limits.surplus(&self.segments), reads);
+    }
+
+    fn shrink_to(&mut self, bytes_max: u64) {
+        let count = retention::beyond(self.segments.iter().map(|it| it.bytes), bytes_max);
+        self.remove_oldest(count, OpenReads::Fail);
+    }
+
+    /// Keeps only the records that lead to `end` without a gap.
+    pub(super) fn end_at(&mut self, end: Option<PastPosition>) {
+        let mut wanted = end;
+        for mut segment in std::mem::take(&mut self.segments).into_iter().rev() {
+            if wanted.is_some_and(|wanted| shorten(&mut segment, wanted).is_ok()) {
+                wanted = Some(segment.span.start);
+                self.segments.insert(0, segment);
+            } else {
+                discard(&segment.path, OpenReads::Fail);
+            }
+        }
+        (self.end, self.written_out) = (end, 0);
+    }
+}
+
+/// Makes a segment and its file end at `end`. Fails if it does not lead there.
+fn shorten(segment: &mut UndoSegment, end: PastPosition) -> io::Result<()> {
+    let elsewhere = || damaged("it leads to another state");
+    if !segment.holds(end.id.index) {
+        return Err(elsewhere());
+    }
+    let file = segment::create(&segment.path)?;
+    if segment.span.end != end {
+        let SegmentCut { kept, tail, span } = segment.cut(&file, end.id.index)?;
+        if span.end != end {
+            return Err(elsewhere());
+        }
+        file.write_all_at(&tail, kept)?;
+        (segment.bytes, segment.span) = (kept + tail.len() as u64, span);
+    }
+    if file.metadata()?.len() > segment.bytes { file.set_len(segment.bytes) } else { Ok(()) }
+}
+
+impl UndoLog {
+    /// Finds the records in `folder` that lead to `end`, and removes all others.
+    pub(super) fn open(folder: PathBuf, end: Option<PastPosition>) -> Arc<Self> {
+        let mut list = SegmentList::default();
+        for path in fs::read_dir(&folder).into_iter().flatten().flatten().map(|it| it.path()) {
+            if path.is_file() && path.extension().is_some_and(|it| it == segment::EXTENSION) {
+                match UndoSegment::find(&path) {
+                    Ok(segment) => list.segments.push(segment),
+                    Err(_) => discard(&path, OpenReads::Finish),
+                }
+            }
+        }
+        sorting::by_key(&mut list.segments, |it| it.span.end.id.index);
+        let found = list.start();
+        list.end_at(end);
+        if let (Some(found), Some(start)) = (found, list.start())
+            && found.id.index < start.id.index
+        {
+            let (folder, start) = (folder.display(), start.point());
+            log::warn!("the files in {folder} have a gap: the local past begins after {start}");
+        }
+        Arc::new(Self { folder, list: Mutex::new(list) })
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, SegmentList> {
+        os::lock(&self.list)
+    }
+
+    /// The oldest state. `None` while nothing is recorded.
+    pub(crate) fn oldest(&self) -> Option<PastPoint> {
+        self.lock().start().map(|it| it.point())
+    }
+
+    /// Whether it is known that no entry up to this one has changed the database.
+    pub(crate) fn is_unwritten_at(&self, entry: Index) -> bool {
+        self.lock().start().is_some_and(|start| start.is_unwritten && entry <= start.id.index)
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.lock().bytes()
+    }
+
+    pub(crate) fn limits(&self) -> PastLimits {
+        self.lock().limits
+    }
+
+    /// Also creates the folder, which an operator may remove at any time.
+    pub(super) fn create(&self, path: &Path) -> io::Result<File> {
+        segment::create(path).or_else(|_| {
+            DirBuilder::new().recursive(true).mode(0o700).create(&self.folder)?;
+            segment::create(path)
+        })
+    }
+
+    pub(super) fn free_bytes(&self) -> u64 {
+        os::free_bytes(self.folder.parent().unwrap_or(&self.folder)).unwrap_or(u64::MAX)
+    }
+
+    /// Removes what the disk has no room for, beside `unlisted` bytes that are being written and
+    /// `pending` bytes that others will write. Returns whether the unlisted ones fit.
+    pub(super) fn fit_disk(&self, unlisted: u64, pending: u64) -> bool {
+        let mut list = self.lock();
+        let bytes = list.bytes() + unlisted;
+        let room = list.limits.room(bytes, self.free_bytes().saturating_sub(pending));
+        list.shrink_to(room.saturating_sub(unlisted));
+        unlisted <= room
+    }
+
+    /// Sends new records to the device without a sync of their own. The sync of the mark that
+    /// follows then usually makes them survive a power cut.
+    pub(in crate::db) fn write_out(&self) {
+        let mut list = self.lock();
+        let (segments, done) = (list.segments.clone(), list.written_out);
+        list.written_out = list.end.map_or(0, |end| end.id.index);
+        drop(list);
+        for segment in segments.iter().filter(|it| it.span.end.id.index > done) {
+            // A reader finds what an error here has lost.
+            drop(File::open(&segment.path).and_then(|it| os::write_out(&it, 0..segment.bytes)));
+        }
+    }
+
+    /// Explains a failed read of a segment. After damage, the past begins at `intact`.
+    pub(super) fn failure(&self, path: &Path, intact: PastPosition, why: &io::Error) -> PastError {
+        use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
+        let mut list = self.lock();
+        let is_listed = |it: &UndoSegment| *it.path == *path && it.holds(intact.id.index);
+        let Some(at) = list.segments.iter().position(is_listed) else { return list.too_old() };
+        if !matches!(why.kind(), InvalidData | NotFound | UnexpectedEof)
+            && !durable::is_bad_block(why)
+        {
+            return PastError::unavailable(durable::at(path, why));
+        }
+        list.segments[at].span.start = intact;
+        // If this fails, a read after the next start finds the damage again.
+        drop(list.segments[at].save_start());
+        let count = at + usize::from(list.segments[at].span.end == intact);
+        list.remove_oldest(count, OpenReads::Finish);
+        let (path, start) = (path.display(), intact.point());
+        let error = PastError::Damaged(format!("{path}: {why}; it now begins after {start}"));
+        log::warn!("{error}");
+        error
+    }
+}
+
+impl os::SpareFiles for UndoLog {
+    fn give_up(&self, bytes: u64) {
+        let mut list = self.lock();
+        if let Some(left) = list.bytes().checked_sub(bytes) {
+            list.shrink_to(left);
+        }
+    }
+}

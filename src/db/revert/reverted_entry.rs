@@ -1,0 +1,110 @@
+//! The entry that is reverted, with all that is known of the writes since.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use super::hidden::{HiddenWrites, MatchedRows, Origins, TableChanges};
+use super::later_rows::{LaterRows, ReusedKeys, is_primary_key};
+use super::later_writes::{KeyReuse, LaterWrites};
+use super::staging::same;
+use super::taken_ids::NewId;
+use super::target::RevertTarget;
+use crate::db::schema::{FileSchema, Formula, SchemaObject};
+
+/// The entry that is reverted.
+pub(super) struct RevertedEntry {
+    pub(super) number: u64,
+    /// Lower than `number` if a range is reverted, which ends with that entry.
+    pub(super) first: u64,
+    /// `None` for all its requests.
+    pub(super) request: Option<usize>,
+    pub(super) later: LaterWrites,
+    pub(super) rows: LaterRows,
+    /// The reused keys of the entry's own rows, for the tables where the local past was asked.
+    pub(super) reused: BTreeMap<String, ReusedKeys>,
+    pub(super) matched: MatchedRows,
+    pub(super) table_changes: Vec<TableChanges>,
+    pub(super) hidden: HiddenWrites,
+    pub(super) assumed: RefCell<Vec<Assumption>>,
+    pub(super) new_ids: RefCell<Vec<NewId>>,
+}
+
+/// What the script takes from the statements so far, and cannot check itself. Columns are quoted.
+pub(super) enum Assumption {
+    Sum { table: String, column: String, key: Vec<String> },
+    Origins { table: String, column: String, key: Vec<String>, origins: Origins },
+    Keys { table: SchemaObject, key: Vec<String>, reuse: KeyReuse },
+    Reused { table: String, keys: ReusedKeys },
+    SameRows { table: String },
+    Traced { table: String },
+}
+
+impl RevertedEntry {
+    pub(super) fn target(&self) -> RevertTarget {
+        RevertTarget { first: self.first, last: self.number, request: self.request }
+    }
+
+    pub(super) fn confirms(&self, assumed: &Assumption, seen: &FileSchema) -> bool {
+        match assumed {
+            Assumption::Sum { table, column, key } => {
+                let (formulas, is_whole) = self.later.formulas(table, column, key);
+                is_whole && formulas.iter().all(|formula| *formula == Formula::Sum)
+            }
+            Assumption::Origins { table, column, key, origins } => {
+                self.origins(table, column, key) == *origins
+            }
+            Assumption::Keys { table, key, reuse } => {
+                self.later.reuse(table, key, &[seen]) <= *reuse
+                    || is_primary_key(seen, &table.name, key)
+                        && self.rows.has_same_rows(seen, &table.name)
+            }
+            Assumption::Reused { table, keys } => self.reused.get(table) == Some(keys),
+            Assumption::SameRows { table } => self.rows.has_same_rows(seen, table),
+            Assumption::Traced { table } => self.hidden.traced.contains(table),
+        }
+    }
+
+    /// Judges by the statements alone, not by triggers. `column` and those of `key` are quoted.
+    pub(super) fn origins(&self, table: &str, column: &str, key: &[String]) -> Origins {
+        let (formulas, is_whole) = self.later.formulas(table, column, key);
+        let name = (table.to_ascii_lowercase(), column.to_ascii_lowercase());
+        let replayed = self.hidden.replayed.get(&name);
+        let may_depend = formulas.contains(&Formula::Sum)
+            || formulas.contains(&Formula::OldValue)
+            || replayed.is_some_and(|it| it.depends_on_entry);
+        let changes = self.table_changes.iter().find(|it| it.table == name.0);
+        if !may_depend || changes.is_some_and(|it| !it.changed.contains(&name.1)) {
+            return Origins::Set;
+        }
+        match replayed.and_then(|it| it.rows.clone()) {
+            Some(rows) if is_whole => Origins::ByRow(rows),
+            Some(_) | None => Origins::Unknown,
+        }
+    }
+
+    /// Asks the local past about each table whose written rows the statements leave in doubt.
+    /// `seen` must have the state before the entry attached.
+    pub(super) fn find_reused_keys(&mut self, seen: &FileSchema) {
+        self.reused.clear();
+        for changes in &self.table_changes {
+            let TableChanges { table, shape, changed, can_replay, .. } = changes;
+            let key: Vec<_> = shape.key.iter().map(|part| part.column.clone()).collect();
+            let is_clear = |it: &SchemaObject| self.later.reuse(it, &key, &[seen]).spares(it);
+            let has_rows = !changed.is_empty() || changes.has_new_rows();
+            if !has_rows || !can_replay || seen.find("table", table).is_none_or(is_clear) {
+                continue;
+            }
+            let values = shape.values("s");
+            let is_own = format!(
+                "NOT EXISTS(SELECT 1 FROM other.{} l WHERE {} AND {})",
+                shape.name,
+                shape.has_key(&values),
+                same(&values, &shape.values("l"))
+            );
+            if let Some(keys) = self.rows.reused_keys(seen, table, &is_own) {
+                self.later.spared.extend(keys.is_empty().then(|| table.clone()));
+                self.reused.insert(table.clone(), keys);
+            }
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Shows the pages of a state to SQLite under a path, so that nothing is copied.
+//!
+//! The path is a URI that names a VFS. SQLite opens it like a file, but the file system lacks it.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `overlay` | the pages of a state, and what was written over them |
+//! | `registry` | the virtual databases that exist, and the pages in which they differ |
+//! | `vfs` | opens them for SQLite |
+
+mod overlay;
+mod registry;
+#[cfg(test)]
+pub(in crate::db) mod tests;
+mod vfs;
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use self::registry::{PREFIX, VirtualState};
+use crate::db::state_pages::StatePages;
+use crate::db::write::draft::PagedFiles;
+use crate::os;
+
+/// A database without a file. Connections that are open when it is dropped keep working.
+pub(crate) struct VirtualDatabase {
+    state: Arc<VirtualState>,
+    path: PathBuf,
+}
+
+/// A copy of a database that may be written.
+pub(crate) enum ScratchCopy {
+    /// The caller removes it.
+    File(PathBuf),
+    Virtual(VirtualDatabase),
+}
+
+/// Two states that differ at most in the `changed` pages, and in those that only one has.
+pub(in crate::db) struct RelatedStates {
+    pub(in crate::db) states: [Arc<dyn StatePages>; 2],
+    pub(in crate::db) changed: BTreeSet<u32>,
+}
+
+impl VirtualDatabase {
+    pub(crate) fn read_only(pages: Arc<dyn StatePages>) -> Self {
+        Self::of(VirtualState::register(pages, None, None))
+    }
+
+    /// Writes stay in memory, or in an unnamed file in `folder`. There are no locks, so no other
+    /// connection may be in use while one writes.
+    pub(crate) fn writable(pages: Arc<dyn StatePages>, folder: &Path) -> Self {
+        Self::of(VirtualState::register(pages, Some(folder), None))
+    }
+
+    fn of(state: Arc<VirtualState>) -> Self {
+        let path = format!("file:{PREFIX}{}?vfs={}", state.number, vfs::name()).into();
+        Self { state, path }
+    }
+
+    /// Only SQLite can open it.
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Why a page could not be read. Results are then void, because SQLite's error may have been
+    /// taken for a missing table or column.
+    pub(crate) fn failure(&self) -> Option<io::Error> {
+        os::lock(&self.state.overlay).failure()
+    }
+}
+
+impl Drop for VirtualDatabase {
+    fn drop(&mut self) {
+        self.state.unregister();
+    }
+}
+
+impl ScratchCopy {
+    /// Copies a real database into `file`. A virtual one gets an overlay, and must not change
+    /// while that exists.
+    pub(in crate::db) fn of(from: &Path, file: &Path) -> io::Result<Self> {
+        let Some(origin) = find(from) else {
+            io::copy(&mut File::open(from)?, &mut File::create(file)?)?;
+            return Ok(Self::File(file.to_owned()));
+        };
+        let pages = Arc::clone(&origin);
+        let state = VirtualState::register(pages, file.parent(), Some(origin));
+        Ok(Self::Virtual(VirtualDatabase::of(state)))
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        match self {
+            Self::File(path) => path,
+            Self::Virtual(database) => database.path(),
+        }
+    }
+}
+
+/// Records that the states of two virtual databases differ at most in these pages. Comparisons of
+/// the two, and of their scratch copies, then read only the rows there. Real files are left alone.
+pub(crate) fn relate(paths: [&Path; 2], changed: impl IntoIterator<Item = u32>) {
+    if let [Some(one), Some(other)] = paths.map(find) {
+        one.relate(&other, changed.into_iter().collect());
+    }
+}
+
+/// `None` unless it is known in which pages the two databases differ.
+pub(in crate::db) fn related(paths: [&Path; 2]) -> Option<RelatedStates> {
+    let (one, other) = (find(paths[0])?, find(paths[1])?);
+    Some(RelatedStates { changed: one.changed_pages(&other)?, states: [one, other] })
+}
+
+/// `None` for a real file.
+pub(in crate::db) fn pages_at(path: &Path) -> Option<Arc<dyn StatePages>> {
+    Some(find(path)?)
+}
+
+/// What a write connection needs, which has a VFS of its own. `None` for a real file.
+pub(in crate::db) fn files_at(path: &Path) -> Option<PagedFiles> {
+    find(path).map(|state| state.files())
+}
+
+fn find(path: &Path) -> Option<Arc<VirtualState>> {
+    VirtualState::named(path.to_str()?.strip_prefix("file:")?)
+}

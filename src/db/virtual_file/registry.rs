@@ -1,0 +1,99 @@
+//! The virtual databases of this process, and the pages in which they differ.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use super::overlay::StateOverlay;
+use crate::db::state_pages::StatePages;
+use crate::db::write::draft::{PagedFile as _, PagedFiles};
+use crate::os;
+
+/// Begins the name of each virtual database. Its number follows.
+pub(super) const PREFIX: &str = "/quorlite-virtual/";
+
+static STATES: Mutex<Vec<Arc<VirtualState>>> = Mutex::new(Vec::new());
+
+pub(super) struct VirtualState {
+    pub(super) number: u64,
+    pub(super) overlay: Arc<Mutex<StateOverlay>>,
+    folder: PathBuf,
+    /// The database of which this is a scratch copy.
+    origin: Option<Arc<Self>>,
+    /// The numbers of other states, each with the pages that may differ.
+    relations: Mutex<Vec<(u64, Vec<u32>)>>,
+}
+
+impl VirtualState {
+    /// It can be written if it has a `folder`.
+    pub(super) fn register(
+        pages: Arc<dyn StatePages>,
+        folder: Option<&Path>,
+        origin: Option<Arc<Self>>,
+    ) -> Arc<Self> {
+        static NEXT: AtomicU64 = AtomicU64::new(1);
+        let state = Arc::new(Self {
+            number: NEXT.fetch_add(1, Ordering::Relaxed),
+            overlay: Arc::new(Mutex::new(StateOverlay::new(pages, folder))),
+            folder: folder.map(Path::to_owned).unwrap_or_default(),
+            origin,
+            relations: Mutex::default(),
+        });
+        os::lock(&STATES).push(Arc::clone(&state));
+        state
+    }
+
+    pub(super) fn unregister(&self) {
+        os::lock(&STATES).retain(|state| state.number != self.number);
+    }
+
+    /// Finds a database by its name, or by that of its journal.
+    pub(super) fn named(name: &str) -> Option<Arc<Self>> {
+        let number: u64 = name.strip_prefix(PREFIX)?.split(['?', '-']).next()?.parse().ok()?;
+        os::lock(&STATES).iter().find(|state| state.number == number).cloned()
+    }
+
+    pub(super) fn files(&self) -> PagedFiles {
+        PagedFiles::new(&self.overlay, &self.folder)
+    }
+
+    pub(super) fn relate(&self, other: &Self, changed: Vec<u32>) {
+        os::lock(&self.relations).push((other.number, changed));
+    }
+
+    pub(super) fn changed_pages(&self, other: &Self) -> Option<BTreeSet<u32>> {
+        let mut changed = BTreeSet::new();
+        let (one, other) = (self.first_origin(&mut changed), other.first_origin(&mut changed));
+        if one.number != other.number {
+            changed.extend(one.relation_to(other).or_else(|| other.relation_to(one))?);
+        }
+        Some(changed)
+    }
+
+    fn relation_to(&self, other: &Self) -> Option<Vec<u32>> {
+        let relations = os::lock(&self.relations);
+        relations.iter().find(|(number, _)| *number == other.number).map(|(_, it)| it.clone())
+    }
+
+    /// Also collects the pages that were written on the way from there.
+    fn first_origin(&self, written: &mut BTreeSet<u32>) -> &Self {
+        written.extend(os::lock(&self.overlay).written());
+        self.origin.as_ref().map_or(self, |origin| origin.first_origin(written))
+    }
+}
+
+impl StatePages for VirtualState {
+    fn page_bytes(&self) -> u32 {
+        os::lock(&self.overlay).page_bytes()
+    }
+
+    fn pages(&self) -> u32 {
+        os::lock(&self.overlay).pages()
+    }
+
+    fn read(&self, number: u32, into: &mut [u8]) -> io::Result<()> {
+        os::lock(&self.overlay).read_page(number, into)
+    }
+}

@@ -1,0 +1,127 @@
+//! A virtual database works like its file. Other tests make their states here too.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+use std::{fs, io};
+
+use rusqlite::Connection;
+
+use super::{ScratchCopy, VirtualDatabase, pages_at, relate};
+use crate::db::check::{inventory, load, rehearse};
+use crate::db::diff::Comparison;
+use crate::db::export::pages::{Journal, Pages};
+use crate::db::export::{copy, snapshot};
+use crate::db::run::fault::{Fault, FaultKind, PageCorruption};
+use crate::db::state_pages::StatePages;
+use crate::raft::EntryId;
+
+/// The pages that a file had.
+pub(in crate::db) struct MemoryState {
+    pages: Vec<Vec<u8>>,
+    pub(in crate::db) reads: AtomicU32,
+    /// The page that cannot be read, or 0.
+    lost: AtomicU32,
+}
+
+impl MemoryState {
+    pub(in crate::db) fn of(path: &Path) -> Arc<Self> {
+        let page_bytes = inventory::form(path).unwrap().page_bytes as usize;
+        let pages = fs::read(path).unwrap().chunks(page_bytes).map(Vec::from).collect();
+        Arc::new(Self { pages, reads: 0.into(), lost: 0.into() })
+    }
+
+    pub(in crate::db) fn shared(self: &Arc<Self>) -> Arc<dyn StatePages> {
+        Arc::<Self>::clone(self)
+    }
+
+    pub(in crate::db) fn changed(&self, other: &Self) -> impl Iterator<Item = u32> {
+        let pairs = self.pages.iter().zip(&other.pages).zip(1..);
+        pairs.filter_map(|((one, other), number)| (one != other).then_some(number))
+    }
+
+    pub(in crate::db) fn related(states: [&Arc<Self>; 2]) -> [VirtualDatabase; 2] {
+        let both = states.map(|state| VirtualDatabase::read_only(state.shared()));
+        relate(both.each_ref().map(VirtualDatabase::path), states[0].changed(states[1]));
+        both
+    }
+}
+
+impl StatePages for MemoryState {
+    fn page_bytes(&self) -> u32 {
+        self.pages[0].len().try_into().unwrap()
+    }
+
+    fn pages(&self) -> u32 {
+        self.pages.len().try_into().unwrap()
+    }
+
+    fn read(&self, number: u32, into: &mut [u8]) -> io::Result<()> {
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        if number == self.lost.load(Ordering::Relaxed) {
+            return Err(PageCorruption::Unknown("the segment".into()).into());
+        }
+        into.copy_from_slice(&self.pages[number as usize - 1]);
+        Ok(())
+    }
+}
+
+fn sample(file: &Path) -> Arc<MemoryState> {
+    let sql = "PRAGMA synchronous=OFF; PRAGMA auto_vacuum=FULL; PRAGMA journal_mode=WAL;
+        CREATE TABLE t(a); INSERT INTO t VALUES(1), (randomblob(50000))";
+    Connection::open(file).unwrap().execute_batch(sql).unwrap();
+    MemoryState::of(file)
+}
+
+fn exported(path: &Path) -> io::Result<Vec<u8>> {
+    let limits = snapshot::Limits { wal_bytes_max: 0, age_max: Duration::MAX, free_bytes_min: 0 };
+    let pins = snapshot::Pins::new(limits);
+    let snapshot = snapshot::connect(path).unwrap().pin(EntryId::default(), &pins).unwrap();
+    let mut bytes = Vec::new();
+    io::copy(&mut Pages::new(snapshot, Journal::Wal)?, &mut bytes)?;
+    Ok(bytes)
+}
+
+#[test]
+fn it_is_read_like_its_file_and_only_a_copy_is_written() {
+    let folder = tempfile::tempdir().unwrap();
+    let [file, other] = ["file", "other"].map(|name| folder.path().join(name));
+    let database = VirtualDatabase::read_only(sample(&file));
+    let path = database.path();
+    assert_eq!(inventory::form(path).unwrap(), inventory::form(&file).unwrap());
+    assert_eq!(inventory::elements(path).unwrap(), inventory::elements(&file).unwrap());
+    assert!(Connection::open(path).unwrap().execute_batch("DELETE FROM t").is_err());
+
+    let scratch = ScratchCopy::of(path, &other).unwrap();
+    for sql in ["DELETE FROM t WHERE a <> 1", "INSERT INTO t VALUES(2), (zeroblob(6000000))"] {
+        rehearse::rehearse_on_copy(&mut sql.as_bytes(), scratch.path()).unwrap();
+    }
+    let counts = Comparison::exact([path, scratch.path()], &[]).unwrap().counts("t");
+    assert_eq!([counts.added.rows, counts.changed.rows, counts.removed.rows], [1, 1, 0]);
+    copy::vacuum_into(scratch.path(), &other, || true).unwrap();
+    assert!(Comparison::exact([&other, scratch.path()], &[]).unwrap().is_empty());
+    assert_eq!(exported(path).unwrap(), fs::read(&file).unwrap());
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2);
+
+    let (open, path) = (load::open_untrusted(path).unwrap(), path.to_owned());
+    drop((database, scratch));
+    assert_eq!(open.query_row("SELECT count(*) FROM t", [], |row| row.get(0)), Ok(2));
+    assert!(pages_at(&path).is_none() && Connection::open(&path).is_err());
+}
+
+#[test]
+fn a_page_that_cannot_be_read_gives_its_reason_and_is_no_damage() {
+    let folder = tempfile::tempdir().unwrap();
+    let state = sample(&folder.path().join("file"));
+    state.lost.store(state.pages(), Ordering::Relaxed);
+    let database = VirtualDatabase::read_only(state);
+    let connection = load::open_untrusted(database.path()).unwrap();
+    assert!(database.failure().is_none());
+    let error = connection.execute_batch("SELECT max(hex(a)) FROM t").unwrap_err();
+    let others = [database.failure().unwrap(), exported(database.path()).unwrap_err()];
+    for fault in others.iter().map(Fault::unreadable).chain([Fault::of(&error)]) {
+        assert_eq!(fault.kind, FaultKind::InputOutput);
+        assert!(fault.message.contains("the segment"), "{fault}");
+    }
+}

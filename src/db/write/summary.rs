@@ -1,0 +1,119 @@
+//! Sums up the statements of a request that is too long for its log entry.
+//!
+//! A revert must know each later write, also one that has changed no page. The summary has every
+//! different statement once, without its values.
+
+use serde_json::json;
+
+use crate::command::SUMMARY_MARK;
+use crate::db::sql::lexer::{self, Kind};
+
+/// A long request repeats a few statements. One with more text than this gets no summary.
+const BYTES_MAX: usize = 8 << 10;
+
+/// The writer reads this many tokens in a few milliseconds. A request with more gets no summary.
+const TOKENS_MAX: usize = 100_000;
+
+/// The texts of a request from one position on.
+#[derive(Default)]
+pub(crate) struct RequestSummary {
+    first: usize,
+    count: usize,
+    /// Each statement, with the position of the last text that has it.
+    statements: Vec<(usize, String)>,
+    /// The last plain INSERT up to its VALUES, and its place in `statements`.
+    last_insert: Option<(String, usize)>,
+    bytes: usize,
+    tokens: usize,
+    is_incomplete: bool,
+}
+
+impl RequestSummary {
+    pub(crate) fn from_position(first: usize) -> Self {
+        Self { first, ..Self::default() }
+    }
+
+    /// Takes note of the next text.
+    pub(crate) fn note(&mut self, sql: &str) {
+        self.is_incomplete = self.is_incomplete || self.read(sql).is_none();
+        self.count += 1;
+    }
+
+    /// What follows the JSON of the request in the entry.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        if self.is_incomplete {
+            return Vec::new();
+        }
+        [&[SUMMARY_MARK], json!([self.first, self.statements]).to_string().as_bytes()].concat()
+    }
+
+    fn read(&mut self, sql: &str) -> Option<()> {
+        let is_plain = is_plain_insert(sql);
+        if let Some((head, place)) = &self.last_insert
+            && is_plain
+            && sql.starts_with(head)
+        {
+            self.statements[*place].0 = self.first + self.count;
+            return Some(());
+        }
+        let (mut shown, mut takes_values) = (String::new(), false);
+        let mut tokens = lexer::non_blank(sql).peekable();
+        while let Some(token) = tokens.next() {
+            self.tokens += 1;
+            // SQLite takes a string for a name where no value can stand.
+            let may_be_name = token.kind == Kind::Text
+                && (!takes_values || tokens.peek().is_some_and(|next| next.is_sign("=")));
+            if may_be_name || self.tokens > TOKENS_MAX || shown.len() > BYTES_MAX {
+                return None;
+            }
+            if token.is_sign(";") {
+                self.add(std::mem::take(&mut shown))?;
+                takes_values = false;
+            } else if is_plain && token.is_word("VALUES") {
+                let end = token.text.as_ptr().addr() - sql.as_ptr().addr() + token.text.len();
+                self.last_insert = Some((sql[..end].to_owned(), self.add(shown + "VALUES (?)")?));
+                return Some(());
+            } else {
+                takes_values |= token.is_sign("=")
+                    || ["VALUES", "SELECT", "WHERE"].iter().any(|word| token.is_word(word));
+                let is_value = matches!(token.kind, Kind::Text | Kind::Value);
+                push_once(&mut shown, if is_value { "?" } else { token.text });
+            }
+        }
+        self.add(shown).map(drop)
+    }
+
+    /// Returns the place of the statement.
+    fn add(&mut self, statement: String) -> Option<usize> {
+        let known = self.statements.iter().position(|(_, own)| *own == statement);
+        let place = known.unwrap_or(self.statements.len());
+        if known.is_none() {
+            self.bytes += statement.len();
+            self.statements.push((0, statement));
+        }
+        self.statements[place].0 = self.first + self.count;
+        (self.bytes <= BYTES_MAX).then_some(place)
+    }
+}
+
+/// Appends a token, and shortens a list of values or of rows to its first.
+fn push_once(shown: &mut String, token: &str) {
+    shown.extend([token, " "]);
+    for (twice, second) in [("? , ? ", ", ? "), ("( ? ) , ( ? ) ", ", ( ? ) ")] {
+        if shown.ends_with(twice) {
+            shown.truncate(shown.len() - second.len());
+        }
+    }
+}
+
+/// Whether the text is one INSERT without a query or an upsert. A bulk load then needs no lexer.
+fn is_plain_insert(sql: &str) -> bool {
+    let text = sql.trim().trim_end_matches(';').as_bytes();
+    let has = |at: usize, word: &[u8]| {
+        text.get(at..at + word.len()).is_some_and(|part| part.eq_ignore_ascii_case(word))
+    };
+    let is_more = |at: usize| {
+        text[at] == b';' || has(at.saturating_sub(4), b"select") || has(at, b"conflict")
+    };
+    has(0, b"insert") && !memchr::memchr3_iter(b';', b'c', b'C', text).any(is_more)
+}

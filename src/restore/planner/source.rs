@@ -1,0 +1,84 @@
+//! Decides where a node takes a moment from: its local past, another member's, or the archive.
+
+use crate::db::past::{PastError, PastPoint};
+use crate::restore::moment::{Moment, Point};
+
+/// What a node knows after a look into its own past.
+#[derive(Clone, Copy)]
+pub(crate) struct SourceFacts<'a> {
+    pub(crate) moment: Moment,
+    /// The node's newest state if its past has the moment, or else why it does not.
+    pub(crate) local: Result<Point, &'a PastError>,
+    /// Whether the node leads, and has applied all that was committed before the request.
+    pub(crate) is_current: bool,
+    /// Whether it has asked the other members for older records.
+    pub(crate) has_asked: bool,
+    /// Whether there is an archive, and the request may use it.
+    pub(crate) has_archive: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SourceChoice {
+    /// What the local past says is final: the state, or its refusal.
+    Local,
+    Leader,
+    /// Copy older records from a member, and choose again.
+    Members,
+    Archive,
+}
+
+pub(crate) fn choose_source(facts: &SourceFacts<'_>) -> SourceChoice {
+    use PastError::{Damaged, NotYet, TooOld, UnclearTime};
+    match (facts.local, facts.moment) {
+        (Ok(_), Moment::Before(_)) => SourceChoice::Local,
+        // Only a later entry shows that a node lacks no write from before that time.
+        (Ok(newest), Moment::At(time)) if time < newest.time => SourceChoice::Local,
+        _ if !facts.is_current => SourceChoice::Leader,
+        // Whoever restores the latest state wants the archive's, and not the live database.
+        (_, Moment::Latest) if facts.has_archive => SourceChoice::Archive,
+        (Ok(_) | Err(NotYet { .. } | UnclearTime(_)), _) => SourceChoice::Local,
+        (Err(TooOld { .. } | Damaged(_)), _) if !facts.has_asked => SourceChoice::Members,
+        (Err(_), _) if facts.has_archive => SourceChoice::Archive,
+        (Err(_), _) => SourceChoice::Local,
+    }
+}
+
+impl From<PastPoint> for Point {
+    fn from(PastPoint { entry, time }: PastPoint) -> Self {
+        Self { entry, time }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::SourceChoice::{Archive, Leader, Local, Members};
+    use super::*;
+
+    const FOLLOWER: SourceFacts<'_> = SourceFacts {
+        moment: Moment::Before(3),
+        local: Ok(Point { entry: 9, time: 900 }),
+        is_current: false,
+        has_asked: false,
+        has_archive: true,
+    };
+
+    #[test]
+    fn a_follower_answers_only_what_no_missing_entry_can_change() {
+        let moments = [Moment::Before(10), Moment::At(899), Moment::At(900), Moment::Latest];
+        let choices = |is_current| {
+            moments.map(|moment| choose_source(&SourceFacts { moment, is_current, ..FOLLOWER }))
+        };
+        assert_eq!(choices(false), [Local, Local, Leader, Leader]);
+        assert_eq!(choices(true), [Local, Local, Local, Archive]);
+    }
+
+    #[test]
+    fn an_old_moment_goes_to_the_leader_the_members_and_the_archive() {
+        let error = PastError::TooOld { oldest: PastPoint { entry: 5, time: 500 } };
+        let follower = SourceFacts { local: Err(&error), ..FOLLOWER };
+        let leader = SourceFacts { is_current: true, ..follower };
+        let asked = SourceFacts { has_asked: true, ..leader };
+        let steps = [follower, leader, asked, SourceFacts { has_archive: false, ..asked }];
+        assert_eq!(steps.each_ref().map(choose_source), [Leader, Members, Archive, Local]);
+    }
+}

@@ -1,0 +1,26 @@
+//! A revert takes back the changes of some entries and keeps the later ones.
+//!
+//! The client and the API share its steps and its report. They differ only in their
+//! [`RevertHost`].
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `steps` | plans, rehearses and applies |
+//! | `source` | states and statements, from the local past or from an archive |
+//! | `requests` | the requests of an entry or a range, and whether they belong together |
+//! | `last_write` | finds the caller's last write in the history; pure |
+//! | `report` | what the user is shown |
+//! | `refusal` | why a revert ends early |
+
+mod last_write;
+mod refusal;
+mod report;
+mod requests;
+mod source;
+mod steps;
+
+pub(crate) use last_write::LastWrite;
+pub(crate) use refusal::{RefusalKind, RevertFailure, RevertRefusal};
+pub(crate) use report::RevertReport;
+pub(crate) use source::{HistoryPage, HostResult, RevertHost, RevertSource};
+pub(crate) use steps::PlannedRevert;

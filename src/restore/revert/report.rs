@@ -1,0 +1,66 @@
+//! What a revert has found and done so far. A node sends it as JSON, and the client prints it.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::refusal::{RefusalKind, RevertRefusal};
+use crate::db::revert::{RevertError, RevertTarget, TAKEN_BACK};
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct RevertReport {
+    /// `None` until the last write is found.
+    pub(crate) target: Option<RevertTarget>,
+    /// How the last write was chosen.
+    pub(crate) choice: String,
+    /// Why the caller may mean another write than that.
+    pub(crate) doubt: Option<String>,
+    /// The requests and the changes, for a reader.
+    pub(crate) preview: String,
+    /// The fields of `quorlite revert --json` that are known so far.
+    pub(crate) fields: Value,
+    /// A checksum of the preview. A revert that is given it does just that, or nothing.
+    pub(crate) shown: String,
+    pub(crate) is_reverted: bool,
+    pub(crate) refusal: Option<(RefusalKind, String)>,
+}
+
+impl RevertReport {
+    pub(crate) fn refuse(&mut self, refusal: &RevertRefusal) {
+        let mut why = refusal.to_string();
+        match refusal {
+            RevertRefusal::Script(RevertError::Conflicts { count, first, .. }) => {
+                let listed =
+                    first.iter().map(|it| json!({ "name": it.name, "row": it.row, "why": it.why }));
+                self.fields["conflicts"] = listed.collect();
+                self.fields["conflict_count"] = json!(count);
+                // The other conflicts follow from this one.
+                if let Some(done) = first.iter().find(|it| it.why.ends_with(TAKEN_BACK)) {
+                    self.preview.clear();
+                    why = format!("{}; quorlite history --grep revert lists the reverts", done.why);
+                }
+            }
+            RevertRefusal::Script(RevertError::Hidden(statements)) => {
+                self.fields["doubtful_statements"] = json!(statements);
+            }
+            _ => {}
+        }
+        self.refusal = Some((refusal.kind(), why));
+    }
+
+    /// Puts the doubt before a `refusal`, whose advice may be for the wrong write.
+    pub(crate) fn after_doubt(&self, refusal: &str) -> String {
+        match &self.doubt {
+            Some(doubt) => {
+                format!("{doubt}\nFor one of these, give its entry in place of last.\n{refusal}")
+            }
+            None => refusal.to_owned(),
+        }
+    }
+
+    /// The sentence for a refusal that has come before any change.
+    pub(crate) fn nothing_changed(&self, why: &str) -> String {
+        let what = self.target.map_or_else(|| "the last write".to_owned(), |it| it.to_string());
+        format!("nothing was changed; cannot revert {what}: {why}")
+    }
+}

@@ -1,0 +1,251 @@
+//! Later writes are judged by the rows that they have changed. Plain SQLite says what is right.
+
+use std::process::{Command, Stdio};
+
+use rusqlite::Connection;
+use serde_json::json;
+
+use super::applied;
+use crate::support::hrana::Stream;
+use crate::support::programs::client_program;
+use crate::support::server::{Options, Server};
+
+const START: &str = "DROP TABLE IF EXISTS t; DROP TABLE IF EXISTS p;
+    CREATE TABLE p(id INTEGER PRIMARY KEY, name);
+    CREATE TABLE t(id INTEGER PRIMARY KEY, p INTEGER REFERENCES p ON UPDATE CASCADE, n);
+    INSERT INTO p VALUES(1, 'a'), (2, 'b');
+    INSERT INTO t VALUES(1, 1, 10), (2, 2, 20), (3, 2, 30)";
+
+const ROWS: &str = "SELECT group_concat(json_array(id, p, n) ORDER BY id) FROM t";
+const ZERO: &str = "UPDATE t SET n = 0";
+const ADD: &str = "UPDATE main.t SET n = (main.t.n + 1) WHERE main.t.id = 3";
+const DELETE: &str = "DELETE FROM t WHERE id = 2";
+const INSERT: &str = "INSERT INTO t VALUES(4, 1, 40), (5, 1, 50)";
+const EDIT: &str = "UPDATE t SET n = 7 WHERE id = 5";
+const BY_NAME: &str = "UPDATE t SET n = 0 WHERE id IN
+    (SELECT u.id FROM t u JOIN p ON p.id = u.p WHERE name = 'a')";
+
+/// Returns the entry of the mistake.
+fn play(server: &Server, start: &str, mistake: &str, later: &[&str]) -> String {
+    server.execute(&[start]);
+    server.execute(&[mistake]);
+    let entry = applied(server).to_string();
+    for sql in later {
+        server.execute(&[sql]);
+    }
+    entry
+}
+
+/// An empty `refusal` means that the command succeeds.
+#[track_caller]
+fn run(server: &Server, words: &[&str], refusal: &str) {
+    let mut command = Command::new(client_program());
+    command.args(["-H", &server.http().to_string()]).args(words).env_remove("QUORLITE_ARCHIVE");
+    command.env("XDG_CACHE_HOME", server.scratch());
+    let ran = command.stdin(Stdio::null()).output().unwrap();
+    let said = String::from_utf8_lossy(&ran.stderr);
+    assert_eq!(ran.status.code(), Some(i32::from(!refusal.is_empty())), "{words:?}: {said}");
+    assert!(said.contains(refusal), "{said}");
+}
+
+#[track_caller]
+fn assert_as_without_mistake(server: &Server, start: &str, later: &[&str]) {
+    let plain = Connection::open_in_memory().unwrap();
+    plain.execute_batch(&format!("{start};{}", later.join(";"))).unwrap();
+    let expected: String = plain.query_row(ROWS, [], |row| row.get(0)).unwrap();
+    assert_eq!(server.value(ROWS), expected, "{later:?}");
+}
+
+#[test]
+fn what_became_of_other_rows_is_no_conflict() {
+    let server = Options::default().start();
+    let with_text_keys = START.replace("INTEGER", "TEXT");
+    for start in [START, &with_text_keys, &with_text_keys.replace("n);", "n) WITHOUT ROWID;")] {
+        for (mistake, later) in [
+            (ZERO, &["INSERT INTO t VALUES(4, 1, 1)", "DELETE FROM t WHERE id = 4", ADD][..]),
+            (ZERO, &["REPLACE INTO t VALUES(4, 1, 1)", ADD, "REPLACE INTO t VALUES(4, 1, 2)"]),
+            (DELETE, &["REPLACE INTO p VALUES(3, 'c')", "UPDATE p SET name = 'x' WHERE id = 2"]),
+            (ZERO, &[BY_NAME, "UPDATE p SET name = 'a'", ADD]),
+            (DELETE, &[BY_NAME]),
+            (DELETE, &["DELETE FROM t WHERE p = 1"]),
+        ] {
+            run(&server, &["revert", &play(&server, start, mistake, later)], "");
+            assert_as_without_mistake(&server, start, later);
+        }
+    }
+}
+
+#[test]
+fn a_new_row_never_gets_the_values_of_the_one_whose_key_it_took() {
+    let server = Options::default().start();
+    let later = ["DELETE FROM t WHERE id = 3", "INSERT INTO t(p, n) VALUES(1, 0)"];
+    let entry = play(&server, START, ZERO, &later);
+    run(&server, &["revert", &entry], "row 3: it has been deleted, and a newer row has its key");
+    run(&server, &["revert", &entry, "--skip-rows"], "");
+    assert_as_without_mistake(&server, START, &later);
+    run(&server, &["revert", &play(&server, START, ZERO, &[&later.join(";")])], "--same-rows");
+}
+
+#[test]
+fn a_write_to_a_newer_row_by_its_id_moves_with_that_row() {
+    let server = Options::default().start();
+    let add = ADD.replace('3', "2");
+    for (write, refusal) in [("UPDATE t SET n = 7 WHERE id IN (2, 3)", "n = 7"), (&add, "")] {
+        let later = ["INSERT INTO t VALUES(NULL, 1, 5)", write];
+        let entry = play(&server, START, "DELETE FROM t WHERE id > 1", &later);
+        run(&server, &["revert", &entry, "--new-ids"], refusal);
+    }
+    assert_eq!(server.value(ROWS), "[1,1,10],[2,2,20],[3,2,30],[4,1,6]");
+}
+
+#[test]
+fn a_row_that_was_saved_again_under_its_id_is_not_doubled() {
+    let server = Options::default().start();
+    for later in [
+        &["REPLACE INTO t VALUES(3, 2, 35)"][..],
+        &["INSERT INTO t(id, p, n) VALUES(3, 2, 30)", ADD],
+        &["INSERT INTO t VALUES(NULL, 1, 1), (3, 2, 35) ON CONFLICT DO UPDATE SET n = 35"],
+        &["UPDATE t SET id = 3 WHERE id = 1"],
+    ] {
+        let entry = play(&server, START, "DELETE FROM t WHERE id = 3", later);
+        run(&server, &["revert", &entry, "--new-ids"], "may have named the id");
+    }
+}
+
+#[test]
+fn a_child_that_is_older_than_the_newer_parent_stays_with_the_old_one() {
+    let server = Options::default().start();
+    let later = [
+        "INSERT INTO t VALUES(4, 2, 40)",
+        "INSERT INTO p(id, name) VALUES(NULL, 'c')",
+        "INSERT INTO t SELECT 5, max(id), 50 FROM p",
+    ];
+    let entry = play(&server, START, "DELETE FROM p WHERE id = 2", &later);
+    run(&server, &["revert", &entry, "--new-ids", "--same-rows"], "");
+    assert_as_without_mistake(&server, START, &later);
+}
+
+#[test]
+fn a_deleted_row_does_not_bring_a_reverted_value_back_unasked() {
+    let server = Options::default().start();
+    let mistake = play(&server, START, ZERO, &[DELETE]);
+    let deletion = applied(&server).to_string();
+    run(&server, &["revert", &mistake], "");
+    run(&server, &["revert", &deletion], "--keep-computed accepts that");
+    run(&server, &["revert", &deletion, "--keep-computed"], "");
+    assert_eq!(server.value(ROWS), "[1,1,10],[2,2,0],[3,2,30]");
+}
+
+#[test]
+fn a_subquery_that_the_entry_has_misled_is_named() {
+    let server = Options::default().start();
+    for (mistake, later) in
+        [(DELETE, BY_NAME.replace("'a'", "'b'")), (ZERO, BY_NAME.replace("'a'", "'a' OR n > 25"))]
+    {
+        run(&server, &["revert", &play(&server, START, mistake, &[&later])], "JOIN p");
+    }
+}
+
+#[test]
+fn a_long_request_counts_only_if_it_may_concern_the_rows() {
+    let server = Options::default().start();
+    let long = format!("INSERT INTO p(name) VALUES('{}')", "x".repeat(70_000));
+    for (last, refusal) in [(ADD, ""), ("UPDATE t SET n = 0 WHERE id = 2", "n = ? WHERE id = ?")] {
+        let entry = play(&server, START, ZERO, &[&format!("{long}; {last}")]);
+        run(&server, &["revert", &entry], refusal);
+        let (entry, mut stream) = (play(&server, START, ZERO, &[]), Stream::to(server.http()));
+        for sql in ["BEGIN", &long, last, "COMMIT"] {
+            stream.send(&[json!({ "type": "execute", "stmt": { "sql": sql } })]).unwrap();
+        }
+        run(&server, &["revert", &entry], refusal);
+        if refusal.is_empty() {
+            assert_as_without_mistake(&server, START, &[last]);
+        }
+    }
+}
+
+#[test]
+fn a_restore_of_a_table_asks_only_if_a_key_was_used_again() {
+    let server = Options::default().start();
+    for (later, refusal) in [
+        (&[ADD, "ALTER TABLE p ADD more", "UPDATE p SET name = 'x'"][..], ""),
+        (&["DELETE FROM t WHERE id = 3", "INSERT INTO t(p) VALUES(1)"], "--same-rows"),
+        (&["DELETE FROM p WHERE id = 2", "INSERT INTO p(name) VALUES('c')"], "--same-rows"),
+    ] {
+        let entry = play(&server, START, DELETE, later);
+        run(&server, &["restore", "--before", &entry, "--table", "t", "--only-missing"], refusal);
+        if refusal.is_empty() {
+            assert_as_without_mistake(&server, START, later);
+        }
+    }
+}
+
+#[test]
+fn what_a_restore_has_taken_back_is_not_reverted_again() {
+    let server = Options::default().start();
+    for (table, refusal) in [("t", "a restore, which may have taken it back"), ("p", "")] {
+        let entry = play(&server, START, ADD, &["INSERT INTO p VALUES(3, 'c')"]);
+        run(&server, &["restore", "--before", &entry, "--table", table], "");
+        server.execute(&[ADD]);
+        run(&server, &["revert", &entry], refusal);
+        assert_as_without_mistake(&server, START, &[ADD]);
+    }
+}
+
+#[test]
+fn neither_a_revert_nor_a_filled_column_makes_a_restore_ask() {
+    let server = Options::default().start();
+    let entry = play(&server, START, DELETE, &[ZERO, ADD]);
+    run(&server, &["revert", &applied(&server).to_string()], "");
+    run(&server, &["restore", "--before", &entry, "--table", "t", "--only-missing"], "");
+    assert_eq!(server.value(ROWS), "[1,1,0],[2,2,20],[3,2,0]");
+}
+
+#[test]
+fn a_row_that_would_be_gone_without_the_entry_too_is_no_conflict() {
+    let server = Options::default().start();
+    let (last, deleted) = ("DELETE FROM t WHERE id = 5", "it has been deleted");
+    let logged = format!(
+        "{START}; CREATE TRIGGER d AFTER DELETE ON t BEGIN INSERT INTO p(name) VALUES(old.n); END"
+    );
+    for (start, mistake, later, refusal) in [
+        (START, ZERO, &[DELETE, ADD][..], ""),
+        (START, ZERO, &["DELETE FROM t WHERE n < 25 AND id < 3"], ""),
+        (START, INSERT, &[EDIT, last], ""),
+        (START, INSERT, &["DELETE FROM t WHERE id > 2"], ""),
+        (START, INSERT, &[last, "INSERT INTO t VALUES(5, 1, 50)"], ""),
+        (START, ZERO, &["DELETE FROM t WHERE n < 25"], "row 3: it has been deleted"),
+        (START, ZERO, &["UPDATE t SET p = 1 WHERE n = 20", "DELETE FROM t WHERE p = 2"], deleted),
+        (START, ZERO, &["UPDATE t SET id = 9, n = n WHERE id = 2"], deleted),
+        (START, INSERT, &["UPDATE t SET id = 9 WHERE id = 5"], deleted),
+        (START, "UPDATE t SET id = 5 WHERE id = 1", &[last], deleted),
+        (logged.as_str(), ZERO, &[DELETE], deleted),
+    ] {
+        run(&server, &["revert", &play(&server, start, mistake, later)], refusal);
+        if refusal.is_empty() {
+            assert_as_without_mistake(&server, start, later);
+        }
+    }
+}
+
+#[test]
+fn an_edit_of_an_inserted_row_goes_only_with_its_own_option() {
+    let server = Options::default().start();
+    for start in [START, &START.replace("INTEGER", "TEXT")] {
+        let later = [EDIT, ADD, DELETE, "INSERT INTO t VALUES(6, 1, 60)"];
+        let entry = play(&server, start, INSERT, &later);
+        let others = ["revert", &entry, "--same-rows", "--skip-rows", "--keep-columns"];
+        run(&server, &others, "--drop-edits deletes it");
+        run(&server, &["revert", &entry, "--drop-edits"], "");
+        assert_as_without_mistake(&server, start, &later);
+    }
+    let (parent, changed) = ("INSERT INTO p VALUES(3, 'c')", "row 5: it has been changed\n");
+    for (mistake, later, refusal) in [
+        (INSERT, "DELETE FROM t WHERE id = 5; INSERT INTO t(n) VALUES(1)", changed),
+        (INSERT, "INSERT INTO t(id) VALUES(5) ON CONFLICT DO UPDATE SET n = 1", changed),
+        (parent, "UPDATE p SET name = 'x'; INSERT INTO t(p) VALUES(3)", "no parent 3"),
+    ] {
+        let entry = play(&server, START, mistake, &[later]);
+        run(&server, &["revert", &entry, "--drop-edits"], refusal);
+    }
+}

@@ -1,0 +1,200 @@
+//! `revert` on a node without an archive: `last`, ranges, and what the node is asked.
+
+use serde_json::{Value, json};
+
+use super::fake::{Fake, reply};
+use super::program::{RunOutput, quorlite, quorlite_alone};
+use super::pty::Pty;
+use crate::support::server::{Options, Server};
+
+const SETUP: [&str; 3] = [
+    "CREATE TABLE t (id INTEGER PRIMARY KEY, n)",
+    "CREATE TABLE sales (what)",
+    "INSERT INTO t VALUES (1, 10), (2, 20)",
+];
+
+fn shop() -> Server {
+    let server = Server::fresh();
+    server.execute(&SETUP);
+    server
+}
+
+fn run(server: &Server, words: &[&str]) -> RunOutput {
+    quorlite(server, words).run()
+}
+
+/// Writes as an application does, and returns the entry.
+fn write(server: &Server, sql: &str) -> String {
+    server.post("/db/execute?raft_index", &json!([sql])).json()["raft_index"].to_string()
+}
+
+/// The values of `t`, and the number of sales.
+fn state(server: &Server) -> Value {
+    server.value("SELECT concat(group_concat(n), '/', (SELECT count(*) FROM sales)) FROM t")
+}
+
+fn refused(ran: &RunOutput, words: &str) {
+    assert!(ran.status == Some(1) && ran.stderr.contains(words), "{ran:?}");
+}
+
+#[test]
+fn the_last_write_is_taken_back_once() {
+    let server = shop();
+    run(&server, &["execute", "DELETE FROM t"]).expect();
+    run(&server, &["execute", "DELETE FROM sales WHERE what = 1"]).expect();
+    run(&server, &["execute", "INSERT INTO nowhere VALUES (1)"]);
+    run(&server, &["lock", "job", "--", "true"]).expect();
+    let ran = run(&server, &["revert", "last"]);
+    assert!(ran.stderr.contains("DELETE FROM sales"), "{ran:?}");
+    assert!(ran.expect().ends_with("reverting it:\ntable t: changed\n  2 rows added: 1, 2\n"));
+    run(&server, &["revert", "last"]).fails(1, "already");
+    assert_eq!(state(&server), "10,20/0");
+}
+
+#[test]
+fn without_users_a_write_of_the_application_is_not_the_last_one() {
+    let server = shop();
+    write(&server, "INSERT INTO sales VALUES (1)");
+    write(&server, "INSERT INTO sales VALUES (2)");
+    refused(&run(&server, &["revert", "last", "--yes"]), "may be an application's");
+    run(&server, &["execute", "DELETE FROM t"]).expect();
+    write(&server, "INSERT INTO sales VALUES (3)");
+    refused(&run(&server, &["revert", "last", "--yes"]), "VALUES (3)");
+    let host = server.http().to_string();
+    let mut terminal = Pty::start(server.scratch(), &["-H", &host, "revert", "last"]);
+    terminal.expect("Go on?");
+    run(&server, &["execute", "INSERT INTO sales VALUES (4)"]).expect();
+    terminal.press("y\n");
+    terminal.ends(0);
+    assert_eq!(state(&server), "10,20/4");
+}
+
+#[test]
+fn users_keep_their_writes_from_each_other() {
+    let mut server = Options::default().login("app", "secret").build();
+    let user = |name| json!({ "username": name, "password": "secret", "perms": ["all"] });
+    let file = server.scratch().join("users.json");
+    std::fs::write(&file, json!([user("app"), user("ann")]).to_string()).unwrap();
+    server.change_flags(&["-auth", file.to_str().unwrap()]);
+    server.start();
+    server.execute(&SETUP);
+    let ann = |words: [&str; 2]| run(&server, &["-u", "ann:secret", words[0], words[1]]);
+    ann(["revert", "last"]).fails(1, "no recent write of yours");
+    let first = write(&server, "INSERT INTO t VALUES (3, 30)");
+    ann(["execute", "INSERT INTO t VALUES (4, 40)"]).expect();
+    let last = write(&server, "INSERT INTO t VALUES (5, 50)");
+    ann(["revert", &format!("{first}..{last}")]).fails(1, "(4, 40) (by ann)");
+    ann(["revert", "last"]).expect();
+    ann(["revert", "last"]).fails(1, "already");
+    assert_eq!(state(&server), "10,20,30,50/0");
+    assert_eq!(server.get("/db/history").json()["changes"][0]["user"], "ann");
+    ann(["revert", &last]).expect();
+    run(&server, &["-u", "app:secret", "revert", "last"]).fails(1, "has taken back");
+}
+
+#[test]
+fn writes_of_the_shell_and_of_scripts_are_the_callers() {
+    let server = shop();
+    run(&server, &["execute", "INSERT INTO sales VALUES (1)"]).expect();
+    let (file, sql) = (server.scratch().join("wrong.sql"), "BEGIN;\nDELETE FROM t;\nCOMMIT;\n");
+    std::fs::write(&file, sql).unwrap();
+    for mistake in [
+        quorlite(&server, &[]).input("DELETE FROM t;\n"),
+        quorlite(&server, &[]).input(sql),
+        quorlite(&server, &["script", file.to_str().unwrap()]),
+    ] {
+        mistake.run().expect();
+        run(&server, &["execute", "VACUUM"]).expect();
+        assert!(!run(&server, &["revert", "last"]).expect().contains(";;"));
+        assert_eq!(state(&server), "10,20/1");
+    }
+}
+
+#[test]
+fn a_refusal_begins_with_the_later_writes_that_may_be_meant() {
+    let server = shop();
+    let doubts = |entry: &str, refusal| {
+        let ran = run(&server, &["revert", "last"]);
+        refused(&ran, refusal);
+        let listed = ran.stderr.find(&format!("entry {entry}: DELETE FROM t"));
+        assert!(listed.is_some() && listed < ran.stderr.find(refusal), "{ran:?}");
+    };
+    run(&server, &["execute", "UPDATE t SET n = 0 WHERE id = 2"]).expect();
+    let entry = write(&server, "DELETE FROM t WHERE n < 20");
+    doubts(&entry, "--skip-rows");
+    run(&server, &["revert", &entry]).expect();
+    doubts(&write(&server, "DELETE FROM t"), "already");
+    run(&server, &["restore", "--before", &entry, "--yes"]).expect();
+    run(&server, &["revert", "last"]).fails(1, "quorlite undo");
+    write(&server, "INSERT INTO sales VALUES (1)");
+    refused(&run(&server, &["revert", "last"]), "replaced the whole database");
+    assert_eq!(state(&server), "10,0/1");
+}
+
+#[test]
+fn a_revert_and_its_repeat_take_one_line_each() {
+    let server = shop();
+    let entry = write(&server, "DELETE FROM t WHERE id = 2");
+    write(&server, "INSERT INTO t (n) VALUES (30)");
+    run(&server, &["revert", &entry, "--new-ids"]).expect();
+    let line = format!("/* revert of entry {entry} with new ids */\n");
+    assert!(run(&server, &["history"]).expect().contains(&line));
+    let again = run(&server, &["revert", &entry, "--new-ids"]);
+    refused(&again, "taken back already");
+    assert!(again.stdout.is_empty() && again.stderr.lines().count() == 1, "{again:?}");
+}
+
+#[test]
+fn a_range_is_one_transaction_and_takes_no_other_write_unasked() {
+    let server = shop();
+    let add = |amount: u32| write(&server, &format!("UPDATE t SET n = n + {amount}"));
+    let (first, sale) = (add(100), write(&server, "INSERT INTO sales VALUES (1)"));
+    let [second, inner, last] = [200, 300, 400].map(add);
+    write(&server, "UPDATE t SET n = n - 1 WHERE id = 1");
+    let revert = |from: &str, to: &str| run(&server, &["revert", &format!("{from}..{to}")]);
+    revert(&first, &last).fails(1, &format!("entry {sale}: INSERT INTO sales"));
+    revert(&last, &first).fails(2, "the older entry first");
+    revert(&first, "9999").fails(2, "there is no entry 9999");
+    assert!(revert(&second, &last).expect().contains("3 like this"));
+    assert_eq!(state(&server), "109,120/1");
+    let changes = server.get("/db/history").json()["changes"].take();
+    assert_eq!(changes[1]["sql"], "UPDATE t SET n = n - 1 WHERE id = 1");
+    refused(&revert(&second, &last), "taken back already");
+    refused(&revert(&inner, &inner), "taken back already");
+    run(&server, &["revert", &format!("{first}..{sale}"), "--whole-range"]).expect();
+    assert_eq!(state(&server), "9,20/0");
+}
+
+#[test]
+fn only_what_was_shown_is_applied() {
+    let server = shop();
+    let (entry, host) = (write(&server, "UPDATE t SET n = 0"), server.http().to_string());
+    let words = ["-H", &host, "revert", &entry, "--keep-columns"];
+    let mut terminal = Pty::start(server.scratch(), &words);
+    terminal.expect("Go on?");
+    write(&server, "UPDATE t SET n = 5 WHERE id = 2");
+    terminal.press("y\n");
+    terminal.expect("since the preview");
+    terminal.ends(1);
+    assert_eq!(state(&server), "0,5/0");
+    run(&server, &words[2..]).expect();
+    assert_eq!(state(&server), "10,5/0");
+}
+
+#[test]
+fn an_old_leader_and_a_lost_answer_are_no_success() {
+    let home = tempfile::tempdir().unwrap();
+    let old = reply("400 Bad Request", &[("X-RQLITE-VERSION", "v9")], b"name the entry");
+    for (answer, status, reverted, words) in [
+        (old, 1, json!(false), "Upgrade it"),
+        (Vec::new(), 6, Value::Null, "quorlite revert 7 --dry-run"),
+        (reply("200 OK", &[], b"{}"), 6, Value::Null, "nobody knows"),
+    ] {
+        let fake = Fake::start(move |_| answer.clone());
+        let host = fake.address.to_string();
+        let ran = quorlite_alone(home.path(), &["-H", &host, "revert", "7", "--json"]).run();
+        assert!(ran.status == Some(status) && ran.stderr.contains(words), "{ran:?}");
+        assert_eq!(serde_json::from_str::<Value>(&ran.stdout).unwrap()["reverted"], reverted);
+        assert!(matches!(&fake.heads()[..], [only] if !only.contains("index=")));
+    }
+}

@@ -1,0 +1,222 @@
+//! In random histories of a cluster, each past moment equals plain SQLite's state or is refused.
+
+use std::fs;
+
+use rusqlite::Connection;
+use serde_json::{Value, json};
+
+use super::harness::{CONVERGE_MAX, Cluster, NetworkKind, Plan};
+use crate::support::client::Reply;
+use crate::support::golden::say;
+use crate::support::{Random, database, environment_number, eventually};
+
+const SCHEMA: &str = "CREATE TABLE IF NOT EXISTS t(id INTEGER PRIMARY KEY, n, text)";
+
+/// All rows and definitions, as one text.
+const STATE: &str = "SELECT json_array(
+    (SELECT group_concat(json_array(id, n, text) ORDER BY id) FROM t),
+    (SELECT group_concat(n ORDER BY n) FROM t WHERE n > 0),
+    (SELECT group_concat(name ORDER BY name) FROM sqlite_schema))";
+
+#[derive(Clone, Copy, Debug)]
+enum Incident {
+    KillLeader,
+    KillAll,
+    /// A member without data joins, and then leads.
+    NewLeader,
+    Load,
+    PageSize,
+    /// Each node loses, or has damage in, one file of its past.
+    Damage,
+}
+
+struct Judge {
+    cluster: Cluster,
+    plain: Connection,
+    random: Random,
+    /// Each acknowledged entry, with plain SQLite's state after it.
+    moments: Vec<(u64, String)>,
+    /// The moments before this position may be refused.
+    first_promised: usize,
+    exact: u64,
+    refused: u64,
+}
+
+impl Judge {
+    /// Repeats a request, on any node, until its reply counts.
+    fn ask(
+        &mut self,
+        method: &str,
+        target: &str,
+        body: &[u8],
+        counts: fn(&Reply) -> bool,
+    ) -> Reply {
+        let mut last = String::new();
+        eventually(target, CONVERGE_MAX, || {
+            let node = &self.cluster.nodes[self.random.place(self.cluster.nodes.len())];
+            let reply = node.try_request(method, target, body).ok()?;
+            if !counts(&reply) && std::mem::replace(&mut last, reply.text()) != last {
+                say(&format!("{target} is repeated: {} {last}", reply.status()));
+            }
+            counts(&reply).then_some(reply)
+        })
+    }
+
+    /// The SQL must have the same result if it runs twice.
+    fn write(&mut self, sql: &str) {
+        let body = json!([sql]).to_string();
+        let reply = self.ask("POST", "/db/execute?raft_index", body.as_bytes(), Reply::is_success);
+        self.plain.execute_batch(sql).unwrap();
+        self.moments.push((reply.json()["raft_index"].as_u64().unwrap(), state(&self.plain)));
+    }
+
+    fn write_at_random(&mut self) {
+        let [low, count, n] = [200, 40, 1000].map(|bound| self.random.below(bound));
+        let (high, width) = (low + count, [10, 300, 9000][self.random.place(3)]);
+        let kind = self.random.below(10);
+        self.write(&match kind {
+            0..4 => format!(
+                "WITH c(i) AS (SELECT {low} UNION SELECT i + 1 FROM c WHERE i < {high})
+                 REPLACE INTO t SELECT i, {n}, format('%*d', 5 + i * i % {width}, i + {n}) FROM c"
+            ),
+            4 | 5 => format!("UPDATE t SET n = {n} WHERE id BETWEEN {low} AND {high}"),
+            6 => format!("DELETE FROM t WHERE id > {low}"),
+            7 => "CREATE INDEX IF NOT EXISTS by_n ON t(n)".to_owned(),
+            8 => "DROP INDEX IF EXISTS by_n".to_owned(),
+            _ => "VACUUM".to_owned(),
+        });
+    }
+
+    fn cause(&mut self, incident: Incident) {
+        let (leader, count) = (self.cluster.leader(), self.cluster.nodes.len());
+        match incident {
+            Incident::KillLeader => {
+                self.cluster.kill9(leader);
+                self.write_at_random();
+            }
+            Incident::KillAll => self.cluster.nodes.iter_mut().for_each(super::node::Node::kill9),
+            Incident::NewLeader => {
+                let new = self.cluster.add_node();
+                self.cluster.node_mut(new).join = vec![self.cluster.node(leader).advertised];
+                self.cluster.spawn(new);
+                let body = json!({ "id": self.cluster.node(new).id() }).to_string();
+                eventually("the new member leads", CONVERGE_MAX, || {
+                    let old = self.cluster.node(leader);
+                    old.try_request("POST", "/leader?wait", body.as_bytes()).ok();
+                    (self.cluster.current_leader() == Some(new)).then_some(())
+                });
+            }
+            Incident::Load => {
+                let sql = format!("DROP TABLE IF EXISTS t; {SCHEMA}; INSERT INTO t VALUES(1,2,3)");
+                let file = database::create(&self.cluster.scratch().join("loaded.db"), &sql);
+                self.ask("POST", "/db/load", &file, |reply| reply.status() == 200);
+                self.plain.execute_batch(&sql).unwrap();
+            }
+            Incident::PageSize => {
+                let bytes = 512 << self.random.below(6);
+                self.write(&format!("PRAGMA page_size={bytes}; VACUUM"));
+            }
+            Incident::Damage => (1..=count).for_each(|number| self.damage(number)),
+        }
+        if matches!(incident, Incident::Load | Incident::PageSize | Incident::Damage) {
+            self.first_promised = self.moments.len();
+        }
+        self.cluster.heal();
+        self.cluster.await_all_ready(CONVERGE_MAX);
+    }
+
+    fn damage(&mut self, number: usize) {
+        self.cluster.node_mut(number).terminate();
+        let folder = fs::read_dir(self.cluster.node(number).directory().join("past"));
+        let mut files: Vec<_> = folder.into_iter().flatten().map(|it| it.unwrap().path()).collect();
+        files.retain(|file| fs::metadata(file).unwrap().len() > 0);
+        files.sort();
+        let Some(file) = files.get(self.random.place(files.len().max(1))) else { return };
+        let mut bytes = fs::read(file).unwrap();
+        let at = self.random.place(bytes.len());
+        match self.random.below(3) {
+            0 => bytes[at] ^= 4,
+            1 => bytes.truncate(at),
+            _ => return fs::remove_file(file).unwrap(),
+        }
+        fs::write(file, bytes).unwrap();
+    }
+
+    /// Every third moment is read as a backup, which plain SQLite then opens.
+    fn check(&mut self, place: usize) {
+        let (entry, expected) = self.moments[place].clone();
+        let counts: fn(&Reply) -> bool = if place < self.first_promised {
+            |reply| [200, 409].contains(&reply.status())
+        } else {
+            |reply| reply.status() == 200
+        };
+        let (is_backup, before) = (place.is_multiple_of(3), entry + 1);
+        let reply = if is_backup {
+            self.ask("GET", &format!("/db/backup?fmt=delete&before={before}"), b"", counts)
+        } else {
+            let body = json!([STATE]).to_string();
+            self.ask("POST", &format!("/db/query?before={before}"), body.as_bytes(), counts)
+        };
+        if reply.status() == 409 {
+            self.refused += 1;
+            return;
+        }
+        let found = if is_backup {
+            let file = self.cluster.scratch().join("moment.db");
+            fs::write(&file, &reply.body).unwrap();
+            database::assert_sound(&file);
+            Value::from(state(&database::open(&file)))
+        } else {
+            reply.json()["results"][0]["values"][0][0].take()
+        };
+        assert!(found == expected, "the state after entry {entry} is wrong: {:.300}", reply.text());
+        self.exact += 1;
+    }
+}
+
+fn state(connection: &Connection) -> String {
+    connection.query_row(STATE, [], |row| row.get(0)).unwrap()
+}
+
+fn judge(seed: u64, incidents: &[Incident]) {
+    // With a short log, a member that was away gets a snapshot, which has no past.
+    let flags = vec!["-raft-snap", "8"];
+    let plan = Plan { network: NetworkKind::Nothing, flags, ..Plan::default() };
+    let mut judge = Judge {
+        cluster: Cluster::start(plan).unwrap(),
+        plain: Connection::open_in_memory().unwrap(),
+        random: Random(seed),
+        moments: Vec::new(),
+        first_promised: 0,
+        exact: 0,
+        refused: 0,
+    };
+    say(&format!("seed {seed}: {incidents:?}"));
+    judge.write(SCHEMA);
+    for (round, incident) in incidents.iter().enumerate() {
+        (0..5).for_each(|_| judge.write_at_random());
+        judge.cause(*incident);
+        (0..3).for_each(|_| judge.write_at_random());
+        let count = judge.moments.len();
+        judge.write(&format!("REPLACE INTO t VALUES(-1, {round}, 'newest')"));
+        (count.saturating_sub(24)..count).for_each(|place| judge.check(place));
+    }
+    say(&format!("seed {seed}: {} moments exact, {} refused", judge.exact, judge.refused));
+}
+
+#[test]
+fn the_past_outlasts_kills_and_new_leaders() {
+    judge(1, &[Incident::KillLeader, Incident::KillAll, Incident::NewLeader, Incident::Damage]);
+}
+
+#[test]
+#[ignore = "takes long"]
+fn each_moment_of_a_random_history_is_exact_or_refused() {
+    use Incident::{Damage, KillAll, KillLeader, Load, NewLeader, PageSize};
+    for seed in 1..=environment_number("MOMENT_SEEDS", 3) {
+        let mut all = [KillLeader, KillLeader, KillAll, KillAll, NewLeader, Load, PageSize, Damage];
+        let mut random = Random(seed);
+        all.sort_by_cached_key(|_| random.next());
+        judge(seed, &all);
+    }
+}
