@@ -4,7 +4,7 @@
 
 use std::ffi::{c_int, c_void};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{io, ptr};
 
 use rusqlite::ffi;
@@ -117,7 +117,7 @@ unsafe extern "C" fn read(
     let (into, at) = (unsafe { vfs::zeroed(into, length) }, at.cast_unsigned());
     // SAFETY: as for `content`.
     let read = match unsafe { content(file) } {
-        FileStorage::Database(draft) => os::lock(draft).read_at(into, at),
+        FileStorage::Database(draft) => lock(draft).read_at(into, at),
         FileStorage::Journal(scratch) => scratch.read_at(into, at),
     };
     match read {
@@ -144,7 +144,7 @@ unsafe extern "C" fn write(
     let bytes = unsafe { std::slice::from_raw_parts(bytes.cast::<u8>(), length) };
     // SAFETY: as for `content`.
     let written = match unsafe { content(file) } {
-        FileStorage::Database(draft) => os::lock(draft).write_at(bytes, at),
+        FileStorage::Database(draft) => lock(draft).write_at(bytes, at),
         FileStorage::Journal(scratch) => scratch.write_at(bytes, at),
     };
     code(written, ffi::SQLITE_IOERR_WRITE)
@@ -154,7 +154,7 @@ unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, length: ffi::sqlite3
     // SAFETY: as for `content`.
     let cut = match unsafe { content(file) } {
         FileStorage::Database(draft) => {
-            os::lock(draft).truncate(length.cast_unsigned());
+            lock(draft).truncate(length.cast_unsigned());
             Ok(())
         }
         FileStorage::Journal(scratch) => scratch.truncate(length.cast_unsigned()),
@@ -165,10 +165,15 @@ unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, length: ffi::sqlite3
 unsafe extern "C" fn size(file: *mut ffi::sqlite3_file, size: *mut ffi::sqlite3_int64) -> c_int {
     // SAFETY: as for `content`.
     let length = match unsafe { content(file) } {
-        FileStorage::Database(draft) => Ok(os::lock(draft).length()),
+        FileStorage::Database(draft) => Ok(lock(draft).length()),
         FileStorage::Journal(scratch) => scratch.len(),
     };
     // SAFETY: SQLite passes a valid output pointer.
     let told = length.map(|length| unsafe { *size = length.cast_signed() });
     code(told, ffi::SQLITE_IOERR_FSTAT)
+}
+
+/// Like [`os::lock`], whose released signature takes no trait object.
+fn lock<T: ?Sized>(file: &Mutex<T>) -> MutexGuard<'_, T> {
+    file.lock().unwrap_or_else(PoisonError::into_inner)
 }
