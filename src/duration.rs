@@ -87,6 +87,21 @@ pub fn print(length: Duration) -> String {
     Span::from(length).to_string()
 }
 
+/// Parses a positive duration that may begin with whole days, as in `30d` or `1d12h`.
+pub(crate) fn with_days(text: &str) -> Option<Duration> {
+    let Some((days, rest)) = text.split_once('d') else {
+        return text.parse::<Span>().ok()?.if_positive();
+    };
+    let hours = days.parse::<u64>().ok()?.checked_mul(24)?;
+    format!("{hours}h{rest}").parse::<Span>().ok()?.if_positive()
+}
+
+/// Prints whole days as `30d`, and any other duration as usual.
+pub(crate) fn print_days(length: Duration) -> String {
+    let days = length.as_secs() / Duration::from_hours(24).as_secs();
+    if length == Duration::from_hours(days * 24) { format!("{days}d") } else { print(length) }
+}
+
 /// Reads one number with its unit, as in `1.5h`, and returns what follows it.
 fn take_term(text: &str) -> Result<(i128, &str), InvalidDuration> {
     let (whole, rest) = take_digits(text);

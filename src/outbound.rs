@@ -33,12 +33,18 @@ const STACK_BYTES: usize = 512 << 10;
 /// second packet.
 const UNSENT_BYTES_MAX: usize = 16 << 10;
 
+/// Size limit for a response head, and the size of the input buffer. The buffer must not be larger:
+/// after a late `100 Continue`, ureq counts all buffered bytes as the head.
+const HEAD_BYTES_MAX: usize = 128 << 10;
+
 /// The common settings. The caller adds timeouts, and the proxy from [`proxy::find`].
 ///
 /// Redirects are not followed, because credentials are meant for one host.
 pub(crate) fn config() -> ConfigBuilder<AgentScope> {
     Agent::config_builder()
         .http_status_as_error(false)
+        .max_response_header_size(HEAD_BYTES_MAX)
+        .input_buffer_size(HEAD_BYTES_MAX)
         .max_redirects(0)
         .max_redirects_will_error(false)
         .user_agent(concat!("quorlite/", env!("CARGO_PKG_VERSION")))
@@ -219,6 +225,24 @@ mod tests {
     use ureq::unversioned::transport::time::Instant;
 
     use super::*;
+
+    #[test]
+    fn a_body_right_behind_an_interim_response_is_not_taken_for_a_head() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let serve = move || {
+            let mut stream = listener.accept().unwrap().0;
+            let head =
+                b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\ncontent-length: 999999\r\n\r\n";
+            stream.write_all(&[&head[..], &vec![7; 999_999]].concat()).unwrap();
+            io::copy(&mut stream, &mut io::sink()).ok();
+        };
+        drop(os::spawn("service", serve).unwrap());
+        let config = config().build();
+        assert!(config.input_buffer_size() <= config.max_response_header_size());
+        let answer = agent(config, &tls::Trust::default()).unwrap().get(url).call().unwrap();
+        assert_eq!(answer.into_body().read_to_vec().unwrap().len(), 999_999);
+    }
 
     #[test]
     fn a_password_in_the_url_is_decoded() {

@@ -35,6 +35,8 @@ pub(super) struct RouteCall<'a, 'c> {
     pub(super) node: &'a Handle,
     pub(super) request: &'a mut Request<'c>,
     pub(super) params: &'a Params,
+    /// What the request has fetched from an archive.
+    pub(super) downloads: &'a std::sync::OnceLock<crate::restore::Downloads>,
 }
 
 /// What a route returns.

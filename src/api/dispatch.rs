@@ -134,7 +134,9 @@ impl Api {
         if params.names_moment() && route.uses_database() && !route.takes_moment() {
             return Err(reply::text(400, ONLY_PRESENT));
         }
-        let call = &mut RouteCall { api: self, node: &self.node, request, params: &params };
+        let downloads = &std::sync::OnceLock::new();
+        let call =
+            &mut RouteCall { api: self, node: &self.node, request, params: &params, downloads };
         keys::check(call, route.is_load() || route.permission == BY_STATEMENT)?;
         if route.uses_database() { within_budget(call, route) } else { Ok(call.run(route.answer)) }
     }

@@ -15,13 +15,13 @@ use super::hrana::parse::HranaEndpoint;
 use super::hrana::routes as hrana;
 use super::monitoring::{health, metrics, overview, status};
 use super::settings::users::{self, UserRoute};
-use super::settings::{forget, import, targets, values};
+use super::settings::{forget, import, restore, targets, values};
 use super::sql::{analyze, statements, watch};
 use crate::auth::Needed::{self, All};
 use crate::auth::Permission::{
     Backup, Execute, Join, LeaderOps, Load, Query, Ready, Remove, Snapshot, Status, Ui,
 };
-use crate::auth::{SETTINGS, SETTINGS_NAME};
+use crate::auth::{SETTINGS, SETTINGS_NAME, SETTINGS_OR_BACKUP};
 use crate::http::{Content, Method, Reply};
 use crate::node::RecoveryCommand;
 use crate::stats::Stat;
@@ -74,6 +74,7 @@ impl Route {
         let names: Vec<_> = needed.iter().map(|one| one.name().to_owned()).collect();
         match self.permission {
             SETTINGS => vec![SETTINGS_NAME.to_owned()],
+            SETTINGS_OR_BACKUP => vec![format!("{} or {SETTINGS_NAME}", Backup.name())],
             All(_) => names,
             Needed::OneOf(_) => vec![names.join(" or ")],
         }
@@ -159,6 +160,8 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Exact("/repair/page"), All(&[Snapshot]), scrub::offer_page, None, Some(JSON)),
     route(Get, Exact("/backups"), All(&[Backup]), scheduled::backups, None, Some(JSON)),
     route(Post, Exact("/backups"), All(&[Backup]), scheduled::backups, None, Some(JSON)),
+    route(Get, Exact("/backups/sync"), SETTINGS_OR_BACKUP, scheduled::transfers, None, Some(JSON)),
+    route(Post, Exact("/backups/sync"), SETTINGS_OR_BACKUP, scheduled::sync, None, Some(JSON)),
     route(Get, Exact("/backups/targets"), Needed::OneOf(&[Backup, Status]), targets::list, None, Some(JSON)),
     route(Post, Exact("/backups/targets"), SETTINGS, targets::add, None, Some(JSON)),
     route(Delete, Exact("/backups/targets"), SETTINGS, targets::remove, None, Some(JSON)),
@@ -166,6 +169,7 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Exact("/settings"), SETTINGS, values::set, None, Some(JSON)),
     route(Delete, Exact("/settings"), SETTINGS, values::unset, None, Some(JSON)),
     route(Post, Exact("/settings/import"), SETTINGS, import::import, None, Some(JSON)),
+    route(Post, Exact("/settings/restore"), SETTINGS, restore::restore, None, Some(JSON)),
     route(Get, Exact("/users"), SETTINGS, users::list, None, Some(JSON)),
     route(Post, Exact("/users"), SETTINGS, |call| users::change(call, UserRoute::Add), None, Some(JSON)),
     route(Delete, Exact("/users"), SETTINGS, |call| users::change(call, UserRoute::Remove), None, Some(JSON)),
@@ -236,6 +240,7 @@ const FORWARDED: &[PathPattern] = &[
     Exact("/db/undo"),
     Prefix("/db/archive"),
     Exact("/backups"),
+    Exact("/backups/sync"),
     Exact("/backups/targets"),
     Prefix("/settings"),
     Prefix("/users"),

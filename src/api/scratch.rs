@@ -129,7 +129,7 @@ impl ScratchGuard {
         if scratch.is_short() {
             return Err(scratch.no_space());
         }
-        fs::create_dir(&room.folder).map_err(failed)?;
+        fs::create_dir(&room.folder).map_err(write_failed(&scratch.directory))?;
         let (working, ended) = bounded::<()>(0);
         let watch = move || {
             while ended.recv_timeout(WATCH_EVERY) == Err(RecvTimeoutError::Timeout) {
@@ -173,11 +173,24 @@ impl Drop for ScratchGuard {
 }
 
 pub(super) fn no_space(folder: &Path, reserve: u64) -> ApiError {
+    with_advice(too_large(reserve), folder)
+}
+
+pub(super) fn too_large(reserve: u64) -> ApiError {
     ApiError::NoSpace(format!(
-        "a temporary database does not fit into {}, where {reserve} bytes must stay free: make \
-         room, or use the command quorlite on another machine",
-        folder.display()
+        "a temporary database does not fit, because {reserve} bytes must stay free"
     ))
+}
+
+/// Adds the `folder` and the remedy to a lack of room.
+pub(super) fn with_advice(error: ApiError, folder: &Path) -> ApiError {
+    let ApiError::NoSpace(why) = error else { return error };
+    let advice = os::room_advice(folder, "use the command quorlite on another machine");
+    ApiError::NoSpace(format!("{why}. {advice}"))
+}
+
+pub(super) fn write_failed(folder: &Path) -> impl Fn(io::Error) -> ApiError {
+    move |error| with_advice(failed(error), folder)
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
@@ -207,6 +220,13 @@ mod tests {
         assert!(scratch.folder.exists());
         scratch.sweep(os::now() + IDLE_MAX);
         assert!(!scratch.folder.exists());
+    }
+
+    #[test]
+    fn only_a_lack_of_room_names_the_folder_and_the_remedy() {
+        let said = |kind: io::ErrorKind| format!("{:?}", write_failed("/d".as_ref())(kind.into()));
+        assert!(said(io::ErrorKind::StorageFull).contains("Make room in /d, or use"));
+        assert!(!said(io::ErrorKind::PermissionDenied).contains("room"));
     }
 
     #[test]

@@ -61,7 +61,7 @@ impl ArchiverHandle {
 
     /// Whether a wait for this archive is likely to be in vain.
     pub(crate) fn has_alarm(&self) -> bool {
-        self.status.with(|status| status.alarm().is_some())
+        self.status.with(|status| status.write_alarm().is_some())
     }
 
     /// Waits until the entries applied so far can be restored, or `is_hurried` says yes.

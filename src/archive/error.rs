@@ -14,8 +14,11 @@ pub(super) enum ArchiveWriteError {
     Backend(#[from] BackendError),
     #[error(transparent)]
     Archive(#[from] ArchiveError),
-    #[error("the target has {0} bytes free, less than min_free")]
-    Full(u64),
+    #[error(
+        "the target has {free} bytes free, less than min_free. Make room at {target}, lower \
+         \"keep\", or give the target another folder"
+    )]
+    Full { target: String, free: u64 },
     /// A new writer must continue from the target's index.
     #[error("the index of the archive is gone or was replaced")]
     Orphaned,

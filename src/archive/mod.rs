@@ -4,8 +4,9 @@
 //! |---|---|
 //! | `cluster` | who may write; the leader's clock; what the node must keep |
 //! | `writer`, `expiry` | sending entries; removing them |
-//! | `thread` | when to do so; the *proof* that a backup and the log give the next one |
+//! | `thread`, `proof` | when to do so; the *proof* that a backup and the log give the next one |
 //! | `timeline_lookup` | telling a target that is away from a new one |
+//! | `receipts`, `log_check` | what was stored; finding what the target has lost of it |
 //! | `drain` | completing the archive before the node stops |
 //! | `error` | why the log is not archived now |
 //! | `status` | the state that is shared with the backup thread and with `/status` |
@@ -14,6 +15,9 @@ mod cluster;
 mod drain;
 mod error;
 mod expiry;
+mod log_check;
+mod proof;
+mod receipts;
 mod status;
 mod thread;
 mod timeline_lookup;
@@ -22,6 +26,7 @@ mod writer;
 pub use cluster::Peers;
 pub(crate) use cluster::{ArchiveProgress, NotLeading, confirm_lead, is_ready_leader};
 pub(crate) use drain::ArchiverHandle;
-pub(crate) use expiry::prune;
+pub(crate) use expiry::{prune, prune_ended};
+pub(crate) use log_check::LogCheck;
 pub(crate) use status::{ArchiveSettings, ArchiveStatus, SharedArchiveStatus};
 pub(crate) use thread::start;

@@ -5,14 +5,21 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use super::receipts::LogReceipts;
 use crate::backends::BackendConfig;
 use crate::encrypt::EncryptionKeys;
+use crate::restore::catalogue::rfc3339;
 use crate::restore::index::{ArchiveIndex, BaseBackup, Proof};
+use crate::restore::loss::{ArchiveCheck, ArchiveLoss, EarlierLoss};
 use crate::restore::store::ArchiveDamage;
 use crate::{duration, os};
 
 /// After this many entries, a scheduled backup is taken even if they changed nothing.
 const ENTRIES_WITHOUT_BACKUP_MAX: u64 = 10_000;
+
+const LOST: &str = "the archive has lost a file";
+
+const ALARM_ENDS: &str = "This alarm ends after a day, or with: quorlite backups now";
 
 const NO_IDENTITY: &str = "this node has no identity_file: run quorlite verify where the key is";
 
@@ -36,6 +43,8 @@ pub(crate) struct ArchiveStatus {
     pub(crate) has_backup_failed: bool,
     /// A backup is gone, and the archive's thread has not looked for its index since.
     pub(crate) needs_index_check: bool,
+    /// A sync has missed a log file, and no check has run since.
+    pub(crate) has_missed_file: bool,
     /// Somebody waits for the newest entries to be sent.
     pub(crate) is_awaited: bool,
     /// The node has got the signal to stop.
@@ -54,6 +63,13 @@ pub(crate) struct ArchiveStatus {
     pub(crate) error: Option<String>,
     /// Why the last proof could not be tried.
     pub(super) unproven: Option<String>,
+    /// The end of the last run, which the stored index may not have yet.
+    pub(super) pieces_end: u32,
+    pub(super) receipts: LogReceipts,
+    /// This leader's last daily check, with its timeline.
+    pub(super) new_check: Option<(String, ArchiveCheck)>,
+    /// The timeline that this leader could not continue, until a check has looked for it.
+    pub(crate) former_timeline: Option<String>,
 }
 
 /// The status of the archive, if there is one. Clones share it.
@@ -91,6 +107,10 @@ impl ArchiveStatus {
             && !self.redundant.contains(&base.name)
     }
 
+    pub(crate) fn log_cost(&self) -> Option<u64> {
+        self.index.as_ref()?.log_cost
+    }
+
     pub(crate) fn timeline(&self) -> Option<String> {
         self.index.as_ref().map(|index| index.timeline.clone())
     }
@@ -109,12 +129,15 @@ impl ArchiveStatus {
     /// Whether the stored index and log lead to the state after `entry`, or to a later one.
     pub(crate) fn can_restore(&self, entry: u64) -> bool {
         let Some(index) = &self.index else { return false };
-        let has_backup = index.bases.last().is_some_and(|base| base.entry() >= needed(index));
+        let has_backup = index.bases.last().is_some_and(|base| self.is_enough(index, base));
         has_backup && self.archived >= entry
     }
 
     /// Adds what a follower needs to know to the answer to its question.
-    pub(crate) fn tell_follower(&self, answer: &mut Value) {
+    pub(crate) fn tell_follower(&self, question: &Value, answer: &mut Value) {
+        if let Some(end) = question["receipts"].as_u64() {
+            answer["receipts"] = self.receipts.share(end);
+        }
         answer["target"] = json!(self.key);
         answer["timeline"] = json!(self.timeline());
         answer["archived"] = json!(self.archived);
@@ -128,9 +151,75 @@ impl ArchiveStatus {
     /// Whether no backup lies behind the last break, so that the newest entries cannot be restored.
     pub(crate) fn needs_backup(&self) -> bool {
         let Some(index) = &self.index else { return false };
-        let needed = needed(index);
         let mut backups = self.backups.iter().flatten();
-        !backups.any(|(timeline, base)| *timeline == index.timeline && base.entry() >= needed)
+        !backups.any(|(timeline, base)| *timeline == index.timeline && self.is_enough(index, base))
+    }
+
+    /// Whether a backup is intact, and no break or loss calls for a later one.
+    fn is_enough(&self, index: &ArchiveIndex, base: &BaseBackup) -> bool {
+        let is_behind = |it: &ArchiveLoss| base.entry() >= it.found_entry && base.name != it.file;
+        base.entry() >= needed(index) && self.losses().iter().all(is_behind)
+    }
+
+    /// The last daily check, also if it is not stored yet.
+    pub(crate) fn check(&self) -> Option<&ArchiveCheck> {
+        let index = self.index.as_ref()?;
+        let new = self.new_check.as_ref().filter(|(timeline, _)| *timeline == index.timeline);
+        new.map(|(_, check)| check).or(index.check.as_ref())
+    }
+
+    pub(super) fn unsaved_check(&self, saved: &ArchiveIndex) -> Option<ArchiveCheck> {
+        let (timeline, check) = self.new_check.as_ref()?;
+        (*timeline == saved.timeline && saved.check.as_ref() != Some(check)).then(|| check.clone())
+    }
+
+    pub(crate) fn note_check(&mut self, timeline: &str, check: ArchiveCheck) {
+        (self.new_check, self.former_timeline) = (Some((timeline.to_owned(), check)), None);
+        for loss in self.losses().iter().filter(|loss| loss.is_recent) {
+            log::error!("{LOST}: {}", self.describe(loss).unwrap_or_default());
+        }
+        if let Some(alarm) = self.earlier_alarm() {
+            log::error!("{alarm}");
+        }
+        self.has_missed_file = false;
+    }
+
+    pub(crate) fn earlier_losses(&self) -> &[EarlierLoss] {
+        self.check().map_or(&[], |check| &check.earlier)
+    }
+
+    fn earlier_alarm(&self) -> Option<String> {
+        let recent = self.earlier_losses().iter().find(|it| it.loss.is_recent)?;
+        Some(format!("{LOST}: {}. {ALARM_ENDS}", recent.text))
+    }
+
+    pub(crate) fn losses(&self) -> &[ArchiveLoss] {
+        self.check().map_or(&[], |check| &check.losses)
+    }
+
+    pub(crate) fn has_lost(&self, backup: &str) -> bool {
+        self.check().is_some_and(|check| check.has_lost(backup))
+    }
+
+    fn describe(&self, loss: &ArchiveLoss) -> Option<String> {
+        Some(self.check()?.describe(loss, self.index.as_ref()?))
+    }
+
+    /// The new backup may take only seconds, and a monitor must not miss that moments are lost.
+    fn loss_alarm(&self) -> Option<String> {
+        let (check, index) = (self.check()?, self.index.as_ref()?);
+        let recent = || check.losses.iter().filter(|loss| loss.is_recent);
+        let harmful = recent().find(|loss| !check.is_covered(loss, index));
+        let (loss, next) = if self.needs_backup() {
+            (harmful.or(recent().next())?, "A new full backup is due")
+        } else {
+            (harmful?, ALARM_ENDS)
+        };
+        let others = match recent().count() - 1 {
+            0 => String::new(),
+            more => format!(" (and {more} more: quorlite backups shows what is left)"),
+        };
+        Some(format!("{LOST}: {}{others}. {next}", check.describe(loss, index)))
     }
 
     /// Asks whether retention may remove a backup. Restores and the next proof need the newest one
@@ -161,10 +250,14 @@ impl ArchiveStatus {
     /// a new backup lets old log expire, and only a new proof ends the alarm of a failed one.
     pub(crate) fn wants_backup(&self) -> bool {
         let copied = self.backups.iter().flatten().last().map_or(0, |(_, base)| base.entry());
-        let newest = self.backups.iter().flatten().last().map(|(_, base)| base.name.as_str());
         self.needs_backup()
             || self.archived > copied + ENTRIES_WITHOUT_BACKUP_MAX
-            || matches!(self.proof(), Some((name, Proof::Failed(_))) if Some(name) == newest)
+            || self.has_newest_failed_proof()
+    }
+
+    pub(crate) fn has_newest_failed_proof(&self) -> bool {
+        let newest = self.backups.iter().flatten().last().map(|(_, base)| base.name.as_str());
+        matches!(self.proof(), Some((name, Proof::Failed(_))) if Some(name) == newest)
     }
 
     /// The newest proof that was tried, with the name of its backup.
@@ -191,12 +284,18 @@ impl ArchiveStatus {
         gaps.collect()
     }
 
-    fn lag(&self) -> Duration {
+    pub(crate) fn lag(&self) -> Duration {
         self.behind_since.map(os::since).unwrap_or_default()
     }
 
-    /// Says why the archive does not protect the newest writes.
+    /// Says which moments were lost, and why the archive does not protect the newest writes.
     pub(crate) fn alarm(&self) -> Option<String> {
+        let all = [self.loss_alarm(), self.earlier_alarm(), self.write_alarm()];
+        all.into_iter().flatten().reduce(|lost, other| format!("{lost}. Also, {other}"))
+    }
+
+    /// Like [`Self::alarm`], without the moments that are lost.
+    pub(crate) fn write_alarm(&self) -> Option<String> {
         if let Some((_, Proof::Failed(why))) = self.proof() {
             return Some(format!("the archive has failed its proof: {why}"));
         }
@@ -212,6 +311,11 @@ impl ArchiveStatus {
     pub(crate) fn to_json(&self) -> Value {
         let proven = self.proof().filter(|(_, proof)| **proof == Proof::Passed);
         let newest = self.index.as_ref().and_then(|index| index.bases.last());
+        let own = self.losses().iter().map(|it| (it, self.describe(it)));
+        let earlier = self.earlier_losses().iter().map(|it| (&it.loss, Some(it.text.clone())));
+        let lost = own.chain(earlier).map(|(it, text)| {
+            json!({ "file": it.file, "first_entry": it.first, "last_entry": it.last, "text": text })
+        });
         json!({
             "timeline": self.timeline(),
             "last_entry": self.archived,
@@ -219,6 +323,8 @@ impl ArchiveStatus {
             "lag_entries": self.applied.saturating_sub(self.archived),
             "lag": duration::print(self.lag()),
             "gaps": self.gaps(),
+            "checked": self.check().map(|check| rfc3339(check.unix_ms)),
+            "lost": lost.collect::<Value>(),
             "proven": proven.map(|(name, _)| name),
             "not_proven_because": self.lacks_identity().then_some(NO_IDENTITY).or(self.unproven.as_deref()),
             "alarm": self.alarm(),
@@ -230,10 +336,12 @@ impl ArchiveStatus {
         let (entries, gaps) = (self.applied.saturating_sub(self.archived), self.gaps().len());
         let has_failed = matches!(self.proof(), Some((_, Proof::Failed(_))));
         let seconds = self.lag().as_secs();
+        let losses = (self.losses().len() + self.earlier_losses().len()) as u64;
         vec![
             ("archive_lag_entries", "Applied entries that the archive lacks.", entries),
             ("archive_lag_seconds", "How long the oldest of them has waited.", seconds),
             ("archive_gaps", "Ranges of entries that cannot be restored.", gaps as u64),
+            ("archive_losses", "Files or series of files that the daily check misses.", losses),
             ("archive_proof_failed", "1 if the archive failed its last proof.", has_failed.into()),
         ]
     }

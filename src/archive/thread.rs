@@ -10,9 +10,12 @@ use std::{fs, io};
 use crossbeam_channel::RecvTimeoutError;
 use serde_json::json;
 
-use super::cluster::{ArchiveProgress, ClockWatch, Peers, is_ready_leader};
+use super::cluster::{ArchiveProgress, ClockWatch, Peers, confirm_lead, is_ready_leader};
 use super::drain::{self, ArchiverHandle};
 use super::error::ArchiveWriteError;
+use super::log_check::repair_index;
+use super::proof::prove;
+use super::receipts::LogReceipts;
 use super::status::{ArchiveSettings, SharedArchiveStatus};
 use super::timeline_lookup::TimelineLookup;
 use super::writer::{ArchiveWriter, is_garbled};
@@ -36,7 +39,7 @@ const SEND_MAX: Duration = Duration::from_mins(1);
 /// How long a stopping node tries to send its last entries.
 const LAST_SEND_MAX: Duration = Duration::from_secs(5);
 
-/// Pause after a proof that could not be tried. Each attempt downloads a backup.
+/// First pause after a proof that could not be tried. It grows, as each attempt downloads a backup.
 const PROOF_RETRY: Duration = Duration::from_mins(10);
 
 /// The folder in the data directory in which a proof builds its database.
@@ -66,6 +69,8 @@ struct Archiver {
     retry_at: Instant,
     proof: Option<RunningProof>,
     prove_at: Instant,
+    proof_pause: Duration,
+    receipts: LogReceipts,
     /// A backup whose proof needs a key that this node lacks.
     locked: Option<String>,
     /// The timeline whose index came back garbled. Nothing is sent while it does.
@@ -106,7 +111,8 @@ impl Archiver {
         let store = ArchiveStore::new(&settings.address, settings.keys.clone(), &stop)
             .map_err(io::Error::other)?;
         let lookup = TimelineLookup::new(&settings, &target.describe(), folder);
-        status.with(|status| lookup.key.clone_into(&mut status.key));
+        let receipts = LogReceipts::load(folder.join(format!("log-receipts-{:.8}", lookup.key)));
+        status.with(|it| (it.key, it.receipts) = (lookup.key.clone(), receipts.clone()));
         Ok(Self {
             store,
             target,
@@ -122,6 +128,8 @@ impl Archiver {
             retry_at: os::now(),
             proof: None,
             prove_at: os::now(),
+            proof_pause: PROOF_RETRY,
+            receipts,
             locked: None,
             garbled: None,
             progress,
@@ -135,6 +143,9 @@ impl Archiver {
         fs::remove_dir_all(self.proof_folder()).ok();
         loop {
             self.tick();
+            if self.receipts.is_save_due() {
+                self.receipts.save();
+            }
             let until_due =
                 self.due.checked_duration_since(os::now()).unwrap_or(self.settings.every);
             let is_stopping = self.status.with(|status| status.is_stopping);
@@ -145,6 +156,7 @@ impl Archiver {
                 Err(RecvTimeoutError::Disconnected) => break,
             }
         }
+        self.receipts.save();
         if self.stop.is_set() {
             return;
         }
@@ -169,6 +181,10 @@ impl Archiver {
 
     fn follow_catalogue(&mut self) -> Result<(), ArchiveWriteError> {
         let Some(writer) = &mut self.writer else { return Ok(()) };
+        if let Some(check) = self.status.with(|status| status.unsaved_check(&writer.saved)) {
+            writer.index.check = Some(check);
+            writer.save()?;
+        }
         let backups = self.status.with(|status| status.backups_of(&writer.index.timeline));
         let Some(backups) = backups else { return Ok(()) };
         writer.follow_catalogue(&backups, self.status.with(|status| status.retired))
@@ -187,7 +203,7 @@ impl Archiver {
         self.writer.take_if(|writer| !is_leading || writer.term != term);
         self.publish();
         if !is_leading {
-            self.status.with(|status| status.error = None);
+            self.status.with(|status| (status.error, status.new_check) = (None, None));
             return self.follow();
         }
         let is_awaited = self.status.with(|status| status.is_awaited);
@@ -201,7 +217,11 @@ impl Archiver {
             if self.status.with(|status| status.error.is_none()) {
                 log::warn!("cannot archive the log at {}: {why}", self.target.describe());
             }
-            self.writer.take_if(|writer| writer.is_orphaned);
+            if let Some(writer) = self.writer.take_if(|writer| writer.is_orphaned)
+                && confirm_lead(&self.node).is_ok_and(|term| term == writer.term)
+            {
+                repair_index(&self.store, &writer.saved).ok();
+            }
             self.retry_at = os::now() + self.settings.every.min(RETRY_MAX);
             self.due = self.retry_at;
         }
@@ -225,6 +245,8 @@ impl Archiver {
             status.lag_max = self.settings.every.saturating_add(SEND_MAX);
             status.archived = writer.map_or(status.archived, |it| it.archived);
             status.applied = applied;
+            status.pieces_end =
+                writer.and_then(|it| it.index.runs.last()).map_or(0, |it| it.files.end);
             let since = status.behind_since.unwrap_or_else(os::now);
             status.behind_since = (status.archived < applied).then_some(since);
             status.archived
@@ -238,12 +260,13 @@ impl Archiver {
         }
         self.due = os::now() + self.settings.every.max(POLL_EVERY);
         let cluster = self.node.cluster();
-        let question = json!({ "target": self.lookup.key });
+        let question = json!({ "target": self.lookup.key, "receipts": self.receipts.end() });
         let answer = cluster.leader().map(|it| self.peers.ask(&it.raft_address, &question));
         let Some(Ok(answer)) = answer else { return };
         let is_same_target = answer["target"] == self.lookup.key;
         if is_same_target && let Some(timeline) = answer["timeline"].as_str() {
             self.lookup.remember(timeline);
+            self.receipts.copy(timeline, &answer["receipts"]);
         }
         if let Some(archived) = answer["archived"].as_u64() {
             self.status.with(|status| {
@@ -290,8 +313,11 @@ impl Archiver {
             _ => None,
         };
         let mut writer = opened?;
+        writer.receipts = self.receipts.clone();
+        let former = self.receipts.follow_timeline(&writer.index.timeline);
+        self.status.with(|it| it.former_timeline = former.or(it.former_timeline.take()));
         // The leader before may have ended in the middle of that.
-        writer.remove_pieces();
+        writer.remove_pieces(None);
         Ok(writer)
     }
 
@@ -302,7 +328,7 @@ impl Archiver {
             self.target.check()?;
             let free = self.target.free_bytes();
             if let Some(free) = free.filter(|free| *free < self.settings.min_free) {
-                return Err(ArchiveWriteError::Full(free));
+                return Err(ArchiveWriteError::Full { target: self.target.describe(), free });
             }
             // A disk may have been unmounted, also behind a command. A bucket cannot be, and there
             // the check would cost a request.
@@ -313,6 +339,10 @@ impl Archiver {
             self.publish();
         }
         self.writer.as_mut().map_or(Ok(()), |writer| writer.note_lineage(lineage))?;
+        // These files may be the last. Only the index can tell a reader that they are lost.
+        if self.status.with(|it| it.is_awaited || it.is_stopping) && is_ready_leader(&self.node) {
+            self.writer.as_mut().map_or(Ok(()), ArchiveWriter::save)?;
+        }
         self.status.with(|status| status.behind_since = status.behind_since.map(|_| began));
         Ok(())
     }
@@ -328,6 +358,7 @@ impl Archiver {
         if let Some((thread, pair)) = self.proof.take_if(|proof| proof.0.is_finished()) {
             let panicked = |_| Err(ArchiveError::Local("the proof has crashed".to_owned()));
             let mut unproven = None;
+            let pause = std::mem::replace(&mut self.proof_pause, PROOF_RETRY);
             match thread.join().unwrap_or_else(panicked) {
                 Ok(()) => writer.note_proof(&pair[1], Proof::Passed),
                 // Retention may have removed the older backup during the proof.
@@ -341,7 +372,8 @@ impl Archiver {
                 }
                 Err(why) => {
                     log::warn!("cannot prove the archive now: {why}");
-                    (unproven, self.prove_at) = (Some(why.to_string()), os::now() + PROOF_RETRY);
+                    (unproven, self.prove_at) = (Some(why.to_string()), os::now() + pause);
+                    self.proof_pause = (pause * 4).min(Duration::from_hours(7 * 24));
                 }
             }
             self.status.with(|status| status.unproven = unproven);
@@ -367,30 +399,19 @@ impl Archiver {
         let (bytes, left) =
             (self.status.with(|status| status.newest_bytes), self.settings.min_free);
         let needed = (bytes + os::margin(&self.folder, PROOF_BYTES)).saturating_add(left);
-        let archive = Archive::new(&self.store, writer.index.clone(), &self.stop).leaving(left);
-        let work = move || prove(&archive, &backups, &folder, needed);
+        // The proof waits for the end of an outage. The log must report one at once.
+        let address = self.settings.address.waiting();
+        let store = ArchiveStore::new(&address, self.settings.keys.clone(), &self.stop)
+            .map_err(io::Error::other)?;
+        let archive = Archive::new(&store, writer.index.clone(), &self.stop).leaving(left);
+        let data = self.folder.clone();
+        let work = move || {
+            prove(&archive, &backups, &folder, needed)
+                .map_err(|error| error.in_folder(&data, os::MOVE_DATA))
+        };
         self.proof = Some((os::spawn("proof", work)?, pair.clone()));
         Ok(())
     }
-}
-
-fn prove(
-    archive: &Archive,
-    pair: &[BaseBackup; 2],
-    scratch: &Path,
-    needed: u64,
-) -> Result<(), ArchiveError> {
-    os::yield_priority();
-    let data = scratch.parent().unwrap_or(scratch);
-    let local = |error: io::Error| ArchiveError::Local(format!("{}: {error}", data.display()));
-    let free = os::make_room(data, needed).map_err(local)?;
-    if free < needed {
-        return Err(local(io::Error::other(format!("{needed} bytes must be free, {free} are"))));
-    }
-    fs::create_dir(scratch).map_err(local)?;
-    let proof = archive.prove(pair, scratch);
-    fs::remove_dir_all(scratch).map_err(local)?;
-    proof
 }
 
 #[cfg(test)]

@@ -57,7 +57,9 @@ impl TimelineLookup {
         prefix: &str,
     ) -> Result<Option<ArchiveIndex>, ArchiveError> {
         let is_own = |name: &String| name.starts_with(prefix);
-        let has_list = store.has(&store.path(TIMELINES))?;
+        // A list that exists but is not handed out must not count as an empty one.
+        let has_list = || store.open(&store.path(TIMELINES)).map(|file| file.is_some());
+        let had_list = has_list()?;
         let listed = store.timelines()?.into_iter().rfind(is_own);
         let remembered = self.memory.get(TargetFact::Timeline).map(str::to_owned).filter(is_own);
         let Some(timeline) = listed.clone().or(remembered) else { return Ok(None) };
@@ -67,10 +69,8 @@ impl TimelineLookup {
             Err(why) => why,
         };
         // The list is read again, because the target may have gone since it was first read.
-        let is_dropped = has_list
-            && listed.is_none()
-            && store.has(&store.path(TIMELINES))?
-            && !store.timelines()?.contains(&timeline);
+        let is_dropped =
+            had_list && listed.is_none() && has_list()? && !store.timelines()?.contains(&timeline);
         if is_dropped
             || store.is_emptied()?
             || os::since(*self.missed_since.get_or_insert_with(os::now)) > AWAY_MAX

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use super::cluster::confirm_lead;
 use super::error::ArchiveWriteError;
 use super::expiry;
+use super::receipts::LogReceipts;
 use super::timeline_lookup::TimelineLookup;
 use crate::backends::throttle::MeteredReader;
 use crate::db::lineage::Lineage;
@@ -37,15 +38,19 @@ const FILE_BYTES_MAX: usize = 4 << 20;
 /// The index is saved after this many files. Readers find the others by trying their names.
 const FILES_PER_INDEX: usize = 16;
 
+/// In a bucket, a save takes six requests. So it happens only once between two merges.
+const FILES_PER_INDEX_IN_BUCKET: usize = 33;
+
 /// Files that are removed in one step, so that sending never waits long.
-const REMOVED_AT_ONCE: usize = 32;
+const REMOVED_AT_ONCE: usize = 64;
 
 /// How long a new leader waits for its own writer before it tries again.
 const APPLY_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Bounds of the pause between two checks of the index. Each check is a request.
+/// Bounds of the pause between two checks of the index. With a file every 10 s, the saves of
+/// the index come just often enough to replace the checks.
 const CHECK_PAUSE_MIN: Duration = Duration::from_secs(1);
-const CHECK_PAUSE_MAX: Duration = Duration::from_mins(5);
+const CHECK_PAUSE_MAX: Duration = Duration::from_mins(6);
 
 /// Files in which a new leader looks for the last time. A file has none after an idle restart, or
 /// if an older release has encrypted it.
@@ -84,12 +89,13 @@ pub(super) struct ArchiveWriter {
     timed: (u64, i64),
     /// The entries of the last run's pieces.
     open: EntryBuffer,
-    /// Whether pieces of the last merged file may still exist.
-    has_merged_pieces: bool,
+    /// Whether an upload has failed since the last merge. Its file may have arrived after all.
+    has_failed_upload: bool,
     /// The value of `index.expired` for which all files are removed.
     cleared: u64,
     /// Backups that the catalogue has forgotten although they exist.
     uncatalogued: BTreeSet<String>,
+    pub(super) receipts: LogReceipts,
 }
 
 impl ArchiveWriter {
@@ -122,6 +128,8 @@ impl ArchiveWriter {
         if index.takeover.is_none() {
             index.takeover = takeover_of(node, store)?;
         }
+        // The last pieces of the leader before are never merged.
+        index.add_cost(index.runs.last().map_or(0, |run| run.files.len()), 0);
         index.begin_run(archived + 1, os::random_u64());
         let mut writer = Self {
             store: store.clone(),
@@ -136,9 +144,10 @@ impl ArchiveWriter {
             archived,
             timed: (archived, time),
             open: EntryBuffer::default(),
-            has_merged_pieces: true,
+            has_failed_upload: false,
             cleared: 0,
             uncatalogued: BTreeSet::new(),
+            receipts: LogReceipts::default(),
         };
         writer.save()?;
         if is_garbled(store, &writer.index.timeline)? {
@@ -157,14 +166,19 @@ impl ArchiveWriter {
     }
 
     /// Checks the index at pauses that double, because late uploads follow a change of leader.
+    /// An idle writer saves it instead, so that the loss of its last files would show.
     pub(super) fn check_index_if_due(&mut self) -> Result<(), ArchiveWriteError> {
         let (age, archived) = self.checked;
         let is_idle = archived == self.archived && age > CHECK_PAUSE_MAX;
         let is_due = os::since(self.opened_at) >= age + age.clamp(CHECK_PAUSE_MIN, CHECK_PAUSE_MAX);
-        if is_due && !is_idle { self.check_index() } else { Ok(()) }
+        match (is_due, is_idle) {
+            (true, true) => self.save(),
+            (true, false) => self.check_index(),
+            (false, _) => Ok(()),
+        }
     }
 
-    fn save(&mut self) -> Result<(), ArchiveWriteError> {
+    pub(super) fn save(&mut self) -> Result<(), ArchiveWriteError> {
         if self.index == self.saved {
             return Ok(());
         }
@@ -221,7 +235,9 @@ impl ArchiveWriter {
         (self.archived, self.open) = (reached, all);
         // The first file is recorded at once, so that its loss does not look like an idle cluster.
         let is_first = self.saved.runs.last().is_some_and(|run| run.files.end == 0);
-        let is_due = self.index.file_count() >= self.saved.file_count() + FILES_PER_INDEX;
+        let files =
+            if self.store.is_bucket() { FILES_PER_INDEX_IN_BUCKET } else { FILES_PER_INDEX };
+        let is_due = self.index.file_count() >= self.saved.file_count() + files;
         if is_first || is_due { self.save() } else { Ok(()) }
     }
 
@@ -237,56 +253,71 @@ impl ArchiveWriter {
     ) -> Result<(), ArchiveWriteError> {
         let stored =
             self.store.put_entries(name, &zstd::bulk::compress(bytes, ZSTD_LEVEL)?, summary);
+        self.has_failed_upload |= stored.is_err();
         // The file may have arrived after all. Then its name cannot be used again.
         self.is_orphaned |= stored.is_err() && self.store.is_append_only;
-        Ok(stored?)
+        self.receipts.note_file(name, summary, stored?);
+        Ok(())
     }
 
     /// Stores `all` as the file that replaces the pieces. It counts once the index names it.
     fn merge(&mut self, all: &EntryBuffer) -> Result<(), ArchiveWriteError> {
-        self.remove_pieces();
         let run = self.run().clone();
         self.put(&run.merged_file(run.files.start), &all.bytes, &all.summary)?;
         let before = self.index.clone();
         self.index.merge_pieces();
+        self.index.add_cost(1, all.bytes.len() as u64);
         if let Err(why) = self.save() {
             self.index = before;
             self.is_orphaned |= self.store.is_append_only;
             return Err(why);
         }
         (self.archived, self.open) = (all.summary.last, EntryBuffer::default());
-        self.has_merged_pieces = !run.files.is_empty();
-        self.remove_pieces();
+        if std::mem::take(&mut self.has_failed_upload) {
+            self.remove_pieces(None);
+        } else if !run.files.is_empty() {
+            self.remove_pieces(Some(&run));
+        }
         Ok(())
     }
 
-    /// Removes the pieces of the last merged file. A failure must not hold up the log.
-    pub(super) fn remove_pieces(&mut self) {
-        if !std::mem::take(&mut self.has_merged_pieces) || !self.store.removes {
+    /// Removes the pieces of the last merged file, and looks for them unless they are `known`. A
+    /// failure must not hold up the log.
+    pub(super) fn remove_pieces(&self, known: Option<&LogRun>) {
+        if !self.store.removes {
             return;
         }
         let is_merged = |run: &&LogRun| !run.files.is_empty() && run.pieces_of(0).is_some();
         let Some(run) = self.saved.runs.iter().rfind(is_merged) else { return };
+        let last = LogRun { files: run.files.end - 1..run.files.end, ..run.clone() };
+        let remove = || match known {
+            Some(pieces) => expiry::remove_files(&self.store, pieces),
+            None => expiry::remove_pieces(&self.store, &last),
+        };
         // A later leader could have read an index that still names the pieces.
         if confirm_lead(&self.node).is_ok_and(|term| term == self.term)
-            && let Err(why) = expiry::remove_pieces(&self.store, run, run.files.end - 1)
+            && let Err(why) = remove()
         {
             log::warn!("small files of the log stay, although they were merged: {why}");
         }
     }
 
     /// Stores an entry's detached body, if it has one. Returns false if the node has lost it.
-    fn send_body(&self, entry: &Entry) -> Result<bool, ArchiveWriteError> {
+    fn send_body(&mut self, entry: &Entry) -> Result<bool, ArchiveWriteError> {
         let Some(sha256) = body_of(entry) else { return Ok(true) };
         let Some(file) = self.node.open_body(&sha256) else { return Ok(false) };
-        let mut body = MeteredReader::new(file, None, self.stop.clone());
+        let mut body = MeteredReader::new(file, self.stop.clone());
         let path = self.store.body_path(&self.index.timeline, entry.id.index);
         if self.store.is_append_only && self.store.has(&path)? {
             io::copy(&mut body, &mut io::sink())?;
         } else {
-            self.store.put_body(&path, zstd::stream::read::Encoder::new(&mut body, ZSTD_LEVEL)?)?;
+            let packed = zstd::stream::read::Encoder::new(&mut body, ZSTD_LEVEL)?;
+            self.receipts.note_body(entry.id.index, self.store.put_body(&path, packed)?);
         }
-        Ok(body.finish()?.1 == sha256)
+        let (bytes, found) = body.finish()?;
+        self.index.add_cost(1, bytes);
+        self.save()?;
+        Ok(found == sha256)
     }
 
     fn note_break(&mut self, found: LogBreak) -> Result<(), ArchiveWriteError> {

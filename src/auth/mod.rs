@@ -10,6 +10,7 @@
 //! | `users_file` | parses and validates the users file |
 //! | `record` | a user as the cluster keeps it, and its changes |
 //! | `sources` | combines the file with the cluster's users |
+//! | `restored` | the users at an encrypted backup target, and their restore |
 //! | `password` | plain and hashed passwords |
 //! | `credentials` | parses the `Authorization` header |
 //! | `limiter` | limits concurrent password checks |
@@ -36,6 +37,7 @@ mod limiter;
 mod password;
 mod permission;
 mod record;
+mod restored;
 mod sources;
 mod throttle;
 mod users;
@@ -45,7 +47,7 @@ pub use credentials::Credentials;
 pub use password::{HashError, Scheme, hash};
 pub(crate) use password::{NewSecret, hash_chosen};
 pub use permission::{Needed, Permission};
-pub(crate) use permission::{SETTINGS, SETTINGS_NAME};
+pub(crate) use permission::{SETTINGS, SETTINGS_NAME, SETTINGS_OR_BACKUP};
 pub(crate) use record::{ClusterUser, UserChange, UserError, UsersImport};
 pub(crate) use users::CLOSED;
 pub use users::{State, Users, Verdict};

@@ -99,6 +99,8 @@ pub enum Needed<'p> {
 /// can get no variant, so this value stands for "`all` or `settings`".
 pub(crate) const SETTINGS: Needed<'static> = Needed::OneOf(&[All]);
 
+pub(crate) const SETTINGS_OR_BACKUP: Needed<'static> = Needed::OneOf(&[All, Backup]);
+
 pub(crate) const SETTINGS_NAME: &str = "settings";
 
 const SETTINGS_BIT: u16 = 1 << Permission::ALL.len();
@@ -138,7 +140,7 @@ impl Permissions {
     pub(super) fn cover(self, needed: Needed<'_>) -> bool {
         let has = |one: &Permission| self.0 & (one.bit() | All.bit()) != 0;
         match needed {
-            SETTINGS => self.0 & (SETTINGS_BIT | All.bit()) != 0,
+            Needed::OneOf([All, ..]) if self.0 & SETTINGS_BIT != 0 => true,
             Needed::All(needed) => needed.iter().all(has),
             Needed::OneOf(needed) => needed.iter().any(has),
         }

@@ -93,7 +93,7 @@ impl ClusterUser {
         }))
     }
 
-    fn check(&self, name: &str) -> Result<(), UserError> {
+    pub(super) fn check(&self, name: &str) -> Result<(), UserError> {
         if let Some(unknown) = self.perms.iter().find(|it| Permissions::named(it).is_none()) {
             return Err(UserError::UnknownPermission(unknown.clone()));
         }
@@ -188,7 +188,11 @@ fn checked_hash(hash: &str) -> Result<String, UserError> {
     if is_small { Ok(hash.to_owned()) } else { Err(UserError::BadHash) }
 }
 
-fn check_administrator(name: &str, before: &UsersFile, after: &UsersFile) -> Result<(), UserError> {
+pub(super) fn check_administrator(
+    name: &str,
+    before: &UsersFile,
+    after: &UsersFile,
+) -> Result<(), UserError> {
     let has_one = |users: &UsersFile| users.entries().any(|(_, granted)| granted.cover(SETTINGS));
     if has_one(before) && !has_one(after) {
         return Err(UserError::LastAdministrator(name.to_owned()));

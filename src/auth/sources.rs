@@ -19,6 +19,9 @@ use crate::settings::{ClusterState, SharedClusterState};
 use crate::util::hex;
 use crate::{memory, os};
 
+pub(super) const JOINS: Needed<'static> =
+    Needed::OneOf(&[Permission::Join, Permission::JoinReadOnly, Permission::JoinReadReplica]);
+
 pub(super) struct UserSources {
     pub(super) file: Arc<UsersFile>,
     /// Unix time at which `file` was read.
@@ -93,15 +96,13 @@ impl Users {
     /// Whether a command has shut out a node that joins as this user of the file. It tries no slow
     /// hash, because a report of health cannot wait for one.
     pub(crate) fn refuses_join_of(&self, name: &str) -> bool {
-        use Permission::{Join, JoinReadOnly, JoinReadReplica};
-        let joins = Needed::OneOf(&[Join, JoinReadOnly, JoinReadReplica]);
         let (users, file) = (Arc::clone(&self.in_effect().users_file), self.file());
         let both = file.find(name.as_bytes()).zip(users.find(name.as_bytes()));
         let is_accepted = both.is_some_and(|((_, own), (_, user))| {
-            user.permissions.cover(joins)
+            user.permissions.cover(JOINS)
                 && (user.password.scheme().is_some() || is_same(&own.password, &user.password))
         });
-        self.is_of_cluster(name) && !is_accepted && !users.everybody.cover(joins)
+        self.is_of_cluster(name) && !is_accepted && !users.everybody.cover(JOINS)
     }
 
     fn combine(&self, sources: &UserSources) {

@@ -4,6 +4,8 @@ use std::io::{self, Read};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use md5::{Digest as _, Md5};
+
 /// Appended to the configured name of backups to form the name of their catalogue.
 pub(crate) const CATALOGUE: &str = ".catalogue.json";
 
@@ -75,6 +77,27 @@ pub(crate) trait StorageBackend: Send + Sync {
         Ok(None)
     }
 
+    /// Like [`Self::list`], for the names that sort behind `after`.
+    fn list_after(
+        &self,
+        prefix: &str,
+        after: &str,
+    ) -> Result<Option<Vec<ListedFile>>, BackendError> {
+        self.list_first(prefix, after, usize::MAX)
+    }
+
+    /// Like [`Self::list_after`], but it may stop once it has the `count` names that sort first.
+    fn list_first(
+        &self,
+        prefix: &str,
+        after: &str,
+        _count: usize,
+    ) -> Result<Option<Vec<ListedFile>>, BackendError> {
+        let mut files = self.list(prefix)?;
+        files.iter_mut().for_each(|files| files.retain(|file| *file.name > *after));
+        Ok(files)
+    }
+
     /// Creates or replaces a file. On success it is complete and as durable as the backend allows.
     /// A failure leaves no partial file under its name.
     fn put(&self, put: PutRequest<'_>) -> Result<(), BackendError>;
@@ -91,6 +114,11 @@ pub(crate) trait StorageBackend: Send + Sync {
 
     /// Removes a file. Succeeds if it is missing, and fails if a reader has locked a backup.
     fn remove(&self, name: &str) -> Result<(), BackendError>;
+
+    /// Removes files in their order. A bucket takes many at once, so a failure may leave any.
+    fn remove_all(&self, names: &[String]) -> Result<(), BackendError> {
+        names.iter().try_for_each(|name| self.remove(name))
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,13 +155,25 @@ pub(crate) struct FileMetadata {
     pub(super) crc32c: Option<u32>,
 }
 
+impl FileMetadata {
+    /// Whether a checksum shows that the file has this content. An ETag is usually the MD5.
+    pub(crate) fn confirms(&self, content: &[u8]) -> bool {
+        let md5 = crate::util::hex::encode(&Md5::digest(content));
+        self.version.as_ref().is_some_and(|version| version.trim_matches('"') == md5)
+            || self.crc32c == Some(crc32c::crc32c(content))
+    }
+}
+
 /// A file in a listing.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ListedFile {
     /// The whole name, as [`StorageBackend::get`] takes it.
     pub(crate) name: String,
     /// When the backend received the file, by its own clock, in milliseconds since 1970.
     pub(crate) stored_at: Option<i64>,
+    pub(crate) bytes: Option<u64>,
+    /// The service's own: an ETag without its quotes, or Google's CRC32C in Base64.
+    pub(crate) checksum: Option<String>,
 }
 
 /// One file to store.

@@ -5,12 +5,15 @@
 //! | file | purpose |
 //! |---|---|
 //! | `backend` | the interface; its errors |
+//! | `source` | a file of targets, or a URL in its place |
 //! | `versions` | lists at a backend where no file may be replaced |
+//! | `series` | finding the last of many numbered files |
 //! | `folder` | a folder on a local or network disk |
 //! | `command` | an operator's commands, and running them |
 //! | `s3`, `gcs`, `bucket` | the two object stores; what they share |
 //! | `facts` | facts about a backend that survive restarts |
-//! | `throttle` | counting, hashing and pacing a stream |
+//! | `throttle` | counting and hashing a stream |
+//! | `link` | the upload limit; waiting for the end of an outage |
 
 mod backend;
 mod bucket;
@@ -20,7 +23,10 @@ mod folder;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod gcs;
+mod link;
 mod s3;
+pub(crate) mod series;
+pub(crate) mod source;
 pub(crate) mod throttle;
 pub(crate) mod versions;
 
@@ -32,8 +38,9 @@ pub(crate) use backend::{
 };
 pub use backend::{Copy, Seen};
 pub(crate) use bucket::{IDLE_TIMEOUT, PART_BYTES};
-pub(crate) use folder::METADATA;
-pub(crate) use s3::{S3_REGION_DEFAULT, s3_region_in_environment};
+pub(crate) use folder::{METADATA, create_log_folder};
+pub(crate) use link::{Link, LinkState, Waiter};
+pub(crate) use s3::{S3_REGION_DEFAULT, lasting_s3_keys, s3_region_in_environment};
 
 use self::versions::VersionedBackend;
 use crate::fields::{ConfigError, Fields};
@@ -49,11 +56,18 @@ pub(crate) struct BackendConfig {
     pub(crate) is_append_only: bool,
     /// Hides the versions of lists that arrived after this time, in milliseconds since 1970.
     pub(crate) as_of: Option<i64>,
+    pub(crate) link: Link,
 }
 
 impl BackendConfig {
     pub(crate) fn new(kind: &str, sub: Fields) -> Self {
-        Self { kind: kind.to_owned(), sub, is_append_only: false, as_of: None }
+        Self {
+            kind: kind.to_owned(),
+            sub,
+            is_append_only: false,
+            as_of: None,
+            link: Link::default(),
+        }
     }
 
     /// Takes the fields `type` and `sub`.
@@ -67,12 +81,12 @@ impl BackendConfig {
         purpose: BackendPurpose,
         stop: &Stop,
     ) -> Result<Box<dyn StorageBackend>, ConfigError> {
-        let sub = self.sub.clone();
+        let (sub, link) = (self.sub.clone(), self.link.clone());
         let backend: Box<dyn StorageBackend> = match self.kind.as_str() {
-            "file" => Box::new(folder::FolderBackend::new(sub, purpose, stop)?),
-            "exec" => Box::new(command::CommandBackend::new(sub, purpose, stop)?),
-            "s3" => Box::new(s3::S3Client::new(sub, &purpose, stop)?),
-            "gcs" => Box::new(gcs::GcsClient::new(sub, &purpose, stop)?),
+            "file" => Box::new(folder::FolderBackend::new(sub, purpose, stop)?.over(link)),
+            "exec" => Box::new(command::CommandBackend::new(sub, purpose, stop)?.over(link)),
+            "s3" => Box::new(s3::S3Client::new(sub, &purpose, stop)?.over(link)),
+            "gcs" => Box::new(gcs::GcsClient::new(sub, &purpose, stop)?.over(link)),
             kind => {
                 return Err(ConfigError::Rule(format!(
                     "unsupported storage type \"{kind}\": file, exec, s3 or gcs is needed"
@@ -80,6 +94,13 @@ impl BackendConfig {
             }
         };
         Ok(Box::new(VersionedBackend::new(backend, self.is_append_only, self.as_of)))
+    }
+
+    /// The same backend for a reader that waits for the end of each outage.
+    pub(crate) fn waiting(&self) -> Self {
+        let link = self.link.fork();
+        link.wait_always();
+        Self { link, ..self.clone() }
     }
 
     pub(crate) fn is_bucket(&self) -> bool {

@@ -7,17 +7,23 @@
 //! NAME.catalogue.json        NAME.lists/catalogue.0000000001
 //! NAME.log/timelines         NAME.lists/timelines.0000000001
 //! NAME.log/TIMELINE.index    NAME.lists/TIMELINE.index.0000000001
+//! NAME.log/CLUSTER.settings  NAME.lists/CLUSTER.settings.0000000001
 //! ```
 //!
 //! Everybody looks for versions first, so a reader need not be told what kind of backend it reads.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::backend::{
     BackendError, BackendKind, BoxedReader, CATALOGUE, FileMetadata, FileRole, LOG, ListedFile,
     PutRequest, StorageBackend, VERSIONS,
 };
+use super::series;
+use crate::os;
+
+type Versions = BTreeMap<u64, ListedFile>;
 
 pub(super) struct VersionedBackend {
     backend: Box<dyn StorageBackend>,
@@ -25,6 +31,8 @@ pub(super) struct VersionedBackend {
     as_of: Option<i64>,
     /// The backend cannot be listed, and has shown no first version.
     is_plain: AtomicBool,
+    /// The highest version that was last seen under each prefix.
+    highest: Mutex<BTreeMap<String, u64>>,
 }
 
 impl VersionedBackend {
@@ -33,23 +41,52 @@ impl VersionedBackend {
         is_append_only: bool,
         as_of: Option<i64>,
     ) -> Self {
-        Self { backend, is_append_only, as_of, is_plain: AtomicBool::new(false) }
+        Self {
+            backend,
+            is_append_only,
+            as_of,
+            is_plain: AtomicBool::new(false),
+            highest: Mutex::default(),
+        }
     }
 
     /// The common beginning of the versions of a file; `None` unless it is a list.
     fn prefix(&self, name: &str) -> Option<String> {
-        let rest = name.strip_prefix(self.backend.name())?;
-        let is_list = |name: &&str| *name == "timelines" || name.ends_with(".index");
-        let list = match rest {
-            CATALOGUE => "catalogue",
-            _ => rest.strip_prefix(LOG)?.strip_prefix('/').filter(is_list)?,
-        };
+        let list = list_name(&*self.backend, name)?;
         Some(format!("{}{list}.", folder(&*self.backend)))
     }
 
-    /// Lists the versions with their numbers, the oldest first.
-    fn versions(&self, prefix: &str) -> Result<BTreeMap<u64, ListedFile>, BackendError> {
-        let why = match self.backend.list(prefix) {
+    fn all_versions(&self, prefix: &str) -> Result<Versions, BackendError> {
+        self.versions(prefix, self.backend.list(prefix))
+    }
+
+    /// Lists some versions, among them the one that counts.
+    fn last_versions(&self, prefix: &str) -> Result<Versions, BackendError> {
+        if self.as_of.is_some() {
+            return self.all_versions(prefix);
+        }
+        let list =
+            |after: &str| self.versions(prefix, series::list_ends(&*self.backend, prefix, after));
+        let known = os::lock(&self.highest).remove(prefix);
+        let since = known.map(|known| list(&numbered(prefix, known.saturating_sub(1))));
+        // The known version is listed again, because it may have been lost.
+        let versions = match since.transpose()? {
+            Some(versions) if !versions.is_empty() => versions,
+            _ => list("")?,
+        };
+        if let Some(highest) = versions.keys().next_back() {
+            os::lock(&self.highest).insert(prefix.to_owned(), *highest);
+        }
+        Ok(versions)
+    }
+
+    /// Sorts the versions in a listing by their numbers.
+    fn versions(
+        &self,
+        prefix: &str,
+        listing: Result<Option<Vec<ListedFile>>, BackendError>,
+    ) -> Result<Versions, BackendError> {
+        let why = match listing {
             Ok(Some(files)) => {
                 let number = |file: &ListedFile| file.name.strip_prefix(prefix)?.parse().ok();
                 return Ok(files.into_iter().filter_map(|it| Some((number(&it)?, it))).collect());
@@ -87,9 +124,20 @@ impl VersionedBackend {
     /// The name under which the current content of a file is stored.
     fn current(&self, name: &str) -> Result<String, BackendError> {
         let Some(prefix) = self.prefix(name) else { return Ok(name.to_owned()) };
-        let mut versions = self.versions(&prefix)?.into_values();
+        let mut versions = self.last_versions(&prefix)?.into_values();
         let newest = versions.rfind(|file| is_known_at(file, self.as_of));
         Ok(newest.map_or_else(|| name.to_owned(), |file| file.name))
+    }
+}
+
+/// The short name of a file, if it is one of the lists that change over time.
+pub(crate) fn list_name<'n>(backend: &dyn StorageBackend, name: &'n str) -> Option<&'n str> {
+    let is_list = |name: &&str| {
+        *name == "timelines" || name.ends_with(".index") || name.ends_with(".settings")
+    };
+    match name.strip_prefix(backend.name())? {
+        CATALOGUE => Some("catalogue"),
+        rest => rest.strip_prefix(LOG)?.strip_prefix('/').filter(is_list),
     }
 }
 
@@ -107,7 +155,9 @@ fn is_known_at(file: &ListedFile, time: Option<i64>) -> bool {
 
 /// Whether the lists at this backend have versions.
 pub(crate) fn has_versions(backend: &dyn StorageBackend) -> bool {
-    backend.list(&folder(backend)).is_ok_and(|files| files.is_some_and(|files| !files.is_empty()))
+    backend
+        .list_first(&folder(backend), "", 1)
+        .is_ok_and(|files| files.is_some_and(|files| !files.is_empty()))
 }
 
 /// Names the files that a version of the time `as_of` has replaced, but for the first
@@ -203,6 +253,15 @@ impl StorageBackend for VersionedBackend {
         self.backend.list(prefix)
     }
 
+    fn list_first(
+        &self,
+        prefix: &str,
+        after: &str,
+        count: usize,
+    ) -> Result<Option<Vec<ListedFile>>, BackendError> {
+        self.backend.list_first(prefix, after, count)
+    }
+
     fn put(&self, put: PutRequest<'_>) -> Result<(), BackendError> {
         let PutRequest { name, content, source, may_replace } = put;
         let Some(prefix) = self.prefix(name) else {
@@ -210,7 +269,11 @@ impl StorageBackend for VersionedBackend {
             let content = if is_new { FileRole::Appended } else { content };
             return self.backend.put(PutRequest { name, content, source, may_replace });
         };
-        let older = self.versions(&prefix)?;
+        let older = if self.can_remove() {
+            self.all_versions(&prefix)?
+        } else {
+            self.last_versions(&prefix)?
+        };
         if older.is_empty() && !self.is_append_only {
             return self.backend.put(PutRequest { name, content, source, may_replace });
         }
@@ -222,9 +285,9 @@ impl StorageBackend for VersionedBackend {
             may_replace,
         })?;
         if self.can_remove() {
-            let stale = older.range(2..).map(|(_, file)| file.name.as_str());
-            let removed =
-                [name].into_iter().chain(stale).try_for_each(|it| self.backend.remove(it));
+            let mut stale = vec![name.to_owned()];
+            stale.extend(older.range(2..).map(|(_, file)| file.name.clone()));
+            let removed = self.backend.remove_all(&stale);
             removed.unwrap_or_else(|why| log::debug!("an old version of a list stays: {why}"));
         }
         Ok(())
@@ -240,6 +303,13 @@ impl StorageBackend for VersionedBackend {
 
     fn discard(&self, name: &str) -> Result<(), BackendError> {
         self.backend.discard(name)
+    }
+
+    fn remove_all(&self, names: &[String]) -> Result<(), BackendError> {
+        if self.is_append_only {
+            return names.iter().try_for_each(|name| self.remove(name));
+        }
+        self.backend.remove_all(names)
     }
 
     fn remove(&self, name: &str) -> Result<(), BackendError> {

@@ -16,14 +16,15 @@ use serde_json::Value;
 use super::heartbeat::MonitorHeartbeat;
 use super::policy::RetentionPolicy;
 use super::target::{BackupTarget, Context};
-use super::timetable::CronSchedule;
-use crate::backends::{BackendConfig, BackendKind, BackendPurpose};
+pub(super) use super::timetable::BackupFrequency;
+use crate::backends::{BackendConfig, BackendKind, BackendPurpose, source};
 use crate::encrypt::{EncryptionKeys, Identities, Recipients};
-use crate::fields::expand::{self, EnvLookup};
+use crate::fields::expand::EnvLookup;
 use crate::fields::{ConfigError, Fields, forbid};
 use crate::restore::{self, TargetLocation};
 use crate::util::stop::Stop;
-use crate::{archive, duration, os, text};
+use crate::util::target_url::is_url;
+use crate::{archive, os};
 
 /// The newest supported version of the format.
 const VERSION_MAX: u64 = 1;
@@ -42,13 +43,6 @@ pub(super) enum BackupCompression {
     None,
 }
 
-/// When backups are due.
-#[derive(Clone, Debug)]
-pub(super) enum BackupFrequency {
-    Every(Duration),
-    At(CronSchedule),
-}
-
 /// All backup settings except the target.
 #[derive(Clone)]
 pub(super) struct BackupPlan {
@@ -62,8 +56,6 @@ pub(super) struct BackupPlan {
     pub(super) keep: Option<RetentionPolicy>,
     /// Bytes of disk space to leave free.
     pub(super) min_free: u64,
-    /// Upload limit in bytes per second.
-    pub(super) max_rate: Option<u64>,
     pub(super) log: Option<archive::ArchiveSettings>,
     pub(super) keys: EncryptionKeys,
     /// Whether nothing at the target is replaced or removed by this node.
@@ -83,6 +75,8 @@ pub(crate) enum ConfigFileError {
     Unreadable { flag: &'static str, path: PathBuf, error: io::Error },
     #[error("failed to parse {flag} file: {error}")]
     Invalid { flag: &'static str, error: ConfigError },
+    #[error("cannot use the URL: {0}")]
+    Url(ConfigError),
 }
 
 impl BackupPlan {
@@ -91,7 +85,7 @@ impl BackupPlan {
         BackupTarget::new(&self.writing_address(), context)
     }
 
-    fn writing_address(&self) -> BackendConfig {
+    pub(super) fn writing_address(&self) -> BackendConfig {
         BackendConfig { is_append_only: self.is_append_only, ..self.address.clone() }
     }
 
@@ -105,10 +99,7 @@ impl BackupPlan {
 
     /// The interval or schedule, formatted for `/status`.
     pub(super) fn describe_frequency(&self) -> String {
-        match &self.frequency {
-            BackupFrequency::Every(interval) => duration::print(*interval),
-            BackupFrequency::At(schedule) => schedule.text.clone(),
-        }
+        self.frequency.describe()
     }
 }
 
@@ -122,16 +113,21 @@ impl BackupCompression {
     }
 }
 
-/// Reads the file of `flag`, with the variables of the process environment.
+/// Reads the file or URL of `flag`, with the variables of the process environment.
 pub(super) fn read_file<T>(
     flag: &'static str,
     path: &Path,
     parse: impl FnOnce(&str, EnvLookup<'_>) -> Result<T, ConfigError>,
 ) -> Result<T, ConfigFileError> {
     let unreadable = |error| ConfigFileError::Unreadable { flag, path: path.to_owned(), error };
-    let text = text::read(path).map_err(unreadable)?;
-    parse(&text, &|name| std::env::var(name).ok())
-        .map_err(|error| ConfigFileError::Invalid { flag, error })
+    let text = source::read(path).map_err(unreadable)?;
+    parse(&text, &|name| std::env::var(name).ok()).map_err(|error| {
+        if is_url(&text) {
+            ConfigFileError::Url(error)
+        } else {
+            ConfigFileError::Invalid { flag, error }
+        }
+    })
 }
 
 /// Parses the targets of a file of backups or of restores.
@@ -140,7 +136,7 @@ pub(super) fn parse_each<T>(
     lookup: EnvLookup<'_>,
     mut parse: impl FnMut(usize, Fields) -> Result<T, ConfigError>,
 ) -> Result<Vec<T>, ConfigError> {
-    restore::parse_targets(expand::parse(text, lookup)?, |number, fields| {
+    restore::parse_targets(source::parse(text, lookup)?, |number, fields| {
         parse(number, without_version(fields)?)
     })
 }
@@ -180,7 +176,7 @@ pub(super) fn parse(
 
 /// Parses one target as it is, without variables.
 pub(super) fn parse_value(value: Value, folder: &Path) -> Result<BackupPlan, ConfigError> {
-    let fields = without_version(Fields::new("in the file", value)?)?;
+    let fields = without_version(Fields::new("for the target", value)?)?;
     parse_one(fields, &context(folder)).map(|(plan, _)| plan)
 }
 
@@ -222,15 +218,20 @@ fn parse_one(
     let sub = fields.peek("sub").unwrap_or_default();
     let disks = [Some(context.folder.as_path()), sub["dir"].as_str().map(Path::new)];
     let min_free = disks.into_iter().flatten().fold(MIN_FREE_DEFAULT, |it, at| os::margin(at, it));
+    let (frequency, keep) = (BackupFrequency::take(&mut fields)?, keep(&mut fields, has_log)?);
+    forbid(
+        frequency.is_none() && !(has_log && keep.is_some_and(|keep| keep.within.is_some())),
+        "invalid interval: set either interval or schedule, or both \"log\": \"10s\" and \
+         \"keep\": \"30d\"",
+    )?;
     let mut plan = BackupPlan {
-        frequency: frequency(&mut fields)?,
+        frequency: frequency.unwrap_or(BackupFrequency::ByLog),
         compression: compression(&mut fields)?,
         timestamp: fields.flag("timestamp")?.unwrap_or(false),
         vacuum: fields.flag("vacuum")?.unwrap_or(false),
         verify: fields.flag("verify")?.unwrap_or(true),
-        keep: keep(&mut fields, has_log)?,
+        keep,
         min_free: fields.bytes("min_free")?.unwrap_or(min_free),
-        max_rate: fields.bytes("max_rate")?.filter(|rate| *rate > 0),
         log: None,
         keys: keys(&mut fields)?,
         is_append_only: fields.flag("append_only")?.unwrap_or(false),
@@ -239,6 +240,7 @@ fn parse_one(
         address: BackendConfig::new(&kind, fields.object("sub", "in sub")?),
         is_from_cluster: false,
     };
+    plan.address.link.max_rate = fields.bytes("max_rate")?.filter(|rate| *rate > 0);
     let rule = "encrypt belongs beside sub, and identity_file into encrypt";
     forbid(plan.address.sub.peek("encrypt").or(fields.take("identity_file")).is_some(), rule)?;
     let (address, target) = (plan.writing_address(), plan.open(context)?);
@@ -260,15 +262,23 @@ pub(super) fn keep(
 ) -> Result<Option<RetentionPolicy>, ConfigError> {
     let keep = fields.take("keep").map(RetentionPolicy::parse).transpose()?;
     // With one backup, the moment before a mistake would be gone as soon as the next is taken.
-    Ok(keep.map(
-        |keep| if has_log { RetentionPolicy { count: keep.count.max(2), ..keep } } else { keep },
-    ))
+    Ok(keep.map(|keep| {
+        if has_log && keep.within.is_none() {
+            RetentionPolicy { count: keep.count.max(2), ..keep }
+        } else {
+            keep
+        }
+    }))
 }
 
 fn label(fields: &mut Fields) -> Result<String, ConfigError> {
     let label = fields.text("label")?.unwrap_or_default();
     if label.contains(char::is_control) {
-        return Err(ConfigError::wrong("label", "in the file", "text without control characters"));
+        return Err(ConfigError::wrong(
+            "label",
+            "for the target",
+            "text without control characters",
+        ));
     }
     Ok(label)
 }
@@ -280,7 +290,7 @@ fn keys(fields: &mut Fields) -> Result<EncryptionKeys, ConfigError> {
             return Ok(EncryptionKeys { is_turned_off: true, ..EncryptionKeys::default() });
         }
         Some(value) => Fields::new("in encrypt", value).map_err(|_| {
-            ConfigError::wrong("encrypt", "in the file", "like {\"recipients\": [\"age1...\"]}")
+            ConfigError::wrong("encrypt", "for the target", "like {\"recipients\": [\"age1...\"]}")
         })?,
     };
     let given = fields.take("recipients").unwrap_or_default();
@@ -344,15 +354,6 @@ fn log(
         keys: plan.keys.clone(),
         number: 0,
     }))
-}
-
-fn frequency(fields: &mut Fields) -> Result<BackupFrequency, ConfigError> {
-    match (fields.duration("interval")?, fields.text("schedule")?) {
-        (Some(_), Some(_)) => Err(ConfigError::rule("interval and schedule exclude each other")),
-        (Some(interval), None) => Ok(BackupFrequency::Every(interval)),
-        (None, Some(text)) => CronSchedule::parse(&text).map(BackupFrequency::At),
-        (None, None) => Err(ConfigError::rule("invalid interval: set either interval or schedule")),
-    }
 }
 
 fn compression(fields: &mut Fields) -> Result<BackupCompression, ConfigError> {
@@ -422,7 +423,7 @@ mod tests {
         let (plan, _) = with(r#""interval": 1000000000,"#).unwrap();
         assert_eq!(plan.describe_frequency(), "1s");
         assert_eq!(
-            (plan.compression, plan.keep, plan.max_rate),
+            (plan.compression, plan.keep, plan.address.link.max_rate),
             (BackupCompression::Gzip, None, None)
         );
         assert_eq!(with(r#""NO_COMPRESS": true,"#).unwrap().0.compression, BackupCompression::None);
@@ -437,7 +438,10 @@ mod tests {
             (plan.describe_frequency().as_str(), plan.compression),
             ("0 3 * * *", BackupCompression::Zstd)
         );
-        assert_eq!((plan.min_free, plan.max_rate, plan.verify), (1 << 30, Some(2 << 20), false));
+        assert_eq!(
+            (plan.min_free, plan.address.link.max_rate, plan.verify),
+            (1 << 30, Some(2 << 20), false)
+        );
         assert_eq!(
             plan.keep,
             Some(RetentionPolicy { count: 3, weekly: 4, ..RetentionPolicy::default() })
@@ -450,21 +454,21 @@ mod tests {
             (r#""version": 2,"#, "invalid version"),
             (r#""interval": "0s","#, "invalid interval"),
             (r#""interval": "-1s","#, "invalid interval"),
-            (r#""interval": "soon","#, "interval in the file must be a duration"),
+            (r#""interval": "soon","#, "interval for the target must be a duration"),
             (r#""interval": "1s", "schedule": "0 3 * * *","#, "exclude each other"),
             (r#""schedule": "0 3 * *","#, "five fields"),
             (r#""no_compress": true, "compress": "gzip","#, "contradict"),
             (r#""compress": "brotli","#, "gzip, zstd or none"),
             (r#""keep": 3,"#, "keep needs \"timestamp\": true"),
-            (r#""kepe": 3,"#, "unknown field \"kepe\" in the file"),
-            (r#""vacuum": "yes","#, "vacuum in the file must be true or false"),
+            (r#""kepe": 3,"#, "unknown field \"kepe\" for the target"),
+            (r#""vacuum": "yes","#, "vacuum for the target must be true or false"),
         ] {
             let error = with(more).err().expect(more).to_string();
             assert!(error.contains(expected), "{more}: {error}");
         }
         for (text, expected) in [
             ("", "it is empty"),
-            ("1", "an object is needed in the file"),
+            ("1", "an object is needed for the target"),
             ("[]", "the list must have 1 to 8 targets"),
             ("[{}]", "target 1: type is missing"),
             ("{}", "type is missing"),

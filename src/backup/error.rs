@@ -25,12 +25,17 @@ pub(super) enum BackupError {
     #[error("the copy did not pass its check: {0}")]
     Corrupt(LoadError),
     #[error(
-        "no room for the copy in {}: {needed} bytes must be free (including min_free), {free} are",
-        folder.display()
+        "no room for the copy in {}: {needed} bytes must be free (including min_free), {free} are. \
+         Make room there, or {}",
+        folder.display(),
+        crate::os::MOVE_DATA
     )]
     NoLocalSpace { folder: PathBuf, needed: u64, free: u64 },
-    #[error("no room at the target: {needed} bytes must be free (including min_free), {free} are")]
-    NoSpaceAtTarget { needed: u64, free: u64 },
+    #[error(
+        "no room at the target: {needed} bytes must be free (including min_free), {free} are. Make \
+         room at {target}, lower \"keep\", or give the target another folder"
+    )]
+    NoSpaceAtTarget { target: String, needed: u64, free: u64 },
     #[error("the catalogue at {target} was written by a newer version of this program")]
     NewerCatalogue { target: String },
     #[error("the catalogue at {target} is damaged ({why}), and cannot be set aside: {error}")]

@@ -6,13 +6,20 @@ use super::config::{self, BackupFrequency};
 use super::restore::config as restore;
 use crate::restore::catalogue::Catalogue;
 use crate::util::stop::Stop;
+use crate::util::target_url::TargetUrl;
 
 pub(crate) fn configuration(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     let lookup = |name: &str| (name == "HOME").then(|| "a\"b$HOME".to_owned());
+    if let Ok(url) = TargetUrl::parse(text) {
+        let printed = url.to_text();
+        let again = TargetUrl::parse(&printed).expect("a printed URL is valid");
+        assert_eq!(again.to_json(), url.to_json(), "it is the same target");
+    }
     // A recipient may name any file, also one that never ends.
-    let is_endless = text.contains("dev") || text.contains("proc") || text.contains('\\');
-    if is_endless && text.to_ascii_lowercase().contains("encrypt") {
+    let is_endless = text.contains("dev") || text.contains("proc") || text.contains(['\\', '%']);
+    let has = |word| text.to_ascii_lowercase().contains(word);
+    if is_endless && ["encrypt", "recipient", "ca_cert", "credentials"].into_iter().any(has) {
         return;
     }
     for (plan, target) in config::parse(text, &lookup, Path::new("/data")).unwrap_or_default() {
@@ -23,6 +30,7 @@ pub(crate) fn configuration(data: &[u8]) {
             BackupFrequency::Every(interval) => {
                 assert!(!interval.is_zero(), "backups without a pause");
             }
+            BackupFrequency::ByLog => assert!(plan.log.is_some(), "backups follow a log"),
             BackupFrequency::At(schedule) => {
                 let next = schedule.next(0).expect("a schedule names a day");
                 assert!(next > 0, "the next time is later");

@@ -19,6 +19,11 @@ pub(super) trait BackupHost: Send {
     /// Confirms leadership with a majority and returns the term.
     fn confirm_lead(&self) -> Result<u64, NotLeading>;
 
+    /// Tells another thread whether this node still leads in `term`, as far as it knows.
+    fn watch_lead(&self, _term: u64) -> Box<dyn Fn() -> bool + Send + Sync> {
+        Box::new(|| true)
+    }
+
     /// The name of the cluster, with which each tag begins.
     fn cluster_name(&self) -> String;
 
@@ -59,6 +64,11 @@ impl BackupHost for Handle {
 
     fn confirm_lead(&self) -> Result<u64, NotLeading> {
         archive::confirm_lead(self)
+    }
+
+    fn watch_lead(&self, term: u64) -> Box<dyn Fn() -> bool + Send + Sync> {
+        let node = self.clone();
+        Box::new(move || node.is_leader() && node.term() == term)
     }
 
     fn cluster_name(&self) -> String {

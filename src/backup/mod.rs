@@ -12,22 +12,30 @@
 //! | `startup`, `needs` | the targets before the node runs; their memory |
 //! | `fingerprint`, `reload` | noticing that the file has changed; applying a change |
 //! | `timetable`, `thread` | when the next backup is due; the thread that takes it |
+//! | `chain` | when the log is long enough for a new full backup |
 //! | `requests`, `on_demand` | requests to that thread; backups that a user asks for |
+//! | `sync` | waiting until the targets have all writes; reading a backup back |
 //! | `host` | what a backup needs from the node |
 //! | `run` | the steps of one backup |
 //! | `stage`, `upload` | copying, verifying and compressing the database; storing the result |
 //! | `reconcile` | keeping the catalogue in step with the files at the target |
+//! | `daily_check` | noticing that a file of the promised span is lost or changed |
 //! | `policy`, `retention` | which backups stay; removing the others |
-//! | `prune` | removing them from an append-only target, on another machine |
+//! | `replaced` | the same for the clusters that this one has replaced |
+//! | `prune` | removing backups from another machine |
 //! | `target` | a storage backend with its catalogue |
 //! | `local_catalogue` | the catalogue that the nodes keep for a target of type `exec` |
 //! | `restore` | loading a backup into a new cluster |
+//! | `carry` | the cluster's settings at an encrypted target |
 //! | `page_repair` | replacing corrupt pages from the backups and the archive |
 //! | `target_status`, `status` | the status of one target, and of all |
 //! | `heartbeat` | telling a monitor of each good backup |
 //! | `error` | why a backup fails |
 
+mod carry;
+mod chain;
 mod config;
+mod daily_check;
 mod error;
 mod fingerprint;
 #[cfg(any(test, fuzzing))]
@@ -42,6 +50,7 @@ mod policy;
 mod prune;
 mod reconcile;
 mod reload;
+mod replaced;
 mod requests;
 mod restore;
 mod retention;
@@ -50,6 +59,7 @@ mod shared;
 mod stage;
 mod startup;
 mod status;
+mod sync;
 pub(crate) mod target;
 mod target_status;
 mod thread;
@@ -76,7 +86,7 @@ pub(crate) use shared::file::FileTargets;
 pub(crate) use shared::inherited::InheritedTargets;
 pub(crate) use shared::record::{ClusterTarget, TargetChange, TargetError};
 pub(crate) use shared::summary::{TargetSource, TargetSummary, shortfalls};
-pub(crate) use shared::trial::{TRIAL_MAX, TargetTrial};
+pub(crate) use shared::trial::{TargetTrial, TrialStep};
 pub(crate) use startup::StartingBackups;
 pub use status::Board;
 #[doc(hidden)]
@@ -96,7 +106,9 @@ pub use crate::restore::{Archive, Moment, Point, Step, local_time, parse_time};
 pub use crate::util::stop::Stop;
 
 use crate::archive::{self, ArchiveProgress};
+use crate::auth::Users;
 use crate::node::Handle;
+use carry::writer::SettingsThread;
 use config::BackupPlan;
 use run::BackupRunner;
 use target_status::TargetStatus;
@@ -106,6 +118,7 @@ use thread::TargetThreads;
 pub struct Configured {
     targets: Vec<(BackupPlan, target::BackupTarget)>,
     board: Board,
+    users: Arc<Users>,
 }
 
 impl Configured {
@@ -117,7 +130,11 @@ impl Configured {
     fn of(targets: Vec<(BackupPlan, target::BackupTarget)>) -> Self {
         let boards =
             targets.iter().map(|(plan, target)| TargetStatus::new(target.describe(), plan));
-        Self { board: Board::new(boards.collect()), targets }
+        Self {
+            board: Board::new(boards.collect()),
+            targets,
+            users: Arc::new(Users::without_file()),
+        }
     }
 
     /// The status that the backup threads will update.
@@ -151,7 +168,8 @@ impl Configured {
             let (folder, peers) = (&target.context.folder, Arc::clone(&peers));
             let archiving = archive::start(&board.archive, folder, &node, peers, &progress)?;
             let runner = BackupRunner::new(plan, target, Box::new(node.clone()), board.clone());
-            threads.0.push(TargetThreads::start(runner, archiving)?);
+            let settings = SettingsThread::start(board, &node, Arc::clone(&self.users))?;
+            threads.0.push(TargetThreads::start(runner, archiving, settings)?);
         }
         Ok(threads)
     }
@@ -188,7 +206,7 @@ pub(crate) fn report(board: Option<&Board>, question: &Value) -> Value {
         if question["look"] == true {
             board.check_newest();
         }
-        board.report_to_follower(question["target"].as_str(), &mut answer);
+        board.report_to_follower(question, &mut answer);
     }
     answer["has_target"] = json!(board.is_some());
     answer["alarm"] = json!(board.as_ref().and_then(Board::alarm).or(unusable));

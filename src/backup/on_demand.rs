@@ -9,9 +9,10 @@ use serde_json::{Value, json};
 use super::run::BackupOutcome;
 use super::shared::summary::TargetSummary;
 use super::target_status::TargetStatus;
+use crate::backends::BackendError;
 
 /// How often the waiting thread looks whether it should go on.
-const POLL_EVERY: Duration = Duration::from_millis(50);
+pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
 
 pub(super) type OnDemandResult = Result<BackupOutcome, OnDemandError>;
 
@@ -25,6 +26,8 @@ pub(super) enum OnDemandError {
          lost one. The first write will replace that: restore it first, or add \"timestamp\""
     )]
     Empty,
+    #[error("{name} was sent, but it cannot be read back: {why}")]
+    Unread { name: String, why: BackendError },
     #[error("{0}")]
     Failed(String),
 }
@@ -36,13 +39,11 @@ impl super::Board {
         let request = |target: &TargetStatus| {
             // The archive must first learn of a load, which needs a backup.
             send_log(target, waits).ok();
-            let (reply, report) = bounded(1);
-            target.requests.request_backup.send(reply).ok();
-            report
+            request_backup(target)
         };
         let reports: Vec<_> = all.iter().map(request).collect();
         let targets = all.iter().zip(reports).map(|(target, report)| {
-            let copied = wait(&report, waits);
+            let copied = wait(&report, target, waits);
             let newest = target.newest().map(|copy| copy.name);
             let (result, copy) = match copied {
                 Ok(BackupOutcome::Taken) => ("taken", newest),
@@ -51,12 +52,16 @@ impl super::Board {
             };
             let error = copied.and_then(|outcome| check(outcome, target, waits)).err();
             let error = error.map(|why| why.to_string());
-            let (label, place) = (target.label(), &*target.destination);
-            json!({
-                "label": label, "place": place, "result": result, "copy": copy, "error": error
-            })
+            target.report(result, copy.as_deref(), error.as_deref())
         });
         targets.collect()
+    }
+}
+
+impl TargetStatus {
+    pub(super) fn report(&self, result: &str, copy: Option<&str>, error: Option<&str>) -> Value {
+        let (label, place) = (self.label(), &*self.destination);
+        json!({ "label": label, "place": place, "result": result, "copy": copy, "error": error })
     }
 }
 
@@ -68,12 +73,25 @@ pub(super) fn not_run(target: &TargetSummary) -> Option<Value> {
     )
 }
 
-fn wait(report: &Receiver<OnDemandResult>, waits: &dyn Fn() -> bool) -> OnDemandResult {
+pub(super) fn request_backup(target: &TargetStatus) -> Receiver<OnDemandResult> {
+    let (reply, report) = bounded(1);
+    target.requests.request_backup.send(reply).ok();
+    report
+}
+
+pub(super) fn wait(
+    report: &Receiver<OnDemandResult>,
+    target: &TargetStatus,
+    waits: &dyn Fn() -> bool,
+) -> OnDemandResult {
     loop {
         match report.recv_timeout(POLL_EVERY) {
             Ok(report) => return report,
             Err(RecvTimeoutError::Timeout) if waits() => {}
             Err(_) => return Err(OnDemandError::Ended),
+        }
+        if let Some(why) = target.long_outage() {
+            return Err(OnDemandError::Failed(why));
         }
     }
 }
@@ -88,10 +106,15 @@ fn check(
         return Err(OnDemandError::Empty);
     }
     send_log(target, waits)?;
+    // The keys of a released target may allow only its backups, so a failure is just a warning.
+    target.await_settings(waits);
     target.problem().map_or(Ok(outcome), |why| Err(OnDemandError::Failed(why)))
 }
 
-fn send_log(target: &TargetStatus, waits: &dyn Fn() -> bool) -> Result<(), OnDemandError> {
+pub(super) fn send_log(
+    target: &TargetStatus,
+    waits: &dyn Fn() -> bool,
+) -> Result<(), OnDemandError> {
     target.archive(|log| log.is_awaited = true);
     while target.archive(|log| log.is_awaited) {
         if !waits() {

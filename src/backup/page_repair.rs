@@ -13,7 +13,7 @@ use super::Board;
 use crate::node::Handle;
 use crate::os;
 use crate::restore::{
-    ArchiveError, ArchiveSet, BackupCandidates, Moment, TargetLocation, TimelineOptions,
+    ArchiveError, ArchiveSet, BackupCandidates, Downloads, Moment, TargetLocation, TimelineOptions,
 };
 use crate::storage::durable;
 use crate::util::stop::Stop;
@@ -149,13 +149,14 @@ fn repair_pages(
     let failures = if os::make_room(node.folder(), needed).is_ok_and(|free| free < needed) {
         vec![ArchiveError::Local(format!("that needs {needed} free bytes on the disk"))]
     } else {
-        let locations: Vec<_> = board.targets().iter().map(|it| it.plan.location()).collect();
+        let mut locations: Vec<_> = board.targets().iter().map(|it| it.plan.location()).collect();
+        TargetLocation::cache_all(&mut locations, &Downloads::new(node.folder()));
         let mut offer = |page, bytes: &[u8]| node.readers().offer_page(page, bytes, "a backup");
         offer_targets((&locations, node.progress().1), workspace, &mut wanted, &mut offer)
     };
     if !wanted.is_empty() {
-        let why: String =
-            failures.iter().flat_map(|why| ["; ".to_owned(), why.to_string()]).collect();
+        let failures = failures.into_iter().map(|why| why.in_folder(node.folder(), os::MOVE_DATA));
+        let why: String = failures.flat_map(|why| ["; ".to_owned(), why.to_string()]).collect();
         log::error!(
             "the backups have not supplied {} damaged pages{why}; quorlite repair --from FILE takes \
              them from another backup, or on another machine",

@@ -1,14 +1,16 @@
 //! The retention policy: decides from the catalogue alone which backups to remove.
 //!
 //! Only scheduled backups count, so `backups now` and restores push none of them out. The *recovery
-//! window* begins with the oldest backup that `count` or `daily` keeps. An archive keeps every
-//! moment since then, whichever backups are removed within the window.
+//! window* begins with the oldest backup that `within`, `count` or `daily` keeps. An archive keeps
+//! every moment since then, whichever backups are removed within the window.
 //!
 //! Backups are ordered by sequence number, because a clock may have been wrong by years. Times only
 //! group backups into days, weeks and months. A backup with a wrong time uses one such slot like
-//! any other, and the newest backups are kept regardless of their times.
+//! any other, and the newest backups are kept regardless of their times. `within` goes by the
+//! ages that the leaders have counted.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use jiff::civil::{Date, DateTime};
 use serde_json::Value;
@@ -16,6 +18,12 @@ use serde_json::Value;
 use super::timetable::civil;
 use crate::fields::{self, ConfigError, Fields};
 use crate::restore::catalogue::{BackupRecord, Catalogue};
+use crate::{duration, os};
+
+/// Ages are counted this often in a span, within the bounds below. Each count writes the catalogue.
+const COUNTS_IN_SPAN: u32 = 8;
+const COUNT_EVERY_MIN: Duration = Duration::from_secs(1);
+const COUNT_EVERY_MAX: Duration = Duration::from_hours(24);
 
 /// This many of the newest extra backups stay within the recovery window, whatever `keep` says. It
 /// is more than a person takes around a mistake. Without a limit, a cron job would fill the target.
@@ -36,6 +44,8 @@ type PeriodStart = fn(DateTime) -> Date;
 /// How many backups to keep. A backup stays if any of the rules keeps it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct RetentionPolicy {
+    /// The span whose backups are kept, together with the last one before it.
+    pub(super) within: Option<Duration>,
     /// Number of newest backups to keep.
     pub(super) count: u64,
     /// Number of days whose last backup is kept.
@@ -47,15 +57,24 @@ pub(super) struct RetentionPolicy {
 }
 
 impl RetentionPolicy {
-    /// Parses a number, or an object with any of `count`, `daily`, `weekly`, `monthly`.
+    /// Parses a number, a duration, or an object with any of the rules.
     pub(super) fn parse(value: Value) -> Result<Self, ConfigError> {
         let keep = if let Some(count) = fields::whole(&value) {
             Self { count, ..Self::default() }
+        } else if let Some(span) = span_of(&value) {
+            Self { within: Some(span), ..Self::default() }
         } else {
-            let mut fields = Fields::new("in keep", value)
-                .map_err(|_| ConfigError::rule("keep must be a number or an object"))?;
+            let mut fields = Fields::new("in keep", value).map_err(|_| {
+                ConfigError::rule(
+                    "keep must be a number or an object, or a duration such as \"30d\"",
+                )
+            })?;
+            let wrong = || ConfigError::wrong("within", "in keep", "a duration, such as \"30d\"");
+            let within =
+                fields.take("within").map(|it| span_of(&it).ok_or_else(wrong)).transpose()?;
             let mut number = |name| fields.count(name).map(Option::unwrap_or_default);
             let keep = Self {
+                within,
                 count: number("count")?,
                 daily: number("daily")?,
                 weekly: number("weekly")?,
@@ -83,7 +102,10 @@ impl RetentionPolicy {
             sound.partition(|backup| backup.is_extra);
         let mut kept = self.retained(&scheduled);
         let log_start = self.log_start(&scheduled, &kept);
-        let for_extra = Self { count: self.count.max(EXTRA_BACKUPS_KEPT), ..*self };
+        let for_extra = Self { count: self.count.max(EXTRA_BACKUPS_KEPT), within: None, ..*self };
+        // Without a log, no other file has the moment of an extra backup.
+        let alone = extra.iter().filter(|it| it.log.is_none() && self.is_in_span(it));
+        kept.extend(alone.map(|backup| backup.sequence));
         kept.extend(for_extra.retained(&extra).range(log_start..));
         let spared = [catalogue.newest(), catalogue.newest_verified()];
         kept.extend(spared.into_iter().flatten().map(|backup| backup.sequence));
@@ -106,9 +128,22 @@ impl RetentionPolicy {
         removable
     }
 
+    /// Whether the backup may be younger than the span. One period is added, because a jump of the
+    /// clock can count as one.
+    fn is_in_span(&self, backup: &BackupRecord) -> bool {
+        let age = backup.age.map_or(0, |age| age.ms);
+        self.within.is_some_and(|span| age < os::milliseconds(span + count_period(span)))
+    }
+
+    /// How many of the newest backups `count` and `within` keep. It may be more than there are.
+    fn newest_kept(&self, newest_first: &[&BackupRecord]) -> usize {
+        let in_span = newest_first.iter().take_while(|backup| self.is_in_span(backup)).count();
+        to_usize(self.count).max(in_span + usize::from(self.within.is_some()))
+    }
+
     /// The sequence numbers of the backups that one of the rules keeps.
     fn retained(&self, newest_first: &[&BackupRecord]) -> BTreeSet<u64> {
-        let newest = newest_first.iter().take(to_usize(self.count));
+        let newest = newest_first.iter().take(self.newest_kept(newest_first));
         let mut kept: BTreeSet<u64> = newest.map(|backup| backup.sequence).collect();
         let periods: [(u64, PeriodStart); 3] =
             [(self.daily, DateTime::date), (self.weekly, monday), (self.monthly, first_of_month)];
@@ -121,7 +156,7 @@ impl RetentionPolicy {
     /// The sequence number with which the recovery window begins. It is 0 while the target has
     /// fewer backups or days than are to be kept.
     fn window_start(&self, newest_first: &[&BackupRecord]) -> u64 {
-        let counted = newest_first.get(to_usize(self.count.saturating_sub(1)));
+        let counted = newest_first.get(self.newest_kept(newest_first).saturating_sub(1));
         let by_count = counted.map_or(0, |backup| backup.sequence);
         if self.daily == 0 {
             return by_count;
@@ -141,6 +176,15 @@ impl RetentionPolicy {
         }
         0
     }
+}
+
+/// The time between two counts of the ages.
+pub(super) fn count_period(span: Duration) -> Duration {
+    (span / COUNTS_IN_SPAN).clamp(COUNT_EVERY_MIN, COUNT_EVERY_MAX)
+}
+
+fn span_of(value: &Value) -> Option<Duration> {
+    duration::with_days(value.as_str()?.trim())
 }
 
 /// The sequence number of the last backup of each period, the newest first.
@@ -282,6 +326,25 @@ mod tests {
         assert_eq!(kept(json!({ "daily": 2 }), &back, &[]), [2, 5]);
         let absurd = [i64::MIN, i64::MAX, 0];
         assert_eq!(kept(json!({ "daily": 2 }), &absurd, &[]), [2, 3]);
+    }
+
+    #[test]
+    fn a_span_keeps_the_last_backup_before_it() {
+        let mut all = Catalogue::default();
+        let mut taken = catalogue(&[0, 10 * DAY, 20 * DAY], &[]).records.into_iter().peekable();
+        for day in 0..=39 {
+            all.records.extend(taken.next_if(|backup| backup.taken_at == day * DAY));
+            all.count_ages(day * DAY, DAY);
+        }
+        all.count_ages(9999 * DAY, DAY);
+        assert_eq!(removed(json!("30d"), &all), [], "a jump counts as a day");
+        (10_000..10_100).for_each(|day| all.count_ages(day * DAY, DAY));
+        assert_eq!(removed(json!("30d"), &all).len(), 2, "an idle database keeps its last");
+        all.records[2].is_broken = true;
+        assert_eq!(removed(json!({ "within": "29d24h" }), &all), [(1, RemovalKind::Expired)]);
+        for wrong in ["0d", "-1d", "d", "1d-1h", "1.5d", "30 days", "999999999999d"] {
+            assert!(RetentionPolicy::parse(json!(wrong)).is_err(), "{wrong}");
+        }
     }
 
     #[test]

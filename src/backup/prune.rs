@@ -1,26 +1,27 @@
-//! Applies `keep` to an append-only target, from a machine that may remove files.
+//! Removes old backups and named timelines, from a machine that may remove files.
 //!
-//! It only removes. The leader updates the lists when it misses the files, so the two never write
-//! the same file. The log goes before its backups, so an interrupted run can be repeated.
+//! It writes neither the catalogue nor the index of a running cluster. The leader updates them when
+//! it misses the files. The log goes before its backups, so an interrupted run can be repeated.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::config;
 use super::policy::{RemovalKind, RetentionPolicy};
-use crate::backends::{
-    self, BackendConfig, BackendError, BackendPurpose, CATALOGUE, StorageBackend, versions,
-};
+use super::replaced::{self, is_stored};
+use crate::backends::{self, BackendConfig, BackendPurpose, CATALOGUE, StorageBackend, versions};
 use crate::encrypt::EncryptionKeys;
 use crate::fields::Fields;
 use crate::restore::catalogue::{BackupRecord, Catalogue};
-use crate::restore::{ArchiveError, ArchiveStore, TargetLocation};
+use crate::restore::{ArchiveError, ArchiveStore, TargetLocation, TargetTimelines};
 use crate::util::stop::Stop;
 use crate::{archive, os};
 
 /// How to prune.
-#[derive(Clone, Copy)]
-pub(crate) struct PruneOptions {
+#[derive(Clone, Copy, Default)]
+pub(crate) struct PruneOptions<'o> {
+    /// Remove this timeline, and nothing else.
+    pub(crate) timeline: Option<&'o str>,
     /// Lists count only once the target has had them for this long.
     pub(crate) delay: Option<Duration>,
     pub(crate) is_dry_run: bool,
@@ -34,18 +35,21 @@ pub(crate) struct PruneReport {
     pub(crate) other_files: usize,
 }
 
-/// Prunes a target with these other `fields`. Returns `None` if it is not append-only, because
-/// then the leader removes the files.
+/// Prunes a target with these other `fields`. Unless it is append-only, the backups of the running
+/// cluster are left to its leader.
 pub(crate) fn prune(
     location: &TargetLocation,
     mut fields: Fields,
-    options: PruneOptions,
-) -> Result<Option<PruneReport>, ArchiveError> {
-    if fields.flag("append_only").map_err(unusable)? != Some(true) {
-        return Ok(None);
-    }
+    options: PruneOptions<'_>,
+) -> Result<PruneReport, ArchiveError> {
+    let is_append_only = fields.flag("append_only").map_err(unusable)? == Some(true);
     let has_log = fields.take("log").is_some();
     let keep = config::keep(&mut fields, has_log).map_err(unusable)?;
+    // Without versions, no list tells what it was before the delay.
+    let has_work = keep.is_some() && options.delay.is_none() || options.timeline.is_some();
+    if !is_append_only && !has_work {
+        return Ok(PruneReport::default());
+    }
     if options.delay.is_some() && location.address.kind == "exec" {
         return Err(unusable("commands do not tell the times that --delay needs"));
     }
@@ -56,30 +60,72 @@ pub(crate) fn prune(
     if !backend.can_remove() {
         return Err(unusable("give sub a \"remove\" command"));
     }
-    let outdated = versions::outdated(&*backend, as_of)?;
-    let removable =
-        match backends::optional(backend.read(&format!("{}{CATALOGUE}", backend.name())))? {
-            Some(bytes) => removable(&*backend, &bytes, keep)?,
-            None if as_of.is_some() && versions::has_versions(&*backend) => {
-                return Ok(Some(PruneReport::default()));
-            }
-            None => return Err(refused(&*backend, "it has no catalogue")),
-        };
-    let mut store =
-        ArchiveStore::new(&address, EncryptionKeys::default(), &stop).map_err(unusable)?;
+    let open = |it| ArchiveStore::new(it, EncryptionKeys::default(), &stop).map_err(unusable);
+    let writing = BackendConfig { is_append_only, ..location.address.clone() };
+    let (mut store, lists) = (open(&address)?, open(&writing)?);
     store.removes &= !options.is_dry_run;
-    let RemovableBackups { expired, redundant } = removable;
-    let mut backups = expired;
-    if has_log {
-        archive::prune(&store, &mut backups, &redundant)?;
+    let (mut backups, mut ended) = (BTreeSet::new(), Vec::new());
+    let outdated = versions::outdated(&*backend, as_of)?;
+    let catalogue = read_catalogue(&*backend)?;
+    if let Some(name) = options.timeline {
+        ended = TargetTimelines::read(location, None, &stop)?.backups_of(name)?;
+        ended.retain(|backup| replaced::has_own_name(&*backend, backup));
     } else {
-        backups.extend(redundant);
-        archive::prune(&store, &mut backups, &BTreeSet::new())?;
+        let Some(catalogue) = &catalogue else {
+            let is_later = as_of.is_some() && versions::has_versions(&*backend);
+            let is_at_nodes = !is_append_only && address.kind == "exec";
+            let nothing = (is_later || is_at_nodes).then(PruneReport::default);
+            return nothing.ok_or_else(|| refused(&*backend, "it has no catalogue"));
+        };
+        let RemovableBackups { expired, mut redundant } = removable(&*backend, catalogue, keep)?;
+        if let Some(keep) = keep {
+            ended = of_replaced(location, &*backend, catalogue, keep)?;
+        }
+        if is_append_only {
+            backups = expired;
+            if !has_log {
+                backups.append(&mut redundant);
+            }
+            archive::prune(&store, &mut backups, &redundant)?;
+            store.remove_all(&outdated)?;
+        }
     }
-    outdated.iter().try_for_each(|name| store.remove(name))?;
+    let (lists, catalogue) = (store.removes.then_some(&lists), catalogue.unwrap_or_default());
+    backups.extend(replaced::remove_logs(&store, lists, &catalogue, &ended)?);
     let other_files = store.removals();
     backups.iter().try_for_each(|name| store.remove(name))?;
-    Ok(Some(PruneReport { backups, other_files }))
+    Ok(PruneReport { backups, other_files })
+}
+
+fn read_catalogue(backend: &dyn StorageBackend) -> Result<Option<Catalogue>, ArchiveError> {
+    let bytes = backends::optional(backend.read(&format!("{}{CATALOGUE}", backend.name())))?;
+    let parsed = bytes.map(|bytes| Catalogue::parse(&bytes)).transpose();
+    parsed.map_err(|why| refused(backend, &format!("its catalogue is not understood ({why})")))
+}
+
+/// The expired backups of replaced clusters. The present lists say who is replaced, because they
+/// have all signs of life. Only the records of `catalogue` count, which may be from before a delay.
+fn of_replaced(
+    location: &TargetLocation,
+    backend: &dyn StorageBackend,
+    catalogue: &Catalogue,
+    keep: RetentionPolicy,
+) -> Result<Vec<BackupRecord>, ArchiveError> {
+    let newest = catalogue.newest().map(BackupRecord::cluster);
+    if catalogue.taken().all(|backup| Some(backup.cluster()) == newest) {
+        return Ok(Vec::new());
+    }
+    let mut succession = TargetTimelines::read(location, None, &Stop::default())?.succession(None);
+    for backups in succession.replaced.iter_mut().chain([&mut succession.own]) {
+        let is_among = |then: &&BackupRecord| {
+            backups.iter().any(|now| now.name == then.name && now.lineage == then.lineage)
+        };
+        *backups = catalogue.taken().filter(is_among).cloned().collect();
+    }
+    if succession.own.is_empty() {
+        return Ok(Vec::new());
+    }
+    Ok(replaced::expired(keep, &replaced::only_stored(backend, succession)?))
 }
 
 /// The names of backups, by their kind of [`RemovalKind`].
@@ -92,11 +138,9 @@ struct RemovableBackups {
 /// Names the backups that `keep` does not retain. Each timeline counts separately.
 fn removable(
     backend: &dyn StorageBackend,
-    catalogue: &[u8],
+    all: &Catalogue,
     keep: Option<RetentionPolicy>,
 ) -> Result<RemovableBackups, ArchiveError> {
-    let all = Catalogue::parse(catalogue)
-        .map_err(|why| refused(backend, &format!("its catalogue is not understood ({why})")))?;
     let mut names = RemovableBackups::default();
     let Some(keep) = keep else { return Ok(names) };
     let mut rest = all.clone();
@@ -125,15 +169,6 @@ fn removable(
         }
     }
     Ok(names)
-}
-
-fn is_stored(backend: &dyn StorageBackend, backup: &BackupRecord) -> Result<bool, BackendError> {
-    // Others may have written the catalogue, so it must not name just any file.
-    if backup.name.contains('/') || !backup.name.ends_with(&format!("_{}", backend.name())) {
-        return Ok(false);
-    }
-    let found = backends::optional(backend.stat(&backup.name))?;
-    Ok(found.is_some_and(|found| found.bytes.is_none_or(|bytes| bytes == backup.stored_bytes)))
 }
 
 fn refused(backend: &dyn StorageBackend, why: &str) -> ArchiveError {

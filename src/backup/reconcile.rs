@@ -5,6 +5,7 @@
 use super::error::BackupError;
 use super::run::{BackupRunner, may_replace, stamp};
 use super::target::Found;
+use crate::backends::BackendError;
 use crate::restore::catalogue::{BackupRecord, Catalogue, CatalogueError};
 use crate::stats::{self, Stat};
 use crate::{os, restore};
@@ -251,6 +252,9 @@ impl BackupRunner {
 
     /// Whether the target still holds the very file that was uploaded. True if it cannot tell.
     pub(super) fn is_stored(&mut self, backup: &BackupRecord) -> Result<bool, BackupError> {
+        if self.status.archive(|log| log.has_lost(&backup.name)) {
+            return Ok(false);
+        }
         self.compare(backup).inspect(|is_stored| self.status.record_lookup(backup, *is_stored))
     }
 
@@ -276,16 +280,21 @@ impl BackupRunner {
         })
     }
 
-    fn compare(&mut self, backup: &BackupRecord) -> Result<bool, BackupError> {
-        let is_there = match self.target.find(&backup.name)? {
-            Found::Unknown => return Ok(true),
-            Found::Absent => false,
-            Found::Bytes(bytes) => bytes == backup.stored_bytes,
+    pub(super) fn compare(&mut self, backup: &BackupRecord) -> Result<bool, BackupError> {
+        let file = match self.target.backend.stat(&backup.name) {
+            Err(BackendError::Missing(_)) => return Ok(false),
+            // Keys that may only write were never shown this backup.
+            Err(BackendError::Denied(_))
+                if backup.version.is_none() || self.target.has_never_read() =>
+            {
+                return Ok(true);
+            }
+            file => file?,
         };
-        if !is_there || backup.version.is_none() {
-            return Ok(is_there);
+        if file.bytes.is_some_and(|bytes| bytes != backup.stored_bytes) {
+            return Ok(false);
         }
-        let Some(version) = self.target.version(&backup.name)? else { return Ok(true) };
+        let (Some(version), Some(_)) = (file.version, &backup.version) else { return Ok(true) };
         if backup.version.as_ref() == Some(&version)
             || self.verified_versions.get(&backup.name) == Some(&version)
         {

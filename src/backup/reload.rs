@@ -21,6 +21,7 @@ use super::shared::summary::{TargetSource, TargetSummary};
 use super::startup::{BackupFile, StartingBackups};
 use super::status::{Board, Reload, ReloadError};
 use super::{Configured, Peers, Thread, config};
+use crate::auth::Users;
 use crate::memory::{self, Reservation};
 use crate::node::Handle;
 use crate::os::{self, Sleeper, Worker};
@@ -40,6 +41,7 @@ pub(crate) struct ReloadingBackups {
 struct Reloader {
     node: Handle,
     peers: Arc<dyn Peers>,
+    users: Arc<Users>,
     board: Board,
     /// The files at the start.
     first: Option<ConfigFingerprint>,
@@ -75,10 +77,12 @@ impl ReloadingBackups {
         starting: &StartingBackups,
         node: Handle,
         peers: Arc<dyn Peers>,
+        users: Arc<Users>,
     ) -> io::Result<Self> {
         let reloader = Arc::new(Reloader {
             node,
             peers,
+            users,
             board: starting.board.clone(),
             first: starting.file.fingerprint.clone(),
             budgeted: starting.budgeted.get().copied().unwrap_or_default(),
@@ -249,6 +253,7 @@ impl Reloader {
         if state.page_repair.is_none() && self.board.has_targets() {
             state.page_repair = Some(start_page_repair(self.node.clone(), self.board.clone())?);
         }
+        let new = Configured { users: Arc::clone(&self.users), ..new };
         let threads = new.start(self.node.clone(), Arc::clone(&self.peers))?;
         state.threads = BackupThreads::Running(threads);
         Ok(())

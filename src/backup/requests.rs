@@ -3,17 +3,28 @@
 //! The lookup is for `/readyz`. The backup thread does it, so a target that hangs cannot hold a
 //! probe. Nothing is asked of a target unless somebody probes.
 
-use std::sync::Mutex;
+use std::io::Read;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 
 use super::on_demand::OnDemandResult;
 use super::run::BackupRunner;
+use crate::backends::{BackendError, BackendKind};
 use crate::os::{self, lock};
+use crate::util::streams;
 
 /// Shortest pause between two lookups. Each is a request or a command.
 const POLL_EVERY: Duration = Duration::from_secs(2);
+
+/// Except in a folder, the pause grows to this while all is well: 1,440 requests a day.
+const POLL_EVERY_MAX: Duration = Duration::from_mins(1);
+
+/// A bucket may describe its files and refuse to give them, as when its KMS key is disabled. So a
+/// lookup also reads the catalogue this often.
+const READ_EVERY: Duration = Duration::from_mins(30);
 
 /// How long a probe waits for the lookup. Probes often time out after a second. A later result is
 /// there for the next probe.
@@ -30,15 +41,32 @@ pub(super) enum LookupFailure {
     Unreachable(String),
 }
 
+/// When the target was asked. A failure resets all but `last`.
+#[derive(Debug, Default)]
+struct LookupTimes {
+    last: Option<Instant>,
+    /// The good lookups in a row. Each adds a quarter of a second to the pause.
+    good: u32,
+    read: Option<Instant>,
+}
+
+impl LookupTimes {
+    fn pause(&self) -> Duration {
+        (Duration::from_millis(250) * self.good).clamp(POLL_EVERY, POLL_EVERY_MAX)
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct BackupRequests {
     request_lookup: Sender<Sender<()>>,
     /// The backup thread drops each message when the lookup is done.
     pub(super) lookup_requests: Receiver<Sender<()>>,
-    last_lookup_at: Mutex<Option<Instant>>,
+    times: Mutex<LookupTimes>,
     /// Requests for a backup, each with the channel for its report.
     pub(super) request_backup: Sender<Sender<OnDemandResult>>,
     pub(super) backup_requests: Receiver<Sender<OnDemandResult>>,
+    /// The latest transfer of a backup, with its bytes while it runs.
+    transfer: Mutex<(&'static str, Weak<AtomicU64>)>,
 }
 
 impl Default for BackupRequests {
@@ -48,21 +76,47 @@ impl Default for BackupRequests {
         Self {
             request_lookup,
             lookup_requests,
-            last_lookup_at: Mutex::default(),
+            times: Mutex::default(),
             request_backup,
             backup_requests,
+            transfer: Mutex::default(),
         }
     }
 }
 
 impl BackupRequests {
+    /// Shows the progress of reading `source` to those who wait for a backup.
+    pub(super) fn counting<R: Read>(
+        &self,
+        step: &'static str,
+        mut source: R,
+    ) -> impl Read + use<R> {
+        let bytes = Arc::new(AtomicU64::new(0));
+        *lock(&self.transfer) = (step, Arc::downgrade(&bytes));
+        streams::from_fn(move |buffer| {
+            let count = source.read(buffer)?;
+            bytes.fetch_add(count as u64, Ordering::Relaxed);
+            Ok(count)
+        })
+    }
+
+    pub(super) fn transfer(&self) -> Option<(&'static str, u64)> {
+        let (step, bytes) = &*lock(&self.transfer);
+        Some((*step, bytes.upgrade()?.load(Ordering::Relaxed)))
+    }
+
     /// Asks for a lookup, unless one was asked for just now.
     pub(super) fn request_lookup(&self) -> Option<PendingLookup> {
-        let mut last_lookup_at = lock(&self.last_lookup_at);
-        if last_lookup_at.is_some_and(|at| os::since(at) < POLL_EVERY) {
+        let mut times = lock(&self.times);
+        if times.last.is_some_and(|at| os::since(at) < times.pause()) {
             return None;
         }
-        *last_lookup_at = Some(os::now());
+        times.last = Some(os::now());
+        self.request_lookup_now()
+    }
+
+    /// `None` while another request waits.
+    pub(super) fn request_lookup_now(&self) -> Option<PendingLookup> {
         let (running, done) = bounded(0);
         self.request_lookup.try_send(running).ok().map(|()| done)
     }
@@ -83,7 +137,8 @@ impl BackupRunner {
     /// Looks for the newest backup at the target, and records the result in the status.
     pub(super) fn check_newest(&mut self) {
         let Some(newest) = self.status.newest() else { return };
-        let checked = self.target.backend.check().map_err(Into::into);
+        let checked =
+            self.target.backend.check().and_then(|()| self.try_download()).map_err(Into::into);
         let failure = match checked.and_then(|()| self.is_stored(&newest)) {
             Ok(true) => None,
             Ok(false) => Some(LookupFailure::Lost(newest.name)),
@@ -96,6 +151,24 @@ impl BackupRunner {
             // All files may be gone, or the target may only look empty.
             self.status.archive(|log| log.needs_index_check = true);
         }
+        let mut times = lock(&self.status.requests.times);
+        if failure.is_some() {
+            (times.good, times.read) = (0, None);
+        } else if self.target.backend.kind() != BackendKind::Folder {
+            times.good = times.good.saturating_add(1);
+        }
+        drop(times);
         self.status.with(|it| it.lookup_failure = failure);
+    }
+
+    fn try_download(&mut self) -> Result<(), BackendError> {
+        let read = lock(&self.status.requests.times).read;
+        if self.target.backend.kind() == BackendKind::Bucket
+            && read.is_none_or(|at| os::since(at) >= READ_EVERY)
+        {
+            self.target.catalogue()?;
+            lock(&self.status.requests.times).read = Some(os::now());
+        }
+        Ok(())
     }
 }

@@ -8,13 +8,66 @@
 use std::collections::BTreeSet;
 
 use super::error::BackupError;
-use super::policy::{RemovalKind, RetentionPolicy};
+use super::policy::{RemovalKind, RetentionPolicy, count_period};
+use super::replaced;
 use super::run::BackupRunner;
 use super::target::Found;
-use crate::restore;
+use crate::backends::BackendPurpose;
+use crate::fields::ConfigError;
+use crate::os;
 use crate::restore::catalogue::{BackupRecord, Catalogue};
+use crate::restore::{self, ArchiveError, ArchiveStore, Succession, TargetTimelines};
 
 impl BackupRunner {
+    /// Counts the ages of the backups, and removes what has left the span of `keep`.
+    pub(super) fn expire_by_time(&mut self) -> Result<(), BackupError> {
+        let (Some(keep), Some(span)) = (self.plan.keep, self.plan.span()) else { return Ok(()) };
+        let mut catalogue = self.load()?;
+        if catalogue.newest().is_none() {
+            return Ok(());
+        }
+        self.check_not_replaced(&catalogue)?;
+        self.check_keys(&catalogue)?;
+        let period = os::milliseconds(count_period(span));
+        self.update(&mut catalogue, |now| now.count_ages(os::unix_milliseconds(), period))?;
+        if !self.plan.is_append_only
+            && let Err(why) = self.remove_replaced(keep, &catalogue)
+        {
+            log::warn!("cannot remove the old backups of replaced clusters yet: {why}");
+        }
+        self.apply_retention(&mut catalogue);
+        self.status.record_kept(&catalogue);
+        self.forget_others(&mut catalogue)?;
+        self.status.record_kept(&catalogue);
+        Ok(())
+    }
+
+    fn remove_replaced(
+        &self,
+        keep: RetentionPolicy,
+        catalogue: &Catalogue,
+    ) -> Result<(), ArchiveError> {
+        // Reading the timelines costs requests, so first assume that all others are long replaced.
+        let replaced = vec![Vec::new(), catalogue.taken_by_others().cloned().collect()];
+        let at_most = Succession { own: catalogue.taken().cloned().collect(), replaced };
+        if replaced::expired(keep, &at_most).is_empty() {
+            return Ok(());
+        }
+        let (address, stop) = (&self.plan.address, &self.stop);
+        let unusable = |why: ConfigError| ArchiveError::Usage(why.to_string());
+        let backend = address.open(BackendPurpose::Archive, stop).map_err(unusable)?;
+        let store = ArchiveStore::new(address, self.plan.keys.clone(), stop).map_err(unusable)?;
+        let timelines =
+            TargetTimelines::read(&self.plan.location(), Some(catalogue.clone()), stop)?;
+        let succession = timelines.succession(catalogue.newest().map(|it| it.name.as_str()));
+        let expired = replaced::expired(keep, &replaced::only_stored(&*backend, succession)?);
+        for name in replaced::remove_logs(&store, Some(&store), catalogue, &expired)? {
+            store.remove(&name)?;
+            log::info!("removed an old backup of a replaced cluster: {name}");
+        }
+        Ok(())
+    }
+
     /// Removes expired backups. Failed removals are retried next time.
     pub(super) fn apply_retention(&mut self, catalogue: &mut Catalogue) {
         self.has_failed_removal = false;

@@ -124,7 +124,9 @@ impl BackupRunner {
         }
         stats::add(Stat::ProviderChecks, 1);
         let now = self.host.content_tag();
-        let is_needed = self.host.is_damaged() || self.status.archive(|log| log.wants_backup());
+        let is_needed = self.host.is_damaged()
+            || self.status.archive(|log| log.wants_backup())
+            || self.is_scheduled && self.is_chain_due(os::unix_milliseconds());
         let current = catalogue.newest().filter(|newest| !is_needed && newest.tag == now);
         if let Some(newest) = current.cloned()
             && self.is_usable(&newest)?
@@ -194,7 +196,10 @@ impl BackupRunner {
         }
         for other in catalogue.others.iter().rev() {
             if self.target.find(&other.name)? != Found::Absent {
-                return Ok(ForeignBackups::Present);
+                // A database that was restored from that backup continues it, even if it is empty.
+                let is_own =
+                    crate::restore::has_loaded(&self.host.lineage(), &other.data_version());
+                return Ok(if is_own { ForeignBackups::Absent } else { ForeignBackups::Present });
             }
         }
         if self.plan.timestamp {

@@ -60,7 +60,7 @@ impl StartingBackups {
         ConfiguredArchives(Box::new(|state| {
             let name = |plan: &BackupPlan| match &self.file.fingerprint {
                 Some(file) if !plan.is_from_cluster => file.path.clone(),
-                Some(_) | None => "FILE_OF_BACKUPS_ADD".into(),
+                Some(_) | None => "URL_OR_FILE_OF_BACKUPS_ADD".into(),
             };
             let archives = self.plans_with(state).into_iter().filter(|plan| plan.log.is_some());
             archives.map(|plan| (plan.location(), name(&plan))).collect()

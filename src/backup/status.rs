@@ -360,12 +360,13 @@ impl Board {
 
     /// Adds to the answer what a follower must know of the archive with the key `target`. For
     /// another key, it learns what all archives have.
-    pub(super) fn report_to_follower(&self, target: Option<&str>, answer: &mut Value) {
+    pub(super) fn report_to_follower(&self, question: &Value, answer: &mut Value) {
+        let target = question["target"].as_str();
         let is_asked = |it: &&TargetStatus| it.archive(|log| Some(log.key.as_str()) == target);
         let archives = self.archives();
         let slowest = || archives.iter().min_by_key(|it| it.archive(|log| log.archived));
         if let Some(asked) = archives.iter().find(is_asked).or_else(slowest) {
-            asked.archive(|log| log.tell_follower(answer));
+            asked.archive(|log| log.tell_follower(question, answer));
         }
         answer["needs_copy"] =
             json!(self.archives().iter().any(|it| it.archive(|log| !log.can_restore(0))));

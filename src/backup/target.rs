@@ -9,7 +9,7 @@ use crate::archive::Peers;
 use crate::backends::facts::{TargetFact, TargetFacts};
 use crate::backends::{
     self, BackendConfig, BackendError, BackendKind, BackendPurpose, BoxedReader, CATALOGUE, Copy,
-    FileRole, MayReplace, PutRequest, Seen, StorageBackend,
+    FileRole, Link, MayReplace, PutRequest, Seen, StorageBackend,
 };
 use crate::fields::ConfigError;
 use crate::util::stop::Stop;
@@ -37,6 +37,8 @@ pub enum Found {
 pub(crate) struct BackupTarget {
     pub(crate) backend: Box<dyn StorageBackend>,
     pub(super) context: Context,
+    /// The link of `backend` alone.
+    pub(super) link: Link,
     home: CatalogueHome,
     /// Whether there may be a catalogue that this node has no right to read.
     pub(crate) hides_catalogue: bool,
@@ -55,6 +57,7 @@ enum CatalogueHome {
 
 impl BackupTarget {
     pub(crate) fn new(address: &BackendConfig, context: &Context) -> Result<Self, ConfigError> {
+        let address = BackendConfig { link: address.link.fork(), ..address.clone() };
         let mut sub = address.sub.clone();
         let command = sub.take("command").unwrap_or_default();
         let backend =
@@ -77,7 +80,14 @@ impl BackupTarget {
                 &command,
             )),
         };
-        Ok(Self { backend, context: context.clone(), home, hides_catalogue: false, key })
+        Ok(Self {
+            backend,
+            context: context.clone(),
+            link: address.link,
+            home,
+            hides_catalogue: false,
+            key,
+        })
     }
 
     /// For one of several commands, so that the nodes keep a catalogue for each.

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use crossbeam_channel::Sender;
 use serde_json::{Value, json};
 
 use super::config::BackupPlan;
@@ -58,9 +59,12 @@ impl std::fmt::Debug for TargetStatus {
 #[derive(Default)]
 pub(super) struct TargetState {
     pub(super) heartbeat_error: Option<String>,
+    /// Asks the thread that stores the settings, if the target carries them.
+    pub(super) request_settings: Option<Sender<Sender<()>>>,
+    pub(super) settings_error: Option<String>,
     /// Number of backups that are not encrypted.
     unencrypted: usize,
-    newest: Option<BackupRecord>,
+    pub(super) newest: Option<BackupRecord>,
     newest_age: Age,
     spent: Duration,
     /// Counts only uploads by this process.
@@ -87,8 +91,10 @@ pub(super) struct TargetState {
     pub(super) folder_error: Option<String>,
     /// Time since the database last matched the newest verified backup.
     verified_age: Age,
-    failures: u32,
-    last_error: Option<String>,
+    pub(super) failures: u32,
+    pub(super) last_error: Option<String>,
+    /// Since when the running upload waits for a connection.
+    pub(super) outage: Option<Instant>,
     /// Milliseconds since 1970; `None` while this node takes no backups.
     pub(super) next_due: Option<i64>,
     /// Milliseconds since 1970.
@@ -96,9 +102,16 @@ pub(super) struct TargetState {
     pub(super) shrunk: Option<String>,
     /// The result of the last lookup of the newest backup.
     pub(super) lookup_failure: Option<LookupFailure>,
+    /// When and why the last daily check has failed.
+    pub(super) check_failure: Option<(Instant, String)>,
 }
 
 impl TargetState {
+    fn doubt(&self) -> Option<String> {
+        let lookup = self.lookup_failure.as_ref().map(LookupFailure::to_string);
+        lookup.or_else(|| Some(self.check_failure.clone()?.1))
+    }
+
     fn warning(&self, encrypts: bool) -> Option<String> {
         let others = (self.others > self.diverged).then(|| SHARED_TARGET_WARNING.to_owned());
         self.warning_with(others, encrypts)
@@ -122,7 +135,8 @@ impl TargetState {
                 self.unencrypted
             )
         });
-        let all = [self.shrunk.clone(), others, left, clear, self.heartbeat_error.clone()];
+        let (heartbeat, settings) = (self.heartbeat_error.clone(), self.settings_error.clone());
+        let all = [self.shrunk.clone(), others, left, clear, heartbeat, settings];
         all.into_iter().flatten().reduce(|all, next| format!("{all}; {next}"))
     }
 }
@@ -204,15 +218,19 @@ impl TargetStatus {
     /// Says why the archive does not protect the newest writes, or the newest backup does not
     /// count.
     pub(super) fn alarm(&self) -> Option<String> {
-        let lookup_failure =
-            || self.with(|state| state.lookup_failure.as_ref().map(LookupFailure::to_string));
-        self.archive(|log| log.alarm()).or_else(lookup_failure)
+        self.archive(|log| log.alarm()).or_else(|| self.with(|state| state.doubt()))
     }
 
     /// Like [`Self::alarm`], and also says that the newest backup has not passed its check.
     pub(super) fn problem(&self) -> Option<String> {
+        self.alarm().or_else(|| self.present_problem())
+    }
+
+    /// Like [`Self::problem`], without the past moments that are lost.
+    pub(super) fn present_problem(&self) -> Option<String> {
+        let alarm = self.archive(|log| log.write_alarm()).or_else(|| self.with(|it| it.doubt()));
         let is_unverified = self.plan.verify && self.newest().is_some_and(|it| !it.is_verified);
-        self.alarm().or_else(|| is_unverified.then(|| BROKEN_INDEX.to_owned()))
+        alarm.or_else(|| is_unverified.then(|| BROKEN_INDEX.to_owned()))
     }
 
     /// The target for a reader, with its catalogue if only the nodes have that.
@@ -347,17 +365,18 @@ impl TargetStatus {
         self.archive(|log| log.is_backing_up = since.is_some());
     }
 
-    /// Time since the database last matched the newest verified backup.
+    /// Time since the database last matched the newest verified backup, or its checked log.
     pub(super) fn verified_age(&self) -> Option<Duration> {
-        self.with(|state| state.verified_age.now())
+        [self.with(|state| state.verified_age.now()), self.log_age()].into_iter().flatten().min()
     }
 
     /// The current values for `/metrics`.
     pub(super) fn gauges(&self) -> Gauges {
+        let verified_age = self.verified_age();
         self.with(|state| Gauges {
             last_upload_bytes: state.last_upload_bytes,
             age: state.newest_age.now(),
-            verified_age: state.verified_age.now(),
+            verified_age,
             failures: state.failures,
             kept: state.kept,
         })
@@ -384,7 +403,7 @@ impl TargetStatus {
         all["copies"] = copies.iter().map(describe).collect();
         self.with(|state| {
             // In the status, an alarm of the archive hides it.
-            all["doubt"] = json!(state.lookup_failure.as_ref().map(LookupFailure::to_string));
+            all["doubt"] = json!(state.doubt());
             all["present_warning"] = json!(state.present_warning(all["encrypt"].is_object()));
             all["verifies"] = json!(self.plan.verify);
             all["before_takeover"] = json!(state.earlier);
@@ -395,6 +414,7 @@ impl TargetStatus {
     /// The `auto_backups` section of `/status`: rqlite's keys first, then ours.
     pub(super) fn status(&self) -> Value {
         let (log, alarm) = (self.archive(|log| Some(log.to_json())), self.alarm());
+        let verified_age = self.verified_age();
         let lacks_identity = self.archive(|log| log.lacks_identity());
         let (plan, recipients) = (&self.plan, self.plan.keys.short_names());
         self.with(|state| {
@@ -411,7 +431,7 @@ impl TargetStatus {
                 "last_error": state.last_error,
                 "running_since": state.running_since.map(rfc3339),
                 "next_due": state.next_due.map(rfc3339),
-                "verified_age": state.verified_age.now().map(duration::print),
+                "verified_age": verified_age.map(duration::print),
                 "others": state.others,
                 "warning": state.warning(!recipients.is_empty()),
                 "label": plan.label,

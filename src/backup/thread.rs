@@ -7,8 +7,10 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{never, select};
 
+use super::carry::writer::SettingsThread;
 use super::config::BackupFrequency;
 use super::on_demand::{OnDemandError, OnDemandResult};
+use super::policy::count_period;
 use super::run::{BackupOutcome, BackupRunner};
 use super::target_status::TargetStatus;
 use super::timetable::{ClockTimes, Timetable};
@@ -46,6 +48,7 @@ pub struct Thread(pub(super) Vec<TargetThreads>);
 pub(super) struct TargetThreads {
     stop: Stop,
     worker: Worker,
+    settings: Option<SettingsThread>,
     /// It stops after the backups, so that it sees what they did last.
     archiving: Option<ArchiverHandle>,
 }
@@ -77,6 +80,9 @@ impl Thread {
                 was_cancelled
             });
         }
+        if !was_cancelled {
+            self.0.iter().filter_map(|it| it.settings.as_ref()).for_each(SettingsThread::drain);
+        }
     }
 }
 
@@ -90,6 +96,7 @@ impl TargetThreads {
     pub(super) fn start(
         runner: BackupRunner,
         archiving: Option<ArchiverHandle>,
+        settings: Option<SettingsThread>,
     ) -> io::Result<Self> {
         let stop = runner.stop.clone();
         let status = runner.status.clone();
@@ -98,7 +105,12 @@ impl TargetThreads {
         let work = move |sleeper: &Sleeper| {
             BackupScheduler { heartbeat, ..BackupScheduler::new(runner) }.run(sleeper);
         };
-        Ok(Self { stop, worker: Worker::spawn("backup", Duration::MAX, work)?, archiving })
+        Ok(Self {
+            stop,
+            worker: Worker::spawn("backup", Duration::MAX, work)?,
+            settings,
+            archiving,
+        })
     }
 
     fn begin_stop(&mut self) {
@@ -126,6 +138,8 @@ pub(super) struct BackupScheduler {
     /// Monotonic time at which the leader next looks for clusters that were restored from its own.
     next_restore_check: Duration,
     tag_at_last_check: String,
+    /// Monotonic time at which the leader next applies retention by time.
+    next_expiry: Duration,
     /// Whether the folder has passed its test with a write.
     has_passed_probe: bool,
     /// Monotonic time at which a follower next tests a folder that has failed.
@@ -146,6 +160,7 @@ impl BackupScheduler {
             next_catalogue_read: Duration::ZERO,
             next_restore_check: Duration::ZERO,
             tag_at_last_check: String::new(),
+            next_expiry: Duration::ZERO,
             heartbeat: None,
             runner,
             timetable,
@@ -204,6 +219,12 @@ impl BackupScheduler {
         if self.status.archive(|log| log.is_opening()) {
             return OPENING_POLL_EVERY;
         }
+        if self.runner.is_check_due() {
+            self.runner.check_target();
+            if self.runner.plan.follows_log() && self.status.gauges().failures == 0 {
+                self.send_heartbeat();
+            }
+        }
         // After a failure, the timetable decides when to try again.
         let is_needed = self.status.archive(|log| !log.has_backup_failed && log.needs_backup());
         let is_lost = (self.status.lost().is_some() || self.runner.has_new_keys())
@@ -211,14 +232,16 @@ impl BackupScheduler {
             && !self.status.archive(|log| log.is_closed());
         let has_turn = self.timetable.is_due(self.now());
         let is_scheduled = has_turn && !self.timetable.retries_only_extra(self.now());
-        if has_turn || is_needed || is_lost {
+        let is_long = self.runner.is_chain_due(self.now().wall) && !self.timetable.is_retrying();
+        if has_turn || is_needed || is_lost || is_long {
             let is_first = is_needed && self.status.gauges().kept == 0;
             if is_first {
                 // The archive's first backup takes the place of the first scheduled one.
                 self.timetable.resume(Some(self.now().wall), self.now());
             }
-            self.take_one(is_scheduled || is_first).ok();
+            self.take_one(is_scheduled || is_first || self.runner.plan.follows_log()).ok();
         }
+        self.expire_by_time();
         self.look_for_restores();
         let now = self.now();
         let wait = self.timetable.wait(now);
@@ -257,6 +280,19 @@ impl BackupScheduler {
         }
     }
 
+    /// Backups leave the span of `keep` also while no new one is taken.
+    fn expire_by_time(&mut self) {
+        let now = self.now().monotonic;
+        if let Some(span) = self.runner.plan.span()
+            && now >= self.next_expiry
+        {
+            self.next_expiry = now + count_period(span);
+            if let Err(why) = self.runner.expire_by_time() {
+                log::warn!("cannot remove old backups yet: {why}");
+            }
+        }
+    }
+
     /// Lets an idle cluster show that it is alive. The writes of a busy one show that.
     fn look_for_restores(&mut self) {
         let now = self.now().monotonic;
@@ -277,7 +313,7 @@ impl BackupScheduler {
         self.runner.sent_tag = None;
         self.runner.staged = None;
         self.taken = None;
-        self.status.with(|it| it.lookup_failure = None);
+        self.status.with(|it| (it.lookup_failure, it.check_failure) = (None, None));
         if !self.is_leading {
             self.status.with(|it| it.next_due = None);
             return;
@@ -316,6 +352,8 @@ impl BackupScheduler {
         if before.abs_diff(self.zero) <= DRIFT_MAX || !self.is_leading {
             return;
         }
+        // A box without a hardware clock may be off again before the next count.
+        self.next_expiry = Duration::ZERO;
         if let Some(taken) = self.taken {
             let age = os::milliseconds(now.monotonic.saturating_sub(taken));
             self.runner.correct_newest_time(now.wall.saturating_sub(age));
@@ -334,6 +372,13 @@ impl BackupScheduler {
 
     /// Takes a backup that has all writes so far.
     pub(super) fn take_on_demand(&mut self) -> OnDemandResult {
+        // A second check ends the alarm of the first, and finds the files that are back.
+        if self.runner.plan.span().is_some()
+            || self.status.with(|it| it.check_failure.is_some())
+            || self.status.archive(|log| log.has_missed_file || !log.losses().is_empty())
+        {
+            self.runner.check_target();
+        }
         let goal = self.runner.host.position().changed;
         // After a load, the archive first gets the database as the load left it.
         let first = self.take_one(false)?;

@@ -14,9 +14,8 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
-use super::config::BackupFrequency;
-use crate::fields::ConfigError;
-use crate::os;
+use crate::fields::{ConfigError, Fields};
+use crate::{duration, os};
 
 /// Initial and maximum retry delay.
 const RETRY_MIN: Duration = Duration::from_secs(1);
@@ -32,9 +31,47 @@ const FIRST_MAX: Duration = Duration::from_secs(60);
 /// These gaps fill whole weeks of a schedule with up to six days a week.
 const GAPS_SAMPLED: i64 = 60;
 
+/// A year has every gap of a schedule.
+const DAYS_SAMPLED: u32 = 366;
+
+pub(super) const DAY_MS: i64 = 86_400_000;
+
 /// Zero-based positions of the two day fields.
 const DAY_OF_MONTH: usize = 2;
 const WEEKDAY: usize = 4;
+
+/// A full backup is due after this time however short the log is, so that old log can expire.
+pub(super) const AGE_MAX: Duration = Duration::from_hours(30 * 24);
+
+/// When backups are due.
+#[derive(Clone, Debug)]
+pub(super) enum BackupFrequency {
+    Every(Duration),
+    At(CronSchedule),
+    /// When `chain` finds the log long enough, or after [`AGE_MAX`].
+    ByLog,
+}
+
+impl BackupFrequency {
+    /// Takes `interval` or `schedule`, if there is one.
+    pub(super) fn take(fields: &mut Fields) -> Result<Option<Self>, ConfigError> {
+        match (fields.duration("interval")?, fields.text("schedule")?) {
+            (Some(_), Some(_)) => {
+                Err(ConfigError::rule("interval and schedule exclude each other"))
+            }
+            (interval, None) => Ok(interval.map(Self::Every)),
+            (None, Some(text)) => Ok(Some(Self::At(CronSchedule::parse(&text)?))),
+        }
+    }
+
+    pub(super) fn describe(&self) -> String {
+        match self {
+            Self::Every(interval) => duration::print(*interval),
+            Self::At(schedule) => schedule.text.clone(),
+            Self::ByLog => format!("{} or sooner", duration::print_days(AGE_MAX)),
+        }
+    }
+}
 
 /// A reading of both clocks.
 #[derive(Clone, Copy, Debug)]
@@ -80,19 +117,20 @@ impl Timetable {
         match &self.frequency {
             BackupFrequency::Every(interval) => *interval,
             BackupFrequency::At(_) => Duration::MAX,
+            BackupFrequency::ByLog => AGE_MAX,
         }
     }
 
     fn scheduled_after(&self, wall: i64) -> Option<i64> {
         match &self.frequency {
-            BackupFrequency::Every(_) => None,
+            BackupFrequency::Every(_) | BackupFrequency::ByLog => None,
             BackupFrequency::At(schedule) => schedule.next(wall),
         }
     }
 
     /// Reschedules from `newest`, the time of the last backup by any leader.
     pub(super) fn resume(&mut self, newest: Option<i64>, now: ClockTimes) {
-        let is_interval = matches!(self.frequency, BackupFrequency::Every(_));
+        let is_interval = !matches!(self.frequency, BackupFrequency::At(_));
         let Some(newest) = newest else {
             if is_interval {
                 self.begin_soon(now);
@@ -125,6 +163,10 @@ impl Timetable {
         self.has_reached_next(now)
     }
 
+    pub(super) fn is_retrying(&self) -> bool {
+        self.retry.is_some()
+    }
+
     /// Whether a backup that is due only repeats one outside the timetable.
     pub(super) fn retries_only_extra(&self, now: ClockTimes) -> bool {
         self.is_retry_extra && !self.has_reached_next(now)
@@ -138,6 +180,9 @@ impl Timetable {
 
     /// Records the start of a backup.
     pub(super) fn start(&mut self, now: ClockTimes) {
+        if matches!(self.frequency, BackupFrequency::ByLog) {
+            self.next_monotonic = now.monotonic;
+        }
         self.last_start = Some(now.monotonic);
         self.retry = None;
         self.is_retry_extra = false;
@@ -230,6 +275,16 @@ impl CronSchedule {
         let first = self.next(0)?;
         let last = (0..GAPS_SAMPLED).try_fold(first, |at, _| self.next(at))?;
         Some((last - first) / GAPS_SAMPLED)
+    }
+
+    /// The most milliseconds between two days with an occurrence.
+    pub(super) fn longest_gap(&self) -> Option<i64> {
+        let (mut at, mut longest) = (self.next(0)?, 0);
+        for _ in 0..DAYS_SAMPLED {
+            let next = self.next(at + DAY_MS - 1)?;
+            (at, longest) = (next, longest.max(next - at));
+        }
+        Some(longest)
     }
 
     /// The first occurrence after `now`. Both are in milliseconds since 1970.

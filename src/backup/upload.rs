@@ -3,13 +3,17 @@
 //! A backup without a timestamp replaces the previous one only if the database is known to descend
 //! from that. Any other file is renamed first: it may be the last backup of a lost database.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use super::config::BackupCompression;
 use super::error::BackupError;
 use super::run::{BackupRunner, check_leads, may_replace, stamp};
 use super::stage::{self, StagedBackup};
 use super::target::Found;
+use super::target_status::TargetStatus;
 use crate::backends::throttle::{self, MeteredReader};
-use crate::backends::{BackendError, Copy, Seen};
+use crate::backends::{BackendError, Copy, LinkState, Seen, Waiter};
 use crate::db::lineage::Lineage;
 use crate::os;
 use crate::restore::catalogue::{BackupRecord, Catalogue, LogAnchor, rfc3339};
@@ -17,6 +21,9 @@ use crate::restore::{listing, next_alive_at};
 
 /// Maximum number of catalogue entries when `keep` is not set.
 const REMEMBERED_MAX: usize = 100;
+
+/// A client that waits for a backup learns of an outage after this time. Most are shorter.
+const OUTAGE_TOLD_AFTER: Duration = Duration::from_mins(1);
 
 impl BackupRunner {
     /// Sends and catalogues a backup.
@@ -41,7 +48,8 @@ impl BackupRunner {
         if self.plan.compression == BackupCompression::Gzip {
             source = Box::new(listing::attach_label(source, &begun)?);
         }
-        let mut source = stage::encrypt(source, &self.plan.keys)?;
+        let mut source =
+            self.status.requests.counting("sending", stage::encrypt(source, &self.plan.keys)?);
         self.update(catalogue, |now| now.begin(begun.clone()))?;
         let backup = Copy {
             name: begun.name.clone(),
@@ -51,13 +59,21 @@ impl BackupRunner {
             taken_at: begun.taken_at,
             sha256: begun.sha256.clone(),
         };
-        let mut metered = MeteredReader::new(&mut source, self.plan.max_rate, self.stop.clone());
+        let mut metered = MeteredReader::new(&mut source, self.stop.clone());
         let (host, term) = (&*self.host, self.term);
         let mut still_leads = || may_replace(host, term);
+        self.target.link.set_database_bytes(staged.backup.bytes);
+        let waiting = self.target.link.wait_during(self.waiter());
         let sent = self.target.put(&backup, &seen, &mut metered, &mut still_leads);
         let sent = sent.and_then(|()| Ok(metered.finish()?));
-        let (stored_bytes, stored_sha256) =
-            sent.inspect_err(|_| self.abort_upload(catalogue, &begun))?;
+        let (stored_bytes, stored_sha256) = match sent {
+            Ok(stored) => stored,
+            Err(error) => {
+                drop(waiting);
+                self.abort_upload(catalogue, &begun);
+                return Err(error.into());
+            }
+        };
         let version = self.target.version(&begun.name).unwrap_or_else(|why| {
             log::debug!("the copy will be identified only by its length: {why}");
             None
@@ -74,6 +90,30 @@ impl BackupRunner {
             }
         })?;
         Ok(taken)
+    }
+
+    /// Lets an upload wait for the end of an outage, and shows the outage in the status.
+    ///
+    /// A staged file holds no snapshot. A pinned snapshot is released at its usual limits.
+    fn waiter(&self) -> Waiter {
+        let (status, leads) = (self.status.clone(), self.host.watch_lead(self.term));
+        let before = status.with(|it| (it.failures, it.last_error.clone()));
+        Arc::new(move |link| {
+            // A node that stops does not wait for a backup that has failed.
+            status.archive(|log| log.has_backup_failed = !matches!(link, LinkState::Moving));
+            status.with(|it| match link {
+                LinkState::Moving => {
+                    ((it.failures, it.last_error), it.outage) = (before.clone(), None);
+                }
+                LinkState::Silent(why) | LinkState::Broken(why) => {
+                    it.failures = before.0.saturating_add(1);
+                    it.last_error =
+                        Some(format!("{why}; the upload goes on when the link is back"));
+                    it.outage = it.outage.or(matches!(link, LinkState::Broken(_)).then(os::now));
+                }
+            });
+            leads()
+        })
     }
 
     /// Makes the entry of a backup whose upload begins.
@@ -95,6 +135,7 @@ impl BackupRunner {
         Ok(BackupRecord {
             sequence: catalogue.sequence + 1,
             log: log.map(|(timeline, start)| LogAnchor { timeline, start }),
+            log_cost: self.status.archive(|log| log.log_cost()),
             is_extra: self.plan.timestamp && !self.is_scheduled,
             alive_at: next_alive_at(&backup, &catalogue.others, now).or(backup.alive_at),
             replaces: self.host.replaced(),
@@ -189,7 +230,8 @@ impl BackupRunner {
         self.target.backend.make_room(needed);
         let Some(free) = self.target.backend.free_bytes() else { return Ok(()) };
         if free < needed {
-            return Err(BackupError::NoSpaceAtTarget { needed, free });
+            let target = self.target.backend.describe();
+            return Err(BackupError::NoSpaceAtTarget { target, needed, free });
         }
         Ok(())
     }
@@ -229,5 +271,13 @@ impl BackupRunner {
             log::warn!("{warning}");
         }
         self.status.with(|it| it.shrunk = warning);
+    }
+}
+
+impl TargetStatus {
+    /// Says why the running upload has been waiting for long.
+    pub(super) fn long_outage(&self) -> Option<String> {
+        let is_long = |since| os::since(since) >= OUTAGE_TOLD_AFTER;
+        self.with(|it| it.outage.is_some_and(is_long).then(|| it.last_error.clone()))?
     }
 }

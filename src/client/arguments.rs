@@ -125,7 +125,7 @@ pub(super) enum Command {
     Backups(backups::BackupsCommand),
     /// Prove that the scheduled backups at their targets can be restored
     Verify(backups::VerifyCommand),
-    /// Remove old scheduled backups from append-only targets
+    /// Remove old backups that the leader leaves, or a history
     Prune(backups::PruneCommand),
     /// Make a key for encrypted backups
     Keygen(Keygen),

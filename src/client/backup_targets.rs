@@ -2,31 +2,43 @@
 
 use std::io::Write as _;
 use std::path::Path;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::backup_sync::SyncOptions;
 use super::backups::{list, text};
 use super::failure::Failure;
 use super::session::Session;
 use super::settings_call::{change, get};
+use super::stored_settings;
 use super::terminal::warn;
-use crate::backup::FileTargets;
+use super::url_options::UrlOptions;
+use super::values::read_duration;
+use crate::backup::{ClusterTarget, FileTargets};
+use crate::util::target_url::{self, KEEP_DEFAULT, TargetUrl};
+use crate::{duration, os};
 
 const ROUTE: &str = "backups/targets";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct AddTargetOptions {
-    /// For add: add the target even if a voter cannot use it now
+    #[command(flatten)]
+    url: UrlOptions,
+    /// For add: only warn if a voter cannot use the target, or no backup is read back
     #[arg(long)]
     force: bool,
     /// For add: send its secrets to the other nodes even without TLS
     #[arg(long)]
     allow_cleartext: bool,
+    /// For add and sync: stop waiting for the backups after this long
+    #[arg(long, value_name = "DURATION", value_parser = read_duration)]
+    pub(super) timeout: Option<Duration>,
 }
 
 impl AddTargetOptions {
     pub(super) fn is_given(&self) -> bool {
-        self.force || self.allow_cleartext
+        self.force || self.allow_cleartext || self.url.is_given()
     }
 
     pub(super) fn add(
@@ -36,28 +48,131 @@ impl AddTargetOptions {
         session: &mut Session,
     ) -> Result<(), Failure> {
         let unusable = |why: String| Failure::usage(format!("nothing was changed: {why}"));
-        let read = FileTargets::read(Path::new(file)).map_err(|why| unusable(why.to_string()))?;
+        let source = self.url.apply(file)?;
+        let read =
+            FileTargets::read(Path::new(&source)).map_err(|why| unusable(why.to_string()))?;
         if !read.unshared.is_empty() {
             return Err(unusable(read.unshared.join("; ")));
         }
+        if let Ok(url) = TargetUrl::parse(&source) {
+            check_defaults(&url, &read.shared, session)?;
+        }
+        self.send(&read, as_json, session)?;
+        session.terminal.remark(advice_for_a_loss(&source, &read.shared));
+        Ok(())
+    }
+
+    /// Adds the targets that a lost `cluster` had.
+    pub(super) fn resume(
+        &self,
+        cluster: &str,
+        from: Option<&Path>,
+        as_json: bool,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        if self.url.is_given() {
+            return Err(Failure::usage("backups resume takes the targets as they were: use add"));
+        }
+        let shared = stored_settings::targets(cluster, from, session)?;
+        self.send(&FileTargets { shared, ..FileTargets::default() }, as_json, session)
+    }
+
+    fn send(
+        &self,
+        read: &FileTargets,
+        as_json: bool,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
         let waiting = session.terminal.spinner("trying the target");
-        let Self { force, allow_cleartext } = self;
+        let Self { force, allow_cleartext, .. } = self;
         let body =
             json!({ "targets": read.shared, "force": force, "allow_cleartext": allow_cleartext });
         let answer = change("POST", ROUTE, &body, session);
         drop(waiting);
-        report(&answer?, as_json, session)?;
+        let added = answer?;
         read.notices.iter().for_each(warn);
-        session.terminal.remark("To take a backup at once: quorlite backups now");
-        session.terminal.remark(format_args!(
-            "Keep {file}, and the keys that it names, away from the cluster. If the cluster is \
-             lost, you need them for: quorlite restore --from {file}"
-        ));
+        let announce = |session: &mut Session| {
+            // In JSON, one document follows at the end.
+            let only_warnings = json!({ "warnings": added["warnings"] });
+            report(if as_json { &only_warnings } else { &added }, false, session)
+        };
+        match (SyncOptions { timeout: self.timeout, as_json }).read_back(&added, announce, session)
+        {
+            Err(failure) if self.force => warn(failure),
+            done => done?,
+        }
         Ok(())
     }
 }
 
+/// The defaults of a URL must not remove backups that the user has chosen to keep.
+fn check_defaults(
+    url: &TargetUrl<'_>,
+    new: &[ClusterTarget],
+    session: &mut Session,
+) -> Result<(), Failure> {
+    if url.value("keep").is_some() && url.value("append_only").is_some() {
+        return Ok(());
+    }
+    let answer = get(ROUTE, session)?;
+    let is_replaced = |old: &&Value| new.iter().any(|new| old["id"] == new.id());
+    let Some(old) = list(&answer["targets"]).iter().find(is_replaced) else { return Ok(()) };
+    if url.value("append_only").is_none() && old["append_only"] == true {
+        return Err(Failure::usage(
+            "nothing was changed: this target is append-only. Give --append-only again, or add \
+             ?append_only=false",
+        ));
+    }
+    let usual = duration::with_days(KEEP_DEFAULT).map(os::milliseconds);
+    if url.value("keep").is_none() && old["keep_ms"].as_i64() != usual {
+        return Err(Failure::usage(format!(
+            "nothing was changed: this target has another retention than {KEEP_DEFAULT}. Give \
+             --keep, and repeat any other rule in the URL, such as ?monthly=12"
+        )));
+    }
+    Ok(())
+}
+
+fn advice_for_a_loss(source: &str, targets: &[ClusterTarget]) -> String {
+    let (kept, whole, options) = match TargetUrl::parse(source) {
+        Ok(mut url) => {
+            // The variables of this machine may be lost with the cluster.
+            for name in ["endpoint", "region"] {
+                if let Some(value) = json!(targets)[0]["sub"][name].as_str() {
+                    url.add(name, value.to_owned()).ok();
+                }
+            }
+            (
+                "the URL",
+                url.to_text(),
+                url.value("recipient").map_or("", |_| " --identity KEY_FILE"),
+            )
+        }
+        Err(_) => (source, source.to_owned(), ""),
+    };
+    let from = target_url::for_reader(whole.as_ref());
+    format!(
+        "Keep {kept} and its keys away from the cluster. If the cluster is lost, you need them \
+         for: quorlite restore --from {from}{options}"
+    )
+}
+
+/// The label of the cluster's target at a URL.
+fn label_at(url: &str, session: &mut Session) -> Result<String, Failure> {
+    let wanted = ClusterTarget::of_url(url).map_err(|why| Failure::usage(why.to_string()))?;
+    let answer = get(ROUTE, session)?;
+    let found = list(&answer["targets"]).iter().find(|it| it["id"] == wanted.id());
+    found.and_then(|it| it["cluster_label"].as_str()).map(str::to_owned).ok_or_else(|| {
+        Failure::refused(format!(
+            "the cluster has no target at {}, or it has another endpoint. Give the label that \
+             quorlite backups targets shows",
+            wanted.place()
+        ))
+    })
+}
+
 pub(super) fn remove(label: &str, as_json: bool, session: &mut Session) -> Result<(), Failure> {
+    let label = if target_url::is_url(label) { &label_at(label, session)? } else { label };
     report(&change("DELETE", ROUTE, &json!({ "label": label }), session)?, as_json, session)?;
     session.terminal.remark("The backups that are there stay until you delete them.");
     Ok(())
@@ -69,7 +184,7 @@ pub(super) fn show(as_json: bool, session: &mut Session) -> Result<(), Failure> 
         return Ok(writeln!(session.output, "{answer}")?);
     }
     if list(&answer["targets"]).is_empty() {
-        session.terminal.remark("There is no target. Add one with: quorlite backups add FILE");
+        session.terminal.remark("There is no target. Add one with: quorlite backups add URL");
     }
     for target in list(&answer["targets"]) {
         let [label, shared, place, every, log, error] =
@@ -79,6 +194,10 @@ pub(super) fn show(as_json: bool, session: &mut Session) -> Result<(), Failure> 
             Some("file") => "this box's file".to_owned(),
             Some("both") => format!("this box's file, in place of the cluster's target {shared}"),
             _ => "the cluster".to_owned(),
+        };
+        let every = match target["keep_ms"].as_u64().map(Duration::from_millis) {
+            Some(span) => format!("keep {}, full backups {every}", duration::print_days(span)),
+            None => every,
         };
         let state = match (&target["error"], &target["log"]) {
             (Value::Null, Value::Null) => every,

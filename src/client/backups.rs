@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use super::backup_sync::{SyncOptions, WORK_MAX};
 use super::backup_targets::{self, AddTargetOptions};
 use super::connection::{ClientCall, TimeoutPolicy};
 use super::failure::{Failure, Status};
@@ -24,29 +25,30 @@ use crate::backup::{self, PruneOptions};
 use crate::fields::Fields;
 use crate::restore::{ArchiveError, TargetLocation, VerifiedBackup, inventory, local_time, verify};
 use crate::util::stop::Stop;
+use crate::util::target_url;
 use crate::{duration, os};
-
-/// How long the leader may work. A terabyte takes some hours over a slow line.
-const WORK_MAX: Duration = Duration::from_hours(24);
 
 const DIVERGED_TIMELINES: &str = "None of the rival histories descends from the others, so a restore of the \
     newest state asks for --timeline. That ends when you restore one by its name, or remove the \
     copies of the others.";
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example: quorlite backups --from backup.json")]
+#[command(after_help = "Example: quorlite backups add s3://bucket/app --keep 30d")]
 pub(super) struct BackupsCommand {
-    /// `now` takes the backups at once, and waits for them. `add FILE` gives the cluster the
-    /// targets of a file, `remove LABEL` takes one away, and `targets` lists them
-    #[arg(value_parser = ["list", "now", "add", "remove", "targets"], hide_possible_values = true)]
+    /// `sync` waits until the targets have all writes.
+    /// `now` takes the backups at once, and waits for them. `add` gives the cluster the
+    /// targets of a URL or a file, `remove LABEL` takes one away, and `targets` lists them.
+    /// `resume CLUSTER --from URL` adds the targets that a lost cluster had
+    #[arg(value_parser = ["list", "now", "sync", "add", "resume", "remove", "targets"])]
+    #[arg(hide_possible_values = true)]
     action: Option<String>,
-    /// The file for add, or the label for remove
-    #[arg(value_name = "FILE|LABEL")]
+    /// The URL or file for add, or the URL or label for remove
+    #[arg(value_name = "URL|FILE|LABEL")]
     operand: Option<String>,
     #[command(flatten)]
     adding: AddTargetOptions,
-    /// The file of -auto-backup that names the targets; without it, the leader is asked
-    #[arg(long, value_name = "CONFIG")]
+    /// The URL or file that names the targets; without it, the leader is asked
+    #[arg(long, value_name = "URL|FILE")]
     from: Option<PathBuf>,
     /// Print the result as JSON
     #[arg(long)]
@@ -56,17 +58,28 @@ pub(super) struct BackupsCommand {
 impl BackupsCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         match (self.action.as_deref(), self.operand.as_deref()) {
-            (Some(action), _) if action != "list" && self.from.is_some() => {
+            (Some("resume"), Some(cluster)) => {
+                self.adding.resume(cluster, self.from.as_deref(), self.json, session)
+            }
+            (Some(action), _) if !["list", "resume"].contains(&action) && self.from.is_some() => {
                 Err(Failure::usage(format!("backups {action} cannot be used with --from")))
             }
             (Some("add"), Some(file)) => self.adding.add(file, self.json, session),
             _ if self.adding.is_given() => {
-                Err(Failure::usage("that option needs backups add FILE"))
+                Err(Failure::usage("that option needs backups add URL|FILE"))
+            }
+            (Some("sync"), None) => {
+                SyncOptions { timeout: self.adding.timeout, as_json: self.json }.sync(session)
+            }
+            _ if self.adding.timeout.is_some() => {
+                Err(Failure::usage("--timeout needs backups add or backups sync"))
             }
             (Some("remove"), Some(label)) => backup_targets::remove(label, self.json, session),
             (Some("targets"), None) => backup_targets::show(self.json, session),
             (Some("now" | "list") | None, None) => self.list_or_take(session),
-            _ => Err(Failure::usage("backups takes now, targets, add FILE or remove LABEL")),
+            _ => Err(Failure::usage(
+                "backups takes now, sync, targets, resume CLUSTER, add URL|FILE or remove LABEL",
+            )),
         }
     }
 
@@ -175,8 +188,8 @@ fn time(value: &Value) -> String {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: quorlite verify -q --from backup.json --identity backup.key")]
 pub(super) struct VerifyCommand {
-    /// The file of -auto-backup that names the targets
-    #[arg(long, value_name = "CONFIG")]
+    /// The URL or file that names the targets
+    #[arg(long, value_name = "URL|FILE")]
     from: Option<PathBuf>,
     /// Fail if the newest state at a target is older than this, even if nothing was written since
     #[arg(long, value_name = "DURATION", value_parser = read_duration)]
@@ -186,12 +199,15 @@ pub(super) struct VerifyCommand {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: quorlite prune -q --from backup.json --delay 168h")]
 pub(super) struct PruneCommand {
-    /// The file of -auto-backup, with credentials that may remove
-    #[arg(long, value_name = "CONFIG")]
+    /// The URL or file, with credentials that may remove
+    #[arg(long, value_name = "URL|FILE")]
     from: Option<PathBuf>,
     /// Go by the lists of this long ago, so that forged ones cannot remove anything before then
     #[arg(long, value_name = "DURATION", value_parser = read_duration)]
     delay: Option<Duration>,
+    /// Remove this history, with the writes that only it has, and nothing else
+    #[arg(long, value_name = "NAME", conflicts_with = "delay")]
+    timeline: Option<String>,
     /// Say what would be removed, and remove nothing
     #[arg(long)]
     dry_run: bool,
@@ -200,12 +216,13 @@ pub(super) struct PruneCommand {
 impl VerifyCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let (folder, terminal) = (private_folder::enter()?, session.terminal);
-        let from = self.from.iter().map(|file| format!(" --from {}", file.display()));
+        let from = self.from.iter().map(|file| format!(" --from {}", target_url::for_reader(file)));
         let command = from.fold("quorlite restore".to_owned(), |all, more| all + &more);
         for_each_target(self.from.as_deref(), session, |location, fields| {
             let _waiting = terminal.spinner("verifying");
             let (scratch, _removed) = point_in_time::scratch_in(&folder)?;
-            let verified = verify(location, fields, &command, &scratch).map_err(with_advice)?;
+            let verified = verify(location, fields, &command, &scratch)
+                .map_err(|error| with_advice(error).in_folder(&folder, os::SET_TMPDIR))?;
             if let Some(text) = &verified.question {
                 warn(format_args!("a restore would ask: {text}"));
             }
@@ -233,20 +250,18 @@ impl VerifyCommand {
 
 impl PruneCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let (how, mut has_one) =
-            (PruneOptions { delay: self.delay, is_dry_run: self.dry_run }, false);
+        if self.timeline.is_none() {
+            point_in_time::require_named_retention(self.from.as_deref())?;
+        }
+        let timeline = self.timeline.as_deref();
+        let how = PruneOptions { timeline, delay: self.delay, is_dry_run: self.dry_run };
         for_each_target(self.from.as_deref(), session, |location, fields| {
-            let Some(pruned) = backup::prune(location, fields, how)? else {
-                return Ok("left to the leader, because it is not append-only".to_owned());
-            };
-            has_one = true;
+            let pruned = backup::prune(location, fields, how)?;
             let done = if self.dry_run { "would remove" } else { "removed" };
             let (copies, others) = (pruned.backups.len(), pruned.other_files);
             let names = pruned.backups.iter().fold(String::new(), |all, name| all + "\n  " + name);
             Ok(format!("{done}: copies {copies}, other files {others}{names}"))
-        })?;
-        let text = "no target has \"append_only\": true, so there is nothing to prune";
-        if has_one { Ok(()) } else { Err(Failure::usage(text)) }
+        })
     }
 }
 

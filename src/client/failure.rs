@@ -107,7 +107,10 @@ impl Failure {
 
     /// A local I/O error. `what` names the file and the operation.
     pub(super) fn local(what: impl fmt::Display, error: &io::Error) -> Failure {
-        Failure::new(Status::LocalFile, format!("{what}: {error}"))
+        let way =
+            ". Make room there, or choose another disk; TMPDIR chooses it for temporary files";
+        let way = if crate::os::is_no_room(error) { way } else { "" };
+        Failure::new(Status::LocalFile, format!("{what}: {error}{way}"))
     }
 
     /// The code that the server has `sent` with this failure, or else that of an older one's text.

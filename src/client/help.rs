@@ -49,7 +49,7 @@ pub(super) fn with_overview(program: Command) -> Command {
     let heading = program.get_styles().get_header();
     let template = format!(
         "{{about}}\n{{usage-heading}} {{usage}}\n\
-         {heading}Commands:{heading:#}\n{}\n\
+         {heading}Commands:{heading:#}\n{}\
          {heading}Options{heading:#} (or set the connection in QUORLITE_HOST, QUORLITE_USER and \
          ~/.config/quorlite/config):\n{{options}}\n{}",
         command_list(&program),

@@ -137,7 +137,7 @@ impl VerifiedFile {
 
 /// The failure for a file that did not pass.
 pub(super) fn load_failure(name: &str, error: LoadError) -> Failure {
-    explain(name, error.into())
+    explain(name, error.into(), &scratch_folder())
 }
 
 /// Why a file is rejected.
@@ -151,12 +151,14 @@ enum FileCheckError {
     Local(#[from] Failure),
 }
 
-fn explain(name: &str, bad: FileCheckError) -> Failure {
+fn explain(name: &str, bad: FileCheckError, folder: &Path) -> Failure {
+    let other =
+        if folder == scratch_folder() { os::SET_TMPDIR } else { "name a file on another disk" };
+    let make_room = format!(". {}", os::room_advice(folder, other));
     let (status, way) = match bad {
         FileCheckError::Local(failure) => return failure,
-        FileCheckError::File(LoadError::Read(_) | LoadError::NoSpace { .. }) => {
-            (Status::LocalFile, "")
-        }
+        FileCheckError::File(LoadError::NoSpace { .. }) => (Status::LocalFile, make_room.as_str()),
+        FileCheckError::File(LoadError::Read(_)) => (Status::LocalFile, ""),
         FileCheckError::Text(ref text) if needs_extension(text) => {
             (Status::BadFile, "; name its extension in QUORLITE_EXTENSIONS")
         }
@@ -196,7 +198,8 @@ impl FileCheck<'_> {
         if !metadata.is_file() {
             return Err(Failure::local_file(format!("cannot read {name}: it is no file")));
         }
-        self.check(file, metadata.len()).map_err(|error| explain(name, error))
+        self.check(file, metadata.len())
+            .map_err(|error| explain(name, error, &self.disk_space.folder))
     }
 
     fn check(&self, mut file: File, bytes: u64) -> Result<VerifiedFile, FileCheckError> {
@@ -240,7 +243,10 @@ impl FileCheck<'_> {
         rehearsed.map_err(|error| match error {
             RehearsalError::Failed(message) => FileCheckError::Text(message),
             RehearsalError::Fault(fault) => {
-                let text = format!("cannot run {} in {}: {fault}", self.name, path.display());
+                let mut text = format!("cannot run {} in {}: {fault}", self.name, path.display());
+                if fault.kind == crate::db::fault::FaultKind::DiskFull {
+                    text = format!("{text}; {}", os::SET_TMPDIR);
+                }
                 FileCheckError::Local(Failure::local_file(text))
             }
         })?;

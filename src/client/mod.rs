@@ -21,6 +21,7 @@
 //! | `screen`         | standard output, escaped for terminals                |
 //! | `inspect`        | identifies and verifies local files                   |
 //! | `ancestry`       | tells a cluster what a restored file descends from    |
+//! | `backup_sync`    | waits until the targets have all writes               |
 //! | `backup_targets` | adds, removes and lists the targets of backups        |
 //! | `backups`        | lists and takes the scheduled backups; verify, prune  |
 //! | `decrypt`        | decrypts a backup into a temporary file               |
@@ -44,6 +45,7 @@
 //! | `secrets`        | keygen; hash-password                                 |
 //! | `settings`       | settings                                              |
 //! | `users`          | users                                                 |
+//! | `stored_settings` | restores the settings of an encrypted target         |
 //! | `settings_call`  | requests for the cluster's settings                   |
 //! | `bench`          | benchmarks                                            |
 //! | `sidecar`        | the metadata file beside a backup                     |
@@ -53,6 +55,7 @@
 mod ancestry;
 mod arguments;
 mod backup;
+mod backup_sync;
 mod backup_targets;
 mod backups;
 mod bench;
@@ -88,7 +91,9 @@ mod shell;
 mod sidecar;
 mod sql;
 mod sql_text;
+mod stored_settings;
 mod terminal;
+mod url_options;
 mod users;
 mod values;
 
@@ -170,7 +175,8 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
     extensions::load_for_client()
         .map_err(|why| Failure::usage(format!("QUORLITE_EXTENSIONS: {why}")))?;
     let client = Client::new(ConnectionSettings::from(&arguments.connection, terminal)?)?;
-    let session = &mut Session { client, terminal, output, identities: OnceCell::new() };
+    let (identities, downloads) = (OnceCell::new(), OnceCell::new());
+    let session = &mut Session { client, terminal, output, identities, downloads };
     match arguments.command {
         None => shell::run_default(arguments.batch, session),
         Some(command) => dispatch(command, session),

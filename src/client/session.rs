@@ -8,6 +8,7 @@ use super::failure::{Failure, Status};
 use super::screen::{self, Screen};
 use super::terminal::Terminal;
 use crate::encrypt::Identities;
+use crate::restore::Downloads;
 
 /// The state shared by all commands.
 pub(super) struct Session {
@@ -16,6 +17,7 @@ pub(super) struct Session {
     /// Standard output; data only.
     pub(super) output: Screen<StdoutLock<'static>>,
     pub(super) identities: OnceCell<Identities>,
+    pub(super) downloads: OnceCell<Downloads>,
 }
 
 impl Session {

@@ -1,6 +1,7 @@
 //! `settings`: lists and changes the named settings, and imports the files of a box.
 
 use std::io::Write as _;
+use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
@@ -8,10 +9,12 @@ use super::backups::{list, text};
 use super::failure::Failure;
 use super::node::write_aligned;
 use super::session::{Session, confirm, is_interactive};
-use super::settings_call;
 use super::terminal::warn;
+use super::{settings_call, stored_settings};
 use crate::cdc::{self, CdcConfigError};
 use crate::settings::{CDC_OFF, Setting};
+
+const DRY_RUN: &str = "a dry run: nothing was changed";
 
 const DETAILS: &str = "\
 A change reaches all members without a restart, and overrides their flags. import makes the users,
@@ -21,7 +24,8 @@ backup targets and flags of the called node the cluster's. The page settings of 
   quorlite settings set recursive-triggers true
   quorlite settings set cdc-config cdc.json
   quorlite settings unset cdc-config
-  quorlite settings import -H db1 --dry-run";
+  quorlite settings import -H db1 --dry-run
+  quorlite settings restore CLUSTER --from s3://bucket/app --identity backup.key";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum SettingsAction {
@@ -29,22 +33,26 @@ enum SettingsAction {
     Set,
     Unset,
     Import,
+    Restore,
 }
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
 pub(super) struct SettingsCommand {
-    /// list, set, unset or import
+    /// list, set, unset, import or restore
     #[arg(value_enum, default_value = "list", hide_possible_values = true)]
     action: SettingsAction,
-    /// The setting's name
+    /// The setting's name; for restore, that of the lost cluster
     name: Option<String>,
     /// Its value; for cdc-config a URL, a file on this machine, or off
     value: Option<String>,
-    /// For import: only show the differences and the changes
+    /// For restore: the encrypted target, as a URL or a file of -auto-backup
+    #[arg(long, value_name = "TARGET")]
+    from: Option<PathBuf>,
+    /// For import and restore: only show the differences and the changes
     #[arg(long)]
     dry_run: bool,
-    /// For import: do not ask, even if the members differ
+    /// For import and restore: do not ask, even if the members differ
     #[arg(short, long)]
     yes: bool,
     /// End CDC although events wait, or import a target that a voter cannot use
@@ -60,17 +68,27 @@ pub(super) struct SettingsCommand {
 
 impl SettingsCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        use SettingsAction::{Import, List, Set, Unset};
-        if (self.dry_run || self.yes) && self.action != Import {
-            return Err(Failure::usage("--dry-run and --yes are for import"));
+        use SettingsAction::{Import, List, Restore, Set, Unset};
+        if (self.dry_run || self.yes) && ![Import, Restore].contains(&self.action) {
+            return Err(Failure::usage("--dry-run and --yes are for import and restore"));
         }
-        if (self.force || self.allow_cleartext) && self.action == List {
-            return Err(Failure::usage("--force and --allow-cleartext are for a change"));
+        if self.from.is_some() && self.action != Restore {
+            return Err(Failure::usage("--from is for restore"));
+        }
+        if (self.force || self.allow_cleartext) && [List, Restore].contains(&self.action) {
+            return Err(Failure::usage(
+                "--force and --allow-cleartext are for set, unset and import",
+            ));
         }
         let mut body = json!({ "force": self.force, "allow_cleartext": self.allow_cleartext });
         let answer = match (self.action, &self.name, &self.value) {
             (List, None, _) => settings_call::get("settings", session)?,
             (Import, None, _) => return self.import(body, session),
+            (Restore, Some(cluster), None) => {
+                let (from, Self { dry_run, yes, .. }) = (self.from.as_deref(), self);
+                let answer = stored_settings::restore(cluster, from, *dry_run, *yes, session)?;
+                return self.finish(&answer, if *dry_run { DRY_RUN } else { "restored" }, session);
+            }
             (Set, Some(name), Some(value)) => {
                 (body["name"], body["value"]) = (json!(name), value_to_send(name, value)?);
                 settings_call::change("POST", "settings", &body, session)?
@@ -79,7 +97,11 @@ impl SettingsCommand {
                 body["name"] = json!(name);
                 settings_call::change("DELETE", "settings", &body, session)?
             }
-            _ => return Err(Failure::usage("write list, set NAME VALUE, unset NAME or import")),
+            _ => {
+                return Err(Failure::usage(
+                    "write list, set NAME VALUE, unset NAME, import or restore CLUSTER",
+                ));
+            }
         };
         list(&answer["warnings"]).iter().map(text).for_each(warn);
         if self.json {
@@ -110,7 +132,7 @@ impl SettingsCommand {
                 .filter_map(|it| it.get("conflict"))
                 .map(text)
                 .for_each(warn);
-            return self.finish(&plan, "a dry run: nothing was changed", session);
+            return self.finish(&plan, DRY_RUN, session);
         }
         if !self.yes && is_interactive()? {
             confirm(&format!("This makes the files and flags of node {node} the cluster's."))?;

@@ -93,6 +93,10 @@ pub(super) struct Spinner {
 }
 
 impl Spinner {
+    pub(super) fn is_shown(&self) -> bool {
+        self.bar.is_some()
+    }
+
     /// Replaces the text beside the spinner.
     pub(super) fn set_message(&self, text: String) {
         if let Some(bar) = &self.bar {

@@ -166,10 +166,10 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
     },
     FlagGroup {
         title: "Backups",
-        page: Some("backups"),
+        page: Some("targets"),
         flags: &[
-            Flag("auto-backup", File, "Configuration file for automatic backups"),
-            Flag("auto-restore", File, "Configuration file for restoring a backup at first start"),
+            Flag("auto-backup", File, "URL or JSON file for automatic backups"),
+            Flag("auto-restore", File, "URL or JSON file for restoring a backup at first start"),
             Flag(
                 "history-no-parameters",
                 Switch(false),
@@ -383,6 +383,11 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
         ],
     },
 ];
+
+/// Whether the value of a flag is a URL in place of a file of targets.
+pub(super) fn is_target_url(name: &str, value: &str) -> bool {
+    ["auto-backup", "auto-restore"].contains(&name) && crate::util::target_url::is_url(value)
+}
 
 #[cfg(test)]
 mod tests {

@@ -165,6 +165,7 @@ pub(crate) fn split(given: &[OsString]) -> Result<Option<SplitArguments>, Failur
             Ok(_) | Err(_) => path.to_owned(),
         };
         let text = match name {
+            _ if flags::is_target_url(name, &text) => text,
             _ if is_file(name) => absolute(&text),
             "http-socket" => std::path::absolute(&text).map_or(text, |it| it.display().to_string()),
             _ if MAY_NAME_FILES.contains(&name) => {
@@ -187,6 +188,7 @@ pub(crate) fn lines(text: &str) -> impl Iterator<Item = &str> {
 /// Makes a path relative to the folder of the set-up, so that a data directory can move.
 pub(crate) fn anchored(line: &str, folder: &Path) -> OsString {
     match line.split_once('=') {
+        Some((flag, url)) if flags::is_target_url(name_of(flag), url) => line.into(),
         Some((flag, path)) if !path.is_empty() && is_file(flag.trim_start_matches('-')) => {
             let mut whole = OsString::from(format!("{flag}="));
             whole.push(folder.join(path));

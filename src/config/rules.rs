@@ -12,6 +12,7 @@ use super::arguments::{Failure, FlagValues, fatal};
 use super::discovery;
 use super::flags::{self, FlagKind};
 use crate::duration::Span;
+use crate::util::target_url::TargetUrl;
 
 /// No token of `init` is shorter.
 const TOKEN_BYTES_MIN: usize = 64;
@@ -84,6 +85,10 @@ pub(super) fn extensions(values: &FlagValues) -> impl Iterator<Item = &str> {
 fn check_files(values: &FlagValues) -> Checked<()> {
     for flag in flags::all().filter(|flag| matches!(flag.1, FlagKind::File)) {
         let path = values.text(flag.0);
+        if flags::is_target_url(flag.0, path) {
+            TargetUrl::parse(path).map_err(|why| fatal(format!("-{}: {why}", flag.0)))?;
+            continue;
+        }
         ensure(path.is_empty() || Path::new(path).exists(), format!("{path} does not exist"))?;
     }
     for path in extensions(values) {

@@ -96,5 +96,5 @@ pub(crate) use run::{effects, extensions, heap, session_step};
 pub(crate) use sql::{class, nesting, pragmas};
 pub use sql::{incomplete, lexer, part, scan, splitter};
 pub use write::{apply, drafting};
-pub(crate) use write::{calls, idempotency, mirror, redact, summary};
+pub(crate) use write::{calls, idempotency, mirror, patched_file, redact, summary};
 pub(crate) use write_back::WriteBackGoal;

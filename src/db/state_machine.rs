@@ -339,20 +339,23 @@ impl StateMachine {
 
     /// Passes an entry that holds no pages.
     pub(super) fn advance(&mut self, id: EntryId, stamp: Option<Stamp>, changes: bool) {
-        self.stand_at(id, stamp, changes);
+        self.standing.advance(id, stamp, changes);
         self.past.begin_entries(self.standing.clock);
         self.past.note_entry(&self.standing, None);
         self.settle_past();
     }
+}
 
-    pub(super) fn stand_at(&mut self, id: EntryId, stamp: Option<Stamp>, changes: bool) {
-        self.standing.applied = id;
+impl Standing {
+    /// Moves on to the entry `id`, which `changes` data or not.
+    pub(crate) fn advance(&mut self, id: EntryId, stamp: Option<Stamp>, changes: bool) {
+        self.applied = id;
         if changes {
-            self.standing.note_change(id, stamp.map_or(0, |stamp| stamp.seed));
+            self.note_change(id, stamp.map_or(0, |stamp| stamp.seed));
         }
         if let Some(stamp) = stamp {
             // Follow the leader's clock, which may be set back.
-            self.standing.clock = stamp.unix_milliseconds;
+            self.clock = stamp.unix_milliseconds;
         }
     }
 }

@@ -110,6 +110,17 @@ impl UploadStore {
         upload: &mut dyn Read,
         accept: Accept,
     ) -> Result<Option<StagedBody>, LoadError> {
+        self.store(upload, accept).map_err(|error| {
+            let LoadError::NoSpace(why) = error else { return error };
+            LoadError::NoSpace(format!("{why}. {}", os::room_advice(&self.folder, os::MOVE_DATA)))
+        })
+    }
+
+    fn store(
+        &self,
+        upload: &mut dyn Read,
+        accept: Accept,
+    ) -> Result<Option<StagedBody>, LoadError> {
         let reserve = os::margin(&self.folder, FREE_BYTES_MIN);
         let room = Room { folder: self.folder.clone(), reserve };
         let mut upload = Upload::new(upload, room).map_err(refuse)?;

@@ -115,7 +115,7 @@ impl Replay {
             .map(|(id, stamp, pages, changes)| PagesTask { id: *id, stamp: *stamp, pages, changes })
             .collect();
         let written = self.machine.write_pages(&mut tasks)?;
-        check(&written).map(|()| written.len())
+        Unapplied::check(&written).map(|()| written.len())
     }
 
     fn apply_one(&mut self, entry: &Entry, body_of: BodyOf<'_>) -> Result<(), Unapplied> {
@@ -150,7 +150,7 @@ impl Replay {
                 drop(self.machine.run_script(id, stamp, &body_of(sha256)?)?);
             }
             Work::Begin { changed, pages } => {
-                check(&[self.machine.begin_pages(id, stamp, (*changed, *pages))?])?;
+                Unapplied::check(&[self.machine.begin_pages(id, stamp, (*changed, *pages))?])?;
             }
             Work::Pages(Pages { changes: Changes::Here(_), .. }) => {
                 self.write_together(std::slice::from_ref(entry))?;
@@ -159,7 +159,7 @@ impl Replay {
                 let file = File::open(body_of(sha256)?);
                 let changes = &mut BufReader::new(file.map_err(|error| Fault::unreadable(&error))?);
                 let task = PagesTask { id, stamp, pages, changes };
-                check(&self.machine.write_pages(&mut [task])?)?;
+                Unapplied::check(&self.machine.write_pages(&mut [task])?)?;
             }
         }
         Ok(())
@@ -174,11 +174,13 @@ fn own_pages(entry: &Entry) -> Option<(EntryId, Stamp, Pages, &[u8])> {
     Some((entry.id, command.stamp, pages, &entry.body[range]))
 }
 
-fn check(written: &[Written]) -> Result<(), Unapplied> {
-    if written.contains(&Written::Differs) {
-        return Err(Unapplied::Entry("the entry was made from a different database".to_owned()));
+impl Unapplied {
+    pub(crate) fn check(written: &[Written]) -> Result<(), Self> {
+        if written.contains(&Written::Differs) {
+            return Err(Self::Entry("the entry was made from a different database".to_owned()));
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 impl From<Fault> for Unapplied {

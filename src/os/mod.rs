@@ -20,7 +20,10 @@ mod worker;
 
 pub(crate) use clock::{backoff, milliseconds, thread_time, unix_milliseconds};
 pub use clock::{now, patience, since, wall_clock};
-pub(crate) use files::{allocate, disk_bytes, lock_first, lock_shared, margin, write_out};
+pub(crate) use files::{
+    MOVE_DATA, SET_TMPDIR, allocate, disk_bytes, lock_first, lock_shared, margin, room_advice,
+    write_out,
+};
 pub use files::{folder_bytes, free_bytes, is_no_room, outlive_file_limits, raise_files_max};
 pub(crate) use machine::MachineMemory;
 pub use memory::{keep_little_free_memory, memory_bytes, return_memory, share_memory_if_little};

@@ -51,7 +51,7 @@ impl Restore {
         directory: &Path,
         stop: &Stop,
     ) -> Result<Option<Self>, String> {
-        Self::begin_as(false, file, directory, stop).map_err(|error| error.to_string())
+        Self::begin_as(false, file, None, directory, stop).map_err(|error| error.to_string())
     }
 }
 

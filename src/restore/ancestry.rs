@@ -6,14 +6,45 @@
 use std::collections::BTreeSet;
 
 use super::contents::TargetContents;
-use super::descent::{self, StoredState, TimelineStates};
+use super::descent::{self, DataVersion, StoredState, TimelineStates};
 use super::listing::BackupListing;
 use super::location::TargetLocation;
-use crate::db::lineage::{Ancestor, Lineage};
+use crate::db::lineage::{Ancestor, Lineage, TermRange};
 use crate::util::stop::Stop;
 
 /// The timelines that a restored database names as given up. Each has named those before it.
 const HEADS_MAX: usize = 32;
+
+/// Marks a *source*: a term range that was loaded up to an entry, and not merely given up. The word
+/// has the form of any other term range, so that release 0.4.0 keeps it.
+const SOURCE: &str = "from-";
+
+/// The sources that a restored database names. Each has named those before it.
+const SOURCES_MAX: usize = 16;
+
+/// The cluster and the term range, if the ancestor is a source.
+pub(super) fn as_source(ancestor: &Ancestor) -> Option<(&str, &TermRange)> {
+    let Ancestor::TermRange(name, range) = ancestor else { return None };
+    Some((name.strip_prefix(SOURCE)?, range))
+}
+
+/// Whether a restore has given the database with this `lineage` all writes of `version`.
+pub(crate) fn has_loaded(lineage: &Lineage, version: &DataVersion) -> bool {
+    let end = TermRange { last: version.changed.index, ..version.term_range() };
+    let mut sources = lineage.ancestors.iter().filter_map(as_source);
+    sources
+        .any(|(cluster, loaded)| cluster == version.cluster && (end.last == 0 || loaded.has(&end)))
+}
+
+/// The `loaded` state as a source, and then its own sources.
+fn sources(loaded: &StoredState) -> impl Iterator<Item = Ancestor> {
+    let version = &loaded.data_version;
+    let last = loaded.backup.index.max(version.changed.index);
+    let name = format!("{SOURCE}{}", version.cluster);
+    let own = Ancestor::TermRange(name, TermRange { last, ..version.term_range() });
+    let earlier = version.lineage.ancestors.iter().filter(|it| as_source(it).is_some()).cloned();
+    (!version.cluster.is_empty()).then_some(own).into_iter().chain(earlier).take(SOURCES_MAX)
+}
 
 /// The ancestry of the state after an entry of a timeline.
 pub(crate) fn ancestry(
@@ -28,6 +59,7 @@ pub(crate) fn ancestry(
     let own = states.iter().filter(|state| state.timeline() == Some(timeline));
     let Some(end) = own.clone().find(|state| state.is_log) else { return Lineage::default() };
     let mut loaded = StoredState { data_version: end.data_version.back_to(entry), ..end.clone() };
+    loaded.backup.index = entry;
     // A later load may have added ancestors. Each load is followed by a backup.
     let backups = own.filter(|state| !state.is_log && state.backup.index <= entry);
     if let Some(base) = backups.max_by_key(|state| state.backup.index) {
@@ -63,7 +95,8 @@ pub(super) fn of_state(
             ancestors.push(Ancestor::Alive(timeline.head().data_version.cluster.clone(), time));
         }
     }
-    ancestors.extend(ancestries.into_iter().flatten());
+    ancestors.extend(sources(loaded));
+    ancestors.extend(ancestries.into_iter().flatten().filter(|it| as_source(it).is_none()));
     let mut ancestry = Lineage::default();
     ancestry.add_ancestors(ancestors);
     ancestry

@@ -122,7 +122,7 @@ impl Archive {
     }
 
     /// The spans in which every moment can be restored, the oldest first. It reads little of the
-    /// log, so it finds the files that are missing but not those that are damaged.
+    /// log, so it knows of damaged files only from the daily check.
     pub(super) fn spans(
         &self,
         end: Point,
@@ -131,6 +131,9 @@ impl Archive {
         let mut holes = self.lost_entries()?;
         holes.extend(self.index.breaks.iter().map(|found| found.first..=found.last));
         holes.push(0..=self.index.expired);
+        let check = self.index.check.clone().unwrap_or_default();
+        holes.extend(check.losses.iter().filter(|it| !it.is_backup).map(|it| it.first..=it.last));
+        let has_backup = |name: &str| has_backup(name) && !check.has_lost(name);
         let mut spans: Vec<[Point; 2]> = Vec::new();
         for base in self.index.bases.iter().filter(|base| has_backup(&base.name)) {
             if spans.last().is_some_and(|[_, last]| last.entry >= base.entry()) {
@@ -146,9 +149,7 @@ impl Archive {
     /// The entries of the files that the target does not show.
     fn lost_entries(&self) -> Result<Vec<RangeInclusive<u64>>, ArchiveError> {
         let (Self { store, index, .. }, mut holes) = (self, Vec::new());
-        let listing = store.listing()?;
-        let is_lost = |at: &usize| index.find(*at).is_some_and(|(run, it)| listing.lacks(run, it));
-        let lost: Vec<usize> = (0..index.file_count()).filter(is_lost).collect();
+        let lost = store.unlisted_files(index)?;
         for series in lost.chunk_by(|one, next| one + 1 == *next) {
             // The leader may have merged the pieces since the index was read.
             if !matches!(store.entries(index, series[0]), Ok(Err(_))) {

@@ -61,7 +61,7 @@ pub(crate) fn download(
     identities: &Identities,
     stop: &Stop,
 ) -> Result<u64, UnusableBackup> {
-    let mut counted = MeteredReader::new(stream, None, stop.clone());
+    let mut counted = MeteredReader::new(stream, stop.clone());
     counted.counter = Some(Stat::DownloadBytes);
     let unpacked = match identities.open(&mut counted) {
         Ok(clear) => Ok(unpack(clear, path)?),

@@ -1,6 +1,7 @@
 //! Why a stored state cannot be chosen or fetched.
 
 use std::io;
+use std::path::Path;
 
 use super::catalogue::CatalogueError;
 use super::download::{UnusableBackup, UnusableCause};
@@ -44,6 +45,12 @@ pub(crate) enum FetchError {
 }
 
 impl FetchError {
+    /// Whether the local disk is the cause.
+    pub(crate) fn is_local(&self) -> bool {
+        matches!(self, Self::Local(_) | Self::Archive(ArchiveError::Local(_)))
+            || matches!(self, Self::Unusable { unusable, .. } if unusable.cause == UnusableCause::Node)
+    }
+
     /// Whether a key or a choice is lacking. The backups may well be intact then.
     pub(crate) fn needs_user(&self) -> bool {
         match self {
@@ -54,6 +61,14 @@ impl FetchError {
             Self::Archive(error) => error.is_locked(),
             _ => false,
         }
+    }
+}
+
+impl ArchiveError {
+    /// Adds to a local error the `folder` of the work, and the `way` to choose another.
+    pub(crate) fn in_folder(self, folder: &Path, way: &str) -> Self {
+        let Self::Local(why) = self else { return self };
+        Self::Local(format!("{why}. {}", crate::os::room_advice(folder, way)))
     }
 }
 

@@ -11,6 +11,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::loss::ArchiveCheck;
 use crate::db::lineage::Lineage;
 use crate::db::start::Start;
 use crate::fields::lenient;
@@ -18,8 +19,11 @@ use crate::fields::lenient;
 /// Pieces are merged once there are this many. A reader of the newest state fetches each of them.
 pub(crate) const PIECES_MAX: u32 = 64;
 
+/// Fetching a log file costs a restore about as much as this many bytes of a full backup.
+const FILE_COST: u64 = 16 << 10;
+
 /// Appended to the name of a run of pieces to form that of its merged files.
-pub(super) const MERGED: &str = "-m";
+pub(crate) const MERGED: &str = "-m";
 
 /// The file is written with its keys sorted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -45,6 +49,11 @@ pub(crate) struct ArchiveIndex {
     /// load.
     #[serde(default, skip_serializing_if = "Lineage::is_empty")]
     pub(crate) lineage: Lineage,
+    /// The unpacked bytes of all log so far, plus [`FILE_COST`] for each file.
+    #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
+    pub(crate) log_cost: Option<u64>,
+    #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
+    pub(crate) check: Option<ArchiveCheck>,
 }
 
 /// The takeover with which a timeline began.
@@ -188,6 +197,13 @@ impl ArchiveIndex {
         self.runs.push(LogRun { name, files: 0..0 });
     }
 
+    pub(crate) fn add_cost(&mut self, files: usize, bytes: u64) {
+        let cost = files as u64 * FILE_COST + bytes;
+        if cost > 0 {
+            self.log_cost = Some(self.log_cost.unwrap_or(0).saturating_add(cost));
+        }
+    }
+
     /// Whether [`Self::begin_run`] has made this name.
     pub(super) fn has_named(&self, run: &str) -> bool {
         run.split_once('-').is_some_and(|(_, id)| id.starts_with(self.suffix()))
@@ -262,6 +278,7 @@ impl ArchiveIndex {
             old.entry() >= self.expired
                 && new.entry() <= archived
                 && self.break_between(old.entry(), new.entry()).is_none()
+                && !self.check.iter().any(|check| check.interrupts(old, new.entry()))
         })
     }
 

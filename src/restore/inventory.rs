@@ -13,12 +13,16 @@ use super::moment::Point;
 use super::reader::Archive;
 use super::store::{ArchiveDamage, ArchiveError};
 use crate::util::stop::Stop;
+use crate::util::target_url;
 
 const NOTHING: &str = "it holds no backup; if it is a disk, mount it";
 
 /// The sentence that ends a refusal. `file` names the targets.
 pub(crate) fn backups_hint(file: &Path) -> String {
-    format!("To see what can be restored, run: quorlite backups --from {}", file.display())
+    format!(
+        "To see what can be restored, run: quorlite backups --from {}",
+        target_url::for_reader(file)
+    )
 }
 
 /// Each target has `label`, `place`, `error` and `histories`, the newest first.

@@ -46,7 +46,7 @@ const ID: [u8; 2] = *b"QL";
 type DatedFile<'f> = ((i64, u32), &'f ListedFile);
 
 pub(crate) struct BackupListing {
-    pub(super) location: TargetLocation,
+    pub(crate) location: TargetLocation,
     pub(super) backend: Box<dyn StorageBackend>,
     /// A command whose catalogue was with the nodes, and that shows no backups with a timestamp.
     pub(super) is_single: bool,
@@ -72,7 +72,7 @@ impl BackupListing {
     }
 
     pub(super) fn open(&self, name: &str) -> Result<Option<BoxedReader>, FetchError> {
-        match backends::optional(self.backend.get(name))? {
+        match backends::optional(self.location.downloads.get(&*self.backend, name))? {
             None if self.is_single => Err(FetchError::NothingFetched(name.to_owned())),
             opened => Ok(opened),
         }
@@ -87,7 +87,7 @@ impl BackupListing {
         if self.is_single {
             return Ok(self.known.clone().unwrap_or_default());
         }
-        match self.backend.read(&file) {
+        match self.location.downloads.read(&*self.backend, &file) {
             Ok(bytes) => Catalogue::parse(&bytes).map_err(|why| FetchError::Catalogue {
                 place: self.backend.locate(&file),
                 why,
@@ -324,8 +324,11 @@ mod tests {
             ("20260104000000_b", 4, "it was stored earlier"),
             ("20990101000000_b", 9, "its clock was wrong"),
         ];
-        let listed =
-            files.map(|(name, at, _)| ListedFile { name: name.into(), stored_at: Some(at) });
+        let listed = files.map(|(name, at, _)| ListedFile {
+            name: name.into(),
+            stored_at: Some(at),
+            ..ListedFile::default()
+        });
         let unlabelled = listed.iter().filter(|file| file.name != files[1].0);
         let unlabelled =
             unlabelled.filter_map(|file| Some((time_of(&file.name, "b")?, file))).collect();

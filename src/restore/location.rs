@@ -4,12 +4,13 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
+use super::downloads::Downloads;
 use super::store::{ArchiveError, ArchiveStore};
-use crate::backends::BackendConfig;
+use crate::backends::{BackendConfig, source};
 use crate::encrypt::{EncryptionKeys, Identities, KeyError};
-use crate::fields::{ConfigError, Fields, expand};
-use crate::text;
+use crate::fields::{ConfigError, Fields};
 use crate::util::stop::Stop;
+use crate::util::target_url::url_in;
 
 /// Each target costs threads, memory and a copy of the database on the disk.
 pub(crate) const TARGETS_MAX: usize = 8;
@@ -26,6 +27,7 @@ pub(crate) struct TargetLocation {
     identity_files: Vec<PathBuf>,
     /// If there are any, they replace those files.
     pub(crate) given_identities: Identities,
+    pub(super) downloads: Downloads,
 }
 
 /// Parses a configuration, which is one target or a list of them. `parse` gets the position too.
@@ -34,13 +36,13 @@ pub(crate) fn parse_targets<T>(
     mut parse: impl FnMut(usize, Fields) -> Result<T, ConfigError>,
 ) -> Result<Vec<T>, ConfigError> {
     let Value::Array(list) = value else {
-        return Ok(vec![parse(1, Fields::new("in the file", value)?)?]);
+        return Ok(vec![parse(1, Fields::new("for the target", value)?)?]);
     };
     if !(1..=TARGETS_MAX).contains(&list.len()) {
         return Err(ConfigError::Rule(format!("the list must have 1 to {TARGETS_MAX} targets")));
     }
     let parse = |(number, value)| {
-        Fields::new("in the file", value)
+        Fields::new("for the target", value)
             .and_then(|fields| parse(number, fields))
             .map_err(|why| ConfigError::Rule(format!("target {number}: {why}")))
     };
@@ -49,8 +51,15 @@ pub(crate) fn parse_targets<T>(
 
 impl TargetLocation {
     pub(crate) fn new(address: BackendConfig) -> Self {
-        let (label, given_identities) = (String::new(), Identities::default());
-        Self { address, label, lacks_log: false, identity_files: Vec::new(), given_identities }
+        let (label, identity_files, given_identities, downloads) = Default::default();
+        Self { address, label, lacks_log: false, identity_files, given_identities, downloads }
+    }
+
+    /// Lets the targets of one configuration keep their downloads in the cache of a command.
+    pub(crate) fn cache_all<'l>(all: impl IntoIterator<Item = &'l mut Self>, cache: &Downloads) {
+        for (number, location) in all.into_iter().enumerate() {
+            location.downloads = cache.scoped(&number.to_string());
+        }
     }
 
     pub(crate) fn has_keys(&self) -> bool {
@@ -65,21 +74,18 @@ impl TargetLocation {
     ) -> Result<Vec<(Self, Fields)>, ArchiveError> {
         let one = |number, mut fields: Fields| {
             let mut location = Self::take(number, &mut fields)?;
-            let has = |name| fields.peek(name).is_some();
-            location.lacks_log = (has("interval") || has("schedule")) && !has("log");
-            if let Some(Ok(mut keys)) =
-                fields.take("encrypt").map(|it| Fields::new("in encrypt", it))
-            {
-                location.identity_files.extend(keys.text("identity_file")?.map(PathBuf::from));
-            }
+            location.take_backup_fields(&mut fields)?;
             location.given_identities = given.clone();
             Ok((location, fields))
         };
         let read = || {
-            let text = text::read(file).map_err(ConfigError::rule)?;
-            parse_targets(expand::parse(&text, &|name| std::env::var(name).ok())?, one)
+            let text = source::read(file).map_err(ConfigError::rule)?;
+            parse_targets(source::parse(&text, &|name| std::env::var(name).ok())?, one)
         };
         read().map_err(|why| {
+            if url_in(file).is_some() {
+                return ArchiveError::Usage(format!("cannot use the URL: {why}"));
+            }
             let file = file.display();
             ArchiveError::Usage(format!("cannot use {file} as the file of -auto-backup: {why}"))
         })
@@ -93,6 +99,17 @@ impl TargetLocation {
         Ok(Self { label, identity_files, ..Self::new(address) })
     }
 
+    /// Takes what a reader needs of a target of `-auto-backup`. Returns whether it is such a one.
+    pub(crate) fn take_backup_fields(&mut self, fields: &mut Fields) -> Result<bool, ConfigError> {
+        let has = |name| fields.peek(name).is_some();
+        let is_of_backups = ["interval", "schedule", "log", "keep"].into_iter().any(has);
+        self.lacks_log = is_of_backups && !has("log");
+        if let Some(Ok(mut keys)) = fields.take("encrypt").map(|it| Fields::new("in encrypt", it)) {
+            self.identity_files.extend(keys.text("identity_file")?.map(PathBuf::from));
+        }
+        Ok(is_of_backups)
+    }
+
     pub(crate) fn identities(&self) -> Result<Identities, KeyError> {
         if self.given_identities.is_empty() {
             Identities::read(&self.identity_files)
@@ -104,7 +121,9 @@ impl TargetLocation {
     pub(crate) fn store(&self, stop: &Stop) -> Result<ArchiveStore, ArchiveError> {
         let identities = self.identities().map_err(|why| ArchiveError::Usage(why.to_string()))?;
         let keys = EncryptionKeys { identities, ..EncryptionKeys::default() };
-        ArchiveStore::new(&self.address, keys, stop)
-            .map_err(|why| ArchiveError::Usage(format!("cannot use the target: {why}")))
+        let mut store = ArchiveStore::new(&self.address, keys, stop)
+            .map_err(|why| ArchiveError::Usage(format!("cannot use the target: {why}")))?;
+        store.downloads = self.downloads.clone();
+        Ok(store)
     }
 }

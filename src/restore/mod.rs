@@ -5,6 +5,7 @@
 //! NAME.catalogue.json        the list of the backups
 //! NAME.log/timelines         the timelines at this target, one a line
 //! NAME.log/TIMELINE.index    its backups, runs and breaks
+//! NAME.log/CLUSTER.settings  the users and settings, if the target is encrypted
 //! NAME.log/RUN-00000000      a piece: the entries of one interval
 //! NAME.log/RUN-m-00000000    the entries of up to 64 pieces, which are then removed
 //! NAME.log/TIMELINE.12345    the detached body of entry 12345
@@ -22,16 +23,22 @@
 //! |---|---|
 //! | `catalogue`, `index`, `log_file` | the formats |
 //! | `location`, `store` | the targets of a configuration; the files of an archive |
+//! | `file_mark`, `loss` | how the daily check knows a file; what it has found lost |
+//! | `settings_file` | the cluster's settings at an encrypted target |
 //! | `listing` | the backups at a target, also those that its catalogue lacks |
+//! | `stored_files` | which files of an archive the target has |
 //! | `coverage` | the end of an archive, and the spans of time that it can restore |
 //! | `contents` | the backups and the ends of the archives at all targets |
 //! | `descent` | which of these states descends from which; pure |
 //! | `ancestry` | what a restored database descends from |
+//! | `succession` | which timelines a restore or a takeover has replaced |
 //! | `fetch`, `download` | getting the newest intact backup; unpacking one |
+//! | `downloads` | the cache of one command's downloads |
 //! | `moment` | times as people write them |
 //! | `archive_set`, `planner` | reading the archives; choosing one for a moment |
 //! | `takeover` | opening the timeline from before a takeover |
 //! | `reader`, `rebuild` | finding entries; making the database of a moment |
+//! | `replaying` | applying entries to a downloaded backup |
 //! | `tail` | the end of the archives, for a node that may have lost the end of its log |
 //! | `history`, `revert`, `verify` | the commands of these names |
 //! | `inventory` | the list that `quorlite backups` prints |
@@ -44,28 +51,36 @@ mod contents;
 mod coverage;
 mod descent;
 mod download;
+mod downloads;
 mod error;
 mod fetch;
+pub(crate) mod file_mark;
 mod history;
 pub(crate) mod index;
 mod inventory;
 pub(crate) mod listing;
 mod location;
 pub(crate) mod log_file;
+pub(crate) mod loss;
 mod moment;
 mod planner;
 mod reader;
 mod rebuild;
+mod replaying;
 pub(crate) mod revert;
+mod settings_file;
 pub(crate) mod store;
+mod stored_files;
+mod succession;
 mod tail;
 mod takeover;
 mod verify;
 
-pub(crate) use ancestry::ancestry;
+pub(crate) use ancestry::{ancestry, has_loaded};
 pub(crate) use archive_set::ArchiveSet;
 pub(crate) use contents::{TimelineOptions, may_be_ahead_of};
 pub(crate) use descent::{DataVersion, next_alive_at};
+pub(crate) use downloads::Downloads;
 pub(crate) use error::FetchError;
 pub(crate) use fetch::{BackupCandidates, FetchedBackup};
 pub(crate) use inventory::{backups_hint, inventory};
@@ -76,6 +91,8 @@ pub use moment::{Moment, Point, local_time, parse_time};
 pub(crate) use planner::source::{SourceChoice, SourceFacts, choose_source};
 pub use reader::Archive;
 pub use rebuild::Step;
+pub(crate) use settings_file::{NO_SETTINGS, SETTINGS_FORMAT, StoredSettings, last_foreign_write};
 pub(crate) use store::{ArchiveError, ArchiveStore};
+pub(crate) use succession::{Succession, TargetTimelines};
 pub(crate) use tail::ConfiguredArchives;
 pub(crate) use verify::{VerifiedBackup, verify};

@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::ops::Range;
 
 use super::catalogue;
+use super::downloads::Downloads;
 use super::index::{ArchiveIndex, BaseBackup, ClockSetback, is_name};
 use super::log_file::{FileDefect, time_of};
 use super::moment::{Moment, Point, local_time};
@@ -13,6 +14,10 @@ use crate::os;
 use crate::storage::Entry;
 use crate::util::clock_steps::SKEW_MAX_MS;
 use crate::util::stop::Stop;
+
+/// A cursor reads ahead by this part of the files that it has read, so that a short search fetches
+/// little in vain.
+const READ_PER_AHEAD: usize = 4;
 
 /// One timeline of an archive, as it was when it was opened.
 #[derive(Clone)]
@@ -48,6 +53,12 @@ impl Archive {
         }
     }
 
+    /// Keeps its downloads in the cache of a request.
+    pub(crate) fn caching(mut self, cache: &Downloads) -> Self {
+        self.store.downloads = cache.scoped(self.timeline());
+        self
+    }
+
     /// Opens the named timeline, or all that have a backup. There is at least one.
     pub(crate) fn all(
         store: &ArchiveStore,
@@ -59,13 +70,12 @@ impl Archive {
             Some(name) => return Err(ArchiveError::Usage(format!("{name} is no timeline's name"))),
             None => store.timelines()?,
         };
-        let (files, backups) = (store.listing()?, store.catalogue().unwrap_or_default());
+        let (listed, backups) = (store.listed_timelines()?, store.catalogue().unwrap_or_default());
         // The list of timelines may be stale too.
-        let unlisted =
-            files.timelines.iter().filter(|it| timeline.is_none() && !names.contains(it));
+        let unlisted = listed.iter().filter(|it| timeline.is_none() && !names.contains(it));
         let mut all: Vec<Self> = Vec::new();
         for name in names.iter().chain(unlisted) {
-            match store.index_among(name, &files)? {
+            match store.index(name)? {
                 Ok(mut index) => {
                     add_later_backups(&mut index, backups.taken(), store)?;
                     let Some(first) = index.bases.first().map(|base| base.time) else { continue };
@@ -95,12 +105,19 @@ impl Archive {
         }
         if all.is_empty() {
             return Err(ArchiveError::Damaged(format!(
-                "the target has no archive {} with a copy. If it is a disk, mount it. An archive \
-                 begins when the file of -auto-backup has \"log\": \"10s\"; without that, use \
+                "the target has no archive {} with a copy. If it is a disk, mount it. Check the \
+                 folder and the name. For a target without \"log\": \"10s\", use \
                  restore --newest-copy. If only its file timelines is lost, give the \
                  NAME of a file NAME.index there to --timeline",
                 store.path("")
             )));
+        }
+        let checks = all.iter().filter_map(|it| it.index.check.as_ref());
+        let earlier: Vec<_> = checks.flat_map(|check| check.earlier.clone()).collect();
+        for found in earlier {
+            if let Some(archive) = all.iter_mut().find(|it| it.timeline() == found.timeline) {
+                archive.index.check.get_or_insert_default().losses.push(found.loss);
+            }
         }
         Ok(all)
     }
@@ -252,7 +269,13 @@ impl Archive {
         // An unreadable file counts as too late. The cursor then starts earlier than it must, and
         // skips the entries up to `entry`.
         let position = self.bisect(&|first| first.is_some_and(|first| first <= entry + 1))?.start;
-        Ok(LogCursor { archive: self, position, last: entry, damage: None })
+        Ok(LogCursor {
+            archive: self,
+            position,
+            fetched: position..position,
+            last: entry,
+            damage: None,
+        })
     }
 
     /// Narrows the files down to the last that `is_early`, given its first entry if it can be read.
@@ -345,6 +368,8 @@ pub(super) fn point_of(base: &BaseBackup) -> Point {
 pub(super) struct LogCursor<'a> {
     archive: &'a Archive,
     position: usize,
+    /// The files from the first one up to the last that was read ahead.
+    fetched: Range<usize>,
     /// The last entry that was returned.
     last: u64,
     /// Why a file was skipped. It matters only if no later file has the next entry.
@@ -357,6 +382,9 @@ impl LogCursor<'_> {
         let Archive { store, index, stop, .. } = self.archive;
         while self.position < index.file_count() {
             stop.check()?;
+            if self.position >= self.fetched.end {
+                self.read_ahead();
+            }
             self.position += 1;
             let is_behind = || {
                 let file = store.summary(index, self.position - 1);
@@ -368,6 +396,7 @@ impl LogCursor<'_> {
                 found => found?,
             };
             match found {
+                Err(ArchiveDamage::File(..)) if self.has_passed_loss(self.position - 1) => {}
                 Err(why) => self.damage = self.damage.take().or(Some(why)),
                 Ok(entries) if entries[0].id.index > self.last + 1 => {
                     return Ok(Some(Err(self.why_missing())));
@@ -385,6 +414,24 @@ impl LogCursor<'_> {
         let is_cut =
             self.damage.is_some() || index.break_between(self.last, self.last + 1).is_some();
         Ok(is_cut.then(|| Err(self.why_missing())))
+    }
+
+    /// Whether the daily check has recorded that this lost file had no entry behind the cursor.
+    fn has_passed_loss(&self, position: usize) -> bool {
+        let Archive { store, index, .. } = self.archive;
+        let mut losses = index.check.iter().flat_map(|check| &check.losses);
+        losses.any(|loss| {
+            let is_first = |at| index.file(at).is_some_and(|name| store.path(&name) == loss.file);
+            loss.last <= self.last
+                && (position.saturating_sub(loss.more_files)..=position).any(is_first)
+        })
+    }
+
+    fn read_ahead(&mut self) {
+        let Archive { store, index, .. } = self.archive;
+        self.fetched.end = self.position + self.fetched.len() / READ_PER_AHEAD;
+        let names = (self.position..self.fetched.end).map_while(|position| index.file(position));
+        store.downloads.read_ahead(&store.place, names.map(|name| store.path(&name)).collect());
     }
 
     /// Says why the next entry is not there.

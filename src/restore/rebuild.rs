@@ -10,12 +10,13 @@ use super::index::BaseBackup;
 use super::log_file::{FileDefect, is_load};
 use super::moment::{Moment, Point};
 use super::reader::Archive;
+use super::replaying::ReplayedBackup;
 use super::store::{ArchiveDamage, ArchiveError, ArchiveLookup};
 use crate::backends::throttle::MeteredReader;
 use crate::db::load::{self, LoadError};
 use crate::db::{snapshot, start};
 use crate::encrypt::DecryptionError;
-use crate::node::{Replay, Unapplied, body_of};
+use crate::node::{Unapplied, body_of};
 use crate::os;
 use crate::storage::{Entry, durable};
 
@@ -102,6 +103,7 @@ impl Archive {
     ) -> Result<(), ArchiveError> {
         let mut replay = self.begin(old, scratch)?.map_err(ArchiveDamage::fatal)?;
         self.follow(&mut replay, new.entry(), scratch, &mut drop)?;
+        let mut replay = replay.into_replay().map_err(local)?;
         let connection = snapshot::connect(&replay.machine().readers().path()).map_err(local)?;
         let snapshot = replay.machine().pin(connection).map_err(local)?;
         if start::digest(&snapshot, &self.stop.goes_on()).map_err(local)? == new.start.digest {
@@ -112,7 +114,7 @@ impl Archive {
     }
 
     /// Downloads a backup and opens it for entries.
-    fn begin(&self, base: &BaseBackup, scratch: &Path) -> ArchiveLookup<Replay> {
+    fn begin(&self, base: &BaseBackup, scratch: &Path) -> ArchiveLookup<ReplayedBackup> {
         let Some(stream) = self.store.open(&base.name)? else {
             return Ok(Err(ArchiveDamage::MissingBackup(base.name.clone())));
         };
@@ -127,28 +129,22 @@ impl Archive {
                 why: unusable.why,
             }));
         }
-        base.start.restore_header(&copy)?;
-        let mut replay = Replay::open(&scratch.join("db")).map_err(local)?;
-        let mut standing = base.start.standing.clone();
-        standing.clock = base.time;
-        replay.machine().install(&copy, standing).map_err(local)?;
-        fs::remove_file(&copy)?;
-        Ok(Ok(replay))
+        Ok(Ok(ReplayedBackup::open(&copy, &base.start, base.time)?))
     }
 
     /// Applies the log up to entry `last`.
     fn follow(
         &self,
-        replay: &mut Replay,
+        replay: &mut ReplayedBackup,
         last: u64,
         scratch: &Path,
         on_step: &mut dyn FnMut(Step),
     ) -> Result<(), ArchiveError> {
-        let mut cursor = self.after(reached(replay).entry)?;
-        while reached(replay).entry < last {
+        let mut cursor = self.after(replay.reached().entry)?;
+        while replay.reached().entry < last {
             let entries = cursor.next()?.unwrap_or_else(|| Err(cursor.why_missing()));
             let mut entries =
-                entries.map_err(|why| self.broken_log_error(&why, reached(replay)))?;
+                entries.map_err(|why| self.broken_log_error(&why, replay.reached()))?;
             entries.retain(|entry| entry.id.index <= last);
             // One body at a time is on the disk.
             for part in entries.split_inclusive(|entry| body_of(entry).is_some() || is_load(entry))
@@ -160,7 +156,7 @@ impl Archive {
                 applied.map_err(|unapplied| match unapplied {
                     Unapplied::Disk(why) => local(why),
                     Unapplied::Entry(why) => {
-                        let reached = reached(replay);
+                        let reached = replay.reached();
                         let next = reached.entry + 1;
                         self.broken_log_error(
                             &format!("entry {next} cannot be applied: {why}"),
@@ -169,7 +165,7 @@ impl Archive {
                     }
                 })?;
             }
-            on_step(Step::Reached(reached(replay)));
+            on_step(Step::Reached(replay.reached()));
         }
         Ok(())
     }
@@ -177,15 +173,14 @@ impl Archive {
     /// Looks ahead, because nothing can stop an entry or a checkpoint that has begun.
     fn check_disk_space(
         &self,
-        replay: &mut Replay,
+        replay: &mut ReplayedBackup,
         body: Option<&Path>,
         scratch: &Path,
     ) -> Result<(), ArchiveError> {
         let Some(reserve) = self.reserve else { return Ok(()) };
         let body = body.and_then(|path| fs::metadata(path).ok()).map_or(0, |found| found.len());
-        // A body goes into the WAL, and from there into the database.
-        let needed =
-            reserve.saturating_add(2 * body + replay.machine().wal().map_err(local)?.to_copy);
+        // A body may go into the WAL, and from there into the database.
+        let needed = reserve.saturating_add(2 * body + replay.pending_bytes().map_err(local)?);
         let free = os::make_room(scratch, needed)?;
         if free < needed { Err(local(LoadError::NoSpace { free, needed })) } else { Ok(()) }
     }
@@ -212,7 +207,7 @@ impl Archive {
             Err(why) => return Err(ArchiveError::Locked(format!("{name} {why}"))),
         };
         let unpacked = zstd::Decoder::new(clear)?;
-        let mut body = MeteredReader::new(unpacked, None, self.stop.clone());
+        let mut body = MeteredReader::new(unpacked, self.stop.clone());
         match io::copy(&mut body, &mut File::create(&path)?) {
             Err(error) if error.raw_os_error().is_some() || self.stop.is_set() => Err(local(error)),
             Ok(_) if body.finish().is_ok_and(|(_, found)| found == sha256) => Ok(Ok(path)),
@@ -220,8 +215,8 @@ impl Archive {
         }
     }
 
-    fn finish(&self, replay: Replay) -> Result<PathBuf, ArchiveError> {
-        let database = replay.finish().map_err(local)?;
+    fn finish(&self, replay: ReplayedBackup) -> Result<PathBuf, ArchiveError> {
+        let database = replay.into_replay().map_err(local)?.finish().map_err(local)?;
         let checked = load::examine(&database, self.stop.goes_on()).and_then(|verdict| {
             if self.reindexes && verdict.index_damage.is_some() {
                 return load::reindex(&database, self.stop.goes_on());
@@ -242,11 +237,6 @@ pub(super) fn clear_folder(folder: &Path) -> io::Result<()> {
         let path = found?.path();
         if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
     })
-}
-
-fn reached(replay: &mut Replay) -> Point {
-    let standing = replay.machine().standing();
-    Point { entry: standing.applied.index, time: standing.clock }
 }
 
 fn local(error: impl Display) -> ArchiveError {

@@ -1,15 +1,13 @@
 //! Reads and writes the files of an archive at a target.
-//!
-//! A late upload or a slow mirror can leave an old index, so a reader also looks for the log files
-//! that the index lacks.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::catalogue::Catalogue;
-use super::index::{ArchiveIndex, LogRun, MERGED, PIECES_MAX, Proof, is_name};
+use super::downloads::Downloads;
+use super::file_mark::{FileMark, MarkingReader};
+use super::index::{ArchiveIndex, PIECES_MAX, Proof, is_name};
 use super::log_file::{self, BYTES_MAX, EnvelopeContent, FileDefect, LogFileSummary};
 use crate::backends::{
     self, BackendConfig, BackendError, BackendKind, BackendPurpose, BoxedReader, CATALOGUE,
@@ -77,7 +75,8 @@ pub(crate) type ArchiveLookup<T> = Result<OrDamage<T>, ArchiveError>;
 /// The archive's folder at a target.
 #[derive(Clone)]
 pub(crate) struct ArchiveStore {
-    place: Arc<dyn StorageBackend>,
+    pub(super) place: Arc<dyn StorageBackend>,
+    pub(super) downloads: Downloads,
     pub(crate) keys: EncryptionKeys,
     pub(crate) is_append_only: bool,
     /// Whether files are really removed. Otherwise a removal is only counted.
@@ -93,12 +92,22 @@ impl ArchiveStore {
     ) -> Result<Self, ConfigError> {
         let place: Arc<dyn StorageBackend> = address.open(BackendPurpose::Archive, stop)?.into();
         let (is_append_only, removes) = (address.is_append_only, place.can_remove());
-        Ok(Self { place, keys, is_append_only, removes, removals: Arc::default() })
+        let (downloads, removals) = Default::default();
+        Ok(Self { place, downloads, keys, is_append_only, removes, removals })
     }
 
     /// How often [`Self::remove`] has succeeded.
     pub(crate) fn removals(&self) -> usize {
         self.removals.load(Ordering::Relaxed)
+    }
+
+    /// Whether each request may be billed, and files can be inspected without a download.
+    pub(crate) fn is_bucket(&self) -> bool {
+        self.place.kind() == BackendKind::Bucket
+    }
+
+    pub(crate) fn backend(&self) -> &dyn StorageBackend {
+        &*self.place
     }
 
     pub(crate) fn describe(&self) -> String {
@@ -119,10 +128,17 @@ impl ArchiveStore {
     }
 
     pub(crate) fn open(&self, path: &str) -> Result<Option<BoxedReader>, ArchiveError> {
-        Ok(backends::optional(self.place.get(path))?)
+        Ok(backends::optional(self.downloads.get(&*self.place, path))?)
     }
 
     pub(crate) fn has(&self, path: &str) -> Result<bool, ArchiveError> {
+        if self.is_bucket() {
+            match self.place.stat(path) {
+                // The answer to a HEAD request has no body that could tell the reason.
+                Err(BackendError::Denied(_) | BackendError::Permanent(_)) => {}
+                found => return Ok(backends::optional(found)?.is_some()),
+            }
+        }
         Ok(self.open(path)?.is_some())
     }
 
@@ -159,52 +175,14 @@ impl ArchiveStore {
         })
     }
 
-    /// Reads an index, and adds the files that were written after it.
-    pub(crate) fn index(&self, timeline: &str) -> ArchiveLookup<ArchiveIndex> {
-        self.index_among(timeline, &self.listing()?)
-    }
-
-    pub(super) fn index_among(
-        &self,
-        timeline: &str,
-        files: &ArchiveListing,
-    ) -> ArchiveLookup<ArchiveIndex> {
-        let mut index = self.probed_index(timeline)?;
-        index.iter_mut().try_for_each(|index| files.extend(index, self))?;
-        Ok(index)
-    }
-
-    /// Lists the archive's files, if the target allows that.
-    pub(crate) fn listing(&self) -> Result<ArchiveListing, ArchiveError> {
-        let mut listing = ArchiveListing::default();
-        for folder in [self.path(""), versions::folder(&*self.place)] {
-            let files = match self.place.list(&folder) {
-                Err(error @ BackendError::Temporary(_)) => return Err(error.into()),
-                files => files.ok().flatten().unwrap_or_default(),
-            };
-            let names = files.iter().filter_map(|it| it.name.strip_prefix(&folder));
-            names.for_each(|name| listing.add(name));
-        }
-        Ok(listing)
-    }
-
-    /// Whether the target shows for sure that the archive has no index. A bare mount point has no
-    /// folder of an archive, and a command without `list` may hide its errors.
-    pub(crate) fn is_emptied(&self) -> Result<bool, ArchiveError> {
-        let folder = self.path("");
-        let is_mounted = || self.place.stat(folder.trim_end_matches('/')).is_ok();
-        Ok(matches!(self.place.list(&folder), Ok(Some(_)))
-            && (self.place.kind() != BackendKind::Folder || is_mounted())
-            && self.listing()?.timelines.is_empty())
-    }
-
     /// The catalogue, if it is at the target and can be read.
     pub(super) fn catalogue(&self) -> Option<Catalogue> {
-        Catalogue::parse(&self.place.read(&format!("{}{CATALOGUE}", self.place.name())).ok()?).ok()
+        let name = format!("{}{CATALOGUE}", self.place.name());
+        Catalogue::parse(&self.downloads.read(&*self.place, &name).ok()?).ok()
     }
 
     /// Finds the newest pieces by trying their names. That works at every target.
-    fn probed_index(&self, timeline: &str) -> ArchiveLookup<ArchiveIndex> {
+    pub(super) fn probed_index(&self, timeline: &str) -> ArchiveLookup<ArchiveIndex> {
         let mut index = self.stored_index(timeline)?;
         for _ in 0..INDEX_ATTEMPTS {
             let Some(run) = index.as_mut().ok().and_then(|index| index.runs.last_mut()) else {
@@ -216,6 +194,12 @@ impl ArchiveStore {
                     run.files.end = number + 1;
                 }
                 number += 1;
+                // An append-only target keeps merged pieces. A listing finds their end sooner.
+                if number == run.files.start.saturating_add(PIECES_MAX + MISSING_MAX + 1)
+                    && self.has_versions()
+                {
+                    break;
+                }
             }
             // Pieces that were merged meanwhile would look like the end of the log.
             let now = self.stored_index(timeline)?;
@@ -232,6 +216,13 @@ impl ArchiveStore {
 
     /// Whether the target has exactly this index.
     pub(crate) fn has_index(&self, index: &ArchiveIndex) -> Result<bool, ArchiveError> {
+        if self.is_bucket() {
+            match self.place.stat(&self.path(&index_name(&index.timeline))) {
+                Ok(file) if file.confirms(&seal_index(index)) => return Ok(true),
+                Err(error @ BackendError::Temporary(_)) => return Err(error.into()),
+                Ok(_) | Err(_) => {}
+            }
+        }
         Ok(self.stored_index(&index.timeline)?.as_ref() == Ok(index))
     }
 
@@ -275,8 +266,11 @@ impl ArchiveStore {
         index: &ArchiveIndex,
         position: usize,
     ) -> ArchiveLookup<LogFileSummary> {
-        let name = index.file(position).expect("callers count the files");
-        self.parse(&name, |content| match content {
+        self.summary_of(&index.file(position).expect("callers count the files"))
+    }
+
+    pub(crate) fn summary_of(&self, name: &str) -> ArchiveLookup<LogFileSummary> {
+        self.parse(name, |content| match content {
             EnvelopeContent::Encrypted(summary, _) => Some(summary),
             EnvelopeContent::Clear(packed) => {
                 let mut summary = LogFileSummary::default();
@@ -292,7 +286,7 @@ impl ArchiveStore {
         name: &str,
         packed: &[u8],
         summary: &LogFileSummary,
-    ) -> Result<(), ArchiveError> {
+    ) -> Result<FileMark, ArchiveError> {
         let Some(recipients) = &self.keys.recipients else {
             return self.put(name, &EnvelopeContent::Clear(packed));
         };
@@ -301,15 +295,27 @@ impl ArchiveStore {
     }
 
     /// Stores a detached body, encrypted if there are recipients.
-    pub(crate) fn put_body(&self, path: &str, mut packed: impl Read) -> Result<(), ArchiveError> {
+    pub(crate) fn put_body(
+        &self,
+        path: &str,
+        mut packed: impl Read,
+    ) -> Result<FileMark, ArchiveError> {
+        let mut mark = FileMark::default();
+        let mut upload =
+            |body: &mut dyn Read| self.upload(path, &mut MarkingReader(body, &mut mark));
         match &self.keys.recipients {
-            Some(recipients) => self.upload(path, &mut recipients.encrypt(packed)?),
-            None => self.upload(path, &mut packed),
+            Some(recipients) => upload(&mut recipients.encrypt(packed)?)?,
+            None => upload(&mut packed)?,
         }
+        // The ETag of an upload in parts is not the MD5 of the file.
+        let version = self.place.version(path).ok().flatten().unwrap_or_default();
+        Ok(FileMark { tag: version.trim_matches('"').to_owned(), ..mark })
     }
 
-    fn put(&self, name: &str, content: &EnvelopeContent<'_>) -> Result<(), ArchiveError> {
-        self.upload(&self.path(name), &mut log_file::seal(name, content).as_slice())
+    fn put(&self, name: &str, content: &EnvelopeContent<'_>) -> Result<FileMark, ArchiveError> {
+        let bytes = log_file::seal(name, content);
+        self.upload(&self.path(name), &mut bytes.as_slice())?;
+        Ok(FileMark::of(&bytes))
     }
 
     /// `has_new_backup` also renews the list of timelines at an append-only target, or a rule that
@@ -319,8 +325,7 @@ impl ArchiveStore {
         index: &ArchiveIndex,
         has_new_backup: bool,
     ) -> Result<(), ArchiveError> {
-        let text = index.to_json().to_string();
-        self.put(&index_name(&index.timeline), &EnvelopeContent::Clear(text.as_bytes()))?;
+        self.upload(&self.path(&index_name(&index.timeline)), &mut seal_index(index).as_slice())?;
         // Checked every time, because another cluster may have replaced the list.
         let mut timelines = self.timelines()?;
         if !timelines.contains(&index.timeline) {
@@ -331,6 +336,24 @@ impl ArchiveStore {
         self.upload(&self.path(TIMELINES), &mut (timelines.join("\n") + "\n").as_bytes())
     }
 
+    /// Takes a timeline off the list. Readers that can list the files still find its index.
+    pub(crate) fn unlist(&self, timeline: &str) -> Result<(), ArchiveError> {
+        let mut timelines = self.timelines()?;
+        timelines.retain(|other| other != timeline);
+        self.upload(&self.path(TIMELINES), &mut (timelines.join("\n") + "\n").as_bytes())?;
+        Ok(())
+    }
+
+    /// Removes a list of the archive with all its versions.
+    pub(crate) fn remove_list(&self, name: &str) -> Result<(), ArchiveError> {
+        let mut paths = vec![self.path(name)];
+        if self.has_versions() {
+            let prefix = format!("{}{name}.", versions::folder(&*self.place));
+            paths.extend(self.place.list(&prefix)?.into_iter().flatten().map(|file| file.name));
+        }
+        self.remove_all(&paths)
+    }
+
     fn upload(&self, path: &str, source: &mut dyn Read) -> Result<(), ArchiveError> {
         let put =
             PutRequest { name: path, content: FileRole::Log, source, may_replace: &mut || Ok(()) };
@@ -339,15 +362,25 @@ impl ArchiveStore {
 
     /// Does nothing at a target where others do the removing.
     pub(crate) fn remove(&self, path: &str) -> Result<(), ArchiveError> {
+        self.remove_all(&[path.to_owned()])
+    }
+
+    /// Like [`Self::remove`], in batches where the target has them.
+    pub(crate) fn remove_all(&self, paths: &[String]) -> Result<(), ArchiveError> {
         if self.removes {
-            self.place.remove(path)?;
+            self.place.remove_all(paths)?;
         }
-        self.removals.fetch_add(1, Ordering::Relaxed);
+        self.removals.fetch_add(paths.len(), Ordering::Relaxed);
         Ok(())
     }
 }
 
-fn index_name(timeline: &str) -> String {
+fn seal_index(index: &ArchiveIndex) -> Vec<u8> {
+    let text = index.to_json().to_string();
+    log_file::seal(&index_name(&index.timeline), &EnvelopeContent::Clear(text.as_bytes()))
+}
+
+pub(crate) fn index_name(timeline: &str) -> String {
     format!("{timeline}.index")
 }
 
@@ -382,106 +415,4 @@ impl ArchiveDamage {
     pub(crate) fn fatal(self) -> ArchiveError {
         ArchiveError::Damaged(self.to_string())
     }
-}
-
-/// The files in the folder of an archive. It is empty if the target cannot be listed.
-#[derive(Default)]
-pub(crate) struct ArchiveListing {
-    /// The numbers of the files of each run.
-    runs: BTreeMap<String, BTreeSet<u32>>,
-    /// The timelines that have an index.
-    pub(super) timelines: BTreeSet<String>,
-}
-
-impl ArchiveListing {
-    /// The `name` has no folder.
-    fn add(&mut self, name: &str) {
-        if let Some((timeline, _)) = name.split_once(".index").filter(|it| is_name(it.0)) {
-            self.timelines.insert(timeline.to_owned());
-        } else if is_name(name)
-            && let Some((run, number)) = name.rsplit_once('-')
-            && let Ok(number) = number.parse()
-        {
-            self.runs.entry(run.to_owned()).or_default().insert(number);
-        }
-    }
-
-    /// Whether it shows that a file is missing.
-    pub(super) fn lacks(&self, run: &LogRun, number: u32) -> bool {
-        !self.timelines.is_empty()
-            && !self.runs.get(&run.name).is_some_and(|it| it.contains(&number))
-    }
-
-    /// Adds the later files of the last run, and then the later runs of the timeline.
-    pub(super) fn extend(
-        &self,
-        index: &mut ArchiveIndex,
-        store: &ArchiveStore,
-    ) -> Result<(), ArchiveError> {
-        let Some(last) = index.runs.last().map(|run| run.name.clone()) else { return Ok(()) };
-        self.extend_run(index, store)?;
-        let first = |run: &str| run.split('-').next().and_then(|it| it.parse::<u64>().ok());
-        let names = self.runs.keys().map(|name| name.strip_suffix(MERGED).unwrap_or(name));
-        for name in names.filter(|name| first(name) >= first(&last)).collect::<BTreeSet<_>>() {
-            let is_known =
-                |run: &LogRun| run.name.strip_suffix(MERGED).unwrap_or(&run.name) == name;
-            // Up to 0.3.0, the name of a run did not tell its timeline.
-            let may_be_own = !index.has_named(&last) && self.timelines.len() == 1;
-            if index.runs.iter().any(is_known) || !(index.has_named(name) || may_be_own) {
-                continue;
-            }
-            let (end, mut longer) = (last_entry(index, store)?, index.clone());
-            longer.runs.push(LogRun { name: name.to_owned(), files: 0..0 });
-            self.extend_run(&mut longer, store)?;
-            // The late files of a deposed leader add nothing.
-            let fits = index.has_named(name) || first(name) <= Some(end + 1);
-            if fits && last_entry(&longer, store)? > end {
-                *index = longer;
-            }
-        }
-        Ok(())
-    }
-
-    fn extend_run(
-        &self,
-        index: &mut ArchiveIndex,
-        store: &ArchiveStore,
-    ) -> Result<(), ArchiveError> {
-        let last = |name: &str| self.runs.get(name).and_then(BTreeSet::last).copied();
-        let run = index.runs.last().expect("the caller has seen it");
-        let (piece, merged) = (last(&run.name), last(&format!("{}{MERGED}", run.name)));
-        let group =
-            |index: &ArchiveIndex| index.runs.last().map(|run| run.files.start / PIECES_MAX);
-        // A stray number must not make a run of millions of files.
-        let reach = group(index).unwrap_or(0).saturating_add(u16::MAX.into());
-        let newest = piece.map(|piece| piece / PIECES_MAX).max(merged).filter(|it| *it < reach);
-        while group(index) < newest {
-            index.merge_pieces();
-        }
-        if newest.is_some()
-            && let Some(piece) = piece
-            && let Some(run) = index.runs.last_mut()
-        {
-            run.files.end = run.files.end.max(piece.saturating_add(1));
-        }
-        if merged == group(index) {
-            // After a merge that failed, the pieces go further than their merged file.
-            let mut whole = index.clone();
-            whole.merge_pieces();
-            if last_entry(&whole, store)? >= last_entry(index, store)? {
-                *index = whole;
-            }
-        }
-        Ok(())
-    }
-}
-
-/// The last entry in the last file that can be read.
-fn last_entry(index: &ArchiveIndex, store: &ArchiveStore) -> Result<u64, ArchiveError> {
-    for position in (0..index.file_count()).rev() {
-        if let Ok(file) = store.summary(index, position)? {
-            return Ok(file.last);
-        }
-    }
-    Ok(index.expired)
 }

@@ -16,6 +16,7 @@ use crate::os;
 use crate::raft::{EntryId, Index};
 use crate::settings::ClusterState;
 use crate::util::stop::Stop;
+use crate::util::target_url;
 
 /// The archives, each with the file that names it for the client.
 type NamedArchives = Vec<(TargetLocation, PathBuf)>;
@@ -142,7 +143,7 @@ impl ArchivedTimeline for ArchiveTail {
         let Archive { index, store, .. } = &self.archive;
         let lacks_key = index.is_encrypted && store.keys.identities.is_empty();
         let key = if lacks_key { " --identity KEY_FILE" } else { "" };
-        let (config, timeline) = (self.config.display(), &index.timeline);
+        let (config, timeline) = (target_url::for_reader(&self.config), &index.timeline);
         format!("quorlite restore --at latest --from {config} --timeline {timeline}{key} -o {file}")
     }
 

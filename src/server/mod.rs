@@ -112,7 +112,8 @@ pub(crate) fn serve(
     api.share_connections(limits.connections_max, !extras.names_connections);
     let api = Arc::new(api);
     let others = Arc::new(BackupPeers { node: node.handle(), api: Arc::clone(&api) });
-    let backups = ReloadingBackups::new(&components.backups, node.handle(), others);
+    let users = Arc::clone(&api.all_users);
+    let backups = ReloadingBackups::new(&components.backups, node.handle(), others, users.clone());
     let backups = backups.map_err(to_error)?;
     let socket = UnixSocketServer::serve(config, extras, limits, &api)?;
     let setup_api = SetupHandler::of(config, node.handle(), &api, &pending).map(Arc::new);
@@ -126,7 +127,7 @@ pub(crate) fn serve(
     node.join(&settings).map_err(to_error)?;
     poll_tasks.extend([Some(services.poll_task()), backups.poll_task()]);
     components.running_backups.insert(backups).start().map_err(to_error)?;
-    let restore = restore::install(restore, &node)?;
+    let restore = restore::install(restore, &node, users)?;
     announce(config);
     let watchdog = supervisor::report(&node.handle(), config).map_err(to_error)?;
     poll_tasks.extend([

@@ -166,6 +166,7 @@ impl PeerHandler {
                 self.setup_api.iter().for_each(|setup_api| setup_api.keep_client_working());
                 answer
             }
+            "flush" => self.api.flush_queue().into(),
             "past" => self.api.answer_past(question),
             "overview" => api::own_report(&self.api),
             _ => self.neighbours.dispatch(name, question)?,

@@ -1,6 +1,7 @@
 //! Fetches the `-auto-restore` backup before the node starts.
 
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, bounded};
@@ -8,13 +9,18 @@ use signal_hook::consts::SIGHUP;
 use signal_hook::iterator::Signals;
 
 use super::error::{ServerError, to_error};
+use crate::auth::Users;
 use crate::backup::{Installing, Restore, Stop};
 use crate::config::Config;
 use crate::node::Node;
+use crate::util::target_url::url_in;
 use crate::{os, restore};
 
 /// Interval between checks for signals.
 const POLL_EVERY: Duration = Duration::from_millis(50);
+
+/// Follows advice that is worded for a file.
+const URL_FIELDS: &str = "A URL takes fields as parameters, such as ?identity_file=FILE. ";
 
 /// Fails if the restore would run the command that stores the backups.
 pub(super) fn check_command(config: &Config) -> Result<(), ServerError> {
@@ -32,9 +38,17 @@ pub(super) fn begin(
 ) -> Result<Option<Restore>, ServerError> {
     let joins = joins(config);
     let (file, folder) = (config.auto_restore.clone(), config.folder.clone());
-    let seen = stop.clone();
+    let (backup, seen) = (config.auto_backup.clone(), stop.clone());
     let (send, outcome) = bounded(1);
-    let work = move || drop(send.send(Restore::begin_as(joins, file.as_deref(), &folder, &seen)));
+    let work = move || {
+        drop(send.send(Restore::begin_as(
+            joins,
+            file.as_deref(),
+            backup.as_deref(),
+            &folder,
+            &seen,
+        )))
+    };
     let thread = os::spawn("restore-fetch", work).map_err(to_error)?;
     loop {
         match outcome.recv_timeout(POLL_EVERY) {
@@ -42,7 +56,8 @@ pub(super) fn begin(
                 thread.join().map_err(|_| failed("its thread panicked"))?;
                 return outcome.map_err(|why| match &config.auto_restore {
                     Some(file) if why.points_to_backups() => {
-                        failed(format!("{why}\n{}", restore::backups_hint(file)))
+                        let fields = if url_in(file).is_some() { URL_FIELDS } else { "" };
+                        failed(format!("{why}\n{fields}{}", restore::backups_hint(file)))
                     }
                     _ => failed(why),
                 });
@@ -60,9 +75,10 @@ pub(super) fn begin(
 pub(super) fn install(
     restore: Option<Restore>,
     node: &Node,
+    users: Arc<Users>,
 ) -> Result<Option<Installing>, ServerError> {
     let Some(restore) = restore else { return Ok(None) };
-    restore.install(node.handle(), Stop::default()).map(Some).map_err(to_error)
+    restore.install_with(node.handle(), users, Stop::default()).map(Some).map_err(to_error)
 }
 
 /// Whether the node may become part of a cluster that another node leads.

@@ -1,7 +1,7 @@
 //! What belongs to the cluster and is not data: users, backup targets, named settings and locks.
 //!
 //! Together these records are the *cluster state*. A change is one entry of the log. The mark and
-//! each snapshot hold the whole state. A restore leaves it alone, and no backup or archive has it.
+//! each snapshot hold the whole state. A load leaves it alone. Only an encrypted target has a copy.
 //! This module does no I/O. Each kind of [`Record`] is defined where it is used.
 
 mod forgotten;

@@ -137,6 +137,11 @@ pub fn sync_open(file: &File, path: &Path) -> io::Result<()> {
     file.sync_all().map_err(|error| at(path, &error))
 }
 
+/// Syncs the data of an open file, but not its times.
+pub(crate) fn sync_data(file: &File) -> io::Result<()> {
+    file.sync_data()
+}
+
 /// Like [`sync_open`], but writes piece by piece. A sync of the log then waits for one piece, and
 /// not for all of this file.
 pub(crate) fn sync_in_pieces(file: &File) -> io::Result<()> {

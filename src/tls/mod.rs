@@ -28,4 +28,5 @@ pub use incoming::{Demands, Doorkeeper};
 pub(crate) use outgoing::is_bad_certificate;
 pub use outgoing::{Caller, Trust};
 pub(crate) use rsa::{CannotSign, RsaKey};
+pub(crate) use session::is_not_tls;
 pub use session::{NOTHING_IN_COMMON, Session, describe, is_not_begun, is_of_handshake, not_begun};

@@ -115,13 +115,17 @@ pub fn is_of_handshake(alert: AlertDescription) -> bool {
     )
 }
 
+/// Whether the peer has answered in another protocol.
+pub(crate) fn is_not_tls(error: &io::Error) -> bool {
+    let found = error.get_ref().and_then(|error| error.downcast_ref::<Error>());
+    matches!(found, Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)))
+}
+
 /// Describes a handshake error for users.
 pub fn describe(error: &io::Error) -> String {
     let found = error.get_ref().and_then(|error| error.downcast_ref::<Error>());
     match found {
-        Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
-            "it does not speak TLS (plain HTTP, perhaps)".to_owned()
-        }
+        _ if is_not_tls(error) => "it does not speak TLS (plain HTTP, perhaps)".to_owned(),
         Some(Error::NoCertificatesPresented) => "it shows no certificate".to_owned(),
         Some(Error::InvalidCertificate(error)) => of_certificate(error),
         Some(Error::AlertReceived(alert)) => of_alert(*alert),

@@ -83,7 +83,6 @@ impl PeerHttpClient {
         let connect_max = if tls.is_some() { CONNECT_ENCRYPTED_MAX } else { CONNECT_MAX };
         let config = outbound::node_config()
             .max_idle_age(Duration::from_secs(50))
-            .max_response_header_size(16 << 10)
             .timeout_connect(Some(connect_max))
             .build();
         let (scheme, agent) = match tls {

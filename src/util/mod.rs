@@ -8,4 +8,5 @@ pub(crate) mod separated;
 pub(crate) mod sorting;
 pub(crate) mod stop;
 pub(crate) mod streams;
+pub(crate) mod target_url;
 pub(crate) mod utc;

@@ -29,6 +29,8 @@ const START_MAX: Duration = Duration::from_secs(30);
 pub(crate) struct Bucket {
     process: Child,
     root: TempDir,
+    /// The address behind the proxy.
+    pub(crate) server: SocketAddr,
     pub(crate) proxy: FaultProxy,
 }
 
@@ -90,7 +92,7 @@ impl Bucket {
         let process = process.expect("the S3 server can be run");
         let server = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         eventually("the S3 server listens", START_MAX, || TcpStream::connect(server).ok());
-        Self { process, root, proxy: FaultProxy::to(server) }
+        Self { process, root, server, proxy: FaultProxy::to(server) }
     }
 
     /// Returns the `sub` object of a backup configuration for this path.
@@ -317,6 +319,6 @@ impl Shared {
     }
 }
 
-fn start(work: impl FnOnce() + Send + 'static) {
+pub(crate) fn start(work: impl FnOnce() + Send + 'static) {
     drop(quorlite::os::spawn("door", work).expect("there is a thread to be had"));
 }

@@ -14,7 +14,7 @@ use crate::support::programs::client_program;
 use crate::support::server::{Options, Server};
 
 /// Returns whether the client has succeeded, and all that it has printed.
-fn client(node: &Server, arguments: &[&str]) -> (bool, String) {
+pub(super) fn client(node: &Server, arguments: &[&str]) -> (bool, String) {
     let mut command = Command::new(client_program());
     command.env_clear().env("HOME", node.scratch()).env("OF_CLIENT", "client");
     command.args(["-H", "127.0.0.1", "-p", &node.http().port().to_string()]).args(arguments);
@@ -26,19 +26,19 @@ fn client(node: &Server, arguments: &[&str]) -> (bool, String) {
 }
 
 #[track_caller]
-fn works(node: &Server, arguments: &[&str], words: &str) {
+pub(super) fn works(node: &Server, arguments: &[&str], words: &str) {
     let (is_ok, said) = client(node, arguments);
     assert!(is_ok && said.contains(words), "{said}");
 }
 
 #[track_caller]
-fn fails(node: &Server, arguments: &[&str], words: &str) {
+pub(super) fn fails(node: &Server, arguments: &[&str], words: &str) {
     let (is_ok, said) = client(node, arguments);
     assert!(!is_ok && said.contains(words), "{said}");
 }
 
 /// Repeats a command until it says this, because the leader may change.
-fn at_last(node: &Server, arguments: &[&str], words: &str) -> bool {
+pub(super) fn at_last(node: &Server, arguments: &[&str], words: &str) -> bool {
     eventually(words, WAIT_MAX, || {
         let (is_ok, said) = client(node, arguments);
         said.contains(words).then_some(is_ok)

@@ -58,7 +58,7 @@ fn copies_of_every_size_come_back_as_they_were() {
     for (name, bytes, is_known) in [
         ("empty", 0, true),
         ("one", 1, false),
-        ("a part", 8 << 20, true),
+        ("a part", 5 << 20, true),
         ("a part of unknown length", 8 << 20, false),
         ("more & more+parts", LARGE, false),
         ("more parts", LARGE, true),
@@ -71,6 +71,7 @@ fn copies_of_every_size_come_back_as_they_were() {
     }
     assert_eq!(bucket.parts(), 0, "no parts are left");
     assert_eq!(bucket.proxy.count(&["PUT", "partNumber=3"]), 2, "large ones went in parts");
+    assert_eq!(bucket.proxy.count(&["PUT", "partNumber=4"]), 1, "a known length has small parts");
 }
 
 #[test]

@@ -19,7 +19,7 @@ const WAIT_MAX: Duration = Duration::from_secs(900);
 const MEMORY_MAX: u64 = 32 << 20;
 
 /// A server whose backups go to the bucket.
-fn server(sub: &Value, more: &Value) -> Server {
+pub(super) fn server(sub: &Value, more: &Value) -> Server {
     let mut config = json!({"type": "s3", "interval": "200ms", "min_free": 0, "sub": sub});
     for (name, value) in more.as_object().expect("fields") {
         config[name] = value.clone();
@@ -33,7 +33,7 @@ fn server(sub: &Value, more: &Value) -> Server {
 }
 
 /// Starts an empty server that restores from the bucket.
-fn restored(sub: &Value) -> Server {
+pub(super) fn restored(sub: &Value) -> Server {
     let mut server = Options::default().build();
     let config = json!({"type": "s3", "sub": sub});
     let [flag, path] = restore::flags(server.scratch(), &config);
@@ -43,7 +43,7 @@ fn restored(sub: &Value) -> Server {
 }
 
 /// Inserts incompressible rows.
-fn fill(server: &Server, megabytes: u32) {
+pub(super) fn fill(server: &Server, megabytes: u32) {
     server.execute(&[
         "CREATE TABLE t(a INTEGER PRIMARY KEY, b BLOB)",
         &format!(

@@ -60,8 +60,8 @@ fn target(node: &Server) -> Value {
 fn its_advice_leads_to_silence_alone_and_in_a_cluster() {
     let mut first = Server::fresh();
     first.execute(&["CREATE TABLE t (a)"]);
-    write(&first, "FILE", &target(&first));
-    follow(&first, &advice(&first, "Backups: none are taken"));
+    let url = format!("file://{}?name=db.gz&log=1s", first.scratch().join("nas").display());
+    follow(&first, &advice(&first, "Backups: none are taken").replace("URL", &url));
     await_silence(&first);
 
     let [nas, away] = ["nas", "away"].map(|name| first.scratch().join(name));
@@ -137,18 +137,22 @@ fn files_that_differ_are_reported_everywhere_until_they_are_mended() {
 
 #[test]
 fn a_pair_passes_beside_the_copies_of_a_cluster_until_that_writes_again() {
-    let [old, new] = [(); 2].map(|()| Server::fresh());
+    let old = Server::fresh();
     let target =
         json!({"type": "file", "interval": "1h", "timestamp": true, "sub": target(&old)["sub"]});
     let back_up = |node: &Server| {
         node.execute(&["CREATE TABLE IF NOT EXISTS t (a)", "INSERT INTO t VALUES (1)"]);
         follow(node, "backups now");
     };
-    for node in [&old, &new] {
+    let add = |node: &Server| {
         write(node, "FILE", &target);
+        node.execute(&["CREATE TABLE t (a)"]);
         follow(node, "backups add FILE");
         back_up(node);
-    }
+    };
+    add(&old);
+    let new = Server::fresh();
+    add(&new);
     let flags = ["-node-id=2", "-raft-non-voter", "-join", &new.raft().to_string()];
     await_silence(&Options::default().flags(&flags).start());
     back_up(&old);

@@ -1,7 +1,7 @@
 //! Runs the page "Three boxes" as printed, on three network namespaces with Debian's host files.
 //!
-//! Each box has its own `/etc`, `/var/lib` and `/mnt`. Scripts stand in for `sudo`, `dpkg` and
-//! `systemctl`, and run the server as the user `quorlite`. `TRANSCRIPT=1` prints what happens.
+//! Each box has its own `/etc`, `/var/lib` and `/mnt`. Scripts stand in for `sudo` and `dpkg`,
+//! and run the server as the user `quorlite`. `TRANSCRIPT=1` prints what happens.
 
 use std::fs;
 use std::io::Write as _;
@@ -25,19 +25,12 @@ mount --bind ../nas /mnt/nas
 mount --bind etc /etc
 cd home
 sudo() { "$@"; }
-is_running() { ! flock -n /var/lib/quorlite/lock true; }
 start() {
     setpriv --reuid 999 --regid 999 --clear-groups quorlited /var/lib/quorlite >> ../log 2>&1 &
     echo $! > ../pid
     until (: < /dev/tcp/127.0.0.1/4001) 2> /dev/null; do kill -0 $!; sleep 0.1; done
 }
 dpkg() { install -d /etc/quorlite; install -d -m 700 -o quorlite -g quorlite /var/lib/quorlite; start; }
-systemctl() {
-    [ "$1" = restart ] || return 0
-    kill "$(cat ../pid)"
-    while is_running; do sleep 0.1; done
-    start
-}
 set +e -o pipefail
 exec 2>&1
 "#;
@@ -47,16 +40,18 @@ const PATIENCE: Duration = Duration::from_secs(120);
 struct Boxes {
     namespaces: Namespaces,
     folder: tempfile::TempDir,
-    /// The last token and public key that a command has printed.
+    /// The last token, public key and name of a cluster that a command has printed.
     token: String,
     key: String,
+    cluster: String,
 }
 
 impl Boxes {
     fn new() -> Option<Self> {
         let (namespaces, folder) = (Namespaces::make(3)?, tempfile::tempdir().unwrap());
         fs::create_dir(folder.path().join("nas")).unwrap();
-        let boxes = Self { namespaces, folder, token: String::new(), key: String::new() };
+        let (token, key, cluster) = Default::default();
+        let boxes = Self { namespaces, folder, token, key, cluster };
         (1..=3).for_each(|number| boxes.renew(number));
         Some(boxes)
     }
@@ -100,6 +95,7 @@ impl Boxes {
     }
 
     fn attempt(&self, number: usize, typed: &str) -> (bool, String) {
+        let typed = typed.replace("CLUSTER", &self.cluster);
         let typed = typed.replace("TOKEN", &self.token).replace("KEY", &self.key);
         let prefix = self.namespaces.prefix(number);
         let mut command = Command::new(&prefix[0]);
@@ -129,23 +125,27 @@ impl Boxes {
                 line.clone_into(kept);
             }
         }
+        if let Some((_, rest)) = printed.split_once("backups resume ") {
+            rest.split(' ').next().unwrap().clone_into(&mut self.cluster);
+        }
         printed
     }
 
     /// Runs the commands of a step of the page, and returns the output of the last one.
     fn step(&mut self, step: usize) -> String {
+        self.step_on(step, 3)
+    }
+
+    /// Like [`Self::step`] on the boxes up to `last`.
+    fn step_on(&mut self, step: usize, last: usize) -> String {
         let page = quorlite::manual::find("three-boxes").unwrap().text;
         let text = page.split("\n## ").find(|part| part.starts_with(&format!("{step}. "))).unwrap();
-        let mut lines = text.split("```sh\n").nth(1).unwrap().lines().take_while(|it| *it != "```");
+        let lines = text.split("```sh\n").nth(1).unwrap().lines().take_while(|it| *it != "```");
         let mut printed = String::new();
-        while let Some(line) = lines.next() {
+        for line in lines {
             let (place, typed) = line.split_once("$ ").unwrap();
-            let mut typed = typed.to_owned();
-            while typed.contains("<< END") && !typed.ends_with("\nEND") {
-                typed = format!("{typed}\n{}", lines.next().unwrap());
-            }
-            for number in (1..=3).filter(|it| place == "all" || place == format!("box{it}")) {
-                printed = self.run(number, &typed);
+            for number in (1..=last).filter(|it| place == "all" || place == format!("box{it}")) {
+                printed = self.run(number, typed);
             }
         }
         printed
@@ -183,11 +183,18 @@ fn the_walk_through_works_as_printed() {
             .then_some(())
     });
     boxes.renew(1);
+    boxes.step_on(1, 1);
     boxes.step(5);
     boxes.await_three(1, "box1-");
     (1..=3).for_each(|number| boxes.renew(number));
+    boxes.step(1);
     let notes = boxes.step(6);
     assert!(notes.contains("first") && notes.contains("second"), "{notes}");
+    boxes.run(
+        1,
+        "curl -fsS --cacert /var/lib/quorlite/setup/ca.pem -K login https://box2:4001/readyz",
+    );
+    assert_eq!(boxes.run(2, "quorlite backups sync"), "target 1: synced\ntarget 2: synced\n");
 }
 
 #[test]

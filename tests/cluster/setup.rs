@@ -19,6 +19,7 @@ use crate::support::programs::{client_program, server_program};
 use crate::support::skipping::{lacks, skip};
 
 mod changes;
+mod total_loss;
 mod users;
 
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -127,13 +128,17 @@ impl SetupNode {
     }
 
     fn client(&self, words: &[&str]) -> String {
+        done(self.try_client(words))
+    }
+
+    fn try_client(&self, words: &[&str]) -> RunOutput {
         let mut command = Command::new(client_program());
         command.env_clear().envs(self.environment.clone()).args(words);
         match Some(self.data().join("client.conf")).filter(|file| file.exists()) {
             Some(file) => command.env("QUORLITE_CONFIG", file),
             None => command.env("QUORLITE_CONFIG", "").env("QUORLITE_HOST", &self.http),
         };
-        done(ran(&mut command))
+        ran(&mut command)
     }
 
     fn await_voters(&self, count: usize) {

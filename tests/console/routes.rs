@@ -160,14 +160,14 @@ fn temporary_databases_give_way_to_the_node() {
     let (server, entry) =
         after_an_accident(Options::default().directory(&disk.path().join("node")));
     let huge = server.post_bytes("/db/inspect", b"CREATE TABLE t AS SELECT zeroblob(150000000);");
-    refused(&huge, 507, "make room");
+    refused(&huge, 507, "Make room in /");
     let state = || server.post_bytes(&format!("/db/archive/state?before={entry}"), b"");
     assert_eq!(state().status(), 200);
     // That is less than `-disk-free-min` and a sixteenth of this disk.
     disk.fill(22 << 20);
     let scratch = server.directory().join("scratch");
     eventually("the state is removed", PATIENCE, || (!scratch.exists()).then_some(()));
-    refused(&state(), 507, "make room");
+    refused(&state(), 507, "Make room in /");
     server.execute(&["INSERT INTO customers VALUES ('ann')"]);
 }
 

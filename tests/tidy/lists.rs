@@ -44,8 +44,9 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     (
         "backup",
         &[
-            "archive", "db", "duration", "encrypt", "fields", "memory", "node", "os", "outbound",
-            "restore", "backends", "proxy", "released", "tls", "stats", "storage", "text",
+            "archive", "auth", "db", "duration", "encrypt", "fields", "memory", "node", "os",
+            "outbound", "restore", "backends", "proxy", "released", "tls", "stats", "storage",
+            "text",
         ],
     ),
     (

@@ -68,6 +68,18 @@ fn run_with_log(seed: u64, days: u32, events: &[&str]) {
     println!("year {seed} on real nodes: {:?}", year.counts);
 }
 
+/// Like [`run_with_log`], with a span in `keep` and with damaged files.
+fn run_with_span(seed: u64, days: u32, events: &[&str]) {
+    let mut span = archive::span::SpanYear::new(seed);
+    let mut played = 0;
+    while played < days || events.iter().any(|event| !span.year.counts.contains_key(*event)) {
+        assert!(played < DAYS_MAX, "seed {seed} lacks one of {events:?}: choose another");
+        span.day();
+        played += 1;
+    }
+    println!("year {seed} with a span: {:?}", span.year.counts);
+}
+
 fn setting(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("it is a number"))
 }
@@ -123,6 +135,13 @@ fn every_promised_moment_stays() {
 }
 
 #[test]
+fn each_moment_of_a_span_is_exact_or_the_alarm_is_raised() {
+    for seed in [0, 1] {
+        run_with_span(seed, 35, &["replaced boxes removed", "alarms within a day"]);
+    }
+}
+
+#[test]
 fn drills_and_restores_of_a_copy_hide_no_write() {
     let drills = ["drills that wrote", "drills that wrote nothing"];
     run_with_log(2, 15, &[&drills[..], &["the log was restored afterwards"]].concat());
@@ -136,5 +155,14 @@ fn no_copy_is_lost_in_years() {
     for seed in first..first + count {
         run(seed, 365, &[]);
         run_with_log(seed, 365, &[]);
+    }
+}
+
+#[test]
+#[ignore = "for scripts/simulate, which says how many"]
+fn no_copy_is_lost_in_years_with_a_span() {
+    let first = setting("SIMULATE_YEARS_FROM").unwrap_or(1);
+    for seed in first..first + setting("SIMULATE_YEARS").unwrap_or(1) {
+        run_with_span(seed, 365, &[]);
     }
 }

@@ -353,9 +353,9 @@ impl Target {
         let Some(disk) = self.disk() else { return false };
         let before = self.states_on(disk);
         let fields = Fields::new("in the file", self.plan.clone()).expect("it is an object");
-        let how = PruneOptions { delay: None, is_dry_run: steps.is_some() };
+        let how = PruneOptions { is_dry_run: steps.is_some(), ..PruneOptions::default() };
         let backups = match prune(&self.location(&self.disks.data("no.key")), fields, how) {
-            Ok(pruned) => pruned.expect("it is append-only").backups,
+            Ok(pruned) => pruned.backups,
             Err(why) => {
                 assert!(self.records().last().is_none_or(|it| it.is_corrupt), "{why}");
                 return false;

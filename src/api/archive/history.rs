@@ -25,7 +25,7 @@ const SEARCHED_MAX: usize = 20_000;
 pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
     let board = source::archives(call);
-    let archive = board.map(|board| board.archive_of(&board.own_timeline()?, &Stop::default()));
+    let archive = board.map(|board| source::own_archive(call, board, &Stop::default()));
     // A target that does not answer must not hide the local past.
     let (archive, unread) = match (archive.transpose(), call.node.past_reach()) {
         (Ok(None), None) if !call.node.undo_log().limits().is_on() => {

@@ -63,7 +63,7 @@ fn answer(call: &RouteCall<'_, '_>, goal: RevertGoal) -> Result<Value, ApiError>
     match run(call, goal, &mut report) {
         Err(RevertFailure::Refused(RevertRefusal::Script(RevertError::File(error)))) => {
             return Err(match error {
-                DiffError::Output(why) => scratch::failed(why),
+                DiffError::Output(why) => scratch::write_failed(call.node.folder())(why),
                 why => ApiError::Text(500, format!("cannot rehearse the revert: {why}")),
             });
         }
@@ -223,8 +223,10 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
     fn rebuild(&mut self, archive: &Archive, entry: u64) -> Result<PathBuf, ApiError> {
         archive.locate_confirmed(Moment::Before(entry + 1), |_, _| false)?;
         let folder = self.scratch()?;
-        fs::create_dir(&folder).map_err(scratch::failed)?;
-        let state = archive.build(entry, &folder, &mut drop)?;
+        fs::create_dir(&folder).map_err(scratch::write_failed(self.call.node.folder()))?;
+        let state = archive
+            .build(entry, &folder, &mut drop)
+            .map_err(|error| error.in_folder(self.call.node.folder(), source::REBUILD_ELSEWHERE))?;
         self.bytes = fs::metadata(&state).map_err(scratch::failed)?.len();
         Ok(state)
     }
@@ -234,14 +236,14 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
         self.bytes = live.length.unwrap_or(0);
         let copy = self.scratch()?;
         let copied = File::create(&copy).and_then(|mut file| io::copy(&mut live.source, &mut file));
-        copied.map(|_| copy).map_err(scratch::failed)
+        copied.map(|_| copy).map_err(scratch::write_failed(self.call.node.folder()))
     }
 
     fn scratch(&mut self) -> Result<PathBuf, ApiError> {
         let Room { folder, reserve, .. } = &self.room;
         let free = crate::os::free_bytes(folder).map_err(scratch::failed)?;
         if free < reserve.saturating_add(self.bytes) {
-            return Err(scratch::no_space(folder, *reserve));
+            return Err(scratch::no_space(self.call.node.folder(), *reserve));
         }
         self.files += 1;
         Ok(folder.join(self.files.to_string()))

@@ -18,7 +18,7 @@ use crate::db::upload::Room;
 use crate::db::virtual_file::VirtualDatabase;
 use crate::node::{EarlierState, Level};
 use crate::restore::{
-    Archive, ArchiveError, Moment, Point, SourceChoice, SourceFacts, Step, choose_source,
+    Archive, ArchiveError, Downloads, Moment, Point, SourceChoice, SourceFacts, Step, choose_source,
 };
 use crate::util::stop::Stop;
 
@@ -101,7 +101,7 @@ pub(in crate::api) fn find(
     Ok(match plan(call, moment, archives(call))? {
         Planned::Local(found) => PastSource::Local(found.past),
         Planned::Archive(board, refusal) => {
-            PastSource::Archive(Box::new(open_archive(board, moment, refusal, stop)?))
+            PastSource::Archive(Box::new(open_archive(call, board, moment, refusal, stop)?))
         }
     })
 }
@@ -249,14 +249,29 @@ fn refusal(error: PastError, others: &OtherPasts) -> ApiError {
     }
 }
 
-/// Opens the cluster's timeline. If that is too young too, the refusal names the older beginning.
+/// Opens the cluster's timeline, with the downloads of this request.
+pub(super) fn own_archive(
+    call: &RouteCall<'_, '_>,
+    board: &Board,
+    stop: &Stop,
+) -> Result<Archive, ArchiveError> {
+    let (archive, disk) = (board.archive_of(&board.own_timeline()?, stop)?, call.node.disk());
+    // The cache must not take the room that writes need.
+    if disk.free_bytes / 2 < disk.free_bytes_min {
+        return Ok(archive);
+    }
+    Ok(archive.caching(call.downloads.get_or_init(|| Downloads::new(call.node.folder()))))
+}
+
+/// Like [`own_archive`]. If that is too young too, the refusal names the older beginning.
 fn open_archive(
+    call: &RouteCall<'_, '_>,
     board: &Board,
     moment: Moment,
     refusal: Option<ApiError>,
     stop: &Stop,
 ) -> Result<Archive, ApiError> {
-    let archive = board.archive_of(&board.own_timeline()?, stop)?;
+    let archive = own_archive(call, board, stop)?;
     let first = archive.first();
     match refusal {
         Some(ApiError::TooOld(oldest, why))
@@ -267,6 +282,9 @@ fn open_archive(
         Some(_) | None => Ok(archive),
     }
 }
+
+/// The way out if the node has no room for a state.
+pub(super) const REBUILD_ELSEWHERE: &str = "run quorlite with --from on another machine";
 
 fn find_or_build(
     call: &RouteCall<'_, '_>,
@@ -282,7 +300,7 @@ fn find_or_build(
         return Ok(state);
     }
     let stop = Stop::default();
-    let archive = open_archive(board, moment, refusal, &stop)?;
+    let archive = open_archive(call, board, moment, refusal, &stop)?;
     let timeline = archive.timeline().to_owned();
     let (point, _) =
         archive.locate_confirmed(moment, |entry, time| was_idle(call.api, entry, time))?;
@@ -295,7 +313,7 @@ fn find_or_build(
                 log::warn!("{why}; an older one is tried");
             }
         });
-        Ok(built?)
+        Ok(built.map_err(|error| error.in_folder(call.node.folder(), REBUILD_ELSEWHERE))?)
     };
     let file = guard.fill(call.gone(), move || stop.set(), build)?;
     let state = RebuiltState { timeline, point, file };

@@ -33,7 +33,11 @@ pub(in crate::api) fn inspect(call: &mut RouteCall<'_, '_>) -> RouteResult {
         cancellers.0.set();
         cancellers.1.interrupt();
     };
-    let work = |room: &Room| check(&mut call.request.body, room, stop, interrupter);
+    let folder = call.node.folder().to_owned();
+    let work = |room: &Room| {
+        check(&mut call.request.body, room, stop, interrupter)
+            .map_err(|error| scratch::with_advice(error, &folder))
+    };
     let described = call.api.scratch.lock(call.params.timeout())?.fill(gone, halt, work)?;
     Ok(call.served(call.json(&described)))
 }
@@ -76,7 +80,7 @@ fn run(script: &Path, room: &Room, interrupter: Interrupter) -> Result<Value, Ap
             described["risks"] = risks(&mut script)?;
             Ok(described)
         }
-        Err(error) if error.is_full() => Err(scratch::no_space(&room.folder, room.reserve)),
+        Err(error) if error.is_full() => Err(scratch::too_large(room.reserve)),
         Err(RehearsalError::Failed(why)) => {
             Err(ApiError::Text(400, format!("the SQL fails in an empty database: {why}")))
         }

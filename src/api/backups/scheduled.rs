@@ -1,12 +1,17 @@
 //! `/backups`: lists the scheduled backups at their targets, or takes them at once.
+//! `/backups/sync` waits until the targets have all acknowledged writes.
+
+use serde::Deserialize as _;
+use serde_json::{Value, json};
 
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
 use crate::api::encode::reply;
+use crate::api::queue::FLUSH_MAX;
 use crate::api::remote::{ForwardBody, ForwardKind};
-use crate::http::Method;
+use crate::http::{Method, Reply};
 
-const NO_TARGET: &str = "start it with -auto-backup, or run quorlite backups add FILE";
+const NO_TARGET: &str = "start it with -auto-backup, or run quorlite backups add URL";
 
 pub(in crate::api) fn backups(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if let Some(board) = &call.api.settings.backups
@@ -16,11 +21,7 @@ pub(in crate::api) fn backups(call: &mut RouteCall<'_, '_>) -> RouteResult {
         board.prepare_on_demand().map_err(refusal)?;
     }
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
-    let none = || {
-        let unusable = call.api.settings.backups.as_ref().and_then(|it| it.unusable_alarm(None));
-        let why = unusable.as_deref().unwrap_or(NO_TARGET);
-        reply::text(409, &format!("the leader takes no scheduled backups: {why}"))
-    };
+    let none = || no_target(call);
     let board = call.api.backups().ok_or_else(none)?;
     let waits = || call.node.is_leader() && !call.request.client.is_gone();
     let found = if call.request.method == Method::Post {
@@ -31,4 +32,77 @@ pub(in crate::api) fn backups(call: &mut RouteCall<'_, '_>) -> RouteResult {
     // The last target may have been removed meanwhile.
     found["targets"].get(0).ok_or_else(none)?;
     Ok(call.served(call.json(&found)))
+}
+
+fn no_target(call: &RouteCall<'_, '_>) -> Reply {
+    let unusable = call.api.settings.backups.as_ref().and_then(|it| it.unusable_alarm(None));
+    let why = unusable.as_deref().unwrap_or(NO_TARGET);
+    reply::text(409, &format!("the leader takes no scheduled backups: {why}"))
+}
+
+pub(in crate::api) fn transfers(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Small)?;
+    let board = call.api.backups().ok_or_else(|| no_target(call))?;
+    Ok(call.served(call.json(&json!({ "transfers": board.transfers() }))))
+}
+
+pub(in crate::api) fn sync(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    let body = call.body()?;
+    let malformed = || reply::text(400, r#"the body must be empty, or {"read_back": ["LABEL"]}"#);
+    let labels = read_back_labels(&body.bytes).ok_or_else(malformed)?;
+    call.forward_unless_leader(ForwardBody::AsSent(&body.bytes), ForwardKind::Backup)?;
+    let board = call.api.settings.backups.as_ref().ok_or_else(|| no_target(call))?;
+    let warnings = if labels.is_empty() { flush_queues(call)? } else { Vec::new() };
+    let changed = || reply::text(503, "the leader or its targets have changed: ask again");
+    // A node that only believes that it leads would miss the writes of its successor.
+    let term = call.node.confirm_lead(call.params.timeout()).map_err(|_| changed())?;
+    call.node.wait_applied(call.params.timeout()).map_err(|why| reply::text(503, &why))?;
+    // A broken file may name further targets, but it does not affect those of the cluster.
+    if let (Err(why), []) = (board.reload(), &labels[..]) {
+        return Ok(reply::text(409, &why.to_string()));
+    }
+    let waits =
+        || call.node.is_leader() && call.node.term() == term && !call.request.client.is_gone();
+    let targets = board.sync(call.node.progress().1, &labels, &waits).ok_or_else(changed)?;
+    if targets.len() < labels.len() {
+        let why = "the cluster has no target with such a label: see quorlite backups targets";
+        return Ok(reply::text(409, why));
+    }
+    targets.first().ok_or_else(|| no_target(call))?;
+    let has_failed = targets.iter().any(|it| it["error"].is_string());
+    let mut reply = call.json(&json!({ "targets": targets, "warnings": warnings }));
+    if has_failed {
+        // A script that only looks at the status must not switch the box off.
+        reply.status = 424;
+    }
+    Ok(call.served(reply))
+}
+
+fn read_back_labels(body: &[u8]) -> Option<Vec<String>> {
+    if matches!(body.trim_ascii(), b"" | b"{}") {
+        return Some(Vec::new());
+    }
+    Vec::deserialize(&serde_json::from_slice::<Value>(body).ok()?["read_back"]).ok()
+}
+
+/// Each member acknowledges queued writes before they reach the leader. Returns the warnings.
+fn flush_queues(call: &RouteCall<'_, '_>) -> Result<Vec<String>, Reply> {
+    let (api, mut warnings) = (call.api, Vec::new());
+    for (member, answer) in
+        api.ask_all("flush", &json!({}), FLUSH_MAX * 2, &|| api.flush_queue().into())
+    {
+        let id = member.id;
+        match answer.as_bool() {
+            Some(true) => {}
+            Some(false) => {
+                return Err(reply::text(
+                    503,
+                    &format!("node {id} still has queued writes: ask again"),
+                ));
+            }
+            None => warnings
+                .push(format!("node {id} is off or too old: any writes in its queue are left out")),
+        }
+    }
+    Ok(warnings)
 }

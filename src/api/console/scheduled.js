@@ -47,7 +47,7 @@ export async function scheduledBackups() {
   /** @type {any[]} */
   const targets = leader.backups ?? [];
   if (targets.length === 0)
-    return [empty("The leader takes no backups", "Run quorlite backups add FILE.")];
+    return [empty("The leader takes no backups", "Run quorlite backups add URL.")];
   /** @type {import("./health.js").Check[]} */
   const checks = overview.doctor.checks;
   return targets.map((target) => {

@@ -21,8 +21,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const SMALL_BYTES: usize = 16 * 1024;
 /// Buffer size per direction for database transfers.
 const LARGE_BYTES: usize = 128 * 1024;
-/// Size limit for a response head.
-const HEAD_BYTES_MAX: usize = 64 * 1024;
 
 /// One connection, open or not.
 pub(super) struct PooledAgent {
@@ -57,7 +55,7 @@ impl LeaderPool {
         let buffer_bytes = if is_large { LARGE_BYTES } else { SMALL_BYTES };
         let signals = Arc::new(SendSignals::default());
         let config = outbound::node_config()
-            .max_response_header_size(HEAD_BYTES_MAX)
+            .max_response_header_size(buffer_bytes)
             .input_buffer_size(buffer_bytes)
             .output_buffer_size(buffer_bytes)
             .max_idle_age(IDLE_TIMEOUT)

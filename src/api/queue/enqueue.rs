@@ -1,12 +1,13 @@
 //! The handler for `/db/execute?queue`.
 
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::{RecvTimeoutError, bounded};
 
 use super::QueueMessage;
 use super::pending::{QueuedWriteError, WriteQueueItem, must_be_alone};
+use crate::api::Api;
 use crate::api::body::{self, Submission};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
@@ -15,6 +16,24 @@ use crate::api::params::QueryFlag;
 use crate::api::sql::statements::check_legacy;
 use crate::command::BadBody;
 use crate::stats::{self, Stat};
+
+/// How long a member waits for its queue on behalf of the leader, which can ask again.
+pub(in crate::api) const FLUSH_MAX: Duration = Duration::from_secs(5);
+
+impl Api {
+    /// Writes what is queued now, without waiting for a full batch. False if that takes too long.
+    pub(crate) fn flush_queue(&self) -> bool {
+        if self.queue.unwritten() == 0 {
+            return true;
+        }
+        let ((waiter, done), deadline) = (bounded(1), Instant::now() + FLUSH_MAX);
+        let submission = Submission::without_body(Vec::new(), &self.requests);
+        let item =
+            WriteQueueItem { submission, credentials: None, is_alone: true, waiter: Some(waiter) };
+        self.queue.messages.send_deadline(QueueMessage::Write(item), deadline).is_ok()
+            && done.recv_deadline(deadline).is_ok()
+    }
+}
 
 /// Queues a request and responds with its sequence number.
 pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {

@@ -35,7 +35,7 @@ use crate::command::{Statement, parse_statements};
 use crate::os;
 use crate::stats::{self, Stat};
 
-pub(super) use enqueue::enqueue;
+pub(super) use enqueue::{FLUSH_MAX, enqueue};
 #[cfg(any(test, fuzzing))]
 pub(super) use pending::array_contents;
 /// Delay before retrying a batch.

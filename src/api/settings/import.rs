@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::change::parse_request;
-use super::targets::try_on_members;
+use super::trial::try_on_members;
 use super::values::{checked, refusal, shown};
 use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};

@@ -5,6 +5,8 @@ pub(super) mod forget;
 mod founder;
 pub(super) mod import;
 pub(super) mod members;
+pub(super) mod restore;
 pub(super) mod targets;
+mod trial;
 pub(super) mod users;
 pub(super) mod values;

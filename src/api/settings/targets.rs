@@ -7,18 +7,17 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::members::{SETTINGS_ANSWER_MAX, SETTINGS_CALL};
+use super::trial::try_on_members;
 use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
-use crate::backup::{
-    self, Board, ClusterTarget, TRIAL_MAX, TargetError, TargetSource, TargetSummary, TargetTrial,
-};
+use crate::backup::{self, Board, ClusterTarget, TargetError, TargetSource, TargetSummary};
 use crate::node::{Member, StateError};
 use crate::os;
 use crate::settings::ClusterState;
 use crate::util::hex;
 
-/// How long a member has for an answer, beside the time of its trial. It may read its file first.
+/// How long a member has for an answer. It may read its file first.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Deserialize)]
@@ -60,14 +59,6 @@ impl Api {
         self.ask_all("backups", question, timeout, &own_answer)
     }
 
-    /// Tries targets for a member. Anybody may reach the Raft address, and a trial writes files, so
-    /// that member must confirm that it has asked.
-    pub(crate) fn answer_trial(&self, question: &Value) -> Option<Value> {
-        self.confirm_sender(question)?;
-        let targets = Vec::<ClusterTarget>::deserialize(&question["targets"]).ok()?;
-        Some(self.try_targets(&targets))
-    }
-
     /// Lets the members confirm, while `ask` runs, that the question is from this node.
     pub(super) fn with_ticket<T>(&self, mut question: Value, ask: impl FnOnce(&Value) -> T) -> T {
         question["sender"] = json!(self.node.cluster().id);
@@ -84,10 +75,6 @@ impl Api {
         let ticket = json!({ "ticket": ticket_of(question) });
         let answer = self.ask_within(&sender.raft_address, SETTINGS_CALL, &ticket, ANSWER_MAX);
         (answer.ok()?["is_own"] == true).then_some(())
-    }
-
-    fn try_targets(&self, targets: &[ClusterTarget]) -> Value {
-        json!(self.settings.backups.as_ref().map(|board| TargetTrial::run(board, targets)))
     }
 }
 
@@ -116,12 +103,18 @@ pub(in crate::api) fn add(call: &mut RouteCall<'_, '_>) -> RouteResult {
     })?;
     check(call, &targets)?;
     let mut warnings = try_on_members(call.api, &targets, force)?;
+    if !force {
+        for target in &targets {
+            warnings.extend(target.check_no_other_writer(&call.api.node).map_err(ApiError::from)?);
+        }
+    }
     let before = call.api.target_summaries();
     let added = call.change_state(|state| Ok(add_all(&targets, state)?))?;
     call.api.reload_targets();
     warnings.extend(backup::shortfalls(&call.api.target_summaries(), &before).iter().map(|less| {
         format!("the cluster now {less}. If you did not mean that, add the earlier file again")
     }));
+    warnings.extend(targets.iter().filter_map(|it| it.lifecycle_advice(call.node.folder())));
     Ok(call.json(&json!({ "targets": added, "warnings": warnings })))
 }
 
@@ -146,34 +139,6 @@ fn add_all(targets: &[ClusterTarget], state: &mut ClusterState) -> Result<Vec<Va
         added.push(json!({ "label": label, "place": target.place(), "result": change.name() }));
     }
     Ok(added)
-}
-
-/// Returns the warnings. A replica takes no backups, so its failure is one of them.
-pub(super) fn try_on_members(
-    api: &Api,
-    targets: &[ClusterTarget],
-    is_forced: bool,
-) -> Result<Vec<String>, ApiError> {
-    let (mut refusals, mut warnings) = (Vec::new(), Vec::new());
-    let answers = api.with_ticket(json!({ "targets": targets }), |question| {
-        api.ask_all("trial", question, TRIAL_MAX + ANSWER_MAX, &|| api.try_targets(targets))
-    });
-    for (member, answer) in answers {
-        let name = |phrase: String| format!("node {} {phrase}", member.id);
-        let trial = serde_json::from_value(answer).unwrap_or_else(|_| {
-            let off = "does not answer, so it has not tried the target. It gets it when it is back";
-            TargetTrial { failures: Vec::new(), notices: vec![off.to_owned()] }
-        });
-        let failures = if member.is_voter && !is_forced { &mut refusals } else { &mut warnings };
-        failures.extend(trial.failures.into_iter().map(name));
-        warnings.extend(trial.notices.into_iter().map(name));
-    }
-    if refusals.is_empty() {
-        return Ok(warnings);
-    }
-    let why = refusals.join("; ");
-    let advice = "Backups would fail while such a node leads. Mend that, or insist with --force";
-    Err(ApiError::Text(409, format!("nothing was changed: {why}. {advice}")))
 }
 
 pub(in crate::api) fn remove(call: &mut RouteCall<'_, '_>) -> RouteResult {

@@ -69,6 +69,9 @@ impl BucketError {
             ureq::Error::Timeout(_) => format!("{host} stopped responding"),
             ureq::Error::HostNotFound => format!("there is no host {host}"),
             ureq::Error::ConnectProxyFailed(why) => format!("the proxy does not connect: {why}"),
+            ureq::Error::Io(error) if crate::tls::is_not_tls(error) => {
+                format!("{host} does not speak TLS: for plain HTTP, write http://{host}")
+            }
             error => format!("{host}: {error}"),
         };
         // A clock that is far off fails in TLS, before the service can say so.
@@ -137,4 +140,18 @@ impl From<BucketError> for BackendError {
 /// Shortens a service's words. Control characters could inject terminal escapes into the log.
 pub(in crate::backends) fn printable(words: &str) -> String {
     words.chars().take(MESSAGE_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_endpoint_without_tls_gets_the_remedy() {
+        let error = rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType);
+        let error = ureq::Error::Io(std::io::Error::other(error));
+        assert!(
+            BucketError::of_connection("list", "nas:9000", &error).text.contains("http://nas:9000")
+        );
+    }
 }

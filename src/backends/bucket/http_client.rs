@@ -1,18 +1,21 @@
-//! Sends and retries the HTTP requests of an object store.
+//! Sends the HTTP requests of an object store.
 //!
 //! Every phase has a timeout, and shutdown cancels the request. Messages never show a URL, because
 //! it may hold a signature or the secret name of an upload.
 
 use std::io::{self, Read};
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use ureq::{Agent, SendBody, http};
 
 use super::failure::BucketError;
-use crate::backends::BackendPurpose;
+use super::retry::{self, LARGE_BYTES, RequestProgress, STOP_POLL_EVERY};
+use crate::backends::{BackendPurpose, Link};
 use crate::fields::ConfigError;
-use crate::os::{self, Worker};
+use crate::os::Worker;
 use crate::util::stop::Stop;
 use crate::util::streams;
 use crate::{outbound, proxy, tls};
@@ -20,24 +23,21 @@ use crate::{outbound, proxy, tls};
 /// Timeout for resolving a host, and for connecting to it.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 
+/// Connections that stay open, enough for a restore that fetches files ahead.
+const IDLE_CONNECTIONS_MAX: usize = 10;
+
 /// Idle timeout of a connection.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Timeout for the service to assemble the parts of a large object.
 pub(in crate::backends) const COMPLETE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Minimum upload rate in bytes per second. Slower requests time out.
-const RATE_MIN: u64 = 16 << 10;
+/// A request may stand still for as long as its body takes at this rate, in bytes per second.
+/// Buffers on the way hide its progress, and a new connection would have to send all of it again.
+const RATE_MIN: u64 = 2 << 10;
 
-/// Maximum attempts per request.
-pub(in crate::backends) const ATTEMPTS_MAX: u32 = 5;
-
-/// Delay before the first retry. It doubles for each further retry.
-const PAUSE: Duration = Duration::from_millis(500);
-const PAUSE_MAX: Duration = Duration::from_secs(15);
-
-/// Interval between checks for shutdown.
-const STOP_POLL_EVERY: Duration = Duration::from_millis(100);
+/// The limit of that time. Linux itself gives a connection up after about 15 minutes.
+const BODY_STALL_MAX: Duration = Duration::from_mins(10);
 
 /// Size limit of a buffered response. A list of 1,000 uploads needs half of it.
 pub(in crate::backends) const ANSWER_BYTES_MAX: u64 = 2 << 20;
@@ -50,6 +50,8 @@ pub(in crate::backends) struct BucketHttpClient {
     /// Whether a catalogue that was cut short is asked for again. A restore fails instead.
     pub(super) rereads: bool,
     pub(in crate::backends) stop: Stop,
+    pub(in crate::backends) link: Link,
+    progress: Arc<RequestProgress>,
 }
 
 /// A request that is ready to be sent.
@@ -91,6 +93,7 @@ impl BucketHttpClient {
             }
         };
         let config = outbound::config()
+            .max_idle_connections_per_host(IDLE_CONNECTIONS_MAX)
             .timeout_resolve(Some(CONNECT_MAX))
             .timeout_connect(Some(CONNECT_MAX))
             .timeout_send_request(Some(stall_timeout))
@@ -98,7 +101,14 @@ impl BucketHttpClient {
             .timeout_per_write(Some(stall_timeout))
             .build();
         let agent = outbound::agent_with(config, layer.map_err(ConfigError::rule)?);
-        Ok(Self { agent, stall_timeout, rereads, stop: stop.clone() })
+        Ok(Self {
+            agent,
+            stall_timeout,
+            rereads,
+            stop: stop.clone(),
+            link: Link::default(),
+            progress: Arc::default(),
+        })
     }
 
     /// Runs `attempt`, retrying transient failures with backoff. Returns the last result.
@@ -106,28 +116,14 @@ impl BucketHttpClient {
         &self,
         mut attempt: impl FnMut() -> Result<T, BucketError>,
     ) -> Result<T, BucketError> {
-        let began = Instant::now();
-        for count in 1..=ATTEMPTS_MAX {
-            match attempt() {
-                Err(failure) if failure.is_transient() && count < ATTEMPTS_MAX => {
-                    log::debug!("{}; trying again", failure.text);
-                    self.pause(count - 1)?;
-                }
-                Err(failure) => return Err(failure.after(count, began.elapsed())),
-                Ok(done) => return Ok(done),
-            }
-        }
-        unreachable!("the last attempt returns")
+        let mut done = None;
+        self.progress.retry(&self.link, &self.stop, &mut || attempt().map(|it| done = Some(it)))?;
+        Ok(done.expect("an attempt has succeeded"))
     }
 
     /// Sleeps before a retry that follows `earlier` ones, or fails early on shutdown.
     pub(in crate::backends) fn pause(&self, earlier: u32) -> Result<(), BucketError> {
-        let until = Instant::now() + os::backoff(PAUSE, PAUSE_MAX, earlier);
-        while Instant::now() < until {
-            self.stop.check().map_err(BucketError::local)?;
-            std::thread::sleep(STOP_POLL_EVERY);
-        }
-        Ok(())
+        retry::pause(retry::backoff(earlier), &self.stop, &|| true).map(drop)
     }
 
     /// Sends a request once, and returns the response whatever its status.
@@ -144,7 +140,7 @@ impl BucketHttpClient {
         if !matches!(call.method, "PUT" | "POST") {
             return self.run(call, &url, request.body(SendBody::none()));
         }
-        let mut body = StoppableBody { left: call.body, stop: &self.stop };
+        let mut body = self.link.pace(StoppableBody { left: call.body, client: self }, &self.stop);
         let request = request.header("content-length", call.body.len());
         self.run(call, &url, request.body(SendBody::from_reader(&mut body)))
     }
@@ -156,26 +152,41 @@ impl BucketHttpClient {
         request: http::Result<http::Request<SendBody<'_>>>,
     ) -> Result<BucketResponse, BucketError> {
         let bytes = u64::try_from(call.body.len()).unwrap_or(u64::MAX);
-        let stall_timeout = call.idle_timeout.max(self.stall_timeout);
+        let for_body = Duration::from_secs(bytes / RATE_MIN).min(BODY_STALL_MAX);
+        let stall_timeout = call.idle_timeout.max(self.stall_timeout + for_body);
         let request = request.map_err(|error| BucketError::of(call.context, error))?;
         let request = self
             .agent
             .configure_request(request)
             .proxy(proxy::find(url).map_err(BucketError::local)?)
-            .timeout_send_body(Some(self.stall_timeout + Duration::from_secs(bytes / RATE_MIN)))
+            .timeout_per_write(Some(stall_timeout))
             // This timeout also applies while waiting for the response headers.
             .timeout_per_read(Some(stall_timeout))
             .timeout_recv_response(Some(stall_timeout))
             // Only a download may take unlimited time.
             .timeout_recv_body((call.method != "GET").then_some(COMPLETE_TIMEOUT))
             .build();
+        let is_long = bytes >= LARGE_BYTES || self.link.has_waiter() || self.stop.is_set();
+        let watch = is_long.then(|| self.watch(call.context));
         let answer = self.agent.run(request);
+        drop(watch);
         self.stop.check().map_err(BucketError::local)?;
         let host = url.authority().map(ToString::to_string).unwrap_or_default();
         let answer =
             answer.map_err(|error| BucketError::of_connection(call.context, &host, &error))?;
         let (head, body) = answer.into_parts();
+        self.progress.has_answered.fetch_or(head.status.is_success(), Ordering::Relaxed);
         Ok(BucketResponse { status: head.status.as_u16(), headers: head.headers, body })
+    }
+
+    /// Watches a request until the returned worker is dropped.
+    fn watch(&self, context: &str) -> io::Result<Worker> {
+        let (own, context) = (self.clone(), context.to_owned());
+        Worker::spawn("transfer", Duration::MAX, move |sleeper| {
+            if own.progress.watch(&own.link, &own.stop, &context, sleeper) {
+                own.agent.shutdown();
+            }
+        })
     }
 
     /// Makes a shutdown abort this client's requests, until the returned worker is dropped.
@@ -234,12 +245,14 @@ impl BucketResponse {
 /// A request body that fails on shutdown.
 struct StoppableBody<'a> {
     left: &'a [u8],
-    stop: &'a Stop,
+    client: &'a BucketHttpClient,
 }
 
 impl Read for StoppableBody<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.stop.check()?;
-        self.left.read(buffer)
+        self.client.stop.check()?;
+        let count = self.left.by_ref().take(LARGE_BYTES).read(buffer)?;
+        self.client.progress.sent.fetch_add(count as u64, Ordering::Relaxed);
+        Ok(count)
     }
 }

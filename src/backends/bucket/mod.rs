@@ -4,20 +4,23 @@
 //! |---|---|
 //! | `object_store` | a bucket as a backend; the names of objects |
 //! | `transfer` | reading an object; reading a backup in parts, for an upload |
-//! | `http_client`, `failure` | sending and retrying a request; its errors |
+//! | `http_client`, `failure` | sending a request; its errors |
+//! | `retry` | repeating a request; noticing an outage |
 
 mod failure;
 mod http_client;
 mod object_store;
+mod retry;
 #[cfg(test)]
 pub(super) mod tests;
 mod transfer;
 
 pub(super) use failure::{BucketError, BucketErrorKind, printable};
 pub(crate) use http_client::IDLE_TIMEOUT;
-pub(super) use http_client::{
-    ATTEMPTS_MAX, BucketHttpClient, BucketRequest, BucketResponse, COMPLETE_TIMEOUT,
+pub(super) use http_client::{BucketHttpClient, BucketRequest, BucketResponse, COMPLETE_TIMEOUT};
+pub(super) use object_store::{
+    ListingPage, ListingQuery, ObjectKeys, ObjectStore, listed_time, storage_class,
 };
-pub(super) use object_store::{ListingPage, ObjectKeys, ObjectStore};
+pub(super) use retry::ATTEMPTS_MAX;
 pub(crate) use transfer::PART_BYTES;
 pub(super) use transfer::{ResumeRange, check_total, fill, reserve};

@@ -12,9 +12,13 @@ use crate::backends::backend::{
     BackendKind, BoxedReader, FileMetadata, FileRole, GuardedReader, PutRequest, StorageBackend,
 };
 use crate::backends::{BackendError, ListedFile, optional};
+use crate::fields::{ConfigError, Fields, forbid};
 
 /// Ends a listing that a service never ends. Full pages hold ten million objects.
 const PAGES_MAX: usize = 10_000;
+
+/// The most keys that S3 lists or removes in one request.
+const KEYS_MAX: usize = 1000;
 
 /// Size limit for reading a catalogue, enough for 100,000 backups.
 const WHOLE_BYTES_MAX: u64 = 64 << 20;
@@ -45,13 +49,7 @@ pub(in crate::backends) trait ObjectStore:
     /// Describes the object in such an answer.
     fn metadata(answer: &BucketResponse) -> FileMetadata;
 
-    /// Lists keys that begin with `start`. Each page but the first has a token.
-    fn page(
-        &self,
-        start: &str,
-        context: &str,
-        token: Option<&str>,
-    ) -> Result<ListingPage, BucketError>;
+    fn page(&self, query: &ListingQuery<'_>, context: &str) -> Result<ListingPage, BucketError>;
 
     /// Stores a small JSON document.
     fn put_document(&self, key: &str, context: &str, body: &[u8]) -> Result<(), BucketError>;
@@ -71,6 +69,11 @@ pub(in crate::backends) trait ObjectStore:
     fn duplicate(&self, from: &str, to: &str) -> Result<(), BucketError>;
 
     fn delete(&self, key: &str, context: &str) -> Result<BucketResponse, BucketError>;
+
+    /// Tries to remove objects with one request. Returns whether all of them are gone.
+    fn delete_batch(&self, _keys: &[String]) -> bool {
+        false
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -105,10 +108,35 @@ impl ObjectKeys {
     }
 }
 
+/// One request for a listing.
+pub(in crate::backends) struct ListingQuery<'a> {
+    /// The keys begin with this.
+    pub(in crate::backends) start: &'a str,
+    /// Keys up to this one are not needed.
+    pub(in crate::backends) after: Option<&'a str>,
+    /// `None` asks for a full page.
+    pub(in crate::backends) count: Option<usize>,
+    /// Each page but the first has one.
+    pub(in crate::backends) token: Option<&'a str>,
+}
+
+/// Converts a time in RFC 3339 to milliseconds since 1970.
+pub(in crate::backends) fn listed_time(text: &str) -> Option<i64> {
+    text.parse().ok().map(jiff::Timestamp::as_millisecond)
+}
+
+/// Takes the class of full backups. Each service has its own names, so it judges them.
+pub(in crate::backends) fn storage_class(sub: &mut Fields) -> Result<Option<String>, ConfigError> {
+    let Some(class) = sub.non_empty_text("storage_class")? else { return Ok(None) };
+    let is_word = class.bytes().all(|byte| byte.is_ascii_graphic());
+    forbid(!is_word, "storage_class must be one word, such as STANDARD_IA or NEARLINE")?;
+    Ok(Some(class))
+}
+
 /// One response to a request for a listing.
 pub(in crate::backends) struct ListingPage {
-    /// The key of each object, and its time in RFC 3339.
-    pub(in crate::backends) objects: Vec<(String, Option<String>)>,
+    /// Their names are keys.
+    pub(in crate::backends) objects: Vec<ListedFile>,
     /// The token that asks for the next page.
     pub(in crate::backends) next: Option<String>,
 }
@@ -144,7 +172,7 @@ impl<S: ObjectStore> StorageBackend for S {
     /// A retry begins at the first byte.
     fn read(&self, name: &str) -> Result<Vec<u8>, BackendError> {
         let (key, context) = self.keys().request("read", name);
-        let kind = if self.http().rereads {
+        let kind = if self.http().rereads || self.http().link.has_waiter() {
             BucketErrorKind::Transient
         } else {
             BucketErrorKind::Permanent
@@ -161,18 +189,36 @@ impl<S: ObjectStore> StorageBackend for S {
     }
 
     fn list(&self, prefix: &str) -> Result<Option<Vec<ListedFile>>, BackendError> {
+        self.list_after(prefix, "")
+    }
+
+    fn list_first(
+        &self,
+        prefix: &str,
+        after: &str,
+        count: usize,
+    ) -> Result<Option<Vec<ListedFile>>, BackendError> {
         let (start, context) = self.keys().request("list", prefix);
+        let last_known = (after > prefix).then(|| self.keys().key(after));
         let (mut files, mut tokens, mut token) = (Vec::new(), BTreeSet::new(), None);
         while tokens.len() < PAGES_MAX {
-            let page = self.page(&start, &context, token.as_deref())?;
-            files.extend(page.objects.into_iter().filter_map(|(key, time)| {
-                let name = format!("{prefix}{}", key.strip_prefix(&start)?);
+            let query = ListingQuery {
+                start: &start,
+                after: last_known.as_deref(),
+                count: (token.is_none() && count < KEYS_MAX).then_some(count),
+                token: token.as_deref(),
+            };
+            let page = self.page(&query, &context)?;
+            files.extend(page.objects.into_iter().filter_map(|object| {
+                let name = format!("{prefix}{}", object.name.strip_prefix(&start)?);
                 // Some tools store an empty object under the name of a folder.
-                let is_file = !key.ends_with('/') && !name[prefix.len()..].contains('/');
-                let stored_at =
-                    time.and_then(|it| it.parse().ok().map(jiff::Timestamp::as_millisecond));
-                is_file.then_some(ListedFile { name, stored_at })
+                let is_file = !object.name.ends_with('/') && !name[prefix.len()..].contains('/');
+                (is_file && *name > *after).then_some(ListedFile { name, ..object })
             }));
+            // A service that does not sort may have the first names on any page.
+            if files.len() >= count && files.is_sorted_by(|a, b| a.name <= b.name) {
+                return Ok(Some(files));
+            }
             let Some(next) = page.next.filter(|it| !it.is_empty()) else { return Ok(Some(files)) };
             if !tokens.insert(next.clone()) {
                 break;
@@ -200,6 +246,17 @@ impl<S: ObjectStore> StorageBackend for S {
 
     fn discard(&self, name: &str) -> Result<(), BackendError> {
         self.abort_uploads(&self.keys().key(name));
+        Ok(())
+    }
+
+    /// Single requests serve where batches are unknown, and tell why a file stays.
+    fn remove_all(&self, names: &[String]) -> Result<(), BackendError> {
+        for batch in names.chunks(KEYS_MAX) {
+            let keys: Vec<_> = batch.iter().map(|name| self.keys().key(name)).collect();
+            if keys.len() == 1 || !self.delete_batch(&keys) {
+                batch.iter().try_for_each(|name| self.remove(name))?;
+            }
+        }
         Ok(())
     }
 

@@ -110,6 +110,10 @@ impl Read for ResumableDownload {
                     self.read += count as u64;
                     self.resumes = 0;
                     self.check(&buffer[..count])?;
+                    if self.metadata.bytes == Some(self.read) {
+                        // The connection is used again only once its body has reported the end.
+                        io::copy(&mut self.body.by_ref().take(1), &mut io::sink()).ok();
+                    }
                     return Ok(count);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => return Err(error),

@@ -22,6 +22,7 @@ use super::backend::{
     BackendError, BackendKind, BackendPurpose, BoxedReader, FileMetadata, FileRole, GuardedReader,
     LOG, ListedFile, PutRequest, StorageBackend, VERSIONS, optional,
 };
+use crate::backends::Link;
 use crate::fields::{ConfigError, Fields, forbid};
 use crate::util::stop::Stop;
 
@@ -52,6 +53,8 @@ pub(super) struct CommandBackend {
     fetch: Option<ExternalCommand>,
     remove: Option<ExternalCommand>,
     list: Option<ExternalCommand>,
+    link: Link,
+    stop: Stop,
 }
 
 impl CommandBackend {
@@ -81,7 +84,20 @@ impl CommandBackend {
         let [command, fetch, remove, list] = [command, fetch, remove, list]
             .map(|words| words.map(|words| ExternalCommand { words, timeout, stop: stop.clone() }));
         let name = name.unwrap_or_else(|| NAME_DEFAULT.to_owned());
-        Ok(Self { name, purpose, command, fetch, remove, list })
+        Ok(Self {
+            name,
+            purpose,
+            command,
+            fetch,
+            remove,
+            list,
+            link: Link::default(),
+            stop: stop.clone(),
+        })
+    }
+
+    pub(super) fn over(self, link: Link) -> Self {
+        Self { link, ..self }
     }
 
     /// The command that prints the one backup of a restore without `fetch`.
@@ -184,8 +200,10 @@ impl StorageBackend for CommandBackend {
         let names: BTreeSet<_> = output.lines().filter_map(|line| self.listed(line)).collect();
         let is_wanted =
             |name: &String| name.strip_prefix(prefix).is_some_and(|it| !it.contains('/'));
-        let files =
-            names.into_iter().filter(is_wanted).map(|name| ListedFile { name, stored_at: None });
+        let files = names
+            .into_iter()
+            .filter(is_wanted)
+            .map(|name| ListedFile { name, ..ListedFile::default() });
         Ok(Some(files.collect()))
     }
 
@@ -200,6 +218,7 @@ impl StorageBackend for CommandBackend {
             variables.extend(copy.bytes.map(|bytes| ("QUORLITE_BACKUP_BYTES", bytes.to_string())));
             variables.extend(copy.sha256.clone().map(|sha256| ("QUORLITE_BACKUP_SHA256", sha256)));
         }
+        let source = &mut self.link.pace(source, &self.stop);
         store.run_on(&variables, &mut GuardedReader { source, may_replace })
     }
 
@@ -207,7 +226,10 @@ impl StorageBackend for CommandBackend {
     /// read.
     fn set_aside(&self, name: &str, kept_as: &str) -> Result<(), BackendError> {
         match (&self.command, optional(self.get(kept_as))?) {
-            (Some(store), None) => store.run_on(&[self.variable(kept_as)], &mut self.get(name)?),
+            (Some(store), None) => store.run_on(
+                &[self.variable(kept_as)],
+                &mut self.link.pace(self.get(name)?, &self.stop),
+            ),
             _ => {
                 Err(BackendError::Permanent("the commands ignore $QUORLITE_BACKUP_NAME".to_owned()))
             }

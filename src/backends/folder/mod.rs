@@ -28,6 +28,7 @@ use super::backend::{
     FileRole, MayReplace, PutRequest, Seen, StorageBackend, VERSIONS, optional,
 };
 use super::{ListedFile, throttle};
+use crate::backends::Link;
 use crate::fields::{ConfigError, Fields, forbid};
 use crate::os;
 use crate::stats::{self, Stat};
@@ -57,6 +58,7 @@ pub(super) struct FolderBackend {
     /// Makes the names of temporary files unique to this process.
     token: String,
     stop: Stop,
+    link: Link,
     /// Only a node that stores backups watches the disk.
     disk: Option<Mutex<MountCheck>>,
 }
@@ -76,7 +78,19 @@ impl FolderBackend {
             name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             (folder, disk) = (path.parent().unwrap_or(&path).to_owned(), None);
         }
-        Ok(Self { folder, name, purpose, token: os::random_name(), stop: stop.clone(), disk })
+        Ok(Self {
+            folder,
+            name,
+            purpose,
+            token: os::random_name(),
+            stop: stop.clone(),
+            link: Link::default(),
+            disk,
+        })
+    }
+
+    pub(super) fn over(self, link: Link) -> Self {
+        Self { link, ..self }
     }
 
     /// Fails if the backup has a journal or WAL, which SQLite would apply to its replacement.
@@ -143,7 +157,7 @@ impl FolderBackend {
         copies::share(&file, &self.folder);
         // Some file systems have no locks. There, only its unique name protects the file.
         flock(&file, FlockOperation::NonBlockingLockExclusive).ok();
-        let copied = io::copy(source, &mut file);
+        let copied = self.link.write_file(source, &mut file, &self.stop);
         stats::add(Stat::WrittenBackups, file.metadata().map_or(0, |metadata| metadata.len()));
         copied.map_err(|error| durable::at(path, &error))?;
         durable::sync_open(&file, path)?;
@@ -171,13 +185,7 @@ impl FolderBackend {
 
     fn put_log(&self, put: PutRequest<'_>) -> Result<(), BackendError> {
         if let Some(folder) = self.path(put.name).parent().filter(|folder| !folder.exists()) {
-            match DirBuilder::new().mode(LOG_FOLDER_MODE).create(folder) {
-                // Another writer was faster.
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                made => made?,
-            }
-            copies::share_folder(folder, &self.folder);
-            copies::sync_folder_of(folder)?;
+            create_log_folder(folder, &self.folder)?;
         }
         // With this name, the next start removes the file if a crash leaves it.
         self.replace(self.path(&format!("{UNFINISHED}{}-{}", os::random_name(), self.name)), put)
@@ -212,7 +220,8 @@ impl FolderBackend {
                 Ok(file) if file.is_file() => {
                     let time = jiff::Timestamp::try_from(file.modified()?).ok();
                     let stored_at = time.map(jiff::Timestamp::as_millisecond);
-                    files.push(ListedFile { name: format!("{subfolder}{name}"), stored_at });
+                    let (name, bytes) = (format!("{subfolder}{name}"), Some(file.len()));
+                    files.push(ListedFile { name, stored_at, bytes, checksum: None });
                 }
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 // It is no file, or was removed meanwhile.
@@ -379,6 +388,17 @@ impl StorageBackend for FolderBackend {
         let _lock = lock(&path)?;
         Ok(copies::remove(&path)?)
     }
+}
+
+/// Creates a subfolder of the folder of `backups`, unless it exists.
+pub(crate) fn create_log_folder(folder: &Path, backups: &Path) -> io::Result<()> {
+    match DirBuilder::new().mode(LOG_FOLDER_MODE).create(folder) {
+        // Another writer was faster.
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+        made => made?,
+    }
+    copies::share_folder(folder, backups);
+    copies::sync_folder_of(folder)
 }
 
 /// Reads the settings of a folder to store backups in.

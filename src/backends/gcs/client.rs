@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 
 use super::failure;
 use super::settings::{AccountKey, GcsSettings, encode, is_url};
-use crate::backends::BackendPurpose;
 use crate::backends::bucket::{BucketError, BucketHttpClient, BucketRequest, BucketResponse};
+use crate::backends::{BackendPurpose, Link};
 use crate::fields::{ConfigError, Fields};
 use crate::tls::{CannotSign, RsaKey};
 use crate::util::stop::Stop;
@@ -73,6 +73,11 @@ impl GcsClient {
         settings.project = settings.project.or(account.project);
         let http = BucketHttpClient::new(settings.authorities.clone(), purpose, stop)?;
         Ok(Self { settings, http, token: Arc::default(), is_prepared: Arc::default() })
+    }
+
+    pub(in crate::backends) fn over(mut self, link: Link) -> Self {
+        self.http.link = link;
+        self
     }
 
     /// Fetches the description of an object.

@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 use super::client::{GcsClient, JSON};
 use super::settings::encode;
 use super::upload::{ABSENT, GcsUpload};
-use crate::backends::backend::{FileMetadata, FileRole, Seen};
+use crate::backends::backend::{FileMetadata, FileRole, ListedFile, Seen};
 use crate::backends::bucket::{
     BucketError, BucketErrorKind, BucketHttpClient, BucketRequest, BucketResponse,
-    COMPLETE_TIMEOUT, ListingPage, ObjectKeys, ObjectStore, ResumeRange,
+    COMPLETE_TIMEOUT, ListingPage, ListingQuery, ObjectKeys, ObjectStore, ResumeRange, listed_time,
 };
 use crate::fields::whole;
 
@@ -54,7 +54,8 @@ impl ObjectStore for GcsClient {
     fn stat_object(&self, key: &str) -> Result<FileMetadata, BucketError> {
         let object = self.resource(&self.keys().context("look at", key), key)?;
         let version = whole(&object["generation"]).map(|generation| generation.to_string());
-        Ok(FileMetadata { bytes: whole(&object["size"]), version, crc32c: None })
+        let crc32c = object["crc32c"].as_str().and_then(decode_checksum);
+        Ok(FileMetadata { bytes: whole(&object["size"]), version, crc32c })
     }
 
     fn duplicate(&self, from: &str, to: &str) -> Result<(), BucketError> {
@@ -103,17 +104,19 @@ impl ObjectStore for GcsClient {
         FileMetadata { bytes: answer.length().or_else(stored), version, crc32c: checksum(answer) }
     }
 
-    fn page(
-        &self,
-        start: &str,
-        context: &str,
-        token: Option<&str>,
-    ) -> Result<ListingPage, BucketError> {
-        let url = self.settings.list_url(start, token);
+    fn page(&self, query: &ListingQuery<'_>, context: &str) -> Result<ListingPage, BucketError> {
+        let url = self.settings.list_url(query);
         let page = self.ask(&BucketRequest::new(context, "GET", &url))?;
         let text = |value: &Value| value.as_str().map(str::to_owned);
         let items = page["items"].as_array().into_iter().flatten();
-        let objects = items.filter_map(|it| Some((text(&it["name"])?, text(&it["timeCreated"]))));
+        let objects = items.filter_map(|it| {
+            Some(ListedFile {
+                name: text(&it["name"])?,
+                stored_at: it["timeCreated"].as_str().and_then(listed_time),
+                bytes: whole(&it["size"]),
+                checksum: text(&it["crc32c"]),
+            })
+        });
         Ok(ListingPage { objects: objects.collect(), next: text(&page["nextPageToken"]) })
     }
 
@@ -133,6 +136,9 @@ impl ObjectStore for GcsClient {
             upload.resource["metadata"][INDEX_FIELD] = json!(copy.index.to_string());
             upload.resource["metadata"]["quorlite-tag"] = json!(copy.tag);
             upload.bytes = copy.bytes;
+            if let Some(class) = &self.settings.storage_class {
+                upload.resource["storageClass"] = json!(class);
+            }
         }
         upload.generation = match content.seen() {
             Seen::Unknown => None,
@@ -164,6 +170,9 @@ impl GcsClient {
 fn checksum(answer: &BucketResponse) -> Option<u32> {
     let headers = answer.headers.get_all("x-goog-hash").iter();
     let mut hashes = headers.filter_map(|it| it.to_str().ok()).flat_map(|it| it.split(','));
-    let text = hashes.find_map(|hash| hash.trim().strip_prefix("crc32c="))?;
+    decode_checksum(hashes.find_map(|hash| hash.trim().strip_prefix("crc32c="))?)
+}
+
+fn decode_checksum(text: &str) -> Option<u32> {
     Some(u32::from_be_bytes(STANDARD.decode(text).ok()?.try_into().ok()?))
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 
-use crate::backends::bucket::ObjectKeys;
+use crate::backends::bucket::{ListingQuery, ObjectKeys, storage_class};
 use crate::fields::{ConfigError, Fields, forbid};
 
 /// The default endpoint.
@@ -26,6 +26,7 @@ pub(super) struct GcsSettings {
     pub(super) credentials: AccountKey,
     /// CA certificates to verify the service with; `None` uses the system's.
     pub(super) authorities: Option<String>,
+    pub(super) storage_class: Option<String>,
 }
 
 /// The JSON key of the service account.
@@ -47,6 +48,7 @@ impl GcsSettings {
             None => AccountKey::File(sub.required_text("credentials_path")?.into()),
         };
         forbid(sub.take("credentials_path").is_some(), "give credentials or its path, not both")?;
+        let storage_class = storage_class(&mut sub)?;
         sub.finish()?;
         let endpoint = endpoint.as_deref().unwrap_or(ENDPOINT).trim_end_matches('/').to_owned();
         let rule = "endpoint must be like https://HOST[:PORT] or http://HOST[:PORT]";
@@ -55,7 +57,7 @@ impl GcsSettings {
         forbid(bucket.contains('/'), rule)?;
         forbid(path.ends_with('/'), "name must end with the name of the copy, not with a slash")?;
         let keys = ObjectKeys { bucket: format!("gs://{bucket}"), path };
-        Ok(Self { endpoint, project, bucket, keys, credentials, authorities })
+        Ok(Self { endpoint, project, bucket, keys, credentials, authorities, storage_class })
     }
 
     pub(super) fn buckets_url(&self) -> String {
@@ -71,9 +73,13 @@ impl GcsSettings {
     }
 
     /// Asks for few fields, so that a page of long keys fits into a response.
-    pub(super) fn list_url(&self, prefix: &str, token: Option<&str>) -> String {
-        let (prefix, fields) = (encode(prefix), encode("items(name,timeCreated),nextPageToken"));
-        let page = token.map(|token| format!("&pageToken={}", encode(token))).unwrap_or_default();
+    pub(super) fn list_url(&self, query: &ListingQuery<'_>) -> String {
+        let fields = encode("items(name,timeCreated,size,crc32c),nextPageToken");
+        let (prefix, mut page) = (encode(query.start), String::new());
+        page.extend(query.after.map(|key| format!("&startOffset={}", encode(key))));
+        // The listing includes the key of `startOffset`.
+        page.extend(query.count.map(|count| format!("&maxResults={}", count + 1)));
+        page.extend(query.token.map(|token| format!("&pageToken={}", encode(token))));
         format!("{}/o?delimiter=%2F&prefix={prefix}&fields={fields}{page}", self.bucket_url())
     }
 

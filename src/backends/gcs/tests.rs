@@ -30,10 +30,18 @@ fn run<T>(answers: &[(&str, &str)], work: impl FnOnce(GcsClient) -> T) -> (T, Ve
 
 #[test]
 fn a_listing_has_all_pages() {
-    let item = json!({"name": "x/db.log/a b", "timeCreated": "1970-01-01T00:00:01.500Z"});
+    let item = json!({
+        "name": "x/db.log/a b", "timeCreated": "1970-01-01T00:00:01.500Z", "size": "9",
+        "crc32c": "4waSgw==",
+    });
     let first = json!({"items": [item], "nextPageToken": "a+b"}).to_string();
     let (listed, heads) = run(&[("200 OK", &first), ("200 OK", "{}")], |it| it.list("db.log/"));
-    let file = ListedFile { name: "db.log/a b".to_owned(), stored_at: Some(1500) };
+    let file = ListedFile {
+        name: "db.log/a b".to_owned(),
+        stored_at: Some(1500),
+        bytes: Some(9),
+        checksum: Some("4waSgw==".to_owned()),
+    };
     assert_eq!(listed, Ok(Some(vec![file])));
     assert!(heads[1].contains("prefix=x%2Fdb.log%2F&") && heads[1].contains("pageToken=a%2Bb"));
 }

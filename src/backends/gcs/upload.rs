@@ -23,6 +23,9 @@ pub(super) const ABSENT: &str = "0";
 /// The metadata that tells the object of one upload from all others.
 const TOKEN_FIELD: &str = "quorlite-upload";
 
+/// Google keeps an interrupted upload in steps of this size, so a smaller one cannot be resumed.
+const WHOLE_BYTES_MAX: u64 = 256 << 10;
+
 /// An object to create.
 pub(super) struct GcsUpload<'a> {
     client: &'a GcsClient,
@@ -92,7 +95,7 @@ impl<'a> GcsUpload<'a> {
         let _memory = reserve(PART_BYTES)?;
         let mut chunk = UploadChunk::default();
         self.refill(&mut chunk, source)?;
-        if chunk.is_last {
+        if chunk.is_last && chunk.end() <= WHOLE_BYTES_MAX {
             return self.send_whole(chunk);
         }
         let session = self.begin()?;

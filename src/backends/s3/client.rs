@@ -19,11 +19,11 @@ use ureq::http::HeaderMap;
 use super::settings::S3Settings;
 use super::upload::SOURCE_HEADER;
 use super::xml::XmlElement;
-use crate::backends::BackendPurpose;
 use crate::backends::bucket::{
     BucketError, BucketErrorKind, BucketHttpClient, BucketRequest, BucketResponse,
     COMPLETE_TIMEOUT, printable,
 };
+use crate::backends::{BackendPurpose, Link};
 use crate::fields::{ConfigError, Fields};
 use crate::os;
 use crate::util::stop::Stop;
@@ -77,6 +77,11 @@ impl S3Client {
         let settings = S3Settings::new(sub)?;
         let http = BucketHttpClient::new(settings.authorities.clone(), purpose, stop)?;
         Ok(Self { http, settings, completing: Arc::default() })
+    }
+
+    pub(in crate::backends) fn over(mut self, link: Link) -> Self {
+        self.http.link = link;
+        self
     }
 
     /// Records that the service may still be assembling this upload.
@@ -200,7 +205,7 @@ fn kind(status: u16, code: &str, message: &str) -> BucketErrorKind {
         (_, "RequestTimeout" | "SlowDown" | "InternalError" | "ServiceUnavailable") => {
             BucketErrorKind::Transient
         }
-        (_, CONFLICT | "OperationAborted") => BucketErrorKind::Transient,
+        (_, CONFLICT | "OperationAborted" | "IncompleteBody") => BucketErrorKind::Transient,
         // Retrying cannot help, even though the status is 5xx.
         (501, _) | (_, "NotImplemented" | "NotSupported" | "UnsupportedHeader") => {
             BucketErrorKind::Unsupported
@@ -231,12 +236,17 @@ fn hint(status: u16, code: &str, region: Option<&str>, endpoint: Option<&str>) -
         }
         "SignatureDoesNotMatch" => {
             "secret_access_key does not belong to access_key_id, or was altered by expansion \
-             ($NAME in the file stands for an environment variable)"
+             (in a file of targets, $NAME stands for an environment variable)"
         }
         "InvalidAccessKeyId" => "access_key_id is unknown at this endpoint",
         "NoSuchBucket" => "make the bucket first, or correct its name or the region",
         "AccessDenied" => "the keys have no right to this",
         "ExpiredToken" | "InvalidToken" => "the session token is expired or invalid: get new keys",
+        "InvalidObjectState" => {
+            "the object is in an archive class such as Glacier: ask for it with `aws s3api \
+             restore-object`, and try again when it is back, which can take hours"
+        }
+        "InvalidStorageClass" => "this service has no such storage_class",
         "BadDigest" => "the data was corrupted in transit",
         "EntityTooLarge" => "the object is too large for this service",
         "PermanentRedirect"
@@ -278,6 +288,7 @@ mod tests {
         for (status, code, more, kind, word) in [
             (403, "RequestTimeTooSkewed", "", BucketErrorKind::Permanent, "clock"),
             (403, "SignatureDoesNotMatch", "", BucketErrorKind::Permanent, "secret_access_key"),
+            (403, "InvalidObjectState", "", BucketErrorKind::Permanent, "Glacier"),
             (403, "AccessDenied", "", BucketErrorKind::Denied, "no right"),
             (404, "NoSuchBucket", "", BucketErrorKind::NoBucket, "make the bucket"),
             (

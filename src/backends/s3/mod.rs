@@ -22,4 +22,6 @@ mod upload;
 mod xml;
 
 pub(super) use client::S3Client;
-pub(crate) use settings::{S3_REGION_DEFAULT, s3_region_in_environment};
+pub(crate) use settings::{
+    S3_REGION_DEFAULT, aws_setting, lasting_s3_keys, s3_region_in_environment,
+};

@@ -2,14 +2,15 @@
 
 use std::io::Read;
 
+use quick_xml::escape::escape;
 use rusty_s3::Method;
 
 use super::client::{S3Client, S3Request};
 use super::upload::{COPY_BYTES_MAX, S3Upload};
-use crate::backends::backend::{FileMetadata, FileRole};
+use crate::backends::backend::{FileMetadata, FileRole, ListedFile};
 use crate::backends::bucket::{
-    BucketError, BucketErrorKind, BucketHttpClient, BucketResponse, ListingPage, ObjectKeys,
-    ObjectStore, ResumeRange,
+    BucketError, BucketErrorKind, BucketHttpClient, BucketResponse, ListingPage, ListingQuery,
+    ObjectKeys, ObjectStore, ResumeRange, listed_time,
 };
 
 /// rqlite's metadata header for the Raft index of a backup.
@@ -45,6 +46,23 @@ impl ObjectStore for S3Client {
         self.send(&S3Request::new(context, Method::Delete, Some(key)))
     }
 
+    /// In quiet mode, the answer to DeleteObjects names only the keys that stay.
+    fn delete_batch(&self, keys: &[String]) -> bool {
+        // An XML parser may change white space, and so name another object.
+        if keys.iter().any(|key| key.contains(char::is_control) || key.trim() != key) {
+            return false;
+        }
+        let mut body = "<Delete><Quiet>true</Quiet>".to_owned();
+        for key in keys {
+            body.extend(["<Object><Key>", &*escape(key.as_str()), "</Key></Object>"]);
+        }
+        body.push_str("</Delete>");
+        let call = S3Request::new("cannot remove a batch of files", Method::Post, None);
+        self.ask_once(&S3Request { query: &[("delete", "")], body: body.as_bytes(), ..call })
+            .inspect_err(|failure| log::debug!("{}", failure.text))
+            .is_ok_and(|root| root.name() == "DeleteResult" && root.exact("Error").is_none())
+    }
+
     fn get_once(
         &self,
         key: &str,
@@ -57,14 +75,17 @@ impl ObjectStore for S3Client {
     }
 
     /// Asks for no `encoding-type`, because some services confirm it and then do not encode.
-    fn page(
-        &self,
-        start: &str,
-        context: &str,
-        token: Option<&str>,
-    ) -> Result<ListingPage, BucketError> {
-        let mut query = Vec::from_iter(token.map(|token| ("continuation-token", token)));
-        query.extend([("delimiter", "/"), ("list-type", "2"), ("prefix", start)]);
+    fn page(&self, query: &ListingQuery<'_>, context: &str) -> Result<ListingPage, BucketError> {
+        let count = query.count.map(|count| count.to_string());
+        let query = [
+            ("continuation-token", query.token),
+            ("delimiter", Some("/")),
+            ("list-type", Some("2")),
+            ("max-keys", count.as_deref()),
+            ("prefix", Some(query.start)),
+            ("start-after", query.after),
+        ];
+        let query: Vec<_> = query.iter().filter_map(|&(name, it)| Some((name, it?))).collect();
         let root =
             self.ask(&S3Request { query: &query, ..S3Request::new(context, Method::Get, None) })?;
         let is_last = root.value("IsTruncated") != Some("true");
@@ -74,7 +95,12 @@ impl ObjectStore for S3Client {
             return Err(BucketError::of(context, why));
         }
         let objects = root.all("Contents").filter_map(|object| {
-            Some((object.exact("Key")?.to_owned(), object.value("LastModified").map(str::to_owned)))
+            Some(ListedFile {
+                name: object.exact("Key")?.to_owned(),
+                stored_at: object.value("LastModified").and_then(listed_time),
+                bytes: object.value("Size").and_then(|size| size.parse().ok()),
+                checksum: object.value("ETag").map(|tag| tag.trim_matches('"').to_owned()),
+            })
         });
         Ok(ListingPage { objects: objects.collect(), next: next.map(str::to_owned) })
     }
@@ -95,11 +121,13 @@ impl ObjectStore for S3Client {
         let mut upload = S3Upload { seen: content.seen(), ..S3Upload::new(self, key, &context) };
         let FileRole::Backup(copy, _) = content else { return upload.run(from).map(drop) };
         let index = copy.index.to_string();
-        let headers = [
+        let mut headers = vec![
             ("content-type", "application/octet-stream"),
             ("x-amz-meta-quorlite-tag", copy.tag.as_str()),
             (INDEX_HEADER, index.as_str()),
         ];
+        headers
+            .extend(self.settings.storage_class.as_deref().map(|it| ("x-amz-storage-class", it)));
         (upload.headers, upload.bytes) = (&headers, copy.bytes);
         let bytes = upload.run(from)?;
         // If the object cannot be inspected, as with create-only keys, trust the successful upload.

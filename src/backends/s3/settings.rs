@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rusty_s3::{Bucket, UrlStyle};
 
-use crate::backends::bucket::{BucketError, ObjectKeys};
+use crate::backends::bucket::{BucketError, ObjectKeys, storage_class};
 use crate::fields::expand::EnvLookup;
 use crate::fields::{ConfigError, Fields, forbid};
 use crate::text;
@@ -30,6 +30,7 @@ pub(super) struct S3Settings {
     credentials: Option<S3Credentials>,
     /// CA certificates to verify the service with; `None` uses the system's.
     pub(super) authorities: Option<String>,
+    pub(super) storage_class: Option<String>,
 }
 
 impl S3Settings {
@@ -42,6 +43,7 @@ impl S3Settings {
         let path = sub.required_text("path")?;
         let wants_path_style = sub.flag("force_path_style")?.unwrap_or_default();
         let authorities = sub.non_empty_text("ca_cert")?;
+        let storage_class = storage_class(&mut sub)?;
         sub.finish()?;
         let rule = "access_key_id and secret_access_key must both be given, or neither";
         forbid(id.is_some() != secret.is_some(), rule)?;
@@ -55,7 +57,7 @@ impl S3Settings {
             .unwrap_or_else(|| S3_REGION_DEFAULT.to_owned());
         let bucket = bucket(&endpoint, region, name, wants_path_style)?;
         let keys = ObjectKeys { bucket: format!("s3://{}", bucket.name()), path };
-        Ok(Self { bucket, keys, credentials, authorities })
+        Ok(Self { bucket, keys, credentials, authorities, storage_class })
     }
 
     /// The configured credentials, or else the current ones from the environment.
@@ -75,6 +77,30 @@ impl S3Settings {
 pub(crate) fn s3_region_in_environment() -> Option<String> {
     let variable = |name| std::env::var(name).ok().filter(|text: &String| !text.is_empty());
     variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"))
+}
+
+/// The first of `variables` that is set, or else `name` in the profile of `~/.aws/config`.
+pub(crate) fn aws_setting(variables: [&str; 2], name: &str, set: EnvLookup<'_>) -> Option<String> {
+    variables.into_iter().find_map(set).or_else(|| {
+        let file = set("AWS_CONFIG_FILE").or_else(|| Some(set("HOME")? + "/.aws/config"))?;
+        let text = text::read(Path::new(&file)).ok()?;
+        let profile = set("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
+        in_section(&text, &format!("profile {profile}"), name)
+            .or_else(|| in_section(&text, &profile, name))
+    })
+}
+
+/// The id and the secret of this process's credentials, for a cluster to keep.
+pub(crate) fn lasting_s3_keys() -> Result<[String; 2], ConfigError> {
+    let none = "there are no keys here: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name \
+                a profile of ~/.aws/credentials in AWS_PROFILE";
+    let found = find_credentials(&|name| std::env::var(name).ok());
+    let S3Credentials { id, secret, token } = found.map_err(|_| ConfigError::rule(none))?;
+    let rule = "its keys have a session token, so the backups would end when that expires. Use \
+                long-term keys, or give each box the URL in -auto-backup and renew its \
+                ~/.aws/credentials";
+    forbid(token.is_some(), rule)?;
+    Ok([id, secret])
 }
 
 fn bucket(
@@ -147,24 +173,25 @@ fn find_credentials(variable: EnvLookup<'_>) -> Result<S3Credentials, BucketErro
 
 /// Parses the keys in the section `[profile]`.
 fn of_profile(text: &str, profile: &str) -> Option<S3Credentials> {
-    let (mut is_inside, mut id, mut secret, mut token) = (false, None, None, None);
+    let [id, secret, token] = ["aws_access_key_id", "aws_secret_access_key", "aws_session_token"]
+        .map(|name| in_section(text, profile, name));
+    Some(S3Credentials { id: id?, secret: secret?, token })
+}
+
+/// The last value of `wanted` in a section of an INI file.
+fn in_section(text: &str, section: &str, wanted: &str) -> Option<String> {
+    let (mut is_inside, mut found) = (false, None);
     for line in text.split(['\n', '\r']).map(str::trim) {
         if let Some(name) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
-            is_inside = name.trim() == profile;
+            is_inside = name.trim() == section;
         } else if is_inside
-            && !line.starts_with(['#', ';'])
             && let Some((name, value)) = line.split_once('=')
+            && name.trim() == wanted
         {
-            let value = Some(value.trim().to_owned()).filter(|value| !value.is_empty());
-            match name.trim() {
-                "aws_access_key_id" => id = value,
-                "aws_secret_access_key" => secret = value,
-                "aws_session_token" => token = value,
-                _ => {}
-            }
+            found = Some(value.trim());
         }
     }
-    Some(S3Credentials { id: id?, secret: secret?, token })
+    found.filter(|value| !value.is_empty()).map(str::to_owned)
 }
 
 #[cfg(test)]

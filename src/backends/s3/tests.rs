@@ -191,7 +191,11 @@ fn a_listing_has_all_pages_or_fails() {
         assert!(script.heads()[1].contains("continuation-token=a%2Bb"));
         listed
     };
-    let file = |name, stored_at| ListedFile { name: format!("db.log/{name}"), stored_at };
+    let file = |name, stored_at| ListedFile {
+        name: format!("db.log/{name}"),
+        stored_at,
+        ..ListedFile::default()
+    };
     let expected = vec![file("a&+%41 ", Some(1500)), file("b", None)];
     assert_eq!(list(("200 OK", &last)), Ok(Some(expected)));
     assert!(matches!(list(DENIED), Err(BackendError::Denied(_))));
@@ -225,4 +229,19 @@ fn a_copy_can_fail_after_its_status() {
     }
     let (copied, script) = copy(&[("200 OK", " "), DONE], 4);
     assert_eq!((copied, script.methods().as_str()), (Ok(()), "HEAD PUT PUT"));
+}
+
+#[test]
+fn files_are_removed_one_by_one_unless_the_service_confirms_the_batch() {
+    let remove = |answers: &[Answer<'_>]| {
+        let script = Script::new(answers);
+        let removed = client(&script, &Stop::default()).remove_all(&["a".into(), "b".into()]);
+        (removed.is_ok(), script.methods())
+    };
+    assert_eq!(remove(&[("200 OK", "<DeleteResult/>")]), (true, "POST".into()));
+    let partly = ("200 OK", "<DeleteResult><Error><Key>x/b</Key></Error></DeleteResult>");
+    for answer in [("501 No", ""), DENIED, DONE, partly] {
+        assert_eq!(remove(&[answer, ABSENT, DONE]), (true, "POST DELETE DELETE".into()));
+    }
+    assert!(!remove(&[partly, DONE, DENIED]).0);
 }

@@ -30,14 +30,21 @@ use crate::os;
 /// The metadata that tells the object of one upload from all others.
 const TOKEN_HEADER: &str = "x-amz-meta-quorlite-upload";
 
-/// The smallest part size. A smaller backup is sent in a single PUT.
-const PART_BYTES_MIN: u64 = crate::backends::PART_BYTES;
+/// The smallest part that services accept. A broken connection loses a whole part, so it is used
+/// wherever it suffices. A smaller backup is sent in a single PUT.
+const PART_BYTES_MIN: u64 = 5 << 20;
+
+/// The first parts of an upload of unknown length, which must not run out of parts.
+const STREAM_PART_BYTES: u64 = crate::backends::PART_BYTES;
 
 /// The largest part that services accept.
 const PART_BYTES_MAX: u64 = 5 << 30;
 
 /// Maximum number of parts in an upload.
 const PARTS_MAX: u64 = 10_000;
+
+/// The largest database that surely fits into the smallest parts. No packing doubles its size.
+const SMALL_DATABASE_BYTES_MAX: u64 = PART_BYTES_MIN * PARTS_MAX / 2;
 
 /// The largest object of most services.
 const OBJECT_BYTES_MAX: u64 = 5 << 40;
@@ -76,11 +83,13 @@ impl<'a> S3Upload<'a> {
 
     /// Uploads all of `source` and returns the number of bytes.
     pub(super) fn run(&self, source: &mut dyn Read) -> Result<u64, BucketError> {
-        let _memory = reserve(self.bytes.unwrap_or(u64::MAX).min(PART_BYTES_MIN))?;
+        let _memory = reserve(self.bytes.unwrap_or(u64::MAX).min(STREAM_PART_BYTES))?;
         let mut part = Vec::new();
+        let database = self.client.http.link.database_bytes();
+        let total = self.bytes.or(database.filter(|bytes| *bytes <= SMALL_DATABASE_BYTES_MAX));
         let mut read_part = |part: &mut Vec<u8>, number| {
             let bytes =
-                part_bytes(number, self.bytes).map_err(|why| BucketError::of(self.context, why))?;
+                part_bytes(number, total).map_err(|why| BucketError::of(self.context, why))?;
             debug_assert!(bytes >= PART_BYTES_MIN, "services refuse smaller parts");
             fill(part, source, bytes)
         };
@@ -206,8 +215,12 @@ impl<'a> S3Upload<'a> {
             if !failure.is_transient() || failure.code == CONFLICT {
                 return Err(failure);
             }
-            let is_over =
-                if may_go_on { began.elapsed() >= COMPLETE_TIMEOUT } else { count >= ATTEMPTS_MAX };
+            // The look at the object may have waited for the end of a long outage.
+            let is_over = if may_go_on {
+                count > 1 && began.elapsed() >= COMPLETE_TIMEOUT
+            } else {
+                count >= ATTEMPTS_MAX
+            };
             let kind = if may_go_on { BucketErrorKind::Unknown } else { failure.kind };
             if is_over {
                 return Err(BucketError { kind, ..failure }.after(count, began.elapsed()));
@@ -333,10 +346,10 @@ pub(super) fn part_bytes(number: u64, total: Option<u64>) -> Result<u64, ObjectT
         Some(total) if total > OBJECT_BYTES_MAX => Err(ObjectTooLarge),
         Some(total) => Ok(PART_BYTES_MIN.max(total.div_ceil(PARTS_MAX))),
         None if number > PARTS_MAX => Err(ObjectTooLarge),
-        None if number <= EQUAL_PARTS => Ok(PART_BYTES_MIN),
+        None if number <= EQUAL_PARTS => Ok(STREAM_PART_BYTES),
         None => {
             let doubled = (number - EQUAL_PARTS).div_ceil(PARTS_A_SIZE);
-            Ok((PART_BYTES_MIN << doubled).min(PART_BYTES_MAX))
+            Ok((STREAM_PART_BYTES << doubled).min(PART_BYTES_MAX))
         }
     }
 }
@@ -424,8 +437,8 @@ mod tests {
         }
         assert_eq!(part_bytes(1, Some(100 << 30)).unwrap(), 10_737_419);
         assert!(whole(None).0 >= OBJECT_BYTES_MAX, "{}", whole(None).0);
-        assert_eq!(part_bytes(EQUAL_PARTS, None), Ok(PART_BYTES_MIN));
-        assert_eq!(part_bytes(EQUAL_PARTS + 1, None), Ok(2 * PART_BYTES_MIN));
+        assert_eq!(part_bytes(EQUAL_PARTS, None), Ok(STREAM_PART_BYTES));
+        assert_eq!(part_bytes(EQUAL_PARTS + 1, None), Ok(2 * STREAM_PART_BYTES));
         assert!(part_bytes(1, Some(OBJECT_BYTES_MAX + 1)).is_err());
     }
 }

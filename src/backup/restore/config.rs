@@ -1,5 +1,7 @@
 //! Parses the `-auto-restore` file: rqlite's format, plus the types `file` and `exec`.
 //!
+//! It may also be the file of `-auto-backup`, or a URL. With a log, these mean the end of the log.
+//!
 //! The file may be a list of targets. A moment in one of them holds for all.
 //!
 //! A command that would store a backup instead of printing one is refused.
@@ -22,13 +24,35 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Words that give away a command that stores: it gets these variables, or saves its input.
 const SIGNS_OF_STORING: [&str; 3] = ["QUORLITE_BACKUP_", "cat >", "cat>"];
 
+/// The fields of `-auto-backup` that say only how backups are made.
+const OF_BACKUPS: [&str; 14] = [
+    "interval",
+    "schedule",
+    "log",
+    "keep",
+    "timestamp",
+    "compress",
+    "no_compress",
+    "vacuum",
+    "verify",
+    "prove",
+    "min_free",
+    "max_rate",
+    "append_only",
+    "heartbeat",
+];
+
 /// The restore settings.
 pub(in crate::backup) struct AutoRestoreConfig {
     pub(super) goal: RestoreGoal,
     /// The timeline, if the user has named one.
     pub(super) timeline: Option<String>,
+    /// The targets whose users and settings come back too.
+    pub(super) settings_at: Vec<TargetLocation>,
     /// Whether the node starts empty if no backup can be fetched.
     pub(super) continues_on_failure: bool,
+    /// The targets, if all are given as for `-auto-backup` and name neither moment nor timeline.
+    pub(super) backup_targets: Vec<TargetLocation>,
 }
 
 /// The database to restore.
@@ -49,14 +73,28 @@ pub(in crate::backup) fn parse(
         RestoreTargetConfig::parse(number, fields, stop)
     })?;
     let continues_on_failure = targets.iter().all(|target| target.continues_on_failure);
+    // In all other cases, the file says what to do about a target that is away.
+    if let [only] = &targets[..]
+        && only.timeout.is_none()
+        && !continues_on_failure
+    {
+        only.location.address.link.wait_always();
+    }
     let timeline = targets.iter().find_map(|target| target.timeline.clone());
     let mut moments: Vec<_> = targets.iter().filter_map(|target| target.moment.clone()).collect();
     moments.dedup();
-    let locations = targets.iter().map(|target| target.location.clone()).collect();
+    let locations: Vec<_> = targets.iter().map(|target| target.location.clone()).collect();
+    let takes_settings = targets.iter().all(|target| target.takes_settings);
+    let settings_at = if takes_settings { locations.clone() } else { Vec::new() };
+    let has_log = targets.iter().any(|it| it.is_of_backups && !it.location.lacks_log);
+    let is_as_for_backups =
+        moments.is_empty() && timeline.is_none() && targets.iter().all(|it| it.is_of_backups);
+    let backup_targets = if is_as_for_backups { locations.clone() } else { Vec::new() };
     let goal = match &moments[..] {
+        [] if has_log => RestoreGoal::Moment(locations, Ok(Moment::Latest)),
         [] => {
             let open = |target: RestoreTargetConfig| {
-                BackupListing::new(target.location, target.timeout, stop)
+                BackupListing::new(target.location, target.timeout.unwrap_or(TIMEOUT), stop)
             };
             RestoreGoal::NewestBackup(targets.into_iter().map(open).collect::<Result<_, _>>()?)
         }
@@ -66,13 +104,15 @@ pub(in crate::backup) fn parse(
         }
         _ => return Err(ConfigError::rule("the targets name different moments: keep one")),
     };
-    Ok(AutoRestoreConfig { goal, timeline, continues_on_failure })
+    Ok(AutoRestoreConfig { goal, timeline, settings_at, continues_on_failure, backup_targets })
 }
 
 /// One object of the file.
 struct RestoreTargetConfig {
     location: TargetLocation,
-    timeout: Duration,
+    is_of_backups: bool,
+    timeout: Option<Duration>,
+    takes_settings: bool,
     continues_on_failure: bool,
     moment: Option<ConfiguredMoment>,
     timeline: Option<String>,
@@ -86,23 +126,40 @@ enum ConfiguredMoment {
 
 impl RestoreTargetConfig {
     fn parse(number: usize, mut fields: Fields, stop: &Stop) -> Result<Self, ConfigError> {
-        let location = TargetLocation::take(number, &mut fields)?;
+        let mut location = TargetLocation::take(number, &mut fields)?;
+        let has_encrypt = fields.peek("encrypt").is_some();
+        let is_of_backups = location.take_backup_fields(&mut fields)?;
+        if is_of_backups {
+            for name in OF_BACKUPS {
+                fields.take(name);
+            }
+        }
         // An idle timeout. In rqlite it limits the total time, which large databases exceed.
-        let timeout = fields.duration("timeout")?.unwrap_or(TIMEOUT);
+        let timeout = fields.duration("timeout")?;
         let continues_on_failure = fields.flag("continue_on_failure")?.unwrap_or(false);
         let (at, before) = (fields.text("at")?, fields.count("before")?);
         forbid(at.is_some() && before.is_some(), "at and before exclude each other")?;
         let moment = at.map(ConfiguredMoment::At).or(before.map(ConfiguredMoment::Before));
         let timeline = fields.text("timeline")?;
+        let takes_settings = fields.flag("settings")?.unwrap_or(true);
         forbid(
-            fields.take("encrypt").is_some(),
+            has_encrypt && !is_of_backups,
             "a restore has no \"encrypt\": name the secret key with \"identity_file\" in its place",
         )?;
         fields.finish()?;
-        if moment.is_some() {
+        // This demands `fetch`, so that the `command` that stores backups is never run.
+        if moment.is_some() || is_of_backups {
             location.address.open(BackendPurpose::Archive, stop)?;
         }
-        Ok(Self { location, timeout, continues_on_failure, moment, timeline })
+        Ok(Self {
+            location,
+            is_of_backups,
+            timeout,
+            takes_settings,
+            continues_on_failure,
+            moment,
+            timeline,
+        })
     }
 }
 
@@ -180,7 +237,8 @@ mod tests {
             (r#"{"type": "file", "sub": {}}"#, "path is missing"),
             (r#"{"type": "file", "sub": {"path": "a"}}"#, "absolute"),
             (r#"{"type": "file", "timeout": "x", "sub": {}}"#, "timeout"),
-            (r#"{"type": "file", "interval": "1h", "sub": {"path": "/a"}}"#, "\"interval\""),
+            (r#"{"type": "file", "log": "1s", "att": 1, "sub": {"path": "/a"}}"#, "\"att\""),
+            (r#"{"type": "exec", "interval": "1h", "sub": {"command": "store"}}"#, "fetch"),
             (r#"{"type": "exec", "sub": {"command": []}}"#, "command"),
         ] {
             let error = refused(text).unwrap_or_else(|| panic!("{text} is taken"));

@@ -2,11 +2,13 @@
 
 use std::fs::File;
 use std::io;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use signal_hook::consts::SIGTERM;
 
 use super::{ADOPTED, Restore, remove};
+use crate::auth::Users;
 use crate::node::{Handle, LoadError, ProposeError, Restored};
 use crate::os::{Sleeper, Worker};
 use crate::stats::{self, Stat};
@@ -63,16 +65,32 @@ impl Restore {
     /// Starts a thread that loads the backup once this node leads, unless the cluster has data by
     /// then.
     pub fn install(self, node: Handle, stop: Stop) -> io::Result<Installing> {
+        self.install_with(node, Arc::new(Users::without_file()), stop)
+    }
+
+    /// Like [`Self::install`], on a node with these `users`.
+    pub(crate) fn install_with(
+        self,
+        node: Handle,
+        users: Arc<Users>,
+        stop: Stop,
+    ) -> io::Result<Installing> {
         let seen = stop.clone();
-        let work = move |sleeper: &Sleeper| run(&self, &node, &seen, sleeper);
+        let work = move |sleeper: &Sleeper| run(&self, &node, &users, &seen, sleeper);
         Ok(Installing { stop, worker: Worker::spawn("restore", Duration::MAX, work)? })
     }
 }
 
-fn run(restore: &Restore, node: &Handle, stop: &Stop, sleeper: &Sleeper) -> Option<String> {
+fn run(
+    restore: &Restore,
+    node: &Handle,
+    users: &Users,
+    stop: &Stop,
+    sleeper: &Sleeper,
+) -> Option<String> {
     let (mut last_logged, mut began) = (String::new(), Some(Instant::now()));
     while !stop.is_set() {
-        match attempt(restore, node) {
+        match attempt(restore, node, users) {
             InstallAttempt::Done(outcome) => {
                 finish(restore, node, outcome);
                 break;
@@ -106,7 +124,7 @@ fn run(restore: &Restore, node: &Handle, stop: &Stop, sleeper: &Sleeper) -> Opti
     None
 }
 
-fn attempt(restore: &Restore, node: &Handle) -> InstallAttempt {
+fn attempt(restore: &Restore, node: &Handle, users: &Users) -> InstallAttempt {
     use ProposeError::{NoRoom, NotLeader, NotReady, OutcomeUnknown, Refused, Stopped};
     let is_leader = node.is_leader();
     if is_leader && node.wait_applied(WAIT_MAX).is_err() {
@@ -120,6 +138,12 @@ fn attempt(restore: &Restore, node: &Handle) -> InstallAttempt {
     }
     if let Some(why) = &restore.failure {
         return InstallAttempt::NoBackup(why.clone());
+    }
+    if let Err(why) = restore.apply_settings(node, users) {
+        return match why {
+            Refused(why) | NoRoom(why) | NotReady(why) => InstallAttempt::Failed(why),
+            NotLeader | OutcomeUnknown(_) | Stopped => InstallAttempt::TooEarly,
+        };
     }
     let path = restore.backup_path();
     let mut copy = match File::open(&path) {

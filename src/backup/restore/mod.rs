@@ -15,15 +15,21 @@
 //! | file | purpose |
 //! |---|---|
 //! | `config` | the configuration file; refusing a command that would overwrite the backup |
+//! | `first_start` | whether the targets are known to be empty |
 //! | `install` | the thread that waits until the backup can be loaded, or is not needed |
+//! | `settings` | the users and settings that an encrypted target holds |
 
 pub(super) mod config;
+mod first_start;
 mod install;
+mod settings;
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use self::config::RestoreGoal;
+use self::first_start::{AbsentFolder, is_first_start};
+use self::settings::SettingsSource;
 use crate::backup::config::{ConfigFileError, read_file};
 use crate::db::lineage::Lineage;
 use crate::restore::{
@@ -55,6 +61,9 @@ const ORIGIN: &str = "origin";
 /// The prefix of the advice for a user who must choose a timeline.
 const ADVICE: &str = "add to the file of -auto-restore, for this one restore,";
 
+/// How a configuration with a log asks for the newest full backup alone.
+const WITHOUT_LOG: &str = "a file of -auto-restore that has no \"log\", or log=off in its URL";
+
 /// A file that shows that the backup is adopted. It describes the state of its origin.
 const ADOPTED: &str = "adopted";
 
@@ -78,9 +87,11 @@ pub struct Restore {
 impl Restore {
     /// Fetches the backup if this data directory needs one. `file` is the configuration. A failure
     /// leaves no data in the directory. `joins` says whether the node may find a cluster with data.
+    /// `backup` is the configuration of `-auto-backup`.
     pub(crate) fn begin_as(
         joins: bool,
         file: Option<&Path>,
+        backup: Option<&Path>,
         directory: &Path,
         stop: &Stop,
     ) -> Result<Option<Self>, AutoRestoreError> {
@@ -113,6 +124,19 @@ impl Restore {
             stats::add(Stat::AutoRestoresSkipped, 1);
             return Ok(None);
         }
+        match backup.map_or(Ok(false), |it| is_first_start(&plan.backup_targets, it, stop)) {
+            Ok(true) => {
+                remove(&restore.folder)?;
+                log::warn!(
+                    "auto-restore is skipped: the targets of -auto-backup have no backup yet"
+                );
+                stats::add(Stat::AutoRestoresSkipped, 1);
+                return Ok(None);
+            }
+            // A node that went on would create the folder, and find it empty at its next start.
+            Err(absent) if !plan.continues_on_failure && !is_used => return Err(absent.into()),
+            Ok(false) | Err(_) => {}
+        }
         durable::create_folder(&restore.folder)?;
         restore.fetch(plan, joins || is_used, stop)
     }
@@ -143,23 +167,38 @@ impl Restore {
         let is_moment = matches!(plan.goal, RestoreGoal::Moment(..));
         let way = if is_moment { "--at latest" } else { "--newest-copy" };
         let command = format!("{ADVICE} with {way}:");
+        let is_named = plan.timeline.is_some();
+        let mut settings =
+            SettingsSource { locations: plan.settings_at, is_named, stop: stop.clone() };
         let options = TimelineOptions { timeline: plan.timeline, command, takes_any: false };
+        let cache = restore::Downloads::new(&self.folder);
+        TargetLocation::cache_all(&mut settings.locations, &cache);
         let fetched = match plan.goal {
-            RestoreGoal::NewestBackup(listings) => {
-                self.fetch_backup(BackupCandidates::new(listings, options, stop))
+            RestoreGoal::NewestBackup(mut listings) => {
+                TargetLocation::cache_all(listings.iter_mut().map(|it| &mut it.location), &cache);
+                self.fetch_backup(BackupCandidates::new(listings, options, stop), &settings)
             }
-            RestoreGoal::Moment(locations, Ok(moment)) => {
-                self.rebuild(&locations, options, moment, stop)
+            RestoreGoal::Moment(mut locations, Ok(moment)) => {
+                TargetLocation::cache_all(&mut locations, &cache);
+                self.rebuild(&locations, options, moment, &settings, stop)
             }
             RestoreGoal::Moment(_, Err(why)) => Err(why.into()),
         };
+        let fetched =
+            fetched.map_err(|error| error.in_folder(self.folder.parent().unwrap_or(&self.folder)));
         let why = if let Err(AutoRestoreError::Fetch(why)) = &fetched { Some(why) } else { None };
         let needs_user = why.is_some_and(FetchError::needs_user);
         // Diverged timelines must not keep a member with a new disk from its cluster.
         let is_ambiguous = matches!(why, Some(FetchError::Diverged(_) | FetchError::NoTimeline(_)));
         let may_wait = joins && (is_moment && !plan.continues_on_failure || is_ambiguous);
         stats::add(if fetched.is_ok() { Stat::DownloadsOk } else { Stat::DownloadsFailed }, 1);
-        let Err(why) = fetched else { return Ok(Some(self)) };
+        let why = match fetched {
+            Ok(()) => return Ok(Some(self)),
+            Err(AutoRestoreError::Fetch(why)) if is_moment && !plan.backup_targets.is_empty() => {
+                AutoRestoreError::EndOfLog(why)
+            }
+            Err(why) => why,
+        };
         if may_wait {
             log::warn!("auto-restore: {why}; the node goes on in case its cluster has data");
             durable::remove_folder(&self.folder.join(SCRATCH))?;
@@ -174,16 +213,21 @@ impl Restore {
         Ok(None)
     }
 
-    fn fetch_backup(&self, copies: BackupCandidates) -> Result<(), AutoRestoreError> {
+    fn fetch_backup(
+        &self,
+        copies: BackupCandidates,
+        settings: &SettingsSource,
+    ) -> Result<(), AutoRestoreError> {
         log::info!("auto-restore: fetching {}", copies.describe());
         let staged = self.folder.join(FETCHED);
         let restore::FetchedBackup { bytes, place, ancestry } = copies.fetch(&staged)?;
         log::info!("auto-restore: a database of {bytes} bytes was fetched from {place}");
-        Ok(self.keep(&staged, &ancestry)?)
+        Ok(self.keep(&staged, &ancestry, settings)?)
     }
 
     /// Makes a file the backup that is to be loaded.
-    fn keep(&self, file: &Path, origin: &Lineage) -> io::Result<()> {
+    fn keep(&self, file: &Path, origin: &Lineage, settings: &SettingsSource) -> io::Result<()> {
+        self.fetch_settings(settings, origin)?;
         durable::replace(&self.folder.join(ORIGIN), origin.to_string().as_bytes())?;
         durable::rename(file, &self.backup_path())
     }
@@ -198,6 +242,7 @@ impl Restore {
         locations: &[TargetLocation],
         options: TimelineOptions,
         moment: Moment,
+        settings: &SettingsSource,
         stop: &Stop,
     ) -> Result<(), AutoRestoreError> {
         for location in locations {
@@ -218,7 +263,7 @@ impl Restore {
             Step::Reached(point) => log::debug!("auto-restore: at {point}"),
         };
         let built = archive.rebuild_with_fallbacks(point, &scratch, tell, warn)?;
-        self.keep(&built, &origin)?;
+        self.keep(&built, &origin, settings)?;
         Ok(durable::remove_folder(&scratch)?)
     }
 
@@ -245,15 +290,30 @@ pub(crate) enum AutoRestoreError {
     Time(#[from] TimeError),
     #[error("{}", as_fields(&.0.to_string()))]
     Fetch(#[from] FetchError),
+    /// The configuration names no moment that the user could leave out.
+    #[error("{}", as_fields(&.0.to_string().replace("restore --newest-copy", WITHOUT_LOG)))]
+    EndOfLog(FetchError),
+    #[error(transparent)]
+    Absent(#[from] AbsentFolder),
     /// The data directory is locked, full or broken.
     #[error(transparent)]
     Local(#[from] io::Error),
 }
 
 impl AutoRestoreError {
+    /// Names the data `directory`, if its disk is the cause.
+    fn in_folder(self, directory: &Path) -> Self {
+        match self {
+            Self::Fetch(why) if why.is_local() => {
+                ArchiveError::from(why).in_folder(directory, crate::os::MOVE_DATA).into()
+            }
+            other => other,
+        }
+    }
+
     /// Whether a list of the backups would help the user.
     pub(crate) const fn points_to_backups(&self) -> bool {
-        matches!(self, Self::Fetch(_))
+        matches!(self, Self::Fetch(_) | Self::EndOfLog(_))
     }
 }
 

@@ -32,7 +32,11 @@ impl CombinedTargets {
         let mut all = Self { plans: file.to_vec(), added: Vec::new(), summaries };
         for target in cluster {
             if let Err(why) = all.add(target, data, room) {
+                // The next `backups add` compares its retention with this one.
+                let known = target.plan(data).map(|it| TargetSummary::of(&it)).unwrap_or_default();
                 all.summaries.push(TargetSummary {
+                    keep_ms: known.keep_ms,
+                    append_only: known.append_only,
                     label: all.free_label(target),
                     cluster_label: Some(target.label().to_owned()),
                     place: target.place(),

@@ -16,7 +16,7 @@ const HASH_BYTES: usize = 8;
 const DEFAULT_DOMAINS: [&str; 2] = [".amazonaws.com", ".googleapis.com"];
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum TargetDestination {
+pub(in crate::backup) enum TargetDestination {
     Folder {
         folder: PathBuf,
         name: String,
@@ -48,7 +48,7 @@ impl TargetDestination {
     }
 
     /// Follows the symbolic links of this box.
-    pub(super) fn on_this_box(address: &BackendConfig) -> Self {
+    pub(in crate::backup) fn on_this_box(address: &BackendConfig) -> Self {
         match Self::of(address) {
             Self::Folder { folder, name } => Self::Folder { folder: real_path(&folder), name },
             other => other,

@@ -1,14 +1,15 @@
-//! Makes targets for the cluster from a file of `-auto-backup`, on the machine that has the file.
+//! Makes targets for the cluster from a file or a URL, on the machine that has its keys.
 
 use std::path::Path;
 
 use serde_json::{Value, json};
 
 use super::record::{ClusterTarget, TargetError};
-use crate::backends::s3_region_in_environment;
+use crate::backends::{lasting_s3_keys, s3_region_in_environment, source};
 use crate::backup::config;
 use crate::encrypt::Recipients;
 use crate::fields::{ConfigError, expand};
+use crate::util::target_url::{is_url, url_in};
 use crate::{restore, text, tls};
 
 /// A key or a few certificates. Eight targets must leave most of the cluster state to others.
@@ -30,7 +31,10 @@ pub(crate) struct FileTargets {
 impl FileTargets {
     pub(crate) fn read(file: &Path) -> Result<Self, TargetError> {
         let (given, probed) = config::read_file("auto-backup", file, |text, lookup| {
-            let given = expand::parse(text, lookup)?;
+            let given = source::parse(text, lookup)?;
+            if is_url(text) {
+                return Ok((given.clone(), given));
+            }
             restore::parse_targets(given.clone(), |_, _| Ok(()))?;
             // A target that this changes names a variable that only the service may have.
             let all_set = |name: &str| {
@@ -50,7 +54,12 @@ impl FileTargets {
             let had_identity = target.drop_identity();
             probed.drop_identity();
             let is_expanded = target == probed || target.0["sub"].get("command").is_some();
-            match if is_expanded { target.resolve() } else { Err(TargetError::UnsetVariable) } {
+            let ready = match url_in(file) {
+                Some(_) => target.add_keys(),
+                None if is_expanded => Ok(()),
+                None => Err(TargetError::UnsetVariable),
+            };
+            match ready.and_then(|()| target.resolve()) {
                 Ok(()) => {
                     all.notices.extend(had_identity.then(|| format!("{name}: {NO_IDENTITY}")));
                     all.shared.push(target);
@@ -63,6 +72,21 @@ impl FileTargets {
 }
 
 impl ClusterTarget {
+    /// The target of a URL, without any keys.
+    pub(crate) fn of_url(url: &str) -> Result<Self, ConfigError> {
+        source::parse(url, &|name| std::env::var(name).ok()).map(Self::from)
+    }
+
+    /// A URL names no keys, so it gets those of this machine.
+    fn add_keys(&mut self) -> Result<(), TargetError> {
+        if self.0["type"] == "s3" {
+            let [id, secret] = lasting_s3_keys()?;
+            self.0["sub"]["access_key_id"] = id.into();
+            self.0["sub"]["secret_access_key"] = secret.into();
+        }
+        Ok(())
+    }
+
     /// Returns whether it has named a secret key.
     fn drop_identity(&mut self) -> bool {
         let had_it = take(self.0.get_mut("encrypt"), "identity_file").is_some();

@@ -13,9 +13,11 @@
 //! | `combination` | the targets that a node runs: those of its file and those of the cluster |
 //! | `summary` | describing them without secrets, and comparing two nodes |
 //! | `trial` | trying a target before it is added |
+//! | `access` | why the server may not write to a folder, and the remedy |
 
+mod access;
 pub(super) mod combination;
-mod destination;
+pub(super) mod destination;
 pub(super) mod file;
 pub(super) mod folder;
 pub(super) mod inherited;

@@ -58,8 +58,16 @@ pub(crate) enum TargetError {
          target first"
     )]
     LabelTaken { label: String, place: String },
-    #[error("the target at {0} is encrypted: keep its \"encrypt\", or set \"encrypt\": false")]
+    #[error(
+        "the target at {0} is encrypted: keep its \"encrypt\", or set \"encrypt\": false. With a \
+         URL, give --recipient again, or add ?encrypt=false"
+    )]
     WasEncrypted(String),
+    #[error(
+        "another cluster still writes to {place}, last at {time}. Give a drill a target of its \
+         own. If that cluster is gone now, restore its last writes first, or insist with --force"
+    )]
+    InUse { place: String, time: String },
     #[error("two targets have the destination {0}: keep one of them")]
     Twice(String),
     #[error("the cluster has {TARGETS_MAX} targets already: remove one first")]
@@ -115,17 +123,33 @@ impl ClusterTarget {
         self.address().map(|it| TargetDestination::of(&it).describe()).unwrap_or_default()
     }
 
+    /// Says who will get the data, without secrets.
+    pub(crate) fn describe_readers(&self) -> String {
+        let host = match self.address().map(|it| TargetDestination::of(&it)) {
+            Ok(TargetDestination::Bucket { host, .. }) if !host.is_empty() => format!(" on {host}"),
+            _ => String::new(),
+        };
+        match &self.0["encrypt"]["recipients"] {
+            Value::Null => format!("{}{host}, not encrypted", self.place()),
+            keys => format!("{}{host}, encrypted to {keys}", self.place()),
+        }
+    }
+
     /// Identifies its destination.
     pub(crate) fn id(&self) -> String {
         self.address().map(|it| TargetDestination::of(&it).id()).unwrap_or_default()
     }
 
     pub(crate) fn has_secret(&self) -> bool {
-        !self.0["heartbeat"].is_null() || !self.address().is_ok_and(|it| it.kind == "file")
+        !self.0["heartbeat"].is_null() || !self.is_folder()
+    }
+
+    pub(crate) fn is_folder(&self) -> bool {
+        self.address().is_ok_and(|it| it.kind == "file")
     }
 
     pub(super) fn address(&self) -> Result<BackendConfig, ConfigError> {
-        BackendConfig::take(&mut Fields::new("in the file", self.0.clone())?)
+        BackendConfig::take(&mut Fields::new("for the target", self.0.clone())?)
     }
 
     /// Fails if the target would give its sender power over a box.
@@ -163,8 +187,21 @@ impl ClusterTarget {
         self.plan(data).map(drop)
     }
 
+    /// Says how to limit the size of a target at which the nodes remove nothing.
+    pub(crate) fn lifecycle_advice(&self, data: &Path) -> Option<String> {
+        let (plan, place) = (self.plan(data).ok().filter(|it| it.is_append_only)?, self.place());
+        let rule = match plan.lifecycle_days() {
+            Some(days) => format!("each file for at least {days} days"),
+            None => "each file for longer than the oldest backup that you need".to_owned(),
+        };
+        Some(format!(
+            "{place} is append-only. Remove old files with quorlite prune, or with a lifecycle rule \
+             that keeps {rule}"
+        ))
+    }
+
     /// Its settings on the node with this data directory. No variable is expanded.
-    pub(super) fn plan(&self, data: &Path) -> Result<BackupPlan, TargetError> {
+    pub(in crate::backup) fn plan(&self, data: &Path) -> Result<BackupPlan, TargetError> {
         self.check_rules()?;
         let (address, mut value) = (self.address()?, self.0.clone());
         folder::check_outside(&address, data)?;

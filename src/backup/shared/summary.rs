@@ -5,6 +5,7 @@ use serde_json::json;
 
 use super::destination::{TargetDestination, short_hash};
 use crate::backup::config::{BackupFrequency, BackupPlan};
+use crate::backup::timetable::AGE_MAX;
 use crate::{duration, os};
 
 /// Where a node has a target from.
@@ -36,6 +37,9 @@ pub(crate) struct TargetSummary {
     /// The interval of the archive.
     pub(crate) log: Option<String>,
     pub(crate) log_ms: Option<i64>,
+    /// The span of `keep`, if that is its only rule.
+    pub(crate) keep_ms: Option<i64>,
+    pub(crate) append_only: bool,
     /// The beginning of each key that it encrypts to.
     pub(crate) recipients: Vec<String>,
     /// Equal for settings that store the same files. It covers no secret.
@@ -51,6 +55,8 @@ impl TargetSummary {
         let log = plan.log.as_ref().map(|log| log.every);
         let log_ms = log.map(os::milliseconds);
         let keep = plan.keep.map(|it| [it.count, it.daily, it.weekly, it.monthly]);
+        let keep_ms = if keep == Some([0; 4]) { plan.span().map(os::milliseconds) } else { None };
+        let keep = (keep, plan.span().map(os::milliseconds));
         let has_heartbeat = plan.heartbeat.is_some();
         let flags = [plan.timestamp, plan.vacuum, plan.verify, plan.is_append_only, has_heartbeat];
         let settings = json!([every, log_ms, recipients, keep, plan.compression.name(), flags]);
@@ -64,9 +70,12 @@ impl TargetSummary {
             every_ms: match &plan.frequency {
                 BackupFrequency::Every(interval) => Some(os::milliseconds(*interval)),
                 BackupFrequency::At(schedule) => schedule.mean_gap(),
+                BackupFrequency::ByLog => Some(os::milliseconds(AGE_MAX)),
             },
             log: log.map(duration::print),
             log_ms,
+            keep_ms,
+            append_only: plan.is_append_only,
             recipients,
             digest: short_hash(&settings.to_string()),
             error: None,

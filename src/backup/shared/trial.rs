@@ -1,31 +1,78 @@
 //! Tries new targets on one node, before the cluster takes them.
+//!
+//! One path can be a different disk on each box. So each node leaves an empty file, its *mark*, in
+//! a folder, and then looks for those of the others.
 
-use std::fs;
+use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
 use crossbeam_channel::bounded;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
-use super::destination::TargetDestination;
+use super::access::{self, FolderAccessError};
+use super::destination::{TargetDestination, short_hash};
 use super::folder;
 use super::record::{ClusterTarget, TargetError};
 use super::summary::{TargetSource, TargetSummary};
-use crate::backends::{BackendError, FileRole, MayReplace, PutRequest, StorageBackend};
+use crate::backends::{
+    BackendError, FileRole, LOG, MayReplace, PutRequest, StorageBackend, create_log_folder,
+};
 use crate::backup::status::{Board, ReloadError};
 use crate::backup::target::Context;
 use crate::os;
 use crate::util::stop::Stop;
 
 /// It covers a bucket's retries after a refused connection, and ends before a forwarded request.
-pub(crate) const TRIAL_MAX: Duration = Duration::from_secs(20);
+const TRIAL_MAX: Duration = Duration::from_secs(20);
+
+/// The later steps only touch a folder that has just answered.
+const MARKS_MAX: Duration = Duration::from_secs(8);
+
+/// All members end a step before the next begins.
+#[derive(Clone)]
+pub(crate) enum TrialStep {
+    /// Tries each target, and leaves a mark in each folder.
+    Write,
+    /// Looks for the marks of these nodes.
+    Look(Vec<String>),
+    /// Removes the marks. The targets with these ids are accepted, and are separate disks.
+    End(Vec<String>),
+}
+
+impl TrialStep {
+    pub(crate) fn read(question: &Value) -> Option<Self> {
+        let list = Vec::deserialize(&question["step"][1]).ok();
+        match question["step"][0].as_str()? {
+            "write" => Some(Self::Write),
+            "look" => list.map(Self::Look),
+            "end" => list.map(Self::End),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn to_json(&self) -> Value {
+        match self {
+            Self::Write => json!(["write"]),
+            Self::Look(nodes) => json!(["look", nodes]),
+            Self::End(separate) => json!(["end", separate]),
+        }
+    }
+
+    pub(crate) fn time_max(&self) -> Duration {
+        if matches!(self, Self::Write) { TRIAL_MAX } else { MARKS_MAX }
+    }
+}
 
 /// What a node has found. Each phrase follows the name of that node.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct TargetTrial {
     pub(crate) failures: Vec<String>,
     pub(crate) notices: Vec<String>,
+    /// For each target, the nodes whose marks are there, as a phrase.
+    pub(crate) seen: Vec<String>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -36,6 +83,8 @@ enum TrialError {
     Backend(#[from] BackendError),
     #[error(transparent)]
     Node(#[from] ReloadError),
+    #[error(transparent)]
+    Access(#[from] FolderAccessError),
     #[error("{0}")]
     NotRun(String),
     #[error("it does not answer within {} seconds", TRIAL_MAX.as_secs())]
@@ -43,13 +92,21 @@ enum TrialError {
 }
 
 impl TargetTrial {
-    /// Each target gets a thread, because it may hang in any call.
-    pub(crate) fn run(board: &Board, targets: &[ClusterTarget]) -> Self {
-        let (deadline, stop) = (os::now() + TRIAL_MAX, Stop::default());
+    /// `names` are those of the trial and of this node. Each target gets a thread, because it may
+    /// hang in any call.
+    pub(crate) fn run(
+        board: &Board,
+        targets: &[ClusterTarget],
+        step: &TrialStep,
+        names: [&str; 2],
+    ) -> Self {
+        let (deadline, stop) = (os::now() + step.time_max(), Stop::default());
         let begin = |position| {
             let (reply, answer) = bounded(1);
             let (board, all, stop) = (board.clone(), targets.to_vec(), stop.clone());
-            let work = move || drop(reply.send(try_one(&board, &all, position, stop)));
+            let (step, names) = (step.clone(), names.map(str::to_owned));
+            let work =
+                move || drop(reply.send(take_step(&board, &all, position, &step, &names, stop)));
             os::spawn("backup-trial", work).map(|_| answer)
         };
         let begun: Vec<_> = (0..targets.len()).map(begin).collect();
@@ -57,13 +114,56 @@ impl TargetTrial {
         for (target, answer) in targets.iter().zip(begun) {
             let answer = answer.map_err(|why| TrialError::NotRun(why.to_string()));
             match answer.and_then(|it| it.recv_deadline(deadline).or(Err(TrialError::Late))?) {
-                Ok(notices) => trial.notices.extend(notices),
-                Err(why) => trial.failures.push(format!("cannot use {}: {why}", target.place())),
+                Ok((notices, seen)) => {
+                    trial.notices.extend(notices);
+                    trial.seen.push(seen);
+                }
+                Err(why) => {
+                    trial.failures.push(format!("cannot use {}: {why}", target.place()));
+                    trial.seen.push(String::new());
+                }
             }
         }
         stop.set();
         trial
     }
+}
+
+/// Returns the notices, and the nodes whose marks it has seen.
+fn take_step(
+    board: &Board,
+    all: &[ClusterTarget],
+    position: usize,
+    step: &TrialStep,
+    [trial, node]: &[String; 2],
+    stop: Stop,
+) -> Result<(Vec<String>, String), TrialError> {
+    let (new, reloader) = (&all[position], board.reloader().ok_or(ReloadError::Stopping)?);
+    let (mut notices, mut seen) = (Vec::new(), Vec::new());
+    if matches!(step, TrialStep::Write) {
+        notices = try_one(board, all, position, stop)?;
+    }
+    let plan = new.plan(reloader.data_directory())?;
+    let TargetDestination::Folder { folder, name } = TargetDestination::of(&plan.address) else {
+        return Ok((notices, String::new()));
+    };
+    let mark = |node: &str| {
+        folder.join(format!(".trial-{}", short_hash(&format!("{trial} {position} {node}"))))
+    };
+    match step {
+        TrialStep::Write => drop(File::create_new(mark(node)).map_err(BackendError::from)?),
+        // NFS may answer a listing from its cache, but it has never been asked for these names.
+        TrialStep::Look(nodes) => seen.extend(nodes.iter().filter(|it| mark(it).exists()).cloned()),
+        TrialStep::End(separate) => {
+            fs::remove_file(mark(node)).map_err(BackendError::from)?;
+            // Without this folder, a new leader would wait for the archive of the one before.
+            let archive = folder.join(format!("{name}{LOG}"));
+            if plan.log.is_some() && separate.contains(&new.id()) && !archive.exists() {
+                create_log_folder(&archive, &folder).map_err(BackendError::from)?;
+            }
+        }
+    }
+    Ok((notices, seen.join(" and ")))
 }
 
 /// Returns the notices.
@@ -90,12 +190,16 @@ fn try_one(
             ));
         }
     }
+    let destination = TargetDestination::of(&plan.address);
+    if let TargetDestination::Folder { folder, .. } = &destination {
+        access::check(folder)?;
+    }
     let target =
         plan.open(&Context { folder: data.to_owned(), stop }).map_err(TargetError::from)?;
     folder::check_no_foreign_file(&plan, &target)?;
     target.backend.probe()?;
     target.backend.check()?;
-    if let TargetDestination::Folder { folder, .. } = TargetDestination::of(&plan.address) {
+    if let TargetDestination::Folder { folder, .. } = destination {
         let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
         if device(&folder) == device(data) {
             let shown = folder.display();

@@ -288,7 +288,8 @@ fn no_space_message(destination: impl Display, free: u64, bytes: u64, kept: u64)
     facts.extend((bytes > 0).then(|| format!("{} needed", DecimalBytes(bytes))));
     facts.extend((kept > 0).then(|| format!("{} must stay free", DecimalBytes(kept))));
     let purpose = if kept == 0 { " for the copy" } else { "" };
-    format!("the disk of {destination} has no room{purpose}: {}", facts.join(", "))
+    let way = "Make room there, or name a file on another disk";
+    format!("the disk of {destination} has no room{purpose}: {}. {way}", facts.join(", "))
 }
 
 #[cfg(test)]
@@ -299,10 +300,11 @@ mod tests {
     fn an_unknown_size_is_not_shown() {
         assert_eq!(
             no_space_message("f", 1, 0, 3),
-            "the disk of f has no room: 1 B free, 3 B must stay free"
+            "the disk of f has no room: 1 B free, 3 B must stay free. Make room there, or name a \
+             file on another disk"
         );
         assert!(
-            no_space_message("f", 1, 2, 0).ends_with("no room for the copy: 1 B free, 2 B needed")
+            no_space_message("f", 1, 2, 0).contains("no room for the copy: 1 B free, 2 B needed. ")
         );
     }
 }

@@ -22,6 +22,7 @@ use crate::client::session::Session;
 use crate::client::{inspect, terminal};
 use crate::db::scrub::Finding;
 use crate::util::stop::Stop;
+use crate::util::target_url::url_in;
 
 /// The request for the node's scrub state.
 const STATE: &str = "status?key=store.quorlite.scrub";
@@ -41,8 +42,8 @@ pub(in crate::client) struct ScrubCommand {
 
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct RepairCommand {
-    /// Take only the damaged pages, from a backup or from the targets of a file of -auto-backup
-    #[arg(long, value_name = "FILE", conflicts_with = "no_wait")]
+    /// Take only the damaged pages, from a backup, a URL or a file of targets
+    #[arg(long, value_name = "URL|FILE", conflicts_with = "no_wait")]
     from: Option<PathBuf>,
     /// Do not wait until it is done
     #[arg(long)]
@@ -121,7 +122,7 @@ fn scrub(session: &mut Session) -> Result<Value, Failure> {
 
 /// Offers the node each page that a scrub finds damaged. The node checks what it gets.
 fn heal_from(file: &Path, session: &mut Session) -> Result<(), Failure> {
-    let (locations, copy) = if is_configuration(file) {
+    let (locations, copy) = if url_in(file).is_some() || is_configuration(file) {
         (ArchiveOptions::of(file).locations(session)?, None)
     } else {
         (Vec::new(), Some(LocalDatabase::unverified(file, session)?))
@@ -155,7 +156,9 @@ fn heal_from(file: &Path, session: &mut Session) -> Result<(), Failure> {
         let applied = state["applied"].as_u64().unwrap_or(u64::MAX);
         let unread = backup::offer_targets((&locations, applied), place, &mut wanted, &mut offer);
         is_unread = !unread.is_empty();
-        unread.into_iter().for_each(terminal::warn);
+        for error in unread {
+            terminal::warn(error.in_folder(&scratch, crate::os::SET_TMPDIR));
+        }
     }
     failure.map_or(Ok(()), Err)?;
     let healed = format!("{} of {count} damaged pages are healed", count - wanted.len());

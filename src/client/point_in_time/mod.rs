@@ -26,4 +26,4 @@ pub(super) use moment::PastStateOptions;
 pub(super) use on_node::NodeState;
 pub(super) use search::{ASK_EVERY, ArchiveOptions, WAIT_MAX};
 pub(super) use state::PastState;
-pub(super) use targets::targets;
+pub(super) use targets::{require_named_retention, targets};

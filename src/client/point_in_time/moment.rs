@@ -14,15 +14,17 @@ use crate::client::interrupt::TempPath;
 use crate::client::session::Session;
 use crate::client::terminal::show_logged_warnings;
 use crate::db::lineage::Lineage;
-use crate::restore::{self, BackupCandidates, FetchedBackup, Moment};
+use crate::os;
+use crate::restore::{self, ArchiveError, BackupCandidates, FetchedBackup, Moment};
 use crate::storage::copies;
 use crate::util::stop::Stop;
+use crate::util::target_url::url_in;
 
 /// The options that name a moment.
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct PastStateOptions {
     #[command(flatten)]
-    origin: ArchiveOptions,
+    pub(in crate::client) origin: ArchiveOptions,
     /// The state at a time: '2026-12-18 10:42', '1 hour ago', or latest for the end of an archive
     #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
     at: Option<Moment>,
@@ -46,7 +48,9 @@ impl PastStateOptions {
         show_logged_warnings();
         let fetched =
             BackupCandidates::of(&locations, self.origin.timeline_options(), &Stop::default())?
-                .fetch(&file)?;
+                .fetch(&file);
+        let way = if output.is_some() { "choose another disk with -o" } else { os::SET_TMPDIR };
+        let fetched = fetched.map_err(|error| ArchiveError::from(error).in_folder(&folder, way))?;
         session.terminal.remark(format_args!("the newest sound copy is {}", fetched.place));
         let failed =
             |error| Failure::local(format!("cannot write in {}", folder.display()), &error);
@@ -97,13 +101,14 @@ impl PastStateOptions {
         self.origin.find(state.moment(), session).ok().map(|(state, _)| state)
     }
 
-    /// Finds the moment; `None` if the options ask for none.
+    /// Finds the moment; `None` if the options ask for none. A URL alone means the end of its log.
     pub(in crate::client) fn locate(
         &self,
         is_offline: bool,
         session: &mut Session,
     ) -> Result<Option<FoundState>, Failure> {
-        match self.at.or(self.before.map(Moment::Before)) {
+        let usual = self.origin.from.as_deref().and_then(url_in).map(|_| Moment::Latest);
+        match self.at.or(self.before.map(Moment::Before)).or(usual) {
             Some(moment) if is_offline => {
                 FoundState::in_archive(&self.origin, moment, session).map(Some)
             }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::state::PastState;
-use super::targets::{ARCHIVE_VARIABLE, targets};
+use super::targets::{ARCHIVE_VARIABLE, config_file, targets};
 use crate::client::failure::Failure;
 use crate::client::history::warn_of_shared_entry;
 use crate::client::session::Session;
@@ -15,6 +15,7 @@ use crate::client::{live_cluster, private_folder};
 use crate::os;
 use crate::restore::{Archive, ArchiveError, ArchiveSet, Moment, TargetLocation, TimelineOptions};
 use crate::util::stop::Stop;
+use crate::util::target_url;
 
 /// How long the archive may take to get an entry. It is six times the usual interval of `log`.
 pub(in crate::client) const WAIT_MAX: Duration = Duration::from_mins(1);
@@ -25,8 +26,8 @@ pub(in crate::client) const ASK_EVERY: Duration = Duration::from_millis(250);
 /// The options that name an archive.
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct ArchiveOptions {
-    /// Read the archive that this file of -auto-backup names, and not the cluster's past
-    #[arg(long, value_name = "CONFIG")]
+    /// Read the archive at this URL or in this file of targets, and not the cluster's past
+    #[arg(long, value_name = "URL|FILE")]
     pub(super) from: Option<PathBuf>,
     /// The history, as quorlite backups names it, if there are rivals or it is another cluster's
     #[arg(long, value_name = "NAME")]
@@ -44,6 +45,27 @@ impl ArchiveOptions {
 
     pub(in crate::client) fn of(file: &Path) -> Self {
         Self { from: Some(file.to_owned()), timeline: None }
+    }
+
+    pub(in crate::client) fn of_option(from: Option<&Path>) -> Self {
+        Self { from: from.map(Path::to_owned), timeline: None }
+    }
+
+    pub(in crate::client) fn is_url(&self) -> bool {
+        config_file(self.from.as_deref()).is_some_and(|it| target_url::url_in(&it).is_some())
+    }
+
+    pub(in crate::client) fn is_named(&self) -> bool {
+        self.timeline.is_some()
+    }
+
+    /// The options that give another command the same targets and keys.
+    pub(in crate::client) fn source_options(&self, session: &Session) -> String {
+        let from = config_file(self.from.as_deref()).map(|it| target_url::for_reader(&it));
+        let from = from.map(|it| format!("--from {it}"));
+        let keys = session.client.settings().identity_files.iter();
+        let keys = keys.map(|file| format!("--identity {}", shell_word(&file.to_string_lossy())));
+        from.into_iter().chain(keys).collect::<Vec<_>>().join(" ")
     }
 
     pub(in crate::client) fn locations(
@@ -202,11 +224,15 @@ fn command_line() -> String {
         if is_user(&word) || words.last().is_some_and(|last| is_user(last)) {
             word.truncate(word.find(':').unwrap_or(word.len()));
         }
-        let is_plain = |letter: char| letter.is_alphanumeric() || "-_./:=@,+".contains(letter);
-        let is_plain = word == "--at latest" || !word.is_empty() && word.chars().all(is_plain);
-        words.push(if is_plain { word } else { format!("'{}'", word.replace('\'', r"'\''")) });
+        words.push(if word == "--at latest" { word } else { shell_word(&word) });
     }
     words.join(" ")
+}
+
+fn shell_word(word: &str) -> String {
+    let is_plain = |letter: char| letter.is_alphanumeric() || "-_./:=@,+".contains(letter);
+    let is_plain = !word.is_empty() && word.chars().all(is_plain);
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 /// The statements of one entry, as far as the archive has them.

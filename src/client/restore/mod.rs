@@ -40,9 +40,11 @@ use super::point_in_time::{self, FoundState, PastStateOptions};
 use super::results::{ResponseBody, StatementReply};
 use super::session::Session;
 use super::sidecar::Sidecar;
+use super::stored_settings::SettingsPlan;
 use crate::db::lineage::Lineage;
 use crate::db::upload::Kind;
 use crate::restore::{FetchedBackup, Point};
+use crate::util::target_url::url_in;
 
 pub(super) use source::RestoreInput;
 pub(super) use table::Confirmations;
@@ -61,6 +63,7 @@ On a terminal restore asks before it goes on. It does not ask in a script, where
 no terminal, or if FILE is -.
 
 --at and --before take a past state of the cluster in place of FILE. See: quorlite help archive
+--from URL without them takes the end of the log at that target.
 
 Example: quorlite restore --at '1 hour ago' -o earlier.db";
 
@@ -102,6 +105,9 @@ pub(super) struct RestoreCommand {
     /// Send only the pages that the live database lacks
     #[arg(long, conflicts_with_all = ["dry_run", "tables"])]
     delta: bool,
+    /// Give a new cluster only the rows, and not the users and settings of an encrypted target
+    #[arg(long, conflicts_with_all = ["file", "output", "tables"])]
+    no_settings: bool,
     /// Restore only this table, after showing what changes; may be repeated
     #[arg(long = "table", value_name = "NAME", conflicts_with_all = ["offline", "no_verify"])]
     tables: Vec<String>,
@@ -154,6 +160,9 @@ struct FinishedUpload {
 impl RestoreCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         if let Some(file) = &self.file {
+            if url_in(file).is_some() {
+                return Err(Failure::usage("give a URL with --from: quorlite restore --from URL"));
+            }
             return self.restore(
                 file,
                 file.display().to_string(),
@@ -169,7 +178,11 @@ impl RestoreCommand {
             let (file, FetchedBackup { place, ancestry, .. }, _scratch) = copy;
             return match &self.output {
                 Some(output) => self.written(output, json!({ "copy": place }), &ancestry, session),
-                None => self.restore(&file, place, &ancestry, None, session),
+                None => {
+                    let settings = self.plan_settings(true, &ancestry, session)?;
+                    self.restore(&file, place, &ancestry, None, session)?;
+                    settings.finish(self.dry_run, session)
+                }
             };
         }
         let state = self.past.locate(self.offline, session).map_err(with_hint)?;
@@ -182,20 +195,30 @@ impl RestoreCommand {
             {
                 state.require_cluster(session).map_err(with_hint)?;
             }
+            let is_of_target = matches!(state, FoundState::Archive(_));
             let (file, _scratch) = state
                 .build(&inspect::scratch_folder(), self.on_broken_index(), session)
                 .map_err(with_hint)?;
-            return self.restore(
-                &file,
-                format!("the state after entry {entry}"),
-                &ancestry,
-                Some(Point { entry, time }),
-                session,
-            );
+            let settings = self.plan_settings(is_of_target, &ancestry, session)?;
+            let name = format!("the state after entry {entry}");
+            self.restore(&file, name, &ancestry, Some(Point { entry, time }), session)?;
+            return settings.finish(self.dry_run, session);
         };
         let build = |folder: &Path| state.build(folder, self.on_broken_index(), session);
         point_in_time::write_new(output, build).map_err(with_hint)?;
         self.written(output, json!({ "entry": entry, "unix_ms": time }), &ancestry, session)
+    }
+
+    fn plan_settings(
+        &self,
+        is_of_target: bool,
+        ancestry: &Lineage,
+        session: &mut Session,
+    ) -> Result<SettingsPlan, Failure> {
+        if !is_of_target || self.no_settings || self.offline || !self.tables.is_empty() {
+            return Ok(SettingsPlan::default());
+        }
+        SettingsPlan::of_restore(&self.past.origin, ancestry, session)
     }
 
     fn written(

@@ -39,7 +39,8 @@ pub fn vacuum(
     let needed = snapshot.bytes().saturating_mul(2).saturating_add(reserve);
     let free = os::make_room(folder, needed).map_err(|error| durable::at(folder, &error))?;
     if free < needed {
-        let sentence = format!("no room to vacuum: {needed} bytes must be free, {free} are");
+        let way = os::room_advice(folder, "take the backup without vacuum");
+        let sentence = format!("no room to vacuum: {needed} bytes must be free, {free} are. {way}");
         return Err(io::Error::new(io::ErrorKind::StorageFull, sentence));
     }
     let [copy, vacuumed] = ["copy", "vacuumed"].map(|step| {

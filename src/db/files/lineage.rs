@@ -12,6 +12,7 @@
 //! | `TERM:ID:LAST` | a term range of this cluster, with its last index |
 //! | `CLUSTER:TERM:ID:LAST` | a term range that a load has brought in |
 //! | `alive-CLUSTER:0:0:TIME` | the last sign of life of that cluster which a restore knew |
+//! | `from-CLUSTER:TERM:ID:ENTRY` | a restore has loaded that cluster's state after this entry |
 //! | `loaded-INDEX` | all changes were loads; the last, this entry, loaded the first ancestor |
 //! | `NAME:TIME` | a file was loaded then; NAME is its cluster, or the start of its SHA-256 |
 //!

@@ -32,7 +32,7 @@ pub(in crate::db) const PAGE_BYTES_MAX: usize = 65_536;
 
 /// Byte ranges of the change counters and SQLite version in page 1. They differ between nodes
 /// (SQLite: fileformat2.html, section 1.3).
-const COUNTERS: [std::ops::Range<usize>; 2] = [24..28, 92..100];
+pub(super) const COUNTERS: [std::ops::Range<usize>; 2] = [24..28, 92..100];
 
 /// The page count in page 1. SQLite before 3.7.0 left it stale, and a later one corrects it when a
 /// write transaction begins.

@@ -13,6 +13,7 @@ pub(crate) mod idempotency;
 pub(crate) mod mirror;
 mod page_entries;
 mod page_writer;
+pub(crate) mod patched_file;
 pub(crate) mod redact;
 mod resize;
 mod script;

@@ -121,7 +121,7 @@ impl StateMachine {
         let PagesTask { id, stamp, pages, .. } = entry;
         if written == Written::Void {
             self.drafting = None;
-            return self.stand_at(*id, Some(*stamp), false);
+            return self.standing.advance(*id, Some(*stamp), false);
         }
         let step = ChainStep { from: ChainChecksum(pages.from), to: ChainChecksum(pages.to) };
         let is_other = |drafting: &mut OpenDraft| !os::lock(&drafting.draft).note_applied(step);
@@ -129,6 +129,6 @@ impl StateMachine {
         self.standing.chain = Some(pages.to);
         self.standing.settings.foreign_keys = pages.foreign_keys;
         self.readers.set_foreign_keys(pages.foreign_keys);
-        self.stand_at(*id, Some(*stamp), pages.has_changes);
+        self.standing.advance(*id, Some(*stamp), pages.has_changes);
     }
 }

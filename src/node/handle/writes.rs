@@ -22,7 +22,7 @@ use crate::db::outcome::StatementResult;
 use crate::memory;
 use crate::node::loads::{BODY_STALL_MAX, Replaces, StagedBody, stalled};
 use crate::node::messages::{ConsensusEvent, WriterOrder, ask};
-use crate::node::proposals::{Proposal, WriteOptions, WriterRequest};
+use crate::node::proposals::{Proposal, WriteOptions, WriterRequest, own_statement};
 use crate::node::requests::{Accept, Allowance, Answer, AnswerReceiver, LoadError, ProposeError};
 use crate::node::shared::SharedState;
 use crate::util::error_code::ErrorCode;
@@ -243,6 +243,19 @@ impl Handle {
                 let text = "the load was answered with rows".to_owned();
                 Err(LoadError::Propose(ProposeError::Refused(text)))
             }
+        }
+    }
+
+    /// Turns foreign keys on for the cluster, also during the initial restore.
+    pub(crate) fn enforce_foreign_keys(&self) -> Result<(), ProposeError> {
+        /// It counts only while a fault stalls the writer.
+        const WAIT_MAX: Duration = Duration::from_secs(10);
+        let (batch, payload) = own_statement("PRAGMA foreign_keys=ON");
+        let how = (Allowance::Usual, None, &WriteOptions::default());
+        let answer = self.propose(Work::Batch(batch), &payload, WAIT_MAX, how)?;
+        match answer.outcomes.into_iter().next().map(|outcome| outcome.result) {
+            Some(StatementResult::Failed(why)) => Err(ProposeError::Refused(why)),
+            _ => Ok(()),
         }
     }
 

@@ -7,7 +7,8 @@
 //! Several clusters may share a target, after a restore into a new cluster or by mistake. Each
 //! counts and removes only its own backups, and preserves the records of the others while their
 //! files exist. The backups from before a takeover are treated like those of another cluster. So
-//! are those that a cluster has left behind when its data was set back.
+//! are those that a cluster has left behind when its data was set back. Only `backup::replaced`
+//! removes the backups of others.
 //!
 //! A takeover gives a cluster a new name. Its backups list the names that it has replaced, and
 //! outrank all backups with those names, even later ones.
@@ -25,12 +26,15 @@
 //! | taken | lost | the file is missing or changed, so a new backup is taken | the leader that notices |
 //! | taken | forgotten | the file of another cluster is gone | the leader that notices |
 
+mod age;
+
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 
+use self::age::CountedAge;
 use super::descent::DataVersion;
 use super::index::{BaseBackup, stored_start};
 use crate::db::lineage::Lineage;
@@ -122,6 +126,12 @@ pub(crate) struct BackupRecord {
     #[serde(rename = "left", default, deserialize_with = "lenient")]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_left: bool,
+    /// Counted only for retention by time.
+    #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
+    pub(crate) age: Option<CountedAge>,
+    /// The `log_cost` of its timeline's index when it was taken.
+    #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
+    pub(crate) log_cost: Option<u64>,
 }
 
 /// Where the archive's log continues a backup.
@@ -316,6 +326,13 @@ impl Catalogue {
     pub(crate) fn count_newest_as_scheduled(&mut self, now: i64) {
         if let Some(newest) = self.newest_mut().filter(|newest| newest.is_extra) {
             (newest.is_extra, newest.scheduled_at) = (false, Some(now));
+        }
+    }
+
+    /// Brings the ages of all backups up to `now`. See [`CountedAge::advance`].
+    pub(crate) fn count_ages(&mut self, now: i64, period: i64) {
+        for backup in self.records.iter_mut().chain(&mut self.others) {
+            backup.age.get_or_insert(CountedAge::new(backup.taken_at)).advance(now, period);
         }
     }
 

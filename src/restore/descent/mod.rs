@@ -87,7 +87,7 @@ impl DataVersion {
         Self::at(&self.cluster, EntryId { term, index: entry }, &self.lineage)
     }
 
-    fn term_range(&self) -> TermRange {
+    pub(super) fn term_range(&self) -> TermRange {
         let unnamed = TermRange { term: self.changed.term, id: 0, last: self.changed.index };
         self.lineage.term_ranges.last().copied().unwrap_or(unnamed)
     }
@@ -105,7 +105,7 @@ impl DataVersion {
         self.cluster == old.cluster && self.includes(old.term_range(), is_doubted)
     }
 
-    fn includes(&self, term_range: TermRange, is_doubted: bool) -> bool {
+    pub(super) fn includes(&self, term_range: TermRange, is_doubted: bool) -> bool {
         is_within(term_range, &self.term_ranges().collect::<Vec<_>>(), is_doubted)
     }
 }

@@ -6,6 +6,8 @@ mod damage;
 #[cfg(test)]
 mod diverged_timelines;
 #[cfg(test)]
+mod downloads;
+#[cfg(test)]
 mod drills;
 #[cfg(test)]
 mod encrypted;
@@ -19,6 +21,8 @@ mod indexes;
 #[cfg(test)]
 mod later_rows;
 mod lifecycle;
+#[cfg(test)]
+mod losses;
 #[cfg(test)]
 mod mistakes;
 mod moments;
@@ -40,6 +44,8 @@ mod shortened;
 #[cfg(test)]
 mod stale;
 mod stops;
+#[cfg(test)]
+mod traffic;
 
 use std::fs;
 use std::path::PathBuf;

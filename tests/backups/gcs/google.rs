@@ -142,7 +142,8 @@ impl Google {
         assert_eq!(query["delimiter"], "/", "one folder is listed");
         let is_in =
             |key: &str| key.strip_prefix(&query["prefix"]).is_some_and(|it| !it.contains('/'));
-        let first = query.get("pageToken").cloned().unwrap_or_default();
+        let first =
+            query.get("pageToken").or(query.get("startOffset")).cloned().unwrap_or_default();
         let mut objects = self.objects.range(first..).filter(|(key, _)| is_in(key));
         let items: Vec<_> =
             objects.by_ref().take(PAGE_OBJECTS).map(|(_, it)| &it.resource).collect();

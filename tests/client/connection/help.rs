@@ -69,7 +69,7 @@ fn commands_are_grouped_and_all_have_a_manual_and_completions() {
     let home = tempfile::tempdir().unwrap();
     let help = run(home.path(), &["--help"], &[]).expect();
     let (_, rest) = help.split_once("\nCommands:\n").unwrap();
-    let (list, _) = rest.split_once("\n\n").unwrap();
+    let (list, _) = rest.split_once("\nOptions").unwrap();
     assert!(list.starts_with(" SQL\n") && list.contains("\n Backups\n  backup "), "{list}");
     let listed: Vec<&str> =
         list.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();

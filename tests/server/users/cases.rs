@@ -28,7 +28,7 @@ pub(super) const PERMISSIONS: [&str; 15] = [
 const BY_STATEMENT: &str = "query or execute";
 
 /// Every route with all the permissions it requires. An unlisted route fails the test.
-pub(super) const NEEDS: [(&str, &str, &[&str]); 85] = [
+pub(super) const NEEDS: [(&str, &str, &[&str]); 88] = [
     ("POST", "/db/execute", &["execute"]),
     ("GET", "/db/query", &["query"]),
     ("POST", "/db/query", &["query"]),
@@ -57,6 +57,8 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 85] = [
     ("POST", "/db/archive/forget", &["settings"]),
     ("GET", "/backups", &["backup"]),
     ("POST", "/backups", &["backup"]),
+    ("GET", "/backups/sync", &["backup or settings"]),
+    ("POST", "/backups/sync", &["backup or settings"]),
     ("GET", "/backups/targets", &["backup or status"]),
     ("POST", "/backups/targets", &["settings"]),
     ("DELETE", "/backups/targets", &["settings"]),
@@ -64,6 +66,7 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 85] = [
     ("POST", "/settings", &["settings"]),
     ("DELETE", "/settings", &["settings"]),
     ("POST", "/settings/import", &["settings"]),
+    ("POST", "/settings/restore", &["settings"]),
     ("GET", "/users", &["settings"]),
     ("POST", "/users", &["settings"]),
     ("DELETE", "/users", &["settings"]),
@@ -117,7 +120,7 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 85] = [
 ];
 
 /// Routes that a node serves when another node forwards them.
-pub(super) const FORWARDED: [&str; 39] = [
+pub(super) const FORWARDED: [&str; 41] = [
     "/db/history",
     "/db/execute",
     "/db/query",
@@ -145,9 +148,11 @@ pub(super) const FORWARDED: [&str; 39] = [
     "/demote",
     "/leader",
     "/clock",
+    "/backups/sync",
     "/backups/targets",
     "/settings",
     "/settings/import",
+    "/settings/restore",
     "/users",
     "/users/password",
     "/users/perms",

@@ -1,5 +1,6 @@
 //! A real node with its archive. Only the timetable of its backups follows the simulated clock.
 
+use std::cell::Cell;
 use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
@@ -60,6 +61,8 @@ pub(super) struct Cluster {
     archiver: Option<ArchiverHandle>,
     timed: BackupScheduler,
     board: TargetStatus,
+    /// How often the alarm was seen. `None` while there must be none.
+    pub(super) alarms: Cell<Option<u64>>,
     _folder: TempDir,
 }
 
@@ -89,14 +92,25 @@ impl Cluster {
                 .unwrap();
         let runner = BackupRunner::new(plan, target, Box::new(handle.clone()), board.clone());
         let timed = clock.run(|| BackupScheduler::new(runner));
-        let mut cluster =
-            Self { node: Some(node), handle, archiver, timed, board, _folder: folder };
+        let mut cluster = Self {
+            node: Some(node),
+            handle,
+            archiver,
+            timed,
+            board,
+            alarms: Cell::default(),
+            _folder: folder,
+        };
         cluster.tick(clock);
         cluster
     }
 
     pub(super) fn write(&self, version: u64) {
-        execute(&self.handle, &format!("INSERT INTO t VALUES({version})"));
+        self.execute(&format!("INSERT INTO t VALUES({version})"));
+    }
+
+    pub(super) fn execute(&self, sql: &str) {
+        execute(&self.handle, sql);
     }
 
     pub(super) fn load(&mut self, file: &Path, origin: &Lineage, clock: Clock) {
@@ -124,7 +138,11 @@ impl Cluster {
         self.board.archive(|log| log.is_awaited = true);
         archiver.send_now();
         wait("the log is sent", || !self.board.archive(|log| log.is_awaited));
-        assert_eq!(self.board.archive(|log| log.alarm()), None, "the archive has no fault");
+        let alarm = self.board.archive(|log| log.alarm());
+        match self.alarms.get() {
+            Some(seen) => self.alarms.set(Some(seen + u64::from(alarm.is_some()))),
+            None => assert_eq!(alarm, None, "the archive has no fault"),
+        }
     }
 
     pub(super) fn timeline(&self) -> Option<String> {

@@ -8,6 +8,7 @@
 
 mod cluster;
 mod retention;
+pub(super) mod span;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -58,22 +59,26 @@ pub(super) struct Year {
 impl Year {
     /// Twelve seeds in a row give all combinations of schedule, `keep` and kind of target.
     pub(super) fn new(seed: u64) -> Self {
-        let folder = tempfile::tempdir().unwrap();
         let (schedule, period) = if seed & 1 == 0 { ("0 0 * * *", 24) } else { ("0 */6 * * *", 6) };
         let keep = match seed & 2 {
             0 => json!({ "daily": 7, "weekly": 4, "monthly": 12 }),
             _ => json!({ "count": 8, "monthly": 6 }),
         };
-        let mut plan = json!({
-            "type": "file", "min_free": 0, "schedule": schedule, "timestamp": true, "keep": keep,
-            "sub": { "dir": folder.path().join("target"), "name": "app.gz" },
-        });
+        let mut plan = json!({ "schedule": schedule, "keep": keep });
         let kind = seed / 4 % 3;
         plan["append_only"] = json!(kind == 1);
         if kind != 2 {
             // A proof would remove the expired log later, in the middle of a check.
             (plan["log"], plan["prove"]) = (json!("1h"), json!(false));
         }
+        Self::with_plan(seed, plan, period)
+    }
+
+    fn with_plan(seed: u64, mut plan: Value, period: u64) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        (plan["type"], plan["min_free"], plan["timestamp"]) =
+            (json!("file"), json!(0), json!(true));
+        plan["sub"] = json!({ "dir": folder.path().join("target"), "name": "app.gz" });
         let clock = Clock { zero: Instant::now(), now: BEGIN + HOUR };
         Self {
             random: Random::new(seed),
@@ -109,7 +114,7 @@ impl Year {
         let orders = if self.random.chance(300) { 150 } else { 0 };
         (0..24).for_each(|_| self.hour(writes, orders));
         let fields = Fields::new("in the file", self.plan.clone()).unwrap();
-        prune(&self.location(), fields, PruneOptions { delay: None, is_dry_run: false }).unwrap();
+        prune(&self.location(), fields, PruneOptions::default()).unwrap();
         self.check_backups();
         if has_log {
             self.check_moments();

@@ -7,11 +7,14 @@ use crate::api::monitoring::status::friendly;
 use crate::duration::Span;
 use crate::os;
 
+/// Each loss takes a sentence. The status lists them all.
+const LOSSES_SHOWN_MAX: usize = 3;
+
 /// A backup may hang if it is so many milliseconds late, or takes so much longer than the last.
 const LATE_MAX: i64 = 300_000;
 
 const ADD_TARGET: &str =
-    "describe a target in a file (see quorlite help backups); then: quorlite backups add FILE";
+    "choose a URL such as s3://BUCKET/app or file:///mnt/nas/app; then: quorlite backups add URL";
 const BACK_UP: &str = "quorlite backups now";
 const MEND_TARGET: &str = "mend that cause; then: quorlite backups now";
 
@@ -120,6 +123,9 @@ fn archive(name: &str, target: &Value) -> HealthCheck {
         vec![format!("Up to entry {}, {} to go.", log["last_entry"], log["lag_entries"])];
     if let gaps @ 1.. = list(&log["gaps"]).len() {
         detail.push(format!("It has {}.", count(gaps as u64, "gap")));
+    }
+    for loss in list(&log["lost"]).iter().take(LOSSES_SHOWN_MAX) {
+        detail.push(format!("{}.", text(&loss["text"])));
     }
     // To keep the key off the nodes is a choice that the manual recommends.
     let lacks_key = target["encrypt"]["off_without_identity"].is_string();

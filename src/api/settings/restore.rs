@@ -1,0 +1,38 @@
+//! `POST /settings/restore`: takes the settings that a client has read from an encrypted target.
+
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::api::call::{RouteCall, RouteResult};
+use crate::api::encode::errors::ApiError;
+use crate::restore::StoredSettings;
+use crate::settings::ClusterState;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RestoreSettingsRequest {
+    settings: StoredSettings,
+    #[serde(default)]
+    dry_run: bool,
+}
+
+pub(in crate::api) fn restore(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    let RestoreSettingsRequest { settings, dry_run } = call.settings_request()?;
+    let (node, users) = (&call.api.node, &call.api.all_users);
+    let edit =
+        |state: &mut ClusterState| settings.add_to(state, node, users).map_err(ApiError::from);
+    let is_own = settings.are_of(node);
+    let changes = if is_own {
+        Vec::new()
+    } else if dry_run {
+        edit(&mut ClusterState::clone(&node.cluster_state().get()))?
+    } else {
+        let changes = call.change_state(edit)?;
+        changes.iter().for_each(|line| log::info!("restored from a backup target: {line}"));
+        if settings.foreign_keys {
+            node.enforce_foreign_keys().map_err(ApiError::from)?;
+        }
+        changes
+    };
+    Ok(call.json(&json!({ "is_own": is_own, "changes": changes })))
+}

@@ -1,0 +1,124 @@
+//! Has all members try new backup targets, and judges what they have found.
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::members::SETTINGS_ANSWER_MAX;
+use crate::api::Api;
+use crate::api::encode::errors::ApiError;
+use crate::backup::{ClusterTarget, TargetTrial, TrialStep};
+use crate::node::Member;
+use crate::os;
+
+type Trials = Vec<(Member, Option<TargetTrial>)>;
+
+#[derive(Default)]
+struct Findings {
+    refusals: Vec<String>,
+    warnings: Vec<String>,
+}
+
+impl Api {
+    /// Tries targets for a member. Anybody may reach the Raft address, and a trial writes files, so
+    /// that member must confirm that it has asked.
+    pub(crate) fn answer_trial(&self, question: &Value) -> Option<Value> {
+        self.confirm_sender(question)?;
+        self.try_targets(question)
+    }
+
+    fn try_targets(&self, question: &Value) -> Option<Value> {
+        let targets = Vec::<ClusterTarget>::deserialize(&question["targets"]).ok()?;
+        let (board, step) = (self.settings.backups.as_ref()?, TrialStep::read(question)?);
+        let node = self.node.cluster().id;
+        Some(json!(TargetTrial::run(board, &targets, &step, [question["trial"].as_str()?, &node])))
+    }
+
+    fn ask_for_trial(&self, targets: &[ClusterTarget], name: &str, step: &TrialStep) -> Trials {
+        let question = json!({ "targets": targets, "trial": name, "step": step.to_json() });
+        let answers = self.with_ticket(question, |question| {
+            let own = || self.try_targets(question).unwrap_or_default();
+            self.ask_all("trial", question, step.time_max() + SETTINGS_ANSWER_MAX, &own)
+        });
+        answers.into_iter().map(|(it, answer)| (it, serde_json::from_value(answer).ok())).collect()
+    }
+}
+
+/// Returns the warnings.
+pub(super) fn try_on_members(
+    api: &Api,
+    targets: &[ClusterTarget],
+    is_forced: bool,
+) -> Result<Vec<String>, ApiError> {
+    let (mut found, name) = (Findings::default(), os::random_name());
+    let mut nodes = Vec::new();
+    for (member, trial) in api.ask_for_trial(targets, &name, &TrialStep::Write) {
+        nodes.extend(trial.as_ref().map(|_| member.id.clone()));
+        found.add(&member, trial);
+    }
+    if targets.iter().any(ClusterTarget::is_folder) {
+        let trials = api.ask_for_trial(targets, &name, &TrialStep::Look(nodes));
+        let mut separate = Vec::new();
+        for (position, target) in targets.iter().enumerate() {
+            if found.compare_folders(&trials, position, &target.place()) {
+                separate.push(target.id());
+            }
+        }
+        if !found.refusals.is_empty() && !is_forced {
+            separate.clear();
+        }
+        api.ask_for_trial(targets, &name, &TrialStep::End(separate));
+    }
+    if found.refusals.is_empty() || is_forced {
+        return Ok([found.refusals, found.warnings].concat());
+    }
+    let why = found.refusals.join("\n");
+    let advice = "Backups would fail while such a node leads. Mend that, or insist with --force";
+    Err(ApiError::Text(409, format!("nothing was changed: {why}\n{advice}")))
+}
+
+impl Findings {
+    fn add(&mut self, member: &Member, trial: Option<TargetTrial>) {
+        let name = |phrase: String| format!("node {} {phrase}", member.id);
+        let Some(trial) = trial else {
+            let off = "does not answer, so it has not tried the target. It gets it when it is \
+                       back: repeat the command then";
+            return self.warnings.push(name(off.to_owned()));
+        };
+        // A replica takes no backups.
+        let failures = if member.is_voter { &mut self.refusals } else { &mut self.warnings };
+        failures.extend(trial.failures.into_iter().map(name));
+        self.warnings.extend(trial.notices.into_iter().map(name));
+    }
+
+    /// Returns whether each voter has a folder of its own for the target at this position, and
+    /// there are several such folders.
+    fn compare_folders(&mut self, trials: &Trials, position: usize, place: &str) -> bool {
+        let (mut all, mut of_voters, mut voters) = (Vec::new(), Vec::new(), 0);
+        for (member, trial) in trials {
+            let seen = trial.as_ref().and_then(|trial| trial.seen.get(position));
+            let Some(seen) = seen.filter(|it| !it.is_empty()) else { continue };
+            voters += usize::from(member.is_voter);
+            for (folders, counts) in [(&mut all, true), (&mut of_voters, member.is_voter)] {
+                if counts && !folders.contains(&seen.as_str()) {
+                    folders.push(seen.as_str());
+                }
+            }
+        }
+        let is_separate = all.len() > 1 && of_voters.len() == voters;
+        if is_separate {
+            self.warnings.push(format!(
+                "{place} is another disk on each box. A disk gets backups only while its box \
+                 leads, so restore from the box that led last, and add a target that all share. \
+                 Repeat this command when a box joins"
+            ));
+        } else if all.len() > 1 {
+            let list = if of_voters.len() > 1 { &mut self.refusals } else { &mut self.warnings };
+            list.push(format!(
+                "only some boxes share {place}: there is one folder for node {}. Mount the shared \
+                 disk on all",
+                all.join(", and another for node ")
+            ));
+        }
+        is_separate
+    }
+}

@@ -1,0 +1,299 @@
+//! Finds the log files and bodies that a target has lost or changed. It needs no key.
+//!
+//! A file whose line in the listing fits its receipt is intact. Every other file is read, so a
+//! listing alone never declares a log file lost. A folder has no checksums, so all is read there.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::{fs, io};
+
+use super::receipts::{LogReceipt, LogReceipts};
+use super::status::SharedArchiveStatus;
+use crate::backends::{BackendError, BackendKind, ListedFile};
+use crate::restore::file_mark::{FileMark, MarkingReader};
+use crate::restore::index::{ArchiveIndex, BaseBackup, LogRun};
+use crate::restore::log_file::FileDefect;
+use crate::restore::loss::ArchiveLoss;
+use crate::restore::store::{ArchiveDamage, ArchiveError, ArchiveStore};
+use crate::util::stop::Stop;
+
+/// One check of the archive as it was at the start. The leader goes on writing meanwhile.
+pub(crate) struct LogCheck {
+    pub(crate) store: ArchiveStore,
+    stop: Stop,
+    /// It also has the files that were stored after the last index.
+    pub(crate) index: ArchiveIndex,
+    pub(crate) archived: u64,
+    receipts: LogReceipts,
+    listed: BTreeMap<String, ListedFile>,
+    listed_prefixes: BTreeSet<String>,
+}
+
+/// A log file with the entries whose bodies are lost, or the path of a lost log file.
+type CheckedFile = Result<(LogReceipt, Vec<u64>), String>;
+
+impl LogCheck {
+    /// Returns `None` unless this node writes the archive.
+    pub(crate) fn new(status: &SharedArchiveStatus, stop: &Stop) -> Option<Self> {
+        let settings = status.with(|status| status.settings.clone())?;
+        let store = ArchiveStore::new(&settings.address, settings.keys, stop).ok()?;
+        status.with(|status| {
+            let mut index = status.index.clone()?;
+            index.runs.last_mut()?.files.end = status.pieces_end;
+            Some(Self {
+                store,
+                stop: stop.clone(),
+                index,
+                archived: status.archived,
+                receipts: status.receipts.clone(),
+                listed: BTreeMap::new(),
+                listed_prefixes: BTreeSet::new(),
+            })
+        })
+    }
+
+    /// Reads up to which entry the log has expired. Fails if the target is away, because all its
+    /// files would look lost.
+    pub(crate) fn read_expired(&self) -> Result<u64, ArchiveError> {
+        Ok(self.store.stored_index(&self.index.timeline)?.map_err(ArchiveDamage::fatal)?.expired)
+    }
+
+    /// The loss of the timeline before this one, if its index is gone.
+    pub(crate) fn lost_timeline(&self, name: &str) -> Result<Option<ArchiveLoss>, ArchiveError> {
+        let Err(ArchiveDamage::File(file, _)) = self.store.stored_index(name)? else {
+            return Ok(None);
+        };
+        Ok(Some(ArchiveLoss { file, last: self.index.expired, ..ArchiveLoss::default() }))
+    }
+
+    /// Whether the target shows its files. Otherwise each one must be fetched.
+    pub(crate) fn can_list(&mut self) -> Result<bool, ArchiveError> {
+        Ok(self.keeps_pieces() || self.list("", "")?)
+    }
+
+    /// Such a bucket has too many files for one listing.
+    fn keeps_pieces(&self) -> bool {
+        self.store.is_append_only && self.store.is_bucket()
+    }
+
+    fn list(&mut self, prefix: &str, after: &str) -> Result<bool, ArchiveError> {
+        let (prefix, after) = (self.store.path(prefix), self.store.path(after));
+        match self.store.backend().list_after(&prefix, &after) {
+            Ok(Some(files)) => {
+                self.listed.extend(files.into_iter().map(|it| (it.name.clone(), it)));
+            }
+            Err(error @ BackendError::Temporary(_)) => return Err(error.into()),
+            Ok(None) | Err(_) => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    /// What the listing says of a file, if that can stand in for reading it.
+    fn line_of(&self, path: &str) -> Option<ListedFile> {
+        if self.store.backend().kind() == BackendKind::Folder {
+            return None;
+        }
+        let mut line = self.listed.get(path)?.clone();
+        // Some services list no checksums. A replaced object has another time there.
+        line.checksum = line.checksum.or(line.stored_at.map(|time| time.to_string()));
+        Some(line)
+    }
+
+    /// The mark for the next check, if the service confirms this one.
+    fn confirm(&self, mark: &FileMark, line: Option<&ListedFile>) -> Option<FileMark> {
+        let line = line?;
+        if mark.fits(line) {
+            return Some(mark.clone());
+        }
+        let tag = self.store.backend().version(&line.name).ok()??;
+        let next = FileMark { tag: line.checksum.clone()?, ..mark.clone() };
+        (tag.trim_matches('"') == mark.tag && next.fits(line)).then_some(next)
+    }
+
+    /// The losses in the log behind this backup. [`Self::can_list`] comes first.
+    pub(crate) fn losses_after(
+        &mut self,
+        base: &BaseBackup,
+    ) -> Result<Vec<ArchiveLoss>, ArchiveError> {
+        self.receipts.forget_before(base.entry() + 1);
+        self.check_log(base)
+    }
+
+    /// Whether the log behind the newest backup has a loss. False where only a long listing or a
+    /// download of that log could tell.
+    pub(crate) fn has_lost_latest(&mut self) -> Result<bool, ArchiveError> {
+        let Some(base) = self.index.bases.last().cloned() else { return Ok(false) };
+        Ok(!self.keeps_pieces() && self.can_list()? && !self.check_log(&base)?.is_empty())
+    }
+
+    /// Like [`Self::losses_after`], in an earlier timeline whose log ends with entry `archived`.
+    pub(crate) fn earlier_losses(
+        &self,
+        index: &ArchiveIndex,
+        base: &BaseBackup,
+        archived: u64,
+    ) -> Result<Vec<ArchiveLoss>, ArchiveError> {
+        let folder = self.receipts.earlier_folder();
+        fs::create_dir_all(&folder).ok();
+        let mut earlier = Self {
+            store: self.store.clone(),
+            stop: self.stop.clone(),
+            index: index.clone(),
+            archived,
+            receipts: LogReceipts::load(folder.join(&index.timeline)),
+            listed: self.listed.clone(),
+            listed_prefixes: BTreeSet::new(),
+        };
+        earlier.receipts.follow_timeline(&index.timeline);
+        let losses = earlier.losses_after(base);
+        earlier.receipts.save();
+        losses
+    }
+
+    pub(crate) fn forget_earlier(&self) {
+        fs::remove_dir_all(self.receipts.earlier_folder()).ok();
+    }
+
+    fn check_log(&mut self, base: &BaseBackup) -> Result<Vec<ArchiveLoss>, ArchiveError> {
+        let first = base.entry() + 1;
+        if first > self.archived {
+            return Ok(Vec::new());
+        }
+        let (receipts, runs) = (self.receipts.all(), self.index.runs.clone());
+        let oldest = receipts.first().filter(|it| it.first <= first).map_or("", |it| &it.name);
+        let mut by_name = BTreeMap::new();
+        by_name.extend(receipts.iter().map(|it| (it.name.as_str(), it)));
+        let mut files: Vec<CheckedFile> = Vec::new();
+        for (run, number) in
+            runs.iter().flat_map(|it| it.files.clone().map(move |at| (it, at))).rev()
+        {
+            self.stop.check()?;
+            if self.keeps_pieces() && self.listed_prefixes.insert(run.name.clone()) {
+                let start = run.files.clone().find(|at| run.file(*at) == oldest);
+                let before = start.unwrap_or(run.files.start).checked_sub(1);
+                let after = before.map(|at| run.file(at)).unwrap_or_default();
+                self.list(&format!("{}-0", run.name), &after)?;
+            }
+            // The file that was read for a merged piece has the earlier pieces too.
+            if matches!(files.last(), Some(Ok((last, _))) if last.name == run.merged_file(number)) {
+                continue;
+            }
+            let name = run.file(number);
+            let file = self.check_file(run, number, by_name.get(name.as_str()).copied())?;
+            let is_oldest = name == oldest || file.as_ref().is_ok_and(|it| it.0.first <= first);
+            files.push(file);
+            if is_oldest {
+                break;
+            }
+        }
+        Ok(self.losses_in(files, base))
+    }
+
+    fn check_file(
+        &mut self,
+        run: &LogRun,
+        number: u32,
+        known: Option<&LogReceipt>,
+    ) -> Result<CheckedFile, ArchiveError> {
+        let mut name = run.file(number);
+        let path = self.store.path(&name);
+        let line = self.line_of(&path);
+        let mut receipt = if let Some(known) = known
+            && let Some(mark) = self.confirm(&known.mark, line.as_ref())
+        {
+            LogReceipt { mark, ..known.clone() }
+        } else {
+            let mut read = self.store.summary_of(&name)?;
+            // The leader may have merged the pieces since the check began.
+            if read.is_err() && self.index.runs.last() == Some(run) {
+                name = run.merged_file(number);
+                read = self.store.summary_of(&name)?;
+            }
+            let Ok(summary) = read else { return Ok(Err(path)) };
+            let mark = line.as_ref().map(FileMark::listed).unwrap_or_default();
+            LogReceipt::new(&name, &summary, mark, known.map_or(&[], |it| &it.bodies))
+        };
+        let mut lost_bodies = Vec::new();
+        for (entry, mark) in &mut receipt.bodies {
+            // A load and a gap have no body at the target.
+            let is_stored = self.index.break_between(entry.saturating_sub(1), *entry).is_none();
+            if is_stored && !self.has_body(*entry, mark)? {
+                lost_bodies.push(*entry);
+            }
+        }
+        if known != Some(&receipt) && name == run.file(number) {
+            self.receipts.add(receipt.clone());
+        }
+        Ok(Ok((receipt, lost_bodies)))
+    }
+
+    /// A body has no checksum of its own. So one without a mark is taken as it is first seen.
+    fn has_body(&mut self, entry: u64, known: &mut Option<FileMark>) -> Result<bool, ArchiveError> {
+        let path = self.store.body_path(&self.index.timeline, entry);
+        if self.keeps_pieces() {
+            self.list(path.rsplit('/').next().unwrap_or_default(), "")?;
+        }
+        let line = self.line_of(&path);
+        if let Some(mark) = known.as_ref().and_then(|known| self.confirm(known, line.as_ref())) {
+            *known = Some(mark);
+            return Ok(true);
+        }
+        let Some(mut file) = self.store.open(&path)? else { return Ok(false) };
+        let tag = line.and_then(|it| it.checksum).unwrap_or_default();
+        let mut found = FileMark { tag, ..FileMark::default() };
+        io::copy(&mut MarkingReader(&mut file, &mut found), &mut io::sink())
+            .map_err(|error| ArchiveError::Target(format!("cannot read {path}: {error}")))?;
+        if known.as_ref().is_some_and(|it| (it.bytes, it.crc32c) != (found.bytes, found.crc32c)) {
+            return Ok(false);
+        }
+        *known = Some(found);
+        Ok(true)
+    }
+
+    /// A lost file does not count if a later leader has sent its entries again.
+    fn losses_in(&self, newest_first: Vec<CheckedFile>, base: &BaseBackup) -> Vec<ArchiveLoss> {
+        let end = LogReceipt { first: self.archived + 1, ..LogReceipt::default() };
+        let (mut reached, mut unix_ms) = (base.entry(), base.time);
+        let (mut losses, mut lost_files) = (Vec::new(), Vec::new());
+        for file in newest_first.into_iter().rev().chain([Ok((end, Vec::new()))]) {
+            let Ok((receipt, bodies)) = file else {
+                lost_files.extend(file.err());
+                continue;
+            };
+            let mut lose = |file, more_files, first, last| {
+                losses.push(ArchiveLoss {
+                    file,
+                    more_files,
+                    first,
+                    last,
+                    unix_ms,
+                    ..ArchiveLoss::default()
+                });
+            };
+            let mut series = std::mem::take(&mut lost_files).into_iter();
+            if let Some(file) = series.next()
+                && receipt.first > reached + 1
+            {
+                lose(file, series.len(), reached + 1, receipt.first - 1);
+            }
+            for entry in bodies.into_iter().filter(|entry| *entry > reached) {
+                lose(self.store.body_path(&self.index.timeline, entry), 0, entry, entry);
+            }
+            (reached, unix_ms) = (reached.max(receipt.last), receipt.unix_ms.unwrap_or(unix_ms));
+        }
+        losses
+    }
+}
+
+/// Stores the leader's index again if the target has lost only that. A new timeline would give up
+/// the whole log. A target that is away or emptied does not have the last log file either.
+pub(super) fn repair_index(store: &ArchiveStore, index: &ArchiveIndex) -> Result<(), ArchiveError> {
+    if let Err(why @ ArchiveDamage::File(_, FileDefect::Missing | FileDefect::Checksum)) =
+        store.stored_index(&index.timeline)?
+        && let Some(last) = index.file_count().checked_sub(1)
+        && store.summary(index, last)?.is_ok()
+    {
+        store.put_index(index, false)?;
+        log::warn!("{why}: it was stored again");
+    }
+    Ok(())
+}

@@ -1,0 +1,78 @@
+//! The users on their way to an encrypted target, and from there into a new cluster.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+
+use super::permission::SETTINGS;
+use super::record::{ClusterUser, UserError, check_administrator};
+use super::sources::JOINS;
+use super::users::Users;
+use super::users_file::EVERYBODY;
+use crate::os;
+use crate::settings::ClusterState;
+
+/// Records of users in JSON, by name.
+type StoredUsers = BTreeMap<String, Value>;
+
+impl Users {
+    /// Changes when the file is read again.
+    pub(crate) fn file_version(&self) -> Duration {
+        os::lock(&self.sources).loaded
+    }
+
+    /// The named users of the file. Each plain password takes a slow hash.
+    pub(crate) fn stored_file_users(&self) -> StoredUsers {
+        let (file, mut all) = (self.file(), StoredUsers::new());
+        for (name, _) in file.entries().filter(|(name, _)| *name != EVERYBODY) {
+            match ClusterUser::of_file(&file, name) {
+                Ok(user) => all.extend(user.map(|user| (name.to_owned(), json!(user)))),
+                Err(why) => log::warn!("the backups do not hold the user {name:?}: {why}"),
+            }
+        }
+        all
+    }
+
+    /// Adds the users of a lost cluster, and returns a line for each. This cluster keeps its own
+    /// records, and the administrators and nodes of its file.
+    pub(crate) fn restore(
+        &self,
+        records: &StoredUsers,
+        of_old_file: &StoredUsers,
+        state: &mut ClusterState,
+    ) -> Result<Vec<String>, UserError> {
+        let (file, mut lines) = (self.file(), Vec::new());
+        let before = file.overridden_by(&state.all());
+        let of_old_file = of_old_file.iter().filter(|(name, _)| !records.contains_key(*name));
+        for (name, user) in records.iter().chain(of_old_file) {
+            let user = ClusterUser::deserialize(user).map_err(|_| UserError::BadHash)?;
+            user.check(name)?;
+            let own = file.find(name.as_bytes()).map(|(_, it)| it.permissions);
+            let is_needed = own.is_some_and(|it| it.cover(SETTINGS) || it.cover(JOINS));
+            let is_in_both_files = own.is_some() && !records.contains_key(name);
+            let is_kept = is_needed || is_in_both_files || state.get::<ClusterUser>(name).is_some();
+            let result = if is_kept && user.is_removed {
+                "stays as it is here, although it was removed there".to_owned()
+            } else if is_kept {
+                "stays as it is here, with this cluster's password".to_owned()
+            } else if user.is_removed && name == EVERYBODY {
+                "removed, so every client must log in".to_owned()
+            } else if user.is_removed {
+                "stays removed".to_owned()
+            } else {
+                format!("permissions {}; tokens: {}", user.perms.join(","), user.tokens.len())
+            };
+            if !is_kept {
+                state.put(name, &user);
+            }
+            lines.push(format!("user {name:?}: {result}"));
+        }
+        check_administrator(EVERYBODY, &before, &file.overridden_by(&state.all()))?;
+        if !lines.is_empty() && !self.are_enforced() && !records.contains_key(EVERYBODY) {
+            lines.push("this node needs no login until: quorlite users remove '*'".to_owned());
+        }
+        Ok(lines)
+    }
+}

@@ -1,0 +1,87 @@
+//! Reads a configuration of targets from its source: a JSON file, or a URL in place of its path.
+//!
+//! Only a URL takes an endpoint or a key file from the usual variables. A file must go on naming
+//! the same place when such a variable is set for another program.
+
+use std::io;
+use std::path::Path;
+
+use serde_json::Value;
+
+use super::s3::aws_setting;
+use crate::fields::expand::{self, EnvLookup};
+use crate::fields::{ConfigError, forbid};
+use crate::util::target_url::{TargetUrl, is_url, url_in};
+use crate::{duration, text};
+
+/// The text of a file, or the URL itself.
+pub(crate) fn read(source: &Path) -> io::Result<String> {
+    if source.is_dir() {
+        let folder = std::path::absolute(source)?;
+        return Err(io::Error::other(format!("it is a folder: write file://{}", folder.display())));
+    }
+    url_in(source).map_or_else(|| text::read(source), |url| Ok(url.to_owned()))
+}
+
+/// The target, or the list of them, with the values of the variables.
+pub(crate) fn parse(text: &str, lookup: EnvLookup<'_>) -> Result<Value, ConfigError> {
+    if !is_url(text) {
+        return expand::parse(text, lookup);
+    }
+    let url = TargetUrl::parse(text).map_err(ConfigError::rule)?;
+    let is_span = url.value("keep").is_none_or(|it| duration::with_days(it).is_some());
+    forbid(!is_span, "keep must be days or hours above 0, such as 365d or 12h")?;
+    let mut target = url.to_json();
+    let set = |name: &str| lookup(name).filter(|value| !value.is_empty());
+    let (kind, sub) = (target["type"].clone(), &mut target["sub"]);
+    let mut fill = |name: &str, value: Option<String>| {
+        if sub[name].is_null() {
+            sub[name] = value.into();
+        }
+        !sub[name].is_null()
+    };
+    if kind == "s3" {
+        fill("region", aws_setting(["AWS_REGION", "AWS_DEFAULT_REGION"], "region", &set));
+        let variables = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"];
+        if fill("endpoint", aws_setting(variables, "endpoint_url", &set)) {
+            // A self-hosted service seldom has a DNS name for each bucket.
+            fill("force_path_style", Some("true".to_owned()));
+        }
+    } else if kind == "gcs" {
+        let rule = "gs:// needs the key file of a service account: name it in \
+                    GOOGLE_APPLICATION_CREDENTIALS, or add ?credentials_path=FILE";
+        forbid(!fill("credentials_path", set("GOOGLE_APPLICATION_CREDENTIALS")), rule)?;
+    }
+    Ok(target)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_comes_before_variables_and_these_before_the_profile() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let profiles = "[default]\nregion=no\n[profile p]\nregion = r\nendpoint_url = profile\n";
+        std::fs::write(&file, profiles).unwrap();
+        let all = [
+            ("AWS_ENDPOINT_URL_S3", "s3"),
+            ("AWS_ENDPOINT_URL", "any"),
+            ("AWS_PROFILE", "p"),
+            ("AWS_CONFIG_FILE", file.path().to_str().unwrap()),
+            ("GOOGLE_APPLICATION_CREDENTIALS", "/key"),
+        ];
+        let sub = |text, first: usize| {
+            let lookup = |name: &str| Some(all[first..].iter().find(|it| it.0 == name)?.1.into());
+            parse(text, &lookup).unwrap()["sub"].take()
+        };
+        assert_eq!(sub("s3://b?endpoint=url", 0)["endpoint"], "url");
+        assert_eq!(
+            [0, 1, 2].map(|it| sub("s3://b", it)["endpoint"].take()),
+            ["s3", "any", "profile"]
+        );
+        assert_eq!(sub("s3://b", 0)["region"], "r");
+        assert_eq!(sub("gs://b", 0)["credentials_path"], "/key");
+        assert_eq!(sub(r#"{"type": "s3", "sub": {}}"#, 0), serde_json::json!({}));
+    }
+}

@@ -1,0 +1,36 @@
+//! Keeps a drill from adding the target of a cluster that still runs.
+
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+
+use crate::backup::shared::record::{ClusterTarget, TargetError};
+use crate::node::Handle;
+use crate::restore::{last_foreign_write, local_time};
+
+impl ClusterTarget {
+    /// Fails if another cluster has written there since this one was made or restored. An idle
+    /// cluster looks like a lost one, so an earlier write gives a warning.
+    pub(crate) fn check_no_other_writer(
+        &self,
+        node: &Handle,
+    ) -> Result<Option<String>, TargetError> {
+        let location = self.plan(node.folder())?.location();
+        let Some(written) = last_foreign_write(location, &node.cluster_name()) else {
+            return Ok(None);
+        };
+        let (place, time) = (self.place(), local_time(written));
+        if database_made_at(node).is_some_and(|made| written > made) {
+            return Err(TargetError::InUse { place, time });
+        }
+        Ok(Some(format!(
+            "another cluster last wrote to {place} at {time}. If it still runs, take this target \
+             away again with quorlite backups remove"
+        )))
+    }
+}
+
+/// Each load makes a new file. `None` if the file system does not keep the time of its creation.
+fn database_made_at(node: &Handle) -> Option<i64> {
+    let file = statx(CWD, node.readers().path(), AtFlags::empty(), StatxFlags::BTIME).ok()?;
+    let is_known = StatxFlags::from_bits_retain(file.stx_mask).contains(StatxFlags::BTIME);
+    is_known.then(|| file.stx_btime.tv_sec * 1000 + i64::from(file.stx_btime.tv_nsec / 1_000_000))
+}

@@ -1,0 +1,285 @@
+//! The daily check that a target still has all the files which the promised moments need.
+//!
+//! Its time and its result are in the archive's index, so they outlast a restart and a change of
+//! leader. It runs in the `backup` thread, so retention removes no backup meanwhile.
+
+use std::time::Duration;
+
+use super::error::BackupError;
+use super::run::BackupRunner;
+use super::target_status::TargetStatus;
+use crate::archive::LogCheck;
+use crate::os;
+use crate::restore::ArchiveError;
+use crate::restore::catalogue::{BackupRecord, Catalogue};
+use crate::restore::index::{ArchiveIndex, BaseBackup};
+use crate::restore::loss::{ArchiveCheck, ArchiveLoss, EarlierLoss};
+
+/// An hour less than a day, so that a slow or repeated check still ends within the day.
+const CHECK_EVERY_MS: i64 = 23 * 3_600_000;
+
+/// A check vouches for the log this long. The next one has two hours to end.
+const CHECK_VALID: Duration = Duration::from_hours(25);
+
+/// Pause after a check that has failed. Each attempt may list the target.
+const CHECK_RETRY: Duration = Duration::from_mins(10);
+
+/// In a folder, this many of the newest backups are read, and the one where the log begins. Hourly
+/// backups would otherwise keep the disk busy. The others are known by their size and time.
+const BACKUPS_READ_MAX: usize = 4;
+
+/// Stands for the last entry of a log whose last file is lost. JSON readers keep it exact.
+const UNKNOWN_END: u64 = (1 << 53) - 1;
+
+#[derive(Debug, thiserror::Error)]
+enum DailyCheckError {
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+}
+
+impl TargetStatus {
+    /// Time since a verified backup and its log last gave the database. If the check is overdue,
+    /// it is the time since the last one.
+    pub(super) fn log_age(&self) -> Option<Duration> {
+        if !self.plan.follows_log() {
+            return None;
+        }
+        let taken_at =
+            self.with(|it| Some(it.newest.as_ref().filter(|it| it.is_verified)?.taken_at))?;
+        self.archive(|log| {
+            let age = |at| u64::try_from(os::unix_milliseconds().saturating_sub(at)).ok();
+            let times = [log.check().map_or(0, |check| check.unix_ms), taken_at];
+            let age = Duration::from_millis(times.into_iter().filter_map(age).min()?);
+            log.timeline()?;
+            Some(if age <= CHECK_VALID && log.can_restore(0) {
+                log.lag()
+            } else {
+                age.max(log.lag())
+            })
+        })
+    }
+}
+
+impl BackupRunner {
+    pub(super) fn is_check_due(&self) -> bool {
+        let is_pausing = self.status.with(|it| {
+            it.check_failure.as_ref().is_some_and(|(at, _)| os::since(*at) < CHECK_RETRY)
+        });
+        let oldest = self.cached_catalogue.as_ref().and_then(|it| it.taken().next());
+        let (lost, now) = (self.status.lost(), os::unix_milliseconds());
+        self.status.archive(|log| {
+            let last = log.check().map(|it| it.unix_ms).or(oldest.map(|it| it.taken_at));
+            // A time in the future is from a wrong clock.
+            let is_old =
+                last.is_some_and(|last| !(0..CHECK_EVERY_MS).contains(&now.saturating_sub(last)));
+            let is_new = lost.is_some_and(|it| !log.has_lost(&it)) && !log.has_backup_failed;
+            let has_sign = is_new || log.former_timeline.is_some();
+            let is_wanted = is_old || has_sign && self.plan.span().is_some();
+            is_wanted && !is_pausing && !log.is_closed() && log.error.is_none()
+        })
+    }
+
+    /// Checks the target, and hands the result to the archive. A loss makes a backup due there.
+    pub(super) fn check_target(&mut self) {
+        let Some(mut check) = LogCheck::new(&self.status.archive, &self.stop) else { return };
+        let failure = match self.find_losses(&mut check) {
+            Ok(found) => {
+                self.status.archive(|log| log.note_check(&check.index.timeline, found));
+                None
+            }
+            Err(_) if self.stop.is_set() => None,
+            Err(why) => {
+                log::warn!("cannot check the files at {}: {why}", self.target.describe());
+                self.status.archive(|log| log.needs_index_check = true);
+                Some((os::now(), format!("the daily check has failed: {why}")))
+            }
+        };
+        self.status.with(|it| it.check_failure = failure);
+    }
+
+    fn find_losses(&mut self, check: &mut LogCheck) -> Result<ArchiveCheck, DailyCheckError> {
+        let (unix_ms, catalogue) = (os::unix_milliseconds(), self.load()?);
+        let expired = check.read_expired()?;
+        let own = catalogue.taken().filter_map(|it| Some((it, it.base()?)));
+        let own = own.filter(|(_, (timeline, _))| *timeline == check.index.timeline);
+        let own: Vec<_> = own.map(|(backup, (_, base))| (backup, base)).collect();
+        let oldest = own.iter().position(|(_, base)| base.entry() >= expired).unwrap_or(own.len());
+        let can_list = check.can_list()?;
+        let (first, is_all) = self.first_promised(&own, can_list);
+        let start = first.max(oldest);
+        let (mut losses, mut intact) = (Vec::new(), Vec::new());
+        for (at, (backup, base)) in own.iter().enumerate().skip(if is_all { 0 } else { first }) {
+            let is_read = at == start || at + BACKUPS_READ_MAX >= own.len();
+            if self.compare(backup)? && (!is_read || self.has_same_digest(backup)?) {
+                self.status.record_lookup(backup, true);
+                intact.push(&backup.name);
+                continue;
+            }
+            self.status.record_lookup(backup, false);
+            losses.push(loss_of(base));
+        }
+        let base = own.get(start).map(|(_, base)| base);
+        losses.extend(base.map(|base| check.losses_after(base)).transpose()?.unwrap_or_default());
+        let expired = check.read_expired()?;
+        losses.retain(|loss| loss.is_backup || loss.last > expired);
+        let (former, known) =
+            self.status.archive(|log| (log.former_timeline.clone(), log.losses().to_vec()));
+        if let Some((former, _)) = former.zip(self.plan.span()) {
+            losses.extend(check.lost_timeline(&former)?);
+        }
+        for loss in &mut losses {
+            let same = known.iter().find(|it| {
+                it.is_backup == loss.is_backup
+                    && (it.file == loss.file || !it.is_backup)
+                    && it.first <= loss.first
+                    && loss.last <= it.last
+            });
+            loss.found_entry = same.map_or(check.archived, |it| it.found_entry);
+            loss.is_recent = same.is_none();
+        }
+        // What was not looked at stays lost until it expires.
+        for old in known {
+            let is_unseen = if old.is_backup {
+                old.found_entry > expired && !intact.contains(&&old.file)
+            } else {
+                old.last > expired && base.is_none_or(|base| old.first <= base.entry())
+            };
+            if is_unseen && losses.iter().all(|it| (&it.file, it.first) != (&old.file, old.first)) {
+                losses.push(ArchiveLoss { is_recent: false, ..old });
+            }
+        }
+        let mut earlier = Vec::new();
+        if can_list
+            && self.plan.span().is_some()
+            && !own.iter().any(|(backup, _)| self.is_before_span(age_of(backup)))
+        {
+            earlier = self.check_earlier(check, &catalogue)?;
+            earlier.retain(|it| losses.iter().all(|own| own.file != it.loss.file));
+        } else {
+            check.forget_earlier();
+        }
+        Ok(ArchiveCheck { unix_ms, losses, earlier })
+    }
+
+    fn is_before_span(&self, age_ms: i64) -> bool {
+        self.plan.span().is_none_or(|span| age_ms >= os::milliseconds(span))
+    }
+
+    /// Checks the timelines before this one. They have the moments before its first backup.
+    fn check_earlier(
+        &mut self,
+        check: &LogCheck,
+        catalogue: &Catalogue,
+    ) -> Result<Vec<EarlierLoss>, DailyCheckError> {
+        let (store, mut all) = (&check.store, Vec::new());
+        let known: Vec<_> = self.status.archive(|log| {
+            log.earlier_losses().iter().map(|it| &it.loss).chain(log.losses()).cloned().collect()
+        });
+        for timeline in store.timelines()?.iter().take_while(|it| **it != check.index.timeline) {
+            let (index, losses) = if let Ok(index) = store.index(timeline)? {
+                let mut losses = self.check_timeline(check, catalogue, &index)?;
+                // Its cluster may still run, and remove what has expired.
+                let now = store.stored_index(timeline)?.unwrap_or_default();
+                let is_base = |name: &str| now.bases.iter().any(|base| base.name == name);
+                losses.retain(
+                    |it| if it.is_backup { is_base(&it.file) } else { it.last > now.expired },
+                );
+                (index, losses)
+            } else {
+                // At an append-only target, a removed timeline stays in the list.
+                let mut is_missed = !store.has_versions();
+                for backup in catalogue.taken_by_others() {
+                    is_missed |= backup.log.as_ref().is_some_and(|it| it.timeline == *timeline)
+                        && !self.is_before_span(age_of(backup))
+                        && store.has(&backup.name)?;
+                }
+                let loss = if is_missed { check.lost_timeline(timeline)? } else { None };
+                (ArchiveIndex::default(), Vec::from_iter(loss))
+            };
+            let found = ArchiveCheck { losses, ..ArchiveCheck::default() };
+            for loss in found.losses.iter().filter(|loss| !found.is_covered(loss, &index)) {
+                let own = index.check.iter().flat_map(|it| &it.losses);
+                let mut told = known.iter().chain(own);
+                let is_recent =
+                    !told.any(|it| it.file == loss.file && it.more_files >= loss.more_files);
+                let text =
+                    format!("in the earlier timeline {timeline}, {}", found.describe(loss, &index));
+                let loss = ArchiveLoss { is_recent, ..loss.clone() };
+                all.push(EarlierLoss { timeline: timeline.clone(), loss, text });
+            }
+        }
+        Ok(all)
+    }
+
+    /// The losses of an earlier timeline within the span.
+    fn check_timeline(
+        &mut self,
+        check: &LogCheck,
+        catalogue: &Catalogue,
+        index: &ArchiveIndex,
+    ) -> Result<Vec<ArchiveLoss>, DailyCheckError> {
+        let record = |base: &BaseBackup| {
+            catalogue.taken().chain(catalogue.taken_by_others()).find(|it| it.name == base.name)
+        };
+        let since = |time| os::unix_milliseconds().saturating_sub(time);
+        let is_old =
+            |it: &BaseBackup| self.is_before_span(record(it).map_or(since(it.time), age_of));
+        let bases = &index.bases[index.bases.iter().rposition(is_old).unwrap_or(0)..];
+        let last = index.file_count().checked_sub(1).map(|at| check.store.summary(index, at));
+        let last =
+            last.transpose()?.map_or(Some((0, None)), |it| it.ok().map(|it| (it.last, it.time)));
+        // Where others remove the old files, an absent end may have expired.
+        let has_ended = last.and_then(|it| it.1).is_none_or(|at| self.is_before_span(since(at)));
+        let mut losses = Vec::new();
+        if self.plan.is_append_only && has_ended && bases.iter().all(is_old) {
+            return Ok(losses);
+        }
+        for (at, base) in bases.iter().enumerate() {
+            let is_read = at == 0 || at + BACKUPS_READ_MAX >= bases.len();
+            let is_intact = match record(base) {
+                Some(it) => self.compare(it)? && (!is_read || self.has_same_digest(it)?),
+                None => check.store.has(&base.name)?,
+            };
+            losses.extend((!is_intact).then(|| loss_of(base)));
+        }
+        if let Some(base) = bases.iter().find(|base| base.entry() >= index.expired) {
+            losses.extend(check.earlier_losses(
+                index,
+                base,
+                last.map_or(UNKNOWN_END, |it| it.0),
+            )?);
+        }
+        Ok(losses)
+    }
+
+    /// The position of the backup from which the log is checked, and whether the older backups are
+    /// checked too. Where others remove the old files, their absence is no loss.
+    fn first_promised(&self, all: &[(&BackupRecord, BaseBackup)], can_list: bool) -> (usize, bool) {
+        let newest = all.len().saturating_sub(1);
+        if !can_list {
+            return (newest, false);
+        }
+        if self.plan.keep.is_some() && !self.plan.is_append_only {
+            return (0, true);
+        }
+        (all.iter().rposition(|(it, _)| self.is_before_span(age_of(it))).unwrap_or(0), false)
+    }
+
+    /// True if only a download could tell.
+    fn has_same_digest(&self, backup: &BackupRecord) -> Result<bool, BackupError> {
+        let found = self.target.backend.digest(&backup.name)?;
+        Ok(found.is_none() || backup.stored_sha256.is_none() || found == backup.stored_sha256)
+    }
+}
+
+/// In milliseconds. The clock may have jumped, so the counted age comes first.
+fn age_of(backup: &BackupRecord) -> i64 {
+    backup.age.map_or(os::unix_milliseconds().saturating_sub(backup.taken_at), |age| age.ms)
+}
+
+fn loss_of(base: &BaseBackup) -> ArchiveLoss {
+    let (file, first, unix_ms) = (base.name.clone(), base.entry(), base.time);
+    ArchiveLoss { file, is_backup: true, first, last: first, unix_ms, ..ArchiveLoss::default() }
+}

@@ -1,0 +1,106 @@
+//! Applies `keep` to the backups and logs of the clusters that this one has replaced.
+//!
+//! They count as the oldest backups of their successor. A diverged timeline is never among them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::policy::{RemovalKind, RetentionPolicy};
+use crate::archive;
+use crate::backends::{self, BackendError, StorageBackend};
+use crate::restore::catalogue::{BackupRecord, Catalogue};
+use crate::restore::index::is_name;
+use crate::restore::{ArchiveError, ArchiveStore, StoredSettings, Succession};
+
+/// An idle cluster shows once an hour that it is alive, and a box may be off for the night.
+const SIGN_OF_LIFE_MAX: Duration = Duration::from_hours(24);
+
+/// The backups of replaced clusters that `keep` no longer retains.
+pub(super) fn expired(keep: RetentionPolicy, succession: &Succession) -> Vec<BackupRecord> {
+    // A box that is replaced at each boot may never reach its schedule.
+    let counted = |backup: &BackupRecord| BackupRecord { is_extra: false, ..backup.clone() };
+    let mut records: Vec<_> = succession.replaced.iter().flatten().map(counted).collect();
+    records.extend_from_slice(&succession.own);
+    crate::util::sorting::by_key(&mut records, |backup| backup.sequence);
+    let all = Catalogue { records, ..Catalogue::default() };
+    let removable = keep.removable(&all);
+    let is_expired = |old: &&BackupRecord| {
+        removable.iter().any(|(it, kind)| it.name == old.name && *kind == RemovalKind::Expired)
+    };
+    // A drill can outlast a count or a short span before its source has shown that it is alive.
+    let spared = usize::from(keep.within.is_none_or(|span| span < SIGN_OF_LIFE_MAX));
+    succession.replaced.iter().skip(spared).flatten().filter(is_expired).cloned().collect()
+}
+
+/// Leaves out the backups that are missing or changed. They neither count nor are they removed.
+pub(super) fn only_stored(
+    backend: &dyn StorageBackend,
+    mut succession: Succession,
+) -> Result<Succession, BackendError> {
+    for backups in succession.replaced.iter_mut().chain([&mut succession.own]) {
+        for backup in std::mem::take(backups) {
+            if is_stored(backend, &backup)? {
+                backups.push(backup);
+            }
+        }
+    }
+    Ok(succession)
+}
+
+pub(super) fn is_stored(
+    backend: &dyn StorageBackend,
+    backup: &BackupRecord,
+) -> Result<bool, BackendError> {
+    if !has_own_name(backend, backup) {
+        return Ok(false);
+    }
+    let found = backends::optional(backend.stat(&backup.name))?;
+    Ok(found.is_some_and(|found| found.bytes.is_none_or(|bytes| bytes == backup.stored_bytes)))
+}
+
+/// Others may have written the catalogue, so it must not name just any file.
+pub(super) fn has_own_name(backend: &dyn StorageBackend, backup: &BackupRecord) -> bool {
+    !backup.name.contains('/') && backup.name.ends_with(&format!("_{}", backend.name()))
+}
+
+/// Removes the log and the settings that only these backups need, and returns their names. The
+/// backups must go afterwards, so that an interrupted run can be repeated.
+pub(super) fn remove_logs(
+    store: &ArchiveStore,
+    lists: Option<&ArchiveStore>,
+    catalogue: &Catalogue,
+    backups: &[BackupRecord],
+) -> Result<BTreeSet<String>, ArchiveError> {
+    let names = backups.iter().map(|backup| backup.name.clone()).collect();
+    let logs = backups.iter().filter_map(|backup| Some(&backup.log.as_ref()?.timeline));
+    for timeline in logs.filter(|timeline| is_name(timeline)).collect::<BTreeSet<_>>() {
+        archive::prune_ended(store, lists, timeline, &names)?;
+    }
+    let encrypted = backups.iter().filter(|backup| !backup.encrypted_to.is_empty());
+    for cluster in encrypted.map(BackupRecord::cluster).collect::<BTreeSet<_>>() {
+        let mut all = catalogue.records.iter().chain(&catalogue.others);
+        if is_name(cluster) && all.all(|it| it.cluster() != cluster || names.contains(&it.name)) {
+            StoredSettings::remove(store, cluster)?;
+        }
+    }
+    Ok(names)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_count_spans_the_boxes_and_spares_the_last_replaced() {
+        let backup = |sequence: u64| {
+            let name = sequence.to_string();
+            BackupRecord { name, sequence, is_taken: true, ..BackupRecord::default() }
+        };
+        let replaced = [3, 2, 1].map(|sequence| vec![backup(sequence)]).to_vec();
+        let succession = Succession { own: vec![backup(4)], replaced };
+        let with = |count| expired(RetentionPolicy { count, ..Default::default() }, &succession);
+        assert_eq!(with(4), []);
+        assert_eq!(with(3), [backup(1)]);
+        assert_eq!(with(1), [backup(2), backup(1)]);
+    }
+}

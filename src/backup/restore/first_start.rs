@@ -1,0 +1,90 @@
+//! Tells the very first start of a node that backs up to the targets that it restores from.
+//!
+//! Such a node starts empty only if each target answers, and shows that it has no backup.
+
+use std::fs;
+use std::path::Path;
+
+use crate::backends::{BackendError, BackendPurpose, CATALOGUE, LOG, versions};
+use crate::backup::shared::destination::TargetDestination;
+use crate::encrypt::Identities;
+use crate::restore::TargetLocation;
+use crate::util::stop::Stop;
+use crate::util::target_url::NAME_DEFAULT;
+
+/// A folder that may be on a disk that is away.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{0} is missing or not mounted, so it is not known whether there are backups. Mount its disk. \
+     For the very first start, create the folder on it"
+)]
+pub(crate) struct AbsentFolder(String);
+
+/// Whether there are `targets`, all are empty, and the source of `-auto-backup` names them too.
+pub(super) fn is_first_start(
+    targets: &[TargetLocation],
+    backup: &Path,
+    stop: &Stop,
+) -> Result<bool, AbsentFolder> {
+    if targets.is_empty() {
+        return Ok(false);
+    }
+    let place = |target: &TargetLocation| TargetDestination::on_this_box(&target.address);
+    let written = TargetLocation::read(backup, &Identities::default()).unwrap_or_default();
+    let mut verdict = Ok(true);
+    for target in targets {
+        match place(target) {
+            own if written.iter().all(|(it, _)| place(it) != own) => return Ok(false),
+            TargetDestination::Folder { folder, .. } if is_absent(&folder) => {
+                verdict = Err(AbsentFolder(folder.display().to_string()));
+            }
+            _ if is_empty(target, stop) == Ok(true) => {}
+            // The restore reports a target that does not answer.
+            _ => return Ok(false),
+        }
+    }
+    verdict
+}
+
+fn is_empty(target: &TargetLocation, stop: &Stop) -> Result<bool, BackendError> {
+    let Ok(backend) = target.address.open(BackendPurpose::Archive, stop) else { return Ok(false) };
+    let name = backend.name();
+    // A URL that lacks the name of the backups in its folder must not pass them by.
+    let is_backup = |file: &str| {
+        file.contains(name)
+            || name == NAME_DEFAULT && (file.ends_with(CATALOGUE) || file.ends_with(".gz"))
+    };
+    Ok(backend.list("")?.is_some_and(|all| !all.iter().any(|file| is_backup(&file.name)))
+        && backend.list(&format!("{name}{LOG}/"))?.is_some_and(|all| all.is_empty())
+        && !versions::has_versions(&*backend))
+}
+
+fn is_absent(folder: &Path) -> bool {
+    let [wanted, mounted] = ["/etc/fstab", "/proc/self/mounts"].map(fs::read_to_string);
+    !folder.is_dir()
+        || wanted.is_ok_and(|wanted| mounted.is_ok_and(|it| is_unmounted(folder, &wanted, &it)))
+}
+
+/// A mount point without its disk is an empty folder. Both tables have the format of fstab(5).
+fn is_unmounted(folder: &Path, wanted: &str, mounted: &str) -> bool {
+    let depth = |table: &str| {
+        let lines = table.lines().filter(|line| !line.trim_start().starts_with('#'));
+        let points = lines.filter_map(|line| line.split_whitespace().nth(1));
+        let above = points.map(|it| it.replace("\\040", " ")).filter(|it| folder.starts_with(it));
+        above.map(|it| it.trim_end_matches('/').len()).max().unwrap_or(0)
+    };
+    depth(wanted) > depth(mounted)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mount_point_without_its_disk_is_noticed() {
+        let wanted = "a / ext4\n#b /srv ext4\nc /mnt/my\\040nas/ nfs\nd none swap\n";
+        assert!(is_unmounted("/mnt/my nas".as_ref(), wanted, "a / ext4"));
+        assert!(!is_unmounted("/mnt/my nas/db".as_ref(), wanted, "c /mnt/my\\040nas nfs"));
+        assert!(!is_unmounted("/srv/db".as_ref(), wanted, "a / ext4"));
+    }
+}

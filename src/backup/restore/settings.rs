@@ -1,0 +1,87 @@
+//! Brings the settings of an encrypted target along with its backup.
+//!
+//! They are applied before the load. So no crash leaves the rows without their users.
+
+use std::{fs, io};
+
+use serde_json::json;
+
+use super::Restore;
+use crate::auth::Users;
+use crate::db::lineage::Lineage;
+use crate::node::{Handle, ProposeError, StateError, WriteOptions};
+use crate::restore::{NO_SETTINGS, StoredSettings, TargetLocation};
+use crate::storage::{copies, durable};
+use crate::util::stop::Stop;
+
+/// The settings that wait to be applied. It is written before the backup.
+const FILE: &str = "settings";
+
+/// Stands for the client's options in advice.
+const SOURCE: &str = "--from TARGET --identity KEY";
+
+/// Where a restore looks for settings.
+pub(super) struct SettingsSource {
+    /// Empty if the user wants none.
+    pub(super) locations: Vec<TargetLocation>,
+    /// Whether the user has named the timeline.
+    pub(super) is_named: bool,
+    pub(super) stop: Stop,
+}
+
+impl Restore {
+    /// Settings that cannot be read do not keep the rows from coming back.
+    pub(super) fn fetch_settings(&self, from: &SettingsSource, origin: &Lineage) -> io::Result<()> {
+        let (path, cluster) = (self.folder.join(FILE), StoredSettings::cluster_of(origin));
+        durable::remove(&path)?;
+        let cluster = cluster.unwrap_or_default();
+        match StoredSettings::find(&from.locations, cluster, from.is_named, &from.stop) {
+            Ok(Some(mut settings)) => {
+                settings
+                    .take_outputs(SOURCE)
+                    .iter()
+                    .for_each(|it| log::warn!("auto-restore: {it}"));
+                durable::replace(&path, json!(settings).to_string().as_bytes())?;
+                copies::make_private(&path)?;
+            }
+            Ok(None) if from.locations.is_empty() => {}
+            Ok(None) => log::info!("auto-restore: {NO_SETTINGS}"),
+            Err(why) if from.stop.is_set() => return Err(io::Error::other(why)),
+            Err(why) => report_missing(cluster, &why.to_string()),
+        }
+        Ok(())
+    }
+
+    /// After an error, the caller tries again.
+    pub(super) fn apply_settings(&self, node: &Handle, users: &Users) -> Result<(), ProposeError> {
+        let local = |error: io::Error| ProposeError::NotReady(error.to_string());
+        let path = self.folder.join(FILE);
+        let bytes = durable::optional(&path, fs::read(&path)).map_err(local)?;
+        let settings = bytes.and_then(|bytes| StoredSettings::parse(&bytes));
+        let Some(settings) = settings.filter(|it| !it.are_of(node)) else { return Ok(()) };
+        if settings.foreign_keys {
+            node.enforce_foreign_keys()?;
+        }
+        let (cluster, options) = (&settings.cluster, WriteOptions::default());
+        match node.change_cluster_state(&options, |state| settings.add_to(state, node, users)) {
+            Ok(lines) => lines.iter().for_each(|line| log::info!("auto-restore: {line}")),
+            Err(StateError::Propose(why)) => return Err(why),
+            Err(StateError::NotUpgraded(ids)) => {
+                let ids = ids.join(", ");
+                return Err(ProposeError::NotReady(format!(
+                    "the settings need release 0.5.0 on {ids}"
+                )));
+            }
+            Err(StateError::Refused(why)) => report_missing(cluster, &why.to_string()),
+            Err(StateError::TooLarge) => report_missing(cluster, "they are too large"),
+        }
+        durable::remove(&path).map_err(local)
+    }
+}
+
+fn report_missing(cluster: &str, why: &str) {
+    log::error!(
+        "auto-restore: users and settings do not come back: {why}. To try again, run: quorlite \
+         settings restore {cluster} {SOURCE}"
+    );
+}

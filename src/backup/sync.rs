@@ -1,0 +1,195 @@
+//! Waits until the targets have all writes, for `backups sync` and `backups add`.
+
+use std::io::{self, Read as _};
+use std::sync::Arc;
+use std::thread::sleep;
+
+use serde_json::{Value, json};
+
+use super::on_demand::{self, OnDemandError, POLL_EVERY, request_backup, send_log, wait};
+use super::run::BackupOutcome;
+use super::status::Board;
+use super::target_status::TargetStatus;
+use crate::archive::LogCheck;
+use crate::backends::{BackendError, BackendPurpose, throttle};
+use crate::restore::catalogue::BackupRecord;
+use crate::util::stop::Stop;
+use crate::util::streams;
+
+/// A newer backup can replace the one that is being read. That rarely happens twice in a row.
+const READS_MAX: u32 = 3;
+
+impl Board {
+    /// Waits until each target can restore the applied entry `goal`, and reports on each. With
+    /// `read_back`, only the cluster's targets with those labels count, and their newest backups are
+    /// downloaded. `None` if `waits` has said no, or the targets were replaced.
+    pub(crate) fn sync(
+        &self,
+        goal: u64,
+        read_back: &[String],
+        waits: &dyn Fn() -> bool,
+    ) -> Option<Vec<Value>> {
+        let (targets, mut meant) = (self.targets(), self.summaries());
+        let waits = &|| waits() && Arc::ptr_eq(&targets, &self.targets());
+        if !read_back.is_empty() {
+            meant.retain(|it| it.cluster_label.as_ref().is_some_and(|it| read_back.contains(it)));
+        }
+        // All begin at once, so that a target that hangs keeps no write from the others.
+        let mut begun = Vec::new();
+        for target in targets.iter().filter(|it| meant.iter().any(|of| of.label == it.plan.label)) {
+            // Without new entries, only the check of the index shows a target that is away.
+            target.archive(|log| (log.needs_index_check, log.is_awaited) = (true, true));
+            begun.push((target, target.plan.log.is_none().then(|| request_backup(target))));
+        }
+        let mut all: Vec<_> = meant.iter().filter_map(on_demand::not_run).collect();
+        for (target, backup) in begun {
+            let synced = match backup {
+                Some(report) => wait(&report, target, waits).and_then(not_skipped),
+                None => sync_and_check(target, goal, waits),
+            };
+            let done = synced.and_then(|()| {
+                if let Some(why) = target.await_settings(waits) {
+                    return Err(OnDemandError::Failed(why));
+                }
+                if read_back.is_empty() {
+                    return Ok(("synced", target.newest().map(|it| it.name)));
+                }
+                Ok(("read back", Some(read_newest(target, waits)?)))
+            });
+            all.push(match (done, target.present_problem()) {
+                (Err(OnDemandError::Ended), _) => return None,
+                (Ok((result, copy)), None) => target.report(result, copy.as_deref(), None),
+                (Err(why), _) => target.report("failed", None, Some(&why.to_string())),
+                (Ok(_), Some(why)) => target.report("failed", None, Some(&why)),
+            });
+        }
+        (waits() && all.len() == meant.len()).then_some(all)
+    }
+
+    /// The backups that are being sent or read back, each with its bytes so far.
+    pub(crate) fn transfers(&self) -> Value {
+        let describe = |target: &TargetStatus| {
+            let (step, bytes) = target.requests.transfer()?;
+            Some(json!({ "label": target.label(), "step": step, "bytes": bytes }))
+        };
+        self.targets().iter().filter_map(describe).collect()
+    }
+}
+
+fn not_skipped(outcome: BackupOutcome) -> Result<(), OnDemandError> {
+    if outcome == BackupOutcome::Empty { Err(OnDemandError::Empty) } else { Ok(()) }
+}
+
+fn back_up(target: &TargetStatus, waits: &dyn Fn() -> bool) -> Result<(), OnDemandError> {
+    wait(&request_backup(target), target, waits).and_then(not_skipped)?;
+    send_log(target, waits)
+}
+
+/// A lost log file cuts off all later writes, until a new backup has them.
+fn sync_and_check(
+    target: &TargetStatus,
+    goal: u64,
+    waits: &dyn Fn() -> bool,
+) -> Result<(), OnDemandError> {
+    let has_loss = || {
+        sync_archive(target, goal, waits)?;
+        let check = LogCheck::new(&target.archive, &Stop::default());
+        let found = check.ok_or(OnDemandError::Ended)?.has_lost_latest();
+        found.map_err(|why| OnDemandError::Failed(why.to_string()))
+    };
+    if has_loss()? {
+        target.archive(|log| log.has_missed_file = true);
+        back_up(target, waits)?;
+        if has_loss()? {
+            let why = "files of the log are missing or changed again: check the target";
+            return Err(OnDemandError::Failed(why.to_owned()));
+        }
+    }
+    Ok(())
+}
+
+fn sync_archive(
+    target: &TargetStatus,
+    goal: u64,
+    waits: &dyn Fn() -> bool,
+) -> Result<(), OnDemandError> {
+    let pause = || waits().then(|| sleep(POLL_EVERY)).ok_or(OnDemandError::Ended);
+    // The log is of no use without the backup before it.
+    let mut lookup = None;
+    while !target.archive(|log| log.is_backing_up) {
+        lookup = lookup.or_else(|| target.requests.request_lookup_now());
+        pause()?;
+        if lookup.as_ref().is_some_and(|it| it.try_recv().is_err_and(|it| it.is_disconnected())) {
+            break;
+        }
+    }
+    send_log(target, waits)?;
+    loop {
+        while target.archive(|log| log.is_backing_up && log.needs_backup()) {
+            target.long_outage().map_or_else(pause, |why| Err(OnDemandError::Failed(why)))?;
+        }
+        // A second attempt gets over a replaced index.
+        if target.archive(|log| log.error.is_some() || log.archived < goal || log.is_closed()) {
+            send_log(target, waits)?;
+        }
+        if let Some(why) = target.archive(|log| log.error.clone()) {
+            return Err(OnDemandError::Failed(why));
+        }
+        // The thread takes a needed backup by itself, but it pauses after a failure.
+        let has_failed = target.archive(|log| log.has_backup_failed && log.needs_backup());
+        if has_failed || target.lost().is_some() {
+            back_up(target, waits)?;
+        }
+        if target.archive(|log| log.can_restore(goal) && !log.needs_backup())
+            && target.newest().is_some()
+        {
+            return Ok(());
+        }
+        pause()?;
+    }
+}
+
+/// Returns the name of the backup that it has read.
+fn read_newest(target: &TargetStatus, waits: &dyn Fn() -> bool) -> Result<String, OnDemandError> {
+    if target.newest().is_some_and(|it| it.encrypted_to != target.plan.keys.short_names()) {
+        back_up(target, waits)?;
+    }
+    let mut reads = 0;
+    loop {
+        let backup = target.newest().ok_or(OnDemandError::Ended)?;
+        let Err(why) = compare(target, &backup, waits) else { return Ok(backup.name) };
+        while target.status()["running_since"].is_string() && waits() {
+            sleep(POLL_EVERY);
+        }
+        reads += 1;
+        if reads == READS_MAX || target.newest().is_some_and(|it| it.sequence == backup.sequence) {
+            return Err(OnDemandError::Unread { name: backup.name, why });
+        }
+    }
+}
+
+/// Compares the stored bytes with those that were sent, which needs no secret key.
+fn compare(
+    target: &TargetStatus,
+    backup: &BackupRecord,
+    waits: &dyn Fn() -> bool,
+) -> Result<(), BackendError> {
+    let (plan, stop) = (&target.plan, Stop::default());
+    let backend = plan.address.open(BackendPurpose::Archive, &stop).map_err(io::Error::other)?;
+    let mut file = target.requests.counting("reading back", backend.get(&backup.name)?);
+    let mut bytes = 0;
+    let mut source = streams::from_fn(|buffer| {
+        if !waits() {
+            return Err(io::Error::other(OnDemandError::Ended));
+        }
+        file.read(buffer).inspect(|count| bytes += *count as u64)
+    });
+    let digest = throttle::digest(&mut source, &stop)?;
+    drop(source);
+    // A leader that died right after its upload has recorded no checksum.
+    if bytes == backup.stored_bytes && backup.stored_sha256.iter().all(|sent| *sent == digest) {
+        return Ok(());
+    }
+    let why = "the target returns other bytes than were sent";
+    Err(BackendError::Permanent(why.to_owned()))
+}

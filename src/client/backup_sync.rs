@@ -1,0 +1,172 @@
+//! `backups sync`, and the wait of `backups add` for the first backups.
+
+use std::io::Write as _;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::bounded;
+use indicatif::HumanBytes;
+use serde_json::{Value, json};
+
+use super::connection::{CallBody, Client, ClientCall, ServerResponse, SideEffect, TimeoutPolicy};
+use super::failure::{Failure, Status};
+use super::interrupt;
+use super::screen::message;
+use super::session::Session;
+use super::terminal::{Spinner, warn};
+use crate::duration;
+
+const ROUTE: &str = "backups/sync";
+
+/// How long the leader may work. A terabyte takes some hours over a slow line.
+pub(super) const WORK_MAX: Duration = Duration::from_hours(24);
+
+/// How long a cluster may stay without a leader. An election takes a few seconds.
+const FAILOVER_MAX: Duration = Duration::from_secs(45);
+
+/// The pause between two attempts, and between two questions about the progress.
+const PAUSE: Duration = Duration::from_secs(1);
+
+const NOT_SYNCED: &str = "the targets may lack acknowledged writes. The leader goes on trying";
+
+const NOT_READ: &str = "the cluster keeps the target and goes on trying, but no backup has been read \
+    back. Repeat the command to check it, or run: quorlite backups remove";
+
+#[derive(Clone, Copy)]
+pub(super) struct SyncOptions {
+    pub(super) timeout: Option<Duration>,
+    pub(super) as_json: bool,
+}
+
+impl SyncOptions {
+    pub(super) fn sync(self, session: &mut Session) -> Result<(), Failure> {
+        interrupt::set_progress_message(NOT_SYNCED.to_owned());
+        self.run(&[], NOT_SYNCED, session, &mut |answer| answer)
+    }
+
+    /// Waits until a backup at each target of `added`, the server's answer, has been read back.
+    /// It runs `announce` first, once a signal would say what is left.
+    pub(super) fn read_back(
+        self,
+        added: &Value,
+        announce: impl FnOnce(&mut Session) -> Result<(), Failure>,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        let labels: Vec<_> =
+            items(&added["targets"]).filter_map(|it| it["label"].as_str()).collect();
+        let label = if let [label] = labels[..] { label } else { "LABEL" };
+        let left = format!("{NOT_READ} {label}");
+        interrupt::set_progress_message(left.clone());
+        announce(session)?;
+        self.run(&labels, &left, session, &mut |mut answer| {
+            let mut all = added.clone();
+            all["read_back"] = answer["targets"].take();
+            all
+        })
+    }
+
+    /// `left` says what a failure leaves behind.
+    fn run(
+        self,
+        read_back: &[&str],
+        left: &str,
+        session: &mut Session,
+        to_json: &mut dyn FnMut(Value) -> Value,
+    ) -> Result<(), Failure> {
+        let body = json!({ "read_back": read_back }).to_string();
+        let answer = self.ask_with_progress(&body, session).map_err(|it| {
+            let is_all_said = read_back.is_empty() && it.status != Status::NotReady;
+            if is_all_said { it } else { Failure::new(it.status, format!("{it}; {left}")) }
+        })?;
+        let mut has_failed = false;
+        for target in items(&answer["targets"]) {
+            let [label, result, copy, error] = ["label", "result", "copy", "error"]
+                .map(|it| message(target[it].as_str().unwrap_or_default()));
+            if target["error"].is_string() {
+                has_failed = true;
+                warn(format_args!("target {label}: {error}"));
+            } else if !self.as_json && !session.terminal.is_quiet {
+                let copy = if read_back.is_empty() { String::new() } else { format!(", {copy}") };
+                writeln!(session.output, "target {label}: {result}{copy}")?;
+            }
+        }
+        items(&answer["warnings"]).filter_map(Value::as_str).for_each(warn);
+        if self.as_json {
+            writeln!(session.output, "{}", to_json(answer))?;
+        }
+        session.output.flush()?;
+        if has_failed { Err(Failure::refused(left)) } else { Ok(()) }
+    }
+
+    fn ask_with_progress(self, body: &str, session: &mut Session) -> Result<Value, Failure> {
+        let spinner = &session.terminal.spinner("backing up");
+        let mut settings = session.client.settings().clone();
+        (settings.timeout, settings.terminal.is_quiet) = (PAUSE, true);
+        thread::scope(|scope| {
+            let (_asking, ended) = bounded::<()>(0);
+            if spinner.is_shown() {
+                let mut client = Client::new(settings)?;
+                scope.spawn(move || {
+                    while ended.recv_timeout(PAUSE).is_err_and(|it| it.is_timeout()) {
+                        show_progress(&mut client, spinner);
+                    }
+                });
+            }
+            self.ask(body, &mut session.client)
+        })
+    }
+
+    /// Asks again when the leader changes.
+    fn ask(self, body: &str, client: &mut Client) -> Result<Value, Failure> {
+        let (began, time_max) = (Instant::now(), self.timeout.unwrap_or(WORK_MAX));
+        let mut failing_since = None;
+        loop {
+            let (asked, left) = (Instant::now(), time_max.saturating_sub(began.elapsed()));
+            let call = ClientCall::post(ROUTE, CallBody::Json(body.as_bytes()), SideEffect::None);
+            let answer = client.send(call.with_timeout(TimeoutPolicy::Within(left.max(PAUSE))));
+            if answer.as_ref().is_ok_and(ServerResponse::lacks_route) {
+                return Err(Failure::refused(
+                    "the server is too old for this command: upgrade all nodes, or run quorlite \
+                     backups now",
+                ));
+            }
+            let failure = match answer.and_then(report_in) {
+                Ok(answer) if answer["targets"][0].is_object() => return Ok(answer),
+                Ok(_) => return Err(Failure::not_of_this_api()),
+                Err(failure) => failure,
+            };
+            if began.elapsed() >= time_max {
+                let time = duration::print(time_max);
+                return Err(Failure::not_ready(format!("not done after {time} ({failure})")));
+            }
+            // Only a leader works for so long.
+            failing_since.take_if(|_| asked.elapsed() > FAILOVER_MAX);
+            let is_over = failing_since.get_or_insert_with(Instant::now).elapsed() > FAILOVER_MAX;
+            if failure.status != Status::NotReady || is_over {
+                return Err(failure);
+            }
+            thread::sleep(PAUSE);
+        }
+    }
+}
+
+fn report_in(mut response: ServerResponse) -> Result<Value, Failure> {
+    // With this status, the body says which target has failed.
+    if response.status == 424 {
+        response.status = 200;
+    }
+    response.json()
+}
+
+fn show_progress(client: &mut Client, spinner: &Spinner) {
+    let Ok(answer) = client.fetch(ROUTE) else { return };
+    let transfer = &answer["transfers"][0];
+    spinner.set_message(match transfer["step"].as_str().zip(transfer["bytes"].as_u64()) {
+        Some((step, bytes)) => format!("{} {}", message(step), HumanBytes(bytes)),
+        None => "backing up".to_owned(),
+    });
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}

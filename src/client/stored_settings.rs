@@ -1,0 +1,166 @@
+//! Brings back the settings that an encrypted target holds: with a restore into a new cluster, with
+//! `settings restore`, and with `backups resume`.
+//!
+//! Such a file proves no sender, so all that is taken from it is shown.
+
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use super::failure::Failure;
+use super::point_in_time::ArchiveOptions;
+use super::screen::message;
+use super::session::{Session, confirm, is_interactive};
+use super::terminal::{show_logged_warnings, warn};
+use super::{live_cluster, settings_call};
+use crate::backup::ClusterTarget;
+use crate::db::lineage::Lineage;
+use crate::restore::{NO_SETTINGS, StoredSettings, TargetLocation, local_time};
+use crate::util::stop::Stop;
+
+/// What is left to do about the settings once the rows are restored.
+#[derive(Default)]
+pub(super) struct SettingsPlan {
+    settings: Option<StoredSettings>,
+    /// Unreadable settings do not keep the rows from coming back.
+    failure: Option<Failure>,
+    /// The command that restores only the settings.
+    command: String,
+    advice: Vec<String>,
+}
+
+impl SettingsPlan {
+    /// Decides and shows what a restore with this `ancestry` brings back. It changes nothing.
+    pub(super) fn of_restore(
+        origin: &ArchiveOptions,
+        ancestry: &Lineage,
+        session: &mut Session,
+    ) -> Result<Self, Failure> {
+        let (locations, source) = (origin.locations(session)?, origin.source_options(session));
+        let cluster = StoredSettings::cluster_of(ancestry).unwrap_or_default();
+        let command = format!("quorlite settings restore {cluster} {source}");
+        let mut plan = Self { command, ..Self::default() };
+        if !live_cluster::is_new(&mut session.client) {
+            let name = StoredSettings { cluster: cluster.to_owned(), ..StoredSettings::default() };
+            if locations.iter().any(TargetLocation::has_keys)
+                && send(&name, true, session).is_ok_and(|it| it["is_own"] == false)
+            {
+                plan.advice.push(format!(
+                    "this cluster is in use, so it keeps its users and settings. To add those of \
+                     the backup, run: {}",
+                    plan.command
+                ));
+            }
+            return Ok(plan);
+        }
+        show_logged_warnings();
+        match StoredSettings::find(&locations, cluster, origin.is_named(), &Stop::default()) {
+            Ok(None) => plan.advice.push(NO_SETTINGS.to_owned()),
+            Ok(Some(mut settings)) => {
+                plan.command = plan.command.replacen(cluster, &settings.cluster, 1);
+                plan.advice = settings.take_outputs(&source);
+                match (!settings.is_empty()).then(|| preview(&settings, session)) {
+                    Some(Ok(answer)) if answer["is_own"] == true => plan.advice.clear(),
+                    Some(Ok(_)) => plan.settings = Some(settings),
+                    Some(Err(why)) if origin.is_url() => plan.failure = Some(why),
+                    // Released scripts restore from a file as a user who may only load rows.
+                    Some(Err(why)) => warn(plan.missing(&why)),
+                    None => {}
+                }
+            }
+            // The key of an old moment need not open the newest file.
+            Err(why) if why.is_locked() && !origin.is_url() => warn(plan.missing(&why.into())),
+            Err(why) => plan.failure = Some(why.into()),
+        }
+        Ok(plan)
+    }
+
+    pub(super) fn finish(mut self, is_dry_run: bool, session: &mut Session) -> Result<(), Failure> {
+        if !is_dry_run && let Some(settings) = &self.settings {
+            self.failure = send(settings, false, session).err();
+        }
+        self.advice.iter().for_each(|line| session.terminal.remark(line));
+        self.failure.as_ref().map_or(Ok(()), |why| Err(Failure::new(why.status, self.missing(why))))
+    }
+
+    fn missing(&self, why: &Failure) -> String {
+        let command = &self.command;
+        format!("only the rows come back, not users and settings: {why}. For those, run: {command}")
+    }
+}
+
+/// `settings restore`. Returns the server's answer.
+pub(super) fn restore(
+    cluster: &str,
+    from: Option<&Path>,
+    is_dry_run: bool,
+    is_confirmed: bool,
+    session: &mut Session,
+) -> Result<Value, Failure> {
+    let origin = ArchiveOptions::of_option(from);
+    let mut settings = read(cluster, &origin, session)?;
+    let advice = settings.take_outputs(&origin.source_options(session));
+    let mut answer = preview(&settings, session)?;
+    if answer["is_own"] == true {
+        return Err(Failure::refused("nothing was changed: these are this cluster's own settings"));
+    }
+    if !is_dry_run {
+        if !is_confirmed && is_interactive()? {
+            confirm(&format!("This gives them to the cluster of {}.", session.client.node()))?;
+        }
+        answer = send(&settings, false, session)?;
+    }
+    advice.iter().for_each(|line| session.terminal.remark(line));
+    Ok(answer)
+}
+
+/// The targets for `backups resume`. They will get all data, so a terminal is asked first.
+pub(super) fn targets(
+    cluster: &str,
+    from: Option<&Path>,
+    session: &mut Session,
+) -> Result<Vec<ClusterTarget>, Failure> {
+    let stored = read(cluster, &ArchiveOptions::of_option(from), session)?.targets;
+    let targets: Vec<_> = stored.into_iter().map(ClusterTarget::from).collect();
+    if targets.is_empty() {
+        return Err(Failure::refused(
+            "that cluster had its targets only in a file: use -auto-backup or quorlite backups add",
+        ));
+    }
+    targets.iter().for_each(|target| session.terminal.remark(message(target.describe_readers())));
+    if is_interactive().unwrap_or(false) {
+        confirm(&format!("The cluster of {} will back up there.", session.client.node()))?;
+    }
+    Ok(targets)
+}
+
+fn read(
+    cluster: &str,
+    origin: &ArchiveOptions,
+    session: &Session,
+) -> Result<StoredSettings, Failure> {
+    show_logged_warnings();
+    StoredSettings::read(&origin.locations(session)?, cluster, &Stop::default())?.ok_or_else(|| {
+        Failure::usage(
+            "no settings of that cluster were found. They need an encrypted target, --identity, \
+             and the cluster's name as the restore has printed it",
+        )
+    })
+}
+
+fn preview(settings: &StoredSettings, session: &mut Session) -> Result<Value, Failure> {
+    let answer = send(settings, true, session)?;
+    let (cluster, time) = (&settings.cluster, local_time(settings.unix_ms));
+    if let Some(lines) = answer["changes"].as_array().filter(|all| !all.is_empty()) {
+        session.terminal.remark(format_args!("the settings of cluster {cluster}, stored {time}:"));
+        for line in lines.iter().filter_map(Value::as_str) {
+            session.terminal.remark(format_args!("  {}", message(line)));
+        }
+    }
+    Ok(answer)
+}
+
+fn send(settings: &StoredSettings, dry_run: bool, session: &mut Session) -> Result<Value, Failure> {
+    let body = json!({ "settings": settings, "dry_run": dry_run });
+    settings_call::change("POST", "settings/restore", &body, session)
+}

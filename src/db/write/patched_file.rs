@@ -1,0 +1,89 @@
+//! Writes the page changes of entries straight into a database file that nobody has open.
+//!
+//! Through SQLite, each changed page would go to the WAL and then to the file, with syncs in
+//! between. A restore needs neither, because it throws the file away after any error.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use super::changes::{COUNTERS, ChainChecksum, ChangeDecoder, peek_page_bytes, without_counters};
+use super::drafting::{PagesTask, Written};
+use crate::db::files::header::{DatabaseHeader, HEADER_BYTES};
+use crate::db::files::mark::Standing;
+
+pub(crate) struct PatchedFile {
+    file: File,
+    /// The header as it was at first. Entries do not cover its counters.
+    header: [u8; HEADER_BYTES],
+    /// A buffer for one page. It is empty if the header does not describe the file.
+    page: Vec<u8>,
+    bytes: u64,
+    pub(crate) standing: Standing,
+}
+
+impl PatchedFile {
+    pub(crate) fn open(path: &Path, standing: Standing) -> io::Result<Self> {
+        let file = File::options().read(true).write(true).open(path)?;
+        let (mut header, bytes) = ([0; HEADER_BYTES], file.metadata()?.len());
+        file.read_exact_at(&mut header, 0)?;
+        let parsed = DatabaseHeader::parse(&header).ok().filter(|it| it.bytes() == Some(bytes));
+        let page = vec![0; parsed.map_or(0, |it| it.page_bytes as usize)];
+        Ok(Self { file, header, page, bytes, standing })
+    }
+
+    /// Applies the next entry. Returns `None`, and changes nothing, if that takes SQLite: for a
+    /// new page size, or a header with a stale page count.
+    pub(crate) fn write(&mut self, entry: &mut PagesTask<'_>) -> io::Result<Option<Written>> {
+        let (id, stamp, pages) = (entry.id, Some(entry.stamp), entry.pages);
+        if self.standing.chain != Some(pages.from) {
+            self.standing.advance(id, stamp, false);
+            return Ok(Some(Written::Void));
+        }
+        if peek_page_bytes(entry.changes) != Some(self.page.len()) {
+            return Ok(None);
+        }
+        let mut changes = ChangeDecoder::new(&mut *entry.changes, ChainChecksum(pages.from))?;
+        let bytes = self.bytes_of(changes.pages);
+        if bytes != self.bytes {
+            self.file.set_len(bytes)?;
+            self.bytes = bytes;
+        }
+        while let Some(number) = changes.next_page()? {
+            let offset = self.bytes_of(number - 1);
+            self.file.read_exact_at(&mut self.page, offset)?;
+            if number == 1 {
+                without_counters(number, &mut self.page);
+                changes.patch_first(&mut self.page, &[[0; 4]])?;
+            } else {
+                changes.patch(&mut self.page)?;
+            }
+            self.write_page(number)?;
+        }
+        if changes.chain().0 != pages.to {
+            let Some(first) = changes.other_first(ChainChecksum(pages.to)) else {
+                return Ok(Some(Written::Differs));
+            };
+            self.page = first;
+            self.write_page(1)?;
+        }
+        self.standing.chain = Some(pages.to);
+        self.standing.settings.foreign_keys = pages.foreign_keys;
+        self.standing.advance(id, stamp, pages.has_changes);
+        Ok(Some(Written::Done))
+    }
+
+    fn bytes_of(&self, pages: u32) -> u64 {
+        u64::from(pages) * self.page.len() as u64
+    }
+
+    fn write_page(&mut self, number: u32) -> io::Result<()> {
+        if number == 1 {
+            for range in COUNTERS {
+                self.page[range.clone()].copy_from_slice(&self.header[range]);
+            }
+        }
+        self.file.write_all_at(&self.page, self.bytes_of(number - 1))
+    }
+}

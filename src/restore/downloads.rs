@@ -1,0 +1,211 @@
+//! Keeps what one command has downloaded, so that it fetches no file twice.
+//!
+//! The bytes stay as the target has them, encrypted or not, in one file without a name. A lack of
+//! room ends the caching, and never the command.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::ops::Range;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use crate::backends::{BackendError, BackendKind, BoxedReader, StorageBackend, versions};
+use crate::os;
+use crate::util::streams;
+
+/// The cache takes this part of the free space at most. The rest is for the databases.
+const SHARE_OF_DISK: u64 = 8;
+
+/// Requests that run at once while reading ahead. A month of log has thousands of small files, so
+/// the round trips would take far longer than the transfer.
+const REQUESTS_AT_ONCE: usize = 8;
+
+/// The downloads from one target. Clones share them. The default keeps nothing.
+#[derive(Clone, Default)]
+pub(crate) struct Downloads {
+    cache: Option<Arc<DownloadCache>>,
+    /// Tells apart targets whose files have the same names.
+    target: String,
+}
+
+struct DownloadCache {
+    file: File,
+    bytes: AtomicU64,
+    bytes_max: u64,
+    is_full: AtomicBool,
+    /// Where the parts of each complete download are.
+    parts: Mutex<BTreeMap<String, Vec<Range<u64>>>>,
+}
+
+impl Downloads {
+    /// Keeps downloads on the disk of `folder`, if that can be written.
+    pub(crate) fn new(folder: &Path) -> Self {
+        Self { cache: DownloadCache::create(folder).ok().map(Arc::new), target: String::new() }
+    }
+
+    /// A part of the cache with names of its own.
+    pub(crate) fn scoped(&self, name: &str) -> Self {
+        Self { cache: self.cache.clone(), target: format!("{}\n{name}", self.target) }
+    }
+
+    /// Like [`StorageBackend::get`]. A file is kept once it has been read to its end.
+    pub(super) fn get(
+        &self,
+        backend: &dyn StorageBackend,
+        name: &str,
+    ) -> Result<BoxedReader, BackendError> {
+        self.open(backend, name, &|| backend.get(name))
+    }
+
+    /// Like [`StorageBackend::read`].
+    pub(super) fn read(
+        &self,
+        backend: &dyn StorageBackend,
+        name: &str,
+    ) -> Result<Vec<u8>, BackendError> {
+        let file = self.open(backend, name, &|| Ok(Box::new(io::Cursor::new(backend.read(name)?))));
+        Ok(streams::start(file?, u64::MAX)?)
+    }
+
+    fn open(
+        &self,
+        backend: &dyn StorageBackend,
+        name: &str,
+        fetch: &dyn Fn() -> Result<BoxedReader, BackendError>,
+    ) -> Result<BoxedReader, BackendError> {
+        let Some(cache) = self.cache.clone() else { return fetch() };
+        // A list changes while a command runs, and only a bucket can tell whether it has.
+        let version = match (backend.kind(), versions::list_name(backend, name)) {
+            (BackendKind::Folder, _) | (BackendKind::Command, Some(_)) => None,
+            (BackendKind::Bucket | BackendKind::Command, None) => Some(String::new()),
+            (BackendKind::Bucket, Some(_)) => match backend.stat(name) {
+                Err(error @ BackendError::Temporary(_)) => return Err(error),
+                found => found.ok().and_then(|it| it.version),
+            },
+        };
+        let Some(version) = version else { return fetch() };
+        let key = self.key(name, &version);
+        let parts = os::lock(&cache.parts).get(&key).cloned();
+        Ok(match parts {
+            Some(parts) => cache.reader(parts),
+            None => cache.recorder(key, fetch()?),
+        })
+    }
+
+    fn key(&self, name: &str, version: &str) -> String {
+        format!("{}\n{name}\n{version}", self.target)
+    }
+
+    /// Fetches files from a bucket side by side. It ends at an error, which their reader reports.
+    pub(super) fn read_ahead(&self, backend: &Arc<dyn StorageBackend>, mut names: Vec<String>) {
+        let (Some(cache), BackendKind::Bucket) = (&self.cache, backend.kind()) else { return };
+        names.retain(|name| !os::lock(&cache.parts).contains_key(&self.key(name, "")));
+        let count = names.len().min(REQUESTS_AT_ONCE);
+        let names = Arc::new(Mutex::new(names.into_iter()));
+        let (own, backend, cache) = (self.clone(), Arc::clone(backend), Arc::clone(cache));
+        let work = move || -> Option<()> {
+            while !cache.is_full.load(Ordering::Relaxed) {
+                let name = os::lock(&names).next()?;
+                io::copy(&mut own.get(&*backend, &name).ok()?, &mut io::sink()).ok()?;
+            }
+            None
+        };
+        let threads: Vec<_> =
+            (0..count).flat_map(|_| os::spawn("download", work.clone())).collect();
+        threads.into_iter().for_each(|thread| drop(thread.join()));
+    }
+}
+
+impl DownloadCache {
+    fn create(folder: &Path) -> io::Result<Self> {
+        let path = folder.join(format!(".quorlite-{}.tmp", os::random_name()));
+        let file =
+            File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+        fs::remove_file(&path)?;
+        let (bytes, is_full, parts) = Default::default();
+        Ok(Self { file, bytes, bytes_max: os::free_bytes(folder)? / SHARE_OF_DISK, is_full, parts })
+    }
+
+    fn reader(self: Arc<Self>, mut parts: Vec<Range<u64>>) -> BoxedReader {
+        parts.reverse();
+        Box::new(streams::from_fn(move |buffer: &mut [u8]| {
+            let Some(part) = parts.last_mut() else { return Ok(0) };
+            let left = usize::try_from(part.end - part.start).unwrap_or(usize::MAX);
+            let count = left.min(buffer.len());
+            self.file.read_exact_at(&mut buffer[..count], part.start)?;
+            part.start += count as u64;
+            parts.pop_if(|part| part.start == part.end);
+            Ok(count)
+        }))
+    }
+
+    fn recorder(self: Arc<Self>, key: String, mut source: BoxedReader) -> BoxedReader {
+        let mut recorded = Some(Vec::new());
+        Box::new(streams::from_fn(move |buffer: &mut [u8]| {
+            // After an error, the end of the stream is not the end of the file.
+            let parts = recorded.take();
+            let count = source.read(buffer)?;
+            match parts {
+                Some(parts) if count > 0 => recorded = self.append(parts, &buffer[..count]),
+                Some(parts) if !buffer.is_empty() => {
+                    os::lock(&self.parts).insert(key.clone(), parts);
+                }
+                parts => recorded = parts,
+            }
+            Ok(count)
+        }))
+    }
+
+    /// Adds bytes to the `parts` of a download, unless there is no room.
+    fn append(&self, mut parts: Vec<Range<u64>>, bytes: &[u8]) -> Option<Vec<Range<u64>>> {
+        let start = self.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        let end = start + bytes.len() as u64;
+        if end > self.bytes_max || self.file.write_all_at(bytes, start).is_err() {
+            self.is_full.store(true, Ordering::Relaxed);
+            // A backup that does not fit gives its room back. Nothing is written behind it.
+            if let [only] = &parts[..]
+                && only.end == start
+                && end > self.bytes_max
+            {
+                self.file.set_len(only.start).ok();
+            }
+            return None;
+        }
+        let joined = parts.pop_if(|last| last.end == start).map_or(start, |last| last.start);
+        parts.push(joined..end);
+        Some(parts)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_whole_downloads_that_fit_are_kept() {
+        let folder = tempfile::tempdir().unwrap();
+        let cache = Arc::new(DownloadCache {
+            bytes_max: 12,
+            ..DownloadCache::create(folder.path()).unwrap()
+        });
+        let record =
+            |key: &str, source: BoxedReader| Arc::clone(&cache).recorder(key.to_owned(), source);
+        let text = |reader| io::read_to_string::<BoxedReader>(reader).unwrap();
+        let mut first = record("first", Box::new(&b"abcd"[..]));
+        first.read_exact(&mut [0; 2]).unwrap();
+        let mut error = Some(io::Error::other("cut"));
+        let cut = streams::from_fn(move |_| error.take().map_or(Ok(0), Err));
+        let mut broken = record("broken", Box::new(b"xy".chain(cut)));
+        assert!(io::read_to_string(&mut broken).is_err());
+        assert_eq!([text(broken), text(first)], ["", "cd"]);
+        assert_eq!(text(record("large", Box::new(b"1234".chain(&b"5678"[..])))), "12345678");
+
+        let parts = os::lock(&cache.parts).clone();
+        assert_eq!(parts.keys().collect::<Vec<_>>(), ["first"]);
+        assert_eq!(cache.file.metadata().unwrap().len(), 6);
+        assert_eq!(text(cache.reader(parts["first"].clone())), "abcd");
+    }
+}

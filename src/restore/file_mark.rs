@@ -1,0 +1,72 @@
+//! The size and checksums by which a stored file is recognized in a listing.
+
+use std::io::{self, Read};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use md5::{Digest as _, Md5};
+use serde::{Deserialize, Serialize};
+
+use crate::backends::ListedFile;
+use crate::util::hex;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct FileMark {
+    pub(crate) bytes: u64,
+    /// `None` if only a listing has described the file.
+    pub(crate) crc32c: Option<u32>,
+    /// The service's checksum. At S3 it is the MD5, except with KMS or an upload in parts.
+    pub(crate) tag: String,
+}
+
+impl FileMark {
+    pub(crate) fn of(bytes: &[u8]) -> Self {
+        let tag = hex::encode(&Md5::digest(bytes));
+        Self { bytes: bytes.len() as u64, crc32c: Some(crc32c::crc32c(bytes)), tag }
+    }
+
+    pub(crate) fn listed(file: &ListedFile) -> Self {
+        let tag = file.checksum.clone().unwrap_or_default();
+        Self { bytes: file.bytes.unwrap_or(0), crc32c: None, tag }
+    }
+
+    /// Whether all that the listing tells fits.
+    pub(crate) fn fits(&self, file: &ListedFile) -> bool {
+        let crc32c = self.crc32c.map(|sum| STANDARD.encode(sum.to_be_bytes()));
+        file.bytes.is_none_or(|bytes| bytes == self.bytes)
+            && (file.checksum == crc32c || file.checksum.as_ref().is_none_or(|it| *it == self.tag))
+    }
+}
+
+/// Notes the size and the CRC-32C of what is read.
+pub(crate) struct MarkingReader<'r>(pub(crate) &'r mut dyn Read, pub(crate) &'r mut FileMark);
+
+impl Read for MarkingReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let Self(source, mark) = self;
+        let count = source.read(buffer)?;
+        mark.bytes += count as u64;
+        mark.crc32c = Some(crc32c::crc32c_append(mark.crc32c.unwrap_or(0), &buffer[..count]));
+        Ok(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mark_fits_the_checksums_of_both_services_and_no_other() {
+        for (bytes, checksum, fits) in [
+            (Some(9), Some("25f9e794323b453885f5181f1b624d0b"), true),
+            (Some(9), Some("4waSgw=="), true),
+            (None, None, true),
+            (Some(9), Some("35f9e794323b453885f5181f1b624d0b"), false),
+            (Some(8), None, false),
+        ] {
+            let checksum = checksum.map(str::to_owned);
+            let file = ListedFile { bytes, checksum, ..ListedFile::default() };
+            assert_eq!(FileMark::of(b"123456789").fits(&file), fits, "{file:?}");
+        }
+    }
+}

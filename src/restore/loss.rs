@@ -1,0 +1,87 @@
+//! What the daily check has found lost. It is a part of the index.
+//!
+//! A loss takes back a promise. It never stops a restore, because the file may have come back.
+
+use serde::{Deserialize, Serialize};
+
+use super::index::{ArchiveIndex, BaseBackup};
+use super::moment::Point;
+
+/// The result of the last check.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct ArchiveCheck {
+    /// When it ran, in milliseconds since 1970.
+    pub(crate) unix_ms: i64,
+    pub(crate) losses: Vec<ArchiveLoss>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) earlier: Vec<EarlierLoss>,
+}
+
+/// A loss in an earlier timeline at the target. No new backup makes up for it.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct EarlierLoss {
+    pub(crate) timeline: String,
+    pub(crate) loss: ArchiveLoss,
+    /// The description, which needs the index of that timeline.
+    pub(crate) text: String,
+}
+
+/// A file, or a series of log files, that is missing or changed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct ArchiveLoss {
+    /// Of a series, the first file.
+    pub(crate) file: String,
+    /// How many lost files follow it.
+    pub(crate) more_files: usize,
+    pub(crate) is_backup: bool,
+    /// The lost entries, or the entry of the backup.
+    pub(crate) first: u64,
+    pub(crate) last: u64,
+    /// A time that is not after the first lost moment, in milliseconds since 1970, or 0.
+    pub(crate) unix_ms: i64,
+    /// The last archived entry when the loss was found. A backup of it is due.
+    pub(crate) found_entry: u64,
+    /// Whether the alarm goes on after that backup.
+    pub(crate) is_recent: bool,
+}
+
+impl ArchiveCheck {
+    pub(crate) fn has_lost(&self, backup: &str) -> bool {
+        self.losses.iter().any(|loss| loss.file == backup)
+    }
+
+    /// Whether a loss lies on the way from this backup to the entry `to`.
+    pub(crate) fn interrupts(&self, base: &BaseBackup, to: u64) -> bool {
+        let from = base.entry();
+        let is_between = |it: &ArchiveLoss| from < to && it.last > from && it.first <= to;
+        self.has_lost(&base.name) || self.losses.iter().any(|it| !it.is_backup && is_between(it))
+    }
+
+    /// Whether other files give all the moments of the lost one.
+    pub(crate) fn is_covered(&self, loss: &ArchiveLoss, index: &ArchiveIndex) -> bool {
+        let leads_there = |base: &BaseBackup| {
+            (index.expired..=loss.first).contains(&base.entry())
+                && index.break_between(base.entry(), loss.last).is_none()
+                && !self.interrupts(base, loss.last)
+        };
+        index.bases.iter().any(leads_there)
+    }
+
+    /// Names the file and the moments that cannot be restored without it.
+    pub(crate) fn describe(&self, loss: &ArchiveLoss, index: &ArchiveIndex) -> String {
+        let cause = format!("{} is missing or changed", loss.file);
+        if self.is_covered(loss, index) {
+            return format!("{cause}, but other files give its moments");
+        }
+        let is_next = |it: &&BaseBackup| it.entry() >= loss.last && !self.has_lost(&it.name);
+        let end = index.bases.iter().find(is_next).map_or_else(
+            || "the next full backup".to_owned(),
+            |base| Point { entry: base.entry(), time: base.time }.to_string(),
+        );
+        let start = match loss.unix_ms {
+            0 => "the start of the log".to_owned(),
+            time => Point { entry: loss.first, time }.to_string(),
+        };
+        format!("{cause}, so the moments from {start} until before {end} cannot be restored")
+    }
+}

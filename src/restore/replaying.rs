@@ -1,0 +1,101 @@
+//! Applies the log to a downloaded backup.
+//!
+//! Changed pages go straight into the file. SQLite takes over at the first entry that needs it,
+//! such as the SQL in the log of an old release.
+
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader};
+use std::path::{Path, PathBuf};
+
+use super::moment::Point;
+use crate::command::{Changes, Command, Work};
+use crate::db::drafting::PagesTask;
+use crate::db::patched_file::PatchedFile;
+use crate::db::start::Start;
+use crate::node::{BodyOf, Replay, Unapplied};
+use crate::storage::Entry;
+
+pub(super) struct ReplayedBackup {
+    path: PathBuf,
+    file: PatchedFile,
+    /// Set once SQLite has taken over.
+    replay: Option<Replay>,
+}
+
+impl ReplayedBackup {
+    /// Opens the backup at `path`, which was taken at `time`. It works in that file's folder.
+    pub(super) fn open(path: &Path, start: &Start, time: i64) -> io::Result<Self> {
+        start.restore_header(path)?;
+        let mut file = PatchedFile::open(path, start.standing.clone())?;
+        file.standing.clock = time;
+        Ok(Self { path: path.to_owned(), file, replay: None })
+    }
+
+    /// Applies the next entries. After an error, only [`Self::reached`] is of use.
+    pub(super) fn apply(&mut self, entries: &[Entry], body: BodyOf<'_>) -> Result<(), Unapplied> {
+        for (count, entry) in entries.iter().enumerate() {
+            if self.replay.is_some() || !self.patch(entry, body)? {
+                let replay = self.take_replay().map_err(Unapplied::Disk)?;
+                return self.replay.insert(replay).apply(&entries[count..], body);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns false if the entry needs SQLite.
+    fn patch(&mut self, entry: &Entry, body_of: BodyOf<'_>) -> Result<bool, Unapplied> {
+        let (stamp, pages) = match entry.command().map(Command::decode).transpose() {
+            Ok(Some(Command { stamp, work: Work::Pages(pages) })) => (stamp, pages),
+            Ok(idle @ (None | Some(Command { work: Work::Read, .. }))) => {
+                self.file.standing.advance(entry.id, idle.map(|it| it.stamp), false);
+                return Ok(true);
+            }
+            Ok(Some(_)) | Err(_) => return Ok(false),
+        };
+        let changes: &mut dyn BufRead = match &pages.changes {
+            Changes::Here(range) => &mut &entry.body[range.clone()],
+            Changes::InBody(sha256) => {
+                let body = body_of(sha256).map_err(Unapplied::Entry)?;
+                &mut BufReader::new(File::open(body).map_err(|error| unapplied(&error))?)
+            }
+        };
+        let task = &mut PagesTask { id: entry.id, stamp, pages: &pages, changes };
+        let written = self.file.write(task).map_err(|error| unapplied(&error))?;
+        Unapplied::check(written.as_slice()).map(|()| written.is_some())
+    }
+
+    /// Opens the database with SQLite.
+    pub(super) fn into_replay(mut self) -> Result<Replay, String> {
+        self.take_replay()
+    }
+
+    fn take_replay(&mut self) -> Result<Replay, String> {
+        if let Some(replay) = self.replay.take() {
+            return Ok(replay);
+        }
+        let mut replay = Replay::open(&self.path.with_file_name("db"))?;
+        let standing = self.file.standing.clone();
+        replay.machine().install(&self.path, standing).map_err(|fault| fault.to_string())?;
+        fs::remove_file(&self.path).map_err(|error| error.to_string())?;
+        Ok(replay)
+    }
+
+    /// The state after the last entry that was applied.
+    pub(super) fn reached(&mut self) -> Point {
+        let standing =
+            self.replay.as_mut().map_or(&self.file.standing, |it| it.machine().standing());
+        Point { entry: standing.applied.index, time: standing.clock }
+    }
+
+    /// The bytes that a checkpoint may add to the file.
+    pub(super) fn pending_bytes(&mut self) -> Result<u64, Unapplied> {
+        self.replay.as_mut().map_or(Ok(0), |replay| Ok(replay.machine().wal()?.to_copy))
+    }
+}
+
+fn unapplied(error: &io::Error) -> Unapplied {
+    match error.raw_os_error() {
+        Some(_) => Unapplied::Disk(error.to_string()),
+        None => Unapplied::Entry(format!("changes cannot be read: {error}")),
+    }
+}

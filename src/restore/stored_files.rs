@@ -1,0 +1,195 @@
+//! Asks the target which files of an archive it has.
+//!
+//! A late upload or a slow mirror can leave an old index, so a reader also looks for the log files
+//! that the index lacks. Nothing here lists a whole bucket, where pieces may stay for months.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::index::{ArchiveIndex, LogRun, MERGED, PIECES_MAX, is_name};
+use super::store::{ArchiveError, ArchiveLookup, ArchiveStore};
+use crate::backends::{BackendError, BackendKind, ListedFile, series, versions};
+
+/// Sorts behind the runs, whose names begin with an entry of 20 digits, and before the timelines.
+const BEHIND_RUNS: &str = "000000001";
+
+impl ArchiveStore {
+    /// Reads an index, and adds the files that were written after it.
+    pub(crate) fn index(&self, timeline: &str) -> ArchiveLookup<ArchiveIndex> {
+        let mut found = self.probed_index(timeline)?;
+        if let Ok(index) = &mut found {
+            let first = index.runs.last().and_then(|run| run.name.split('-').next());
+            self.listing(first.unwrap_or_default())?.extend(index, self)?;
+        }
+        Ok(found)
+    }
+
+    /// The timelines that have an index. There are none if the target cannot be listed.
+    pub(crate) fn listed_timelines(&self) -> Result<BTreeSet<String>, ArchiveError> {
+        Ok(self.listing(BEHIND_RUNS)?.timelines)
+    }
+
+    /// A bucket leaves out the runs whose names sort before `first`.
+    fn listing(&self, first: &str) -> Result<ArchiveListing, ArchiveError> {
+        let mut listing = ArchiveListing::default();
+        let after = if self.is_bucket() { self.path(first) } else { String::new() };
+        for (folder, after) in [(self.path(""), &*after), (versions::folder(&*self.place), "")] {
+            let files = names(series::list_ends(&*self.place, &folder, after))?;
+            let files = files.iter().flatten().filter_map(|name| name.strip_prefix(&folder));
+            files.for_each(|name| listing.add(name));
+        }
+        Ok(listing)
+    }
+
+    /// Whether the target shows for sure that the archive has no index. A bare mount point has no
+    /// folder of an archive, and a command without `list` may hide its errors.
+    pub(crate) fn is_emptied(&self) -> Result<bool, ArchiveError> {
+        let folder = self.path("");
+        let is_mounted = || self.place.stat(folder.trim_end_matches('/')).is_ok();
+        Ok(matches!(self.place.list_first(&folder, "", 1), Ok(Some(_)))
+            && (self.place.kind() != BackendKind::Folder || is_mounted())
+            && self.listed_timelines()?.is_empty())
+    }
+
+    /// The paths of those files of a run that exist; `None` if the target cannot be listed.
+    pub(crate) fn listed_paths(
+        &self,
+        run: &LogRun,
+    ) -> Result<Option<BTreeSet<String>>, ArchiveError> {
+        let path = |number| self.path(&run.file(number));
+        let (prefix, after) = (format!("{}-", run.name), run.files.start.checked_sub(1).map(path));
+        let files = self.place.list_first(
+            &self.path(&prefix),
+            &after.unwrap_or_default(),
+            run.files.len().max(1),
+        );
+        Ok(names(files)?
+            .map(|all| run.files.clone().map(path).filter(|it| all.contains(it)).collect()))
+    }
+
+    /// The entries whose detached body exists; `None` if the target cannot be listed.
+    pub(crate) fn listed_bodies(&self, timeline: &str) -> Result<Option<Vec<u64>>, ArchiveError> {
+        let prefix = self.path(&format!("{timeline}."));
+        let entry = |name: &String| name.strip_prefix(&prefix)?.parse().ok();
+        Ok(names(self.place.list(&prefix))?.map(|all| all.iter().filter_map(entry).collect()))
+    }
+
+    /// The positions of the log files that a listing does not show.
+    pub(super) fn unlisted_files(&self, index: &ArchiveIndex) -> Result<Vec<usize>, ArchiveError> {
+        let mut listed = BTreeSet::new();
+        if self.listed_timelines()?.is_empty() {
+            return Ok(Vec::new());
+        } else if self.is_bucket() {
+            for run in &index.runs {
+                listed.extend(self.listed_paths(run)?.unwrap_or_default());
+            }
+        } else {
+            listed = names(self.place.list(&self.path("")))?.unwrap_or_default();
+        }
+        let is_lost =
+            |at: &usize| index.file(*at).is_some_and(|it| !listed.contains(&self.path(&it)));
+        Ok((0..index.file_count()).filter(is_lost).collect())
+    }
+}
+
+/// The names in a listing. A target that refuses it counts as one that cannot be listed.
+fn names(
+    files: Result<Option<Vec<ListedFile>>, BackendError>,
+) -> Result<Option<BTreeSet<String>>, ArchiveError> {
+    match files {
+        Err(error @ BackendError::Temporary(_)) => Err(error.into()),
+        files => Ok(files.ok().flatten().map(|all| all.into_iter().map(|it| it.name).collect())),
+    }
+}
+
+/// The files in the folder of an archive. It is empty if the target cannot be listed.
+#[derive(Default)]
+struct ArchiveListing {
+    /// The number of the last file of each run.
+    runs: BTreeMap<String, u32>,
+    /// The timelines that have an index.
+    timelines: BTreeSet<String>,
+}
+
+impl ArchiveListing {
+    /// The `name` has no folder.
+    fn add(&mut self, name: &str) {
+        if let Some((timeline, _)) = name.split_once(".index").filter(|it| is_name(it.0)) {
+            self.timelines.insert(timeline.to_owned());
+        } else if is_name(name)
+            && let Some((run, number)) = name.rsplit_once('-')
+            && let Ok(number) = number.parse()
+        {
+            let last = self.runs.entry(run.to_owned()).or_default();
+            *last = u32::max(*last, number);
+        }
+    }
+
+    /// Adds the later files of the last run, and then the later runs of the timeline.
+    fn extend(&self, index: &mut ArchiveIndex, store: &ArchiveStore) -> Result<(), ArchiveError> {
+        let Some(last) = index.runs.last().map(|run| run.name.clone()) else { return Ok(()) };
+        self.extend_run(index, store)?;
+        let first = |run: &str| run.split('-').next().and_then(|it| it.parse::<u64>().ok());
+        let names = self.runs.keys().map(|name| name.strip_suffix(MERGED).unwrap_or(name));
+        for name in names.filter(|name| first(name) >= first(&last)).collect::<BTreeSet<_>>() {
+            let is_known =
+                |run: &LogRun| run.name.strip_suffix(MERGED).unwrap_or(&run.name) == name;
+            // Up to 0.3.0, the name of a run did not tell its timeline.
+            let may_be_own = !index.has_named(&last) && self.timelines.len() == 1;
+            if index.runs.iter().any(is_known) || !(index.has_named(name) || may_be_own) {
+                continue;
+            }
+            let (end, mut longer) = (last_entry(index, store)?, index.clone());
+            longer.runs.push(LogRun { name: name.to_owned(), files: 0..0 });
+            self.extend_run(&mut longer, store)?;
+            // The late files of a deposed leader add nothing.
+            let fits = index.has_named(name) || first(name) <= Some(end + 1);
+            if fits && last_entry(&longer, store)? > end {
+                *index = longer;
+            }
+        }
+        Ok(())
+    }
+
+    fn extend_run(
+        &self,
+        index: &mut ArchiveIndex,
+        store: &ArchiveStore,
+    ) -> Result<(), ArchiveError> {
+        let last = |name: &str| self.runs.get(name).copied();
+        let run = index.runs.last().expect("the caller has seen it");
+        let (piece, merged) = (last(&run.name), last(&format!("{}{MERGED}", run.name)));
+        let group =
+            |index: &ArchiveIndex| index.runs.last().map(|run| run.files.start / PIECES_MAX);
+        // A stray number must not make a run of millions of files.
+        let reach = group(index).unwrap_or(0).saturating_add(u16::MAX.into());
+        let newest = piece.map(|piece| piece / PIECES_MAX).max(merged).filter(|it| *it < reach);
+        while group(index) < newest {
+            index.merge_pieces();
+        }
+        if newest.is_some()
+            && let Some(piece) = piece
+            && let Some(run) = index.runs.last_mut()
+        {
+            run.files.end = run.files.end.max(piece.saturating_add(1));
+        }
+        if merged == group(index) {
+            // After a merge that failed, the pieces go further than their merged file.
+            let mut whole = index.clone();
+            whole.merge_pieces();
+            if last_entry(&whole, store)? >= last_entry(index, store)? {
+                *index = whole;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The last entry in the last file that can be read.
+fn last_entry(index: &ArchiveIndex, store: &ArchiveStore) -> Result<u64, ArchiveError> {
+    for position in (0..index.file_count()).rev() {
+        if let Ok(file) = store.summary(index, position)? {
+            return Ok(file.last);
+        }
+    }
+    Ok(index.expired)
+}

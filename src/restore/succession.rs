@@ -1,0 +1,113 @@
+//! Finds the backups of the timelines that may be removed from a target.
+//!
+//! A timeline is *replaced* if another has loaded all its writes, and it has shown no sign of life
+//! since. One that was only given up has writes of its own, and is not replaced.
+
+use super::ancestry::as_source;
+use super::catalogue::{BackupRecord, Catalogue};
+use super::contents::TargetContents;
+use super::descent::{self, StoredState, TimelineStates};
+use super::listing::BackupListing;
+use super::location::TargetLocation;
+use super::reader::Archive;
+use super::store::ArchiveError;
+use crate::db::lineage::TermRange;
+use crate::util::stop::Stop;
+
+/// All states at one target.
+pub(crate) struct TargetTimelines(Vec<StoredState>);
+
+/// The catalogued backups of a timeline and of those that it has replaced.
+#[derive(Default)]
+pub(crate) struct Succession {
+    /// Those that were taken since the last replacement.
+    pub(crate) own: Vec<BackupRecord>,
+    /// One list for each timeline, the last replaced first.
+    pub(crate) replaced: Vec<Vec<BackupRecord>>,
+}
+
+impl TargetTimelines {
+    /// Fails unless every log can be opened, because a log may have writes that no backup has.
+    /// `known` is the catalogue, if the nodes keep it.
+    pub(crate) fn read(
+        location: &TargetLocation,
+        known: Option<Catalogue>,
+        stop: &Stop,
+    ) -> Result<Self, ArchiveError> {
+        let listing = BackupListing { known, ..BackupListing::of(location, stop)? };
+        let store = location.store(stop)?;
+        let has_log = !store.timelines()?.is_empty();
+        let archives = if has_log { Archive::all(&store, None, stop)? } else { Vec::new() };
+        let mut contents = TargetContents::read(&mut [listing], vec![archives], stop);
+        if let Some((_, why)) = contents.failures.pop() {
+            return Err(ArchiveError::Target(why.to_string()));
+        }
+        let ends = contents.states.iter_mut().filter(|state| state.is_log);
+        for (end, archive) in ends.zip(contents.archives.iter().flatten()) {
+            if end.may_be_later {
+                let file = store.summary(&archive.index, archive.index.file_count() - 1)?;
+                end.backup.index = file.map_or(u64::MAX, |file| file.last);
+            }
+        }
+        Ok(Self(contents.states))
+    }
+
+    /// The succession of the timeline that has the backup `own`, or else of the newest timeline.
+    pub(crate) fn succession(&self, own: Option<&str>) -> Succession {
+        let mut rest = TimelineStates::all(&self.0);
+        let newest = descent::newest(&self.0, false).ok().flatten();
+        let own = own.or(newest.map(|it| it.head().backup.name.as_str()));
+        let has_own = |it: &TimelineStates<'_>| it.0.iter().any(|it| Some(&*it.backup.name) == own);
+        let Some(position) = rest.iter().position(has_own) else { return Succession::default() };
+        let mut line = vec![rest.remove(position)];
+        while let Some(position) = rest.iter().position(|old| {
+            line.iter().any(|new| new.0.iter().any(|it| has_all(it, old)) && new.outranks(old))
+        }) {
+            line.push(rest.remove(position));
+        }
+        let Some(last) = line.get(1) else { return Succession::default() };
+        Succession {
+            own: records(line[0].backups().filter(|backup| has_all(backup, last))),
+            replaced: line[1..].iter().map(|old| records(old.backups())).collect(),
+        }
+    }
+
+    /// The backups that only the named timeline has. Refuses the newest timeline.
+    pub(crate) fn backups_of(&self, name: &str) -> Result<Vec<BackupRecord>, ArchiveError> {
+        let all = TimelineStates::all(&self.0);
+        let Some(named) = all.iter().find(|timeline| timeline.name() == name) else {
+            let text = format!("the target has no history {name}: quorlite backups lists them");
+            return Err(ArchiveError::Usage(text));
+        };
+        if descent::top_ranked(&self.0).iter().all(|top| top.head() == named.head()) {
+            return Err(ArchiveError::Usage(format!(
+                "{name} is the newest history, so it is not removed. Restore another by its name \
+                 first"
+            )));
+        }
+        let others = all.iter().map(TimelineStates::name).filter(|other| other != name);
+        let shared: Vec<_> = others
+            .filter_map(|it| TimelineStates::named(&it, &self.0))
+            .flat_map(|it| it.0)
+            .collect();
+        let own = named.backups().filter(|backup| !shared.contains(backup));
+        Ok(own.map(|state| state.backup.clone()).collect())
+    }
+}
+
+/// Whether a restore or a takeover has given the state all writes of `old`.
+fn has_all(state: &StoredState, old: &TimelineStates<'_>) -> bool {
+    let (version, head) = (&state.data_version, &old.head().data_version);
+    // Without the key, any entry of a log may be a write.
+    let unread = old.logs().filter(|log| log.may_be_later).map(|log| log.backup.index);
+    let end = TermRange { last: unread.fold(head.changed.index, u64::max), ..head.term_range() };
+    let mut sources = version.lineage.ancestors.iter().filter_map(as_source);
+    sources.any(|(cluster, loaded)| cluster == head.cluster && loaded.has(&end))
+        || state.backup.replaces.contains(&head.cluster) && version.includes(end, true)
+}
+
+fn records<'s>(states: impl Iterator<Item = &'s StoredState>) -> Vec<BackupRecord> {
+    let present =
+        states.filter(|it| it.backup.sequence > 0 && it.backup.is_taken && !it.is_missing);
+    present.map(|state| state.backup.clone()).collect()
+}

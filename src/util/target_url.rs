@@ -1,0 +1,295 @@
+//! The URL of a backup target, such as `s3://bucket/app?keep=7d`, and the JSON that it stands for.
+//!
+//! It is accepted in place of the path of a file of targets. It holds no secret, because command
+//! lines and messages show it. No error quotes a value, which may be a secret given by mistake.
+
+use std::path::Path;
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use serde_json::{Value, json};
+
+/// The name of the backups in the folder of a URL. Stored targets depend on it.
+pub(crate) const NAME_DEFAULT: &str = "quorlite.db.gz";
+
+/// How far back a URL without `keep` can restore.
+pub(crate) const KEEP_DEFAULT: &str = "30d";
+
+/// The time between the backups of a URL without log. It bounds the usual span to 30 backups.
+const INTERVAL_DEFAULT: &str = "24h";
+
+/// A path with such an ending names the backups themselves, as `/status` does.
+const ENDINGS: [&str; 4] = [".gz", ".zst", ".zstd", ".age"];
+
+const ENCODED: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'/').remove(b':');
+
+/// The parameters that become fields of `sub`.
+const OF_SUB: [&str; 6] =
+    ["endpoint", "region", "force_path_style", "ca_cert", "credentials_path", "storage_class"];
+
+/// Those that become fields of `keep`.
+const OF_KEEP: [&str; 3] = ["daily", "weekly", "monthly"];
+
+/// Those that only `-auto-restore` takes.
+const OF_RESTORE: [&str; 5] = ["at", "before", "timeline", "settings", "continue_on_failure"];
+
+/// Those that a reader needs, beside `sub`.
+const OF_READER: [&str; 2] = ["name", "identity_file"];
+
+const OF_WRITER: [&str; 10] = [
+    "keep",
+    "recipient",
+    "encrypt",
+    "label",
+    "append_only",
+    "max_rate",
+    "min_free",
+    "log",
+    "interval",
+    "schedule",
+];
+
+const PARAMETERS: [&[&str]; 5] = [&OF_WRITER, &OF_KEEP, &OF_SUB, &OF_READER, &OF_RESTORE];
+
+pub(crate) struct TargetUrl<'a> {
+    /// The text before the parameters.
+    place: &'a str,
+    /// The field `type`.
+    kind: &'static str,
+    bucket: &'a str,
+    segments: Vec<String>,
+    parameters: Vec<(&'a str, String)>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UrlError {
+    #[error("a URL must be like s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or file:///FOLDER")]
+    Form,
+    #[error("a URL takes no keys: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead")]
+    Secret,
+    #[error("a URL names the bucket, not its host: write s3://BUCKET/FOLDER?endpoint=HOST:PORT")]
+    Host,
+    #[error("a URL must be UTF-8 without control characters, \"#\" or \"..\"; write # as %23")]
+    Letters,
+    #[error("the URL has the unknown parameter \"{0}\"; it takes {all}", all = PARAMETERS.concat().join(", "))]
+    Unknown(String),
+    #[error("{0} is given twice: keep one")]
+    Twice(String),
+    #[error("{0} must be {1}")]
+    Wrong(String, &'static str),
+}
+
+impl<'a> TargetUrl<'a> {
+    pub(crate) fn parse(text: &'a str) -> Result<Self, UrlError> {
+        let (place, query) = text.split_once('?').unwrap_or((text, ""));
+        let (scheme, rest) = place.split_once("://").ok_or(UrlError::Form)?;
+        let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
+        let kind = match (scheme.to_ascii_lowercase().as_str(), bucket) {
+            _ if bucket.contains([':', '@']) && rest.contains('@') => return Err(UrlError::Secret),
+            ("s3", _) if bucket.contains(':') => return Err(UrlError::Host),
+            ("file", "" | "localhost") if !path.is_empty() => "file",
+            _ if bucket.is_empty() || !bucket.chars().all(is_plain) => return Err(UrlError::Form),
+            ("s3", _) => "s3",
+            ("gs", _) => "gcs",
+            _ => return Err(UrlError::Form),
+        };
+        let mut segments: Vec<_> = decode(path)?.split('/').map(str::to_owned).collect();
+        segments.retain(|it| !it.is_empty() && it != ".");
+        if segments.iter().any(|it| it == "..") {
+            return Err(UrlError::Letters);
+        }
+        let mut url = Self { place, kind, bucket, segments, parameters: Vec::new() };
+        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            url.add(name, decode(value)?)?;
+        }
+        if url.value("encrypt").is_some() && url.value("recipient").is_some() {
+            return Err(UrlError::Wrong("encrypt".to_owned(), "left out if there is a recipient"));
+        }
+        Ok(url)
+    }
+
+    pub(crate) fn add(&mut self, name: &'a str, value: String) -> Result<(), UrlError> {
+        let wanted = match name {
+            "access_key_id" | "secret_access_key" => return Err(UrlError::Secret),
+            "endpoint" if value.contains('@') => return Err(UrlError::Secret),
+            _ if !PARAMETERS.concat().contains(&name) => {
+                return Err(UrlError::Unknown(name.escape_debug().to_string()));
+            }
+            _ if name != "recipient" && self.value(name).is_some() => {
+                return Err(UrlError::Twice(name.to_owned()));
+            }
+            _ if value.is_empty() => "given a value",
+            _ if value.starts_with("AGE-SECRET-KEY-") => "no secret key",
+            _ if self.kind == "file" && OF_SUB.contains(&name) => "left out for a folder",
+            "keep" if !value.ends_with(char::is_alphabetic) => "a duration, such as 30d",
+            // Who means months would keep minutes.
+            "keep" if value.strip_suffix('m').is_some_and(|it| it.parse::<u64>().is_ok()) => {
+                "like 180d for six months, or 0h6m for six minutes"
+            }
+            "name" if value.contains('/') => "a plain file name",
+            "encrypt" if value != "false" => "false; to encrypt, give a recipient",
+            _ => {
+                self.parameters.push((name, value));
+                return Ok(());
+            }
+        };
+        Err(UrlError::Wrong(name.to_owned(), wanted))
+    }
+
+    pub(crate) fn value(&self, name: &str) -> Option<&str> {
+        self.parameters.iter().find(|it| it.0 == name).map(|it| it.1.as_str())
+    }
+
+    /// A parameter that only `-auto-restore` takes, if it has one.
+    pub(crate) fn restore_parameter(&self) -> Option<&'static str> {
+        OF_RESTORE.into_iter().find(|name| self.value(name).is_some())
+    }
+
+    /// The target as a file would have it.
+    pub(crate) fn to_json(&self) -> Value {
+        let (sub, name) = self.sub_and_name();
+        let mut target =
+            json!({ "type": self.kind, "timestamp": true, "verify": true, "log": "10s" });
+        target["sub"] = sub;
+        if name.ends_with(".zst") || name.ends_with(".zstd") {
+            target["compress"] = json!("zstd");
+        }
+        let (mut keep, mut recipients) = (Value::Null, Vec::new());
+        for (name, text) in &self.parameters {
+            let value = Value::from(text.as_str());
+            match *name {
+                "name" | "keep" | "encrypt" => {}
+                "recipient" => recipients.push(value),
+                "identity_file" => target["encrypt"][name] = value,
+                "log" if text == "off" => target[name] = Value::Null,
+                _ if OF_SUB.contains(name) => target["sub"][name] = value,
+                _ if OF_KEEP.contains(name) => keep[name] = value,
+                _ => target[name] = value,
+            }
+        }
+        if ["log", "interval", "schedule"].iter().all(|name| target[name].is_null()) {
+            target["interval"] = INTERVAL_DEFAULT.into();
+        }
+        let within = if keep.is_null() { &mut keep } else { &mut keep["within"] };
+        *within = self.value("keep").unwrap_or(KEEP_DEFAULT).into();
+        target["keep"] = keep;
+        if !recipients.is_empty() {
+            target["encrypt"]["recipients"] = recipients.into();
+        } else if self.value("encrypt").is_some() && target["encrypt"].is_null() {
+            target["encrypt"] = false.into();
+        }
+        target
+    }
+
+    fn sub_and_name(&self) -> (Value, &str) {
+        let names_backups = |last: &str| ENDINGS.iter().any(|ending| last.ends_with(ending));
+        let (folder, name) = match (self.value("name"), self.segments.split_last()) {
+            (None, Some((last, folder))) if names_backups(last) => (folder, last.as_str()),
+            (name, _) => (&self.segments[..], name.unwrap_or(NAME_DEFAULT)),
+        };
+        let folder = folder.join("/");
+        if self.kind == "file" {
+            return (json!({ "dir": format!("/{folder}"), "name": name }), name);
+        }
+        let (field, key) = (if self.kind == "s3" { "path" } else { "name" }, folder + "/" + name);
+        (json!({ "bucket": self.bucket, field: key.trim_start_matches('/') }), name)
+    }
+
+    pub(crate) fn to_text(&self) -> String {
+        let mut text = self.place.to_owned();
+        for (position, (name, value)) in self.parameters.iter().enumerate() {
+            let mark = if position == 0 { '?' } else { '&' };
+            text += &format!("{mark}{name}={}", utf8_percent_encode(value, ENCODED));
+        }
+        text
+    }
+}
+
+/// Whether it begins with a scheme, known or not.
+pub(crate) fn is_url(text: &str) -> bool {
+    let is_scheme = |it: &str| !it.is_empty() && it.bytes().all(|it| it.is_ascii_alphanumeric());
+    text.split_once("://").is_some_and(|(scheme, _)| is_scheme(scheme))
+}
+
+/// The URL that was given in place of a file.
+pub(crate) fn url_in(source: &Path) -> Option<&str> {
+    source.to_str().filter(|text| is_url(text))
+}
+
+/// A file or a URL as the value of `--from` in a printed command.
+pub(crate) fn for_reader(source: &Path) -> String {
+    let Some(text) = url_in(source) else { return source.display().to_string() };
+    let Ok(mut url) = TargetUrl::parse(text) else { return "URL".to_owned() };
+    url.parameters.retain(|(name, _)| OF_SUB.contains(name) || OF_READER.contains(name));
+    let text = url.to_text();
+    let is_plain = text.chars().all(|it| it.is_alphanumeric() || "-._/:%".contains(it));
+    if is_plain { text } else { format!("'{}'", text.replace('\'', "%27")) }
+}
+
+/// A `+` stays, because a time may have one.
+fn decode(text: &str) -> Result<String, UrlError> {
+    match percent_decode_str(text).decode_utf8() {
+        Ok(plain) if !text.contains('#') && !plain.contains(char::is_control) => Ok(plain.into()),
+        Ok(_) | Err(_) => Err(UrlError::Letters),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn target(url: &str) -> Value {
+        TargetUrl::parse(url).unwrap().to_json()
+    }
+
+    #[test]
+    fn all_spellings_name_one_place() {
+        let usual = json!({ "bucket": "b", "path": "app/quorlite.db.gz" });
+        for end in ["app", "app/", "/./%61pp//?", "app?recipient=age1x", "app/quorlite.db.gz/"] {
+            assert_eq!(target(&format!("s3://b/{end}"))["sub"], usual, "{end}");
+        }
+        assert_eq!(target("GS://b")["sub"], json!({ "bucket": "b", "name": NAME_DEFAULT }));
+        assert_eq!(
+            target("file:///$A/b.gz?name=c")["sub"],
+            json!({ "dir": "/$A/b.gz", "name": "c" })
+        );
+    }
+
+    #[test]
+    fn parameters_become_fields() {
+        let url = "s3://b/a.zst?keep=7d&monthly=3&recipient=x&recipient=y&region=r&label=a%26b+c";
+        let expected = json!({
+            "type": "s3", "timestamp": true, "verify": true, "log": "10s", "compress": "zstd",
+            "keep": { "within": "7d", "monthly": "3" }, "encrypt": { "recipients": ["x", "y"] },
+            "label": "a&b+c", "sub": { "bucket": "b", "path": "a.zst", "region": "r" },
+        });
+        assert_eq!((target(url), target("s3://b")["keep"].take()), (expected, json!("30d")));
+        assert_eq!(for_reader(url.as_ref()), "'s3://b/a.zst?region=r'");
+    }
+
+    #[test]
+    fn a_wrong_url_is_refused_and_never_shown() {
+        for (url, words) in [
+            ("ftp://b/a", "must be like"),
+            ("file://mnt/a", "must be like"),
+            ("s3:///a", "must be like"),
+            ("s3://id:hush/hush@b/a", "takes no keys"),
+            ("s3://b?secret_access_key=hush", "takes no keys"),
+            ("s3://b?recipient=AGE-SECRET-KEY-hush", "no secret key"),
+            ("s3://host:9000/b", "?endpoint="),
+            ("s3://b/a/%2e%2e", "\"..\""),
+            ("s3://b?kepe=hush", "unknown parameter \"kepe\""),
+            ("s3://b?keep=30", "such as 30d"),
+            ("s3://b?keep=6m", "six months"),
+            ("s3://b?keep=1d&keep=2d", "twice"),
+            ("s3://b?recipient=", "given a value"),
+            ("file:///a?region=r", "for a folder"),
+        ] {
+            let said = TargetUrl::parse(url).err().expect(url).to_string();
+            assert!(said.contains(words) && !said.contains("hush"), "{url}: {said}");
+            assert_eq!(for_reader(url.as_ref()), "URL");
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! What reading an archive costs: each file is downloaded once, and a lack of room has a remedy.
+
+use std::process::Command;
+
+use serde_json::json;
+
+use super::{archiving, await_archived, await_copy, client, contents, fields, fill_file};
+use crate::backups::bucket::Bucket;
+use crate::backups::test_target::TestTarget;
+use crate::support::programs::client_program;
+use crate::support::server::Options;
+
+#[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
+fn no_command_downloads_a_file_twice() {
+    let (target, bucket) = (TestTarget::new(), Bucket::start());
+    let mut config = fields();
+    (config["type"], config["sub"]) = (json!("s3"), bucket.sub("b.gz"));
+    let config = target.config(&config);
+    let mut server = archiving(&config);
+    fill_file(&server);
+    let insert = |_| {
+        server.execute(&["INSERT INTO t DEFAULT VALUES"]);
+        await_archived(&server).to_string()
+    };
+    let entries: Vec<String> = (0..14).map(insert).collect();
+    let assert_once = |what: &str, skipped: &[&str], work: &dyn Fn()| {
+        let mut names = bucket.names();
+        names.retain(|name| !skipped.iter().any(|end| name.ends_with(end)));
+        let count = |name: &String| bucket.proxy.count(&["GET ", &format!("/{name}?")]);
+        let before: Vec<usize> = names.iter().map(count).collect();
+        work();
+        let counts: Vec<_> = names.iter().zip(before).map(|(it, n)| (count(it) - n, it)).collect();
+        assert_eq!(counts.iter().map(|it| it.0).max(), Some(1), "{what}: {counts:?}");
+    };
+    let run = |words: &[&str]| {
+        std::fs::remove_dir_all(target.beside("cache")).ok();
+        let (status, _, said) = client(&target, words);
+        assert_eq!(status, 0, "{words:?}: {said}");
+    };
+    let host = server.http().to_string();
+    // The leader reads the lists too.
+    assert_once("revert", &[".index", ".json", "timelines"], &|| {
+        run(&["-H", &host, "revert", &entries[9], "--from", &config, "--dry-run"]);
+    });
+    let expected = contents(&server);
+    server.kill9();
+
+    let [latest, copy] = ["latest.db", "copy.db"].map(|it| target.beside(it).display().to_string());
+    for words in [
+        &["restore", "--at", "latest", "-o", &latest][..],
+        &["restore", "--newest-copy", "-o", &copy],
+        &["query", "--before", &entries[12], "SELECT * FROM t"],
+        &["diff", &format!("before:{}", entries[3]), "at:latest"],
+        &["history"],
+        &["verify"],
+    ] {
+        assert_once(&words.join(" "), &[], &|| run(&[words, &["--from", &config]].concat()));
+    }
+    let file = target.beside("restore.json");
+    let restore = json!({ "type": "s3", "sub": bucket.sub("b.gz"), "at": "latest" });
+    std::fs::write(&file, restore.to_string()).unwrap();
+    assert_once("-auto-restore", &[], &|| {
+        let restored = Options::default().flags(&["-auto-restore", file.to_str().unwrap()]).start();
+        assert_eq!(contents(&restored), expected);
+    });
+}
+
+#[test]
+fn a_lack_of_room_names_the_folder_and_the_way_to_another() {
+    let target = TestTarget::new();
+    let config = target.config(&fields());
+    let server = archiving(&config);
+    let entry = fill_file(&server);
+    assert_eq!(client(&target, &["-H", &server.http().to_string(), "backups", "now"]).0, 0);
+    await_copy(&server, entry);
+    let folder = target.beside("small");
+    std::fs::create_dir(&folder).unwrap();
+    for (words, way) in [
+        ("restore --at latest -o out.db", " -o"),
+        ("restore --newest-copy -o out.db", " -o"),
+        ("query --at latest 'SELECT 1'", "XDG_CACHE_HOME"),
+        ("verify", "TMPDIR"),
+    ] {
+        let script = format!("ulimit -f 100; exec \"$0\" {words} --from {config}");
+        let mut command = Command::new("sh");
+        command.args(["-c", &script, client_program()]).current_dir(&folder);
+        command.env("QUORLITE_HOST", server.http().to_string());
+        let ran = command.env("TMPDIR", &folder).env("XDG_CACHE_HOME", &folder).output().unwrap();
+        let said = String::from_utf8_lossy(&ran.stderr);
+        let is_helpful = said.contains(&format!(" in {}", folder.display())) && said.contains(way);
+        assert!(ran.status.code() == Some(8) && is_helpful, "{words}: {said}");
+    }
+}

@@ -1,0 +1,177 @@
+//! URLs in place of files of targets, and one configuration for backups and restores.
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::json;
+
+use crate::backups::bucket::{BUCKET, Bucket, Fault, ID, SECRET, error};
+use crate::backups::gcs::Mock;
+use crate::backups::test_target::{TestTarget, WAIT_MAX};
+use crate::support::programs::client_program;
+use crate::support::server::{Options, Server};
+
+const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", ID), ("AWS_SECRET_ACCESS_KEY", SECRET)];
+
+/// Runs the client, checks its exit status, and returns all that it has printed.
+#[track_caller]
+fn client(node: &Server, variables: &[(&str, &str)], line: &str, status: i32) -> String {
+    let mut command = Command::new(client_program());
+    command.env_clear().env("HOME", node.scratch()).envs(KEYS).envs(variables.iter().copied());
+    command.args(["-H", "127.0.0.1", "-p", &node.http().port().to_string()]).args(line.split(' '));
+    let output = command.output().expect("the client runs");
+    let said = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+    assert!(output.status.code() == Some(status) && !said.contains(SECRET), "{line}: {said}");
+    said
+}
+
+fn node_with(backup: &str, restore: &str) -> Options {
+    let flags = ["-auto-backup", backup, "-auto-restore", restore];
+    Options::default()
+        .environment(KEYS.map(|(name, value)| (name.into(), value.into())))
+        .flags(&flags)
+}
+
+#[track_caller]
+fn assert_no_start(options: Options, words: &str) {
+    let mut node = options.build();
+    node.spawn();
+    assert!(!node.wait(WAIT_MAX).success() && node.log().contains(words), "{}", node.log());
+}
+
+/// Leaves one row in a full backup, and another only in the log.
+fn write_two_rows(node: &Server) {
+    node.execute(&["CREATE TABLE t AS SELECT randomblob(100000) AS v"]);
+    client(node, &[], "backups now", 0);
+    node.execute(&["INSERT INTO t VALUES (2)"]);
+    client(node, &[], "backups sync", 0);
+}
+
+#[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
+fn one_url_serves_to_add_read_restore_and_remove() {
+    let (bucket, old, new) = (Bucket::start(), Server::fresh(), Server::fresh());
+    let (endpoint, url) =
+        (format!("http://{}", bucket.proxy.address), format!("s3://{BUCKET}/app"));
+    let key = old.scratch().join("key").display().to_string();
+    let recipient = client(&old, &[], &format!("keygen -q -o {key}"), 0);
+    let add = format!(
+        "backups add {url}/ --endpoint {endpoint} --keep 7d --recipient {}",
+        recipient.trim()
+    );
+    assert!(client(&old, &[("AWS_SESSION_TOKEN", "t")], &add, 2).contains("session token"));
+    let add_usual = add.replace(" --keep 7d", "");
+    assert!(client(&old, &[], &add_usual, 0).contains(&format!("?endpoint={endpoint}")));
+    let by_variable = add_usual.replace(&format!(" --endpoint {endpoint}"), "");
+    let said = client(&old, &[("AWS_ENDPOINT_URL", &endpoint)], &by_variable, 0);
+    assert!(said.contains(&format!("?endpoint={endpoint}")), "{said}");
+    assert!(client(&old, &[], &add_usual, 0).contains("unchanged"));
+    client(&old, &[], &add, 0);
+    assert!(client(&old, &[], &add_usual, 2).contains("another retention"));
+    write_two_rows(&old);
+
+    let set =
+        [("AWS_ENDPOINT_URL", &*endpoint), ("QUORLITE_ARCHIVE", &url), ("QUORLITE_IDENTITY", &key)];
+    assert!(client(&new, &set, "verify", 0).contains("the log is sound"));
+    client(&old, &set, &format!("repair --from {url}"), 0);
+    assert!(client(&old, &set, &format!("backups remove {url}"), 0).contains("removed"));
+    for (command, query, words) in [
+        ("restore", "before=3", "only for -auto-restore"),
+        ("restore", &format!("secret_access_key={SECRET}"), "takes no keys"),
+        ("prune", "append_only=true", "what is to stay"),
+    ] {
+        assert!(client(&new, &set, &format!("{command} --from {url}?{query}"), 2).contains(words));
+    }
+    client(&new, &set, &format!("restore --from {url}"), 0);
+    let third = node_with("", &format!("{url}?endpoint={endpoint}&identity_file={key}")).start();
+    assert_eq!([new, third].map(|it| it.value("SELECT count(*) FROM t")), [2, 2]);
+}
+
+#[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
+fn a_node_starts_empty_only_if_its_own_bucket_shows_no_backup() {
+    let bucket = Bucket::start();
+    let url = format!("s3://{BUCKET}/app?endpoint=http://{}", bucket.proxy.address);
+    assert_no_start(node_with(&url.replace("/app", "/other"), &url), "no archive");
+    let no_bucket = url.replace(BUCKET, "none");
+    assert_no_start(node_with(&no_bucket, &no_bucket), "failed to start auto-restore");
+    bucket.proxy.spoil(&["list-type"], u32::MAX, Fault::Answer(403, error("AccessDenied", "no")));
+    assert_no_start(node_with(&url, &url), "failed to start auto-restore");
+    bucket.proxy.mend();
+    write_two_rows(&node_with(&url, &url).start());
+    assert_eq!(node_with(&url, &url).start().value("SELECT count(*) FROM t"), 2);
+}
+
+#[test]
+fn a_gs_url_takes_its_key_from_the_usual_variable() {
+    let (mock, old, new) = (Mock::start(), Server::fresh(), Server::fresh());
+    let sub = mock.sub("");
+    let url = format!("gs://copies/app?endpoint={}", sub["endpoint"].as_str().unwrap());
+    let set = [("GOOGLE_APPLICATION_CREDENTIALS", sub["credentials_path"].as_str().unwrap())];
+    assert!(client(&old, &[], &format!("backups add {url}"), 2).contains(set[0].0));
+    client(&old, &set, &format!("backups add {url}"), 0);
+    write_two_rows(&old);
+    client(&new, &set, &format!("restore --from {url}"), 0);
+    assert_eq!(new.value("SELECT count(*) FROM t"), 2);
+}
+
+#[test]
+fn the_file_of_backups_restores_its_log_and_so_does_a_url_of_that_target() {
+    let target = TestTarget::new();
+    let file =
+        target.config(&json!({ "interval": "1h", "timestamp": true, "log": "1s", "keep": 3 }));
+    assert_no_start(node_with(&file, &file), "is missing or not mounted");
+    fs::create_dir(target.folder()).unwrap();
+    write_two_rows(&node_with(&file, &file).start());
+    let folder = format!("file://{}", target.folder().display());
+    assert_no_start(node_with(&folder, &folder), "no archive");
+    for (source, rows) in
+        [(file, 2), (format!("{folder}/b.gz"), 2), (format!("{folder}?name=b.gz&log=off"), 1)]
+    {
+        assert_eq!(
+            node_with("", &source).start().value("SELECT count(*) FROM t"),
+            rows,
+            "{source}"
+        );
+    }
+}
+
+#[test]
+fn add_explains_mistakes_and_keeps_a_target_append_only() {
+    let (node, folder) = (Server::fresh(), tempfile::tempdir().unwrap());
+    let folder = folder.path().display();
+    let url = format!("file://{folder}");
+    for (words, status, expected) in [
+        (folder.to_string(), 2, &*format!("write {url}")),
+        (format!("{url} --keep 1y"), 2, "such as 365d"),
+        (format!("{url} --max-rate fast"), 1, "max_rate for the target must be"),
+        (format!("{url}/daily?log=off&keep=7d"), 0, "read back"),
+        (format!("{url} --append-only"), 0, "read back"),
+        (url.clone(), 2, "--append-only again"),
+        (format!("{url}?append_only=false"), 0, "changed"),
+    ] {
+        let said = client(&node, &[], &format!("backups add {words}"), status);
+        assert!(said.contains(expected), "{words}: {said}");
+    }
+    assert!(client(&node, &[], "backups targets", 0).contains("keep 7d, full backups 24h"));
+}
+
+#[test]
+fn a_restored_empty_database_is_backed_up_and_a_new_one_is_not() {
+    let folder = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", folder.path().display());
+    for _ in 0..3 {
+        client(&node_with(&url, &url).start(), &[], "backups sync", 0);
+    }
+    write_two_rows(&node_with(&url, &url).start());
+    assert!(client(&node_with(&url, "").start(), &[], "backups sync", 1).contains("holds nothing"));
+    assert_eq!(node_with(&url, &url).start().value("SELECT count(*) FROM t"), 2);
+}
+
+#[test]
+fn a_second_add_says_again_that_the_memory_is_too_small() {
+    let node = Options::default().flags(&["-memory-max", "64M"]).start();
+    let add = format!("backups add s3://bucket/app --endpoint http://{}", node.http());
+    client(&node, &[], &format!("{add} --force"), 0);
+    assert!(client(&node, &[], &add, 1).contains("needs more memory"));
+}
