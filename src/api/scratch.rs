@@ -3,10 +3,10 @@
 //! Requests take turns, so the disk never holds two. A state stays for the next request. While it
 //! does, the thread `scratch` removes it as soon as it is idle or the node needs the space.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
@@ -14,6 +14,7 @@ use super::encode::errors::ApiError;
 use crate::db::readers::Gone;
 use crate::db::upload::Room;
 use crate::os;
+use crate::os::fs;
 use crate::restore::Point;
 
 /// The folder in the data directory.

@@ -4,11 +4,12 @@
 //! listing alone never declares a log file lost. A folder has no checksums, so all is read there.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::{fs, io};
+use std::io;
 
 use super::receipts::{LogReceipt, LogReceipts};
 use super::status::SharedArchiveStatus;
 use crate::backends::{BackendError, BackendKind, ListedFile};
+use crate::os::fs;
 use crate::restore::file_mark::{FileMark, MarkingReader};
 use crate::restore::index::{ArchiveIndex, BaseBackup, LogRun};
 use crate::restore::log_file::FileDefect;

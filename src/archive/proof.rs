@@ -1,9 +1,10 @@
 //! Runs a proof in a scratch folder, if the disk has room for it.
 
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
 use crate::os;
+use crate::os::fs;
 use crate::restore::index::BaseBackup;
 use crate::restore::{Archive, ArchiveError};
 

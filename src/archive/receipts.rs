@@ -4,7 +4,6 @@
 //! target they would make the index large. A file without a receipt is read once.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -13,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::os;
+use crate::os::fs;
 use crate::restore::file_mark::FileMark;
 use crate::restore::index::MERGED;
 use crate::restore::log_file::LogFileSummary;

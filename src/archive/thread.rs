@@ -1,11 +1,11 @@
 //! The `archive` thread. On the leader it sends the log and starts proofs. On a follower it learns
 //! how much of the log the node must keep in case it becomes the leader.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
 use crossbeam_channel::RecvTimeoutError;
 use serde_json::json;
@@ -21,6 +21,7 @@ use super::timeline_lookup::TimelineLookup;
 use super::writer::{ArchiveWriter, is_garbled};
 use crate::backends::{BackendPurpose, StorageBackend};
 use crate::node::Handle;
+use crate::os::fs;
 use crate::os::{self, Sleeper, Worker};
 use crate::restore::Archive;
 use crate::restore::index::{BaseBackup, ClockSetback, Proof};

@@ -305,7 +305,7 @@ impl ArchiveWriter {
     /// Stores an entry's detached body, if it has one. Returns false if the node has lost it.
     fn send_body(&mut self, entry: &Entry) -> Result<bool, ArchiveWriteError> {
         let Some(sha256) = body_of(entry) else { return Ok(true) };
-        let Some(file) = self.node.open_body(&sha256) else { return Ok(false) };
+        let Some(file) = self.node.body_file(&sha256) else { return Ok(false) };
         let mut body = MeteredReader::new(file, self.stop.clone());
         let path = self.store.body_path(&self.index.timeline, entry.id.index);
         if self.store.is_append_only && self.store.has(&path)? {

@@ -2,13 +2,14 @@
 //!
 //! Without them, an unmounted disk or a briefly unreadable catalogue would look like a new target.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
-use std::{fs, io};
 
 use serde_json::{Map, Value, json};
 
 use crate::os;
+use crate::os::fs;
 use crate::storage::durable;
 
 /// Name of the file in the data directory.

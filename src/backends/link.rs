@@ -3,13 +3,14 @@
 //! A request normally fails after a few quick attempts. While the link has a [`Waiter`], a bucket
 //! repeats the request instead, so that a long transfer keeps what it has done.
 
-use std::fs::File;
 use std::io::{self, Read};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::os;
+use crate::os::fs::File;
 use crate::storage::durable;
+use crate::storage::pacing::{APPENDED_PIECE_BYTES, WriteBehind};
 use crate::util::stop::Stop;
 
 /// A limited stream moves in at least this many steps a second. More would make tiny packets.
@@ -88,10 +89,16 @@ impl Link {
         file: &mut File,
         stop: &Stop,
     ) -> io::Result<()> {
-        let Some(rate) = self.max_rate else { return io::copy(source, file).map(drop) };
+        let Some(rate) = self.max_rate else {
+            let mut behind = WriteBehind::default();
+            while io::copy(&mut source.take(APPENDED_PIECE_BYTES), file)? == APPENDED_PIECE_BYTES {
+                behind.catch_up(file)?;
+            }
+            return Ok(());
+        };
         let (mut paced, step) = (self.pace(source, stop), (rate / STEPS_MIN).max(1));
         while io::copy(&mut paced.by_ref().take(step), file)? == step {
-            durable::sync_data(file)?;
+            durable::sync_contents(file)?;
         }
         Ok(())
     }

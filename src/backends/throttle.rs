@@ -1,6 +1,7 @@
 //! Counts and hashes a stream, and aborts it on shutdown.
 
 use std::io::{self, BufReader, Read};
+use std::sync::{Arc, OnceLock};
 
 use sha2::{Digest as _, Sha256};
 
@@ -18,12 +19,20 @@ pub(crate) struct MeteredReader<R> {
     pub(crate) counter: Option<Stat>,
     bytes: u64,
     digest: Sha256,
-    is_over: bool,
+    /// Set at the end of the stream.
+    pub(crate) sha256: Arc<OnceLock<String>>,
 }
 
 impl<R: Read> MeteredReader<R> {
     pub(crate) fn new(source: R, stop: Stop) -> Self {
-        Self { source, stop, counter: None, bytes: 0, digest: Sha256::new(), is_over: false }
+        Self {
+            source,
+            stop,
+            counter: None,
+            bytes: 0,
+            digest: Sha256::new(),
+            sha256: Arc::default(),
+        }
     }
 
     /// Reads the rest, and returns the SHA-256 of all.
@@ -34,10 +43,10 @@ impl<R: Read> MeteredReader<R> {
 
     /// Returns the byte count and SHA-256. Fails if the stream was not read to its end.
     pub(crate) fn finish(self) -> io::Result<(u64, String)> {
-        if !self.is_over {
+        let Some(sha256) = self.sha256.get() else {
             return Err(io::Error::other("the target did not read the whole copy"));
-        }
-        Ok((self.bytes, hex::encode(&self.digest.finalize())))
+        };
+        Ok((self.bytes, sha256.clone()))
     }
 }
 
@@ -48,7 +57,9 @@ impl<R: Read> Read for MeteredReader<R> {
         self.digest.update(&buffer[..count]);
         self.bytes += count as u64;
         self.counter.into_iter().for_each(|counter| stats::add(counter, count as u64));
-        self.is_over = count == 0 && !buffer.is_empty();
+        if count == 0 && !buffer.is_empty() {
+            self.sha256.get_or_init(|| hex::encode(&self.digest.clone().finalize()));
+        }
         Ok(count)
     }
 }

@@ -3,7 +3,6 @@
 //! Most pages have not changed since the last backup, and the archive rebuilds the others. The node
 //! accepts a page only if it has the right checksum. So every write stays, unlike in a restore.
 
-use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -12,6 +11,7 @@ use std::time::{Duration, Instant};
 use super::Board;
 use crate::node::Handle;
 use crate::os;
+use crate::os::fs::{self, File};
 use crate::restore::{
     ArchiveError, ArchiveSet, BackupCandidates, Downloads, Moment, TargetLocation, TimelineOptions,
 };
@@ -117,6 +117,7 @@ pub(super) fn start_page_repair(node: Handle, board: Board) -> io::Result<Backup
         fs::remove_dir_all(&scratch).ok();
         let (mut tried, mut intact_at) = (None::<(Vec<u32>, Instant)>, Instant::now());
         while !stop.is_set() {
+            node.expect_pages_from_backups(tried.is_none() && board.has_targets());
             std::thread::sleep(POLL_EVERY);
             let status = node.scrub_status();
             if status.damage.is_none() || !board.has_targets() {

@@ -42,6 +42,8 @@ pub(crate) fn prune(
     mut fields: Fields,
     options: PruneOptions<'_>,
 ) -> Result<PruneReport, ArchiveError> {
+    // The machine that prunes need not have the secret key.
+    let location = &location.without_identity_files();
     let is_append_only = fields.flag("append_only").map_err(unusable)? == Some(true);
     let has_log = fields.take("log").is_some();
     let keep = config::keep(&mut fields, has_log).map_err(unusable)?;

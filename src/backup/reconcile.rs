@@ -5,7 +5,7 @@
 use super::error::BackupError;
 use super::run::{BackupRunner, may_replace, stamp};
 use super::target::Found;
-use crate::backends::BackendError;
+use crate::backends::{self, BackendError, BackendKind};
 use crate::restore::catalogue::{BackupRecord, Catalogue, CatalogueError};
 use crate::stats::{self, Stat};
 use crate::{os, restore};
@@ -169,7 +169,30 @@ impl BackupRunner {
         }
     }
 
-    /// Completes a begun entry if a file has its name and matches no other entry.
+    /// Records the digest of an upload before it replaces a file in a folder. After a crash, nothing
+    /// else tells the new file from an old one that was touched or damaged.
+    pub(super) fn record_digest(
+        &self,
+        begun: &BackupRecord,
+        sha256: Option<&String>,
+    ) -> Result<(), BackendError> {
+        if self.plan.timestamp || self.target.backend.kind() != BackendKind::Folder {
+            return Ok(());
+        }
+        let bytes = backends::optional(self.target.backend.read(&self.target.catalogue_name()))?;
+        // A lost catalogue has no entry that could be completed.
+        let Some(Ok(mut catalogue)) = bytes.as_deref().map(Catalogue::parse) else { return Ok(()) };
+        for entry in &mut catalogue.records {
+            if !entry.is_taken && entry.sequence == begun.sequence && entry.tag == begun.tag {
+                entry.stored_sha256 = sha256.cloned();
+            }
+        }
+        self.target
+            .save_catalogue(&catalogue.to_bytes(), &mut || may_replace(&*self.host, self.term))
+    }
+
+    /// Completes a begun entry if a file has its name and matches no other entry. A file that
+    /// replaces another in a folder must also have the recorded digest.
     fn find_completed_upload(
         &mut self,
         catalogue: &Catalogue,
@@ -179,13 +202,17 @@ impl BackupRunner {
         let Some(version) = self.target.version(&begun.name)? else { return Ok(None) };
         let all = catalogue.taken().chain(&catalogue.others);
         // Another cluster's begun entry has no version, so the file may be that cluster's.
-        let mut of_name = all.filter(|entry| entry.name == begun.name);
+        let mut of_name = all.filter(|entry| entry.name == begun.name).peekable();
+        let needs_digest = of_name.peek().is_some() || begun.stored_sha256.is_some();
         let is_new =
             |entry: &BackupRecord| entry.version.as_ref().is_some_and(|known| *known != version);
         if !of_name.all(is_new) {
             return Ok(None);
         }
         let (stored_sha256, version) = (self.target.backend.digest(&begun.name)?, Some(version));
+        if needs_digest && stored_sha256 != begun.stored_sha256 {
+            return Ok(None);
+        }
         Ok(Some(BackupRecord {
             is_taken: true,
             stored_bytes,

@@ -4,8 +4,7 @@
 //! the upload. Otherwise the pages are streamed straight from the snapshot.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, BufReader, Read, Seek as _};
+use std::io::{self, BufReader, Read};
 use std::path::Path;
 use std::sync::Mutex;
 
@@ -17,12 +16,13 @@ use crate::db::pages::{Journal, Pages};
 use crate::db::pipe::Pipe;
 use crate::db::snapshot::Snapshot;
 use crate::db::start::Start;
-use crate::db::{compress, copy, inventory, load};
+use crate::db::{compress, copy, inventory, load, temporary_vfs};
 use crate::encrypt::{CHUNK_BYTES, EncryptionKeys};
 use crate::node::Content;
 use crate::os;
 use crate::restore::catalogue::BackupRecord;
 use crate::stats::{self, Stat};
+use crate::storage::checked_file::CheckedFile;
 use crate::storage::durable::{self, TemporaryPath};
 use crate::util::stop::Stop;
 
@@ -44,7 +44,7 @@ pub(super) struct StagedBackup {
 /// Where the backup comes from.
 enum StagedData {
     /// An unlinked temporary file.
-    File(File),
+    File(CheckedFile),
     /// A snapshot of the live database, which can be read only once.
     Pinned(Option<Pages>),
 }
@@ -61,10 +61,7 @@ impl StagedBackup {
     /// Opens the stream to upload, from the start of the backup.
     pub(super) fn source(&mut self, packed: BackupCompression) -> io::Result<UploadStream> {
         match &mut self.database {
-            StagedData::File(file) => {
-                file.rewind()?;
-                pack(file.try_clone()?, self.backup.bytes, packed)
-            }
+            StagedData::File(file) => pack(file.reader(), self.backup.bytes, packed),
             StagedData::Pinned(pages) => {
                 let pages =
                     pages.take().ok_or_else(|| io::Error::other("the copy was sent before"))?;
@@ -110,7 +107,7 @@ pub(super) fn stage(
     }
     let turn = os::lock(&COPYING);
     check_local_space(&snapshot, plan, folder)?;
-    let scratch = write(snapshot, plan, folder, stop)?;
+    let (scratch, file) = write(snapshot, plan, folder, stop)?;
     drop(turn);
     let verified = if plan.verify { verify(&scratch, stop)? } else { None };
     backup.is_verified = verified.is_some();
@@ -118,9 +115,8 @@ pub(super) fn stage(
     if backup.encrypted_to.is_empty() {
         backup.tables = verified.unwrap_or_default();
     }
-    let mut file = File::open(&*scratch).map_err(|error| durable::at(&scratch, &error))?;
     drop(scratch);
-    (backup.bytes, backup.sha256) = (file.metadata()?.len(), Some(digest(&mut file, stop)?));
+    (backup.bytes, backup.sha256) = (file.length(), Some(digest(&mut file.reader(), stop)?));
     Ok(StagedBackup { database: StagedData::File(file), backup, start })
 }
 
@@ -130,19 +126,20 @@ fn write(
     plan: &BackupPlan,
     folder: &Path,
     stop: &Stop,
-) -> io::Result<TemporaryPath> {
+) -> io::Result<(TemporaryPath, CheckedFile)> {
     let scratch = temporary(folder, "auto-backup", plan)?;
-    copy::copy(&snapshot, &scratch, stop.goes_on())?;
+    let copied = copy::copy_checked(&snapshot, &scratch, stop.goes_on())?;
     // Release the snapshot early, so that SQLite can reset the WAL.
     drop(snapshot);
-    count(&scratch)?;
+    stats::add(Stat::WrittenBackups, copied.length());
     if !plan.vacuum {
-        return Ok(scratch);
+        return Ok((scratch, copied));
     }
     let vacuumed = temporary(folder, "auto-vacuum", plan)?;
+    let file = temporary_vfs::create(&vacuumed)?;
     copy::vacuum_into(&scratch, &vacuumed, stop.goes_on())?;
-    count(&vacuumed)?;
-    Ok(vacuumed)
+    stats::add(Stat::WrittenBackups, file.length());
+    Ok((vacuumed, file))
 }
 
 /// Checks the backup and returns the row count of each table. Returns `None` if an index is broken.
@@ -159,13 +156,6 @@ fn verify(path: &Path, stop: &Stop) -> Result<Option<BTreeMap<String, u64>>, Bac
     let elements = inventory::elements(path).map_err(BackupError::Corrupt)?;
     let rows = elements.into_iter().filter_map(|element| Some((element.name, element.rows?)));
     Ok(Some(rows.collect()))
-}
-
-/// Adds the file's size to the counter of bytes written for backups.
-fn count(path: &Path) -> io::Result<()> {
-    let written = fs::metadata(path).map_err(|error| durable::at(path, &error))?;
-    stats::add(Stat::WrittenBackups, written.len());
-    Ok(())
 }
 
 fn check_local_space(

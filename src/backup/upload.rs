@@ -60,11 +60,14 @@ impl BackupRunner {
             sha256: begun.sha256.clone(),
         };
         let mut metered = MeteredReader::new(&mut source, self.stop.clone());
-        let (host, term) = (&*self.host, self.term);
-        let mut still_leads = || may_replace(host, term);
+        let sha256 = Arc::clone(&metered.sha256);
+        let mut before_rename = || {
+            self.record_digest(&begun, sha256.get())?;
+            may_replace(&*self.host, self.term)
+        };
         self.target.link.set_database_bytes(staged.backup.bytes);
         let waiting = self.target.link.wait_during(self.waiter());
-        let sent = self.target.put(&backup, &seen, &mut metered, &mut still_leads);
+        let sent = self.target.put(&backup, &seen, &mut metered, &mut before_rename);
         let sent = sent.and_then(|()| Ok(metered.finish()?));
         let (stored_bytes, stored_sha256) = match sent {
             Ok(stored) => stored,

@@ -2,7 +2,6 @@
 //!
 //! Damage shows only when it is reached. So the whole file is decrypted before any of it is used.
 
-use std::fs::File;
 use std::io::{Read, Write as _};
 use std::path::Path;
 
@@ -13,6 +12,7 @@ use super::session::Session;
 use super::sidecar::Sidecar;
 use super::{inspect, private_folder};
 use crate::encrypt::{self, DecryptionError, KeyError};
+use crate::os::fs::File;
 use crate::util::streams;
 
 /// The size of age's chunks.

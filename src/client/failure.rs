@@ -140,7 +140,7 @@ impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Failure {
         match error.kind() {
             io::ErrorKind::BrokenPipe => Failure::silent(Status::LocalFile),
-            _ => Failure::local("cannot write the output", &error),
+            _ => Failure::new(Status::LocalFile, format!("cannot write the output: {error}")),
         }
     }
 }

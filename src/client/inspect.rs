@@ -4,7 +4,6 @@
 //! which are removed on drop or on a signal. The file itself is only read, and memory use does not
 //! grow with its size.
 
-use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
@@ -19,6 +18,7 @@ use crate::db::mirror::beside;
 use crate::db::rehearse::{self, RehearsalError};
 use crate::db::upload::{Kind, Room, Upload, judge_length};
 use crate::os;
+use crate::os::fs::{self, File, OpenOptions};
 use crate::util::streams;
 
 /// Bytes that a check leaves free on the disk of its scratch files.

@@ -4,7 +4,6 @@
 //! takes the same lock as creating and publishing a file, so a file is either removed or fully
 //! published. It reports published files, unanswered writes and partial progress on standard error.
 
-use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
@@ -17,6 +16,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use super::failure::Status;
+use crate::os::fs;
 use crate::os::{self, process_tree};
 
 /// Files to remove when the program is interrupted.

@@ -3,7 +3,6 @@
 //! `query --in`, `diff` and `restore --table` get their files only here, so they need not know
 //! where a database came from. Broken indexes can be rebuilt in a temporary file.
 
-use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
@@ -19,6 +18,7 @@ use super::session::Session;
 use super::sidecar::Sidecar;
 use super::terminal::{Terminal, warn};
 use crate::db::load;
+use crate::os::fs::File;
 use crate::util::streams;
 
 /// The argument that means the cluster's database. A file of this name is `./live`.
@@ -160,10 +160,10 @@ pub(super) fn check_reindexed(
     let waiting = terminal.spinner("building the indexes");
     // An unpacked file is a temporary copy already.
     if found.scratch.is_empty() {
-        let (mut file, copy) = inspect::make_scratch(&folder)?;
+        let (file, copy) = inspect::make_scratch(&folder)?;
         let unreadable = |error| Failure::unreadable(name, &error);
-        let mut original = File::open(path).map_err(unreadable)?;
-        io::copy(&mut original, &mut file).map_err(|error| unwritable(&copy, &error))?;
+        let original = File::open(path).map_err(unreadable)?;
+        original.copy_to(&file).map_err(|error| unwritable(&copy, &error))?;
         found.contents = copy.path().to_owned();
         found.scratch.push(copy);
     }

@@ -4,7 +4,6 @@
 //! client locks the folder, and a second process removes it as soon as that lock is free. What a
 //! power cut leaves is removed by the next run that needs such a folder.
 
-use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::os::unix::process::CommandExt as _;
@@ -20,6 +19,7 @@ use super::failure::Failure;
 use super::inspect;
 use super::interrupt::TempPath;
 use crate::os;
+use crate::os::fs::{self, File};
 
 /// The first argument of the second process. The folder follows.
 pub(super) const SWEEP: &str = "--sweep-private-folder";

@@ -7,7 +7,6 @@
 //! The password is typed twice on a terminal, or is the first line of standard input. It is never
 //! an argument, because every local user can see a command line.
 
-use std::fs::File;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -21,6 +20,7 @@ use super::interrupt::TempPath;
 use super::sidecar::format_time;
 use super::terminal::{Terminal, warn};
 use crate::auth::{Scheme, hash};
+use crate::os::fs::File;
 use crate::storage::{copies, durable};
 use crate::{encrypt, os};
 
@@ -82,7 +82,7 @@ fn save(path: &Path, text: &str) -> io::Result<()> {
     let create = || File::options().write(true).create_new(true).mode(0o600).open(path);
     let (temp_path, mut file) = TempPath::create(path, create)?;
     file.write_all(text.as_bytes())?;
-    durable::sync_open(&file, path)?;
+    durable::sync(&file, path)?;
     copies::sync_folder_of(path)?;
     temp_path.forget();
     Ok(())

@@ -3,7 +3,6 @@
 //! A sidecar is trusted only if it is readable and matches its file. A file of that name that is
 //! not a sidecar belongs to the user and is never touched.
 
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -16,6 +15,7 @@ use sha2::{Digest as _, Sha256};
 use super::failure::Failure;
 use super::terminal::Terminal;
 use crate::db::mirror::beside;
+use crate::os::fs::{self, File};
 use crate::util::hex;
 use crate::util::streams;
 
@@ -37,7 +37,7 @@ pub(super) fn path_of(backup: &Path) -> PathBuf {
 /// Whether the sidecar path may be overwritten: it is free, or holds a valid or damaged sidecar.
 pub(super) fn is_replaceable(backup: &Path) -> bool {
     let path = path_of(backup);
-    let Some(text) = read(&path) else { return std::fs::symlink_metadata(path).is_err() };
+    let Some(text) = read(&path) else { return fs::symlink_metadata(path).is_err() };
     text.iter().all(|&byte| byte == 0) || Sidecar::parse(&text).is_some() || is_damaged(&text)
 }
 

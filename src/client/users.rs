@@ -2,7 +2,6 @@
 //!
 //! Secrets are made and hashed here, so only hashes leave this machine.
 
-use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -16,6 +15,7 @@ use super::session::Session;
 use super::terminal::warn;
 use super::{secrets, settings_call};
 use crate::auth::{NewSecret, hash_chosen};
+use crate::os::fs::File;
 
 const DETAILS: &str = "\
 A change reaches all members without a restart. add, password and token print the new secret,

@@ -3,13 +3,26 @@
 //! Scripts written for rqlite expect this format. `simplelog` cannot put the module before the
 //! time, so it only writes lines that are formatted here.
 
-use std::io::{self, Stderr};
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use simplelog::{ConfigBuilder, WriteLogger};
 
+use super::log_queue::LogQueue;
+use crate::os;
 use crate::util::utc;
+
+/// How long a caller waits for a write to stderr. The consensus thread logs too, so this is well
+/// below an election timeout.
+const WRITE_TIME_MAX: Duration = Duration::from_millis(200);
+
+/// The same for the last lines of a process. They outlast the stall of an SD card.
+const LAST_WRITE_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// The thread that writes the lines has no deep calls.
+const STACK_BYTES: usize = 128 << 10;
 
 /// Maps source modules to log prefixes. All others log as `quorlited`.
 const MODULES: &[(&str, &str)] = &[
@@ -34,9 +47,28 @@ pub type Clock = fn() -> Duration;
 /// `raft` is the level for Raft messages. The rest use INFO, or DEBUG if `raft` is DEBUG.
 pub fn start(raft: LevelFilter, clock: Clock) {
     let others = raft.max(LevelFilter::Info);
-    let output = WriteLogger::new(LevelFilter::Trace, bare(), io::stderr());
-    if log::set_boxed_logger(Box::new(LineLogger { raft, others, clock, output })).is_ok() {
+    let queue = Arc::new(LogQueue::default());
+    let logger = LineLogger { raft, others, clock, queue: Arc::clone(&queue) };
+    if log::set_boxed_logger(Box::new(logger)).is_ok() {
+        os::spawn_with_stack("log", STACK_BYTES, move || write_lines(&queue, clock))
+            .expect("a process can start its first thread");
         log::set_max_level(others);
+    }
+}
+
+fn write_lines(queue: &LogQueue, clock: Clock) {
+    let output = WriteLogger::new(LevelFilter::Trace, bare(), io::stderr());
+    let write = |text: &str| output.log(&Record::builder().args(format_args!("{text}")).build());
+    loop {
+        queue.write_next(|text, dropped| {
+            write(text);
+            if dropped > 0 {
+                let text = format_args!("{dropped} log lines were dropped: stderr was blocked");
+                let record =
+                    Record::builder().target(module_path!()).level(Level::Warn).args(text).build();
+                write(&line(&record, clock()));
+            }
+        });
     }
 }
 
@@ -44,7 +76,7 @@ struct LineLogger {
     raft: LevelFilter,
     others: LevelFilter,
     clock: Clock,
-    output: Box<WriteLogger<Stderr>>,
+    queue: Arc<LogQueue>,
 }
 
 /// A `simplelog` configuration that prints only the message.
@@ -70,13 +102,13 @@ impl Log for LineLogger {
 
     fn log(&self, record: &Record<'_>) {
         if self.enabled(record.metadata()) {
-            let text = line(record, (self.clock)());
-            let level = record.level();
-            self.output.log(&Record::builder().level(level).args(format_args!("{text}")).build());
+            self.queue.push(line(record, (self.clock)()), WRITE_TIME_MAX);
         }
     }
 
-    fn flush(&self) {}
+    fn flush(&self) {
+        self.queue.flush(LAST_WRITE_TIME_MAX);
+    }
 }
 
 /// Formats a whole line, so that output from different threads never interleaves.
@@ -132,9 +164,9 @@ mod tests {
     #[test]
     fn the_level_is_that_of_raft_and_start_up_lines_always_show() {
         let shows = |raft, target, level| {
-            let output = WriteLogger::new(LevelFilter::Trace, bare(), io::stderr());
+            let queue = Arc::default();
             let lines =
-                LineLogger { raft, others: LevelFilter::Info.max(raft), clock: NOON, output };
+                LineLogger { raft, others: LevelFilter::Info.max(raft), clock: NOON, queue };
             lines.enabled(&Metadata::builder().target(target).level(level).build())
         };
         assert!(shows(LevelFilter::Error, "quorlite::server", Level::Info), "start-up");

@@ -12,6 +12,7 @@ pub(crate) mod extras;
 mod flags;
 mod help;
 mod limits;
+mod log_queue;
 pub mod logging;
 pub(crate) mod remembered;
 mod rules;

@@ -69,7 +69,13 @@ pub(crate) fn expand(given: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
         all.push("-join-as=".into());
     }
     let ServerArguments { values, .. } = ServerArguments::read(all.iter().chain(&given).cloned())?;
-    let members = read(&folder.join(MEMBERS))?.unwrap_or_default();
+    let members = match read(&folder.join(MEMBERS)) {
+        // A node that has run needs no list, and writes a damaged one anew.
+        read if folder.with_file_name("identity").exists() => {
+            read.ok().flatten().filter(|text| !text.contains('\0')).unwrap_or_default()
+        }
+        read => read?.unwrap_or_default(),
+    };
     let others: Vec<_> = lines(&members).filter_map(|line| line.split(' ').next()).collect();
     let flags_end = all.len() + given.len() - 1;
     all.extend(given);

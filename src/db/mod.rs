@@ -21,6 +21,7 @@
 //! | `sizes` | the disk space that the database uses |
 //! | `state_pages` | one state of a database, as its pages |
 //! | `virtual_file/` | shows such a state to SQLite under a path |
+//! | `temporary_vfs` | gives SQLite's temporary files checksums |
 //! | `changed_rows/` | the rows in which two states differ, from their changed pages |
 //! | `sql/` | SQL as text: tokens, what statements do, the pragmas |
 //! | `run/` | running SQL on a connection: authorizer, VFS, limits, results, faults |
@@ -38,6 +39,7 @@
 //! | `diff/` | the differences between two files, and their SQL |
 //! | `revert/` | the SQL that reverts one entry, or restores tables |
 //! | `check/` | the check of uploads and backups; the scrub |
+//! | `salvage/` | the rows that a damaged database still has, as a new file |
 //! | `legacy/` | log entries that hold SQL, as release 0.1.0 wrote them |
 //!
 //! # Invariants
@@ -71,12 +73,14 @@ pub(crate) mod past;
 mod query;
 pub(crate) mod revert;
 mod run;
+pub(crate) mod salvage;
 mod schema;
 pub(crate) mod session;
 mod sizes;
 mod sql;
 pub mod state_machine;
 pub(crate) mod state_pages;
+pub(crate) mod temporary_vfs;
 pub(crate) mod virtual_file;
 mod write;
 mod write_back;
@@ -87,7 +91,8 @@ pub use export::{compress, copy, delta, dump, pages, previous, snapshot, start, 
 pub(crate) use files::checksum::PageId;
 pub(crate) use files::cluster_state;
 pub(crate) use files::healing::PageSource;
-pub(crate) use files::lineage;
+pub(crate) use files::remains;
+pub(crate) use files::{alone, lineage, partial, stopped};
 pub use files::{checkpoint, mark, recovery, replace, wal};
 pub use query::readers;
 pub(crate) use query::session_reader;

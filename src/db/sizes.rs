@@ -5,6 +5,7 @@ use super::files::{checkpoint, mark, wal};
 use super::run::fault::Fault;
 use super::state_machine::{StateMachine, Wal};
 use crate::os;
+use crate::os::fs;
 use crate::raft::EntryId;
 
 /// Offset of the number of free pages in page 1 (SQLite: fileformat2.html, section 1.3).
@@ -70,7 +71,7 @@ impl StateMachine {
 
     /// Bytes that the WAL file takes on the disk, used or not.
     pub(crate) fn wal_file_bytes(&self) -> u64 {
-        std::fs::metadata(wal::path_of(&self.marked.database())).map_or(0, |found| found.len())
+        fs::metadata(wal::path_of(&self.marked.database())).map_or(0, |found| found.len())
     }
 
     /// Bytes of the database.

@@ -7,16 +7,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rusqlite::Connection;
+use rusqlite::{Connection, OpenFlags};
 
+use super::cache;
 use super::capture::Wanted;
 use super::check::load::LoadError;
 use super::check::scrub::Slice;
 use super::export::snapshot::{Limits, Pins, Snapshot, Unpinned};
-use super::files::checkpoint::{self, Checkpoint, Marked};
+use super::files::checkpoint::{Checkpoint, Marked};
 use super::files::healing::PageSource;
 use super::files::mark::Standing;
-use super::files::page_sums::SnapshotVerifier;
 use super::files::recovery::{self, RecoveryError};
 use super::files::replace::{self, ReplaceError};
 use super::past::recorder::UndoRecorder;
@@ -115,7 +115,9 @@ impl StateMachine {
 
     /// Whether the schema is empty.
     pub fn is_empty(&mut self) -> Result<bool, Fault> {
-        self.on_base(|writer| schema::is_empty(writer))
+        let flags = OpenFlags::SQLITE_OPEN_READ_ONLY;
+        let reader = cache::open_connection(&self.base.cache, &self.marked.database(), flags);
+        reader.and_then(|reader| schema::is_empty(&reader)).map_err(|error| Fault::of(&error))
     }
 
     /// Replaces the database with `file`. The inner error means that every node rejects the file.
@@ -182,7 +184,7 @@ impl StateMachine {
     /// # Errors
     /// Unless the fault needs a restart, the old database is in place and the caller may retry.
     pub fn install(&mut self, file: &Path, standing: Standing) -> Result<(), Fault> {
-        self.finish_write_back()?;
+        self.cut_write_back()?;
         // A repair at the same entry keeps the past.
         self.save_past();
         let path = replace::replace(&mut self.marked, None, file, standing.clone())
@@ -233,28 +235,21 @@ impl StateMachine {
         self.checkpoint_with(timeout, &mut || ())
     }
 
-    /// Opens a snapshot at the last applied entry.
+    /// Opens a snapshot at the last applied entry. It waits for no flush and no checkpoint.
     pub fn pin(&mut self, connection: Unpinned) -> Result<Snapshot, Fault> {
-        let connection = connection.to(&self.marked.database())?;
-        let verifier = self.verifier()?;
         // The local past is read from a snapshot.
         self.past.end_block();
-        let pinned = connection.pin(self.standing.applied, &self.pins)?;
-        Ok(pinned.with_checksums(verifier, self.standing.clone()))
+        Ok(self.pin_version(connection))
     }
 
     /// Like `pin`, but for one slice of a corruption scan.
     pub fn pin_slice(&mut self, connection: Unpinned) -> Result<Slice, Fault> {
-        let connection = connection.to(&self.marked.database())?;
-        let verifier = self.verifier()?;
-        Ok(Slice::new(connection.pin(self.standing.applied, &self.pins)?, verifier))
+        Ok(Slice::new(self.pin_version(connection), self.marked.sums().clone()))
     }
 
-    /// Flushes the cache, and creates a checksum verifier for the current state of the main file.
-    fn verifier(&mut self) -> Result<Arc<SnapshotVerifier>, Fault> {
-        let (frames, copied) = self.on_base(|writer| checkpoint::count(writer))?;
-        let frames = if frames == copied { 0 } else { frames };
-        Ok(Arc::new(SnapshotVerifier::new(frames, self.marked.sums().clone())))
+    fn pin_version(&mut self, connection: Unpinned) -> Snapshot {
+        let version = self.base.unflushed_pins.pin(self.base.cache.version());
+        connection.pin_version(version, self.standing.clone(), &self.pins)
     }
 
     /// Whether a read has met a damaged page since the last call.
@@ -381,6 +376,7 @@ impl OpenError {
     /// may have written it.
     pub(crate) fn is_damage(&self) -> bool {
         match self {
+            Self::Recovery(RecoveryError::Files(error)) => durable::is_bad_block(error),
             Self::Recovery(error) => matches!(error, RecoveryError::Changed { .. }),
             Self::Fault { fault, .. } => fault.kind == FaultKind::Damaged,
         }
@@ -402,8 +398,9 @@ fn remedy(fault: &Fault) -> &'static str {
     if fault.kind != FaultKind::Damaged {
         return "";
     }
-    "; restore a backup into a new data directory, or, in a cluster, set this node's data \
-     aside with `quorlited forget DIR`, and let it join again with -join"
+    "; `quorlited rescue DIR FILE` saves the rows that are left. Then restore a backup or that \
+     file into a new data directory, or, in a cluster, set this node's data aside with \
+     `quorlited forget DIR`, and let it join again with -join"
 }
 
 #[cfg(test)]

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -14,6 +13,7 @@ use flate2::read::{DeflateDecoder, GzDecoder};
 use rawzip::{CompressionMethod, ZipArchive};
 
 use super::elf::{HEADER_BYTES, MAGIC, check_elf};
+use crate::os::fs::{self, File};
 
 /// Size limit of an unpacked library. ICU with all its data has a sixth of it.
 const LIBRARY_BYTES_MAX: u64 = 256 << 20;

@@ -4,7 +4,6 @@
 //! writes continue. A file that fails validation changes nothing.
 
 use std::convert::identity;
-use std::fs::File;
 use std::io::{self, Read, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,6 +17,8 @@ use crate::db::load::{self, LoadError as FileError};
 use crate::db::replace::{JOURNAL_BYTES_AT, ROLLBACK_BYTES};
 use crate::db::upload::{Kind, Room, Upload};
 use crate::os;
+use crate::os::fs::File;
+use crate::raft::EntryId;
 use crate::storage::bodies::{Body, Staging, sha256_of};
 use crate::util::streams;
 
@@ -46,6 +47,8 @@ pub(super) struct StagedBody {
     body_refs: Arc<BodyRefs>,
     body: Body,
     kind: Kind,
+    /// If set, its entry must come directly after this one.
+    pub(super) follows: Option<EntryId>,
 }
 
 /// Which databases a load may replace.
@@ -71,7 +74,7 @@ impl StagedBody {
         let mut staging = body_refs.stage()?;
         copy(changes, &mut staging, identity, identity)?;
         let body = body_refs.finish(staging)?;
-        Ok(Self { body_refs: Arc::clone(body_refs), body, kind: Kind::Script })
+        Ok(Self { body_refs: Arc::clone(body_refs), body, kind: Kind::Script, follows: None })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -145,7 +148,8 @@ impl UploadStore {
             let text = "the same file is being loaded already; wait until that is done";
             return Err(LoadError::Propose(ProposeError::Refused(text.to_owned())));
         };
-        let staged = StagedBody { body_refs: Arc::clone(&self.body_refs), body, kind };
+        let staged =
+            StagedBody { body_refs: Arc::clone(&self.body_refs), body, kind, follows: None };
         if kind == Kind::Database {
             for warning in load::check(&staged.body.path, || true).map_err(refuse)? {
                 log::warn!("the database that is loaded is sound, but: {warning}");

@@ -41,8 +41,10 @@
 //! | `joining/` | joining or forming a cluster; JSON calls between nodes |
 //! | `identity/` | which cluster this node is in; takeovers and rejoins |
 //! | `scrub/` | finding and repairing corruption |
+//! | `refill/` | taking a lost identity or database from the peers before a start |
 //! | `directory/`, `start` | opening the data directory; connecting the parts; starting and stopping threads |
 //! | `rescue` | exporting a stopped node's data as one SQLite file |
+//! | `salvage` | applying entries to a database that has lost pages |
 //! | `replay` | applying entries outside a running node |
 //! | `unarchived` | the entries that the archive still needs |
 //! | `page_source` | asking the peers for a damaged page |
@@ -90,9 +92,11 @@ mod messages;
 mod page_source;
 mod peer_requests;
 mod proposals;
+mod refill;
 mod replay;
 mod requests;
 mod rescue;
+mod salvage;
 mod scrub;
 mod sessions;
 mod settings;
@@ -128,6 +132,7 @@ pub use joining::discovery::{Discovery, List, Register};
 pub use joining::neighbours::Neighbours;
 pub use joining::permissions::Reach;
 pub(crate) use proposals::WriteOptions;
+pub(crate) use refill::fetch::Refill;
 pub use replay::{BodyOf, Replay, Unapplied};
 pub use requests::{
     Accept, Allowance, Answer, Backup, BackupError, BackupHead, Content, DigestError, Format,

@@ -2,7 +2,6 @@
 //!
 //! This code runs on the threads of the listener and the links.
 
-use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,6 +18,7 @@ use crate::db::mark::Standing;
 use crate::db::pages::{Journal, Pages};
 use crate::db::readers::Readers;
 use crate::db::snapshot::Unpinned;
+use crate::os::fs::{self, File};
 use crate::raft::{Configuration, EntryId, Index, Message, NodeId, Term};
 use crate::storage::Entry;
 use crate::transport::{
@@ -114,7 +114,7 @@ impl Inbox for PeerInbox {
             return Err(io::ErrorKind::NotFound.into());
         }
         let path = self.body_refs.path_to_use(sha256)?.ok_or(io::ErrorKind::NotFound)?;
-        std::fs::read(path).map(Arc::from)
+        fs::read(path).map(Arc::from)
     }
 
     fn body_received(&self, path: PathBuf, sha256: &str, _bytes: u64) -> io::Result<()> {
@@ -148,17 +148,17 @@ impl Inbox for PeerInbox {
             }
             _ => {
                 log::error!("{from} has sent a database of another version: it is not used");
-                std::fs::remove_file(&snapshot.path).ok();
+                fs::remove_file(&snapshot.path).ok();
             }
         }
     }
 }
 
 impl BodySource for BodyRefs {
-    fn open(&self, sha256: &str) -> io::Result<(u64, File)> {
+    fn open(&self, sha256: &str) -> io::Result<(u64, fs::UnwatchedFile)> {
         let path = self.path_of(sha256).ok_or(io::ErrorKind::NotFound)?;
         let file = File::open(path)?;
-        Ok((file.metadata()?.len(), file))
+        Ok((file.metadata()?.len(), file.into_unwatched()?))
     }
 }
 

@@ -19,7 +19,7 @@ use crate::db::outcome::Outcome;
 use crate::db::readers::Gone;
 use crate::memory::{self, Reservation};
 use crate::os;
-use crate::raft::Term;
+use crate::raft::{EntryId, Term};
 use crate::settings::StateChange;
 use crate::stats::{self, Stat};
 use crate::storage::Entry;
@@ -47,6 +47,11 @@ impl Proposal {
         let command = Command { stamp: Stamp::default(), work };
         let body = command.encode(payload);
         Self { command, body, reply: ReplyTo::One(reply), staged: None, allowance }
+    }
+
+    /// The entry that must be the last one in the log.
+    pub(super) fn follows(&self) -> Option<EntryId> {
+        self.staged.as_ref()?.follows
     }
 
     /// Sends an error to the caller, if it still waits. Drops the body first, so that the caller
@@ -312,10 +317,17 @@ const BYTES_PER_CALLER_MIN: usize = 512;
 
 impl SharedState {
     pub(super) fn admit(&self, proposal: &Proposal) -> Result<(), ProposeError> {
+        if proposal.follows().is_some() {
+            return Ok(());
+        }
         self.admit_bytes(proposal.body.len() as u64, proposal.allowance)
     }
 
     pub(super) fn admit_bytes(&self, own: u64, allowance: Allowance) -> Result<(), ProposeError> {
+        if self.rebuild.get().is_running {
+            let text = "this node rebuilds its database after damage; try again later";
+            return Err(ProposeError::NotReady(text.to_owned()));
+        }
         let bytes = self.bytes_in_flight() + own;
         // Writes whose callers have given up hold no part of the budget any more.
         let bytes_max = BYTES_IN_FLIGHT_MAX.min(memory::shares().requests.bytes());

@@ -1,7 +1,6 @@
 //! Applies log entries to a database outside a running node: for a rescue, or from an archive.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,6 +13,7 @@ use crate::db::fault::{Fault, FaultKind};
 use crate::db::replace;
 use crate::db::snapshot::{self, Limits};
 use crate::db::state_machine::{Options, StateMachine};
+use crate::os::fs::{self, File};
 use crate::raft::{EntryId, EntryKind, Index};
 use crate::storage::{Entry, durable};
 
@@ -75,24 +75,12 @@ impl Replay {
         Ok(())
     }
 
-    /// Reads every page, and says which fail their checksums.
-    pub(super) fn damage(&mut self) -> Option<String> {
-        /// More would fill the screen.
-        const NAMED_MAX: usize = 10;
+    /// Reads every page, and returns whether all have their checksums.
+    pub(super) fn is_sound(&mut self) -> bool {
         let readers = self.machine.readers();
-        if readers.is_unproven() {
-            return Some("A page has changed, and db/sums does not tell which".to_owned());
-        }
         let slice = snapshot::connect(&readers.path()).and_then(|it| self.machine.pin_slice(it));
         let read = slice.map_err(io::Error::other).and_then(|slice| slice.read(1, u64::MAX));
-        let findings = match read {
-            Ok(read) => read.findings,
-            Err(error) => return Some(format!("The pages cannot be checked: {error}")),
-        };
-        let pages = findings.iter().filter_map(|finding| finding.page).take(NAMED_MAX);
-        let pages: Vec<String> = pages.map(|page| page.to_string()).collect();
-        let (count, pages) = (findings.len(), pages.join(", "));
-        (count > 0).then(|| format!("Pages that fail their checksums: {count} (page {pages})"))
+        !readers.is_unproven() && read.is_ok_and(|read| read.findings.is_empty())
     }
 
     /// Closes the database and returns its file, which then stands alone.
@@ -176,10 +164,11 @@ fn own_pages(entry: &Entry) -> Option<(EntryId, Stamp, Pages, &[u8])> {
 
 impl Unapplied {
     pub(crate) fn check(written: &[Written]) -> Result<(), Self> {
-        if written.contains(&Written::Differs) {
-            return Err(Self::Entry("the entry was made from a different database".to_owned()));
-        }
-        Ok(())
+        if written.contains(&Written::Differs) { Err(Self::differs()) } else { Ok(()) }
+    }
+
+    pub(super) fn differs() -> Self {
+        Self::Entry("the entry was made from a different database".to_owned())
     }
 }
 

@@ -5,20 +5,25 @@
 //! entry, including those that were never acknowledged.
 //!
 //! The data directory is only read. Its files are copied, because opening SQLite or the log
-//! writes to them. `replay` applies the log to the copied database.
+//! writes to them. `replay` applies the log to the copied database. If that is damaged, `salvage`
+//! does, and the rows that are left are copied one by one.
 
 use std::ffi::OsString;
-use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::directory::{StartError, forget, skipped, start_error};
 use super::replay::{Replay, Unapplied};
-use crate::db::load;
+use super::salvage::{RemainsReplay, ReplayStart};
 use crate::db::mark::Mark;
+use crate::db::remains::{DatabaseRemains, PageProof};
+use crate::db::state_pages::StatePages;
+use crate::db::{load, salvage};
 use crate::os;
-use crate::raft::Index;
+use crate::os::fs::{self, DirBuilder, File};
+use crate::raft::{EntryId, Index};
 use crate::storage::bodies::Bodies;
 use crate::storage::lock::DirectoryLock;
 use crate::storage::salvage::Salvage;
@@ -27,10 +32,15 @@ use crate::storage::{Log, copies, durable};
 /// Suffixes of files that SQLite would treat as part of the new database.
 const COMPANIONS: [&str; 2] = ["-wal", "-journal"];
 
-/// What a damaged page means for the file, and the way around it.
-const DAMAGED_PAGES: &str = "Rows in damaged pages may be wrong or missing. If the node starts, \
-     `quorlite repair --from BACKUP` puts those pages back and keeps all writes. Otherwise \
-     compare the file with a backup, or restore a backup or an archive instead.";
+/// The way around a loss.
+const DAMAGED_PAGES: &str = "A backup or an archive may have what is lost. If the node starts, \
+     `quorlite repair --from BACKUP` puts damaged pages back and keeps all writes";
+
+/// More numbers of pages would fill the screen.
+const NAMED_MAX: usize = 10;
+
+/// The kernel fails reads in blocks of this size.
+const BLOCK_BYTES: usize = 4096;
 
 const READ_BYTES: usize = 4 << 20;
 
@@ -72,7 +82,7 @@ fn export(directory: &Path, file: &Path) -> Result<Rescued, StartError> {
 
 fn check_target(directory: &Path, file: &Path) -> Result<(), StartError> {
     let refuse = |text: String| Err(StartError(text));
-    if !directory.is_dir() {
+    if !fs::is_folder(directory) {
         return refuse(format!("{} is not a directory", directory.display()));
     }
     if fs::symlink_metadata(file).is_ok() {
@@ -81,7 +91,7 @@ fn check_target(directory: &Path, file: &Path) -> Result<(), StartError> {
     for ending in COMPANIONS {
         let mut beside = file.to_owned();
         beside.as_mut_os_string().push(ending);
-        if beside.exists() {
+        if fs::is_present(&beside) {
             let text = "SQLite would take it for a part of the new file. Give another name";
             return refuse(format!("{} exists: {text}", beside.display()));
         }
@@ -97,30 +107,132 @@ fn check_target(directory: &Path, file: &Path) -> Result<(), StartError> {
     Ok(())
 }
 
+/// A database that is ready to become the output file.
+struct RescuedState {
+    database: PathBuf,
+    /// The last checkpoint and the last applied entry, if they are known.
+    entries: Option<(Index, Index)>,
+    /// Why later entries are missing.
+    problems: Vec<String>,
+    /// What else is missing or in doubt.
+    losses: Vec<String>,
+    /// What costs no data.
+    notes: Vec<String>,
+}
+
 /// Builds the output file from the scratch copy.
 fn write(directory: &Path, file: &Path, scratch: &RescueScratch) -> Result<Rescued, StartError> {
-    let mut replay = Replay::open(&scratch.database()).map_err(StartError)?;
+    let state = match replay_sound(directory, scratch)? {
+        Some(state) => state,
+        None => salvage_damaged(directory, file, scratch)?,
+    };
+    finish(&state.database, file)?;
+    let text = scratch.with_original_paths(directory, &report(directory, file, &state));
+    let is_whole = state.problems.is_empty() && state.losses.is_empty();
+    Ok(Rescued { text: text + forget::settings_warning(directory), is_whole })
+}
+
+/// Returns `None` if the database is damaged.
+fn replay_sound(
+    directory: &Path,
+    scratch: &RescueScratch,
+) -> Result<Option<RescuedState>, StartError> {
+    let Ok(mut replay) = Replay::open(&scratch.database()) else { return Ok(None) };
     let checkpoint = replay.machine().applied();
-    let found = Salvage::read(&directory.join(LOG), &scratch.folder.join(LOG), checkpoint);
-    let found = found.map_err(start_error)?;
+    let found = scratch.read_log(directory, checkpoint)?;
+    let log_damage = damage_of(&found, replay.machine().standing().begins_log);
+    let stopped = apply_all(&mut replay, &found.log, directory);
+    if !replay.is_sound() {
+        return Ok(None);
+    }
+    let problems = stopped?.into_iter().chain(log_damage).collect();
+    let entries = Some((checkpoint.index, replay.machine().applied().index));
+    let database = replay.finish().map_err(StartError)?;
+    let Ok(notes) = warnings_of(&database) else { return Ok(None) };
+    Ok(Some(RescuedState { database, entries, problems, losses: Vec::new(), notes }))
+}
+
+fn salvage_damaged(
+    directory: &Path,
+    file: &Path,
+    scratch: &RescueScratch,
+) -> Result<RescuedState, StartError> {
+    // The first attempt has written to the copies. The pages and the new file both need space.
+    scratch.fill(directory, file, 2)?;
+    let mut remains = DatabaseRemains::of_folder(&scratch.database()).map_err(start_error)?;
+    durable::remove_folder(&scratch.database()).map_err(start_error)?;
+    let standing = remains.standing.clone();
+    let (found, start) = log_for(&remains, directory, scratch)?;
+    let (log, body_of) = (found.log.reader(), |sha256: &str| body_in(directory, sha256));
+    let mut replay = RemainsReplay::new(&mut remains, &body_of, start, log.start().index);
+    let ran = replay.run(&log, log.last().index);
+    let applied = replay.applied;
+    let stopped = ran.err().map(|why| stopped_at(applied + 1, why)).transpose()?;
+    let log_damage = damage_of(&found, standing.as_ref().is_some_and(|it| it.begins_log));
+    let problems = stopped.into_iter().chain(log_damage).collect();
+    let entries = standing.map(|standing| (standing.applied.index, applied));
+    let (mut notes, mut losses) = describe_pages(&remains);
+    let (state, database): (Arc<dyn StatePages>, _) =
+        (Arc::new(remains), scratch.folder.join("rows"));
+    losses.extend(salvage::copy_rows(&state, &database, Box::new(|| true)).map_err(start_error)?);
+    match warnings_of(&database) {
+        Ok(warnings) => notes.extend(warnings),
+        Err(why) => losses.push(format!("Mend the file with sqlite3 before a restore: {why}")),
+    }
+    if losses.is_empty() {
+        notes.push(
+            "The database was damaged, but that has cost no row. The indexes are built anew"
+                .to_owned(),
+        );
+    } else {
+        losses.push(DAMAGED_PAGES.to_owned());
+    }
+    Ok(RescuedState { database, entries, problems, losses, notes })
+}
+
+/// Reads the log from the checkpoint on. If the pages may be of other states, it begins earlier.
+fn log_for(
+    remains: &DatabaseRemains,
+    directory: &Path,
+    scratch: &RescueScratch,
+) -> Result<(Salvage, ReplayStart), StartError> {
+    let checkpoint = remains.standing.as_ref().map(|standing| standing.applied);
+    let starts = Salvage::starts(&directory.join(LOG));
+    if let Some(&first) = starts.first()
+        && !remains.is_of_one_state
+    {
+        let found = scratch.read_log(directory, first)?;
+        let is_whole =
+            found.loss.is_none() && (found.garbled.is_none() || found.known_end.is_some());
+        if checkpoint.map_or(is_whole, |it| found.log.term_at(it.index) == Some(it.term)) {
+            return Ok((found, ReplayStart::Early));
+        }
+    }
+    let start = if checkpoint.is_some() { ReplayStart::Exact } else { ReplayStart::Unknown };
+    let after = checkpoint.or(starts.first().copied()).unwrap_or_default();
+    Ok((scratch.read_log(directory, after)?, start))
+}
+
+/// Returns a note on the lost pages, and the doubts about the others.
+fn describe_pages(remains: &DatabaseRemains) -> (Vec<String>, Vec<String>) {
+    let describe = |proof, what: &str| {
+        let named = remains.pages_with(proof).take(NAMED_MAX).map(|page| page.to_string());
+        let (count, named) = (remains.pages_with(proof).count(), Vec::from_iter(named).join(", "));
+        Vec::from_iter((count > 0).then(|| format!("Pages {what}: {count} (page {named})")))
+    };
+    let unproved = "whose checksums are lost, so that their rows may be wrong or outdated";
+    let mut doubts = describe(PageProof::Unproved, unproved);
+    if !remains.is_of_one_state {
+        let what = if remains.standing.is_some() { "The WAL" } else { "db/mark" };
+        doubts.push(format!("{what} is damaged or missing, so rows may be missing or outdated"));
+    }
+    (describe(PageProof::Lost, "that fail their checksums"), doubts)
+}
+
+fn damage_of(found: &Salvage, begins_log: bool) -> Option<String> {
     // A database from the leader may have replaced the whole log.
-    let is_replaced = found.misses_checkpoint() && replay.machine().standing().begins_log;
-    let stopped = apply_all(&mut replay, &found.log, directory)?;
-    let log_damage = if is_replaced { found.garbled } else { found.loss.or(found.garbled) };
-    let applied = replay.machine().applied();
-    let damage = replay.damage().map(|what| format!("{what}. {DAMAGED_PAGES}"));
-    let with_damage =
-        |why: String| StartError(damage.iter().fold(why, |why, damage| format!("{why}\n{damage}")));
-    let database = replay.finish().map_err(with_damage)?;
-    let warnings = finish(&database, file).map_err(|error| with_damage(error.0))?;
-    let problems = stopped.into_iter().chain(log_damage);
-    let problems: Vec<String> =
-        problems.map(|text| scratch.with_original_paths(directory, &text)).collect();
-    let text = report((directory, file), (checkpoint.index, applied.index), &problems, &warnings);
-    let text = text + forget::settings_warning(directory);
-    let is_whole = problems.is_empty() && damage.is_none();
-    let text = damage.into_iter().fold(text, |text, damage| text + &damage + "\n");
-    Ok(Rescued { text, is_whole })
+    let loss = if found.misses_checkpoint() && begins_log { None } else { found.loss.clone() };
+    loss.or_else(|| found.garbled.clone())
 }
 
 /// Applies entries until one fails, and returns the reason for that failure. Returns `Err` if the
@@ -131,33 +243,43 @@ fn apply_all(
     directory: &Path,
 ) -> Result<Option<String>, StartError> {
     replay.skipped = skipped::read(&directory.join("raft")).map_err(start_error)?;
-    let folder = directory.join("bodies");
-    // `Bodies::open` would create a missing directory.
-    let bodies = folder.is_dir().then(|| Bodies::open(&folder)).transpose().map_err(start_error)?;
-    let body_of = |sha256: &str| {
-        let bodies = bodies.as_ref().filter(|bodies| bodies.is_whole(sha256).unwrap_or(false));
-        let path = bodies.and_then(|bodies| bodies.path_of(sha256));
-        path.ok_or_else(|| format!("the file bodies/{sha256} that it needs is missing or damaged"))
-    };
+    let body_of = |sha256: &str| body_in(directory, sha256);
     let next = |replay: &mut Replay| replay.machine().applied().index + 1;
     while next(replay) <= log.last().index {
         let entries = log.entries(next(replay), READ_BYTES).map_err(start_error)?;
-        match replay.apply(&entries, &body_of) {
-            Ok(()) => {}
-            Err(Unapplied::Disk(why)) => return Err(StartError(why)),
-            Err(why) => {
-                return Ok(Some(format!("Entry {} cannot be applied: {why}", next(replay))));
-            }
+        if let Err(why) = replay.apply(&entries, &body_of) {
+            return stopped_at(next(replay), why).map(Some);
         }
     }
     Ok(None)
 }
 
-/// Checks and syncs the database, then renames it to `file`. Returns the check's warnings.
-fn finish(database: &Path, file: &Path) -> Result<Vec<String>, StartError> {
-    let verdict = load::examine(database, || true).map_err(|error| {
-        StartError(format!("{} is not written, since it would be damaged: {error}", file.display()))
-    })?;
+fn stopped_at(index: Index, why: Unapplied) -> Result<String, StartError> {
+    match why {
+        Unapplied::Disk(why) => Err(StartError(why)),
+        Unapplied::Entry(why) => Ok(format!("Entry {index} cannot be applied: {why}")),
+    }
+}
+
+fn body_in(directory: &Path, sha256: &str) -> Result<PathBuf, String> {
+    let folder = directory.join("bodies");
+    // `Bodies::open` would create a missing directory.
+    let bodies = fs::is_folder(&folder).then(|| Bodies::open(&folder).ok()).flatten();
+    let bodies = bodies.filter(|bodies| bodies.is_whole(sha256).unwrap_or(false));
+    let path = bodies.and_then(|bodies| bodies.path_of(sha256));
+    path.ok_or_else(|| format!("the file bodies/{sha256} that it needs is missing or damaged"))
+}
+
+fn warnings_of(database: &Path) -> Result<Vec<String>, load::LoadError> {
+    let verdict = load::examine(database, || true)?;
+    // The rows are all there, which is what a rescue is for.
+    let broken = verdict.index_damage.as_deref().map(load::broken_index);
+    let warnings = verdict.warnings.into_iter().chain(broken);
+    Ok(warnings.map(|warning| format!("The database is sound, but: {warning}")).collect())
+}
+
+/// Syncs the database, then renames it to `file`.
+fn finish(database: &Path, file: &Path) -> Result<(), StartError> {
     copies::make_private(database).map_err(start_error)?;
     durable::sync_file(database).map_err(start_error)?;
     copies::rename_new(database, file).map_err(|error| match error.kind() {
@@ -165,32 +287,27 @@ fn finish(database: &Path, file: &Path) -> Result<Vec<String>, StartError> {
             StartError(format!("{} exists by now: give a new name", file.display()))
         }
         _ => start_error(error),
-    })?;
-    // The rows are all there, which is what a rescue is for.
-    let broken = verdict.index_damage.as_deref().map(load::broken_index);
-    Ok(verdict.warnings.into_iter().chain(broken).collect())
+    })
 }
 
-fn report(
-    (directory, file): (&Path, &Path),
-    (checkpoint, applied): (Index, Index),
-    problems: &[String],
-    warnings: &[String],
-) -> String {
+fn report(directory: &Path, file: &Path, state: &RescuedState) -> String {
     let (directory, file) = (directory.display(), file.display());
-    let mut lines = vec![format!(
-        "{file} holds the database of {directory} as of entry {applied} of its log. The last \
-         checkpoint stood at entry {checkpoint}."
-    )];
-    if applied > checkpoint {
+    let mut lines = vec![match state.entries {
+        Some((checkpoint, applied)) => format!(
+            "{file} holds the database of {directory} as of entry {applied} of its log. The last \
+             checkpoint stood at entry {checkpoint}."
+        ),
+        None => format!("{file} holds what is left of the database of {directory}."),
+    }];
+    if state.entries.is_none_or(|(checkpoint, applied)| applied > checkpoint) {
         let text = "One node alone does not know which entries after the checkpoint were committed: \
                     some may hold writes that were never acknowledged.";
         lines.push(text.to_owned());
     }
-    for problem in problems {
+    for problem in &state.problems {
         lines.push(format!("{problem}. What the log has from there on is not in {file}."));
     }
-    lines.extend(warnings.iter().map(|warning| format!("The database is sound, but: {warning}.")));
+    lines.extend(state.notes.iter().chain(&state.losses).map(|line| format!("{line}.")));
     lines.push(format!(
         "{directory} is as it was. To go on from {file}, start a node with a new data directory and \
          run: quorlite restore {file}"
@@ -230,14 +347,25 @@ impl RescueScratch {
             _ => start_error(durable::at(&folder, &error)),
         })?;
         let scratch = Self { folder };
+        scratch.fill(directory, file, 1).map(|()| scratch)
+    }
+
+    /// Makes new copies, if there is space for the log and so many databases.
+    fn fill(&self, directory: &Path, file: &Path, databases: u64) -> Result<(), StartError> {
+        durable::remove_folder(&self.database()).map_err(start_error)?;
         let files = files_of(directory)?;
-        check_disk_space(directory, file, &files)?;
-        durable::create_folder(&scratch.database()).map_err(start_error)?;
+        check_disk_space(directory, file, &files, databases)?;
+        durable::create_folder(&self.database()).map_err(start_error)?;
         for (name, _) in files.iter().filter(|(name, _)| name.starts_with(DATABASE)) {
-            let (from, to) = (directory.join(name), scratch.folder.join(name));
+            let (from, to) = (directory.join(name), self.folder.join(name));
             copy_with_time(&from, &to).map_err(|error| start_error(durable::at(&from, &error)))?;
         }
-        Ok(scratch)
+        Ok(())
+    }
+
+    fn read_log(&self, directory: &Path, after: EntryId) -> Result<Salvage, StartError> {
+        durable::remove_folder(&self.folder.join(LOG)).map_err(start_error)?;
+        Salvage::read(&directory.join(LOG), &self.folder.join(LOG), after).map_err(start_error)
     }
 
     fn database(&self) -> PathBuf {
@@ -258,13 +386,16 @@ fn files_of(directory: &Path) -> Result<Vec<(PathBuf, u64)>, StartError> {
     let mut files = Vec::new();
     for part in [DATABASE, LOG] {
         let folder = directory.join(part);
-        if !folder.is_dir() {
+        if !fs::is_folder(&folder) {
             continue;
         }
         let at = |error: io::Error| start_error(durable::at(&folder, &error));
         for found in fs::read_dir(&folder).map_err(at)? {
             let found = found.map_err(at)?;
-            let metadata = found.metadata().map_err(at)?;
+            let metadata = match found.metadata() {
+                Err(error) if durable::is_bad_block(&error) => continue,
+                metadata => metadata.map_err(at)?,
+            };
             if metadata.is_file() && !is_undone(&found.file_name().to_string_lossy()) {
                 files.push((Path::new(part).join(found.file_name()), metadata.len()));
             }
@@ -281,10 +412,13 @@ fn check_disk_space(
     directory: &Path,
     file: &Path,
     files: &[(PathBuf, u64)],
+    databases: u64,
 ) -> Result<(), StartError> {
     let all: u64 = files.iter().map(|(_, bytes)| bytes).sum();
     let database = files.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0);
-    let needed = all + (all - database) + 2 * os::folder_bytes(&directory.join("bodies"));
+    let needed = databases * database
+        + 2 * (all - database)
+        + 2 * os::folder_bytes(&directory.join("bodies"));
     let folder = file.parent().unwrap_or(Path::new("/"));
     let free = os::free_bytes(folder).map_err(|error| start_error(durable::at(folder, &error)))?;
     if free >= needed {
@@ -297,8 +431,23 @@ fn check_disk_space(
 }
 
 /// Copies a file with its modification time, which the database's mark records.
+/// What the disk cannot read becomes zeros.
 fn copy_with_time(from: &Path, to: &Path) -> io::Result<()> {
-    fs::copy(from, to)?;
-    let modified = File::open(from)?.metadata()?.modified()?;
-    OpenOptions::new().write(true).open(to)?.set_modified(modified)
+    let (found, copy) = (fs::metadata(from)?, File::create(to)?);
+    let modified = found.modified()?;
+    let from = match File::open(from) {
+        Err(error) if durable::is_bad_block(&error) => return Ok(()),
+        opened => opened?,
+    };
+    let mut block = [0; BLOCK_BYTES];
+    for at in (0..found.len()).step_by(BLOCK_BYTES) {
+        let left = usize::try_from(found.len() - at).unwrap_or(BLOCK_BYTES);
+        let block = &mut block[..left.min(BLOCK_BYTES)];
+        match from.read_exact_at(block, at) {
+            Err(error) if durable::is_bad_block(&error) => block.fill(0),
+            read => read?,
+        }
+        copy.write_all_at(block, at)?;
+    }
+    copy.set_modified(modified)
 }

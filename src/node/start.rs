@@ -30,6 +30,7 @@ use super::writer::Writer;
 use super::{clocks, maintenance, page_source, scrub};
 use crate::db::past::{self, UndoLog};
 use crate::db::readers::Readers;
+use crate::db::stopped;
 use crate::db::work::Interrupter;
 use crate::os;
 use crate::storage::Reader;
@@ -299,6 +300,7 @@ pub(super) fn assemble<T>(
     caller: Arc<dyn PeerCaller + Send>,
     connect: impl FnOnce(TransportParts) -> (Box<dyn Outbound>, T),
 ) -> Result<(NodeParts, T), StartError> {
+    stopped::clear(directory.machine.folder()).map_err(start_error)?;
     directory.log.keep_watermark(directory.changed).map_err(start_error)?;
     let (identity, body_refs) = (directory.identity.clone(), Arc::clone(&directory.body_refs));
     let own = own_of(&identity, &settings.cluster, directory.keeps_voters);

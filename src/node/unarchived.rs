@@ -5,7 +5,6 @@
 //! their own, in `raft/unarchived/LOAD`. The leader pins the loaded database for the next backup.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fs::{self, File};
 use std::io;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -15,6 +14,7 @@ use std::time::{Duration, Instant};
 use crate::command::Command;
 use crate::db::snapshot::Snapshot;
 use crate::memory;
+use crate::os::fs::{self, File};
 use crate::os::{self, lock};
 use crate::raft::{EntryId, Index};
 use crate::storage::bodies::Bodies;
@@ -210,7 +210,7 @@ fn copy(
             if let Some(sha256) = body_of(entry)
                 && let Some(path) = bodies.path_of(&sha256)
                 && let link = folder.join(sha256)
-                && !link.exists()
+                && !fs::is_present(&link)
             {
                 // Not every file system has links.
                 fs::hard_link(&path, &link).or_else(|_| fs::copy(&path, &link).map(drop))?;

@@ -1,6 +1,5 @@
 //! File locks, disk space, and the limits on files.
 
-use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
@@ -8,6 +7,7 @@ use std::sync::Arc;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use super::fs::{self, File};
 #[cfg(test)]
 use super::simulated;
 
@@ -36,7 +36,7 @@ fn lock_part(file: &File, kind: i32, start: u8, bytes: i32) -> io::Result<()> {
 /// Gives a part of a file its disk space, if the file system can do that.
 pub(crate) fn allocate(file: &File, part: Range<u64>) -> io::Result<()> {
     let flags = rustix::fs::FallocateFlags::empty();
-    match rustix::fs::fallocate(file, flags, part.start, part.end - part.start) {
+    match file.call(|file| rustix::fs::fallocate(file, flags, part.start, part.end - part.start)) {
         Ok(()) | Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => Ok(()),
         Err(error) => Err(error.into()),
     }
@@ -52,7 +52,9 @@ pub(crate) fn write_out(file: &File, part: Range<u64>) -> io::Result<()> {
         let descriptor = std::os::fd::AsRawFd::as_raw_fd(file);
         #[expect(unsafe_code, reason = "rustix has no wrapper (sync_file_range(2))")]
         // SAFETY: the call takes only numbers, and the file is open.
-        if unsafe { libc::sync_file_range(descriptor, start, length, flags) } != 0 {
+        if file.sync_with(|_| unsafe { libc::sync_file_range(descriptor, start, length, flags) })
+            != 0
+        {
             let error = io::Error::last_os_error();
             let is_unknown = matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM));
             return if is_unknown { Ok(()) } else { Err(error) };
@@ -67,14 +69,15 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
     if let Some(bytes) = simulated::get(|machine| machine.free_bytes) {
         return Ok(bytes);
     }
-    let status = rustix::fs::statvfs(path)?;
+    let status = fs::on_path(path, || rustix::fs::statvfs(path))?;
     Ok(status.f_bavail.saturating_mul(status.f_frsize))
 }
 
 /// The size of the file system that holds `path`, or would hold it. Unlimited if it is unknown.
 pub(crate) fn disk_bytes(path: &Path) -> u64 {
     let mut folders = path.ancestors().chain([Path::new(".")]);
-    let status = folders.find_map(|folder| rustix::fs::statvfs(folder).ok());
+    let status =
+        folders.find_map(|folder| fs::on_path(folder, || rustix::fs::statvfs(folder)).ok());
     let bytes = status.map(|status| status.f_blocks.saturating_mul(status.f_frsize));
     bytes.filter(|bytes| *bytes > 0).unwrap_or(u64::MAX)
 }
@@ -123,8 +126,8 @@ pub fn raise_files_max() -> usize {
 
 /// Total size of the files in a folder, recursively. Unreadable entries count as 0.
 pub fn folder_bytes(path: &Path) -> u64 {
-    let Ok(entries) = std::fs::read_dir(path) else { return 0 };
-    let bytes = |entry: std::fs::DirEntry| match entry.metadata() {
+    let Ok(entries) = fs::read_dir(path) else { return 0 };
+    let bytes = |entry: fs::DirEntry| match fs::symlink_metadata(entry.path()) {
         Ok(metadata) if metadata.is_dir() => folder_bytes(&entry.path()),
         found => found.map_or(0, |metadata| metadata.len()),
     };

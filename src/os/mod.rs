@@ -5,6 +5,7 @@
 
 mod clock;
 mod files;
+pub(crate) mod fs;
 mod machine;
 mod memory;
 mod process;

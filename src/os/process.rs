@@ -20,6 +20,7 @@ pub fn die(why: &str) -> ! {
     log::error!("{why}");
     #[cfg(test)]
     assert!(!simulated::is_set(), "{why}");
+    log::logger().flush();
     #[expect(clippy::exit, reason = "the one place that ends the process without unwinding")]
     std::process::exit(DIED)
 }
@@ -33,6 +34,7 @@ pub fn die_of_disk(why: &str) -> ! {
          read-only?); check the system log, then start this node again: it \
          resumes from the data that was synced"
     );
+    log::logger().flush();
     #[expect(clippy::exit, reason = "as above, with a code of its own")]
     std::process::exit(DIED_OF_DISK)
 }
@@ -54,6 +56,7 @@ pub(crate) fn exec(program: &Path, arguments: impl Iterator<Item = OsString>) ->
         Err(error) => return error.into(),
     };
     let list: Vec<_> = words.iter().map(|word| word.as_ptr()).chain([ptr::null()]).collect();
+    log::logger().flush();
     #[expect(unsafe_code, reason = "the only way that leaves the signals alone (execv(3))")]
     // SAFETY: `words` outlives the call, and `list` ends with a null pointer after the program.
     unsafe {

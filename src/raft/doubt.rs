@@ -102,7 +102,9 @@ impl Core {
         }
         let (term, held) = (self.term(), self.agreed.min(self.saved));
         let (target_term, target) = self.peer_logs.target;
-        let has_caught_up = target_term == term
+        // No leader has term 0. A node is there if it has lost its log before any checkpoint.
+        let has_caught_up = term > 0
+            && target_term == term
             && ((held >= target && self.log.term_at(held) == Some(term))
                 || planted(RaftBug::DoubtEndsEarly));
         let saved = EntryId { term: self.log.term_at(self.saved).unwrap_or(0), index: self.saved };

@@ -88,6 +88,15 @@ impl Core {
         self.become_follower(self.hard_state.term, None);
     }
 
+    /// Whether this node leads, and a majority without it answers and has saved what it received.
+    pub(crate) fn can_others_commit(&self) -> bool {
+        let is_able = |peer: &PeerProgress| {
+            peer.silent_ticks < self.election_ticks && peer.matched >= peer.received
+        };
+        self.is_leader()
+            && self.configuration().is_majority(|id| self.peers.get(id).is_some_and(is_able))
+    }
+
     /// The most up-to-date voter of those that have answered recently, or else of all.
     fn best_successor(&self) -> Option<&NodeId> {
         let voters = self.peers.iter().filter(|(id, _)| self.configuration().is_voter(id));

@@ -11,6 +11,8 @@ use super::types::Index;
 pub(super) struct PeerProgress {
     /// The peer's log is durable and matches this log up to this index.
     pub(super) matched: Index,
+    /// The last entry that the peer has reported of an append in flight. It may not be durable.
+    pub(super) received: Index,
     /// The first entry to send next.
     pub(super) next: Index,
     pub(super) mode: ReplicationMode,
@@ -56,6 +58,7 @@ impl PeerProgress {
     pub(super) fn new(last: Index) -> Self {
         Self {
             matched: 0,
+            received: 0,
             next: last + 1,
             mode: ReplicationMode::Probe,
             in_flight: None,
@@ -95,6 +98,8 @@ impl PeerProgress {
     /// none of it has arrived after `timeout` ticks. A peer that reports a lower `matched` than
     /// before has restarted, and needs a probe to learn how far its log matches.
     pub(super) fn reported(&mut self, matched: Index, last: Index, timeout: u32) {
+        let has_arrived = self.in_flight.is_some_and(|sent| sent.prev < last && last <= sent.last);
+        self.received = if has_arrived { last } else { 0 };
         let knows_less = matched < self.matched;
         self.matched = self.matched.max(matched);
         self.next = self.next.max(self.matched + 1);

@@ -181,6 +181,10 @@ impl Core {
             progress.matched_round = self.reads.round();
         }
         progress.reported(matched, last, timeout);
+        if progress.mode == ReplicationMode::Snapshot && self.log.term_at(last).is_some() {
+            // The peer may have got a database in another way. If the snapshot fails, probe there.
+            progress.next = progress.next.max(last + 1);
+        }
         self.note_missing_entry(from, last.saturating_add(1), last, round);
         self.advance_commit();
         self.confirm_reads();

@@ -1,6 +1,5 @@
 //! Decrypts and unpacks a stored backup into a file, and compares its checksum.
 
-use std::fs::File;
 use std::io::{self, Read, Write as _};
 use std::path::{Path, PathBuf};
 
@@ -10,6 +9,7 @@ use crate::backends::throttle::MeteredReader;
 use crate::db::load::LoadError;
 use crate::db::upload::{Kind, Room, Upload};
 use crate::encrypt::{DecryptionError, Identities};
+use crate::os::fs::File;
 use crate::stats::Stat;
 use crate::storage::durable;
 use crate::util::stop::Stop;
@@ -96,7 +96,7 @@ fn unpack(packed: impl Read, path: &Path) -> Result<u64, UnusableBackup> {
         file.write_all(&buffer[..count]).map_err(failed)?;
         bytes += count as u64;
     }
-    durable::sync_open(&file, path).map_err(|error| own(error.to_string()))?;
+    durable::sync(&file, path).map_err(|error| own(error.to_string()))?;
     Ok(bytes)
 }
 

@@ -4,7 +4,6 @@
 //! room ends the caching, and never the command.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
 use std::io::{self, Read};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
@@ -14,6 +13,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::backends::{BackendError, BackendKind, BoxedReader, StorageBackend, versions};
 use crate::os;
+use crate::os::fs::{self, File};
 use crate::util::streams;
 
 /// The cache takes this part of the free space at most. The rest is for the databases.

@@ -118,6 +118,10 @@ impl TargetLocation {
         }
     }
 
+    pub(crate) fn without_identity_files(&self) -> Self {
+        Self { identity_files: Vec::new(), ..self.clone() }
+    }
+
     pub(crate) fn store(&self, stop: &Stop) -> Result<ArchiveStore, ArchiveError> {
         let identities = self.identities().map_err(|why| ArchiveError::Usage(why.to_string()))?;
         let keys = EncryptionKeys { identities, ..EncryptionKeys::default() };

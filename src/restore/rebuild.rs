@@ -1,7 +1,6 @@
 //! Makes the database of a moment: the newest intact backup before it, plus the log up to it.
 
 use std::fmt::Display;
-use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -18,6 +17,7 @@ use crate::db::{snapshot, start};
 use crate::encrypt::DecryptionError;
 use crate::node::{Unapplied, body_of};
 use crate::os;
+use crate::os::fs::{self, File};
 use crate::storage::{Entry, durable};
 
 /// The progress of a restore.
@@ -235,7 +235,7 @@ impl Archive {
 pub(super) fn clear_folder(folder: &Path) -> io::Result<()> {
     fs::read_dir(folder)?.try_for_each(|found| {
         let path = found?.path();
-        if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
+        if fs::is_folder(&path) { fs::remove_dir_all(path) } else { fs::remove_file(path) }
     })
 }
 

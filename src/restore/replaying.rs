@@ -3,7 +3,6 @@
 //! Changed pages go straight into the file. SQLite takes over at the first entry that needs it,
 //! such as the SQL in the log of an old release.
 
-use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
@@ -13,6 +12,7 @@ use crate::db::drafting::PagesTask;
 use crate::db::patched_file::PatchedFile;
 use crate::db::start::Start;
 use crate::node::{BodyOf, Replay, Unapplied};
+use crate::os::fs::{self, File};
 use crate::storage::Entry;
 
 pub(super) struct ReplayedBackup {

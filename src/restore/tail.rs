@@ -147,6 +147,10 @@ impl ArchivedTimeline for ArchiveTail {
         format!("quorlite restore --at latest --from {config} --timeline {timeline}{key} -o {file}")
     }
 
+    fn build(&self, entry: Index, scratch: &Path) -> io::Result<PathBuf> {
+        self.archive.build(entry, scratch, &mut drop).map_err(io::Error::other)
+    }
+
     fn read(&self, after: Index, scratch: &Path, take: TakeEntries<'_>) -> io::Result<()> {
         self.read_entries(after, scratch, take).map_err(|why| match why {
             ArchiveError::Locked(_) => io::Error::other(

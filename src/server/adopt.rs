@@ -9,7 +9,6 @@
 mod raft_db;
 
 use std::ffi::OsString;
-use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufRead as _, BufReader};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
@@ -23,6 +22,7 @@ use crate::backup::Restore;
 use crate::config::{self, Config};
 use crate::db::{load, mark};
 use crate::extensions;
+use crate::os::fs::{self, DirBuilder, File};
 use crate::storage::durable;
 use crate::storage::lock::{DirectoryLock, LockError};
 
@@ -169,9 +169,9 @@ fn adopt_directory(directory: &Path) -> Result<(u8, String), AdoptError> {
 fn copy(directory: &Path, scratch: &Path, log: &File) -> Result<(u8, String), AdoptError> {
     let copy_file = |name: &str| {
         let (from, to) = (directory.join(name), scratch.join(name));
-        let mut source = File::open(&from).map_err(|why| durable::at(&from, &why))?;
+        let source = File::open(&from).map_err(|why| durable::at(&from, &why))?;
         // `fs::copy` would pass on the mode of a file that is read-only.
-        let copied = File::create(&to).and_then(|mut file| io::copy(&mut source, &mut file));
+        let copied = File::create(&to).and_then(|file| source.copy_to(&file));
         copied.map_err(|why| durable::at(&to, &why))
     };
     copy_file(DATABASE)?;

@@ -9,6 +9,7 @@ mod error;
 mod peers;
 mod pending;
 mod program;
+mod refill;
 mod restart;
 mod restore;
 mod services;
@@ -17,7 +18,6 @@ mod setup;
 mod socket;
 mod supervisor;
 
-use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -33,6 +33,7 @@ use crate::backup::ReloadingBackups;
 use crate::config::extras::ExtraConfig;
 use crate::config::{Address, Config, FlagValues};
 use crate::node::{BoxSettings, Node, Settings, StartError};
+use crate::os::fs;
 use crate::settings::Setting;
 use crate::tls::Doorkeeper;
 use crate::{api, backup, cdc, db, extensions, http, os};
@@ -89,9 +90,8 @@ pub(crate) fn serve(
     let mut components = Components::read(config)?;
     let pending = PendingSettings::new(config, flags, components.backups.board.clone());
     let limits = set_up_resources(config, extras, &components)?;
-    let listener = bind(&config.http_address, limits.clone(), components.api_tls.clone())?;
-    let nodes_listener =
-        bind(&config.raft_address, settings::nodes(), components.node_tls.clone())?;
+    let listeners = refill_and_bind(config, &components, &limits, &mut signals)?;
+    let Some((listener, nodes_listener)) = listeners else { return Ok(AfterStop::Stop) };
     let ordered = prepare_directory(config, &components)?;
     let stop = backup::Stop::default();
     let restore = restore::begin(config, &mut signals, &stop)?;
@@ -190,6 +190,22 @@ fn set_up_resources(
     settings::install_budget(config, extras, components)?;
     check_sqlite();
     Ok(settings::clients(config, extras, os::raise_files_max()))
+}
+
+/// Returns the listeners for clients and for nodes, or `None` if a signal ends the wait for lost
+/// files. Clients are refused during that wait, so they try another node.
+fn refill_and_bind(
+    config: &Config,
+    components: &Components,
+    limits: &http::Limits,
+    signals: &mut Signals,
+) -> Result<Option<(http::Listener, http::Listener)>, ServerError> {
+    let for_nodes = || bind(&config.raft_address, settings::nodes(), components.node_tls.clone());
+    if !refill::run(&settings::node(config, components, false), &for_nodes, signals)? {
+        return Ok(None);
+    }
+    let for_clients = bind(&config.http_address, limits.clone(), components.api_tls.clone())?;
+    Ok(Some((for_clients, for_nodes()?)))
 }
 
 fn start_node(

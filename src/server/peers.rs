@@ -112,11 +112,10 @@ struct RaftPortGuard {
 impl Handler for RaftPortGuard {
     fn answer(&self, request: &mut Request<'_>) -> Reply {
         let fetches = matches!(request.method, Method::Get | Method::Head);
-        let is_browser = BROWSER_HEADERS.iter().any(|name| request.header(name).is_some());
         if fetches && !self.hosts.admit(request) {
             return transport::marked(text(403, api::REFUSAL_OF_HOST));
         }
-        transport::marked(if is_browser {
+        transport::marked(if is_browser(request) {
             text(403, "this address is for other nodes, and not for browsers")
         } else {
             self.inner.answer(request)
@@ -138,9 +137,7 @@ impl PeerHandler {
         if !self.neighbours.admits(request.header(SECRET_HEADER)) {
             return text(403, "the secret of this cluster (-cluster-secret) does not match");
         }
-        let body = streams::start(&mut request.body, QUESTION_BYTES_MAX + 1).ok();
-        let body = body.filter(|body| body.len() as u64 <= QUESTION_BYTES_MAX);
-        let Some(question) = body.and_then(|body| serde_json::from_slice(&body).ok()) else {
+        let Some(question) = read_question(request) else {
             return text(400, "the request body is too large or not JSON");
         };
         count_question(name);
@@ -220,7 +217,16 @@ pub(super) fn text(status: u16, text: &str) -> Reply {
     reply(status, "text/plain; charset=utf-8", format!("{text}\n"))
 }
 
-fn reply(status: u16, content_type: &'static str, body: String) -> Reply {
+pub(super) fn is_browser(request: &Request<'_>) -> bool {
+    BROWSER_HEADERS.iter().any(|name| request.header(name).is_some())
+}
+
+pub(super) fn read_question(request: &mut Request<'_>) -> Option<Value> {
+    let body = streams::start(&mut request.body, QUESTION_BYTES_MAX + 1).ok();
+    serde_json::from_slice(&body.filter(|body| body.len() as u64 <= QUESTION_BYTES_MAX)?).ok()
+}
+
+pub(super) fn reply(status: u16, content_type: &'static str, body: String) -> Reply {
     let headers = vec![("Content-Type", content_type.into())];
     Reply { status, headers, content: Content::Bytes(body.into_bytes()) }
 }

@@ -35,6 +35,7 @@ fn run_parsed() -> ExitCode {
             os::keep_little_free_memory();
             logging::start(config.raft_log_level, os::wall_clock);
             let served = serve_and_restart(&config, &flags).inspect_err(|why| log::error!("{why}"));
+            log::logger().flush();
             if served.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Parsed::Log { folder, json } => {

@@ -1,6 +1,5 @@
 //! Starts the program again in the same process, so that a supervisor sees no end.
 
-use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, Write as _};
 use std::os::fd::AsFd as _;
 
@@ -15,6 +14,7 @@ use crate::config::extras::ExtraConfig;
 use crate::config::{self, Config, Failure, FlagValues, Parsed, remembered};
 use crate::node::{Handle, ProcessHooks, StartError};
 use crate::os;
+use crate::os::fs::{self, File};
 
 /// The running program, even if an upgrade has removed its file. The process is then named `exe`.
 const RUNNING: &str = "/proc/self/exe";

@@ -47,7 +47,7 @@ pub(super) fn begin(
             backup.as_deref(),
             &folder,
             &seen,
-        )))
+        )));
     };
     let thread = os::spawn("restore-fetch", work).map_err(to_error)?;
     loop {

@@ -246,7 +246,6 @@ pub(super) fn install_budget(
     os::share_memory_of(shares.bytes.saturating_add(shares.bytes / 3), &machine);
     http::limit_threads(shares.stacks);
     memory::install(shares);
-    db::heap::keep_temporary_files_in(&config.folder);
     if shares.is_small() {
         os::reuse_blocks_up_to(SMALL_REUSED_BYTES);
         let pages = memory::scaled(CACHE_PAGES).max(CACHE_PAGES_MIN);
@@ -255,6 +254,7 @@ pub(super) fn install_budget(
     if db::heap::draw_from_budget().is_none() {
         log::warn!("SQLite was in use before the node started, so its heap has no limit");
     }
+    db::temporary_vfs::keep_files_in(&config.folder);
     Ok(())
 }
 

@@ -1,6 +1,5 @@
 //! `-http-socket`: the API on a Unix socket. The file's mode and its folder decide who may connect.
 
-use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::os::unix::net::UnixStream;
@@ -15,6 +14,7 @@ use crate::config::Config;
 use crate::config::extras::{ExtraConfig, SocketFlags};
 use crate::db::mark::Mark;
 use crate::http::{self, Handler, Reply, Request};
+use crate::os::fs::{self, Permissions};
 
 /// A socket that serves. Its file goes with it.
 pub(super) struct UnixSocketServer {

@@ -3,13 +3,13 @@
 //! Headers and small bodies are copied into one reused buffer and written together. Large bodies
 //! are shared and written without a copy. The caller supplies the file and the offset.
 
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use super::record::{self, Header, Kind, RecordContext};
 use crate::memory;
+use crate::os::fs::File;
 use crate::raft::EntryId;
 
 /// Bodies of at least this size are not copied. Below it, a copy is cheaper than an extra write.

@@ -3,7 +3,6 @@
 //! A node may append an entry only if it holds the body that the entry refers to. So a body gets
 //! its name only when it is complete and synced. The caller tracks which bodies are needed.
 
-use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,6 +13,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::durable;
 use crate::os;
+use crate::os::fs::{self, File, OpenOptions};
 use crate::stats::{self, Stat};
 use crate::util::hex;
 
@@ -69,7 +69,7 @@ impl Bodies {
     /// The path of a body; `None` if it does not exist or the name is invalid.
     pub fn path_of(&self, sha256: &str) -> Option<PathBuf> {
         let path = self.path_for(sha256)?;
-        path.is_file().then_some(path)
+        fs::is_file(&path).then_some(path)
     }
 
     /// Reads a whole body and returns whether it can be read and still matches its name.

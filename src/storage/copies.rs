@@ -4,7 +4,6 @@
 //! backup there is better than none, so this module ignores that error, unlike [`super::durable`].
 //! The caller warns the user.
 
-use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
@@ -13,6 +12,7 @@ use rustix::fs::{CWD, Mode, OFlags, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
 use super::durable::{self, at};
+use crate::os::fs::{self, File};
 
 /// The warning for a backup directory that cannot be synced.
 pub const NOT_SYNCED: &str = "its file system cannot sync folders: after a power cut the newest \

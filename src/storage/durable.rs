@@ -3,22 +3,15 @@
 //! Each public function syncs its change, including the directory entry, before it returns. Errors
 //! include the path.
 
-use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 
-use crate::os;
+use crate::os::fs::{self, File};
 use crate::stats::{self, Stat};
 
 /// The extension of a file being written. At startup, such a file is left over from a crash.
 pub const TEMPORARY: &str = "tmp";
-
-/// Smaller pieces of a sync would cost a flash device its speed.
-const PIECE_BYTES_MIN: u64 = 256 << 10;
-
-/// A large file has few changed pages in each piece, so its pieces are larger.
-const PIECES_MAX: u64 = 1024;
 
 /// The path of a file that is removed on drop, so that a failure does not leave the disk full.
 pub(crate) struct TemporaryPath {
@@ -115,7 +108,7 @@ pub(crate) fn unlink(path: &Path) -> io::Result<bool> {
 
 /// Creates a directory with its parents, and syncs the parent of each new directory.
 pub fn create_folder(path: &Path) -> io::Result<()> {
-    if path.is_dir() {
+    if fs::is_folder(path) {
         return Ok(());
     }
     if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
@@ -129,27 +122,38 @@ pub fn create_folder(path: &Path) -> io::Result<()> {
 
 /// Syncs a file's data and length. Do not retry on error: the kernel may have dropped the pages.
 pub fn sync_file(path: &Path) -> io::Result<()> {
-    File::open(path).and_then(|file| file.sync_all()).map_err(|error| at(path, &error))
+    /// A card writes this much in about a second. One sync of more could look like a hang.
+    const AT_ONCE_BYTES_MAX: u64 = 8 << 20;
+    let sync = |file: File| {
+        let is_watched = fs::Watch::of(path) == fs::Watch::DataDirectory;
+        if is_watched && file.metadata()?.len() > AT_ONCE_BYTES_MAX {
+            sync_in_pieces(&file)
+        } else {
+            file.sync_all()
+        }
+    };
+    File::open(path).and_then(sync).map_err(|error| at(path, &error))
 }
 
 /// Like [`sync_file`], for an open file. `path` is only for the error message.
-pub fn sync_open(file: &File, path: &Path) -> io::Result<()> {
+pub fn sync_open(file: &fs::UnwatchedFile, path: &Path) -> io::Result<()> {
+    fs::Watch::of(path).sync(|| file.sync_all()).map_err(|error| at(path, &error))
+}
+
+/// Like [`sync_open`], for a file of this crate.
+pub(crate) fn sync(file: &File, path: &Path) -> io::Result<()> {
     file.sync_all().map_err(|error| at(path, &error))
 }
 
 /// Syncs the data of an open file, but not its times.
-pub(crate) fn sync_data(file: &File) -> io::Result<()> {
+pub(crate) fn sync_contents(file: &File) -> io::Result<()> {
     file.sync_data()
 }
 
 /// Like [`sync_open`], but writes piece by piece. A sync of the log then waits for one piece, and
 /// not for all of this file.
 pub(crate) fn sync_in_pieces(file: &File) -> io::Result<()> {
-    let length = file.metadata()?.len();
-    let piece = PIECE_BYTES_MIN.max(length / PIECES_MAX);
-    for start in (0..length.div_ceil(piece)).map(|number| number * piece) {
-        os::write_out(file, start..start + piece)?;
-    }
+    super::pacing::write_in_pieces(file)?;
     file.sync_all()
 }
 
@@ -193,14 +197,25 @@ pub fn temporary_path(path: &Path) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// Whether a read has failed because the device cannot give back those bytes.
+/// Whether a read has failed because the device cannot give back those bytes. That is damage, like
+/// a wrong checksum. A file system reports damage to its own records as `EBADMSG` or `EUCLEAN`.
 pub(crate) fn is_bad_block(error: &io::Error) -> bool {
-    error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
+    matches!(error.raw_os_error(), Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN))
+        || matches!(error.get_ref(), Some(inner) if inner.is::<BadBlock>())
 }
+
+/// The text of an error for which [`is_bad_block`] holds.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct BadBlock(String);
 
 /// Adds the path to an error, keeping its kind.
 pub fn at(path: &Path, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+    let text = format!("{}: {error}", path.display());
+    if is_bad_block(error) {
+        return io::Error::new(error.kind(), BadBlock(text));
+    }
+    io::Error::new(error.kind(), text)
 }
 
 #[cfg(test)]
@@ -222,6 +237,13 @@ mod tests {
         remove(&path).unwrap();
         assert_eq!(fs::read_dir(&inner).unwrap().count(), 0);
         assert!(create_folder(Path::new("/dev/null/x")).is_err());
+    }
+
+    #[test]
+    fn a_bad_block_is_still_known_with_its_path() {
+        let named = |code| at(Path::new("a"), &io::Error::from_raw_os_error(code));
+        assert!(is_bad_block(&at(Path::new("b"), &named(libc::EIO))));
+        assert!(!is_bad_block(&named(libc::EACCES)));
     }
 
     #[test]

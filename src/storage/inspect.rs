@@ -3,7 +3,6 @@
 //! Inspection is read-only and works while the node runs. A write in progress may appear torn, and
 //! segments may disappear. It classifies a bad record as startup does, but continues past it.
 
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,6 +13,7 @@ use super::record::{self, Flaw, Header, Kind};
 use super::segment;
 use super::watermark::{SegmentOffset, StoredWatermark};
 use super::window::SegmentWindow;
+use crate::os::fs::File;
 use crate::raft::EntryId;
 
 /// Bytes of a segment read at a time.

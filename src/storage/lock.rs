@@ -3,7 +3,6 @@
 //! The kernel releases the lock when the process ends. The file remains and holds the last owner's
 //! process ID. The lock does not guard against another machine on a network file system.
 
-use std::fs::{File, OpenOptions};
 use std::io::{self, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 
@@ -11,6 +10,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 use super::durable;
+use crate::os::fs::{File, OpenOptions};
 
 /// Name of the file that is locked.
 const FILE_NAME: &str = "lock";

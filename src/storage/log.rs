@@ -20,6 +20,7 @@ use super::record::{ALIGNMENT, Kind, RecordContext};
 use super::recovery::{self, OpenError, Recovered, ReplayedLog};
 use super::segment::{self, NewSegment, Segment, ZEROS};
 use super::watermark::{self, SegmentOffset, Watermark, WatermarkFile};
+use crate::os::fs;
 use crate::os::{self, BackgroundQueue, BackgroundTask};
 use crate::raft::{EntryId, HardState, Index, Term};
 use crate::stats::{self, Stat};
@@ -83,7 +84,7 @@ pub struct Log {
 impl Log {
     /// Whether `folder` contains any segment, valid or not.
     pub fn is_in(folder: &Path) -> io::Result<bool> {
-        Ok(folder.is_dir() && !segment::list(folder)?.is_empty())
+        Ok(fs::is_folder(folder) && !segment::list(folder)?.is_empty())
     }
 
     /// Opens and reads the whole log in `folder`, creating it if needed.
@@ -243,6 +244,10 @@ impl Log {
             self.roll()?;
         }
         Ok(())
+    }
+
+    pub(crate) fn set_ahead_bytes(&mut self, ahead_bytes: u64) {
+        self.options.ahead_bytes = ahead_bytes;
     }
 
     /// Drops the entries up to `start` and removes obsolete segments. Any error is fatal.
@@ -477,9 +482,9 @@ impl Log {
 
 #[cfg(test)]
 mod tests {
-    use std::fs::OpenOptions;
 
     use super::*;
+    use crate::os::fs::OpenOptions;
     use crate::raft::EntryKind;
 
     fn log_on(device: &str) -> (tempfile::TempDir, Log) {

@@ -91,11 +91,13 @@
 //! * A file under its final name (a segment, a body, or a file from `durable`) is complete.
 
 pub mod bodies;
+pub(crate) mod checked_file;
 pub mod copies;
 pub mod durable;
 pub mod inspect;
 pub mod lock;
 pub mod outbox;
+pub(crate) mod pacing;
 pub mod reserve;
 pub(crate) mod salvage;
 pub(crate) mod watermark;

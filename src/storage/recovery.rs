@@ -4,7 +4,6 @@
 //! torn tail, which a power cut explains, and refuses any other damage. It changes only the end of
 //! the last segment and removes temporary files.
 
-use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,6 +14,7 @@ use super::record::{Flaw, Header, Kind};
 use super::segment::{self, NewSegment, Segment, VERSION};
 use super::watermark::{SegmentOffset, StoredWatermark};
 use super::window::{RecordResult, SegmentWindow};
+use crate::os::fs::{File, OpenOptions};
 use crate::raft::{EntryId, EntryKind, HardState, Index};
 
 /// Bytes of a segment read at a time.

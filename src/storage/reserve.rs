@@ -4,7 +4,6 @@
 //! log segment. The reserve provides that space. Its contents do not matter, and a crash may leave
 //! it in any state. The node decides when to create and release it.
 
-use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -13,6 +12,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
 use super::durable;
+use crate::os::fs::{self, File, OpenOptions};
 use crate::stats::{self, Stat};
 
 /// The file's name in the data directory.
@@ -82,7 +82,7 @@ impl Reserve {
 /// Creates a fully allocated file.
 fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).open(path)?;
-    match fallocate(&file, FallocateFlags::empty(), 0, bytes) {
+    match file.call(|file| fallocate(file, FallocateFlags::empty(), 0, bytes)) {
         Ok(()) => Ok(()),
         // File systems without `fallocate` return various errors.
         Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => fill(&mut file, bytes),

@@ -15,13 +15,13 @@
 //! |  8 | 4 | format version: 1 |
 //! | 12 | 4 | salt of this segment's header checksums (the head itself uses salt 0) |
 
-use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use super::durable;
 use super::record::{self, HEADER_BYTES, Header, Kind, RecordContext};
+use crate::os::fs::{self, File, OpenOptions};
 use crate::raft::{EntryId, HardState};
 use crate::stats::{self, Stat};
 

@@ -13,7 +13,6 @@
 //! |  8 | 56 | the fields of [`Watermark`] in their order, with 8 bytes for each number |
 //! | 64 |  4 | CRC32C of those fields |
 
-use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -23,6 +22,7 @@ use std::time::Duration;
 use super::durable;
 use super::record::{u32_at, u64_at};
 use super::segment::SECTOR_BYTES;
+use crate::os::fs::{self, File};
 use crate::os::{BackgroundQueue, BackgroundTask};
 use crate::raft::{EntryId, Index, Term};
 use crate::stats::{self, Stat};

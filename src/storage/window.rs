@@ -3,7 +3,6 @@
 //! It also searches past damage, and finds the signs that tell a torn write from corruption.
 
 use std::borrow::Borrow;
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
@@ -11,6 +10,7 @@ use std::sync::Arc;
 use super::durable;
 use super::record::{self, Flaw, HEADER_BYTES, Header, Kind};
 use super::segment::{HEAD_BODY_BYTES, HEAD_BYTES, HEAD_TEXT, SECTOR_BYTES, SegmentHead, ZEROS};
+use crate::os::fs::File;
 
 /// The least that Linux reads at once, so one bad sector makes this much unreadable.
 const BLOCK_BYTES: u64 = 4096;

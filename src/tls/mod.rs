@@ -30,3 +30,9 @@ pub use outgoing::{Caller, Trust};
 pub(crate) use rsa::{CannotSign, RsaKey};
 pub(crate) use session::is_not_tls;
 pub use session::{NOTHING_IN_COMMON, Session, describe, is_not_begun, is_of_handshake, not_begun};
+
+/// The error of a handshake with a server that speaks plain HTTP.
+#[cfg(test)]
+pub(crate) fn plain_answer() -> std::io::Error {
+    std::io::Error::other(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType))
+}

@@ -1,6 +1,6 @@
 //! Small JSON calls between nodes, such as join, notify and identity queries.
 //!
-//! Each call uses its own connection. The caller handles retries and redirection.
+//! A single call has its own connection. The caller handles retries and redirection.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -91,31 +91,49 @@ pub fn call(
     way: Way<'_>,
     timeout: Duration,
 ) -> Result<Value, CallError> {
-    let mut client = PeerHttpClient::new(Arc::from(address), way.tls);
-    let options = PostOptions {
-        secret: way.secret,
-        recovery: None,
-        authorization: way.user,
-        offers_rest: false,
-        silence_max: timeout,
-        answer_max: CALL_BYTES_MAX,
-    };
-    let body = question.to_string();
-    let answered = client.post(&format!("/node/{name}"), body.as_bytes(), &options);
-    let here = || address.to_owned();
-    let answer = answered.map_err(|failure| match failure {
-        PostError::Refused => CallError::ConnectionRefused { address: here() },
-        PostError::Unreachable(why) => CallError::Unreachable { address: here(), why },
-        PostError::Broken(why) => CallError::NoAnswer { address: here(), why },
-        PostError::Foreign => CallError::Foreign { address: here() },
-    })?;
-    if !answer.is_marked {
-        return Err(CallError::ServesHttp { address: here() });
+    CallConnection::new(address, way, timeout).call(name, question)
+}
+
+/// Makes many calls to one node with one handshake.
+pub(crate) struct CallConnection<'a> {
+    client: PeerHttpClient,
+    address: &'a str,
+    way: Way<'a>,
+    timeout: Duration,
+}
+
+impl<'a> CallConnection<'a> {
+    pub(crate) fn new(address: &'a str, way: Way<'a>, timeout: Duration) -> Self {
+        Self { client: PeerHttpClient::new(Arc::from(address), way.tls), address, way, timeout }
     }
-    if answer.status != 200 {
-        let text = String::from_utf8_lossy(&answer.body).trim_end().to_owned();
-        return Err(CallError::Refused { status: answer.status, text });
+
+    pub(crate) fn call(&mut self, name: &str, question: &Value) -> Result<Value, CallError> {
+        let Self { ref mut client, address, way, timeout } = *self;
+        let options = PostOptions {
+            secret: way.secret,
+            recovery: None,
+            authorization: way.user,
+            offers_rest: false,
+            silence_max: timeout,
+            answer_max: CALL_BYTES_MAX,
+        };
+        let body = question.to_string();
+        let answered = client.post(&format!("/node/{name}"), body.as_bytes(), &options);
+        let here = || address.to_owned();
+        let answer = answered.map_err(|failure| match failure {
+            PostError::Refused => CallError::ConnectionRefused { address: here() },
+            PostError::Unreachable(why) => CallError::Unreachable { address: here(), why },
+            PostError::Broken(why) => CallError::NoAnswer { address: here(), why },
+            PostError::Foreign => CallError::Foreign { address: here() },
+        })?;
+        if !answer.is_marked {
+            return Err(CallError::ServesHttp { address: here() });
+        }
+        if answer.status != 200 {
+            let text = String::from_utf8_lossy(&answer.body).trim_end().to_owned();
+            return Err(CallError::Refused { status: answer.status, text });
+        }
+        serde_json::from_slice(&answer.body)
+            .map_err(|error| CallError::NoAnswer { address: here(), why: error.to_string() })
     }
-    serde_json::from_slice(&answer.body)
-        .map_err(|error| CallError::NoAnswer { address: here(), why: error.to_string() })
 }

@@ -1,6 +1,5 @@
 //! The traits that connect the transport to the rest of the node.
 
-use std::fs::File;
 use std::io::{self, Read};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,6 +7,7 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 
+use crate::os::fs::UnwatchedFile as File;
 use crate::raft::{Append, Configuration, EntryId, Index, Message, NodeId, Term};
 use crate::storage::Entry;
 

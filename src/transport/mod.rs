@@ -77,6 +77,7 @@ mod tests;
 
 #[cfg(test)]
 pub(crate) use bulk::gather;
+pub(crate) use call::CallConnection;
 pub use call::{CallError, MARK, Way, call, marked};
 pub use inbound::Inbound;
 pub use interfaces::{

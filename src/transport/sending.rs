@@ -27,6 +27,7 @@ use super::limits::{
 use super::peer::SnapshotOrder;
 use super::receiving::{ALTERED, BUSY, MALFORMED, UNKNOWN};
 use crate::os;
+use crate::os::fs::{File, Watch};
 use crate::raft::{EntryId, NodeId};
 use crate::util::hex;
 
@@ -242,6 +243,7 @@ impl BodyUpload {
     pub(super) fn open(source: &dyn BodySource, sha256: &str) -> io::Result<Self> {
         let digest = hex::sha256(sha256).ok_or(io::ErrorKind::NotFound)?;
         let (bytes, file) = source.open(sha256)?;
+        let file = File::new(file, Watch::DataDirectory);
         Ok(Self::new(digest, bytes, Box::new(move |piece, at| file.read_exact_at(piece, at))))
     }
 

@@ -8,6 +8,7 @@ use serde_json::json;
 use crate::backups::bucket::{BUCKET, Bucket, Fault, ID, SECRET, error};
 use crate::backups::gcs::Mock;
 use crate::backups::test_target::{TestTarget, WAIT_MAX};
+use crate::support::memory::least_budget;
 use crate::support::programs::client_program;
 use crate::support::server::{Options, Server};
 
@@ -170,7 +171,7 @@ fn a_restored_empty_database_is_backed_up_and_a_new_one_is_not() {
 
 #[test]
 fn a_second_add_says_again_that_the_memory_is_too_small() {
-    let node = Options::default().flags(&["-memory-max", "64M"]).start();
+    let node = Options::default().flags(&["-memory-max", &least_budget()]).start();
     let add = format!("backups add s3://bucket/app --endpoint http://{}", node.http());
     client(&node, &[], &format!("{add} --force"), 0);
     assert!(client(&node, &[], &add, 1).contains("needs more memory"));

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use crate::client::fake::{Fake, reply};
 use crate::client::program::{command, quorlite, quorlite_alone};
 use crate::support::eventually;
+use crate::support::memory::least_budget;
 use crate::support::server::{Options, Server};
 
 /// Far longer than a slow machine takes to fill a small shop and to write a few rows.
@@ -45,7 +46,7 @@ fn briefly<'a>(more: &[&'a str]) -> Vec<&'a str> {
 
 #[test]
 fn a_sale_lowers_the_stock_and_charges_the_customer() {
-    let server = Options::default().flags(&["-fk", "-memory-max", "64M"]).start();
+    let server = Options::default().flags(&["-fk", "-memory-max", &least_budget()]).start();
     for workload in ["shop-sale", "shop-mixed"] {
         interrupt(&server, workload, "SELECT count(*) > 495 FROM quorlite_bench_sale");
         let books = server.query(

@@ -96,7 +96,8 @@ impl Boxes {
 
     fn attempt(&self, number: usize, typed: &str) -> (bool, String) {
         let typed = typed.replace("CLUSTER", &self.cluster);
-        let typed = typed.replace("TOKEN", &self.token).replace("KEY", &self.key);
+        // A token can contain the letters of another placeholder, so it comes last.
+        let typed = typed.replace("KEY", &self.key).replace("TOKEN", &self.token);
         let prefix = self.namespaces.prefix(number);
         let mut command = Command::new(&prefix[0]);
         command.args(&prefix[1..]).args([

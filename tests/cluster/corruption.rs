@@ -284,6 +284,41 @@ fn sound_followers_keep_their_pages_when_only_the_leader_has_others() {
 }
 
 #[test]
+fn an_index_page_that_all_nodes_have_lost_is_rebuilt() {
+    let Some(mut cluster) = Cluster::start(Plan { flags: plan().flags, ..Plan::steady() }) else {
+        return;
+    };
+    plant(&cluster);
+    cluster.node(cluster.leader()).execute(&["CREATE INDEX loud ON quiet(upper(v))"]);
+    for node in &cluster.nodes {
+        eventually("it has the index", WORK_MAX, || has_table(node, "loud").then_some(()));
+    }
+    // A running node has the page in memory too.
+    let leader = cluster.leader();
+    let all = [vec![leader], cluster.others(leader)].concat();
+    for &number in all.iter().rev() {
+        cluster.node_mut(number).terminate();
+        let path = corrupt::database_in(cluster.node(number).directory());
+        assert!(corrupt::flip_text(&path, &NEEDLE.to_uppercase()) > 0);
+    }
+    for &number in &all {
+        cluster.spawn(number);
+    }
+    cluster.await_all_ready(WORK_MAX);
+    for node in &cluster.nodes {
+        node.request("POST", "/scrub", b"");
+    }
+    eventually("it is rebuilt", WORK_MAX, || {
+        cluster.nodes.iter().filter_map(Node::pid).for_each(crate::support::hurry);
+        cluster.nodes.iter().any(|node| node.said().contains("is rebuilt without")).then_some(())
+    });
+    for number in all {
+        await_sound(&cluster, number);
+        assert_eq!(cluster.node(number).rows("PRAGMA integrity_check"), json!([["ok"]]));
+    }
+}
+
+#[test]
 fn a_follower_gives_way_to_a_majority_that_has_applied_the_entry() {
     let Some(mut cluster) = Cluster::start(Plan { flags: plan().flags, ..Plan::steady() }) else {
         return;
@@ -411,7 +446,7 @@ fn a_body_with_a_flipped_bit_is_fetched_again() {
 }
 
 #[test]
-fn a_node_whose_identity_is_lost_twice_refuses_and_joins_again_as_new() {
+fn a_node_whose_identity_no_peer_lists_refuses_and_joins_again_as_new() {
     let Some(mut scenario) =
         Scenario::begin("rot of an identity", Plan { flags: plan().flags, ..Plan::steady() })
     else {
@@ -424,6 +459,7 @@ fn a_node_whose_identity_is_lost_twice_refuses_and_joins_again_as_new() {
     for name in ["identity", "identity.copy"] {
         corrupt::flip(&directory.join(name), 30);
     }
+    scenario.cluster.move_node(victim);
     scenario.cluster.spawn(victim);
     let status = scenario.cluster.node_mut(victim).await_end(WORK_MAX);
     assert!(!status.success(), "it starts without an identity");

@@ -2,6 +2,8 @@
 //!
 //! `DISK_FAULTS` sets the number of trials, and `CLUSTER_SEED` their order.
 
+mod cards;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -20,6 +22,9 @@ use crate::support::golden::say;
 use crate::support::{Random, corrupt, database, environment_number, eventually, hurry, server};
 
 const HEAL_MAX: Duration = Duration::from_secs(120);
+
+/// Marks the message of a failure that is wrong or lost data.
+const WRONG: &str = "WRONG DATA";
 
 const ROWS: u64 = 400;
 const PAGE_BYTES: usize = 4096;
@@ -131,9 +136,9 @@ impl DiskFault {
 }
 
 impl FaultFixture {
-    fn open(nodes: usize) -> Option<Self> {
+    fn open(plan: Plan) -> Option<Self> {
         let (flags, network) = (vec!["-scrub-rate", "0"], NetworkKind::Nothing);
-        let plan = Plan { nodes, flags, network, has_faults: true, ..Plan::default() };
+        let plan = Plan { flags, network, has_faults: true, ..plan };
         let (cluster, truth) = (Cluster::start(plan)?, Connection::open_in_memory().unwrap());
         truth.execute_batch(SCHEMA).unwrap();
         cluster.node(cluster.leader()).execute(&[SCHEMA]);
@@ -166,6 +171,11 @@ impl FaultFixture {
 
     fn backup(&self) -> PathBuf {
         self.cluster.scratch().join("backup.db")
+    }
+
+    /// The last backup of the victim's own files.
+    fn copy(&self) -> PathBuf {
+        self.cluster.scratch().join("copy.db")
     }
 
     fn note(&mut self, outcome: Outcome) {
@@ -210,12 +220,13 @@ impl FaultFixture {
         let advice = said.lines().rfind(|line| line.contains("restore")).unwrap_or_default();
         say(advice);
         assert!(self.is_alone(), "its peers have the data: {said}");
-        if advice.contains("To keep all that is left") {
-            let file = self.cluster.scratch().join("rescued.db");
-            server::run(&["rescue", &directory, &file.display().to_string()]);
-            assert!(self.states.contains(&read_file(&file)), "{said}");
-            fs::remove_file(file).unwrap();
+        let file = self.cluster.scratch().join("rescued.db");
+        let rescued = server::run(&["rescue", &directory, &file.display().to_string()]);
+        say(&format!("rescue: file {}, {rescued:?}", file.exists()));
+        if rescued.0 == Some(0) || advice.contains("To keep all that is left") {
+            assert!(self.states.contains(&read_file(&file)), "{WRONG}: rescue has other rows");
         }
+        fs::remove_file(file).ok();
         assert_eq!(server::run(&["forget", &directory]).0, Some(0));
         self.cluster.end_fault(number);
         self.cluster.spawn(number);
@@ -252,7 +263,7 @@ impl FaultFixture {
         let reply = node.try_request("POST", "/db/query?level=none", body.as_bytes()).ok()?;
         let read = Some(reply).filter(Reply::is_success)?.json();
         let read = &read["results"][0]["values"][0][0];
-        assert!(self.states.contains(read) || *read == self.truth(), "{read}\n{}", node.said());
+        assert!(self.states.contains(read) || *read == self.truth(), "{WRONG}: {read}");
         is_ready.then(|| read.clone())
     }
 
@@ -273,13 +284,14 @@ impl FaultFixture {
             let copy = node.try_request("GET", "/db/backup?noleader", b"").ok()?;
             fs::write(file, Some(copy).filter(|copy| copy.status() == 200)?.body).unwrap();
             let read = read_file(file);
-            assert!(self.states.contains(&read), "the backup holds {read}");
+            assert!(self.states.contains(&read), "{WRONG}: the backup holds {read}");
             (read == self.truth()).then_some(())
         });
     }
 
     /// Leaves one write in the main file, and one in the log and perhaps in the WAL.
-    fn prepare(&mut self, victim: usize) {
+    /// Returns the latter.
+    fn prepare(&mut self, victim: usize) -> String {
         (self.outcome, self.ends, self.states) = (Outcome::HealedOrNoEffect, 0, vec![self.truth()]);
         self.write(victim);
         self.await_truth_everywhere();
@@ -290,6 +302,27 @@ impl FaultFixture {
         self.states.remove(0);
         fs::write(self.backup(), self.cluster.node(victim).get("/db/backup?noleader").body)
             .unwrap();
+        std::mem::take(&mut self.writes).pop().unwrap()
+    }
+
+    /// Waits until the victim takes writes and has sound files. A single node may have lost the
+    /// write `droppable`, and no other.
+    fn recover(&mut self, victim: usize, droppable: Option<&str>) {
+        if self.is_alone() && eventually("it answers", HEAL_MAX, || self.read(1)) != self.truth() {
+            let dropped = droppable.unwrap_or_else(|| panic!("{WRONG}: a write is lost"));
+            self.cluster.node(1).execute(&[dropped]);
+            self.note(Outcome::LastWriteDropped);
+        }
+        self.write(victim);
+        self.await_truth_everywhere();
+        self.await_sound_files(victim, &self.copy());
+    }
+
+    fn await_all_voters(&self, victim: usize) {
+        eventually("all vote", HEAL_MAX, || {
+            let listed = self.cluster.node(victim).ask("/nodes?ver=2");
+            (listed["nodes"].as_array()?.len() == self.cluster.nodes.len()).then_some(())
+        });
     }
 
     /// Returns the file that was harmed.
@@ -308,9 +341,8 @@ impl FaultFixture {
         let victim = self.pick(&[leader, *self.cluster.others(leader).first().unwrap_or(&leader)]);
         say(&format!("{fault:?} in {name} of node {victim}, {when:?}; node {leader} leads"));
         let older = fs::read(self.file(victim, name)).unwrap_or_default();
-        self.prepare(victim);
-        let (path, last_write) = (self.file(victim, name), self.writes.pop().unwrap());
-        self.writes.clear();
+        let last_write = self.prepare(victim);
+        let path = self.file(victim, name);
         match when {
             When::Running => {}
             When::Stopped => drop(self.cluster.node_mut(victim).terminate()),
@@ -324,15 +356,7 @@ impl FaultFixture {
         if when != When::Running {
             self.cluster.spawn(victim);
         }
-        if self.is_alone() && eventually("it answers", HEAL_MAX, || self.read(1)) != self.truth() {
-            assert!(name == "log" && when == When::Killed, "{}", self.cluster.node(1).said());
-            self.cluster.node(1).execute(&[&last_write]);
-            self.note(Outcome::LastWriteDropped);
-        }
-        self.write(victim);
-        self.await_truth_everywhere();
-        let copy = self.cluster.scratch().join("copy.db");
-        self.await_sound_files(victim, &copy);
+        self.recover(victim, (name == "log" && when == When::Killed).then_some(&last_write));
         self.cluster.end_fault(victim);
         // Some damage shows only at a start, and the next trial must meet none.
         if when == When::Running {
@@ -340,10 +364,7 @@ impl FaultFixture {
             self.cluster.spawn(victim);
             self.await_truth_everywhere();
         }
-        eventually("all vote", HEAL_MAX, || {
-            let listed = self.cluster.node(victim).ask("/nodes?ver=2");
-            (listed["nodes"].as_array()?.len() == self.cluster.nodes.len()).then_some(())
-        });
+        self.await_all_voters(victim);
         name
     }
 
@@ -360,16 +381,18 @@ impl FaultFixture {
 }
 
 fn read_file(file: &Path) -> Value {
-    database::assert_sound(file);
-    json!(database::open(file).query_row(READ, [], |row| row.get::<_, String>(0)).unwrap())
+    let connection = database::open(file);
+    let found = connection.query_row("PRAGMA integrity_check", [], |row| row.get::<_, String>(0));
+    assert_eq!(found.as_deref(), Ok("ok"), "{WRONG}: {file:?}");
+    json!(connection.query_row(READ, [], |row| row.get::<_, String>(0)).unwrap())
 }
 
 #[test]
 fn no_fault_of_one_disk_gives_a_wrong_answer_spreads_or_needs_a_human() {
-    FaultFixture::open(3).iter_mut().for_each(FaultFixture::sit);
+    FaultFixture::open(Plan::default()).iter_mut().for_each(FaultFixture::sit);
 }
 
 #[test]
 fn a_single_node_heals_a_fault_of_its_disk_or_says_the_way_out() {
-    FaultFixture::open(1).iter_mut().for_each(FaultFixture::sit);
+    FaultFixture::open(Plan { nodes: 1, ..Plan::default() }).iter_mut().for_each(FaultFixture::sit);
 }

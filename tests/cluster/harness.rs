@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -55,6 +56,8 @@ pub(crate) struct Plan {
     pub(crate) election_timeout: &'static str,
     /// Whether the nodes need a real disk. The usual temporary folder may be in memory.
     pub(crate) is_on_disk: bool,
+    /// The data directory of the last node, if it is not in the usual place.
+    pub(crate) last_directory: Option<PathBuf>,
 }
 
 impl Default for Plan {
@@ -71,6 +74,7 @@ impl Default for Plan {
             seed: 1,
             election_timeout: "1s",
             is_on_disk: false,
+            last_directory: None,
         }
     }
 }
@@ -178,6 +182,11 @@ impl Cluster {
             let disk = Disk::mount(self.plan.megabytes).expect("a disk was mounted before");
             node.set_directory(&disk.path().join("node"));
             self.disks.push(disk);
+        }
+        if let Some(directory) = &self.plan.last_directory
+            && number == self.plan.nodes
+        {
+            node.set_directory(directory);
         }
         self.nodes.push(node);
         number

@@ -27,7 +27,10 @@ mod discovery;
 #[cfg(test)]
 mod disk_faults;
 mod disk_space;
+mod erased;
 mod extensions;
+#[cfg(test)]
+mod hangs;
 mod idle;
 mod kills;
 mod large;

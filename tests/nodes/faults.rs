@@ -72,7 +72,8 @@ impl World {
             self.count("partitions");
         }
         if self.happens(self.plan.slow_disks) {
-            self.nodes[at].sync_time = self.random.below(3) * self.random.below(2 * ELECTION);
+            self.nodes[at].sync_time =
+                self.random.below(3).pow(2) * self.random.below(2 * ELECTION);
             self.count("slow disks");
         }
         if self.happens(self.plan.full_disks) {

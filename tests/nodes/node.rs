@@ -64,6 +64,7 @@ pub(super) struct RunningNode {
     pub(super) next_tick: u64,
     /// The writer is running a statement or waiting for the disk until this time.
     pub(super) busy_until: u64,
+    pub(super) waits_for_disk_since: Option<u64>,
     pub(super) is_amid_statement: bool,
     /// Number of writes left before the files are copied to simulate a crash.
     copy_after: Rc<Cell<u64>>,
@@ -174,6 +175,7 @@ impl Node {
             backup: None,
             next_tick: now,
             busy_until: 0,
+            waits_for_disk_since: None,
             is_amid_statement: false,
             copy_after: Rc::new(Cell::new(u64::MAX)),
         };

@@ -17,6 +17,8 @@ thread_local! {
 
 thread_local! {
     static RANDOM: Cell<u64> = const { Cell::new(0) };
+    /// How long the disk of the simulated machine has made no progress.
+    pub(crate) static DISK_STALL: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
 /// Seeds the simulated random numbers.

@@ -114,6 +114,8 @@ impl World {
     /// Switches this thread to the simulated machine of one node.
     pub(super) fn enter(&self, at: usize) {
         let node = &self.nodes[at];
+        let since = node.running.as_ref().and_then(|running| running.waits_for_disk_since);
+        simulated::DISK_STALL.set(Duration::from_millis(since.map_or(0, |since| self.now - since)));
         simulated::set(Some(Machine {
             now: self.begin + Duration::from_millis(self.now),
             wall_clock: Duration::from_secs(EPOCH + node.clock_offset)
@@ -276,7 +278,6 @@ impl World {
         let now = self.now;
         let node = &mut self.nodes[at];
         let running = node.running.as_mut().expect("it runs");
-        let shared = &running.parts.handle.inner.shared;
         if running.busy_until > now {
             if running.is_amid_statement {
                 running.parts.writer.save_meanwhile();
@@ -287,7 +288,7 @@ impl World {
         if !was_busy && node.sync_time > 0 && running.parts.writer.has_orders() {
             running.busy_until = now + self.random.between(1, node.sync_time);
             running.is_amid_statement = false;
-            shared.writer.set_syncing(true);
+            running.waits_for_disk_since = Some(now);
             return;
         }
         if !was_busy && self.random.below(1_000_000) < self.plan.statements {
@@ -296,7 +297,8 @@ impl World {
             self.count("long statements");
             return;
         }
-        shared.writer.set_syncing(false);
+        running.waits_for_disk_since = None;
+        simulated::DISK_STALL.set(Duration::ZERO);
         let is_killed = now < self.plan.length
             && self.random.below(1_000_000) < self.plan.kills * self.plan.torn / 100;
         let kill_after = is_killed.then(|| self.random.between(1, 12));

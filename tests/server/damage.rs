@@ -174,6 +174,11 @@ fn missing_files_are_missed() {
                 continue;
             }
             image.damage(&path, None);
+            // After an orderly stop, the database has every write.
+            if !is_killed && (name.ends_with(".log") || name.contains("/stopped-")) {
+                assert_eq!(image.start(&name), None);
+                continue;
+            }
             if ["sums", "mark", "mark.spare", "watermark"].iter().any(|other| name.ends_with(other))
             {
                 assert_eq!(image.start(&name), None);

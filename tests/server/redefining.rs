@@ -126,6 +126,40 @@ fn no_value_is_made_up() {
 }
 
 #[test]
+fn a_new_default_writes_only_the_schema() {
+    let server = Options::default().flags(&["-fk"]).start();
+    let definition = "\"c\" TEXT NOT NULL DEFAULT 'new'";
+    let sql = format!("ALTER TABLE t ALTER COLUMN c TO {definition}");
+    let rest = |name: &str| std::fs::read(server.scratch().join(name)).unwrap().split_off(4096);
+    let insert = "INSERT INTO t(id) VALUES(60);";
+    for template in SCHEMAS {
+        load(&server, &schema(template, "`c` text DEFAULT 'old' NOT NULL"));
+        let mut stream = Stream::to(server.http());
+        stream.all(&["BEGIN", &sql.replace("new", "lost"), insert, "ROLLBACK"]);
+        stream.fail(&sql.replace("'new'", "(id)"));
+        server.execute(&[&sql]);
+        assert_equal(&server, &schema(template, definition));
+        assert!(rest("ours.db") == rest("start.db"), "pages of rows have changed: {template}");
+        stream.all(&["BEGIN", &sql.replace("new", "lost"), "ROLLBACK", insert]);
+        assert_equal(&server, &(schema(template, definition) + insert));
+    }
+}
+
+#[test]
+fn rows_from_before_their_column_keep_the_old_default() {
+    let server = Server::fresh();
+    for kind in ["", "WITHOUT ROWID", "STRICT"] {
+        server.execute(&[
+            &format!("DROP TABLE IF EXISTS t; CREATE TABLE t(id INT PRIMARY KEY, b TEXT) {kind}"),
+            "INSERT INTO t VALUES(1, 'b'); ALTER TABLE t ADD c INT NOT NULL DEFAULT 5",
+            "CREATE INDEX covering ON t(c)",
+            "ALTER TABLE t ALTER COLUMN c TO c INT NOT NULL DEFAULT 6; INSERT INTO t(id) VALUES(2)",
+        ]);
+        assert_eq!(server.query("SELECT * FROM t"), json!([[1, "b", 5], [2, null, 6]]), "{kind}");
+    }
+}
+
+#[test]
 fn no_key_from_or_to_the_column_breaks() {
     let server = Server::fresh();
     for (parent, child, change, why) in [

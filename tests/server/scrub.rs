@@ -167,13 +167,23 @@ fn a_backup_file_heals_a_page_and_later_writes_stay() {
         .fails(4, "changed since that backup");
 }
 
+/// A node flushes its cache after a pause.
+fn await_row_in_files(server: &Server, table: &str) {
+    let (path, flags) =
+        (corrupt::database_in(server.directory()), rusqlite::OpenFlags::SQLITE_OPEN_READ_ONLY);
+    eventually("a flush", Duration::from_secs(60), || {
+        let file = rusqlite::Connection::open_with_flags(&path, flags).ok()?;
+        file.query_row(&format!("SELECT 1 FROM {table}"), [], |_| Ok(())).ok()
+    });
+}
+
 #[test]
 fn a_look_with_plain_sqlite_after_a_crash_costs_no_write() {
     for writes in [false, true] {
         let mut server = with_rows(&FAST);
         server.execute(&["CREATE TABLE in_the_wal AS SELECT 1 AS a"]);
         server.execute(&["INSERT INTO busy(v) VALUES('flushed')"]);
-        server.get("/db/digest");
+        await_row_in_files(&server, "busy");
         server.execute(&["UPDATE in_the_wal SET a = 2"]);
         server.kill9();
         let file = rusqlite::Connection::open(corrupt::database_in(server.directory())).unwrap();
@@ -192,6 +202,7 @@ fn a_look_with_plain_sqlite_after_a_crash_costs_no_write() {
 fn another_program_cannot_checkpoint_behind_the_checksums() {
     let server = with_rows(&FAST);
     server.execute(&["CREATE TABLE in_the_wal AS SELECT 1 AS a"]);
+    await_row_in_files(&server, "in_the_wal");
     let file = rusqlite::Connection::open(corrupt::database_in(server.directory())).unwrap();
     let is_busy =
         file.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get::<_, bool>(0));
@@ -332,6 +343,9 @@ fn neither_rescue_nor_undo_passes_a_damaged_page_off_as_sound() {
     let good = server.get("/db/backup").body;
     server.kill9();
     rot_needle(&server);
+    // An old frame would give the page back.
+    std::fs::remove_file(quorlite::db::wal::path_of(&corrupt::database_in(server.directory())))
+        .ok();
     let [directory, file] = [server.directory(), &server.scratch().join("rescued.db")]
         .map(|path| path.display().to_string());
     let (status, out, err) = crate::support::server::run(&["rescue", &directory, &file]);

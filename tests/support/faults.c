@@ -3,10 +3,14 @@
  * Each file in the folder FAULTS_FOLDER enables a fault:
  *
  *   stall       fsync and fdatasync block until the file is removed
+ *   held        fsync of the file with this inode number blocks, and creates `holding`
+ *   hang        reads, writes and syncs block below each folder that holds a file .hung
  *   slow        syncs are delayed by the number of milliseconds in the file
  *   fail        syncs fail with EIO
  *   bad-block   the second block of the file with this inode number cannot be read: EIO
  *   clock       the wall clock is shifted by the number of seconds in the file
+ *   flip        reads behind the first MiB of a spilled or copied file give one wrong bit
+ *   journal     the same, but only for a rollback journal
  *   maps        shared writable maps of files fail with EINVAL, as on JFFS2
  *
  * The monotonic clock is unchanged, as it is when a real clock is set.
@@ -53,6 +57,43 @@ static void pause_for(long milliseconds)
     nanosleep(&time, NULL);
 }
 
+/* Blocks while the file's disk hangs. The folder .hung.met shows that a call has blocked. */
+static void hang(int fd)
+{
+    char link[64], path[4096] = "", *end;
+    int is_there, saved = errno;
+    fault("hang", &is_there);
+    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    if (is_there && readlink(link, path, sizeof path - 16) > 0)
+        for (; (end = strrchr(path, '/')); *end = 0) {
+            strcpy(end, "/.hung");
+            if (access(path, F_OK))
+                continue;
+            mkdir(strcat(path, ".met"), 0700);
+            for (; is_there; fault("hang", &is_there))
+                pause_for(10);
+        }
+    errno = saved;
+}
+
+ssize_t write(int fd, const void *bytes, size_t count)
+{
+    static ssize_t (*next)(int, const void *, size_t);
+    if (!next)
+        next = (ssize_t (*)(int, const void *, size_t))dlsym(RTLD_NEXT, "write");
+    hang(fd);
+    return next(fd, bytes, count);
+}
+
+ssize_t pwrite64(int fd, const void *bytes, size_t count, off64_t offset)
+{
+    static ssize_t (*next)(int, const void *, size_t, off64_t);
+    if (!next)
+        next = (ssize_t (*)(int, const void *, size_t, off64_t))dlsym(RTLD_NEXT, "pwrite64");
+    hang(fd);
+    return next(fd, bytes, count, offset);
+}
+
 /* Applies the active sync faults. Returns 0, or -1 with errno set. */
 static int disturb(void)
 {
@@ -71,13 +112,28 @@ static int disturb(void)
     return is_there ? -1 : 0;
 }
 
+static void hold(int fd)
+{
+    char path[4096];
+    int is_there;
+    struct stat status;
+    while (!fstat(fd, &status) && fault("held", &is_there) == (long)status.st_ino && is_there) {
+        snprintf(path, sizeof path, "%s/holding", getenv("FAULTS_FOLDER"));
+        mknod(path, S_IFREG | 0600, 0);
+        pause_for(10);
+    }
+}
+
 int fsync(int fd)
 {
+    hold(fd);
+    hang(fd);
     return disturb() ? -1 : (int)syscall(SYS_fsync, fd);
 }
 
 int fdatasync(int fd)
 {
+    hang(fd);
     return disturb() ? -1 : (int)syscall(SYS_fdatasync, fd);
 }
 
@@ -94,11 +150,25 @@ void *mmap64(void *at, size_t bytes, int rights, int flags, int fd, off64_t from
     return is_there ? MAP_FAILED : next(at, bytes, rights, flags, fd, from);
 }
 
+static int flips(int fd)
+{
+    char link[32], name[4096] = {0};
+    int is_there;
+    fault("journal", &is_there);
+    if (is_there)
+        return pread64(fd, name, 4, 0) == 4 && !memcmp(name, "\xd9\xd5\x05\xf9", 4);
+    fault("flip", &is_there);
+    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    return is_there && readlink(link, name, sizeof name - 1) > 0 &&
+           (strstr(name, "/spill-") || strstr(name, "-copy.tmp"));
+}
+
 ssize_t pread64(int fd, void *bytes, size_t count, off64_t offset)
 {
     static ssize_t (*next)(int, void *, size_t, off64_t);
     if (!next)
         next = (ssize_t (*)(int, void *, size_t, off64_t))dlsym(RTLD_NEXT, "pread64");
+    hang(fd);
     if (offset < 8192 && offset + (off64_t)count > 4096) {
         int is_there;
         long inode = fault("bad-block", &is_there);
@@ -108,7 +178,10 @@ ssize_t pread64(int fd, void *bytes, size_t count, off64_t offset)
             return -1;
         }
     }
-    return next(fd, bytes, count, offset);
+    ssize_t got = next(fd, bytes, count, offset);
+    if (got > 0 && offset > 1 << 20 && flips(fd))
+        ((char *)bytes)[got - 1] ^= 1;
+    return got;
 }
 
 int clock_gettime(clockid_t clock, struct timespec *time)

@@ -18,6 +18,10 @@ pub(crate) struct Faults {
 pub(crate) enum Fault {
     /// Every sync blocks.
     Stall,
+    /// A sync of the file with this inode blocks.
+    Held(u64),
+    /// Reads, writes and syncs block below each folder that holds a file `.hung`.
+    Hang,
     /// Each sync takes this many milliseconds longer.
     Slow(u32),
     /// Each sync fails with an I/O error.
@@ -28,24 +32,37 @@ pub(crate) enum Fault {
     Clock(i32),
     /// The file system refuses shared writable maps.
     Maps,
+    /// Each read behind the first MiB of a spilled or copied file gives one wrong bit.
+    FlipTemporary,
+    /// The same, but only for a rollback journal.
+    FlipJournal,
 }
 
 impl Fault {
     fn name(self) -> &'static str {
         match self {
             Self::Stall => "stall",
+            Self::Hang => "hang",
+            Self::Held(_) => "held",
             Self::Slow(_) => "slow",
             Self::Fail => "fail",
             Self::BadBlock(_) => "bad-block",
             Self::Clock(_) => "clock",
             Self::Maps => "maps",
+            Self::FlipTemporary => "flip",
+            Self::FlipJournal => "journal",
         }
     }
 
     fn text(self) -> String {
         match self {
-            Self::Stall | Self::Fail | Self::Maps => String::new(),
-            Self::BadBlock(inode) => inode.to_string(),
+            Self::Stall
+            | Self::Hang
+            | Self::Fail
+            | Self::Maps
+            | Self::FlipTemporary
+            | Self::FlipJournal => String::new(),
+            Self::Held(inode) | Self::BadBlock(inode) => inode.to_string(),
             Self::Slow(milliseconds) => milliseconds.to_string(),
             Self::Clock(seconds) => seconds.to_string(),
         }
@@ -85,6 +102,11 @@ impl Faults {
         let new = path.with_extension("new");
         fs::write(&new, fault.text()).expect("a file can be written");
         fs::rename(&new, &path).expect("a file can be renamed");
+    }
+
+    /// Whether a sync has met [`Fault::Held`].
+    pub(crate) fn is_holding(&self, name: &str) -> bool {
+        self.of(name).join("holding").exists()
     }
 
     /// Ends all faults on the server `name`.

@@ -1,8 +1,10 @@
-//! Measures the memory of a client.
+//! Measures the memory of a client, and finds the least that a server needs.
 
 use std::fs;
 use std::process::Child;
 use std::time::Duration;
+
+use super::server::Options;
 
 /// Polls a child until it exits, and returns the peak of its anonymous memory in bytes.
 /// Code is left out, because that of a debug build is larger than the data and grows with each
@@ -18,4 +20,13 @@ pub(crate) fn data_peak(child: &mut Child) -> u64 {
         std::thread::sleep(Duration::from_millis(1));
     }
     peak
+}
+
+/// The smallest `-memory-max` that a plain node accepts. It depends on the size of the program.
+pub(crate) fn least_budget() -> String {
+    let mut server = Options::default().flags(&["-memory-max", "1M"]).build();
+    assert!(!server.start_or_end(), "no node fits into 1M");
+    let log = server.log();
+    let least = log.split("needs at least ").nth(1).and_then(|rest| rest.split_once('M'));
+    format!("{}M", least.expect("the refusal names the least budget").0)
 }

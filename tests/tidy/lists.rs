@@ -13,7 +13,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     ("extensions", &["db", "node", "os", "storage"]),
-    ("config", &["duration", "manual", "size", "text"]),
+    ("config", &["duration", "manual", "os", "size", "text"]),
     ("discovery", &["auth", "config", "fields", "node", "os", "outbound", "proxy", "text", "tls"]),
     ("duration", &[]),
     ("fields", &["duration", "size"]),
@@ -153,8 +153,8 @@ pub(super) const FENCES: [(&str, &[&str]); 16] = [
     ("x509_cert", &["tls/"]),
     ("httparse", &["client/bench/", "http/"]),
     ("simplelog", &["config/logging.rs"]),
-    ("sync_all", &["storage/"]),
-    ("sync_data", &["storage/"]),
+    ("sync_all", &["os/fs/", "storage/"]),
+    ("sync_data", &["os/fs/", "storage/"]),
     ("println!", &["bin/"]),
     ("eprintln!", &["bin/"]),
     ("SystemTime::now", &["os/"]),
@@ -166,6 +166,22 @@ pub(super) const NEVER: [(&str, &[&str]); 1] = [(
     &["Instant", "SystemTime", "thread::", "File", "HashMap", "HashSet", "TcpStream", "std::fs"],
 )];
 
+/// The places that may use `std::fs`. They read no data of a node, only its configuration.
+pub(super) const UNWATCHED: &[&str] = &[
+    "auth/",
+    "client/bench/",
+    "config/",
+    "discovery/",
+    "encrypt/",
+    "http/",
+    "os/",
+    "text.rs",
+    "tls/",
+];
+
+/// The folders that own the data directory. Even a question about a path goes through `os::fs`.
+pub(super) const DATA_OWNERS: &[&str] = &["archive/", "db/", "node/", "storage/"];
+
 /// The only files that may hold `unsafe` code.
 pub(super) const UNSAFE: &[&str] = &[
     "db/cache/file.rs",
@@ -175,7 +191,9 @@ pub(super) const UNSAFE: &[&str] = &[
     "db/files/resident.rs",
     "db/locks/virtual_table.rs",
     "db/run/vfs.rs",
+    "db/run/watched_vfs.rs",
     "db/run/checksum_vfs.rs",
+    "db/temporary_vfs.rs",
     "db/virtual_file/vfs.rs",
     "db/write/draft/file.rs",
     "db/run/heap.rs",

@@ -11,7 +11,7 @@ mod planted;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use self::lists::{DEPENDENCIES, FENCES, LAYERS, NEVER, UNSAFE};
+use self::lists::{DATA_OWNERS, DEPENDENCIES, FENCES, LAYERS, NEVER, UNSAFE, UNWATCHED};
 
 /// Maximum lines per file, without the unit tests at its end.
 const LINES_MAX: usize = 500;
@@ -104,6 +104,24 @@ fn fences(path: &str, text: &str) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// Finds file access that goes around `os::fs`. A hang in it would not be noticed.
+fn file_access(path: &str, text: &str) -> Vec<Finding> {
+    let is_in = |places: &[&str]| places.iter().any(|place| path.starts_with(place));
+    if is_in(UNWATCHED) || path.contains("/tests") || path.ends_with("fuzz.rs") {
+        return Vec::new();
+    }
+    let of_paths =
+        [".exists()", ".try_exists()", ".read_dir()", ".canonicalize()", "path.metadata()"];
+    let goes_around = |line: &str| {
+        names(line, "std::fs")
+            || (line.contains("use std::{") && names(line, "fs"))
+            || (is_in(DATA_OWNERS) && of_paths.iter().any(|call| line.contains(call)))
+    };
+    let lines = text.lines().enumerate().take_while(|(_, line)| *line != INLINE_TESTS);
+    let found = lines.filter(|(_, line)| goes_around(&code(line)));
+    found.map(|(number, _)| (number + 1, "use crate::os::fs".to_owned())).collect()
 }
 
 fn size(text: &str) -> Vec<Finding> {
@@ -231,6 +249,13 @@ fn imports_only_go_down() {
 #[test]
 fn words_stay_behind_their_fences() {
     assert_tidy(&all("src", ".rs", fences));
+}
+
+#[test]
+fn files_are_reached_through_one_layer() {
+    assert_tidy(&all("src", ".rs", file_access));
+    let planted = "use std::fs::File;\nuse std::{fs, io};\na.exists()\nuse crate::os::fs;";
+    assert_eq!(file_access("db/x.rs", planted).len(), 3);
 }
 
 #[test]

@@ -24,6 +24,7 @@ mod cluster;
 mod disks;
 mod keys;
 mod model;
+mod power_cut;
 mod shared_target;
 mod target;
 mod world;

@@ -2,7 +2,6 @@
 //!
 //! With `report`, they answer with what `quorlite revert` prints, and a refusal is a part of that.
 
-use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -18,8 +17,10 @@ use crate::api::sql::statements::{recorded_sender, writing_user};
 use crate::db::diff::{Counts, DiffError, Difference};
 use crate::db::outcome::StatementResult;
 use crate::db::revert::{RevertError, RevertOptions, RevertTarget};
+use crate::db::temporary_vfs;
 use crate::db::upload::Room;
 use crate::node::{Format, Level};
+use crate::os::fs::{self, File};
 use crate::restore::revert::{
     HistoryPage, LastWrite, PlannedRevert, RefusalKind, RevertFailure, RevertHost, RevertRefusal,
     RevertReport, RevertSource,
@@ -254,7 +255,7 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
         if request.client.is_gone() {
             return Err(ApiError::NotDone(ABANDONED.to_owned()).into());
         }
-        let mut script = File::open(script).map_err(scratch::failed)?;
+        let mut script = temporary_vfs::reader(script).expect("the plan keeps its script");
         let sender = recorded_sender(self.call, writing_user(self.call));
         let answer = node.load_as(&mut script, api.settings.apply_timeout, sender);
         let answer = answer.map_err(ApiError::from)?;

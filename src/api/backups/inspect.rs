@@ -4,7 +4,6 @@
 //! load the file. It is never forwarded.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io::{self, BufWriter, Read, Seek as _, Write as _};
 use std::path::Path;
 
@@ -21,6 +20,7 @@ use crate::db::splitter::Statements;
 use crate::db::upload::{Kind, Room, Upload};
 use crate::db::work::Interrupter;
 use crate::os;
+use crate::os::fs::File;
 use crate::util::stop::Stop;
 
 /// The names that a script drops or rewrites are held in memory. No real schema has as many.

@@ -117,6 +117,10 @@ fn describe_missing(missing: &[&str], in_doubt: usize, voters: usize) -> String 
 
 /// Appends one line per check up to the first failure, whose last line it returns.
 fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String> {
+    // This comes first, because other checks read the disk.
+    if let Some(hang) = api.node.disk_hang() {
+        return Some(format!("[+]store not ready: {hang}; check the disk and the system log"));
+    }
     if let Some(why) = api.node.superseded().or_else(|| api.node.monitor().divergence()) {
         return Some(format!("[+]store not ready: {why}"));
     }

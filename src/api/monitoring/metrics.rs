@@ -15,6 +15,7 @@ use crate::api::guards::memory;
 use crate::backup::Board;
 use crate::http::{Count, Counters};
 use crate::node::{Cluster, Status};
+use crate::os::fs;
 use crate::stats::{self, Sample};
 
 /// Content type of the Prometheus text format.
@@ -239,7 +240,7 @@ fn license_text() -> String {
 
 /// Returns the process's resident memory, or 0 if it is unavailable.
 pub(in crate::api) fn resident_bytes() -> u64 {
-    let pages = std::fs::read_to_string("/proc/self/statm")
+    let pages = fs::read_to_string("/proc/self/statm")
         .ok()
         .and_then(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok());
     let page_size = u64::try_from(rustix::param::page_size()).unwrap_or(0);

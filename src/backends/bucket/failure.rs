@@ -148,8 +148,7 @@ mod tests {
 
     #[test]
     fn an_endpoint_without_tls_gets_the_remedy() {
-        let error = rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType);
-        let error = ureq::Error::Io(std::io::Error::other(error));
+        let error = ureq::Error::Io(crate::tls::plain_answer());
         assert!(
             BucketError::of_connection("list", "nas:9000", &error).text.contains("http://nas:9000")
         );

@@ -7,7 +7,6 @@
 //!
 //! The output counts as complete only if the command exits with status 0.
 
-use std::fs::OpenOptions;
 use std::io::{self, ErrorKind, PipeWriter, Read, Write as _};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -21,6 +20,7 @@ use rustix::process::Pid;
 
 use super::program::{CommandError, CommandFailure, ExternalCommand, StderrTail, Variables, kill};
 use crate::os;
+use crate::os::fs::OpenOptions;
 use crate::util::stop::Stop;
 use crate::util::streams;
 
@@ -219,7 +219,7 @@ pub(super) fn start(
     variables: Variables<'_>,
 ) -> io::Result<OutputProcess> {
     // Reading fails, as under nohup. A command that stores would take EOF for an empty backup.
-    let no_input = OpenOptions::new().write(true).open("/dev/null")?;
+    let no_input = OpenOptions::new().write(true).open("/dev/null")?.into_unwatched()?;
     let (mut child, stderr) = program.spawn(variables, no_input.into(), Stdio::piped(), None)?;
     let stdout = child.stdout.take();
     let (send, pieces) = bounded(PIECES_MAX);

@@ -12,7 +12,6 @@
 mod mount;
 mod rename;
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
@@ -31,6 +30,7 @@ use super::{ListedFile, throttle};
 use crate::backends::Link;
 use crate::fields::{ConfigError, Fields, forbid};
 use crate::os;
+use crate::os::fs::{self, DirBuilder, File, OpenOptions};
 use crate::stats::{self, Stat};
 use crate::storage::copies;
 use crate::storage::durable::{self, TemporaryPath};
@@ -160,7 +160,7 @@ impl FolderBackend {
         let copied = self.link.write_file(source, &mut file, &self.stop);
         stats::add(Stat::WrittenBackups, file.metadata().map_or(0, |metadata| metadata.len()));
         copied.map_err(|error| durable::at(path, &error))?;
-        durable::sync_open(&file, path)?;
+        durable::sync(&file, path)?;
         Ok(file)
     }
 

@@ -3,13 +3,13 @@
 //! The folder is created only at startup, and not if it used to be on a separate disk. That disk
 //! must be unmounted, and files under the bare mount point would be no real backups.
 
-use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use crate::backends::BackendError;
 use crate::backends::facts::{TargetFact, TargetFacts};
+use crate::os::fs::{self, DirBuilder};
 use crate::storage::{copies, durable};
 
 /// Permissions of the folder, if the node creates it.

@@ -3,7 +3,6 @@
 //! A lock on the folder makes the comparison and the rename one step. On a network disk that lock
 //! may bind only this machine, so a free name is also taken by a rename that cannot replace.
 
-use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -13,6 +12,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 use crate::backends::{BackendError, Seen};
+use crate::os::fs::{self, File};
 use crate::storage::{copies, durable};
 
 /// The wait for the lock is bounded, or anyone who may read the folder could stop all backups.

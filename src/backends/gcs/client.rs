@@ -3,11 +3,11 @@
 //! The key file of a service account signs the request for a token (RFC 7523).
 //! No message quotes the file, because it holds the private key.
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -18,6 +18,7 @@ use super::settings::{AccountKey, GcsSettings, encode, is_url};
 use crate::backends::bucket::{BucketError, BucketHttpClient, BucketRequest, BucketResponse};
 use crate::backends::{BackendPurpose, Link};
 use crate::fields::{ConfigError, Fields};
+use crate::os::fs;
 use crate::tls::{CannotSign, RsaKey};
 use crate::util::stop::Stop;
 use crate::{os, text};

@@ -15,6 +15,7 @@ use crate::backup::config;
 use crate::encrypt::Identities;
 use crate::fields::expand::EnvLookup;
 use crate::fields::{ConfigError, Fields, forbid};
+use crate::os::fs;
 use crate::restore::{BackupListing, Moment, TargetLocation, TimeError};
 use crate::util::stop::Stop;
 
@@ -188,7 +189,7 @@ impl Restore {
         if !commands_in(file).iter().any(stores) {
             return Ok(());
         }
-        if USED.iter().any(|name| directory.join(name).exists()) {
+        if USED.iter().any(|name| fs::is_present(&directory.join(name))) {
             log::warn!("auto-restore will fail on an empty data directory: {StoringCommand}");
             return Ok(());
         }

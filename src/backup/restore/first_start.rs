@@ -2,12 +2,12 @@
 //!
 //! Such a node starts empty only if each target answers, and shows that it has no backup.
 
-use std::fs;
 use std::path::Path;
 
 use crate::backends::{BackendError, BackendPurpose, CATALOGUE, LOG, versions};
 use crate::backup::shared::destination::TargetDestination;
 use crate::encrypt::Identities;
+use crate::os::fs;
 use crate::restore::TargetLocation;
 use crate::util::stop::Stop;
 use crate::util::target_url::NAME_DEFAULT;
@@ -61,7 +61,7 @@ fn is_empty(target: &TargetLocation, stop: &Stop) -> Result<bool, BackendError> 
 
 fn is_absent(folder: &Path) -> bool {
     let [wanted, mounted] = ["/etc/fstab", "/proc/self/mounts"].map(fs::read_to_string);
-    !folder.is_dir()
+    !fs::is_folder(folder)
         || wanted.is_ok_and(|wanted| mounted.is_ok_and(|it| is_unmounted(folder, &wanted, &it)))
 }
 

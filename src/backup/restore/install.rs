@@ -1,6 +1,5 @@
 //! The thread that waits until the backup can be loaded, or is not needed.
 
-use std::fs::File;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,6 +9,7 @@ use signal_hook::consts::SIGTERM;
 use super::{ADOPTED, Restore, remove};
 use crate::auth::Users;
 use crate::node::{Handle, LoadError, ProposeError, Restored};
+use crate::os::fs::{self, File};
 use crate::os::{Sleeper, Worker};
 use crate::stats::{self, Stat};
 use crate::util::error_code::ErrorCode;
@@ -173,7 +173,7 @@ fn attempt(restore: &Restore, node: &Handle, users: &Users) -> InstallAttempt {
 
 fn finish(restore: &Restore, node: &Handle, outcome: Restored) {
     // An adopted database may be the only one.
-    if !restore.folder.join(ADOPTED).exists() {
+    if !fs::is_present(&restore.folder.join(ADOPTED)) {
         node.monitor().note_restored();
     }
     // Not fatal: the next start finds that the backup is not needed.

@@ -24,14 +24,15 @@ mod first_start;
 mod install;
 mod settings;
 
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use self::config::RestoreGoal;
 use self::first_start::{AbsentFolder, is_first_start};
 use self::settings::SettingsSource;
 use crate::backup::config::{ConfigFileError, read_file};
 use crate::db::lineage::Lineage;
+use crate::os::fs;
 use crate::restore::{
     self, ArchiveError, ArchiveSet, BackupCandidates, FetchError, Moment, Step, TargetLocation,
     TimeError, TimelineOptions,
@@ -100,7 +101,7 @@ impl Restore {
         };
         let plan = file.map(read).transpose()?;
         let restore = Self { folder: directory.join(FOLDER), failure: None };
-        if plan.is_none() && !restore.folder.exists() {
+        if plan.is_none() && !fs::is_present(&restore.folder) {
             return Ok(None);
         }
         let _lock = DirectoryLock::take(directory).map_err(io::Error::other)?;
@@ -113,12 +114,12 @@ impl Restore {
             remove(&restore.folder)?;
             return Ok(None);
         };
-        if restore.backup_path().exists() {
+        if fs::is_present(&restore.backup_path()) {
             log::info!("auto-restore resumes with the copy that was fetched before");
             return Ok(Some(restore));
         }
-        let is_used = USED.iter().any(|name| directory.join(name).exists());
-        if is_used && !restore.folder.join(POSTPONED).exists() {
+        let is_used = USED.iter().any(|name| fs::is_present(&directory.join(name)));
+        if is_used && !fs::is_present(&restore.folder.join(POSTPONED)) {
             remove(&restore.folder)?;
             log::info!("auto-restore is skipped: this node has data");
             stats::add(Stat::AutoRestoresSkipped, 1);
@@ -276,7 +277,7 @@ impl Restore {
 fn remove(folder: &Path) -> io::Result<()> {
     let done = folder.with_file_name(DONE);
     durable::remove_folder(&done)?;
-    if folder.exists() {
+    if fs::is_present(folder) {
         durable::rename(folder, &done)?;
     }
     durable::remove_folder(&done)

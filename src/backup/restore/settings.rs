@@ -2,7 +2,7 @@
 //!
 //! They are applied before the load. So no crash leaves the rows without their users.
 
-use std::{fs, io};
+use std::io;
 
 use serde_json::json;
 
@@ -10,6 +10,7 @@ use super::Restore;
 use crate::auth::Users;
 use crate::db::lineage::Lineage;
 use crate::node::{Handle, ProposeError, StateError, WriteOptions};
+use crate::os::fs;
 use crate::restore::{NO_SETTINGS, StoredSettings, TargetLocation};
 use crate::storage::{copies, durable};
 use crate::util::stop::Stop;

@@ -1,12 +1,12 @@
 //! Tells why the server cannot keep backups in a folder, and which commands change that.
 
-use std::fs;
 use std::path::Path;
 
 use rustix::fs::{Access, StatVfsMountFlags, access, statvfs};
 use rustix::process::geteuid;
 
 use super::destination::real_path;
+use crate::os::fs;
 
 const DROP_IN_FOLDER: &str = "/etc/systemd/system/quorlite.service.d";
 
@@ -37,7 +37,8 @@ pub(super) fn check(folder: &Path) -> Result<(), FolderAccessError> {
     if let Some(private) = private_mount(&mounts, &real) {
         return Err(FolderAccessError::Private(private.to_owned()));
     }
-    let Some(nearest) = real.ancestors().find(|it| it.exists()).filter(|it| it.is_dir()) else {
+    let Some(nearest) = real.ancestors().find(|it| fs::is_present(it)).filter(|it| it.is_dir())
+    else {
         return Ok(());
     };
     if nearest != real && access(nearest, Access::EXEC_OK).is_err() {

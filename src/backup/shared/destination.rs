@@ -1,12 +1,12 @@
 //! Tells whether two configurations name the same place, however they spell it.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use crate::backends::BackendConfig;
+use crate::os::fs;
 use crate::util::hex;
 
 /// Enough to tell a cluster's few targets apart.

@@ -3,7 +3,6 @@
 //! One path can be a different disk on each box. So each node leaves an empty file, its *mark*, in
 //! a folder, and then looks for those of the others.
 
-use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
@@ -23,6 +22,7 @@ use crate::backends::{
 use crate::backup::status::{Board, ReloadError};
 use crate::backup::target::Context;
 use crate::os;
+use crate::os::fs::{self, File};
 use crate::util::stop::Stop;
 
 /// It covers a bucket's retries after a refused connection, and ends before a forwarded request.
@@ -153,12 +153,14 @@ fn take_step(
     match step {
         TrialStep::Write => drop(File::create_new(mark(node)).map_err(BackendError::from)?),
         // NFS may answer a listing from its cache, but it has never been asked for these names.
-        TrialStep::Look(nodes) => seen.extend(nodes.iter().filter(|it| mark(it).exists()).cloned()),
+        TrialStep::Look(nodes) => {
+            seen.extend(nodes.iter().filter(|it| fs::is_present(&mark(it))).cloned());
+        }
         TrialStep::End(separate) => {
             fs::remove_file(mark(node)).map_err(BackendError::from)?;
             // Without this folder, a new leader would wait for the archive of the one before.
             let archive = folder.join(format!("{name}{LOG}"));
-            if plan.log.is_some() && separate.contains(&new.id()) && !archive.exists() {
+            if plan.log.is_some() && separate.contains(&new.id()) && !fs::is_present(&archive) {
                 create_log_folder(&archive, &folder).map_err(BackendError::from)?;
             }
         }

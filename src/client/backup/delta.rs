@@ -4,7 +4,6 @@
 //! proves the result. If a delta cannot work, the client says why and downloads the whole backup.
 
 use std::fmt::Display;
-use std::fs::File;
 use std::io::{self, ErrorKind, Seek as _};
 use std::path::PathBuf;
 
@@ -18,6 +17,7 @@ use super::source::BackupSpec;
 use crate::client::connection::{OpenedBody, ServerResponse};
 use crate::client::failure::{Failure, Status};
 use crate::db::delta::{self, Patched};
+use crate::os::fs::File;
 use crate::util::streams;
 
 /// The old backup that a delta builds on.

@@ -5,7 +5,6 @@
 //! other's leftovers. If another user owns that name, `temp_names` picks a random one.
 
 use std::ffi::OsString;
-use std::fs::{self, File, Metadata, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
@@ -26,6 +25,7 @@ use crate::client::inspect;
 use crate::client::interrupt::TempPath;
 use crate::client::sidecar;
 use crate::os;
+use crate::os::fs::{self, File, Metadata, OpenOptions};
 use crate::storage::copies;
 
 /// Suffix of the scratch folder for verification.

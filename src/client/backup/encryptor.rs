@@ -3,7 +3,6 @@
 //! A backup that is verified also goes to a private clear file. The thread then reads that file, so
 //! it can fall behind the download and catch up during the check.
 
-use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -21,6 +20,7 @@ use crate::client::local::unwritable;
 use crate::client::{inspect, private_folder};
 use crate::encrypt::Recipients;
 use crate::os;
+use crate::os::fs::{self, File};
 use crate::storage::durable;
 
 /// Pieces that may wait in memory: 2 MiB even out the pace of the two threads.
@@ -177,7 +177,7 @@ impl EncryptionWorker {
         }
         let HashingFile { file, bytes, hash } = writer.finish()?;
         if let Some(path) = &self.path {
-            durable::sync_open(&file, path)?;
+            durable::sync(&file, path)?;
         }
         Ok(Downloaded {
             bytes,

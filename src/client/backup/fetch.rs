@@ -24,6 +24,7 @@ use crate::client::terminal::Terminal;
 use crate::client::{decrypt, private_folder};
 use crate::encrypt::Recipients;
 use crate::os;
+use crate::storage::pacing::WriteBehind;
 
 /// A broken transfer is retried once, because the leader may have changed. More immediate retries
 /// are unlikely to help.
@@ -210,13 +211,14 @@ impl BackupRequest<'_> {
             let started = BackupEncryptor::start(recipients, output, Some(&path), clear);
             *encryptor = Some(started.map_err(DownloadError::Failed)?);
         }
-        let mut unchecked = 0;
+        let (mut unchecked, mut behind) = (0, WriteBehind::measuring());
         let mut write = |piece: &[u8]| {
             unchecked += piece.len() as u64;
             if unchecked > SPACE_CHECK_BYTES {
                 check_space(0)?;
                 unchecked = 0;
             }
+            behind.catch_up(file).map_err(failed)?;
             match encryptor {
                 Some(encryptor) => encryptor.write(piece),
                 None => file.write_all(piece).map_err(failed),

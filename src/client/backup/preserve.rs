@@ -4,7 +4,6 @@
 //! be the last backup of a lost cluster, or a user's database. Its new name is longer than any
 //! backup name, so later runs neither count nor remove it.
 
-use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -18,6 +17,7 @@ use crate::client::terminal::Terminal;
 use crate::db::mirror::beside;
 use crate::db::upload;
 use crate::encrypt::is_encrypted;
+use crate::os::fs::{self, File, Metadata};
 
 /// Bytes read to detect the file type.
 const START_BYTES: u64 = 100;

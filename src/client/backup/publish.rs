@@ -14,7 +14,6 @@
 //! from its hidden name. If there is no old backup, the sidecar is renamed first,
 //! because a backup without one would never be pruned.
 
-use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
@@ -25,6 +24,7 @@ use super::temp_names::MODE;
 use crate::client::failure::Failure;
 use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::{Terminal, warn};
+use crate::os::fs::{self, File};
 use crate::storage::{copies, durable};
 
 /// Suffixes of the hidden names of the new and the old sidecar.
@@ -71,10 +71,10 @@ impl PartFile {
         let (description, mut file) =
             names.make_file().map_err(|error| Failure::unwritable(&names.plain, &error))?;
         // The sidecar gets the backup's permissions, plus owner access for the next run.
-        durable::sync_open(&self.file, self.path())
+        durable::sync(&self.file, self.path())
             .and_then(|()| set_access(&file, given.mode() | MODE, given.gid()))
             .and_then(|()| file.write_all(sidecar.text().as_bytes()))
-            .and_then(|()| durable::sync_open(&file, description.path()))
+            .and_then(|()| durable::sync(&file, description.path()))
             .map_err(|error| failed("finish the copy", error))?;
         let part = self.path().to_owned();
         let steps = PublishPaths {

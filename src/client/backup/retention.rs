@@ -7,15 +7,16 @@
 
 use std::borrow::Cow;
 use std::ffi::OsStr;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
-use std::{fs, io};
 
 use super::destination::{FileDestination, FolderLock};
 use super::source::cluster_in;
 use crate::client::failure::Failure;
 use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::Terminal;
+use crate::os::fs;
 use crate::storage::copies;
 
 /// The files that match the pattern.

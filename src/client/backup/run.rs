@@ -1,6 +1,5 @@
 //! One backup, from the request to its report.
 
-use std::fs::File;
 use std::io::{self, IsTerminal as _, Write};
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt as _;
@@ -28,6 +27,7 @@ use crate::client::{decrypt, private_folder};
 use crate::db::upload::Kind;
 use crate::encrypt::Recipients;
 use crate::os;
+use crate::os::fs::File;
 use crate::storage::{copies, durable};
 
 /// Runs one backup. On error the target is unchanged, unless the message says otherwise.
@@ -229,8 +229,7 @@ impl BackupRequest<'_> {
         // After a delta, these steps and the sync take most of the time. So they run side by side.
         let failed = |error| Failure::local("cannot finish the copy", &error);
         let (file, path) = (part.file.try_clone().map_err(failed)?, part.path().to_owned());
-        let syncing =
-            os::spawn("sync", move || durable::sync_open(&file, &path)).map_err(failed)?;
+        let syncing = os::spawn("sync", move || durable::sync(&file, &path)).map_err(failed)?;
         let (target, cluster) = (target.to_owned(), cluster.map(str::to_owned));
         let examine =
             move || ExistingFile::examine(&target, cluster.as_deref(), Terminal { is_quiet: true });

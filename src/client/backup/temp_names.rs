@@ -4,7 +4,6 @@
 //! name is used. Files are created exclusively, so no other user has them open and no symlink is
 //! followed.
 
-use std::fs::{self, File, Metadata, OpenOptions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Component, Path, PathBuf};
@@ -14,6 +13,7 @@ use rustix::io::Errno;
 use rustix::process::geteuid;
 
 use crate::client::interrupt::TempPath;
+use crate::os::fs::{self, File, Metadata, OpenOptions};
 
 /// Permissions of a backup unless it replaces one: databases are private.
 pub(super) const MODE: u32 = 0o600;

@@ -64,7 +64,10 @@ pub(super) fn measure_backup(
 
 /// Fetches one backup and loads it, several times.
 pub(super) fn measure_load(server: &BenchServer) -> Result<TransferStats, Failure> {
-    let (mut file, _kept) = inspect::make_scratch(&inspect::scratch_folder())?;
+    let (file, kept) = inspect::make_scratch(&inspect::scratch_folder())?;
+    // The standard library sends its own files within the kernel.
+    let mut file =
+        file.into_unwatched().map_err(|error| Failure::local(kept.path().display(), &error))?;
     fetch(server, "fmt=binary", &mut file)?.map_err(|why| match why {
         TransferError::Reply(status, _) => {
             status_failure(status, format!("no backup to load: {why}"))

@@ -1,7 +1,6 @@
 //! Reads passwords from a file or the terminal, because every local user can see a command line.
 //! Also removes passwords from messages.
 
-use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read as _};
 use std::path::Path;
 
@@ -12,6 +11,7 @@ use super::settings::UserAndPassword;
 use crate::client::failure::{Failure, Status};
 use crate::client::interrupt;
 use crate::client::terminal::warn;
+use crate::os::fs::File;
 use crate::text::Utf8;
 
 /// Maximum length of a password line. A longer line suggests the wrong file.

@@ -12,7 +12,6 @@
 //! file. If it sets `--host`, its credentials are meant only for the hosts that it names.
 
 use std::env::{self, VarError};
-use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -25,6 +24,7 @@ use super::password::{without_user, without_users};
 use super::settings::ConnectionArguments;
 use crate::client::failure::Failure;
 use crate::client::terminal::Terminal;
+use crate::os::fs;
 use crate::text;
 
 /// The file for all users of the machine.

@@ -1,6 +1,5 @@
 //! Holds the rest of an input in a file, so that a pipe of any length can be read twice.
 
-use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Seek as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 
@@ -10,6 +9,7 @@ use serde::de::DeserializeOwned;
 use crate::client::failure::Failure;
 use crate::client::inspect::scratch_folder;
 use crate::os;
+use crate::os::fs::{self, File};
 
 /// A file without a name, which holds values in order.
 pub(in crate::client) struct InputSpool(BufWriter<File>);

@@ -4,7 +4,6 @@
 //! current. Changing a lock causes no disk write. The file holds the same moment as a Unix time,
 //! which is written rarely.
 
-use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -15,6 +14,7 @@ use rustix::process::{Flock, FlockType, fcntl_getlk};
 use crate::client::failure::Failure;
 use crate::db::mirror::beside;
 use crate::os;
+use crate::os::fs::{File, OpenOptions};
 use crate::os::process_tree::uptime;
 use crate::storage::durable;
 
@@ -61,7 +61,7 @@ impl MirrorLockFile {
             }
             let failed = |error| Failure::local(path.display(), &error);
             self.file.write_all_at(b"\n", 0).map_err(failed)?;
-            durable::sync_open(&self.file, &path).map_err(failed)?;
+            durable::sync(&self.file, &path).map_err(failed)?;
         }
         Ok(())
     }

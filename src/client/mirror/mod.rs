@@ -10,7 +10,6 @@ mod lock_file;
 mod position_file;
 mod preserve;
 
-use std::fs::{self, File};
 use std::io::{self, BufReader, Cursor, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -29,6 +28,7 @@ use crate::db::delta::{self, Patched};
 use crate::db::mirror as file;
 use crate::db::mirror::{MirrorError, MirrorPosition, beside};
 use crate::os;
+use crate::os::fs::{self, File};
 use crate::storage::durable;
 
 /// How long one request waits for a change. The file is checked and its age is set in between.
@@ -226,7 +226,7 @@ impl MirrorState<'_> {
             let count = content.read(&mut buffer).map_err(cut)?;
             new.write_all(&buffer[..count]).map_err(local)?;
         }
-        durable::sync_open(&new, &path).map_err(local)?;
+        durable::sync(&new, &path).map_err(local)?;
         drop(new);
         self.lock_file.allow_overwrite(self.file)?;
         self.prepare_for(&state)?;

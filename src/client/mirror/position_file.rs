@@ -3,7 +3,6 @@
 //! This is a separate file, because `--age` of release 0.4.0 reads the whole lock file. It is
 //! written before the mirror changes, so after a kill the position is too late at worst.
 
-use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -13,6 +12,7 @@ use crate::client::connection::ServerResponse;
 use crate::client::failure::Failure;
 use crate::db::lineage::{Lineage, TermRange};
 use crate::db::mirror::{MirrorPosition, beside};
+use crate::os::fs::{self, File};
 use crate::storage::durable;
 
 const ENDING: &str = "-mirror-origin";
@@ -98,7 +98,7 @@ impl PositionFile {
     /// Notes the state of a comparison, which may be of another timeline.
     pub(super) fn replace(&mut self, state: &TimelinePosition) -> Result<(), Failure> {
         self.write(state)
-            .and_then(|file| durable::sync_open(&file, &self.path))
+            .and_then(|file| durable::sync(&file, &self.path))
             .map_err(|error| Failure::local(self.path.display(), &error))
     }
 

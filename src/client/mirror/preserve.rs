@@ -2,7 +2,6 @@
 //!
 //! It is copied and not renamed, because readers have it open, and a part of it is in its WAL.
 
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::Path;
@@ -11,6 +10,7 @@ use crate::client::backup::{PreserveReason, PreservedFile};
 use crate::client::interrupt::TempPath;
 use crate::client::terminal;
 use crate::db::mirror::{Mirror, MirrorError, beside};
+use crate::os::fs::File;
 use crate::storage::durable;
 
 const ADVICE: &str = "it stays as it is until that works; or give mirror another file";
@@ -52,7 +52,7 @@ fn write(
     let (temp_path, mut copy) = TempPath::create(&path, || File::create(&path))?;
     copy_access(mirror, &copy)?;
     fill(&mut copy)?;
-    durable::sync_open(&copy, &path)?;
+    durable::sync(&copy, &path)?;
     durable::rename(&path, to)?;
     temp_path.forget();
     Ok(())

@@ -3,7 +3,6 @@
 //! Both may take hours, so the client starts the operation and then polls. It stays with the first
 //! node that answers, because the state of another says nothing about the operation.
 
-use std::fs::File;
 use std::io::{BufReader, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
@@ -21,6 +20,7 @@ use crate::client::point_in_time::{self, ArchiveOptions};
 use crate::client::session::Session;
 use crate::client::{inspect, terminal};
 use crate::db::scrub::Finding;
+use crate::os::fs::File;
 use crate::util::stop::Stop;
 use crate::util::target_url::url_in;
 

@@ -1,6 +1,5 @@
 //! Keeps the last rebuilt databases in the user's cache, so that a second query is quick.
 
-use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -11,6 +10,7 @@ use crate::client::failure::Failure;
 use crate::client::interrupt::TempPath;
 use crate::client::{inspect, private_folder};
 use crate::os;
+use crate::os::fs::{self, DirBuilder};
 use crate::storage::copies;
 
 /// States that stay in the cache. A diff needs two.

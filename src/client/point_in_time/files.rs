@@ -1,7 +1,5 @@
 //! Checks the name of the output file, and makes the temporary folder that it is built in.
 
-use std::fs::{self, DirBuilder};
-use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
@@ -9,6 +7,7 @@ use crate::client::failure::Failure;
 use crate::client::inspect;
 use crate::client::interrupt::TempPath;
 use crate::os;
+use crate::os::fs::{self, DirBuilder};
 use crate::storage::copies;
 
 /// Databases are private.
@@ -50,7 +49,7 @@ pub(in crate::client) fn write_new(
         let (path, scratch) = scratch_in(&folder)?;
         let sent = path.join("state.db");
         fs::File::create_new(&sent)
-            .and_then(|mut it| io::copy(&mut fs::File::open(local)?, &mut it))
+            .and_then(|it| fs::File::open(local)?.copy_to(&it))
             .map_err(failed)?;
         (sent, scratch)
     } else {

@@ -3,7 +3,6 @@
 //! A server that does not know `at` and `before` answers with the present. So a response counts
 //! only if its header names the state.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
@@ -15,6 +14,7 @@ use crate::client::inspect;
 use crate::client::interrupt::TempPath;
 use crate::client::local::{self, LocalDatabase, OnBrokenIndex, RESPONSE_TIMEOUT};
 use crate::client::session::Session;
+use crate::os::fs;
 use crate::restore::{MOMENT_HEADER, Moment, Point, local_time};
 
 /// How a node writes a time in its messages.

@@ -1,6 +1,5 @@
 //! Rebuilds the database as it was at one entry of an archive.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::files::scratch_in;
@@ -12,6 +11,7 @@ use crate::client::live_cluster;
 use crate::client::local::OnBrokenIndex;
 use crate::client::session::Session;
 use crate::client::terminal::{Terminal, warn};
+use crate::os::fs;
 use crate::restore::{Archive, ArchiveError, Point, Step};
 use crate::storage::copies;
 

@@ -176,14 +176,12 @@ impl RestoreCommand {
             let copy =
                 self.past.newest_backup(self.output.as_deref(), session).map_err(with_hint)?;
             let (file, FetchedBackup { place, ancestry, .. }, _scratch) = copy;
-            return match &self.output {
-                Some(output) => self.written(output, json!({ "copy": place }), &ancestry, session),
-                None => {
-                    let settings = self.plan_settings(true, &ancestry, session)?;
-                    self.restore(&file, place, &ancestry, None, session)?;
-                    settings.finish(self.dry_run, session)
-                }
-            };
+            if let Some(output) = &self.output {
+                return self.written(output, json!({ "copy": place }), &ancestry, session);
+            }
+            let settings = self.plan_settings(true, &ancestry, session)?;
+            self.restore(&file, place, &ancestry, None, session)?;
+            return settings.finish(self.dry_run, session);
         }
         let state = self.past.locate(self.offline, session).map_err(with_hint)?;
         let state = state.expect("a file is required without a moment");

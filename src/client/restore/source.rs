@@ -1,7 +1,6 @@
 //! The input of a restore: a file, or a stream that can be read only once.
 
 use std::cell::RefCell;
-use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -14,6 +13,7 @@ use crate::client::interrupt::TempPath;
 use crate::client::session::Session;
 use crate::client::sidecar::Sidecar;
 use crate::encrypt;
+use crate::os::fs::File;
 use crate::util::streams;
 
 /// A file, or a stream.
@@ -170,10 +170,10 @@ impl Read for Stream {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
     use std::io::Write as _;
 
     use super::*;
+    use crate::os::fs;
 
     #[test]
     fn only_the_file_that_was_found_is_sent() {

@@ -2,7 +2,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::fs;
 
 use rustyline::completion::{Completer, Pair};
 use rustyline::highlight::Highlighter;
@@ -15,6 +14,7 @@ use super::options::MODES;
 use super::schema_cache::{ColumnsByTable, SchemaNameCache};
 use crate::db::dump::literal::quote_name;
 use crate::db::lexer::{Kind, Token, Tokens};
+use crate::os::fs;
 
 /// The SQL keywords offered for completion.
 const KEYWORDS: &str = "ABORT ADD AFTER ALL ALTER ALWAYS ANALYZE AND AS ASC AUTOINCREMENT BEFORE \

@@ -1,6 +1,5 @@
 //! Commands that copy the database to files and back, and that read files of commands.
 
-use std::fs::File;
 use std::io::{self, BufReader, Read as _};
 use std::path::{Path, PathBuf};
 
@@ -16,6 +15,7 @@ use crate::client::results::{self, ResponseBody};
 use crate::client::session::Session;
 use crate::client::sql_text::SqlText;
 use crate::db::upload;
+use crate::os::fs::File;
 
 /// How every SQLite file begins.
 const SQLITE_MAGIC: &[u8; 16] = b"SQLite format 3\0";

@@ -3,12 +3,12 @@
 //! The file has one input per line, oldest first. A newline is escaped as `\n` and a backslash as
 //! `\\`. It is reread before each addition to keep the lines of concurrent sessions.
 
-use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 
 use crate::client::screen;
+use crate::os::fs::{self, OpenOptions};
 use crate::storage::durable::TemporaryPath;
 
 /// The file, in the home folder.

@@ -3,7 +3,6 @@
 //! They print JSON as rqlite's shell does: indented `key: value` lines, and arrays in Go's syntax.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::{self, BufWriter, Write};
 
 use serde_json::json;
@@ -14,6 +13,7 @@ use crate::client::connection::{
     BadAddress, Client, ConnectionSettings, PasswordScope, Scheme, read_url,
 };
 use crate::client::failure::{Failure, Status};
+use crate::os::fs::File;
 
 /// The endpoints that `.sysdump` fetches from every node.
 const SYSDUMP_TARGETS: [&str; 4] = ["status?pretty", "nodes?pretty", "readyz", "debug/vars"];

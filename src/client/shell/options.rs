@@ -1,6 +1,5 @@
 //! The shell's settings and the dot-commands that change them.
 
-use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
 
@@ -11,6 +10,7 @@ use crate::client::failure::Failure;
 use crate::client::output::{RowFormat, RowStyle};
 use crate::client::sql::LevelOption;
 use crate::client::values::name_of;
+use crate::os::fs::File;
 
 /// The settings that `.show` prints.
 #[derive(Default)]

@@ -3,7 +3,6 @@
 //! `-` means standard input. Omitted SQL is also read from there, unless it is a terminal.
 
 use std::cell::RefCell;
-use std::fs::File;
 use std::io::{self, IsTerminal as _, Read};
 use std::os::fd::AsFd as _;
 use std::rc::Rc;
@@ -14,6 +13,7 @@ use crate::client::failure::{Failure, Status};
 use crate::client::sql_text::SqlText;
 use crate::client::terminal::{ProgressMeter, Terminal};
 use crate::db::splitter::Statements;
+use crate::os::fs::{self, File};
 
 /// Size limit of SQL held in memory. `script` has no such limit.
 const SQL_BYTES_MAX: u64 = 64 << 20;
@@ -104,8 +104,7 @@ impl InputFile {
         let name = path.to_owned();
         let file = File::open(path)
             .map_err(|error| Failure::local(format!("cannot open {name}"), &error))?;
-        let bytes =
-            file.metadata().ok().filter(std::fs::Metadata::is_file).map(|found| found.len());
+        let bytes = file.metadata().ok().filter(fs::Metadata::is_file).map(|found| found.len());
         let may_wait = if bytes.is_some() { || false } else { || true };
         Ok(InputFile {
             name,

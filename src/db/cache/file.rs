@@ -5,6 +5,8 @@
 //! connection had written. SQLite then locks once more and forgets the pages that it has cached.
 //!
 //! SQLite reads the pages that are in memory in place, as if the file were mapped.
+//!
+//! A snapshot's connection holds no version between two reads, because a flush moves its pages.
 
 #![allow(unsafe_code, reason = "a VFS is a table of C functions")]
 
@@ -16,7 +18,7 @@ use std::{io, ptr};
 
 use rusqlite::{Connection, OpenFlags, ffi};
 
-use super::{CacheVersion, WriteBackCache};
+use super::{CacheVersion, PinnedVersion, WriteBackCache};
 use crate::db::files::resident::PageArena;
 use crate::db::files::wal_index::{self, BLOCK_BYTES};
 use crate::db::run::{checksum_vfs, raw, vfs};
@@ -29,14 +31,18 @@ const LEAF: u8 = 8;
 /// A search reads too little of a larger page.
 const PREFETCHED_BYTES_MAX: usize = 4096;
 
+/// A cache, and the pinned version that it belongs to, if any.
+type ShownCache = (WriteBackCache, Option<Arc<PinnedVersion>>);
+
 thread_local! {
     /// The cache for the connection that this thread is opening.
-    static OPENING: Cell<Option<WriteBackCache>> = const { Cell::new(None) };
+    static OPENING: Cell<Option<ShownCache>> = const { Cell::new(None) };
 }
 
 /// The state of a connection's database file.
 struct ReaderState {
     cache: WriteBackCache,
+    pinned: Option<Arc<PinnedVersion>>,
     /// Set during a read transaction.
     version: Option<CacheVersion>,
     /// The version that the index stands for.
@@ -81,6 +87,21 @@ pub(in crate::db) fn open_connection(
     path: &Path,
     flags: OpenFlags,
 ) -> rusqlite::Result<Connection> {
+    let connection = connect((cache.clone(), None), path, flags)?;
+    // Any size makes SQLite ask for the address of a page.
+    connection.execute_batch("PRAGMA main.mmap_size=1").map(|()| connection)
+}
+
+/// Opens a connection that sees only this version.
+pub(in crate::db) fn open_pinned(
+    pinned: &Arc<PinnedVersion>,
+    flags: OpenFlags,
+) -> rusqlite::Result<Connection> {
+    let shown = (pinned.cache.clone(), Some(Arc::clone(pinned)));
+    connect(shown, pinned.version().stored.sums().database(), flags)
+}
+
+fn connect(shown: ShownCache, path: &Path, flags: OpenFlags) -> rusqlite::Result<Connection> {
     static REGISTERED: OnceLock<()> = OnceLock::new();
     REGISTERED.get_or_init(|| {
         // SAFETY: the default VFS is static, and is plain data that may be copied.
@@ -92,11 +113,10 @@ pub(in crate::db) fn open_connection(
         // SAFETY: the structure is never freed. Registering only links a list.
         unsafe { ffi::sqlite3_vfs_register(Box::into_raw(Box::new(ours)), 0) };
     });
-    OPENING.set(Some(cache.clone()));
+    OPENING.set(Some(shown));
     let opened = Connection::open_with_flags_and_vfs(path, flags, NAME);
     OPENING.set(None);
-    // Any size makes SQLite ask for the address of a page.
-    opened.and_then(|it| it.execute_batch("PRAGMA main.mmap_size=1").map(|()| it))
+    opened
 }
 
 impl ReaderState {
@@ -116,7 +136,17 @@ impl ReaderState {
                 let number = u32::try_from(at / page_bytes as u64 + 1).map_err(io::Error::other)?;
                 let from = usize::try_from(at % page_bytes as u64).map_err(io::Error::other)?;
                 let count = into.len().min(page_bytes - from);
-                version.read(number, from, &mut into[..count])?;
+                match &self.pinned {
+                    None => version.read(number, from, &mut into[..count])?,
+                    Some(pinned) if count == page_bytes => {
+                        pinned.read(number, &mut into[..count])?;
+                    }
+                    Some(pinned) => {
+                        let mut page = vec![0; page_bytes];
+                        pinned.read(number, &mut page)?;
+                        into[..count].copy_from_slice(&page[from..from + count]);
+                    }
+                }
                 (into, at) = (&mut into[count..], at + count as u64);
             }
             Ok(())
@@ -124,7 +154,7 @@ impl ReaderState {
     }
 
     fn begin(&mut self) {
-        if std::mem::take(&mut self.is_retrying) {
+        if std::mem::take(&mut self.is_retrying) || self.pinned.is_some() {
             return;
         }
         self.end();
@@ -161,10 +191,11 @@ unsafe extern "C" fn open(
 ) -> c_int {
     let reader_state = if flags & ffi::SQLITE_OPEN_WAL != 0 {
         ptr::null_mut()
-    } else if let Some(cache) = OPENING.take() {
+    } else if let Some((cache, pinned)) = OPENING.take() {
         let index = ptr::null_mut();
         Box::into_raw(Box::new(ReaderState {
             cache,
+            pinned,
             version: None,
             number: 0,
             is_retrying: false,

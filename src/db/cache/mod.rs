@@ -11,12 +11,16 @@
 //! | `page_map` | finds a cached page by its number |
 //! | `slots` | where cached pages are kept: in memory, or beyond the budget in a temporary file |
 //! | `stored` | the pages in the main file and the WAL, as of one commit |
+//! | `pinned` | the versions that snapshots hold |
+//! | `write_costs` | measures the device, and groups a checkpoint's pages into bursts |
 //! | `file` | the VFS through which a read connection sees a version |
 
 mod file;
 mod page_map;
+mod pinned;
 mod slots;
 mod stored;
+mod write_costs;
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -26,9 +30,11 @@ use super::files::checksum::PageId;
 use super::files::resident::PageArena;
 use crate::os;
 
-pub(in crate::db) use file::open_connection;
+pub(in crate::db) use file::{open_connection, open_pinned};
+pub(in crate::db) use pinned::{PinnedVersion, UnflushedPins};
 pub(in crate::db) use slots::{CachedPage, PageSlots};
 pub(in crate::db) use stored::{OldReads, StoredPages};
+pub(in crate::db) use write_costs::WriteCosts;
 
 /// Cached pages by number. A clone shares them and costs nothing.
 pub(in crate::db) type CachedPages = page_map::PageMap<Arc<CachedPage>>;
@@ -40,6 +46,8 @@ pub(in crate::db) enum ReadPurpose {
     Lookup,
     /// The writer is about to replace the page, so the old version is not worth keeping.
     Change,
+    /// A snapshot reads the page. It must come from the file, or no scrub would find damage.
+    Copy,
 }
 
 /// The database after one entry.
@@ -47,6 +55,9 @@ pub(in crate::db) enum ReadPurpose {
 pub(in crate::db) struct CacheVersion {
     /// It rises with every change.
     number: u64,
+    /// How many steps the cache has taken, and how many of them before the last flush began.
+    pub(in crate::db) steps: u64,
+    pub(in crate::db) older_steps: u64,
     /// Pages in the database.
     pub(in crate::db) pages: u32,
     /// The pages that have changed since the last flush began.
@@ -85,6 +96,11 @@ impl CacheVersion {
         number: u32,
         into: &mut [u8],
     ) -> io::Result<()> {
+        if number > self.pages {
+            // The maps and the files may still have it from before the database shrank.
+            into.fill(0);
+            return Ok(());
+        }
         match self.changed(number) {
             Some(page) => page.read(into),
             None => self.stored.read(purpose, number, into),
@@ -96,7 +112,24 @@ impl CacheVersion {
         self.changed(number).map_or_else(|| self.stored.fetch(number, arena?), |it| it.address())
     }
 
-    fn changed(&self, number: u32) -> Option<&Arc<CachedPage>> {
+    /// Whether the page is read from the main file. No checkpoint writes it while this is held.
+    pub(in crate::db) fn is_in_main(&self, number: u32) -> bool {
+        self.changed(number).is_none() && self.stored.is_in_main(number)
+    }
+
+    /// Goes on with files that hold the first `steps`, and drops the pages that are in them now.
+    pub(in crate::db) fn note_commit(&mut self, steps: u64, stored: &Arc<StoredPages>) {
+        assert!(steps <= self.steps, "a flush commits at each version that has cached pages");
+        self.stored = Arc::clone(stored);
+        if steps >= self.older_steps {
+            self.older = CachedPages::default();
+        }
+        if steps == self.steps {
+            (self.newer, self.pages) = (CachedPages::default(), stored.pages());
+        }
+    }
+
+    pub(in crate::db) fn changed(&self, number: u32) -> Option<&Arc<CachedPage>> {
         self.newer.get(number).or_else(|| self.older.get(number))
     }
 
@@ -119,7 +152,11 @@ impl WriteBackCache {
     pub(in crate::db) fn new(stored: StoredPages) -> Self {
         let (pages, newer, older) =
             (stored.pages(), CachedPages::default(), CachedPages::default());
-        let version = CacheVersion { number: 1, pages, newer, older, stored: Arc::new(stored) };
+        let stored = Arc::new(stored);
+        Self::of(CacheVersion { number: 1, steps: 0, older_steps: 0, pages, newer, older, stored })
+    }
+
+    fn of(version: CacheVersion) -> Self {
         Self(Arc::new(Mutex::new(version)))
     }
 

@@ -1,12 +1,13 @@
 //! Keeps the cache's pages in memory, and those beyond its share of the budget in a temporary file.
 //!
-//! The file's slots are reused, so they mostly stay in the kernel's cache and spare the device.
+//! The file's slots are reused, so they mostly stay in the kernel's cache and spare the device. On
+//! a slow device they are used in runs, because scattered writes of them would hold up the log.
 
 #![allow(unsafe_code, reason = "pages in memory are slots of one mapping")]
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,8 +16,9 @@ use std::sync::{Arc, Mutex};
 use crate::db::files::checksum;
 use crate::db::files::mapping::{Mapping, PADDING_BYTES};
 use crate::os;
+use crate::os::fs::File;
 use crate::stats::{self, Stat};
-use crate::storage::durable;
+use crate::storage::{durable, pacing};
 
 /// The memory that a page takes in a map, wherever its content is.
 const ENTRY_BYTES: usize = 192;
@@ -27,6 +29,12 @@ const ENTRIES_BYTES_MAX: usize = 8 << 20;
 
 /// A pool shrinks once this much at its end is free. Steady writes soon reuse a smaller part.
 const UNUSED_BYTES_MAX: u64 = 64 << 20;
+
+/// The least slots in a row that are worth a seek on a slow device.
+const RUN_SLOTS: u32 = 256;
+
+/// Without such a run, the file grows until it has this many free slots for each one in use.
+const FREE_PER_USED_MAX: usize = 3;
 
 /// The memory of all pages. Old reads keep theirs after a database is replaced, so it is one count.
 static USED_BYTES: AtomicUsize = AtomicUsize::new(0);
@@ -50,16 +58,40 @@ struct SlotPool<T> {
     free: BTreeSet<u32>,
     /// The slots that take memory or disk space.
     length: u32,
+    /// The slots that `next_in_run` tries next.
+    run: Range<u32>,
 }
 
 impl<T> SlotPool<T> {
-    const EMPTY: Self = Self { store: None, count: 0, free: BTreeSet::new(), length: 0 };
+    const EMPTY: Self = Self { store: None, count: 0, free: BTreeSet::new(), length: 0, run: 0..0 };
 
-    fn take(&mut self, open: impl FnOnce() -> Option<T>) -> Option<(Arc<T>, u32)> {
+    /// Returns a free slot, behind the last one if it can. `None` stands for the lowest.
+    fn next_in_run(&mut self) -> Option<u32> {
+        if self.run.is_empty() || self.run.start > self.count {
+            let ends = self.free.iter().skip(RUN_SLOTS as usize - 1);
+            let found = self.free.iter().zip(ends).find(|(first, last)| *last - *first < RUN_SLOTS);
+            let used = self.count as usize - self.free.len();
+            let may_grow = self.free.len() < FREE_PER_USED_MAX * used;
+            let start = found.map_or(if may_grow { self.count } else { 0 }, |(first, _)| *first);
+            self.run = start..start + RUN_SLOTS;
+        }
+        self.run.next().filter(|slot| *slot == self.count || self.free.contains(slot))
+    }
+
+    /// Takes the free slot `wanted`, or else the lowest.
+    fn take(
+        &mut self,
+        wanted: Option<u32>,
+        open: impl FnOnce() -> Option<T>,
+    ) -> Option<(Arc<T>, u32)> {
         if self.store.is_none() {
             self.store = Some(Arc::new(open()?));
         }
-        let slot = self.free.pop_first().unwrap_or(self.count);
+        let slot = match wanted {
+            Some(slot) => self.free.take(&slot),
+            None => self.free.pop_first(),
+        };
+        let slot = slot.unwrap_or(self.count);
         self.count = self.count.max(slot + 1);
         self.length = self.length.max(self.count);
         Some((self.store.clone()?, slot))
@@ -117,6 +149,12 @@ impl PageSlots {
         self.offset(spill.count) - (spill.free.len() * self.page_bytes) as u64
     }
 
+    /// Sends the temporary file to the device. The checksums find what an error here has lost.
+    pub(in crate::db) fn write_out(&self) {
+        let file = os::lock(&self.spill).store.clone();
+        drop(file.map(|file| pacing::write_in_pieces(&file)));
+    }
+
     /// Stores a page. Returns `None` if there is no space for it.
     pub(in crate::db) fn store(self: &Arc<Self>, bytes: &[u8]) -> Option<CachedPage> {
         let left = self.memory_bytes_max.saturating_sub(USED_BYTES.load(Ordering::Acquire));
@@ -146,7 +184,7 @@ impl PageSlots {
     fn take_in_memory(&self) -> Option<(Arc<Mapping>, u32)> {
         let mut memory = os::lock(&self.memory);
         let (length, bytes) = (memory.length, self.memory_bytes_max - self.entries_bytes());
-        let (mapping, slot) = memory.take(|| Mapping::new(bytes, 0))?;
+        let (mapping, slot) = memory.take(None, || Mapping::new(bytes, 0))?;
         if slot == length {
             mapping.note_grown(slot as usize * self.slot_bytes(), self.slot_bytes());
         }
@@ -156,8 +194,10 @@ impl PageSlots {
     fn take_in_file(&self) -> Option<(Arc<File>, u32)> {
         let mut spill = os::lock(&self.spill);
         let length = spill.length;
-        let taken = spill.take(|| durable::unnamed(&self.folder.join("cache")).ok());
-        stats::add(Stat::WrittenTemporary, self.offset(spill.length - length));
+        let wanted = if pacing::is_slow() { spill.next_in_run() } else { None };
+        let taken = spill.take(wanted, || durable::unnamed(&self.folder.join("cache")).ok());
+        let written = if pacing::is_slow() { 1 } else { spill.length - length };
+        stats::add(Stat::WrittenTemporary, self.offset(written));
         taken
     }
 
@@ -248,6 +288,22 @@ mod tests {
             assert!(bytes == content(number), "page {number}");
         }
         assert!(os::lock(&slots.memory).store.is_none());
+    }
+
+    #[test]
+    fn slots_in_runs_need_few_seeks_and_bounded_space() {
+        let (mut pool, mut random) = (SlotPool::EMPTY, crate::chance::Random::new(1));
+        let (mut pages, mut last, mut seeks) = (std::collections::BTreeMap::new(), 0, 0);
+        for step in 0..40_000 {
+            let wanted = pool.next_in_run();
+            let (_, slot) = pool.take(wanted, || Some(())).unwrap();
+            seeks += u32::from(step < 6000 && slot != std::mem::replace(&mut last, slot) + 1);
+            if let Some(old) = pages.insert(random.below(2000), slot) {
+                pool.release(old, 1, drop);
+            }
+        }
+        assert_eq!(pages.values().collect::<BTreeSet<_>>().len(), 2000);
+        assert!(seeks < 30 && pool.length <= 8000 + RUN_SLOTS, "{seeks} {}", pool.length);
     }
 
     #[test]

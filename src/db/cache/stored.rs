@@ -4,7 +4,6 @@
 //! is in use. The WAL may start over at any time, because the main file then holds all of its
 //! frames.
 
-use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -12,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, Weak};
 
 use super::ReadPurpose;
+use super::write_costs::WriteCosts;
 use crate::db::files::checksum::PageId;
 use crate::db::files::page_sums::{PageLocation, PageSums};
 use crate::db::files::resident::PageArena;
@@ -20,8 +20,9 @@ use crate::db::files::{checksum, wal};
 use crate::db::run::fault::PageCorruption;
 use crate::db::run::sliced_checkpoint::SlicedCheckpoint;
 use crate::os;
+use crate::os::fs::{File, OpenOptions};
 use crate::stats::{self, Stat};
-use crate::storage::durable;
+use crate::storage::{durable, pacing};
 
 /// Closing the main file or the WAL index drops SQLite's POSIX locks on it. So these stay open for
 /// as long as the writer's connection.
@@ -119,27 +120,58 @@ impl StoredPages {
         wal_index::attempted(&self.files.index).is_ok_and(|frames| frames == self.at.frames)
     }
 
+    /// The sorted pages that the main file may lack.
+    pub(in crate::db) fn uncopied(&self) -> Vec<u32> {
+        let frames = if self.frames_in_use() == 0 { &[][..] } else { &self.frames };
+        frames.iter().map(|(page, _)| *page).filter(|page| *page <= self.pages).collect()
+    }
+
     /// Goes on with that checkpoint, on any thread. It leaves the rest to SQLite at the first
     /// trouble, so that a bad frame is healed and a full disk is reported as usual.
-    pub(in crate::db) fn copy_rest(&self, slices: &mut SlicedCheckpoint) -> Option<()> {
-        let (DatabaseFiles { main, wal, sums, .. }, mut bytes) =
-            (&*self.files, vec![0; self.page_bytes()]);
-        let copied = self.position().ok()?.copied;
-        for &(page, frame) in self.frames.iter().take_while(|(page, _)| *page <= self.pages) {
-            if frame < copied || slices.is_done(frame) {
-                continue;
+    ///
+    /// Each burst reaches the device before the next is written. Otherwise the kernel could send
+    /// thousands of pages at once. `on_burst` sees the pages that are left, and says whether to go
+    /// on. An error is that of a failed sync.
+    pub(in crate::db) fn copy_rest(
+        &self,
+        slices: &mut SlicedCheckpoint,
+        costs: &mut WriteCosts,
+        on_burst: &mut dyn FnMut(&WriteCosts, &[u32]) -> bool,
+    ) -> io::Result<()> {
+        let Ok(WalPosition { copied, .. }) = self.position() else { return Ok(()) };
+        let (pages, mut bytes) = (self.uncopied(), vec![0; self.page_bytes()]);
+        let end_of = |page| u64::from(page) * self.page_bytes() as u64;
+        let (mut left, mut last) = (&pages[..], 0);
+        while !left.is_empty() {
+            let (burst, start) = (costs.burst(last, left), last);
+            let now;
+            (now, left) = left.split_at(burst.changed as usize);
+            for &page in now {
+                let is_left = |frame: &u32| *frame >= copied && !slices.is_done(*frame);
+                if let Some(frame) = self.frame_of(page).filter(is_left) {
+                    let Some(()) = self.copy_frame(page, frame, &mut bytes) else { return Ok(()) };
+                    slices.note_done(frame);
+                }
+                last = page;
             }
-            sums.read(wal, PageLocation::Frame(frame), &mut bytes).ok()?;
-            let id = PageId { page, sum: checksum::sum(&bytes) };
-            if sums.in_wal(self.at.salts, frame) != Some(id) {
-                return None;
+            let writing = pacing::write_out(self.main(), end_of(start)..end_of(last))?;
+            costs.note(burst, writing);
+            if !on_burst(costs, left) {
+                break;
             }
-            sums.note_page(page, &bytes).ok()?;
-            main.write_all_at(&bytes, sums.offset(PageLocation::Main(page))).ok()?;
-            stats::add(Stat::WrittenCheckpoint, bytes.len() as u64);
-            slices.note_done(frame);
         }
-        Some(())
+        Ok(())
+    }
+
+    fn copy_frame(&self, page: u32, frame: u32, bytes: &mut [u8]) -> Option<()> {
+        let sums = self.sums();
+        sums.read(self.wal(), PageLocation::Frame(frame), bytes).ok()?;
+        if sums.in_wal(self.at.salts, frame)? != (PageId { page, sum: checksum::sum(bytes) }) {
+            return None;
+        }
+        sums.note_page(page, bytes).ok()?;
+        stats::add(Stat::WrittenCheckpoint, bytes.len() as u64);
+        self.main().write_all_at(bytes, self.sums().offset(PageLocation::Main(page))).ok()
     }
 
     /// Keeps other programs from checkpointing, which would change pages without their checksums.
@@ -189,7 +221,8 @@ impl StoredPages {
         into: &mut [u8],
     ) -> io::Result<()> {
         let DatabaseFiles { main, wal, sums, .. } = &*self.files;
-        if sums.is_unverified() {
+        let is_copy = matches!(purpose, ReadPurpose::Copy);
+        if sums.is_unverified() && !is_copy {
             return Err(PageCorruption::Unknown(sums.database().to_owned()).into());
         }
         if number > self.pages {
@@ -206,7 +239,7 @@ impl StoredPages {
                 checked => return checked,
             }
         }
-        if sums.resident().read(number, into) {
+        if !is_copy && sums.resident().read(number, into) {
             return Ok(());
         }
         let location = PageLocation::Main(number);
@@ -221,8 +254,11 @@ impl StoredPages {
 
     /// Returns the address of a page that is in the arena.
     pub(super) fn fetch(&self, number: u32, arena: &PageArena) -> Option<*const u8> {
-        let is_in_main = number <= self.pages && self.frame_of(number).is_none();
-        if is_in_main { arena.find(number).map(<*mut u8>::cast_const) } else { None }
+        if self.is_in_main(number) { arena.find(number).map(<*mut u8>::cast_const) } else { None }
+    }
+
+    pub(super) fn is_in_main(&self, number: u32) -> bool {
+        number <= self.pages && self.frame_of(number).is_none()
     }
 
     /// The last frame of a page that the main file may lack.

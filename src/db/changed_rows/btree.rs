@@ -21,7 +21,7 @@ const TABLE_INTERIOR: u8 = 5;
 const INDEX_LEAF: u8 = 10;
 const TABLE_LEAF: u8 = 13;
 
-pub(super) enum BtreeError {
+pub(in crate::db) enum BtreeError {
     Read(io::Error),
     /// The pages are malformed or too many. Only SQLite can compare them.
     Unusual,
@@ -29,9 +29,9 @@ pub(super) enum BtreeError {
 
 use BtreeError::Unusual;
 
-pub(super) struct BtreeReader<'s> {
-    pub(super) state: &'s Arc<dyn StatePages>,
-    pub(super) encoding: TextEncoding,
+pub(in crate::db) struct BtreeReader<'s> {
+    pub(in crate::db) state: &'s Arc<dyn StatePages>,
+    pub(in crate::db) encoding: TextEncoding,
     pages: u32,
     page_bytes: u32,
     /// Bytes of a page without the reserved ones.
@@ -40,7 +40,7 @@ pub(super) struct BtreeReader<'s> {
     has_pointer_maps: bool,
 }
 
-pub(super) struct BtreePage {
+pub(in crate::db) struct BtreePage {
     pub(super) number: u32,
     bytes: Vec<u8>,
     /// Where its header begins.
@@ -48,10 +48,10 @@ pub(super) struct BtreePage {
 }
 
 /// A row, or an entry of an index.
-pub(super) struct BtreeCell<'p> {
-    pub(super) rowid: Option<i64>,
+pub(in crate::db) struct BtreeCell<'p> {
+    pub(in crate::db) rowid: Option<i64>,
     /// The beginning of its record.
-    pub(super) local: &'p [u8],
+    pub(in crate::db) local: &'p [u8],
     overflow_bytes: usize,
     first_overflow: u32,
 }
@@ -59,7 +59,7 @@ pub(super) struct BtreeCell<'p> {
 pub(super) type PageVisitor<'v> = &'v mut dyn FnMut(&BtreePage) -> Result<(), BtreeError>;
 
 impl<'s> BtreeReader<'s> {
-    pub(super) fn open(state: &'s Arc<dyn StatePages>) -> Result<Self, BtreeError> {
+    pub(in crate::db) fn open(state: &'s Arc<dyn StatePages>) -> Result<Self, BtreeError> {
         let page_bytes = state.page_bytes();
         let mut first = vec![0; page_bytes as usize];
         state.read(1, &mut first).map_err(BtreeError::Read)?;
@@ -73,6 +73,19 @@ impl<'s> BtreeReader<'s> {
             first_trunk: number_at(&first, FREE_LIST_AT)?,
             has_pointer_maps: number_at(&first, LARGEST_ROOT_AT)? != 0,
         })
+    }
+
+    /// For a state whose page 1 is lost. It assumes SQLite's defaults, and has no free list to read.
+    pub(in crate::db) fn without_header(state: &'s Arc<dyn StatePages>) -> Self {
+        Self {
+            state,
+            encoding: TextEncoding::Utf8,
+            pages: state.pages(),
+            page_bytes: state.page_bytes(),
+            usable: state.page_bytes(),
+            first_trunk: u32::MAX,
+            has_pointer_maps: false,
+        }
     }
 
     /// Whether equal bytes mean the same in both states.
@@ -91,22 +104,32 @@ impl<'s> BtreeReader<'s> {
 
     /// Takes the pages of the free list out of `pages`.
     pub(super) fn remove_free(&self, pages: &mut BTreeSet<u32>) -> Result<(), BtreeError> {
+        self.visit_free(&mut |page| {
+            pages.remove(&page);
+            !pages.is_empty()
+        })
+    }
+
+    /// Visits the pages of the free list. It ends at the first trunk for which `visit` is false.
+    pub(in crate::db) fn visit_free(
+        &self,
+        visit: &mut dyn FnMut(u32) -> bool,
+    ) -> Result<(), BtreeError> {
         let mut trunk = self.first_trunk;
         for _ in 0..self.pages {
-            if trunk == 0 || pages.is_empty() {
+            if trunk == 0 || !visit(trunk) {
                 return Ok(());
             }
-            pages.remove(&trunk);
             let bytes = self.read(trunk)?;
             for leaf in bytes[8..].as_chunks().0.iter().take(number_at(&bytes, 4)? as usize) {
-                pages.remove(&u32::from_be_bytes(*leaf));
+                visit(u32::from_be_bytes(*leaf));
             }
             trunk = number_at(&bytes, 0)?;
         }
         Err(Unusual)
     }
 
-    pub(super) fn page(&self, number: u32) -> Result<BtreePage, BtreeError> {
+    pub(in crate::db) fn page(&self, number: u32) -> Result<BtreePage, BtreeError> {
         let start = if number == 1 { HEADER_BYTES } else { 0 };
         let page = BtreePage { number, bytes: self.read(number)?, start };
         let is_known = page.is_leaf() || matches!(page.kind(), INDEX_INTERIOR | TABLE_INTERIOR);
@@ -145,12 +168,15 @@ impl<'s> BtreeReader<'s> {
     }
 
     /// Visits the overflow pages of a cell, each with its part of the record.
-    pub(super) fn overflow(
+    pub(in crate::db) fn overflow(
         &self,
         cell: &BtreeCell<'_>,
         visit: &mut dyn FnMut(u32, &[u8]),
     ) -> Result<(), BtreeError> {
         let (mut number, mut left) = (cell.first_overflow, cell.overflow_bytes);
+        if left / self.usable as usize > self.pages as usize {
+            return Err(Unusual);
+        }
         while left > 0 {
             let bytes = self.read(number)?;
             let count = left.min(bytes.len() - 4);
@@ -192,7 +218,7 @@ impl BtreePage {
         head[if self.is_leaf() { 8 } else { 12 }..].as_chunks().0.get(..count).ok_or(Unusual)
     }
 
-    pub(super) fn children(&self) -> Result<Vec<u32>, BtreeError> {
+    pub(in crate::db) fn children(&self) -> Result<Vec<u32>, BtreeError> {
         if self.is_leaf() {
             return Ok(Vec::new());
         }
@@ -205,8 +231,15 @@ impl BtreePage {
         Ok(children)
     }
 
+    /// For an interior page of a table, the last row id that each child but the last can hold.
+    pub(in crate::db) fn dividers(&self) -> Result<Vec<i64>, BtreeError> {
+        let pointers = if self.kind() == TABLE_INTERIOR { self.pointers()? } else { &[] };
+        let key = |at: usize| take_varint(&mut self.bytes.get(at + 4..)?);
+        pointers.iter().map(|at| key(u16::from_be_bytes(*at).into()).ok_or(Unusual)).collect()
+    }
+
     /// The cells with a record. The interior pages of an index have such cells too.
-    pub(super) fn cells(&self) -> Result<Vec<BtreeCell<'_>>, BtreeError> {
+    pub(in crate::db) fn cells(&self) -> Result<Vec<BtreeCell<'_>>, BtreeError> {
         let pointers = if self.kind() == TABLE_INTERIOR { &[] } else { self.pointers()? };
         let mut cells = Vec::with_capacity(pointers.len());
         for pointer in pointers {

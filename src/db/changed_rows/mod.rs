@@ -15,7 +15,7 @@
 //! | `walk` | walks one b-tree in both states |
 //! | `rows` | the keys that differ, and the SQL that selects them |
 
-mod btree;
+pub(super) mod btree;
 mod parents;
 mod rows;
 #[cfg(test)]

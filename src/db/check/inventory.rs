@@ -3,7 +3,6 @@
 //! The file is untrusted, so its views and triggers do not run. The same queries can be sent to a
 //! server to compare the file with the live database.
 
-use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
@@ -12,6 +11,7 @@ use crate::db::export::dump::{ShadowTables, lossy};
 use crate::db::files::header::{DatabaseHeader, HEADER_BYTES, TextEncoding};
 use crate::db::sql::scan;
 use crate::db::{keys, locks, virtual_file};
+use crate::os::fs::File;
 
 pub use crate::db::schema::queries::{SCHEMA_SQL, count_sql};
 

@@ -12,6 +12,7 @@ use super::{integrity, schema};
 use crate::db::run::authorizer;
 use crate::db::run::schema::SchemaSize;
 use crate::memory;
+use crate::os::fs;
 
 pub use super::error::{LoadError, Pack};
 pub(crate) use super::integrity::IntegrityReport;
@@ -99,7 +100,7 @@ pub(crate) fn reindex(
 /// Moves the committed content of a scratch file's WAL into the file, and removes the WAL.
 pub(crate) fn absorb_wal(path: &Path) -> Result<(), LoadError> {
     // SQLite would take an empty file for a new database, and delete its WAL.
-    if path.metadata().is_ok_and(|file| file.len() == 0) {
+    if fs::metadata(path).is_ok_and(|file| file.len() == 0) {
         return Err(LoadError::Damaged("the file is empty".to_owned()));
     }
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;

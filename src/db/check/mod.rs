@@ -10,5 +10,5 @@ mod ownership;
 pub mod rehearse;
 pub(super) mod schema;
 pub mod scrub;
-mod untrusted;
+pub(super) mod untrusted;
 pub mod upload;

@@ -3,7 +3,6 @@
 //! The scan works in slices. A slice is a short read transaction that the writer pins between
 //! batches. Reading a page checks it, and heals it if that is possible.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
@@ -12,8 +11,9 @@ use rusqlite::{Connection, ErrorCode};
 use super::integrity::{self, CheckScope, PAGES};
 use crate::db::export::dump::lossy;
 use crate::db::export::snapshot::{Snapshot, read_page};
-use crate::db::files::page_sums::SnapshotVerifier;
+use crate::db::files::page_sums::PageSums;
 use crate::db::files::{checksum, wal};
+use crate::os::fs;
 
 /// Maximum findings taken from one `quick_check` message.
 const FAULTS_MAX: usize = 20;
@@ -38,7 +38,7 @@ const CHANGED: &str = "it has changed, and no transaction wrote it";
 #[derive(Debug)]
 pub struct Slice {
     snapshot: Snapshot,
-    verifier: Arc<SnapshotVerifier>,
+    sums: PageSums,
 }
 
 /// A defect found in the database.
@@ -82,13 +82,13 @@ impl Finding {
 }
 
 impl Slice {
-    pub(in crate::db) fn new(snapshot: Snapshot, verifier: Arc<SnapshotVerifier>) -> Self {
-        Self { snapshot, verifier }
+    pub(in crate::db) fn new(snapshot: Snapshot, sums: PageSums) -> Self {
+        Self { snapshot, sums }
     }
 
     /// The name of the database file.
     pub fn database(&self) -> &str {
-        self.verifier.name()
+        self.sums.database().file_name().and_then(|name| name.to_str()).unwrap_or_default()
     }
 
     /// Pages of the database.
@@ -129,7 +129,7 @@ impl Slice {
             return None;
         }
         let page = finding.page?;
-        self.verifier.sums.unhealed().into_iter().rfind(|id| id.page == page).map(|id| id.sum)
+        self.sums.unhealed().into_iter().rfind(|id| id.page == page).map(|id| id.sum)
     }
 
     /// Whether the page exists and has this checksum.
@@ -169,8 +169,8 @@ impl Slice {
         table: &str,
         goes_on: impl Fn() -> bool + Send + 'static,
     ) -> io::Result<Structure> {
-        let wal = wal::path_of(self.verifier.sums.database());
-        let length = move || std::fs::metadata(&wal).map_or(0, |metadata| metadata.len());
+        let wal = wal::path_of(self.sums.database());
+        let length = move || fs::metadata(&wal).map_or(0, |metadata| metadata.len());
         let limit = length().saturating_add(WAL_GROWTH_MAX);
         let mut since = Instant::now();
         let rest = move || {

@@ -29,7 +29,7 @@ pub fn open_untrusted(path: &Path) -> Result<Connection, LoadError> {
 }
 
 /// Turns off triggers, views and CHECK constraints, and makes SQLite check each cell.
-pub(super) fn harden(connection: Connection) -> rusqlite::Result<Connection> {
+pub(in crate::db) fn harden(connection: Connection) -> rusqlite::Result<Connection> {
     extensions::add_to(&connection)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_VIEW, false)?;

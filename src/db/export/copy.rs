@@ -3,9 +3,7 @@
 //! The source holds a read transaction, so concurrent writes never restart the copy. It runs in
 //! steps only so that it can be cancelled. The result is a single file in rollback-journal mode.
 
-use std::fs::File;
 use std::io::{self, BufReader, Read as _};
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::time::Duration;
 
@@ -15,7 +13,9 @@ use rusqlite::{Connection, OpenFlags};
 use super::snapshot::Snapshot;
 use crate::db::check::load;
 use crate::db::files::replace::{JOURNAL_BYTES_AT, ROLLBACK_BYTES};
-use crate::storage::durable;
+use crate::db::run::fault;
+use crate::db::temporary_vfs;
+use crate::storage::checked_file::CheckedFile;
 
 const READ_BYTES: usize = 256 << 10;
 
@@ -30,10 +30,17 @@ const PAUSE: Duration = Duration::from_millis(10);
 
 /// Copies `snapshot` into a new, private file. Polls `goes_on` every few milliseconds and cancels
 /// if it returns false. On error, the caller removes the partial file.
-pub fn copy(snapshot: &Snapshot, path: &Path, mut goes_on: impl FnMut() -> bool) -> io::Result<()> {
-    let failed = |error| durable::at(path, &error);
-    let file =
-        File::options().write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;
+pub fn copy(snapshot: &Snapshot, path: &Path, goes_on: impl FnMut() -> bool) -> io::Result<()> {
+    copy_checked(snapshot, path, goes_on).map(drop)
+}
+
+/// Like [`copy`]. Later reads of the file are checked too, as long as the result exists.
+pub(crate) fn copy_checked(
+    snapshot: &Snapshot,
+    path: &Path,
+    mut goes_on: impl FnMut() -> bool,
+) -> io::Result<CheckedFile> {
+    let file = temporary_vfs::create(path)?;
     snapshot.read(|from| {
         let mut to = open(path).map_err(io::Error::other)?;
         let backup = Backup::new(from, &mut to).map_err(io::Error::other)?;
@@ -49,14 +56,18 @@ pub fn copy(snapshot: &Snapshot, path: &Path, mut goes_on: impl FnMut() -> bool)
             }
         }
         drop(backup);
-        compare(snapshot, path, &mut goes_on)
+        compare(snapshot, &file, &mut goes_on)
     })?;
-    file.write_all_at(&ROLLBACK_BYTES, JOURNAL_BYTES_AT as u64).map_err(failed)
+    file.write_at(&ROLLBACK_BYTES, JOURNAL_BYTES_AT as u64).map(|()| file)
 }
 
 /// Verifies the copy's page checksums. Skips page 1, whose counters and version differ.
-fn compare(snapshot: &Snapshot, path: &Path, goes_on: &mut impl FnMut() -> bool) -> io::Result<()> {
-    let mut copy = BufReader::with_capacity(READ_BYTES, File::open(path)?);
+fn compare(
+    snapshot: &Snapshot,
+    file: &CheckedFile,
+    goes_on: &mut impl FnMut() -> bool,
+) -> io::Result<()> {
+    let mut copy = BufReader::with_capacity(READ_BYTES, file.reader());
     let mut bytes = vec![0; snapshot.page_bytes() as usize];
     copy.read_exact(&mut bytes)?;
     for page in 2..=snapshot.pages() {
@@ -98,7 +109,7 @@ fn of_step(path: &Path, error: &rusqlite::Error) -> io::Error {
         Some(rusqlite::ErrorCode::OperationInterrupted) => return cancelled(),
         _ => io::ErrorKind::Other,
     };
-    io::Error::new(kind, format!("{}: {error}", path.display()))
+    io::Error::new(kind, format!("{}: {}", path.display(), fault::message(error)))
 }
 
 pub(super) fn cancelled() -> io::Error {

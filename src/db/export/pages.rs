@@ -6,19 +6,15 @@
 use std::io::{self, BufRead as _, Cursor, Read};
 
 use super::snapshot::Snapshot;
+use crate::db::files::header::reset_counters;
 use crate::db::files::replace::{JOURNAL_BYTES_AT, ROLLBACK_BYTES, WAL_BYTES};
+use crate::db::write::changes::PAGE_COUNT;
 
 /// Bytes read at a time, while the snapshot is locked: some tens of microseconds of work.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// A caller's buffer of this size holds any page, so it is filled without the chunk.
 const PAGE_BYTES_MAX: usize = 64 << 10;
-
-/// Offsets in the header (SQLite: fileformat2.html, section 1.3). The page count is valid if the
-/// two change counters are equal.
-const COUNTERS_AT: [usize; 2] = [24, 92];
-const PAGE_COUNT_AT: usize = 28;
-const VERSION_AT: usize = 96;
 
 /// The journal mode written to the header of the exported file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,13 +117,9 @@ impl Pages {
 
 /// Gives the fields of a header that differ between nodes the same valid values everywhere.
 pub(in crate::db) fn make_uniform(header: &mut [u8], pages: u32) {
-    let mut put = |at: usize, bytes: [u8; 4]| header[at..at + 4].copy_from_slice(&bytes);
     // The counters count transactions, and each node batches its entries differently.
-    for at in COUNTERS_AT {
-        put(at, 1_u32.to_be_bytes());
-    }
-    put(PAGE_COUNT_AT, pages.to_be_bytes());
-    put(VERSION_AT, rusqlite::version_number().to_be_bytes());
+    reset_counters(header);
+    header[PAGE_COUNT].copy_from_slice(&pages.to_be_bytes());
 }
 
 impl Read for Pages {

@@ -3,7 +3,6 @@
 //! The mark names its file, and nothing writes to that file. It keeps its WAL if a reader held up
 //! the last checkpoint.
 
-use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
@@ -11,6 +10,7 @@ use super::pages::{Journal, Pages};
 use super::snapshot::{self, NO_LIMITS, Pins};
 use crate::db::files::mark::{Mark, Stamp};
 use crate::db::files::{undo_checksum, wal};
+use crate::os::fs::{self, File};
 use crate::raft::EntryId;
 use crate::storage::durable;
 
@@ -54,7 +54,7 @@ impl Previous {
 /// An operator may have deleted the file to free space.
 fn path_in(folder: &Path) -> io::Result<Option<PathBuf>> {
     let mark = Mark::read(folder).map_err(|error| io::Error::other(error.to_string()))?;
-    Ok(mark.undo.map(|name| folder.join(name)).filter(|path| path.exists()))
+    Ok(mark.undo.map(|name| folder.join(name)).filter(|path| fs::is_present(path)))
 }
 
 #[cfg(test)]

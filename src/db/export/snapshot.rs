@@ -1,4 +1,4 @@
-//! Snapshots: read transactions pinned to one log entry. Every backup starts from one.
+//! Snapshots: states of the database, pinned to one entry. Every backup starts from one.
 //!
 //! The writer opens a snapshot between batches in under a millisecond. A snapshot never blocks
 //! writes, but it keeps the WAL from restarting. [`Pins`] therefore tracks all snapshots and aborts
@@ -9,24 +9,27 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, TryLockError};
+use std::sync::{Arc, Mutex, OnceLock, TryLockError, Weak};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, InterruptHandle, OpenFlags};
 
+use crate::db::cache::{self, PinnedVersion};
 use crate::db::check::load::immutable_uri;
 use crate::db::files::checksum;
 use crate::db::files::mark::Standing;
-use crate::db::files::page_sums::{PageLocation, SnapshotVerifier};
+use crate::db::files::page_sums::PageLocation;
 use crate::db::run::fault::{self, Fault};
-use crate::db::run::{checksum_vfs, extensions, raw};
-use crate::os;
+use crate::db::run::{checksum_vfs, extensions};
 use crate::raft::EntryId;
+use crate::{memory, os};
 
 /// Page cache size of a snapshot. It is small because each page is read once.
 const CACHE_KIBIBYTES: i32 = 512;
+
+const TO_READ: OpenFlags = OpenFlags::SQLITE_OPEN_READ_ONLY.union(OpenFlags::SQLITE_OPEN_NO_MUTEX);
 
 /// The page at this offset is never used, and SQLite reads it as zeros (fileformat2.html, 1.4).
 pub(in crate::db) const LOCK_BYTE: u32 = 1 << 30;
@@ -100,8 +103,8 @@ pub struct Snapshot {
     standing: Standing,
     page_bytes: u32,
     pages: u32,
-    /// Verifies page checksums, if set.
-    verifier: Option<Arc<SnapshotVerifier>>,
+    /// That of its source, for use while the source is locked.
+    version: Weak<PinnedVersion>,
 }
 
 #[derive(Debug)]
@@ -117,14 +120,23 @@ struct SnapshotPin {
     since: Instant,
     purpose: SnapshotPurpose,
     breach: OnceLock<Breach>,
-    interrupt: InterruptHandle,
+    interrupt: OnceLock<InterruptHandle>,
     /// Locked by the owner while it reads; `None` once the snapshot is ended.
-    connection: Mutex<Option<Connection>>,
+    source: Mutex<Option<SnapshotSource>>,
 }
 
-/// Opens a connection for a snapshot. Loads the schema now, so that pinning is fast.
+/// What a snapshot reads.
+enum SnapshotSource {
+    /// A read transaction on a file that has no cache and no checksums.
+    File(Connection),
+    /// A version of a node's database. The owner opens the connection when it first runs SQL.
+    Version(Arc<PinnedVersion>, Option<Connection>),
+}
+
+/// Opens a connection for a snapshot. Fails if the schema cannot be read.
 pub fn connect(database: &Path) -> Result<Unpinned, Fault> {
-    let connection = open(database).map_err(|error| Fault::of(&error))?;
+    let opened = Connection::open_with_flags_and_vfs(database, TO_READ, checksum_vfs::name());
+    let connection = opened.and_then(configure).map_err(|error| Fault::of(&error))?;
     Ok(Unpinned { connection, purpose: SnapshotPurpose::Backup })
 }
 
@@ -142,25 +154,41 @@ impl Unpinned {
         Self { purpose: SnapshotPurpose::Member, ..self }
     }
 
-    /// Reconnects if the database file was replaced after this connection was opened.
-    pub(in crate::db) fn to(self, database: &Path) -> Result<Self, Fault> {
-        // Compare only file names, because SQLite canonicalizes the path.
-        let opened = self.connection.path().map(Path::new);
-        if opened.and_then(Path::file_name) == database.file_name() {
-            return Ok(self);
-        }
-        Ok(Self { purpose: self.purpose, ..connect(database)? })
+    /// Pins a version of a node's database, in place of the file that was opened.
+    pub(in crate::db) fn pin_version(
+        self,
+        pinned: Arc<PinnedVersion>,
+        standing: Standing,
+        pins: &Pins,
+    ) -> Snapshot {
+        let (now, version) = (pinned.version(), Arc::downgrade(&pinned));
+        let (pages, page_bytes) = (now.pages, now.stored.sums().page_bytes());
+        let pin = pins.add(self.purpose, SnapshotSource::Version(pinned, None));
+        Snapshot { pin, pins: pins.clone(), standing, page_bytes, pages, version }
     }
 
-    /// Pins the committed state, which must be that of `at`. The writer calls it between batches.
+    /// Pins the committed state of the file, which must be that of `at`.
     pub fn pin(self, at: EntryId, pins: &Pins) -> Result<Snapshot, Fault> {
         Snapshot::begin(self, at, pins).map_err(|error| Fault::of(&error))
     }
 }
 
-fn open(database: &Path) -> rusqlite::Result<Connection> {
-    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let connection = Connection::open_with_flags_and_vfs(database, flags, checksum_vfs::name())?;
+impl SnapshotSource {
+    fn connection(&mut self) -> rusqlite::Result<&mut Connection> {
+        match self {
+            Self::File(connection) | Self::Version(_, Some(connection)) => Ok(connection),
+            Self::Version(pinned, unopened) => {
+                // It outlives the job that needs it first.
+                let open = || cache::open_pinned(pinned, TO_READ).and_then(configure);
+                let connection = memory::uncharged(open)?;
+                connection.execute_batch("BEGIN; PRAGMA main.page_count")?;
+                Ok(unopened.insert(connection))
+            }
+        }
+    }
+}
+
+fn configure(connection: Connection) -> rusqlite::Result<Connection> {
     extensions::add_to(&connection)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     connection.pragma_update(None, "query_only", true)?;
@@ -194,27 +222,9 @@ impl Snapshot {
         connection.execute_batch("BEGIN")?;
         let pages = connection.query_row("PRAGMA main.page_count", [], |row| row.get(0))?;
         let page_bytes = connection.query_row("PRAGMA main.page_size", [], |row| row.get(0))?;
-        let pin = Arc::new(SnapshotPin {
-            since: Instant::now(),
-            purpose,
-            breach: OnceLock::new(),
-            interrupt: connection.get_interrupt_handle(),
-            connection: Mutex::new(Some(connection)),
-        });
-        pins.lock().push(Arc::clone(&pin));
+        let pin = pins.add(purpose, SnapshotSource::File(connection));
         let standing = Standing { applied: at, ..Standing::default() };
-        Ok(Self { pin, pins: pins.clone(), standing, page_bytes, pages, verifier: None })
-    }
-
-    /// Enables checksum verification of copied pages, and completes the position in the log.
-    pub(in crate::db) fn with_checksums(
-        mut self,
-        verifier: Arc<SnapshotVerifier>,
-        standing: Standing,
-    ) -> Self {
-        self.standing = standing;
-        self.verifier = Some(verifier);
-        self
+        Ok(Self { pin, pins: pins.clone(), standing, page_bytes, pages, version: Weak::new() })
     }
 
     /// Gives the snapshot of a simulated node its position in the log.
@@ -224,51 +234,40 @@ impl Snapshot {
         self
     }
 
-    /// Whether the main file has the page as the snapshot sees it, and it has a checksum.
-    fn checksums_of(&self, page: u32) -> Option<&SnapshotVerifier> {
-        let is_used = page != LOCK_BYTE / self.page_bytes + 1;
-        self.verifier.as_deref().filter(|verifier| is_used && !verifier.is_in_wal(page))
+    fn unused_page(&self) -> u32 {
+        LOCK_BYTE / self.page_bytes + 1
     }
 
     /// Fails if a page of a backup differs from the main file's checksum.
     pub(super) fn check_page(&self, page: u32, bytes: &[u8]) -> io::Result<()> {
-        let Some(verifier) = self.checksums_of(page) else { return Ok(()) };
-        if verifier
-            .sums
-            .at(PageLocation::Main(page))?
-            .is_some_and(|id| id.sum == checksum::sum(bytes))
-        {
+        let Some(version) = self.version.upgrade().map(|it| it.version()) else { return Ok(()) };
+        if page == self.unused_page() || !version.is_in_main(page) {
+            return Ok(());
+        }
+        let expected = version.stored.sums().at(PageLocation::Main(page))?;
+        if expected.is_some_and(|id| id.sum == checksum::sum(bytes)) {
             return Ok(());
         }
         Err(io::Error::other(format!("page {page} of the copy is not what was written to it")))
     }
 
     /// Fills `bytes` with whole pages, from page `first` on, and verifies their checksums.
-    ///
-    /// While the snapshot is open, a checkpoint writes only pages that the snapshot has in the WAL.
-    /// So all others come straight from the main file, in large reads.
     pub(in crate::db) fn read_pages(&self, first: u32, bytes: &mut [u8]) -> io::Result<()> {
-        let offset = i64::from(first - 1) * i64::from(self.page_bytes);
-        self.read(|connection| {
-            // One bad sector fails the large read, and each page is then read by itself.
-            let is_read =
-                self.verifier.is_some() && raw::read_main_file(connection, offset, bytes).is_ok();
-            for (bytes, page) in bytes.chunks_mut(self.page_bytes as usize).zip(first..) {
-                let failed = |error| {
-                    let why = fault::message(&error);
-                    io::Error::other(format!("page {page} cannot be read: {why}"))
-                };
-                match self.checksums_of(page) {
-                    Some(verifier) if is_read => {
-                        verifier.sums.check(PageLocation::Main(page), bytes)?;
-                    }
-                    Some(_) | None => {
-                        read_page(connection, page, |data| bytes.copy_from_slice(data))
-                            .map_err(failed)?;
-                    }
-                }
+        self.with_source(|source| match source {
+            SnapshotSource::Version(pinned, _) => {
+                pinned.read_pages(first, bytes, self.unused_page())
             }
-            Ok(())
+            SnapshotSource::File(connection) => {
+                let mut pages = bytes.chunks_mut(self.page_bytes as usize).zip(first..);
+                pages.try_for_each(|(bytes, page)| {
+                    read_page(connection, page, |data| bytes.copy_from_slice(data)).map_err(
+                        |error| {
+                            let why = fault::message(&error);
+                            io::Error::other(format!("page {page} cannot be read: {why}"))
+                        },
+                    )
+                })
+            }
         })
     }
 
@@ -310,9 +309,20 @@ impl Snapshot {
         &self,
         work: impl FnOnce(&mut Connection) -> io::Result<T>,
     ) -> io::Result<T> {
-        let mut slot = os::lock(&self.pin.connection);
+        self.with_source(|source| {
+            let connection = source.connection().map_err(io::Error::other)?;
+            self.pin.interrupt.get_or_init(|| connection.get_interrupt_handle());
+            work(connection)
+        })
+    }
+
+    fn with_source<T>(
+        &self,
+        work: impl FnOnce(&mut SnapshotSource) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let mut slot = os::lock(&self.pin.source);
         let result = match slot.as_mut() {
-            Some(connection) => work(connection),
+            Some(source) => work(source),
             None => Err(io::Error::other("the snapshot is closed")),
         };
         self.check().inspect_err(|_| *slot = None)?;
@@ -337,6 +347,14 @@ impl Pins {
     pub fn new(limits: Limits) -> Self {
         let open = Mutex::new(Vec::new());
         Self { shared: Arc::new(PinRegistry { limits, ended: AtomicU64::new(0), open }) }
+    }
+
+    fn add(&self, purpose: SnapshotPurpose, source: SnapshotSource) -> Arc<SnapshotPin> {
+        let (breach, interrupt) = Default::default();
+        let (since, source) = (Instant::now(), Mutex::new(Some(source)));
+        let pin = Arc::new(SnapshotPin { since, purpose, breach, interrupt, source });
+        self.lock().push(Arc::clone(&pin));
+        pin
     }
 
     /// Aborts the oldest snapshot that exceeds a limit, and returns which limit. The writer calls
@@ -366,7 +384,9 @@ impl Pins {
         if pin.breach.set(breach).is_ok() {
             self.shared.ended.fetch_add(1, Ordering::Relaxed);
         }
-        pin.interrupt.interrupt();
+        if let Some(handle) = pin.interrupt.get() {
+            handle.interrupt();
+        }
         pin.release_if_ended();
         Some(breach)
     }
@@ -405,7 +425,7 @@ impl SnapshotPin {
         if self.breach.get().is_none() {
             return;
         }
-        match self.connection.try_lock() {
+        match self.source.try_lock() {
             Ok(mut slot) => *slot = None,
             Err(TryLockError::Poisoned(slot)) => *slot.into_inner() = None,
             Err(TryLockError::WouldBlock) => {}

@@ -1,6 +1,5 @@
 //! The metadata of a base backup, which point-in-time recovery needs to apply log entries to it.
 
-use std::fs::OpenOptions;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -14,6 +13,7 @@ use super::snapshot::Snapshot;
 use crate::db::files::header::HEADER_BYTES;
 use crate::db::files::mark::Standing;
 use crate::db::write::changes::without_counters;
+use crate::os::fs::OpenOptions;
 
 /// Pages that are hashed at a time: 4 MiB at the largest page size.
 const PAGES_AT_ONCE: u32 = 64;

@@ -4,15 +4,16 @@
 //! about a second per gigabyte and then releases the WAL. The copy is vacuumed into a second file,
 //! which is unlinked before it is sent. Files left by a crash end in `.tmp`.
 
-use std::fs::File;
 use std::io::{self, Read, Write as _};
 use std::path::Path;
 
 use super::copy;
 use super::pages::{Journal, Pages};
 use super::snapshot::Snapshot;
+use crate::db::temporary_vfs;
 use crate::os;
 use crate::stats::{self, Stat};
+use crate::storage::checked_file::{CheckedFile, CheckedReader};
 use crate::storage::durable::{self, TemporaryPath};
 
 const COPY_BYTES: usize = 256 << 10;
@@ -20,7 +21,7 @@ const COPY_BYTES: usize = 256 << 10;
 /// A vacuumed backup. Its file is deleted on drop.
 #[derive(Debug)]
 pub struct Vacuumed {
-    file: File,
+    file: CheckedReader,
     bytes: u64,
 }
 
@@ -47,13 +48,13 @@ pub fn vacuum(
         let path = folder.join(format!("{name}-{step}.{}", durable::TEMPORARY));
         TemporaryPath::with_warning(path, "a temporary file stays until the next start")
     });
-    write_pages(Pages::new(snapshot, Journal::Delete)?, &copy, &mut goes_on)?;
+    let copied = write_pages(Pages::new(snapshot, Journal::Delete)?, &copy, &mut goes_on)?;
+    let file = temporary_vfs::create(&vacuumed)?;
     copy::vacuum_into(&copy, &vacuumed, goes_on)?;
-    drop(copy);
-    let file = File::open(&*vacuumed).map_err(|error| durable::at(&vacuumed, &error))?;
-    let bytes = file.metadata()?.len();
+    drop((copy, copied));
+    let bytes = file.length();
     stats::add(Stat::WrittenBackups, bytes);
-    Ok(Vacuumed { file, bytes })
+    Ok(Vacuumed { file: file.reader(), bytes })
 }
 
 impl Vacuumed {
@@ -73,15 +74,16 @@ fn write_pages(
     mut pages: Pages,
     path: &Path,
     goes_on: &mut impl FnMut() -> bool,
-) -> io::Result<()> {
-    let mut file = File::create_new(path).map_err(|error| durable::at(path, &error))?;
+) -> io::Result<CheckedFile> {
+    let mut file = temporary_vfs::create(path)?;
     let mut buffer = vec![0; COPY_BYTES];
     while let count @ 1.. = pages.read(&mut buffer)? {
         if !goes_on() {
             return Err(copy::cancelled());
         }
-        file.write_all(&buffer[..count]).map_err(|error| durable::at(path, &error))?;
+        let written = file.write_all(&buffer[..count]);
+        written.map_err(|error| durable::at(path, &error))?;
         stats::add(Stat::WrittenBackups, count as u64);
     }
-    Ok(())
+    Ok(file)
 }

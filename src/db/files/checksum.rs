@@ -4,7 +4,6 @@
 //! from a changed one. It is part of the mark, so no crash can separate the two. It is a sum with
 //! one term for each page, so a checkpoint updates it from only the pages that it writes.
 
-use std::fs::File;
 use std::io::{self, BufReader, Read as _, Seek as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -12,6 +11,8 @@ use std::path::Path;
 use super::header::{DatabaseHeader, HEADER_BYTES};
 use super::wal::FrameSummary;
 use crate::db::run::{meanwhile, random};
+use crate::os::fs::File;
+use crate::storage::durable;
 
 /// Bytes read at a time: few system calls, and still within the processor's cache.
 const READ_BYTES: usize = 256 << 10;
@@ -46,9 +47,15 @@ pub(in crate::db) fn read_up_to(file: &File, offset: u64, into: &mut [u8]) -> io
     Ok(filled)
 }
 
-/// Fills what lies behind the end of the file with zeros, as SQLite does.
+/// Fills what lies behind the end of the file with zeros, as SQLite does. A bad block gives zeros
+/// too, which then fail their check.
 pub(super) fn read_or_zero(file: &File, offset: u64, into: &mut [u8]) -> io::Result<()> {
-    read_up_to(file, offset, into).map(|count| into[count..].fill(0))
+    let count = match read_up_to(file, offset, into) {
+        Err(error) if durable::is_bad_block(&error) => 0,
+        count => count?,
+    };
+    into[count..].fill(0);
+    Ok(())
 }
 
 /// Shows each page of a file to `see`. A file that is no database has none. SQLite must not have

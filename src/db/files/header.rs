@@ -121,6 +121,14 @@ pub(super) fn word(bytes: &[u8], at: usize) -> u32 {
     u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
+/// Gives the counters, which differ between nodes, the same valid values everywhere.
+pub(in crate::db) fn reset_counters(header: &mut [u8]) {
+    // The page count is valid if the two change counters are equal. SQLite's version follows.
+    for (at, value) in [(24, 1), (92, 1), (96, rusqlite::version_number())] {
+        header[at..at + 4].copy_from_slice(&value.to_be_bytes());
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

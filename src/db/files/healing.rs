@@ -4,7 +4,6 @@
 //! matter who supplies it. A page that nobody has fails its read, and only that.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,6 +16,7 @@ use super::page_sums::{PageLocation, PageSums};
 use super::wal;
 use crate::db::run::fault::PageCorruption;
 use crate::os;
+use crate::os::fs::File;
 use crate::storage::durable;
 use crate::util::injected_bug::{InjectedBug, planted};
 

@@ -12,8 +12,8 @@
 //! crc32c 0badc0de
 //! ```
 
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 
 use super::checksum::DatabaseChecksum;
 use super::spare_mark;
+use crate::os::fs;
 use crate::raft::EntryId;
 use crate::storage::durable;
 
@@ -156,7 +157,8 @@ impl Standing {
 impl Stamp {
     /// Stats a file without opening it, because closing it would drop SQLite's POSIX locks.
     pub fn of(path: &Path) -> io::Result<Self> {
-        let status = rustix::fs::stat(path).map_err(|error| durable::at(path, &error.into()))?;
+        let status = fs::on_path(path, || rustix::fs::stat(path))
+            .map_err(|error| durable::at(path, &error.into()))?;
         Ok(Self {
             bytes: u64::try_from(status.st_size).unwrap_or_default(),
             modified: i128::from(status.st_mtime) * 1_000_000_000
@@ -184,7 +186,7 @@ impl Mark {
         };
         let copy = spare_mark::texts(folder).next().and_then(|text| Self::from_text(&text).ok());
         // After a crash between the two writes, the copy names the database before a load.
-        let has_successor = |mark: &Self| folder.join(next_name(&mark.database)).exists();
+        let has_successor = |mark: &Self| fs::is_present(&folder.join(next_name(&mark.database)));
         copy.filter(|(mark, _)| !has_successor(mark)).ok_or(error)
     }
 

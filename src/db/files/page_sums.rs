@@ -3,10 +3,9 @@
 //! A checksum is taken from the bytes that SQLite writes, and never again from the disk. Every read
 //! of either file is compared with it. A page that fails goes to `healing`.
 
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::checksum::{self, PageId};
 use super::healing::{CorruptPages, Healer};
@@ -14,6 +13,7 @@ use super::resident::ResidentPages;
 use super::sums_table::{self, SumsTable};
 use super::wal::{self, FrameSummary};
 use crate::memory;
+use crate::os::fs::File;
 use crate::storage::durable;
 use crate::util::injected_bug::{InjectedBug, planted};
 
@@ -107,15 +107,6 @@ impl PageSums {
         if wal.salts == salts { wal.frames.get(frame as usize).copied() } else { None }
     }
 
-    /// The sorted numbers of the pages in the first frames of the WAL.
-    pub(in crate::db) fn pages_in_wal(&self, frames: u32) -> Vec<u32> {
-        let mut pages: Vec<u32> =
-            self.known().wal.frames.iter().take(frames as usize).map(|id| id.page).collect();
-        pages.sort_unstable();
-        pages.dedup();
-        pages
-    }
-
     /// The locations that hold this version of a page, or should.
     pub(in crate::db) fn locations_of(&self, id: PageId) -> Vec<PageLocation> {
         let known = self.known();
@@ -142,11 +133,7 @@ impl PageSums {
         location: PageLocation,
         into: &mut [u8],
     ) -> io::Result<()> {
-        match checksum::read_or_zero(file, self.offset(location), into) {
-            Err(error) if error.raw_os_error() == Some(libc::EIO) => into.fill(0),
-            read => read?,
-        }
-        Ok(())
+        checksum::read_or_zero(file, self.offset(location), into)
     }
 
     /// Makes sure that `bytes`, which were read at `location`, are the page that belongs there.
@@ -222,7 +209,8 @@ impl PageSums {
             return Ok(());
         }
         let file = self.known_mut().main.save()?;
-        file.map_or(Ok(()), |file| durable::sync_open(&file, Path::new(sums_table::NAME)))
+        let synced = file.map_or(Ok(()), |file| durable::sync_in_pieces(&file));
+        synced.map_err(|error| durable::at(Path::new(sums_table::NAME), &error))
     }
 
     pub(super) fn known(&self) -> RwLockReadGuard<'_, ExpectedSums> {
@@ -240,37 +228,5 @@ impl ExpectedSums {
             PageLocation::Main(page) => Some(PageId { page, sum: self.main.get(page)? }),
             PageLocation::Frame(frame) => self.wal.frames.get(frame as usize).copied(),
         })
-    }
-}
-
-/// Tells a snapshot which pages it may read straight from the main file, without SQLite. It is
-/// valid for one read transaction.
-///
-/// Pages with a version in the WAL are left out. No checkpoint can write the other pages during the
-/// transaction.
-#[derive(Debug)]
-pub(in crate::db) struct SnapshotVerifier {
-    name: String,
-    /// Frames of the WAL that the main file may lack.
-    frames: u32,
-    /// The sorted page numbers in those frames.
-    in_wal: OnceLock<Vec<u32>>,
-    pub(in crate::db) sums: PageSums,
-}
-
-impl SnapshotVerifier {
-    pub(in crate::db) fn new(frames: u32, sums: PageSums) -> Self {
-        let name = sums.database().file_name().unwrap_or_default().to_string_lossy().into_owned();
-        Self { name, frames, in_wal: OnceLock::new(), sums }
-    }
-
-    pub(in crate::db) fn name(&self) -> &str {
-        &self.name
-    }
-
-    /// Whether the WAL has a version of the page. If not, the main file has the current one.
-    pub(in crate::db) fn is_in_wal(&self, page: u32) -> bool {
-        let in_wal = self.in_wal.get_or_init(|| self.sums.pages_in_wal(self.frames));
-        in_wal.binary_search(&page).is_ok()
     }
 }

@@ -4,8 +4,8 @@
 //! the WAL index, unmarked WAL frames and leftovers of an interrupted replacement. Any other
 //! difference is an error.
 
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use rusqlite::Connection;
 
@@ -13,16 +13,18 @@ use super::checkpoint::Marked;
 use super::checksum::DatabaseChecksum;
 use super::mark::{self, Mark, MarkError, NAME_AFTER, Stamp, Standing, State, number_in};
 use super::{spare_mark, sums_table, wal};
+use crate::os::fs;
 use crate::storage::durable;
 
 /// Size of a newly created database: one empty page.
-const EMPTY_BYTES: u64 = 4096;
+pub(super) const EMPTY_BYTES: u64 = 4096;
 
 /// Advice for the operator when the database does not match its mark.
-const REMEDY: &str = "run `quorlited forget` with the data directory, which sets the data aside. \
-     In a cluster, start the node with -join. Otherwise start it, and restore a backup or an \
-     archive with `quorlite restore`. If the file exists, you can instead copy it with sqlite3's \
-     .backup and load the copy, which may lack the latest writes";
+const REMEDY: &str = "`quorlited rescue DIR FILE` saves the rows that are left. Then run \
+     `quorlited forget` with the data directory, which sets the data aside. In a cluster, start \
+     the node with -join. Otherwise start it, and restore a backup, an archive or that file with \
+     `quorlite restore`. To keep what another program has written, use sqlite3's .backup and \
+     load the copy, which is unchecked and may lack the latest writes";
 
 /// Why a node cannot start from its database folder.
 #[derive(Debug, thiserror::Error)]
@@ -115,7 +117,7 @@ pub fn recover(folder: &Path) -> Result<Marked, RecoveryError> {
 /// Returns false, and changes nothing, for the directory of an older release.
 pub(crate) fn quarantine(folder: &Path, aside: &Path) -> Result<bool, RecoveryError> {
     let Ok((old, checksum @ Some(_))) = Mark::read_with_checksum(folder) else { return Ok(false) };
-    if !folder.join(spare_mark::NAME).exists() {
+    if !fs::is_present(&folder.join(spare_mark::NAME)) {
         return Ok(false);
     }
     let (database, name) = (old.path(folder), next_name(&old.database));
@@ -123,7 +125,7 @@ pub(crate) fn quarantine(folder: &Path, aside: &Path) -> Result<bool, RecoveryEr
     let move_aside = || -> io::Result<()> {
         durable::create_folder(aside)?;
         for file in [folder.join(sums_table::NAME), wal::path_of(&database), database.clone()] {
-            if file.exists() {
+            if fs::is_present(&file) {
                 durable::rename(&file, &aside.join(file.file_name().unwrap_or_default()))?;
             }
         }

@@ -4,7 +4,6 @@
 //! crash, recovery removes it. The old file is kept as the single undo point. Files in use must not
 //! be modified, because running reads finish on the old database.
 
-use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
@@ -14,6 +13,7 @@ use super::mark::{Mark, Stamp, Standing, State};
 use super::{recovery, wal};
 use crate::db::check::load::{self, LoadError};
 use crate::db::run::fault::{Fault, FaultKind};
+use crate::os::fs::{self, File, OpenOptions};
 use crate::stats::{self, Stat};
 use crate::storage::durable;
 
@@ -115,12 +115,12 @@ fn link_or_copy(file: &Path, path: &Path) -> io::Result<()> {
     let is_wal = journal_bytes(file)? == WAL_BYTES;
     // Changing the header needs a copy, because writing through a link would modify `file`.
     if !is_wal || fs::hard_link(file, path).is_err() {
-        // `fs::copy` would set the mode, which a share may refuse.
+        // `fs::copy` would write through a link that is already there.
         let copy = || {
-            let mut from = File::open(file)?;
+            let from = File::open(file)?;
             let mode = from.metadata()?.mode();
-            let mut to = File::options().write(true).create_new(true).mode(mode).open(path)?;
-            io::copy(&mut from, &mut to)
+            let to = File::options().write(true).create_new(true).mode(mode).open(path)?;
+            from.copy_to(&to)
         };
         let copied = copy().map_err(|error| durable::at(path, &error))?;
         stats::add(Stat::WrittenBodies, copied);
@@ -137,7 +137,7 @@ pub fn end_wal_mode(path: &Path) -> io::Result<()> {
     write_journal_bytes(path, ROLLBACK_BYTES)
 }
 
-fn write_journal_bytes(path: &Path, bytes: [u8; 2]) -> io::Result<()> {
+pub(crate) fn write_journal_bytes(path: &Path, bytes: [u8; 2]) -> io::Result<()> {
     OpenOptions::new()
         .write(true)
         .open(path)

@@ -5,10 +5,10 @@
 //! into the main file and removes it. The database checksum then tells at which entry that file
 //! stands.
 
-use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::path::Path;
 
+use crate::os::fs::{self, File};
 use crate::stats::{self, Stat};
 use crate::storage::durable;
 
@@ -17,7 +17,7 @@ pub(super) const NAME: &str = "mark.spare";
 /// Begins the file anew with the text of the mark. A copy that is outdated must not stay.
 pub(super) fn renew(folder: &Path, mark: &str) -> io::Result<()> {
     let path = folder.join(NAME);
-    let is_new = !path.exists();
+    let is_new = !fs::is_present(&path);
     stats::add_blocks(Stat::WrittenOther, 0, mark.len() as u64);
     let written = fs::write(&path, mark).and_then(|()| durable::sync_file(&path));
     let written = written.and_then(|()| if is_new { durable::sync_folder(folder) } else { Ok(()) });

@@ -14,7 +14,6 @@
 //! is unknown, and the CRC32C of all that. It is valid for the mark file with that CRC32C.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -26,6 +25,7 @@ use super::checksum::{self, DatabaseChecksum, read_or_zero};
 use super::mark;
 use super::wal::FrameSummary;
 use crate::memory;
+use crate::os::fs::{self, File};
 use crate::stats::{self, Stat};
 
 /// The file's name.
@@ -38,6 +38,9 @@ const VERSION: u64 = 2;
 const BLOCK_BYTES: usize = 4096;
 
 const BLOCK_SUMS: usize = BLOCK_BYTES / size_of::<u32>();
+
+/// So many unchanged blocks between two others are written too. An SD card is slower to skip them.
+const GAP_BLOCKS_MAX: usize = 4;
 
 /// The most memory for checksums: enough for 8 GiB in pages of the usual size.
 const CACHED_BYTES_MAX: usize = 8 << 20;
@@ -77,12 +80,22 @@ impl SumsTable {
 
     /// Opens a saved table, which is yet to be verified.
     pub(super) fn open(path: &Path) -> Option<Self> {
+        let mut head = [0; BLOCK_BYTES];
+        File::open(path).ok()?.read_exact_at(&mut head, 0).ok()?;
+        let (line, _) = first_line(&head).filter(|(line, _)| line["version"] == VERSION)?;
+        let page_bytes = u32::try_from(line["page_bytes"].as_u64()?).ok();
+        let is_valid = |bytes: &u32| bytes.is_power_of_two() && (512..=65_536).contains(bytes);
+        Self::open_as(path, page_bytes.filter(is_valid)?)
+    }
+
+    /// Like `open`, for a file whose first line may be lost.
+    pub(super) fn open_as(path: &Path, page_bytes: u32) -> Option<Self> {
         let file = File::options().read(true).write(true).open(path).ok()?;
         let mut head = [0; BLOCK_BYTES];
         file.read_exact_at(&mut head, 0).ok()?;
-        let (line, _) = first_line(&head).filter(|(line, _)| line["version"] == VERSION)?;
-        let page_bytes = u32::try_from(line["page_bytes"].as_u64()?).ok();
-        let page_bytes = page_bytes.filter(|bytes| (512..=65_536).contains(bytes))?;
+        if first_line(&head).is_some_and(|(line, _)| line["version"] == 1) {
+            return None;
+        }
         let length = file.metadata().ok()?.len();
         let mut table = Self::new(Some(file), page_bytes);
         let count = usize::try_from(length.checked_sub(table.offset(0))? / 4).ok()?;
@@ -192,6 +205,9 @@ impl SumsTable {
             self.write(&bytes, self.offset(block * BLOCK_SUMS))?;
             stats::add_blocks(Stat::WrittenOther, 0, bytes.len() as u64);
             self.unsaved.remove(&block);
+            if self.unsaved.first().is_some_and(|next| next - block <= GAP_BLOCKS_MAX + 1) {
+                self.unsaved.insert(block + 1);
+            }
         }
         Ok(self.file.clone())
     }

@@ -3,11 +3,11 @@
 //! That database has no checksums of its pages any more. Without this file, an undo would give new
 //! checksums to its damaged pages.
 
-use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use super::checksum::{self, DatabaseChecksum};
+use crate::os::fs;
 use crate::storage::durable;
 
 const NAME: &str = "undo.seal";

@@ -4,7 +4,6 @@
 //! computed from the main file, and checked in the same way. So damage in one of the two files
 //! never hides or causes damage in the other.
 
-use std::fs::File;
 use std::io;
 use std::path::Path;
 
@@ -16,6 +15,7 @@ use super::spare_mark;
 use super::sums_table::{self, NAME, SumsTable};
 use super::wal::{self, FrameSummary};
 use crate::db::run::connection::PAGE_BYTES;
+use crate::os::fs::{self, File};
 use crate::storage::durable;
 use crate::util::injected_bug::{InjectedBug, planted};
 
@@ -40,8 +40,8 @@ pub(super) fn load_sums(
     let expected_checksum =
         if planted(InjectedBug::SumsFromDisk) { None } else { expected_checksum };
     // Up to 0.3.0, a checkpoint by another program left a wrong database checksum for sound pages.
-    let is_older =
-        !folder.join(spare_mark::NAME).exists() && SumsTable::open(&folder.join(NAME)).is_none();
+    let is_older = !fs::is_present(&folder.join(spare_mark::NAME))
+        && SumsTable::open(&folder.join(NAME)).is_none();
     let (wal, frames) = match mark.state {
         // Recovery has read these frames. If that fails now, the database checksum will not match.
         State::Draining { frames, .. } => read_wal(&database, frames).unwrap_or_default(),

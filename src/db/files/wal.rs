@@ -16,7 +16,6 @@
 //! commit (else 0), the two salts, and the running checksum from the start of the WAL.
 
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions};
 use std::io::{self, BufReader, Read as _, Seek as _, SeekFrom};
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
@@ -24,6 +23,7 @@ use std::path::{Path, PathBuf};
 
 use super::checksum::{self, PageId};
 use super::header::word;
+use crate::os::fs::{self, File, OpenOptions};
 use crate::storage::durable;
 
 /// Bytes before the first frame (SQLite: fileformat2.html, section 4.1).
@@ -83,7 +83,7 @@ pub fn header(path: &Path) -> io::Result<Option<Header>> {
 /// Cuts off what follows `frame_bytes` of frames. No transaction may be writing.
 pub(in crate::db) fn trim(path: &Path, frame_bytes: u64) -> io::Result<()> {
     let length = HEADER_BYTES as u64 + frame_bytes;
-    if !std::fs::metadata(path).is_ok_and(|found| found.len() > length) {
+    if !fs::metadata(path).is_ok_and(|found| found.len() > length) {
         return Ok(());
     }
     set_length(path, length)
@@ -215,7 +215,10 @@ pub(super) fn read_frames(
         }
         Ok(FrameSummary { pages: pages.into_iter().collect(), database_pages })
     };
-    read().map_err(|error| durable::at(path, &error))
+    read().map_err(|error| match durable::at(path, &error) {
+        error if durable::is_bad_block(&error) => io::Error::new(io::ErrorKind::InvalidData, error),
+        error => error,
+    })
 }
 
 /// Truncates the WAL to `frames` frames. It needs no sync, as recovery repeats it after a crash.

@@ -3,12 +3,12 @@
 //! Its numbers are in the machine's byte order. No lock is taken, so nothing may commit or
 //! checkpoint meanwhile.
 
-use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 
 use super::wal;
+use crate::os::fs::File;
 
 /// The index consists of blocks of this size.
 pub(in crate::db) const BLOCK_BYTES: usize = 32 << 10;

@@ -3,7 +3,6 @@
 //! The SQL runs in a draft, whose changes go straight to the database. Nodes that ran the same SQL
 //! have equal rows but may have different pages, so each such entry ends the chain of checksums.
 
-use std::fs::File;
 use std::path::Path;
 
 use crate::command::Stamp;
@@ -14,8 +13,10 @@ use crate::db::write::apply::{Applied, Task};
 use crate::db::write::base::{PageWriteError, StepChanges};
 use crate::db::write::changes::ChainChecksum;
 use crate::db::write::destination::WriteDestination;
+use crate::db::write::draft::unless_files_fail;
 use crate::db::write::drafting::{DraftPart, OpenDraft, Written};
 use crate::os;
+use crate::os::fs::File;
 use crate::raft::EntryId;
 use crate::storage::durable;
 
@@ -31,7 +32,7 @@ impl StateMachine {
         for (task, place) in tasks.iter().zip(1..) {
             self.assert_follows(task.id, place);
         }
-        let applied = self.drafting_for_replay()?.applier.apply(tasks);
+        let applied = unless_files_fail(|| self.drafting_for_replay()?.applier.apply(tasks));
         // Dropping the draft discards a partly executed request.
         let applied = applied.inspect_err(|_| self.drop_draft())?;
         if applied.len() < tasks.len() {
@@ -59,7 +60,9 @@ impl StateMachine {
         let unreadable =
             |error| Fault::new(FaultKind::InputOutput, durable::at(path, &error).to_string());
         let mut file = File::open(path).map_err(unreadable)?;
-        let outcome = self.drafting_for_replay()?.applier.apply_script(stamp, &mut file);
+        let outcome = unless_files_fail(|| {
+            self.drafting_for_replay()?.applier.apply_script(stamp, &mut file)
+        });
         let outcome = outcome.inspect_err(|_| self.drop_draft())?;
         self.write_draft()?;
         self.standing.chain = None;

@@ -3,7 +3,6 @@
 //! When another file becomes the database, the record holds the pages in which the two differ. So
 //! the past goes on through any number of restores, and a restore of a recent moment adds little.
 
-use std::fs::File;
 use std::io::{self, BufReader, Read as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -19,6 +18,7 @@ use crate::db::files::mark::Standing;
 use crate::db::run::meanwhile;
 use crate::db::state_machine::StateMachine;
 use crate::db::write::base::PENDING_BYTE;
+use crate::os::fs::File;
 
 /// Bytes of a new database that are read at a time.
 const READ_BYTES: usize = 256 << 10;

@@ -3,13 +3,13 @@
 //! Records arrive from the newest entry backwards. Whenever the memory is full, they are sorted by
 //! page and become a run in a temporary file.
 
-use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
 use super::format::LENGTH_BITS;
+use crate::os::fs::File;
 use crate::stats::{self, Stat};
 use crate::storage::durable;
 

@@ -4,7 +4,6 @@
 //! entry is noted. No call here fails: after an error, the past begins anew at a later entry.
 
 use std::collections::VecDeque;
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -21,6 +20,7 @@ use super::segment::{self, UndoSegment};
 use super::undo_log::{self, OpenReads, UndoLog};
 use crate::db::files::mark::Standing;
 use crate::db::write::changes::sums;
+use crate::os::fs::File;
 use crate::util::clock_steps::ClockSteps;
 use crate::{os, stats};
 

@@ -1,6 +1,5 @@
 //! Goes through the entries of the undo log, the newest first.
 
-use std::fs::File;
 use std::io;
 use std::sync::{Arc, OnceLock};
 
@@ -11,6 +10,7 @@ use super::format::{PageHead, PastPosition, UndoRecord, damaged};
 use super::segment::{self, UndoSegment};
 use super::undo_log::UndoLog;
 use crate::command::history;
+use crate::os::fs::File;
 use crate::raft::Index;
 
 /// The segments as they were at one time. An address counts bytes from the start of the first.

@@ -1,6 +1,5 @@
 //! Reads and cuts one file of the undo log. Damage fails with `InvalidData` or `UnexpectedEof`.
 
-use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
@@ -13,6 +12,7 @@ use super::format::{
 };
 use crate::db::write::changes::ChainChecksum;
 use crate::os;
+use crate::os::fs::File;
 use crate::raft::Index;
 
 pub(super) const EXTENSION: &str = "undo";

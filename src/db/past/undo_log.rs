@@ -1,6 +1,5 @@
 //! The list of segments. Only the writer appends to it, and any thread may shorten it.
 
-use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
@@ -12,8 +11,9 @@ use super::format::{PastPosition, damaged};
 use super::retention::{self, PastLimits};
 use super::segment::{self, SegmentCut, UndoSegment};
 use crate::os;
+use crate::os::fs::{self, DirBuilder, File};
 use crate::raft::Index;
-use crate::storage::durable;
+use crate::storage::{durable, pacing};
 use crate::util::sorting;
 
 /// The default is off.
@@ -117,7 +117,7 @@ impl UndoLog {
     pub(super) fn open(folder: PathBuf, end: Option<PastPosition>) -> Arc<Self> {
         let mut list = SegmentList::default();
         for path in fs::read_dir(&folder).into_iter().flatten().flatten().map(|it| it.path()) {
-            if path.is_file() && path.extension().is_some_and(|it| it == segment::EXTENSION) {
+            if fs::is_file(&path) && path.extension().is_some_and(|it| it == segment::EXTENSION) {
                 match UndoSegment::find(&path) {
                     Ok(segment) => list.segments.push(segment),
                     Err(_) => discard(&path, OpenReads::Finish),
@@ -189,7 +189,7 @@ impl UndoLog {
         drop(list);
         for segment in segments.iter().filter(|it| it.span.end.id.index > done) {
             // A reader finds what an error here has lost.
-            drop(File::open(&segment.path).and_then(|it| os::write_out(&it, 0..segment.bytes)));
+            drop(File::open(&segment.path).and_then(|it| pacing::write_in_pieces(&it)));
         }
     }
 

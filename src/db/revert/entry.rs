@@ -48,7 +48,7 @@ impl RevertPlan {
         for (schema, other) in [(&preview.new, after), (&preview.old, before)] {
             diff::attach(&schema.connection, other, "other")?;
         }
-        let mut plan = Self { preview, options, entry: None };
+        let mut plan = Self { preview, options, entry: None, script: None.into() };
         for mut difference in std::mem::take(&mut plan.preview.differences) {
             // An id that was handed out must never be used again.
             difference.counter.new = difference.counter.new.max(difference.counter.old);

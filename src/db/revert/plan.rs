@@ -1,6 +1,6 @@
 //! The entry point of a revert or a restore of tables: writes the script and dry-runs it.
 
-use std::fs::File;
+use std::cell::Cell;
 use std::io::{self, BufWriter, Read as _, Write};
 use std::path::Path;
 
@@ -11,6 +11,7 @@ use super::script::{RevertOptions, RevertScript};
 use super::taken_ids::{NewId, TakenIds};
 use crate::db::check::rehearse::{self, RehearsalError};
 use crate::db::diff::{self, Comparison, DiffError, Purpose};
+use crate::storage::checked_file::CheckedFile;
 
 /// A planned revert of an entry, or a planned restore of tables from a file.
 pub(crate) struct RevertPlan {
@@ -20,6 +21,8 @@ pub(crate) struct RevertPlan {
     pub(super) options: RevertOptions,
     /// `None` for a restore.
     pub(super) entry: Option<RevertedEntry>,
+    /// Keeps the checksums of the last script, for whoever applies it.
+    pub(super) script: Cell<Option<CheckedFile>>,
 }
 
 impl RevertPlan {
@@ -42,13 +45,15 @@ impl RevertPlan {
             writer.taken_ids = TakenIds::find(&self.preview, &live)?;
             entry.new_ids.replace(writer.taken_ids.iter().flat_map(TakenIds::pairs).collect());
         }
-        let mut out = BufWriter::new(File::create(script)?);
+        let script = CheckedFile::rewrite(script)?;
+        self.script.set(Some(script.clone()));
+        let mut out = BufWriter::new(script.clone());
         writer.write(&mut out)?;
         out.flush()?;
         let (uses, way) = (writer.compile_checks(), writer.advice()?);
         drop(live);
         let end = if self.entry.is_some() { recount::SAVE } else { "" };
-        match rehearse::rehearse_on_copy(&mut File::open(script)?.chain(end.as_bytes()), copy) {
+        match rehearse::rehearse_on_copy(&mut script.reader().chain(end.as_bytes()), copy) {
             Ok(()) => uses.check(copy).and_then(|()| self.check_hidden()),
             Err(RehearsalError::Failed(why)) => Err(RevertError::of_script(&why, way)),
             Err(RehearsalError::Fault(fault)) => Err(io::Error::other(fault.to_string()).into()),

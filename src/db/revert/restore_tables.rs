@@ -50,7 +50,7 @@ impl RevertPlan {
         };
         restore.plan()?;
         restore.all.restore.refusal = restore.refusal.map(|why| why.to_string());
-        Ok(Self { preview: restore.all, options, entry: None })
+        Ok(Self { preview: restore.all, options, entry: None, script: None.into() })
     }
 
     /// Why the restore must not run.

@@ -2,12 +2,15 @@
 //!
 //! libSQL only edits the schema. That leaves rows which violate it, and indexes in a wrong order.
 //! Here the rows wait in a temporary table, because a renamed table could not keep a CHECK that
-//! names it. Row ids, indexes, triggers and the AUTOINCREMENT counter stay.
+//! names it. Row ids, indexes, triggers and the AUTOINCREMENT counter stay. A new default
+//! alone is left to `alter_default`.
 
 use std::collections::BTreeMap;
 
 use rusqlite::{Connection, Error, OptionalExtension as _, Result, ffi};
 
+use super::alter_default::TableRow;
+use super::authorizer::Authorizer;
 use super::schema::SchemaSummary;
 use super::{compile, raw};
 use crate::db::export::dump::literal::quote_name;
@@ -71,13 +74,14 @@ struct ColumnFlags {
 /// Changes the column, or nothing. Foreign keys must be off. `renew` gives a new time limit.
 pub(super) fn run(
     connection: &Connection,
+    authorizer: &Authorizer,
     redefinition: &Redefinition,
     renew: &dyn Fn(),
 ) -> Result<()> {
     let (was_open, row_id) = (!connection.is_autocommit(), connection.last_insert_rowid());
     connection.execute_batch(&format!("SAVEPOINT {STAGING}"))?;
     let changes = connection.changes();
-    let done = rebuild(connection, redefinition);
+    let done = redefine(connection, authorizer, redefinition);
     raw::set_changes(connection, changes);
     raw::set_last_insert_rowid(connection, row_id);
     renew();
@@ -90,25 +94,46 @@ pub(super) fn run(
     done
 }
 
-fn rebuild(connection: &Connection, redefinition: &Redefinition) -> Result<()> {
+fn redefine(
+    connection: &Connection,
+    authorizer: &Authorizer,
+    redefinition: &Redefinition,
+) -> Result<()> {
     let (table, sql) = find_table(connection, redefinition)?;
-    let (quoted, old) = (format!("main.{}", quote_name(&table)), columns(connection, &table)?);
+    let old = columns(connection, &table)?;
     let position =
         old.iter().position(|column| column.name.eq_ignore_ascii_case(&redefinition.column));
     let position = position
         .ok_or_else(|| refusal(format!("no such column: {table}.{}", redefinition.column)))?;
-    let mut others = connection.prepare(INDEXES_AND_TRIGGERS)?;
-    let others = others.query_map([&table], |row| row.get(0))?.collect::<Result<Vec<String>>>()?;
-    let counter = counter(connection, &table, &sql)?;
-    let values = count(connection, &quoted, &old[position])?;
     let keys = AffectedKeys::of(connection, &table, &old[position].name)?;
+    let row = TableRow { connection, authorizer, name: &table, sql: &sql };
+    if !row.change_default(redefinition, position)? {
+        rebuild(&row, redefinition, &old, position)?;
+    }
+    let new = columns(connection, &table)?;
+    let is_restated = scan::has_word(&redefinition.definition, "REFERENCES");
+    AffectedKeys::of(connection, &table, &new[position].name)?.check(&keys, &table, is_restated)
+}
+
+fn rebuild(
+    row: &TableRow<'_>,
+    redefinition: &Redefinition,
+    old: &[ColumnFlags],
+    position: usize,
+) -> Result<()> {
+    let TableRow { connection, name: table, sql, .. } = *row;
+    let quoted = format!("main.{}", quote_name(table));
+    let mut others = connection.prepare(INDEXES_AND_TRIGGERS)?;
+    let others = others.query_map([table], |row| row.get(0))?.collect::<Result<Vec<String>>>()?;
+    let counter = counter(connection, table, sql)?;
+    let values = count(connection, &quoted, &old[position])?;
 
     let mut staged: Vec<String> = (0..old.len()).map(|position| format!("c{position}")).collect();
     connection.execute_batch(&format!("CREATE TEMP TABLE {STAGING}({})", staged.join(",")))?;
     let mut names: Vec<String> = old.iter().map(|column| quote_name(&column.name)).collect();
     let is_free = |name: &&str| !old.iter().any(|it| it.name.eq_ignore_ascii_case(name));
     let row_id = ["rowid", "_rowid_", "oid"].into_iter().find(is_free);
-    let has_row_ids: bool = connection.query_row(HAS_ROW_IDS, [&table], |row| row.get(0))?;
+    let has_row_ids: bool = connection.query_row(HAS_ROW_IDS, [table], |row| row.get(0))?;
     if has_row_ids && let Some(row_id) = row_id {
         staged.push("rowid".to_owned());
         names.push(row_id.to_owned());
@@ -118,11 +143,11 @@ fn rebuild(connection: &Connection, redefinition: &Redefinition) -> Result<()> {
         "INSERT INTO temp.{STAGING}({into}) SELECT {from} FROM {quoted}; DROP TABLE {quoted}"
     ))?;
 
-    let sql = redefinition.put_into(&sql, position);
+    let sql = redefinition.put_into(sql, position);
     execute_one(connection, &sql)?;
-    let new = columns(connection, &table)?;
-    check_change(&old, &new, position)?;
-    let keeps_row_ids = connection.query_row(HAS_OWN_ROW_IDS, [&table], |row| row.get(0))?;
+    let new = columns(connection, table)?;
+    check_change(old, &new, position)?;
+    let keeps_row_ids = connection.query_row(HAS_OWN_ROW_IDS, [table], |row| row.get(0))?;
     let is_stored =
         |position: &usize| new.get(*position).map_or(keeps_row_ids, |it| !it.is_generated);
     let list = |all: &[String]| {
@@ -143,11 +168,10 @@ fn rebuild(connection: &Connection, redefinition: &Redefinition) -> Result<()> {
     if let Some(counter) = counter
         && scan::has_word(&sql, "AUTOINCREMENT")
     {
-        connection.execute("DELETE FROM main.sqlite_sequence WHERE name = ?1", [&table])?;
-        connection.execute("INSERT INTO main.sqlite_sequence VALUES(?1, ?2)", (&table, counter))?;
+        connection.execute("DELETE FROM main.sqlite_sequence WHERE name = ?1", [table])?;
+        connection.execute("INSERT INTO main.sqlite_sequence VALUES(?1, ?2)", (table, counter))?;
     }
-    let is_restated = scan::has_word(&redefinition.definition, "REFERENCES");
-    AffectedKeys::of(connection, &table, &new[position].name)?.check(&keys, &table, is_restated)
+    Ok(())
 }
 
 impl AffectedKeys {

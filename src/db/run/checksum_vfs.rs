@@ -10,7 +10,7 @@ use std::ffi::{CStr, OsStr, c_int, c_void};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock};
-use std::{fs, ptr, slice};
+use std::{ptr, slice};
 
 use rusqlite::ffi;
 
@@ -21,6 +21,7 @@ use crate::db::files::header::HEADER_BYTES;
 use crate::db::files::page_sums::{PageLocation, PageSums};
 use crate::db::files::wal;
 use crate::os;
+use crate::os::fs;
 
 const NAME: &CStr = c"quorlite-checked";
 

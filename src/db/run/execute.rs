@@ -340,7 +340,8 @@ impl Executor<'_> {
             return Err(ExecError::Failed(AuthorizerDenial::WriteInQuery.to_string()));
         }
         self.check_names()?;
-        let rebuild = || alter_column::run(self.connection, redefinition, self.before_each);
+        let rebuild =
+            || alter_column::run(self.connection, self.authorizer, redefinition, self.before_each);
         self.run_checked(sql, || {
             let done = without_foreign_keys(self.connection, rebuild).flatten();
             done.map(|()| self.written()).map_err(|error| self.exec_error(&error))

@@ -13,6 +13,7 @@ use rusqlite::{Error, ffi};
 use super::codes::{self, ErrorScope};
 use crate::memory::MemoryShortage;
 use crate::os;
+use crate::storage::checked_file::TemporaryDamage;
 
 /// SQLite says only "disk I/O error" for this.
 const NO_MAP: &str = "its WAL index cannot be mapped into memory (mmap). Some file systems refuse \
@@ -95,10 +96,11 @@ impl UnreadableState {
     /// SQLite itself never gives this result code.
     pub(in crate::db) const CODE: i32 = ffi::SQLITE_IOERR_DATA;
 
-    /// Whether the error is one. It is then kept for [`message`], as a VFS can return no text.
+    /// Whether the error is one, or concerns a temporary file. It is then kept for [`message`], as
+    /// a VFS can return no text.
     pub(in crate::db) fn note(error: &std::io::Error) -> bool {
-        let own = error.get_ref().and_then(|inner| inner.downcast_ref::<Self>());
-        own.inspect(|own| UNREADABLE_STATE.set(Some(own.0.clone()))).is_some()
+        let own = error.get_ref().filter(|it| it.is::<Self>() || it.is::<TemporaryDamage>());
+        own.inspect(|own| UNREADABLE_STATE.set(Some(own.to_string()))).is_some()
     }
 }
 

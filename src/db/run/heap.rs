@@ -1,12 +1,9 @@
-//! Process-wide settings of SQLite: its heap draws from the memory budget, and its temporary files
-//! go to the data directory.
+//! Process-wide settings of SQLite: its heap draws from the memory budget.
 
 #![allow(unsafe_code, reason = "rusqlite has no wrapper for these calls")]
 
-use std::ffi::{CString, c_int, c_void};
+use std::ffi::{c_int, c_void};
 use std::mem::MaybeUninit;
-use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
 use std::ptr::null_mut;
 use std::sync::OnceLock;
 
@@ -76,20 +73,6 @@ pub(crate) fn limit_caches(pages: c_int) -> Option<()> {
     // SAFETY: SQLite copies the struct. Our function only wraps the one that it had.
     let code = unsafe { ffi::sqlite3_config(ffi::SQLITE_CONFIG_PCACHE2, &raw const methods) };
     (code == ffi::SQLITE_OK).then_some(())
-}
-
-/// Makes `folder` the place for sorts and temporary tables, unless the environment names one.
-/// SQLite's default, `/var/tmp`, is often small, in memory or read-only. No connection may be open.
-pub(crate) fn keep_temporary_files_in(folder: &Path) {
-    let is_named = |name| std::env::var_os(name).is_some_and(|path| Path::new(&path).is_dir());
-    if is_named("SQLITE_TMPDIR") || is_named("TMPDIR") {
-        return;
-    }
-    if let Ok(folder) = CString::new(folder.as_os_str().as_bytes()) {
-        // SAFETY: no other thread reads the variable yet. The text is never freed: only the pragma
-        // `temp_store_directory` would do that, and it is refused.
-        unsafe { ffi::sqlite3_temp_directory = folder.into_raw() };
-    }
 }
 
 fn plain() -> &'static DefaultAllocator {

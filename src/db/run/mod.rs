@@ -1,6 +1,7 @@
 //! Runs SQL on one connection: authorizer, functions, limits, results and errors.
 
 mod alter_column;
+mod alter_default;
 pub(super) mod authorizer;
 pub(super) mod bind;
 pub(super) mod checksum_vfs;
@@ -33,3 +34,4 @@ pub(super) mod sliced_checkpoint;
 pub(super) mod statement_cache;
 pub(super) mod uncommitted;
 pub(super) mod vfs;
+mod watched_vfs;

@@ -13,9 +13,6 @@ use rusqlite::{Connection, Result, ffi};
 use super::vfs::JULIAN_EPOCH_MILLISECONDS;
 use crate::db::query::clock;
 
-/// SQLite's Unix VFS expects reads below 128 KiB.
-const READ_BYTES_MAX: usize = 64 << 10;
-
 /// The heap that the loaded schema takes.
 pub(in crate::db) fn schema_bytes(connection: &Connection) -> u64 {
     let (what, mut bytes, mut peak) = (ffi::SQLITE_DBSTATUS_SCHEMA_USED, 0, 0);
@@ -32,34 +29,6 @@ pub(in crate::db) unsafe extern "C" fn time_of_query(
     // SAFETY: SQLite passes a valid output pointer.
     unsafe { *time = JULIAN_EPOCH_MILLISECONDS.saturating_add(clock::now()) };
     ffi::SQLITE_OK
-}
-
-/// Reads the main file through SQLite's own descriptor. Closing a second descriptor would drop
-/// SQLite's POSIX locks. Bytes behind the end of the file read as zeros, as they do for SQLite.
-pub(in crate::db) fn read_main_file(
-    connection: &Connection,
-    mut offset: i64,
-    bytes: &mut [u8],
-) -> Result<()> {
-    let failure = |code| rusqlite::Error::SqliteFailure(ffi::Error::new(code), None);
-    let mut file: *mut ffi::sqlite3_file = null_mut();
-    // SAFETY: this opcode writes one pointer to its argument. The file and its methods live as long
-    // as the connection, which is borrowed.
-    let read = unsafe {
-        let (opcode, argument) = (ffi::SQLITE_FCNTL_FILE_POINTER, (&raw mut file).cast());
-        ffi::sqlite3_file_control(connection.handle(), c"main".as_ptr(), opcode, argument);
-        file.as_ref().and_then(|file| file.pMethods.as_ref()?.xRead)
-    };
-    let read = read.ok_or_else(|| failure(ffi::SQLITE_MISUSE))?;
-    for part in bytes.chunks_mut(READ_BYTES_MAX) {
-        let count = i32::try_from(part.len()).expect("a part is small");
-        // SAFETY: the file is open, and the call writes exactly `count` bytes.
-        match unsafe { read(file, part.as_mut_ptr().cast(), count, offset) } {
-            ffi::SQLITE_OK | ffi::SQLITE_IOERR_SHORT_READ => offset += i64::from(count),
-            code => return Err(failure(code)),
-        }
-    }
-    Ok(())
 }
 
 /// Makes `last_insert_rowid()` return `row_id` until the next insert.

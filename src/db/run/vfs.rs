@@ -141,8 +141,9 @@ unsafe extern "C" fn open(
     }
 }
 
-/// Returns SQLite's own VFS, which is static.
+/// Returns the default VFS, which is static.
 pub(in crate::db) fn default() -> *mut ffi::sqlite3_vfs {
+    super::watched_vfs::register();
     // SAFETY: NULL asks for the default VFS.
     let default = unsafe { ffi::sqlite3_vfs_find(ptr::null()) };
     assert!(!default.is_null(), "the bundled SQLite has a default VFS");

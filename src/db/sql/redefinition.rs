@@ -1,7 +1,13 @@
 //! Reads libSQL's `ALTER TABLE t ALTER COLUMN c TO c DEFINITION`, which SQLite does not have.
 
+use std::ops::Range;
+
 use super::class::statement;
-use super::lexer::{Kind, Token, Tokens};
+use super::lexer::{Kind, Token, Tokens, non_blank};
+
+/// The words that begin a constraint of a column (SQLite: syntax/column-constraint.html).
+const CONSTRAINTS: &str =
+    "AS CHECK COLLATE CONSTRAINT DEFAULT DEFERRABLE GENERATED NOT NULL PRIMARY REFERENCES UNIQUE";
 
 /// A statement that gives one column a new definition. The names have no quotes.
 #[derive(Debug, PartialEq, Eq)]
@@ -44,22 +50,63 @@ impl Redefinition {
 
     /// Returns a table's SQL with the definition in place of the column at `place`.
     pub(in crate::db) fn put_into(&self, table_sql: &str, place: usize) -> String {
-        let (mut depth, mut column, mut at) = (0_usize, 0, 0);
-        let mut old: Option<std::ops::Range<usize>> = None;
-        for token @ Token { kind, text } in Tokens::of(table_sql) {
-            depth = depth.saturating_sub(usize::from(token.is_sign(")")));
-            if depth == 1 && token.is_sign(",") {
-                column += 1;
-            } else if depth > 0 && column == place && kind != Kind::Blank {
-                old.get_or_insert(at..at).end = at + text.len();
-            }
-            depth += usize::from(token.is_sign("("));
-            at += text.len();
-        }
         let mut sql = table_sql.to_owned();
-        sql.replace_range(old.unwrap_or_default(), &self.definition);
+        sql.replace_range(column_at(table_sql, place), &self.definition);
         sql
     }
+
+    /// If nothing but the default changes, returns the table's SQL with `value` as that default.
+    pub(in crate::db) fn with_only_default(
+        &self,
+        table_sql: &str,
+        place: usize,
+        value: &str,
+    ) -> Option<String> {
+        let range = column_at(table_sql, place);
+        let is_same = beside_default(&table_sql[range.clone()]) == beside_default(&self.definition);
+        let (before, after) = table_sql.split_at(range.end);
+        // Of two defaults, SQLite takes the last.
+        is_same.then(|| format!("{before} DEFAULT {value}{after}"))
+    }
+}
+
+/// Finds the definition of a column in a table's SQL.
+fn column_at(table_sql: &str, place: usize) -> Range<usize> {
+    let (mut depth, mut column, mut at) = (0_usize, 0, 0);
+    let mut old: Option<Range<usize>> = None;
+    for token @ Token { kind, text } in Tokens::of(table_sql) {
+        depth = depth.saturating_sub(usize::from(token.is_sign(")")));
+        if depth == 1 && token.is_sign(",") {
+            column += 1;
+        } else if depth > 0 && column == place && kind != Kind::Blank {
+            old.get_or_insert(at..at).end = at + text.len();
+        }
+        depth += usize::from(token.is_sign("("));
+        at += text.len();
+    }
+    old.unwrap_or_default()
+}
+
+/// The tokens of a column's definition without its default, in a form that can be compared.
+fn beside_default(definition: &str) -> Vec<String> {
+    let mut tokens = non_blank(definition);
+    let Some(mut previous) = tokens.next() else { return Vec::new() };
+    let mut kept = vec![previous.unquoted().unwrap_or_default()];
+    let (mut depth, mut is_default) = (0_usize, false);
+    for token in tokens {
+        let is_value = is_default && previous.is_word("DEFAULT");
+        if depth == 0 && !is_value && CONSTRAINTS.split(' ').any(|word| token.is_word(word)) {
+            is_default = token.is_word("DEFAULT") && !previous.is_word("SET");
+        }
+        depth += usize::from(token.is_sign("("));
+        depth = depth.saturating_sub(usize::from(token.is_sign(")")));
+        if !is_default {
+            let is_word = token.kind == Kind::Word;
+            kept.push(if is_word { token.text.to_ascii_uppercase() } else { token.text.into() });
+        }
+        previous = token;
+    }
+    kept
 }
 
 #[cfg(test)]
@@ -81,6 +128,27 @@ mod tests {
         assert!(
             found.put_into(table, 0).starts_with("CREATE TABLE \"(\"(\"to\" INT   DEFAULT (1), --")
         );
+    }
+
+    #[test]
+    fn a_change_of_the_default_alone_is_recognised() {
+        for (old, new, is_alone) in [
+            ("`c` text DEFAULT 'a' NOT NULL", "\"c\" TEXT NOT NULL DEFAULT (1 IS NOT NULL)", true),
+            ("c DEFAULT NULL UNIQUE", "c DEFAULT -1.5e-3 UNIQUE", true),
+            ("c DEFAULT x'00'", "c", true),
+            ("c DEFAULT 1", "c DEFAULT 1 NOT NULL", false),
+            ("c DEFAULT 1", "c DEFAULT 2 COLLATE NOCASE", false),
+            ("c INT", "c TEXT DEFAULT 1", false),
+            ("c", "d DEFAULT 1", false),
+            ("c CHECK(c > 'a')", "c CHECK(c > 'A')", false),
+            (
+                "c REFERENCES p ON DELETE SET DEFAULT",
+                "c REFERENCES p ON DELETE SET DEFAULT MATCH x",
+                false,
+            ),
+        ] {
+            assert_eq!(beside_default(old) == beside_default(new), is_alone, "{old} to {new}");
+        }
     }
 
     #[test]

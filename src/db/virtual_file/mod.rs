@@ -15,7 +15,6 @@ pub(in crate::db) mod tests;
 mod vfs;
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,6 +23,7 @@ use self::registry::{PREFIX, VirtualState};
 use crate::db::state_pages::StatePages;
 use crate::db::write::draft::PagedFiles;
 use crate::os;
+use crate::os::fs::File;
 
 /// A database without a file. Connections that are open when it is dropped keep working.
 pub(crate) struct VirtualDatabase {
@@ -83,7 +83,7 @@ impl ScratchCopy {
     /// while that exists.
     pub(in crate::db) fn of(from: &Path, file: &Path) -> io::Result<Self> {
         let Some(origin) = find(from) else {
-            io::copy(&mut File::open(from)?, &mut File::create(file)?)?;
+            File::open(from)?.copy_to(&File::create(file)?)?;
             return Ok(Self::File(file.to_owned()));
         };
         let pages = Arc::clone(&origin);

@@ -9,12 +9,13 @@ use std::io::{self, BufRead};
 use std::ops::Range;
 use std::sync::Arc;
 
+use rusqlite::types::Null;
 use rusqlite::{Connection, OptionalExtension as _};
 
 use super::changes::{ChainChecksum, PAGE_COUNT, without_counters};
 use super::draft::ChainStep;
 use super::page_writer::PageWriter;
-use crate::db::cache::{OldReads, PageSlots, StoredPages, WriteBackCache};
+use crate::db::cache::{OldReads, PageSlots, StoredPages, UnflushedPins, WriteBackCache};
 use crate::db::files::page_sums::PageSums;
 use crate::db::past::recorder::UndoRecorder;
 use crate::db::run::checksum_vfs::{self, ChecksumRegistration};
@@ -41,6 +42,7 @@ pub(in crate::db) struct BaseDatabase {
     pub(in crate::db) cache: WriteBackCache,
     pub(in crate::db) slots: Arc<PageSlots>,
     pub(in crate::db) old_reads: OldReads,
+    pub(in crate::db) unflushed_pins: UnflushedPins,
     /// The WAL file is known to have this much disk space.
     pub(in crate::db) reserved_bytes: u64,
     page_bytes: usize,
@@ -112,6 +114,7 @@ impl BaseDatabase {
             cache,
             slots: Arc::new(PageSlots::new(folder, page_bytes, memory::shares().cache_bytes())),
             old_reads: OldReads::default(),
+            unflushed_pins: UnflushedPins::default(),
             reserved_bytes: 0,
             page_bytes,
             pages,
@@ -205,7 +208,8 @@ impl BaseDatabase {
             }
         }
         let (pages, has_new_schema) = (writing.pages, writing.has_new_schema);
-        let commit = CommitInfo { pages, has_first: writing.finish()? };
+        let steps = self.cache.version().steps;
+        let commit = CommitInfo { pages, steps, has_first: writing.finish()? };
         Ok(WrittenSteps { count, has_new_schema, commit })
     }
 
@@ -235,8 +239,8 @@ impl BaseDatabase {
         if committed.is_err() {
             self.rollback().map_err(of)?;
         }
-        let CommitInfo { pages, has_first } = committed?;
-        self.publish_commit(pages)?;
+        let CommitInfo { pages, steps, has_first } = committed?;
+        self.publish_commit(pages, steps)?;
         if has_first {
             // The schema may have changed. Load it now, then drop the pages parsed for it.
             self.has_read_tables = true;
@@ -245,20 +249,17 @@ impl BaseDatabase {
         Ok(())
     }
 
-    /// Makes reads use the files as the last commit has left them, in place of the older pages.
-    pub(in crate::db) fn publish_commit(&mut self, pages: u32) -> Result<(), Fault> {
-        let stored = self.cache.version().stored.after(pages).map_err(|error| {
+    /// Makes reads use the files as the last commit has left them, with the cache's first `steps`.
+    pub(in crate::db) fn publish_commit(&mut self, pages: u32, steps: u64) -> Result<(), Fault> {
+        // It keeps the flushed pages from being freed under the lock.
+        let old = self.cache.version();
+        let stored = old.stored.after(pages).map(Arc::new).map_err(|error| {
             Fault::fatal(format!("the WAL index cannot be read after a commit: {error}"))
         })?;
         (self.pages, self.has_stale_count) = (pages, false);
-        let (old, _flushed) = self.cache.publish(|version| {
-            if version.newer.size() == 0 {
-                version.pages = pages;
-            }
-            let older = std::mem::take(&mut version.older);
-            (std::mem::replace(&mut version.stored, Arc::new(stored)), older)
-        });
-        self.old_reads.add(&old);
+        self.cache.publish(|version| version.note_commit(steps, &stored));
+        self.unflushed_pins.note_commit(steps, &stored);
+        self.old_reads.add(&old.stored);
         Ok(())
     }
 
@@ -299,6 +300,11 @@ pub(super) trait PageFile {
     }
 
     fn insert(&self, number: u32, page: &[u8]) -> rusqlite::Result<()>;
+
+    /// Drops all but the first `pages`. It must come last in a transaction.
+    fn truncate(&self, pages: u32) -> rusqlite::Result<()> {
+        self.connection().prepare_cached(INSERT)?.execute((pages + 1, Null)).map(drop)
+    }
 }
 
 impl PageFile for BaseDatabase {
@@ -326,6 +332,8 @@ pub(super) struct WrittenSteps {
 pub(super) struct CommitInfo {
     /// Pages in the database.
     pub(super) pages: u32,
+    /// How many of the cache's steps the files hold.
+    pub(super) steps: u64,
     /// Whether page 1 has changed.
     pub(super) has_first: bool,
 }

@@ -1,95 +1,160 @@
 //! Applies entries to the cache, and flushes the cache into the WAL.
 //!
-//! The cache takes the ordinary entries. One that changes the schema, shrinks the database or is
-//! very large goes to the WAL directly, after a flush. So does one that fails here for any reason.
+//! An entry that does not fit, or that changes the file's format, goes to the WAL directly, after a
+//! flush. So does one that fails here for any reason.
 
 use std::cmp::Reverse;
-use std::io;
+use std::io::{self, BufRead};
 use std::sync::Arc;
 
-use super::base::{
-    BaseDatabase, CommitInfo, PENDING_BYTE, PageFile as _, SCHEMA_COOKIE, StepChanges,
-};
+use super::base::{BaseDatabase, CommitInfo, PENDING_BYTE, PageFile as _, SCHEMA_COOKIE};
 use super::changes::{ChangeDecoder, without_counters};
+use super::draft::ChainStep;
 use crate::db::cache::{CacheVersion, CachedPage, CachedPages, ReadPurpose};
+use crate::db::files::header::HEADER_BYTES;
 use crate::db::files::wal;
 use crate::db::past::recorder::UndoRecorder;
 use crate::db::run::fault::Fault;
+use crate::db::run::meanwhile;
 use crate::os;
 
 /// The WAL's disk space is reserved in steps of this size, so that few entries pay for it.
 const RESERVED_STEP_BYTES: u64 = 256 << 10;
 
-/// Pages with their numbers.
-type StagedPages = Vec<(u32, Arc<CachedPage>)>;
+/// A large step lets the writer save entries and votes this often: about each millisecond.
+const PAGES_BETWEEN_SAVES: usize = 256;
 
-/// A transaction that writes the older pages of the cache. It stays open between its slices.
-pub(in crate::db) struct Flush {
-    older: CachedPages,
-    /// The pages that are left. The next one is the last.
-    left: Vec<u32>,
+/// Pages with their numbers.
+type NumberedPages = Vec<(u32, Arc<CachedPage>)>;
+
+/// A step that is decoded, and that reads cannot see yet.
+struct StagedStep {
+    changed: NumberedPages,
     /// Pages in the database afterwards.
     pages: u32,
+    nonce: u64,
+    has_new_schema: bool,
+}
+
+/// A step that the cache has taken.
+pub(in crate::db) struct CachedStep {
+    /// How many pages it has changed.
+    pub(in crate::db) changed: usize,
+    pub(in crate::db) has_new_schema: bool,
+}
+
+/// Writes the older pages of the cache. A transaction stays open between its slices.
+pub(in crate::db) struct Flush {
+    /// Freeing them takes a while, so it is left to whoever drops the flush.
+    _older: CachedPages,
+    /// The transactions that are left: one for each pinned version, and one for the rest. The next
+    /// one is the last.
+    left: Vec<FlushTransaction>,
+}
+
+struct FlushTransaction {
+    /// The pages that are left. The next one is the last.
+    left: NumberedPages,
+    commit: CommitInfo,
+}
+
+impl FlushTransaction {
+    /// Leads from the files, or from an earlier version that is written first, to the version `to`.
+    fn between(from: Option<&CacheVersion>, to: &CacheVersion) -> Self {
+        let mut left = NumberedPages::new();
+        for pages in [&to.older, &to.newer] {
+            pages.for_each(|number, page| {
+                let has_it = |version: &CacheVersion| {
+                    version.changed(number).is_some_and(|own| Arc::ptr_eq(own, page))
+                };
+                if number <= to.pages && has_it(to) && !from.is_some_and(has_it) {
+                    left.push((number, Arc::clone(page)));
+                }
+            });
+        }
+        left.sort_unstable_by_key(|(number, _)| Reverse(*number));
+        let has_first = matches!(left.last(), Some((1, _)));
+        if has_first {
+            // Page 1 is written last, because a new schema in it needs the other pages.
+            left.rotate_right(1);
+        }
+        Self { left, commit: CommitInfo { pages: to.pages, steps: to.steps, has_first } }
+    }
+}
+
+/// What a connection takes from page 1 before a transaction: the layout of pages, whether there are
+/// pointer maps, and the encoding (SQLite: fileformat2.html, section 1.3).
+fn format_of(first: &[u8]) -> (&[u8], bool, &[u8]) {
+    (&first[16..24], first[52..56] != [0; 4], &first[56..60])
 }
 
 impl BaseDatabase {
-    /// Applies a step to the cache, if that then has `pages_max` at most. Returns how many pages
-    /// the step has changed, or `None` if it was not applied. It consumes none of the changes.
+    /// Applies a step to the cache, if that then has `pages_max` at most.
     ///
     /// `frames_before` is how many frames the WAL is expected to have before the newer pages.
     pub(in crate::db) fn apply_to_cache(
         &mut self,
-        changed: &mut StepChanges<'_>,
+        (changes, step): (impl BufRead, ChainStep),
         pages_max: usize,
         frames_before: usize,
         past: &mut UndoRecorder,
-    ) -> Option<usize> {
+    ) -> Option<CachedStep> {
         if self.has_stale_count {
             return None;
         }
         let version = self.cache.version();
         let pages_left = pages_max.checked_sub(version.cached())?;
-        let (staged, pages, nonce) = self.stage(&version, changed, pages_left, past)?;
-        let count = staged.len();
+        let StagedStep { changed, pages, nonce, has_new_schema } =
+            self.stage(&version, (changes, step), pages_left, past)?;
+        let count = changed.len();
         self.reserve(&version, frames_before + version.newer.size() + count).ok()?;
         past.end_step(nonce, pages);
         // A map that nobody else holds is changed in place.
         drop(version);
         if count > 0 {
             self.cache.publish(|version| {
-                version.pages = pages;
-                staged.into_iter().for_each(|(number, page)| version.newer.insert(number, page));
+                (version.pages, version.steps) = (pages, version.steps + 1);
+                changed.into_iter().for_each(|(number, page)| version.newer.insert(number, page));
             });
         }
-        Some(count)
+        Some(CachedStep { changed: count, has_new_schema })
     }
 
-    /// Returns the pages that a step changes, the page count after it, and its nonce.
     fn stage(
         &self,
         version: &CacheVersion,
-        StepChanges { changes, step }: &mut StepChanges<'_>,
+        (changes, step): (impl BufRead, ChainStep),
         pages_left: usize,
         past: &mut UndoRecorder,
-    ) -> Option<(StagedPages, u32, u64)> {
+    ) -> Option<StagedStep> {
         past.begin_step();
         let page_bytes = version.page_bytes();
-        let mut changes = ChangeDecoder::new(changes.fill_buf().ok()?, step.from).ok()?;
-        let added = changes.pages.checked_sub(version.pages)?;
-        if changes.page_bytes != page_bytes || added as usize > pages_left {
+        let mut changes = ChangeDecoder::new(changes, step.from).ok()?;
+        let (pages, nonce) = (changes.pages, changes.nonce);
+        if changes.page_bytes != page_bytes || pages.abs_diff(version.pages) as usize > pages_left {
             return None;
         }
-        let mut staged = Vec::new();
+        let (mut changed, mut has_new_schema) = (Vec::new(), false);
         let mut page = vec![0; page_bytes];
         let mut keep = |number, page: &[u8]| {
-            staged.push((number, Arc::new(self.slots.store(page)?)));
-            (staged.len() <= pages_left).then_some(())
+            changed.push((number, Arc::new(self.slots.store(page)?)));
+            if changed.len().is_multiple_of(PAGES_BETWEEN_SAVES) {
+                meanwhile::run();
+            }
+            (changed.len() <= pages_left).then_some(())
         };
         let (mut last, unused) = (version.pages, PENDING_BYTE / page_bytes + 1);
+        for lost in (pages..version.pages).map(|before| before + 1) {
+            page.fill(0);
+            if past.is_on() && lost as usize != unused {
+                version.read_for(ReadPurpose::Change, lost, &mut page).ok()?;
+            }
+            past.lose(lost, &mut page);
+        }
         loop {
             let next = changes.next_page().ok()?;
             // The files must get every new page, also one that holds only zeros.
-            let gap = last + 1..next.unwrap_or(changes.pages.saturating_add(1));
+            let gap = last + 1..next.unwrap_or(pages.saturating_add(1));
             for number in gap.filter(|number| *number as usize != unused) {
                 keep(number, &vec![0; page_bytes])?;
             }
@@ -97,19 +162,25 @@ impl BaseDatabase {
             last = last.max(number);
             version.read_for(ReadPurpose::Change, number, &mut page).ok()?;
             without_counters(number, &mut page);
-            let cookie = (number == 1).then(|| page[SCHEMA_COOKIE].to_vec());
+            let header = page.first_chunk::<HEADER_BYTES>().copied()?;
             past.before_change(&page);
             changes.patch(&mut page).ok()?;
             past.after_change(number, &page, changes.sums);
-            if cookie.is_some_and(|cookie| page[SCHEMA_COOKIE] != cookie) {
-                return None;
+            if number == 1 {
+                has_new_schema = page[SCHEMA_COOKIE] != header[SCHEMA_COOKIE];
+                if format_of(&page) != format_of(&header) {
+                    return None;
+                }
             }
             keep(number, &page)?;
         }
-        (changes.chain() == step.to).then_some((staged, changes.pages, changes.nonce))
+        // Only a flush shrinks the files, and there is none without a page.
+        let can_flush = pages == version.pages || !changed.is_empty();
+        let staged = StagedStep { changed, pages, nonce, has_new_schema };
+        (changes.chain() == step.to && can_flush).then_some(staged)
     }
 
-    /// Allocates the WAL up to this many frames. A backup needs a flush, also on a disk that
+    /// Allocates the WAL up to this many frames. A checkpoint needs a flush, also on a disk that
     /// another program has filled since.
     fn reserve(&mut self, version: &CacheVersion, frames: usize) -> io::Result<()> {
         let bytes = frames as u64 * (version.page_bytes() + wal::FRAME_HEADER_BYTES) as u64;
@@ -127,44 +198,54 @@ impl BaseDatabase {
             return Ok(None);
         }
         self.begin().map_err(|error| Fault::of(&error))?;
-        let (older, pages) = self.cache.publish(|version| {
+        let latest = self.cache.publish(|version| {
             let newer = std::mem::take(&mut version.newer);
             if version.older.size() == 0 {
                 version.older = newer;
             } else {
                 newer.for_each(|at, page| version.older.insert(at, Arc::clone(page)));
             }
-            (version.older.clone(), version.pages)
+            version.older_steps = version.steps;
+            version.clone()
         });
-        let mut left = Vec::with_capacity(older.size());
-        older.for_each(|number, _| left.push(number));
-        left.sort_unstable_by_key(|number| Reverse(*number));
-        if left.last() == Some(&1) {
-            // Page 1 is written last, because a new schema in it needs the other pages.
-            left.rotate_right(1);
+        let (older, mut versions) = (latest.older.clone(), self.unflushed_pins.versions());
+        versions.push(latest);
+        versions.dedup_by_key(|version| version.steps);
+        let mut left = Vec::new();
+        while let Some(to) = versions.pop() {
+            left.push(FlushTransaction::between(versions.last(), &to));
         }
-        Ok(Some(Flush { older, left, pages }))
+        Ok(Some(Flush { _older: older, left }))
     }
 
-    /// Writes up to `count` pages, and commits after the last. Returns whether it has committed.
+    /// Writes up to `count` pages, and commits after the last. Returns whether all is committed.
     /// After an error the cache still has all pages, and the flush must be dropped.
     pub(in crate::db) fn flush_some(
         &mut self,
         flush: &mut Flush,
-        count: usize,
+        mut count: usize,
     ) -> Result<bool, Fault> {
-        let numbers = flush.left.split_off(flush.left.len().saturating_sub(count));
-        let mut bytes = vec![0; self.page_bytes()];
-        let written = numbers.into_iter().rev().try_for_each(|number| {
-            let page = flush.older.get(number).expect("the numbers are those of this map");
-            page.read(&mut bytes).map_err(|error| Fault::unreadable(&error))?;
-            self.insert(number, &bytes).map_err(|error| Fault::of(&error))
-        });
-        if written.is_ok() && !flush.left.is_empty() {
-            return Ok(false);
+        let (of, mut bytes) = (|error| Fault::of(&error), vec![0; self.page_bytes()]);
+        while let Some(FlushTransaction { left, commit }) = flush.left.last_mut() {
+            let pages = left.split_off(left.len().saturating_sub(count));
+            count -= pages.len();
+            let mut written = pages.into_iter().rev().try_for_each(|(number, page)| {
+                page.read(&mut bytes).map_err(|error| Fault::unreadable(&error))?;
+                self.insert(number, &bytes).map_err(of)
+            });
+            if written.is_ok() && !left.is_empty() {
+                return Ok(false);
+            }
+            if commit.pages < self.cache.version().stored.pages() {
+                written = written.and_then(|()| self.truncate(commit.pages).map_err(of));
+            }
+            // These pages are applied. Even if no checkpoint fits now, the mark needs them.
+            self.end(written.map(|()| *commit), &|_| Ok(()))?;
+            flush.left.pop();
+            if !flush.left.is_empty() {
+                self.begin().map_err(of)?;
+            }
         }
-        let ending = CommitInfo { pages: flush.pages, has_first: flush.older.get(1).is_some() };
-        // These pages are applied. Even if no checkpoint fits now, a backup and the mark need them.
-        self.end(written.map(|()| ending), &|_| Ok(())).map(|()| true)
+        Ok(true)
     }
 }

@@ -154,11 +154,11 @@ fn find_runs(before: &[u8], after: &[u8], runs: &mut Vec<(usize, usize)>) {
 }
 
 /// Decodes the page changes of one step. Malformed input fails with `InvalidData`.
-pub(super) struct ChangeDecoder<R> {
+pub(in crate::db) struct ChangeDecoder<R> {
     from: R,
-    pub(super) page_bytes: usize,
+    pub(in crate::db) page_bytes: usize,
     /// Page count after the step.
-    pub(super) pages: u32,
+    pub(in crate::db) pages: u32,
     pub(super) nonce: u64,
     /// The checksums of the last patched page.
     pub(super) sums: u64,
@@ -175,7 +175,7 @@ pub(super) fn peek_page_bytes(from: &mut dyn BufRead) -> Option<usize> {
 
 impl<R: BufRead> ChangeDecoder<R> {
     /// Reads the header of a step that follows `chain`.
-    pub(super) fn new(mut from: R, mut chain: ChainChecksum) -> io::Result<Self> {
+    pub(in crate::db) fn new(mut from: R, mut chain: ChainChecksum) -> io::Result<Self> {
         let page_bytes = usize::try_from(read_number(&mut from)?).unwrap_or(usize::MAX);
         if !page_bytes.is_power_of_two() || !(512..=PAGE_BYTES_MAX).contains(&page_bytes) {
             return Err(bad("a page has an impossible size"));
@@ -192,7 +192,7 @@ impl<R: BufRead> ChangeDecoder<R> {
     }
 
     /// Returns the number of the next changed page.
-    pub(super) fn next_page(&mut self) -> io::Result<Option<u32>> {
+    pub(in crate::db) fn next_page(&mut self) -> io::Result<Option<u32>> {
         let distance = read_number(&mut self.from)?;
         if distance == 0 {
             return Ok(None);
@@ -206,7 +206,7 @@ impl<R: BufRead> ChangeDecoder<R> {
     }
 
     /// Applies the changes for the page that `next_page` returned.
-    pub(super) fn patch(&mut self, page: &mut [u8]) -> io::Result<()> {
+    pub(in crate::db) fn patch(&mut self, page: &mut [u8]) -> io::Result<()> {
         self.patch_each(page, &mut [])
     }
 
@@ -255,7 +255,7 @@ impl<R: BufRead> ChangeDecoder<R> {
     }
 
     /// The chain after the pages so far.
-    pub(super) fn chain(&self) -> ChainChecksum {
+    pub(in crate::db) fn chain(&self) -> ChainChecksum {
         self.chain
     }
 }

@@ -1,7 +1,6 @@
 //! The leader's half of page replication: runs requests in the draft, and encodes the changed pages
 //! as log entries. `page_entries` applies those entries on every node.
 
-use std::fs::File;
 use std::io::BufRead;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -20,6 +19,7 @@ use crate::db::run::meanwhile;
 use crate::db::state_machine::StateMachine;
 use crate::memory::{self, MemoryJob, MemoryShortage};
 use crate::os;
+use crate::os::fs::File;
 use crate::raft::EntryId;
 
 /// Maximum number of requests that share a transaction in the draft.
@@ -223,7 +223,8 @@ impl StateMachine {
         self.show_locks_to_draft().inspect_err(|_| self.drop_draft())?;
         let mut drafting = self.drafting.take().expect("it was just made");
         let mut pause = || memory::uncharged(|| pause(self));
-        let done = meanwhile::with_pauses(&mut pause, || work(&mut drafting.applier))?;
+        let work = || draft::unless_files_fail(|| work(&mut drafting.applier));
+        let done = meanwhile::with_pauses(&mut pause, work)?;
         self.drafting = Some(drafting);
         Ok(done)
     }

@@ -16,7 +16,6 @@
 //! newest. Followers of every release relay that header. A leader of release 0.4.0 sends none.
 
 use std::cell::RefCell;
-use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, Read};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
@@ -35,6 +34,7 @@ pub(crate) use crate::db::files::wal::beside;
 use crate::db::past::recorder::UndoRecorder;
 use crate::db::run::fault::{Fault, FaultKind};
 use crate::db::run::{raw, schema};
+use crate::os::fs::{self, File, OpenOptions};
 
 /// How long another writer or a reader may hold the mirror up, before it tries again.
 const BUSY_MAX: Duration = Duration::from_secs(2);

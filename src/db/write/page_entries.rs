@@ -4,6 +4,8 @@
 //! the current chain, the entry was built on a lost one and every node skips it. If a node's pages
 //! do not yield the second, that node is damaged and commits nothing.
 
+use std::io::BufRead;
+
 use super::base::{PageWriteError, StepChanges};
 use super::changes::ChainChecksum;
 use super::draft::ChainStep;
@@ -19,19 +21,21 @@ impl StateMachine {
     /// # Panics
     /// As for [`Self::apply`].
     pub fn write_pages(&mut self, entries: &mut [PagesTask<'_>]) -> Result<Vec<Written>, Fault> {
-        self.write_entries(entries, &vec![&[][..]; entries.len()])
+        self.write_entries(entries, &vec![&[][..]; entries.len()], None)
     }
 
     /// Like `write_pages`, with the body of each log entry. The local past keeps its requests.
+    /// With a `second_reader` of its changes, a single large entry can go to the cache too.
     pub(crate) fn write_entries(
         &mut self,
         entries: &mut [PagesTask<'_>],
         bodies: &[&[u8]],
+        second_reader: Option<&mut dyn BufRead>,
     ) -> Result<Vec<Written>, Fault> {
         if let Some(first) = entries.first() {
             self.past.begin_entries(first.stamp.unix_milliseconds);
         }
-        let written = self.write_some(entries, bodies);
+        let written = self.write_some(entries, bodies, second_reader);
         // If the past has given way, the next attempt goes without it too.
         if written.is_ok() || self.past.is_on() {
             self.settle_past();
@@ -43,6 +47,7 @@ impl StateMachine {
         &mut self,
         entries: &mut [PagesTask<'_>],
         bodies: &[&[u8]],
+        second_reader: Option<&mut dyn BufRead>,
     ) -> Result<Vec<Written>, Fault> {
         for (entry, place) in entries.iter().zip(1..) {
             self.assert_follows(entry.id, place);
@@ -71,7 +76,7 @@ impl StateMachine {
         }
         let mut is_in_wal = false;
         if !steps.is_empty() {
-            let cached = self.hold_steps(&mut steps);
+            let cached = self.hold_steps(&mut steps, second_reader);
             is_in_wal = cached == 0;
             let applied = if is_in_wal { self.write_steps(&mut steps) } else { Ok(cached) };
             let count = match applied {
@@ -102,19 +107,24 @@ impl StateMachine {
         Ok(written)
     }
 
-    /// Writes steps to the WAL and returns how many. SQLite does not always notice another
-    /// connection's change of the schema, so the readers get new connections after one.
+    /// Writes steps to the WAL and returns how many.
     pub(in crate::db) fn write_steps(
         &mut self,
         steps: &mut [StepChanges<'_>],
     ) -> Result<usize, PageWriteError> {
+        self.await_write_back();
         self.flush().map_err(PageWriteError::Fault)?;
         let check_size = self.growth_check();
         let written = self.base.write(steps, &check_size, &mut self.past)?;
         if written.has_new_schema {
-            self.readers.switch(&self.marked.database());
+            self.renew_readers();
         }
         Ok(written.count)
+    }
+
+    /// SQLite does not always notice another connection's change of the schema.
+    pub(in crate::db) fn renew_readers(&self) {
+        self.readers.switch(&self.marked.database());
     }
 
     fn note_written(&mut self, entry: &PagesTask<'_>, written: Written) {

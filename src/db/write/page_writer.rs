@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, BufRead};
 use std::ops::Range;
 
-use rusqlite::types::Null;
-
-use super::base::{INSERT, PENDING_BYTE, PageFile, PageWriteError, SCHEMA_COOKIE};
+use super::base::{PENDING_BYTE, PageFile, PageWriteError, SCHEMA_COOKIE};
 use super::changes::{ChangeDecoder, without_counters};
 use super::draft::ChainStep;
 use crate::db::past::recorder::UndoRecorder;
@@ -167,7 +165,7 @@ impl<'b> PageWriter<'b> {
             self.base.insert(1, first)?;
         }
         if self.pages < self.before {
-            self.base.connection().prepare_cached(INSERT)?.execute((self.pages + 1, Null))?;
+            self.base.truncate(self.pages)?;
         }
         Ok(first.is_some())
     }

@@ -3,7 +3,6 @@
 //! Through SQLite, each changed page would go to the WAL and then to the file, with syncs in
 //! between. A restore needs neither, because it throws the file away after any error.
 
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -12,6 +11,7 @@ use super::changes::{COUNTERS, ChainChecksum, ChangeDecoder, peek_page_bytes, wi
 use super::drafting::{PagesTask, Written};
 use crate::db::files::header::{DatabaseHeader, HEADER_BYTES};
 use crate::db::files::mark::Standing;
+use crate::os::fs::File;
 
 pub(crate) struct PatchedFile {
     file: File,

@@ -3,7 +3,6 @@
 //! A database in WAL mode cannot change its page size. Such an entry therefore holds all pages,
 //! compared with zeros. They become a new file, which takes the place of the old one.
 
-use std::fs::File;
 use std::io::BufRead;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -15,6 +14,7 @@ use crate::db::files::replace;
 use crate::db::run::fault::Fault;
 use crate::db::run::meanwhile;
 use crate::db::state_machine::StateMachine;
+use crate::os::fs::File;
 use crate::stats::{self, Stat};
 use crate::storage::durable;
 

@@ -135,7 +135,7 @@ fn nothing_is_stored_of_a_later_entry_that_faults_midway() {
     db.machine.drop_draft();
     let damage = "UPDATE sqlite_dbpage SET data=zeroblob(4096) WHERE pgno=2";
     db.machine.on_base(|base| base.execute(damage, [])).unwrap();
-    db.machine.base.publish_commit(3).unwrap();
+    db.machine.base.publish_commit(3, 0).unwrap();
     // The pragma makes the request run alone.
     let sql = ["INSERT INTO t VALUES(1)", "PRAGMA user_version", "INSERT INTO broken VALUES(1)"];
     let statements = sql.map(Statement::plain);

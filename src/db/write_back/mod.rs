@@ -7,29 +7,26 @@
 //!
 //! Whatever else needs the files or the mark first calls `finish_write_back`.
 
+use std::io::BufRead;
+mod pace;
+
+use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use self::pace::{PAUSE_MAX, Pace, SliceBudget, UNSENT_PAGES_MAX};
+use super::cache::WriteCosts;
 use super::files::checkpoint::{self, Checkpoint, CheckpointError, Draining, Marked};
 use super::files::mark::Standing;
 use super::run::fault::Fault;
+use super::run::meanwhile;
 use super::run::sliced_checkpoint::SlicedCheckpoint;
 use super::state_machine::StateMachine;
 use super::write::base::StepChanges;
 use super::write::caching::Flush;
 use crate::os::{self, BackgroundQueue, BackgroundTask};
-use crate::storage::durable;
-
-/// A slice writes at least this many pages for each one that entries have changed since the last
-/// slice. So it takes about as long as those entries did, and the cache grows little until the end.
-const PAGES_PER_CHANGED: usize = 2;
-
-/// If the cache fills up during a sync, entries pause for a multiple of this for each changed page.
-/// Writes then slow down to the pace of the disk, and do not stop at a full cache.
-const PAUSE_PER_PAGE: Duration = Duration::from_micros(10);
-
-/// The longest such pause. The writer saves no entry and no vote meanwhile.
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+use crate::storage::{durable, pacing};
 
 /// The least pages in a slice of a flush. They take a quarter of a millisecond.
 const FLUSHED_PAGES_MIN: usize = 32;
@@ -37,6 +34,9 @@ const FLUSHED_PAGES_MIN: usize = 32;
 /// The least pages in a slice of the copy, and the most slices. SQLite sorts all frames for each.
 const COPIED_PAGES_MIN: usize = 128;
 const COPY_SLICES_MAX: usize = 64;
+
+/// The pages of the first slice. They may be scattered, and reach the device all at once.
+const COPIED_PAGES_FIRST: usize = 8;
 
 /// How long a checkpoint lets older reads and snapshots finish before it copies what it can.
 const READS_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -55,6 +55,7 @@ pub(crate) enum WriteBackGoal {
 pub(super) struct WriteBack {
     /// The size at which the cache wants a checkpoint. It takes twice as much. 0 turns it off.
     bytes_max: u64,
+    bytes_min: u64,
     /// The work under way, and the position in the log that it writes.
     run: Option<(WriteBackPhase, Standing)>,
     /// Pages that entries have changed since the last slice.
@@ -64,14 +65,19 @@ pub(super) struct WriteBack {
     /// Set after a failed checkpoint, whose mark may have to be written before the next
     /// transaction.
     pub(super) pending_mark: Option<Standing>,
+    pace: Pace,
+    /// Makes the running checkpoint copy no more, and end as a partial one.
+    stops_copying: Arc<AtomicBool>,
     background: BackgroundQueue,
 }
 
 enum WriteBackPhase {
     Flushing(Option<Flush>, WriteBackGoal),
+    /// A slow device takes each slice of a flush before the next. The last has no `Flush`.
+    Sending(BackgroundTask<io::Result<Duration>>, Option<Flush>, WriteBackGoal),
     Marking(BackgroundTask<(Marked, Result<Draining, CheckpointError>)>),
     Copying(Copying),
-    CopyingInBackground(BackgroundTask<Copying>),
+    CopyingInBackground(BackgroundTask<io::Result<(Copying, WriteCosts)>>),
     Syncing(BackgroundTask<(Marked, Result<Checkpoint, CheckpointError>)>),
 }
 
@@ -79,27 +85,10 @@ struct Copying {
     draining: Draining,
     slices: SlicedCheckpoint,
     since: Instant,
+    /// Whether SQLite has made its first attempt.
+    has_begun: bool,
     /// Whether the background thread has had its turn.
     ran_in_background: bool,
-}
-
-/// How much one slice does.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct SliceBudget {
-    pages: usize,
-    /// How long it waits for a sync.
-    pause: Duration,
-}
-
-impl SliceBudget {
-    /// The fuller the cache is, the larger are the slices and the longer the pauses.
-    fn of(changed: usize, cached: usize, cached_max: usize) -> Self {
-        let pressure =
-            (cached_max / cached_max.saturating_sub(cached).max(1)).max(PAGES_PER_CHANGED);
-        let pauses = changed.saturating_mul((pressure - PAGES_PER_CHANGED).saturating_pow(2));
-        let pause = PAUSE_PER_PAGE.saturating_mul(u32::try_from(pauses).unwrap_or(u32::MAX));
-        Self { pages: changed.saturating_mul(pressure), pause: pause.min(PAUSE_MAX) }
-    }
 }
 
 impl StateMachine {
@@ -114,12 +103,29 @@ impl StateMachine {
         allowed.unwrap_or(usize::MAX).min(self.base.slots.pages_max() / 2)
     }
 
-    pub(crate) fn is_cache_full(&self) -> bool {
-        self.base.cache.version().cached() > self.cached_pages_due()
+    /// Sets the size below which a slow device alone makes no checkpoint due.
+    pub(crate) fn set_checkpoint_bytes_min(&mut self, bytes_min: u64) {
+        self.write_back.bytes_min = bytes_min;
     }
 
-    /// Applies the first steps to the cache, and returns how many.
-    pub(super) fn hold_steps(&mut self, steps: &mut [StepChanges<'_>]) -> usize {
+    /// The pages at which the cache wants a checkpoint.
+    fn checkpoint_pages(&self) -> usize {
+        let least = usize::try_from(self.write_back.bytes_min / self.frame_bytes());
+        let wanted = self.write_back.pace.pages_due().max(least.unwrap_or(usize::MAX));
+        wanted.min(self.cached_pages_due())
+    }
+
+    pub(crate) fn is_cache_full(&self) -> bool {
+        self.base.cache.version().cached() > self.checkpoint_pages()
+    }
+
+    /// Applies the first steps to the cache, and returns how many. It consumes none of their
+    /// changes, so a step that exceeds its reader's buffer needs a `second_reader`.
+    pub(super) fn hold_steps(
+        &mut self,
+        steps: &mut [StepChanges<'_>],
+        mut second_reader: Option<&mut dyn BufRead>,
+    ) -> usize {
         let pages_max = 2 * self.cached_pages_due();
         if pages_max == 0 {
             return 0;
@@ -131,14 +137,26 @@ impl StateMachine {
             None => version.stored.frames_in_use() + version.older.size(),
         };
         drop(version);
-        let hold = |step| self.base.apply_to_cache(step, pages_max, frames, &mut self.past);
-        let held = steps.iter_mut().map_while(hold);
-        held.inspect(|pages| self.write_back.changed += pages).count()
+        let hold = |StepChanges { changes, step }: &mut StepChanges<'_>| {
+            let (base, past) = (&mut self.base, &mut self.past);
+            let held = match second_reader.take() {
+                Some(changes) => base.apply_to_cache((changes, *step), pages_max, frames, past),
+                None => {
+                    base.apply_to_cache((changes.fill_buf().ok()?, *step), pages_max, frames, past)
+                }
+            }?;
+            if held.has_new_schema {
+                self.renew_readers();
+            }
+            self.write_back.changed += held.changed;
+            Some(())
+        };
+        steps.iter_mut().map_while(hold).count()
     }
 
     /// Whether a read or a snapshot may keep a checkpoint from copying.
     pub(crate) fn has_old_readers(&self) -> bool {
-        self.base.old_reads.exist() || self.pins.status().pinned > 0
+        self.base.old_reads.exist()
     }
 
     /// Whether a flush or a checkpoint is under way.
@@ -153,6 +171,7 @@ impl StateMachine {
             self.past.end_block();
         }
         let phase = WriteBackPhase::Flushing(self.base.begin_flush()?, goal);
+        self.write_back.pace.begin(&self.base.cache.version(), goal == WriteBackGoal::Checkpoint);
         (self.write_back.run, self.write_back.changed) = (Some((phase, self.standing.clone())), 0);
         Ok(())
     }
@@ -160,6 +179,13 @@ impl StateMachine {
     /// Does the next slice of work. Returns the time until the next one, if there is any.
     pub(crate) fn write_back_some(&mut self) -> Option<Duration> {
         let changed = std::mem::take(&mut self.write_back.changed);
+        if changed > 0 && pacing::is_slow() {
+            let (slots, undo_log) = (Arc::clone(&self.base.slots), Arc::clone(&self.past.log));
+            self.write_back.pace.send_behind(changed, move || {
+                slots.write_out();
+                undo_log.write_out();
+            });
+        }
         if !self.is_writing_back() {
             return None;
         }
@@ -170,6 +196,15 @@ impl StateMachine {
         );
         let has_worked = self.take_step(Some(budget));
         self.is_writing_back().then_some(if has_worked { Duration::ZERO } else { POLL_EVERY })
+    }
+
+    /// How long new writes should wait before they ask again, so that a slow device keeps up.
+    pub(crate) fn write_delay(&mut self) -> Duration {
+        if self.is_writing_back() && pacing::is_slow() {
+            let due = self.checkpoint_pages()..self.cached_pages_due();
+            self.write_back.pace.charge(&self.base.cache.version(), due);
+        }
+        self.write_back.pace.delay().min(PAUSE_MAX)
     }
 
     /// Takes the end of the last checkpoint that ran in slices, or the failure of a flush.
@@ -183,6 +218,31 @@ impl StateMachine {
         match &self.write_back.ended {
             Some(Err(fault)) if fault.needs_restart => Err(fault.clone()),
             _ => Ok(()),
+        }
+    }
+
+    /// Like `finish_write_back`, but leaves the frames to the next checkpoint. On a slow device the
+    /// copy takes most of the time.
+    pub(crate) fn cut_write_back(&mut self) -> Result<(), Fault> {
+        self.write_back.stops_copying.store(true, Ordering::Relaxed);
+        let finished = self.finish_write_back();
+        self.write_back.stops_copying.store(false, Ordering::Relaxed);
+        finished
+    }
+
+    /// Goes on with the running checkpoint until the mark has the last entry, or it has ended.
+    pub(crate) fn await_mark(&mut self) {
+        while self.marked() < self.applied() && self.take_step(None) {}
+    }
+
+    /// Finishes what is under way, while the writer goes on saving entries and votes.
+    pub(super) fn await_write_back(&mut self) {
+        while let Some((phase, _)) = &self.write_back.run {
+            let budget = SliceBudget { pages: usize::MAX, pause: POLL_EVERY };
+            // Without a budget, it does not wait for readers.
+            let is_copying = matches!(phase, WriteBackPhase::Copying(_));
+            self.take_step((!is_copying).then_some(budget));
+            meanwhile::run();
         }
     }
 
@@ -240,6 +300,7 @@ impl StateMachine {
         let is_waiting = match &self.write_back.run {
             None => return false,
             Some((WriteBackPhase::Flushing(..), _)) => false,
+            Some((WriteBackPhase::Sending(aside, ..), _)) => !aside.ends_within(pause),
             Some((WriteBackPhase::Marking(aside), _)) => !aside.ends_within(pause),
             Some((WriteBackPhase::Syncing(aside), _)) => !aside.ends_within(pause),
             Some((WriteBackPhase::CopyingInBackground(aside), _)) => !aside.ends_within(pause),
@@ -267,19 +328,13 @@ impl StateMachine {
         pages: usize,
     ) -> Result<Option<WriteBackPhase>, Fault> {
         Ok(match phase {
-            WriteBackPhase::Flushing(mut flush, goal) => {
-                let pages = pages.max(FLUSHED_PAGES_MIN);
-                let write = |flush| self.base.flush_some(flush, pages);
-                if !flush.as_mut().map_or(Ok(true), write)? {
-                    return Ok(Some(WriteBackPhase::Flushing(flush, goal)));
-                }
-                if flush.is_some() {
-                    self.note_commit(standing);
-                }
-                match goal {
-                    WriteBackGoal::Flush => None,
-                    WriteBackGoal::Checkpoint => Some(self.mark_in_background(standing, flush)?),
-                }
+            WriteBackPhase::Flushing(flush, goal) => {
+                self.flush_slice(flush, goal, standing, pages)?
+            }
+            WriteBackPhase::Sending(aside, flush, goal) => {
+                let time = aside.wait().map_err(failed_sync)?;
+                self.write_back.pace.note_flushed(time, flush.is_none());
+                self.flush_slice(flush, goal, standing, pages)?
             }
             WriteBackPhase::Marking(aside) => {
                 let draining;
@@ -290,12 +345,15 @@ impl StateMachine {
                     draining,
                     slices,
                     since,
+                    has_begun: false,
                     ran_in_background: false,
                 }))
             }
             WriteBackPhase::Copying(copying) => Some(self.copy_some(copying, standing, pages)?),
             WriteBackPhase::CopyingInBackground(aside) => {
-                Some(WriteBackPhase::Copying(aside.wait()))
+                let copying;
+                (copying, self.write_back.pace.costs) = aside.wait().map_err(failed_sync)?;
+                Some(WriteBackPhase::Copying(copying))
             }
             WriteBackPhase::Syncing(aside) => {
                 let done;
@@ -307,6 +365,36 @@ impl StateMachine {
         })
     }
 
+    fn flush_slice(
+        &mut self,
+        mut flush: Option<Flush>,
+        goal: WriteBackGoal,
+        standing: &Standing,
+        pages: usize,
+    ) -> Result<Option<WriteBackPhase>, Fault> {
+        let is_paced = pacing::is_slow() && pages < usize::MAX && flush.is_some();
+        let pages = if is_paced { UNSENT_PAGES_MAX / 2 } else { pages.max(FLUSHED_PAGES_MIN) };
+        let is_done = flush.as_mut().map_or(Ok(true), |it| self.base.flush_some(it, pages))?;
+        if is_done && flush.is_some() {
+            self.note_commit(standing);
+        }
+        if is_paced {
+            let (stored, flushed) = (self.base.cache.version().stored, flush.take_if(|_| is_done));
+            let aside = self.write_back.background.start("checkpoint", move || {
+                drop(flushed);
+                pacing::write_in_pieces(stored.wal())
+            });
+            return Ok(Some(WriteBackPhase::Sending(aside, flush, goal)));
+        }
+        if !is_done {
+            return Ok(Some(WriteBackPhase::Flushing(flush, goal)));
+        }
+        match goal {
+            WriteBackGoal::Flush => Ok(None),
+            WriteBackGoal::Checkpoint => self.mark_in_background(standing, flush).map(Some),
+        }
+    }
+
     /// Lets SQLite copy a slice. It sorts all frames for each, so the other thread does what it
     /// may.
     fn copy_some(
@@ -316,10 +404,13 @@ impl StateMachine {
         pages: usize,
     ) -> Result<WriteBackPhase, Fault> {
         let least = COPIED_PAGES_MIN.max(copying.draining.frames as usize / COPY_SLICES_MAX);
-        let (copied, is_cut) = if self.base.old_reads.exist() {
+        let has_begun = std::mem::replace(&mut copying.has_begun, true);
+        let pages = if has_begun { pages.max(least) } else { COPIED_PAGES_FIRST };
+        let stops = Arc::clone(&self.write_back.stops_copying);
+        let (copied, is_cut) = if self.base.old_reads.exist() || stops.load(Ordering::Relaxed) {
             (Ok(self.position()?.copied), false)
         } else {
-            copying.slices.attempt(pages.max(least), || {
+            copying.slices.attempt(pages, || {
                 self.base.with_connection(|base| checkpoint::copy_unsynced(base))
             })
         };
@@ -330,13 +421,18 @@ impl StateMachine {
         if copying.ran_in_background || !stored.may_copy_all() {
             return Ok(WriteBackPhase::Copying(copying));
         }
-        Ok(WriteBackPhase::CopyingInBackground(self.write_back.background.start(
-            "checkpoint",
-            move || {
-                stored.copy_rest(&mut copying.slices);
-                Copying { ran_in_background: true, ..copying }
-            },
-        )))
+        let pace = &self.write_back.pace;
+        let (mut costs, time_left) = (pace.costs, Arc::clone(&pace.copy_left));
+        let copy = move || {
+            stored.copy_rest(&mut copying.slices, &mut costs, &mut |costs, left| {
+                let time = costs.time_for(if pacing::is_slow() { left } else { &[] });
+                *os::lock(&time_left) = time;
+                !stops.load(Ordering::Relaxed)
+            })?;
+            Ok((Copying { ran_in_background: true, ..copying }, costs))
+        };
+        let aside = self.write_back.background.start("checkpoint", copy);
+        Ok(WriteBackPhase::CopyingInBackground(aside))
     }
 
     /// Syncs the WAL and marks it. Freeing the flushed pages takes a while too.
@@ -374,6 +470,10 @@ impl StateMachine {
             (marked, done)
         }))
     }
+}
+
+fn failed_sync(error: io::Error) -> Fault {
+    CheckpointError::Sync(error).fault()
 }
 
 #[cfg(test)]

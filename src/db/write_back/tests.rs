@@ -11,7 +11,7 @@ use super::*;
 use crate::chance::Random;
 use crate::command::{Batch, Changes, Pages, Stamp, Statement};
 use crate::db::cache::PageSlots;
-use crate::db::export::snapshot::{self, Limits};
+use crate::db::export::snapshot::{self, Limits, Snapshot};
 use crate::db::run::vfs;
 use crate::db::state_machine::Options;
 use crate::db::write::apply::Task;
@@ -22,7 +22,7 @@ const SCHEMA: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, a, b); CREATE INDEX
     WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1500)
     INSERT INTO t SELECT i, i * 7919 % 1000, printf('%.900c', 'x') FROM n";
 
-/// Templates, of which the last two bypass the cache. `?` becomes a random number.
+/// Templates, of which the last two change the schema. `?` becomes a random number.
 const STATEMENTS: &[&str] = &[
     "UPDATE t SET a = a + 1 WHERE id % 11 = ? % 11",
     "UPDATE t SET b = printf('%.*c', ? * 9, 'y') WHERE id = ?",
@@ -94,7 +94,12 @@ impl World {
     fn slice(&mut self) {
         let is_aside = matches!(
             self.machine.write_back.run,
-            Some((WriteBackPhase::Marking(_) | WriteBackPhase::Syncing(_), _))
+            Some((
+                WriteBackPhase::Sending(..)
+                    | WriteBackPhase::Marking(_)
+                    | WriteBackPhase::Syncing(_),
+                _
+            ))
         );
         self.machine.take_step((!is_aside).then_some(SliceBudget::default()));
     }
@@ -110,6 +115,34 @@ fn open(folder: &Path, memory_bytes: usize) -> StateMachine {
     machine
 }
 
+/// A snapshot, with what it had when it was pinned.
+struct Pinned {
+    snapshot: Snapshot,
+    bytes: Vec<u8>,
+    content: Content,
+}
+
+impl Pinned {
+    fn new(world: &mut World) -> Self {
+        let connection = snapshot::connect(&world.machine.marked.database()).unwrap();
+        let snapshot = world.machine.pin(connection).unwrap();
+        snapshot.read(|_| Ok(())).unwrap();
+        Self { bytes: bytes_of(&snapshot), snapshot, content: world.expected() }
+    }
+
+    fn assert_unchanged(&self) {
+        let differs_at = bytes_of(&self.snapshot).iter().zip(&self.bytes).position(|(a, b)| a != b);
+        assert_eq!(differs_at, None);
+        assert_eq!(self.snapshot.read(|read| Ok(content(read))).unwrap(), self.content);
+    }
+}
+
+fn bytes_of(snapshot: &Snapshot) -> Vec<u8> {
+    let mut bytes = vec![0; usize::try_from(snapshot.bytes()).unwrap()];
+    snapshot.read_pages(1, &mut bytes).unwrap();
+    bytes
+}
+
 fn play(seed: u64, seen: &mut BTreeMap<&'static str, u32>) {
     let (folder, mut random) = (tempfile::tempdir().unwrap(), Random::new(seed));
     // Of 8 MiB, only one is for pages. Other tests in this process draw from the same count.
@@ -119,6 +152,10 @@ fn play(seed: u64, seen: &mut BTreeMap<&'static str, u32>) {
     let mut old_reads: Vec<(Connection, Content)> = Vec::new();
     for step in 0..500 {
         let mut see = |what, is_so: bool| *seen.entry(what).or_default() += u32::from(is_so);
+        if step % 125 == 0 {
+            pacing::IS_SLOW.set(step % 250 > 0);
+        }
+        world.machine.write_back.pace.costs.seek = Duration::from_millis(10);
         match random.below(100) {
             0..30 => {
                 let kinds = if random.chance(60) { 6 } else { 4 };
@@ -246,6 +283,31 @@ fn the_copy_takes_several_slices_and_skips_no_page() {
 }
 
 #[test]
+fn short_bursts_leave_the_same_file_and_hide_no_damage() {
+    use std::os::unix::fs::FileExt as _;
+    let files = [false, true].map(|is_slow| {
+        let folder = tempfile::tempdir().unwrap();
+        let mut world = World::new(folder.path(), 64 << 20);
+        world.run("UPDATE t SET b = replace(b, 'x', 'y') WHERE id % 20 = 0");
+        let version = world.machine.base.cache.version();
+        let bad = (50..).find(|page| version.newer.get(*page).is_none()).unwrap();
+        version.stored.main().write_all_at(b"bad", u64::from(bad) * 4096 - 9).unwrap();
+        drop(version);
+        pacing::IS_SLOW.set(is_slow);
+        world.machine.write_back.pace.costs.seek = Duration::from_millis(10);
+        world.machine.begin_write_back(WriteBackGoal::Checkpoint).unwrap();
+        world.machine.finish_write_back().unwrap();
+        assert!(world.machine.is_whole());
+        let version = world.machine.base.cache.version();
+        assert!(version.read(bad, 0, &mut [0; 4096]).is_err());
+        let mut bytes = vec![0; version.pages as usize * 4096];
+        version.stored.main().read_exact_at(&mut bytes, 0).unwrap();
+        bytes
+    });
+    assert!(files[0] == files[1]);
+}
+
+#[test]
 fn frames_are_copied_aside_only_if_no_reader_of_the_files_is_behind() {
     for has_reader in [false, true] {
         let folder = tempfile::tempdir().unwrap();
@@ -269,14 +331,88 @@ fn frames_are_copied_aside_only_if_no_reader_of_the_files_is_behind() {
 }
 
 #[test]
-fn a_snapshot_has_what_only_the_cache_had() {
+fn a_snapshot_has_what_only_the_cache_had_and_frees_it_at_the_next_flush() {
     let folder = tempfile::tempdir().unwrap();
     let mut world = World::new(folder.path(), 64 << 20);
-    world.run("UPDATE t SET a = 5");
+    let pins = ["UPDATE t SET a = 5", "UPDATE t SET a = 600000"].map(|sql| {
+        world.run(sql);
+        Pinned::new(&mut world)
+    });
     assert_ne!(content(&of_files(&world.machine)), world.expected());
-    let connection = snapshot::connect(&world.machine.marked.database()).unwrap();
-    let snapshot = world.machine.pin(connection).unwrap();
-    assert_eq!(snapshot.read(|read| Ok(content(read))).unwrap(), world.expected());
+    world.run("UPDATE t SET a = 7");
+    assert!(!world.machine.checkpoint(Duration::ZERO).unwrap().complete);
+    assert_eq!(Arc::strong_count(&world.machine.base.slots), 1, "each page holds the slots");
+    pins.into_iter().for_each(|pinned| pinned.assert_unchanged());
+
+    world.run("UPDATE t SET a = 8");
+    let latest = Pinned::new(&mut world);
+    assert_main_file_is_complete(&mut world, 0);
+    latest.assert_unchanged();
+}
+
+/// Snapshots overlap with each other, with failed flushes and with checkpoints that are cut short.
+fn play_snapshots(seed: u64) {
+    let (folder, mut random) = (tempfile::tempdir().unwrap(), Random::new(seed));
+    let (mut world, mut pins) = (World::new(folder.path(), 64 << 20), Vec::new());
+    let shrinking = ["DELETE FROM t WHERE id % 29 = ? % 29", "PRAGMA incremental_vacuum"];
+    let statements = [STATEMENTS, &shrinking].concat();
+    world.run(&format!("PRAGMA auto_vacuum={}; VACUUM", seed % 3));
+    for _ in 0..150 {
+        match random.below(100) {
+            0..30 => {
+                let sql = statements[usize::try_from(random.below(8)).unwrap()];
+                world.run(&sql.replace('?', &random.between(1, 1500).to_string()));
+            }
+            30..42 => pins.push(Pinned::new(&mut world)),
+            42..50 => pins.drain(..).for_each(|pinned| pinned.assert_unchanged()),
+            50..54 => {
+                vfs::fail_after(random.below(900), ffi::SQLITE_FULL);
+                world.machine.finish_write_back().unwrap();
+                vfs::fail_after(u64::MAX, ffi::SQLITE_FULL);
+            }
+            54..58 => world.machine.cut_write_back().unwrap(),
+            58 | 59 => {
+                pins.drain(..).for_each(|pinned| pinned.assert_unchanged());
+                let World { machine, plain, log } = world;
+                drop(machine);
+                world = World { machine: open(folder.path(), 64 << 20), plain, log };
+                assert_eq!(content(&of_files(&world.machine)), world.expected(), "seed {seed}");
+                world.apply_log();
+            }
+            _ if world.machine.is_writing_back() => (0..4).for_each(|_| world.slice()),
+            _ => world.machine.begin_write_back(random_goal(&mut random)).unwrap(),
+        }
+    }
+    pins.into_iter().for_each(|pinned| pinned.assert_unchanged());
+    assert_main_file_is_complete(&mut world, seed);
+}
+
+#[test]
+fn snapshots_keep_their_bytes() {
+    (1..=3).for_each(play_snapshots);
+}
+
+#[test]
+#[ignore = "long: scripts/check --all runs it"]
+fn snapshots_keep_their_bytes_in_more_seeds() {
+    (4..=18).for_each(play_snapshots);
+}
+
+#[test]
+fn a_mark_waits_for_no_copy() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut world = World::new(folder.path(), 64 << 20);
+    for sql in ["UPDATE t SET a = 5", "UPDATE t SET a = 6 WHERE id > 700"] {
+        world.run(sql);
+        world.machine.cut_write_back().unwrap();
+        world.machine.begin_write_back(WriteBackGoal::Checkpoint).unwrap();
+        world.machine.await_mark();
+        assert_eq!(world.machine.marked(), world.machine.applied());
+        assert_eq!(world.machine.position().unwrap().copied, 0);
+        world.slice();
+    }
+    world.machine.cut_write_back().unwrap();
+    assert_main_file_is_complete(&mut world, 0);
 }
 
 #[test]

@@ -25,8 +25,9 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::membership::{Membership, read_incarnation};
+use super::membership::{Member, Membership, read_incarnation};
 use crate::os;
+use crate::os::fs;
 use crate::raft::{Index, NodeId};
 use crate::storage::durable;
 
@@ -43,7 +44,7 @@ const OTHER_VERSION: &str = "another version has written it";
 /// File size limit. A membership of a thousand nodes needs a tenth of it.
 const BYTES_MAX: u64 = 4 << 20;
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::node) struct IdentityFile {
     #[serde(skip)]
     path: PathBuf,
@@ -84,6 +85,17 @@ pub(in crate::node) enum IdentityError {
     OtherCluster { own: String, other: String },
 }
 
+impl IdentityError {
+    /// Whether the disk has lost the file's content.
+    pub(in crate::node) fn is_damage(&self) -> bool {
+        match self {
+            Self::Files(error) => durable::is_bad_block(error),
+            Self::Damaged(_, why) => *why != OTHER_VERSION,
+            Self::OtherCluster { .. } => false,
+        }
+    }
+}
+
 impl IdentityFile {
     /// Reads the file or else its copy, and renews the one that is bad. A copy without the file and
     /// without a log is what an older release's `forget` leaves behind.
@@ -118,7 +130,7 @@ impl IdentityFile {
     }
 
     fn read_at(path: PathBuf) -> Result<Option<Self>, IdentityError> {
-        if std::fs::metadata(&path).is_ok_and(|found| found.len() > BYTES_MAX) {
+        if fs::metadata(&path).is_ok_and(|found| found.len() > BYTES_MAX) {
             return Err(IdentityError::Damaged(path, "it is too long"));
         }
         let Some(bytes) = durable::read(&path).map_err(IdentityError::Files)? else {
@@ -134,12 +146,20 @@ impl IdentityFile {
         incarnation: Option<String>,
     ) -> Result<Self, IdentityError> {
         let incarnation = incarnation.unwrap_or_else(os::random_name);
-        let path = directory.join(NAME);
-        let (cluster, forced, seen, recalled, restored, settings) = Default::default();
-        let identity =
-            Self { path, id, incarnation, cluster, forced, seen, recalled, restored, settings };
+        let identity = Self { path: directory.join(NAME), id, incarnation, ..Self::default() };
         identity.write()?;
         Ok(identity)
+    }
+
+    /// Writes the file anew for a member that has lost it.
+    pub(in crate::node) fn restore(
+        directory: &Path,
+        own: &Member,
+        cluster: &str,
+    ) -> Result<(), IdentityError> {
+        let Member { id, incarnation, .. } = own.clone();
+        let (path, cluster) = (directory.join(NAME), Some(cluster.to_owned()));
+        Self { path, id, incarnation, cluster, ..Self::default() }.write()
     }
 
     /// Returns the id that the Raft core uses.

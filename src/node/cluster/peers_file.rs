@@ -40,6 +40,7 @@ use super::membership::{Member, Membership, is_address};
 use crate::node::identity::facts::ask_all;
 use crate::node::joining::info::NodeInfo;
 use crate::node::settings::Settings;
+use crate::os::fs;
 use crate::raft::Term;
 use crate::storage::durable;
 use crate::text;
@@ -105,7 +106,7 @@ pub(in crate::node) enum PeerEntryError {
 /// Reads `peers.json`, if it exists.
 pub(in crate::node) fn read(log: &Path) -> Result<Option<Vec<u8>>, PeersFileError> {
     let path = log.join(NAME);
-    match std::fs::metadata(&path) {
+    match fs::metadata(&path) {
         Ok(found) if found.len() > BYTES_MAX => Err(PeersFileError::TooLong),
         Ok(_) => {
             let read = text::read(&path).map(|text| Some(text.into_bytes()));

@@ -28,9 +28,6 @@ const DRAIN_TICKS: u32 = TICKS_PER_ELECTION / 2;
 /// A transfer ends within an election timeout, and its election takes less than another.
 const CLOSED_TICKS_MAX: u32 = DRAIN_TICKS + 2 * TICKS_PER_ELECTION;
 
-/// A sync has stalled when it exceeds both this multiple of recent syncs and the election timeout.
-const SYNCS_TO_STALL: u32 = 4;
-
 /// Minimum interval between step-downs of a leader that cannot write.
 const LEAVE_AGAIN_AFTER: Duration = Duration::from_secs(10);
 
@@ -306,14 +303,13 @@ impl Consensus {
         }
     }
 
-    /// Gives up leadership if the disk stalls, entries cannot be applied or the node is otherwise
+    /// Gives up leadership if the disk hangs, entries cannot be applied or the node is otherwise
     /// unfit. If it is re-elected because the others are no better, it tries again later.
     pub(super) fn step_down_if_unfit(&mut self) {
-        let sync_time = self.shared.writer.sync_time();
+        let sync_time = self.shared.writer.longest_sync.get();
         let ticks = sync_time.as_micros().div_ceil(self.tick.as_micros().max(1));
         self.core.set_disk_ticks(u32::try_from(ticks).unwrap_or(u32::MAX));
-        let limit = (self.tick * TICKS_PER_ELECTION).max(SYNCS_TO_STALL * sync_time);
-        let stalled = self.shared.writer.syncing_for() > limit;
+        let hang = self.shared.writer.disk_hang();
         let fault = self.shared.writer.fault.get().map(|fault| fault.to_string());
         let fault = fault.or_else(|| self.shared.damage());
         let is_short = self.shared.writer.disk_space().is_short;
@@ -322,31 +318,40 @@ impl Consensus {
         let wrong_clock = clock.and_then(|reading| reading.fault());
         let is_clock_unreliable = clock.is_none() || wrong_clock.is_some();
         self.core.set_unfit(
-            stalled || fault.is_some() || is_short || is_exchanging || is_clock_unreliable,
+            hang.is_some() || fault.is_some() || is_short || is_exchanging || is_clock_unreliable,
         );
+        if let Some(hang) = hang {
+            // Without a successor, stepping down would only fail the reads and the waiting writes.
+            if hang.0 > self.tick * TICKS_PER_ELECTION && self.core.can_others_commit() {
+                self.resign(&hang.to_string());
+            }
+            return;
+        }
         if let Some(why) = &wrong_clock
-            && !stalled
             && fault.is_none()
         {
             return self.offer_leadership(why);
         }
-        if is_exchanging && !stalled {
+        if is_exchanging {
             return self.offer_leadership("the database here is being exchanged");
         }
-        if is_short && !stalled && fault.is_none() {
+        if is_short && fault.is_none() {
             return self.offer_leadership("there is no room on the disk");
         }
         self.handover.offers = 0;
         let has_others = self.core.configuration().voters().len() > 1;
         let is_due = self.handover.left_at.is_none_or(|at| os::since(at) >= LEAVE_AGAIN_AFTER);
-        if !self.core.is_leader() || !has_others || !is_due {
-            return;
+        if let Some(why) = fault
+            && self.core.is_leader()
+            && has_others
+            && is_due
+            && !self.shared.rebuild.get().keeps_lead
+        {
+            self.resign(&why);
         }
-        let why = match fault {
-            Some(fault) => fault,
-            None if stalled => format!("the disk has not answered for {limit:?}"),
-            None => return,
-        };
+    }
+
+    fn resign(&mut self, why: &str) {
         log::error!("another node should lead: {why}");
         self.handover.left_at = Some(os::now());
         self.core.step_down();

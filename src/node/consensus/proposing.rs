@@ -46,6 +46,10 @@ impl Consensus {
         {
             return proposal.refuse(ProposeError::NotLeader);
         }
+        if proposal.follows().is_some_and(|last| last != self.core.last()) {
+            return proposal
+                .refuse(ProposeError::NotReady("the log has grown meanwhile".to_owned()));
+        }
         if Command::is_state_change(&proposal.body)
             && let Err(error) = self.admit_state_change()
         {

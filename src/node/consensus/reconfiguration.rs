@@ -19,6 +19,7 @@ use crate::node::proposals::NewEntry;
 use crate::node::requests::MemberError;
 use crate::node::settings::{Settings, TICKS_PER_ELECTION};
 use crate::os;
+use crate::os::fs;
 use crate::raft::{EntryId, EntryKind, Index, NodeId, Refusal, Term};
 use crate::settings::Setting;
 use crate::stats::{self, Stat};
@@ -359,7 +360,7 @@ impl Consensus {
     }
 
     fn note_own_removal(&mut self, index: Index) {
-        if self.changes.leave_marker.exists()
+        if fs::is_present(&self.changes.leave_marker)
             || std::mem::replace(&mut self.changes.is_removed, true)
         {
             return;

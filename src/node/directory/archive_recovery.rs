@@ -1,18 +1,18 @@
-//! Compares the log of a sole voter with its archives, and takes from them what it has lost.
+//! Takes from the archives of a sole voter what it has lost: the end of its log, or its database.
 //!
 //! An archive holds only committed entries. So a log that it continues has lost acknowledged
 //! writes, unless the data directory was put back on purpose. Each start begins a term, so the
 //! archive then ends in a term that this log has never seen.
 
-use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::command::Command;
 use crate::db::lineage::{Lineage, TermRange};
 use crate::db::mark::Standing;
 use crate::memory;
+use crate::os::fs::File;
 use crate::raft::{EntryId, HardState, Index};
 use crate::settings::ClusterState;
 use crate::storage::bodies::Bodies;
@@ -29,7 +29,7 @@ const WAIT_MAX_DAMAGED: Duration = Duration::from_mins(1);
 const READ_BYTES: usize = 4 << 20;
 
 /// The folder for downloads, inside that of the log.
-const SCRATCH: &str = "refill";
+pub(super) const SCRATCH: &str = "refill";
 
 /// The cluster state after all entries of the log. The replay reports an unreadable entry.
 pub(in crate::node) fn state_at_end(checkpoint: &Standing, log: &Log) -> ClusterState {
@@ -61,7 +61,7 @@ pub(crate) trait ArchiveSource {
 /// Takes consecutive entries. The last one may come with the file of its detached body.
 pub(crate) type TakeEntries<'a> = &'a mut dyn FnMut(&[Entry], Option<&Path>) -> io::Result<()>;
 
-/// One timeline at one target. Only `read` needs a key.
+/// One timeline at one target. Only `build` and `read` need a key.
 pub(crate) trait ArchivedTimeline: Send {
     /// The last entry that its log or a backup has.
     fn last(&self) -> EntryId;
@@ -71,6 +71,9 @@ pub(crate) trait ArchivedTimeline: Send {
 
     /// The command that writes its newest state to `file`.
     fn restore_command(&self, file: &str) -> String;
+
+    /// Builds the database as of `entry` in the folder `scratch`.
+    fn build(&self, entry: Index, scratch: &Path) -> io::Result<PathBuf>;
 
     /// Gives `take` all entries that follow `after`, or fails. It works in the folder `scratch`.
     fn read(&self, after: Index, scratch: &Path, take: TakeEntries<'_>) -> io::Result<()>;
@@ -109,6 +112,25 @@ pub(super) struct ArchiveRecovery<'a> {
 }
 
 impl ArchiveRecovery<'_> {
+    /// Builds the database of the checkpoint in the folder `scratch`, if an archive has it.
+    pub(super) fn database(&self, scratch: &Path) -> Option<PathBuf> {
+        let Standing { applied, changed, .. } = *self.checkpoint;
+        let (state, own) = (self.checkpoint.cluster_state(), self.checkpoint.lineage());
+        let build = |timeline: Box<dyn ArchivedTimeline>| {
+            let (last, theirs) = (timeline.last(), &timeline.lineage().term_ranges);
+            let reaches = last.index >= changed.index && last.term >= changed.term;
+            if !reaches || !continues(theirs, &own.term_ranges, applied) {
+                return Err(io::Error::other(format!("it lacks entry {}", changed.index)));
+            }
+            durable::remove_folder(scratch)?;
+            durable::create_folder(scratch)?;
+            timeline.build(applied.index.min(last.index), scratch)
+        };
+        let warn = |why: &io::Error| log::warn!("an archive cannot supply the database: {why}");
+        let timelines = self.archives.timelines(self.history, &state, WAIT_MAX_DAMAGED);
+        timelines.into_iter().find_map(|found| found.and_then(build).inspect_err(warn).ok())
+    }
+
     /// Durably appends what the archives have beyond `log`, as far as it can be read.
     pub(super) fn refill(&self, log: &mut Log, end: LogTail) -> io::Result<RefillOutcome> {
         let wait_max = if end == LogTail::Damaged { WAIT_MAX_DAMAGED } else { WAIT_MAX };

@@ -5,7 +5,6 @@
 //!
 //! A node does the same by itself with a data directory that was never written to.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{DataDirectory, SCAN_BYTES, StartError, start_error};
@@ -17,6 +16,7 @@ use crate::node::cluster::identity_file;
 use crate::node::identity::facts::LocalData;
 use crate::node::identity::files::{CLAIMED, SUPERSEDED, remove_order};
 use crate::node::settings::Settings;
+use crate::os::fs;
 use crate::raft::EntryKind;
 use crate::storage::durable;
 use crate::storage::lock::DirectoryLock;
@@ -45,7 +45,7 @@ pub(crate) const EMPTY_BYTES_MAX: u64 = 4096;
 
 /// Moves the directory's content aside and returns instructions for the operator.
 pub fn forget(directory: &Path) -> Result<String, StartError> {
-    if !directory.is_dir() {
+    if !fs::is_folder(directory) {
         return Err(StartError(format!("{} is not a directory", directory.display())));
     }
     let _lock = DirectoryLock::take(directory).map_err(start_error)?;
@@ -77,7 +77,7 @@ pub(in crate::node) fn settings_warning(directory: &Path) -> &'static str {
 /// Returns the directory that has received the content. The caller holds the lock.
 pub(in crate::node) fn move_aside(directory: &Path) -> Result<PathBuf, StartError> {
     let names: Vec<&str> =
-        CONTENT.into_iter().filter(|name| directory.join(name).exists()).collect();
+        CONTENT.into_iter().filter(|name| fs::is_present(&directory.join(name))).collect();
     if names.is_empty() {
         return Err(StartError(format!("{} holds no node's data", directory.display())));
     }

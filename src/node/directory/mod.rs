@@ -27,6 +27,7 @@ use super::settings::{BoxSettings, Settings};
 use crate::db::state_machine::{self, OpenError, StateMachine};
 use crate::db::{mark, past};
 use crate::os;
+use crate::os::fs;
 use crate::raft::{Configuration, EntryId, EntryKind, HardState, Index, Term};
 use crate::stats::{self, Stat};
 use crate::storage::lock::DirectoryLock;
@@ -96,16 +97,18 @@ impl DataDirectory {
         let directory = &settings.directory;
         settings.id.as_ref().map_or(Ok(()), |id| check_length(id))?;
         let lock = DirectoryLock::take(directory).map_err(start_error)?;
+        fs::watch_directory(directory);
         durable::sweep(directory).map_err(start_error)?;
         let reserve = open_reserve(settings)?;
         let folder = directory.join("raft");
         let has_log = Log::is_in(&folder).map_err(start_error)?;
         let identity = IdentityFile::open(directory, has_log).map_err(start_error)?;
         // The log is created before the identity and the database, so they show if it is lost.
-        if !has_log && identity.is_none() && !directory.join("db").join(mark::NAME).exists() {
+        if !has_log && identity.is_none() && !fs::is_present(&directory.join("db").join(mark::NAME))
+        {
             Log::open(&folder, Options::default()).map_err(start_error)?;
         }
-        let mut machine = opening::open_database(settings, identity.as_ref())?;
+        let mut machine = opening::open_database(settings, identity.as_ref(), archives)?;
         let watermark = StoredWatermark::read(&folder).map_err(start_error)?.watermark();
         let standing = machine.standing();
         let start = opening::LogOpener {
@@ -326,7 +329,7 @@ fn join_log_and_database(log: &mut Log, machine: &mut StateMachine) -> Result<()
     let applied = machine.applied();
     let is_held = log.term_at(applied.index) == Some(applied.term);
     if !is_held {
-        if !machine.standing().begins_log || applied.index < log.start().index {
+        if !machine.standing().begins_log {
             return Err(StartError(format!(
                 "the database stands at entry {} of term {}, the log holds entries {} to {}: they \
                  do not belong together; restore a backup into a new data directory",
@@ -337,6 +340,11 @@ fn join_log_and_database(log: &mut Log, machine: &mut StateMachine) -> Result<()
             )));
         }
         log::info!("the log restarts after entry {} to match the database", applied.index);
+        // A database that came before the start may be of a term that this node has never seen.
+        if log.hard_state().term < applied.term {
+            let vote = log.hard_state().vote.clone();
+            log.set_hard_state(&HardState { term: applied.term, vote });
+        }
         log.reset(applied).map_err(start_error)?;
     }
     machine.note_log_begun();

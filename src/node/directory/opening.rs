@@ -1,11 +1,13 @@
 //! Opens the database and the log, and decides what becomes of a damaged one.
 //!
 //! With other voters, a node starts without a database that cannot be opened. It keeps its log and
-//! its vote, and repairs itself as from any other damage.
+//! its vote, and repairs itself as from any other damage. A sole voter builds the database of its
+//! mark from an archive. A lost mark or identity is left to `refill`.
 //!
 //! | the log's damage may have cost | with other voters | without |
 //! |---|---|---|
 //! | only entries that the checkpoint covers | goes on | goes on |
+//! | anything, after an orderly stop | goes on in doubt | goes on |
 //! | a vote, or records behind the watermark | goes on in doubt | goes on |
 //! | other entries after the checkpoint | goes on in doubt | takes them from an archive, or stops |
 //!
@@ -15,46 +17,77 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::archive_recovery::{ArchiveRecovery, ArchiveSource, LogTail, RefillOutcome};
+use super::archive_recovery::{ArchiveRecovery, ArchiveSource, LogTail, RefillOutcome, SCRATCH};
 use super::{DataDirectory, SCAN_BYTES, StartError, open_machine, start_error};
 use crate::command::{Command, Pages, Work};
 use crate::db::mark::{Mark, Standing};
-use crate::db::recovery;
+use crate::db::partial::ASIDE;
 use crate::db::state_machine::StateMachine;
+use crate::db::{recovery, replace, stopped};
 use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::Membership;
 use crate::node::settings::{Capture, Settings};
+use crate::os::fs;
 use crate::raft::HardState;
 use crate::storage::outbox::{Opening, Outbox};
 use crate::storage::salvage::{self, DAMAGED, Salvage};
 use crate::storage::watermark::Watermark;
-use crate::storage::{Entry, Log, OpenError, Options, Recovered};
-
-/// The folder in the data directory for a database that could not be opened.
-const ASIDE: &str = "damaged-database";
+use crate::storage::{Entry, Log, OpenError, Options, Recovered, durable};
 
 pub(super) fn open_database(
     settings: &Settings,
     identity: Option<&IdentityFile>,
+    archives: Option<&dyn ArchiveSource>,
 ) -> Result<StateMachine, StartError> {
-    let damage = match open_machine(settings) {
-        Err(error) if error.is_damage() => error,
-        opened => return opened.map_err(start_error),
+    let opened = open_machine(settings);
+    let cause = match &opened {
+        Err(error) if error.is_damage() => error.cause(),
+        Ok(machine) if machine.readers().is_unproven() => "the database is damaged".to_owned(),
+        Ok(_) | Err(_) => return opened.map_err(start_error),
     };
-    let (folder, aside) = (settings.directory.join("db"), settings.directory.join(ASIDE));
-    let mark = Mark::read(&folder).ok();
-    let members = mark.and_then(|mark| Membership::decode(mark.standing.membership.as_bytes()));
-    let has_peers = identity.is_some_and(|own| has_peers(settings, own, members.as_ref()));
-    if !has_peers || !recovery::quarantine(&folder, &aside).map_err(start_error)? {
-        return Err(start_error(damage));
-    }
-    log::warn!(
-        "{}: this node takes the database from the leader; its own files in {} may be deleted once \
-         it is ready",
-        damage.cause(),
-        aside.display()
-    );
-    open_machine(settings).map_err(start_error)
+    let directory = &settings.directory;
+    let (folder, aside) = (directory.join("db"), directory.join(ASIDE));
+    let (Some(own), Ok(Mark { standing, .. })) = (identity, Mark::read(&folder)) else {
+        return opened.map_err(start_error);
+    };
+    let members = Membership::decode(standing.membership.as_bytes());
+    let scratch = directory.join("raft").join(SCRATCH);
+    let has_peers = has_peers(settings, own, members.as_ref());
+    let built = match (archives, timeline(own, members.as_ref())) {
+        (Some(archives), Some(history)) if !has_peers => {
+            ArchiveRecovery { archives, history, directory, checkpoint: &standing }
+                .database(&scratch)
+        }
+        _ => None,
+    };
+    let replace = || {
+        // A member whose database opens is repaired while it runs.
+        let has_source = built.is_some() || (has_peers && opened.is_err());
+        if !has_source || !recovery::quarantine(&folder, &aside).map_err(start_error)? {
+            return opened.map_err(start_error);
+        }
+        drop(opened);
+        log::warn!(
+            "{cause}: this node takes the database from the {}; its own files in {} may be \
+             deleted once it is ready",
+            if has_peers { "leader" } else { "archive" },
+            aside.display()
+        );
+        let mut machine = open_machine(settings).map_err(start_error)?;
+        if let Some(file) = built {
+            // In another mode it would be copied, which needs room.
+            replace::write_journal_bytes(&file, replace::WAL_BYTES).map_err(start_error)?;
+            machine.install(&file, standing).map_err(start_error)?;
+        }
+        Ok(machine)
+    };
+    let machine = replace();
+    durable::remove_folder(&scratch).map_err(start_error).and(machine)
+}
+
+/// The name under which the archives have this node's writes.
+fn timeline<'a>(own: &'a IdentityFile, members: Option<&'a Membership>) -> Option<&'a str> {
+    effective_members(own, members).map(Membership::timeline).or_else(|| own.cluster())
 }
 
 /// What a node knows when it opens its log.
@@ -74,8 +107,10 @@ impl LogOpener<'_> {
         // A database from the leader need not fit the log.
         let checkpoint = (!standing.begins_log).then_some(standing.applied.index);
         let failure = match Log::open_after(&folder, checkpoint) {
-            Ok(Some((log, recovered))) => return self.check_end(log, &recovered),
-            Ok(None) | Err(OpenError::Damaged { .. }) => None,
+            Ok(Some((log, recovered))) if log.start().index <= standing.applied.index => {
+                return self.check_end(log, &recovered);
+            }
+            Ok(_) | Err(OpenError::Damaged { .. }) => None,
             Err(error @ OpenError::Io(_)) => Some(error),
             Err(error @ OpenError::Version { .. }) => return Err(start_error(error)),
         };
@@ -136,7 +171,9 @@ impl LogOpener<'_> {
                 found.log.set_hard_state(&HardState::in_doubt(found.hard_state.term));
             }
         } else {
-            let end = if found.loss.is_some() { LogTail::Damaged } else { LogTail::Intact };
+            let is_whole = self.has_stopped_at_checkpoint(&found);
+            let end =
+                if found.loss.is_some() && !is_whole { LogTail::Damaged } else { LogTail::Intact };
             let refill = self.refill(&mut found.log, members.as_ref(), end)?;
             let is_made_up = refill.ahead.is_some()
                 && found.known_end.is_some_and(|end| found.log.last().index >= end);
@@ -146,7 +183,7 @@ impl LogOpener<'_> {
             }
             if refill.ahead.is_some() {
                 what = "what is known to be lost has come from the archive";
-            } else if lost.is_some() {
+            } else if lost.is_some() && !is_whole {
                 what = "the last write is dropped, as after a power cut";
             }
         }
@@ -159,15 +196,22 @@ impl LogOpener<'_> {
         Ok(Log::open(&folder, Options::default()).map_err(start_error)?.0)
     }
 
+    /// Whether the log had nothing beyond the database. What is left of it must agree, because an
+    /// older release may have run since that stop.
+    fn has_stopped_at_checkpoint(&self, found: &Salvage) -> bool {
+        let applied = self.standing.applied;
+        stopped::is_at(&self.settings.directory.join("db"), applied)
+            && found.hard_state.term <= applied.term
+            && found.known_end.is_none_or(|end| end <= applied.index)
+    }
+
     fn refill(
         &self,
         log: &mut Log,
         members: Option<&Membership>,
         end: LogTail,
     ) -> Result<RefillOutcome, StartError> {
-        let history = self.identity.and_then(|own| {
-            effective_members(own, members).map(Membership::timeline).or_else(|| own.cluster())
-        });
+        let history = self.identity.and_then(|own| timeline(own, members));
         let Some((archives, history)) = self.archives.zip(history) else {
             return Ok(RefillOutcome::default());
         };
@@ -259,7 +303,7 @@ impl DataDirectory {
         let opening = Opening {
             applied: self.machine.applied().index,
             last: self.log.last().index,
-            had_events: folder.exists() || self.has_applied_events()?,
+            had_events: fs::is_present(&folder) || self.has_applied_events()?,
             bytes_max: capture.wanted.bytes_max,
             free_bytes_min: settings.outbox_free_bytes_min(),
         };

@@ -65,7 +65,7 @@ fn a_database_from_a_leader_begins_the_log_and_any_other_must_fit_it() {
             Ok(directory) => {
                 assert!(is_good, "taken without a word");
                 assert_eq!((directory.log.start(), directory.log.last()), (applied, applied));
-                assert_eq!(*directory.log.hard_state(), HardState { term: 1, vote: None }, "kept");
+                assert_eq!(*directory.log.hard_state(), HardState { term: 5, vote: None });
                 let first = &directory.configurations()[0];
                 assert_eq!((first.0, first.1.voters().len()), (100, 1), "as the mark says");
                 assert!(!directory.machine.standing().begins_log, "once");

@@ -7,6 +7,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use crossbeam_channel::Sender;
 
@@ -194,6 +195,7 @@ impl Handle {
 /// Fails if the data is damaged or absent, because its backup could be mistaken for a good one.
 fn refuse_damaged(node: &Handle) -> Result<(), BackupError> {
     node.awaited_data().map_or(Ok(()), |why| Err(BackupError::Failed(why)))?;
+    node.await_rebuild(Duration::MAX);
     node.damage().map_or(Ok(()), |damage| Err(BackupError::Damaged(damage)))
 }
 
@@ -311,7 +313,7 @@ pub(crate) fn is_strong_tag(tag: &str) -> bool {
     !tag.ends_with(COMPRESSED) && !tag.ends_with(UNCOMPARED)
 }
 
-pub(super) fn pin(node: &HandleInner) -> Result<snapshot::Snapshot, PinError> {
+pub(in crate::node) fn pin(node: &HandleInner) -> Result<snapshot::Snapshot, PinError> {
     pin_by(&node.readers, &node.orders, |connection, reply| WriterOrder::Pin { connection, reply })
 }
 

@@ -1,6 +1,5 @@
 //! Gives the applied part of the log to the archive, the history and CDC.
 
-use std::fs::File;
 use std::sync::Arc;
 
 use serde_json::Value;
@@ -10,6 +9,7 @@ use crate::command::{Command, history};
 use crate::db::lineage::Lineage;
 use crate::db::past::PastError;
 use crate::node::requests::Content;
+use crate::os::fs::{File, UnwatchedFile};
 use crate::raft::{EntryKind, Index};
 use crate::storage::outbox::Outbox;
 use crate::storage::{Entry, ReadError};
@@ -46,7 +46,11 @@ impl Handle {
     }
 
     /// Opens the detached body of an entry, if the node still has it.
-    pub fn open_body(&self, sha256: &str) -> Option<File> {
+    pub fn open_body(&self, sha256: &str) -> Option<UnwatchedFile> {
+        self.body_file(sha256)?.into_unwatched().ok()
+    }
+
+    pub(crate) fn body_file(&self, sha256: &str) -> Option<File> {
         let file =
             self.inner.loads.body_refs.path_of(sha256).and_then(|path| File::open(path).ok());
         file.or_else(|| self.inner.shared.unarchived.saved_body(sha256))

@@ -2,17 +2,19 @@
 //!
 //! The consensus thread never blocks, so it must respond in time. The writer may spend minutes in a
 //! statement or on disk I/O, so its OS thread state decides when it does not respond. It counts as
-//! dead only if it is blocked on a lock or channel and has not run between two checks.
+//! dead only if it is blocked on a lock or channel and has not run between two checks. It may
+//! wait for a thread that uses the disk, so the disk must have been idle too. A restart would not
+//! help a disk that is slow or hangs.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use super::{Handle, HandleInner};
 use crate::node::messages::{ConsensusEvent, WriterOrder};
 use crate::node::shared::SharedState;
-use crate::os::Activity;
+use crate::os::{Activity, fs};
 
 /// The thread that failed a liveness check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,8 +32,9 @@ pub struct Pulse {
     shared: Arc<SharedState>,
     /// The reply channel of the writer's unanswered ping.
     asked: Option<Receiver<()>>,
-    /// The writer's activity when it last failed to respond.
-    seen: Option<Activity>,
+    /// When the writer last failed to respond, and its activity then.
+    seen: Option<(Instant, Activity)>,
+    disk_idle_for: fn() -> Duration,
 }
 
 impl Pulse {
@@ -39,7 +42,7 @@ impl Pulse {
     pub fn of(node: &Handle) -> Self {
         let HandleInner { events, orders, shared, .. } = &*node.inner;
         let (events, orders, shared) = (events.clone(), orders.clone(), Arc::clone(shared));
-        Self { events, orders, shared, asked: None, seen: None }
+        Self { events, orders, shared, asked: None, seen: None, disk_idle_for: fs::idle_for }
     }
 
     /// Checks both threads, waiting up to `wait_max` for each. A stopping node counts as alive.
@@ -49,7 +52,8 @@ impl Pulse {
         if matches!(asked, Err(error) if error.is_timeout())
             || answer.recv_timeout(wait_max) == Err(RecvTimeoutError::Timeout)
         {
-            return Err(Dead::Consensus);
+            // The program's own pages may have to come from the disk that hangs.
+            return self.shared.writer.disk_hang().map(drop).ok_or(Dead::Consensus);
         }
         if self.writer_answers(wait_max) || !self.writer_stands_still() {
             return Ok(());
@@ -77,8 +81,12 @@ impl Pulse {
     /// if the OS gives no information.
     fn writer_stands_still(&mut self) -> bool {
         let now = Activity::of(self.shared.writer.thread.get());
-        let before = std::mem::replace(&mut self.seen, now);
-        now.is_some_and(|now| now.waits_for_thread && before == Some(now))
+        let before = std::mem::replace(&mut self.seen, now.map(|now| (Instant::now(), now)));
+        before.is_some_and(|(then, before)| {
+            before.waits_for_thread
+                && now == Some(before)
+                && (self.disk_idle_for)() > then.elapsed()
+        })
     }
 }
 
@@ -93,7 +101,14 @@ mod tests {
     fn one_that_stands_still_is_dead_at_the_second_look() {
         let ((events, event_queue), (orders, order_queue)) = (unbounded(), unbounded());
         let shared = Arc::new(SharedState::default());
-        let mut pulse = Pulse { events, orders, shared, asked: None, seen: None };
+        let mut pulse = Pulse {
+            events,
+            orders,
+            shared,
+            asked: None,
+            seen: None,
+            disk_idle_for: || Duration::MAX,
+        };
         let wait = Duration::from_secs(1);
         assert_eq!(pulse.feel(wait), Err(Dead::Consensus), "nobody answers");
         let consensus = os::spawn("consensus", move || event_queue.iter().for_each(drop)).unwrap();
@@ -107,6 +122,9 @@ mod tests {
         });
         while pulse.feel(wait) == Ok(()) {}
         assert_eq!(pulse.feel(wait), Err(Dead::Writer));
+        pulse.disk_idle_for = || Duration::ZERO;
+        assert_eq!(pulse.feel(wait), Ok(()), "it may wait for the thread that uses the disk");
+        pulse.disk_idle_for = || Duration::MAX;
         drop(go_on);
         while pulse.feel(wait) == Err(Dead::Writer) {}
         drop(pulse);

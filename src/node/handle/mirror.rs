@@ -63,7 +63,7 @@ impl MirrorSteps {
                     steps.extend_from_slice(&entry.body[range][..bytes]);
                 }
                 Changes::InBody(sha256) => {
-                    let file = node.open_body(&sha256)?;
+                    let file = node.body_file(&sha256)?;
                     let bytes = file.metadata().ok()?.len().checked_sub(events)?;
                     steps.extend(encode(&[at.index, at.chain, bytes]));
                     body = Some(file.take(bytes));

@@ -13,6 +13,7 @@ mod locks;
 pub(super) mod mirror;
 mod past;
 pub(super) mod reads;
+mod rebuild;
 mod repair;
 mod sessions;
 mod status;

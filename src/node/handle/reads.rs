@@ -26,6 +26,7 @@ use crate::node::settings::{TICKS_PER_ELECTION, TICKS_PER_HEARTBEAT, TICKS_TO_MI
 use crate::node::shared::{NotApplied, SharedState};
 use crate::node::status::ReadFaults;
 use crate::os;
+use crate::os::fs;
 use crate::raft::{Index, Term};
 use crate::stats::{self, Stat};
 use crate::util::injected_bug::{InjectedBug, planted};
@@ -243,6 +244,10 @@ impl Handle {
         Ok(())
     }
 
+    pub(crate) fn disk_hang(&self) -> Option<crate::node::shared::DiskHang> {
+        self.inner.shared.writer.disk_hang()
+    }
+
     /// How many committed entries the log lacks, and for how long it has gained none of them.
     pub(crate) fn stall(&self) -> Option<(u64, Duration)> {
         self.inner.shared.consensus.stall()
@@ -322,7 +327,7 @@ impl Handle {
             if path.ends_with(first) {
                 return None;
             }
-            let made = path.metadata().ok()?.created().ok()?;
+            let made = fs::metadata(&path).ok()?.created().ok()?;
             Some(os::wall_clock().saturating_sub(made.duration_since(UNIX_EPOCH).ok()?))
         })
     }

@@ -11,14 +11,13 @@ use crate::os::lock;
 
 /// Advice for the operator of a single node.
 const REMEDY_ALONE: &str = "nobody else has its data: quorlite repair --from BACKUP puts back the \
-     damaged pages and keeps all writes; if no backup has them, stop the node and keep a copy of its \
-     data directory (quorlited rescue or sqlite3's .recover may save what a backup lacks), then \
-     restore a backup with quorlite restore";
+     damaged pages and keeps all writes; if they hold no rows, the node heals itself; if it cannot, \
+     and no backup has them, stop the node and save the other rows with quorlited rescue; then \
+     start it, and restore a backup or that file with quorlite restore";
 
 /// The same if no checksum names the page.
-const REMEDY_UNPROVEN: &str = "nobody else has its data: stop the node and keep a copy of its data \
-     directory (sqlite3's .recover may save what a backup lacks), then restore a backup with \
-     quorlite restore";
+const REMEDY_UNPROVEN: &str = "nobody else has its data: stop the node and save its rows with \
+     quorlited rescue; then start it, and restore a backup or that file with quorlite restore";
 
 /// The same for a page in the WAL.
 const REMEDY_WAL: &str = "restart the node, which builds its WAL anew from the log";

@@ -11,6 +11,7 @@ use crate::node::clocks;
 use crate::node::shared::RaftView;
 use crate::node::status::{Cluster, DatabaseStatus, Status};
 use crate::os;
+use crate::os::fs;
 
 /// Pragmas that describe the database rather than a connection.
 const FIGURES: &[&str] = &["compile_options", "freelist_count", "page_count", "page_size"];
@@ -80,8 +81,8 @@ impl Status {
 fn database_status(inner: &HandleInner, foreign_keys: bool) -> DatabaseStatus {
     let path = inner.readers.path();
     let wal = wal::path_of(&path);
-    let bytes = |path: &Path| std::fs::metadata(path).map_or(0, |metadata| metadata.len());
-    let modified = std::fs::metadata(&path).and_then(|metadata| metadata.modified());
+    let bytes = |path: &Path| fs::metadata(path).map_or(0, |metadata| metadata.len());
+    let modified = fs::metadata(&path).and_then(|metadata| metadata.modified());
     let modified = modified.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let mut pragmas = pragmas(inner);
     let compile_options = pragmas.remove("compile_options").unwrap_or_default();

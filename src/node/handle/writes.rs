@@ -120,7 +120,8 @@ impl Handle {
         // A file replaces a damaged database without reading it.
         let replaces = matches!(work, Work::Load { only_if_empty: false, .. });
         self.check_fault(replaces)?;
-        with_memory(work, payload, |work| {
+        let is_rebuilt = || staged.is_none() && self.await_rebuild(wait_max);
+        with_retry(work, payload, &is_rebuilt, |work| {
             let ((reply, answer), staged) = (oneshot::channel(), staged.map(Arc::clone));
             let proposal = Proposal { staged, ..Proposal::new(work, payload, reply, allowance) };
             self.inner.submit(proposal, options.clone())?;
@@ -299,10 +300,11 @@ impl HandleInner {
 }
 
 /// Submits a write. If the writer thread lacked memory that others held, waits for that memory and
-/// submits the write again. `payload` is the JSON of a batch.
-fn with_memory(
+/// submits the write again. Likewise after a lost page. `payload` is the JSON of a batch.
+fn with_retry(
     work: Work,
     payload: &[u8],
+    is_rebuilt: &dyn Fn() -> bool,
     submit: impl Fn(Work) -> Result<Answer, ProposeError>,
 ) -> Result<Answer, ProposeError> {
     let mut again = match &work {
@@ -310,14 +312,16 @@ fn with_memory(
         other => other.clone(),
     };
     let first = submit(work);
-    if !is_short_now(&first) {
+    let is_refused = matches!(first, Err(ProposeError::Refused(_) | ProposeError::NotReady(_)));
+    let is_short = is_short_now(&first);
+    if !(is_short || is_refused && is_rebuilt()) {
         return first;
     }
     if let Work::Batch(batch) = &mut again {
         let Ok((statements, _)) = parse_statements(payload) else { return first };
         batch.statements = statements;
     }
-    memory::lend_to_writer(|| submit(again)).unwrap_or(first)
+    if is_short { memory::lend_to_writer(|| submit(again)).unwrap_or(first) } else { submit(again) }
 }
 
 /// Whether the write has failed for lack of memory that others held.
@@ -356,6 +360,13 @@ pub(super) fn wait(
             Err(oneshot::RecvTimeoutError::Disconnected) => return Err(stopped_meanwhile()),
             Err(oneshot::RecvTimeoutError::Timeout) => {}
         }
+        // The writer would tell the callers of a former leader, but it may be the one that hangs.
+        if !shared.consensus.is_leading()
+            && let Some(hang) = shared.writer.disk_hang()
+        {
+            let text = format!("{hang}, and this node no longer leads; it may be done yet, or not");
+            return Err(ProposeError::OutcomeUnknown(text));
+        }
         match shared.writer.fault.get() {
             None => waited = Duration::ZERO,
             Some(fault) => {
@@ -372,7 +383,7 @@ pub(super) fn wait(
 }
 
 /// Sends the file to a majority before its entry is proposed. Writes continue meanwhile.
-fn replicate_body(node: &Handle, staged: &StagedBody) -> Result<(), ProposeError> {
+pub(super) fn replicate_body(node: &Handle, staged: &StagedBody) -> Result<(), ProposeError> {
     let (reply, held) = bounded(1);
     let sha256 = staged.sha256().to_owned();
     let event = ConsensusEvent::ReplicateBody { sha256: sha256.clone(), reply };

@@ -5,12 +5,13 @@
 //! * `superseded` names the node that has taken over without this one.
 
 use std::path::{Path, PathBuf};
-use std::{fmt, fs, io};
+use std::{fmt, io};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use crate::os::fs;
 use crate::raft::Term;
 use crate::storage::durable;
 
@@ -123,7 +124,7 @@ fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 pub(super) fn unused_path(directory: &Path, prefix: &str) -> io::Result<PathBuf> {
     let directory = std::path::absolute(directory)?;
     let mut paths = (1..u32::MAX).map(|n| directory.join(format!("{prefix}{n}.sqlite")));
-    paths.find(|path| !path.exists()).ok_or_else(|| io::ErrorKind::AlreadyExists.into())
+    paths.find(|path| !fs::is_present(path)).ok_or_else(|| io::ErrorKind::AlreadyExists.into())
 }
 
 /// Describes a file with writes that the cluster has lost, as long as there is one.
@@ -148,5 +149,5 @@ pub(in crate::node) fn rejoins_at(directory: &Path) -> io::Result<Option<String>
 
 pub(in crate::node) fn remove_order(directory: &Path) -> io::Result<()> {
     let path = directory.join(ORDER);
-    if path.exists() { durable::remove(&path) } else { Ok(()) }
+    if fs::is_present(&path) { durable::remove(&path) } else { Ok(()) }
 }

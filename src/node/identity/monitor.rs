@@ -22,6 +22,7 @@ use crate::node::joining::calls::{JoinState, MemberRequest, PeerCaller};
 use crate::node::joining::error::CallRefusal;
 use crate::node::settings::{Settings, TICKS_PER_ELECTION};
 use crate::node::shared::SharedState;
+use crate::os::fs;
 use crate::os::{self, lock};
 use crate::transport::Own;
 
@@ -60,7 +61,7 @@ pub(crate) struct IdentityMonitor {
     pub(in crate::node) join_state: JoinState,
     pub(in crate::node) caller: Arc<dyn PeerCaller + Send>,
     /// A node inside another program has none.
-    pub(super) process: OnceLock<ProcessHooks>,
+    pub(in crate::node) process: OnceLock<ProcessHooks>,
     pub(super) is_ordered: Mutex<bool>,
     /// The Raft address of a node that has said that it has taken over.
     announced_takeover: Mutex<Option<String>>,
@@ -247,9 +248,9 @@ impl IdentityMonitor {
 
     /// Whether no entry has changed the database, and its file is too small to hold a table.
     pub(in crate::node) fn is_database_empty(&self) -> bool {
-        let is_small = |file: std::fs::Metadata| file.len() <= EMPTY_BYTES_MAX;
+        let is_small = |file: fs::Metadata| file.len() <= EMPTY_BYTES_MAX;
         self.shared.writer.disk().changed.index == 0
-            && std::fs::metadata(self.readers.path()).is_ok_and(is_small)
+            && fs::metadata(self.readers.path()).is_ok_and(is_small)
     }
 
     pub(in crate::node) fn local_data(&self) -> LocalData {

@@ -5,7 +5,6 @@
 //! start after a crash completes it.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::Path;
 
 use super::decide::{IdentityAction, decide};
@@ -13,6 +12,7 @@ use super::facts::{NodeFacts, NodePhase, PeerAnswers};
 use super::files::{self, RecoveryOrder};
 use super::monitor::RecoveryOutcome;
 use super::rules;
+use crate::db::alone;
 use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::{Fork, Member, Membership, Takeover};
 use crate::node::cluster::peers_file;
@@ -22,6 +22,8 @@ use crate::node::joining::calls::PeerCaller;
 use crate::node::rescue;
 use crate::node::settings::Settings;
 use crate::os;
+use crate::os::fs;
+use crate::raft::EntryId;
 use crate::storage::lock::DirectoryLock;
 
 /// Returns the directory to start with: this one, or an empty one in its place.
@@ -31,6 +33,9 @@ pub(in crate::node) fn open(
     archives: Option<&dyn ArchiveSource>,
 ) -> Result<DataDirectory, StartError> {
     let mut directory = DataDirectory::open_with(settings, archives)?;
+    if let Some(forced) = directory.identity.forced() {
+        alone::write(directory.machine.folder(), EntryId { term: forced.since, index: 0 });
+    }
     let facts = NodeFacts::of_directory(&directory, settings)?;
     match ask_and_decide(&facts, settings, caller) {
         IdentityAction::Reset { why, .. } => {
@@ -220,7 +225,7 @@ fn export_and_clear(
         return Ok(Ok(()));
     }
     // After a crash it is not known whether the file has everything.
-    let saved = if file.exists() {
+    let saved = if fs::is_present(file) {
         Ok(false)
     } else {
         rescue::in_place(folder, file).map(|rescued| rescued.is_whole)

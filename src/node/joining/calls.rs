@@ -15,7 +15,7 @@
 //! More calls are handled elsewhere. `compare` handles `digest`. `repair` handles `state` and
 //! `body`, which request the whole database or a detached body. A higher layer handles `backups`,
 //! which lists the backups and the age of the latest. `neighbours` handles `greet`, and
-//! `priorities` handles `rank`.
+//! `priorities` handles `rank`. `refill` has `offer`, `delta` and `ticket`.
 //!
 //! Absent values are omitted, and an error is a text message. The listener authorizes the caller,
 //! so this module trusts the request. The leader decides on membership (see `changes`).

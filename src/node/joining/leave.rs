@@ -14,6 +14,7 @@ use super::calls::{JoinHost, JoinState, PeerCaller};
 use super::error::LeaveError;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::requests::MemberError;
+use crate::os::fs;
 use crate::os::lock;
 use crate::storage::durable;
 
@@ -35,12 +36,12 @@ pub(in crate::node) struct LeaveMarker {
 impl LeaveMarker {
     pub(in crate::node) fn read(directory: &Path) -> Self {
         let path = path(directory);
-        let role = match std::fs::read(&path).as_deref() {
+        let role = match fs::read(&path).as_deref() {
             Ok(VOTER) => Some(true),
             Ok(REPLICA) => Some(false),
             Ok(_) | Err(_) => None,
         };
-        Self { is_returning: Mutex::new(path.exists()), role, path }
+        Self { is_returning: Mutex::new(fs::is_present(&path)), role, path }
     }
 
     /// Whether this node returns as a voter, if its flags do not decide that.

@@ -29,6 +29,8 @@ use crate::node::identity::facts::LocalData;
 use crate::node::identity::files;
 use crate::node::identity::monitor::PollState;
 use crate::node::messages::{ConsensusEvent, ask};
+use crate::node::refill::source::DeltaSource;
+use crate::node::refill::watch::RoomWatch;
 use crate::node::requests::MemberError;
 use crate::node::scrub::{DigestJobs, repair};
 use crate::node::settings::ClusterSettings;
@@ -52,12 +54,13 @@ pub struct Neighbours {
     pub(super) handle: Handle,
     leave_marker: LeaveMarker,
     digests: Arc<DigestJobs>,
+    deltas: DeltaSource,
 }
 
 impl Neighbours {
     pub(in crate::node) fn new(handle: Handle) -> Self {
         let leave_marker = LeaveMarker::read(handle.folder());
-        Self { handle, leave_marker, digests: Arc::default() }
+        Self { handle, leave_marker, digests: Arc::default(), deltas: DeltaSource::default() }
     }
 
     pub(super) fn join_state(&self) -> &JoinState {
@@ -92,6 +95,8 @@ impl Neighbours {
             "sound" => repair::answer_sound(&self.handle),
             "body" => repair::answer_body(&self.handle, question)?,
             "state" => repair::answer_state(&self.handle, question)?,
+            "offer" => DeltaSource::answer_offer(&self.handle)?,
+            "delta" => self.deltas.answer_delta(&self.handle, question)?,
             "recall" => self.handle.monitor().answer_recall(question)?,
             _ => calls::answer(name, question, self.join_state(), self)?,
         })
@@ -138,9 +143,12 @@ impl Neighbours {
             let joining =
                 Joiner { leave_marker, settings, join_state, host: node, caller: node, stop };
             let mut poll_state = PollState::default();
+            let mut room = RoomWatch::new(&node.handle);
             let mut poll = || {
                 node.handle.monitor().poll(&mut poll_state);
                 node.poll_upgrades();
+                node.deltas.expire();
+                room.poll(&node.handle);
             };
             if let Err(why) = joining.run(&mut poll) {
                 os::die(&why.to_string());
@@ -305,7 +313,7 @@ impl PeerCaller for ClusterSettings {
         let way =
             Way { secret: self.secret.as_ref(), tls: self.tls.as_ref(), user: user.as_deref() };
         // A join gets its response only after the commit.
-        let is_poll = matches!(name, "info" | "notify" | "rank" | "sound");
+        let is_poll = matches!(name, "info" | "notify" | "rank" | "sound" | "offer" | "ticket");
         let limit = if is_poll { POLL_SILENCE_MAX } else { Duration::MAX };
         Ok(transport::call(address, name, question, way, self.connect_timeout.min(limit))?)
     }

@@ -16,9 +16,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::node::status::Comparison;
+use crate::os::fs;
 use crate::storage::durable;
 
 const NAME: &str = "damage";
+
+/// The damage of a database whose record is lost. It has failed a check, but nobody knows which.
+pub(super) const UNREADABLE: &str = "the file `damage`, which records it, is itself corrupt";
 
 /// Bytes of the description that are stored.
 const DESCRIPTION_BYTES_MAX: usize = 1000;
@@ -45,9 +49,9 @@ pub(super) fn write(
 /// Returns the damage recorded for `database`. Deletes a record about another file. A record that
 /// does not parse counts as damage.
 pub(in crate::node) fn read(directory: &Path, database: &str) -> Option<String> {
-    let bytes = std::fs::read(path(directory)).ok()?;
+    let bytes = fs::read(path(directory)).ok()?;
     let Ok(value) = serde_json::from_slice::<Value>(&bytes) else {
-        return Some(format!("the damage record {} is itself corrupt", path(directory).display()));
+        return Some(UNREADABLE.to_owned());
     };
     if value["database"] == database {
         return Some(value["what"].as_str().unwrap_or_default().to_owned());
@@ -59,7 +63,7 @@ pub(in crate::node) fn read(directory: &Path, database: &str) -> Option<String> 
 /// Returns the failed checks behind the damage `what`. Damage of unknown origin is final.
 pub(super) fn failed_checks(directory: &Path, database: &str, what: &str) -> FailedChecks {
     let recorded = || {
-        let value: Value = serde_json::from_slice(&std::fs::read(path(directory)).ok()?).ok()?;
+        let value: Value = serde_json::from_slice(&fs::read(path(directory)).ok()?).ok()?;
         if value["database"] != database || value["what"] != shortened(what) {
             return None;
         }

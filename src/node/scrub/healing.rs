@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::damage::{self, FailedChecks};
+use super::rebuild::RebuildAttempts;
 use super::{PageMismatch, ScrubTotals, Scrubber};
 use crate::db::scrub::{Finding, Slice};
 use crate::node::cluster::membership::Member;
@@ -45,6 +46,9 @@ impl Scrubber {
     pub(super) fn schedule_healing(&mut self) {
         if self.handle.inner.shared.damage().is_none() {
             self.heal_at = None;
+            self.rebuilds = RebuildAttempts::default();
+            let mut state = self.handle.inner.shared.rebuild.edit();
+            (state.has_failed, state.keeps_lead) = (false, false);
         } else if self.heal_at.is_none() {
             self.heal_at = Some(Instant::now() + HEAL_EVERY);
         }
@@ -71,9 +75,18 @@ impl Scrubber {
         let readers = &self.handle.inner.readers;
         let has_failed = !readers.unhealed().is_empty() || readers.is_unproven();
         let has_failed = has_failed || (!failed_checks.pages.is_empty() && !are_healed);
+        let has_failed = has_failed || what == damage::UNREADABLE;
         let is_wrong = has_failed || failed_checks.differs || self.is_outvoted();
         if is_wrong && self.has_healthy_leader() && !self.repair_and_report(None) {
             self.heal_at = Some(Instant::now() + REPAIR_AGAIN_AFTER);
+        }
+        let rebuilds = !failed_checks.differs
+            && self.differs_at.is_none()
+            && self.rebuilds.is_due(&self.handle)
+            && !self.has_healthy_voter();
+        self.handle.inner.shared.rebuild.edit().keeps_lead = rebuilds;
+        if rebuilds {
+            self.rebuilds.run(&self.handle);
         }
     }
 
@@ -115,6 +128,12 @@ impl Scrubber {
         }
         self.differs_at = Some(PageMismatch { index, was_checked: true });
         is_outvoted
+    }
+
+    fn has_healthy_voter(&self) -> bool {
+        let cluster = self.handle.cluster();
+        let mut others = cluster.members.values().filter(|it| it.is_voter && it.id != cluster.id);
+        others.any(|voter| self.ask_if_healthy(voter, "applied").is_some())
     }
 
     fn has_healthy_leader(&self) -> bool {

@@ -13,12 +13,14 @@
 //! | `damage` | persisting known damage across restarts, with the checks that failed |
 //! | `error` | why a scrub, a repair or a request of a peer fails |
 //! | `healing` | recording and clearing damage; what the node does about it |
+//! | `rebuild` | a new file without the lost pages, if they hold no rows |
 //! | `repair` | replacing a damaged database with the leader's; pages and bodies for the peers |
 
 mod compare;
 mod damage;
 pub(super) mod error;
 mod healing;
+mod rebuild;
 pub(super) mod repair;
 
 use std::collections::VecDeque;
@@ -30,6 +32,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError};
 
 use self::damage::FailedChecks;
 use self::error::ScrubError;
+use self::rebuild::RebuildAttempts;
 use super::handle::Handle;
 use super::handle::backups::{self, PinError};
 use super::messages::{ScrubTask, TaskReply, WriterOrder};
@@ -40,7 +43,7 @@ use crate::os::{self, lock};
 use crate::raft::Index;
 
 pub(super) use compare::DigestJobs;
-pub(super) use damage::read as known_damage;
+pub(super) use damage::{clear as clear_damage, read as known_damage};
 
 /// Capacity of the task queue. Further tasks are refused.
 pub(in crate::node) const TASKS_MAX: usize = 16;
@@ -76,6 +79,7 @@ struct Scrubber {
     /// When the node next tries to get rid of its damage.
     heal_at: Option<Instant>,
     differs_at: Option<PageMismatch>,
+    rebuilds: RebuildAttempts,
 }
 
 /// An entry that was made from other pages than this node has.
@@ -100,8 +104,17 @@ pub(super) fn start(handle: Handle, tasks: Receiver<ScrubTask>) -> std::io::Resu
     let settings = handle.monitor().settings.scrub;
     let (waiting, later) = (Vec::new(), VecDeque::new());
     let (is_alarmed, heal_at, differs_at) = (false, None, None);
-    let scrub =
-        Scrubber { handle, tasks, settings, waiting, later, is_alarmed, heal_at, differs_at };
+    let scrub = Scrubber {
+        handle,
+        tasks,
+        settings,
+        waiting,
+        later,
+        is_alarmed,
+        heal_at,
+        differs_at,
+        rebuilds: RebuildAttempts::default(),
+    };
     os::spawn("scrub", move || {
         os::lower_priority();
         scrub.run();
@@ -110,6 +123,7 @@ pub(super) fn start(handle: Handle, tasks: Receiver<ScrubTask>) -> std::io::Resu
 
 impl Scrubber {
     fn run(mut self) {
+        os::fs::remove_dir_all(self.handle.folder().join(rebuild::FOLDER)).ok();
         self.publish(|state| state.status.settings = self.settings);
         let mut due = self.settings.interval.map(|every| Instant::now() + every.min(FIRST_AFTER));
         loop {

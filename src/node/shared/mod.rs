@@ -31,7 +31,7 @@ use crate::raft::{EntryId, Index, NodeId};
 
 pub(super) use consensus::{RaftView, ReplicationState};
 pub(super) use request_gate::RequestPermit;
-pub(super) use writer::{ChangeNotifier, LeaseHolder, NotApplied};
+pub(super) use writer::{ChangeNotifier, DiskHang, LeaseHolder, NotApplied};
 
 /// Limit on waiting queries, far above the number of voters. One more is dropped and repeated.
 const RANK_QUERIES_MAX: usize = 64;
@@ -121,6 +121,7 @@ pub(super) struct SharedState {
     matches_majority: AtomicBool,
     /// Describes any known damage to the database.
     damage: Mutex<Option<String>>,
+    pub(super) rebuild: SharedValue<RebuildState>,
     /// Result of the last clock comparison; `None` before the first.
     pub(super) clock: SharedValue<Option<SkewReading>>,
     sql_time: Mutex<SqlTime>,
@@ -128,6 +129,17 @@ pub(super) struct SharedState {
     /// The node that has taken over without this one.
     pub(super) successor: OnceLock<Successor>,
     pub(super) divergence: SharedValue<Option<Divergence>>,
+}
+
+/// How far the node is with lost pages that may hold no rows.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct RebuildState {
+    pub(super) awaits_backups: bool,
+    /// No other voter is sound, so a change of the leader would only delay the rebuild.
+    pub(super) keeps_lead: bool,
+    /// Writes are refused meanwhile.
+    pub(super) is_running: bool,
+    pub(super) has_failed: bool,
 }
 
 impl SharedState {

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use super::{SharedValue, elapsed};
+use super::SharedValue;
 use crate::db::cluster_state::state_in;
 use crate::db::fault::Fault;
 use crate::db::mark::Standing;
@@ -18,6 +18,14 @@ use crate::storage::outbox::Outbox;
 
 /// How often a waiting thread checks whether the node is stopping.
 const STOP_CHECK_EVERY: Duration = Duration::from_millis(200);
+
+/// A sound SD card stalls for up to 3 s. After this time, another node still leads within 5 s.
+const STALL_MAX: Duration = Duration::from_millis(3500);
+
+/// A call has waited this long for a disk that makes no progress.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("the disk has not answered for {} s", .0.as_secs())]
+pub(crate) struct DiskHang(pub(in crate::node) Duration);
 
 /// State published by the writer thread, as of its last batch.
 #[derive(Clone, Debug, Default)]
@@ -79,10 +87,10 @@ pub(in crate::node) struct SharedWriter {
     moved: Condvar,
     /// Waiters on `moved`, so that the writer need not signal when there are none.
     waiting: AtomicU64,
-    /// When the running sync began or last made progress, in `elapsed` time; 0 if none is running.
-    syncing_since: AtomicU64,
-    /// Recent duration of a sync, in milliseconds.
-    sync_time: AtomicU64,
+    /// The longest of the log's recent syncs.
+    pub(in crate::node) longest_sync: SharedValue<Duration>,
+    /// The shorter of its last two syncs.
+    pub(in crate::node) usual_sync: SharedValue<Duration>,
     /// The OS id of the writer thread; 0 if unknown.
     pub(in crate::node) thread: SharedValue<u64>,
     /// Number of the last `Ready` that the writer has synced. A message would wake the consensus
@@ -151,25 +159,10 @@ impl SharedWriter {
         *lock(&self.disk_space)
     }
 
-    pub(in crate::node) fn set_syncing(&self, is_syncing: bool) {
-        self.syncing_since.store(if is_syncing { elapsed() } else { 0 }, Ordering::Release);
-    }
-
-    pub(in crate::node) fn set_sync_time(&self, time: Duration) {
-        let milliseconds = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        self.sync_time.store(milliseconds, Ordering::Relaxed);
-    }
-
-    pub(in crate::node) fn sync_time(&self) -> Duration {
-        Duration::from_millis(self.sync_time.load(Ordering::Relaxed))
-    }
-
-    /// How long the writer has waited for the disk without any progress.
-    pub(in crate::node) fn syncing_for(&self) -> Duration {
-        match self.syncing_since.load(Ordering::Acquire) {
-            0 => Duration::ZERO,
-            since => Duration::from_millis(elapsed().saturating_sub(since)),
-        }
+    /// Whether the disk hangs. On a disk that is always slow, a call may take twice the usual time.
+    pub(in crate::node) fn disk_hang(&self) -> Option<DiskHang> {
+        let time = os::fs::stalled_for();
+        (time > STALL_MAX && time > 2 * self.usual_sync.get()).then_some(DiskHang(time))
     }
 
     pub(super) fn wait_applied(

@@ -5,21 +5,23 @@
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
-use std::fs::File;
 use std::io::{BufRead, BufReader, Cursor, Seek};
 use std::time::Duration;
 
 use super::Writer;
 use crate::command::{Changes, Command, Pages, Stamp, Work};
+use crate::db::alone;
 use crate::db::apply::Task;
 use crate::db::drafting::{PagesTask, Written};
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::outcome::{Outcome, StatementResult};
+use crate::node::cluster::membership::Membership;
 use crate::node::directory::skipped;
 use crate::node::messages::ScrubTask::{Differs, Repair};
 use crate::node::proposals::{NewEntry, PendingReply, ReplyTo};
 use crate::node::requests::Answer;
 use crate::os;
+use crate::os::fs::File;
 use crate::raft::{EntryId, EntryKind, Index};
 use crate::stats::{self, Stat};
 use crate::storage::Entry;
@@ -214,7 +216,13 @@ impl Writer {
         let close =
             tasks.iter().take_while(|it| limits.are_close(first, it.stamp.unix_milliseconds));
         let bodies: Vec<&[u8]> = close.zip(run).map(|(_, new)| &*new.entry.body).collect();
-        let written = self.machine.write_entries(&mut tasks[..bodies.len()], &bodies)?;
+        // A large entry is cheapest in the WAL, unless it must wait for a checkpoint to get there.
+        let pages = tasks[0].pages;
+        let would_wait =
+            matches!(pages.changes, Changes::InBody(_)) && self.machine.is_writing_back();
+        let mut second = would_wait.then(|| self.changes_of(&run[0].entry, pages)).transpose()?;
+        let second = second.as_mut().map(|reader| -> &mut dyn BufRead { reader });
+        let written = self.machine.write_entries(&mut tasks[..bodies.len()], &bodies, second)?;
         if written == [Written::Differs] {
             return Err(self.found_different(false));
         }
@@ -266,6 +274,11 @@ impl Writer {
         let Some(command) = command_of(new) else {
             if entry.kind == EntryKind::Membership {
                 let text = String::from_utf8_lossy(&entry.body).into_owned();
+                let voters = |text: &str| Membership::decode(text.as_bytes()).map(|it| it.voters());
+                if voters(&text) == Some(1) && voters(&self.machine.standing().membership) > Some(1)
+                {
+                    alone::write(self.machine.folder(), id);
+                }
                 self.machine.set_membership(text);
             }
             self.machine.skip(id, None);

@@ -21,7 +21,7 @@ use crate::{memory, os};
 /// load.
 const WAL_BYTES_DUE_MIN: u64 = 64 << 20;
 
-/// The most. A change of the schema waits until this much is flushed.
+/// The most. An entry that exceeds the cache waits until this much is flushed.
 const WAL_BYTES_DUE_MAX: u64 = 256 << 20;
 
 /// Log growth that triggers an immediate checkpoint, to bound the replay after a restart.
@@ -82,6 +82,8 @@ type CheckpointRequest = (u64, Sender<Result<bool, Fault>>);
 struct RunningCheckpoint {
     at: Instant,
     is_for_wal: bool,
+    /// The entries to keep, if not as many as usual.
+    trailing: Option<u64>,
     requests: Vec<CheckpointRequest>,
 }
 
@@ -109,6 +111,8 @@ pub(super) struct Checkpoints {
     /// When the last flush has failed.
     unflushed_at: Option<Instant>,
     sliced_at: Instant,
+    /// Whether this turn has held requests back.
+    has_delayed: bool,
     /// The time from one slice to the next, while there are any.
     pub(super) pause: Option<Duration>,
 }
@@ -130,6 +134,7 @@ impl Checkpoints {
             flushed_at: now,
             unflushed_at: None,
             sliced_at: now,
+            has_delayed: false,
             pause: None,
         }
     }
@@ -175,9 +180,23 @@ impl Writer {
         if !self.checkpoints.requests.is_empty() {
             self.checkpoints.pause.get_or_insert_default();
         }
+        let delay = self.machine.write_delay();
+        if std::mem::take(&mut self.checkpoints.has_delayed) {
+            // No order wakes the writer for the requests that wait.
+            self.checkpoints.pause = Some(self.checkpoints.pause.unwrap_or(delay).min(delay));
+        } else if !delay.is_zero() && !self.shared.consensus.is_leading() {
+            // A follower can slow its leader down only by answering later.
+            std::thread::sleep(os::patience(delay));
+        }
     }
 
-    fn collect_written_back(&mut self) {
+    /// Whether new requests must wait, so that a slow device keeps up.
+    pub(super) fn delays_writes(&mut self) -> bool {
+        self.checkpoints.has_delayed = !self.machine.write_delay().is_zero();
+        self.checkpoints.has_delayed
+    }
+
+    pub(super) fn collect_written_back(&mut self) {
         let Some(ended) = self.machine.take_written_back() else { return };
         match self.checkpoints.begun.take() {
             Some(begun) => {
@@ -211,8 +230,20 @@ impl Writer {
         let wal_bytes_max = self.checkpoints.policy.wal_bytes_max;
         let is_for_wal = requests.is_empty() && (1..=wal.to_copy).contains(&wal_bytes_max);
         stats::add(Stat::WalSnapshots, is_for_wal.into());
-        let begun = RunningCheckpoint { at: os::now(), is_for_wal, requests };
+        let trailing = requests.iter().map(|(trailing, _)| *trailing).max();
+        self.start_checkpoint(RunningCheckpoint { at: os::now(), is_for_wal, trailing, requests });
+    }
+
+    /// Begins a checkpoint that keeps `trailing` entries. Nothing may be under way.
+    pub(super) fn begin_checkpoint(&mut self, trailing: u64) {
+        self.collect_written_back();
+        let (at, trailing, requests) = (os::now(), Some(trailing), Vec::new());
+        self.start_checkpoint(RunningCheckpoint { at, is_for_wal: false, trailing, requests });
+    }
+
+    fn start_checkpoint(&mut self, begun: RunningCheckpoint) {
         if self.cache_bytes_max() == 0 {
+            let wal = self.machine.wal().unwrap_or_default();
             let timeout =
                 if wal.bytes > WAL_BYTES_BEFORE_WAITING { READERS_TIMEOUT } else { Duration::ZERO };
             let trailing = self.tail_for(&begun);
@@ -248,7 +279,7 @@ impl Writer {
 
     /// How many applied entries stay in the log after this checkpoint.
     fn tail_for(&mut self, begun: &RunningCheckpoint) -> u64 {
-        match begun.requests.iter().map(|(trailing, _)| *trailing).max() {
+        match begun.trailing {
             Some(trailing) => trailing.max(self.tail_for_snapshots()).max(self.tail_for_archive()),
             None => self.tail(),
         }
@@ -263,7 +294,10 @@ impl Writer {
         }
         if let Err(fault) = ended {
             stats::add(Stat::WalSnapshotsFailed, begun.is_for_wal.into());
-            self.report_failure("checkpoint", &fault);
+            let has_settings = self.checkpoints.settings_changed_at > self.machine.marked().index;
+            let what =
+                if has_settings { "the checkpoint for the new settings" } else { "checkpoint" };
+            self.report_failure(what, &fault);
         }
     }
 
@@ -282,15 +316,13 @@ impl Writer {
         }
     }
 
-    /// Begins to flush the cache, unless that has just failed. Returns whether it has begun.
-    pub(super) fn begin_flush(&mut self) -> bool {
-        self.collect_written_back();
-        if is_recent(self.checkpoints.unflushed_at) {
-            return false;
+    /// Begins to flush the cache, unless that has just failed.
+    fn begin_flush(&mut self) {
+        if !is_recent(self.checkpoints.unflushed_at)
+            && let Err(fault) = self.begin_slices(WriteBackGoal::Flush)
+        {
+            self.note_failed_flush(&fault);
         }
-        self.begin_slices(WriteBackGoal::Flush)
-            .inspect_err(|fault| self.note_failed_flush(fault))
-            .is_ok()
     }
 
     fn begin_slices(&mut self, goal: WriteBackGoal) -> Result<(), Fault> {

@@ -3,8 +3,6 @@
 //! SQL can read the locks. So a request runs only when all earlier changes of the state are
 //! applied, and its entry is refused if another leader can have changed the state since.
 
-use std::time::Duration;
-
 use super::Writer;
 use crate::command::Command;
 use crate::node::proposals::{ExecutedRequest, PreparedEntry, WriteJob, WriterRequest};
@@ -28,9 +26,11 @@ impl Writer {
         }
         if changes_settings && !planted(InjectedBug::SettingsOnlyInLog) {
             self.checkpoints.settings_changed_at = self.machine.applied().index;
-            if let Err(fault) = self.checkpoint(u64::MAX, Duration::ZERO) {
-                self.report_failure("the checkpoint for the new settings", &fault);
-            }
+            // The next call collects the result of this.
+            self.machine.cut_write_back().ok();
+            self.begin_checkpoint(u64::MAX);
+            self.machine.await_mark();
+            self.collect_written_back();
         }
     }
 

@@ -310,7 +310,12 @@ impl Writer {
     /// Gives back disk space after each pause, because readers and members release it over time. A
     /// busy node reuses its WAL and its log.
     pub(super) fn shrink_if_idle(&mut self) {
-        if !self.idle.take_pause(self.machine.applied().index) {
+        if self.machine.is_writing_back() {
+            return;
+        }
+        let applied = self.machine.applied().index;
+        let has_tried = self.idle.checkpoint_at.take() == Some(applied);
+        if !has_tried && !self.idle.take_pause(applied) {
             return;
         }
         self.machine.release_unused_pages();
@@ -321,8 +326,14 @@ impl Writer {
             return;
         }
         let trailing = self.tail_when_idle();
-        if let Err(fault) = self.try_reclaim(trailing, Duration::ZERO) {
-            log::warn!("cannot shrink the WAL and the log: {fault}; trying again");
+        if self.is_checkpointed() || self.cache_bytes_max() == 0 {
+            if let Err(fault) = self.try_reclaim(trailing, Duration::ZERO) {
+                log::warn!("cannot shrink the WAL and the log: {fault}; trying again");
+            }
+        } else if !has_tried {
+            // A write may come at any moment, so this checkpoint runs in slices too.
+            self.idle.checkpoint_at = Some(applied);
+            self.begin_checkpoint(trailing);
         }
     }
 
@@ -366,12 +377,14 @@ pub(super) struct IdleTimer {
     /// The applied index at `since`.
     applied: Index,
     since: Instant,
+    /// The applied index when a checkpoint began, after which the files shrink.
+    checkpoint_at: Option<Index>,
 }
 
 impl IdleTimer {
     /// `interval` is how often checkpoints are considered.
     pub(super) fn new(interval: Duration) -> Self {
-        Self { pause: interval.max(PAUSE_MIN), applied: 0, since: os::now() }
+        Self { pause: interval.max(PAUSE_MIN), applied: 0, since: os::now(), checkpoint_at: None }
     }
 
     /// The time since an entry was applied, as far as earlier calls have seen.

@@ -1,6 +1,5 @@
 //! Builds the log entry of requests that have run: their pages, and their SQL for the history.
 
-use std::fs::File;
 use std::io::Read as _;
 
 use serde_json::json;
@@ -15,6 +14,7 @@ use crate::db::redact;
 use crate::db::summary::RequestSummary;
 use crate::node::loads::StagedBody;
 use crate::node::proposals::{ExecutedRequest, PreparedEntry, WriteJob, WriterRequest};
+use crate::os::fs::File;
 
 /// Bytes of a script that its log entry keeps for inspection.
 const SCRIPT_BYTES_SHOWN: u64 = 4 << 10;

@@ -1,7 +1,6 @@
 //! Keeps the detached bodies that log entries refer to, because a restart may need them again.
 
 use std::collections::VecDeque;
-use std::fs;
 use std::ops::{RangeBounds, RangeInclusive};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,6 +13,7 @@ use crate::node::bodies::BodyRefs;
 use crate::node::clocks::is_due;
 use crate::node::messages::ScrubTask;
 use crate::os;
+use crate::os::fs;
 use crate::raft::Index;
 use crate::storage::durable;
 use crate::util::injected_bug::{InjectedBug, planted};
@@ -70,7 +70,7 @@ impl EntryBodies {
     /// Records the already claimed bodies of newly appended entries.
     pub(super) fn name(&mut self, named: Vec<(Index, String)>) {
         for (index, sha256) in named {
-            let found = self.body_refs.path_of(&sha256).and_then(|path| path.metadata().ok());
+            let found = self.body_refs.path_of(&sha256).and_then(|path| fs::metadata(&path).ok());
             self.named.push_back((index, sha256, found.map_or(0, |found| found.len())));
         }
     }

@@ -99,7 +99,7 @@ impl Writer {
     /// Carries out an order that must run between batches.
     pub(super) fn handle_order(&mut self, order: WriterOrder) {
         match order {
-            WriterOrder::Pin { .. } | WriterOrder::PinSlice { .. } => self.pin_soon(order),
+            WriterOrder::Pin { .. } | WriterOrder::PinSlice { .. } => self.pin(order),
             WriterOrder::PinAt(pin) => {
                 self.pins_at.push(pin);
                 self.pin_due();

@@ -60,6 +60,7 @@ use super::settings::{BoxSettings, Settings};
 use super::shared::SharedState;
 use crate::db::meanwhile::do_meanwhile;
 use crate::db::state_machine::StateMachine;
+use crate::db::stopped;
 use crate::os;
 use crate::raft::{Index, Term};
 use crate::storage::lock::DirectoryLock;
@@ -82,8 +83,6 @@ pub(super) struct Writer {
     /// When the last transaction of committed entries began.
     applied_at: Instant,
     pins_at: Vec<PinAt>,
-    /// Orders for pins that wait for a flush, each with its time of arrival.
-    waiting_pins: Vec<(Instant, WriterOrder)>,
     /// Set while a repair waits for the leader's database.
     apply_pause: Option<ApplyHold>,
     /// Entries that the operator has listed to be skipped.
@@ -161,7 +160,6 @@ impl Writer {
             retry_at: None,
             applied_at: os::now(),
             pins_at: Vec::new(),
-            waiting_pins: Vec::new(),
             apply_pause: None,
             skipped,
             under_way: Arc::new(()),
@@ -179,6 +177,7 @@ impl Writer {
             outbox_opener: OutboxOpener::new(settings),
             box_settings: directory.box_settings,
         };
+        writer.machine.set_checkpoint_bytes_min(settings.checkpoint_wal_bytes);
         writer.follow_settings(false);
         (writer, lock)
     }
@@ -197,6 +196,8 @@ impl Writer {
         self.apply_committed();
         self.last_checkpoint();
         self.machine.save_sums();
+        // Without the note, the next start only needs its log.
+        stopped::write(self.machine.folder(), self.saver().log.last()).ok();
     }
 
     /// Publishes the initial state before the first turn.
@@ -227,7 +228,6 @@ impl Writer {
         }
         self.saver().log.note_change(self.machine.standing().changed);
         self.write_back();
-        self.pin_waiting();
         self.run_maintenance();
         self.saver().is_over()
     }

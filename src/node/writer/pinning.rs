@@ -1,10 +1,7 @@
-//! Pins snapshots. A snapshot reads the files, so the cache must be flushed first.
-//!
-//! A pin waits while that happens in slices. Otherwise every backup would hold up writes.
-//! A pin does not wait for a long statement.
+//! Pins snapshots. A pin waits for no flush, no checkpoint and no long statement.
 
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::Writer;
 use super::saving::LogSaver;
@@ -13,34 +10,12 @@ use crate::node::messages::{PinAt, WriterOrder};
 use crate::os;
 use crate::raft::Index;
 
-/// A cache up to this size is flushed at once. That takes about two milliseconds.
-const FLUSHED_AT_ONCE_BYTES: u64 = 1 << 20;
-
-/// After this long a pin goes ahead of the writes. Its caller waits for much longer.
-const WAIT_MAX: Duration = Duration::from_secs(2);
-
-/// How often a running statement looks for pins. Ordinary writes end sooner, so no flush delays
-/// them.
+/// How often a running statement looks for pins. Ordinary writes end sooner.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 impl Writer {
-    /// Queues an order for a pin, and carries it out if that is quick.
-    pub(super) fn pin_soon(&mut self, order: WriterOrder) {
-        self.waiting_pins.push((os::now(), order));
-        self.pin_waiting();
-    }
-
-    pub(super) fn pin_waiting(&mut self) {
-        let Some((since, _)) = self.waiting_pins.first() else { return };
-        if os::since(*since) < WAIT_MAX
-            && (self.machine.is_writing_back()
-                || (self.machine.cached_bytes() > FLUSHED_AT_ONCE_BYTES && self.begin_flush()))
-        {
-            return;
-        }
-        for (_, order) in std::mem::take(&mut self.waiting_pins) {
-            carry_out(&mut self.machine, order);
-        }
+    pub(super) fn pin(&mut self, order: WriterOrder) {
+        carry_out(&mut self.machine, order);
     }
 
     /// Serves the pin requests whose index or deadline has been reached.
@@ -64,10 +39,7 @@ impl Writer {
 }
 
 /// Returns the pause of a draft. It carries out pins once the draft has run for a while.
-pub(super) fn meanwhile(
-    saver: &Mutex<LogSaver>,
-    waiting: &mut Vec<(Instant, WriterOrder)>,
-) -> impl FnMut(&mut StateMachine) {
+pub(super) fn meanwhile(saver: &Mutex<LogSaver>) -> impl FnMut(&mut StateMachine) {
     let mut looked_at = os::now();
     move |machine| {
         if os::since(looked_at) < LOOK_EVERY {
@@ -76,7 +48,6 @@ pub(super) fn meanwhile(
         let is_pin = |order: &WriterOrder| {
             matches!(order, WriterOrder::Pin { .. } | WriterOrder::PinSlice { .. })
         };
-        // The lock must be free during the flush, so that entries and votes are saved.
         let pins = {
             let mut saver = os::lock(saver);
             saver.take_orders();
@@ -84,8 +55,9 @@ pub(super) fn meanwhile(
             saver.database_orders = others;
             pins
         };
-        let earlier = waiting.drain(..).map(|(_, order)| order);
-        earlier.chain(pins).for_each(|order| carry_out(machine, order));
+        for order in pins {
+            carry_out(machine, order);
+        }
         looked_at = os::now();
     }
 }
@@ -96,6 +68,6 @@ fn carry_out(machine: &mut StateMachine, order: WriterOrder) {
         WriterOrder::PinSlice { connection, reply } => {
             drop(reply.try_send(machine.pin_slice(connection)));
         }
-        _ => unreachable!("only pins wait here"),
+        _ => unreachable!("only pins come here"),
     }
 }

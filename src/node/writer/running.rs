@@ -120,6 +120,9 @@ impl Writer {
     }
 
     fn can_run(&mut self, is_cut_short: bool) -> bool {
+        if self.delays_writes() {
+            return false;
+        }
         let mut saver = self.saver();
         saver.drop_overdue();
         let (waiting, first) =
@@ -285,7 +288,7 @@ impl Writer {
     fn draft(&mut self, requests: &[WriterRequest]) -> Result<(Vec<Drafted>, usize), Fault> {
         let has_begun = self.shared.writer.cluster_state.get().has_begun();
         let key_table = if has_begun { keys::HIDDEN } else { keys::PLAIN };
-        let pause = &mut pinning::meanwhile(&self.saver, &mut self.waiting_pins);
+        let pause = &mut pinning::meanwhile(&self.saver);
         let mut all = Vec::with_capacity(requests.len());
         for &WriterRequest { stamp, ref job, ref options, .. } in requests {
             all.push(match job {

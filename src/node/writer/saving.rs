@@ -21,7 +21,7 @@ use crate::node::proposals::{NewEntry, WriterRequest};
 use crate::node::shared::SharedState;
 use crate::raft::{EntryId, EntryKind, Index};
 use crate::stats::{self, Stat};
-use crate::storage::{Entry, Log, LogError};
+use crate::storage::{Entry, Log, LogError, Options, pacing};
 use crate::{memory, os};
 
 /// Orders taken at one go; the consensus thread already gathers proposals into few of them.
@@ -33,6 +33,10 @@ const REPLAY_BYTES: usize = 4 << 20;
 /// Interval between log writes during a statement. A shorter one would cause needless syncs, and a
 /// longer one would delay elections.
 const SAVE_MEANWHILE_AFTER: Duration = Duration::from_millis(50);
+
+/// How far the log is zero-filled on a slow device. Batches are larger there, and a sync that makes
+/// the file longer takes twice the time.
+const SLOW_AHEAD_BYTES: u64 = 512 << 10;
 
 /// Owns the log and the writer's queues.
 pub(super) struct LogSaver {
@@ -295,31 +299,30 @@ impl LogSaver {
         }
     }
 
-    /// Syncs the log and publishes the progress and duration.
+    /// Syncs the log and publishes how long that takes.
     fn timed_sync(&mut self) -> Result<(), LogError> {
         let (shared, sync_latency) = (&self.shared, &mut self.sync_latency);
         let mut began = os::now();
-        shared.writer.set_syncing(true);
         let mut on_step = || {
             let now = os::now();
             sync_latency.note(now.saturating_duration_since(began), now);
             began = now;
-            shared.writer.set_syncing(true);
         };
         let synced = self.log.sync_by_steps(&mut on_step);
         on_step();
-        shared.writer.set_syncing(false);
-        shared.writer.set_sync_time(sync_latency.longest);
+        shared.writer.longest_sync.set(sync_latency.longest);
+        shared.writer.usual_sync.set(sync_latency.usual);
         synced
     }
 
     fn sync(&mut self, batch: LogWrite) {
-        match self.timed_sync() {
+        let bytes: u64 = batch.entries.iter().map(|new| new.entry.body.len() as u64).sum();
+        let usual = Options::default().ahead_bytes;
+        self.log.set_ahead_bytes(if pacing::is_slow() { SLOW_AHEAD_BYTES } else { usual });
+        match pacing::log_sync(bytes, || self.timed_sync()) {
             Ok(()) => {
                 stats::add(Stat::LogSyncs, 1);
                 stats::add(Stat::LogEntries, batch.entries.len() as u64);
-                let bytes: u64 =
-                    batch.entries.iter().map(|entry| entry.entry.body.len() as u64).sum();
                 stats::add(Stat::LogBytes, bytes);
                 self.unseen_bytes += bytes;
                 self.bodies.name(batch.bodies);

@@ -12,6 +12,9 @@ const HALF_LIFE: Duration = Duration::from_mins(1);
 #[derive(Debug, Default)]
 pub(super) struct SyncLatency {
     pub(super) longest: Duration,
+    /// The shorter of the last two syncs. One stall does not raise it.
+    pub(super) usual: Duration,
+    last: Duration,
     /// When `longest` was last set or halved.
     since: Option<Instant>,
 }
@@ -19,6 +22,7 @@ pub(super) struct SyncLatency {
 impl SyncLatency {
     /// Records a sync, or one step of a long sync, that ended at `now`.
     pub(super) fn note(&mut self, took: Duration, now: Instant) {
+        self.usual = took.min(std::mem::replace(&mut self.last, took));
         while let Some(since) = self.since.filter(|since| now >= *since + HALF_LIFE) {
             self.longest /= 2;
             self.since = (!self.longest.is_zero()).then_some(since + HALF_LIFE);
@@ -40,6 +44,9 @@ mod tests {
         let mut pace = SyncLatency::default();
         pace.note(second / 100, begin);
         pace.note(8 * second, begin + second);
+        assert_eq!(pace.usual, second / 100);
+        pace.note(7 * second, begin + 9 * second);
+        assert_eq!(pace.usual, 7 * second);
         pace.note(second / 100, begin + 30 * second);
         assert_eq!(pace.longest, 8 * second);
         pace.note(second / 100, begin + 121 * second);

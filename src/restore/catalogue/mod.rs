@@ -18,7 +18,8 @@
 //! | from | to | when | changed by |
 //! |---|---|---|---|
 //! | | begun | the name is recorded, before the upload | the leader |
-//! | begun | taken | the file has its final name | the leader; after a crash the next leader, if the file matches no other record |
+//! | begun | begun, with its digest | the file is about to replace another in a folder | the leader |
+//! | begun | taken | the file has its final name | the leader; after a crash the next leader, if the file matches that digest and no other record |
 //! | begun | forgotten | the upload failed | the leader; after a crash the next leader |
 //! | taken | replaced | a newer backup of the same cluster took the name | the leader, confirmed by a majority |
 //! | taken | set aside | another cluster needs the name | that cluster's leader |

@@ -13,8 +13,9 @@
 //! | bucket         | root `0 8`; if that is 0, the only page follows at 16              |
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::os::unix::fs::FileExt as _;
+
+use crate::os::fs::File;
 
 /// The most that is read of a key or value. A longer entry, such as a load, counts as a write.
 const READ_BYTES_MAX: u64 = 1 << 20;

@@ -1,7 +1,6 @@
 //! `quorlited init` and `quorlited join`.
 
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::net::{IpAddr, UdpSocket};
 use std::os::unix::fs::MetadataExt as _;
@@ -21,6 +20,7 @@ use super::{
 };
 use crate::config::extras::ExtraConfig;
 use crate::config::{self, Config, Parsed, remembered};
+use crate::os::fs::{self, File};
 use crate::server::addresses;
 use crate::server::components::Components;
 use crate::storage::durable;

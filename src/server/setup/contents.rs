@@ -1,6 +1,5 @@
 //! Looks into a data directory without its lock, because a packaged node runs in it already.
 
-use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -11,6 +10,7 @@ use serde_json::Value;
 use super::{FRESH, SetupError, SetupFolder};
 use crate::db::cluster_state::state_in;
 use crate::node::{EMPTY_BYTES_MAX, may_write};
+use crate::os::fs;
 use crate::raft::EntryKind;
 use crate::storage::{Kind, inspect};
 

@@ -19,11 +19,12 @@ mod requests;
 mod token;
 
 use std::collections::BTreeSet;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use crate::config::remembered::{AUTHORITY_KEY, CLIENT, FLAGS, MEMBERS, SETUP};
 use crate::config::{Address, Config, Failure};
+use crate::os::fs;
 use crate::storage::durable;
 use crate::util::hex;
 use crate::{node, tls};
@@ -118,7 +119,9 @@ impl SetupFolder {
             "localhost".clone_into(&mut address.host);
         }
         let path = self.0.with_file_name(CLIENT);
-        let old = fs::read_to_string(&path).unwrap_or_else(|_| {
+        // A card turns a lost file into zeros.
+        let old = fs::read_to_string(&path).ok().filter(|text| !text.contains('\0'));
+        let old = old.unwrap_or_else(|| {
             format!(
                 "# Options of quorlite for the node on this box. Each start sets --host.\n\
                  # curl:        curl --cacert {SETUP}/{AUTHORITY} -u \"admin:$(cat {SETUP}/{PASSWORD})\" URL\n\

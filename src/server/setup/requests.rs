@@ -1,6 +1,5 @@
 //! Sends the requests of `init` and `join` to a running node.
 
-use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::fd::AsRawFd as _;
 use std::path::Path;
@@ -11,6 +10,7 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use super::handler::{AUTHORITY_PATH, JOIN_PATH, SetupGrant};
 use super::token::{JoinToken, digest};
 use super::{AUTHORITY, AUTHORITY_KEY, NODE_NAME, SetupError, SetupFolder};
+use crate::os::fs::File;
 use crate::outbound;
 use crate::tls::Trust;
 use crate::util::hex;

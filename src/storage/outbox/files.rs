@@ -7,12 +7,13 @@
 //!   17.0.zst      a segment, named after its last group: lines of "POSITION JSON"
 //! ```
 
+use std::fmt;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
-use std::{fmt, fs};
 
 use serde_json::{Value, json};
 
+use crate::os::fs;
 use crate::raft::Index;
 use crate::storage::durable;
 
@@ -88,11 +89,18 @@ pub(super) struct OutboxSegment {
 pub(super) struct OutboxFiles(pub(super) PathBuf);
 
 impl OutboxFiles {
-    /// Returns the covered position and the gaps, or `None` in a new folder.
+    /// Returns the covered position and the gaps, or `None` in a new folder. An unreadable file
+    /// counts as missing, which reports a gap.
     pub(super) fn read_state(&self) -> io::Result<Option<(Position, Vec<Gap>)>> {
         let path = self.0.join("state");
-        let Some(bytes) = durable::read(&path)? else { return Ok(None) };
-        let state: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        let bytes = match durable::read(&path) {
+            Err(error) if durable::is_bad_block(&error) => None,
+            read => read?,
+        };
+        let Some(state) = bytes.and_then(|bytes| serde_json::from_slice::<Value>(&bytes).ok())
+        else {
+            return Ok(None);
+        };
         let covered = state["covered"].as_str().and_then(Position::parse);
         let gaps =
             state["gaps"].as_array().and_then(|all| all.iter().map(Gap::from_json).collect());
@@ -154,7 +162,11 @@ impl OutboxFiles {
 
     /// Returns `None` if the segment is missing or damaged. Other errors may pass.
     pub(super) fn read_segment(&self, last: Position) -> io::Result<Option<Vec<EventGroup>>> {
-        let Some(packed) = durable::read(&self.path_of(last))? else { return Ok(None) };
+        let read = durable::read(&self.path_of(last));
+        if read.as_ref().is_err_and(durable::is_bad_block) {
+            return Ok(None);
+        }
+        let Some(packed) = read? else { return Ok(None) };
         Ok(unpack(&packed).filter(|groups| groups.last().is_some_and(|group| group.0 == last)))
     }
 

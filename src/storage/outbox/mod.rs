@@ -10,17 +10,18 @@ mod files;
 mod tests;
 
 use std::collections::VecDeque;
+use std::io;
 use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use std::{fs, io};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use self::files::{EventGroup, OutboxFiles, OutboxSegment};
 use super::durable;
 use crate::memory;
+use crate::os::fs;
 use crate::os::{self, lock};
 use crate::raft::Index;
 

@@ -7,7 +7,6 @@
 //! The new log has one segment. Renaming it to `mended` commits it. The old segments then move to
 //! `damaged/`, and a start after a crash finishes that.
 
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,6 +21,7 @@ use super::segment::{self, HEAD_BYTES, VERSION};
 use super::watermark::{self, SegmentOffset, StoredWatermark};
 use super::window::SegmentWindow;
 use crate::memory;
+use crate::os::fs::{self, File};
 use crate::raft::{EntryId, EntryKind, HardState, Index, Term};
 
 /// The folder in which the new log is written.
@@ -86,8 +86,8 @@ impl Salvage {
     /// Reads the log in `folder`, and writes what follows `checkpoint` to a new log in `into`.
     pub(crate) fn read(folder: &Path, into: &Path, checkpoint: EntryId) -> Result<Self, OpenError> {
         let segments = match folder.join(REBUILT) {
-            rebuilt if rebuilt.exists() => vec![(1, rebuilt)],
-            _ if folder.is_dir() => segment::list(folder)?,
+            rebuilt if fs::is_present(&rebuilt) => vec![(1, rebuilt)],
+            _ if fs::is_folder(folder) => segment::list(folder)?,
             _ => Vec::new(),
         };
         let (mut log, _) = Log::open(into, ONE_SEGMENT)?;
@@ -126,13 +126,24 @@ impl Salvage {
             ));
         }
         // The watermark belongs to the segments that `REBUILT` replaces.
-        if !folder.join(REBUILT).exists() {
+        if !fs::is_present(&folder.join(REBUILT)) {
             let last = segments.last().map_or(folder, |(_, path)| path);
             salvage.compare(StoredWatermark::read(folder)?, last);
         }
         salvage.note_term(checkpoint.term);
         salvage.log.sync().map_err(io::Error::other)?;
         Ok(salvage)
+    }
+
+    /// The entries after which the segments in `folder` begin, as far as their heads can be read.
+    pub(crate) fn starts(folder: &Path) -> Vec<EntryId> {
+        let start = |(_, path): (_, PathBuf)| {
+            let file = File::open(path).ok()?;
+            let length = file.metadata().ok()?.len();
+            let mut window = SegmentWindow::new(file, length, WINDOW_BYTES).past_bad_blocks();
+            Some(window.head().ok()?.ok()?.header.id)
+        };
+        segment::list(folder).unwrap_or_default().into_iter().filter_map(start).collect()
     }
 
     /// Compares the end of the old log, which is in the file `last`, with its watermark.
@@ -394,7 +405,7 @@ fn place(path: &Path, offset: u64, flaw: Flaw) -> String {
 /// Lets a committed new segment replace the old ones, if there is one.
 pub(crate) fn finish(folder: &Path) -> io::Result<()> {
     let (rebuilt, aside) = (folder.join(REBUILT), folder.join(DAMAGED));
-    if rebuilt.exists() {
+    if fs::is_present(&rebuilt) {
         durable::create_folder(&aside)?;
         for (_, path) in segment::list(folder)? {
             durable::rename(&path, &aside.join(path.file_name().unwrap_or_default()))?;

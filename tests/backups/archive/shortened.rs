@@ -69,6 +69,26 @@ fn follow(advice: &str, server: &mut Server, target: &TestTarget) {
 }
 
 #[test]
+fn a_lost_database_comes_from_the_archive_and_later_writes_from_the_log() {
+    let target = TestTarget::new();
+    let mut server = archiving(&target.config(&fields()));
+    // Without its first page the file does not open. Without a later one it cannot be proved.
+    for from in [0, 4096] {
+        insert_rows(&server);
+        assert_eq!(server.post_bytes("/snapshot", b"").status(), 200);
+        insert_rows(&server);
+        await_archived(&server);
+        let before = contents(&server);
+        server.kill9();
+        corrupt::overwrite(&corrupt::database_in(server.directory()), from, &[u8::MAX; 4096]);
+        fs::write(server.directory().join("db/sums"), [u8::MAX; 4096]).unwrap();
+        server.start();
+        assert_eq!(contents(&server), before, "{}", server.log());
+    }
+    assert_eq!(server.log().matches("takes the database from the archive").count(), 2);
+}
+
+#[test]
 fn the_node_takes_what_it_has_lost_and_goes_on_with_its_timeline() {
     let target = TestTarget::new();
     let mut server = archiving(&target.config(&fields()));

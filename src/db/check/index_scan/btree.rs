@@ -3,7 +3,6 @@
 //! The pages may be damaged, because their own check runs at the same time. So a walk has limits
 //! for its depth, for the pages that it reads and for the size of an entry.
 
-use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
@@ -11,6 +10,7 @@ use super::Unproven;
 use super::record::varint;
 use crate::db::check::untrusted::CheckCancellation;
 use crate::db::files::header::{DatabaseHeader, HEADER_BYTES, TextEncoding};
+use crate::os::fs::File;
 
 /// Header offset of the number of reserved bytes per page.
 pub(in crate::db) const RESERVED_AT: usize = 20;

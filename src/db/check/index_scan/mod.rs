@@ -38,7 +38,7 @@ use crate::db::files::header::TextEncoding;
 
 pub(in crate::db) use self::btree::{DEPTH_MAX, RESERVED_AT, index_local_max, local_bytes};
 pub(super) use self::plan::filter_of;
-pub(in crate::db) use self::record::IndexRecord;
+pub(in crate::db) use self::record::{IndexRecord, record_values, utf8};
 
 /// A scan reads each page once, so a larger cache would only take memory.
 const SMALL_CACHE: &str = "PRAGMA cache_size=-128";

@@ -74,13 +74,7 @@ impl IndexRecord {
     }
 
     pub(in crate::db) fn values(&self) -> impl Iterator<Item = ValueRef<'_>> {
-        self.fields.iter().map(|field| match *field {
-            RecordField::Null => ValueRef::Null,
-            RecordField::Integer(integer) => ValueRef::Integer(integer),
-            RecordField::Real(real) => ValueRef::Real(real),
-            RecordField::Text(start, end) => ValueRef::Text(&self.bytes[start..end]),
-            RecordField::Blob(start, end) => ValueRef::Blob(&self.bytes[start..end]),
-        })
+        self.fields.iter().map(|field| field.value(&self.bytes))
     }
 
     /// Checks that this entry may come directly after `last`.
@@ -106,6 +100,31 @@ impl IndexRecord {
         }
         Err(Unproven)
     }
+}
+
+impl RecordField {
+    fn value(self, bytes: &[u8]) -> ValueRef<'_> {
+        match self {
+            Self::Null => ValueRef::Null,
+            Self::Integer(integer) => ValueRef::Integer(integer),
+            Self::Real(real) => ValueRef::Real(real),
+            Self::Text(start, end) => ValueRef::Text(&bytes[start..end]),
+            Self::Blob(start, end) => ValueRef::Blob(&bytes[start..end]),
+        }
+    }
+}
+
+/// All values of a whole record of any size, unless it is malformed.
+pub(in crate::db) fn record_values(bytes: &[u8]) -> Option<Vec<ValueRef<'_>>> {
+    let (mut rest, mut values) = (bytes, Vec::new());
+    let mut at = varint(&mut rest).ok()?;
+    let types = bytes.get(bytes.len() - rest.len()..at)?;
+    for digits in types.split_inclusive(|byte| byte & 0x80 == 0) {
+        let add = |sum: u32, byte: &u8| Some(sum.checked_mul(128)? | u32::from(byte & 0x7f));
+        let serial_type = digits.iter().try_fold(0, add)? as usize;
+        values.push(field(serial_type, bytes, &mut at).ok()?.value(bytes));
+    }
+    (at == bytes.len()).then_some(values)
 }
 
 /// Takes a varint in its shortest form from the front of `bytes`.
@@ -212,7 +231,8 @@ fn compare(
             if collation == Collation::Binary || encoding == TextEncoding::Utf8 {
                 collate(left, right, collation)
             } else {
-                collate(&utf8(left, encoding)?, &utf8(right, encoding)?, collation)
+                let converted = |text| utf8(text, encoding).ok_or(Unproven);
+                collate(&converted(left)?, &converted(right)?, collation)
             }
         }
         _ => rank(left).cmp(&rank(right)),
@@ -237,10 +257,10 @@ fn trimmed(text: &[u8]) -> &[u8] {
 }
 
 /// Converts valid UTF-16.
-fn utf8(text: &[u8], encoding: TextEncoding) -> Result<Vec<u8>, Unproven> {
-    let (units, []) = text.as_chunks() else { return Err(Unproven) };
+pub(in crate::db) fn utf8(text: &[u8], encoding: TextEncoding) -> Option<Vec<u8>> {
+    let (units, []) = text.as_chunks() else { return None };
     let unit =
         if encoding == TextEncoding::Utf16Big { u16::from_be_bytes } else { u16::from_le_bytes };
     let text: Result<String, _> = char::decode_utf16(units.iter().copied().map(unit)).collect();
-    text.map(String::into_bytes).or(Err(Unproven))
+    text.map(String::into_bytes).ok()
 }

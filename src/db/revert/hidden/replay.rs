@@ -7,7 +7,6 @@
 //! In the SQL, `g` is a row before the entry, `s` is that row after it, `r` is the result of the
 //! first run, and `l` is the row in the scratch table.
 
-use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::Path;
 
@@ -29,6 +28,7 @@ use crate::db::run::outcome::StatementResult;
 use crate::db::schema::{FileSchema, KeyPart};
 use crate::db::sql::lexer;
 use crate::db::write::apply::{Applier, Task};
+use crate::os::fs::File;
 use crate::raft::EntryId;
 
 /// Staging tables with the rows before and after the entry. Their column `other` links a changed

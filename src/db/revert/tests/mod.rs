@@ -1,6 +1,5 @@
 //! A revert gives what plain SQLite gives for the later writes alone, or it refuses.
 
-use std::fs::File;
 use std::path::Path;
 
 use rusqlite::Connection;
@@ -8,6 +7,7 @@ use rusqlite::Connection;
 use self::scenario::RevertScenario;
 use super::{RevertError, RevertOptions, RevertPlan};
 use crate::db::check::rehearse::rehearse_on_copy;
+use crate::os::fs::File;
 
 mod cost;
 mod derived;

@@ -1,7 +1,8 @@
-//! The VFS files of a draft or a virtual database: the database and its rollback journal.
+//! The VFS files of a draft or a virtual database, of their journal, and of temporary data.
 
 #![allow(unsafe_code, reason = "a file of SQLite's is a table of C functions")]
 
+use std::cell::RefCell;
 use std::ffi::{c_int, c_void};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,9 +11,15 @@ use std::{io, ptr};
 use rusqlite::ffi;
 
 use super::{Draft, PagedFile, SpooledFile};
-use crate::db::run::fault::{PageCorruption, UnreadableState, note_disk_full};
+use crate::db::run::fault::{Fault, FaultKind, PageCorruption, UnreadableState, note_disk_full};
 use crate::db::run::{meanwhile, vfs};
 use crate::os;
+use crate::storage::checked_file::CheckedFile;
+
+thread_local! {
+    /// The first failure of such a file on this thread, since [`unless_files_fail`] began.
+    static FAILURE: RefCell<Option<Fault>> = const { RefCell::new(None) };
+}
 
 /// The state that the VFS needs to open the files of a draft or of a virtual database.
 pub(in crate::db) struct DraftFiles<F: ?Sized = Draft> {
@@ -33,6 +40,7 @@ impl PagedFiles {
 enum FileStorage {
     Database(Arc<Mutex<dyn PagedFile>>),
     Journal(SpooledFile),
+    Temporary(CheckedFile),
 }
 
 /// An open file. SQLite's struct comes first, so a pointer can be cast between the two.
@@ -70,19 +78,58 @@ pub(in crate::db) unsafe fn open(
     } else {
         return None;
     };
+    // SAFETY: the caller guarantees that `file` is large enough.
+    unsafe { attach(content, file) };
+    Some(ffi::SQLITE_OK)
+}
+
+/// Hands a temporary file to SQLite, or the failure to make one.
+///
+/// # Safety
+/// As for [`open`].
+pub(in crate::db) unsafe fn open_temporary(
+    made: io::Result<CheckedFile>,
+    file: *mut ffi::sqlite3_file,
+) -> c_int {
+    // SAFETY: the caller guarantees that `file` is large enough.
+    unsafe {
+        (*file).pMethods = ptr::null();
+        code(made.map(|it| attach(FileStorage::Temporary(it), file)), ffi::SQLITE_CANTOPEN)
+    }
+}
+
+/// # Safety
+/// As for [`open`].
+unsafe fn attach(content: FileStorage, file: *mut ffi::sqlite3_file) {
     let content = Box::into_raw(Box::new(content));
     let base = ffi::sqlite3_file { pMethods: &raw const METHODS };
     // SAFETY: the caller guarantees that `file` is large enough.
     unsafe { ptr::write(file.cast::<DraftFile>(), DraftFile { base, content }) };
-    Some(ffi::SQLITE_OK)
+}
+
+/// Runs SQL, and fails if one of these files has failed. SQLite reports no error of a rollback. It
+/// leaves the rest to the next reader of the journal, and these journals have none.
+pub(in crate::db) fn unless_files_fail<T>(
+    work: impl FnOnce() -> Result<T, Fault>,
+) -> Result<T, Fault> {
+    FAILURE.set(None);
+    match (work(), FAILURE.take()) {
+        // Half a rollback can look like a damaged database.
+        (Ok(_) | Err(Fault { kind: FaultKind::Damaged, .. }), Some(failure)) => Err(failure),
+        (done, _) => done,
+    }
 }
 
 /// Converts an I/O result into a SQLite result code.
 fn code(result: io::Result<()>, other: c_int) -> c_int {
+    if let Err(error) = &result {
+        FAILURE.set(FAILURE.take().or_else(|| Some(Fault::unwritable(error))));
+    }
     match result {
         Ok(()) => ffi::SQLITE_OK,
+        Err(error) if UnreadableState::note(&error) => UnreadableState::CODE,
         Err(error) => {
-            log::error!("the draft of the database: {error}");
+            log::error!("a draft or a temporary file of the database: {error}");
             if !os::is_no_room(&error) {
                 return other;
             }
@@ -119,11 +166,11 @@ unsafe extern "C" fn read(
     let read = match unsafe { content(file) } {
         FileStorage::Database(draft) => lock(draft).read_at(into, at),
         FileStorage::Journal(scratch) => scratch.read_at(into, at),
+        FileStorage::Temporary(checked) => checked.read_at(into, at),
     };
     match read {
         Ok(count) if count < into.len() => ffi::SQLITE_IOERR_SHORT_READ,
         Err(error) if PageCorruption::is(&error) => ffi::SQLITE_CORRUPT,
-        Err(error) if UnreadableState::note(&error) => UnreadableState::CODE,
         read => code(read.map(drop), ffi::SQLITE_IOERR_READ),
     }
 }
@@ -146,6 +193,7 @@ unsafe extern "C" fn write(
     let written = match unsafe { content(file) } {
         FileStorage::Database(draft) => lock(draft).write_at(bytes, at),
         FileStorage::Journal(scratch) => scratch.write_at(bytes, at),
+        FileStorage::Temporary(checked) => checked.write_at(bytes, at),
     };
     code(written, ffi::SQLITE_IOERR_WRITE)
 }
@@ -158,6 +206,7 @@ unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, length: ffi::sqlite3
             Ok(())
         }
         FileStorage::Journal(scratch) => scratch.truncate(length.cast_unsigned()),
+        FileStorage::Temporary(checked) => checked.set_length(length.cast_unsigned()),
     };
     code(cut, ffi::SQLITE_IOERR_TRUNCATE)
 }
@@ -167,6 +216,7 @@ unsafe extern "C" fn size(file: *mut ffi::sqlite3_file, size: *mut ffi::sqlite3_
     let length = match unsafe { content(file) } {
         FileStorage::Database(draft) => Ok(lock(draft).length()),
         FileStorage::Journal(scratch) => scratch.len(),
+        FileStorage::Temporary(checked) => Ok(checked.length()),
     };
     // SAFETY: SQLite passes a valid output pointer.
     let told = length.map(|length| unsafe { *size = length.cast_signed() });

@@ -22,13 +22,16 @@ use super::changes::{ChainChecksum, ChangeEncoder, PAGE_BYTES_MAX, PAGE_COUNT, w
 use crate::db::cache::ReadPurpose::{self, Change};
 use crate::db::cache::WriteBackCache;
 use crate::db::files::header::WAL_BYTES;
-use crate::os;
+use crate::{memory, os};
 
-pub(in crate::db) use file::{DraftFiles, FILE_BYTES, PagedFiles, open};
+pub(in crate::db) use file::{
+    DraftFiles, FILE_BYTES, PagedFiles, open, open_temporary, unless_files_fail,
+};
 pub(in crate::db) use paged_file::PagedFile;
 pub(in crate::db) use scratch::SpooledFile;
 
 /// Already applied pages kept in the overlay, because later requests often change them again.
+/// They must fit into its memory with a batch, so a small budget keeps fewer.
 const APPLIED_VERSIONS_MAX: usize = 256;
 
 /// Encoded changes are written in pieces of up to this size. Each may cost two system calls.
@@ -142,7 +145,7 @@ impl Draft {
             bytes: SpooledFile::new(folder),
             free: Vec::new(),
             slots: 0,
-            versions_max: APPLIED_VERSIONS_MAX,
+            versions_max: memory::scaled(APPLIED_VERSIONS_MAX),
             batch: 0,
             first_unapplied: 0,
             chain,
@@ -277,7 +280,7 @@ impl Draft {
                 }
                 is_needed
             });
-            self.versions_max = APPLIED_VERSIONS_MAX + 2 * self.versions.len();
+            self.versions_max = memory::scaled(APPLIED_VERSIONS_MAX) + 2 * self.versions.len();
             if self.versions.is_empty() && self.written_bytes() == 0 {
                 self.evict();
             }

@@ -1,19 +1,13 @@
 //! A temporary file that stays in memory while small and does not outlive the process.
 
-use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use crate::db::files::checksum::read_up_to;
 use crate::memory;
-use crate::storage::durable;
+use crate::storage::checked_file::CheckedFile;
 
 /// Size above which data spills to disk. Fits typical transactions and small machines.
 const MEMORY_BYTES_MAX: usize = 4 << 20;
-
-/// The unit of `st_blocks` (stat(2)).
-const BLOCK_BYTES: u64 = 512;
 
 /// Buffer size for sequential reads.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -23,7 +17,7 @@ pub(in crate::db) struct SpooledFile {
     /// The folder for the spill file.
     folder: PathBuf,
     memory: Vec<u8>,
-    file: Option<File>,
+    file: Option<CheckedFile>,
 }
 
 impl SpooledFile {
@@ -33,7 +27,7 @@ impl SpooledFile {
 
     pub(in crate::db) fn len(&self) -> io::Result<u64> {
         match &self.file {
-            Some(file) => Ok(file.metadata()?.len()),
+            Some(file) => Ok(file.length()),
             None => Ok(self.memory.len() as u64),
         }
     }
@@ -43,8 +37,7 @@ impl SpooledFile {
     }
 
     pub(in crate::db) fn disk_bytes(&self) -> u64 {
-        let found = self.file.as_ref().and_then(|file| file.metadata().ok());
-        found.map_or(0, |found| found.blocks().saturating_mul(BLOCK_BYTES))
+        self.file.as_ref().map_or(0, CheckedFile::disk_bytes)
     }
 
     /// Reads until `into` is full or the data ends. Returns the number of bytes read.
@@ -55,7 +48,7 @@ impl SpooledFile {
             into[..count].copy_from_slice(&self.memory[from..from + count]);
             return Ok(count);
         };
-        read_up_to(file, at, into)
+        file.read_at(into, at)
     }
 
     pub(in crate::db) fn read_all(&self) -> io::Result<Vec<u8>> {
@@ -79,7 +72,7 @@ impl SpooledFile {
             self.memory.extend_from_slice(behind);
             return Ok(());
         }
-        self.file()?.write_all_at(bytes, at)
+        self.file()?.write_at(bytes, at)
     }
 
     /// Truncates to `length` bytes. Truncating to zero switches back to memory.
@@ -88,7 +81,7 @@ impl SpooledFile {
             self.file = None;
         }
         match &self.file {
-            Some(file) if file.metadata()?.len() > length => file.set_len(length),
+            Some(file) if file.length() > length => file.set_length(length),
             Some(_) => Ok(()),
             None => {
                 self.memory.truncate(usize::try_from(length).unwrap_or(usize::MAX));
@@ -102,10 +95,10 @@ impl SpooledFile {
         io::BufReader::with_capacity(BUFFER_BYTES, SpooledReader { scratch: self, at: 0 })
     }
 
-    fn file(&mut self) -> io::Result<&File> {
+    fn file(&mut self) -> io::Result<&CheckedFile> {
         if self.file.is_none() {
-            let file = durable::unnamed(&self.folder.join("draft"))?;
-            file.write_all_at(&self.memory, 0)?;
+            let file = CheckedFile::unnamed(&self.folder)?;
+            file.write_at(&self.memory, 0)?;
             self.memory = Vec::new();
             self.file = Some(file);
         }

@@ -1,0 +1,91 @@
+//! The versions of the cache that snapshots hold.
+//!
+//! A snapshot may last for hours, and must not keep the cache's memory for so long. So the next
+//! flush commits once at each pinned version. That version then finds all its pages in the files.
+
+use std::io;
+use std::sync::{Arc, Weak};
+
+use super::{CacheVersion, ReadPurpose, StoredPages, WriteBackCache};
+use crate::db::files::header;
+use crate::db::files::page_sums::PageLocation;
+
+/// The database after one entry. Its pages may move, but their bytes stay the same.
+pub(in crate::db) struct PinnedVersion {
+    pub(super) cache: WriteBackCache,
+    /// Whether it began with cached pages. Any flush may give page 1 other counters.
+    resets_counters: bool,
+}
+
+/// The pinned versions that still have cached pages, oldest first.
+#[derive(Default)]
+pub(in crate::db) struct UnflushedPins(Vec<Weak<PinnedVersion>>);
+
+impl UnflushedPins {
+    /// Pins the latest version.
+    pub(in crate::db) fn pin(&mut self, version: CacheVersion) -> Arc<PinnedVersion> {
+        let is_unflushed = version.cached() > 0;
+        let pinned = Arc::new(PinnedVersion {
+            cache: WriteBackCache::of(version),
+            resets_counters: is_unflushed,
+        });
+        self.0.retain(|pinned| pinned.strong_count() > 0);
+        self.0.extend(is_unflushed.then(|| Arc::downgrade(&pinned)));
+        pinned
+    }
+
+    pub(in crate::db) fn versions(&self) -> Vec<CacheVersion> {
+        self.0.iter().filter_map(Weak::upgrade).map(|pinned| pinned.cache.version()).collect()
+    }
+
+    /// Calls [`CacheVersion::note_commit`] for each.
+    pub(in crate::db) fn note_commit(&mut self, steps: u64, stored: &Arc<StoredPages>) {
+        self.0.retain(|pinned| {
+            pinned.upgrade().is_some_and(|pinned| {
+                pinned.cache.publish(|version| {
+                    version.note_commit(steps, stored);
+                    version.cached() > 0
+                })
+            })
+        });
+    }
+}
+
+impl PinnedVersion {
+    /// Where the pages are now. It must not be kept for long.
+    pub(in crate::db) fn version(&self) -> CacheVersion {
+        self.cache.version()
+    }
+
+    /// Reads a whole page, and checks it.
+    pub(super) fn read(&self, number: u32, into: &mut [u8]) -> io::Result<()> {
+        self.version().read_for(ReadPurpose::Copy, number, into)?;
+        if number == 1 && self.resets_counters {
+            header::reset_counters(into);
+        }
+        Ok(())
+    }
+
+    /// Fills `into` with whole pages from `first` on, and checks them. The `unused` page is zeros.
+    pub(in crate::db) fn read_pages(
+        &self,
+        first: u32,
+        into: &mut [u8],
+        unused: u32,
+    ) -> io::Result<()> {
+        let version = self.version();
+        let sums = version.stored.sums();
+        // One bad sector fails the large read. The check then reads each page by itself.
+        sums.read(version.stored.main(), PageLocation::Main(first), into)?;
+        for (bytes, number) in into.chunks_mut(version.page_bytes()).zip(first..) {
+            if number == unused {
+                bytes.fill(0);
+            } else if number > 1 && version.is_in_main(number) {
+                sums.check(PageLocation::Main(number), bytes)?;
+            } else {
+                self.read(number, bytes)?;
+            }
+        }
+        Ok(())
+    }
+}

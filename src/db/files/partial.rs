@@ -1,0 +1,232 @@
+//! Turns what is left of a database into a copy of another one, without room for both.
+//!
+//! The file first leaves the database's folder, so no mark ever names a mix of two states. After a
+//! crash the node has either no mark, or that of `recovery::quarantine`. The next attempt goes on
+//! with the same file.
+
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use super::checksum::{self, DatabaseChecksum};
+use super::header::DatabaseHeader;
+use super::mark::{self, BadMark, Mark, Stamp, Standing, State};
+use super::recovery::{self, EMPTY_BYTES};
+use super::{spare_mark, sums_table, wal};
+use crate::os::fs::{self, File};
+use crate::storage::durable;
+
+/// The folder in the data directory for a database that cannot be used.
+pub(crate) const ASIDE: &str = "damaged-database";
+
+const NAME: &str = "partial";
+
+/// What a device fails to read at a time, and so what is compared and written.
+const BLOCK_BYTES: usize = 4096;
+
+/// The database files of a data directory, in whatever state.
+pub(crate) struct OldDatabase {
+    folder: PathBuf,
+    aside: PathBuf,
+}
+
+impl OldDatabase {
+    pub(crate) fn of(directory: &Path) -> Self {
+        Self { folder: directory.join("db"), aside: directory.join(ASIDE) }
+    }
+
+    /// Whether the disk has lost the mark and its copy. One of a later release is not lost.
+    pub(crate) fn has_lost_mark(&self) -> bool {
+        let is_newer = |text: &[u8]| matches!(Mark::from_text(text), Err(BadMark::Newer(_)));
+        let is_lost = || match durable::read(&self.folder.join(mark::NAME)) {
+            Ok(Some(text)) => !is_newer(&text),
+            Ok(None) => self.current().is_some() || self.is_given_up(),
+            Err(error) => durable::is_bad_block(&error),
+        };
+        Mark::read(&self.folder).is_err()
+            && is_lost()
+            && !spare_mark::texts(&self.folder).any(|text| is_newer(&text))
+    }
+
+    /// Whether an earlier attempt has begun to overwrite the database.
+    pub(crate) fn is_given_up(&self) -> bool {
+        fs::is_folder(&self.folder) && self.base() == Some(self.aside.join(NAME))
+    }
+
+    /// The disk space that [`Self::give_up`] would use again.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.base().map_or(0, |path| length_of(&path) + length_of(&wal::path_of(&path)))
+    }
+
+    /// Opens the database to be overwritten. There is no way back.
+    pub(crate) fn give_up(self) -> io::Result<PartialDatabase> {
+        let (path, has_mark) = (self.aside.join(NAME), Mark::read(&self.folder).is_ok());
+        let mut base = self.base();
+        durable::create_folder(&self.aside)?;
+        if has_mark && let Some(current) = self.current() {
+            if !recovery::quarantine(&self.folder, &self.aside).map_err(io::Error::other)? {
+                return Err(io::Error::other("an older release has written the mark"));
+            }
+            base = current.file_name().map(|name| self.aside.join(name));
+        } else if !has_mark {
+            // An outdated copy of the mark would count again once the database has moved.
+            durable::remove(&self.folder.join(spare_mark::NAME))?;
+        }
+        if let Some(base) = base {
+            durable::remove(&wal::path_of(&base))?;
+            durable::rename(&base, &path)?;
+            durable::sync_folder_of(&base)?;
+        }
+        durable::remove(&self.aside.join(sums_table::NAME))?;
+        let file = File::options().read(true).write(true).create(true).truncate(false).open(&path);
+        let file = file.map_err(|error| durable::at(&path, &error))?;
+        let checksum = DatabaseChecksum(0);
+        Ok(PartialDatabase {
+            old_database: self,
+            file,
+            offset: 0,
+            pages: 0,
+            page_bytes: 0,
+            checksum,
+        })
+    }
+
+    /// The file that probably has the most in common with the peers' database.
+    fn base(&self) -> Option<PathBuf> {
+        let partial = Some(self.aside.join(NAME)).filter(|path| fs::is_present(path));
+        self.current().or(partial).or_else(|| Some(self.aside.join(newest_in(&self.aside)?)))
+    }
+
+    /// The database in use, unless it is empty.
+    fn current(&self) -> Option<PathBuf> {
+        let marked = Mark::read(&self.folder).ok().map(|mark| mark.database);
+        let path = self.folder.join(marked.or_else(|| newest_in(&self.folder))?);
+        (length_of(&path) > EMPTY_BYTES).then_some(path)
+    }
+}
+
+/// A file that equals the other database up to an offset.
+pub(crate) struct PartialDatabase {
+    old_database: OldDatabase,
+    file: File,
+    offset: u64,
+    pages: u32,
+    page_bytes: usize,
+    /// Of the bytes that were checked on arrival, and not of what the disk has made of them.
+    checksum: DatabaseChecksum,
+}
+
+impl PartialDatabase {
+    /// Replaces the next `bytes`, which are whole pages, with what `new_of` makes of the old ones.
+    /// It writes only the blocks that differ or cannot be read.
+    pub(crate) fn patch_next(
+        &mut self,
+        bytes: usize,
+        new_of: impl FnOnce(&[u8]) -> io::Result<Vec<u8>>,
+    ) -> io::Result<()> {
+        let offsets = (self.offset..).step_by(BLOCK_BYTES);
+        let (mut old, mut unreadable) = (vec![0; bytes], Vec::new());
+        for (block, at) in old.chunks_mut(BLOCK_BYTES).zip(offsets.clone()) {
+            match checksum::read_up_to(&self.file, at, block) {
+                Ok(count) if count == block.len() => {}
+                Err(error) if !durable::is_bad_block(&error) => return Err(error),
+                Ok(_) | Err(_) => unreadable.push(at),
+            }
+        }
+        let new = new_of(&old)?;
+        self.add_to_checksum(&new)?;
+        for ((old, new), at) in old.chunks(BLOCK_BYTES).zip(new.chunks(BLOCK_BYTES)).zip(offsets) {
+            if old != new || unreadable.contains(&at) {
+                self.file.write_all_at(new, at)?;
+            }
+        }
+        self.offset += bytes as u64;
+        Ok(())
+    }
+
+    fn add_to_checksum(&mut self, pages: &[u8]) -> io::Result<()> {
+        if self.offset == 0 {
+            let header = pages.first_chunk().and_then(|head| DatabaseHeader::parse(head).ok());
+            self.page_bytes = header.ok_or(io::ErrorKind::InvalidData)?.page_bytes as usize;
+        }
+        let empty = checksum::sum(&vec![0; self.page_bytes]);
+        for page in pages.chunks(self.page_bytes) {
+            self.pages += 1;
+            self.checksum.change(self.pages, empty, checksum::sum(page));
+        }
+        Ok(())
+    }
+
+    /// Makes the patched part the database. The next recovery removes the other files.
+    pub(crate) fn finish(self, standing: Standing) -> io::Result<()> {
+        let OldDatabase { folder, aside } = &self.old_database;
+        self.file.set_len(self.offset)?;
+        durable::sync(&self.file, &aside.join(NAME))?;
+        let database = mark::next_name(&newest_in(folder).unwrap_or_default());
+        let path = folder.join(&database);
+        durable::rename(&aside.join(NAME), &path)?;
+        durable::sync_folder(aside)?;
+        let standing = Standing { begins_log: true, ..standing };
+        Mark { database, undo: None, standing, state: State::Whole(Stamp::of(&path)?) }
+            .write_with_checksum(folder, Some(self.checksum))
+    }
+}
+
+/// The name of the database file with the highest number.
+fn newest_in(folder: &Path) -> Option<String> {
+    let names =
+        fs::read_dir(folder).ok()?.filter_map(|file| file.ok()?.file_name().into_string().ok());
+    names.filter_map(|name| Some((mark::number_in(&name)?, name))).max().map(|(_, name)| name)
+}
+
+fn length_of(path: &Path) -> u64 {
+    Stamp::of(path).map_or(0, |stamp| stamp.bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn database(page_bytes: u32, blob_bytes: u32) -> Vec<u8> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let sql = format!(
+            "PRAGMA page_size={page_bytes}; PRAGMA journal_mode=WAL;
+             CREATE TABLE t AS SELECT randomblob({blob_bytes})"
+        );
+        rusqlite::Connection::open(file.path()).unwrap().execute_batch(&sql).unwrap();
+        fs::read(file.path()).unwrap()
+    }
+
+    fn patch(directory: &Path, new: &[u8], steps: usize) -> PartialDatabase {
+        let mut partial = OldDatabase::of(directory).give_up().unwrap();
+        for window in new.chunks(64 << 10).take(steps) {
+            partial.patch_next(window.len(), |_| Ok(window.to_vec())).unwrap();
+        }
+        partial
+    }
+
+    #[test]
+    fn an_interrupted_patch_never_passes_for_a_database_and_is_resumed() {
+        let home = tempfile::tempdir().unwrap();
+        let (directory, folder) = (home.path(), home.path().join("db"));
+        let all = [database(4096, 150_000), database(512, 70_000), database(65536, 200_000)];
+        recovery::recover(&folder).unwrap();
+        patch(directory, &all[2], usize::MAX).finish(Standing::default()).unwrap();
+        for (round, new) in all.iter().cycle().take(12).enumerate() {
+            let loses_mark = round % 2 == 0;
+            if loses_mark {
+                fs::write(folder.join(mark::NAME), [0xff; 512]).unwrap();
+                fs::write(folder.join(spare_mark::NAME), [0; 512]).unwrap();
+            }
+            drop(patch(directory, new, round / 2));
+            assert!(OldDatabase::of(directory).is_given_up(), "round {round}");
+            assert_eq!(OldDatabase::of(directory).has_lost_mark(), loses_mark);
+            assert!(!recovery::recover(&folder).is_ok_and(|it| !it.sums().is_unverified()));
+
+            patch(directory, new, usize::MAX).finish(Standing::default()).unwrap();
+            let marked = recovery::recover(&folder).unwrap();
+            assert!(!marked.sums().is_unverified() && !OldDatabase::of(directory).is_given_up());
+            assert!(fs::read(marked.database()).unwrap() == *new, "round {round}");
+        }
+    }
+}

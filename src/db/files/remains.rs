@@ -1,0 +1,318 @@
+//! A scratch copy of a damaged database, which knows for each page whether it can be trusted.
+//!
+//! It is made without SQLite, from whatever is left of the mark, the checksums, the main file and
+//! the WAL. Entries are applied around the lost pages.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead};
+use std::path::{Path, PathBuf};
+
+use super::checksum;
+use super::header::{DatabaseHeader, HEADER_BYTES, word};
+use super::mark::{self, BadMark, Mark, Standing, State};
+use super::sums_table::{self, SumsTable};
+use super::wal::{self, FrameSummary};
+use crate::command::Pages;
+use crate::db::run::connection::PAGE_BYTES;
+use crate::db::state_pages::StatePages;
+use crate::db::write::changes::{ChainChecksum, ChangeDecoder, without_counters};
+use crate::os::fs::{self, File};
+use crate::raft::EntryId;
+use crate::storage::checked_file::CheckedFile;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PageProof {
+    /// It has its checksum.
+    Proved,
+    /// Its checksum is lost.
+    Unproved,
+    Lost,
+}
+
+/// Whether the changes of an entry were made from the pages here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EntryFit {
+    Fits,
+    /// They touch a page that is not proved.
+    Unknown,
+    Differs,
+}
+
+pub(crate) struct DatabaseRemains {
+    file: CheckedFile,
+    page_bytes: u32,
+    /// One for each page.
+    proofs: Vec<PageProof>,
+    /// `None` if the mark is lost.
+    pub(crate) standing: Option<Standing>,
+    /// Whether the pages are known to be of that one state.
+    pub(crate) is_of_one_state: bool,
+}
+
+impl DatabaseRemains {
+    /// Reads a scratch copy of a database's folder.
+    pub(crate) fn of_folder(folder: &Path) -> io::Result<Self> {
+        if let Ok(Err(newer @ BadMark::Newer(_))) =
+            Mark::read_text(folder).map(|text| Mark::from_text(&text))
+        {
+            return Err(io::Error::other(newer));
+        }
+        let (mark, seal) = Mark::read_with_checksum(folder).ok().unzip();
+        let path = mark.as_ref().map_or_else(|| newest_in(folder), |mark| Ok(mark.path(folder)))?;
+        let mut file = CheckedFile::unnamed(folder)?;
+        if fs::is_present(&path) {
+            io::copy(&mut File::open(&path)?, &mut file)?;
+        }
+        let (sums_path, wal_path) = (folder.join(sums_table::NAME), wal::path_of(&path));
+        let of_sums = SumsTable::open(&sums_path).map(|sums| sums.page_bytes());
+        let of_wal = wal::header(&wal_path)?.map(|header| header.page_bytes);
+        let page_bytes = of_sums.or(of_wal).or(page_bytes_of(&file)?).unwrap_or(PAGE_BYTES);
+        let sums = SumsTable::open_as(&sums_path, page_bytes);
+        let sums = sums.unwrap_or_else(|| SumsTable::new(None, page_bytes));
+        let (standing, state) = mark.map(|mark| (mark.standing, mark.state)).unzip();
+        let mut remains = Self::new(file, page_bytes, standing);
+        let (mut frames, bytes) = match state {
+            Some(State::Whole(stamp)) => (FrameSummary::default(), stamp.bytes),
+            _ => (remains.copy_frames(&wal_path, state)?, remains.file.length()),
+        };
+        if frames.database_pages == 0 || !remains.is_of_one_state {
+            frames.database_pages = remains.pages_in(bytes)?;
+        }
+        let is_sealed = seal.flatten() == Some(sums.checksum(&frames)?);
+        remains.is_of_one_state |= is_sealed;
+        remains.check_pages(&sums, &frames, is_sealed)?;
+        if let Ok(wal) = File::open(&wal_path) {
+            remains.heal_from(&wal, &sums)?;
+        }
+        Ok(remains)
+    }
+
+    /// Copies a state into `folder`. A read that fails with `InvalidData` is a lost page.
+    pub(crate) fn of_state(
+        state: &dyn StatePages,
+        standing: Standing,
+        folder: &Path,
+    ) -> io::Result<Self> {
+        let file = CheckedFile::unnamed(folder)?;
+        let page_bytes = state.page_bytes();
+        let mut remains = Self::new(file, page_bytes, Some(standing));
+        remains.resize(state.pages())?;
+        let mut page = vec![0; page_bytes as usize];
+        for number in 1..=state.pages() {
+            match state.read(number, &mut page) {
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    remains.proofs[number as usize - 1] = PageProof::Lost;
+                }
+                read => read.and_then(|()| remains.write(number, &page))?,
+            }
+        }
+        Ok(remains)
+    }
+
+    fn new(file: CheckedFile, page_bytes: u32, standing: Option<Standing>) -> Self {
+        Self { file, page_bytes, proofs: Vec::new(), is_of_one_state: standing.is_some(), standing }
+    }
+
+    /// Writes the intact frames that the mark covers, or without a mark the committed ones.
+    fn copy_frames(&mut self, path: &Path, state: Option<State>) -> io::Result<FrameSummary> {
+        let mut copied = FrameSummary::default();
+        let header = wal::header(path)?.filter(|header| header.page_bytes == self.page_bytes);
+        let (header, count) = match (header, state) {
+            (Some(it), Some(State::Draining { frames, salts })) if it.salts == salts => {
+                (it, frames)
+            }
+            (Some(it), None) => (it, wal::count_good_frames(path, &it, u32::MAX)?),
+            _ => {
+                self.is_of_one_state = false;
+                return Ok(copied);
+            }
+        };
+        let mut sums = BTreeMap::new();
+        let mut next = 0;
+        while next < count {
+            let mut written = Ok(());
+            let read = wal::read_frames(path, &header, next..count, |frame, id, page| {
+                (next, written) = (frame + 1, self.write(id.page, page));
+                sums.insert(id.page, id.sum);
+                written.is_ok()
+            });
+            written?;
+            if let Ok(read) = read {
+                copied.database_pages = read.database_pages;
+            } else {
+                (next, self.is_of_one_state) = (next + 1, false);
+            }
+        }
+        copied.pages.extend(sums);
+        Ok(copied)
+    }
+
+    /// Unless the mark has sealed the checksums, one that looks erased says nothing.
+    fn check_pages(
+        &mut self,
+        sums: &SumsTable,
+        frames: &FrameSummary,
+        is_sealed: bool,
+    ) -> io::Result<()> {
+        self.resize(frames.database_pages)?;
+        let mut page = vec![0; self.page_bytes as usize];
+        let empty = checksum::sum(&page);
+        for number in 1..=frames.database_pages {
+            let expected = frames.sum_of(number).map_or_else(|| sums.get(number), Ok)?;
+            let is_known = is_sealed || (expected != empty && expected != !empty);
+            let proof_of = |page: &[u8]| match is_known {
+                true if checksum::sum(page) == expected => PageProof::Proved,
+                false if page.iter().any(|byte| *byte != page[0]) => PageProof::Unproved,
+                _ => PageProof::Lost,
+            };
+            self.read_back(number, &mut page)?;
+            let mut proof = proof_of(&page);
+            if number == 1 && proof == PageProof::Lost {
+                proof = proof_of(sums.first());
+                self.write(1, sums.first())?;
+            }
+            self.proofs[number as usize - 1] = proof;
+        }
+        Ok(())
+    }
+
+    /// The WAL keeps old frames until it overwrites them. A page's checksum tells the right one.
+    fn heal_from(&mut self, wal: &File, sums: &SumsTable) -> io::Result<()> {
+        let mut frame = vec![0; wal::FRAME_HEADER_BYTES + self.page_bytes as usize];
+        let mut at = wal::frame_offset(self.page_bytes, 0);
+        while checksum::read_up_to(wal, at, &mut frame)? == frame.len() {
+            let (number, page) = (word(&frame, 0), &frame[wal::FRAME_HEADER_BYTES..]);
+            let place = (number as usize).wrapping_sub(1);
+            // An erased checksum is that of an erased page.
+            if self.proofs.get(place) == Some(&PageProof::Lost)
+                && page.iter().any(|byte| *byte != 0)
+                && checksum::sum(page) == sums.get(number)?
+            {
+                self.write(number, page)?;
+                self.proofs[place] = PageProof::Proved;
+            }
+            at += frame.len() as u64;
+        }
+        Ok(())
+    }
+
+    /// Replaces all pages with those of a checked file, and returns the new chain.
+    pub(crate) fn load(&mut self, id: EntryId, path: &Path) -> io::Result<u64> {
+        self.resize(0)?;
+        let bytes = io::copy(&mut File::open(path)?, &mut self.file)?;
+        self.page_bytes = page_bytes_of(&self.file)?.ok_or(io::ErrorKind::InvalidData)?;
+        self.resize(self.pages_in(bytes)?)?;
+        self.is_of_one_state = true;
+        Ok(ChainChecksum::begun_by(id).0)
+    }
+
+    /// Compares the changes of an entry with the pages, and changes nothing.
+    pub(crate) fn fit(&self, entry: &Pages, changes: &mut dyn BufRead) -> io::Result<EntryFit> {
+        let mut changes = ChangeDecoder::new(changes, ChainChecksum(entry.from))?;
+        let (mut page, mut otherwise) = (vec![0; changes.page_bytes], EntryFit::Differs);
+        while let Some(number) = changes.next_page()? {
+            self.read_patched(number, &mut changes, &mut page)?;
+            if self.proofs.get(number as usize - 1).is_some_and(|it| *it != PageProof::Proved) {
+                otherwise = EntryFit::Unknown;
+            }
+        }
+        Ok(if changes.chain().0 == entry.to { EntryFit::Fits } else { otherwise })
+    }
+
+    /// Writes the changes of an entry. One that fits proves each page that it touches.
+    pub(crate) fn patch(&mut self, changes: &mut dyn BufRead, fit: EntryFit) -> io::Result<()> {
+        let mut changes = ChangeDecoder::new(changes, ChainChecksum::default())?;
+        let mut page = vec![0; changes.page_bytes];
+        if changes.page_bytes != self.page_bytes as usize {
+            self.page_bytes = u32::try_from(changes.page_bytes).map_err(io::Error::other)?;
+            self.resize(0)?;
+        }
+        if changes.pages != self.pages() {
+            self.resize(changes.pages)?;
+        }
+        while let Some(number) = changes.next_page()? {
+            self.read_patched(number, &mut changes, &mut page)?;
+            self.write(number, &page)?;
+            if fit == EntryFit::Fits {
+                self.proofs[number as usize - 1] = PageProof::Proved;
+            }
+        }
+        Ok(())
+    }
+
+    fn read_patched(
+        &self,
+        number: u32,
+        changes: &mut ChangeDecoder<&mut dyn BufRead>,
+        page: &mut [u8],
+    ) -> io::Result<()> {
+        if page.len() == self.page_bytes as usize {
+            self.read_back(number, page)?;
+        } else {
+            page.fill(0);
+        }
+        without_counters(number, page);
+        changes.patch(page)
+    }
+
+    /// The numbers of the pages with this proof.
+    pub(crate) fn pages_with(&self, proof: PageProof) -> impl Iterator<Item = u32> {
+        (1..).zip(&self.proofs).filter(move |(_, it)| **it == proof).map(|(number, _)| number)
+    }
+
+    /// New pages are zeros, as entries expect.
+    fn resize(&mut self, pages: u32) -> io::Result<()> {
+        self.proofs.resize(pages as usize, PageProof::Proved);
+        self.file.set_length(u64::from(pages) * u64::from(self.page_bytes))
+    }
+
+    fn pages_in(&self, bytes: u64) -> io::Result<u32> {
+        u32::try_from(bytes.div_ceil(self.page_bytes.into()).max(1)).map_err(io::Error::other)
+    }
+
+    /// A fault of this copy is an error, and not a lost page.
+    fn read_back(&self, number: u32, page: &mut [u8]) -> io::Result<()> {
+        let count = self.file.read_at(page, self.offset(number)).map_err(io::Error::other)?;
+        page[count..].fill(0);
+        Ok(())
+    }
+
+    fn write(&self, number: u32, page: &[u8]) -> io::Result<()> {
+        self.file.write_at(page, self.offset(number))
+    }
+
+    fn offset(&self, number: u32) -> u64 {
+        u64::from(number - 1) * u64::from(self.page_bytes)
+    }
+}
+
+impl StatePages for DatabaseRemains {
+    fn page_bytes(&self) -> u32 {
+        self.page_bytes
+    }
+
+    fn pages(&self) -> u32 {
+        u32::try_from(self.proofs.len()).unwrap_or(u32::MAX)
+    }
+
+    fn read(&self, number: u32, into: &mut [u8]) -> io::Result<()> {
+        if self.proofs.get(number as usize - 1).is_none_or(|it| *it == PageProof::Lost) {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        self.read_back(number, into)
+    }
+}
+
+fn page_bytes_of(file: &CheckedFile) -> io::Result<Option<u32>> {
+    let mut head = [0; HEADER_BYTES];
+    file.read_at(&mut head, 0)?;
+    Ok(DatabaseHeader::parse(&head).ok().map(|header| header.page_bytes))
+}
+
+fn newest_in(folder: &Path) -> io::Result<PathBuf> {
+    let numbered = fs::read_dir(folder)?
+        .flatten()
+        .filter_map(|found| Some((mark::number_in(found.file_name().to_str()?)?, found.path())));
+    let missing = || io::Error::other(format!("{} holds no database", folder.display()));
+    numbered.max().map(|(_, path)| path).ok_or_else(missing)
+}

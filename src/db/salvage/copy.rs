@@ -1,0 +1,354 @@
+//! Copies the schema and the rows of a damaged database into a new file.
+
+use std::cell::Cell;
+use std::path::Path;
+use std::sync::Arc;
+
+use rusqlite::Connection;
+use rusqlite::types::{ToSqlOutput, ValueRef};
+
+use super::layout::RecordLayout;
+use super::survey::{
+    ALL_ROWIDS, FoundRecord, PageSurvey, RowidRange, STATISTICS, SalvageError, SchemaRecord,
+    TreeRemains, objection,
+};
+use super::virtual_tables;
+use crate::db::check::untrusted::harden;
+use crate::db::export::dump::literal::quote_name;
+use crate::db::files::header::{DatabaseHeader, TextEncoding};
+use crate::db::state_pages::StatePages;
+
+/// The table for rows that cannot go into their own. `.recover` of `sqlite3` has the same name.
+const STRAYS: &str = "lost_and_found";
+
+/// SQLite creates this table itself.
+const SEQUENCES: &str = "sqlite_sequence";
+
+/// The most losses that are listed for one table. The others are counted.
+const LISTED_MAX: usize = 100;
+
+/// SQLite instructions between cancellation checks: a few milliseconds of work.
+const WATCH_INSTRUCTIONS: i32 = 100_000;
+
+/// Writes the new file `path`. Returns a sentence for each loss, so none if it has all the data.
+pub(crate) fn copy_rows(
+    state: &Arc<dyn StatePages>,
+    path: &Path,
+    goes_on: Box<dyn Fn() -> bool + Send>,
+) -> Result<Vec<String>, SalvageError> {
+    let mut connection = harden(Connection::open(path)?)?;
+    connection.progress_handler(WATCH_INSTRUCTIONS, Some(move || !goes_on()))?;
+    connection.execute_batch(&header_pragmas(state.as_ref()).unwrap_or_default())?;
+    connection.execute_batch("PRAGMA synchronous=OFF; PRAGMA writable_schema=ON; BEGIN")?;
+    let mut survey = PageSurvey::open(state)?;
+    let (schema, is_schema_whole) = survey.schema()?;
+    let strays = StrayTable::beside(&schema);
+    let mut copy = RowCopy { connection, survey, strays, is_schema_whole, losses: Vec::new() };
+    if !is_schema_whole {
+        copy.losses.push("A part of the schema is lost, and what it has defined".to_owned());
+    }
+    copy.create(&schema, "table")?;
+    let trees = copy.fill_tables(&schema)?;
+    let damaged = trees.iter().filter(|tree| !tree.tally.lost.is_empty());
+    let incomplete = damaged.clone().filter(|tree| !tree.record.is_derived(&schema));
+    copy.losses.extend(incomplete.map(SalvagedTree::describe));
+    copy.create(&schema, "index")?;
+    copy.create(&schema, "view")?;
+    let damaged: Vec<&SchemaRecord> = damaged.map(|tree| tree.record).collect();
+    copy.connection.execute_batch("COMMIT")?;
+    let changed = virtual_tables::add(&copy.connection, &schema, &damaged, is_schema_whole)?;
+    copy.losses.extend(changed);
+    copy.create(&schema, "trigger")?;
+    if damaged.iter().any(|table| STATISTICS.contains(&table.name.as_str())) {
+        let failed = objection(copy.connection.execute_batch("ANALYZE"))?;
+        copy.losses.extend(failed.map(|why| format!("The statistics need a new ANALYZE ({why})")));
+    }
+    if !copy.losses.is_empty() {
+        copy.check_foreign_keys(&schema)?;
+    }
+    copy.losses.extend(copy.strays.describe());
+    Ok(copy.losses)
+}
+
+/// The pragmas that give a new file the settings in the header (fileformat2.html, section 1.3).
+fn header_pragmas(state: &dyn StatePages) -> Option<String> {
+    let mut first = vec![0; state.page_bytes() as usize];
+    state.read(1, &mut first).ok()?;
+    let DatabaseHeader { page_bytes, encoding, user_version, application_id, .. } =
+        DatabaseHeader::parse(first.first_chunk()?).ok()?;
+    let encoding = match encoding {
+        TextEncoding::Utf8 => "UTF-8",
+        TextEncoding::Utf16Little => "UTF-16le",
+        TextEncoding::Utf16Big => "UTF-16be",
+    };
+    let (has_maps, is_incremental) = (first[52..56] != [0; 4], first[64..68] != [0; 4]);
+    let vacuum = u8::from(has_maps) + u8::from(is_incremental);
+    Some(format!(
+        "PRAGMA page_size={page_bytes}; PRAGMA encoding='{encoding}'; PRAGMA auto_vacuum={vacuum};
+         PRAGMA user_version={user_version}; PRAGMA application_id={application_id}"
+    ))
+}
+
+struct RowCopy<'s> {
+    connection: Connection,
+    survey: PageSurvey<'s>,
+    strays: StrayTable,
+    is_schema_whole: bool,
+    losses: Vec<String>,
+}
+
+/// A table or an index.
+struct SalvagedTree<'r> {
+    record: &'r SchemaRecord,
+    remains: TreeRemains,
+    /// `None` if it could not be created.
+    layout: Option<RecordLayout>,
+    tally: RowTally,
+}
+
+#[derive(Default)]
+struct RowTally {
+    saved: u64,
+    /// Those of `saved` that were below a lost page.
+    adopted: u64,
+    /// The first losses, each with its page.
+    lost: Vec<(u32, RowidRange)>,
+    unlisted: u64,
+}
+
+impl RowCopy<'_> {
+    /// Creates the objects of one kind, except virtual tables.
+    fn create(&mut self, schema: &[SchemaRecord], kind: &str) -> rusqlite::Result<()> {
+        for record in schema.iter().filter(|it| it.kind == kind && !it.sql.is_empty()) {
+            let SchemaRecord { name, sql, .. } = record;
+            if kind == "table" && record.root == 0 {
+                continue;
+            }
+            match objection(self.define(record))? {
+                Some(_) if name == SEQUENCES => {}
+                Some(why) => {
+                    self.losses.push(format!("The {kind} {name} is left out ({why}): {sql}"));
+                }
+                None if sql.contains(char::REPLACEMENT_CHARACTER) => {
+                    self.losses.push(format!("The SQL of {name} has lost what was not UTF-8"));
+                }
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// A restore accepts rows whose parent is lost, so nothing else would report them.
+    fn check_foreign_keys(&mut self, schema: &[SchemaRecord]) -> rusqlite::Result<()> {
+        const COUNT: &str = "SELECT count(*) FROM temp.pragma_foreign_key_check(?1, 'main')";
+        for SchemaRecord { name, .. } in schema.iter().filter(|it| it.is_stored_table()) {
+            match self.connection.query_row(COUNT, [name], |row| row.get::<_, i64>(0)) {
+                Ok(count @ 1..) => self.losses.push(format!(
+                    "References from table {name} to missing rows: {count}. PRAGMA \
+                     foreign_key_check lists them"
+                )),
+                other => drop(objection(other)?),
+            }
+        }
+        Ok(())
+    }
+
+    fn define(&self, record: &SchemaRecord) -> rusqlite::Result<usize> {
+        if !record.sql.get(..6).is_some_and(|start| start.eq_ignore_ascii_case("CREATE")) {
+            return Err(rusqlite::Error::InvalidQuery);
+        }
+        self.connection.execute(&record.sql, [])
+    }
+
+    fn fill_tables<'r>(
+        &mut self,
+        schema: &'r [SchemaRecord],
+    ) -> Result<Vec<SalvagedTree<'r>>, SalvageError> {
+        let mut trees = Vec::new();
+        for record in schema.iter().filter(|it| it.root > 0) {
+            let (remains, layout) = (self.survey.walk(record.root)?, self.layout_of(record)?);
+            // An INSERT would add a second row to the sequences.
+            let at = if record.name == SEQUENCES { 0 } else { trees.len() };
+            trees.insert(at, SalvagedTree { record, remains, layout, tally: RowTally::default() });
+        }
+        let mut has_orphans = !self.is_schema_whole;
+        for tree in trees.iter_mut().filter(|tree| tree.record.is_stored_table()) {
+            self.fill(tree, None)?;
+            has_orphans |= tree.remains.inner_gaps().next().is_some();
+        }
+        if has_orphans {
+            let is_live = self.survey.take_free()?;
+            for top in self.survey.orphans()? {
+                let orphan = self.survey.walk(top)?;
+                self.place(&orphan, &mut trees, schema, is_live)?;
+            }
+        }
+        Ok(trees)
+    }
+
+    /// An index is created only for a moment, because it is built faster after the rows.
+    fn layout_of(&self, record: &SchemaRecord) -> rusqlite::Result<Option<RecordLayout>> {
+        let is_created = record.kind == "index" && objection(self.define(record))?.is_none();
+        let layout = RecordLayout::of(&self.connection, &record.name)?;
+        if is_created {
+            let sql = format!("DROP INDEX IF EXISTS {}", quote_name(&record.name));
+            self.connection.execute_batch(&sql)?;
+        }
+        Ok(layout)
+    }
+
+    /// Copies the rows that the root of a table leads to, or those of an `orphan`.
+    fn fill(
+        &self,
+        tree: &mut SalvagedTree<'_>,
+        orphan: Option<&TreeRemains>,
+    ) -> Result<(), SalvageError> {
+        let SalvagedTree { record: table, remains, layout, tally } = tree;
+        let (part, name, mut kept) = (orphan.unwrap_or(remains), quote_name(&table.name), None);
+        // The gaps of an orphan lie within one of its table.
+        if orphan.is_none() {
+            part.gaps.iter().for_each(|gap| tally.lose(gap.page, gap.rowids));
+        }
+        self.survey.records(part, &mut |record| {
+            let (rowid, into) = (record.rowid, (&self.connection, &*name));
+            if let (Some(layout), Some(values)) = (&layout, record.values)
+                && layout.has_room_for(rowid, values)
+                && objection(layout.insert(into, &mut kept, rowid, values))?.is_none()
+            {
+                tally.saved += 1;
+                tally.adopted += u64::from(orphan.is_some());
+                return Ok(());
+            }
+            tally.lose(record.page, rowid.map_or(ALL_ROWIDS, |rowid| (rowid, rowid)));
+            Ok(self.strays.add(&self.connection, (&table.name, part.root, true), record)?)
+        })
+    }
+
+    /// Gives the rows of a live orphan to its table, if only one can have lost it.
+    fn place(
+        &self,
+        orphan: &TreeRemains,
+        trees: &mut [SalvagedTree<'_>],
+        schema: &[SchemaRecord],
+        is_live: bool,
+    ) -> Result<(), SalvageError> {
+        let mut owners: Vec<_> = trees.iter_mut().collect();
+        self.survey.records(orphan, &mut |record| {
+            owners.retain(|tree| tree.may_have_lost(record));
+            Ok(())
+        })?;
+        let has_table =
+            owners.iter().any(|it| it.record.is_stored_table() && !it.record.is_derived(schema));
+        if self.is_schema_whole {
+            match &mut owners[..] {
+                [owner] if has_table && is_live => return self.fill(owner, Some(orphan)),
+                // It is free, or a part of what is built anew.
+                owners if !has_table && (!owners.is_empty() || !is_live) => return Ok(()),
+                _ => {}
+            }
+        }
+        let names: Vec<&str> = owners.iter().map(|tree| tree.record.name.as_str()).collect();
+        let origin = (&*names.join(", "), orphan.root, is_live);
+        self.survey.records(orphan, &mut |it| Ok(self.strays.add(&self.connection, origin, it)?))
+    }
+}
+
+impl SalvagedTree<'_> {
+    fn may_have_lost(&self, &FoundRecord { rowid, values, .. }: &FoundRecord<'_>) -> bool {
+        self.remains.inner_gaps().any(|gap| rowid.is_none_or(|rowid| gap.has(rowid)))
+            && self.layout.as_ref().zip(values).is_none_or(|(it, values)| it.admits(rowid, values))
+    }
+
+    fn describe(&self) -> String {
+        if self.record.name == SEQUENCES {
+            let text =
+                "AUTOINCREMENT counters are lost, so new rows may get the ids of deleted ones";
+            return text.to_owned();
+        }
+        let RowTally { saved, adopted, lost, unlisted } = &self.tally;
+        let describe = |&(page, rowids): &(u32, RowidRange)| match rowids {
+            ALL_ROWIDS => format!("at page {page}"),
+            (i64::MIN, last) => format!("up to row id {last}"),
+            (first, i64::MAX) => format!("from row id {first} on"),
+            (first, last) if first == last => format!("at row id {first}"),
+            (first, last) => format!("at row ids {first} to {last}"),
+        };
+        let mut places: Vec<String> = lost.iter().map(describe).collect();
+        places.extend((*unlisted > 0).then(|| format!("and at {unlisted} more places")));
+        let (name, places) = (&self.record.name, places.join(", "));
+        let found = (*adopted > 0).then(|| format!(", {adopted} of them from below a lost page"));
+        let found = found.unwrap_or_default();
+        format!("Table {name}: {saved} rows are saved{found}. Others may be lost {places}")
+    }
+}
+
+impl RowTally {
+    fn lose(&mut self, page: u32, rowids: RowidRange) {
+        let is_full = self.lost.len() == LISTED_MAX;
+        match self.lost.last_mut() {
+            Some((_, (_, last))) if last.checked_add(1) == Some(rowids.0) => *last = rowids.1,
+            _ if is_full => self.unlisted += 1,
+            _ => self.lost.push((page, rowids)),
+        }
+    }
+}
+
+/// The table [`STRAYS`], which is created for its first row.
+#[derive(Default)]
+struct StrayTable {
+    name: String,
+    value_columns: Cell<usize>,
+    rows: Cell<u64>,
+    maybe_deleted: Cell<u64>,
+}
+
+impl StrayTable {
+    fn beside(schema: &[SchemaRecord]) -> Self {
+        let mut name = STRAYS.to_owned();
+        while schema.iter().any(|record| record.name.eq_ignore_ascii_case(&name)) {
+            name.push('_');
+        }
+        Self { name, ..Self::default() }
+    }
+
+    fn add(
+        &self,
+        connection: &Connection,
+        (candidates, tree, is_live): (&str, u32, bool),
+        record: &FoundRecord<'_>,
+    ) -> rusqlite::Result<()> {
+        /// SQLite allows 2,000 columns, and five say where the row is from.
+        const VALUES_MAX: usize = 1995;
+        let Some(values) = record.values.filter(|it| it.len() <= VALUES_MAX) else { return Ok(()) };
+        let name = &self.name;
+        if self.rows.replace(self.rows.get() + 1) == 0 {
+            let sql = format!("CREATE TABLE {name}(candidates, tree, maybe_deleted, fields, id)");
+            connection.execute_batch(&sql)?;
+        }
+        self.maybe_deleted.update(|count| count + u64::from(!is_live));
+        for at in self.value_columns.get()..values.len() {
+            connection.execute_batch(&format!("ALTER TABLE {name} ADD c{at}"))?;
+            self.value_columns.set(at + 1);
+        }
+        let marks = ",?".repeat(self.value_columns.get());
+        let mut insert =
+            connection.prepare_cached(&format!("INSERT INTO {name} VALUES(?,?,?,?,?{marks})"))?;
+        let fields = i64::try_from(values.len()).ok();
+        let numbers = [Some(tree.into()), Some((!is_live).into()), fields, record.rowid];
+        let numbers = numbers.map(|number| number.map_or(ValueRef::Null, ValueRef::Integer));
+        for (at, value) in [candidates.into()].iter().chain(&numbers).chain(values).enumerate() {
+            insert.raw_bind_parameter(at + 1, ToSqlOutput::Borrowed(*value))?;
+        }
+        insert.raw_execute().map(drop)
+    }
+
+    fn describe(&self) -> Option<String> {
+        let (name, rows, unsure) = (&self.name, self.rows.get(), self.maybe_deleted.get());
+        (rows > 0).then(|| {
+            format!(
+                "The new table {name} holds {rows} rows that could not be put into their tables. \
+                 {unsure} of them may have been deleted or changed. See `quorlite help operations`"
+            )
+        })
+    }
+}

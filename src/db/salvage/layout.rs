@@ -1,0 +1,110 @@
+//! How a table or an index stores its rows (SQLite: fileformat2.html, sections 2.3 to 2.5).
+
+use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::{CachedStatement, Connection, OptionalExtension as _};
+
+/// The fields of an index, or of a table without row ids. Other tables have none here.
+const INDEX_FIELDS: &str = "SELECT cid FROM temp.pragma_index_xinfo(?1, 'main') ORDER BY seqno";
+
+/// The stored columns. A primary key without an index is the row id.
+const COLUMNS: &str = r#"SELECT cid, format('"%w"', name), hidden = 3,
+        pk AND NOT EXISTS(SELECT 1 FROM temp.pragma_index_list(?1, 'main') WHERE origin = 'pk'),
+        type NOT LIKE '%INT%' AND (type LIKE '%CHAR%' OR type LIKE '%CLOB%' OR type LIKE '%TEXT%'),
+        "notnull", pk OR hidden = 3 OR ("notnull" AND dflt_value IS NULL)
+    FROM temp.pragma_table_xinfo(?1, 'main') WHERE hidden != 2"#;
+
+/// A column with the same name hides a name of the row id.
+const ROWID: &str = "SELECT column1 FROM (VALUES('rowid'), ('_rowid_'), ('oid'))
+    WHERE column1 NOT IN (SELECT lower(name) FROM temp.pragma_table_xinfo(?1, 'main'))";
+
+pub(super) struct RecordLayout {
+    fields: Vec<StoredField>,
+    has_rowids: bool,
+    rowid_name: Option<String>,
+}
+
+#[derive(Clone, Default)]
+struct StoredField {
+    /// In quotes.
+    name: String,
+    is_generated: bool,
+    /// The record has NULL in its place.
+    is_rowid: bool,
+    is_text: bool,
+    is_not_null: bool,
+    /// `ADD COLUMN` cannot have added it, so every record has it.
+    is_original: bool,
+}
+
+/// The last INSERT, and the number of fields that it is for.
+pub(super) type KeptInsert<'c> = Option<(usize, CachedStatement<'c>)>;
+
+impl RecordLayout {
+    /// Returns `None` if there is no such table or index.
+    pub(super) fn of(connection: &Connection, name: &str) -> rusqlite::Result<Option<Self>> {
+        let mut columns = Vec::<(i64, StoredField)>::new();
+        for column in connection.prepare(COLUMNS)?.query_map([name], |row| row.try_into())? {
+            let (id, name, is_generated, is_rowid, is_text, is_not_null, is_original) = column?;
+            let field =
+                StoredField { name, is_generated, is_rowid, is_text, is_not_null, is_original };
+            columns.push((id, field));
+        }
+        let mut fields = Vec::new();
+        for id in connection.prepare(INDEX_FIELDS)?.query_map([name], |row| row.get(0))? {
+            let id: i64 = id?;
+            let column = columns.iter().find(|column| column.0 == id).map(|it| it.1.clone());
+            fields.push(column.unwrap_or(StoredField { is_original: true, ..Default::default() }));
+        }
+        if !fields.is_empty() {
+            return Ok(Some(Self { fields, has_rowids: false, rowid_name: None }));
+        }
+        fields.extend(columns.into_iter().map(|(_, field)| field));
+        let key = fields.iter().find(|field| field.is_rowid).map(|field| field.name.clone());
+        let rowid_name =
+            key.or(connection.query_row(ROWID, [name], |row| row.get(0)).optional()?);
+        Ok((!fields.is_empty()).then_some(Self { fields, has_rowids: true, rowid_name }))
+    }
+
+    /// Whether the record has a place for each of its values.
+    pub(super) fn has_room_for(&self, rowid: Option<i64>, values: &[ValueRef<'_>]) -> bool {
+        self.has_rowids == rowid.is_some() && values.len() <= self.fields.len()
+    }
+
+    /// Whether SQLite can have stored this record here.
+    pub(super) fn admits(&self, rowid: Option<i64>, values: &[ValueRef<'_>]) -> bool {
+        let fits = |(at, field): (usize, &StoredField)| match values.get(at) {
+            None => !field.is_original,
+            Some(ValueRef::Null) => field.is_rowid || !field.is_not_null,
+            Some(ValueRef::Integer(_) | ValueRef::Real(_)) => !field.is_rowid && !field.is_text,
+            Some(ValueRef::Text(_) | ValueRef::Blob(_)) => !field.is_rowid,
+        };
+        self.has_room_for(rowid, values) && self.fields.iter().enumerate().all(fits)
+    }
+
+    /// Inserts a record into the quoted `table`. Columns that were added later get their defaults.
+    pub(super) fn insert<'c>(
+        &self,
+        (connection, table): (&'c Connection, &str),
+        kept: &mut KeptInsert<'c>,
+        rowid: Option<i64>,
+        values: &[ValueRef<'_>],
+    ) -> rusqlite::Result<usize> {
+        let stored = self.fields.iter().zip(values);
+        let given = stored.filter(|(field, _)| !field.is_generated && !field.is_rowid);
+        let given = given.map(|(field, value)| (field.name.as_str(), *value));
+        let given = given.chain(self.rowid_name.as_deref().zip(rowid.map(ValueRef::Integer)));
+        let (_, statement) = match kept {
+            Some(kept) if kept.0 == values.len() => kept,
+            _ => {
+                let names: Vec<&str> = given.clone().map(|(name, _)| name).collect();
+                let (marks, names) = (vec!["?"; names.len()].join(","), names.join(","));
+                let sql = format!("INSERT OR ABORT INTO {table}({names}) VALUES({marks})");
+                kept.insert((values.len(), connection.prepare_cached(&sql)?))
+            }
+        };
+        for (at, (_, value)) in given.enumerate() {
+            statement.raw_bind_parameter(at + 1, ToSqlOutput::Borrowed(value))?;
+        }
+        statement.raw_execute()
+    }
+}

@@ -1,0 +1,288 @@
+//! Finds the pages of each b-tree, the gaps that lost pages leave, and the orphans below those.
+//!
+//! SQLite frees a page without writing it. So a page that no tree reaches holds live rows only if
+//! the whole free list can be read, and lacks it.
+
+use std::io;
+use std::sync::Arc;
+
+use rusqlite::types::ValueRef;
+
+use crate::db::changed_rows::btree::{BtreeError, BtreePage, BtreeReader};
+use crate::db::check::index_scan::{DEPTH_MAX, record_values, utf8};
+use crate::db::export::dump::{RowStorage, VirtualModule};
+use crate::db::files::header::TextEncoding;
+use crate::db::state_pages::StatePages;
+
+/// The first and the last row id that a page can hold.
+pub(super) type RowidRange = (i64, i64);
+
+pub(super) const ALL_ROWIDS: RowidRange = (i64::MIN, i64::MAX);
+
+/// The tables that `ANALYZE` fills.
+pub(super) const STATISTICS: [&str; 2] = ["sqlite_stat1", "sqlite_stat4"];
+
+/// The shadow tables that hold a full-text index, and neither its text nor its settings.
+const FULL_TEXT_INDEX: [&str; 5] = ["data", "idx", "docsize", "segments", "segdir"];
+
+/// Why a salvage has failed. Damage is never the reason.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SalvageError {
+    #[error(transparent)]
+    Files(#[from] io::Error),
+    #[error(transparent)]
+    Sqlite(#[from] rusqlite::Error),
+}
+
+pub(super) struct PageSurvey<'s> {
+    reader: BtreeReader<'s>,
+    /// Whether a walk has taken the page with this number.
+    taken: Vec<bool>,
+}
+
+/// What is left of a b-tree, or of a part of one.
+#[derive(Default)]
+pub(super) struct TreeRemains {
+    pub(super) root: u32,
+    pub(super) pages: Vec<u32>,
+    pub(super) gaps: Vec<TreeGap>,
+    /// All leaves are equally deep.
+    leaf_depth: Option<usize>,
+}
+
+/// The place of a lost page.
+pub(super) struct TreeGap {
+    pub(super) page: u32,
+    pub(super) rowids: RowidRange,
+    depth: usize,
+}
+
+/// A row of `sqlite_schema`.
+pub(super) struct SchemaRecord {
+    pub(super) kind: String,
+    pub(super) name: String,
+    pub(super) root: u32,
+    pub(super) sql: String,
+}
+
+pub(super) struct FoundRecord<'r> {
+    pub(super) page: u32,
+    pub(super) rowid: Option<i64>,
+    /// With text in UTF-8. `None` if a part of the record is lost.
+    pub(super) values: Option<&'r [ValueRef<'r>]>,
+}
+
+type RecordVisitor<'v> = &'v mut dyn FnMut(&FoundRecord<'_>) -> Result<(), SalvageError>;
+
+/// Whether no lost page belongs to the schema or to a table that cannot be computed again.
+pub(crate) fn has_all_rows(state: &Arc<dyn StatePages>) -> Result<bool, SalvageError> {
+    let mut survey = PageSurvey::open(state)?;
+    let (schema, mut has_all) = survey.schema()?;
+    for table in schema.iter().filter(|it| it.is_stored_table() && !it.is_derived(&schema)) {
+        let tree = survey.walk(table.root)?;
+        if !has_all || !tree.gaps.is_empty() {
+            return Ok(false);
+        }
+        survey.records(&tree, &mut |record| {
+            has_all &= record.values.is_some();
+            Ok(())
+        })?;
+    }
+    Ok(has_all)
+}
+
+impl<'s> PageSurvey<'s> {
+    pub(super) fn open(state: &'s Arc<dyn StatePages>) -> io::Result<Self> {
+        let reader = unless_lost(BtreeReader::open(state))?;
+        let reader = reader.unwrap_or_else(|| BtreeReader::without_header(state));
+        Ok(Self { reader, taken: vec![false; state.pages() as usize + 1] })
+    }
+
+    /// Returns the rows of the schema, and whether those are all.
+    pub(super) fn schema(&mut self) -> Result<(Vec<SchemaRecord>, bool), SalvageError> {
+        let tree = self.walk(1)?;
+        let (mut schema, mut is_whole) = (Vec::new(), tree.gaps.is_empty());
+        self.records(&tree, &mut |record| {
+            let found = record.values.and_then(SchemaRecord::of);
+            is_whole &= found.is_some();
+            schema.extend(found);
+            Ok(())
+        })?;
+        Ok((schema, is_whole))
+    }
+
+    /// Takes the pages that `root` leads to, in the order of their keys.
+    pub(super) fn walk(&mut self, root: u32) -> io::Result<TreeRemains> {
+        let mut tree = TreeRemains { root, ..TreeRemains::default() };
+        let mut open = vec![TreeGap { page: root, rowids: ALL_ROWIDS, depth: 0 }];
+        while let Some(place) = open.pop() {
+            let page = self.untaken(place.page)?;
+            let Some(children) = page.and_then(|page| place.children_in(&page)) else {
+                tree.gaps.push(place);
+                continue;
+            };
+            self.taken[place.page as usize] = true;
+            tree.pages.push(place.page);
+            if children.is_empty() {
+                tree.leaf_depth = Some(place.depth);
+            }
+            open.extend(children.into_iter().rev());
+        }
+        Ok(tree)
+    }
+
+    /// Takes the pages of the free list, and returns whether it could be read to its end.
+    pub(super) fn take_free(&mut self) -> io::Result<bool> {
+        let mut is_sound = true;
+        let read = self.reader.visit_free(&mut |page| {
+            let taken = self.taken.get_mut(page as usize);
+            is_sound &= taken.is_some_and(|taken| !std::mem::replace(taken, true));
+            is_sound
+        });
+        Ok(unless_lost(read)?.is_some() && is_sound)
+    }
+
+    /// The b-tree pages that no walk has taken. Those without a parent among them come first.
+    pub(super) fn orphans(&self) -> io::Result<Vec<u32>> {
+        let (mut orphans, mut has_parent) = (Vec::new(), vec![false; self.taken.len()]);
+        for number in 2..=self.reader.state.pages() {
+            let Some(page) = self.untaken(number)? else { continue };
+            orphans.push(number);
+            for child in page.children().unwrap_or_default() {
+                if let Some(has_parent) = has_parent.get_mut(child as usize) {
+                    *has_parent = true;
+                }
+            }
+        }
+        let (children, tops): (Vec<_>, _) =
+            orphans.iter().partition(|it| has_parent[**it as usize]);
+        Ok([tops, children].concat())
+    }
+
+    fn untaken(&self, number: u32) -> io::Result<Option<BtreePage>> {
+        if self.taken.get(number as usize) != Some(&false) {
+            return Ok(None);
+        }
+        unless_lost(self.reader.page(number))
+    }
+
+    /// Visits the records of a tree. One at a time is in memory.
+    pub(super) fn records(
+        &self,
+        tree: &TreeRemains,
+        visit: RecordVisitor<'_>,
+    ) -> Result<(), SalvageError> {
+        let mut bytes = Vec::new();
+        for &number in &tree.pages {
+            let changed = || io::Error::other(format!("page {number} can no longer be read"));
+            let page = unless_lost(self.reader.page(number))?.ok_or_else(changed)?;
+            for cell in unless_lost(page.cells())?.ok_or_else(changed)? {
+                cell.local.clone_into(&mut bytes);
+                let read = self.reader.overflow(&cell, &mut |_, part| bytes.extend(part));
+                let mut texts = Vec::new();
+                let values = unless_lost(read)?.and_then(|()| self.decode(&bytes, &mut texts));
+                visit(&FoundRecord { page: number, rowid: cell.rowid, values: values.as_deref() })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// `texts` keeps the texts that had to be converted.
+    fn decode<'b>(
+        &self,
+        bytes: &'b [u8],
+        texts: &'b mut Vec<Vec<u8>>,
+    ) -> Option<Vec<ValueRef<'b>>> {
+        let mut values = record_values(bytes)?;
+        if self.reader.encoding != TextEncoding::Utf8 {
+            texts.resize(values.len(), Vec::new());
+            for (value, converted) in values.iter_mut().zip(texts) {
+                if let ValueRef::Text(text) = value {
+                    *converted = utf8(text, self.reader.encoding)?;
+                    *text = converted;
+                }
+            }
+        }
+        Some(values)
+    }
+}
+
+impl TreeRemains {
+    /// The gaps whose page may have had children.
+    pub(super) fn inner_gaps(&self) -> impl Iterator<Item = &TreeGap> {
+        self.gaps.iter().filter(|gap| self.leaf_depth != Some(gap.depth))
+    }
+}
+
+impl TreeGap {
+    pub(super) fn has(&self, rowid: i64) -> bool {
+        (self.rowids.0..=self.rowids.1).contains(&rowid)
+    }
+
+    /// Returns the places of the children of `page`, if it fits into this place.
+    fn children_in(&self, page: &BtreePage) -> Option<Vec<Self>> {
+        let (keys, cells) = (page.dividers().ok()?, page.cells().ok()?);
+        let mut rowids = cells.iter().filter_map(|cell| cell.rowid);
+        if self.depth > DEPTH_MAX || !rowids.all(|rowid| self.has(rowid)) {
+            return None;
+        }
+        let place = |(at, page): (usize, u32)| {
+            let before = at.checked_sub(1).and_then(|at| keys.get(at));
+            let first = before.map_or(self.rowids.0, |key| key.saturating_add(1));
+            let last = keys.get(at).copied().unwrap_or(self.rowids.1);
+            Self { page, rowids: (first, last), depth: self.depth + 1 }
+        };
+        Some(page.children().ok()?.into_iter().enumerate().map(place).collect())
+    }
+}
+
+impl SchemaRecord {
+    fn of(values: &[ValueRef<'_>]) -> Option<Self> {
+        let [kind, name, _, root, sql] = values else { return None };
+        let text = |value: &ValueRef<'_>| {
+            String::from_utf8_lossy(value.as_bytes().unwrap_or_default()).into_owned()
+        };
+        let root = root.as_i64().unwrap_or(0).try_into().ok()?;
+        Some(Self { kind: text(kind).to_ascii_lowercase(), name: text(name), root, sql: text(sql) })
+    }
+
+    pub(super) fn is_stored_table(&self) -> bool {
+        self.kind == "table" && self.root > 0
+    }
+
+    /// Whether the rows of this table follow from other tables. Those of a full-text index with
+    /// external content do not, because it may cover only a part of that content.
+    pub(super) fn is_derived(&self, schema: &[Self]) -> bool {
+        let Some((owner, suffix)) = self.name.rsplit_once('_') else { return false };
+        if !FULL_TEXT_INDEX.contains(&suffix) {
+            return STATISTICS.contains(&self.name.as_str());
+        }
+        let owner = schema.iter().find(|it| it.kind == "table" && it.root == 0 && it.name == owner);
+        let module = owner.and_then(|owner| VirtualModule::parse(&owner.sql));
+        module.is_some_and(|it| {
+            it.storage() == RowStorage::Own && it.shadow_suffixes().contains(&suffix)
+        })
+    }
+}
+
+/// Returns `None` for a page that is lost or malformed.
+fn unless_lost<T>(read: Result<T, BtreeError>) -> io::Result<Option<T>> {
+    match read {
+        Err(BtreeError::Read(error)) if error.kind() != io::ErrorKind::InvalidData => Err(error),
+        read => Ok(read.ok()),
+    }
+}
+
+/// Returns SQLite's objection to a statement. A failure of the machine stays an error.
+pub(super) fn objection<T>(ran: rusqlite::Result<T>) -> rusqlite::Result<Option<String>> {
+    use rusqlite::ErrorCode::{
+        CannotOpen, DiskFull, OperationInterrupted, OutOfMemory, SystemIoFailure,
+    };
+    let Err(error) = ran else { return Ok(None) };
+    match error.sqlite_error_code() {
+        Some(CannotOpen | DiskFull | OperationInterrupted | OutOfMemory | SystemIoFailure) => {
+            Err(error)
+        }
+        _ => Ok(Some(crate::db::run::fault::message(&error))),
+    }
+}

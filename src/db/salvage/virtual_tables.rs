@@ -1,0 +1,122 @@
+//! Adds the virtual tables to a file that has their shadow tables already.
+//!
+//! One that has lost rows there is built anew. If that fails, its shadow tables stay as ordinary
+//! tables, so that the file is sound and keeps what they hold.
+
+use rusqlite::Connection;
+use rusqlite::config::DbConfig;
+
+use super::survey::{SchemaRecord, objection};
+use crate::db::export::dump::literal::quote_name;
+use crate::db::export::dump::{RowStorage, VirtualModule, quote};
+
+/// Returns a sentence for each virtual table that may have lost rows with a `damaged` table.
+pub(super) fn add(
+    connection: &Connection,
+    schema: &[SchemaRecord],
+    damaged: &[&SchemaRecord],
+    is_schema_whole: bool,
+) -> rusqlite::Result<Vec<String>> {
+    let is_damaged = |table: &str| damaged.iter().any(|it| it.name.eq_ignore_ascii_case(table));
+    let lacks_rows = !is_schema_whole || damaged.iter().any(|it| !it.is_derived(schema));
+    // A view may show any table.
+    let is_view = |name: &str| {
+        schema.iter().any(|it| it.kind == "view" && it.name.eq_ignore_ascii_case(name))
+    };
+    let may_differ = |content: &str| is_damaged(content) || (lacks_rows && is_view(content));
+    // The content of a full-text index may be a view.
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_VIEW, true)?;
+    let mut changes = Vec::new();
+    for table in schema.iter().filter(|it| it.kind == "table" && it.root == 0) {
+        let (name, text, sql) = (&table.name, quote(&table.name), quote(&table.sql));
+        edit(
+            connection,
+            &format!("INSERT INTO sqlite_schema VALUES('table',{text},{text},0,{sql})"),
+        )?;
+        let Some(module) = VirtualModule::parse(&table.sql) else { continue };
+        let suffixes = module.shadow_suffixes();
+        let has_lost = suffixes.iter().any(|suffix| is_damaged(&format!("{name}_{suffix}")))
+            || matches!(module.storage(), RowStorage::External(content) if may_differ(&content));
+        if !has_lost && (is_schema_whole || suffixes.is_empty() || is_sound(connection, name)?) {
+            continue;
+        }
+        let rebuilt = match module.name.as_str() {
+            "fts3" | "fts4" | "fts5" => rebuild_full_text(connection, name, &module),
+            // Auxiliary columns are stored with the ids, and would become NULL.
+            _ if is_damaged(&format!("{name}_rowid"))
+                && (module.name == "geopoly" || table.sql.contains('+')) =>
+            {
+                Err(rusqlite::Error::InvalidQuery)
+            }
+            _ => rebuild_r_tree(connection, table),
+        };
+        changes.push(if objection(rebuilt)?.is_none() && is_sound(connection, name)? {
+            if !lacks_rows {
+                continue;
+            }
+            format!("The virtual table {name} is built anew from the rows that are left")
+        } else {
+            edit(connection, &format!("DELETE FROM sqlite_schema WHERE name = {text}"))?;
+            format!("The virtual table {name} is left out, and its own tables stay: {}", table.sql)
+        });
+    }
+    Ok(changes)
+}
+
+fn edit(connection: &Connection, sql: &str) -> rusqlite::Result<()> {
+    connection
+        .execute_batch(&format!("PRAGMA writable_schema=ON; {sql}; PRAGMA writable_schema=RESET"))
+}
+
+fn is_sound(connection: &Connection, table: &str) -> rusqlite::Result<bool> {
+    let sql = format!("PRAGMA integrity_check({})", quote(table));
+    match connection.query_row(&sql, [], |row| row.get::<_, String>(0)) {
+        Ok(verdict) => Ok(verdict == "ok"),
+        failed => objection(failed).map(|_| false),
+    }
+}
+
+fn rebuild_full_text(
+    connection: &Connection,
+    name: &str,
+    module: &VirtualModule,
+) -> rusqlite::Result<()> {
+    let [table, config, index] =
+        ["", "_config", "_data"].map(|suffix| quote_name(&format!("{name}{suffix}")));
+    if module.name == "fts5" {
+        // It does not open without its version and its structure record, here an empty one.
+        connection.execute_batch(&format!(
+            "INSERT OR IGNORE INTO {config} VALUES('version', 4);
+             INSERT OR IGNORE INTO {index} VALUES(10, zeroblob(7))"
+        ))?;
+    }
+    connection.execute_batch(&format!("INSERT INTO {table}({table}) VALUES('rebuild')"))
+}
+
+/// A row is found by its id if its leaf is left, or by a scan if no node is lost.
+fn rebuild_r_tree(connection: &Connection, table: &SchemaRecord) -> rusqlite::Result<()> {
+    let [name, ids, nodes] =
+        ["", "_rowid", "_node"].map(|suffix| quote_name(&format!("{}{suffix}", table.name)));
+    let columns = r#"SELECT group_concat(format('"%w"', name)) FROM temp.pragma_table_info(?1)"#;
+    // It does not open without its root, whose size is that of every node.
+    connection.execute_batch(&format!(
+        "INSERT OR IGNORE INTO {nodes} SELECT 1, zeroblob(length(data)) FROM {nodes} LIMIT 1"
+    ))?;
+    let columns: String = connection.query_row(columns, [&table.name], |row| row.get(0))?;
+    let keep = |rows: &str| {
+        connection.execute_batch(&format!(
+            "DROP TABLE IF EXISTS temp.kept; CREATE TEMP TABLE kept AS SELECT r.rowid, r.* FROM {rows}"
+        ))
+    };
+    let by_id = format!(
+        "{ids} i CROSS JOIN {nodes} USING(nodeno) CROSS JOIN main.{name} r ON r.rowid = i.rowid"
+    );
+    if objection(keep(&format!("{by_id} UNION SELECT rowid, * FROM main.{name}")))?.is_some() {
+        keep(&by_id)?;
+    }
+    connection.execute_batch(&format!("DROP TABLE main.{name}"))?;
+    connection.execute(&table.sql, [])?;
+    connection.execute_batch(&format!(
+        "INSERT INTO main.{name}(rowid, {columns}) SELECT * FROM temp.kept; DROP TABLE temp.kept"
+    ))
+}

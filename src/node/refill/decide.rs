@@ -1,0 +1,173 @@
+//! Decides whether a node may overwrite its files with a peer's, and with whose. It is pure.
+
+use serde::{Deserialize, Serialize};
+
+use crate::db::lineage::{Lineage, TermRange};
+use crate::node::cluster::membership::{Member, Membership};
+use crate::raft::{EntryId, Index, Term};
+
+/// A peer's response to `offer`.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Offer {
+    /// Its Raft id.
+    pub(super) node: String,
+    pub(super) membership: Membership,
+    /// It knows of no damage to its database or its log, and of no takeover without it.
+    pub(super) is_sound: bool,
+    pub(super) is_leader: bool,
+    pub(super) applied: Index,
+    /// The end of its log.
+    pub(super) last: Index,
+    pub(super) last_term: Term,
+    /// Its database names other voters than its log, as it may after a crash.
+    pub(super) has_old_voters: bool,
+    pub(super) lineage: Lineage,
+    /// The size of its database.
+    pub(super) bytes: u64,
+}
+
+/// What a node can still read about itself.
+#[derive(Clone, Default)]
+pub(super) struct OwnFacts {
+    pub(super) cluster: Option<String>,
+    /// The Raft id. Without it, `address` and `id` find the node among the members.
+    pub(super) node: Option<String>,
+    pub(super) id: Option<String>,
+    pub(super) address: String,
+    /// See `Membership::since`.
+    pub(super) since: Term,
+    /// Where it last went on without other voters.
+    pub(super) alone: EntryId,
+    /// The last changes that it is known to have applied.
+    pub(super) changes: Vec<TermRange>,
+    /// Its database is partly overwritten, so there is no copy left to protect.
+    pub(super) is_given_up: bool,
+}
+
+/// Why a node keeps its files.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum NoSource {
+    #[error("no other member answers that runs this release")]
+    Silence,
+    #[error("{sound} of the other voters are sound and have all its writes, and it needs {needed}")]
+    TooFew { sound: usize, needed: usize },
+    #[error("the other voters have not applied their logs yet")]
+    Unapplied,
+    /// Waiting does not help.
+    #[error("no other voter has this node as a member")]
+    Alone,
+}
+
+impl OwnFacts {
+    pub(super) fn entry_in<'a>(&self, membership: &'a Membership) -> Option<&'a Member> {
+        if let Some(node) = &self.node {
+            return membership.find(node);
+        }
+        membership.members.values().find(|one| {
+            one.raft_address == self.address && self.id.as_ref().is_none_or(|id| *id == one.id)
+        })
+    }
+
+    /// Returns the offer to take, and this node as it lists it. The sound voters must be a
+    /// majority, or all the others. Either way, one of them holds each committed entry.
+    pub(super) fn choose<'a>(
+        &self,
+        offers: &'a [Offer],
+    ) -> Result<(&'a Offer, &'a Member), NoSource> {
+        let rank = |offer: &&Offer| (offer.membership.since, offer.is_leader, offer.applied);
+        let known = offers.iter().filter(|Offer { membership, .. }| {
+            let is_ours = self.cluster.as_ref().is_none_or(|own| *own == membership.cluster);
+            is_ours && !membership.members.is_empty() && membership.since >= self.since
+        });
+        let newest = &known.max_by_key(rank).ok_or(NoSource::Silence)?.membership;
+        let own = self.entry_in(newest).ok_or(NoSource::Alone)?;
+        let others = newest.members.values().filter(|one| one.is_voter && one.id != own.id);
+        let needed = match others.clone().count() {
+            0 => return Err(NoSource::Alone),
+            _ if self.is_given_up => 1,
+            all => all.min(newest.voters() / 2 + 1),
+        };
+        let sound = others
+            .filter_map(|one| offers.iter().find(|offer| offer.node == one.node_id()))
+            .filter(|offer| offer.is_sound && offer.membership.since == newest.since)
+            .filter(|offer| EntryId { term: offer.last_term, index: offer.last } >= self.alone)
+            .filter(|offer| self.changes.iter().all(|change| offer.has(change)));
+        match (sound.clone().count(), sound.max_by_key(rank)) {
+            // Without a log, this node knows only the database's voters. A majority will catch up.
+            (sound, Some(best)) if best.has_old_voters && 2 * sound > newest.voters() => {
+                Err(NoSource::Unapplied)
+            }
+            (sound, Some(best)) if sound >= needed => Ok((best, own)),
+            (sound, _) => Err(NoSource::TooFew { sound, needed }),
+        }
+    }
+}
+
+impl Offer {
+    /// A peer lacks a committed change if it is behind, or was put back from an image.
+    fn has(&self, change: &TermRange) -> bool {
+        let theirs = &self.lineage.term_ranges;
+        let is_covered = (1..=self.applied).contains(&change.last)
+            && theirs.first().is_some_and(|oldest| oldest.term <= change.term);
+        let reaches = self.last >= change.last && self.last_term >= change.term;
+        reaches && (!is_covered || theirs.iter().any(|range| range.has(change)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// The offers of the nodes 2 and up.
+    fn offers(voters: u64) -> Vec<Offer> {
+        let member = |n| {
+            let (id, raft) = (format!("{n}"), format!("h:{n}"));
+            json!({"id": id, "incarnation": "i", "raft": raft, "http": "h:9", "voter": true})
+        };
+        let all = json!({"cluster": "c", "members": Vec::from_iter((1..=voters).map(member))});
+        let offer = |n| Offer {
+            node: format!("{n}/i"),
+            membership: Membership::decode(all.to_string().as_bytes()).unwrap(),
+            is_sound: true,
+            applied: 30 + n,
+            last: 40,
+            last_term: 3,
+            lineage: Lineage::parse("0:0:0,2:a:20,3:b:30"),
+            ..Offer::default()
+        };
+        (2..=voters).map(offer).collect()
+    }
+
+    #[test]
+    fn a_copy_gives_way_only_to_enough_sound_voters_of_its_own_history() {
+        let own = || OwnFacts { address: "h:1".to_owned(), ..OwnFacts::default() };
+        let after = |text| OwnFacts { changes: Lineage::parse(text).term_ranges, ..own() };
+        let few = |sound, needed| Err(NoSource::TooFew { sound, needed });
+        for (own, voters, sound, expected) in [
+            (own(), 2, 1, Ok("2/i")),
+            (own(), 3, 2, Ok("3/i")),
+            (own(), 3, 1, few(1, 2)),
+            (own(), 5, 3, Ok("4/i")),
+            (own(), 5, 2, few(2, 3)),
+            (OwnFacts { is_given_up: true, ..own() }, 3, 1, Ok("2/i")),
+            (after("2:a:20"), 3, 2, Ok("3/i")),
+            (after("2:a:21"), 3, 2, few(0, 2)),
+            (after("4:c:38"), 3, 2, few(0, 2)),
+            (OwnFacts { alone: EntryId { term: 3, index: 40 }, ..own() }, 2, 1, Ok("2/i")),
+            (OwnFacts { alone: EntryId { term: 3, index: 41 }, ..own() }, 2, 1, few(0, 1)),
+            (after("3:b:41"), 3, 2, few(0, 2)),
+            (OwnFacts { cluster: Some("d".to_owned()), ..own() }, 3, 2, Err(NoSource::Silence)),
+            (OwnFacts { since: 9, ..own() }, 3, 2, Err(NoSource::Silence)),
+            (OwnFacts { node: Some("1/old".to_owned()), ..own() }, 3, 2, Err(NoSource::Alone)),
+            (OwnFacts { id: Some("2".to_owned()), ..own() }, 3, 2, Err(NoSource::Alone)),
+        ] {
+            let mut offers = offers(voters);
+            offers[sound..].iter_mut().for_each(|offer| offer.is_sound = false);
+            // A node may answer at two addresses.
+            offers.push(offers[0].clone());
+            assert_eq!(own.choose(&offers).map(|(offer, _)| &*offer.node), expected);
+        }
+    }
+}

@@ -1,0 +1,272 @@
+//! Finds what a starting node has lost, and takes it from a peer.
+//!
+//! No file changes until `decide` has chosen a source. Each step can be repeated after a crash.
+
+use std::collections::BTreeSet;
+use std::io::{self, Read as _};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+
+use super::decide::{NoSource, Offer, OwnFacts};
+use super::source::{SILENCE_MAX, WINDOW_BYTES};
+use crate::db::delta::{self, Patched};
+use crate::db::lineage::TermRange;
+use crate::db::mark::{Mark, Standing};
+use crate::db::partial::OldDatabase;
+use crate::db::{alone, past};
+use crate::node::cluster::identity_file::IdentityFile;
+use crate::node::cluster::membership::{Member, Membership, is_address};
+use crate::node::joining::calls::PeerCaller as _;
+use crate::node::scrub;
+use crate::node::settings::Settings;
+use crate::os::{self, fs, lock};
+use crate::raft::EntryId;
+use crate::storage::lock::DirectoryLock;
+use crate::storage::watermark::{StoredWatermark, Watermark};
+use crate::storage::{Log, durable};
+use crate::transport::{CallConnection, Way};
+
+/// An empty file with which a running node asks its next start for a refill.
+pub(super) const ORDER: &str = "refill";
+
+const ASK_EVERY: Duration = Duration::from_millis(500);
+
+/// How long a node that knows no peer waits for a call. Peers call a silent member every second.
+const LISTEN_MAX: Duration = Duration::from_secs(5);
+
+/// Limit on the addresses that callers can add.
+const ADDRESSES_MAX: usize = 64;
+
+/// How often a node that waits says why.
+const REPORT_EVERY: Duration = Duration::from_secs(30);
+
+/// A node that needs its peers before it can start.
+pub(crate) struct Refill {
+    settings: Settings,
+    pub(super) own: OwnFacts,
+    /// The members in the mark.
+    members: Option<Membership>,
+    addresses: Mutex<BTreeSet<String>>,
+    ticket: String,
+}
+
+impl Refill {
+    /// Returns `None` if nothing is lost that peers could supply. The start reports other faults.
+    pub(crate) fn needed(settings: &Settings) -> Option<(Self, DirectoryLock)> {
+        let directory = &settings.directory;
+        let lock =
+            fs::is_folder(&directory.join("db")).then(|| DirectoryLock::take(directory))?.ok()?;
+        let has_log = Log::is_in(&directory.join("raft")).ok()?;
+        let (identity, is_damaged) = match IdentityFile::open(directory, has_log) {
+            Ok(None) if !has_log => return None,
+            Ok(identity) => (identity, false),
+            Err(error) if error.is_damage() => (None, true),
+            Err(_) => return None,
+        };
+        let refill = Self::new(settings, identity.as_ref());
+        // A first start has no identity yet, and release 0.1.0 may have written none.
+        let mut listed = refill.members.iter().flat_map(|it| it.members.values());
+        let is_missing = identity.is_none() && listed.any(|it| !it.incarnation.is_empty());
+        (is_damaged || is_missing || refill.needs_database()).then_some((refill, lock))
+    }
+
+    pub(super) fn new(settings: &Settings, identity: Option<&IdentityFile>) -> Self {
+        let directory = &settings.directory;
+        let standing = Mark::read(&directory.join("db")).map(|it| it.standing).unwrap_or_default();
+        let members = Membership::decode(standing.membership.as_bytes());
+        let watermark = StoredWatermark::read(&directory.join("raft")).ok();
+        let changed = watermark.map(|it| it.watermark().changed);
+        let changed = changed.map(|id| TermRange { term: id.term, id: 0, last: id.index });
+        let known = identity.and_then(IdentityFile::forced).into_iter().chain(&members);
+        let cluster = identity.and_then(IdentityFile::cluster).map(str::to_owned);
+        let own = OwnFacts {
+            cluster: cluster.or_else(|| Some(members.as_ref()?.cluster.clone())),
+            node: identity.map(IdentityFile::node_id),
+            id: settings.id.clone(),
+            address: settings.raft_address.clone(),
+            since: known.map(|it| it.since).max().unwrap_or(0),
+            alone: alone::read(&directory.join("db")).unwrap_or_default(),
+            changes: changed.into_iter().chain(standing.lineage().term_ranges.pop()).collect(),
+            is_given_up: OldDatabase::of(directory).is_given_up(),
+        };
+        let (addresses, ticket) = (Mutex::default(), os::random_name());
+        let refill = Self { settings: settings.clone(), own, members, addresses, ticket };
+        settings.cluster.join.iter().for_each(|address| refill.note_address(address));
+        refill.members.iter().for_each(|members| refill.note_members(members));
+        refill
+    }
+
+    /// Answers a call on the Raft address. A node that has lost its members learns them this way.
+    pub(crate) fn answer(&self, name: &str, question: &Value) -> Option<Value> {
+        if let ("info", Some(address)) = (name, question["raft"].as_str())
+            && question["to"].is_string()
+        {
+            self.note_address(address);
+        }
+        (name == "ticket").then(|| json!(*question == self.ticket))
+    }
+
+    /// Tries until it succeeds, or until waiting cannot help. The start then says what is wrong.
+    pub(crate) fn run(&self, is_stopped: &mut dyn FnMut() -> bool) {
+        let (began, mut reported_at) = (os::now(), None::<Instant>);
+        let directory = self.settings.directory.display();
+        while !is_stopped() {
+            let why = match self.attempt(is_stopped) {
+                Ok(Ok(()) | Err(NoSource::Alone)) => return,
+                Ok(Err(why)) => why.to_string(),
+                Err(why) => why.to_string(),
+            };
+            let can_run = self.own.node.is_some() && !self.old_database().has_lost_mark();
+            let has_listened = os::since(began) >= LISTEN_MAX;
+            if has_listened && (can_run || lock(&self.addresses).is_empty()) {
+                return log::warn!("this node gets no files from a peer: {why}");
+            }
+            if has_listened && reported_at.is_none_or(|at| os::since(at) >= REPORT_EVERY) {
+                reported_at = Some(os::now());
+                log::error!(
+                    "the identity or db/mark in {directory} is damaged, and this node waits for \
+                     its peers: {why}. If that lasts, stop it and run `quorlited rescue \
+                     {directory} rescued.db`, then `quorlited forget {directory}`. Start it with \
+                     -join, or restore that file if the cluster is gone"
+                );
+            }
+            std::thread::sleep(ASK_EVERY);
+        }
+    }
+
+    fn attempt(&self, is_stopped: &mut dyn FnMut() -> bool) -> io::Result<Result<(), NoSource>> {
+        let directory = &self.settings.directory;
+        if let (None, Some(members)) = (&self.own.node, &self.members)
+            && let Some(own) = self.own.entry_in(members)
+            && members.configuration().is_only_voter(&own.node_id())
+        {
+            return self.restore_identity(own, members).map(Ok);
+        }
+        let offers = self.offers();
+        let facts = OwnFacts { is_given_up: self.old_database().is_given_up(), ..self.own.clone() };
+        let (offer, own) = match facts.choose(&offers) {
+            Ok(chosen) => chosen,
+            Err(why) => return Ok(Err(why)),
+        };
+        if self.needs_database() {
+            let source = offer.membership.find(&offer.node).ok_or(io::ErrorKind::InvalidData)?;
+            self.take_database(source, own, is_stopped)?;
+        }
+        if self.own.node.is_none() {
+            // Nothing proves that the log has this member's votes, so the node starts in doubt.
+            durable::create_folder(&directory.join("raft"))?;
+            Watermark::record_loss(&directory.join("raft"), EntryId::default())?;
+            self.restore_identity(own, &offer.membership)?;
+        }
+        Ok(Ok(()))
+    }
+
+    fn restore_identity(&self, own: &Member, members: &Membership) -> io::Result<()> {
+        IdentityFile::restore(&self.settings.directory, own, &members.cluster)
+            .map_err(io::Error::other)?;
+        log::warn!("the identity was damaged or missing, and is restored from the list of members");
+        Ok(())
+    }
+
+    fn take_database(
+        &self,
+        source: &Member,
+        own: &Member,
+        is_stopped: &mut dyn FnMut() -> bool,
+    ) -> io::Result<()> {
+        let (flags, directory) = (&self.settings.cluster, &self.settings.directory);
+        let way = Way { secret: flags.secret.as_ref(), tls: flags.tls.as_ref(), user: None };
+        let mut peer = CallConnection::new(&source.raft_address, way, SILENCE_MAX);
+        let mut question = json!({ "node": own.node_id(), "ticket": self.ticket });
+        let head = peer.call("delta", &question).map_err(io::Error::other)?;
+        let standing = head["standing"].as_str().and_then(|it| Standing::decode(it.as_bytes()));
+        let (Some(standing), Some(length @ 1..)) = (standing, head["bytes"].as_u64()) else {
+            return Err(io::Error::other(format!("node {} runs a later release", source.id)));
+        };
+        if self.check_room(length).is_err() {
+            durable::remove_folder(&directory.join(past::FOLDER))?;
+            self.check_room(length)?;
+        }
+        log::warn!("this node overwrites its database with that of node {}", source.id);
+        let (mut partial, mut received) = (self.old_database().give_up()?, 0);
+        for offset in (0..length.div_ceil(WINDOW_BYTES)).map(|number| number * WINDOW_BYTES) {
+            if is_stopped() {
+                return Err(io::ErrorKind::Interrupted.into());
+            }
+            let bytes = WINDOW_BYTES.min(length - offset);
+            partial.patch_next(usize::try_from(bytes).expect("a window is small"), |old| {
+                let (mut sums, mut new) = (Vec::new(), Vec::new());
+                delta::checksums(old, bytes).read_to_end(&mut sums)?;
+                question["offset"] = json!(offset);
+                question["sums"] = json!(STANDARD.encode(sums));
+                let answer = peer.call("delta", &question).map_err(io::Error::other)?;
+                let delta = STANDARD.decode(answer["delta"].as_str().unwrap_or_default());
+                let delta = delta.map_err(io::Error::other)?;
+                received += delta.len();
+                Patched::new(old, &*delta)?.read_to_end(&mut new)?;
+                if new.len() == old.len() {
+                    Ok(new)
+                } else {
+                    Err(io::ErrorKind::InvalidData.into())
+                }
+            })?;
+        }
+        let index = standing.applied.index;
+        scrub::clear_damage(directory);
+        partial.finish(standing)?;
+        log::warn!(
+            "the database is as of entry {index}, by a delta of {received} of {length} bytes"
+        );
+        durable::remove(&directory.join(ORDER))
+    }
+
+    /// Fails unless `bytes` fit in the place of the old database.
+    pub(super) fn check_room(&self, bytes: u64) -> io::Result<()> {
+        let needed = bytes.saturating_sub(self.old_database().bytes());
+        let free = os::make_room(&self.settings.directory, needed)?;
+        if free < needed {
+            return Err(io::Error::other(format!("it needs {needed} free bytes, and has {free}")));
+        }
+        Ok(())
+    }
+
+    /// Asks the known addresses, and those that the answers name.
+    pub(super) fn offers(&self) -> Vec<Offer> {
+        let (mut asked, mut offers) = (BTreeSet::new(), Vec::new());
+        loop {
+            let next = lock(&self.addresses).difference(&asked).next().cloned();
+            let Some(address) = next else { return offers };
+            let answer = self.settings.cluster.call(&address, "offer", &Value::Null);
+            if let Ok(Ok(offer)) = answer.map(|it| Offer::deserialize(&it)) {
+                self.note_members(&offer.membership);
+                offers.push(offer);
+            }
+            asked.insert(address);
+        }
+    }
+
+    pub(super) fn note_members(&self, membership: &Membership) {
+        let voters = membership.members.values().filter(|member| member.is_voter);
+        voters.for_each(|member| self.note_address(&member.raft_address));
+    }
+
+    fn note_address(&self, address: &str) {
+        let mut addresses = lock(&self.addresses);
+        if address != self.own.address && is_address(address) && addresses.len() < ADDRESSES_MAX {
+            addresses.insert(address.to_owned());
+        }
+    }
+
+    fn needs_database(&self) -> bool {
+        self.old_database().has_lost_mark() || fs::is_present(&self.settings.directory.join(ORDER))
+    }
+
+    fn old_database(&self) -> OldDatabase {
+        OldDatabase::of(&self.settings.directory)
+    }
+}

@@ -1,0 +1,114 @@
+//! Answers the calls of a member that refills its files.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read as _};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+
+use super::decide::Offer;
+use crate::db::delta::{self, Checksums};
+use crate::db::lineage::Lineage;
+use crate::db::mark::Stamp;
+use crate::node::cluster::membership::Membership;
+use crate::node::handle::Handle;
+use crate::node::peer_requests::SnapshotProvider;
+use crate::os::{self, lock};
+use crate::raft::NodeId;
+use crate::transport::{SnapshotSource as _, SnapshotStream};
+
+/// Bytes compared in one call. They are whole pages of any size, and fit a response in Base64.
+pub(super) const WINDOW_BYTES: u64 = 512 << 10;
+
+/// How long a snapshot stays open for a silent member. It allows for a card that stalls.
+pub(super) const SILENCE_MAX: Duration = Duration::from_mins(1);
+
+/// The snapshots that members are reading, at most one for each.
+#[derive(Default)]
+pub(in crate::node) struct DeltaSource(Mutex<BTreeMap<NodeId, DeltaSession>>);
+
+struct DeltaSession {
+    ticket: String,
+    stream: SnapshotStream,
+    offset: u64,
+    asked_at: Instant,
+}
+
+impl DeltaSource {
+    pub(in crate::node) fn answer_offer(handle: &Handle) -> io::Result<Value> {
+        let (shared, readers) = (&handle.inner.shared, &handle.inner.readers);
+        let (raft, disk) = (shared.consensus.raft(), shared.writer.disk());
+        let is_whole = shared.damage().is_none() && readers.unhealed().is_empty();
+        let applied = Membership::decode(disk.membership.as_bytes()).unwrap_or_default();
+        let has_old_voters =
+            applied.configuration().voters() != raft.membership.configuration().voters();
+        Ok(json!(Offer {
+            node: handle.monitor().join_state.own().node_id(),
+            is_sound: is_whole && !raft.is_in_doubt && handle.superseded().is_none(),
+            is_leader: shared.consensus.is_leading(),
+            applied: disk.applied.index,
+            last: raft.last.index,
+            last_term: raft.last.term,
+            has_old_voters,
+            lineage: Lineage::split(&disk.membership).0.up_to(disk.changed),
+            bytes: Stamp::of(&readers.path())?.bytes,
+            membership: raft.membership,
+        }))
+    }
+
+    pub(in crate::node) fn answer_delta(
+        &self,
+        handle: &Handle,
+        question: &Value,
+    ) -> io::Result<Value> {
+        let text = |name| question[name].as_str().unwrap_or_default();
+        let (node, ticket) = (text("node").to_owned(), text("ticket"));
+        let Some(offset) = question["offset"].as_u64() else {
+            return self.begin(handle, node, ticket);
+        };
+        let is_next = |id: &NodeId, session: &mut DeltaSession| {
+            *id == node && session.ticket == ticket && session.offset == offset
+        };
+        let found = lock(&self.0).extract_if(.., is_next).next();
+        let (_, mut session) = found.ok_or_else(|| io::Error::other("the transfer has ended"))?;
+        // The member answers no heartbeat meanwhile, and needs the entries after the snapshot.
+        handle.inner.shared.snapshot_transfers.begin(&node, session.stream.last.index);
+        let sums = Checksums::read(&*STANDARD.decode(text("sums")).map_err(io::Error::other)?)?;
+        let (bytes, mut delta) = (WINDOW_BYTES.min(session.stream.bytes - offset), Vec::new());
+        delta::difference(sums, &mut session.stream.reader, bytes).read_to_end(&mut delta)?;
+        (session.offset, session.asked_at) = (offset + bytes, os::now());
+        if session.offset < session.stream.bytes {
+            lock(&self.0).entry(node).or_insert(session);
+        }
+        Ok(json!({ "delta": STANDARD.encode(delta) }))
+    }
+
+    fn begin(&self, handle: &Handle, node: NodeId, ticket: &str) -> io::Result<Value> {
+        let inner = &handle.inner;
+        let member = inner.shared.consensus.with_raft(|it| it.membership.find(&node).cloned());
+        // Like a snapshot, the data goes only to whoever has a member's address.
+        let is_member = member.is_some_and(|member| {
+            let answer = inner.monitor.caller.call(&member.raft_address, "ticket", &json!(ticket));
+            answer.is_ok_and(|answer| answer == true)
+        });
+        if !is_member {
+            return Err(io::Error::other("the caller does not answer at a member's Raft address"));
+        }
+        let (orders, readers) = (inner.orders.clone(), inner.readers.clone());
+        let provider = SnapshotProvider { orders, readers, shared: inner.shared.clone() };
+        let stream = provider.open_for(&node)?;
+        let standing = String::from_utf8_lossy(&stream.settings);
+        let answer = json!({ "bytes": stream.bytes, "standing": standing });
+        let (ticket, asked_at) = (ticket.to_owned(), os::now());
+        lock(&self.0).insert(node, DeltaSession { ticket, stream, offset: 0, asked_at });
+        Ok(answer)
+    }
+
+    /// Closes the snapshots of silent members, because they keep the WAL from starting over.
+    pub(in crate::node) fn expire(&self) {
+        lock(&self.0).retain(|_, session| os::since(session.asked_at) < SILENCE_MAX);
+    }
+}

@@ -1,0 +1,62 @@
+//! Restarts a member that keeps refusing the leader's data for lack of room, if a refill fits.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use super::fetch::{ORDER, Refill};
+use crate::node::handle::Handle;
+use crate::os;
+use crate::storage::durable;
+
+/// Time for the writer to free space, which spares the restart.
+const RESTART_AFTER: Duration = Duration::from_secs(7);
+
+/// The same after a refill that has failed, so that the node votes most of the time.
+const RESTART_AGAIN_AFTER: Duration = Duration::from_mins(1);
+
+pub(in crate::node) struct RoomWatch {
+    wait: Duration,
+    refusing_since: Option<Instant>,
+}
+
+impl RoomWatch {
+    pub(in crate::node) fn new(handle: &Handle) -> Self {
+        let has_failed = durable::unlink(&handle.folder().join(ORDER)).unwrap_or(true);
+        let wait = if has_failed { RESTART_AGAIN_AFTER } else { RESTART_AFTER };
+        Self { wait, refusing_since: None }
+    }
+
+    pub(in crate::node) fn poll(&mut self, handle: &Handle) {
+        if handle.inner.shared.snapshot_transfers.refusal().is_none() {
+            self.refusing_since = None;
+        } else if os::since(*self.refusing_since.get_or_insert_with(os::now)) >= self.wait {
+            self.refusing_since = None;
+            if let Err(why) = order_refill(handle) {
+                log::debug!("the database is not overwritten in place: {why}");
+            }
+        }
+    }
+}
+
+fn order_refill(handle: &Handle) -> io::Result<()> {
+    let (monitor, shared) = (handle.monitor(), &handle.inner.shared);
+    let Some(process) = monitor.process.get() else { return Ok(()) };
+    let identity = monitor.join_state.identity().clone();
+    let (refill, raft) = (Refill::new(&monitor.settings, Some(&identity)), shared.consensus.raft());
+    refill.note_members(&raft.membership);
+    let offers = refill.offers();
+    let (offer, own) = refill.own.choose(&offers).map_err(io::Error::other)?;
+    // A sound database gives way only if it is behind, and two other copies remain.
+    let other_voters = offer.membership.voters() - usize::from(own.is_voter);
+    if shared.damage().is_none() && (offer.applied <= raft.last.index || other_voters < 2) {
+        return Ok(());
+    }
+    refill.check_room(offer.bytes + monitor.settings.disk.free_bytes_min)?;
+    if let Some(why) = (process.restart_error)() {
+        return Err(io::Error::other(why));
+    }
+    durable::replace(&handle.folder().join(ORDER), b"")?;
+    log::warn!("there is no room for a second database: this node restarts to take a delta");
+    (process.restart)();
+    Ok(())
+}

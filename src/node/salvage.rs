@@ -1,0 +1,154 @@
+//! Applies log entries to what is left of a database. A lost page stays lost, and stops nothing.
+//!
+//! An entry holds the new bytes of its ranges. So a log that begins at or before the state of the
+//! pages gives the right result, even if that state is unknown or the pages are of several.
+
+use std::io::{self, BufRead, BufReader};
+
+use super::replay::{BodyOf, Unapplied};
+use crate::command::{Changes, Command, Pages, Work};
+use crate::db::remains::{DatabaseRemains, EntryFit};
+use crate::db::state_pages::StatePages as _;
+use crate::os::fs::File;
+use crate::raft::Index;
+use crate::storage::{Entry, Reader};
+
+/// Bytes of entries that are read at a time.
+const READ_BYTES: usize = 256 << 10;
+
+/// What is known of the first entry.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReplayStart {
+    /// It follows the state of the pages.
+    Exact,
+    /// The pages may have it already, and the log reaches at least as far as they do.
+    Early,
+    /// Nothing. The entries before the first that fits are passed.
+    Unknown,
+}
+
+pub(super) struct RemainsReplay<'r> {
+    remains: &'r mut DatabaseRemains,
+    body_of: BodyOf<'r>,
+    start: ReplayStart,
+    /// `None` until an entry shows it.
+    chain: Option<u64>,
+    pub(super) applied: Index,
+}
+
+impl<'r> RemainsReplay<'r> {
+    /// Prepares to apply the entries after `applied`.
+    pub(super) fn new(
+        remains: &'r mut DatabaseRemains,
+        body_of: BodyOf<'r>,
+        start: ReplayStart,
+        applied: Index,
+    ) -> Self {
+        let known = remains.standing.as_ref().filter(|it| it.applied.index == applied);
+        Self { chain: known.and_then(|it| it.chain), remains, body_of, start, applied }
+    }
+
+    /// After an error, all entries before the failing one are applied.
+    pub(super) fn run(&mut self, log: &Reader, last: Index) -> Result<(), Unapplied> {
+        if self.start == ReplayStart::Early {
+            // To stop halfway would leave old bytes in the pages.
+            each_entry(log, (self.applied, last), &mut |entry| {
+                if !self.can_repeat(entry) {
+                    self.start = ReplayStart::Unknown;
+                }
+                Ok(())
+            })?;
+        }
+        each_entry(log, (self.applied, last), &mut |entry| {
+            match self.apply(entry) {
+                Err(Unapplied::Entry(_)) if self.start == ReplayStart::Unknown => {}
+                applied => applied?,
+            }
+            self.applied = entry.id.index;
+            Ok(())
+        })
+    }
+
+    fn can_repeat(&self, entry: &Entry) -> bool {
+        work_of(entry).is_ok_and(|work| match work {
+            Work::Read | Work::Begin { .. } => true,
+            Work::Pages(pages) => self.changes(entry, &pages).is_ok(),
+            Work::Load { .. } | Work::Batch(_) | Work::Script { .. } => false,
+        })
+    }
+
+    fn apply(&mut self, entry: &Entry) -> Result<(), Unapplied> {
+        match work_of(entry)? {
+            Work::Read | Work::Begin { .. } => {}
+            Work::Load { only_if_empty: true, .. } if self.remains.pages() > 1 => {}
+            Work::Load { sha256, .. } => {
+                let body = (self.body_of)(&sha256).map_err(Unapplied::Entry)?;
+                self.chain = Some(self.remains.load(entry.id, &body).map_err(of_disk)?);
+                self.start = ReplayStart::Exact;
+            }
+            Work::Batch(_) | Work::Script { .. } => {
+                return Err(Unapplied::Entry("its SQL cannot run beside lost pages".to_owned()));
+            }
+            // Every node has skipped it.
+            Work::Pages(pages) if self.chain.is_some_and(|chain| chain != pages.from) => {}
+            Work::Pages(pages) => self.patch(entry, &pages)?,
+        }
+        Ok(())
+    }
+
+    fn patch(&mut self, entry: &Entry, pages: &Pages) -> Result<(), Unapplied> {
+        let fit = self.remains.fit(pages, &mut self.changes(entry, pages)?).map_err(of_disk)?;
+        match self.start {
+            ReplayStart::Unknown if fit == EntryFit::Fits && pages.has_changes => {
+                self.start = ReplayStart::Exact;
+            }
+            ReplayStart::Unknown => {
+                self.chain = None;
+                return Ok(());
+            }
+            ReplayStart::Exact if fit == EntryFit::Differs => return Err(Unapplied::differs()),
+            ReplayStart::Exact | ReplayStart::Early => {}
+        }
+        self.chain = Some(pages.to);
+        self.remains.patch(&mut self.changes(entry, pages)?, fit).map_err(of_disk)
+    }
+
+    fn changes<'e>(
+        &self,
+        entry: &'e Entry,
+        pages: &Pages,
+    ) -> Result<Box<dyn BufRead + 'e>, Unapplied> {
+        Ok(match &pages.changes {
+            Changes::Here(range) => Box::new(&entry.body[range.clone()]),
+            Changes::InBody(sha256) => {
+                let path = (self.body_of)(sha256).map_err(Unapplied::Entry)?;
+                Box::new(BufReader::new(File::open(path).map_err(of_disk)?))
+            }
+        })
+    }
+}
+
+fn each_entry(
+    log: &Reader,
+    (mut after, last): (Index, Index),
+    visit: &mut dyn FnMut(&Entry) -> Result<(), Unapplied>,
+) -> Result<(), Unapplied> {
+    while after < last {
+        let entries =
+            log.entries(after + 1, READ_BYTES).map_err(io::Error::other).map_err(of_disk)?;
+        let cut = || Unapplied::Entry("the log has become shorter".to_owned());
+        after = entries.last().ok_or_else(cut)?.id.index;
+        entries.iter().filter(|entry| entry.id.index <= last).try_for_each(&mut *visit)?;
+    }
+    Ok(())
+}
+
+fn work_of(entry: &Entry) -> Result<Work, Unapplied> {
+    let command = entry.command().map(Command::decode).transpose();
+    Ok(command.map_err(|it| Unapplied::Entry(it.to_string()))?.map_or(Work::Read, |it| it.work))
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
+fn of_disk(error: io::Error) -> Unapplied {
+    Unapplied::Disk(error.to_string())
+}

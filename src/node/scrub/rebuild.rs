@@ -1,0 +1,147 @@
+//! Gets rid of lost pages that hold no rows, such as those of an index, if nobody has them.
+//!
+//! No entry can free such a page, because its checksum covers the old bytes. So the leader copies
+//! all rows into a new file, and loads that. It takes no writes meanwhile. The load is proposed only
+//! directly after the last entry in that file, so it cannot undo a write.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::db::remains::DatabaseRemains;
+use crate::db::salvage::{self, DamagedSnapshot, SalvageError};
+use crate::db::state_pages::StatePages;
+use crate::db::temporary_vfs;
+use crate::node::handle::Handle;
+use crate::node::handle::backups::{self, PinError};
+use crate::node::replay::Unapplied;
+use crate::node::requests::{LoadError, ProposeError};
+use crate::node::salvage::{RemainsReplay, ReplayStart};
+use crate::os::{self, fs};
+
+/// The scratch folder in the data directory.
+pub(super) const FOLDER: &str = "rebuilding";
+
+/// Time for another node to take the lead or to supply the pages, which costs much less.
+const PEERS_WAIT: Duration = Duration::from_secs(10);
+
+/// Time after a failure. Each attempt holds up the writes.
+const AGAIN_AFTER: Duration = Duration::from_mins(5);
+
+/// Two of these exist at a time: a copy of the pages, the new file, and the body of its load.
+const FREE_SPACE_FACTOR: u64 = 2;
+
+#[derive(Debug, thiserror::Error)]
+enum RebuildError {
+    #[error("they hold rows")]
+    RowsLost,
+    #[error("{0}")]
+    NotExact(String),
+    #[error("that needs {0} free bytes on the disk")]
+    NoSpace(u64),
+    #[error(transparent)]
+    Pin(#[from] PinError),
+    #[error(transparent)]
+    Files(#[from] io::Error),
+    #[error(transparent)]
+    Salvage(#[from] SalvageError),
+    #[error(transparent)]
+    Entry(#[from] Unapplied),
+    #[error("{0}")]
+    NotLoaded(String),
+    #[error("another entry or another leader came first")]
+    Overtaken,
+}
+
+impl From<LoadError> for RebuildError {
+    fn from(error: LoadError) -> Self {
+        use ProposeError::{NoRoom, NotLeader, NotReady, OutcomeUnknown, Refused, Stopped};
+        match error {
+            LoadError::Propose(NotLeader | NotReady(_) | Stopped) => Self::Overtaken,
+            LoadError::Propose(OutcomeUnknown(why) | Refused(why) | NoRoom(why))
+            | LoadError::Upload(why)
+            | LoadError::BadFile(why)
+            | LoadError::NoSpace(why)
+            | LoadError::Failed(why) => Self::NotLoaded(why),
+        }
+    }
+}
+
+/// The attempts to get rid of the present damage.
+#[derive(Default)]
+pub(super) struct RebuildAttempts {
+    not_before: Option<Instant>,
+    /// The count of healed pages when rows were found lost. Only another page can change that.
+    hopeless_at: Option<u64>,
+}
+
+impl RebuildAttempts {
+    pub(super) fn is_due(&mut self, node: &Handle) -> bool {
+        let wait = if node.cluster().members.len() > 1 { PEERS_WAIT } else { Duration::ZERO };
+        node.may_rebuild()
+            && self.hopeless_at != Some(node.pages_healed())
+            && *self.not_before.get_or_insert(Instant::now() + wait) <= Instant::now()
+    }
+
+    pub(super) fn run(&mut self, node: &Handle) {
+        let (scratch, state) = (node.folder().join(FOLDER), &node.inner.shared.rebuild);
+        if !node.inner.shared.consensus.is_leading() || state.get().awaits_backups {
+            return;
+        }
+        let (pages, healed) = (node.unhealed_pages().len(), node.pages_healed());
+        let rebuilt = rebuild(node, &scratch);
+        state.edit().is_running = false;
+        fs::remove_dir_all(&scratch).ok();
+        let Err(why) = rebuilt else {
+            return log::warn!(
+                "the database is rebuilt without {pages} damaged pages, and no row is lost; check \
+                 the hardware"
+            );
+        };
+        log::error!("the database cannot be rebuilt without its damaged pages: {why}");
+        match why {
+            RebuildError::RowsLost | RebuildError::NotExact(_) => self.hopeless_at = Some(healed),
+            RebuildError::Overtaken => return,
+            _ => self.not_before = Some(Instant::now() + AGAIN_AFTER),
+        }
+        state.edit().has_failed = true;
+    }
+}
+
+fn rebuild(node: &Handle, scratch: &Path) -> Result<(), RebuildError> {
+    let inner = &node.inner;
+    let pin = || backups::pin(inner).map(DamagedSnapshot);
+    let state: Arc<dyn StatePages> = Arc::new(pin()?);
+    if !salvage::has_all_rows(&state)? {
+        return Err(RebuildError::RowsLost);
+    }
+    let needed = FREE_SPACE_FACTOR * u64::from(state.pages()) * u64::from(state.page_bytes());
+    drop(state);
+    if os::make_room(node.folder(), needed)? < needed {
+        return Err(RebuildError::NoSpace(needed));
+    }
+    inner.shared.rebuild.edit().is_running = true;
+    fs::create_dir_all(scratch)?;
+    let state = pin()?;
+    let applied = state.0.at().index;
+    let mut remains = DatabaseRemains::of_state(&state, state.0.standing().clone(), scratch)?;
+    drop(state);
+    // The writer cannot apply an entry that changes a lost page.
+    let last = inner.log.last();
+    let body_of = |sha256: &str| {
+        let path = inner.loads.body_refs.path_to_use(sha256).ok().flatten();
+        path.ok_or_else(|| format!("the file bodies/{sha256} is missing or damaged"))
+    };
+    RemainsReplay::new(&mut remains, &body_of, ReplayStart::Exact, applied)
+        .run(&inner.log, last.index)?;
+    let (path, shared) = (scratch.join("database"), Arc::clone(&inner.shared));
+    let file = temporary_vfs::create(&path)?;
+    let state: Arc<dyn StatePages> = Arc::new(remains);
+    let losses = salvage::copy_rows(&state, &path, Box::new(move || !shared.is_stopping()))?;
+    drop(state);
+    if let Some(loss) = losses.into_iter().next() {
+        return Err(RebuildError::NotExact(loss));
+    }
+    Ok(node.load_after(last, file.reader())?)
+}

@@ -1,0 +1,257 @@
+//! An open file whose calls are watched. Its methods are those of the standard library.
+
+use std::fs::{self, Metadata, Permissions};
+use std::io::{self, IoSlice, Read, Seek, SeekFrom, Write};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+use std::time::SystemTime;
+
+use super::progress::{RunningCall, Watch};
+
+/// The most that one call reads or writes. A slow card needs a second for it, so a long transfer
+/// does not look like a hang.
+pub(super) const CALL_BYTES_MAX: usize = 2 << 20;
+
+#[derive(Debug)]
+pub(crate) struct File {
+    inner: fs::File,
+    watch: Watch,
+    /// Closing may wait for the disk too. This is dropped after `inner`.
+    closing: Option<RunningCall<'static>>,
+}
+
+impl File {
+    pub(crate) fn new(inner: fs::File, watch: Watch) -> Self {
+        Self { inner, watch, closing: None }
+    }
+
+    pub(crate) fn open(path: impl AsRef<Path>) -> io::Result<Self> {
+        Self::options().read(true).open(path)
+    }
+
+    pub(crate) fn create(path: impl AsRef<Path>) -> io::Result<Self> {
+        Self::options().write(true).create(true).truncate(true).open(path)
+    }
+
+    pub(crate) fn create_new(path: impl AsRef<Path>) -> io::Result<Self> {
+        Self::options().read(true).write(true).create_new(true).open(path)
+    }
+
+    pub(crate) fn options() -> OpenOptions {
+        OpenOptions::new()
+    }
+
+    pub(crate) fn try_clone(&self) -> io::Result<Self> {
+        Ok(Self::new(self.inner.try_clone()?, self.watch))
+    }
+
+    /// For interfaces that name the type of the standard library.
+    pub(crate) fn into_unwatched(self) -> io::Result<fs::File> {
+        self.inner.try_clone()
+    }
+
+    /// Runs a system call on the file.
+    pub(crate) fn call<T>(&self, call: impl FnOnce(&fs::File) -> T) -> T {
+        self.watch.call(|| call(&self.inner))
+    }
+
+    /// Runs a system call that returns only when the device has answered.
+    pub(in crate::os) fn sync_with<T>(&self, call: impl FnOnce(&fs::File) -> T) -> T {
+        self.watch.sync(|| call(&self.inner))
+    }
+
+    pub(crate) fn sync_all(&self) -> io::Result<()> {
+        self.sync_with(fs::File::sync_all)
+    }
+
+    pub(crate) fn sync_data(&self) -> io::Result<()> {
+        self.sync_with(fs::File::sync_data)
+    }
+
+    pub(crate) fn set_len(&self, bytes: u64) -> io::Result<()> {
+        self.call(|file| file.set_len(bytes))
+    }
+
+    pub(crate) fn set_modified(&self, time: SystemTime) -> io::Result<()> {
+        self.call(|file| file.set_modified(time))
+    }
+
+    pub(crate) fn set_permissions(&self, rights: Permissions) -> io::Result<()> {
+        self.call(|file| file.set_permissions(rights))
+    }
+
+    pub(crate) fn metadata(&self) -> io::Result<Metadata> {
+        self.call(fs::File::metadata)
+    }
+
+    /// Copies the rest of this file, within the kernel if it can.
+    pub(crate) fn copy_to(&self, mut to: &Self) -> io::Result<u64> {
+        // A call on two disks would not tell which of them hangs.
+        if self.watch != to.watch {
+            return io::copy(&mut { self }, &mut to);
+        }
+        let mut copied = 0;
+        loop {
+            let mut piece = (&self.inner).take(CALL_BYTES_MAX as u64);
+            match to.call(|mut to| io::copy(&mut piece, &mut to))? {
+                0 => return Ok(copied),
+                bytes => copied += bytes,
+            }
+        }
+    }
+}
+
+impl Drop for File {
+    fn drop(&mut self) {
+        self.closing = self.watch.begin();
+    }
+}
+
+impl From<fs::File> for File {
+    fn from(file: fs::File) -> Self {
+        Self::new(file, Watch::Elsewhere)
+    }
+}
+
+impl From<OwnedFd> for File {
+    fn from(descriptor: OwnedFd) -> Self {
+        fs::File::from(descriptor).into()
+    }
+}
+
+impl AsFd for File {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.inner.as_fd()
+    }
+}
+
+impl AsRawFd for File {
+    fn as_raw_fd(&self) -> RawFd {
+        self.inner.as_raw_fd()
+    }
+}
+
+impl FileExt for File {
+    fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
+        let length = into.len().min(CALL_BYTES_MAX);
+        self.call(|file| file.read_at(&mut into[..length], offset))
+    }
+
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
+        self.call(|file| file.write_at(&bytes[..bytes.len().min(CALL_BYTES_MAX)], offset))
+    }
+}
+
+impl Read for &File {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let length = into.len().min(CALL_BYTES_MAX);
+        self.call(|mut file| file.read(&mut into[..length]))
+    }
+}
+
+impl Write for &File {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.call(|mut file| file.write(&bytes[..bytes.len().min(CALL_BYTES_MAX)]))
+    }
+
+    fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.call(|mut file| file.write_vectored(parts))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Seek for &File {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        self.call(|mut file| file.seek(to))
+    }
+}
+
+impl Read for File {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        (&*self).read(into)
+    }
+}
+
+impl Write for File {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        (&*self).write(bytes)
+    }
+
+    fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+        (&*self).write_vectored(parts)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Seek for File {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        (&*self).seek(to)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct OpenOptions(fs::OpenOptions);
+
+impl OpenOptions {
+    pub(crate) fn new() -> Self {
+        Self(fs::OpenOptions::new())
+    }
+
+    pub(crate) fn read(&mut self, is_set: bool) -> &mut Self {
+        self.0.read(is_set);
+        self
+    }
+
+    pub(crate) fn write(&mut self, is_set: bool) -> &mut Self {
+        self.0.write(is_set);
+        self
+    }
+
+    pub(crate) fn append(&mut self, is_set: bool) -> &mut Self {
+        self.0.append(is_set);
+        self
+    }
+
+    pub(crate) fn truncate(&mut self, is_set: bool) -> &mut Self {
+        self.0.truncate(is_set);
+        self
+    }
+
+    pub(crate) fn create(&mut self, is_set: bool) -> &mut Self {
+        self.0.create(is_set);
+        self
+    }
+
+    pub(crate) fn create_new(&mut self, is_set: bool) -> &mut Self {
+        self.0.create_new(is_set);
+        self
+    }
+
+    pub(crate) fn open(&self, path: impl AsRef<Path>) -> io::Result<File> {
+        self.open_path(path.as_ref())
+    }
+
+    fn open_path(&self, path: &Path) -> io::Result<File> {
+        let watch = Watch::of(path);
+        Ok(File::new(watch.call(|| self.0.open(path))?, watch))
+    }
+}
+
+impl OpenOptionsExt for OpenOptions {
+    fn mode(&mut self, mode: u32) -> &mut Self {
+        self.0.mode(mode);
+        self
+    }
+
+    fn custom_flags(&mut self, flags: i32) -> &mut Self {
+        self.0.custom_flags(flags);
+        self
+    }
+}

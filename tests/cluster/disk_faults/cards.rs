@@ -1,0 +1,286 @@
+//! Faults below a real ext4, on the model of `scripts/card`: erase blocks, EIO and hangs.
+//!
+//! Each trial has a new card and a new cluster, so one failure does not hide the others.
+//! `CARD_FAULTS` sets the number of trials, and `CLUSTER_SEED` the seed of the first.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::{FaultFixture, HEAL_MAX, Outcome, WRONG, When};
+use crate::cluster::harness::Plan;
+use crate::cluster::scenario::seed;
+use crate::support::client::Client;
+use crate::support::golden::say;
+use crate::support::skipping::skip;
+use crate::support::{Random, database, environment_number, eventually};
+
+/// Long enough for a node to take its disk for hung.
+const HANG: Duration = Duration::from_secs(5);
+
+/// Makes the database larger than an erase block.
+const BALLAST: &str = "CREATE TABLE poke(v); CREATE TABLE ballast(id INTEGER PRIMARY KEY, v);
+    INSERT INTO ballast SELECT id, id || printf('%.12000c', 'b') FROM t";
+
+const BALLAST_IS_WHOLE: &str =
+    "SELECT count(*) = 400 FROM ballast WHERE v = id || printf('%.12000c', 'b')";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum CardFault {
+    Erased,
+    /// One page gives EIO until it is rewritten.
+    Unreadable,
+    /// Writes to the file give EIO for a while.
+    Unwritable,
+    /// The whole card hangs from the next access to the file.
+    Hung,
+}
+
+/// How a trial has ended. A later one is worse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Ending {
+    /// The node has not touched the faulty place.
+    NotMet,
+    Healed,
+    LastWriteDropped,
+    /// A single node's advice has led to the data.
+    NeededAHuman,
+    /// A member has not healed, or a single node's advice has not worked.
+    Stuck,
+    Wrong,
+}
+
+/// A mounted card, removed on drop.
+struct Card {
+    folder: tempfile::TempDir,
+}
+
+struct CardTrial<'a> {
+    card: &'a Card,
+    fixture: FaultFixture,
+    /// The node on the card.
+    victim: usize,
+}
+
+impl Card {
+    fn mount() -> Option<Self> {
+        let card = Self { folder: tempfile::tempdir().unwrap() };
+        let output = card.try_run("mount", &["1024"]);
+        if !output.as_ref().is_ok_and(|output| output.status.success()) {
+            skip(&format!("scripts/card cannot mount a card here: {output:?}"));
+            return None;
+        }
+        Some(card)
+    }
+
+    fn path(&self) -> PathBuf {
+        self.folder.path().join("card")
+    }
+
+    fn try_run(&self, command: &str, words: &[&str]) -> std::io::Result<Output> {
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/card");
+        Command::new(script).arg(command).arg(self.path()).args(words).output()
+    }
+
+    fn run(&self, command: &str, words: &[&str]) -> String {
+        let output = self.try_run(command, words).unwrap();
+        assert!(output.status.success(), "card {command} {words:?}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// How many requests have met EIO or a hang.
+    fn faults_met(&self) -> u64 {
+        let counters: Value = serde_json::from_str(&self.run("counters", &[])).unwrap();
+        counters["errors"].as_u64().unwrap() + counters["hangs"].as_u64().unwrap()
+    }
+}
+
+impl Drop for Card {
+    fn drop(&mut self) {
+        self.try_run("unmount", &[]).ok();
+    }
+}
+
+impl Drop for CardTrial<'_> {
+    fn drop(&mut self) {
+        // A process that waits for a hung card cannot be killed.
+        self.card.try_run("mend", &[]).ok();
+    }
+}
+
+impl<'a> CardTrial<'a> {
+    fn open(card: &'a Card, nodes: usize, seed: u64) -> Self {
+        let last_directory = Some(card.path().join("node"));
+        let plan = Plan { last_directory, nodes, ..Plan::default() };
+        let mut fixture = FaultFixture::open(plan).unwrap();
+        fixture.random = Random(seed);
+        let should_lead = fixture.pick(&[true, false]);
+        let cluster = &fixture.cluster;
+        cluster.node(cluster.leader()).execute(&[BALLAST]);
+        let body = json!({ "id": cluster.node(nodes).id() }).to_string();
+        eventually("the node on the card has its role", HEAL_MAX, || {
+            let leader = cluster.leader();
+            if !should_lead || leader == nodes {
+                return Some(());
+            }
+            cluster.node(leader).request("POST", "/leader?wait", body.as_bytes());
+            None
+        });
+        Self { card, fixture, victim: nodes }
+    }
+
+    fn cut_power(&mut self) {
+        let node = self.fixture.cluster.node_mut(self.victim);
+        self.card.run("tear", &[&node.pid().unwrap().to_string()]);
+        node.kill9();
+    }
+
+    /// Harms any file that holds data. Returns the files that were hit, or `None` if the running
+    /// node has removed the place meanwhile.
+    fn inflict(&mut self, fault: CardFault) -> Option<String> {
+        let files = files_below(self.fixture.cluster.node(self.victim).directory());
+        let path = &files[self.fixture.random.place(files.len())];
+        let last = fs::read(path).ok()?.iter().rposition(|byte| *byte != 0)?;
+        let offset = self.fixture.random.place(last + 1).to_string();
+        let file = path.strip_prefix(self.card.path()).unwrap().to_str().unwrap();
+        let kilobytes = self.fixture.pick(&["128", "512", "4096"]);
+        let byte = self.fixture.pick(&["0", "255"]);
+        let (command, words) = match fault {
+            CardFault::Erased => ("erase", vec![file, &offset, kilobytes, byte]),
+            CardFault::Unreadable => ("unreadable", vec![file, &offset]),
+            CardFault::Unwritable => ("unwritable", vec![file]),
+            CardFault::Hung => ("hang", vec!["300", file]),
+        };
+        let output = self.card.try_run(command, &words).unwrap();
+        let said = [output.stdout, output.stderr].concat();
+        let hit = format!("{} {}", words.join(" "), String::from_utf8_lossy(&said));
+        say(&format!("card {command} {}", hit.replace('\n', " ")));
+        output.status.success().then_some(hit)
+    }
+
+    /// Makes the node use its files until it meets the fault. Returns whether it has.
+    fn provoke(&self, met_before: u64) -> bool {
+        let is_met = || self.card.faults_met() > met_before;
+        let node = self.fixture.cluster.node(self.victim);
+        eventually("it starts or meets the fault", HEAL_MAX, || {
+            (is_met() || node.is_ready()).then_some(())
+        });
+        let requests = [
+            ("POST", "/db/execute", r#"["INSERT INTO poke VALUES(1)"]"#),
+            ("GET", "/db/backup?noleader", ""),
+            ("POST", "/snapshot", ""),
+        ];
+        for (method, target, body) in requests {
+            let client = Client::connect_within(node.http, HANG);
+            client.and_then(|mut it| it.request(method, target, &[], body.as_bytes())).ok();
+            if is_met() {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Lets the node meet a fault that passes, and ends that fault.
+    fn endure(&mut self, fault: CardFault, met_before: u64) {
+        if !self.provoke(met_before) && fault == CardFault::Hung {
+            // The node does not use that file now, so any other will do.
+            self.card.run("hang", &["300"]);
+            self.provoke(met_before);
+        }
+        if fault == CardFault::Hung && !self.fixture.is_alone() {
+            // The others must go on while the card hangs.
+            self.fixture.write(self.victim);
+        }
+        self.card.run("mend", &[]);
+    }
+
+    fn run(&mut self, fault: CardFault) -> Ending {
+        let victim = self.victim;
+        let when = self.fixture.pick(&[When::Running, When::Stopped, When::Killed]);
+        say(&format!("node {victim}, {when:?}; node {} leads", self.fixture.cluster.leader()));
+        let last_write = self.fixture.prepare(victim);
+        match when {
+            When::Running => {}
+            When::Stopped => drop(self.fixture.cluster.node_mut(victim).terminate()),
+            When::Killed => self.cut_power(),
+        }
+        let met_before = self.card.faults_met();
+        let hit = eventually("a file is harmed", HEAL_MAX, || self.inflict(fault));
+        if when != When::Running {
+            if fault == CardFault::Erased {
+                self.card.run("fsck", &[]);
+            }
+            self.fixture.cluster.spawn(victim);
+        }
+        let is_passing = matches!(fault, CardFault::Unwritable | CardFault::Hung);
+        if is_passing {
+            self.endure(fault, met_before);
+        }
+        let may_drop = !is_passing && when == When::Killed && hit.contains(".log");
+        self.fixture.recover(victim, may_drop.then_some(&last_write));
+        let mut is_met = fault == CardFault::Erased || self.card.faults_met() > met_before;
+
+        // The page cache may hide damage, and a repair must be on the card.
+        self.cut_power();
+        let met_before = self.card.faults_met();
+        self.fixture.cluster.spawn(victim);
+        self.fixture.recover(victim, None);
+        self.fixture.await_all_voters(victim);
+        is_met |= self.card.faults_met() > met_before;
+        let copy = database::open(&self.fixture.copy());
+        let is_whole = copy.query_row(BALLAST_IS_WHOLE, [], |row| row.get(0));
+        assert_eq!(is_whole, Ok(true), "{WRONG}: the ballast has changed");
+        match self.fixture.outcome {
+            Outcome::HealedOrNoEffect if !is_met => Ending::NotMet,
+            Outcome::HealedOrNoEffect | Outcome::HealedByRestart => Ending::Healed,
+            // Such a fault destroys nothing.
+            Outcome::RepairedByAdvice | Outcome::RestoredByAdvice if is_passing => Ending::Stuck,
+            Outcome::RepairedByAdvice | Outcome::RestoredByAdvice => Ending::NeededAHuman,
+            Outcome::LastWriteDropped => Ending::LastWriteDropped,
+        }
+    }
+}
+
+fn files_below(path: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = fs::read_dir(path) else { return vec![path.to_owned()] };
+    let mut files: Vec<_> = entries.flatten().flat_map(|it| files_below(&it.path())).collect();
+    files.sort();
+    files
+}
+
+fn judge(nodes: usize) {
+    use CardFault::{Erased, Hung, Unreadable, Unwritable};
+    let faults = [Unwritable, Erased, Unreadable, Hung, Erased];
+    let mut table = BTreeMap::<_, Vec<u64>>::new();
+    for seed in seed()..seed() + environment_number("CARD_FAULTS", 3) {
+        let Some(card) = Card::mount() else { return };
+        let fault = faults[usize::try_from(seed).unwrap() % faults.len()];
+        let trial = AssertUnwindSafe(|| CardTrial::open(&card, nodes, seed).run(fault));
+        let ending = catch_unwind(trial).unwrap_or_else(|panic| {
+            let is_wrong = panic.downcast_ref::<String>().is_some_and(|it| it.contains(WRONG));
+            if is_wrong { Ending::Wrong } else { Ending::Stuck }
+        });
+        say(&format!("seed {seed}: {fault:?} {ending:?}"));
+        table.entry((fault, ending)).or_default().push(seed);
+    }
+    for ((fault, ending), seeds) in &table {
+        say(&format!("of {nodes} nodes: {fault:?} {ending:?} {}", seeds.len()));
+    }
+    table.retain(|(_, ending), _| *ending >= Ending::Stuck);
+    assert!(table.is_empty(), "repeat one with CARD_FAULTS=1 CLUSTER_SEED=N: {table:?}");
+}
+
+#[test]
+fn a_member_heals_every_fault_of_its_card() {
+    judge(3);
+}
+
+#[test]
+fn a_single_node_heals_a_fault_of_its_card_or_says_the_way_out() {
+    judge(1);
+}

@@ -1,0 +1,210 @@
+//! A card loses neighbouring files together. The member comes back by itself.
+
+use std::fs;
+use std::path::Path;
+
+use serde_json::json;
+
+use crate::client::program::quorlite_alone;
+use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
+use crate::support::{corrupt, eventually};
+
+fn filled(plan: Plan) -> Option<Cluster> {
+    let flags = vec!["-disk-free-min", "1M", "-disk-reserve", "0"];
+    let mut cluster = Cluster::start(Plan { flags, ..plan })?;
+    cluster.node(cluster.leader()).execute(&[
+        "CREATE TABLE large AS SELECT randomblob(2000000)",
+        "CREATE TABLE t AS SELECT 'first' || ' row' AS v",
+    ]);
+    cluster.converge(CONVERGE_MAX);
+    Some(cluster)
+}
+
+/// Fills the files whose paths in the data directory begin with one of `prefixes`.
+fn erase(directory: &Path, prefixes: &[&str], byte: u8) {
+    for folder in ["", "db", "raft", "past"] {
+        for file in fs::read_dir(directory.join(folder)).into_iter().flatten().flatten() {
+            let (path, name) = (file.path(), Path::new(folder).join(file.file_name()));
+            if path.is_file() && prefixes.iter().any(|it| name.to_string_lossy().starts_with(it)) {
+                let length = fs::read(&path).expect("it can be read").len();
+                corrupt::overwrite(&path, 0, &vec![byte; length]);
+            }
+        }
+    }
+}
+
+fn write(cluster: &Cluster, sql: &str) {
+    eventually("a write", CONVERGE_MAX, || cluster.try_write(cluster.leader(), sql).then_some(()));
+}
+
+fn last_delta_bytes(cluster: &Cluster, number: usize) -> u64 {
+    let said = cluster.node(number).said();
+    let (_, rest) = said.rsplit_once("by a delta of ").expect("it has taken a delta");
+    rest.split(' ').next().and_then(|bytes| bytes.parse().ok()).expect("a number")
+}
+
+#[test]
+fn a_member_comes_back_whichever_files_are_erased() {
+    let Some(mut cluster) = filled(Plan::default()) else { return };
+    // Node 1 has no -join. Each write needs the victim of the round before.
+    let rounds: [(usize, &[&str]); 4] = [
+        (2, &["db/mark", "db/sums"]),
+        (3, &["identity"]),
+        (1, &["db/mark", "raft/", "identity"]),
+        (2, &[""]),
+    ];
+    for ((victim, files), byte) in rounds.into_iter().zip([0xff, 0, 0, 0xff]) {
+        cluster.node_mut(victim).terminate();
+        erase(cluster.node(victim).directory(), files, byte);
+        write(&cluster, "UPDATE t SET v = random()");
+        cluster.spawn(victim);
+        cluster.await_all_ready(CONVERGE_MAX);
+        cluster.converge(CONVERGE_MAX);
+    }
+    assert!(last_delta_bytes(&cluster, 1) < 20_000);
+    assert!(last_delta_bytes(&cluster, 2) > 2_000_000);
+}
+
+#[test]
+fn one_of_two_boxes_comes_back_without_a_leader() {
+    let Some(mut cluster) = filled(Plan { nodes: 2, ..Plan::default() }) else { return };
+    write(&cluster, "UPDATE t SET v = 'last'");
+    // Node 2 then stands at an entry that the log of node 1 no longer has.
+    cluster.node(1).request("POST", "/snapshot?trailing_logs=1", b"");
+    cluster.kill9(2);
+    cluster.kill9(1);
+    erase(cluster.node(1).directory(), &["db/mark"], 0);
+    cluster.node_mut(1).join = vec![cluster.node(2).advertised];
+    cluster.spawn(1);
+    cluster.spawn(2);
+    cluster.await_all_ready(CONVERGE_MAX);
+    cluster.converge(CONVERGE_MAX);
+    assert_eq!(cluster.node(1).rows("SELECT v FROM t"), json!([["last"]]));
+}
+
+#[test]
+fn a_member_keeps_its_database_until_a_majority_is_sound() {
+    let Some(mut cluster) = filled(Plan::default()) else { return };
+    cluster.node_mut(2).terminate();
+    cluster.kill9(3);
+    erase(cluster.node(2).directory(), &["db/mark"], 0xff);
+    let file = corrupt::database_in(cluster.node(2).directory());
+    let before = fs::read(&file).unwrap();
+    cluster.spawn(2);
+    eventually("it says why it waits", CONVERGE_MAX, || {
+        cluster.node(2).said().contains("1 of the other voters are sound").then_some(())
+    });
+    assert!(fs::read(&file).unwrap() == before, "it has changed its database");
+
+    // A caller that only names a member gets no data.
+    let call = |number: usize, name, question| {
+        let (address, way) = (cluster.node(number).advertised.to_string(), Default::default());
+        quorlite::transport::call(&address, name, &question, way, CONVERGE_MAX)
+    };
+    let listed = call(1, "offer", json!(null)).unwrap()["membership"]["members"][1].clone();
+    let node = ["id", "incarnation"].map(|name| listed[name].as_str().unwrap()).join("/");
+    let refusal = call(1, "delta", json!({"node": node, "ticket": "other"})).unwrap_err();
+    assert!(refusal.to_string().contains("a member's Raft address"), "{refusal}");
+
+    assert!(cluster.node_mut(2).terminate().success(), "a signal ends the wait");
+    cluster.spawn(2);
+    cluster.spawn(3);
+    cluster.await_all_ready(CONVERGE_MAX);
+    cluster.converge(CONVERGE_MAX);
+}
+
+#[test]
+fn a_node_that_has_taken_over_takes_nothing_from_the_one_left_behind() {
+    let Some(mut cluster) = filled(Plan { nodes: 2, ..Plan::default() }) else { return };
+    cluster.kill9(1);
+    let address = cluster.node(2).http.to_string();
+    eventually("the node takes over", CONVERGE_MAX, || {
+        let ran = quorlite_alone(cluster.scratch(), &["-H", &address, "takeover", "--yes"]).run();
+        (ran.status == Some(0)).then_some(())
+    });
+    write(&cluster, "UPDATE t SET v = 'only here'");
+    cluster.node_mut(2).terminate();
+    erase(cluster.node(2).directory(), &["db/mark", "raft/", "identity"], 0xff);
+    let file = corrupt::database_in(cluster.node(2).directory());
+    let before = fs::read(&file).unwrap();
+    cluster.spawn(1);
+    eventually("the other node runs", CONVERGE_MAX, || cluster.role(1));
+    cluster.spawn(2);
+    eventually("it says why it waits", CONVERGE_MAX, || {
+        cluster.node(2).said().contains("0 of the other voters are sound").then_some(())
+    });
+    assert!(fs::read(&file).unwrap() == before, "it has changed its database");
+}
+
+#[test]
+fn the_founder_comes_back_after_a_crash_of_all_nodes() {
+    let Some(mut cluster) = filled(Plan::default()) else { return };
+    for number in [3, 2, 1] {
+        cluster.kill9(number);
+    }
+    erase(cluster.node(1).directory(), &["db/mark", "raft/"], 0xff);
+    for number in [3, 2, 1] {
+        cluster.spawn(number);
+    }
+    cluster.await_all_ready(CONVERGE_MAX);
+    cluster.converge(CONVERGE_MAX);
+    assert_eq!(cluster.node(1).rows("SELECT v FROM t"), json!([["first row"]]));
+}
+
+#[test]
+fn a_member_that_has_lost_its_log_before_any_checkpoint_does_not_vote() {
+    let Some(mut cluster) = filled(Plan::default()) else { return };
+    cluster.kill9(3);
+    write(&cluster, "UPDATE t SET v = 'last'");
+    cluster.kill9(2);
+    cluster.kill9(1);
+    erase(cluster.node(2).directory(), &["raft/"], 0xff);
+    cluster.spawn(3);
+    cluster.spawn(2);
+    eventually("it is in doubt", CONVERGE_MAX, || {
+        cluster.node(2).said().contains("may have lost entries or a vote").then_some(())
+    });
+    cluster.spawn(1);
+    cluster.await_all_ready(CONVERGE_MAX);
+    cluster.converge(CONVERGE_MAX);
+    assert_eq!(cluster.node(3).rows("SELECT v FROM t"), json!([["last"]]));
+}
+
+#[test]
+fn a_member_without_room_for_a_snapshot_takes_a_delta() {
+    let Some(mut cluster) = filled(Plan { megabytes: 32, ..Plan::default() }) else { return };
+    cluster.node_mut(3).terminate();
+    let directory = cluster.node(3).directory().to_owned();
+    assert_eq!(corrupt::flip_text(&corrupt::database_in(&directory), "first row"), 1);
+    erase(&directory, &["raft/", "db/sums"], 0xff);
+    let disk = rustix::fs::statvfs(&directory).unwrap();
+    let spare = usize::try_from(disk.f_bavail * disk.f_frsize).unwrap() - (6 << 20);
+    fs::write(directory.with_file_name("balloon"), vec![1; spare]).unwrap();
+    for _ in 0..3 {
+        write(&cluster, "UPDATE t SET v = random()");
+    }
+    cluster.node(cluster.leader()).request("POST", "/snapshot?trailing_logs=1", b"");
+    cluster.spawn(3);
+    cluster.await_all_ready(2 * CONVERGE_MAX);
+    write(&cluster, "UPDATE t SET v = random()");
+    cluster.converge(CONVERGE_MAX);
+    assert!(last_delta_bytes(&cluster, 3) < 20_000);
+}
+
+#[test]
+fn a_single_node_needs_its_log_only_after_a_crash() {
+    let Some(mut cluster) = filled(Plan { nodes: 1, ..Plan::default() }) else { return };
+    for (rows, byte) in [(1, 0), (2, 0xff)] {
+        cluster.node_mut(1).terminate();
+        erase(cluster.node(1).directory(), &["raft/", "identity", "db/sums", "past/"], byte);
+        cluster.spawn(1);
+        cluster.await_all_ready(CONVERGE_MAX);
+        assert_eq!(cluster.node(1).rows("SELECT count(*) FROM t"), json!([[rows]]));
+        cluster.node(1).execute(&["INSERT INTO t VALUES(1)"]);
+    }
+    cluster.kill9(1);
+    erase(cluster.node(1).directory(), &["raft/"], 0);
+    cluster.spawn(1);
+    assert!(!cluster.node_mut(1).await_end(CONVERGE_MAX).success());
+    assert!(cluster.node(1).said().contains("Acknowledged writes may be lost"));
+}

@@ -1,0 +1,56 @@
+//! A bit that flips in a temporary file fails the request. It reaches no row, result or backup.
+
+use serde_json::json;
+
+use crate::support::faults::{Fault, Faults};
+use crate::support::server::Options;
+
+const ROWS: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, v);
+    INSERT INTO t SELECT value, printf('%.1000c', 'x') FROM generate_series(1, 12000)";
+
+#[test]
+fn damage_is_refused_and_a_second_attempt_works() {
+    let faults = Faults::prepare();
+    let options = Options::default().flags(&["-memory-max", "128M"]);
+    let server = options.environment(faults.environment("node")).start();
+    server.execute(&[ROWS]);
+    for request in [
+        "VACUUM",
+        "CREATE INDEX i ON t(v)",
+        "UPDATE t SET v = v || 'x'",
+        "SELECT count(DISTINCT v || (id * 7919 % 12007)) FROM t",
+        "/db/backup?vacuum",
+    ] {
+        let send = || match request.as_bytes()[0] {
+            b'/' => server.get(request),
+            _ => server.post("/db/request", &json!([request])),
+        };
+        faults.begin("node", Fault::FlipTemporary);
+        let said = send().text();
+        assert!(said.contains("damaged a temporary file"), "{request}: {said:.300}");
+        faults.end("node");
+        let again = send();
+        assert!(again.is_success() || again.text().starts_with("SQLite format 3"), "{request}");
+    }
+    let intact = "SELECT count(*) FROM t WHERE v = printf('%.1001c', 'x')";
+    assert_eq!(server.value(intact), 12000);
+    assert_eq!(server.value("PRAGMA integrity_check"), "ok");
+}
+
+#[test]
+fn half_a_rollback_is_not_committed() {
+    let faults = Faults::prepare();
+    let options = Options::default().flags(&["-memory-max", "128M"]);
+    let server = options.environment(faults.environment("node")).start();
+    server.execute(&[ROWS]);
+    let update = "UPDATE t SET v = upper(v)";
+    let failing = "UPDATE t SET v = iif(id < 12000, upper(v), json(v))";
+    for request in [json!(["BEGIN", update, "ROLLBACK"]), json!([failing])] {
+        faults.begin("node", Fault::FlipJournal);
+        let said = server.post("/db/execute", &request).text();
+        faults.end("node");
+        assert_eq!(server.value("SELECT count(*) FROM t WHERE v GLOB 'x*'"), 12000, "{request}");
+        assert!(said.contains("damaged a temporary file"), "{request}: {said}");
+        server.execute(&["INSERT INTO t(v) VALUES(1)"]);
+    }
+}
