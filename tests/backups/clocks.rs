@@ -63,7 +63,7 @@ fn reads_and_writes_see_one_time() {
     server.restart();
     let (right, warning) = look(&server);
     assert!(right < ahead - i64::from(YEAR) * 999 && warning.is_null(), "{right}: {warning}");
-    assert!(server.log().contains("time in SQL follows it"), "{}", server.log());
+    server.await_line("time in SQL follows it");
 
     faults.begin("one", Fault::Clock(-50 * YEAR));
     server.restart();

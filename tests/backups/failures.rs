@@ -14,14 +14,14 @@ fn a_file_in_the_way_is_an_error_until_it_goes() {
     let target = TestTarget::new();
     fs::write(target.folder(), "in the way").expect("a file can be written");
     let server = server(&target.config(&json!({ "interval": "1h" })));
-    assert!(server.log().contains("automatic backups have nowhere to go yet"), "it starts");
+    server.await_line("automatic backups have nowhere to go yet");
     let shown = eventually("three failures", WAIT_MAX, || {
         let shown = status(&server);
         (shown["failures"].as_u64() >= Some(4)).then_some(shown)
     });
     let error = shown["last_error"].as_str().expect("a sentence");
     assert!(error.contains("copies"), "{error}");
-    assert!(server.log().contains("failed to upload to dir:"));
+    server.await_line("failed to upload to dir:");
     assert!(counter(&server, "num_uploads_fail") >= 2 && counter(&server, "num_sum_get_fail") >= 2);
     server.execute(&["INSERT INTO t(v) VALUES(1)"]);
     fs::remove_file(target.folder()).expect("it is there");
@@ -52,7 +52,7 @@ fn failures_are_retried_with_pauses_that_grow() {
 fn a_folder_that_is_missing_is_a_failure_until_it_is_there_again() {
     let target = TestTarget::new();
     let server = server(&target.config(&json!({})));
-    assert!(server.log().contains("the folder for backups was not there and is made"));
+    server.await_line("the folder for backups was not there and is made");
     await_backup(&server);
     // Simulates an unmounted disk. Recreating the folder would write to a different disk.
     fs::remove_dir_all(target.folder()).expect("it is there");

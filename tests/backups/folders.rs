@@ -199,7 +199,7 @@ fn a_database_that_shrinks_by_half_is_told_of() {
     server.execute(&["DELETE FROM t"]);
     let shown = await_backup(&server);
     assert!(shown["warning"].as_str().is_some_and(|text| text.contains("shrunk")), "{shown}");
-    assert!(server.log().contains("shrunk by more than half"));
+    server.await_line("shrunk by more than half");
 }
 
 #[test]

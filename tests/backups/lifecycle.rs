@@ -39,7 +39,7 @@ fn a_new_cluster_keeps_the_copy_of_the_one_before() {
     let copies = target.backups();
     let kept = copies.iter().find(|name| *name != "b.gz").expect("it has another name");
     assert_eq!(values(&target, kept), [r#"Text("precious")"#]);
-    assert!(server.log().contains(&format!("it is kept as {kept}")), "{}", server.log());
+    server.await_line(&format!("it is kept as {kept}"));
     for value in ["one", "two", "three"] {
         insert(&server, value);
     }
@@ -196,12 +196,12 @@ fn an_altered_copy_is_not_restored_but_the_one_before() {
     let mut fresh = restoring();
     fresh.start();
     assert_eq!(fresh.query("SELECT v FROM t"), json!([["1000"]]));
-    assert!(fresh.log().contains("it has changed since it was stored"), "{}", fresh.log());
+    fresh.await_line("it has changed since it was stored");
 
     fs::write(target.folder().join("b.gz.catalogue.json"), "{\"version\"").expect("written");
     let mut fresh = restoring();
     assert!(!fresh.start_or_end(), "nobody knows which copy is the newest");
-    assert!(fresh.log().contains("is not understood"), "{}", fresh.log());
+    fresh.await_line("is not understood");
 }
 
 #[test]

@@ -287,5 +287,5 @@ fn a_node_that_gives_up_its_unused_cluster_still_restores() {
     server.spawn();
     let has_fetched = || server.log().contains("bytes was fetched from").then_some(());
     eventually("the copy is fetched", super::test_target::WAIT_MAX, has_fetched);
-    assert!(server.log().contains("it starts as a new node"), "{}", server.log());
+    server.await_line("it starts as a new node");
 }

@@ -39,7 +39,7 @@ fn upload_and_download_go_on_after_the_quick_attempts() {
     bucket.proxy.spoil(&["GET", "/db?"], 5, Fault::CutRequest(0));
     let new = restored(&bucket.sub("db"));
     assert_eq!(digest(&new), expected);
-    assert!(new.log().contains("to go on from there"), "{}", new.log());
+    new.await_line("to go on from there");
 }
 
 #[test]

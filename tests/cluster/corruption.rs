@@ -134,7 +134,7 @@ fn a_leader_whose_disk_keeps_failing_lets_another_lead() {
     let listed =
         quorlite_alone(cluster.scratch(), &["-H", "127.0.0.1", "-p", &port, "nodes"]).run();
     assert!(listed.stderr.contains(&format!("120 on node {}", worn.id())), "{}", listed.stderr);
-    assert!(worn.said().contains("replace it"), "{}", worn.said());
+    worn.await_line("replace it");
 }
 
 #[test]
@@ -248,7 +248,7 @@ fn a_node_whose_page_nobody_has_any_more_takes_the_leaders_database() {
     cluster.spawn(victim);
     cluster.converge(WORK_MAX);
     await_sound(&cluster, victim);
-    assert!(cluster.node(victim).said().contains("exchanged"), "{}", cluster.node(victim).said());
+    cluster.node(victim).await_line("exchanged");
 }
 
 #[test]

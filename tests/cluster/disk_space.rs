@@ -57,7 +57,7 @@ fn a_follower_without_room_says_so_and_catches_up_with_a_small_database() {
             (ready.contains("no room for") || ready.contains("disk is full")).then_some(())
         });
         if function == "randomblob" {
-            assert!(follower.said().contains("falls behind: no room for"), "{}", follower.said());
+            follower.await_line("falls behind: no room for");
             leader.execute(&["DELETE FROM t WHERE rowid > 1"]);
             leader.request("POST", "/db/execute", br#"["VACUUM"]"#);
         } else {

@@ -206,5 +206,5 @@ fn a_single_node_needs_its_log_only_after_a_crash() {
     erase(cluster.node(1).directory(), &["raft/"], 0);
     cluster.spawn(1);
     assert!(!cluster.node_mut(1).await_end(CONVERGE_MAX).success());
-    assert!(cluster.node(1).said().contains("Acknowledged writes may be lost"));
+    cluster.node(1).await_line("Acknowledged writes may be lost");
 }

@@ -126,7 +126,7 @@ fn a_bad_file_ends_the_start_with_its_reason() {
             Options::default().flags(&["-extensions-path", built.path("bad.so")]).build();
         server.spawn();
         assert_eq!(server.wait(Duration::from_secs(120)).code(), Some(1));
-        assert!(server.log().contains(reason), "{}", server.log());
+        server.await_line(reason);
     }
 }
 

@@ -54,7 +54,7 @@ fn a_leader_hands_over_when_its_disk_hangs_with_its_stderr() {
     cluster.end_fault(leader);
     cluster.await_all_ready(CONVERGE_MAX);
     cluster.converge(CONVERGE_MAX);
-    assert!(cluster.node(leader).said().contains("no longer Leader"), "the lines were kept");
+    cluster.node(leader).await_line("no longer Leader");
 }
 
 /// Stalls the disks of the leader and of `followers` others.

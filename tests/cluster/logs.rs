@@ -149,7 +149,7 @@ fn start_without_electing(cluster: &mut Cluster, victim: usize, lagging: usize) 
             (role == "Candidate").then_some(())
         });
     }
-    assert!(cluster.node(victim).said().contains(IN_DOUBT), "{}", cluster.node(victim).said());
+    cluster.node(victim).await_line(IN_DOUBT);
 }
 
 fn client(cluster: &Cluster, number: usize, words: &[&str]) -> RunOutput {

@@ -93,6 +93,11 @@ impl Node {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
+    /// A line may reach the log after the change that it reports has become visible.
+    pub(crate) fn await_line(&self, words: &str) {
+        eventually(words, ANSWER_MAX, || self.said().contains(words).then_some(()));
+    }
+
     /// Starts the process without waiting for readiness.
     pub(crate) fn spawn(&mut self) {
         assert!(self.process.is_none(), "{} runs already", self.id());

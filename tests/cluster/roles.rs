@@ -49,10 +49,6 @@ fn await_roles(cluster: &Cluster, votes: &[bool]) {
     }
 }
 
-fn await_line(cluster: &Cluster, number: usize, line: &str) {
-    eventually(line, WAIT_MAX, || cluster.node(number).said().contains(line).then_some(()));
-}
-
 fn await_leader(cluster: &Cluster, number: usize) {
     let leads = || (cluster.current_leader() == Some(number)).then_some(());
     eventually(&format!("n{number} leads"), WAIT_MAX, leads);
@@ -80,13 +76,13 @@ fn two_nodes_swap_their_roles_and_keep_them_across_restarts() {
     }
     await_leader(&cluster, 2);
     for number in [1, 2] {
-        await_line(&cluster, number, "is now a voter: its promotion was requested");
-        await_line(&cluster, number, "is now a read replica: its demotion was requested");
+        cluster.node(number).await_line("is now a voter: its promotion was requested");
+        cluster.node(number).await_line("is now a read replica: its demotion was requested");
         restart(&mut cluster, number, &[]);
     }
     assert_eq!(quorlite(&cluster, 1, &["demote", "n1"]).expect(), "");
     await_roles(&cluster, &[false, true]);
-    await_line(&cluster, 2, "this node stays a voter");
+    cluster.node(2).await_line("this node stays a voter");
     cluster.kill9(1);
     cluster.node(2).execute(&["CREATE TABLE t(a)"]);
 }
@@ -102,7 +98,7 @@ fn a_node_that_leaves_at_each_stop_returns_in_its_role() {
     await_roles(&cluster, &[true, true, false]);
     for number in [2, 3] {
         restart(&mut cluster, number, &[]);
-        await_line(&cluster, number, "this node is back in the cluster");
+        cluster.node(number).await_line("this node is back in the cluster");
         await_roles(&cluster, &[true, true, false]);
     }
 }
@@ -135,7 +131,7 @@ fn a_hand_over_waits_for_a_transaction_and_fails_no_write() {
     let written: u64 = thread::scope(|scope| {
         let writers = [1, 1, 2, 2, 3, 3].map(|number| scope.spawn(move || write(number)));
         stream.all(&["COMMIT"]);
-        await_line(&cluster, 2, "is now Leader");
+        cluster.node(2).await_line("is now Leader");
         is_over.store(true, Ordering::Relaxed);
         writers.into_iter().map(|writer| writer.join().unwrap()).sum()
     });
@@ -181,6 +177,6 @@ fn priority_zero_leads_if_it_alone_has_the_newest_entries_and_then_hands_over() 
     cluster.kill9(1);
     cluster.spawn(2);
     await_leader(&cluster, 2);
-    await_line(&cluster, 3, "node n2 has a higher -raft-priority and is asked to lead");
+    cluster.node(3).await_line("node n2 has a higher -raft-priority and is asked to lead");
     assert_eq!(cluster.node(2).rows("SELECT * FROM t"), json!([[7]]));
 }

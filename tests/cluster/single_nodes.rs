@@ -27,10 +27,6 @@ fn lone_nodes(count: usize) -> Cluster {
     cluster
 }
 
-fn await_line(cluster: &Cluster, number: usize, words: &str) {
-    eventually(words, WAIT_MAX, || cluster.node(number).said().contains(words).then_some(()));
-}
-
 /// Waits until these nodes are ready and hold the row.
 fn await_row(cluster: &mut Cluster, numbers: &[usize]) {
     for &number in numbers {
@@ -73,7 +69,7 @@ fn empty_nodes_wait_for_the_one_that_is_off() {
     cluster.node(3).execute(&WRITE);
     cluster.kill9(3);
     restart_with_list(&mut cluster, 1);
-    await_line(&cluster, 1, "may have data");
+    cluster.node(1).await_line("may have data");
     restart_with_list(&mut cluster, 2);
     restart_with_list(&mut cluster, 3);
     await_row(&mut cluster, &[1, 2, 3]);
@@ -93,7 +89,7 @@ fn a_cluster_that_answers_late_is_joined_or_reported() {
     cluster.await_all_ready(WAIT_MAX);
     cluster.spawn(1);
     await_row(&mut cluster, &[2]);
-    await_line(&cluster, 3, "there are two clusters");
+    cluster.node(3).await_line("there are two clusters");
     assert_eq!(cluster.node(3).rows("SELECT count(*) FROM own"), json!([[0]]));
 }
 
@@ -112,7 +108,7 @@ fn lose_first_disk(nodes: usize) -> Cluster {
 fn a_founder_with_a_new_disk_rejoins_as_a_learner() {
     let mut cluster = lose_first_disk(3);
     await_row(&mut cluster, &[1]);
-    await_line(&cluster, 1, "it restarts to join");
+    cluster.node(1).await_line("it restarts to join");
     cluster.converge(WAIT_MAX);
     assert!(cluster.node_mut(1).terminate().success(), "it is the same process");
     cluster.spawn(1);
@@ -171,7 +167,7 @@ fn an_old_copy_does_not_take_the_place_of_an_original_that_is_off() {
     node.set_directory(&old);
     node.spawn();
     assert!(!node.await_end(WAIT_MAX).success());
-    assert!(node.said().contains("it is an old copy"));
+    node.await_line("it is an old copy");
     (node.raft, node.advertised) = (home, home);
     node.set_directory(&directory);
     node.spawn();
@@ -199,7 +195,7 @@ fn a_founder_that_has_restored_a_backup_gives_way_to_its_cluster() {
     cluster.node_mut(1).wipe();
     cluster.node_mut(1).launch_options.flags.extend(["-auto-restore".to_owned(), file]);
     cluster.spawn(1);
-    await_line(&cluster, 1, "the database was restored");
+    cluster.node(1).await_line("the database was restored");
     // It must know after a restart too that its data is only a backup.
     assert!(cluster.node_mut(1).terminate().success());
     cluster.spawn(1);
@@ -229,7 +225,7 @@ fn a_replica_with_the_last_copy_stops_its_empty_voter_and_takes_over() {
         let reply = cluster.node(1).try_request("GET", "/readyz", b"").ok()?;
         (reply.status() == 503 && reply.text().contains("quorlite takeover")).then_some(())
     });
-    await_line(&cluster, replica, "quorlite takeover");
+    cluster.node(replica).await_line("quorlite takeover");
     assert!(!cluster.node(replica).said().contains("was removed"));
     cluster.node(replica).request("POST", "/takeover", b"");
     await_row(&mut cluster, &[1, replica]);
@@ -246,7 +242,7 @@ fn a_node_that_waits_for_its_cluster_answers_no_read() {
         .flags
         .extend(["-bootstrap-expect", "2"].map(str::to_owned));
     cluster.spawn(number);
-    await_line(&cluster, number, "node HTTP API available");
+    cluster.node(number).await_line("node HTTP API available");
     for target in ["/db/query?level=none&q=SELECT+n+FROM+t", "/db/backup?noleader"] {
         let reply = cluster.node(number).request("GET", target, b"");
         let (status, text) = (reply.status(), reply.text());

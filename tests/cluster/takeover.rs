@@ -60,7 +60,7 @@ fn await_stopped(cluster: &Cluster, number: usize, why: &str) {
         let reply = node.try_request("GET", "/readyz", b"").ok()?;
         (reply.status() == 503 && reply.text().contains(why)).then_some(())
     });
-    assert!(node.said().contains(why), "the log has it");
+    node.await_line(why);
     let listed = quorlite(cluster, number, &["nodes"]);
     assert!(listed.status == Some(0) && listed.stderr.contains(why), "{listed:?}");
     assert_eq!(listed.stderr.lines().count(), 1, "{listed:?}");

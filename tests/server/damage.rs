@@ -201,7 +201,7 @@ fn a_database_without_its_log_is_no_new_node() {
     std::fs::remove_dir_all(server.directory().join("raft")).expect("it is there");
     for _ in 0..2 {
         assert!(!server.start_or_end(), "it starts without its log");
-        assert!(server.log().contains("holds no log"), "{}", server.log());
+        server.await_line("holds no log");
     }
 }
 

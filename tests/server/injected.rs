@@ -174,7 +174,7 @@ fn fail(failure: &Failure) {
     if failure.ends {
         let code = await_end(&mut server);
         assert_eq!(code, Some(DIED_OF_DISK), "{what}: the exit code");
-        assert!(server.log().contains("start this node again"), "{what}: what to do");
+        server.await_line("start this node again");
     }
     let said = server.log() + &refusal;
     assert!(said.contains(failure.says), "{what}: nothing says {:?}: {said}", failure.says);
@@ -353,7 +353,7 @@ fn a_file_system_without_shared_maps_is_named() {
     let mut server = Options::default().environment(faults.environment("one")).build();
     faults.begin("one", Fault::Maps);
     assert!(!server.start_or_end(), "it has started");
-    assert!(server.log().contains("such as JFFS2: put the data directory"), "{}", server.log());
+    server.await_line("such as JFFS2: put the data directory");
     faults.end("one");
     server.start();
     server.execute(&["CREATE TABLE t(a)"]);

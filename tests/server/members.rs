@@ -21,7 +21,7 @@ fn a_node_alone_stays_itself_and_none_is_born_a_replica() {
     server.change_flags(&["-join", "127.0.0.1:1"]);
     server.start();
     assert_eq!(server.value("SELECT a FROM t"), json!(7), "its start script is that of a cluster");
-    assert!(server.log().contains("-join is for nodes without data"), "{}", server.log());
+    server.await_line("-join is for nodes without data");
     server.terminate(Signal::TERM);
     server.change_flags(&["-node-id", "2"]);
     let said = refusal(&mut server);
@@ -83,7 +83,7 @@ fn members_set_by_hand_are_checked_and_then_in_force() {
     server.start();
     assert_eq!(server.value("SELECT a FROM t"), json!(7));
     assert!(!file.exists() && file.with_extension("info").exists(), "set aside");
-    assert!(server.log().contains("the members were set by hand, by peers.json: 1"));
+    server.await_line("the members were set by hand, by peers.json: 1");
     server.execute(&["INSERT INTO t VALUES(8)"]);
     server.restart();
     assert_eq!(server.value("SELECT sum(a) FROM t"), json!(15));

@@ -102,7 +102,7 @@ fn refuses(server: &mut Server, words: &str) {
     server.spawn();
     assert_eq!(server.wait(Duration::from_secs(60)).code(), Some(1), "{}", server.log());
     server.kill9();
-    assert!(server.log().contains(words), "{}", server.log());
+    server.await_line(words);
     assert!(!server.directory().join("identity").exists(), "no cluster was founded");
 }
 
@@ -150,7 +150,7 @@ fn an_outdated_copy_is_not_loaded_after_a_start_that_ended_early() {
     fs::write(server.directory().join("raft.db"), "a longer log").unwrap();
     server.spawn();
     assert_eq!(server.wait(Duration::from_mins(1)).code(), Some(1));
-    assert!(server.log().contains("has changed since it was adopted"), "{}", server.log());
+    server.await_line("has changed since it was adopted");
 }
 
 #[test]
@@ -275,7 +275,7 @@ fn a_cluster_beside_rqlites_files_keeps_starting() {
     leave_files(&server, false);
     server.start();
     assert_eq!(server.value("SELECT sum(v) FROM t"), 10);
-    assert!(server.log().contains("also holds rqlite's files"), "{}", server.log());
+    server.await_line("also holds rqlite's files");
     server.terminate(Signal::TERM);
     command("forget", &server, 0, "nothing was deleted");
     command("adopt", &server, 0, "is ready");
@@ -313,7 +313,7 @@ fn an_empty_folder_of_extensions_and_a_queued_null_are_accepted() {
     fs::write(folder.path().join(".keep"), "").unwrap();
     let flags = ["-extensions-path", folder.path().to_str().unwrap()];
     let server = Options::default().flags(&flags).start();
-    assert!(server.log().contains("has no extensions"), "{}", server.log());
+    server.await_line("has no extensions");
     let reply = server.post("/db/execute?queue&wait", &json!(null));
     assert_eq!(reply.status(), 200);
     assert!(reply.json()["sequence_number"].is_u64());

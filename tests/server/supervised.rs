@@ -101,7 +101,7 @@ fn a_long_statement_counts_as_life() {
     });
     // The endless write blocks all later writes.
     let log = format!("http://{address}");
-    assert!(supervised.server.log().contains(&log));
+    supervised.server.await_line(&log);
     let begin = Instant::now();
     while supervised.said().is_some() {}
     let mut heard = begin;

@@ -148,6 +148,11 @@ impl Server {
         fs::read_to_string(self.log_path()).unwrap_or_default()
     }
 
+    /// A line may reach the log after the change that it reports has become visible.
+    pub(crate) fn await_line(&self, words: &str) {
+        eventually(words, START_MAX, || self.log().contains(words).then_some(()));
+    }
+
     fn log_path(&self) -> PathBuf {
         self.scratch.path().join("server.log")
     }

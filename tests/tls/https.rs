@@ -98,7 +98,7 @@ fn addresses_and_counts_tell_of_it() {
         "{}",
         server.log()
     );
-    assert!(server.log().contains("'quorlite -s https -H 127.0.0.1"), "{}", server.log());
+    server.await_line("'quorlite -s https -H 127.0.0.1");
 }
 
 #[test]

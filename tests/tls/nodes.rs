@@ -208,7 +208,7 @@ fn who_has_no_good_certificate_does_not_get_in() {
     let log = fails_to_join(&first, &flags(&authority, &wrong, &more));
     assert!(log.contains("it refuses the certificate of this end"), "{log}");
     // The existing node logs the rejection and keeps running.
-    assert!(first.log().contains("was not let in by TLS: "), "{}", first.log());
+    first.await_line("was not let in by TLS: ");
     assert_eq!(tls_client.get(&first, "/nodes").json().as_object().unwrap().len(), 1);
 }
 

@@ -31,7 +31,7 @@ fn the_node_heals_by_itself() {
         (said.contains(NEEDLE) && server.is_ready()).then_some(())
     });
     assert_eq!(contents(&server), before);
-    assert!(server.log().contains("is healed from a backup"), "{}", server.log());
+    server.await_line("is healed from a backup");
 }
 
 #[test]

@@ -95,7 +95,7 @@ fn backups_of_a_broken_index_are_kept_and_say_so() {
     server.change_flags(&["-auto-backup", &plain.config(&json!({}))]);
     server.restart();
     eventually("a backup", WAIT_MAX, || (status(&server)["last_verified"] == false).then_some(()));
-    assert!(server.log().contains("the automatic backup is kept, but not verified"));
+    server.await_line("the automatic backup is kept, but not verified");
     let scheduled = plain.folder().join("b.gz");
     for source in [&[copy.as_str()][..], &[scheduled.to_str().unwrap()], &["--before", &before]] {
         let fresh = Server::fresh();

@@ -62,7 +62,7 @@ fn a_second_signal_ends_the_wait_with_an_error_in_the_log() {
     server.signal(Signal::TERM);
     await_waiting(&server);
     assert!(server.terminate(Signal::TERM).success());
-    assert!(server.log().contains("Keep the data directory"));
+    server.await_line("Keep the data directory");
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn a_restore_never_runs_the_command_that_stores() {
         let mut node = Options::default().flags(&[backup, &[&flag, &path]].concat()).build();
         node.spawn();
         assert_eq!(node.wait(WAIT_MAX).code(), Some(1));
-        assert!(node.log().contains(words), "{}", node.log());
+        node.await_line(words);
         assert!(fs::read(&copy).unwrap() == stored, "{command}");
     }
     sub["fetch"] = json!(["cat", copy]);

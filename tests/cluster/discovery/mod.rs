@@ -77,10 +77,6 @@ fn await_all(servers: &[Server], voters: usize) {
     await_cluster(&servers.iter().map(Server::http).collect::<Vec<_>>(), voters);
 }
 
-fn await_line(server: &Server, line: &str) {
-    eventually(line, WAIT_MAX, || server.log().contains(line).then_some(()));
-}
-
 #[test]
 fn nodes_that_left_in_turn_come_back() {
     let mut nodes = [(); 3].map(|()| Options::default().build());
@@ -102,7 +98,7 @@ fn nodes_that_left_in_turn_come_back() {
         assert!(node.terminate(Signal::TERM).success());
     }
     nodes.iter_mut().for_each(Server::spawn);
-    await_line(&nodes[0], "is back in the cluster");
+    nodes[0].await_line("is back in the cluster");
     await_all(&nodes, 3);
 }
 
@@ -127,16 +123,16 @@ fn unused_clusters_of_one_become_one_cluster() {
     nodes[2].spawn();
     await_all(&nodes, 3);
     for node in &nodes {
-        await_line(node, "no client has written to");
-        await_line(node, "is now a voter: it has caught up");
+        node.await_line("no client has written to");
+        node.await_line("is now a voter: it has caught up");
     }
 }
 
 #[test]
 fn a_node_that_is_to_join_a_url_serves_and_keeps_trying() {
     let mut node = spawned(Options::default().flags(&["-join", "http://nonsense"]));
-    await_line(&node, "this node keeps trying");
-    assert!(node.log().contains("give a Raft address"));
+    node.await_line("this node keeps trying");
+    node.await_line("give a Raft address");
     assert_eq!(node.get("/readyz").status(), 503);
     assert!(node.terminate(Signal::TERM).success());
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::{ExternalServer, await_cluster, await_line, needs, spawned, status};
+use super::{ExternalServer, await_cluster, needs, spawned, status};
 use crate::cluster::namespaces::Namespaces;
 use crate::support::server::{Options, Server};
 
@@ -46,7 +46,7 @@ fn nodes_wait_for_their_names_and_find_each_other() {
         dnsmasq += &format!(" --host-record=n{place}.test,rqlite.test,{target},{ip}");
         dnsmasq += &format!(" --srv-host=_rqlite._tcp.rqlite.test,{target},5002");
     }
-    nodes.iter().for_each(|node| await_line(node, "cannot look up"));
+    nodes.iter().for_each(|node| node.await_line("cannot look up"));
     let _server = ExternalServer::start(&dnsmasq);
     await_cluster(&[1, 2, 3].map(|place| namespaces.socket(place, 4001)), 3);
     await_cluster(&[1, 2, 3, 4].map(|place| namespaces.socket(place, 5001)), 3);
@@ -68,7 +68,7 @@ fn boards_with_one_command_line_find_each_other_wherever_they_move() {
         inside(&namespaces, place, folder, &format!("{flags} -cluster-secret {folder}/{secret}"))
     };
     let stranger = spawned(board(1, "theirs").flags(&["-http-addr=:5001", "-raft-addr=:5002"]));
-    await_line(&stranger, "1 of 3 nodes are here");
+    stranger.await_line("1 of 3 nodes are here");
     // All get new addresses, and then they get each other's.
     for places in [[1, 2, 3], [4, 5, 6], [5, 6, 4]] {
         let disks = ["a", "b", "c"].map(|name| scratch.path().join(name));

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use quorlite::{http, os};
 use serde_json::{Value, json};
 
-use super::{ExternalServer, WAIT_MAX, await_all, await_line, command, needs, spawned, status};
+use super::{ExternalServer, WAIT_MAX, await_all, command, needs, spawned, status};
 use crate::support::eventually;
 use crate::support::server::{Options, Server, free_port};
 
@@ -19,7 +19,7 @@ fn scenario<T>(mode: &str, config: &Value, serve: impl FnOnce() -> T, stop: impl
     let flags = ["-disco-mode", mode, "-disco-config", &config];
     let mut nodes: Vec<_> = (0..3).map(|_| spawned(Options::default().flags(&flags))).collect();
     nodes.push(spawned(Options::default().flags(&flags).flags(&["-raft-non-voter"])));
-    nodes.iter().for_each(|node| await_line(node, "cannot read the key"));
+    nodes.iter().for_each(|node| node.await_line("cannot read the key"));
     let store = serve();
     await_all(&nodes, 3);
     assert_eq!(status(nodes[0].http()).expect("it runs")["disco"]["mode"], mode, "in /status");

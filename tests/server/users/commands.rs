@@ -102,7 +102,7 @@ fn a_command_overrides_the_file_and_leaves_its_other_names() {
     for token in ["gone:pw", "gone:again", &old] {
         reads(&server, token, 401);
     }
-    assert!(server.log().contains("the edit of user \"gone\" has no effect"));
+    server.await_line("the edit of user \"gone\" has no effect");
     let listed: Value = serde_json::from_str(&run("--json").expect()).unwrap();
     let own = json!({"username": "own", "perms": ["query"], "tokens": 1, "source": "cluster"});
     assert_eq!((&listed["users"][2], &listed["removed"]), (&own, &json!(["gone"])));
@@ -198,7 +198,7 @@ fn a_removal_that_no_checkpoint_could_keep_counts_after_a_restart_without_a_lead
     reads(&replica, &bob, 401);
     leader.kill9();
     replica.kill9();
-    assert!(replica.log().contains("the checkpoint for the new settings failed"));
+    replica.await_line("the checkpoint for the new settings failed");
     std::fs::remove_dir(obstacle).unwrap();
     start_closed(&mut replica);
     reads(&replica, &boss, 200);

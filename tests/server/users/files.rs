@@ -62,7 +62,7 @@ fn users_change_with_their_file_or_on_a_signal_and_never_to_a_wrong_one() {
     let why = eventually("it is refused", SOON, refused);
     assert!(why.contains("it is not JSON") && !why.contains("hunter2"), "{why}");
     assert_eq!(status_of(&server, "new", "n"), 200, "the previous users remain");
-    assert!(server.log().contains("the new file of users is refused, the previous users remain"));
+    server.await_line("the new file of users is refused, the previous users remain");
 
     write(&path, &[root(), user("newer", "n", &["status"])]);
     server.signal(Signal::HUP);
@@ -72,7 +72,7 @@ fn users_change_with_their_file_or_on_a_signal_and_never_to_a_wrong_one() {
     assert_eq!(users["count"], json!(2));
     assert!(users["loaded_at"].is_string() && users.get("refused_at").is_none(), "{users}");
     assert!(server.terminate(Signal::TERM).success());
-    assert!(server.log().contains("received signal \"hangup\", reading files again"));
+    server.await_line("received signal \"hangup\", reading files again");
 }
 
 #[test]

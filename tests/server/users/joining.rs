@@ -193,6 +193,6 @@ fn nodes_with_users_found_a_cluster_and_leave_it() {
     };
     let (mut follower, leader) = if leads(&one) { (two, one) } else { (one, two) };
     assert!(follower.terminate(Signal::TERM).success());
-    assert!(follower.log().contains("this node has left its cluster"), "{}", follower.log());
+    follower.await_line("this node has left its cluster");
     eventually("it is no member", SOON, || (members(&leader).len() == 1).then_some(()));
 }
