@@ -76,6 +76,7 @@ fn a_flipped_bit_is_found_named_and_remembered_until_the_database_is_another() {
     assert!(findings[0]["page"].as_u64() > Some(1), "{second}");
     assert_eq!(findings[0]["what"], "it has changed, and no transaction wrote it");
     assert_known(&server);
+    server.await_line("the database of this node is damaged");
     let log = server.log();
     assert_eq!(log.matches("the database of this node is damaged").count(), 1, "{log}");
     // Only the requests that need the page fail.
