@@ -58,6 +58,10 @@ fn main() {
     println!("cargo::rustc-env=QUORLITE_COMMIT={}", short.unwrap_or("unknown"));
     // The tests build an extension.
     println!("cargo::rustc-env=SQLITE_HEADERS={}", variable("DEP_SQLITE3_INCLUDE"));
+    // ARM kernels have pages of up to 64 KB, and GNU ld aligns 32-bit programs for 4 KB.
+    if ["arm", "aarch64"].contains(&variable("CARGO_CFG_TARGET_ARCH").as_str()) {
+        println!("cargo::rustc-link-arg-bins=-Wl,-z,max-page-size=65536");
+    }
     let is_native = variable("HOST") == variable("TARGET");
     if variable("PROFILE") == "release" && is_native {
         for option in LINKER_OPTIONS.iter().filter(|option| can_link_with(option).unwrap_or(false))

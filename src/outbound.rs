@@ -23,7 +23,7 @@ use ureq::unversioned::transport::{
 use ureq::{Agent, Error, RequestBuilder, Timeout};
 
 use crate::auth::Credentials;
-use crate::os::{self, SpinWait};
+use crate::os::{self, SendWindow, SpinWait};
 use crate::{proxy, tls};
 
 /// The stack of a thread that resolves a name.
@@ -137,17 +137,26 @@ pub(crate) struct CoalescingSocket {
     read_timeout: Option<Duration>,
     write_timeout: Option<Duration>,
     spin: SpinWait,
+    window: SendWindow,
 }
 
 impl CoalescingSocket {
     pub(crate) fn new(stream: TcpStream, config: &Config) -> Self {
         let buffers = LazyBuffers::new(config.input_buffer_size(), config.output_buffer_size());
         let (stream, unsent, spin) = (Arc::new(stream), Vec::new(), SpinWait::default());
-        Self { stream, buffers, unsent, read_timeout: None, write_timeout: None, spin }
+        Self {
+            stream,
+            buffers,
+            unsent,
+            read_timeout: None,
+            write_timeout: None,
+            spin,
+            window: SendWindow::default(),
+        }
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        let sent = (&*self.stream).write_all(&self.unsent);
+        let sent = send(&self.stream, &mut self.window, &self.unsent, self.write_timeout);
         self.unsent.clear();
         sent
     }
@@ -180,7 +189,7 @@ impl Transport for CoalescingSocket {
             return Ok(());
         }
         self.flush().map_err(|error| failure(error, timeout))?;
-        let sent = (&*self.stream).write_all(&self.buffers.output()[..amount]);
+        let sent = send(&self.stream, &mut self.window, &self.buffers.output()[..amount], time);
         sent.map_err(|error| failure(error, timeout))
     }
 
@@ -207,6 +216,22 @@ impl Transport for CoalescingSocket {
         let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
         rustix::net::recv(&*self.stream, &mut [0], flags) == Err(Errno::AGAIN)
     }
+}
+
+/// Writes all of `bytes` as fast as `window` allows. `timeout` applies to each part.
+fn send(
+    mut stream: &TcpStream,
+    window: &mut SendWindow,
+    mut bytes: &[u8],
+    timeout: Option<Duration>,
+) -> io::Result<()> {
+    while !bytes.is_empty() {
+        let count = window.reserve(stream, bytes.len(), timeout.unwrap_or(Duration::MAX));
+        let (part, rest) = bytes.split_at(count.ok_or(ErrorKind::WouldBlock)?);
+        stream.write_all(part)?;
+        bytes = rest;
+    }
+    Ok(())
 }
 
 fn failure(error: io::Error, timeout: NextTimeout) -> Error {

@@ -22,7 +22,7 @@ use crate::db::readers::Gone;
 use crate::db::scan::disallowed_pragma;
 use crate::http::{Client, Reply, Request};
 use crate::memory::{MemoryJob, MemoryTimeout};
-use crate::node::Handle;
+use crate::node::{Admission, Handle};
 use crate::restore::OLDEST_HEADER;
 use crate::util::error_code::ErrorCode;
 
@@ -37,6 +37,8 @@ pub(super) struct RouteCall<'a, 'c> {
     pub(super) params: &'a Params,
     /// What the request has fetched from an archive.
     pub(super) downloads: &'a std::sync::OnceLock<crate::restore::Downloads>,
+    /// Makes a hand-over of the leadership wait for this request.
+    pub(super) admission: Option<Arc<Admission>>,
 }
 
 /// What a route returns.

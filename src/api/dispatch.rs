@@ -9,6 +9,7 @@ use super::routes::{self, BY_STATEMENT, Route, RouteMatch};
 use super::sql::keys;
 use super::{Api, RQLITE_VERSION, VERSION, hrana, remote};
 use crate::auth::{Credentials, Needed, Permission, Verdict};
+use crate::db::query_log;
 use crate::http::{Handler, Method, Reply, Request};
 use crate::memory;
 use crate::stats::{self, Stat};
@@ -121,6 +122,10 @@ impl Api {
             return Err(reply::text(503, AWAITS_SETTINGS));
         }
         self.authorize(request, route.permission)?;
+        query_log::set_sender(|| {
+            let user = || self.verified_user(request, route.permission).unwrap_or_default().into();
+            route.uses_database().then(user)
+        });
         // A forwarding node repeats only what was not done.
         if origin == RequestOrigin::Client {
             self.once.check(request)?;
@@ -135,8 +140,14 @@ impl Api {
             return Err(reply::text(400, ONLY_PRESENT));
         }
         let downloads = &std::sync::OnceLock::new();
-        let call =
-            &mut RouteCall { api: self, node: &self.node, request, params: &params, downloads };
+        let call = &mut RouteCall {
+            api: self,
+            node: &self.node,
+            request,
+            params: &params,
+            downloads,
+            admission: None,
+        };
         keys::check(call, route.is_load() || route.permission == BY_STATEMENT)?;
         if route.uses_database() { within_budget(call, route) } else { Ok(call.run(route.answer)) }
     }
@@ -154,6 +165,21 @@ impl Api {
                 && request.header("Accept").is_some_and(|types| types.contains("text/html"));
             if is_page && refusal.status == 401 { reply::text(401, NEEDS_UI) } else { refusal }
         })
+    }
+
+    /// The user of an admitted request. If everybody has the permission, nobody has verified the
+    /// name. Only a session verifies it even then, before any of its SQL runs.
+    pub(super) fn verified_user(
+        &self,
+        request: &Request<'_>,
+        needed: Needed<'_>,
+    ) -> Option<String> {
+        let users = self.users()?;
+        let anybody = users.check(&Credentials::None, request.peer.ip(), needed);
+        if anybody != Verdict::Refused && needed != BY_STATEMENT {
+            return None;
+        }
+        users.name_of(&Credentials::read(request.headers_named("Authorization")))
     }
 
     fn push_common_headers(&self, reply: &mut Reply) {

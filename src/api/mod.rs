@@ -161,6 +161,8 @@ pub struct Api {
     database_requests: ConcurrencyLimit,
     /// Requests that wait for a change.
     waiters: ConcurrencyLimit,
+    /// Requests from other nodes. [`forward::Gate`] sets the limit.
+    forwarded: ConcurrencyLimit,
     once: once::RepeatGuard,
     used_batons: hrana::UsedBatons,
     scratch: Arc<scratch::ScratchDatabase>,
@@ -194,6 +196,7 @@ pub fn start(
         box_facts: settings::members::BoxFacts::default(),
         requests: guards::memory::pool(&limits),
         database_requests: ConcurrencyLimit::new(usize::MAX),
+        forwarded: ConcurrencyLimit::new(0),
         waiters: ConcurrencyLimit::new(sql::watch::WAITERS_DEFAULT),
         once: once::RepeatGuard::default(),
         used_batons: hrana::UsedBatons::default(),

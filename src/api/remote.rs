@@ -70,10 +70,15 @@ impl RouteCall<'_, '_> {
         if self.node.superseded().is_some() {
             return Err(self.not_leader());
         }
-        self.node.await_hand_over();
+        let admission = self.node.admit();
         if self.node.is_leader() {
+            // Statements can be sent on at any time, and a small request may be the hand-over.
+            if matches!(task, ForwardKind::Settings | ForwardKind::Transfer | ForwardKind::Backup) {
+                self.admission = Some(admission);
+            }
             return Ok(());
         }
+        drop(admission);
         if params.origin == RequestOrigin::Node || params.has(QueryFlag::Redirect) {
             return match api.remote.find() {
                 Lookup::Here => Ok(()),

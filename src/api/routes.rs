@@ -19,9 +19,9 @@ use super::settings::{forget, import, restore, targets, values};
 use super::sql::{analyze, statements, watch};
 use crate::auth::Needed::{self, All};
 use crate::auth::Permission::{
-    Backup, Execute, Join, LeaderOps, Load, Query, Ready, Remove, Snapshot, Status, Ui,
+    Backup, Execute, LeaderOps, Load, Query, Ready, Remove, Snapshot, Status, Ui,
 };
-use crate::auth::{SETTINGS, SETTINGS_NAME, SETTINGS_OR_BACKUP};
+use crate::auth::{DEMOTE, PROMOTE, SETTINGS, SETTINGS_NAME, SETTINGS_OR_BACKUP};
 use crate::http::{Content, Method, Reply};
 use crate::node::RecoveryCommand;
 use crate::stats::Stat;
@@ -75,6 +75,8 @@ impl Route {
         match self.permission {
             SETTINGS => vec![SETTINGS_NAME.to_owned()],
             SETTINGS_OR_BACKUP => vec![format!("{} or {SETTINGS_NAME}", Backup.name())],
+            PROMOTE => vec!["join or promote".to_owned()],
+            DEMOTE => vec!["remove or demote".to_owned()],
             All(_) => names,
             Needed::OneOf(_) => vec![names.join(" or ")],
         }
@@ -190,8 +192,8 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Exact("/db/inspect"), All(&[Load]), inspect::inspect, None, Some(JSON)),
     route(Post, Exact("/reap"), All(&[Snapshot]), members::reap, Some(Stat::UserReaps), Some(JSON)),
     route(Delete, Prefix("/remove"), All(&[Remove]), members::remove, None, None),
-    route(Post, Exact("/promote"), All(&[Join]), |call| members::assign(call, true), None, None),
-    route(Post, Exact("/demote"), All(&[Remove]), |call| members::assign(call, false), None, None),
+    route(Post, Exact("/promote"), PROMOTE, |call| members::assign(call, true), None, None),
+    route(Post, Exact("/demote"), DEMOTE, |call| members::assign(call, false), None, None),
     route(Get, Exact("/takeover"), All(&[Remove]), |call| members::order(call, RecoveryCommand::Takeover), None, Some(JSON)),
     route(Post, Exact("/takeover"), All(&[Remove]), |call| members::order(call, RecoveryCommand::Takeover), None, Some(JSON)),
     route(Get, Exact("/rejoin"), All(&[Remove]), |call| members::order(call, RecoveryCommand::Rejoin), None, Some(JSON)),

@@ -13,6 +13,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use super::encode::errors::ApiError;
 use crate::db::readers::Gone;
 use crate::db::upload::Room;
+use crate::db::virtual_file::VirtualDatabase;
 use crate::os;
 use crate::os::fs;
 use crate::restore::Point;
@@ -39,7 +40,7 @@ const BUSY: &str = "the node is busy with another past state or dry run: try aga
 pub(super) struct RebuiltState {
     pub(super) timeline: String,
     pub(super) point: Point,
-    pub(super) file: PathBuf,
+    pub(super) database: Arc<VirtualDatabase>,
 }
 
 struct CachedState {
@@ -108,11 +109,12 @@ impl Drop for ScratchDatabase {
 }
 
 impl ScratchGuard {
-    /// Returns the cached state if it is the one after this entry.
+    /// Returns the cached state if it is the one after this entry, and has shown no damage.
     pub(super) fn find(&mut self, timeline: &str, entry: u64) -> Option<RebuiltState> {
         let CachedState { state, used, .. } = self.cached.as_mut()?;
         *used = os::now();
-        (state.timeline == timeline && state.point.entry == entry).then(|| state.clone())
+        let is_wanted = state.timeline == timeline && state.point.entry == entry;
+        (is_wanted && state.database.failure().is_none()).then(|| state.clone())
     }
 
     /// Runs `work` in the emptied folder. Calls `halt` if the disk gets full or the client leaves.
@@ -203,6 +205,23 @@ pub(super) fn failed(error: io::Error) -> ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::db::state_pages::StatePages;
+
+    struct UnreadState;
+
+    impl StatePages for UnreadState {
+        fn page_bytes(&self) -> u32 {
+            512
+        }
+
+        fn pages(&self) -> u32 {
+            1
+        }
+
+        fn read(&self, _: u32, _: &mut [u8]) -> io::Result<()> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+    }
 
     #[test]
     fn a_state_stays_until_it_is_idle_and_requests_take_turns() {
@@ -210,8 +229,10 @@ mod tests {
         let scratch = ScratchDatabase::new(directory.path(), || 0);
         let mut turn = scratch.lock(Duration::ZERO).unwrap();
         assert_eq!(scratch.lock(Duration::ZERO).err(), Some(ApiError::Busy(BUSY.into())));
-        let file = turn.fill(Arc::new(|| false), || (), |room| Ok(room.folder.clone())).unwrap();
-        let state = RebuiltState { timeline: "a".into(), point: Point { entry: 7, time: 0 }, file };
+        turn.fill(Arc::new(|| false), || (), |_| Ok(())).unwrap();
+        let database = Arc::new(VirtualDatabase::read_only(Arc::new(UnreadState)));
+        let state =
+            RebuiltState { timeline: "a".into(), point: Point { entry: 7, time: 0 }, database };
         // Without the thread, nobody else takes a turn.
         turn.cached = Some(CachedState { state, used: os::now(), _sweeping: bounded(0).0 });
         let found = [("a", 7), ("a", 8), ("b", 7)].map(|(name, at)| turn.find(name, at).is_some());

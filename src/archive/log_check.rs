@@ -30,7 +30,7 @@ pub(crate) struct LogCheck {
 }
 
 /// A log file with the entries whose bodies are lost, or the path of a lost log file.
-type CheckedFile = Result<(LogReceipt, Vec<u64>), String>;
+type LogVerdict = Result<(LogReceipt, Vec<u64>), String>;
 
 impl LogCheck {
     /// Returns `None` unless this node writes the archive.
@@ -163,7 +163,7 @@ impl LogCheck {
         let oldest = receipts.first().filter(|it| it.first <= first).map_or("", |it| &it.name);
         let mut by_name = BTreeMap::new();
         by_name.extend(receipts.iter().map(|it| (it.name.as_str(), it)));
-        let mut files: Vec<CheckedFile> = Vec::new();
+        let mut files: Vec<LogVerdict> = Vec::new();
         for (run, number) in
             runs.iter().flat_map(|it| it.files.clone().map(move |at| (it, at))).rev()
         {
@@ -194,7 +194,7 @@ impl LogCheck {
         run: &LogRun,
         number: u32,
         known: Option<&LogReceipt>,
-    ) -> Result<CheckedFile, ArchiveError> {
+    ) -> Result<LogVerdict, ArchiveError> {
         let mut name = run.file(number);
         let path = self.store.path(&name);
         let line = self.line_of(&path);
@@ -251,7 +251,7 @@ impl LogCheck {
     }
 
     /// A lost file does not count if a later leader has sent its entries again.
-    fn losses_in(&self, newest_first: Vec<CheckedFile>, base: &BaseBackup) -> Vec<ArchiveLoss> {
+    fn losses_in(&self, newest_first: Vec<LogVerdict>, base: &BaseBackup) -> Vec<ArchiveLoss> {
         let end = LogReceipt { first: self.archived + 1, ..LogReceipt::default() };
         let (mut reached, mut unix_ms) = (base.entry(), base.time);
         let (mut losses, mut lost_files) = (Vec::new(), Vec::new());

@@ -81,8 +81,8 @@ impl Permission {
         Self::ALL.into_iter().find(|one| one.name() == name)
     }
 
-    const fn bit(self) -> u16 {
-        1 << self as u16
+    const fn bit(self) -> u32 {
+        1 << self as u32
     }
 }
 
@@ -103,11 +103,31 @@ pub(crate) const SETTINGS_OR_BACKUP: Needed<'static> = Needed::OneOf(&[All, Back
 
 pub(crate) const SETTINGS_NAME: &str = "settings";
 
-const SETTINGS_BIT: u16 = 1 << Permission::ALL.len();
+/// Stands for "`join` or `promote`".
+pub(crate) const PROMOTE: Needed<'static> = Needed::OneOf(&[Join, All]);
+
+/// Stands for "`remove` or `demote`".
+pub(crate) const DEMOTE: Needed<'static> = Needed::OneOf(&[Remove, All]);
+
+/// Stands for `cdc-hwm-update`, or a permission to join, which gives all data anyway.
+pub(crate) const CDC: Needed<'static> = Needed::OneOf(&[Join, JoinReadOnly, JoinReadReplica, All]);
+
+/// The permissions without a variant, and what each satisfies. Only these values list `All`, which
+/// sets them apart from all others. Their bits follow those of the variants.
+const FURTHER: [(&str, &[Needed<'static>]); 4] = [
+    (SETTINGS_NAME, &[SETTINGS, SETTINGS_OR_BACKUP]),
+    ("promote", &[PROMOTE]),
+    ("demote", &[DEMOTE]),
+    ("cdc-hwm-update", &[CDC]),
+];
+
+fn further_bit(place: usize) -> u32 {
+    1 << (Permission::ALL.len() + place)
+}
 
 /// A set of permissions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Permissions(u16);
+pub(super) struct Permissions(u32);
 
 impl Permissions {
     pub(super) fn insert(&mut self, permission: Permission) {
@@ -116,19 +136,19 @@ impl Permissions {
 
     /// The set of the one permission with this name.
     pub(super) fn named(name: &str) -> Option<Self> {
-        let settings = (name == SETTINGS_NAME).then_some(SETTINGS_BIT);
-        Permission::named(name).map(Permission::bit).or(settings).map(Self)
+        let further = FURTHER.iter().position(|it| it.0 == name).map(further_bit);
+        Permission::named(name).map(Permission::bit).or(further).map(Self)
     }
 
     pub(super) fn names(self) -> Vec<String> {
-        let all = Permission::ALL.map(Permission::name).into_iter().chain([SETTINGS_NAME]);
+        let all = Permission::ALL.map(Permission::name).into_iter().chain(FURTHER.map(|it| it.0));
         let has = |name: &&str| Self::named(name).is_some_and(|one| self.and(one) == self);
         all.filter(has).map(str::to_owned).collect()
     }
 
     /// The names of all permissions, for a message.
     pub(super) fn listed() -> String {
-        Self(u16::MAX).names().join(", ")
+        Self(u32::MAX).names().join(", ")
     }
 
     /// Returns the union of both sets.
@@ -139,10 +159,11 @@ impl Permissions {
     /// Whether this set satisfies `needed`.
     pub(super) fn cover(self, needed: Needed<'_>) -> bool {
         let has = |one: &Permission| self.0 & (one.bit() | All.bit()) != 0;
+        let further =
+            || FURTHER.iter().position(|it| it.1.contains(&needed)).map_or(0, further_bit);
         match needed {
-            Needed::OneOf([All, ..]) if self.0 & SETTINGS_BIT != 0 => true,
             Needed::All(needed) => needed.iter().all(has),
-            Needed::OneOf(needed) => needed.iter().any(has),
+            Needed::OneOf(needed) => needed.iter().any(has) || self.0 & further() != 0,
         }
     }
 }

@@ -81,6 +81,13 @@ impl ClusterUser {
         Self { is_removed: true, ..Self::default() }
     }
 
+    /// Sets the hash of a user who has a record. A removed user stays removed.
+    pub(crate) fn replace_password(state: &mut ClusterState, name: &str, hash: &str) {
+        if let Some(user) = state.get::<Self>(name).filter(|user| !user.is_removed) {
+            state.put(name, &Self { password: hash.to_owned(), ..user });
+        }
+    }
+
     /// An entry of a file as a record. Hashing a plain password is slow.
     pub(super) fn of_file(file: &UsersFile, name: &str) -> Result<Option<Self>, UserError> {
         let Some(permissions) = file.permissions_of(name) else { return Ok(None) };

@@ -29,6 +29,9 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 const NOT_SYNCED: &str = "the targets may lack acknowledged writes. The leader goes on trying";
 
+const QUEUE_LOST: &str = "the targets have all that the database has, but that may lack queued writes. \
+    Check them, and send the missing ones again. The next sync does not repeat this";
+
 const NOT_READ: &str = "the cluster keeps the target and goes on trying, but no backup has been read \
     back. Repeat the command to check it, or run: quorlite backups remove";
 
@@ -91,11 +94,13 @@ impl SyncOptions {
             }
         }
         items(&answer["warnings"]).filter_map(Value::as_str).for_each(warn);
+        let has_lost = answer["lost_queues"][0].is_string();
         if self.as_json {
             writeln!(session.output, "{}", to_json(answer))?;
         }
         session.output.flush()?;
-        if has_failed { Err(Failure::refused(left)) } else { Ok(()) }
+        let why = has_failed.then_some(left).or(has_lost.then_some(QUEUE_LOST));
+        why.map_or(Ok(()), |why| Err(Failure::refused(why)))
     }
 
     fn ask_with_progress(self, body: &str, session: &mut Session) -> Result<Value, Failure> {

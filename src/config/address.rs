@@ -30,6 +30,11 @@ impl Address {
         self.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
     }
 
+    /// Whether the host stands for every interface.
+    pub(crate) fn is_wildcard(&self) -> bool {
+        self.is_unspecified() || self.host.is_empty()
+    }
+
     /// Whether the host is `localhost` or a loopback IP address.
     pub fn is_loopback(&self) -> bool {
         let ip = self.host.parse::<IpAddr>();

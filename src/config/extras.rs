@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 
 use super::arguments::{Failure, FlagValue, FlagValues, fatal};
+use super::query_log::QueryLogConfig;
 use crate::duration;
 use crate::settings::{CDC_OFF, NamedValues, Setting};
 
@@ -21,6 +22,10 @@ pub(crate) struct ExtraConfig {
     pub(crate) names_connections: bool,
     /// How much this node is preferred as the leader.
     pub(crate) priority: u32,
+    pub(crate) query_log: Option<QueryLogConfig>,
+    /// How often a queued batch is tried again; `None` is no limit.
+    pub(crate) queue_retries: Option<u64>,
+    pub(crate) cdc_as: Option<String>,
 }
 
 /// The three `-http-socket` flags.
@@ -41,12 +46,16 @@ impl ExtraConfig {
         if path.is_none() && (user.is_some() || values.is_given("http-socket-mode")) {
             return Err(fatal("-http-socket-mode and -http-socket-user need -http-socket"));
         }
+        let query_log: Option<String> = values.optional("query-log");
         Ok(Self {
             socket: path.map(|path| SocketFlags { path, mode, user }),
             named: named_values(values),
             memory_bytes_max: values.limit("memory-max"),
             names_connections: values.is_given("http-max-conns"),
             priority: u32::try_from(values.whole("raft-priority")).unwrap_or(u32::MAX),
+            query_log: query_log.as_deref().map(QueryLogConfig::read).transpose()?,
+            queue_retries: u64::try_from(values.whole("write-queue-retry")).ok(),
+            cdc_as: values.optional("cdc-as"),
         })
     }
 }

@@ -1,7 +1,7 @@
 //! The table of `quorlited` flags, with their types, defaults and help texts.
 //!
-//! The parser, the help and the manual's page all read it. 68 flags are rqlite's, with the same
-//! defaults, so that rqlite command lines work unchanged.
+//! The parser, the help and the manual's page all read it. 72 flags are rqlite's, so that
+//! its command lines work unchanged. Only `-write-queue-retry` has another default.
 
 use FlagKind::{Bytes, Count, File, Span, Switch, Text, Whole};
 
@@ -36,7 +36,7 @@ impl Flag {
             }
             "raft-commit-timeout" => Some("commits are announced at once"),
             "compress-snap-transport" => Some("snapshots are sent uncompressed"),
-            "cpu-profile" | "mem-profile" | "trace-profile" => {
+            "cpu-profile" | "mem-profile" | "trace-profile" | "http-pprof" => {
                 Some("quorlited writes no profiles; use perf record -g -p PID")
             }
             _ => None,
@@ -196,7 +196,10 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
     FlagGroup {
         title: "Change data capture",
         page: Some("cdc"),
-        flags: &[Flag("cdc-config", Text(""), "Endpoint or file for change data capture")],
+        flags: &[
+            Flag("cdc-config", Text(""), "Endpoint or file for change data capture"),
+            Flag("cdc-as", Text(""), "User in the -auth file for the calls of CDC between nodes"),
+        ],
     },
     FlagGroup {
         title: "Extensions",
@@ -217,7 +220,8 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
                 "http-allow-host",
                 Text(""),
                 "Comma-separated extra names accepted in the Host header, which is checked \
-                 unless -auth or -http-cert is set; *: any",
+                 unless -auth or -http-cert is set; *: any. After init or join, the certificate \
+                 gets these names",
             ),
             Flag("http-cert", File, "HTTPS certificate"),
             Flag("http-key", File, "HTTPS private key"),
@@ -351,7 +355,17 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
             Flag("write-queue-batch-size", Whole(128), "Queued statements per batch"),
             Flag("write-queue-timeout", Span("50ms"), "Maximum wait for a queued batch to fill"),
             Flag("write-queue-tx", Switch(false), "Write each batch of the queue in a transaction"),
+            Flag("write-queue-retry", Whole(-1), "Retries before a batch is dropped; -1: no limit"),
         ],
+    },
+    FlagGroup {
+        title: "Slow statements",
+        page: Some("operations"),
+        flags: &[Flag(
+            "query-log",
+            Text(""),
+            "Log statements: a least duration, stderr for all, or a JSON file",
+        )],
     },
     FlagGroup {
         title: "OpenTelemetry",
@@ -380,6 +394,7 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
             Flag("cpu-profile", Text(""), "File for a CPU profile"),
             Flag("mem-profile", Text(""), "File for a memory profile"),
             Flag("trace-profile", Text(""), "File for a trace"),
+            Flag("http-pprof", Switch(false), "Serve profiles"),
         ],
     },
 ];
@@ -394,11 +409,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_holds_the_68_and_those_of_our_own_once_each() {
+    fn the_table_holds_the_72_and_those_of_our_own_once_each() {
         let mut names: Vec<_> = all().map(|flag| flag.0).collect();
-        assert_eq!(names.len(), 68 + 29, "flags");
+        assert_eq!(names.len(), 72 + 29, "flags");
         names.sort_unstable();
         names.dedup();
-        assert_eq!(names.len(), 68 + 29, "no name twice");
+        assert_eq!(names.len(), 72 + 29, "no name twice");
     }
 }

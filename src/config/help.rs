@@ -7,6 +7,7 @@ const HEAD: &str = "\
 Usage: quorlited [flags] DIR
        quorlited init [-new-token] [flags] DIR
        quorlited join [flags] TOKEN DIR
+       quorlited rekey -keep ID,ID... DIR
        quorlited log DIR [--json]
        quorlited forget DIR
        quorlited rescue DIR FILE
@@ -19,6 +20,8 @@ Commands:
   init     Set DIR up as the first box of a secure cluster, remember the flags, and print the token
            for the other boxes. With -new-token, replace the token.
   join     Set DIR up as another box of that cluster. TOKEN may be a file, or - for standard input.
+  rekey    After a theft, give the members in -keep a new authority, token and passwords, and
+           remove all others. See quorlited help lost-box.
   log      Print a node's Raft log.
   forget   Move a stopped node's data aside, so that a node that cannot start can rejoin.
   rescue   Copy all of a stopped node's data, including unacknowledged writes, to the new SQLite

@@ -35,6 +35,7 @@ const MODULES: &[(&str, &str)] = &[
     ("backends", "store"),
     ("storage", "store"),
     ("store", "store"),
+    ("query", "query"),
     ("raft", "raft"),
     ("transport", "raft"),
 ];

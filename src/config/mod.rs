@@ -14,6 +14,7 @@ mod help;
 mod limits;
 mod log_queue;
 pub mod logging;
+mod query_log;
 pub(crate) mod remembered;
 mod rules;
 mod security;
@@ -209,6 +210,17 @@ impl Otlp {
 }
 
 impl Config {
+    /// A copy that advertises `host` in place of a wildcard.
+    pub(crate) fn advertising(&self, host: &str) -> Self {
+        let mut resolved = self.clone();
+        for address in [&mut resolved.raft_advertised, &mut resolved.http_advertised] {
+            if address.is_wildcard() {
+                host.clone_into(&mut address.host);
+            }
+        }
+        resolved
+    }
+
     fn new(folder: PathBuf, values: &FlagValues) -> Result<Self, Failure> {
         let addresses = rules::check(values)?;
         let read = |path: PathBuf| Secret::read(&path, values.text("cluster-secret-also"));

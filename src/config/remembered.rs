@@ -32,11 +32,12 @@ const SECURING: [&str; 7] = [
 ];
 
 /// Flags that may name a file of settings which a running node does not read again.
-const READ_AT_START: [&str; 4] =
-    ["cdc-config", "cluster-secret", "cluster-secret-also", "disco-config"];
+const READ_AT_START: [&str; 5] =
+    ["cdc-config", "cluster-secret", "cluster-secret-also", "disco-config", "query-log"];
 
 /// Flags of the kind `Text` whose values may be paths.
-const MAY_NAME_FILES: [&str; 3] = ["extensions-path", "cdc-config", "cluster-secret-also"];
+const MAY_NAME_FILES: [&str; 4] =
+    ["extensions-path", "cdc-config", "cluster-secret-also", "query-log"];
 
 const REPAIR: &str = "Run quorlited init on the data directory again, with this node's own flags: \
     that keeps the data, the keys and the cluster";
@@ -100,8 +101,8 @@ fn check_never_set_up(folder: &Path, given: &FlagValues) -> Result<(), Failure> 
         return Ok(());
     }
     Err(fatal(format!(
-        "{} is missing, so the node would run without TLS and passwords. Put that folder back. If \
-         the node shall be open, remove {}",
+        "{} is missing, so the node would run without TLS and passwords. Put that folder back, or \
+         run quorlited join TOKEN DIR. If the node shall be open, remove {}",
         folder.display(),
         client.display()
     )))

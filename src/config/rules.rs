@@ -24,6 +24,7 @@ const PAIRS: &[(&str, &str)] =
 /// A flag, the flag that it needs, and the end of the message.
 const NEEDS: &[(&str, &str, &str)] = &[
     ("join-as", "auth", ", where the user's password is"),
+    ("cdc-as", "auth", ", where the user's password is"),
     ("cluster-secret-also", "cluster-secret", ", the secret that replaces it"),
     ("http-verify-common-name", "http-verify-client", ""),
     ("node-verify-common-name", "node-verify-client", ""),

@@ -1,4 +1,4 @@
-//! Lists the nodes on one network segment by multicast DNS (RFC 6762), over IPv4.
+//! Lists the nodes on this machine's network segments by multicast DNS (RFC 6762).
 //!
 //! A node asks only while it looks for its cluster, and the thread `lan` only answers. A healthy
 //! cluster therefore sends nothing. Only holders of the cluster's secret can make or read the
@@ -13,14 +13,18 @@
 //! seal and never from the packet's header, and an answer counts only for its own question.
 
 use std::io;
-use std::io::ErrorKind::{Interrupted, WouldBlock};
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, ToSocketAddrs as _, UdpSocket};
+use std::net::{
+    IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6, ToSocketAddrs as _,
+    UdpSocket,
+};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce};
 use ring::hkdf::{HKDF_SHA256, Salt};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use simple_dns::rdata::{RData, TXT};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, ResourceRecord, TYPE};
 use socket2::{Domain, Socket, Type};
@@ -33,6 +37,10 @@ use crate::os;
 use crate::util::hex;
 
 const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(224, 0, 0, 251), 5353);
+const GROUP_V6: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0xfb);
+
+/// Interval between the answering thread's checks for new interfaces and addresses.
+const LINKS_EVERY: Duration = Duration::from_secs(2);
 
 /// Our messages are shorter. Longer ones belong to other programs.
 const MESSAGE_BYTES_MAX: usize = 512;
@@ -54,17 +62,30 @@ const ADDRESS_BYTES_MAX: usize = 152;
 /// withdrawn.
 const LIFETIME_SECONDS: u32 = 1;
 
-pub(super) struct Lan {
+pub(crate) struct Lan {
     key: LanKey,
-    interface: Ipv4Addr,
+    links: LanLinks,
+}
+
+/// Lists the links of this moment.
+type LanLinks = Arc<dyn Fn() -> Vec<LanLink> + Send + Sync>;
+
+/// One address of this machine at which it asks and answers.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct LanLink {
+    pub(crate) ip: IpAddr,
+    /// The index of the interface, which only IPv6 needs.
+    pub(crate) interface: u32,
+    /// The Raft address in the answers.
+    pub(crate) address: String,
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot use multicast DNS on {0}: {1}")]
-pub(crate) struct NoMulticast(Ipv4Addr, io::Error);
+pub(crate) struct NoMulticast(IpAddr, io::Error);
 
 impl Lan {
-    /// Starts the thread that answers. It owns nothing durable and ends with the process.
+    /// Starts the mode `lan`, which uses one IPv4 address.
     pub(super) fn start(
         fields: &mut Fields,
         name: &str,
@@ -72,8 +93,8 @@ impl Lan {
     ) -> Result<Self, DiscoveryError> {
         let secret = config.cluster.secret.as_ref();
         let secret = secret.ok_or_else(|| ConfigError::rule("lan requires -cluster-secret"))?;
-        let interface = interface(fields, config)?.ok_or(DiscoveryError::NoIpv4)?;
-        if interface.is_loopback() {
+        let interface = interface(fields, config)?.unwrap_or(Ipv4Addr::LOCALHOST);
+        if config.raft_address.is_loopback() {
             log::warn!(
                 "only nodes on this machine can find this node: use -raft-addr 0.0.0.0:4002"
             );
@@ -81,73 +102,122 @@ impl Lan {
         let address = config.raft_advertised.to_string();
         let rule = format!("{address} is longer than {ADDRESS_BYTES_MAX} bytes");
         forbid(address.len() > ADDRESS_BYTES_MAX, &rule)?;
-        let mut keys = vec![LanKey::new(secret.bytes(), name)];
+        let mut secrets = vec![secret.bytes()];
         if let Some(Also::Other(bytes)) = secret.also() {
-            keys.push(LanKey::new(bytes, name));
+            secrets.push(bytes);
         }
-        open(interface)
-            .and_then(|socket| os::spawn("lan", move || answer(&socket, &keys, &address)))
-            .map_err(|error| NoMulticast(interface, error))?;
-        Ok(Self { key: LanKey::new(secret.bytes(), name), interface })
+        let link = LanLink { ip: interface.into(), interface: 0, address };
+        link.open()
+            .and_then(|_| Self::on(Arc::new(move || vec![link.clone()]), &secrets, name))
+            .map_err(|error| NoMulticast(interface.into(), error).into())
     }
 
-    fn ask(&self) -> io::Result<Vec<String>> {
-        let socket = open(self.interface)?;
-        let query = self.key.query();
-        let (mut found, mut buffer) = (Vec::new(), [0; MESSAGE_BYTES_MAX]);
-        for wait in LISTEN_FOR {
-            socket.send_to(&query.packet, GROUP)?;
-            let end = Instant::now() + wait;
-            while let Some(left) = end.checked_duration_since(Instant::now()) {
-                socket.set_read_timeout(Some(left.max(PAUSE)))?;
-                match socket.recv(&mut buffer) {
-                    Ok(length) => {
-                        let address = self.key.address(&query, &buffer[..length]);
-                        found.extend(address.filter(|address| !found.contains(address)));
-                    }
-                    Err(error) if matches!(error.kind(), WouldBlock | Interrupted) => {}
-                    Err(error) => return Err(error),
-                }
-            }
-        }
-        Ok(found)
+    /// Starts the thread that answers. It owns nothing durable and ends with the process. Questions
+    /// use the first of `secrets`.
+    pub(crate) fn on(links: LanLinks, secrets: &[&[u8]], name: &str) -> io::Result<Self> {
+        let keys: Vec<_> = secrets.iter().map(|secret| LanKey::new(secret, name)).collect();
+        let lan = Self { key: LanKey::new(secrets[0], name), links: Arc::clone(&links) };
+        os::spawn("lan", move || answer(&links, &keys)).map(|_| lan)
     }
 }
 
 impl List for Lan {
     fn addresses(&self) -> Result<Vec<String>, String> {
-        let found = self.ask().map_err(|error| NoMulticast(self.interface, error).to_string())?;
-        if found.is_empty() {
-            return Err("this node does not even hear itself: allow UDP port 5353".to_owned());
+        let (query, mut found, mut sockets) = (self.key.query(), Vec::new(), Vec::new());
+        let mut failure = None;
+        for wait in LISTEN_FOR {
+            failure = open_all(&self.links, &mut sockets);
+            for (link, socket) in &sockets {
+                let sent = socket.send_to(&query.packet, link.group());
+                failure = failure.or(sent.err().map(|error| NoMulticast(link.ip, error)));
+            }
+            receive(&sockets, wait, &mut |_, packet| {
+                let address = self.key.address(&query, packet);
+                found.extend(address.filter(|address| !found.contains(address)));
+            });
         }
-        Ok(found)
+        match failure {
+            _ if !found.is_empty() => Ok(found),
+            Some(why) => Err(why.to_string()),
+            None => Err("this node does not even hear itself: allow UDP port 5353".to_owned()),
+        }
     }
 }
 
-fn answer(socket: &UdpSocket, keys: &[LanKey], address: &str) {
-    let mut buffer = [0; MESSAGE_BYTES_MAX];
+type OpenLink = (LanLink, UdpSocket);
+
+fn answer(links: &LanLinks, keys: &[LanKey]) {
+    let mut sockets = Vec::new();
     loop {
-        if let Ok(length) = socket.recv(&mut buffer) {
-            let packet = keys.iter().find_map(|key| key.answer(&buffer[..length], address));
-            let Some(packet) = packet else { continue };
-            // The other node asks again if this fails.
-            socket.send_to(&packet, GROUP).ok();
-        }
-        std::thread::sleep(PAUSE);
+        // The next round tries a failed link again.
+        open_all(links, &mut sockets);
+        receive(&sockets, LINKS_EVERY, &mut |(link, socket), packet| {
+            if let Some(packet) = keys.iter().find_map(|key| key.answer(packet, &link.address)) {
+                // The other node asks again if this fails.
+                socket.send_to(&packet, link.group()).ok();
+                std::thread::sleep(PAUSE);
+            }
+        });
     }
 }
 
-fn open(interface: Ipv4Addr) -> io::Result<UdpSocket> {
-    let socket = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
-    socket.set_reuse_address(true)?;
-    // A socket on the wildcard address would take unicast packets away from avahi.
-    socket.bind(&GROUP.into())?;
-    socket.join_multicast_v4(GROUP.ip(), &interface)?;
-    socket.set_multicast_all_v4(false)?;
-    socket.set_multicast_if_v4(&interface)?;
-    // RFC 6762, section 11. Routers never forward this group.
-    socket.set_multicast_ttl_v4(255)?;
-    Ok(socket.into())
+/// Makes `sockets` follow the links. Returns the last failure.
+fn open_all(links: &LanLinks, sockets: &mut Vec<OpenLink>) -> Option<NoMulticast> {
+    let (mut wanted, mut failure) = (links(), None);
+    sockets.retain(|(link, _)| wanted.contains(link));
+    wanted.retain(|link| sockets.iter().all(|(open, _)| open != link));
+    for link in wanted {
+        match link.open() {
+            Ok(socket) => sockets.push((link, socket)),
+            Err(error) => failure = Some(NoMulticast(link.ip, error)),
+        }
+    }
+    failure
+}
+
+/// Passes on every packet that arrives within `time`.
+fn receive(sockets: &[OpenLink], time: Duration, take: &mut dyn FnMut(&OpenLink, &[u8])) {
+    let (end, mut buffer) = (Instant::now() + time, [0; MESSAGE_BYTES_MAX]);
+    let mut polled: Vec<_> = sockets.iter().map(|it| PollFd::new(&it.1, PollFlags::IN)).collect();
+    while let Some(left) = end.checked_duration_since(Instant::now()) {
+        if poll(&mut polled, Some(&Timespec::try_from(left).expect("it is seconds"))).is_err() {
+            std::thread::sleep(PAUSE);
+        }
+        for open in sockets {
+            if let Ok(length) = open.1.recv(&mut buffer) {
+                take(open, &buffer[..length]);
+            }
+        }
+    }
+}
+
+impl LanLink {
+    fn group(&self) -> SocketAddr {
+        match self.ip {
+            IpAddr::V4(_) => GROUP.into(),
+            IpAddr::V6(_) => SocketAddrV6::new(GROUP_V6, GROUP.port(), 0, self.interface).into(),
+        }
+    }
+
+    fn open(&self) -> io::Result<UdpSocket> {
+        let socket = Socket::new(Domain::for_address(self.group()), Type::DGRAM, None)?;
+        socket.set_reuse_address(true)?;
+        socket.set_nonblocking(true)?;
+        // A socket on the wildcard address would take unicast packets away from avahi.
+        socket.bind(&self.group().into())?;
+        // RFC 6762, section 11, wants 255 hops. Routers never forward these groups.
+        if let IpAddr::V4(ip) = self.ip {
+            socket.join_multicast_v4(GROUP.ip(), &ip)?;
+            socket.set_multicast_all_v4(false)?;
+            socket.set_multicast_if_v4(&ip)?;
+            socket.set_multicast_ttl_v4(255)?;
+        } else {
+            // The scope of the group has bound the socket to the interface.
+            socket.join_multicast_v6(&GROUP_V6, self.interface)?;
+            socket.set_multicast_hops_v6(255)?;
+        }
+        Ok(socket.into())
+    }
 }
 
 /// Picks the interface and returns its address: the named one, that of the Raft address, that of

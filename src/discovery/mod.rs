@@ -28,6 +28,8 @@ use crate::fields::{ConfigError, Fields, expand};
 use crate::node::{Discovery, List, Register};
 use crate::{os, text};
 
+pub(crate) use lan::{Lan, LanLink};
+
 /// Where the fields are, for error messages.
 const CONFIG_LOCATION: &str = "in -disco-config";
 
@@ -53,8 +55,6 @@ pub(crate) enum DiscoveryError {
     Token(#[from] web::KvRequestError),
     #[error("cannot list the network interfaces: {0}")]
     Interfaces(io::Error),
-    #[error("this machine has no IPv4 address")]
-    NoIpv4,
     #[error(transparent)]
     Multicast(#[from] lan::NoMulticast),
 }
@@ -75,7 +75,7 @@ impl DiscoveryClient {
             DiscoveryMode::DnsSrv => {
                 list(Box::new(dns::SrvRecords::new(fields, &mut os::lock(&status))?))
             }
-            DiscoveryMode::Lan => list(Box::new(lan::Lan::start(fields, key, config)?)),
+            DiscoveryMode::Lan => list(Box::new(Lan::start(fields, key, config)?)),
             DiscoveryMode::Consul => {
                 register(Box::new(consul::Consul::new(fields, key, &variable)?))
             }

@@ -17,6 +17,7 @@ use super::registry::{ClientSocket, SocketRegistry};
 use super::reply::{self, SendError, SendOptions};
 use super::stream::ClientStream;
 use super::types::{Client, Content, Handler, Method, Request};
+use crate::os::SendWindow;
 use crate::tls::Doorkeeper;
 
 /// State shared by all connections of a server.
@@ -27,6 +28,8 @@ pub(super) struct ListenerState {
     pub(super) tally: Arc<Tally>,
     /// The TLS acceptor; `None` for plain HTTP.
     pub(super) doorkeeper: Option<Arc<Doorkeeper>>,
+    /// Whether responses keep to a [`SendWindow`].
+    pub(super) is_paced: bool,
 }
 
 /// How a connection ends.
@@ -45,6 +48,7 @@ pub(super) fn serve(shared: &ListenerState, link: &Arc<ClientSocket>) {
     let served = catch_unwind(AssertUnwindSafe(|| {
         // It fails when the client has reset the connection already.
         let Ok(mut stream) = ClientStream::new(Arc::clone(link), &shared.limits) else { return };
+        stream.window = shared.is_paced.then(SendWindow::default);
         if let Some(doorkeeper) = &shared.doorkeeper
             && !stream.encrypt(doorkeeper, &shared.limits)
         {

@@ -81,6 +81,7 @@ fn served(sent: &[u8], kind: SocketType, piece: usize) -> Option<Vec<Seen>> {
         registry: SocketRegistry::new(Arc::clone(&tally)),
         tally: Arc::clone(&tally),
         doorkeeper: None,
+        is_paced: false,
     };
     let peer = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
     let link = shared.registry.admit(server, peer, &shared.limits).expect("it is the only one");

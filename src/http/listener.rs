@@ -85,9 +85,19 @@ impl Listener {
 
     /// Starts serving until the server is shut down or dropped. `name` prefixes the thread names.
     pub fn start(self, name: &str, handler: Arc<dyn Handler>) -> io::Result<Server> {
+        self.serve(name, handler, false)
+    }
+
+    /// Like [`Self::start`], but large responses do not delay other traffic on a slow link.
+    pub(crate) fn start_paced(self, name: &str, handler: Arc<dyn Handler>) -> io::Result<Server> {
+        self.serve(name, handler, true)
+    }
+
+    fn serve(self, name: &str, handler: Arc<dyn Handler>, is_paced: bool) -> io::Result<Server> {
         let Self { socket, limits, tally, doorkeeper, .. } = self;
         let registry = SocketRegistry::new(Arc::clone(&tally));
-        let shared = Arc::new(ListenerState { handler, limits, registry, tally, doorkeeper });
+        let shared =
+            Arc::new(ListenerState { handler, limits, registry, tally, doorkeeper, is_paced });
         let worker = Arc::clone(&shared);
         let threads_max = shared.limits.connections_max + THREADS_SPARE;
         let work = Box::new(move |link| connection::serve(&worker, &link));

@@ -13,7 +13,7 @@ use super::encrypted::{self, PLAIN_HTTP_REPLY, TlsAcceptError};
 use super::limits::{LINGER_BYTES_MAX, Limits, WRITE_POLL_EVERY};
 use super::registry::ClientSocket;
 use super::writing::{TimedWriter, WriteTimeout};
-use crate::os::SpinWait;
+use crate::os::{SendWindow, SpinWait};
 use crate::tls::{self, Doorkeeper, Session};
 
 /// The most parts of a write: a head, and a chunk between its size and its end.
@@ -23,6 +23,7 @@ const PARTS_MAX: usize = 4;
 pub(super) struct ClientStream {
     pub(super) link: Arc<ClientSocket>,
     write_timeout: WriteTimeout,
+    pub(super) window: Option<SendWindow>,
     /// How long `read_idle` waits.
     idle_timeout: Duration,
     spin: SpinWait,
@@ -38,6 +39,7 @@ impl ClientStream {
         Ok(Self {
             link,
             write_timeout,
+            window: None,
             idle_timeout: limits.head_timeout,
             spin: SpinWait::default(),
             session: None,
@@ -140,8 +142,12 @@ impl ClientStream {
             *slice = IoSlice::new(part);
         }
         let mut parts = &mut slices[..parts.len()];
-        let mut writing =
-            TimedWriter { link: &self.link, timeout: &mut self.write_timeout, is_wanted };
+        let mut writing = TimedWriter {
+            link: &self.link,
+            timeout: &mut self.write_timeout,
+            window: self.window.as_mut(),
+            is_wanted,
+        };
         IoSlice::advance_slices(&mut parts, 0);
         while !parts.is_empty() {
             let count = match &mut self.session {

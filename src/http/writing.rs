@@ -6,15 +6,29 @@ use std::io::{self, ErrorKind, IoSlice, Write};
 use std::time::{Duration, Instant};
 
 use super::counters::Count;
-use super::limits::Limits;
+use super::limits::{Limits, WRITE_POLL_EVERY};
 use super::registry::ClientSocket;
+use crate::os::SendWindow;
 
 /// A short-lived writer for one connection.
 pub(super) struct TimedWriter<'s> {
     pub(super) link: &'s ClientSocket,
     pub(super) timeout: &'s mut WriteTimeout,
+    pub(super) window: Option<&'s mut SendWindow>,
     /// Polled after each incomplete write. Returning false cancels the write.
     pub(super) is_wanted: &'s dyn Fn() -> bool,
+}
+
+impl TimedWriter<'_> {
+    fn write_within_window(&mut self, parts: &[IoSlice<'_>], all: usize) -> io::Result<usize> {
+        let mut socket = &self.link.socket;
+        let Some(window) = &mut self.window else { return socket.write_vectored(parts) };
+        let allowed = window.reserve(socket, all, WRITE_POLL_EVERY).ok_or(ErrorKind::WouldBlock)?;
+        match parts.iter().find(|part| !part.is_empty()) {
+            Some(first) if allowed < all => socket.write(&first[..allowed.min(first.len())]),
+            Some(_) | None => socket.write_vectored(parts),
+        }
+    }
 }
 
 impl Write for TimedWriter<'_> {
@@ -28,7 +42,7 @@ impl Write for TimedWriter<'_> {
         let all: usize = parts.iter().map(|part| part.len()).sum();
         loop {
             let began = Instant::now();
-            let count = match (&self.link.socket).write_vectored(parts) {
+            let count = match self.write_within_window(parts, all) {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
                 Ok(count) => count,
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,

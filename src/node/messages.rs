@@ -10,6 +10,7 @@ use crossbeam_channel::{Sender, bounded};
 use super::cluster::changes::ChangeRequest;
 use super::cluster::membership::Membership;
 use super::cluster::ranking::RankReport;
+use super::cluster::routes::PeerRoutes;
 use super::joining::error::JoinError;
 use super::proposals::{NewEntry, Proposal, WriterRequest};
 use super::requests::MemberError;
@@ -64,6 +65,8 @@ pub(super) enum ConsensusEvent {
     Peers { reply: Sender<Vec<PeerStatus>> },
     /// A member announced its address, which may differ from the one in the log.
     AddressAnnounced { id: NodeId, address: String },
+    /// The peers answer at other addresses than before.
+    RoutesFound(PeerRoutes),
     /// Change the membership.
     Change { request: ChangeRequest, reply: Sender<Result<(), MemberError>> },
     /// Begin the log of a new cluster with these members.

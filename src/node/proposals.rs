@@ -16,6 +16,7 @@ use super::shared::SharedState;
 use crate::command::{Batch, Command, HEAD_LENGTH, Stamp, Statement, Work, split_user};
 use crate::db::idempotency::IdempotencyKey;
 use crate::db::outcome::Outcome;
+use crate::db::query_log::{self, SqlSender};
 use crate::db::readers::Gone;
 use crate::memory::{self, Reservation};
 use crate::os;
@@ -83,6 +84,7 @@ pub(super) struct WriterRequest {
     pub(super) bytes: u64,
     pub(super) allowance: Allowance,
     pub(super) options: WriteOptions,
+    pub(super) sender: SqlSender,
 }
 
 /// A write that has waited less begins unchecked. So ordinary writes cost no system call, and a
@@ -130,15 +132,16 @@ impl WriterRequest {
         let payload = body;
         let bytes = payload.len() as u64;
         shared.add_in_flight(bytes);
-        let stamp = Stamp::default();
-        Self { stamp, job, payload, reply, bytes, allowance, options: WriteOptions::default() }
+        let (stamp, options, sender) =
+            (Stamp::default(), WriteOptions::default(), query_log::sender());
+        Self { stamp, job, payload, reply, bytes, allowance, options, sender }
     }
 
     pub(super) fn of_session(session_request: Arc<SessionRequest>, reply: AnswerSender) -> Self {
         let (job, stamp, allowance) =
             (WriteJob::Call(session_request), Stamp::default(), Allowance::Usual);
-        let payload = Vec::new();
-        Self { stamp, job, payload, reply, bytes: 0, allowance, options: WriteOptions::default() }
+        let (payload, options, sender) = (Vec::new(), WriteOptions::default(), query_log::sender());
+        Self { stamp, job, payload, reply, bytes: 0, allowance, options, sender }
     }
 
     pub(super) fn of_state(
@@ -155,6 +158,7 @@ impl WriterRequest {
             bytes: 0,
             allowance,
             options,
+            sender: None,
         }
     }
 

@@ -76,7 +76,7 @@ impl Replay {
     }
 
     /// Reads every page, and returns whether all have their checksums.
-    pub(super) fn is_sound(&mut self) -> bool {
+    pub(crate) fn is_sound(&mut self) -> bool {
         let readers = self.machine.readers();
         let slice = snapshot::connect(&readers.path()).and_then(|it| self.machine.pin_slice(it));
         let read = slice.map_err(io::Error::other).and_then(|slice| slice.read(1, u64::MAX));

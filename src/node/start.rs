@@ -51,6 +51,10 @@ const READY_WAIT_MAX: Duration = Duration::from_millis(500);
 /// Polling interval for leadership at startup, short compared with a sync.
 const LEAD_POLL_EVERY: Duration = Duration::from_millis(1);
 
+/// How long a former leader stays for the requests that are on their way to it: a long round trip.
+/// Their senders can repeat them after a refusal, but not after a closed connection.
+const HAND_OVER_LINGER: Duration = Duration::from_millis(300);
+
 /// How long a statement may keep running once shutdown begins.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -155,6 +159,16 @@ impl Node {
     /// Prepares for shutdown as configured: leaves the cluster, or transfers leadership so that
     /// clients need not wait for an election.
     pub fn hand_over(&self) {
+        let has_led = self.handle.is_leader();
+        self.leave_or_step_down();
+        // The new role is published after the reply, and before the request gate opens.
+        self.handle.await_hand_over();
+        if has_led && !self.handle.is_leader() {
+            std::thread::sleep(HAND_OVER_LINGER);
+        }
+    }
+
+    fn leave_or_step_down(&self) {
         let has_others = self.handle.cluster().members.len() > 1;
         let flags = &self.handle.monitor().settings.cluster;
         if flags.leaves_on_stop && has_others {
@@ -167,7 +181,11 @@ impl Node {
         if !flags.steps_down_on_stop || !has_others || !self.handle.is_leader() {
             return;
         }
-        match self.handle.step_down(None) {
+        // A busy successor may need more than one election timeout.
+        let result = self.handle.step_down(None).or_else(|error| {
+            if error.is_late_hand_over() { self.handle.step_down(None) } else { Err(error) }
+        });
+        match result {
             Ok(()) => log::info!("leadership was handed over before stopping"),
             Err(error) => log::warn!("leadership was not handed over before stopping: {error}"),
         }

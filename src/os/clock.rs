@@ -12,6 +12,12 @@ pub(crate) fn thread_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
+/// How long this thread has waited for a processor so far (Linux: scheduler/sched-stats.rst).
+pub(crate) fn run_queue_time() -> Option<Duration> {
+    let line = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
+    line.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)
+}
+
 /// The wall clock: time since 1970. It may go back; only stamps and reports may use it.
 pub fn wall_clock() -> Duration {
     #[cfg(test)]

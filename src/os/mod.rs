@@ -8,9 +8,11 @@ mod files;
 pub(crate) mod fs;
 mod machine;
 mod memory;
+pub(crate) mod network;
 mod process;
 pub(crate) mod process_tree;
 mod random;
+mod send_window;
 #[cfg(test)]
 #[path = "../../tests/nodes/simulated.rs"]
 pub(crate) mod simulated;
@@ -19,7 +21,7 @@ mod spin;
 mod threads;
 mod worker;
 
-pub(crate) use clock::{backoff, milliseconds, thread_time, unix_milliseconds};
+pub(crate) use clock::{backoff, milliseconds, run_queue_time, thread_time, unix_milliseconds};
 pub use clock::{now, patience, since, wall_clock};
 pub(crate) use files::{
     MOVE_DATA, SET_TMPDIR, allocate, disk_bytes, lock_first, lock_shared, margin, room_advice,
@@ -32,6 +34,7 @@ pub(crate) use memory::{release_unused_stack, reuse_blocks_up_to, share_memory_o
 pub use process::{ask_to_stop, die, die_of_disk, is_ignored};
 pub(crate) use process::{become_user, exec};
 pub use random::{RANDOM_NAME_BYTES, fill_random, random_name, random_u64};
+pub(crate) use send_window::SendWindow;
 pub(crate) use spare_files::{SpareFiles, make_room, offer_room};
 pub(crate) use spin::SpinWait;
 pub use threads::{

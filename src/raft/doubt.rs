@@ -121,3 +121,27 @@ impl Core {
         self.save_hard_state();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Configuration, Role, Start};
+    use super::*;
+
+    #[test]
+    fn a_leader_does_not_count_on_a_voter_in_doubt() {
+        let mut core = Core::new(Start {
+            id: "a".to_owned(),
+            hard_state: HardState::default(),
+            log_start: EntryId::default(),
+            terms: Vec::new(),
+            commit: 0,
+            configurations: vec![(0, Configuration::new(["a", "b", "c"].map(str::to_owned), []))],
+            election_ticks: 10,
+            heartbeat_ticks: 1,
+            seed: 1,
+        });
+        core.role = Role::Leader { first: 1 };
+        core.refresh_peers();
+        assert!(core.can_others_commit(|_| false) && !core.can_others_commit(|id| id == "c"));
+    }
+}

@@ -89,12 +89,13 @@ impl Core {
     }
 
     /// Whether this node leads, and a majority without it answers and has saved what it received.
-    pub(crate) fn can_others_commit(&self) -> bool {
+    /// A voter in doubt does not count, because it would elect no successor.
+    pub(crate) fn can_others_commit(&self, is_in_doubt: impl Fn(&NodeId) -> bool) -> bool {
         let is_able = |peer: &PeerProgress| {
             peer.silent_ticks < self.election_ticks && peer.matched >= peer.received
         };
-        self.is_leader()
-            && self.configuration().is_majority(|id| self.peers.get(id).is_some_and(is_able))
+        let counts = |id: &NodeId| self.peers.get(id).is_some_and(is_able) && !is_in_doubt(id);
+        self.is_leader() && self.configuration().is_majority(counts)
     }
 
     /// The most up-to-date voter of those that have answered recently, or else of all.

@@ -11,6 +11,7 @@ use crate::db::upload::{Kind, Room, Upload};
 use crate::encrypt::{DecryptionError, Identities};
 use crate::os::fs::File;
 use crate::stats::Stat;
+use crate::storage::checked_file::CheckedFile;
 use crate::storage::durable;
 use crate::util::stop::Stop;
 use crate::util::streams;
@@ -60,7 +61,7 @@ pub(crate) fn download(
     sha256: Option<String>,
     identities: &Identities,
     stop: &Stop,
-) -> Result<u64, UnusableBackup> {
+) -> Result<CheckedFile, UnusableBackup> {
     let mut counted = MeteredReader::new(stream, stop.clone());
     counted.counter = Some(Stat::DownloadBytes);
     let unpacked = match identities.open(&mut counted) {
@@ -79,7 +80,7 @@ pub(crate) fn download(
     Ok(unpacked?)
 }
 
-fn unpack(packed: impl Read, path: &Path) -> Result<u64, UnusableBackup> {
+fn unpack(packed: impl Read, path: &Path) -> Result<CheckedFile, UnusableBackup> {
     let own = |why: String| UnusableBackup { why, cause: UnusableCause::Node };
     let failed = |error: io::Error| own(durable::at(path, &error).to_string());
     let folder = path.parent().map(PathBuf::from).unwrap_or_default();
@@ -89,15 +90,15 @@ fn unpack(packed: impl Read, path: &Path) -> Result<u64, UnusableBackup> {
         let why = "it is no SQLite database".to_owned();
         return Err(UnusableBackup { why, cause: UnusableCause::Content });
     }
-    let mut file = File::create(path).map_err(failed)?;
+    // It may become the user's file, so the umask decides its mode.
+    let plain = File::create(path).map_err(failed)?;
+    let mut file = CheckedFile::rewrite(path).map_err(|error| own(error.to_string()))?;
     let mut buffer = vec![0; COPY_BYTES];
-    let mut bytes = 0;
     while let count @ 1.. = streams::read(&mut upload, &mut buffer).map_err(LoadError::from)? {
         file.write_all(&buffer[..count]).map_err(failed)?;
-        bytes += count as u64;
     }
-    durable::sync(&file, path).map_err(|error| own(error.to_string()))?;
-    Ok(bytes)
+    durable::sync(&plain, path).map_err(|error| own(error.to_string()))?;
+    Ok(file)
 }
 
 impl From<DecryptionError> for UnusableBackup {

@@ -198,7 +198,13 @@ impl BackupCandidates {
         let target = self.chosen.as_ref().map_or(0, |chosen| chosen.target);
         let identities = self.listings[target].location.identities()?;
         let check = || -> Result<u64, UnusableBackup> {
-            let bytes = download(stream, path, self.sha256(), &identities, &self.stop)?;
+            let file = download(stream, path, self.sha256(), &identities, &self.stop)?;
+            file.release();
+            file.verify().map_err(|error| UnusableBackup {
+                why: error.to_string(),
+                cause: UnusableCause::Node,
+            })?;
+            let bytes = file.length();
             for warning in load::check(path, self.stop.goes_on())? {
                 log::warn!("the database to restore is intact, but: {warning}");
             }

@@ -18,6 +18,7 @@ use crate::encrypt::DecryptionError;
 use crate::node::{Unapplied, body_of};
 use crate::os;
 use crate::os::fs::{self, File};
+use crate::storage::checked_file::CheckedFile;
 use crate::storage::{Entry, durable};
 
 /// The progress of a restore.
@@ -44,6 +45,16 @@ impl Archive {
         scratch: &Path,
         on_step: &mut dyn FnMut(Step),
     ) -> Result<PathBuf, ArchiveError> {
+        self.build_checked(entry, scratch, on_step).map(|(path, _)| path)
+    }
+
+    /// Like [`Self::build`], for a caller that keeps the checksums.
+    pub(crate) fn build_checked(
+        &self,
+        entry: u64,
+        scratch: &Path,
+        on_step: &mut dyn FnMut(Step),
+    ) -> Result<(PathBuf, CheckedFile), ArchiveError> {
         // Errors must not recommend a backup that has just failed.
         let (mut unusable, mut sound) = (None, self.clone());
         for base in self.index.bases.iter().rev().filter(|base| base.entry() <= entry) {
@@ -120,16 +131,15 @@ impl Archive {
         };
         let copy = scratch.join("copy");
         let (sha256, keys) = (base.sha256.clone(), &self.store.keys.identities);
-        if let Err(unusable) = download(stream, &copy, sha256, keys, &self.stop) {
-            if unusable.cause != UnusableCause::Content {
-                return Err(unusable.at(&base.name));
+        match download(stream, &copy, sha256, keys, &self.stop) {
+            Ok(file) => Ok(Ok(ReplayedBackup::open(&copy, file, &base.start, base.time)?)),
+            Err(unusable) if unusable.cause != UnusableCause::Content => {
+                Err(unusable.at(&base.name))
             }
-            return Ok(Err(ArchiveDamage::BadBackup {
-                name: base.name.clone(),
-                why: unusable.why,
-            }));
+            Err(unusable) => {
+                Ok(Err(ArchiveDamage::BadBackup { name: base.name.clone(), why: unusable.why }))
+            }
         }
-        Ok(Ok(ReplayedBackup::open(&copy, &base.start, base.time)?))
     }
 
     /// Applies the log up to entry `last`.
@@ -215,11 +225,17 @@ impl Archive {
         }
     }
 
-    fn finish(&self, replay: ReplayedBackup) -> Result<PathBuf, ArchiveError> {
-        let database = replay.into_replay().map_err(local)?.finish().map_err(local)?;
-        let checked = load::examine(&database, self.stop.goes_on()).and_then(|verdict| {
+    fn finish(&self, replay: ReplayedBackup) -> Result<(PathBuf, CheckedFile), ArchiveError> {
+        let (database, mut file) = replay.finish().map_err(local)?;
+        file.release();
+        let verdict = load::examine(&database, self.stop.goes_on());
+        // The archive is not to blame for this disk.
+        file.verify().map_err(local)?;
+        let checked = verdict.and_then(|verdict| {
             if self.reindexes && verdict.index_damage.is_some() {
-                return load::reindex(&database, self.stop.goes_on());
+                load::reindex(&database, self.stop.goes_on())?;
+                file = CheckedFile::adopt(&database)?;
+                return Ok(());
             }
             verdict.loadable().map(drop)
         });
@@ -228,7 +244,7 @@ impl Archive {
             _ => ArchiveError::Damaged(format!("at that moment {error}. Try an earlier one")),
         })?;
         durable::sync_file(&database)?;
-        Ok(database)
+        Ok((database, file))
     }
 }
 

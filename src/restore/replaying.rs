@@ -14,6 +14,7 @@ use crate::db::start::Start;
 use crate::node::{BodyOf, Replay, Unapplied};
 use crate::os::fs::{self, File};
 use crate::storage::Entry;
+use crate::storage::checked_file::{CheckedFile, TemporaryDamage};
 
 pub(super) struct ReplayedBackup {
     path: PathBuf,
@@ -24,9 +25,13 @@ pub(super) struct ReplayedBackup {
 
 impl ReplayedBackup {
     /// Opens the backup at `path`, which was taken at `time`. It works in that file's folder.
-    pub(super) fn open(path: &Path, start: &Start, time: i64) -> io::Result<Self> {
-        start.restore_header(path)?;
-        let mut file = PatchedFile::open(path, start.standing.clone())?;
+    pub(super) fn open(
+        path: &Path,
+        file: CheckedFile,
+        start: &Start,
+        time: i64,
+    ) -> io::Result<Self> {
+        let mut file = PatchedFile::open(file, start)?;
         file.standing.clock = time;
         Ok(Self { path: path.to_owned(), file, replay: None })
     }
@@ -64,6 +69,17 @@ impl ReplayedBackup {
         Unapplied::check(written.as_slice()).map(|()| written.is_some())
     }
 
+    /// Closes the database, which then stands alone.
+    pub(super) fn finish(self) -> io::Result<(PathBuf, CheckedFile)> {
+        let Some(mut replay) = self.replay else { return Ok((self.path, self.file.finish()?)) };
+        // The new checksums come from the file, so the old ones must prove it first.
+        if !replay.is_sound() {
+            return Err(io::Error::other(TemporaryDamage(self.path.with_file_name(""))));
+        }
+        let path = replay.finish().map_err(io::Error::other)?;
+        CheckedFile::adopt(&path).map(|file| (path, file))
+    }
+
     /// Opens the database with SQLite.
     pub(super) fn into_replay(mut self) -> Result<Replay, String> {
         self.take_replay()
@@ -73,6 +89,7 @@ impl ReplayedBackup {
         if let Some(replay) = self.replay.take() {
             return Ok(replay);
         }
+        self.file.release().map_err(|error| error.to_string())?;
         let mut replay = Replay::open(&self.path.with_file_name("db"))?;
         let standing = self.file.standing.clone();
         replay.machine().install(&self.path, standing).map_err(|fault| fault.to_string())?;
@@ -94,8 +111,9 @@ impl ReplayedBackup {
 }
 
 fn unapplied(error: &io::Error) -> Unapplied {
-    match error.raw_os_error() {
-        Some(_) => Unapplied::Disk(error.to_string()),
-        None => Unapplied::Entry(format!("changes cannot be read: {error}")),
+    let is_damage = matches!(error.get_ref(), Some(inner) if inner.is::<TemporaryDamage>());
+    if is_damage || error.raw_os_error().is_some() {
+        return Unapplied::Disk(error.to_string());
     }
+    Unapplied::Entry(format!("changes cannot be read: {error}"))
 }

@@ -1,16 +1,20 @@
 //! Gives a node its addresses and id where no flag names them: in the mode `lan`, where all share
 //! one command line, and after `init` or `join`.
 
-use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use signal_hook::consts::SIGHUP;
 use signal_hook::iterator::Signals;
 
 use super::ServerError;
+use super::error::to_error;
 use super::services::PollTask;
-use super::setup::{self, SetupFolder};
-use crate::config::{Address, Config, DiscoveryConfig, DiscoveryMode};
+use super::setup::{self, Locator, SetupFolder};
+use crate::config::{Config, DiscoveryConfig, DiscoveryMode};
+use crate::node::Handle;
+use crate::os::network::LocalAddress;
 use crate::{discovery, os, outbound};
 
 /// Interval between checks for an address and for signals.
@@ -19,11 +23,8 @@ const POLL_EVERY: Duration = Duration::from_millis(250);
 /// How long a warning may delay the start. The names that it is about are in a local file.
 const RESOLVE_MAX: Duration = Duration::from_secs(1);
 
-/// An address that no host has (RFC 5737), so the way to it is the default route.
-const UNASSIGNED_ADDRESS: (Ipv4Addr, u16) = (Ipv4Addr::new(203, 0, 113, 1), 9);
-
-/// Replaces advertised wildcards by this machine's address. Waits until it has one, and returns
-/// `None` if a signal ends the wait.
+/// Replaces advertised wildcards by this machine's address. Only a new node of the mode `lan` waits
+/// for one. Returns `None` if a signal ends that wait.
 pub(super) fn resolve(
     config: &Config,
     signals: &mut Signals,
@@ -35,8 +36,9 @@ pub(super) fn resolve(
         let found = match lan_config(config) {
             Some(wanted) => discovery::lan_address(wanted, config)
                 .map_err(|why| ServerError(why.to_string()))?
-                .map(|ip| with_host(config, &ip.to_string())),
-            None if setup.is_some() => resolve_now(config),
+                .or(config.folder.join("identity").exists().then_some(Ipv4Addr::LOCALHOST))
+                .map(|ip| config.advertising(&ip.to_string())),
+            None if let Some(setup) = &setup => Some(setup.advertising(config)),
             None => Some(config.clone()),
         };
         if let Some(resolved) = found {
@@ -56,60 +58,37 @@ pub(super) fn resolve(
     Ok(Some(resolved))
 }
 
-/// The configuration with the addresses of this moment, or `None` if the machine has none.
-pub(super) fn resolve_now(config: &Config) -> Option<Config> {
-    let raft = &config.raft_advertised;
-    let host = if is_wildcard(raft) { own_address(config)?.to_string() } else { raft.host.clone() };
-    Some(with_host(config, &host))
-}
-
-fn is_wildcard(address: &Address) -> bool {
-    address.is_unspecified() || address.host.is_empty()
-}
-
-fn with_host(config: &Config, host: &str) -> Config {
-    let mut resolved = config.clone();
-    for address in [&mut resolved.raft_advertised, &mut resolved.http_advertised] {
-        if is_wildcard(address) {
-            host.clone_into(&mut address.host);
-        }
-    }
-    resolved
-}
-
-/// The address on the way to the other members, or else to the world, or else the first one.
-fn own_address(config: &Config) -> Option<IpAddr> {
-    let all = if_addrs::get_if_addrs().ok()?;
-    let usable = || all.iter().filter(|one| !one.is_loopback() && one.ip().is_ipv4());
-    let members =
-        config.cluster.join.iter().filter_map(|to| Some((to.host.parse().ok()?, to.port)));
-    let routed = members.chain([UNASSIGNED_ADDRESS]).find_map(|to| {
-        // Connecting a UDP socket sends nothing.
-        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-        let from = socket.connect(to).and_then(|()| socket.local_addr()).ok()?.ip();
-        usable().find(|one| one.ip() == from)
-    });
-    routed.or_else(|| usable().find(|one| one.is_oper_up())).map(if_addrs::Interface::ip)
+/// Whether a start would now advertise another address after `init` or `join`.
+pub(super) fn has_moved(given: &Config, resolved: &Config) -> bool {
+    let differs =
+        |it: SetupFolder| it.advertising(given).raft_advertised != resolved.raft_advertised;
+    lan_config(given).is_none() && SetupFolder::of(&given.folder).is_some_and(differs)
 }
 
 /// Calls `restart` when the address that the node has chosen has given way to another.
 pub(super) fn poll_task(
     given: &Config,
     resolved: &Config,
-    restart: impl Fn() + Send + Sync + 'static,
-) -> Option<PollTask> {
-    if SetupFolder::of(&given.folder).is_none() || !is_wildcard(&given.raft_advertised) {
-        return None;
-    }
-    let (chosen, given) = (resolved.raft_advertised.host.parse::<IpAddr>().ok()?, given.clone());
-    Some(Box::new(move || {
-        if if_addrs::get_if_addrs().is_ok_and(|all| all.iter().all(|one| one.ip() != chosen))
-            && let Some(new) = own_address(&given)
+    locator: Option<Arc<Locator>>,
+    node: Handle,
+    restart: impl Fn() + Send + 'static,
+) -> Result<Option<PollTask>, ServerError> {
+    let Some(wanted) = lan_config(given).cloned() else {
+        return locator.map(|it| it.start(restart)).transpose().map_err(to_error);
+    };
+    let chosen = resolved.raft_advertised.host.parse::<Ipv4Addr>();
+    let (Ok(chosen), true) = (chosen, given.raft_advertised.is_wildcard()) else { return Ok(None) };
+    let given = given.clone();
+    Ok(Some(Box::new(move || {
+        let is_held = LocalAddress::all().iter().any(|it| it.ip == chosen);
+        if (!is_held || node.cluster().leader.is_none())
+            && let Ok(Some(new)) = discovery::lan_address(&wanted, &given)
+            && new != chosen
         {
             log::warn!("this box has the address {new} in place of {chosen}: restarting");
             restart();
         }
-    }))
+    })))
 }
 
 /// Debian gives a machine's own name the address 127.0.1.1. Listening elsewhere instead would open
@@ -117,7 +96,7 @@ pub(super) fn poll_task(
 fn warn_of_loopback(config: &Config) {
     for (flag, address) in [("http", &config.http_address), ("raft", &config.raft_address)] {
         if !address.is_loopback()
-            && !is_wildcard(address)
+            && !address.is_wildcard()
             && let Ok(found) = outbound::resolve(&address.to_string(), RESOLVE_MAX)
             && found.iter().all(|one| one.ip().is_loopback())
         {

@@ -2,13 +2,16 @@
 //!
 //! Builds the TLS setup of both listeners and of outgoing connections.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::error::{ServerError, failed_to, to_error};
 use super::services::PollTask;
+use super::setup::SetupFolder;
 use crate::auth::{Credentials, Users};
 use crate::backup::{ReloadingBackups, StartingBackups};
 use crate::cdc;
+use crate::config::extras::ExtraConfig;
 use crate::config::{Config, DiscoveryMode, Tls};
 use crate::discovery::DiscoveryClient;
 use crate::node::{Capture, JoinAs};
@@ -29,6 +32,8 @@ pub(super) struct Components {
     pub(super) discovery: Option<DiscoveryClient>,
     /// The credentials for joining a cluster.
     pub(super) join_as: Option<JoinAs>,
+    /// The credentials for `/node/cdc`. A node that has some also demands them.
+    pub(super) cdc_as: Option<JoinAs>,
     pub(super) backups: StartingBackups,
     pub(super) running_backups: Option<ReloadingBackups>,
     /// Change data capture, until it is started.
@@ -41,8 +46,9 @@ impl Components {
     pub(super) fn read(config: &Config) -> Result<Self, ServerError> {
         let backups = StartingBackups::read(config.auto_backup.as_deref(), &config.folder);
         let backups = backups.map_err(failed_to("start auto-backups"))?;
-        let api_tls = acceptor(&config.http_tls, false)?;
-        let node_tls = acceptor(&config.node_tls, true)?;
+        let issued = SetupFolder::of(&config.folder).map(|setup| setup.certificates());
+        let api_tls = acceptor(&config.http_tls, issued.unwrap_or_default(), false)?;
+        let node_tls = acceptor(&config.node_tls, Vec::new(), true)?;
         let caller = if node_tls.is_some() {
             Some(Arc::new(Caller::new(trust(&config.node_tls)).map_err(to_error)?))
         } else {
@@ -50,7 +56,7 @@ impl Components {
         };
         let users = config.users.file.as_deref().map(Users::load).transpose();
         let users = users.map_err(failed_to("get credential store"))?.map(Arc::new);
-        let join_as = join_as(config, users.as_ref())?;
+        let join_as = credentials("join", config.users.join_as.clone(), users.as_ref())?;
         let cdc = config.cdc.as_deref().map(cdc::CdcConfig::read).transpose();
         let cdc = cdc.map_err(failed_to("create CDC service"))?;
         let collector = collector(config)?;
@@ -64,11 +70,17 @@ impl Components {
             users,
             discovery,
             join_as,
+            cdc_as: None,
             backups,
             running_backups: None,
             cdc,
             collector,
         })
+    }
+
+    pub(super) fn with_extras(mut self, extras: &ExtraConfig) -> Result<Self, ServerError> {
+        self.cdc_as = credentials("run CDC", extras.cdc_as.clone(), self.users.as_ref())?;
+        Ok(self)
     }
 
     pub(super) fn capture(&self) -> Option<&Capture> {
@@ -98,13 +110,17 @@ impl Components {
     }
 }
 
-/// Builds the `-join-as` credentials, and tries them once so that a mistake fails at startup.
-fn join_as(config: &Config, users: Option<&Arc<Users>>) -> Result<Option<JoinAs>, ServerError> {
-    let (Some(name), Some(users)) = (config.users.join_as.clone(), users) else { return Ok(None) };
+/// Builds a user's credentials, and tries them once so that a mistake fails at startup.
+fn credentials(
+    purpose: &'static str,
+    name: Option<String>,
+    users: Option<&Arc<Users>>,
+) -> Result<Option<JoinAs>, ServerError> {
+    let (Some(name), Some(users)) = (name, users) else { return Ok(None) };
     let users = Arc::clone(users);
     let header = move || {
         let password = users.plain_password(&name);
-        let password = password.map_err(|why| format!("cannot join as {name:?}: {why}"))?;
+        let password = password.map_err(|why| format!("cannot {purpose} as {name:?}: {why}"))?;
         Ok(Credentials::header(&name, &password))
     };
     header().map_err(ServerError)?;
@@ -127,7 +143,11 @@ fn trust(tls: &Tls) -> Trust {
     }
 }
 
-fn acceptor(tls: &Tls, warns: bool) -> Result<Option<Arc<Doorkeeper>>, ServerError> {
+fn acceptor(
+    tls: &Tls,
+    issued: Vec<PathBuf>,
+    warns: bool,
+) -> Result<Option<Arc<Doorkeeper>>, ServerError> {
     let Some(identity) = tls.identity.clone() else { return Ok(None) };
     let demands = Demands {
         certificate: identity.certificate,
@@ -137,5 +157,5 @@ fn acceptor(tls: &Tls, warns: bool) -> Result<Option<Arc<Doorkeeper>>, ServerErr
         common_name: tls.client_common_name.clone(),
         warns,
     };
-    Doorkeeper::new(demands).map(|keeper| Some(Arc::new(keeper))).map_err(to_error)
+    Doorkeeper::with_issued(demands, issued).map(|keeper| Some(Arc::new(keeper))).map_err(to_error)
 }

@@ -32,6 +32,7 @@ use signal_hook::iterator::Signals;
 use crate::backup::ReloadingBackups;
 use crate::config::extras::ExtraConfig;
 use crate::config::{Address, Config, FlagValues};
+use crate::db::query_log::{self, ShownSql};
 use crate::node::{BoxSettings, Node, Settings, StartError};
 use crate::os::fs;
 use crate::settings::Setting;
@@ -42,16 +43,24 @@ use error::{failed_to, to_error};
 use peers::BackupPeers;
 use pending::PendingSettings;
 use services::BackgroundServices;
-use setup::{SetupFolder, SetupHandler};
+use setup::{Locator, SetupFolder, SetupHandler};
 use socket::UnixSocketServer;
 
 pub use crate::released::server::{run, run_with_flags};
 pub use adopt::adopt;
 pub use error::ServerError;
 pub use program::run_program;
+pub(crate) use restart::AfterStop;
 
 /// How long requests in flight may take to finish during shutdown.
 const GRACE: Duration = Duration::from_secs(10);
+
+/// The same for requests that other nodes have forwarded. All waits of a stop together must fit
+/// into the 90 seconds that systemd gives it.
+const FORWARDED_GRACE: Duration = Duration::from_secs(20);
+
+/// How long a finished response may take to leave for another node.
+const LAST_RESPONSE_GRACE: Duration = Duration::from_secs(1);
 
 /// Runs a node until SIGTERM or SIGINT, and starts the program again if the node asks for that.
 pub(crate) fn serve_and_restart(config: &Config, flags: &FlagValues) -> Result<(), ServerError> {
@@ -63,14 +72,6 @@ pub(crate) fn serve_and_restart(config: &Config, flags: &FlagValues) -> Result<(
             Err(to_error("a signal has ended the restart: the queued writes are lost"))
         }
     }
-}
-
-/// What follows the node's stop.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum AfterStop {
-    Stop,
-    /// A start has work to do: a takeover, a rejoin, or joining another cluster.
-    Restart,
 }
 
 /// A process that may restart has `queued`: the writes that it has got, and those that it hands on.
@@ -87,11 +88,15 @@ pub(crate) fn serve(
     let has_new_flags = restart::watch_flags(given);
     let Some(config) = &prepare(given, &mut signals)? else { return Ok(AfterStop::Stop) };
     // Files and addresses first: they are the commonest reasons not to start.
-    let mut components = Components::read(config)?;
+    let mut components = Components::read(config)?.with_extras(extras)?;
     let pending = PendingSettings::new(config, flags, components.backups.board.clone());
     let limits = set_up_resources(config, extras, &components)?;
-    let listeners = refill_and_bind(config, &components, &limits, &mut signals)?;
-    let Some((listener, nodes_listener)) = listeners else { return Ok(AfterStop::Stop) };
+    let has_moved = || may_restart && addresses::has_moved(given, config);
+    if let Some(end) = refill(config, &components, &has_moved, &mut signals)? {
+        return Ok(end);
+    }
+    let listener = bind(&config.http_address, limits.clone(), components.api_tls.clone())?;
+    let nodes_listener = bind_for_nodes(config, &components)?;
     let ordered = prepare_directory(config, &components)?;
     let stop = backup::Stop::default();
     let restore = restore::begin(config, &mut signals, &stop)?;
@@ -108,31 +113,31 @@ pub(crate) fn serve(
     }
     let started = api::start(node.handle(), listener.tally(), settings::api(config, &components));
     let (api, queue) = started.map_err(to_error)?;
-    queue.inherit(std::mem::take(queued));
+    queue.limit_retries(extras.queue_retries).inherit(std::mem::take(queued));
     api.share_connections(limits.connections_max, !extras.names_connections);
     let api = Arc::new(api);
-    let others = Arc::new(BackupPeers { node: node.handle(), api: Arc::clone(&api) });
-    let users = Arc::clone(&api.all_users);
-    let backups = ReloadingBackups::new(&components.backups, node.handle(), others, users.clone());
-    let backups = backups.map_err(to_error)?;
+    let backups = new_backups(&components, &node, &api)?;
     let socket = UnixSocketServer::serve(config, extras, limits, &api)?;
-    let setup_api = SetupHandler::of(config, node.handle(), &api, &pending).map(Arc::new);
+    let locator = Locator::of(given, &settings, node.handle());
+    let setup_api =
+        SetupHandler::of(config, node.handle(), &api, &pending, locator.clone()).map(Arc::new);
     let nodes_server =
         peers::serve(nodes_listener, config, &components, &node, &api, setup_api.clone())?;
     let services = BackgroundServices::start(config, &mut components, &node.handle(), &api)
         .map_err(to_error)?;
     let mut poll_tasks = vec![Some(pending.poll_task(&api)), components.poll_task()];
-    let front = setup_api.clone().map_or(api as Arc<dyn http::Handler>, |setup_api| setup_api);
+    let front = setup_api.clone().map_or(api.clone() as Arc<dyn http::Handler>, |it| it);
     let server = listener.start("api", front).map_err(to_error)?;
     node.join(&settings).map_err(to_error)?;
     poll_tasks.extend([Some(services.poll_task()), backups.poll_task()]);
     components.running_backups.insert(backups).start().map_err(to_error)?;
-    let restore = restore::install(restore, &node, users)?;
+    let restore = restore::install(restore, &node, Arc::clone(&api.all_users))?;
     announce(config);
     let watchdog = supervisor::report(&node.handle(), config).map_err(to_error)?;
     poll_tasks.extend([
+        setup::watch_keys(&config.folder, node.handle(), restart.clone()),
         setup_api.map(SetupHandler::poll_task),
-        addresses::poll_task(given, config, restart),
+        addresses::poll_task(given, config, locator, node.handle(), restart)?,
     ]);
     let files = services::poll(poll_tasks.into_iter().flatten().collect()).map_err(to_error)?;
 
@@ -145,7 +150,7 @@ pub(crate) fn serve(
     let restored = restore::end(restore);
     let backups = components.running_backups.take().and_then(ReloadingBackups::end);
     let started = StartedServer { node, socket, server, queue, backups, services, nodes_server };
-    *queued = started.shut_down(&mut signals, &mut end);
+    *queued = started.shut_down(&api, &mut signals, &mut end);
     restored.map(|()| confirm_restart(end, &mut signals))
 }
 
@@ -162,7 +167,12 @@ struct StartedServer {
 
 impl StartedServer {
     /// Returns the queued writes for the next process. A signal may turn a restart into a stop.
-    fn shut_down(mut self, signals: &mut Signals, end: &mut AfterStop) -> Vec<api::UnwrittenBatch> {
+    fn shut_down(
+        mut self,
+        api: &api::Api,
+        signals: &mut Signals,
+        end: &mut AfterStop,
+    ) -> Vec<api::UnwrittenBatch> {
         // The next leader may be stopping too, so this one completes the archive first.
         drain_archives(self.backups.as_mut(), signals, end);
         if *end == AfterStop::Stop {
@@ -171,11 +181,12 @@ impl StartedServer {
         self.node.handle().changes().end();
         drop(self.socket);
         self.server.shutdown(GRACE);
+        api.await_forwarded(FORWARDED_GRACE);
         let queued = self.queue.end(*end == AfterStop::Restart);
         drain_archives(self.backups.as_mut(), signals, end);
         drop((self.backups, self.services));
         self.node.stop();
-        self.nodes_server.shutdown(Duration::ZERO);
+        self.nodes_server.shutdown(LAST_RESPONSE_GRACE);
         queued
     }
 }
@@ -192,20 +203,29 @@ fn set_up_resources(
     Ok(settings::clients(config, extras, os::raise_files_max()))
 }
 
-/// Returns the listeners for clients and for nodes, or `None` if a signal ends the wait for lost
-/// files. Clients are refused during that wait, so they try another node.
-fn refill_and_bind(
+/// Waits for lost files. Clients are refused during that wait, so they try another node.
+fn refill(
     config: &Config,
     components: &Components,
-    limits: &http::Limits,
+    has_moved: &dyn Fn() -> bool,
     signals: &mut Signals,
-) -> Result<Option<(http::Listener, http::Listener)>, ServerError> {
-    let for_nodes = || bind(&config.raft_address, settings::nodes(), components.node_tls.clone());
-    if !refill::run(&settings::node(config, components, false), &for_nodes, signals)? {
-        return Ok(None);
-    }
-    let for_clients = bind(&config.http_address, limits.clone(), components.api_tls.clone())?;
-    Ok(Some((for_clients, for_nodes()?)))
+) -> Result<Option<AfterStop>, ServerError> {
+    let bind = || bind_for_nodes(config, components);
+    refill::run(&settings::node(config, components, false), &bind, has_moved, signals)
+}
+
+fn bind_for_nodes(config: &Config, components: &Components) -> Result<http::Listener, ServerError> {
+    bind(&config.raft_address, settings::nodes(), components.node_tls.clone())
+}
+
+fn new_backups(
+    components: &Components,
+    node: &Node,
+    api: &Arc<api::Api>,
+) -> Result<ReloadingBackups, ServerError> {
+    let others = Arc::new(BackupPeers { node: node.handle(), api: Arc::clone(api) });
+    let users = Arc::clone(&api.all_users);
+    ReloadingBackups::new(&components.backups, node.handle(), others, users).map_err(to_error)
 }
 
 fn start_node(
@@ -213,6 +233,11 @@ fn start_node(
     settings: &Settings,
     components: &Components,
 ) -> Result<Node, StartError> {
+    if let Some(log) = extras.query_log {
+        let shown = if log.shows_values { ShownSql::WithValues } else { ShownSql::WithoutValues };
+        query_log::start(log.duration_min, shown);
+    }
+    os::SendWindow::allow_for(settings.election_timeout);
     let archives = components.backups.archives();
     let mut flags = extras.named.clone();
     flags.extend(components.cdc.iter().map(|it| (Setting::CDC.name.to_owned(), it.given.clone())));
@@ -237,6 +262,7 @@ fn prepare(config: &Config, signals: &mut Signals) -> Result<Option<Config>, Ser
     }
     adopt::check_start(config).map_err(to_error)?;
     keep_private(&config.folder);
+    SetupFolder::install_keys(&config.folder).map_err(to_error)?;
     SetupFolder::set_unused_data_aside(&config.folder).map_err(to_error)?;
     addresses::resolve(config, signals)
 }

@@ -16,7 +16,7 @@ use super::error::{ServerError, to_error};
 use super::settings;
 use super::setup::SetupHandler;
 use crate::api::forward::Gate;
-use crate::auth::{CLOSED, Credentials, Needed, Permission, Users, Verdict};
+use crate::auth::{CDC, CLOSED, Credentials, Needed, Permission, Users, Verdict};
 use crate::config::Config;
 use crate::http::{Content, Handler, Listener, Method, Reply, Request, Server};
 use crate::node::{self, Node, Reach};
@@ -53,6 +53,7 @@ pub(super) fn serve(
         neighbours: node.neighbours(),
         api: Arc::clone(api),
         users: components.users.clone(),
+        guards_cdc: components.cdc_as.is_some(),
         board: components.backups.board.clone(),
         local_catalogue: backup::Keeper::new(&config.folder),
         node: node.handle(),
@@ -62,7 +63,7 @@ pub(super) fn serve(
     let admits = move |request: &Request<'_>| neighbours.admits(request.header(SECRET_HEADER));
     let inner = Gate::new(Arc::clone(api), Arc::new(admits), Arc::new(nodes));
     let marked = RaftPortGuard { inner, hosts: settings::hosts_of_nodes(config) };
-    listener.start("node", Arc::new(marked)).map_err(to_error)
+    listener.start_paced("node", Arc::new(marked)).map_err(to_error)
 }
 
 /// The handler for all requests on the Raft address except forwarded ones.
@@ -71,6 +72,8 @@ struct PeerHandler {
     neighbours: Arc<node::Neighbours>,
     api: Arc<api::Api>,
     users: Option<Arc<Users>>,
+    /// Whether `/node/cdc` needs a user.
+    guards_cdc: bool,
     /// The status of backups, and their catalogue.
     board: backup::Board,
     local_catalogue: backup::Keeper,
@@ -156,14 +159,14 @@ impl PeerHandler {
             "founder" => self.api.answer_founder(question).unwrap_or_default(),
             "backups" => backup::answer(Some(&self.board), &self.local_catalogue, question),
             "cdc" => cdc::answer(self.node.outbox().as_deref(), question)?,
-            "token" if let Some(setup_api) = &self.setup_api => setup_api.exchange(question)?,
+            "secret" | "token" if let Some(it) = &self.setup_api => it.secret.answer(question)?,
             "in-effect" => self.api.answer_in_effect(question),
             "settings" => {
                 let answer = self.api.answer_settings(question);
                 self.setup_api.iter().for_each(|setup_api| setup_api.keep_client_working());
                 answer
             }
-            "flush" => self.api.flush_queue().into(),
+            "flush" => self.api.answer_flush(question),
             "past" => self.api.answer_past(question),
             "overview" => api::own_report(&self.api),
             _ => self.neighbours.dispatch(name, question)?,
@@ -172,6 +175,9 @@ impl PeerHandler {
             && let Value::Object(more) = self.api.node_info()
         {
             all.extend(more);
+            if let Some(locator) = self.setup_api.as_ref().and_then(|it| it.locator.as_ref()) {
+                locator.exchange(question, &mut answer);
+            }
             stats::add(Stat::InfoResponses, 1);
         }
         Ok(answer)
@@ -181,18 +187,22 @@ impl PeerHandler {
     fn refusal(&self, name: &str, question: &Value, request: &Request<'_>) -> Option<Reply> {
         let users = self.users.as_ref()?;
         let (needed, words) = match self.neighbours.reach(name, question) {
+            Reach::Nobody if name == "cdc" && self.guards_cdc => (CDC, "cdc-hwm-update"),
             Reach::Nobody => return None,
-            Reach::Replicas => (REPLICAS, "join-read-only (or join)"),
-            Reach::Voters => (VOTERS, "join"),
-            Reach::LeavingReplica => (LEAVING_REPLICA, "join-read-only (or join, or remove)"),
-            Reach::LeavingVoter => (LEAVING_VOTER, "join (or remove)"),
+            Reach::Replicas => (Needed::OneOf(REPLICAS), "join-read-only (or join)"),
+            Reach::Voters => (Needed::OneOf(VOTERS), "join"),
+            Reach::LeavingReplica => {
+                (Needed::OneOf(LEAVING_REPLICA), "join-read-only (or join, or remove)")
+            }
+            Reach::LeavingVoter => (Needed::OneOf(LEAVING_VOTER), "join (or remove)"),
         };
         let caller = Credentials::read(request.headers_named("Authorization"));
-        let refusal = match users.check(&caller, request.peer.ip(), Needed::OneOf(needed)) {
+        let flag = if needed == CDC { "-cdc-as" } else { "-join-as" };
+        let refusal = match users.check(&caller, request.peer.ip(), needed) {
             Verdict::Allowed => return None,
             Verdict::Refused => format!(
                 "not authorized: this takes a user with the permission {words} in the file of \
-                 users here; -join-as names one. A command overrides that file: see quorlite users"
+                 users here; {flag} names one. A command overrides that file: see quorlite users"
             ),
             Verdict::Busy(why) => return Some(text(503, why)),
             Verdict::Closed(_) => return Some(text(429, CLOSED)),

@@ -5,8 +5,9 @@ use std::fmt::Display;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
+use super::setup::SetupFolder;
 use super::{adopt, restart, serve_and_restart, setup};
-use crate::config::{Parsed, logging};
+use crate::config::{Parsed, logging, remembered};
 use crate::{db, inspect, node, os};
 
 /// Exit code when a part of a log could not be rescued.
@@ -17,24 +18,39 @@ const INCOMPLETE: u8 = 3;
 #[must_use]
 pub fn run_program() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
-    // A lone "adopt", "init" or "join" is a data directory of that name.
+    // A lone "adopt", "init", "join" or "rekey" is a data directory of that name.
     match arguments.split_first().filter(|(_, rest)| !rest.is_empty()) {
         Some((word, rest)) if word == "adopt" => end(adopt(rest)),
         Some((word, rest)) if word == "init" || word == "join" => end(setup::set_up(word, rest)),
-        _ => run_parsed(),
+        Some((word, rest)) if word == "rekey" => end(setup::rekey(rest)),
+        _ => run_parsed(setup_to_start(&arguments).as_ref()),
     }
 }
 
-fn run_parsed() -> ExitCode {
+fn setup_to_start(arguments: &[OsString]) -> Option<SetupFolder> {
+    let (_, words) = remembered::split(arguments).ok()??;
+    if let [directory] = words.as_slice() { SetupFolder::of(directory.as_ref()) } else { None }
+}
+
+fn run_parsed(setup: Option<&SetupFolder>) -> ExitCode {
+    // The flags are among those files. If one stays damaged, the start says so.
+    let warnings = setup.and_then(|setup| setup.restore_damaged().ok()).unwrap_or_default();
+    let loss = || setup.and_then(SetupFolder::loss);
     let (parsed, flags) = match restart::command_line() {
         Ok(read) => read,
-        Err(failure) => return end((failure.code, failure.text)),
+        Err(failure) => return loss().map_or_else(|| end((failure.code, failure.text)), fail),
     };
     match parsed {
         Parsed::Start(config) => {
             os::keep_little_free_memory();
             logging::start(config.raft_log_level, os::wall_clock);
+            warnings.iter().for_each(|warning| log::warn!("{warning}"));
             let served = serve_and_restart(&config, &flags).inspect_err(|why| log::error!("{why}"));
+            if served.is_err()
+                && let Some(why) = loss()
+            {
+                log::error!("{why}");
+            }
             log::logger().flush();
             if served.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }

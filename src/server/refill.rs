@@ -8,30 +8,37 @@ use signal_hook::iterator::Signals;
 
 use super::error::{ServerError, to_error};
 use super::peers::{is_browser, read_question, reply, text};
+use super::restart::AfterStop;
 use super::supervisor;
 use crate::http::{Handler, Listener, Reply, Request};
 use crate::node::{Refill, Settings};
 use crate::transport::{self, Own, SECRET_HEADER};
 
-/// Does a refill if one is needed. Returns false if a signal has ended it.
+/// Does a refill if one is needed. A signal ends it, and so does a new address of this box.
 pub(super) fn run(
     settings: &Settings,
     bind: &dyn Fn() -> Result<Listener, ServerError>,
+    has_moved: &dyn Fn() -> bool,
     signals: &mut Signals,
-) -> Result<bool, ServerError> {
-    let Some((refill, _lock)) = Refill::needed(settings) else { return Ok(true) };
+) -> Result<Option<AfterStop>, ServerError> {
+    let Some((refill, _lock)) = Refill::needed(settings) else { return Ok(None) };
     let own = Own::new(String::new(), settings.cluster.secret.clone());
     let handler = Arc::new(RefillHandler { refill, own });
     let server = bind()?.start("node", handler.clone()).map_err(to_error)?;
-    let mut is_stopped = false;
+    let mut end = None;
     supervisor::with_watchdog(|| {
         handler.refill.run(&mut || {
-            is_stopped |= signals.pending().any(|signal| signal != SIGHUP);
-            is_stopped
+            if signals.pending().any(|signal| signal != SIGHUP) {
+                end = Some(AfterStop::Stop);
+            } else if end.is_none() && has_moved() {
+                log::warn!("this box has another address: restarting");
+                end = Some(AfterStop::Restart);
+            }
+            end.is_some()
         });
     });
     server.shutdown(Duration::ZERO);
-    Ok(!is_stopped)
+    Ok(end)
 }
 
 struct RefillHandler {

@@ -23,6 +23,14 @@ const RUNNING: &str = "/proc/self/exe";
 /// because the writes come with their passwords.
 const QUEUE: &str = "quorlite-queue";
 
+/// What follows the node's stop.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AfterStop {
+    Stop,
+    /// A start has work to do: a takeover, a rejoin, or joining another cluster.
+    Restart,
+}
+
 /// Parses the command line, with the flags that its data directory remembers.
 pub(super) fn command_line() -> Result<(Parsed, FlagValues), Failure> {
     config::parse(&remembered::expand(std::env::args_os().skip(1).collect())?)
@@ -69,6 +77,7 @@ fn restart_error() -> Option<String> {
     };
     let folder = config.folder.clone();
     let checked = Components::check(*config)
+        .and_then(|it| it.with_extras(&extras))
         .and_then(|it| socket::check(&extras, it.users.as_ref(), &folder));
     checked.err().map(|why| why.0)
 }

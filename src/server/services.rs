@@ -4,14 +4,15 @@
 //! invalid files themselves.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use super::components::Components;
+use crate::api::forward::NodeCallError;
 use crate::api::{self, Api};
-use crate::cdc::{CdcConfig, CdcService};
+use crate::cdc::CdcService;
 use crate::config::Config;
 use crate::db;
 use crate::extensions::{self, ExtensionMonitor};
@@ -49,7 +50,7 @@ impl BackgroundServices {
         Ok(Self {
             _activity: api::record_activity(api)?,
             _differences: api::watch_differences(api)?,
-            cdc: deliver_changes(components.cdc.take(), node, api),
+            cdc: deliver_changes(components, node, api),
             _extensions: has_extensions.then(|| watch_extensions(config, node, api)).transpose()?,
             _metrics: pushed.map(|(to, every)| push_metrics(to, every, node, api)).transpose()?,
         })
@@ -61,12 +62,22 @@ impl BackgroundServices {
     }
 }
 
-fn deliver_changes(of_flag: Option<CdcConfig>, node: &Handle, api: &Arc<Api>) -> Arc<CdcService> {
-    let caller = Arc::clone(api);
+fn deliver_changes(components: &mut Components, node: &Handle, api: &Arc<Api>) -> Arc<CdcService> {
+    let (caller, user, warning) = (Arc::clone(api), components.cdc_as.clone(), Once::new());
     let ask = move |address: &str, question: &Value, timeout| {
-        caller.ask_within(address, "cdc", question, timeout).ok()
+        let credentials = user.as_ref().and_then(|user| (user.0)().ok());
+        let answer = caller.ask_cdc(address, question, timeout, credentials.as_deref());
+        if matches!(answer, Err(NodeCallError::Status(401))) {
+            warning.call_once(|| {
+                log::warn!(
+                    "{address} refuses to say which change events are delivered, so they pile up \
+                     here: give -cdc-as a user who has the permission cdc-hwm-update there"
+                );
+            });
+        }
+        answer.ok()
     };
-    let service = CdcService::start(of_flag, node.clone(), Arc::new(ask));
+    let service = CdcService::start(components.cdc.take(), node.clone(), Arc::new(ask));
     let shown = Arc::downgrade(&service);
     api.show("cdc", move || shown.upgrade().map(|it| it.status()).unwrap_or_default());
     service

@@ -21,6 +21,9 @@ const BLOCK_LENGTH: u64 = BLOCK_BYTES as u64;
 const SUMS_IN_MEMORY: usize = if cfg!(test) { 8 } else { 32 << 10 };
 const SUM_LENGTH: u64 = size_of::<u32>() as u64;
 
+/// A whole file is read in pieces of this size, which need few system calls.
+const PIECE_BYTES: usize = 64 * BLOCK_BYTES;
+
 /// The unit of `st_blocks` (stat(2)).
 const SECTOR_LENGTH: u64 = 512;
 
@@ -34,7 +37,7 @@ static NAMED: Mutex<Vec<(FileId, Weak<Mutex<CheckedBlocks>>)>> = Mutex::new(Vec:
 #[error(
     "the disk has damaged a temporary file in {0}: try again, and replace a disk that repeats it"
 )]
-pub(crate) struct TemporaryDamage(PathBuf);
+pub(crate) struct TemporaryDamage(pub(crate) PathBuf);
 
 /// Clones share the file.
 #[derive(Clone, Debug)]
@@ -76,6 +79,18 @@ impl CheckedFile {
         Self::named(CheckedBlocks::create(path, false)?)
     }
 
+    /// Takes the checksums from a file that SQLite has just written.
+    pub(crate) fn adopt(path: &Path) -> io::Result<Self> {
+        let mut blocks = CheckedBlocks::of(File::open(path)?, path);
+        blocks.length = blocks.file.metadata()?.len();
+        for number in 0..blocks.length.div_ceil(BLOCK_LENGTH) {
+            let (mut block, at) = ([0; BLOCK_BYTES], number * BLOCK_LENGTH);
+            blocks.file.read_exact_at(&mut block[..blocks.bytes_from(at).min(BLOCK_BYTES)], at)?;
+            blocks.set_sum(number, sum(&block))?;
+        }
+        Ok(Self(Arc::new(Mutex::new(blocks))))
+    }
+
     fn named(mut blocks: CheckedBlocks) -> io::Result<Self> {
         blocks.behind = Some(WriteBehind::default());
         let found = blocks.file.metadata()?;
@@ -88,6 +103,19 @@ impl CheckedFile {
     pub(crate) fn find(path: &Path) -> Option<Self> {
         let id = fs::metadata(path).map(|found| (found.dev(), found.ino())).ok()?;
         os::lock(&NAMED).iter().rfind(|(other, _)| *other == id)?.1.upgrade().map(Self)
+    }
+
+    /// Hides it from [`Self::find`], so SQLite opens it as an ordinary file.
+    pub(crate) fn release(&self) {
+        os::lock(&NAMED).retain(|(_, other)| other.as_ptr() != Arc::as_ptr(&self.0));
+    }
+
+    /// Checks every block.
+    pub(crate) fn verify(&self) -> io::Result<()> {
+        os::lock(&self.0).partial = None;
+        let (mut reader, mut piece) = (self.reader(), vec![0; PIECE_BYTES]);
+        while reader.read(&mut piece)? > 0 {}
+        Ok(())
     }
 
     pub(crate) fn length(&self) -> u64 {
@@ -165,9 +193,12 @@ impl CheckedBlocks {
     fn create(path: &Path, is_new: bool) -> io::Result<Self> {
         let mut options = File::options();
         options.read(true).write(true).create(true).truncate(true).create_new(is_new).mode(0o600);
-        let file = options.open(path).map_err(|error| durable::at(path, &error))?;
+        Ok(Self::of(options.open(path).map_err(|error| durable::at(path, &error))?, path))
+    }
+
+    fn of(file: File, path: &Path) -> Self {
         let folder = path.parent().unwrap_or(path).to_owned();
-        Ok(Self {
+        Self {
             file,
             folder,
             length: 0,
@@ -175,7 +206,7 @@ impl CheckedBlocks {
             further_sums: None,
             partial: None,
             behind: None,
-        })
+        }
     }
 
     fn unnamed(folder: &Path) -> io::Result<Self> {

@@ -1,4 +1,4 @@
-//! Shares the device between the log and background writes.
+//! Shares the device between the log and background work.
 //!
 //! An SD card has one queue for all files, so a sync of the log waits for all that is before it.
 //! Background writes therefore go to the device in short bursts, and let that sync pass in between.
@@ -52,20 +52,27 @@ static SYNCS_ENDED: AtomicUsize = AtomicUsize::new(0);
 
 /// Runs a sync of the log with so many bytes of entries, and learns from its time.
 pub(crate) fn log_sync<T>(bytes: u64, sync: impl FnOnce() -> T) -> T {
+    let score = SCORE.load(Relaxed);
+    // Asking the kernel takes several system calls, so it is done only while the score is in doubt.
+    let queued = (score.abs() < SCORE_MAX).then(os::run_queue_time).flatten();
     let began = Instant::now();
     SYNCS_BEGUN.fetch_add(1, Relaxed);
     let synced = sync();
     SYNCS_ENDED.fetch_add(1, Relaxed);
-    SCORE.store(score_after(SCORE.load(Relaxed), bytes, began.elapsed()), Relaxed);
+    let took = began.elapsed();
+    let queued = queued.and_then(|before| os::run_queue_time()?.checked_sub(before));
+    SCORE.store(score_after(score, bytes, took, queued.unwrap_or_default()), Relaxed);
     synced
 }
 
-fn score_after(score: i8, bytes: u64, took: Duration) -> i8 {
+/// `queued` is the wait for a processor. The device may have worked meanwhile, so a sync that is
+/// slow only with that wait proves nothing.
+fn score_after(score: i8, bytes: u64, took: Duration, queued: Duration) -> i8 {
     // A batch without entries may need no sync.
     let change = if took < SLOW {
         -FAST_WEIGHT * i8::from(bytes > 0)
     } else {
-        i8::from(bytes <= SMALL_BYTES_MAX)
+        i8::from(bytes <= SMALL_BYTES_MAX && took >= SLOW + queued)
     };
     (score + change).clamp(-SCORE_MAX, SCORE_MAX)
 }
@@ -80,6 +87,21 @@ pub(crate) fn is_slow() -> bool {
 pub(crate) fn write_out(file: &File, part: Range<u64>) -> io::Result<Duration> {
     let began = os::now();
     os::write_out(file, part)?;
+    Ok(end_burst(began))
+}
+
+/// Runs one read of a long scan. The kernel reads ahead of it, which is a burst too.
+pub(crate) fn scan<T>(read: impl FnOnce() -> T) -> T {
+    let began = is_slow().then(os::now);
+    let result = read();
+    if let Some(began) = began {
+        end_burst(began);
+    }
+    result
+}
+
+/// Lets a running sync of the log finish, if the burst was slow. Returns the burst's time.
+fn end_burst(began: Instant) -> Duration {
     let took = os::since(began);
     if took >= SLOW && is_slow() {
         // A sync is several requests in a row, and each would wait for another burst.
@@ -88,7 +110,7 @@ pub(crate) fn write_out(file: &File, part: Range<u64>) -> io::Result<Duration> {
             std::thread::sleep(POLL_EVERY);
         }
     }
-    Ok(took)
+    took
 }
 
 /// Sends a file to the device in bursts, and returns their time. Its changes must lie together.
@@ -146,10 +168,18 @@ mod tests {
     #[test]
     fn only_small_syncs_that_stay_slow_make_a_device_slow() {
         let is_slow = |syncs: &[(u64, u64)]| {
-            let next = |score, &(bytes, ms)| score_after(score, bytes, Duration::from_millis(ms));
+            let next = |score, &(bytes, ms)| {
+                score_after(score, bytes, Duration::from_millis(ms), Duration::ZERO)
+            };
             syncs.iter().cycle().take(60).fold(0, next) > 0
         };
         assert!(is_slow(&[(100, 10)]) && is_slow(&[(100, 10), (0, 0)]));
         assert!(!is_slow(&[(100, 0), (100, 50), (100, 50)]) && !is_slow(&[(2 << 20, 50)]));
+    }
+
+    #[test]
+    fn a_wait_for_the_processor_makes_a_device_neither_slow_nor_fast() {
+        let ms = Duration::from_millis;
+        assert_eq!([19, 10].map(|queued| score_after(0, 100, ms(20), ms(queued))), [0, 1]);
     }
 }

@@ -4,9 +4,19 @@
 //! and nobody watches an expiry date on it.
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, date_time_ymd,
+    BasicConstraints, CertificateParams, CidrSubnet, DnType, ExtendedKeyUsagePurpose,
+    GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints, date_time_ymd,
 };
+use rustls::DistinguishedName;
+use rustls::pki_types::ServerName;
+
+/// Existing authorities have this name, so it must not change.
+const AUTHORITY_NAME: &str = "Quorlite cluster";
+
+/// Domains of local networks, in which no public site exists. Clients keep their copies of the
+/// constraints, so with one more domain they would refuse a whole certificate.
+const PRIVATE_DOMAINS: [&str; 7] =
+    ["localhost", "lan", "local", "internal", "home", "home.arpa", "localdomain"];
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot make a certificate: {0}")]
@@ -30,9 +40,49 @@ pub(crate) fn issue(authority_key: &str, names: &[String]) -> Result<String, Can
     Ok(params.signed_by(&key, &issuer)?.pem() + &key.serialize_pem())
 }
 
-/// Existing authorities have this name, so it must not change.
+/// Returns a certificate of the same authority that holds only for servers in private domains.
+/// `serial` must be random, because an issuer must not use a number twice.
+pub(crate) fn constrained_authority(
+    authority_key: &str,
+    serial: [u8; 16],
+) -> Result<String, CannotIssue> {
+    let mut params = of_authority()?;
+    // A kind of name that has no constraint is allowed (RFC 5280, 4.2.1.10).
+    let all_addresses = [CidrSubnet::V4([0; 4], [0; 4]), CidrSubnet::V6([0; 16], [0; 16])];
+    params.name_constraints = Some(NameConstraints {
+        permitted_subtrees: PRIVATE_DOMAINS.map(|it| GeneralSubtree::DnsName(it.to_owned())).into(),
+        excluded_subtrees: all_addresses.map(GeneralSubtree::IpAddress).into(),
+    });
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    params.serial_number = Some(serial.to_vec().into());
+    Ok(params.self_signed(&KeyPair::from_pem(authority_key)?)?.pem())
+}
+
+/// Whether [`constrained_authority`] permits this name.
+pub(crate) fn is_private_name(name: &str) -> bool {
+    let dotted = format!(".{}", name.to_ascii_lowercase());
+    ServerName::try_from(name).is_ok()
+        && PRIVATE_DOMAINS.iter().any(|domain| dotted.ends_with(&format!(".{domain}")))
+}
+
+/// The host name or IP address of `host` or `host:port`, as a certificate holds it.
+pub(crate) fn certifiable_name(text: &str) -> Option<String> {
+    let checked = |host: &str| {
+        let host = host.trim_matches(['[', ']']).trim_end_matches('.');
+        ServerName::try_from(host).is_ok().then(|| host.to_ascii_lowercase())
+    };
+    let with_port = text.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
+    checked(text).or_else(|| checked(with_port?.0))
+}
+
+/// Whether `init` has made all of these authorities. The common name ends a subject's encoding.
+pub(super) fn are_cluster_authorities(subjects: &[DistinguishedName]) -> bool {
+    !subjects.is_empty()
+        && subjects.iter().all(|it| it.as_ref().ends_with(AUTHORITY_NAME.as_bytes()))
+}
+
 fn of_authority() -> Result<CertificateParams, CannotIssue> {
-    let mut params = lasting("Quorlite cluster", &[])?;
+    let mut params = lasting(AUTHORITY_NAME, &[])?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     Ok(params)
@@ -58,6 +108,22 @@ mod tests {
     use rustls::pki_types::{CertificateDer, UnixTime};
 
     use super::*;
+
+    #[test]
+    fn the_constrained_authority_holds_for_exactly_the_private_names() {
+        let read = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+        let (wide, key) = new_authority().unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(read(&constrained_authority(&key, [1; 16]).unwrap())).unwrap();
+        let verifier = WebPkiServerVerifier::builder(Arc::new(roots)).build().unwrap();
+        let private = ["localhost", "Box.LAN", "a.b.home.arpa"];
+        for name in private.into_iter().chain(["milan", "a.lan.com", "10.0.0.1", "::1"]) {
+            let (leaf, chain) = (read(&issue(&key, &[name.to_owned()]).unwrap()), [read(&wide)]);
+            let (server, now) = (name.try_into().unwrap(), UnixTime::now());
+            let holds = verifier.verify_server_cert(&leaf, &chain, &server, &[], now).is_ok();
+            assert_eq!([holds, is_private_name(name)], [private.contains(&name); 2], "{name}");
+        }
+    }
 
     #[test]
     fn a_certificate_holds_from_the_first_second_of_1970_and_only_for_its_authority() {

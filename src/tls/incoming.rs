@@ -17,7 +17,6 @@ use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::sign::SingleCertAndKey;
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig,
     ServerConnection, SignatureScheme,
@@ -26,6 +25,7 @@ use x509_cert::Certificate;
 use x509_cert::der::{Decode as _, Tag, Tagged as _};
 
 use super::files::{self, Unusable};
+use super::resolver::CertificateResolver;
 use super::session::Session;
 use super::unsupported;
 use super::watched::Watched;
@@ -72,11 +72,16 @@ impl fmt::Debug for Doorkeeper {
 impl Doorkeeper {
     /// Loads the files. Fails if one is unreadable or invalid, or the key does not match.
     pub fn new(demands: Demands) -> Result<Self, Unusable> {
+        Self::with_issued(demands, Vec::new())
+    }
+
+    /// Also serves the certificates of a set-up, each of which has its key in the same file.
+    pub(crate) fn with_issued(demands: Demands, issued: Vec<PathBuf>) -> Result<Self, Unusable> {
         warn_of_mode(&demands.key);
         let mut paths = vec![demands.certificate.clone(), demands.key.clone()];
-        paths.extend(demands.authorities.clone());
+        paths.extend(demands.authorities.iter().chain(&issued).cloned());
         let wanted = demands.clone();
-        let config = Watched::new(paths, Box::new(move || config(&wanted)))?;
+        let config = Watched::new(paths, Box::new(move || config(&wanted, &issued)))?;
         Ok(Self { demands, config, warned_at: Mutex::default() })
     }
 
@@ -105,9 +110,15 @@ impl Doorkeeper {
     }
 }
 
-fn config(demands: &Demands) -> Result<ServerConfig, Unusable> {
+fn config(demands: &Demands, issued: &[PathBuf]) -> Result<ServerConfig, Unusable> {
     let provider = Arc::new(ring::default_provider());
     let identity = files::identity(&demands.certificate, &demands.key, &provider)?;
+    // A node must start even if a full disk has kept it from writing one of these.
+    let load = |path: &PathBuf| {
+        files::identity(path, path, &provider).inspect_err(|why| log::warn!("{why}")).ok()
+    };
+    let issued = issued.iter().filter_map(load).map(Arc::new).collect();
+    let resolver = CertificateResolver { given: Arc::new(identity), issued };
     // Load the CA file even if it is unused, so that errors in it show up early.
     let named = demands.authorities.as_deref().map(files::certificates).transpose()?;
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
@@ -126,7 +137,7 @@ fn config(demands: &Demands) -> Result<ServerConfig, Unusable> {
     } else {
         builder.with_no_client_auth()
     };
-    let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
+    let mut config = builder.with_cert_resolver(Arc::new(resolver));
     config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).to_vec();
     Ok(config)
 }

@@ -7,6 +7,7 @@
 //! | `rsa` | RSA signatures outside TLS |
 //! | `unsupported` | explains unsupported certificates |
 //! | `incoming` | the server side and client verification |
+//! | `resolver` | chooses among a listener's certificates |
 //! | `outgoing`, `connector` | the client side; its ureq connector |
 //! | `session` | one TLS session, independent of its socket |
 
@@ -15,12 +16,15 @@ mod connector;
 mod files;
 mod incoming;
 mod outgoing;
+mod resolver;
 mod rsa;
 mod session;
 mod unsupported;
 mod watched;
 
-pub(crate) use authority::{CannotIssue, issue, new_authority};
+pub(crate) use authority::{
+    CannotIssue, certifiable_name, constrained_authority, is_private_name, issue, new_authority,
+};
 pub use connector::{Encrypted, Layer};
 pub use files::Unusable;
 pub(crate) use files::is_pem;

@@ -15,10 +15,11 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::SingleCertAndKey;
 use rustls::{
-    CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, SignatureScheme,
-    StreamOwned,
+    CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, DistinguishedName,
+    SignatureScheme, StreamOwned,
 };
 
+use super::authority::are_cluster_authorities;
 use super::files::{self, Unusable};
 use super::session::Session;
 use super::unsupported;
@@ -136,6 +137,7 @@ fn config_with(
     named: Vec<CertificateDer<'static>>,
 ) -> Result<ClientConfig, Unusable> {
     let provider = Arc::new(ring::default_provider());
+    let mut subjects = Vec::new();
     let checks: Option<Arc<dyn ServerCertVerifier>> = match &trust.authorities {
         _ if trust.trusts_any => None,
         None => {
@@ -145,11 +147,13 @@ fn config_with(
         }
         Some(path) => {
             let roots = Arc::new(files::roots(&named, path)?);
+            subjects = roots.subjects();
             let builder = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider));
             Some(builder.build().map_err(|error| Unusable::new(path, &error.to_string()))?)
         }
     };
-    let verifier = ServerVerifier { provider: Arc::clone(&provider), checks, named };
+    let hints = are_cluster_authorities(&subjects).then_some(subjects);
+    let verifier = ServerVerifier { provider: Arc::clone(&provider), checks, named, hints };
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .expect("ring knows the suites of both versions")
@@ -169,9 +173,15 @@ struct ServerVerifier {
     checks: Option<Arc<dyn ServerCertVerifier>>,
     /// The certificates of the CA file, if there is one.
     named: Vec<CertificateDer<'static>>,
+    /// Asks a box for the cluster's certificate in place of its administrator's (RFC 8446, 4.2.4).
+    hints: Option<Vec<DistinguishedName>>,
 }
 
 impl ServerCertVerifier for ServerVerifier {
+    fn root_hint_subjects(&self) -> Option<&[DistinguishedName]> {
+        self.hints.as_deref()
+    }
+
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,

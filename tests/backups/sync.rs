@@ -107,6 +107,46 @@ fn a_disk_on_each_box_gets_the_queued_writes_whichever_box_leads() {
 }
 
 #[test]
+fn sync_fails_once_after_a_crash_with_queued_writes() {
+    let target = TestTarget::new();
+    let mut node = Options::default().flags(&["-write-queue-timeout=1h"]).start();
+    works(&node, &["backups", "add", &target.config(&slow_archive())], "read back");
+    node.execute(&["CREATE TABLE t (v)"]);
+    for signal in [Signal::TERM, Signal::KILL] {
+        let write = json!(["INSERT INTO t VALUES (1)"]);
+        assert_eq!(node.post("/db/execute?queue", &write).status(), 200);
+        node.terminate(signal);
+        node.start();
+        if signal == Signal::KILL {
+            fails(&node, &["backups", "sync"], "may have lost queued writes");
+        }
+        works(&node, &["backups", "sync"], "synced");
+        assert_eq!(rows_at(&target, &node), 1);
+    }
+}
+
+#[test]
+fn sync_fails_once_after_a_failover_has_dropped_a_queued_write() {
+    let (homes, target) = ([(); 3].map(|()| TestTarget::new()), TestTarget::new());
+    let mut nodes = cluster(&homes);
+    assert!(at_last(&nodes[0], &["backups", "add", &target.config(&slow_archive())], "read back"));
+    let leads = |it: &Server| it.get("/status").json()["store"]["raft"]["state"] == "Leader";
+    let leader = eventually("a leader", WAIT_MAX, || nodes.iter().position(leads));
+    let mut leader = nodes.remove(leader);
+    // BEGIN makes it a batch of its own, which is sent at once.
+    let endless =
+        "INSERT INTO t WITH n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT max(i) FROM n";
+    let executions = || leader.get("/debug/vars").json()["http"]["execute_stmts_rx"].as_u64();
+    let before = executions();
+    let write = json!(["BEGIN", endless, "COMMIT"]);
+    assert_eq!(nodes[0].post("/db/execute?queue&noleader", &write).status(), 200);
+    eventually("the leader has it", WAIT_MAX, || (executions() > before).then_some(()));
+    leader.kill9();
+    fails(&nodes[1], &["backups", "sync"], "may have lost queued writes");
+    works(&nodes[1], &["backups", "sync"], "synced");
+}
+
+#[test]
 fn add_says_what_a_timeout_or_a_signal_leaves_and_outlasts_the_leader() {
     let (homes, target) = ([(); 3].map(|()| TestTarget::new()), TestTarget::new());
     let mut nodes = cluster(&homes);

@@ -459,6 +459,9 @@ fn a_node_whose_identity_no_peer_lists_refuses_and_joins_again_as_new() {
     for name in ["identity", "identity.copy"] {
         corrupt::flip(&directory.join(name), 30);
     }
+    let mut files = std::fs::read_dir(directory.join("db")).unwrap().flatten();
+    let name = files.find(|it| it.file_name().to_string_lossy().starts_with("member-"));
+    std::fs::remove_file(name.unwrap().path()).unwrap();
     scenario.cluster.move_node(victim);
     scenario.cluster.spawn(victim);
     let status = scenario.cluster.node_mut(victim).await_end(WORK_MAX);

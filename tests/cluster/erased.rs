@@ -66,6 +66,48 @@ fn a_member_comes_back_whichever_files_are_erased() {
 }
 
 #[test]
+fn a_member_comes_back_at_a_new_address() {
+    let Some(mut cluster) = filled(Plan::default()) else { return };
+    let rounds: [(usize, &[&str]); 4] =
+        [(2, &[""]), (3, &["db/mark"]), (2, &["identity"]), (3, &["raft/"])];
+    for (victim, files) in rounds {
+        cluster.kill9(victim);
+        erase(cluster.node(victim).directory(), files, 0xff);
+        write(&cluster, "UPDATE t SET v = random()");
+        cluster.move_node(victim);
+        cluster.spawn(victim);
+        cluster.await_all_ready(CONVERGE_MAX);
+        let address = cluster.node(victim).advertised.to_string();
+        eventually("the address is listed", CONVERGE_MAX, || {
+            cluster.node(1).request("GET", "/nodes", b"").text().find(&address)
+        });
+        cluster.converge(CONVERGE_MAX);
+    }
+}
+
+#[test]
+fn two_new_boxes_elect_a_leader_whichever_loses_its_log() {
+    for victim in [1, 2] {
+        let Some(mut cluster) = Cluster::start(Plan { nodes: 2, ..Plan::default() }) else {
+            return;
+        };
+        let mark = cluster.node(victim).directory().join("db/mark");
+        eventually("the mark names both voters before any write", CONVERGE_MAX, || {
+            fs::read_to_string(&mark).ok()?.matches(r#"voter\":true"#).nth(1).map(drop)
+        });
+        write(&cluster, "CREATE TABLE IF NOT EXISTS t AS SELECT 'last' AS v");
+        cluster.kill9(1);
+        cluster.kill9(2);
+        erase(cluster.node(victim).directory(), &["raft/"], 0xff);
+        cluster.spawn(1);
+        cluster.spawn(2);
+        cluster.await_all_ready(CONVERGE_MAX);
+        cluster.converge(CONVERGE_MAX);
+        assert_eq!(cluster.node(victim).rows("SELECT v FROM t"), json!([["last"]]));
+    }
+}
+
+#[test]
 fn one_of_two_boxes_comes_back_without_a_leader() {
     let Some(mut cluster) = filled(Plan { nodes: 2, ..Plan::default() }) else { return };
     write(&cluster, "UPDATE t SET v = 'last'");
@@ -152,7 +194,7 @@ fn the_founder_comes_back_after_a_crash_of_all_nodes() {
 }
 
 #[test]
-fn a_member_that_has_lost_its_log_before_any_checkpoint_does_not_vote() {
+fn a_member_that_has_lost_its_log_does_not_vote() {
     let Some(mut cluster) = filled(Plan::default()) else { return };
     cluster.kill9(3);
     write(&cluster, "UPDATE t SET v = 'last'");

@@ -45,6 +45,10 @@ mod partitions;
 #[cfg(test)]
 mod past;
 #[cfg(test)]
+mod planned_stops;
+#[cfg(test)]
+mod power_cuts;
+#[cfg(test)]
 mod recipes;
 mod roles;
 mod script;
@@ -53,6 +57,8 @@ mod sessions;
 mod setup;
 mod single_nodes;
 mod slow;
+#[cfg(test)]
+mod slow_links;
 #[cfg(test)]
 mod state;
 mod takeover;

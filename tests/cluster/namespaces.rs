@@ -69,6 +69,11 @@ impl Namespaces {
         Ok(())
     }
 
+    /// Leaves the nodes among themselves, so that they may use any addresses.
+    pub(crate) fn disconnect_host(&self) {
+        run("ip", &["link", "del", &format!("{}h", self.name)]).expect("the link is ours");
+    }
+
     fn hub(&self) -> String {
         format!("{}-0", self.name)
     }
@@ -111,6 +116,19 @@ impl Namespaces {
             for from in (1..=self.nodes).filter(|&from| from != to) {
                 self.add_rule(from, to, &format!("numgen random mod 100 < {percent} drop"));
             }
+        }
+    }
+
+    /// Limits what each node sends, behind a queue of five seconds. Cubic fills such a queue.
+    pub(crate) fn limit_rate(&self, rate: &str) {
+        let script = format!(
+            "ip route replace 198.18.{}.0/24 dev eth0 congctl cubic
+            tc qdisc add dev eth0 root tbf rate {rate} burst 4k latency 5s",
+            self.subnet
+        );
+        for node in 1..=self.nodes {
+            run("ip", &["netns", "exec", &self.space(node), "sh", "-ec", &script])
+                .expect("the rate can be limited");
         }
     }
 

@@ -19,6 +19,10 @@ use crate::support::programs::{client_program, server_program};
 use crate::support::skipping::{lacks, skip};
 
 mod changes;
+mod clones;
+mod erased;
+mod https;
+mod rekey;
 mod total_loss;
 mod users;
 
@@ -326,7 +330,7 @@ fn without_a_secret_a_node_gives_only_its_authority() {
     };
     assert_eq!(ask("/setup/ca", ""), first.read("setup/ca.pem") + "200");
     let secret = first.read("setup/token.secret");
-    for path in ["/setup/join", "/setup/token", "/setup/new-token"] {
+    for path in ["/setup/join", "/setup/token", "/setup/new-token", "/setup/keys"] {
         for body in ["", "no digits", &"0".repeat(32), &"0".repeat(64)] {
             assert_eq!(ask(path, body), "the token is wrong, or was replaced\n403");
         }
@@ -366,7 +370,11 @@ fn boxes_in_1970_and_today_join_each_other() {
 
 /// Runs `command` until its `nth` rename. Returns whether it has ended before that.
 fn survives(command: &Command, nth: usize) -> bool {
-    let calls = "?rename,?renameat,?renameat2";
+    outlives(command, "?rename,?renameat,?renameat2", nth)
+}
+
+/// Like [`survives`], for any system calls.
+fn outlives(command: &Command, calls: &str, nth: usize) -> bool {
     let inject = format!("inject={calls}:signal=KILL:when={nth}");
     let mut strace = Command::new("strace");
     strace.args(["-o", "/dev/null", "-e", &inject]).arg(server_program()).args(command.get_args());

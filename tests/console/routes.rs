@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use crate::console::{PATIENCE, after_an_accident, archived, replica_of, with_users};
 use crate::support::client::{Client, Reply};
 use crate::support::disk::Disk;
-use crate::support::eventually;
 use crate::support::server::{Options, Server, basic};
+use crate::support::{corrupt, eventually};
 
 const COUNT: &str = "SELECT count(*) FROM customers";
 
@@ -122,6 +122,21 @@ fn a_follower_shows_the_past_goes_back_and_undoes_it() {
     assert!(scratch.exists());
     leader.start();
     assert!(!scratch.exists());
+}
+
+#[test]
+fn a_rebuilt_state_that_the_disk_damages_is_not_served() {
+    let (server, entry) = after_an_accident(Options::default());
+    let read = || server.post(&format!("/db/archive/query?before={entry}"), &json!([COUNT]));
+    let sound = read().text();
+    let scratch = server.directory().join("scratch");
+    // SQLite takes over if the first backup has come before the switch to pages.
+    let file = Some(scratch.join("copy"))
+        .filter(|it| it.exists())
+        .unwrap_or_else(|| corrupt::database_in(&scratch));
+    assert!(corrupt::flip_text(&file, "customers") > 0);
+    refused(&read(), 503, "damaged a temporary file");
+    assert_eq!(read().text(), sound);
 }
 
 #[test]

@@ -179,7 +179,10 @@ fn missing_files_are_missed() {
                 assert_eq!(image.start(&name), None);
                 continue;
             }
-            if ["sums", "mark", "mark.spare", "watermark"].iter().any(|other| name.ends_with(other))
+            if name.contains("/member-")
+                || ["sums", "mark", "mark.spare", "watermark"]
+                    .iter()
+                    .any(|other| name.ends_with(other))
             {
                 assert_eq!(image.start(&name), None);
                 assert!(path.exists(), "{name} is there again");

@@ -7,7 +7,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use crate::support::programs::server_program;
-use crate::support::server::free_port;
+use crate::support::server::{Options, free_port};
 use crate::support::skipping::lacks;
 
 /// Limit for the unit's `systemd-analyze security` exposure score.
@@ -167,6 +167,12 @@ fn a_purge_of_the_wrong_folder_is_refused() {
 }
 
 #[test]
+fn the_unit_lets_the_node_read_the_memory_of_its_container() {
+    let unit = fs::read_to_string(script("quorlite.service")).unwrap();
+    assert!(!unit.contains("\nProcSubset=pid"), "that hides /proc/meminfo");
+}
+
+#[test]
 fn the_unit_is_confined() {
     if lacks("systemd-analyze") {
         return;
@@ -249,6 +255,28 @@ fn a_purge_may_come_later_and_leaves_lost_and_found() {
     assert_eq!(files(scratch.path()), ["var/lib/quorlite/lost+found/1"]);
 }
 
+#[test]
+fn a_purge_removes_what_init_and_a_node_have_written() {
+    let scratch = tempfile::tempdir().unwrap();
+    let root = scratch.path();
+    let install = r#""$scripts/install" --destdir $PWD --init none --bindir-from "$programs""#;
+    let purge = r#""$scripts/uninstall" --destdir $PWD --purge"#;
+    let (http, raft) = (free_port(), free_port());
+    let init = format!("init -http-addr 127.0.0.1:{http} -raft-addr 127.0.0.1:{raft}");
+    shell(root, &format!("{install}; usr/local/bin/quorlited {init} var/lib/quorlite; {purge}"));
+    assert_eq!(files(root), [""; 0]);
+
+    shell(root, install);
+    let mut server = Options::default().directory(&root.join("var/lib/quorlite")).start();
+    server.execute(&["CREATE TABLE t (a)"]);
+    server.kill9();
+    let copy = "var/lib/quorlite/db.old";
+    let said = shell(root, &format!("mkdir {copy}; ! {purge}"));
+    assert!(said.ends_with("/db.old\n") && said.matches("/var/lib/").count() == 1, "{said}");
+    shell(root, &format!("rmdir {copy}; {purge}"));
+    assert_eq!(files(root), [""; 0]);
+}
+
 /// Runs shell commands in `folder`, with the folders `$scripts` and `$programs`. Asserts success.
 pub(super) fn shell(folder: &Path, commands: &str) -> String {
     let mut shell = Command::new("sh");
@@ -308,7 +336,7 @@ fn programs_older_than_the_source_are_built_again() {
     assert!(said.contains("older than the source"), "{said}");
     symlink("true", root.join("tools/cargo")).unwrap();
     let said = shell(root, install);
-    assert!(said.starts_with("+ cargo build --release"), "{said}");
+    assert!(said.starts_with("+ cargo build --profile dist"), "{said}");
 }
 
 #[test]

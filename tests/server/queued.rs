@@ -29,6 +29,18 @@ fn queue(server: &Server, statements: &serde_json::Value) {
 }
 
 #[test]
+fn a_batch_is_dropped_with_an_error_when_its_retries_are_used_up() {
+    let mut leader = Server::fresh();
+    let join = leader.raft().to_string();
+    let flags = ["-node-id", "2", "-join", &join, "-write-queue-retry", "1"];
+    let follower = Options::default().flags(&flags).start();
+    leader.kill9();
+    let reply = follower.post("/db/execute?queue&wait&noleader", &json!(["CREATE TABLE t (a)"]));
+    assert!(reply.text().contains("lost, because -write-queue-retry is 1"), "{}", reply.text());
+    follower.await_line("1 queued statements: lost");
+}
+
+#[test]
 fn what_was_accepted_is_written_however_large_it_is_together() {
     let leader = Options::default().flags(&[&LIMITS[..], &["-node-id", "1"]].concat()).start();
     let join = leader.raft().to_string();

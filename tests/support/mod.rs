@@ -11,6 +11,7 @@ pub(crate) mod golden;
 pub(crate) mod hrana;
 pub(crate) mod memory;
 mod names;
+mod node_files;
 pub(crate) mod ports;
 pub(crate) mod programs;
 pub(crate) mod server;

@@ -279,6 +279,9 @@ impl Server {
         self.signal(signal);
         let status = self.wait(Duration::from_secs(60));
         self.process = None;
+        if status.success() {
+            super::node_files::assert_documented(&self.directory);
+        }
         status
     }
 

@@ -13,7 +13,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     ("extensions", &["db", "node", "os", "storage"]),
-    ("config", &["duration", "manual", "os", "size", "text"]),
+    ("config", &["duration", "fields", "manual", "os", "size", "text"]),
     ("discovery", &["auth", "config", "fields", "node", "os", "outbound", "proxy", "text", "tls"]),
     ("duration", &[]),
     ("fields", &["duration", "size"]),
@@ -205,6 +205,7 @@ pub(super) const UNSAFE: &[&str] = &[
     "os/files.rs",
     "os/memory.rs",
     "os/process.rs",
+    "os/send_window.rs",
 ];
 
 /// The allowed dependencies. Listing them here makes each addition a deliberate decision.

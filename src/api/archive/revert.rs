@@ -19,6 +19,7 @@ use crate::db::outcome::StatementResult;
 use crate::db::revert::{RevertError, RevertOptions, RevertTarget};
 use crate::db::temporary_vfs;
 use crate::db::upload::Room;
+use crate::db::virtual_file::{ScratchCopy, VirtualDatabase};
 use crate::node::{Format, Level};
 use crate::os::fs::{self, File};
 use crate::restore::revert::{
@@ -221,15 +222,15 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
         self.call.node.history(last).map_err(ApiError::NotDone)
     }
 
-    fn rebuild(&mut self, archive: &Archive, entry: u64) -> Result<PathBuf, ApiError> {
+    fn rebuild(&mut self, archive: &Archive, entry: u64) -> Result<ScratchCopy, ApiError> {
         archive.locate_confirmed(Moment::Before(entry + 1), |_, _| false)?;
         let folder = self.scratch()?;
         fs::create_dir(&folder).map_err(scratch::write_failed(self.call.node.folder()))?;
-        let state = archive
-            .build(entry, &folder, &mut drop)
+        let (_, file) = archive
+            .build_checked(entry, &folder, &mut drop)
             .map_err(|error| error.in_folder(self.call.node.folder(), source::REBUILD_ELSEWHERE))?;
-        self.bytes = fs::metadata(&state).map_err(scratch::failed)?.len();
-        Ok(state)
+        self.bytes = file.length();
+        VirtualDatabase::of_file(file).map(ScratchCopy::Virtual).map_err(scratch::failed)
     }
 
     fn copy_live(&mut self) -> Result<PathBuf, ApiError> {

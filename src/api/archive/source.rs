@@ -9,7 +9,7 @@ use crate::api::Api;
 use crate::api::call::RouteCall;
 use crate::api::encode::errors::ApiError;
 use crate::api::params::QueryFlag;
-use crate::api::scratch::{RebuiltState, ScratchGuard};
+use crate::api::scratch::{self, RebuiltState, ScratchGuard};
 use crate::backup::Board;
 use crate::command::history;
 use crate::db::past::{LocalPast, PastError};
@@ -49,20 +49,14 @@ pub(super) struct LocalMoment {
 pub(in crate::api) struct OpenState {
     pub(in crate::api) database: EarlierState,
     pub(super) point: Point,
-    pub(super) keeper: StateKeeper,
-}
-
-pub(super) enum StateKeeper {
-    Local(VirtualDatabase),
-    Archive(ScratchGuard),
+    pub(super) keeper: Arc<VirtualDatabase>,
+    /// Held for a state from the archive.
+    pub(super) turn: Option<ScratchGuard>,
 }
 
 impl OpenState {
     pub(super) fn source(&self) -> &'static str {
-        match self.keeper {
-            StateKeeper::Local(_) => "local",
-            StateKeeper::Archive(_) => "archive",
-        }
+        if self.turn.is_some() { "archive" } else { "local" }
     }
 
     pub(super) fn header(&self) -> String {
@@ -71,14 +65,14 @@ impl OpenState {
 
     /// Fails if a page could not be read.
     pub(super) fn check(&self) -> Result<(), ApiError> {
-        if let StateKeeper::Local(database) = &self.keeper { check(database) } else { Ok(()) }
+        check(&self.keeper)
     }
 }
 
 /// Says why a page could not be read. SQLite knows only that there was an error.
 pub(super) fn check(database: &VirtualDatabase) -> Result<(), ApiError> {
     let Some(why) = database.failure() else { return Ok(()) };
-    Err(ApiError::NotDone(format!("cannot read the local past: {why}; ask again")))
+    Err(ApiError::NotDone(format!("cannot read the past: {why}; ask again")))
 }
 
 /// The backup targets, if one has an archive and the request may read it.
@@ -116,21 +110,22 @@ pub(super) fn find_local(call: &RouteCall<'_, '_>, at: Moment) -> Result<LocalMo
 
 /// Opens the state of a moment. Fails with `NotLeader` if only the leader can tell it.
 pub(super) fn open(call: &RouteCall<'_, '_>, moment: Moment) -> Result<OpenState, ApiError> {
-    let (timeline, point, path, keeper) = match plan(call, moment, archives(call))? {
+    let (timeline, point, keeper, turn) = match plan(call, moment, archives(call))? {
         Planned::Local(LocalMoment { point, pages, .. }) => {
             let database = VirtualDatabase::read_only(pages);
             // A cluster whose data was set back by hand keeps its name, and uses a number again.
             let timeline = format!("{}.{:x}", local_timeline(call.api), point.time);
-            (timeline, point, database.path().to_owned(), StateKeeper::Local(database))
+            (timeline, point, Arc::new(database), None)
         }
         Planned::Archive(board, refusal) => {
             let mut guard = call.api.scratch.lock(call.params.timeout())?;
             let state = find_or_build(call, board, moment, refusal, &mut guard)?;
-            (state.timeline, state.point, state.file, StateKeeper::Archive(guard))
+            (state.timeline, state.point, state.database, Some(guard))
         }
     };
     let (entry, tag) = (point.entry, format!("{timeline}-{}", point.entry));
-    Ok(OpenState { database: EarlierState { path, entry, tag }, point, keeper })
+    let path = keeper.path().to_owned();
+    Ok(OpenState { database: EarlierState { path, entry, tag }, point, keeper, turn })
 }
 
 /// Like `Handle::history`. A leader goes on in the past of a member that reaches further back.
@@ -308,15 +303,17 @@ fn find_or_build(
         return Ok(state);
     }
     let build = |room: &Room| {
-        let built = archive.leaving(room.reserve).build(point.entry, &room.folder, &mut |step| {
-            if let Step::Skipped(why) = step {
-                log::warn!("{why}; an older one is tried");
-            }
-        });
+        let built =
+            archive.leaving(room.reserve).build_checked(point.entry, &room.folder, &mut |step| {
+                if let Step::Skipped(why) = step {
+                    log::warn!("{why}; an older one is tried");
+                }
+            });
         Ok(built.map_err(|error| error.in_folder(call.node.folder(), REBUILD_ELSEWHERE))?)
     };
-    let file = guard.fill(call.gone(), move || stop.set(), build)?;
-    let state = RebuiltState { timeline, point, file };
+    let (_, file) = guard.fill(call.gone(), move || stop.set(), build)?;
+    let database = Arc::new(VirtualDatabase::of_file(file).map_err(scratch::failed)?);
+    let state = RebuiltState { timeline, point, database };
     guard.keep(state.clone())?;
     Ok(state)
 }

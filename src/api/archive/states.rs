@@ -9,7 +9,7 @@ use std::time::Instant;
 use serde_json::json;
 
 use super::moments;
-use super::source::{self, OpenState, StateKeeper};
+use super::source::{self, OpenState};
 use crate::api::backups::{conditions, inspect, load};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
@@ -59,12 +59,9 @@ pub(in crate::api) fn restore(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let started = Instant::now();
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Transfer)?;
     let state = requested_state(call)?;
-    let (header, OpenState { database, point, keeper }) = (state.header(), state);
+    let (header, OpenState { database, point, keeper, turn }) = (state.header(), state);
     // A second restore would replace the database that undoes the first, so they take turns.
-    let (_turn, local) = match keeper {
-        StateKeeper::Local(local) => (call.api.scratch.lock(call.params.timeout())?, Some(local)),
-        StateKeeper::Archive(turn) => (turn, None),
-    };
+    let _turn = turn.map_or_else(|| call.api.scratch.lock(call.params.timeout()), Ok)?;
     let live = live_tag(call.api)?;
     if !conditions::wants(call.request, |wanted| split_tag(wanted) == (&database.tag, &live)) {
         return Err(ApiError::Text(412, REPLACED.to_owned()).into());
@@ -76,8 +73,8 @@ pub(in crate::api) fn restore(call: &mut RouteCall<'_, '_>) -> RouteResult {
     log::info!("loading the state after {point}");
     let pages = Snapshot::of_closed(&database.path, point.entry)
         .and_then(|snapshot| Pages::new(snapshot, Journal::Wal));
-    local.iter().try_for_each(source::check)?;
-    let mut unread = Some((pages.map_err(scratch::failed)?, local));
+    source::check(&keeper)?;
+    let mut unread = Some((pages.map_err(scratch::failed)?, keeper));
     let read = |buffer: &mut [u8]| {
         let count = unread.as_mut().map_or(Ok(0), |(pages, _)| pages.read(buffer))?;
         // The local past pins the live database, which would hold up the checkpoint of the load.
@@ -88,7 +85,7 @@ pub(in crate::api) fn restore(call: &mut RouteCall<'_, '_>) -> RouteResult {
     };
     let wait_max = call.api.settings.apply_timeout;
     let answer = call.node.load(&mut streams::from_fn(read), Accept::File, wait_max);
-    unread.iter().flat_map(|(_, local)| local).try_for_each(source::check)?;
+    unread.iter().try_for_each(|(_, keeper)| source::check(keeper))?;
     Ok(load::loaded(call, &answer?, started).with(MOMENT_HEADER, header))
 }
 

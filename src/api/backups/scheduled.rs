@@ -2,7 +2,7 @@
 //! `/backups/sync` waits until the targets have all acknowledged writes.
 
 use serde::Deserialize as _;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
@@ -10,6 +10,7 @@ use crate::api::encode::reply;
 use crate::api::queue::FLUSH_MAX;
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::http::{Method, Reply};
+use crate::node::Member;
 
 const NO_TARGET: &str = "start it with -auto-backup, or run quorlite backups add URL";
 
@@ -52,7 +53,8 @@ pub(in crate::api) fn sync(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let labels = read_back_labels(&body.bytes).ok_or_else(malformed)?;
     call.forward_unless_leader(ForwardBody::AsSent(&body.bytes), ForwardKind::Backup)?;
     let board = call.api.settings.backups.as_ref().ok_or_else(|| no_target(call))?;
-    let warnings = if labels.is_empty() { flush_queues(call)? } else { Vec::new() };
+    let FlushedQueues { warnings, losses } =
+        if labels.is_empty() { flush_queues(call)? } else { FlushedQueues::default() };
     let changed = || reply::text(503, "the leader or its targets have changed: ask again");
     // A node that only believes that it leads would miss the writes of its successor.
     let term = call.node.confirm_lead(call.params.timeout()).map_err(|_| changed())?;
@@ -70,8 +72,14 @@ pub(in crate::api) fn sync(call: &mut RouteCall<'_, '_>) -> RouteResult {
     }
     targets.first().ok_or_else(|| no_target(call))?;
     let has_failed = targets.iter().any(|it| it["error"].is_string());
-    let mut reply = call.json(&json!({ "targets": targets, "warnings": warnings }));
-    if has_failed {
+    let lost: Vec<_> = losses.keys().collect();
+    let mut reply =
+        call.json(&json!({ "targets": targets, "warnings": warnings, "lost_queues": lost }));
+    // Behind a failed target, the loss could be overlooked.
+    if !lost.is_empty() && !has_failed && waits() {
+        ask_queues(call, &json!({ "reported": losses }));
+    }
+    if has_failed || !lost.is_empty() {
         // A script that only looks at the status must not switch the box off.
         reply.status = 424;
     }
@@ -85,14 +93,30 @@ fn read_back_labels(body: &[u8]) -> Option<Vec<String>> {
     Vec::deserialize(&serde_json::from_slice::<Value>(body).ok()?["read_back"]).ok()
 }
 
-/// Each member acknowledges queued writes before they reach the leader. Returns the warnings.
-fn flush_queues(call: &RouteCall<'_, '_>) -> Result<Vec<String>, Reply> {
-    let (api, mut warnings) = (call.api, Vec::new());
-    for (member, answer) in
-        api.ask_all("flush", &json!({}), FLUSH_MAX * 2, &|| api.flush_queue().into())
-    {
-        let id = member.id;
-        match answer.as_bool() {
+#[derive(Default)]
+struct FlushedQueues {
+    warnings: Vec<String>,
+    /// By node id, the number of a loss that no sync has reported.
+    losses: Map<String, Value>,
+}
+
+fn ask_queues(call: &RouteCall<'_, '_>, question: &Value) -> Vec<(Member, Value)> {
+    let api = call.api;
+    api.ask_all("flush", question, FLUSH_MAX * 2, &|| api.answer_flush(question))
+}
+
+/// Each member acknowledges queued writes before they reach the leader.
+fn flush_queues(call: &RouteCall<'_, '_>) -> Result<FlushedQueues, Reply> {
+    let (mut warnings, mut losses) = (Vec::new(), Map::new());
+    for (Member { id, .. }, answer) in ask_queues(call, &json!({})) {
+        match answer["flushed"].as_bool() {
+            Some(true) if answer["loss"].is_u64() => {
+                warnings.push(format!(
+                    "node {id} may have lost queued writes since the last sync, by a crash or as \
+                     its log says"
+                ));
+                losses.insert(id, answer["loss"].clone());
+            }
             Some(true) => {}
             Some(false) => {
                 return Err(reply::text(
@@ -104,5 +128,5 @@ fn flush_queues(call: &RouteCall<'_, '_>) -> Result<Vec<String>, Reply> {
                 .push(format!("node {id} is off or too old: any writes in its queue are left out")),
         }
     }
-    Ok(warnings)
+    Ok(FlushedQueues { warnings, losses })
 }

@@ -91,7 +91,18 @@ impl Api {
         question: &Value,
         timeout: Duration,
     ) -> NodeCallResult {
-        self.remote.forwarder.ask(address, name, question, timeout)
+        self.remote.forwarder.ask(address, name, question, timeout, None)
+    }
+
+    /// Asks another node for its change events or its position in them.
+    pub(crate) fn ask_cdc(
+        &self,
+        address: &str,
+        question: &Value,
+        timeout: Duration,
+        credentials: Option<&str>,
+    ) -> NodeCallResult {
+        self.remote.forwarder.ask(address, "cdc", question, timeout, credentials)
     }
 
     /// Like [`Self::ask_within`], for a question that a node answers at once.

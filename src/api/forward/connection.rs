@@ -89,6 +89,26 @@ impl SendSignals {
         self.has_stopped_sending.load(Ordering::Relaxed)
     }
 
+    /// Repeats `poll`, which may wait for the given time. Fails on timeout or cancellation.
+    fn wait<T>(
+        &self,
+        timeout: NextTimeout,
+        mut poll: impl FnMut(Duration) -> io::Result<Option<T>>,
+    ) -> Result<T, Error> {
+        let time_max = timeout.not_zero().map_or(STALL_MAX, |time| *time);
+        let began = Instant::now();
+        loop {
+            let left = time_max.saturating_sub(began.elapsed());
+            if let Some(result) = poll(left.min(POLL_EVERY))? {
+                return Ok(result);
+            }
+            if began.elapsed() >= time_max {
+                return Err(Error::Timeout(timeout.reason));
+            }
+            self.check_cancelled()?;
+        }
+    }
+
     fn check_cancelled(&self) -> Result<(), Error> {
         let watch = os::lock(&self.watch).clone();
         let looked = watch.map_or(Ok(()), |(watch, address)| watch(&address));
@@ -125,8 +145,13 @@ impl Connector for LeaderConnector {
         let buffers = LazyBuffers::new(config.input_buffer_size(), config.output_buffer_size());
         let session = self.caller.as_ref().map(|caller| caller.session(authority.host()));
         let session = session.transpose()?.map(Box::new);
-        let mut connection =
-            LeaderConnection { stream, session, buffers, signals: Arc::clone(&self.signals) };
+        let mut connection = LeaderConnection {
+            stream,
+            session,
+            buffers,
+            signals: Arc::clone(&self.signals),
+            window: os::SendWindow::default(),
+        };
         connection.handshake(deadline).map_err(|error| tls::not_begun(&error))?;
         Ok(Some(connection))
     }
@@ -168,6 +193,7 @@ pub(super) struct LeaderConnection {
     pub(super) stream: TcpStream,
     pub(super) session: Option<Box<Session>>,
     pub(super) buffers: LazyBuffers,
+    window: os::SendWindow,
     pub(super) signals: Arc<SendSignals>,
 }
 
@@ -180,18 +206,7 @@ impl fmt::Debug for LeaderConnection {
 impl LeaderConnection {
     /// Waits until the socket is ready. Fails on timeout or cancellation.
     pub(super) fn wait(&self, flags: PollFlags, timeout: NextTimeout) -> Result<(), Error> {
-        let time_max = timeout.not_zero().map_or(STALL_MAX, |time| *time);
-        let began = Instant::now();
-        loop {
-            let left = time_max.saturating_sub(began.elapsed());
-            if self.is_ready(flags, left.min(POLL_EVERY))? {
-                return Ok(());
-            }
-            if began.elapsed() >= time_max {
-                return Err(Error::Timeout(timeout.reason));
-            }
-            self.signals.check_cancelled()?;
-        }
+        self.signals.wait(timeout, |time| Ok(self.is_ready(flags, time)?.then_some(())))
     }
 
     pub(super) fn is_ready(&self, flags: PollFlags, wait: Duration) -> io::Result<bool> {
@@ -207,7 +222,9 @@ impl LeaderConnection {
     fn send(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
         let mut sent = 0;
         while sent < amount {
-            let rest = &self.buffers.output()[sent..amount];
+            let reserve = |time| Ok(self.window.reserve(&self.stream, amount - sent, time));
+            let allowed = self.signals.wait(timeout, reserve)?;
+            let rest = &self.buffers.output()[sent..sent + allowed];
             if let Some(session) = &mut self.session {
                 sent += session.write(&[IoSlice::new(rest)])?;
                 self.flush(timeout)?;

@@ -4,11 +4,11 @@
 //! again. Only endpoints that need the leader are available this way.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use super::{PREFIX, counts};
+use super::{POLL_EVERY, PREFIX, counts};
 use crate::api::Api;
 use crate::api::encode::reply;
-use crate::api::guards::limits::ConcurrencyLimit;
 use crate::http::{Handler, Reply, Request};
 use crate::memory;
 
@@ -22,15 +22,25 @@ pub struct Gate {
     api: Arc<Api>,
     admits: Admits,
     next: Arc<dyn Handler>,
-    forwarded: ConcurrencyLimit,
 }
 
 impl Gate {
     /// Creates a gate. `admits` checks each forwarded request, and `next` handles all others.
     pub fn new(api: Arc<Api>, admits: Admits, next: Arc<dyn Handler>) -> Self {
         // A quarter of the connections stays for Raft when a follower is flooded with requests.
-        let forwarded = ConcurrencyLimit::new(memory::shares().node_connections() / 4 * 3);
-        Self { api, admits, next, forwarded }
+        api.forwarded.set_max(memory::shares().node_connections() / 4 * 3);
+        Self { api, admits, next }
+    }
+}
+
+impl Api {
+    /// Lets the requests end that were forwarded while this node led. A node that still leads does
+    /// not wait, because new ones keep coming.
+    pub(crate) fn await_forwarded(&self, wait_max: Duration) {
+        let began = Instant::now();
+        while self.forwarded.usage().0 > 0 && !self.node.is_leader() && began.elapsed() < wait_max {
+            std::thread::sleep(POLL_EVERY);
+        }
     }
 }
 
@@ -41,7 +51,7 @@ impl Handler for Gate {
         if !(self.admits)(request) {
             return reply::text(403, BAD_SECRET);
         }
-        let Some(slot) = self.forwarded.try_acquire() else {
+        let Some(slot) = self.api.forwarded.try_acquire() else {
             return reply::busy("the leader has too many requests, try again soon");
         };
         request.path = inner;

@@ -31,7 +31,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::http::{Client, Method, Reply};
 use crate::node::Handle;
@@ -227,10 +227,14 @@ impl Forwarder {
         name: &str,
         question: &Value,
         wait: Duration,
+        credentials: Option<&str>,
     ) -> NodeCallResult {
         let mut builder = self.pool.link(false).agent.post(format!("http://{address}/node/{name}"));
         if let Some(secret) = &self.secret {
             builder = builder.header(secret.name, secret.value.as_str());
+        }
+        if let Some(credentials) = credentials {
+            builder = builder.header("Authorization", credentials);
         }
         let builder = builder.header("Content-Type", "application/json");
         let builder = builder.config().timeout_connect(Some(wait)).timeout_global(Some(wait));
@@ -302,11 +306,12 @@ impl LeaderClient {
         }
     }
 
-    /// Builds a check that cancels forwarding if the client leaves or the target loses leadership.
-    pub(crate) fn watch(&self, client: Client) -> Watch {
-        let node = self.node.clone();
+    /// Builds a check that cancels forwarding if the client leaves or a former leader is silent.
+    pub(crate) fn watch(self: &Arc<Self>, client: Client) -> Watch {
+        let remote = Arc::clone(self);
         let lost_since = Mutex::new(None);
         Arc::new(move |raft_address| {
+            let Self { node, forwarder } = &*remote;
             if client.is_gone() {
                 return Err("the client has gone".to_owned());
             }
@@ -320,7 +325,10 @@ impl LeaderClient {
             if since.get_or_insert_with(Instant::now).elapsed() < LOST_LEADER_MAX {
                 return Ok(());
             }
-            Err("it lost leadership and has not responded".to_owned())
+            // After a hand-over, it still completes the long reads that it has begun.
+            *since = None;
+            let info = forwarder.ask(raft_address, "info", &json!({}), FORMER_LEADER_WAIT, None);
+            info.map(drop).map_err(|_| "it lost leadership and has not responded".to_owned())
         })
     }
 }
@@ -328,8 +336,11 @@ impl LeaderClient {
 /// Polling interval while waiting for this node to start serving.
 const READY_POLL_EVERY: Duration = Duration::from_millis(5);
 
-/// How long to keep waiting for a response from a node that lost leadership.
-const LOST_LEADER_MAX: Duration = Duration::from_secs(5);
+/// How long a former leader may take to show that it is alive: some round trips on a busy link.
+const FORMER_LEADER_WAIT: Duration = Duration::from_secs(2);
+
+/// How long to wait for a response from a former leader before asking whether it is alive.
+const LOST_LEADER_MAX: Duration = Duration::from_secs(3);
 
 /// How long to wait for this node to start serving after it wins an election.
 const LEADER_READY_MAX: Duration = Duration::from_secs(1);

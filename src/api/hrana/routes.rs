@@ -61,7 +61,7 @@ pub(in crate::api) fn version(_: &mut RouteCall<'_, '_>) -> RouteResult {
 pub(in crate::api) fn dump(call: &mut RouteCall<'_, '_>) -> RouteResult {
     (call.request.path, call.request.query) = ("/db/backup".to_owned(), "fmt=sql".to_owned());
     let params = &Params::parse(&call.request.query).expect("it is valid");
-    Ok(RouteCall { request: call.request, params, ..*call }.run(backup::backup))
+    Ok(RouteCall { request: call.request, params, admission: None, ..*call }.run(backup::backup))
 }
 
 /// Gives an error of the rest of the API the form that Hrana's clients read.

@@ -94,7 +94,10 @@ fn missing_voters(api: &Api, timeout: Duration) -> Option<String> {
     let in_doubt = missing.values().filter(|health| health.is_in_doubt).count();
     missing.retain(|_, health| health.version.is_err());
     let missing: Vec<&str> = missing.into_keys().collect();
-    (!missing.is_empty()).then(|| describe_missing(&missing, in_doubt, voters.len()))
+    (!missing.is_empty()).then(|| match api.node.network_fault() {
+        Some(fault) => format!("[+]voters that do not answer: {}; {fault}", missing.join(", ")),
+        None => describe_missing(&missing, in_doubt, voters.len()),
+    })
 }
 
 fn describe_missing(missing: &[&str], in_doubt: usize, voters: usize) -> String {

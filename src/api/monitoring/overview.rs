@@ -90,6 +90,7 @@ fn reports(api: &Api, cluster: &Cluster) -> Value {
     let last_hour = activity::last_hour(&hours);
     json!({
         "leader": cluster.leader,
+        "network_fault": api.node.network_fault(),
         "superseded": api.node.superseded(),
         "members": members,
         "last_hour": last_hour,

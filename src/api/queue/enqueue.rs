@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{RecvTimeoutError, bounded};
+use serde_json::{Value, json};
 
 use super::QueueMessage;
 use super::pending::{QueuedWriteError, WriteQueueItem, must_be_alone};
@@ -15,21 +16,40 @@ use crate::api::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndp
 use crate::api::params::QueryFlag;
 use crate::api::sql::statements::check_legacy;
 use crate::command::BadBody;
+use crate::db::query_log;
+use crate::os;
 use crate::stats::{self, Stat};
 
 /// How long a member waits for its queue on behalf of the leader, which can ask again.
 pub(in crate::api) const FLUSH_MAX: Duration = Duration::from_secs(5);
 
 impl Api {
+    /// Answers the call `flush`. Its question names, by node id, the losses that a sync has reported.
+    pub(crate) fn answer_flush(&self, question: &Value) -> Value {
+        let reported = &question["reported"];
+        let is_flushed = reported.is_null() && self.flush_queue();
+        let mut losses = os::lock(&self.queue.shared.losses);
+        losses.note_reported(reported[&self.node.cluster().id].as_u64().unwrap_or(0));
+        if self.queue.unwritten() == 0 {
+            losses.note_empty();
+        }
+        json!({ "flushed": is_flushed, "loss": losses.unreported() })
+    }
+
     /// Writes what is queued now, without waiting for a full batch. False if that takes too long.
-    pub(crate) fn flush_queue(&self) -> bool {
+    fn flush_queue(&self) -> bool {
         if self.queue.unwritten() == 0 {
             return true;
         }
         let ((waiter, done), deadline) = (bounded(1), Instant::now() + FLUSH_MAX);
         let submission = Submission::without_body(Vec::new(), &self.requests);
-        let item =
-            WriteQueueItem { submission, credentials: None, is_alone: true, waiter: Some(waiter) };
+        let item = WriteQueueItem {
+            submission,
+            credentials: None,
+            sender: None,
+            is_alone: true,
+            waiter: Some(waiter),
+        };
         self.queue.messages.send_deadline(QueueMessage::Write(item), deadline).is_ok()
             && done.recv_deadline(deadline).is_ok()
     }
@@ -83,7 +103,12 @@ fn put(
     let (unwritten, number) =
         (&call.api.queue.shared.unwritten, submission.statements.len() as u64);
     unwritten.fetch_add(number, Ordering::Relaxed);
-    let message = QueueMessage::Write(WriteQueueItem { submission, credentials, is_alone, waiter });
+    let sender = query_log::sender();
+    if waiter.is_none() {
+        os::lock(&call.api.queue.shared.losses).mark();
+    }
+    let message =
+        QueueMessage::Write(WriteQueueItem { submission, credentials, sender, is_alone, waiter });
     call.api.queue.messages.send_timeout(message, call.params.timeout()).map_err(|error| {
         unwritten.fetch_sub(number, Ordering::Relaxed);
         let why =

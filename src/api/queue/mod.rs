@@ -5,9 +5,10 @@
 //! becomes one log entry. It stays within the limits of a single request, or else the leader or the
 //! log would always reject it.
 //!
-//! A batch that cannot be proposed is retried until the leader rejects it permanently or the node
-//! stops. A batch with an unknown outcome is never retried. A crash loses writes not yet in the
-//! log. A restart in place, as for a takeover, hands them on to the new process.
+//! A batch that cannot be proposed is retried until the leader rejects it permanently, the node
+//! stops, or `-write-queue-retry` is used up. A batch with an unknown outcome is never retried. A
+//! crash loses writes not yet in the log. A restart in place, as for a takeover, hands them on to
+//! the new process.
 //!
 //! A follower forwards each batch with its requests' credentials, so different credentials start a
 //! new batch. A request that would affect others, as with `BEGIN` or `PRAGMA`, gets its own batch.
@@ -32,6 +33,8 @@ use self::pending::{QueuedBatch, QueuedWriteError, WriteQueueItem};
 use super::Limits;
 use super::forward::LeaderClient;
 use crate::command::{Statement, parse_statements};
+use crate::db::query_log;
+use crate::node::queue_losses::QueueLosses;
 use crate::os;
 use crate::stats::{self, Stat};
 
@@ -81,16 +84,20 @@ struct QueueState {
     /// Time of the last written batch in milliseconds since `started`; 0 if none.
     last_written: AtomicU64,
     is_stopping: AtomicBool,
+    retries_max: AtomicU64,
     /// The batches for the next process, once it is known that there is one.
     handed_on: OnceLock<Mutex<Vec<UnwrittenBatch>>>,
     /// Statements that were accepted, and are neither written nor given up.
     unwritten: AtomicU64,
+    losses: Mutex<QueueLosses>,
 }
 
 /// A batch that is not written yet.
 #[derive(serde::Serialize, serde::Deserialize)]
 pub(crate) struct UnwrittenBatch {
     credentials: Option<String>,
+    /// The name for the query log.
+    sender: Option<String>,
     payload: String,
 }
 
@@ -113,8 +120,10 @@ pub(super) fn start(
         started: Instant::now(),
         last_written: AtomicU64::new(0),
         is_stopping: AtomicBool::new(false),
+        retries_max: AtomicU64::new(u64::MAX),
         handed_on: OnceLock::new(),
         unwritten: AtomicU64::new(0),
+        losses: Mutex::new(QueueLosses::open(remote.node.folder())),
     });
     let write_time_max = limits.write_time_max;
     let is_transaction = settings.transaction;
@@ -136,6 +145,12 @@ pub(super) fn start(
 }
 
 impl QueueThread {
+    /// Drops a batch after this many retries; `None` is no limit.
+    pub(crate) fn limit_retries(&self, count: Option<u64>) -> &Self {
+        self.shared.retries_max.store(count.unwrap_or(u64::MAX), Ordering::Relaxed);
+        self
+    }
+
     /// Queues the batches that [`Self::end`] has returned. No client may be served before.
     pub(crate) fn inherit(&self, batches: Vec<UnwrittenBatch>) {
         self.messages.send(QueueMessage::Inherited(batches)).ok();
@@ -156,6 +171,8 @@ impl QueueThread {
         let has_panicked = self.thread.join().is_err();
         if has_panicked || !is_running {
             log::error!("the queue ended before it was stopped: queued writes may be lost");
+        } else {
+            os::lock(&self.shared.losses).note_empty();
         }
     }
 }
@@ -195,6 +212,7 @@ impl QueueWriter {
         while let Some(first) = next {
             let mut pending =
                 QueuedBatch { credentials: first.credentials.clone(), ..QueuedBatch::default() };
+            query_log::set_sender(|| first.sender.clone());
             pending.add(first);
             let (other, is_last) = self.collect(&mut pending);
             let number = pending.statements.len() as u64;
@@ -221,10 +239,13 @@ impl QueueWriter {
         let all = batches.iter().filter_map(|batch| read(batch).ok()).map(|all| all.len() as u64);
         self.shared.unwritten.fetch_add(all.sum(), Ordering::Relaxed);
         for batch in batches {
+            os::lock(&self.shared.losses).mark();
             let Ok(statements) = read(&batch) else { continue };
+            query_log::set_sender(|| Some(batch.sender.as_deref().unwrap_or_default().into()));
             let (number, credentials) = (statements.len() as u64, batch.credentials.as_deref());
             if let Err(unwritten) = self.write(statements, batch.payload.as_bytes(), credentials) {
                 log::error!("{number} queued statements: {}", unwritten.why());
+                self.note_loss();
             }
             self.shared.unwritten.fetch_sub(number, Ordering::Relaxed);
         }
@@ -276,7 +297,21 @@ impl QueueWriter {
             }
             Err(unwritten) => log::error!("{number} queued statements: {}", unwritten.why()),
         }
+        // A client that waits learns the outcome itself.
+        let is_acknowledged = pending.requests.iter().any(|(_, is_awaited)| !is_awaited);
+        let shares_fate = self.settings.transaction && pending.requests.len() > 1;
+        if is_acknowledged && !result.as_ref().is_ok_and(|failed| failed.is_empty() || !shares_fate)
+        {
+            self.note_loss();
+        }
         pending.notify_waiters(&result, self.settings.transaction);
+    }
+
+    /// A batch that goes to the next process is not lost.
+    fn note_loss(&self) {
+        if self.shared.handed_on.get().is_none_or(|batches| os::lock(batches).is_empty()) {
+            os::lock(&self.shared.losses).note_loss();
+        }
     }
 
     /// A client that does not wait has only the log to learn of a failure.
@@ -294,22 +329,23 @@ impl QueueWriter {
     }
 
     /// Writes a batch and returns its failed statements. Retries until success, shutdown, a
-    /// permanent rejection or an unknown outcome.
+    /// permanent rejection, an unknown outcome or the limit of retries.
     fn write(
         &self,
         mut statements: Vec<Statement>,
         payload: &[u8],
         credentials: Option<&str>,
     ) -> Result<Vec<FailedStatement>, QueuedWriteError> {
-        let mut attempts_left = ATTEMPTS_WHEN_STOPPING;
+        let (mut attempts_left, mut retries) = (ATTEMPTS_WHEN_STOPPING, 0);
         loop {
             // No batch may overtake one that is handed on.
             if let Some(mut batches) = self.shared.handed_on.get().map(os::lock)
                 && (attempts_left < ATTEMPTS_WHEN_STOPPING || !batches.is_empty())
             {
                 let payload = String::from_utf8_lossy(payload).into_owned();
-                batches
-                    .push(UnwrittenBatch { credentials: credentials.map(str::to_owned), payload });
+                let sender = query_log::sender().as_deref().map(str::to_owned);
+                let credentials = credentials.map(str::to_owned);
+                batches.push(UnwrittenBatch { credentials, sender, payload });
                 return Err(QueuedWriteError::Unknown(
                     "they wait until the node has restarted".into(),
                 ));
@@ -333,6 +369,11 @@ impl QueueWriter {
                 Err(BatchWriteError::Refused(why)) => why,
             };
             stats::add(Stat::QueuedFailed, 1);
+            if retries >= self.shared.retries_max.load(Ordering::Relaxed) {
+                let why = format!("lost, because -write-queue-retry is {retries}: {why}");
+                return Err(QueuedWriteError::Lost(503, why));
+            }
+            retries += 1;
             if self.shared.is_stopping.load(Ordering::Relaxed) {
                 attempts_left -= 1;
                 if attempts_left == 0 {

@@ -10,6 +10,7 @@ use crate::api::body::Submission;
 use crate::command::history::REQUEST_SEPARATOR;
 use crate::command::{Statement, parse_statements};
 use crate::db::lexer::{Kind, Tokens};
+use crate::db::query_log::SqlSender;
 use crate::db::scan::must_run_alone;
 use crate::http::Reply;
 use crate::memory::Reservation;
@@ -19,6 +20,7 @@ pub(super) struct WriteQueueItem {
     pub(super) submission: Submission,
     /// The request's `Authorization`.
     pub(super) credentials: Option<String>,
+    pub(super) sender: SqlSender,
     /// Whether the request needs its own batch.
     pub(super) is_alone: bool,
     /// Receives the outcome, if the client is waiting.
@@ -213,7 +215,7 @@ mod tests {
         let submission = parse_json(body.as_bytes().into(), &Limits::default()).ok();
         let submission = submission.unwrap();
         let is_alone = must_be_alone(&submission.statements);
-        WriteQueueItem { submission, credentials: None, is_alone, waiter: None }
+        WriteQueueItem { submission, credentials: None, sender: None, is_alone, waiter: None }
     }
 
     #[test]
@@ -310,6 +312,7 @@ mod tests {
             pending.add(WriteQueueItem {
                 submission,
                 credentials: None,
+                sender: None,
                 is_alone: false,
                 waiter: None,
             });

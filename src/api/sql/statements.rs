@@ -18,7 +18,7 @@ use crate::api::guards::memory::{READ_BYTES, refusal};
 use crate::api::params::{self, Params, QueryFlag, RequestOrigin};
 use crate::api::queue;
 use crate::api::remote::{ForwardBody, ForwardKind};
-use crate::auth::{Credentials, Needed, Permission, Verdict};
+use crate::auth::{Needed, Permission};
 use crate::command::{Batch, Statement, with_user};
 use crate::db::idempotency::SkipReason;
 use crate::db::outcome::{Outcome, StatementResult};
@@ -149,6 +149,9 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
         return Ok(results(call, Answer { index: 0, outcomes: Vec::new() }, held, mode));
     }
     check_legacy(call.node, &statements)?;
+    if mode.level == Level::None && !call.node.is_leader() {
+        call.forward_unless_leader(ForwardBody::AsJson(&payload), ForwardKind::Data(mode.form))?;
+    }
     let limits = call.api.limits();
     let batch = Batch {
         statements,
@@ -205,14 +208,9 @@ pub(in crate::api) fn recorded_sender(
     user.or_else(|| call.request.header("User-Agent")?.starts_with(CLIENT_AGENT).then(String::new))
 }
 
-/// The sender of an admitted write. If everybody may write, nobody has verified the name.
+/// The sender of an admitted write.
 pub(in crate::api) fn writing_user(call: &RouteCall<'_, '_>) -> Option<String> {
-    let (users, needed) = (call.api.users()?, Needed::All(&[Permission::Execute]));
-    let anybody = users.check(&Credentials::None, call.request.peer.ip(), needed);
-    if anybody != Verdict::Refused {
-        return None;
-    }
-    users.name_of(&Credentials::read(call.request.headers_named("Authorization")))
+    call.api.verified_user(call.request, Needed::All(&[Permission::Execute]))
 }
 
 fn read(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode) -> RouteResult {

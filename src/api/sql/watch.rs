@@ -18,6 +18,7 @@ use crate::api::encode::text::TextFormat;
 use crate::api::guards::limits::ConcurrencyLimit;
 use crate::api::guards::memory::{FORWARD_BYTES, refusal};
 use crate::api::params::{QueryFlag, RequestOrigin};
+use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::auth::{Needed, Permission};
 use crate::http::{Method, Reply};
 use crate::node::{Level, ReadError};
@@ -143,8 +144,13 @@ fn run_once(
     mode: RequestMode,
 ) -> RouteResult {
     let mode = RequestMode { started: Instant::now(), ..mode };
-    let is_here = mode.level == Level::None || call.node.is_leader();
-    let begun = if is_here { begin_read(call, submission.statements.clone(), mode)? } else { None };
+    if mode.level != Level::None && !call.node.is_leader() {
+        let (job, body) = (call.job(FORWARD_BYTES)?, ForwardBody::AsJson(&submission.payload));
+        if let Err(answer) = call.forward_unless_leader(body, ForwardKind::Data(mode.form)) {
+            return Ok(reply::holding(answer, job));
+        }
+    }
+    let begun = begin_read(call, submission.statements.clone(), mode)?;
     let Some((responder, mut job, unapplied)) = begun else {
         let job = call.job(FORWARD_BYTES)?;
         return Ok(reply::holding(call.retry_elsewhere(&submission.payload, mode.form), job));

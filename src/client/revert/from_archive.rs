@@ -22,6 +22,7 @@ use crate::client::terminal::warn;
 use crate::db::diff::DiffError;
 use crate::db::rehearse;
 use crate::db::revert::{RevertError, RevertTarget};
+use crate::db::virtual_file::ScratchCopy;
 use crate::os;
 use crate::restore::revert::{
     HistoryPage, HostResult, PlannedRevert, RevertFailure, RevertHost, RevertRefusal, RevertSource,
@@ -121,12 +122,12 @@ impl RevertHost for LocalRevertFiles<'_> {
     }
 
     /// Each state may come from another target.
-    fn rebuild(&mut self, _: &Archive, entry: u64) -> Result<PathBuf, Failure> {
+    fn rebuild(&mut self, _: &Archive, entry: u64) -> Result<ScratchCopy, Failure> {
         let (state, _) = self.origin.find(Moment::Before(entry + 1), self.session)?;
         if self.files.is_empty() {
             state.require_cluster(self.session)?;
         }
-        Ok(self.keep(LocalDatabase::past(&state)?))
+        Ok(ScratchCopy::File(self.keep(LocalDatabase::past(&state)?)))
     }
 
     fn copy_live(&mut self) -> Result<PathBuf, Failure> {

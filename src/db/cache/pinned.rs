@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use super::{CacheVersion, ReadPurpose, StoredPages, WriteBackCache};
 use crate::db::files::header;
 use crate::db::files::page_sums::PageLocation;
+use crate::storage::pacing;
 
 /// The database after one entry. Its pages may move, but their bytes stay the same.
 pub(in crate::db) struct PinnedVersion {
@@ -59,7 +60,7 @@ impl PinnedVersion {
 
     /// Reads a whole page, and checks it.
     pub(super) fn read(&self, number: u32, into: &mut [u8]) -> io::Result<()> {
-        self.version().read_for(ReadPurpose::Copy, number, into)?;
+        pacing::scan(|| self.version().read_for(ReadPurpose::Copy, number, into))?;
         if number == 1 && self.resets_counters {
             header::reset_counters(into);
         }
@@ -76,7 +77,7 @@ impl PinnedVersion {
         let version = self.version();
         let sums = version.stored.sums();
         // One bad sector fails the large read. The check then reads each page by itself.
-        sums.read(version.stored.main(), PageLocation::Main(first), into)?;
+        pacing::scan(|| sums.read(version.stored.main(), PageLocation::Main(first), into))?;
         for (bytes, number) in into.chunks_mut(version.page_bytes()).zip(first..) {
             if number == unused {
                 bytes.fill(0);

@@ -5,6 +5,7 @@
 //! frames.
 
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
@@ -172,6 +173,21 @@ impl StoredPages {
         sums.note_page(page, bytes).ok()?;
         stats::add(Stat::WrittenCheckpoint, bytes.len() as u64);
         self.main().write_all_at(bytes, self.sums().offset(PageLocation::Main(page))).ok()
+    }
+
+    /// Brings these pages into the kernel's cache, and the place of these frames of the next
+    /// transaction. It checks nothing, and leaves errors to whoever needs the bytes.
+    pub(in crate::db) fn prefetch(&self, pages: impl Iterator<Item = u32>, frames: Range<usize>) {
+        let location =
+            |page| self.frame_of(page).map_or(PageLocation::Main(page), PageLocation::Frame);
+        let frames = frames.filter_map(|frame| u32::try_from(self.frames_in_use() + frame).ok());
+        let mut bytes = vec![0; self.page_bytes()];
+        for location in pages.map(location).chain(frames.map(PageLocation::Frame)) {
+            let file = if let PageLocation::Main(_) = location { self.main() } else { self.wal() };
+            if pacing::scan(|| file.read_at(&mut bytes, self.sums().offset(location))).is_err() {
+                return;
+            }
+        }
     }
 
     /// Keeps other programs from checkpointing, which would change pages without their checksums.

@@ -12,6 +12,7 @@ use crate::db::run::fault::{Fault, FaultKind};
 use crate::db::run::instruction_limit::Interrupter;
 use crate::db::run::outcome::StatementResult;
 use crate::db::write::apply::Applier;
+use crate::db::write::draft::unless_files_fail;
 use crate::db::write::size_limit::FULL;
 use crate::os;
 
@@ -93,7 +94,7 @@ fn run(
         database_blocks_max: bytes_max.map_or(0, |bytes| (bytes / BLOCK_BYTES).max(1)),
     };
     // Replacing the connection afterwards would bring the WAL back.
-    match applier.apply_script_without_cleanup(stamp, source)?.result {
+    match unless_files_fail(|| applier.apply_script_without_cleanup(stamp, source))?.result {
         StatementResult::Failed(message) => Err(RehearsalError::Failed(message)),
         StatementResult::Written { .. } | StatementResult::Rows(_) => Ok(()),
     }

@@ -24,7 +24,7 @@ pub struct Start {
     /// The position in the log.
     pub standing: Standing,
     /// The file header. SQLite's backup API changes it, and entries expect the original.
-    header: [u8; HEADER_BYTES],
+    pub(in crate::db) header: [u8; HEADER_BYTES],
     /// The [`digest`] of the pages.
     pub digest: String,
 }

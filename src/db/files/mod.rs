@@ -9,6 +9,7 @@ pub(super) mod healing;
 pub(crate) mod lineage;
 pub(super) mod mapping;
 pub mod mark;
+pub(crate) mod owner;
 pub(super) mod page_sums;
 pub(crate) mod partial;
 pub mod recovery;

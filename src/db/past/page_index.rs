@@ -5,16 +5,14 @@
 
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
 use super::format::LENGTH_BITS;
-use crate::os::fs::File;
 use crate::stats::{self, Stat};
-use crate::storage::durable;
+use crate::storage::checked_file::CheckedFile;
 
-/// A run is read in chunks of this many items. Memory holds the last item of each.
-const CHUNK_ITEMS: usize = 128;
+/// A run is read in chunks of this many items, which fill a block. Memory holds the last of each.
+const CHUNK_ITEMS: usize = 256;
 const ITEM_BYTES: usize = size_of::<u128>();
 const CHUNK_BYTES: usize = CHUNK_ITEMS * ITEM_BYTES;
 
@@ -45,25 +43,23 @@ pub(super) struct PageIndex {
     is_sorted: bool,
     /// The newest first.
     runs: Vec<IndexRun>,
-    path: PathBuf,
-    file: Option<File>,
+    folder: PathBuf,
+    file: Option<CheckedFile>,
 }
 
 struct IndexRun {
     /// No age in it is greater, and none after it is less.
     age_max: u32,
     lasts: Vec<u128>,
-    /// The checksum of each chunk. A damaged item could hide a record.
-    sums: Vec<u32>,
     /// The chunk that was read last. A backup reads the pages in order.
     chunk: Vec<u128>,
 }
 
 impl PageIndex {
-    pub(super) fn new(path: PathBuf, bytes_max: usize) -> Self {
+    pub(super) fn new(folder: PathBuf, bytes_max: usize) -> Self {
         // A vector doubles as it grows.
         let items_max = 1 << (bytes_max / ITEM_BYTES).max(CHUNK_ITEMS).ilog2();
-        Self { items: Vec::new(), items_max, is_sorted: true, runs: Vec::new(), path, file: None }
+        Self { items: Vec::new(), items_max, is_sorted: true, runs: Vec::new(), folder, file: None }
     }
 
     /// Ages must not fall.
@@ -85,17 +81,15 @@ impl PageIndex {
 
     fn write_run(&mut self, age_max: u32) -> io::Result<()> {
         self.sort();
-        let file = self.file.take().map_or_else(|| durable::unnamed(&self.path), Ok)?;
-        let (file, mut lasts, mut sums) = (self.file.insert(file), Vec::new(), Vec::new());
+        let file = self.file.take().map_or_else(|| CheckedFile::unnamed(&self.folder), Ok)?;
+        let (file, mut lasts) = (self.file.insert(file), Vec::new());
         for chunk in self.items.as_chunks::<CHUNK_ITEMS>().0 {
             let offset = offset_of(self.runs.len(), self.items_max, lasts.len());
-            let bytes = chunk.map(u128::to_le_bytes);
-            file.write_all_at(bytes.as_flattened(), offset)?;
-            sums.push(crc32c::crc32c(bytes.as_flattened()));
+            file.write_at(chunk.map(u128::to_le_bytes).as_flattened(), offset)?;
             stats::add(Stat::WrittenTemporary, CHUNK_BYTES as u64);
             lasts.push(chunk[CHUNK_ITEMS - 1]);
         }
-        self.runs.push(IndexRun { age_max, lasts, sums, chunk: Vec::new() });
+        self.runs.push(IndexRun { age_max, lasts, chunk: Vec::new() });
         self.items.clear();
         Ok(())
     }
@@ -120,10 +114,7 @@ impl PageIndex {
                 if run.chunk.last() != Some(&run.lasts[at]) {
                     let mut bytes = [[0; ITEM_BYTES]; CHUNK_ITEMS];
                     let offset = offset_of(number, self.items_max, at);
-                    file.read_exact_at(bytes.as_flattened_mut(), offset)?;
-                    if crc32c::crc32c(bytes.as_flattened()) != run.sums[at] {
-                        return Err(io::Error::other("the disk has damaged a temporary file"));
-                    }
+                    file.read_at(bytes.as_flattened_mut(), offset)?;
                     run.chunk = bytes.map(u128::from_le_bytes).to_vec();
                 }
                 show(&run.chunk)?;

@@ -72,9 +72,9 @@ impl PinnedPast {
     pub(super) fn new(snapshot: Snapshot, newest: PastPosition, view: Arc<UndoView>) -> Self {
         let readers = READERS.fetch_add(1, Ordering::Relaxed) + 1;
         let bytes_max = (memory::scaled(MEMORY_BYTES) / readers).max(MEMORY_BYTES_MIN);
-        let path = view.log.folder.with_file_name(format!("past-{}", os::random_name()));
+        let folder = view.log.folder.with_file_name("");
         let (index, kept) =
-            (PageIndex::new(path, bytes_max), KeptPages { bytes_max, ..KeptPages::default() });
+            (PageIndex::new(folder, bytes_max), KeptPages { bytes_max, ..KeptPages::default() });
         let known = Mutex::new(KnownPages { index, reached: newest, failure: None, kept });
         Self { snapshot, newest, view, known }
     }

@@ -275,7 +275,7 @@ fn no_bytes_make_a_decoder_panic() {
 #[test]
 fn the_index_finds_what_a_plain_list_has_also_beyond_its_memory() {
     let (folder, mut random) = (tempfile::tempdir().unwrap(), Random::new(1));
-    let (mut index, mut plain) = (PageIndex::new(folder.path().join("index"), 8 << 10), Vec::new());
+    let (mut index, mut plain) = (PageIndex::new(folder.path().to_owned(), 8 << 10), Vec::new());
     let mut below = |limit: u32| u32::try_from(random.below(limit.into())).unwrap();
     for age in 0..1500 {
         for page in [0, 1 + below(3), 4 + below(9)] {

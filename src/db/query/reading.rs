@@ -17,6 +17,7 @@ use crate::db::run::counters::ChangeCounters;
 use crate::db::run::execute::{ExecError, Executor, RowCounts, RowsOf};
 use crate::db::run::fault::Fault;
 use crate::db::run::outcome::{Columns, Outcome, Receiver, StatementResult};
+use crate::db::run::query_log::StatementTimer;
 use crate::db::run::raw;
 use crate::db::run::rows::{FetchedRow, RowSink, SinkError};
 use crate::db::run::statement_cache::CachingConnection;
@@ -61,6 +62,7 @@ impl Reading {
         let reader = self.pooled.reader();
         reader.run_queries(&self.gone, options, || {
             for statement in statements {
+                let _timer = StatementTimer::start(statement);
                 let mut sink = StreamingSink {
                     receiver,
                     cancel: &reader.cancel,

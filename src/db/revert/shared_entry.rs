@@ -17,6 +17,7 @@ use crate::db::diff::{self, Comparison, Purpose};
 use crate::db::run::outcome::StatementResult;
 use crate::db::virtual_file::ScratchCopy;
 use crate::db::write::apply::Task;
+use crate::db::write::draft::unless_files_fail;
 use crate::raft::EntryId;
 
 /// A second run has a clock that is this far off: a year, a day, an hour, a minute and a second.
@@ -143,7 +144,7 @@ impl SharedEntry {
                 Stamp { unix_milliseconds: time, seed: crate::os::random_u64(), ..self.stamp };
             let batch = &Batch { statements, ..Batch::default() };
             let task = Task { id: EntryId::default(), stamp, batch };
-            let applied = applier.apply(&[task]).map_err(|it| failed(&it))?;
+            let applied = unless_files_fail(|| applier.apply(&[task])).map_err(|it| failed(&it))?;
             for (outcome, count) in applied.iter().flat_map(|it| &it.outcomes).zip(counts) {
                 if let StatementResult::Written { rows_affected, .. } = outcome.result
                     && count.is_some_and(|count| count != rows_affected)

@@ -48,7 +48,7 @@ thread_local! {
 pub(in crate::db) struct ChecksumRegistration(PathBuf);
 
 /// What follows SQLite's own state of an open file.
-struct CheckedFile {
+struct ChecksummedFile {
     default: &'static IoMethods,
     sums: PageSums,
     is_wal: bool,
@@ -84,7 +84,8 @@ pub(in crate::db) fn name() -> &'static CStr {
     REGISTERED.get_or_init(|| {
         // SAFETY: the default VFS is static, and is plain data that may be copied.
         let mut ours = unsafe { *vfs::default() };
-        ours.szOsFile = c_int::try_from(tail_at() + size_of::<CheckedFile>()).expect("it is small");
+        ours.szOsFile =
+            c_int::try_from(tail_at() + size_of::<ChecksummedFile>()).expect("it is small");
         (ours.pNext, ours.zName) = (ptr::null_mut(), NAME.as_ptr());
         ours.xOpen = Some(open);
         // SAFETY: the structure is never freed. Registering only links a list.
@@ -103,7 +104,7 @@ fn tail_at() -> usize {
     static AT: OnceLock<usize> = OnceLock::new();
     // SAFETY: the default VFS is static.
     let own = || unsafe { (*vfs::default()).szOsFile }.unsigned_abs() as usize;
-    *AT.get_or_init(|| own().next_multiple_of(align_of::<CheckedFile>()))
+    *AT.get_or_init(|| own().next_multiple_of(align_of::<ChecksummedFile>()))
 }
 
 /// The file itself need not exist yet.
@@ -114,7 +115,7 @@ fn canonical(path: &Path) -> PathBuf {
 
 /// # Safety
 /// `file` must have the size that this VFS asks for. SQLite aligns it to 8 bytes.
-unsafe fn tail(file: *mut ffi::sqlite3_file) -> *mut CheckedFile {
+unsafe fn tail(file: *mut ffi::sqlite3_file) -> *mut ChecksummedFile {
     // SAFETY: the caller guarantees the space.
     unsafe { file.byte_add(tail_at()).cast() }
 }
@@ -162,7 +163,7 @@ unsafe extern "C" fn open(
             os::lock(&CHECKED_DATABASES).iter().rfind(|(path, _)| *path == database)
         {
             let default = &*(*file).pMethods;
-            tail(file).write(CheckedFile { default, sums: sums.clone(), is_wal });
+            tail(file).write(ChecksummedFile { default, sums: sums.clone(), is_wal });
             (*file).pMethods = methods_over(default);
         }
         code
@@ -268,7 +269,7 @@ unsafe extern "C" fn characteristics(file: *mut ffi::sqlite3_file) -> c_int {
     }
 }
 
-impl CheckedFile {
+impl ChecksummedFile {
     /// The page that these bytes of the file are, if they are exactly one.
     fn location(&self, at: u64, length: usize) -> Option<PageLocation> {
         let page_bytes = self.sums.page_bytes();

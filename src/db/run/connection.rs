@@ -53,7 +53,7 @@ const LIMITS: &[(Limit, i32)] = &[
 static RECURSIVE_TRIGGERS: AtomicBool = AtomicBool::new(false);
 
 /// Page cache of the write connection in KiB: one large transaction spills beyond it.
-const WRITER_CACHE_KIB: u32 = 4_096;
+pub(in crate::db) const WRITER_CACHE_KIB: u32 = 4_096;
 
 /// Page cache of a read connection in KiB. There may be hundreds; the system caches the file too.
 const READER_CACHE_KIB: u32 = 512;

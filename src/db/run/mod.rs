@@ -22,6 +22,7 @@ mod limit_errors;
 mod literals;
 pub mod meanwhile;
 pub mod outcome;
+pub(crate) mod query_log;
 pub(super) mod random;
 pub(super) mod raw;
 mod regexp;

@@ -6,6 +6,7 @@ use std::time::Instant;
 use super::counters::{ChangeCounters, SessionTotals};
 use super::execute::{ExecError, Executor, RowCounts};
 use super::outcome::{Columns, Rows};
+use super::query_log::StatementTimer;
 use super::rows::{FetchedRow, RowBuffer, RowSink, SinkError};
 use super::{compile, raw};
 use crate::command::Statement;
@@ -75,6 +76,7 @@ impl Executor<'_> {
         counters: &ChangeCounters,
         results: &mut ResultBudget,
     ) -> Result<StepOutput, ExecError> {
+        let _timer = StatementTimer::start(&step.statement);
         let (connection, started) = (self.connection, Instant::now());
         let (class, total_before) = (step.class(), connection.total_changes());
         raw::set_last_insert_rowid(connection, context.last_insert_id);

@@ -20,10 +20,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use self::registry::{PREFIX, VirtualState};
-use crate::db::state_pages::StatePages;
+use crate::db::state_pages::{FileState, StatePages};
 use crate::db::write::draft::PagedFiles;
 use crate::os;
 use crate::os::fs::File;
+use crate::storage::checked_file::CheckedFile;
 
 /// A database without a file. Connections that are open when it is dropped keep working.
 pub(crate) struct VirtualDatabase {
@@ -31,7 +32,7 @@ pub(crate) struct VirtualDatabase {
     path: PathBuf,
 }
 
-/// A copy of a database that may be written.
+/// A temporary copy of a database.
 pub(crate) enum ScratchCopy {
     /// The caller removes it.
     File(PathBuf),
@@ -47,6 +48,11 @@ pub(in crate::db) struct RelatedStates {
 impl VirtualDatabase {
     pub(crate) fn read_only(pages: Arc<dyn StatePages>) -> Self {
         Self::of(VirtualState::register(pages, None, None))
+    }
+
+    /// Like [`Self::read_only`], for the database in a temporary file.
+    pub(crate) fn of_file(file: CheckedFile) -> io::Result<Self> {
+        Ok(Self::read_only(Arc::new(FileState::new(file)?)))
     }
 
     /// Writes stay in memory, or in an unnamed file in `folder`. There are no locks, so no other

@@ -23,7 +23,7 @@ pub(super) struct StateOverlay {
     slots: BTreeMap<u32, u64>,
     /// `None` if nothing may be written.
     bytes: Option<SpooledFile>,
-    /// The first read of the state that has failed.
+    /// The first read that has failed.
     failure: OnceCell<io::Error>,
 }
 
@@ -75,15 +75,15 @@ impl PagedFile for StateOverlay {
     }
 
     fn read_page(&self, number: u32, into: &mut [u8]) -> io::Result<()> {
+        let failed = |error| unreadable(self.failure.get_or_init(|| error));
         if let (Some(at), Some(bytes)) = (self.slots.get(&number), &self.bytes) {
-            return bytes.read_at(into, *at).map(drop);
+            return bytes.read_at(into, *at).map(drop).map_err(failed);
         }
         if number > self.shared {
             into.fill(0);
             return Ok(());
         }
-        let read = self.state.read(number, into);
-        read.map_err(|error| unreadable(self.failure.get_or_init(|| error)))
+        self.state.read(number, into).map_err(failed)
     }
 
     fn write_page(&mut self, number: u32, page: &[u8]) -> io::Result<()> {

@@ -1,5 +1,6 @@
 //! A virtual database works like its file. Other tests make their states here too.
 
+use std::io::Read as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -16,6 +17,7 @@ use crate::db::export::{copy, snapshot};
 use crate::db::run::fault::{Fault, FaultKind, PageCorruption};
 use crate::db::state_pages::StatePages;
 use crate::raft::EntryId;
+use crate::util::streams;
 
 /// The pages that a file had.
 pub(in crate::db) struct MemoryState {
@@ -124,4 +126,26 @@ fn a_page_that_cannot_be_read_gives_its_reason_and_is_no_damage() {
         assert_eq!(fault.kind, FaultKind::InputOutput);
         assert!(fault.message.contains("the segment"), "{fault}");
     }
+}
+
+#[test]
+fn half_a_rollback_fails_a_dry_run_as_damage() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("file");
+    let sql = "PRAGMA synchronous=OFF; CREATE TABLE t AS SELECT zeroblob(20000000) a";
+    Connection::open(&file).unwrap().execute_batch(sql).unwrap();
+    let database = VirtualDatabase::writable(MemoryState::of(&file), folder.path());
+    // The spaces keep the reader from looking ahead.
+    let update = format!("UPDATE t SET a = randomblob(20000000);{}", " ".repeat(1 << 20));
+    let cut_spilled_files = streams::from_fn(|_: &mut [u8]| {
+        for link in fs::read_dir("/proc/self/fd")?.flatten().map(|it| it.path()) {
+            if fs::read_link(&link).is_ok_and(|to| to.starts_with(folder.path())) {
+                fs::File::options().write(true).open(link)?.set_len(1 << 20)?;
+            }
+        }
+        Ok(0)
+    });
+    let mut script = update.as_bytes().chain(cut_spilled_files).chain(&b"nonsense;"[..]);
+    let error = rehearse::rehearse_on_copy(&mut script, database.path()).unwrap_err();
+    assert!(error.to_string().contains("damaged a temporary file"), "{error}");
 }

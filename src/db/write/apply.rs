@@ -20,6 +20,7 @@ use crate::db::run::execute::{ExecError, Executor, RowCounts, RowsOf};
 use crate::db::run::fault::{Fault, FaultKind};
 use crate::db::run::instruction_limit::Interrupter;
 use crate::db::run::outcome::{Outcome, StatementResult};
+use crate::db::run::query_log::{self, SqlSender, StatementTimer};
 use crate::db::run::raw;
 use crate::db::run::rows::RowBuffer;
 use crate::db::run::schema::{self, SchemaSize};
@@ -50,23 +51,28 @@ pub struct Task<'a> {
 /// A request of any kind.
 #[derive(Clone, Copy)]
 pub(crate) enum DraftRequest<'a> {
-    Batch(Task<'a>),
+    Batch(Task<'a>, &'a SqlSender),
     /// With the name that the table of keys should have.
-    Keyed(Task<'a>, &'a IdempotencyKey, &'static str),
-    Call(Stamp, &'a SessionCall),
+    Keyed(Task<'a>, &'a IdempotencyKey, &'static str, &'a SqlSender),
+    Call(Stamp, &'a SessionCall, &'a SqlSender),
 }
 
 impl DraftRequest<'_> {
     pub(super) fn stamp(self) -> Stamp {
-        let (Self::Batch(Task { stamp, .. })
+        let (Self::Batch(Task { stamp, .. }, _)
         | Self::Keyed(Task { stamp, .. }, ..)
-        | Self::Call(stamp, _)) = self;
+        | Self::Call(stamp, ..)) = self;
         stamp
+    }
+
+    pub(super) fn sender(self) -> SqlSender {
+        let (Self::Batch(_, sender) | Self::Keyed(.., sender) | Self::Call(.., sender)) = self;
+        sender.clone()
     }
 
     /// The setting of its session, if it has one.
     pub(super) fn foreign_keys(self) -> Option<bool> {
-        if let Self::Call(_, call) = self { Some(call.context.foreign_keys) } else { None }
+        if let Self::Call(_, call, _) = self { Some(call.context.foreign_keys) } else { None }
     }
 }
 
@@ -168,7 +174,8 @@ impl Applier {
     pub fn apply(&mut self, tasks: &[Task<'_>]) -> Result<Vec<Applied>, Fault> {
         let mut done = Vec::with_capacity(tasks.len());
         let mut runs_alone = vec![false; tasks.len()];
-        let requests: Vec<_> = tasks.iter().copied().map(DraftRequest::Batch).collect();
+        let sender = query_log::sender();
+        let requests: Vec<_> = tasks.iter().map(|it| DraftRequest::Batch(*it, &sender)).collect();
         while done.len() < tasks.len() {
             match self.apply_next(&requests[done.len()..], &mut runs_alone[done.len()..]) {
                 Ok(committed) => done.extend(committed.applied),
@@ -229,6 +236,7 @@ impl Applier {
         statement: &Statement,
         shared: Option<u64>,
     ) -> Result<Outcome, ExecError> {
+        let _timer = StatementTimer::start(statement);
         let (started, is_enclosed) = (Instant::now(), shared.is_some());
         let total = self.writer.connection.total_changes();
         let rows = if batch.returns_rows { RowsOf::All } else { RowsOf::Returning };

@@ -10,10 +10,11 @@ use std::sync::Arc;
 use super::base::{BaseDatabase, CommitInfo, PENDING_BYTE, PageFile as _, SCHEMA_COOKIE};
 use super::changes::{ChangeDecoder, without_counters};
 use super::draft::ChainStep;
-use crate::db::cache::{CacheVersion, CachedPage, CachedPages, ReadPurpose};
+use crate::db::cache::{CacheVersion, CachedPage, CachedPages, ReadPurpose, StoredPages};
 use crate::db::files::header::HEADER_BYTES;
 use crate::db::files::wal;
 use crate::db::past::recorder::UndoRecorder;
+use crate::db::run::connection::WRITER_CACHE_KIB;
 use crate::db::run::fault::Fault;
 use crate::db::run::meanwhile;
 use crate::os;
@@ -52,7 +53,32 @@ pub(in crate::db) struct Flush {
     left: Vec<FlushTransaction>,
 }
 
+impl Flush {
+    /// Returns a job that reads what a slice of `count` pages would wait for. SQLite reads each
+    /// page that it replaces, and the kernel reads each WAL block that a frame fills in part.
+    pub(in crate::db) fn prefetch(
+        &self,
+        count: usize,
+    ) -> Option<impl FnOnce(&StoredPages) + use<>> {
+        let FlushTransaction { left, total, .. } = self.left.last()?;
+        let next: NumberedPages = left.iter().rev().take(count).cloned().collect();
+        let written = total - left.len();
+        Some(move |stored: &StoredPages| {
+            let mut bytes = vec![0; stored.page_bytes()];
+            for (_, page) in &next {
+                // The slice reads it again, and reports an error.
+                page.read(&mut bytes).ok();
+            }
+            let held_by_sqlite = ((WRITER_CACHE_KIB as usize) << 10) / stored.page_bytes();
+            let frames = written.saturating_sub(held_by_sqlite)..written + next.len();
+            stored.prefetch(next.iter().map(|(number, _)| *number), frames);
+        })
+    }
+}
+
 struct FlushTransaction {
+    /// How many pages it writes.
+    total: usize,
     /// The pages that are left. The next one is the last.
     left: NumberedPages,
     commit: CommitInfo,
@@ -78,7 +104,8 @@ impl FlushTransaction {
             // Page 1 is written last, because a new schema in it needs the other pages.
             left.rotate_right(1);
         }
-        Self { left, commit: CommitInfo { pages: to.pages, steps: to.steps, has_first } }
+        let commit = CommitInfo { pages: to.pages, steps: to.steps, has_first };
+        Self { total: left.len(), left, commit }
     }
 }
 
@@ -226,7 +253,7 @@ impl BaseDatabase {
         mut count: usize,
     ) -> Result<bool, Fault> {
         let (of, mut bytes) = (|error| Fault::of(&error), vec![0; self.page_bytes()]);
-        while let Some(FlushTransaction { left, commit }) = flush.left.last_mut() {
+        while let Some(FlushTransaction { left, commit, .. }) = flush.left.last_mut() {
             let pages = left.split_off(left.len().saturating_sub(count));
             count -= pages.len();
             let mut written = pages.into_iter().rev().try_for_each(|(number, page)| {

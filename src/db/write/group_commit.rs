@@ -12,6 +12,7 @@ use crate::command::{Batch, Statement};
 use crate::db::run::execute::ExecError;
 use crate::db::run::fault::Fault;
 use crate::db::run::outcome::Outcome;
+use crate::db::run::query_log;
 use crate::db::sql::scan;
 
 /// A statement behind other requests is given up after about a millisecond, and its request runs
@@ -41,13 +42,15 @@ impl Applier {
             };
             let count = requests.iter().zip(&*runs_alone).take_while(shares).count();
             if count <= 1 {
+                query_log::set_sender(|| requests[0].sender());
                 return match requests[0] {
-                    DraftRequest::Batch(task) => self.run_alone(&task),
-                    DraftRequest::Keyed(task, key, table) => self.run_once(&task, key, table),
-                    DraftRequest::Call(stamp, call) => self.call(call, stamp),
+                    DraftRequest::Batch(task, _) => self.run_alone(&task),
+                    DraftRequest::Keyed(task, key, table, _) => self.run_once(&task, key, table),
+                    DraftRequest::Call(stamp, call, _) => self.call(call, stamp),
                 };
             }
-            match self.run_group(&requests[..count])? {
+            let run = || self.run_group(&requests[..count]);
+            match query_log::attempt(run, |it| matches!(it, Ok(GroupOutcome::Committed(_))))? {
                 GroupOutcome::Committed(committed) => return Ok(committed),
                 GroupOutcome::Refused(positions) => runs_alone[positions].fill(true),
             }
@@ -69,14 +72,14 @@ impl Applier {
             return false;
         }
         match request {
-            DraftRequest::Batch(Task { batch, .. }) => {
+            DraftRequest::Batch(Task { batch, .. }, _) => {
                 // A long transaction is a bulk request, and would only delay those behind it.
                 let is_long = batch.statements.len() as u64 >= BULK_ROWS;
                 !(batch.transaction && (is_long || authorizer.is_legacy()))
                     && batch.statements.iter().all(is_plain)
             }
             DraftRequest::Keyed(..) => false,
-            DraftRequest::Call(_, call) => {
+            DraftRequest::Call(_, call, _) => {
                 call.only_write().is_some_and(|it| is_plain(&it.statement))
             }
         }
@@ -109,16 +112,17 @@ impl Applier {
         let (mut committed, began) = (CommittedGroup::default(), self.writer.meter.periods());
         for (position, request) in requests.iter().enumerate() {
             self.start(request.stamp());
+            query_log::set_sender(|| request.sender());
             let limit = |own| match own {
                 own if position == 0 || (1..INSTRUCTIONS_MAX).contains(&own) => own,
                 _ => INSTRUCTIONS_MAX,
             };
             let outcomes = match *request {
-                DraftRequest::Batch(Task { batch, .. }) => {
+                DraftRequest::Batch(Task { batch, .. }, _) => {
                     self.shared_batch(batch, limit(batch.instructions_max), position == 0)?
                 }
                 DraftRequest::Keyed(..) => None,
-                DraftRequest::Call(_, call) => {
+                DraftRequest::Call(_, call, _) => {
                     match self.shared_call(call, limit(call.instructions_max))? {
                         Some(called) if position == 0 || !self.is_bulk() => {
                             committed.called.push(called);

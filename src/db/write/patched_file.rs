@@ -4,17 +4,16 @@
 //! between. A restore needs neither, because it throws the file away after any error.
 
 use std::io;
-use std::os::unix::fs::FileExt as _;
-use std::path::Path;
 
 use super::changes::{COUNTERS, ChainChecksum, ChangeDecoder, peek_page_bytes, without_counters};
 use super::drafting::{PagesTask, Written};
-use crate::db::files::header::{DatabaseHeader, HEADER_BYTES};
+use crate::db::export::start::Start;
+use crate::db::files::header::{DatabaseHeader, HEADER_BYTES, JOURNAL_BYTES_AT, ROLLBACK_BYTES};
 use crate::db::files::mark::Standing;
-use crate::os::fs::File;
+use crate::storage::checked_file::CheckedFile;
 
 pub(crate) struct PatchedFile {
-    file: File,
+    file: CheckedFile,
     /// The header as it was at first. Entries do not cover its counters.
     header: [u8; HEADER_BYTES],
     /// A buffer for one page. It is empty if the header does not describe the file.
@@ -24,10 +23,10 @@ pub(crate) struct PatchedFile {
 }
 
 impl PatchedFile {
-    pub(crate) fn open(path: &Path, standing: Standing) -> io::Result<Self> {
-        let file = File::options().read(true).write(true).open(path)?;
-        let (mut header, bytes) = ([0; HEADER_BYTES], file.metadata()?.len());
-        file.read_exact_at(&mut header, 0)?;
+    /// Takes the backup that `start` describes.
+    pub(crate) fn open(file: CheckedFile, start: &Start) -> io::Result<Self> {
+        let (header, bytes, standing) = (start.header, file.length(), start.standing.clone());
+        file.write_at(&header, 0)?;
         let parsed = DatabaseHeader::parse(&header).ok().filter(|it| it.bytes() == Some(bytes));
         let page = vec![0; parsed.map_or(0, |it| it.page_bytes as usize)];
         Ok(Self { file, header, page, bytes, standing })
@@ -47,12 +46,12 @@ impl PatchedFile {
         let mut changes = ChangeDecoder::new(&mut *entry.changes, ChainChecksum(pages.from))?;
         let bytes = self.bytes_of(changes.pages);
         if bytes != self.bytes {
-            self.file.set_len(bytes)?;
+            self.file.set_length(bytes)?;
             self.bytes = bytes;
         }
         while let Some(number) = changes.next_page()? {
             let offset = self.bytes_of(number - 1);
-            self.file.read_exact_at(&mut self.page, offset)?;
+            self.file.read_at(&mut self.page, offset)?;
             if number == 1 {
                 without_counters(number, &mut self.page);
                 changes.patch_first(&mut self.page, &[[0; 4]])?;
@@ -74,6 +73,17 @@ impl PatchedFile {
         Ok(Some(Written::Done))
     }
 
+    /// Returns the database, which then needs no WAL.
+    pub(crate) fn finish(self) -> io::Result<CheckedFile> {
+        self.file.write_at(&ROLLBACK_BYTES, JOURNAL_BYTES_AT as u64).map(|()| self.file)
+    }
+
+    /// Checks the file, and leaves it to SQLite.
+    pub(crate) fn release(&self) -> io::Result<()> {
+        self.file.release();
+        self.file.verify()
+    }
+
     fn bytes_of(&self, pages: u32) -> u64 {
         u64::from(pages) * self.page.len() as u64
     }
@@ -84,6 +94,6 @@ impl PatchedFile {
                 self.page[range.clone()].copy_from_slice(&self.header[range]);
             }
         }
-        self.file.write_all_at(&self.page, self.bytes_of(number - 1))
+        self.file.write_at(&self.page, self.bytes_of(number - 1))
     }
 }

@@ -19,6 +19,7 @@ use crate::db::run::denial::AuthorizerDenial;
 use crate::db::run::execute::{ExecError, Executor, RowsOf};
 use crate::db::run::fault::{self, Fault, FaultKind};
 use crate::db::run::outcome::{Outcome, StatementResult};
+use crate::db::run::query_log::StatementTimer;
 use crate::db::run::{authorizer, raw, schema};
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::foreign_keys::ForeignKeysTracker;
@@ -242,6 +243,7 @@ impl Applier {
             may_write_shadows: true,
             ..self.executor(RowsOf::Returning, true)
         };
+        let _timer = StatementTimer::start(statement);
         let ran = run
             .execute(statement)
             .and_then(|first| Ok(run.rows_like(statement, statements, number)?.unwrap_or(first)));

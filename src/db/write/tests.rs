@@ -346,7 +346,7 @@ fn a_read_only_transaction_in_the_draft_changes_nothing() {
         let call = call(&["BEGIN READONLY", "SELECT * FROM t", sql, "COMMIT"]);
         let (parts, all) = db
             .machine
-            .draft_entries(&[DraftRequest::Call(Stamp::default(), &call)], true, &mut |_| ())
+            .draft_entries(&[DraftRequest::Call(Stamp::default(), &call, &None)], true, &mut |_| ())
             .unwrap();
         assert_eq!(all[0].done[2], SessionStepResult::Failed(StepError::read_only()), "{sql}");
         assert_eq!(all[0].done.len(), steps, "{sql}");
@@ -365,7 +365,7 @@ fn a_rollback_within_one_call_leaves_nothing_in_its_entry() {
         call(&["INSERT INTO t SELECT * FROM t", "SELECT * FROM pragma_integrity_check, t"]),
     ];
     let calls: Vec<_> =
-        calls.iter().map(|call| DraftRequest::Call(Stamp::default(), call)).collect();
+        calls.iter().map(|call| DraftRequest::Call(Stamp::default(), call, &None)).collect();
     let (mut all, mut bytes) = (Vec::new(), 0);
     while all.len() < calls.len() {
         let (parts, called) =

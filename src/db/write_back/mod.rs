@@ -7,15 +7,15 @@
 //!
 //! Whatever else needs the files or the mark first calls `finish_write_back`.
 
-use std::io::BufRead;
+mod flushing;
 mod pace;
 
-use std::io;
+use std::io::{self, BufRead};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use self::pace::{PAUSE_MAX, Pace, SliceBudget, UNSENT_PAGES_MAX};
+use self::pace::{PAUSE_MAX, Pace, SliceBudget};
 use super::cache::WriteCosts;
 use super::files::checkpoint::{self, Checkpoint, CheckpointError, Draining, Marked};
 use super::files::mark::Standing;
@@ -27,9 +27,6 @@ use super::write::base::StepChanges;
 use super::write::caching::Flush;
 use crate::os::{self, BackgroundQueue, BackgroundTask};
 use crate::storage::{durable, pacing};
-
-/// The least pages in a slice of a flush. They take a quarter of a millisecond.
-const FLUSHED_PAGES_MIN: usize = 32;
 
 /// The least pages in a slice of the copy, and the most slices. SQLite sorts all frames for each.
 const COPIED_PAGES_MIN: usize = 128;
@@ -328,6 +325,9 @@ impl StateMachine {
         pages: usize,
     ) -> Result<Option<WriteBackPhase>, Fault> {
         Ok(match phase {
+            WriteBackPhase::Flushing(flush @ Some(_), goal) if flushing::is_paced(pages) => {
+                Some(self.send_in_background(flush, None, goal))
+            }
             WriteBackPhase::Flushing(flush, goal) => {
                 self.flush_slice(flush, goal, standing, pages)?
             }
@@ -363,36 +363,6 @@ impl StateMachine {
                 None
             }
         })
-    }
-
-    fn flush_slice(
-        &mut self,
-        mut flush: Option<Flush>,
-        goal: WriteBackGoal,
-        standing: &Standing,
-        pages: usize,
-    ) -> Result<Option<WriteBackPhase>, Fault> {
-        let is_paced = pacing::is_slow() && pages < usize::MAX && flush.is_some();
-        let pages = if is_paced { UNSENT_PAGES_MAX / 2 } else { pages.max(FLUSHED_PAGES_MIN) };
-        let is_done = flush.as_mut().map_or(Ok(true), |it| self.base.flush_some(it, pages))?;
-        if is_done && flush.is_some() {
-            self.note_commit(standing);
-        }
-        if is_paced {
-            let (stored, flushed) = (self.base.cache.version().stored, flush.take_if(|_| is_done));
-            let aside = self.write_back.background.start("checkpoint", move || {
-                drop(flushed);
-                pacing::write_in_pieces(stored.wal())
-            });
-            return Ok(Some(WriteBackPhase::Sending(aside, flush, goal)));
-        }
-        if !is_done {
-            return Ok(Some(WriteBackPhase::Flushing(flush, goal)));
-        }
-        match goal {
-            WriteBackGoal::Flush => Ok(None),
-            WriteBackGoal::Checkpoint => self.mark_in_background(standing, flush).map(Some),
-        }
     }
 
     /// Lets SQLite copy a slice. It sorts all frames for each, so the other thread does what it

@@ -308,6 +308,36 @@ fn short_bursts_leave_the_same_file_and_hide_no_damage() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn a_flush_on_a_slow_device_leaves_its_reads_to_another_thread() {
+    let read_bytes = || -> Option<u64> {
+        let counts = std::fs::read_to_string("/proc/thread-self/io").ok()?;
+        counts.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok())
+    };
+    let folder = tempfile::tempdir().unwrap();
+    let mut world = World::new(folder.path(), 64 << 20);
+    pacing::IS_SLOW.set(true);
+    // The thread may also have to read the program's code, so one round without a read is enough.
+    let has_spared_writer = (0..10).any(|_| {
+        world.machine.checkpoint(Duration::ZERO).unwrap();
+        world.run("UPDATE t SET a = a + 1");
+        let stored = world.machine.base.cache.version().stored;
+        for file in [stored.main(), stored.wal()] {
+            rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+        }
+        drop(stored);
+        world.machine.begin_write_back(WriteBackGoal::Flush).unwrap();
+        let before = read_bytes();
+        while let Some(pause) = world.machine.write_back_some() {
+            std::thread::sleep(pause);
+        }
+        read_bytes() == before
+    });
+    assert!(has_spared_writer);
+    assert_eq!(content(&of_files(&world.machine)), world.expected());
+}
+
+#[test]
 fn frames_are_copied_aside_only_if_no_reader_of_the_files_is_behind() {
     for has_reader in [false, true] {
         let folder = tempfile::tempdir().unwrap();

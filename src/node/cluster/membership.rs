@@ -165,7 +165,7 @@ impl Membership {
 
 impl Member {
     /// Returns the id that the Raft core uses.
-    pub(in crate::node) fn node_id(&self) -> NodeId {
+    pub(crate) fn node_id(&self) -> NodeId {
         format!("{}/{}", self.id, self.incarnation)
     }
 

@@ -6,3 +6,4 @@ pub(super) mod identity_file;
 pub(super) mod membership;
 pub(super) mod peers_file;
 pub(super) mod ranking;
+pub(super) mod routes;

@@ -44,6 +44,9 @@ pub(in crate::node) struct RankReport {
     pub(in crate::node) priority: u32,
     /// Whether it could take writes as the leader.
     pub(in crate::node) is_fit: bool,
+    /// Whether it may have lost entries or a vote. It is then unfit too. Release 0.4.0 omits it.
+    #[serde(default)]
+    pub(in crate::node) is_in_doubt: bool,
     pub(in crate::node) applied: Index,
     /// Whether the present leader follows from its recent `stepdown`.
     pub(in crate::node) has_stepped_down: bool,
@@ -56,6 +59,7 @@ impl RankReport {
     pub(in crate::node) const OF_OLDER_RELEASE: Self = Self {
         priority: PRIORITY_DEFAULT,
         is_fit: true,
+        is_in_doubt: false,
         applied: Index::MAX,
         has_stepped_down: false,
         reaches_all: true,
@@ -222,6 +226,11 @@ impl Ranking {
         // The best is awaited, which saves a second hand-over.
         let (_, Reverse(due), id) = able.max()?;
         (self.now >= due).then_some(id)
+    }
+
+    pub(in crate::node) fn is_in_doubt(&self, id: &NodeId) -> bool {
+        let report = self.others.get(id).and_then(|voter| voter.report.as_ref());
+        report.is_some_and(|(it, _)| it.is_in_doubt)
     }
 
     /// The priority of a voter as far as it is known, or 0 if it could take no writes.

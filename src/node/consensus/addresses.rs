@@ -7,10 +7,14 @@
 use std::collections::BTreeMap;
 
 use crate::node::cluster::membership::{Member, Membership};
+use crate::node::cluster::routes::PeerRoutes;
 use crate::raft::NodeId;
 
 #[derive(Debug, Default)]
-pub(super) struct AddressOverrides(BTreeMap<NodeId, AddressOverride>);
+pub(super) struct AddressOverrides {
+    announced: BTreeMap<NodeId, AddressOverride>,
+    pub(super) routes: PeerRoutes,
+}
 
 /// An address override. It is valid only while the membership still lists `from`.
 #[derive(Debug, PartialEq, Eq)]
@@ -22,19 +26,25 @@ struct AddressOverride {
 impl AddressOverrides {
     /// Records a member's address, and returns whether it changed.
     pub(super) fn note(&mut self, members: &Membership, id: &NodeId, address: &str) -> bool {
-        self.0.retain(|id, known| members.find(id).is_some_and(|it| it.raft_address == known.from));
+        self.announced
+            .retain(|id, known| members.find(id).is_some_and(|it| it.raft_address == known.from));
         let Some(member) = members.find(id) else { return false };
-        if self.address_of(member) == address {
+        if self.advertised_by(member) == address {
             return false;
         }
         let (from, to) = (member.raft_address.clone(), address.to_owned());
-        self.0.insert(id.clone(), AddressOverride { from, to });
+        self.announced.insert(id.clone(), AddressOverride { from, to });
         true
     }
 
     /// Returns the address at which to contact `member`.
     pub(super) fn address_of<'a>(&'a self, member: &'a Member) -> &'a str {
-        let known = self.0.get(&member.node_id()).filter(|one| one.from == member.raft_address);
+        self.routes.resolve(&member.node_id(), self.advertised_by(member))
+    }
+
+    fn advertised_by<'a>(&'a self, member: &'a Member) -> &'a str {
+        let known =
+            self.announced.get(&member.node_id()).filter(|one| one.from == member.raft_address);
         known.map_or(&member.raft_address, |known| &known.to)
     }
 }

@@ -1,6 +1,7 @@
 //! Hands the leadership over: by priority, because a caller asks, or because this node is unfit.
 //!
-//! A hand-over to a voter with a higher priority fails no request.
+//! A planned hand-over fails no request. One by priority is put off for as long as that takes. A
+//! caller, a demotion and a removal wait for a limited time.
 //!
 //! `ranking` chooses the voter. The leader first waits for its long requests and open transactions,
 //! while new ones go on. Then it closes the request gate, waits for the rest, and transfers. A node
@@ -21,9 +22,19 @@ use crate::node::shared::RankQuery;
 use crate::os;
 use crate::raft::{Index, NodeId, Refusal};
 
-/// How long new requests wait for the running ones. Then a hand-over is postponed, and a demotion
-/// goes ahead.
+/// How long new requests wait for the running ones. Then a hand-over by priority is postponed.
 const DRAIN_TICKS: u32 = TICKS_PER_ELECTION / 2;
+
+/// How long a leader that has to go waits for its open transactions. A client may have forgotten
+/// one. Docker kills a process that takes 10 seconds to stop.
+const OLD_REQUESTS_WAIT: Duration = Duration::from_secs(5);
+
+/// How long it then holds new requests back for those that began meanwhile.
+const LAST_REQUESTS_WAIT: Duration = Duration::from_secs(2);
+
+/// The longest wait for an upload or an uncommitted entry, which a slow link may delay. A follower
+/// waits 30 seconds for a request that is held back.
+const TRANSFERS_WAIT: Duration = Duration::from_secs(20);
 
 /// A transfer ends within an election timeout, and its election takes less than another.
 const CLOSED_TICKS_MAX: u32 = DRAIN_TICKS + 2 * TICKS_PER_ELECTION;
@@ -41,6 +52,8 @@ const OFFER_PAUSES_MAX: u32 = 15;
 #[derive(Default)]
 pub(super) struct HandoverState {
     pub(super) ranking: Ranking,
+    /// The caller whose transfer waits for running requests, and the node that it named.
+    asked: Option<(Option<String>, ChangeReply)>,
     /// The caller that waits for a transfer.
     reply: Option<ChangeReply>,
     /// The voters that its transfer has tried. Empty if it named one.
@@ -49,12 +62,21 @@ pub(super) struct HandoverState {
     phase: HandoverPhase,
     /// This node has closed its request gate.
     is_closed: bool,
-    /// Ticks since it was closed for this leader's demotion.
-    demotion_ticks: Option<u32>,
+    drain: Option<RequestDrain>,
     /// When this node last stepped down or offered leadership because of a local problem.
     left_at: Option<Instant>,
     /// Transfer attempts since the local problem began.
     offers: u32,
+}
+
+/// The wait of a leader that has to go for its requests.
+#[derive(Default)]
+struct RequestDrain {
+    waited: Duration,
+    /// Generations of permits that have begun. After two, the requests from before have ended.
+    generations: u8,
+    /// The value of `waited` when the request gate was closed.
+    closed_at: Option<Duration>,
 }
 
 #[derive(Default)]
@@ -83,10 +105,11 @@ impl Consensus {
         let priority = self.shared.priority();
         self.core.set_low_priority(priority == 0);
         self.handover.ranking.tick();
-        self.handover.demotion_ticks = self.handover.demotion_ticks.map(|it| it.saturating_add(1));
         self.query_ranks(priority);
         let phase = std::mem::take(&mut self.handover.phase);
-        if let HandoverPhase::Transferring(to) = phase {
+        if let Some(drain) = &mut self.handover.drain {
+            drain.waited += self.tick;
+        } else if let HandoverPhase::Transferring(to) = phase {
             if self.core.is_transferring() {
                 self.handover.phase = HandoverPhase::Transferring(to);
             } else if self.core.is_established() {
@@ -135,7 +158,7 @@ impl Consensus {
                 return HandoverPhase::AwaitingOldRequests;
             }
             HandoverPhase::AwaitingOldRequests => {
-                self.hold_requests(CLOSED_TICKS_MAX);
+                self.hold_requests();
                 0
             }
             HandoverPhase::Draining(waited) => *waited,
@@ -153,13 +176,23 @@ impl Consensus {
         HandoverPhase::Idle
     }
 
-    /// Holds new requests back. Returns whether the running ones have ended or had their time.
-    pub(super) fn drain_for_demotion(&mut self) -> bool {
-        if self.handover.demotion_ticks.is_none() {
-            self.hold_requests(CLOSED_TICKS_MAX);
+    /// Prepares for giving up the leadership. Returns true once new requests are held back, and the
+    /// running ones have ended or had their time.
+    pub(super) fn drain(&mut self) -> bool {
+        let (drain, gate) =
+            (self.handover.drain.get_or_insert_default(), &self.shared.request_gate);
+        while drain.generations < 2 && gate.advance_generation() {
+            drain.generations += 1;
         }
-        *self.handover.demotion_ticks.get_or_insert(0) >= DRAIN_TICKS
-            || self.shared.request_gate.is_empty()
+        let waited = drain.waited;
+        let awaits_upload = gate.has_admissions() && waited < TRANSFERS_WAIT;
+        if drain.generations < 2 && (waited < OLD_REQUESTS_WAIT || awaits_upload) {
+            return false;
+        }
+        let is_late = waited >= *drain.closed_at.get_or_insert(waited) + LAST_REQUESTS_WAIT;
+        self.hold_requests();
+        let awaits_commit = self.core.commit() < self.core.last().index && waited < TRANSFERS_WAIT;
+        !awaits_upload && !awaits_commit && (is_late || self.shared.request_gate.is_empty())
     }
 
     fn postpone(&mut self, to: &NodeId, why: &str) {
@@ -167,10 +200,15 @@ impl Consensus {
         self.handover.ranking.note_failure(to);
     }
 
-    /// Makes new requests wait until a leader is known, for `ticks` at most.
-    pub(super) fn hold_requests(&mut self, ticks: u32) {
-        self.shared.request_gate.close(self.tick * ticks);
+    /// Makes new requests wait until a leader is known, for `CLOSED_TICKS_MAX` at most.
+    pub(super) fn hold_requests(&mut self) {
+        self.shared.request_gate.close(self.tick * CLOSED_TICKS_MAX);
         self.handover.is_closed = true;
+    }
+
+    /// `None` without a leader. A leader that does not vote is about to step down.
+    pub(super) fn does_leader_vote(&self) -> Option<bool> {
+        self.core.leader().map(|leader| self.core.configuration().is_voter(leader))
     }
 
     /// Notes the leader that was just published, and lets waiting requests go to it.
@@ -178,18 +216,27 @@ impl Consensus {
         if !self.core.is_leader() {
             self.handover.phase = HandoverPhase::Idle;
         }
-        if !self.is_demoting_itself() {
-            self.handover.demotion_ticks = None;
+        let is_asked = self.handover.asked.is_some() || self.handover.reply.is_some();
+        if !is_asked && !self.is_demoting_itself() {
+            self.handover.drain = None;
         }
         if self.core.is_leader() && !self.core.is_established() {
             return;
         }
-        let Some(leader) = self.core.leader() else { return };
-        self.handover.ranking.note_leader(leader);
-        if matches!(self.handover.phase, HandoverPhase::Idle | HandoverPhase::AwaitingOldRequests)
-            && self.handover.demotion_ticks.is_none()
-            && std::mem::take(&mut self.handover.is_closed)
+        if let Some(leader) = self.core.leader() {
+            self.handover.ranking.note_leader(leader);
+        }
+        // A removed node never learns of the next leader.
+        let is_removed = || !self.core.configuration().contains(&self.own.node_id());
+        if self.handover.is_closed
+            && matches!(
+                self.handover.phase,
+                HandoverPhase::Idle | HandoverPhase::AwaitingOldRequests
+            )
+            && self.handover.drain.is_none()
+            && self.does_leader_vote().unwrap_or_else(is_removed)
         {
+            self.handover.is_closed = false;
             self.shared.request_gate.open();
         }
     }
@@ -199,7 +246,8 @@ impl Consensus {
         let is_busy = self.shared.is_restoring() || self.shared.is_stopping();
         let report = RankReport {
             priority: self.shared.priority(),
-            is_fit: !self.core.is_unfit() && !is_busy,
+            is_fit: !self.core.is_unfit() && !is_busy && !self.core.is_in_doubt(),
+            is_in_doubt: self.core.is_in_doubt(),
             applied: self.shared.writer.applied(),
             has_stepped_down: self.handover.ranking.has_stepped_down(),
             reaches_all: true,
@@ -221,12 +269,25 @@ impl Consensus {
 
     /// Transfers leadership to the named node, or to the most suitable voter.
     pub(super) fn hand_over(&mut self, name: Option<&str>, reply: ChangeReply) {
-        let result = self.choose_successor(name).and_then(|to| {
+        if self.handover.asked.is_some() || self.core.is_transferring() {
+            return answer(Some(reply), Err(transfer_in_progress()));
+        }
+        self.handover.asked = Some((name.map(str::to_owned), reply));
+        self.transfer_when_drained();
+    }
+
+    /// Begins the transfer that a caller has asked for, once the running requests have ended.
+    pub(super) fn transfer_when_drained(&mut self) {
+        let Some((name, reply)) = self.handover.asked.take() else { return };
+        let successor = self.choose_successor(name.as_deref());
+        if successor.as_ref().is_ok_and(|to| *to != self.own.node_id()) && !self.drain() {
+            self.handover.asked = Some((name, reply));
+            return;
+        }
+        let result = successor.and_then(|to| {
             self.core.transfer(&to).map(|()| to).map_err(|refusal| match refusal {
                 Refusal::NotLeader => MemberError::NotLeader,
-                Refusal::Transferring => {
-                    MemberError::Refused("leadership transfer in progress".to_owned())
-                }
+                Refusal::Transferring => transfer_in_progress(),
                 Refusal::NoSuchVoter | Refusal::Pending | Refusal::Unsafe => {
                     MemberError::Refused("cannot find peer".to_owned())
                 }
@@ -291,6 +352,7 @@ impl Consensus {
             if let Some(next) = self.next_successor()
                 && self.core.transfer(&next).is_ok()
             {
+                self.hold_requests();
                 self.handover.tried.push(next);
                 self.handover.reply = Some(reply);
                 return;
@@ -322,7 +384,9 @@ impl Consensus {
         );
         if let Some(hang) = hang {
             // Without a successor, stepping down would only fail the reads and the waiting writes.
-            if hang.0 > self.tick * TICKS_PER_ELECTION && self.core.can_others_commit() {
+            if hang.0 > self.tick * TICKS_PER_ELECTION
+                && self.core.can_others_commit(|id| self.handover.ranking.is_in_doubt(id))
+            {
                 self.resign(&hang.to_string());
             }
             return;
@@ -377,4 +441,8 @@ impl Consensus {
             log::warn!("{why}: {to} is asked to lead");
         }
     }
+}
+
+fn transfer_in_progress() -> MemberError {
+    MemberError::Refused("leadership transfer in progress".to_owned())
 }

@@ -176,6 +176,7 @@ impl Consensus {
         self.check_peers();
         self.changes.tick();
         self.advance_changes();
+        self.transfer_when_drained();
         self.follow_priorities();
         if self.state.gives_up_at.is_some_and(|at| os::now() >= at) {
             self.state.gives_up_at = None;
@@ -215,6 +216,7 @@ impl Consensus {
             ConsensusEvent::Ping { reply } => drop(reply.try_send(())),
             ConsensusEvent::Peers { reply } => self.show_peers(&reply),
             ConsensusEvent::AddressAnnounced { id, address } => self.note_address(&id, &address),
+            ConsensusEvent::RoutesFound(routes) => self.use_routes(routes),
             ConsensusEvent::Change { request, reply } => self.change(request, reply),
             ConsensusEvent::Bootstrap { membership, reply } => self.bootstrap(membership, &reply),
             ConsensusEvent::AwaitSnapshot { is_awaited } => self.state.awaits_snapshot = is_awaited,

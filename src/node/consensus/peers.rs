@@ -145,9 +145,11 @@ impl Consensus {
             message.payload,
             Payload::TimeoutNow | Payload::Vote { is_transfer: true, .. }
         );
+        let had_voting_leader = self.does_leader_vote() == Some(true);
         self.core.step(&from, message);
-        if is_transfer && self.core.leader().is_none() {
-            self.hold_requests(TICKS_PER_ELECTION);
+        let is_leader_leaving = had_voting_leader && self.does_leader_vote() == Some(false);
+        if is_leader_leaving || (is_transfer && self.core.leader().is_none()) {
+            self.hold_requests();
         }
         self.note_leader_contact(&from, commit, is_append);
     }

@@ -13,6 +13,7 @@ use super::addresses::AddressOverrides;
 use crate::node::cluster::changes::{self, ChangeRequest, NextChange, ReapAfter};
 use crate::node::cluster::describe;
 use crate::node::cluster::membership::{Member, Membership};
+use crate::node::cluster::routes::PeerRoutes;
 use crate::node::joining::error::JoinError;
 use crate::node::joining::leave;
 use crate::node::proposals::NewEntry;
@@ -112,7 +113,7 @@ impl Consensus {
             if needs_liveness && !self.is_liveness_known() {
                 return;
             }
-            if self.is_demoting_itself() && !self.drain_for_demotion() {
+            if self.is_demoting_itself() && !self.drain() {
                 return;
             }
             self.changes.waited_ticks = None;
@@ -150,7 +151,11 @@ impl Consensus {
     pub(super) fn is_demoting_itself(&self) -> bool {
         let pending = self.changes.pending.as_ref().map(|(_, request, _)| request);
         let request = pending.or_else(|| self.changes.waiting.front().map(|(request, _)| request));
-        matches!(request, Some(ChangeRequest::Assign { id, is_voter: false }) if *id == self.own.id)
+        matches!(
+            request,
+            Some(ChangeRequest::Assign { id, is_voter: false } | ChangeRequest::Remove { id, .. })
+                if *id == self.own.id
+        )
     }
 
     /// Whether every voter has responded or timed out since the first call for this request. A
@@ -311,6 +316,11 @@ impl Consensus {
             log::info!("{id} announced a new address, {address}, which is used from now on");
             self.members_changed();
         }
+    }
+
+    pub(super) fn use_routes(&mut self, routes: PeerRoutes) {
+        self.changes.addresses.routes = routes;
+        self.members_changed();
     }
 
     /// Responds to callers whose change is committed or can no longer be committed by this node.

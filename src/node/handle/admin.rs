@@ -1,11 +1,15 @@
 //! Passes an operator's commands to the consensus thread: membership, leadership and SQL time.
 
+use std::sync::Arc;
+
 use crossbeam_channel::Sender;
 
 use super::Handle;
 use crate::node::cluster::changes::ChangeRequest;
+use crate::node::cluster::membership::Member;
 use crate::node::messages::{ConsensusEvent, ask};
 use crate::node::requests::MemberError;
+use crate::node::shared::Admission;
 
 impl Handle {
     /// Removes a member and waits for the commit. Succeeds for an unknown id.
@@ -17,6 +21,16 @@ impl Handle {
     /// unavailable until they return.
     pub fn force_out(&self, id: &str) -> Result<(), MemberError> {
         self.change(ChangeRequest::Remove { id: id.to_owned(), is_forced: true })
+    }
+
+    /// This node's id with its incarnation.
+    pub(crate) fn raft_id(&self) -> String {
+        self.inner.monitor.join_state.own().node_id()
+    }
+
+    /// The same for all members.
+    pub(crate) fn raft_ids(&self) -> Vec<String> {
+        self.cluster().members.values().map(Member::node_id).collect()
     }
 
     /// Resets SQL time to the present after a leader with a wrong clock has advanced it.
@@ -61,5 +75,10 @@ impl Handle {
     /// election timeouts at most.
     pub(crate) fn await_hand_over(&self) {
         drop(self.inner.shared.request_gate.enter());
+    }
+
+    /// Like [`Self::await_hand_over`]. The next hand-over then waits for the result to be dropped.
+    pub(crate) fn admit(&self) -> Arc<Admission> {
+        self.inner.shared.request_gate.admit()
     }
 }

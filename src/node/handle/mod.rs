@@ -15,6 +15,7 @@ mod past;
 pub(super) mod reads;
 mod rebuild;
 mod repair;
+pub(super) mod routes;
 mod sessions;
 mod status;
 pub(super) mod writes;

@@ -132,7 +132,8 @@ fn pragmas(inner: &HandleInner) -> BTreeMap<&'static str, Vec<String>> {
 
 impl Cluster {
     pub(super) fn of(inner: &HandleInner, raft: RaftView) -> Self {
-        let members = raft.membership.members;
+        let (mut members, routes) = (raft.membership.members, inner.monitor.join_state.routes());
+        members.values_mut().for_each(|member| routes.apply(member));
         Self { id: inner.monitor.join_state.own().id.clone(), leader: raft.leader, members }
     }
 }

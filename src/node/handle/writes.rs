@@ -23,7 +23,9 @@ use crate::memory;
 use crate::node::loads::{BODY_STALL_MAX, Replaces, StagedBody, stalled};
 use crate::node::messages::{ConsensusEvent, WriterOrder, ask};
 use crate::node::proposals::{Proposal, WriteOptions, WriterRequest, own_statement};
-use crate::node::requests::{Accept, Allowance, Answer, AnswerReceiver, LoadError, ProposeError};
+use crate::node::requests::{
+    Accept, Allowance, Answer, AnswerReceiver, HANDING_OVER, LoadError, ProposeError,
+};
 use crate::node::shared::SharedState;
 use crate::util::error_code::ErrorCode;
 
@@ -120,8 +122,14 @@ impl Handle {
         // A file replaces a damaged database without reading it.
         let replaces = matches!(work, Work::Load { only_if_empty: false, .. });
         self.check_fault(replaces)?;
-        let is_rebuilt = || staged.is_none() && self.await_rebuild(wait_max);
-        with_retry(work, payload, &is_rebuilt, |work| {
+        let await_remedy = |refusal: &str| {
+            if refusal == HANDING_OVER {
+                self.await_hand_over();
+                return true;
+            }
+            staged.is_none() && self.await_rebuild(wait_max)
+        };
+        with_retry(work, payload, &await_remedy, |work| {
             let ((reply, answer), staged) = (oneshot::channel(), staged.map(Arc::clone));
             let proposal = Proposal { staged, ..Proposal::new(work, payload, reply, allowance) };
             self.inner.submit(proposal, options.clone())?;
@@ -300,11 +308,12 @@ impl HandleInner {
 }
 
 /// Submits a write. If the writer thread lacked memory that others held, waits for that memory and
-/// submits the write again. Likewise after a lost page. `payload` is the JSON of a batch.
+/// submits the write again. Likewise after a refusal whose cause `await_remedy` has waited out: a
+/// lost page or a hand-over. `payload` is the JSON of a batch.
 fn with_retry(
     work: Work,
     payload: &[u8],
-    is_rebuilt: &dyn Fn() -> bool,
+    await_remedy: &dyn Fn(&str) -> bool,
     submit: impl Fn(Work) -> Result<Answer, ProposeError>,
 ) -> Result<Answer, ProposeError> {
     let mut again = match &work {
@@ -312,9 +321,12 @@ fn with_retry(
         other => other.clone(),
     };
     let first = submit(work);
-    let is_refused = matches!(first, Err(ProposeError::Refused(_) | ProposeError::NotReady(_)));
+    let is_remedied = || match &first {
+        Err(ProposeError::Refused(why) | ProposeError::NotReady(why)) => await_remedy(why),
+        _ => false,
+    };
     let is_short = is_short_now(&first);
-    if !(is_short || is_refused && is_rebuilt()) {
+    if !(is_short || is_remedied()) {
         return first;
     }
     if let Work::Batch(batch) = &mut again {

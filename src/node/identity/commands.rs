@@ -81,7 +81,7 @@ impl IdentityMonitor {
         let has_working_leader = self.has_working_leader(node);
         let consensus = &self.shared.consensus;
         let facts = self.facts();
-        let answers = facts.ask(&self.settings.cluster.join, &*self.caller);
+        let answers = self.ask_others(&facts);
         rules::check_takeover(&facts, &answers)?;
         // A busy leader may miss a question, and still send its heartbeats.
         if has_working_leader {
@@ -93,6 +93,9 @@ impl IdentityMonitor {
                     `quorlite restore --at latest -o FILE`, or afterwards with --timeline.";
         warning += " It may also have missed changes of users, backup targets and settings, so a \
                     removed user may be back: afterwards, check `quorlite users`.";
+        if let Some(fault) = node.network_fault() {
+            warning += &format!(" The others may be running, because {fault}.");
+        }
         if !lacking_flags.is_empty() {
             let flags = lacking_flags.join(" and ");
             warning += &format!(" It runs without {flags}: add what the others had.");
@@ -119,7 +122,7 @@ impl IdentityMonitor {
     fn plan_rejoin(&self) -> Result<RecoveryPlan, RecoveryRefusal> {
         let Self { settings, caller, .. } = self;
         let facts = self.facts();
-        let answers = facts.ask(&settings.cluster.join, &**caller);
+        let answers = self.ask_others(&facts);
         let own = &facts.own;
         let diverged = self.diverged_leader();
         let ((node, address), prefix) = match &diverged {

@@ -116,7 +116,7 @@ impl IdentityMonitor {
         // Nothing is lost: the node that has taken over repeats its announcement.
         *lock(&self.announced_takeover) = None;
         let has_yielded = std::mem::take(&mut poll_state.has_yielded);
-        match decide(&facts, flags, &facts.ask(&flags.join, &*self.caller)) {
+        match decide(&facts, flags, &self.ask_others(&facts)) {
             IdentityAction::Fence(successor) if facts.successor.is_none() => {
                 successor.write(&self.settings.directory);
                 let why = successor.to_string();
@@ -151,7 +151,13 @@ impl IdentityMonitor {
         may_know_non_members && is_due(&mut poll_state.asked_at, ASK_OTHERS_EVERY)
     }
 
-    fn has_silent_peer(&self) -> bool {
+    pub(super) fn ask_others(&self, facts: &NodeFacts) -> PeerAnswers {
+        let mut addresses = self.join_state.routes().addresses();
+        addresses.extend_from_slice(&self.settings.cluster.join);
+        facts.ask(&addresses, &*self.caller)
+    }
+
+    pub(in crate::node) fn has_silent_peer(&self) -> bool {
         let consensus = &self.shared.consensus;
         if consensus.is_leading() {
             return consensus.replication.get().has_silent;

@@ -12,7 +12,7 @@ use super::facts::{NodeFacts, NodePhase, PeerAnswers};
 use super::files::{self, RecoveryOrder};
 use super::monitor::RecoveryOutcome;
 use super::rules;
-use crate::db::alone;
+use crate::db::{alone, owner};
 use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::{Fork, Member, Membership, Takeover};
 use crate::node::cluster::peers_file;
@@ -62,6 +62,7 @@ pub(in crate::node) fn open(
             log_ignored_flags(&facts, settings);
         }
     }
+    owner::write(directory.machine.folder(), &directory.identity.incarnation);
     Ok(directory)
 }
 

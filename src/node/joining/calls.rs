@@ -35,6 +35,7 @@ use crate::node::clocks;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::cluster::identity_file::{IdentityError, IdentityFile};
 use crate::node::cluster::membership::{Member, Membership};
+use crate::node::cluster::routes::PeerRoutes;
 use crate::node::identity::facts::LocalData;
 use crate::node::requests::MemberError;
 use crate::os::lock;
@@ -99,6 +100,11 @@ pub(in crate::node) trait JoinHost {
         false
     }
 
+    /// Whether `init` or `join` has set this node up. Its `-join` is then nobody's order.
+    fn is_set_up(&self) -> bool {
+        false
+    }
+
     /// Whether this node may have lost entries or a vote.
     fn is_in_doubt(&self) -> bool {
         false
@@ -139,12 +145,13 @@ pub(in crate::node) struct JoinState {
     /// Counts the successful calls of `bind`. It is used only under the lock of `identity`.
     bind_count: AtomicU64,
     notices: Mutex<BTreeMap<String, Instant>>,
+    routes: Mutex<PeerRoutes>,
 }
 
 impl JoinState {
     pub(in crate::node) fn new(own: Member, identity: IdentityFile) -> Self {
         let (identity, bind_count) = (Mutex::new(identity), AtomicU64::new(0));
-        Self { own, identity, bind_count, notices: Mutex::default() }
+        Self { own, identity, bind_count, notices: Mutex::default(), routes: Mutex::default() }
     }
 
     /// Returns this node as configured at startup.
@@ -156,6 +163,10 @@ impl JoinState {
     /// cluster.
     pub(in crate::node) fn identity(&self) -> MutexGuard<'_, IdentityFile> {
         lock(&self.identity)
+    }
+
+    pub(in crate::node) fn routes(&self) -> MutexGuard<'_, PeerRoutes> {
+        lock(&self.routes)
     }
 
     pub(in crate::node) fn cluster(&self) -> Option<String> {
@@ -210,7 +221,7 @@ impl JoinState {
     }
 
     /// Returns the Raft addresses of nodes that sent `notify` recently.
-    pub(super) fn noticed(&self) -> Vec<String> {
+    pub(in crate::node) fn noticed(&self) -> Vec<String> {
         let mut notices = lock(&self.notices);
         notices.retain(|_, since| since.elapsed() < NOTICE_AGE_MAX);
         notices.keys().cloned().collect()

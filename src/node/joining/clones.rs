@@ -26,7 +26,8 @@ pub(super) fn check_caller(member: &Member, host: &dyn JoinHost) -> Result<(), C
     let confirmed = host.confirmed(&member.id);
     let last = || {
         let info = host.info_at(&member.raft_address)?;
-        if info.member == *member { info.last } else { None }
+        // A member that knows of its loss fetches the entries before it votes.
+        if info.member == *member && !info.in_doubt { info.last } else { None }
     };
     if confirmed > 0 && last().is_some_and(|(_, index)| index < confirmed) {
         let (listed, other) = (listed.raft_address.clone(), member.raft_address.clone());

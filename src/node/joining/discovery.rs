@@ -49,6 +49,19 @@ pub enum Discovery {
     Register(Arc<dyn Register>),
 }
 
+impl Discovery {
+    /// The Raft addresses that the service suggests now.
+    pub(in crate::node) fn addresses(&self) -> Result<Vec<String>, JoinError> {
+        match self {
+            Self::List(list) => list.addresses().map_err(JoinError::Service),
+            Self::Register(register) => {
+                let record = DiscoveryRecord::read(register.as_ref())?;
+                Ok(record.iter().flat_map(DiscoveryRecord::addresses).collect())
+            }
+        }
+    }
+}
+
 /// A service that lists nodes.
 pub trait List: Send + Sync {
     /// Looks up the Raft addresses anew. They may include this node's.
@@ -151,11 +164,7 @@ impl Joiner<'_> {
     pub(super) fn discover_members(&self) -> Result<Vec<String>, JoinError> {
         let mut addresses = match &self.settings.discovery {
             None => Vec::new(),
-            Some(Discovery::List(list)) => list.addresses().map_err(JoinError::Service)?,
-            Some(Discovery::Register(register)) => DiscoveryRecord::read(register.as_ref())?
-                .iter()
-                .flat_map(DiscoveryRecord::addresses)
-                .collect(),
+            Some(discovery) => discovery.addresses()?,
         };
         let cluster = self.join_state.cluster();
         addresses.retain(|address| self.cluster_at(address, cluster.as_deref()).is_ok());

@@ -206,7 +206,7 @@ impl Joiner<'_> {
         let mut attempts = 0;
         loop {
             // A leader may have added this node while it was calling others.
-            if self.join_any(&self.settings.join) || self.has_members() {
+            if self.join_any(&self.settings.join) || self.join_by_routes() || self.has_members() {
                 return Ok(());
             }
             attempts += 1;
@@ -218,6 +218,12 @@ impl Joiner<'_> {
                 return Ok(());
             }
         }
+    }
+
+    /// The members may have moved since the list of `-join` was made.
+    fn join_by_routes(&self) -> bool {
+        let found = self.join_state.routes().addresses();
+        self.join_among(&found, self.join_state.cluster().as_deref()).is_ok()
     }
 
     /// Waits until a name of `-join` resolves. Returns false if the node stops first.
@@ -307,9 +313,9 @@ impl Joiner<'_> {
             Err(MemberError::Refused(why)) => watch.warn(&own.raft_address, &why),
             Err(MemberError::NotLeader | MemberError::Unknown(_)) => {
                 let mut question = self.join_state.introduction();
-                // Discovery alone must not undo a removal.
-                let asks_anew =
-                    known == ListedAs::Absent && (has_left || !self.settings.join.is_empty());
+                // Neither discovery nor a remembered list of members may undo a removal.
+                let is_told = !self.settings.join.is_empty() && !self.host.is_set_up();
+                let asks_anew = known == ListedAs::Absent && (has_left || is_told);
                 question["known"] = json!(!asks_anew);
                 question["member"]["voter"] = json!(is_voter);
                 question["left"] = json!(has_left);
@@ -347,11 +353,14 @@ impl Joiner<'_> {
 
     fn addresses_of_others(&self, membership: &Membership) -> Vec<String> {
         let others = membership.members.values().filter(|one| one.id != self.join_state.own().id);
-        let mut addresses: Vec<_> = others.map(|member| member.raft_address.clone()).collect();
-        addresses.extend(self.settings.join.iter().cloned());
-        addresses.sort();
-        addresses.dedup();
-        addresses
+        let routes = self.join_state.routes().clone();
+        let unrouted = others.filter(|member| !routes.by_node.contains_key(&member.node_id()));
+        let mut untried: BTreeSet<_> = unrouted.map(|member| &member.raft_address).collect();
+        // A dead address costs seconds, so `-join` counts only until all members are found.
+        if routes.by_node.is_empty() || !untried.is_empty() {
+            untried.extend(&self.settings.join);
+        }
+        routes.addresses().into_iter().chain(untried.into_iter().cloned()).collect()
     }
 
     /// Tries the addresses in turn, and returns whether a join succeeded.

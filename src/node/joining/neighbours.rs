@@ -8,7 +8,7 @@
 
 use std::error::Error;
 use std::io;
-use std::net::ToSocketAddrs as _;
+use std::net::{TcpStream, ToSocketAddrs as _};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -283,6 +283,10 @@ impl JoinHost for Neighbours {
         self.handle.inner.monitor.settings.cluster.discovery.is_some()
     }
 
+    fn is_set_up(&self) -> bool {
+        os::fs::is_folder(&self.handle.folder().join("setup"))
+    }
+
     fn is_in_doubt(&self) -> bool {
         self.handle.is_in_doubt()
     }
@@ -319,6 +323,10 @@ impl PeerCaller for ClusterSettings {
     }
 
     fn ask(&self, address: &str, question: &Value) -> Option<NodeInfo> {
+        // A call with TLS allows time for a handshake, also at an address that nobody has.
+        if let (Some(_), Ok(address)) = (&self.tls, address.parse()) {
+            TcpStream::connect_timeout(&address, ASK_MAX).ok()?;
+        }
         let way = Way { secret: self.secret.as_ref(), tls: self.tls.as_ref(), user: None };
         NodeInfo::from_json(&transport::call(address, "info", question, way, ASK_MAX).ok()?)
     }

@@ -30,8 +30,9 @@ pub(super) struct Offer {
 #[derive(Clone, Default)]
 pub(super) struct OwnFacts {
     pub(super) cluster: Option<String>,
-    /// The Raft id. Without it, `address` and `id` find the node among the members.
+    /// The Raft id. Without it, the incarnation or else the address finds the member.
     pub(super) node: Option<String>,
+    pub(super) incarnation: Option<String>,
     pub(super) id: Option<String>,
     pub(super) address: String,
     /// See `Membership::since`.
@@ -64,7 +65,11 @@ impl OwnFacts {
             return membership.find(node);
         }
         membership.members.values().find(|one| {
-            one.raft_address == self.address && self.id.as_ref().is_none_or(|id| *id == one.id)
+            let is_it = match &self.incarnation {
+                Some(incarnation) => *incarnation == one.incarnation,
+                None => one.raft_address == self.address,
+            };
+            is_it && self.id.as_ref().is_none_or(|id| *id == one.id)
         })
     }
 
@@ -159,6 +164,7 @@ mod tests {
             (OwnFacts { alone: EntryId { term: 3, index: 41 }, ..own() }, 2, 1, few(0, 1)),
             (after("3:b:41"), 3, 2, few(0, 2)),
             (OwnFacts { cluster: Some("d".to_owned()), ..own() }, 3, 2, Err(NoSource::Silence)),
+            (OwnFacts { incarnation: Some("j".to_owned()), ..own() }, 3, 2, Err(NoSource::Alone)),
             (OwnFacts { since: 9, ..own() }, 3, 2, Err(NoSource::Silence)),
             (OwnFacts { node: Some("1/old".to_owned()), ..own() }, 3, 2, Err(NoSource::Alone)),
             (OwnFacts { id: Some("2".to_owned()), ..own() }, 3, 2, Err(NoSource::Alone)),

@@ -18,7 +18,7 @@ use crate::db::delta::{self, Patched};
 use crate::db::lineage::TermRange;
 use crate::db::mark::{Mark, Standing};
 use crate::db::partial::OldDatabase;
-use crate::db::{alone, past};
+use crate::db::{alone, owner, past};
 use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::{Member, Membership, is_address};
 use crate::node::joining::calls::PeerCaller as _;
@@ -87,6 +87,7 @@ impl Refill {
         let own = OwnFacts {
             cluster: cluster.or_else(|| Some(members.as_ref()?.cluster.clone())),
             node: identity.map(IdentityFile::node_id),
+            incarnation: owner::read(&directory.join("db")),
             id: settings.id.clone(),
             address: settings.raft_address.clone(),
             since: known.map(|it| it.since).max().unwrap_or(0),
@@ -148,13 +149,26 @@ impl Refill {
             return self.restore_identity(own, members).map(Ok);
         }
         let offers = self.offers();
+        if offers.is_empty()
+            && self.own.incarnation.is_some()
+            && let Some(discovery) = &self.settings.cluster.discovery
+        {
+            discovery.addresses().iter().flatten().for_each(|address| self.note_address(address));
+        }
         let facts = OwnFacts { is_given_up: self.old_database().is_given_up(), ..self.own.clone() };
         let (offer, own) = match facts.choose(&offers) {
             Ok(chosen) => chosen,
             Err(why) => return Ok(Err(why)),
         };
+        let source = offer.membership.find(&offer.node).ok_or(io::ErrorKind::InvalidData)?;
+        if own.raft_address != self.own.address {
+            // The peer refuses this if the member still answers at its old address.
+            let member = Member { raft_address: self.own.address.clone(), ..own.clone() };
+            let question = json!({ "member": member });
+            let noted = self.settings.cluster.call(&source.raft_address, "notify", &question);
+            noted.map_err(io::Error::other)?;
+        }
         if self.needs_database() {
-            let source = offer.membership.find(&offer.node).ok_or(io::ErrorKind::InvalidData)?;
             self.take_database(source, own, is_stopped)?;
         }
         if self.own.node.is_none() {
@@ -182,7 +196,8 @@ impl Refill {
         let (flags, directory) = (&self.settings.cluster, &self.settings.directory);
         let way = Way { secret: flags.secret.as_ref(), tls: flags.tls.as_ref(), user: None };
         let mut peer = CallConnection::new(&source.raft_address, way, SILENCE_MAX);
-        let mut question = json!({ "node": own.node_id(), "ticket": self.ticket });
+        let mut question =
+            json!({ "node": own.node_id(), "ticket": self.ticket, "raft": self.own.address });
         let head = peer.call("delta", &question).map_err(io::Error::other)?;
         let standing = head["standing"].as_str().and_then(|it| Standing::decode(it.as_bytes()));
         let (Some(standing), Some(length @ 1..)) = (standing, head["bytes"].as_u64()) else {

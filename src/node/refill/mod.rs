@@ -7,7 +7,7 @@
 //! | call | request | response |
 //! |---|---|---|
 //! | `offer` | empty | the peer's members, its position and whether it is sound |
-//! | `delta` | `node`, a random `ticket` | `bytes` and `standing` of a new snapshot |
+//! | `delta` | `node`, its `raft` address, a random `ticket` | `bytes` and `standing` of a new snapshot |
 //! | `delta` | the same, the next `offset`, its `sums` | the `delta` of that window |
 //! | `ticket` | the ticket, sent back to the member's address | whether it is the member's |
 //!

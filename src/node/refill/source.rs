@@ -67,7 +67,7 @@ impl DeltaSource {
         let text = |name| question[name].as_str().unwrap_or_default();
         let (node, ticket) = (text("node").to_owned(), text("ticket"));
         let Some(offset) = question["offset"].as_u64() else {
-            return self.begin(handle, node, ticket);
+            return self.begin(handle, node, ticket, text("raft"));
         };
         let is_next = |id: &NodeId, session: &mut DeltaSession| {
             *id == node && session.ticket == ticket && session.offset == offset
@@ -86,12 +86,21 @@ impl DeltaSource {
         Ok(json!({ "delta": STANDARD.encode(delta) }))
     }
 
-    fn begin(&self, handle: &Handle, node: NodeId, ticket: &str) -> io::Result<Value> {
+    fn begin(
+        &self,
+        handle: &Handle,
+        node: NodeId,
+        ticket: &str,
+        caller: &str,
+    ) -> io::Result<Value> {
         let inner = &handle.inner;
         let member = inner.shared.consensus.with_raft(|it| it.membership.find(&node).cloned());
-        // Like a snapshot, the data goes only to whoever has a member's address.
+        // Like a snapshot, the data goes only to whoever has a member's address. Announcing a new
+        // one takes the permission to join.
+        let has_moved = inner.monitor.join_state.noticed().iter().any(|it| it == caller);
         let is_member = member.is_some_and(|member| {
-            let answer = inner.monitor.caller.call(&member.raft_address, "ticket", &json!(ticket));
+            let address = if has_moved { caller } else { &member.raft_address };
+            let answer = inner.monitor.caller.call(address, "ticket", &json!(ticket));
             answer.is_ok_and(|answer| answer == true)
         });
         if !is_member {

@@ -30,6 +30,7 @@ use crate::os::{self, lock};
 use crate::raft::{EntryId, Index, NodeId};
 
 pub(super) use consensus::{RaftView, ReplicationState};
+pub(crate) use request_gate::Admission;
 pub(super) use request_gate::RequestPermit;
 pub(super) use writer::{ChangeNotifier, DiskHang, LeaseHolder, NotApplied};
 

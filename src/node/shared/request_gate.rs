@@ -3,6 +3,7 @@
 //! Each write and each open transaction has a [`RequestPermit`]. So the leader can tell when all
 //! have ended.
 
+use std::cell::RefCell;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
@@ -11,10 +12,24 @@ use crate::os::lock;
 /// Shows that a request is under way, until it is dropped.
 pub(in crate::node) type RequestPermit = Arc<()>;
 
+thread_local! {
+    /// The admission of the request that this thread serves.
+    static ADMISSION: RefCell<Weak<Admission>> = const { RefCell::new(Weak::new()) };
+}
+
+/// The permit of a request with several steps, such as an upload. While it exists, its thread
+/// passes a closed gate.
+pub(crate) struct Admission {
+    permit: RequestPermit,
+    _counted: Arc<()>,
+}
+
 #[derive(Debug, Default)]
 pub(in crate::node) struct RequestGate {
     state: Mutex<GateState>,
     opened: Condvar,
+    /// Each admission holds a clone.
+    admissions: Arc<()>,
 }
 
 #[derive(Debug, Default)]
@@ -29,7 +44,24 @@ struct GateState {
 impl RequestGate {
     /// Waits while it is closed.
     pub(in crate::node) fn enter(&self) -> RequestPermit {
-        Arc::clone(&self.when_open().current)
+        match ADMISSION.with_borrow(Weak::upgrade) {
+            Some(admission) => Arc::clone(&admission.permit),
+            None => Arc::clone(&self.when_open().current),
+        }
+    }
+
+    /// Like [`Self::enter`], for all the steps of this thread's request.
+    pub(in crate::node) fn admit(&self) -> Arc<Admission> {
+        ADMISSION.with_borrow(Weak::upgrade).unwrap_or_else(|| {
+            let permit = self.enter();
+            let admission = Arc::new(Admission { permit, _counted: Arc::clone(&self.admissions) });
+            ADMISSION.set(Arc::downgrade(&admission));
+            admission
+        })
+    }
+
+    pub(in crate::node) fn has_admissions(&self) -> bool {
+        Arc::strong_count(&self.admissions) > 1
     }
 
     fn when_open(&self) -> MutexGuard<'_, GateState> {

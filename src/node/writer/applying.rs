@@ -275,9 +275,11 @@ impl Writer {
             if entry.kind == EntryKind::Membership {
                 let text = String::from_utf8_lossy(&entry.body).into_owned();
                 let voters = |text: &str| Membership::decode(text.as_bytes()).map(|it| it.voters());
-                if voters(&text) == Some(1) && voters(&self.machine.standing().membership) > Some(1)
-                {
+                let (old, new) = (voters(&self.machine.standing().membership), voters(&text));
+                if new == Some(1) && old > new {
                     alone::write(self.machine.folder(), id);
+                } else if new > Some(1) && old != new {
+                    self.checkpoints.voters_changed_at = id.index;
                 }
                 self.machine.set_membership(text);
             }

@@ -93,6 +93,8 @@ pub(super) struct Checkpoints {
     pub(super) last: EntryId,
     /// A checkpoint is due until one covers this entry.
     pub(super) settings_changed_at: Index,
+    /// The same. A node that loses its log knows only the voters of its mark.
+    pub(super) voters_changed_at: Index,
     /// Log bytes when the last checkpoint was made.
     log_bytes: u64,
     /// Time spent applying entries since the last checkpoint.
@@ -124,6 +126,7 @@ impl Checkpoints {
             policy,
             last,
             settings_changed_at: 0,
+            voters_changed_at: 0,
             log_bytes: 0,
             applying: Duration::ZERO,
             policy_checked_at: now,
@@ -369,7 +372,7 @@ impl Writer {
         if (is_large && !is_blocked)
             || log_bytes > LOG_BYTES_AT_ONCE.min(share)
             || state.applying > APPLYING_AT_ONCE
-            || state.settings_changed_at > state.last.index
+            || state.settings_changed_at.max(state.voters_changed_at) > state.last.index
             || is_overdue
         {
             return true;

@@ -5,6 +5,7 @@
 
 use super::Writer;
 use crate::command::Command;
+use crate::db::query_log;
 use crate::node::proposals::{ExecutedRequest, PreparedEntry, WriteJob, WriterRequest};
 
 impl Writer {
@@ -19,7 +20,10 @@ impl Writer {
             return Some(request);
         }
         let stamp = self.shared.next_stamp(&mut self.seed);
-        match self.machine.run_lock_request(&state, batch, stamp) {
+        query_log::set_sender(|| request.sender.clone());
+        let ran = self.machine.run_lock_request(&state, batch, stamp);
+        query_log::set_sender(|| None);
+        match ran {
             Ok(None) => return Some(request),
             // Even without a change, only an entry proves that these locks are the current ones.
             Ok(Some((outcomes, after))) => {

@@ -17,7 +17,7 @@ use crate::command::Asked;
 use crate::db::apply::{self, Task};
 use crate::db::drafting::Drafted;
 use crate::db::fault::{Fault, FaultKind};
-use crate::db::keys;
+use crate::db::{keys, query_log};
 use crate::node::legacy::{self, WriteRoute};
 use crate::node::loads::StagedBody;
 use crate::node::messages::ConsensusEvent;
@@ -203,6 +203,7 @@ impl Writer {
             let admitted = self.admit(&parts);
             admitted.inspect_err(|_| self.machine.drop_draft()).map(|()| (parts, count))
         });
+        query_log::set_sender(|| None);
         self.checkpoints.note_applying(os::since(began));
         let (parts, count) = match drafted {
             Ok(drafted) => drafted,
@@ -290,17 +291,18 @@ impl Writer {
         let key_table = if has_begun { keys::HIDDEN } else { keys::PLAIN };
         let pause = &mut pinning::meanwhile(&self.saver);
         let mut all = Vec::with_capacity(requests.len());
-        for &WriterRequest { stamp, ref job, ref options, .. } in requests {
+        for &WriterRequest { stamp, ref job, ref options, ref sender, .. } in requests {
             all.push(match job {
                 WriteJob::Batch(batch) => {
                     let (task, key) = (Task { id: EntryId::default(), stamp, batch }, &options.key);
-                    let keyed = |key| apply::DraftRequest::Keyed(task, key, key_table);
-                    key.as_deref().map_or(apply::DraftRequest::Batch(task), keyed)
+                    let keyed = |key| apply::DraftRequest::Keyed(task, key, key_table, sender);
+                    key.as_deref().map_or(apply::DraftRequest::Batch(task, sender), keyed)
                 }
                 WriteJob::Call(session_request) => {
-                    apply::DraftRequest::Call(stamp, &session_request.call)
+                    apply::DraftRequest::Call(stamp, &session_request.call, sender)
                 }
                 WriteJob::Script(staged) => {
+                    query_log::set_sender(|| sender.clone());
                     let drafted = self.machine.draft_script_with(stamp, staged.path(), pause)?;
                     return Ok((vec![drafted], 1));
                 }

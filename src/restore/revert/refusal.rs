@@ -18,7 +18,7 @@ pub(crate) enum RevertRefusal {
     NoRequest(u64),
     #[error("the archive ends at entry {end} so far, and entry {wanted} is needed")]
     Behind { end: u64, wanted: u64 },
-    #[error("the local past cannot be read: {0}")]
+    #[error("the past cannot be read: {0}")]
     Past(String),
     #[error(
         "it replaced the whole database; quorlite undo, or quorlite restore --before {0}, brings \

@@ -8,7 +8,7 @@ use super::refusal::{RevertFailure, RevertRefusal};
 use crate::command::{Command, Work, history};
 use crate::db::past::{LocalPast, PastKind};
 use crate::db::revert::{RevertTarget, SharedEntry};
-use crate::db::virtual_file::{self, VirtualDatabase};
+use crate::db::virtual_file::{self, ScratchCopy, VirtualDatabase};
 use crate::node::Handle;
 use crate::restore::index::BaseBackup;
 use crate::restore::log_file::is_load;
@@ -22,7 +22,7 @@ pub(crate) trait RevertHost {
     /// The leader's history from the entry `last` backwards.
     fn page(&mut self, last: u64) -> Result<HistoryPage, Self::Error>;
     /// Rebuilds the state after an entry.
-    fn rebuild(&mut self, archive: &Archive, entry: u64) -> Result<PathBuf, Self::Error>;
+    fn rebuild(&mut self, archive: &Archive, entry: u64) -> Result<ScratchCopy, Self::Error>;
     /// Makes a copy of the live database, which the dry run changes.
     fn copy_live(&mut self) -> Result<PathBuf, Self::Error>;
     /// Names a file that may be written.
@@ -131,7 +131,10 @@ impl RevertSource {
             }
             PastRecords::Archive(archive) => {
                 let mut rebuild = |entry| host.rebuild(archive, entry).map_err(RevertFailure::Host);
-                Ok([rebuild(before)?, rebuild(after)?])
+                Ok([rebuild(before)?, rebuild(after)?].map(|copy| match copy {
+                    ScratchCopy::File(path) => path,
+                    ScratchCopy::Virtual(state) => self.states.push_mut(state).path().to_owned(),
+                }))
             }
         }
     }

@@ -1,4 +1,4 @@
-//! `quorlited init` and `quorlited join`.
+//! `quorlited init`, `join` and `rekey`.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Read as _, Write as _};
@@ -11,30 +11,33 @@ use rustix::fs::Mode;
 use rustix::process::{Signal, geteuid, kill_process, umask};
 
 use super::contents::{self, DirectoryContents, lock_holder};
-use super::handler::{NEW_TOKEN_PATH, SetupFiles, SetupGrant, TOKEN_PATH};
+use super::handler::{NEW_TOKEN_PATH, SetupGrant, TOKEN_PATH};
+use super::https;
+use super::keys::{RETIRED, SetupFiles, new_files, retired_line};
+use super::rekey::{RekeyError, replace_keys};
 use super::requests;
 use super::token::{JoinToken, TOKEN_NAME, TokenSecret, digest};
 use super::{
-    AUTHORITY, AUTHORITY_KEY, CERTIFICATE, CLIENT, FLAGS, FOUNDER, FOUNDING, FRESH, MEMBERS,
-    NODE_NAME, OWNER_PASSWORD, PASSWORD, SECRET, SETUP, SHARED, SetupError, SetupFolder, USERS,
+    AUTHORITY, CERTIFICATE, CLIENT, FLAGS, FOUNDER, FOUNDING, FRESH, MEMBERS, NODE_NAME,
+    OWNER_PASSWORD, SECRET, SETUP, SHARED, SetupError, SetupFolder, USERS,
 };
 use crate::config::extras::ExtraConfig;
 use crate::config::{self, Config, Parsed, remembered};
+use crate::os;
 use crate::os::fs::{self, File};
-use crate::server::addresses;
 use crate::server::components::Components;
 use crate::storage::durable;
-use crate::{os, tls};
 
 const USAGE: &str = "\
 Usage: quorlited init [-new-token] [flags] DIR
        quorlited join [flags] TOKEN DIR
+       quorlited rekey -keep ID,ID... DIR
 Flags come first. TOKEN is what init prints, a file that holds it, or - for standard input.
-quorlited help three-boxes explains both.
+quorlited help three-boxes explains init and join, and quorlited help lost-box explains rekey.
 ";
 
 /// Flags that would undo the set-up, or keep other boxes from joining.
-const RESERVED: &str = "-join -bootstrap-expect -disco-mode -auth -join-as -http-cert -http-key \
+const RESERVED: &str = "-join -bootstrap-expect -disco-mode -auth -join-as \
                         -http-verify-client -node-cert -node-key -node-ca-cert -version";
 
 /// How long a running node may take to restart and, after `join`, to become a member.
@@ -75,8 +78,36 @@ pub(in crate::server) fn set_up(command: &OsStr, arguments: &[OsString]) -> (u8,
     done.map_or_else(|why| (1, format!("{why}\n")), |text| (0, text))
 }
 
+/// Runs `rekey`, and returns the same as [`set_up`].
+pub(in crate::server) fn rekey(arguments: &[OsString]) -> (u8, String) {
+    let words: Vec<_> = arguments.iter().map(|word| word.to_str().unwrap_or_default()).collect();
+    let kept = match words[..] {
+        ["-h" | "-help" | "--help"] => return (0, USAGE.to_owned()),
+        [_] => Some(""),
+        ["-keep" | "--keep", ids, _] => Some(ids),
+        [flag, _] => flag.trim_start_matches('-').strip_prefix("keep="),
+        _ => None,
+    };
+    let Some((kept, directory)) = kept.zip(arguments.last().filter(|it| config::is_path(it)))
+    else {
+        return (2, USAGE.to_owned());
+    };
+    umask(Mode::RWXG | Mode::RWXO);
+    let run = || -> Result<String, RekeyError> {
+        let directory = SetupJob::begin(Path::new(directory), &[])?.directory;
+        let setup = SetupFolder::of(&directory).ok_or(SetupError::NotSetUp(directory.clone()))?;
+        let text = replace_keys(&setup, &kept.split(',').map(str::to_owned).collect::<Vec<_>>())?;
+        Ok(match init(&directory, &[], false) {
+            Ok(_) => text,
+            Err(why) => format!("{text}warning: run quorlited init DIR for the token: {why}\n"),
+        })
+    };
+    run().map_or_else(|why| (1, format!("{why}\n")), |text| (0, text))
+}
+
 fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, SetupError> {
     let job = SetupJob::begin(directory, flags)?;
+    install_if_stopped(&job.directory)?;
     let is_new = SetupFolder::of(&job.directory).is_none();
     if renews && is_new {
         return Err(SetupError::NotSetUp(job.directory));
@@ -87,14 +118,13 @@ fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, Setu
     if is_new && DirectoryContents::of(&job.directory)?.has_peers {
         return Err(SetupError::HasPeers(job.directory));
     }
-    let own = addresses::resolve_now(&job.config).ok_or(SetupError::NoAddress)?.http_advertised;
-    let setup = job.write(new_files, None)?;
+    let setup = job.write(|| new_files([&os::random_name(), &os::random_name()], None), None)?;
     let mut notes = job.repair_note();
     let mut grant = None;
     if lock_holder(&job.directory).is_some() {
         // A refusal shows that the node serves with the set-up, as an answer does.
         let answer = job.await_node(&setup, |answer| match answer {
-            Ok(_) | Err(SetupError::Refused(_)) => Ok(answer),
+            Ok(_) | Err(SetupError::Refused(_) | SetupError::Removed) => Ok(answer),
             Err(why) => Err(why),
         })?;
         match if renews { requests::own_node(&setup, NEW_TOKEN_PATH) } else { answer } {
@@ -102,6 +132,7 @@ fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, Setu
                 notes += &pending_notes(&answer, flags)?;
                 grant = Some(answer);
             }
+            Err(why @ SetupError::Removed) => return Err(why),
             Err(why) if renews => return Err(SetupError::NotReplaced(Box::new(why))),
             Err(why) => {
                 notes += &format!(
@@ -111,13 +142,8 @@ fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, Setu
             }
         }
     }
-    let last_seen = || {
-        let members = setup.members();
-        let others = members.lines().filter_map(|line| Some(line.split_once(' ')?.1.to_owned()));
-        [own.to_string()].into_iter().chain(others).collect()
-    };
-    let addresses =
-        grant.map_or_else(last_seen, |it| it.members.into_iter().map(|(_, http)| http).collect());
+    let told = grant.map(|it| [it.members, it.further].concat());
+    let addresses = setup.token_addresses(&job.config, told);
     let secret = TokenSecret::parse(&setup.read(SECRET)?);
     let secret = secret.ok_or_else(|| SetupError::Damaged(setup.0.join(SECRET)))?.bytes;
     let token = JoinToken { authority: digest(&setup.read(AUTHORITY)?), secret, addresses };
@@ -128,6 +154,8 @@ fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, Setu
     }
     if job.config.http_address.is_loopback() || job.config.raft_address.is_loopback() {
         notes += "warning: this node listens on loopback, so no other box can join it\n";
+    } else if os::network::LocalAddress::all().is_empty() {
+        notes += "warning: this box has no network; connect it, and repeat this for a token\n";
     }
     Ok(format!(
         "{notes}{}On each other box, run: quorlited join TOKEN DIR\n\
@@ -144,17 +172,26 @@ fn join(token: &OsStr, directory: &Path, flags: &[String]) -> Result<String, Set
         return Err(SetupError::Reserved("-auto-restore".to_owned()));
     }
     let contents = DirectoryContents::of(&job.directory)?;
+    let is_used = contents.has_data || contents.has_peers;
     match SetupFolder::of(&job.directory) {
-        Some(setup) if digest(&setup.read(AUTHORITY)?) != token.authority => {
-            return Err(SetupError::OtherCluster(job.directory));
+        Some(setup) if setup.has_retired(&token.authority) => {
+            return Err(SetupError::RetiredToken);
         }
-        None if contents.has_data || contents.has_peers => {
+        // With the client's file, it may be a member that has lost its set-up.
+        None if is_used && !job.directory.join(CLIENT).exists() => {
             return Err(SetupError::HasData(job.directory));
         }
         Some(_) | None => {}
     }
-    let SetupGrant { members, files, .. } = requests::request_join(&token)?;
-    let members: String = members.iter().map(|(raft, http)| format!("{raft} {http}\n")).collect();
+    let grant = requests::request_join(&token)?;
+    let is_member = contents::is_member(&job.directory, grant.nodes.as_deref());
+    if is_used && !is_member && SetupFolder::of(&job.directory).is_none() {
+        return Err(SetupError::HasData(job.directory));
+    }
+    readmit(&job.directory, &contents, &grant)?;
+    let SetupGrant { members, further, files, .. } = grant;
+    let members: String =
+        further.iter().chain(&members).map(|(raft, http)| format!("{raft} {http}\n")).collect();
     let setup = job.write(|| Ok(files), Some(&members))?;
     let mut notes = job.repair_note();
     if lock_holder(&job.directory).is_some() {
@@ -163,6 +200,49 @@ fn join(token: &OsStr, directory: &Path, flags: &[String]) -> Result<String, Set
         notes += &pending_notes(&own, flags)?;
     }
     Ok(notes + &job.report(&setup))
+}
+
+/// Fails on a founder that has never had a second member. No other box has its keys, so the first
+/// of `members`, which has admitted it, is its own node or a clone.
+fn check_not_cloned(directory: &Path, members: &[(String, String)]) -> Result<(), SetupError> {
+    let Some(setup) = SetupFolder::of(directory) else { return Ok(()) };
+    if !SetupFolder::is_founder(directory) || !setup.members().is_empty() {
+        return Ok(());
+    }
+    let is_itself = lock_holder(directory).is_some()
+        && requests::own_node(&setup, TOKEN_PATH).is_ok_and(|own| own.members == members);
+    Err(if is_itself { SetupError::OwnToken } else { SetupError::Cloned(directory.to_owned()) })
+}
+
+/// Checks that a box with a set-up still belongs to the cluster, and gives it the keys that it has
+/// missed or lost.
+fn readmit(
+    directory: &Path,
+    found: &DirectoryContents,
+    grant: &SetupGrant,
+) -> Result<(), SetupError> {
+    let Some(setup) = SetupFolder::of(directory) else { return Ok(()) };
+    let (own, has_loss) = (setup.read(AUTHORITY).unwrap_or_default(), setup.loss().is_some());
+    let is_proven = has_loss && contents::is_member(directory, grant.nodes.as_deref());
+    let is_stale = grant.files.get(RETIRED).is_some_and(|all| all.contains(&retired_line(&own)));
+    if !is_stale && !is_proven && grant.files.get(AUTHORITY) != Some(&own) {
+        return Err(SetupError::OtherCluster(directory.to_owned()));
+    }
+    if !(found.has_peers || (is_proven && grant.members.len() > 1)) {
+        check_not_cloned(directory, &grant.members)?;
+    }
+    if grant.nodes.as_ref().is_some_and(|nodes| contents::is_removed(directory, nodes)) {
+        return Err(SetupError::Removed);
+    }
+    if is_stale || has_loss {
+        setup.store_next_keys(&grant.files)?;
+    }
+    install_if_stopped(directory)
+}
+
+/// A running node restarts for new keys by itself.
+fn install_if_stopped(directory: &Path) -> Result<(), SetupError> {
+    if lock_holder(directory).is_some() { Ok(()) } else { SetupFolder::install_keys(directory) }
 }
 
 /// Fails if the running node has not applied one of the `given` flags, and warns of any other.
@@ -199,30 +279,13 @@ fn read_token(word: &OsStr) -> Result<JoinToken, SetupError> {
 
 /// Reads the files that the flags name, and checks that this box has their addresses.
 fn check_start(config: &Config) -> Result<(), SetupError> {
+    https::check_names(config)?;
     Components::check(config.clone()).map_err(|why| SetupError::NoStart(why.to_string()))?;
     let hosts = [&config.http_address, &config.raft_address].map(|it| it.host.parse::<IpAddr>());
     hosts.into_iter().flatten().try_for_each(|host| {
         let refused = |error| SetupError::NoStart(format!("cannot listen on {host}: {error}"));
         UdpSocket::bind((host, 0)).map(drop).map_err(refused)
     })
-}
-
-/// The shared files of a new cluster.
-fn new_files() -> Result<SetupFiles, SetupError> {
-    let (certificate, key) = tls::new_authority()?;
-    let (admin, node) = (os::random_name(), os::random_name());
-    let users = format!(
-        "[\n  {{\"username\": \"admin\", \"password\": \"{admin}\", \"perms\": [\"all\"]}},\n  \
-         {{\"username\": \"node\", \"password\": \"{node}\", \"perms\": [\"join\"]}}\n]\n"
-    );
-    let files = [
-        (AUTHORITY, certificate),
-        (AUTHORITY_KEY, key),
-        (USERS, users),
-        (PASSWORD, admin + "\n"),
-        (SECRET, TokenSecret::after(None).text()),
-    ];
-    Ok(files.map(|(name, text)| (name.to_owned(), text)).into())
 }
 
 /// The flags of a new set-up. A box may come up long before the others, so it tries for an hour.
@@ -241,6 +304,7 @@ fn read_damaged(path: &Path) -> io::Result<String> {
     match fs::read(path) {
         Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        Err(error) if durable::is_bad_block(&error) => Ok(String::new()),
         Err(error) => Err(durable::at(path, &error)),
     }
 }
@@ -270,11 +334,13 @@ impl SetupJob {
         let is_reserved = |line: &str| RESERVED.split(' ').any(|flag| flag == name(line));
         let path = directory.join(SETUP).join(FLAGS);
         path.try_exists().map_err(|error| durable::at(&path, &error))?;
+        SetupFolder::of(&directory).map(|setup| setup.restore_damaged()).transpose()?;
         let old_flags =
             if SetupFolder::of(&directory).is_some() { Some(read_damaged(&path)?) } else { None };
         let repaired = old_flags.as_ref().map(|old| remembered::repaired(old, &first_flags()));
         let mut flags = repaired.unwrap_or_else(first_flags);
         for new in given {
+            let new = &https::or_issued(new);
             if is_reserved(new) {
                 return Err(SetupError::Reserved(name(new)));
             } else if new.contains(['\n', '\r']) {
@@ -283,7 +349,9 @@ impl SetupJob {
                 flags = remembered::with_line(&flags, new);
             }
         }
-        let is_checked = |line: &&str| !is_reserved(line) && name(line) != "-node-verify-client";
+        let is_checked = |line: &&str| {
+            !is_reserved(line) && !https::names_issued(line) && name(line) != "-node-verify-client"
+        };
         let checked = remembered::lines(&flags).filter(is_checked);
         let checked = checked.map(|line| remembered::anchored(line, &directory.join(SETUP)));
         let arguments: Vec<_> = checked.chain([directory.clone().into()]).collect();
@@ -317,7 +385,9 @@ impl SetupJob {
             for name in SHARED {
                 draft.write(name, files.get(name).ok_or(SetupError::NotAMember)?)?;
             }
-            files.get(OWNER_PASSWORD).map(|it| draft.write(OWNER_PASSWORD, it)).transpose()?;
+            for name in [OWNER_PASSWORD, RETIRED] {
+                files.get(name).map(|text| draft.write(name, text)).transpose()?;
+            }
             draft.certify(&[])?;
             draft.write(FRESH, "")?;
             if members.is_none() {
@@ -400,10 +470,11 @@ impl SetupJob {
             "{directory} is set up; {state}\n  \
              quorlite:    QUORLITE_CONFIG={directory}/{CLIENT} quorlite nodes\n  \
              curl:        curl --cacert {folder}/{AUTHORITY} -u \"admin:$(cat {folder}/{})\" \
-             https://{}/nodes\n  \
-             application: give it {AUTHORITY}, and a user of its own: quorlite users add\n",
+             {}/nodes\n  \
+             application: give it {AUTHORITY}, and a user of its own: quorlite users add\n  \
+             browser:     give it lan-ca.pem, never {AUTHORITY}: quorlite help certificates\n",
             setup.password_file(),
-            setup.local_address().unwrap_or_default()
+            setup.curl_target(&self.config)
         )
     }
 }

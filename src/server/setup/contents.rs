@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::{FRESH, SetupError, SetupFolder};
 use crate::db::cluster_state::state_in;
+use crate::db::owner;
 use crate::node::{EMPTY_BYTES_MAX, may_write};
 use crate::os::fs;
 use crate::raft::EntryKind;
@@ -79,6 +80,23 @@ pub(super) fn check_id(directory: &Path, wanted: Option<&str>) -> Result<(), Set
         }
         _ => Ok(()),
     }
+}
+
+/// Whether the node has been a member, is none of these `nodes`, and does not return by itself.
+pub(super) fn is_removed(directory: &Path, nodes: &[String]) -> bool {
+    let identity = first_line(&directory.join("identity"));
+    let [id, incarnation] =
+        ["id", "incarnation"].map(|it| identity[it].as_str().unwrap_or_default());
+    identity["cluster"].is_string()
+        && SetupFolder::of(directory).is_some_and(|setup| !setup.0.join(FRESH).exists())
+        && !directory.join("left").exists()
+        && !nodes.contains(&format!("{id}/{incarnation}"))
+}
+
+/// Whether the data is that of one of these `nodes`. That is known even without the identity.
+pub(super) fn is_member(directory: &Path, nodes: Option<&[String]>) -> bool {
+    let own = owner::read(&directory.join("db"));
+    nodes.into_iter().flatten().any(|node| node.rsplit('/').next() == own.as_deref())
 }
 
 /// The JSON of a file whose second line is a checksum, or null.

@@ -1,28 +1,27 @@
 //! Serves `/setup/*`: admits machines that have the join token, and stores the list of members.
-//!
-//! The token's secret is a register on a majority of the voters. A member reads a majority before
-//! it admits a box, so a replaced token fails also on a member that was off at the time.
 
-use std::collections::BTreeMap;
 use std::io::Read as _;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, Once};
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 use subtle::ConstantTimeEq as _;
 
+use super::key_steps::KeySteps;
+use super::keys::{RETIRED, SetupFiles};
+use super::locator::Locator;
+use super::secret::SecretRegister;
 use super::token::{TokenSecret, digest};
 use super::{
-    ADMIN, AUTHORITY, AUTHORITY_KEY, FLAGS, FOUNDER, FOUNDING, MEMBERS, OWNER_PASSWORD, SECRET,
-    SHARED, SetupError, SetupFolder,
+    ADMIN, AUTHORITY, AUTHORITY_KEY, FLAGS, FOUNDER, FOUNDING, MEMBERS, OWNER_PASSWORD, SHARED,
+    SetupError, SetupFolder,
 };
 use crate::api::Api;
 use crate::config::Config;
 use crate::http::{Handler, Method, Reply, Request};
 use crate::node::{Handle, Member};
 use crate::os;
-use crate::server::peers::text;
+use crate::server::peers::{read_question, text};
 use crate::server::pending::{PendingReasons, PendingSettings};
 use crate::server::services::PollTask;
 use crate::storage::durable;
@@ -32,22 +31,23 @@ pub(super) const AUTHORITY_PATH: &str = "/setup/ca";
 pub(super) const JOIN_PATH: &str = "/setup/join";
 pub(super) const TOKEN_PATH: &str = "/setup/token";
 pub(super) const NEW_TOKEN_PATH: &str = "/setup/new-token";
+pub(super) const KEYS_PATH: &str = "/setup/keys";
 
-/// A request holds one secret in hexadecimal digits.
+/// A request begins with one secret in hexadecimal digits.
 const PROOF_BYTES_MAX: u64 = 64;
-
-/// How long a member may take to store the secret. That includes a sync on a slow card.
-const ASK_MAX: Duration = Duration::from_secs(3);
-
-/// The texts of files by their names.
-pub(super) type SetupFiles = BTreeMap<String, String>;
 
 /// The answer to a box that has shown a secret.
 #[derive(Serialize, Deserialize)]
 pub(super) struct SetupGrant {
     /// The Raft and HTTP address of each member, beginning with the one that answers.
     pub(super) members: Vec<(String, String)>,
+    /// All addresses of the members. Release 0.4.0 does not tell them.
+    #[serde(default)]
+    pub(super) further: Vec<(String, String)>,
     pub(super) files: SetupFiles,
+    /// The Raft ids of the members. Release 0.4.0 does not tell them.
+    #[serde(default)]
+    pub(super) nodes: Option<Vec<String>>,
     /// For the box's own commands, the settings that are not in effect. Release 0.4.0 does not
     /// tell them.
     #[serde(default)]
@@ -60,11 +60,12 @@ pub(in crate::server) struct SetupHandler {
     node: Handle,
     api: Arc<Api>,
     own: (String, String),
+    pub(in crate::server) locator: Option<Arc<Locator>>,
     /// The remembered flags of this start.
     flags: String,
     pending: Arc<PendingSettings>,
-    /// Held while the file of the secret is compared and replaced.
-    storing: Mutex<()>,
+    pub(in crate::server) secret: SecretRegister,
+    keys: KeySteps,
     /// Whether the client's file has got the owner's password since the start.
     has_owner_login: Mutex<bool>,
 }
@@ -79,16 +80,18 @@ impl Handler for SetupHandler {
         if request.method != Method::Post {
             return self.api.answer(request);
         }
-        let paths = [AUTHORITY_PATH, JOIN_PATH, TOKEN_PATH, NEW_TOKEN_PATH];
+        let paths = [AUTHORITY_PATH, JOIN_PATH, TOKEN_PATH, NEW_TOKEN_PATH, KEYS_PATH];
         let Some(path) = paths.into_iter().find(|path| *path == request.path) else {
             return self.api.answer(request);
         };
         let mut proof = String::new();
         // An unreadable body is a wrong secret.
         request.body.by_ref().take(PROOF_BYTES_MAX).read_to_string(&mut proof).ok();
+        let proof = hex::decode(&proof).unwrap_or_default();
         let answer = match path {
             AUTHORITY_PATH => self.setup.read(AUTHORITY).map(|pem| pem.trim_end().to_owned()),
-            _ => self.grant(path, &hex::decode(&proof).unwrap_or_default()),
+            KEYS_PATH => self.key_step(&proof, request),
+            _ => self.grant(path, &proof),
         };
         match answer {
             Ok(answer) if path == JOIN_PATH => {
@@ -98,6 +101,7 @@ impl Handler for SetupHandler {
             Ok(answer) => text(200, &answer),
             Err(why @ SetupError::WrongSecret) => text(403, &why.to_string()),
             Err(why @ SetupError::OldFlags) => text(409, &why.to_string()),
+            Err(why @ SetupError::Removed) => text(410, &why.to_string()),
             Err(why) => text(503, &why.to_string()),
         }
     }
@@ -109,6 +113,7 @@ impl SetupHandler {
         node: Handle,
         api: &Arc<Api>,
         pending: &Arc<PendingSettings>,
+        locator: Option<Arc<Locator>>,
     ) -> Option<Self> {
         let own = (config.raft_advertised.to_string(), config.http_advertised.to_string());
         let (setup, api) = (SetupFolder::of(&config.folder)?, Arc::clone(api));
@@ -117,8 +122,10 @@ impl SetupHandler {
         if let Ok(password) = setup.owner_password() {
             api.all_users.admit_owner(ADMIN, &password);
         }
-        let (storing, has_owner_login) = Default::default();
-        Some(Self { setup, node, api, own, flags, pending, storing, has_owner_login })
+        let secret = SecretRegister::new(setup.clone(), node.clone(), Arc::clone(&api));
+        let keys = KeySteps::new(config, setup.clone(), node.clone(), Arc::clone(&api));
+        let has_owner_login = Mutex::default();
+        Some(Self { locator, setup, node, api, own, flags, pending, secret, keys, has_owner_login })
     }
 
     /// Waits for the cluster state, because an older leader would refuse the owner's password.
@@ -140,15 +147,18 @@ impl SetupHandler {
         self.keep_client_working();
     }
 
+    fn key_step(&self, proof: &[u8], request: &mut Request<'_>) -> Result<String, SetupError> {
+        check(proof, &digest(&self.setup.read(AUTHORITY_KEY)?))?;
+        let step = read_question(request).and_then(|step| serde_json::from_value(step).ok());
+        Ok(json!(self.keys.answer(&step.ok_or(SetupError::OlderRelease)?)?).to_string())
+    }
+
     fn grant(&self, path: &str, proof: &[u8]) -> Result<String, SetupError> {
-        let check = |right: &[u8]| {
-            if bool::from(right.ct_eq(proof)) { Ok(()) } else { Err(SetupError::WrongSecret) }
-        };
         let mut pending = PendingReasons::new();
         if path == JOIN_PATH {
-            check(&self.sync_secret()?.bytes)?;
+            check(proof, &self.secret.sync()?.bytes)?;
         } else {
-            check(&digest(&self.setup.read(AUTHORITY_KEY)?))?;
+            check(proof, &digest(&self.setup.read(AUTHORITY_KEY)?))?;
             // The command has just changed them, and waits for the restart.
             if self.setup.read(FLAGS)? != self.flags {
                 return Err(SetupError::OldFlags);
@@ -160,20 +170,24 @@ impl SetupHandler {
                            them as they are: run quorlite execute 'PRAGMA foreign_keys=OFF'";
                 pending.insert("fk".to_owned(), why.to_owned());
             }
-            let old = self.sync_secret()?;
+            let old = self.secret.sync()?;
             pending.extend(self.api.follow_founder().map(|why| (FOUNDER.to_owned(), why)));
             if path == NEW_TOKEN_PATH {
-                self.store(Some(TokenSecret::after(Some(old))))?;
-                self.sync_secret()?;
+                self.secret.store(Some(TokenSecret::after(Some(old))))?;
+                self.secret.sync()?;
             }
         }
         self.finish_founding();
         let others = self.others().into_iter().map(|it| (it.raft_address, it.http_address));
         let files = SHARED.iter().map(|name| Ok(((*name).to_owned(), self.setup.read(name)?)));
         let mut files = files.collect::<Result<SetupFiles, SetupError>>()?;
-        files.extend(self.setup.read(OWNER_PASSWORD).map(|it| (OWNER_PASSWORD.to_owned(), it)));
+        for name in [OWNER_PASSWORD, RETIRED] {
+            files.extend(self.setup.read(name).map(|text| (name.to_owned(), text)));
+        }
+        let nodes = Some(self.node.raft_ids());
         let members = [self.own.clone()].into_iter().chain(others).collect();
-        Ok(json!(SetupGrant { members, files, pending: Some(pending) }).to_string())
+        let further = self.locator.iter().flat_map(|it| it.all_addresses()).collect();
+        Ok(json!(SetupGrant { members, further, files, nodes, pending: Some(pending) }).to_string())
     }
 
     fn others(&self) -> Vec<Member> {
@@ -181,50 +195,17 @@ impl SetupHandler {
         cluster.members.into_values().filter(|member| member.id != cluster.id).collect()
     }
 
-    /// Gives this node's secret to all members, and takes a newer one. Needs a majority.
-    fn sync_secret(&self) -> Result<TokenSecret, SetupError> {
-        let (question, cluster) = (json!(self.store(None)?.text()), self.node.cluster());
-        let ask = |member: &Member| {
-            if member.id == cluster.id {
-                return Some(());
-            }
-            let answer = self.api.ask_within(&member.raft_address, "token", &question, ASK_MAX);
-            self.store(Some(TokenSecret::parse(answer.ok()?.as_str()?)?)).ok().map(drop)
-        };
-        let answered = std::thread::scope(|scope| {
-            let start = |member| scope.spawn(move || ask(member).is_some() && member.is_voter);
-            let asked: Vec<_> = cluster.members.values().map(start).collect();
-            asked.into_iter().filter_map(|asked| asked.join().ok()).filter(|has| *has).count()
-        });
-        let voters = cluster.members.values().filter(|member| member.is_voter).count();
-        if voters == 0 {
-            return Err(SetupError::Alone);
-        } else if answered <= voters / 2 {
-            return Err(SetupError::NoMajority(answered, voters));
-        }
-        self.store(None)
-    }
-
-    /// Stores `offered` if it is newer, and returns the secret that counts.
-    fn store(&self, offered: Option<TokenSecret>) -> Result<TokenSecret, SetupError> {
-        let _storing = os::lock(&self.storing);
-        let stored = self.setup.read(SECRET).ok().and_then(|text| TokenSecret::parse(&text));
-        let newest = stored.max(offered);
-        let newest = newest.ok_or_else(|| SetupError::Damaged(self.setup.0.join(SECRET)))?;
-        self.setup.write(SECRET, &newest.text()).map(|()| newest)
-    }
-
-    /// Answers another member's [`Self::sync_secret`].
-    pub(in crate::server) fn exchange(&self, question: &Value) -> Result<Value, SetupError> {
-        Ok(json!(self.store(question.as_str().and_then(TokenSecret::parse))?.text()))
-    }
-
     /// Follows the membership. The list stays when the node is alone, so that it never founds a
     /// second cluster. A new member gets the secret, which may have changed since its `join`.
     pub(in crate::server) fn poll_task(self: Arc<Self>) -> PollTask {
         let known = Mutex::new(String::new());
         self.finish_founding();
+        let warned = Once::new();
         Box::new(move || {
+            if let Err(why) = self.setup.keep_spare() {
+                warned
+                    .call_once(|| log::warn!("the files of the set-up have no spare copy: {why}"));
+            }
             self.finish_founding();
             self.api.follow_founder();
             let line =
@@ -235,10 +216,14 @@ impl SetupHandler {
                 && *known != lines
                 && self.setup.write(MEMBERS, &lines).is_ok()
                 && self.node.cluster().leader.is_some()
-                && self.sync_secret().is_ok()
+                && self.secret.sync().is_ok()
             {
                 *known = lines;
             }
         })
     }
+}
+
+fn check(proof: &[u8], right: &[u8]) -> Result<(), SetupError> {
+    if bool::from(right.ct_eq(proof)) { Ok(()) } else { Err(SetupError::WrongSecret) }
 }

@@ -6,16 +6,32 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `commands` | the two commands |
+//! | `commands` | the commands |
 //! | `requests` | the commands' requests to a node |
 //! | `token` | the join token and its secret |
 //! | `handler` | a running node's answers, and its list of members |
+//! | `https` | further names, the administrator's certificate, the constrained authority |
+//! | `secret` | how the members agree on the token's secret |
+//! | `keys` | the shared files, and their replacement on one box |
+//! | `rekey`, `key_steps`, `key_watch` | `quorlited rekey`, and the nodes' part in it |
+//! | `spare` | the copy from which damaged files come back |
+//! | `locator`, `sightings`, `address_book` | finding the members at any of their addresses |
 //! | `contents` | what a directory holds already, and who runs in it |
 
+mod address_book;
 mod commands;
 mod contents;
 mod handler;
+mod https;
+mod key_steps;
+mod key_watch;
+mod keys;
+mod locator;
+mod rekey;
 mod requests;
+mod secret;
+mod sightings;
+mod spare;
 mod token;
 
 use std::collections::BTreeSet;
@@ -29,8 +45,10 @@ use crate::storage::durable;
 use crate::util::hex;
 use crate::{node, tls};
 
-pub(super) use commands::set_up;
+pub(super) use commands::{rekey, set_up};
 pub(super) use handler::SetupHandler;
+pub(super) use key_watch::watch_keys;
+pub(super) use locator::Locator;
 
 const AUTHORITY: &str = "ca.pem";
 const CERTIFICATE: &str = "node.pem";
@@ -59,13 +77,17 @@ const FOUNDER: &str = "founder";
 const NODE_NAME: &str = "node.quorlite.internal";
 
 /// The folder with the files of a set-up.
+#[derive(Clone)]
 pub(super) struct SetupFolder(PathBuf);
 
 impl SetupFolder {
     /// Returns `None` unless `init` or `join` has run on this data directory.
     pub(super) fn of(directory: &Path) -> Option<Self> {
         let folder = directory.join(SETUP);
-        [FLAGS, AUTHORITY_KEY].iter().any(|name| folder.join(name).exists()).then_some(Self(folder))
+        [FLAGS, AUTHORITY_KEY, SECRET]
+            .iter()
+            .any(|name| folder.join(name).exists())
+            .then_some(Self(folder))
     }
 
     pub(super) fn is_founder(directory: &Path) -> bool {
@@ -93,29 +115,30 @@ impl SetupFolder {
 
     /// Makes the certificate and the client's file fit the addresses that the node has now.
     pub(super) fn refresh(&self, config: &Config) -> Result<(), SetupError> {
-        self.certify(&[&config.http_address, &config.http_advertised])?;
+        let hosts = [&config.http_address, &config.http_advertised].map(|it| it.host.clone());
+        self.certify(&https::further_names(config).chain(hosts).collect::<Vec<_>>())?;
         self.write_client_config(&config.http_address)
     }
 
-    fn certify(&self, addresses: &[&Address]) -> Result<(), SetupError> {
+    fn certify(&self, hosts: &[String]) -> Result<(), SetupError> {
         let host = host_name();
         let fixed = [NODE_NAME, "localhost", "127.0.0.1", "::1", &host, &format!("{host}.local")];
         let mut names: BTreeSet<String> = fixed.map(str::to_owned).into();
-        names.extend(addresses.iter().map(|address| address.host.clone()));
+        names.extend(hosts.iter().cloned());
         names.extend(if_addrs::get_if_addrs().into_iter().flatten().map(|it| it.ip().to_string()));
         let is_name = |name: &String| name.is_ascii() && !name.is_empty() && !name.starts_with('.');
         let names: Vec<String> = names.into_iter().filter(is_name).collect();
         let head = format!("# For {}\n", names.join(" "));
-        if self.read(CERTIFICATE).is_ok_and(|text| text.starts_with(&head)) {
-            return Ok(());
+        if !self.read(CERTIFICATE).is_ok_and(|text| text.starts_with(&head)) {
+            self.write(CERTIFICATE, &(head + &tls::issue(&self.read(AUTHORITY_KEY)?, &names)?))?;
         }
-        self.write(CERTIFICATE, &(head + &tls::issue(&self.read(AUTHORITY_KEY)?, &names)?))
+        self.certify_lan(&names)
     }
 
     /// Writes the client's file, or corrects its host and keeps what the operator has added.
     fn write_client_config(&self, listener: &Address) -> Result<(), SetupError> {
         let mut address = listener.clone();
-        if address.host.is_empty() || address.is_unspecified() {
+        if address.is_wildcard() {
             "localhost".clone_into(&mut address.host);
         }
         let path = self.0.with_file_name(CLIENT);
@@ -171,14 +194,32 @@ impl SetupFolder {
 
     fn read(&self, name: &str) -> Result<String, SetupError> {
         let path = self.0.join(name);
-        Ok(fs::read_to_string(&path).map_err(|error| durable::at(&path, &error))?)
+        let text = match fs::read(&path) {
+            Err(error) if durable::is_bad_block(&error) => None,
+            read => spare::text_of(read.map_err(|error| durable::at(&path, &error))?),
+        };
+        // Passwords derive from the key, so anybody could guess those of a lost one.
+        text.filter(|text| name != AUTHORITY_KEY || !text.is_empty())
+            .ok_or(SetupError::Damaged(path))
     }
 
     fn write(&self, name: &str, text: &str) -> Result<(), SetupError> {
         if self.read(name).is_ok_and(|old| old == text) {
             return Ok(());
         }
-        Ok(durable::replace(&self.0.join(name), text.as_bytes())?)
+        Ok(self.without_spare(|| durable::replace(&self.0.join(name), text.as_bytes()))?)
+    }
+
+    /// The error for a file that the node needs, and that only `join` can bring back.
+    pub(super) fn loss(&self) -> Option<SetupError> {
+        let has_own_users = self.read(FLAGS).is_ok_and(|it| !it.contains(&format!("={USERS}")));
+        let is_lost = |name: &&str| match self.read(name) {
+            Err(SetupError::Damaged(_)) => true,
+            _ if [PASSWORD, SECRET].contains(name) || (*name == USERS && has_own_users) => false,
+            Ok(text) => text.is_empty(),
+            Err(why) => matches!(why, SetupError::Io(it) if it.kind() == io::ErrorKind::NotFound),
+        };
+        SHARED.into_iter().find(is_lost).map(|name| SetupError::Damaged(self.0.join(name)))
     }
 
     /// The lines of the other members, as last seen.
@@ -213,8 +254,6 @@ pub(in crate::server) enum SetupError {
     Newer,
     #[error("cannot read the file of the token: {0}")]
     TokenFile(io::Error),
-    #[error("this box has no network address yet: connect it, or give -http-addr and -raft-addr")]
-    NoAddress,
     #[error(
         "{0} holds data, and joining would replace it. To keep it, run quorlited init on it and \
          let the other boxes join. To join anyway, stop the node and run quorlited forget {0}, \
@@ -232,10 +271,37 @@ pub(in crate::server) enum SetupError {
     )]
     OtherCluster(PathBuf),
     #[error(
+        "{0} has the same keys as the token's cluster, but is a cluster of its own: a card or \
+         directory was cloned after init. Nothing was changed. To join, stop this node, run \
+         quorlited forget {0} if it has ever started, remove {0}/setup, and repeat this command. \
+         forget moves this box's data aside, and the cluster does not get it"
+    )]
+    Cloned(PathBuf),
+    #[error(
+        "the token leads to this box itself: run join on the other boxes. If this card was cloned \
+         after init, take the token that quorlited init DIR now prints on the original"
+    )]
+    OwnToken,
+    #[error("{0:?} in -http-allow-host is no host name or IP address: write it like box2.lan")]
+    BadName(String),
+    #[error(
         "no member has admitted this box, and nothing was changed:\n{0}\nquorlited init DIR on a \
          running member prints the present token"
     )]
     NotAdmitted(String),
+    #[error(
+        "this box was removed from its cluster. To make it a member again, stop its node, run \
+         quorlited forget DIR, which moves its data aside, and then quorlited join TOKEN DIR"
+    )]
+    Removed,
+    #[error("the token is from before quorlited rekey: quorlited init DIR prints the present one")]
+    RetiredToken,
+    #[error("it is restarting with other new keys")]
+    KeysWait,
+    #[error("{0} is damaged: remove it, and run quorlited join with the present token")]
+    DamagedKeys(PathBuf),
+    #[error("it runs an older release: upgrade and restart it")]
+    OlderRelease,
     #[error("it does not answer ({0}): is its node running?")]
     Unreachable(ureq::Error),
     #[error("it is not a member of the token's cluster, and was told no secret")]
@@ -279,8 +345,15 @@ pub(in crate::server) enum SetupError {
     OtherId(String),
     #[error(transparent)]
     Node(#[from] node::StartError),
-    #[error("{0} is damaged: copy it from another member")]
+    #[error(
+        "{0} is damaged or missing. Run quorlited join TOKEN DIR, which keeps the data; quorlited \
+         init DIR on another member prints the token. If the others are no majority, copy ca.*, \
+         users.json, *.password and token.secret from one, and run quorlited init DIR. A single box \
+         needs new keys: rename DIR/setup, and run quorlited init DIR"
+    )]
     Damaged(PathBuf),
+    #[error("{0} is no list of users: correct it, or copy it from another member")]
+    BadUsers(PathBuf),
     #[error(transparent)]
     Certificate(#[from] tls::CannotIssue),
     #[error(transparent)]

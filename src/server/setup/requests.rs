@@ -1,13 +1,16 @@
-//! Sends the requests of `init` and `join` to a running node.
+//! Sends the requests of `init`, `join` and `rekey` to a running node.
 
 use std::io::{self, Write as _};
 use std::os::fd::AsRawFd as _;
-use std::path::Path;
 use std::time::Duration;
 
 use rustix::fs::{MemfdFlags, memfd_create};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
-use super::handler::{AUTHORITY_PATH, JOIN_PATH, SetupGrant};
+use super::handler::{AUTHORITY_PATH, JOIN_PATH, KEYS_PATH, SetupGrant};
+use super::key_steps::{KeyReport, KeyStep};
 use super::token::{JoinToken, digest};
 use super::{AUTHORITY, AUTHORITY_KEY, NODE_NAME, SetupError, SetupFolder};
 use crate::os::fs::File;
@@ -21,12 +24,27 @@ const REQUEST_MAX: Duration = Duration::from_secs(15);
 /// Size limit of an answer. The users file is its only large part.
 const ANSWER_BYTES_MAX: u64 = 8 << 20;
 
-/// Asks the token's members in turn for the files of the cluster.
+/// The head start of each address of a token over the next one (RFC 8305, section 5).
+const HEAD_START: Duration = Duration::from_millis(250);
+
+/// Asks the token's members for the files of the cluster, in the order in which they answer. Of the
+/// grant's further addresses, only the one that has answered stays.
 pub(super) fn request_join(token: &JoinToken) -> Result<SetupGrant, SetupError> {
-    let mut refusals = Vec::new();
-    for address in &token.addresses {
-        match request_join_at(address, token) {
-            Ok(grant) => return Ok(grant),
+    let (sender, answers) = crossbeam_channel::bounded(token.addresses.len());
+    let (mut unasked, mut refusals) = (token.addresses.iter().cloned(), Vec::new());
+    while refusals.len() < token.addresses.len() {
+        if let Some(address) = unasked.next() {
+            let sender = sender.clone();
+            crate::os::spawn("join", move || {
+                drop(sender.send((authority_at(&address), address)));
+            })?;
+        }
+        let Ok((answer, address)) = answers.recv_timeout(HEAD_START) else { continue };
+        match answer.and_then(|authority| request_join_at(&address, &authority, token)) {
+            Ok(mut grant) => {
+                grant.further.retain(|pair| pair.1 == address && !grant.members.contains(pair));
+                return Ok(grant);
+            }
             Err(why) => refusals.push(format!("  {address}: {why}")),
         }
     }
@@ -34,32 +52,64 @@ pub(super) fn request_join(token: &JoinToken) -> Result<SetupGrant, SetupError> 
 }
 
 /// Sends the secret only over a connection that the token's authority vouches for.
-fn request_join_at(address: &str, token: &JoinToken) -> Result<SetupGrant, SetupError> {
-    let anybody = Trust { trusts_any: true, ..Trust::default() };
-    let (_, authority) = post(address, AUTHORITY_PATH, "", &anybody)?;
-    if digest(&authority) != token.authority {
+fn request_join_at(
+    address: &str,
+    authority: &str,
+    token: &JoinToken,
+) -> Result<SetupGrant, SetupError> {
+    if digest(authority) != token.authority {
         return Err(SetupError::NotAMember);
     }
+    ask(address, JOIN_PATH, &hex::encode(&token.secret), authority)
+}
+
+/// What the host at `address` claims to be its authority.
+pub(super) fn authority_at(address: &str) -> Result<String, SetupError> {
+    let anybody = Trust { trusts_any: true, ..Trust::default() };
+    Ok(post(address, AUTHORITY_PATH, "", &anybody)?.1)
+}
+
+/// Knowing the authority's key shows that the caller is a member's owner.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct OwnerLogin {
+    pub(super) authority: String,
+    proof: String,
+}
+
+impl OwnerLogin {
+    pub(super) fn new(authority: &str, key: &str) -> Self {
+        Self { authority: authority.to_owned(), proof: hex::encode(&digest(key)) }
+    }
+
+    pub(super) fn key_step(&self, address: &str, step: &KeyStep) -> Result<KeyReport, SetupError> {
+        ask(address, KEYS_PATH, &format!("{}{}", self.proof, json!(step)), &self.authority)
+    }
+}
+
+/// Asks the node on this box.
+pub(super) fn own_node(setup: &SetupFolder, path: &str) -> Result<SetupGrant, SetupError> {
+    let login = OwnerLogin::new(&setup.read(AUTHORITY)?, &setup.read(AUTHORITY_KEY)?);
+    ask(&setup.local_address().unwrap_or_default(), path, &login.proof, &login.authority)
+}
+
+fn ask<T: DeserializeOwned>(
+    address: &str,
+    path: &str,
+    body: &str,
+    authority: &str,
+) -> Result<T, SetupError> {
     // `Trust` takes a file, and nothing is to be written before the admission.
     let mut file =
         File::from(memfd_create(AUTHORITY, MemfdFlags::CLOEXEC).map_err(io::Error::from)?);
     file.write_all(authority.as_bytes())?;
-    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-    ask(address, JOIN_PATH, &hex::encode(&token.secret), Path::new(&path))
-}
-
-/// Asks the node on this box. Knowing the authority's key shows that the caller is a member's
-/// owner.
-pub(super) fn own_node(setup: &SetupFolder, path: &str) -> Result<SetupGrant, SetupError> {
-    let proof = hex::encode(&digest(&setup.read(AUTHORITY_KEY)?));
-    ask(&setup.local_address().unwrap_or_default(), path, &proof, &setup.0.join(AUTHORITY))
-}
-
-fn ask(address: &str, path: &str, proof: &str, authority: &Path) -> Result<SetupGrant, SetupError> {
-    let (authorities, server_name) = (Some(authority.to_owned()), Some(NODE_NAME.to_owned()));
-    match post(address, path, proof, &Trust { authorities, server_name, ..Trust::default() })? {
+    let authorities = Some(format!("/proc/self/fd/{}", file.as_raw_fd()).into());
+    let server_name = Some(NODE_NAME.to_owned());
+    match post(address, path, body, &Trust { authorities, server_name, ..Trust::default() })? {
         (200, text) => Ok(serde_json::from_str(&text).map_err(io::Error::other)?),
+        (401 | 404, _) if path == KEYS_PATH => Err(SetupError::OlderRelease),
         (409, _) => Err(SetupError::OldFlags),
+        (410, _) if path != JOIN_PATH => Err(SetupError::Removed),
+        (410, _) => Err(SetupError::Refused("it was removed from the cluster".to_owned())),
         (_, text) => Err(SetupError::Refused(text.trim().to_owned())),
     }
 }

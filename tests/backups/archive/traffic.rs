@@ -25,11 +25,15 @@ struct Traffic {
 }
 
 impl Traffic {
+    fn request_lines(&self) -> Vec<String> {
+        let text = String::from_utf8_lossy(&self.up);
+        text.lines().filter(|line| line.ends_with(" HTTP/1.1")).map(str::to_owned).collect()
+    }
+
     /// Counts the request lines that contain all `words`.
     fn requests(&self, words: &[&str]) -> usize {
-        let text = String::from_utf8_lossy(&self.up);
-        let lines = text.lines().filter(|line| line.ends_with(" HTTP/1.1"));
-        lines.filter(|line| words.iter().all(|word| line.contains(word))).count()
+        let lines = self.request_lines();
+        lines.iter().filter(|line| words.iter().all(|word| line.contains(word))).count()
     }
 }
 
@@ -109,7 +113,7 @@ fn pieces_go_in_one_batch_and_the_connection_stays_open() {
     let node = Metered::start(json!({}));
     node.write_cycle();
     let cost = node.write_cycle();
-    assert_eq!(cost.requests(&["/b.log/0"]), CYCLE);
+    assert_eq!(cost.requests(&["/b.log/0"]), CYCLE, "{:#?}", cost.request_lines());
     assert_eq!(cost.requests(&["POST ", "delete"]), 1);
     assert_eq!(cost.requests(&["PUT ", ".index"]), 2);
     // A young leader also checks its index by the clock, with up to three requests.

@@ -6,7 +6,7 @@ use super::user;
 use crate::support::server::basic;
 
 /// Every permission of rqlite's, and `settings`.
-pub(super) const PERMISSIONS: [&str; 15] = [
+pub(super) const PERMISSIONS: [&str; 18] = [
     "all",
     "execute",
     "query",
@@ -22,6 +22,9 @@ pub(super) const PERMISSIONS: [&str; 15] = [
     "join-read-only",
     "join-read-replica",
     "settings",
+    "promote",
+    "demote",
+    "cdc-hwm-update",
 ];
 
 /// Either permission opens a session.
@@ -86,8 +89,8 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 88] = [
     ("POST", "/repair/page", &["snapshot"]),
     ("POST", "/reap", &["snapshot"]),
     ("DELETE", "/remove", &["remove"]),
-    ("POST", "/promote", &["join"]),
-    ("POST", "/demote", &["remove"]),
+    ("POST", "/promote", &["join or promote"]),
+    ("POST", "/demote", &["remove or demote"]),
     ("GET", "/takeover", &["remove"]),
     ("POST", "/takeover", &["remove"]),
     ("GET", "/rejoin", &["remove"]),

@@ -14,6 +14,7 @@ fn users() -> Vec<serde_json::Value> {
         user("voter", "v", &["join"]),
         user("replica", "p", &["join-read-only"]),
         user("newer", "n", &["join-read-replica"]),
+        user("feed", "f", &["cdc-hwm-update"]),
         user("remover", "r", &["remove"]),
         user("reader", "q", &["query", "execute", "status"]),
     ]
@@ -39,6 +40,26 @@ fn members(server: &Server) -> Vec<(String, String)> {
     let nodes = nodes.as_array().cloned().unwrap_or_default();
     let text = |value: &serde_json::Value| value.as_str().unwrap_or_default().to_owned();
     nodes.iter().map(|node| (text(&node["id"]), text(&node["suffrage"]))).collect()
+}
+
+#[test]
+fn with_cdc_as_the_high_watermark_takes_its_permission() {
+    let flags = |name| ["-cdc-config", "stdout", "-join-as", "voter", "-cdc-as", name];
+    let (mut leader, _) = prepared(&users(), &flags("feed"));
+    leader.start();
+    let [allowed, refused] = ["feed", "reader"].map(|name| {
+        let mut server = joiner(&leader, name, &users(), &flags(name));
+        server.await_ready();
+        server
+    });
+    leader.execute(&["CREATE TABLE t (a)"]);
+    let written = leader.post("/db/execute?raft_index", &json!(["INSERT INTO t VALUES (1)"]));
+    let index = written.json()["raft_index"].as_u64().unwrap();
+    let knows =
+        |it: &Server| it.get("/status").json()["cdc"]["high_watermark"].as_u64() >= Some(index);
+    eventually("the mark arrives", SOON, || knows(&allowed).then_some(()));
+    refused.await_line("give -cdc-as a user who has the permission cdc-hwm-update");
+    assert!(!knows(&refused));
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod commands;
 mod files;
 mod joining;
 mod matrix;
+mod query_log;
 mod requests;
 
 use std::net::{Ipv4Addr, SocketAddr};

@@ -139,7 +139,9 @@ fn majority(facts: &ClusterFacts<'_>) -> HealthCheck {
     let state = format!("survives {}", count(up.saturating_sub(needed) as u64, "failure"));
     let mut check = HealthCheck::new("Majority", Tone::Good, &state, &detail);
     if up < needed {
-        let fix = "start the missing voters; only if they are gone for good: quorlite takeover";
+        let fix = facts.overview["network_fault"].as_str().unwrap_or(
+            "start or reconnect the missing voters; only if they are gone for good: quorlite takeover",
+        );
         check.fail("lost", "too few voters answer", fix);
     } else if facts.overview["leader"].is_null() {
         let fix = "wait for the election: quorlite ready --wait 1m";

@@ -142,7 +142,7 @@ impl Draft {
             versions: BTreeMap::new(),
             kept: BatchPrefix::nothing(pages),
             written: BTreeMap::new(),
-            bytes: SpooledFile::new(folder),
+            bytes: SpooledFile::for_draft(folder),
             free: Vec::new(),
             slots: 0,
             versions_max: memory::scaled(APPLIED_VERSIONS_MAX),
@@ -280,7 +280,9 @@ impl Draft {
                 }
                 is_needed
             });
-            self.versions_max = memory::scaled(APPLIED_VERSIONS_MAX) + 2 * self.versions.len();
+            // Slack makes evictions rarer, but the overlay of a small budget would spill.
+            let slack = if memory::shares().is_small() { 0 } else { 2 * self.versions.len() };
+            self.versions_max = memory::scaled(APPLIED_VERSIONS_MAX) + slack;
             if self.versions.is_empty() && self.written_bytes() == 0 {
                 self.evict();
             }

@@ -17,12 +17,20 @@ pub(in crate::db) struct SpooledFile {
     /// The folder for the spill file.
     folder: PathBuf,
     memory: Vec<u8>,
+    memory_bytes_max: usize,
     file: Option<CheckedFile>,
 }
 
 impl SpooledFile {
     pub(in crate::db) fn new(folder: &Path) -> Self {
-        Self { folder: folder.to_owned(), memory: Vec::new(), file: None }
+        let memory_bytes_max = memory::scaled(MEMORY_BYTES_MAX);
+        Self { folder: folder.to_owned(), memory: Vec::new(), memory_bytes_max, file: None }
+    }
+
+    /// A draft holds the pages of two entries under any budget, so a small one gives it two shares.
+    pub(super) fn for_draft(folder: &Path) -> Self {
+        let memory_bytes_max = memory::scaled(2 * MEMORY_BYTES_MAX).min(MEMORY_BYTES_MAX);
+        Self { memory_bytes_max, ..Self::new(folder) }
     }
 
     pub(in crate::db) fn len(&self) -> io::Result<u64> {
@@ -62,7 +70,7 @@ impl SpooledFile {
     /// Writes `bytes` at offset `at`. Gaps read as zeros.
     pub(in crate::db) fn write_at(&mut self, bytes: &[u8], at: u64) -> io::Result<()> {
         let end = usize::try_from(at).unwrap_or(usize::MAX).saturating_add(bytes.len());
-        if self.file.is_none() && end <= memory::scaled(MEMORY_BYTES_MAX) {
+        if self.file.is_none() && end <= self.memory_bytes_max {
             let from = end - bytes.len();
             if self.memory.len() < from {
                 self.memory.resize(from, 0);

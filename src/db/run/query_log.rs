@@ -1,0 +1,167 @@
+//! Logs slow statements with their duration and their user, for `-query-log`.
+//!
+//! Each thread knows whose SQL it runs, because the released types of a request can get no field
+//! for that. SQL without a sender is the server's own, and is never logged. While the log is off,
+//! nothing here reads a clock or allocates.
+
+use std::cell::RefCell;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use crate::command::{Statement, Value};
+use crate::db::sql::lexer::{Kind, Token, Tokens};
+use crate::util::hex;
+
+/// The SQL in one line, and likewise its values. With all escapes, a line stays below the 48 KiB
+/// at which journald would split it.
+const TEXT_BYTES_MAX: usize = 2048;
+
+/// Only a name can follow these words.
+const BEFORE_NAMES: [&str; 7] = ["AS", "FROM", "INDEX", "INTO", "JOIN", "TABLE", "UPDATE"];
+
+/// The least duration that is logged, and whether values are shown.
+static SETTINGS: OnceLock<(Duration, ShownSql)> = OnceLock::new();
+
+thread_local! {
+    static SENDER: RefCell<SqlSender> = const { RefCell::new(None) };
+    /// The lines of the running [`attempt`].
+    static HELD: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
+}
+
+/// A user's name, which is empty for an unknown client. With `None`, nothing is logged.
+pub(crate) type SqlSender = Option<Arc<str>>;
+
+/// How much of a statement is logged.
+#[derive(Clone, Copy)]
+pub(crate) enum ShownSql {
+    WithoutValues,
+    WithValues,
+}
+
+/// Turns the log on for the rest of the process.
+pub(crate) fn start(duration_min: Duration, shown: ShownSql) {
+    SETTINGS.get_or_init(|| (duration_min, shown));
+}
+
+/// Says whose SQL this thread runs from now on. `sender` is called only if the log is on.
+pub(crate) fn set_sender(sender: impl FnOnce() -> SqlSender) {
+    if SETTINGS.get().is_some() {
+        SENDER.set(sender());
+    }
+}
+
+pub(crate) fn sender() -> SqlSender {
+    SETTINGS.get().and_then(|_| SENDER.with_borrow(Clone::clone))
+}
+
+/// Runs statements that may have to run again. They are logged only if the result `is_final`.
+pub(in crate::db) fn attempt<T>(run: impl FnOnce() -> T, is_final: fn(&T) -> bool) -> T {
+    let is_on = SETTINGS.get().is_some();
+    if is_on {
+        HELD.set(Some(Vec::new()));
+    }
+    let result = run();
+    if is_on
+        && let Some(lines) = HELD.take()
+        && is_final(&result)
+    {
+        lines.into_iter().for_each(write_line);
+    }
+    result
+}
+
+/// Logs a slow statement when it is dropped, so also after a failure or a timeout.
+pub(in crate::db) struct StatementTimer<'s> {
+    statement: &'s Statement,
+    user: Arc<str>,
+    started: Instant,
+}
+
+impl<'s> StatementTimer<'s> {
+    pub(in crate::db) fn start(statement: &'s Statement) -> Option<Self> {
+        sender().map(|user| Self { statement, user, started: Instant::now() })
+    }
+}
+
+impl Drop for StatementTimer<'_> {
+    fn drop(&mut self) {
+        let time = self.started.elapsed();
+        if let Some((_, shown)) = SETTINGS.get().filter(|(least, _)| time >= *least) {
+            let (seconds, text) = (time.as_secs_f64(), describe(self.statement, *shown));
+            write_line(format!("seconds={seconds:.6} user={:?} {text}", self.user));
+        }
+    }
+}
+
+fn write_line(line: String) {
+    HELD.with_borrow_mut(|held| match held {
+        Some(held) => held.push(line),
+        None => log::info!(target: "query", "{line}"),
+    });
+}
+
+/// `Debug` escapes quotes, all kinds of line breaks, and the codes of terminals.
+fn describe(Statement { sql, parameters }: &Statement, shown: ShownSql) -> String {
+    match shown {
+        ShownSql::WithoutValues => format!("sql={:?}", joined(masked(sql)).trim()),
+        ShownSql::WithValues => {
+            let (names, values) = parameters.parts();
+            let named = names.iter().map(|(name, it)| format!("{}={}", head(name), literal(it)));
+            let all = joined(named.chain(values.iter().map(literal)).map(|it| it + ", "));
+            format!("sql={:?} values={:?}", joined([sql]), all.trim_end_matches(", "))
+        }
+    }
+}
+
+/// The tokens without comments, texts and blobs. SQLite takes an unknown name in double quotes for
+/// a text, so such a token stays only where it must be a name.
+fn masked(sql: &str) -> impl Iterator<Item = &str> {
+    let (mut tokens, mut before) = (Tokens::of(sql).peekable(), [None::<Token<'_>>; 2]);
+    std::iter::from_fn(move || {
+        let token = tokens.next()?;
+        let needs_name =
+            |it: Token<'_>| it.is_sign(".") || BEFORE_NAMES.iter().any(|word| it.is_word(word));
+        let is_name = tokens.peek().is_some_and(|it| it.is_sign("."))
+            || before[1].is_some_and(needs_name)
+                && !before[0].is_some_and(|it| it.is_word("DISTINCT"));
+        if token.kind != Kind::Blank {
+            before = [before[1], Some(token)];
+        }
+        Some(match token.kind {
+            Kind::Blank => " ",
+            Kind::Text => "'?'",
+            Kind::Quoted if token.text.starts_with('"') && !is_name => "\"?\"",
+            Kind::Quoted | Kind::Word | Kind::Value | Kind::Sign => token.text,
+        })
+    })
+}
+
+fn literal(value: &Value) -> String {
+    match value {
+        Value::Null => "NULL".to_owned(),
+        Value::Integer(number) => number.to_string(),
+        Value::Real(number) => format!("{number:?}"),
+        Value::Text(text) => format!("'{}'", head(text).replace('\'', "''")),
+        Value::Blob(bytes) => {
+            format!("x'{}'", hex::encode(&bytes[..bytes.len().min(TEXT_BYTES_MAX)]))
+        }
+    }
+}
+
+/// Enough of a text for [`joined`] to notice that it is too long.
+fn head(text: &str) -> &str {
+    &text[..text.floor_char_boundary(2 * TEXT_BYTES_MAX)]
+}
+
+/// Joins the first pieces, and marks a cut with three dots.
+fn joined(pieces: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    let mut text = String::new();
+    for piece in pieces {
+        text += head(piece.as_ref());
+        if text.len() > TEXT_BYTES_MAX {
+            text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
+            return text + "...";
+        }
+    }
+    text
+}

@@ -1,0 +1,68 @@
+//! The slices of a flush. On a slow device, another thread does all the waiting between two slices.
+
+use super::pace::UNSENT_PAGES_MAX;
+use super::{WriteBackGoal, WriteBackPhase};
+use crate::db::files::mark::Standing;
+use crate::db::run::fault::Fault;
+use crate::db::state_machine::StateMachine;
+use crate::db::write::caching::Flush;
+use crate::storage::pacing;
+
+/// The least pages in a slice of a flush. They take a quarter of a millisecond.
+const FLUSHED_PAGES_MIN: usize = 32;
+
+/// The pages in such a slice on a slow device.
+const PACED_PAGES: usize = UNSENT_PAGES_MAX / 2;
+
+impl StateMachine {
+    pub(super) fn flush_slice(
+        &mut self,
+        mut flush: Option<Flush>,
+        goal: WriteBackGoal,
+        standing: &Standing,
+        pages: usize,
+    ) -> Result<Option<WriteBackPhase>, Fault> {
+        let is_paced = is_paced(pages) && flush.is_some();
+        let pages = if is_paced { PACED_PAGES } else { pages.max(FLUSHED_PAGES_MIN) };
+        let is_done = flush.as_mut().map_or(Ok(true), |it| self.base.flush_some(it, pages))?;
+        if is_done && flush.is_some() {
+            self.note_commit(standing);
+        }
+        if is_paced {
+            let flushed = flush.take_if(|_| is_done);
+            return Ok(Some(self.send_in_background(flush, flushed, goal)));
+        }
+        if !is_done {
+            return Ok(Some(WriteBackPhase::Flushing(flush, goal)));
+        }
+        match goal {
+            WriteBackGoal::Flush => Ok(None),
+            WriteBackGoal::Checkpoint => self.mark_in_background(standing, flush).map(Some),
+        }
+    }
+
+    /// Sends the last slice to the device, and reads for the next one.
+    pub(super) fn send_in_background(
+        &mut self,
+        flush: Option<Flush>,
+        flushed: Option<Flush>,
+        goal: WriteBackGoal,
+    ) -> WriteBackPhase {
+        let stored = self.base.cache.version().stored;
+        let prefetch = flush.as_ref().and_then(|flush| flush.prefetch(PACED_PAGES));
+        let aside = self.write_back.background.start("checkpoint", move || {
+            drop(flushed);
+            let time = pacing::write_in_pieces(stored.wal())?;
+            if let Some(prefetch) = prefetch {
+                prefetch(&stored);
+            }
+            Ok(time)
+        });
+        WriteBackPhase::Sending(aside, flush, goal)
+    }
+}
+
+/// Whether a slice that may write so many pages is paced. A flush that must end now is not.
+pub(super) fn is_paced(pages: usize) -> bool {
+    pacing::is_slow() && pages < usize::MAX
+}

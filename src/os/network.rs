@@ -1,0 +1,87 @@
+//! This machine's IP addresses and routes. Nothing here sends a packet.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+
+use if_addrs::IfAddr;
+
+/// The flags `IFA_F_TEMPORARY`, `IFA_F_DADFAILED` and `IFA_F_TENTATIVE` of an IPv6 address.
+const NOT_STABLE: u32 = 0x01 | 0x08 | 0x40;
+
+/// Addresses that no host has (RFC 5737, RFC 3849), so the way to them is the default route.
+const UNASSIGNED: [IpAddr; 2] = [
+    IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)),
+    IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)),
+];
+
+/// An address that other machines may be able to reach.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LocalAddress {
+    pub(crate) ip: IpAddr,
+    /// The index of its interface.
+    pub(crate) interface: u32,
+    prefix_bits: u32,
+}
+
+impl LocalAddress {
+    /// Lists those of the interfaces that have a carrier, IPv4 first, in the order of interfaces.
+    pub(crate) fn all() -> Vec<Self> {
+        let unstable = unstable_addresses();
+        let found = if_addrs::get_if_addrs().unwrap_or_default().into_iter();
+        let usable =
+            found.filter(|it| it.is_oper_up() && !it.is_loopback() && !unstable.contains(&it.ip()));
+        let mut all = Vec::from_iter(usable.map(|it| {
+            let prefix_bits = u32::from(match &it.addr {
+                IfAddr::V4(address) => address.prefixlen,
+                IfAddr::V6(address) => address.prefixlen,
+            });
+            Self { ip: it.ip(), interface: it.index.unwrap_or(0), prefix_bits }
+        }));
+        all.sort_by_key(|it| (it.ip.is_ipv6(), it.interface));
+        all
+    }
+
+    pub(crate) fn shares_subnet(&self, other: IpAddr) -> bool {
+        let equal_bits = match (self.ip, other) {
+            (IpAddr::V4(own), IpAddr::V4(other)) => {
+                (own.to_bits() ^ other.to_bits()).leading_zeros()
+            }
+            (IpAddr::V6(own), IpAddr::V6(other)) => {
+                (own.to_bits() ^ other.to_bits()).leading_zeros()
+            }
+            _ => return false,
+        };
+        equal_bits >= self.prefix_bits
+    }
+
+    /// Whether packets from `source` show that this address works. IPv6 connections begin at a
+    /// temporary address of the same subnet (RFC 8981).
+    pub(crate) fn stands_for(&self, source: IpAddr) -> bool {
+        self.ip == source || (source.is_ipv6() && self.shares_subnet(source))
+    }
+}
+
+/// The source address of packets to `target`, or `None` if there is no route.
+pub(crate) fn source_towards(target: IpAddr) -> Option<IpAddr> {
+    let any: IpAddr =
+        if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind(SocketAddr::new(any, 0)).ok()?;
+    // Any port will do, because connecting a UDP socket sends nothing.
+    socket.connect(SocketAddr::new(target, 9)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+/// The address on the way to the first of `targets` that has a route, or else on a default route.
+pub(crate) fn routed(own: &[LocalAddress], targets: &[IpAddr]) -> Option<IpAddr> {
+    let mut sources = targets.iter().chain(&UNASSIGNED).filter_map(|to| source_towards(*to));
+    sources.find_map(|source| Some(own.iter().find(|it| it.stands_for(source))?.ip))
+}
+
+fn unstable_addresses() -> Vec<IpAddr> {
+    let table = super::fs::read_to_string("/proc/self/net/if_inet6").unwrap_or_default();
+    let read = |line: &str| {
+        let mut fields = line.split_whitespace();
+        let ip = Ipv6Addr::from_bits(u128::from_str_radix(fields.next()?, 16).ok()?);
+        (u32::from_str_radix(fields.nth(3)?, 16).ok()? & NOT_STABLE != 0).then_some(ip.into())
+    };
+    table.lines().filter_map(read).collect()
+}

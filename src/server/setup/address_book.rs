@@ -1,0 +1,124 @@
+//! The file `setup/addresses`: the addresses that have worked, and the choice of this box's own.
+//!
+//! A box may boot long before its router. So an address gives way only to one that works, and
+//! never to a guess. Without the file, a node looks for the others anew.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::{SetupError, SetupFolder};
+use crate::config::Config;
+use crate::node::PeerRoute;
+use crate::os::network::{self, LocalAddress};
+
+const ADDRESSES: &str = "addresses";
+
+/// Addresses of each IP version that count for a box. A host of containers may have hundreds, and
+/// each lengthens the token. The interfaces of containers come last.
+const ADDRESSES_MAX: usize = 8;
+
+/// A Raft address and its HTTP address.
+pub(super) type AddressPair = (String, String);
+
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct AddressBook {
+    /// The address from which this box has last reached another member.
+    pub(super) own: Option<IpAddr>,
+    pub(super) peers: BTreeMap<String, KnownPeer>,
+}
+
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct KnownPeer {
+    pub(super) route: PeerRoute,
+    /// All addresses that it had when it last answered.
+    pub(super) all: Vec<AddressPair>,
+}
+
+impl SetupFolder {
+    pub(super) fn address_book(&self) -> AddressBook {
+        serde_json::from_str(&self.read(ADDRESSES).unwrap_or_default()).unwrap_or_default()
+    }
+
+    pub(super) fn store_address_book(&self, book: &AddressBook) -> Result<(), SetupError> {
+        self.write(ADDRESSES, &format!("{}\n", json!(book)))
+    }
+
+    /// The configuration with the addresses that a start advertises now.
+    pub(in crate::server) fn advertising(&self, given: &Config) -> Config {
+        if given.raft_advertised.is_wildcard() {
+            given.advertising(&self.own_address(given).to_string())
+        } else {
+            given.advertising(&given.raft_advertised.host)
+        }
+    }
+
+    pub(super) fn own_address(&self, given: &Config) -> IpAddr {
+        let (own, worked) = (LocalAddress::all(), self.address_book().own);
+        let members = given.cluster.join.iter().filter_map(|to| to.host.parse().ok());
+        let members: Vec<_> = members.filter(|to| own.iter().all(|it| it.ip != *to)).collect();
+        let guess = || network::routed(&own, &members);
+        match worked {
+            Some(worked) if let Some(kept) = same_or_renewed(&own, worked) => kept,
+            Some(worked) if given.cluster.join.is_empty() => guess().unwrap_or(worked),
+            Some(worked) => {
+                members.iter().find_map(|member| same_or_renewed(&own, *member)).unwrap_or(worked)
+            }
+            None => guess().or(own.first().map(|it| it.ip)).unwrap_or(Ipv4Addr::LOCALHOST.into()),
+        }
+    }
+
+    /// The HTTP addresses for a token: those that the node has `told`, or else the last known.
+    pub(super) fn token_addresses(
+        &self,
+        given: &Config,
+        told: Option<Vec<AddressPair>>,
+    ) -> Vec<String> {
+        let mut all = Vec::new();
+        if told.is_none() {
+            all.push(self.advertising(given).http_advertised.to_string());
+            all.extend(
+                self.members().lines().filter_map(|it| Some(it.split_once(' ')?.1.to_owned())),
+            );
+        }
+        for (_, http) in told.unwrap_or_else(|| self.all_addresses(given)) {
+            if !all.contains(&http) {
+                all.push(http);
+            }
+        }
+        all
+    }
+
+    /// All addresses of this box and of the other members.
+    pub(super) fn all_addresses(&self, given: &Config) -> Vec<AddressPair> {
+        let peers = self.address_book().peers.into_values().flat_map(|peer| peer.all);
+        own_pairs(given).into_iter().chain(peers).collect()
+    }
+}
+
+/// The address that has worked, or else another lease in its subnet.
+pub(super) fn same_or_renewed(own: &[LocalAddress], worked: IpAddr) -> Option<IpAddr> {
+    let same = own.iter().find(|it| it.ip == worked);
+    Some(same.or_else(|| own.iter().find(|it| it.shares_subnet(worked)))?.ip)
+}
+
+/// The addresses that this box offers. It offers none beside one that a flag names.
+pub(super) fn offered(given: &Config) -> Vec<LocalAddress> {
+    if !given.raft_advertised.is_wildcard() {
+        return Vec::new();
+    }
+    let all = LocalAddress::all();
+    let first = |is_v6| all.iter().filter(move |it| it.ip.is_ipv6() == is_v6).take(ADDRESSES_MAX);
+    first(false).chain(first(true)).copied().collect()
+}
+
+pub(super) fn own_pairs(given: &Config) -> Vec<AddressPair> {
+    offered(given).iter().map(|it| pair_at(given, it.ip)).collect()
+}
+
+pub(super) fn pair_at(given: &Config, ip: IpAddr) -> AddressPair {
+    let at = given.advertising(&ip.to_string());
+    (at.raft_advertised.to_string(), at.http_advertised.to_string())
+}

@@ -1,0 +1,83 @@
+//! The HTTPS side of a set-up: further names, the administrator's certificate, and `lan-ca.pem`.
+//!
+//! `ca.pem` cannot be constrained, because a box may get any name or address later. `lan-ca.pem`
+//! has the same key, and is valid only for private domains. One name outside those would make a
+//! whole certificate invalid, so the names inside them get a certificate of their own.
+
+use std::path::PathBuf;
+
+use super::token::digest;
+use super::{AUTHORITY_KEY, CERTIFICATE, NODE_NAME, SetupError, SetupFolder};
+use crate::config::{Config, remembered};
+use crate::util::hex;
+use crate::{os, tls};
+
+const LAN_AUTHORITY: &str = "lan-ca.pem";
+const LAN_CERTIFICATE: &str = "lan.pem";
+
+const IDENTITY_FLAGS: [&str; 2] = ["http-cert", "http-key"];
+
+impl SetupFolder {
+    /// The files with this box's certificates and their keys, the narrowest first.
+    pub(in crate::server) fn certificates(&self) -> Vec<PathBuf> {
+        [LAN_CERTIFICATE, CERTIFICATE].map(|name| self.0.join(name)).into()
+    }
+
+    /// Makes both files for private domains fit `names` and the authority's key.
+    pub(super) fn certify_lan(&self, names: &[String]) -> Result<(), SetupError> {
+        let is_wanted = |name: &&String| tls::is_private_name(name) && *name != NODE_NAME;
+        let names: Vec<String> = names.iter().filter(is_wanted).cloned().collect();
+        let key = self.read(AUTHORITY_KEY)?;
+        // The digest shows a new key, a damaged file, and a crash between the two writes.
+        let head = |authority: &str| {
+            let origin = hex::encode(&digest(&format!("lan {key}{authority}")));
+            format!("# From {origin:.16} for {}\n", names.join(" "))
+        };
+        let stored = |name| self.read(name).unwrap_or_default();
+        if stored(LAN_CERTIFICATE).starts_with(&head(&stored(LAN_AUTHORITY))) {
+            return Ok(());
+        }
+        let mut serial = [0; 16];
+        os::fill_random(&mut serial);
+        let authority = tls::constrained_authority(&key, serial)?;
+        self.write(LAN_AUTHORITY, &authority)?;
+        self.write(LAN_CERTIFICATE, &(head(&authority) + &tls::issue(&key, &names)?))
+    }
+
+    /// The arguments with which curl reaches this box and gets a certificate of the authority.
+    pub(super) fn curl_target(&self, config: &Config) -> String {
+        let address = self.local_address().unwrap_or_default();
+        if config.http_tls.identity.is_some() {
+            format!("--connect-to ::{address} https://{NODE_NAME}")
+        } else {
+            format!("https://{address}")
+        }
+    }
+}
+
+/// The names of `-http-allow-host` that a certificate can hold.
+pub(super) fn further_names(config: &Config) -> impl Iterator<Item = String> {
+    config.allowed_hosts.iter().filter_map(|host| tls::certifiable_name(host))
+}
+
+/// Fails if the certificate would lack a name of `-http-allow-host`.
+pub(super) fn check_names(config: &Config) -> Result<(), SetupError> {
+    let is_wrong = |host: &&String| *host != "*" && tls::certifiable_name(host).is_none();
+    let wrong = config.allowed_hosts.iter().find(is_wrong);
+    wrong.map_or(Ok(()), |host| Err(SetupError::BadName(host.clone())))
+}
+
+/// Turns an empty `-http-cert` or `-http-key` into the box's own file: `join` needs HTTPS.
+pub(super) fn or_issued(line: &str) -> String {
+    if sets_identity(line, "") { format!("{line}{CERTIFICATE}") } else { line.to_owned() }
+}
+
+/// Whether a flag names the box's own file, which may not exist yet.
+pub(super) fn names_issued(line: &str) -> bool {
+    sets_identity(line, CERTIFICATE)
+}
+
+fn sets_identity(line: &str, value: &str) -> bool {
+    IDENTITY_FLAGS.contains(&remembered::name_of(line))
+        && line.split_once('=').is_some_and(|(_, given)| given == value)
+}

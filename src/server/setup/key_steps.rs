@@ -1,0 +1,143 @@
+//! A running node's part in `quorlited rekey`: the steps of `POST /setup/keys`.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use serde::{Deserialize, Serialize};
+
+use super::keys::{FIRST_USERS, SetupFiles};
+use super::{AUTHORITY, SetupError, SetupFolder};
+use crate::api::Api;
+use crate::auth::ClusterUser;
+use crate::backup::ClusterTarget;
+use crate::config::{Config, Tls};
+use crate::node::{Handle, Member, WriteOptions};
+use crate::os;
+use crate::settings::{CDC_OFF, ClusterState, Setting};
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum KeyStep {
+    Report,
+    /// Stores the keys, and then restarts.
+    Take(SetupFiles),
+    /// The leader removes all but the `kept` members, and sets the hashes of [`FIRST_USERS`].
+    Finish {
+        kept: Vec<String>,
+        hashes: [String; 2],
+    },
+}
+
+/// The answer to each step. It holds no secret.
+#[derive(Serialize, Deserialize)]
+pub(super) struct KeyReport {
+    pub(super) id: String,
+    pub(super) members: Vec<Member>,
+    /// Whether it has applied all that [`KeyStep::Finish`] asks for.
+    pub(super) is_finished: bool,
+    /// Whether its Raft address admits only certificates of the set-up's authority.
+    pub(super) is_guarded: bool,
+    /// A line for each secret that `rekey` does not replace.
+    pub(super) other_secrets: BTreeSet<String>,
+}
+
+pub(super) struct KeySteps {
+    setup: SetupFolder,
+    node: Handle,
+    api: Arc<Api>,
+    is_guarded: bool,
+    secrets_of_flags: BTreeSet<String>,
+    /// Held while keys are stored, so that only one of two commands gets its keys in.
+    storing: Mutex<()>,
+}
+
+impl KeySteps {
+    pub(super) fn new(config: &Config, setup: SetupFolder, node: Handle, api: Arc<Api>) -> Self {
+        let tls = &config.node_tls;
+        let is_guarded = tls.verifies_clients
+            && !tls.trusts_any_server
+            && tls.authorities == Some(setup.0.join(AUTHORITY));
+        let is_own =
+            |path: Option<&PathBuf>, name| path.is_some_and(|it| *it != setup.0.join(name));
+        let has_key =
+            |tls: &Tls| is_own(tls.identity.as_ref().map(|it| &it.key), super::CERTIFICATE);
+        let flags = [
+            ("-auth", is_own(config.users.file.as_ref(), super::USERS)),
+            ("-auto-backup", config.auto_backup.is_some()),
+            ("-auto-restore", config.auto_restore.is_some()),
+            ("-cluster-secret", config.cluster.secret.is_some()),
+            ("-disco-config", config.cluster.discovery.is_some()),
+            ("-http-key", has_key(&config.http_tls)),
+            ("-otlp-key", config.otlp.iter().flat_map(|it| &it.tls).any(has_key)),
+        ];
+        let line = |(flag, _)| format!("the secrets of {flag}, if the lost box had that flag too");
+        let secrets_of_flags = flags.into_iter().filter(|(_, has)| *has).map(line).collect();
+        Self { setup, node, api, is_guarded, secrets_of_flags, storing: Mutex::default() }
+    }
+
+    pub(super) fn answer(&self, step: &KeyStep) -> Result<KeyReport, SetupError> {
+        let _storing = os::lock(&self.storing);
+        if self.setup.has_next_keys() {
+            return Err(SetupError::KeysWait);
+        }
+        let is_finished = match step {
+            KeyStep::Report => false,
+            KeyStep::Take(files) => self.setup.store_next_keys(files).map(|()| false)?,
+            KeyStep::Finish { kept, hashes } => self.finish(kept, hashes)?,
+        };
+        let (cluster, other_secrets) = (self.node.cluster(), self.other_secrets());
+        let (id, members) = (cluster.id, cluster.members.into_values().collect());
+        Ok(KeyReport { id, members, is_finished, is_guarded: self.is_guarded, other_secrets })
+    }
+
+    /// Returns whether all was done before. The command repeats the step until then.
+    fn finish(&self, kept: &[String], hashes: &[String; 2]) -> Result<bool, SetupError> {
+        // The cluster's record of a user overrides the new file.
+        let set_passwords = |state: &mut ClusterState| {
+            for (name, hash) in FIRST_USERS.into_iter().zip(hashes) {
+                ClusterUser::replace_password(state, name, hash);
+            }
+            Ok::<(), SetupError>(())
+        };
+        let mut others = self.node.cluster().members;
+        others.retain(|id, _| !kept.contains(id));
+        if self.node.is_leader() {
+            if self.node.change_cluster_state(&WriteOptions::default(), set_passwords).is_err() {
+                return Ok(false);
+            }
+            for id in others.keys() {
+                self.node.remove(id).map_err(|why| SetupError::Refused(why.to_string()))?;
+            }
+        }
+        let state = self.node.cluster_state().get();
+        let mut wanted = ClusterState::clone(&state);
+        set_passwords(&mut wanted)?;
+        let is_current = self.node.cluster().leader.is_some() && self.node.is_caught_up();
+        Ok(is_current && others.is_empty() && wanted == *state)
+    }
+
+    fn other_secrets(&self) -> BTreeSet<String> {
+        let mut lines = self.secrets_of_flags.clone();
+        for user in self.api.all_users.listing()["users"].as_array().into_iter().flatten() {
+            let name = user["username"].as_str().unwrap_or_default();
+            if name != crate::auth::EVERYBODY && !FIRST_USERS.contains(&name) {
+                lines.insert(format!(
+                    "the password of user {name:?}, or its hash: quorlite users password NAME"
+                ));
+            }
+            if user["tokens"] != 0 {
+                lines.insert(format!(
+                    "hashes of the tokens of user {name:?}: quorlite users token NAME --revoke all"
+                ));
+            }
+        }
+        let targets = ClusterTarget::all_in(&self.node.cluster_state().get());
+        lines.extend(targets.iter().filter(|it| it.has_secret()).map(|it| {
+            format!("the keys of the target {}: revoke them, then quorlite backups add", it.place())
+        }));
+        if self.node.setting_values().get(Setting::CDC) != CDC_OFF {
+            lines.insert("the login at the endpoint of cdc-config".to_owned());
+        }
+        lines
+    }
+}

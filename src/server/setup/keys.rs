@@ -1,0 +1,140 @@
+//! Makes the shared files of a set-up, and replaces them on one box.
+//!
+//! New keys wait in one file, and only a stopped node installs them. So a kill leaves no mixture,
+//! and no connection that the old keys have admitted reaches a process that has the new ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use serde_json::{Map, Value, json};
+
+use super::token::{TokenSecret, digest};
+use super::{
+    ADMIN, AUTHORITY, AUTHORITY_KEY, CERTIFICATE, NODE_NAME, OWNER_PASSWORD, PASSWORD, SECRET,
+    SHARED, SetupError, SetupFolder, USERS,
+};
+use crate::storage::durable;
+use crate::storage::lock::DirectoryLock;
+use crate::util::hex;
+use crate::{os, tls};
+
+/// The files that the next start installs, as a JSON object.
+const NEXT_KEYS: &str = "keys.next";
+
+/// The SHA-256 of each authority that this cluster has replaced, one a line.
+pub(super) const RETIRED: &str = "retired";
+
+/// The users that `init` makes.
+pub(super) const FIRST_USERS: [&str; 2] = [ADMIN, "node"];
+
+/// The texts of files by their names.
+pub(super) type SetupFiles = BTreeMap<String, String>;
+
+/// The shared files with a new authority, and these passwords for [`FIRST_USERS`].
+pub(super) fn new_files(
+    [admin, node]: [&str; 2],
+    old: Option<TokenSecret>,
+) -> Result<SetupFiles, SetupError> {
+    let (certificate, key) = tls::new_authority()?;
+    let users = format!(
+        "[\n  {{\"username\": \"admin\", \"password\": \"{admin}\", \"perms\": [\"all\"]}},\n  \
+         {{\"username\": \"node\", \"password\": \"{node}\", \"perms\": [\"join\"]}}\n]\n"
+    );
+    let files = [
+        (AUTHORITY, certificate),
+        (AUTHORITY_KEY, key),
+        (USERS, users),
+        (PASSWORD, format!("{admin}\n")),
+        (SECRET, TokenSecret::after(old).text()),
+    ];
+    Ok(files.map(|(name, text)| (name.to_owned(), text)).into())
+}
+
+/// An authority's line in [`RETIRED`].
+pub(super) fn retired_line(authority: &str) -> String {
+    hex::encode(&digest(authority)) + "\n"
+}
+
+impl SetupFolder {
+    pub(super) fn has_retired(&self, authority: &[u8; 32]) -> bool {
+        self.read(RETIRED).is_ok_and(|all| all.contains(&hex::encode(authority)))
+    }
+
+    pub(super) fn has_next_keys(&self) -> bool {
+        self.0.join(NEXT_KEYS).exists()
+    }
+
+    /// Leaves the `given` keys for the next start. The other users of this box's file stay.
+    pub(super) fn store_next_keys(&self, given: &SetupFiles) -> Result<(), SetupError> {
+        let mut next = SetupFiles::new();
+        for name in SHARED {
+            next.insert(name.to_owned(), given.get(name).ok_or(SetupError::NotAMember)?.clone());
+        }
+        let users = match self.read(USERS) {
+            Ok(own) if !own.is_empty() => with_passwords_of(&own, &next[USERS]),
+            Err(why @ SetupError::Denied(_)) => return Err(why),
+            Ok(_) | Err(_) => next.remove(USERS),
+        };
+        next.insert(USERS.into(), users.ok_or_else(|| SetupError::BadUsers(self.0.join(USERS)))?);
+        let retired =
+            self.read(RETIRED).unwrap_or_default() + given.get(RETIRED).map_or("", String::as_str);
+        let retired: BTreeSet<_> = retired.split_inclusive('\n').collect();
+        next.insert(RETIRED.to_owned(), retired.into_iter().collect());
+        Ok(durable::replace(&self.0.join(NEXT_KEYS), json!(next).to_string().as_bytes())?)
+    }
+
+    /// Installs the keys that wait, if any. Fails while a node runs in the directory.
+    pub(in crate::server) fn install_keys(directory: &Path) -> Result<(), SetupError> {
+        let Some(setup) = Self::of(directory).filter(Self::has_next_keys) else { return Ok(()) };
+        let _lock = DirectoryLock::take(directory).map_err(std::io::Error::other)?;
+        let path = setup.0.join(NEXT_KEYS);
+        let Some(bytes) = durable::read(&path)? else { return Ok(()) };
+        let mut files: SetupFiles = serde_json::from_slice(&bytes).unwrap_or_default();
+        let authority = files.remove(AUTHORITY).ok_or(SetupError::DamagedKeys(path.clone()))?;
+        files.iter().try_for_each(|(name, text)| setup.write(name, text))?;
+        if setup.password_file() == OWNER_PASSWORD {
+            setup.use_owner_password()?;
+        }
+        // `certify` renews only for other names, and no node starts without this file.
+        setup.write(CERTIFICATE, &tls::issue(&setup.read(AUTHORITY_KEY)?, &[NODE_NAME.into()])?)?;
+        setup.certify(&[])?;
+        // It comes last, because `join` tells by it whether a box needs the keys.
+        setup.write(AUTHORITY, &authority)?;
+        log::info!("this box has installed the cluster's new keys");
+        Ok(durable::remove(&path)?)
+    }
+}
+
+/// The file of users `own`, in which [`FIRST_USERS`] have the passwords of the file `new`.
+fn with_passwords_of(own: &str, new: &str) -> Option<String> {
+    let read = |text: &str| {
+        let users: Vec<Map<String, Value>> =
+            serde_json::from_str(text.trim_start_matches('\u{feff}')).ok()?;
+        let lower = |(field, value): (String, Value)| (field.to_ascii_lowercase(), value);
+        Some(
+            users.into_iter().map(|it| it.into_iter().map(lower).collect()).collect::<Vec<Value>>(),
+        )
+    };
+    let (mut own, new) = (read(own)?, read(new)?);
+    for user in own.iter_mut().filter(|it| FIRST_USERS.iter().any(|name| it["username"] == *name)) {
+        let same = new.iter().find(|it| it["username"] == user["username"]);
+        user["password"] =
+            same.map_or_else(|| os::random_name().into(), |it| it["password"].clone());
+    }
+    Some(format!("{:#}\n", Value::Array(own)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_users_lose_their_passwords() {
+        let own = r#"[{"Username":"admin","PASSWORD":"old","perms":["query"]},
+            {"username":"app","password":"kept"}, {"username":"node","password":"old"}]"#;
+        let text = with_passwords_of(own, r#"[{"username":"admin","password":"new"}]"#).unwrap();
+        let users: Value = serde_json::from_str(&text).unwrap();
+        assert_eq!(users[0], json!({"username": "admin", "password": "new", "perms": ["query"]}));
+        assert!(users[1]["password"] == "kept" && !text.contains("old"), "{text}");
+    }
+}

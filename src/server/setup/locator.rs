@@ -1,0 +1,318 @@
+//! The thread `locator` keeps the boxes of `init` and `join` in contact when addresses change.
+//!
+//! A search asks all known addresses of the members. If one is still missing, it asks the LAN. The
+//! node then calls each member where that has answered.
+//!
+//! The log lists one address for each member, as release 0.4.0 expects. If another address of this
+//! box works better, the node restarts with that one, and announces it like any move.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+
+use super::address_book::{self, AddressBook, AddressPair, offered, own_pairs, pair_at};
+use super::sightings::{self, BoxAddresses, FIELD, Sighting, reached_from};
+use super::{AUTHORITY_KEY, SetupFolder};
+use crate::config::Config;
+use crate::discovery::{Lan, LanLink};
+use crate::node::{ClusterSettings, Handle, List as _, PeerContact, PeerRoutes};
+use crate::os::network::{self, LocalAddress};
+use crate::os::{self, Worker};
+use crate::server::services::PollTask;
+use crate::transport::Way;
+
+/// The longest pause between searches while no leader is known, and writes therefore fail.
+const PAUSE_WITHOUT_LEADER: Duration = Duration::from_secs(5);
+
+/// The longest pause while a member is missing. One that comes back calls this node anyway.
+const PAUSE_WITH_LEADER: Duration = Duration::from_secs(30);
+
+/// The pause while all answer. Raft does not notice a broken link between two followers.
+const PAUSE_AT_REST: Duration = Duration::from_mins(10);
+
+/// For how many seconds another address must be better, before one that the box still has gives
+/// way. Up to twice as many are added at random, so that the boxes seldom restart together.
+const BETTER_FOR_SECONDS: u64 = 10;
+
+/// Callers whose addresses are kept. Only replaced boxes can make them so many.
+const CALLERS_MAX: usize = 64;
+
+pub(in crate::server) struct Locator {
+    setup: SetupFolder,
+    /// The configuration with its wildcards.
+    given: Config,
+    /// The address that this start has chosen. `None` if a flag names it.
+    chosen: Option<IpAddr>,
+    settings: ClusterSettings,
+    node: Handle,
+    callers: Mutex<BTreeMap<String, BoxAddresses>>,
+}
+
+/// The state of the thread.
+struct Search {
+    locator: Arc<Locator>,
+    lan: Lan,
+    book: AddressBook,
+    /// These three are as the last search found them. A change starts the next one.
+    own: Vec<LocalAddress>,
+    contact: PeerContact,
+    callers: BTreeMap<String, BoxAddresses>,
+    /// See [`BoxAddresses::change`].
+    change: u64,
+    changed_at: Instant,
+    due: Instant,
+    moves_at: Option<Instant>,
+    is_restarting: bool,
+}
+
+impl Locator {
+    /// Returns `None` for a node that was not set up, or that no other box can reach.
+    pub(in crate::server) fn of(
+        given: &Config,
+        settings: &crate::node::Settings,
+        node: Handle,
+    ) -> Option<Arc<Self>> {
+        if given.raft_advertised.is_loopback() {
+            return None;
+        }
+        let advertised = settings.raft_address.parse::<std::net::SocketAddr>().ok();
+        let chosen = given.raft_advertised.is_wildcard().then_some(advertised).flatten();
+        let locator = Self {
+            setup: SetupFolder::of(&given.folder)?,
+            given: given.clone(),
+            chosen: chosen.map(|it| it.ip()),
+            settings: settings.cluster.clone(),
+            node,
+            callers: Mutex::default(),
+        };
+        locator.publish(&locator.setup.address_book());
+        Some(Arc::new(locator))
+    }
+
+    /// Starts the thread, which ends with the returned task. That task renews the certificate.
+    pub(in crate::server) fn start(
+        self: Arc<Self>,
+        restart: impl Fn() + Send + 'static,
+    ) -> io::Result<PollTask> {
+        let given = self.given.clone();
+        let links = move || {
+            let link = |LocalAddress { ip, interface, .. }| LanLink {
+                ip,
+                interface,
+                address: pair_at(&given, ip).0,
+            };
+            offered(&given).into_iter().map(link).collect()
+        };
+        // A box that has lost the key still serves, and finds the others at known addresses.
+        let secret = self.setup.read(AUTHORITY_KEY).unwrap_or_else(|_| os::random_name());
+        let lan = Lan::on(Arc::new(links), &[secret.trim().as_bytes()], "setup")?;
+        let (book, due) = (self.setup.address_book(), Instant::now());
+        let (own, contact, callers, change, moves_at, is_restarting) = Default::default();
+        let (locator, changed_at) = (Arc::clone(&self), due);
+        let mut search = Search {
+            locator,
+            lan,
+            book,
+            own,
+            contact,
+            callers,
+            change,
+            changed_at,
+            due,
+            moves_at,
+            is_restarting,
+        };
+        let worker = Worker::spawn("locator", Duration::ZERO, move |sleeper| {
+            loop {
+                if search.is_due() && search.run() {
+                    restart();
+                }
+                if !sleeper.sleep(PAUSE_WITHOUT_LEADER) {
+                    return;
+                }
+            }
+        })?;
+        let certified = RefCell::new(Vec::new());
+        Ok(Box::new(move || {
+            worker.wake();
+            let own = LocalAddress::all();
+            if certified.replace(own.clone()) != own
+                && let Err(why) = self.setup.refresh(&self.setup.advertising(&self.given))
+            {
+                log::warn!("the certificate may name old addresses: {why}");
+            }
+        }))
+    }
+
+    /// Notes the addresses in a call `info`, and adds this box's to the answer.
+    pub(in crate::server) fn exchange(&self, question: &Value, answer: &mut Value) {
+        let Ok(caller) = BoxAddresses::deserialize(&question[FIELD]) else { return };
+        answer[FIELD] = json!(self.introduction(0));
+        let mut callers = os::lock(&self.callers);
+        if callers.len() >= CALLERS_MAX {
+            callers.pop_first();
+        }
+        callers.insert(caller.node.clone(), caller);
+    }
+
+    pub(super) fn all_addresses(&self) -> Vec<AddressPair> {
+        self.setup.all_addresses(&self.given)
+    }
+
+    fn introduction(&self, change: u64) -> BoxAddresses {
+        let (node, all) = (self.node.raft_id(), own_pairs(&self.given));
+        BoxAddresses { node, all, lacks_advertised: self.lacks_advertised(), change }
+    }
+
+    fn lacks_advertised(&self) -> bool {
+        self.chosen.is_some_and(|chosen| LocalAddress::all().iter().all(|it| it.ip != chosen))
+    }
+
+    fn publish(&self, book: &AddressBook) {
+        let by_node = book.peers.iter().map(|(id, it)| (id.clone(), it.route.clone())).collect();
+        self.node.set_routes(PeerRoutes { by_node, lacks_own_address: self.lacks_advertised() });
+    }
+}
+
+impl Search {
+    /// Takes note of what has changed since the last call.
+    fn is_due(&mut self) -> bool {
+        let Locator { node, callers, .. } = &*self.locator;
+        let (own, contact) = (LocalAddress::all(), node.peer_contact());
+        if own != self.own {
+            self.locator.publish(&self.book);
+        }
+        let (callers, now) = (os::lock(callers).clone(), Instant::now());
+        if own != self.own || contact != self.contact {
+            (self.change, self.changed_at, self.due) = (os::random_u64(), now, now);
+        }
+        let is_due = now >= self.due || callers != self.callers;
+        (self.own, self.contact, self.callers) = (own, contact, callers);
+        is_due
+    }
+
+    /// Searches once. Returns true if the node is to restart with another address.
+    fn run(&mut self) -> bool {
+        let is_alone = self.contact.listed.keys().eq([&self.locator.node.raft_id()]);
+        let found = if is_alone { Vec::new() } else { self.ask_around() };
+        self.record(&found);
+        let own = if is_alone { self.address_alone() } else { self.address_among(&found) };
+        self.book.own = own.or(self.book.own);
+        let Locator { setup, given, chosen, node, .. } = &*self.locator;
+        // On a full disk, the next search tries again.
+        setup.store_address_book(&self.book).ok();
+        self.locator.publish(&self.book);
+        self.due = Instant::now() + self.pause(&found);
+        let Some(old) = *chosen else { return false };
+        let (new, is_lost) = (setup.own_address(given), self.locator.lacks_advertised());
+        if new == old || new.is_loopback() || !(own == Some(new) || (is_alone && is_lost)) {
+            return false;
+        }
+        if std::mem::replace(&mut self.is_restarting, true) {
+            return false;
+        }
+        log::warn!("this box has the address {new} in place of {old}: restarting");
+        if !is_alone && !is_lost && node.is_leader() {
+            // If this fails, the others elect a leader.
+            node.step_down(None).ok();
+        }
+        true
+    }
+
+    fn ask_around(&self) -> Vec<Sighting> {
+        let Locator { settings, node, .. } = &*self.locator;
+        let way = Way { secret: settings.secret.as_ref(), tls: settings.tls.as_ref(), user: None };
+        let introduction = self.locator.introduction(self.change);
+        let question = json!({ FIELD: introduction });
+        let raft = |pair: &AddressPair| pair.0.clone();
+        let mut asked: BTreeSet<String> = introduction.all.iter().map(raft).collect();
+        let mut ask = |mut addresses: Vec<String>| {
+            addresses.retain(|address| asked.insert(address.clone()));
+            let mut found = sightings::ask_all(&addresses, &question, way);
+            found.retain(|it| it.node != node.raft_id());
+            found
+        };
+        let mut known = Vec::from_iter(self.contact.listed.values().cloned());
+        if self.contact.leader.is_none() {
+            known.extend_from_slice(&settings.join);
+        }
+        for peer in self.book.peers.values() {
+            known.extend(peer.all.iter().map(raft).chain([peer.route.working.clone()]));
+        }
+        known.extend(self.callers.values().flat_map(|it| &it.all).map(raft));
+        let mut found = ask(known);
+        if !self.is_complete(&found) {
+            found.extend(ask(self.lan.addresses().unwrap_or_default()));
+        }
+        found.extend(ask(found.iter().flat_map(|it| &it.all).map(raft).collect()));
+        found
+    }
+
+    fn is_complete(&self, found: &[Sighting]) -> bool {
+        let is_found = |id: &String| {
+            *id == self.locator.node.raft_id() || found.iter().any(|it| it.node == *id)
+        };
+        !self.contact.listed.is_empty() && self.contact.listed.keys().all(is_found)
+    }
+
+    /// A silent member keeps its addresses. Other nodes count only while no leader is known: they
+    /// may have joined while this node was off.
+    fn record(&mut self, found: &[Sighting]) {
+        let PeerContact { listed, leader, .. } = &self.contact;
+        self.book.peers.retain(|id, _| listed.contains_key(id));
+        let nodes = found.iter().map(|it| &it.node);
+        for id in nodes.filter(|id| listed.contains_key(*id) || leader.is_none()) {
+            let peer = self.book.peers.entry(id.clone()).or_default();
+            let Some(best) = sightings::best(found, id, listed.get(id), &peer.route) else {
+                continue;
+            };
+            if best.route.working != peer.route.working {
+                log::info!("{id} answers at {}", best.route.working);
+            }
+            (peer.route, peer.all) = (best.route.clone(), best.all.clone());
+        }
+    }
+
+    /// No member can confirm the address of a single box, so its default route does.
+    fn address_alone(&self) -> Option<IpAddr> {
+        let kept = self.book.own.and_then(|old| address_book::same_or_renewed(&self.own, old));
+        kept.or_else(|| network::routed(&self.own, &[]))
+    }
+
+    /// The address to advertise, if one has worked. Of two that reach as many members, that of
+    /// IPv4 is better, because more clients can follow a redirect to it.
+    fn address_among(&mut self, found: &[Sighting]) -> Option<IpAddr> {
+        let (chosen, moves_at) = (self.locator.chosen?, self.moves_at.take());
+        let working = Vec::from_iter(self.own.iter().filter(|it| reached_from(found, it) > 0));
+        let rank = |it: &LocalAddress| (reached_from(found, it), it.ip.is_ipv4(), it.ip == chosen);
+        let best = working.iter().max_by_key(|it| rank(it))?.ip;
+        let has_worked = self.book.own == Some(chosen) || working.iter().any(|it| it.ip == chosen);
+        if best == chosen || !has_worked || self.locator.lacks_advertised() {
+            return Some(best);
+        }
+        // While a member is missing, a restart could cost the majority.
+        if self.is_complete(found) {
+            let seconds = BETTER_FOR_SECONDS + os::random_u64() % (2 * BETTER_FOR_SECONDS);
+            self.moves_at = moves_at.or(Some(Instant::now() + Duration::from_secs(seconds)));
+        }
+        Some(if self.moves_at.is_some_and(|at| Instant::now() >= at) { best } else { chosen })
+    }
+
+    /// The pause grows with the time since the last change.
+    fn pause(&self, found: &[Sighting]) -> Duration {
+        let longest = if self.contact.leader.is_none() || self.moves_at.is_some() {
+            PAUSE_WITHOUT_LEADER
+        } else if self.contact.has_silent_peer || !self.is_complete(found) {
+            PAUSE_WITH_LEADER
+        } else {
+            PAUSE_AT_REST
+        };
+        self.changed_at.elapsed().min(longest)
+    }
+}

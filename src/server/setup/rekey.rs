@@ -1,0 +1,223 @@
+//! `quorlited rekey`: gives new keys to the members that the operator names, and removes the rest.
+//!
+//! 1. It asks the named members for a report. A majority of the voters must answer.
+//! 2. It notes how to reach a member that has the new keys, so that a repetition finds all again.
+//! 3. It sends the keys to each, which restarts with them. They never enter the log, and nobody can
+//!    ask for them with the old keys.
+//! 4. Under the new keys, the leader removes the others. No lost box can undo that.
+//!
+//! Each repetition makes keys of its own, because it may keep fewer members.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+
+use super::key_steps::{KeyReport, KeyStep};
+use super::keys::{RETIRED, SetupFiles, new_files, retired_line};
+use super::requests::OwnerLogin;
+use super::token::TokenSecret;
+use super::{AUTHORITY, AUTHORITY_KEY, PASSWORD, SECRET, SetupError, SetupFolder};
+use crate::auth::NewSecret;
+use crate::node::Member;
+use crate::storage::durable;
+
+/// The logins under all keys that members may have while a command is unfinished.
+const LOGINS: &str = "rekeying";
+
+/// How long the members may take to restart and elect a leader. A stop completes the archive first.
+const FINISH_MAX: Duration = Duration::from_mins(3);
+
+/// How long a repetition waits for a member that may be restarting with the keys of the run before.
+const RESTART_MAX: Duration = Duration::from_secs(30);
+
+const ASK_EVERY: Duration = Duration::from_millis(200);
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RekeyError {
+    #[error("nothing was changed: rekey needs the running node of this box, but {0}")]
+    OwnNode(SetupError),
+    #[error(
+        "nothing was changed: -keep must name the members that you still have, with commas, and \
+         this box ({own}) among them. All others are removed. The members are:\n{members}"
+    )]
+    Kept { own: String, members: String },
+    #[error(
+        "nothing was changed: node {0} runs an older release. Upgrade and restart it, or leave it \
+         out of -keep"
+    )]
+    Older(String),
+    #[error(
+        "nothing was changed: the flags of node {0} admit nodes without a certificate of \
+         setup/ca.pem, so new keys would shut nobody out. Give it -node-ca-cert=ca.pem and \
+         -node-verify-client=true in setup/flags, without -node-no-verify"
+    )]
+    Unguarded(String),
+    #[error(
+        "nothing was changed: the kept members that answer are no majority of the voters.\n{0}\
+         Start the others. Or first run quorlite remove ID for the lost box, or quorlite takeover \
+         if there is no leader. If rekey was interrupted on another box, repeat it there"
+    )]
+    NoMajority(String),
+    #[error(
+        "the keys are not replaced everywhere yet: repeat this command on this box. Node {0}: {1}"
+    )]
+    Unfinished(String, SetupError),
+    #[error("{0} is damaged: remove it, and repeat this command")]
+    Damaged(PathBuf),
+    #[error(transparent)]
+    Setup(#[from] SetupError),
+}
+
+/// A kept member that has answered.
+struct KeptMember {
+    address: String,
+    login: OwnerLogin,
+    report: KeyReport,
+}
+
+/// Replaces the keys, and returns the text for the operator.
+pub(super) fn replace_keys(setup: &SetupFolder, kept: &[String]) -> Result<String, RekeyError> {
+    let path = setup.0.join(LOGINS);
+    let mut logins: Vec<OwnerLogin> = match durable::read(&path).map_err(SetupError::from)? {
+        Some(bytes) => serde_json::from_slice(&bytes).or(Err(RekeyError::Damaged(path.clone())))?,
+        None => Vec::new(),
+    };
+    let patience = if logins.is_empty() { Duration::ZERO } else { RESTART_MAX };
+    logins.push(OwnerLogin::new(&setup.read(AUTHORITY)?, &setup.read(AUTHORITY_KEY)?));
+    let find = |address: &str| retry(patience, || KeptMember::at(address, &logins));
+    let own = find(&setup.local_address().unwrap_or_default()).map_err(RekeyError::OwnNode)?;
+    let (found, absent) = survey(&own, kept, &find)?;
+
+    let [admin, node] = [NewSecret::password(), NewSecret::password()];
+    let mut files = new_files([&admin.text, &node.text], TokenSecret::parse(&setup.read(SECRET)?))?;
+    files.insert(RETIRED.into(), logins.iter().map(|it| retired_line(&it.authority)).collect());
+    let login = OwnerLogin::new(&files[AUTHORITY], &files[AUTHORITY_KEY]);
+    logins.push(login.clone());
+    durable::replace(&path, json!(logins).to_string().as_bytes()).map_err(SetupError::from)?;
+    deliver(&found, files)?;
+    let step = KeyStep::Finish { kept: kept.to_vec(), hashes: [admin.hash, node.hash] };
+    let secrets = retry(FINISH_MAX, || finish(&found, &login, &step))?;
+    durable::remove(&path).map_err(SetupError::from)?;
+
+    let renewed = found.iter().map(|it| format!("  {} at {}\n", it.report.id, it.address));
+    let removed = own.report.members.iter().filter(|it| !kept.contains(&it.id));
+    let folder = setup.0.display();
+    let sections = [
+        ("These members have a new authority, token and passwords:", renewed.collect()),
+        ("These are removed:", removed.map(member_line).collect()),
+        (
+            "warning: these members still accept the old keys, and are cut off. On each, run \
+             quorlited join TOKEN DIR with this release and the new token, which keeps its data:",
+            absent,
+        ),
+        (
+            "Clients must renew:",
+            format!(
+                "  the authority: {folder}/{AUTHORITY}, or lan-ca.pem. Delete the old one \
+                 everywhere\n  the password of admin: {folder}/{PASSWORD}\n"
+            ),
+        ),
+        ("The lost card also holds these secrets, which are not replaced:", secrets),
+    ];
+    let sections = sections.iter().filter(|(_, lines)| !lines.is_empty());
+    Ok(sections.flat_map(|(head, lines)| [*head, "\n", lines]).collect::<String>()
+        + "The card has all data up to its loss. See: quorlited help lost-box\n")
+}
+
+/// Returns the kept members that answer, and a line for each that does not.
+fn survey(
+    own: &KeptMember,
+    kept: &[String],
+    find: &dyn Fn(&str) -> Result<KeptMember, SetupError>,
+) -> Result<(Vec<KeptMember>, String), RekeyError> {
+    let KeyReport { id: own_id, members, .. } = &own.report;
+    if !kept.contains(own_id) || !kept.iter().all(|id| members.iter().any(|it| it.id == *id)) {
+        let members: String = members.iter().map(member_line).collect();
+        return Err(RekeyError::Kept { own: own_id.clone(), members: members.trim_end().into() });
+    }
+    let (mut found, mut absent) = (Vec::new(), String::new());
+    for Member { id, http_address, .. } in members.iter().filter(|it| kept.contains(&it.id)) {
+        // A load balancer could pass the keys to the lost box.
+        let is_shared = members.iter().any(|it| it.id != *id && it.http_address == *http_address);
+        let why = match find(if id == own_id { &own.address } else { http_address }) {
+            _ if is_shared && id != own_id => "another member has the same address".to_owned(),
+            Ok(it) if it.report.id != *id => format!("node {} answers there", it.report.id),
+            Ok(it) if !it.report.is_guarded => return Err(RekeyError::Unguarded(id.clone())),
+            Ok(it) => {
+                found.push(it);
+                continue;
+            }
+            Err(SetupError::OlderRelease) => return Err(RekeyError::Older(id.clone())),
+            Err(SetupError::NotAMember) => "it has other keys".to_owned(),
+            Err(why) => why.to_string(),
+        };
+        absent += &format!("  {id} at {http_address}: {why}\n");
+    }
+    // This box may have missed a change of members, so each list counts.
+    let has_majority = |member: &KeptMember| {
+        let voters = member.report.members.iter().filter(|it| it.is_voter);
+        let present = voters.clone().filter(|it| found.iter().any(|one| one.report.id == it.id));
+        present.count() * 2 > voters.count()
+    };
+    if !found.iter().chain([own]).all(has_majority) {
+        return Err(RekeyError::NoMajority(absent));
+    }
+    Ok((found, absent))
+}
+
+/// Goes by the order of the ids, so that the later of two commands fails at the first member.
+fn deliver(members: &[KeptMember], files: SetupFiles) -> Result<(), RekeyError> {
+    let step = KeyStep::Take(files);
+    members.iter().try_for_each(|it| it.ask(&it.login, &step).map(drop))
+}
+
+/// Succeeds once all members are done. Returns the lines about their other secrets.
+fn finish(all: &[KeptMember], login: &OwnerLogin, step: &KeyStep) -> Result<String, RekeyError> {
+    // Any of them may lead, so none is skipped.
+    let reports: Vec<_> = all.iter().map(|it| it.ask(login, step)).collect();
+    let mut secrets = BTreeSet::new();
+    for report in reports {
+        let KeyReport { id, is_finished, other_secrets, .. } = report?;
+        if !is_finished {
+            return Err(RekeyError::Unfinished(id, SetupError::Alone));
+        }
+        secrets.extend(other_secrets);
+    }
+    Ok(secrets.iter().flat_map(|line| ["  ", line, "\n"]).collect())
+}
+
+impl KeptMember {
+    fn at(address: &str, logins: &[OwnerLogin]) -> Result<Self, SetupError> {
+        for login in logins {
+            match login.key_step(address, &KeyStep::Report) {
+                Err(SetupError::NotAMember) => {}
+                report => {
+                    let (address, login) = (address.to_owned(), login.clone());
+                    return Ok(Self { address, login, report: report? });
+                }
+            }
+        }
+        Err(SetupError::NotAMember)
+    }
+
+    fn ask(&self, login: &OwnerLogin, step: &KeyStep) -> Result<KeyReport, RekeyError> {
+        let failed = |why| RekeyError::Unfinished(self.report.id.clone(), why);
+        login.key_step(&self.address, step).map_err(failed)
+    }
+}
+
+fn member_line(member: &Member) -> String {
+    format!("  {} at {}\n", member.id, member.http_address)
+}
+
+fn retry<T, E>(patience: Duration, attempt: impl Fn() -> Result<T, E>) -> Result<T, E> {
+    let began = Instant::now();
+    loop {
+        match attempt() {
+            Err(_) if began.elapsed() < patience => std::thread::sleep(ASK_EVERY),
+            result => return result,
+        }
+    }
+}

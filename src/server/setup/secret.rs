@@ -1,0 +1,130 @@
+//! Keeps the token's secret, which is a register on a majority of the voters.
+//!
+//! A member reads a majority before it admits a box, so a replaced token fails also on a member
+//! that was off at the time. A new secret passes only between nodes that list the same members. So
+//! it reaches no removed box, not even through a member that has missed the removal.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::token::TokenSecret;
+use super::{SECRET, SetupError, SetupFolder};
+use crate::api::Api;
+use crate::api::forward::NodeCallError;
+use crate::node::{Handle, Member};
+use crate::os;
+
+/// How long a member may take to store the secret. That includes a sync on a slow card.
+const ASK_MAX: Duration = Duration::from_secs(3);
+
+/// The call `secret`. It names nodes by their Raft ids.
+#[derive(Serialize, Deserialize)]
+struct SecretOffer {
+    node: String,
+    members: Vec<String>,
+    secret: String,
+}
+
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+enum SecretAnswer {
+    Stored(String),
+    /// One of the two nodes has yet to learn of a change of members.
+    OtherMembers,
+    /// The leader does not list the caller.
+    Removed,
+}
+
+pub(in crate::server) struct SecretRegister {
+    setup: SetupFolder,
+    node: Handle,
+    api: Arc<Api>,
+    /// Held while the file of the secret is compared and replaced.
+    storing: Mutex<()>,
+}
+
+impl SecretRegister {
+    pub(super) fn new(setup: SetupFolder, node: Handle, api: Arc<Api>) -> Self {
+        Self { setup, node, api, storing: Mutex::default() }
+    }
+
+    /// Gives this node's secret to all members, and takes a newer one. Needs a majority.
+    pub(super) fn sync(&self) -> Result<TokenSecret, SetupError> {
+        let (node, members) = (self.node.raft_id(), self.node.raft_ids());
+        let offer = &SecretOffer { node, members, secret: self.store(None)?.text() };
+        let cluster = self.node.cluster();
+        let answers: Vec<_> = std::thread::scope(|scope| {
+            let asked: Vec<_> = cluster
+                .members
+                .values()
+                .map(|it| scope.spawn(move || self.ask(it, offer).zip(Some(it.is_voter))))
+                .collect();
+            asked.into_iter().filter_map(|asked| asked.join().ok()?).collect()
+        });
+        let answered =
+            answers.iter().filter(|it| matches!(it, (SecretAnswer::Stored(_), true))).count();
+        let voters = cluster.members.values().filter(|member| member.is_voter).count();
+        if voters == 0 {
+            return Err(SetupError::Alone);
+        } else if answers.iter().any(|(answer, _)| *answer == SecretAnswer::Removed) {
+            return Err(SetupError::Removed);
+        } else if answered <= voters / 2 {
+            return Err(SetupError::NoMajority(answered, voters));
+        }
+        self.store(None)
+    }
+
+    fn ask(&self, member: &Member, offer: &SecretOffer) -> Option<SecretAnswer> {
+        if member.id == self.node.cluster().id {
+            return Some(SecretAnswer::Stored(offer.secret.clone()));
+        }
+        let call = |name, body| self.api.ask_within(&member.raft_address, name, &body, ASK_MAX);
+        let answer = match call("secret", json!(offer)) {
+            Err(NodeCallError::Status(_)) if self.may_have_older_member() => {
+                SecretAnswer::Stored(call("token", json!(offer.secret)).ok()?.as_str()?.to_owned())
+            }
+            answer => SecretAnswer::deserialize(&answer.ok()?).ok()?,
+        };
+        if let SecretAnswer::Stored(secret) = &answer {
+            self.store(Some(TokenSecret::parse(secret)?)).ok()?;
+        }
+        Some(answer)
+    }
+
+    /// Stores `offered` if it is newer, and returns the secret that counts.
+    pub(super) fn store(&self, offered: Option<TokenSecret>) -> Result<TokenSecret, SetupError> {
+        let _storing = os::lock(&self.storing);
+        let stored = self.setup.read(SECRET).ok().and_then(|text| TokenSecret::parse(&text));
+        let newest = stored.max(offered);
+        let newest = newest.ok_or_else(|| SetupError::Damaged(self.setup.0.join(SECRET)))?;
+        self.setup.write(SECRET, &newest.text()).map(|()| newest)
+    }
+
+    /// Answers the call `secret`, or `token` of release 0.4.0, which names no caller.
+    pub(in crate::server) fn answer(&self, question: &Value) -> Result<Value, SetupError> {
+        let store = |text| self.store(TokenSecret::parse(text)).map(|newest| newest.text());
+        if let Some(secret) = question.as_str()
+            && self.may_have_older_member()
+        {
+            return Ok(json!(store(secret)?));
+        }
+        let offer = SecretOffer::deserialize(question).map_err(|_| SetupError::Removed)?;
+        let members = self.node.raft_ids();
+        let is_listed = members.contains(&offer.node);
+        Ok(json!(if is_listed && members == offer.members {
+            SecretAnswer::Stored(store(&offer.secret)?)
+        } else if is_listed && self.store(None)?.text() == offer.secret {
+            SecretAnswer::Stored(offer.secret.clone())
+        } else if !is_listed && self.node.is_leader() {
+            SecretAnswer::Removed
+        } else {
+            SecretAnswer::OtherMembers
+        }))
+    }
+
+    fn may_have_older_member(&self) -> bool {
+        !self.node.members_not_upgraded().is_empty()
+    }
+}

@@ -1,0 +1,221 @@
+//! Keeps a copy of the set-up in the file `spare`, and puts back what the disk has damaged.
+//!
+//! No peer can supply these files, because a box needs them to call one. A file is damaged if it
+//! cannot be read, has an erased sector, or has changed without a write. Any other change, and any
+//! removal, is the administrator's, and the copy follows it.
+//!
+//! The copy is a line of JSON and a line with its CRC32C. It is stored at each of [`OFFSETS`].
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::path::Path;
+
+use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock};
+use serde::{Deserialize, Serialize};
+
+use super::SetupFolder;
+use crate::os;
+use crate::os::fs::{self, File, Metadata};
+use crate::storage::durable;
+
+const NAME: &str = "spare";
+
+/// These hold the secrets of a `rekey` under way, which must go when they go.
+const NOT_COPIED: [&str; 2] = ["keys.next", "rekeying"];
+
+/// Enough for a thousand users. A larger file is none of the set-up, or is the spare.
+const FILE_BYTES_MAX: u64 = 128 << 10;
+
+/// A longer copy would come too close to the second.
+const COPY_BYTES_MAX: u64 = 512 << 10;
+
+/// Between the two lies more than an erase block of 4 MiB.
+const OFFSETS: [u64; 2] = [0, COPY_BYTES_MAX + (4 << 20)];
+
+const SECTOR_BYTES: usize = 512;
+
+/// Two writes within this time may get one timestamp, on the coarsest file system.
+const TIMESTAMP_SECONDS: u64 = 2;
+
+type SpareFiles = BTreeMap<String, SpareFile>;
+
+#[derive(PartialEq, Serialize, Deserialize)]
+struct SpareFile {
+    text: String,
+    /// The file's ctime, which no program can set. `None` while a further write could keep it.
+    changed: Option<(i64, i64)>,
+}
+
+impl SetupFolder {
+    /// Puts damaged files back. Returns a warning for each.
+    pub(in crate::server) fn restore_damaged(&self) -> io::Result<Vec<String>> {
+        let _lock = self.lock()?;
+        self.restore(&self.read_spare()).map(|(_, warnings)| warnings)
+    }
+
+    /// Like [`Self::restore_damaged`], and brings the spare up to date.
+    pub(super) fn keep_spare(&self) -> io::Result<()> {
+        let (_lock, copies) = (self.lock()?, self.read_spare());
+        let (files, warnings) = self.restore(&copies)?;
+        warnings.iter().for_each(|warning| log::warn!("{warning}"));
+        if copies.iter().all(|copy| copy.as_ref() == Some(&files)) {
+            return Ok(());
+        }
+        self.write_spare(&files)
+    }
+
+    /// Removes the spare before a `change`, so that no kill leaves a replaced secret in it.
+    pub(super) fn without_spare(&self, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let _lock = self.lock()?;
+        durable::remove(&self.0.join(NAME)).and_then(|()| change())
+    }
+
+    /// A command may change the files while the node copies them.
+    fn lock(&self) -> io::Result<File> {
+        let folder = File::open(&self.0).map_err(|error| durable::at(&self.0, &error))?;
+        // NFS locks no folder. The next poll then corrects the copy.
+        flock(&folder, FlockOperation::LockExclusive).ok();
+        Ok(folder)
+    }
+
+    /// Returns the sound files, and the warnings.
+    fn restore(&self, copies: &[Option<SpareFiles>]) -> io::Result<(SpareFiles, Vec<String>)> {
+        let (mut files, mut warnings) = (SpareFiles::new(), Vec::new());
+        for entry in fs::read_dir(&self.0)? {
+            let Ok(name) = entry?.file_name().into_string() else { continue };
+            let path = self.0.join(&name);
+            let Some((bytes, found)) = read_if_copied(&name, &path) else { continue };
+            let changed = Some((found.ctime(), found.ctime_nsec()));
+            let copy = copies.iter().flatten().find_map(|files| files.get(&name));
+            if let Some(copy) = copy.filter(|copy| copy.shows_damage(bytes.as_deref(), changed)) {
+                put_back(&path, &copy.text, &found)?;
+                let doubt = if copy.changed == changed { "" } else { ": repeat any later edit" };
+                let path = path.display();
+                warnings.push(format!(
+                    "{path} was damaged, and is restored as this node last saw it{doubt}"
+                ));
+                files.insert(name, SpareFile { text: copy.text.clone(), changed: None });
+            } else if let Some(text) = bytes.and_then(text_of) {
+                let age = os::wall_clock().as_secs().abs_diff(found.ctime().unsigned_abs());
+                let changed = if age > TIMESTAMP_SECONDS { changed } else { None };
+                files.insert(name, SpareFile { text, changed });
+            }
+        }
+        Ok((files, warnings))
+    }
+
+    fn read_spare(&self) -> [Option<SpareFiles>; 2] {
+        OFFSETS.map(|offset| {
+            let mut file = File::open(self.0.join(NAME)).ok()?;
+            file.seek(SeekFrom::Start(offset)).ok()?;
+            let mut lines = BufReader::new(file.take(COPY_BYTES_MAX)).lines();
+            let (json, sum) = (lines.next()?.ok()?, lines.next()?.ok()?);
+            if sum == sum_of(&json) { serde_json::from_str(&json).ok() } else { None }
+        })
+    }
+
+    fn write_spare(&self, files: &SpareFiles) -> io::Result<()> {
+        let (path, json) = (self.0.join(NAME), serde_json::to_string(files)?);
+        let copy = format!("{json}\n{}\n", sum_of(&json));
+        // An outdated copy must not stay, even if the new one fails.
+        durable::remove(&path)?;
+        if copy.len() as u64 > COPY_BYTES_MAX {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        let file = create_private(&path)?;
+        // A gap would take no room, and so keep no distance. On a full disk it must do.
+        let length = OFFSETS[1] + copy.len() as u64;
+        if file.call(|file| fallocate(file, FallocateFlags::empty(), 0, length)).is_err() {
+            file.set_len(0)?;
+        }
+        OFFSETS.iter().try_for_each(|offset| file.write_all_at(copy.as_bytes(), *offset))?;
+        durable::sync(&file, &path).and_then(|()| durable::sync_folder(&self.0))
+    }
+}
+
+impl SpareFile {
+    fn shows_damage(&self, bytes: Option<&[u8]>, changed: Option<(i64, i64)>) -> bool {
+        let is_erased =
+            |sector: &[u8]| [0, 0xff].iter().any(|fill| sector.iter().all(|it| it == fill));
+        bytes.is_none_or(|bytes| {
+            bytes != self.text.as_bytes()
+                && (changed == self.changed || bytes.chunks(SECTOR_BYTES).any(is_erased))
+        })
+    }
+}
+
+/// Returns `None` for what a card makes of a lost file.
+pub(super) fn text_of(bytes: Vec<u8>) -> Option<String> {
+    String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'))
+}
+
+/// The bytes are `None` for a bad block. Skips a file that is being written.
+fn read_if_copied(name: &str, path: &Path) -> Option<(Option<Vec<u8>>, Metadata)> {
+    let before = fs::symlink_metadata(path).ok()?;
+    let is_own = name == NAME || path.extension().is_some_and(|it| it == durable::TEMPORARY);
+    if is_own || NOT_COPIED.contains(&name) || !before.is_file() || before.len() > FILE_BYTES_MAX {
+        return None;
+    }
+    let bytes = match fs::read(path) {
+        Err(error) if durable::is_bad_block(&error) => None,
+        read => Some(read.ok()?),
+    };
+    let after = fs::symlink_metadata(path).ok()?;
+    let stamp = |it: &Metadata| (it.ctime(), it.ctime_nsec(), it.len());
+    (stamp(&before) == stamp(&after)).then_some((bytes, after))
+}
+
+/// Replaces a file with one of the same mode.
+fn put_back(path: &Path, text: &str, old: &Metadata) -> io::Result<()> {
+    let new = durable::TemporaryPath::new(durable::temporary_path(path));
+    durable::unlink(&new)?;
+    let file = create_private(&new)?;
+    file.write_all_at(text.as_bytes(), 0)?;
+    // With another group, the old mode could open it to others.
+    if file.metadata()?.gid() == old.gid() {
+        file.set_permissions(old.permissions())?;
+    }
+    durable::sync(&file, path).and_then(|()| durable::rename(&new, path))
+}
+
+fn create_private(path: &Path) -> io::Result<File> {
+    let created = File::options().write(true).create_new(true).mode(0o600).open(path);
+    created.map_err(|error| durable::at(path, &error))
+}
+
+fn sum_of(json: &str) -> String {
+    format!("crc32c {:08x}", crc32c::crc32c(json.as_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_text_is_damage_only_without_a_write() {
+        let copy = SpareFile { text: "a".to_owned(), changed: Some((1, 1)) };
+        let (same, later) = (copy.changed, Some((1, 2)));
+        assert!(copy.shows_damage(Some(b"b"), same) && copy.shows_damage(None, later));
+        assert!(!copy.shows_damage(Some(b"b"), later) && !copy.shows_damage(Some(b"a"), same));
+    }
+
+    #[test]
+    fn edits_and_removals_stay_and_leave_no_old_text() {
+        let folder = tempfile::tempdir().unwrap();
+        let (setup, path) = (SetupFolder(folder.path().into()), |name| folder.path().join(name));
+        let holds = |word| fs::read_to_string(path(NAME)).is_ok_and(|all| all.contains(word));
+        for name in ["edited", "emptied", "removed", "keys.next"] {
+            setup.write(name, "first").unwrap();
+        }
+        setup.keep_spare().unwrap();
+        fs::write(path("edited"), "other").unwrap();
+        fs::write(path("emptied"), "").unwrap();
+        fs::remove_file(path("removed")).unwrap();
+        assert!(holds("first") && setup.restore_damaged().unwrap().is_empty());
+        setup.keep_spare().unwrap();
+        assert!(holds("other") && !holds("first") && !path("removed").exists());
+        setup.write("edited", "third").unwrap();
+        assert!(!holds("other"));
+    }
+}

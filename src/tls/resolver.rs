@@ -1,0 +1,41 @@
+//! Chooses a listener's certificate for each handshake.
+//!
+//! A box that `init` or `join` has set up has several: perhaps the administrator's, and those of
+//! the cluster's authority. The client's server name (SNI) picks the first that is valid for it.
+
+use std::sync::Arc;
+
+use rustls::client::verify_server_name;
+use rustls::pki_types::ServerName;
+use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+
+use super::authority::are_cluster_authorities;
+
+#[derive(Debug)]
+pub(super) struct CertificateResolver {
+    /// The certificate of the flags. It also serves clients that send no name, or an unknown one.
+    pub(super) given: Arc<CertifiedKey>,
+    /// The certificates of the cluster's authority. The last has all names and addresses.
+    pub(super) issued: Vec<Arc<CertifiedKey>>,
+}
+
+impl ResolvesServerCert for CertificateResolver {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let name = hello.server_name().and_then(|name| ServerName::try_from(name).ok());
+        let has_name = |it: &&Arc<CertifiedKey>| {
+            let parsed = it.cert.first().and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
+            parsed
+                .zip(name.as_ref())
+                .is_some_and(|(it, name)| verify_server_name(&it, name).is_ok())
+        };
+        let wants_issued = hello.certificate_authorities().is_some_and(are_cluster_authorities);
+        let is_issued = self.issued.iter().any(|it| it.cert == self.given.cert);
+        let chosen = if wants_issued || is_issued {
+            self.issued.iter().find(has_name).or(self.issued.last())
+        } else {
+            [&self.given].into_iter().chain(&self.issued).find(has_name)
+        };
+        Some(Arc::clone(chosen.unwrap_or(&self.given)))
+    }
+}

@@ -1,0 +1,289 @@
+//! Boxes of `init` and `join` on a LAN that comes late, and with other addresses.
+//!
+//! Each box has a network for devices, and a bridge with the same address as on all others.
+//! `POWER_CUTS` is the number of rounds, and `CLUSTER_SEED` chooses them.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use super::namespaces::Namespaces;
+use crate::support::programs::{client_program, server_program};
+use crate::support::{Random, environment_number, eventually};
+
+const PATIENCE: Duration = Duration::from_secs(240);
+
+/// Each attempt starts three programs, which take the processor from the nodes.
+const RETRY_AFTER: Duration = Duration::from_millis(500);
+
+const BOXES: [usize; 3] = [1, 2, 3];
+
+/// What the router gives to a box.
+#[derive(Clone, Copy, Debug)]
+struct Lease {
+    subnet: u64,
+    host: usize,
+    is_v6: bool,
+}
+
+impl Lease {
+    fn url_host(self) -> String {
+        let Self { subnet, host, is_v6 } = self;
+        if is_v6 { format!("[fd00:{subnet}::{host}]") } else { format!("10.9.{subnet}.{host}") }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum BootStep {
+    Node,
+    Bridge,
+    Devices,
+    Lease(Lease),
+}
+
+struct Site {
+    namespaces: Namespaces,
+    folder: tempfile::TempDir,
+    nodes: Vec<Child>,
+    rows: usize,
+}
+
+impl Site {
+    fn new() -> Option<Self> {
+        let (namespaces, folder) = (Namespaces::make(3)?, tempfile::tempdir().unwrap());
+        namespaces.disconnect_host();
+        let site = Self { namespaces, folder, nodes: Vec::new(), rows: 0 };
+        for number in BOXES {
+            site.run(
+                number,
+                "for it in docker eth1; do ip link add $it up type veth peer name $it-end
+                 ip link set $it-end up; done; ip addr flush scope global",
+            );
+            site.run(number, "ip addr add 172.17.0.1/16 dev docker");
+        }
+        Some(site)
+    }
+
+    fn command(&self, number: usize, script: &str) -> Command {
+        let prefix = self.namespaces.prefix(number);
+        let mut command = Command::new(&prefix[0]);
+        command.args(&prefix[1..]).args(["sh", "-ec", script]).current_dir(self.folder.path());
+        command.env("SERVER", server_program()).env("CLIENT", client_program());
+        command.env("QUORLITE_CONFIG", format!("d{number}/client.conf")).env("no_proxy", "*");
+        command.env("DIR", format!("d{number}")).stdin(Stdio::null());
+        command
+    }
+
+    fn attempt(&self, number: usize, script: &str) -> Result<String, String> {
+        let ran = self.command(number, script).output().unwrap();
+        let text = String::from_utf8([ran.stdout, ran.stderr].concat()).unwrap();
+        if ran.status.success() { Ok(text) } else { Err(text) }
+    }
+
+    fn run(&self, number: usize, script: &str) -> String {
+        self.attempt(number, script).expect(script)
+    }
+
+    fn repeat(&self, number: usize, script: &str) -> String {
+        eventually(&format!("box {number}: {script}"), PATIENCE, || {
+            self.attempt(number, script).inspect_err(|_| std::thread::sleep(RETRY_AFTER)).ok()
+        })
+    }
+
+    fn curl(&self, number: usize, rest: &str) -> Option<String> {
+        let login = "--cacert $DIR/setup/ca.pem -u admin:$(cat $DIR/setup/admin.password)";
+        self.attempt(number, &format!("curl -gs -m 30 {login} {rest}")).ok()
+    }
+
+    fn step(&mut self, number: usize, step: BootStep) {
+        let script = match step {
+            BootStep::Node => {
+                let path = self.folder.path().join(format!("log{number}"));
+                let log = File::options().create(true).append(true).open(path).unwrap();
+                let node = self.command(number, "exec $SERVER $DIR").stderr(log).spawn();
+                return self.nodes.push(node.unwrap());
+            }
+            BootStep::Bridge => "ip addr add 172.17.0.1/16 dev docker".to_owned(),
+            BootStep::Devices => format!("ip addr add 192.168.{number}.1/24 dev eth1"),
+            BootStep::Lease(Lease { subnet, host, is_v6: true }) => {
+                format!("ip addr add fd00:{subnet}::{host}/64 dev eth0")
+            }
+            BootStep::Lease(Lease { subnet, host, is_v6: false }) => format!(
+                "ip addr add 10.9.{subnet}.{host}/24 dev eth0
+                 ip route replace default via 10.9.{subnet}.254"
+            ),
+        };
+        self.run(number, &script);
+    }
+
+    fn connect(&mut self, number: usize, is_v6: bool) {
+        self.step(number, BootStep::Lease(Lease { subnet: 1, host: number, is_v6 }));
+        self.repeat(number, "test -z \"$(ip addr show dev eth0 tentative)\"");
+    }
+
+    fn set_up(&mut self, number: usize) {
+        let script =
+            if number == 1 { "$SERVER init $DIR > token" } else { "$SERVER join token $DIR" };
+        self.repeat(number, script);
+        self.step(number, BootStep::Node);
+        self.repeat(number, "$CLIENT execute 'CREATE TABLE IF NOT EXISTS t (id PRIMARY KEY)'");
+    }
+
+    fn switch_off(&mut self) {
+        self.nodes.iter_mut().for_each(|node| node.kill().unwrap());
+        self.nodes.drain(..).for_each(|mut node| drop(node.wait()));
+    }
+
+    /// Waits until the box takes a write, and checks that no earlier one is lost.
+    fn write(&mut self, number: usize) {
+        self.rows += 1;
+        self.repeat(number, &format!("$CLIENT execute 'REPLACE INTO t VALUES ({})'", self.rows));
+        let count = self.repeat(number, "$CLIENT query \"SELECT 'n' || count(*) || '.' FROM t\"");
+        assert!(count.contains(&format!("n{}.", self.rows)), "{count}");
+    }
+
+    /// Waits until the box lists three voters at `hosts`, and curl can follow its redirect.
+    fn await_addresses(&self, number: usize, hosts: &[String]) {
+        eventually(&format!("box {number} lists {hosts:?}"), PATIENCE, || {
+            let nodes = self.curl(number, "https://localhost:4001/nodes")?;
+            let nodes: Value = serde_json::from_str(&nodes).ok()?;
+            let is_right = |node: &&Value| {
+                let url = node["api_addr"].as_str().unwrap();
+                node["reachable"] == true
+                    && node["voter"] == true
+                    && hosts.iter().any(|host| url == format!("https://{host}:4001"))
+                    && self.curl(number, &format!("-f {url}/readyz")).is_some()
+            };
+            if nodes.as_object()?.values().take_while(is_right).count() != 3 {
+                std::thread::sleep(RETRY_AFTER);
+                return None;
+            }
+            let url = "https://localhost:4001/db/query?redirect&q=SELECT+1";
+            self.curl(number, &format!("-f --location-trusted '{url}'"))
+        });
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        self.switch_off();
+        if std::thread::panicking() {
+            for number in BOXES {
+                let log = fs::read_to_string(self.folder.path().join(format!("log{number}")));
+                writeln!(std::io::stderr(), "box {number}:\n{}", log.unwrap_or_default()).ok();
+            }
+        }
+    }
+}
+
+fn shuffle<T>(all: &mut [T], random: &mut Random) {
+    (1..all.len()).for_each(|last| all.swap(last, random.place(last + 1)));
+}
+
+#[test]
+fn all_boxes_come_back_by_themselves() {
+    let Some(mut site) = Site::new() else { return };
+    for number in BOXES {
+        site.connect(number, false);
+        site.set_up(number);
+    }
+    let mut random = Random(environment_number("CLUSTER_SEED", 1));
+    let (mut subnet, mut hosts) = (1, [1, 2, 3, 4]);
+    let cuts = environment_number("POWER_CUTS", 2);
+    // In the last round, only the router is replaced.
+    for round in 0..=cuts {
+        let is_cut = round < cuts;
+        subnet = (subnet - 1 + if is_cut { random.below(2) } else { 1 }) % 200 + 1;
+        if random.below(3) > 0 {
+            shuffle(&mut hosts, &mut random);
+        }
+        let versions = [&[false][..], &[false], &[false, true], &[true]][random.place(4)];
+        let (mut steps, mut expected) = (Vec::new(), Vec::new());
+        if is_cut {
+            site.switch_off();
+            steps.extend(BOXES.map(|number| (number, BootStep::Node)));
+        }
+        for (number, host) in BOXES.into_iter().zip(hosts) {
+            site.run(number, "ip addr flush scope global");
+            steps.extend([(number, BootStep::Bridge), (number, BootStep::Devices)]);
+            for lease in versions.iter().map(|&is_v6| Lease { subnet, host, is_v6 }) {
+                steps.push((number, BootStep::Lease(lease)));
+                expected.push(lease.url_host());
+            }
+        }
+        shuffle(&mut steps, &mut random);
+        println!("round {round}: {steps:?}");
+        for (number, step) in steps {
+            std::thread::sleep(Duration::from_millis(random.below(600)));
+            site.step(number, step);
+        }
+        let began = Instant::now();
+        BOXES.into_iter().for_each(|number| site.write(number));
+        println!("round {round}: all have written after {} ms", began.elapsed().as_millis());
+        BOXES.into_iter().for_each(|number| site.await_addresses(number, &expected));
+    }
+}
+
+#[test]
+fn a_box_without_a_network_serves_localhost_and_names_the_cause() {
+    let Some(mut site) = Site::new() else { return };
+    site.run(1, "ip addr flush scope global");
+    site.set_up(1);
+    site.write(1);
+    // The second box shares only IPv6 with the first, which advertises IPv4.
+    for (number, is_v6) in [(1, false), (1, true), (2, true)] {
+        site.connect(number, is_v6);
+    }
+    site.repeat(1, "$SERVER init $DIR > token");
+    site.set_up(2);
+    site.repeat(1, "test $($CLIENT nodes | grep -cE ' (voter|leader) ') = 2");
+    site.switch_off();
+    site.run(1, "ip addr flush scope global");
+    site.step(1, BootStep::Node);
+    for path in ["readyz", "doctor"] {
+        let advice = eventually(path, PATIENCE, || {
+            site.curl(1, &format!("https://localhost:4001/{path}"))
+                .filter(|it| it.contains("cable"))
+        });
+        assert!(!advice.contains("takeover"), "{advice}");
+    }
+}
+
+#[test]
+#[ignore = "long: scripts/check --all runs it"]
+fn two_boxes_whose_link_fails_use_their_other_addresses() {
+    let Some(mut site) = Site::new() else { return };
+    for number in BOXES {
+        site.connect(number, false);
+        site.connect(number, true);
+        site.set_up(number);
+    }
+    site.run(1, "nft add rule inet test in ip saddr 10.9.1.2 drop");
+    site.run(2, "nft add rule inet test in ip saddr 10.9.1.1 drop");
+    let hosts = |is_v6| BOXES.map(|host| Lease { subnet: 1, host, is_v6 }.url_host());
+    for number in BOXES {
+        site.write(number);
+        site.await_addresses(number, &[hosts(false), hosts(true)].concat());
+    }
+}
+
+#[test]
+#[ignore = "long: scripts/check --all runs it"]
+fn a_box_that_has_lost_its_identity_gets_it_back_with_a_late_lease() {
+    let Some(mut site) = Site::new() else { return };
+    for number in BOXES {
+        site.connect(number, false);
+        site.set_up(number);
+    }
+    site.repeat(3, r#"grep '"own":"10' $DIR/setup/addresses"#);
+    site.switch_off();
+    site.run(3, "ip addr flush dev eth0 scope global");
+    site.run(3, "echo damaged | tee $DIR/identity $DIR/identity.copy");
+    BOXES.into_iter().for_each(|number| site.step(number, BootStep::Node));
+    site.repeat(3, "grep 'waits for its peers' log3");
+    site.step(3, BootStep::Lease(Lease { subnet: 1, host: 9, is_v6: false }));
+    site.write(3);
+}

@@ -1,0 +1,53 @@
+//! A card that was cloned after `init` is named as the cause, and the advice makes it a member.
+
+use std::fs;
+use std::process::Command;
+
+use super::{SetupNode, done, ran};
+
+/// Copies a stopped box. Its new ports stand for the address of another box.
+fn clone_of(original: &SetupNode) -> SetupNode {
+    let clone = SetupNode::new();
+    done(ran(Command::new("cp").arg("-a").arg(original.data()).arg(clone.data())));
+    clone.init();
+    clone
+}
+
+fn follow_advice(clone: &mut SetupNode, token: &str) {
+    clone.kill();
+    if clone.data().join("identity").exists() {
+        done(ran(&mut clone.server(&["forget"])));
+    }
+    fs::remove_dir_all(clone.data().join("setup")).unwrap();
+    done(ran(&mut clone.set_up("join", &[token])));
+    clone.start();
+    assert_eq!(clone.client(&["query", "-f", "csv", "SELECT n FROM kept"]), "n\n7");
+}
+
+#[test]
+fn clones_of_each_age_are_named_and_become_members() {
+    let mut first = SetupNode::new();
+    let token = done(ran(&mut first.set_up("init", &["-node-id", "first"])));
+    let mut unstarted = clone_of(&first);
+    first.start();
+    first.client(&["execute", "CREATE TABLE kept AS SELECT 7 AS n"]);
+    first.kill();
+    let mut started = clone_of(&first);
+    first.start();
+    first.refuses(&token, "leads to this box itself");
+    for clone in [&mut unstarted, &mut started] {
+        clone.refuses(&token, "cloned after init");
+        clone.start();
+        clone.refuses(&token, "cloned after init");
+        follow_advice(clone, &token);
+    }
+    started.await_voters(3);
+
+    started.kill();
+    let mut of_member = clone_of(&started);
+    started.start();
+    of_member.spawn(&[]);
+    of_member.await_line("copies of one data directory");
+    follow_advice(&mut of_member, &token);
+    first.await_voters(4);
+}

@@ -1,0 +1,219 @@
+//! Removed and lost boxes: `quorlite remove`, and `quorlited rekey`.
+
+use std::net::TcpStream;
+
+use super::*;
+
+const KEYS: [&str; 7] = [
+    "ca.pem",
+    "ca.key",
+    "node.pem",
+    "users.json",
+    "admin.password",
+    "owner.password",
+    "token.secret",
+];
+
+/// Boxes with the ids 0, 1 and so on, of which the first `voters` vote, and their token.
+fn boxes<const N: usize>(voters: usize) -> ([SetupNode; N], String) {
+    let (mut all, mut token) = ([(); N].map(|()| SetupNode::new()), String::new());
+    for (number, node) in all.iter_mut().enumerate() {
+        let (id, role) = (number.to_string(), format!("-raft-non-voter={}", number >= voters));
+        if number == 0 {
+            token = done(ran(&mut node.set_up("init", &["-node-id", &id])));
+        } else {
+            done(ran(&mut node.set_up("join", &["-node-id", &id, &role, &token])));
+        }
+        node.start();
+    }
+    all[0].client(&["execute", "CREATE TABLE kept AS SELECT 7 AS n"]);
+    for node in &all {
+        eventually("all members", PATIENCE, || {
+            let is_known = node.read("setup/members").lines().count() == N - 1
+                && node.read("client.conf").contains("owner.password");
+            (is_known && node.client(&["nodes"]).lines().count() == voters + 1).then_some(())
+        });
+    }
+    (all, token)
+}
+
+fn fails((code, out, err): RunOutput, why: &str) {
+    assert!(code != Some(0) && out.is_empty() && err.contains(why), "{code:?} {out} {err}");
+}
+
+impl SetupNode {
+    fn rekey(&self, kept: &str) -> Command {
+        self.server(&["rekey", "-keep", kept])
+    }
+
+    fn keys(&self) -> [String; 7] {
+        KEYS.map(|name| self.read(&format!("setup/{name}")))
+    }
+
+    fn has_the_data(&self) {
+        eventually("the row", PATIENCE, || {
+            let (_, out, _) = self.try_client(&["query", "-f", "csv", "SELECT n FROM kept"]);
+            (out == "n\n7\n").then_some(())
+        });
+    }
+
+    /// The statuses with which `to` answers this box's certificate, passwords and token.
+    fn statuses_at(&self, to: &Self) -> [String; 5] {
+        let status = |address: &str, path: &str, words: &[&str]| {
+            let mut curl = Command::new("curl");
+            curl.args(["--noproxy", "*", "-ksw", "%{http_code}", "-o", "/dev/null"]).args(words);
+            ran(curl.arg(format!("https://{address}{path}"))).1
+        };
+        let login = |file| {
+            status(&to.http, "/status", &["-u", &format!("admin:{}", self.read(file).trim())])
+        };
+        let users: serde_json::Value =
+            serde_json::from_str(&self.read("setup/users.json")).unwrap();
+        let node = format!("node:{}", users[1]["password"].as_str().unwrap());
+        let (pem, secret) = (self.data().join("setup/node.pem"), self.read("setup/token.secret"));
+        [
+            status(&to.raft, "/node/info", &["-d", "{}", "--cert", pem.to_str().unwrap()]),
+            login("setup/admin.password"),
+            login("setup/owner.password"),
+            status(&to.http, "/status", &["-u", &node]),
+            status(&to.http, "/setup/join", &["-d", secret.trim().split_once(' ').unwrap().1]),
+        ]
+    }
+}
+
+#[test]
+fn nothing_of_a_lost_leader_is_admitted_and_a_member_that_was_off_comes_back() {
+    if lacks("curl") {
+        return;
+    }
+    let ([lost, first, second, mut off], old_token) = boxes(3);
+    first.client(&["users", "add", "app", "--perms", "query"]);
+    // The cluster then has the old password of this user too.
+    first.client(&["users", "perms", "node", "join,status"]);
+    let backup = first.scratch.path().join("backup").display().to_string();
+    first.client(&["backup", &backup]);
+    off.kill();
+    assert_eq!(lost.statuses_at(&first), ["200"; 5]);
+    let (old, of_first) = (lost.keys(), first.keys());
+    fails(ran(&mut first.rekey("0")), "this box (1) among them");
+    fails(ran(&mut first.rekey("1,two")), "The members are");
+    fails(ran(&mut first.rekey("1,3")), "no majority");
+    assert_eq!(first.keys(), of_first);
+
+    let mut connection = TcpStream::connect(&second.raft).unwrap();
+    let (code, token, said) = ran(&mut first.rekey("1,2,3"));
+    assert_eq!(code, Some(0), "{said}");
+    for words in ["removed:\n  0 at", "its data:\n  3 at", "setup/ca.pem", "user \"app\""] {
+        assert!(said.contains(words), "{said}");
+    }
+    assert!(!said.contains(first.read("setup/admin.password").trim()));
+    connection.set_nonblocking(true).unwrap();
+    let end = connection.read_to_end(&mut Vec::new());
+    assert!(!end.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock));
+    second.has_the_data();
+    first.client(&["restore", "-y", &backup]);
+
+    let identity = off.read("identity");
+    off.spawn(&[]);
+    off.await_line("with quorlited init DIR, and run here: quorlited join TOKEN DIR");
+    done(ran(&mut off.server(&["join", &second.init()])));
+    off.has_the_data();
+    assert_eq!(off.read("identity"), identity);
+    eventually("the new users", PATIENCE, || (first.statuses_at(&off) == ["200"; 5]).then_some(()));
+    for member in [&first, &second, &off] {
+        assert_eq!(lost.statuses_at(member), ["000", "401", "401", "401", "403"]);
+        assert!(member.keys().iter().all(|text| !old.contains(text)));
+    }
+    first.refuses(&old_token, "from before quorlited rekey");
+    SetupNode::new().refuses(&old_token, "no member has admitted");
+    lost.refuses(token.trim(), "was removed");
+    assert_eq!(lost.keys(), old);
+}
+
+#[test]
+fn a_removed_box_gets_no_token_and_joins_only_as_a_new_node() {
+    let ([mut leader, stays, mut replica], _) = boxes(2);
+    replica.kill();
+    // On a busy machine, an election may interrupt a removal.
+    for id in ["2", "0"] {
+        eventually("the removal", PATIENCE, || {
+            stays.try_client(&["remove", id]);
+            let (_, all, _) = stays.try_client(&["nodes", "--all"]);
+            (all.contains("\n1 ") && !all.contains(&format!("\n{id} "))).then_some(())
+        });
+    }
+    leader.kill();
+    stays.has_the_data();
+    let token = done(ran(&mut stays.server(&["init", "-new-token"])));
+    let secret = stays.read("setup/token.secret");
+    for removed in [&mut leader, &mut replica] {
+        removed.refuses(&token, "quorlited forget");
+        removed.spawn(&[]);
+        removed.await_line("HTTP API available");
+        fails(ran(&mut removed.server(&["init", "-new-token"])), "was removed");
+        assert_ne!(removed.read("setup/token.secret"), secret);
+    }
+    leader.await_line("removed from");
+    leader.refuses(&token, "quorlited forget");
+    leader.kill();
+    done(ran(&mut leader.server(&["forget"])));
+    done(ran(&mut leader.server(&["join", &token])));
+    leader.start();
+    leader.has_the_data();
+}
+
+#[test]
+fn repeating_rekey_mends_a_kill_at_each_step() {
+    if Command::new("strace").arg("-V").output().is_err() {
+        return skip("strace is missing");
+    }
+    let (mut all, _) = boxes::<2>(2);
+    // Three connections ask for reports, two carry the keys, and the sixth begins to finish.
+    for (calls, nth) in [("connect", 4), ("connect", 5), ("connect", 6), ("?unlink,?unlinkat", 1)] {
+        let old = all[0].read("setup/ca.key");
+        assert!(!outlives(&all[0].rekey("0,1"), calls, nth));
+        assert!(all[0].data().join("setup/rekeying").exists(), "{calls} {nth}");
+        for node in &mut all {
+            node.kill();
+            node.spawn(&[]);
+            node.await_line("HTTP API available");
+        }
+        let keys = || all.each_ref().map(|node| node.read("setup/ca.key"));
+        assert_eq!(keys()[0] != keys()[1], nth == 5);
+        done(ran(&mut all[0].rekey("0,1")));
+        assert!(keys()[0] == keys()[1] && keys()[0] != old);
+    }
+    all[1].has_the_data();
+}
+
+#[test]
+fn a_start_completes_keys_whose_installation_was_killed_at_each_file() {
+    if Command::new("strace").arg("-V").output().is_err() {
+        return skip("strace is missing");
+    }
+    let ([first, mut off], _) = boxes(1);
+    off.kill();
+    let token = done(ran(&mut first.rekey("0,1")));
+    let is_waiting = |node: &SetupNode| node.data().join("setup/keys.next").exists();
+    let (setup, saved) = (off.data().join("setup"), off.scratch.path().join("saved"));
+    fs::rename(&setup, &saved).unwrap();
+    let mut completed = 0;
+    for nth in 1..60 {
+        fs::remove_dir_all(&setup).ok();
+        done(ran(Command::new("cp").arg("-a").args([&saved, &setup])));
+        if survives(&off.server(&["join", &token]), nth) {
+            break;
+        } else if is_waiting(&off) {
+            off.spawn(&[]);
+            off.await_line("HTTP API available");
+            assert!(!is_waiting(&off) && off.keys()[3..] == first.keys()[3..], "{nth}");
+            // This needs a certificate that the other member accepts.
+            done(ran(&mut off.server(&["join", &token])));
+            off.kill();
+            completed += 1;
+        }
+    }
+    assert!(completed >= KEYS.len(), "{completed}");
+    off.start();
+    off.has_the_data();
+}
