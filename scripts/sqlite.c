@@ -1,4 +1,4 @@
-/* SQLite's source, with one correction and one function that its API lacks. */
+/* SQLite's source, with one correction and two functions that its API lacks. */
 
 /* SQLite strips a leading byte order mark from UTF-16 text that an application hands to it. By
  * mistake, vdbeColumnFromOverflow does that to a stored text too, and the next UPDATE of the row
@@ -17,3 +17,10 @@
  * Overriding the SQL function is not enough: it cannot tell that a statement of a trigger has ended
  * with no changed row. */
 void quorlite_set_changes(sqlite3 *db, sqlite3_uint64 count) { db->nChange = count; }
+
+/* Converts a real as the parser does. A query with CAST takes many times as long. */
+double quorlite_read_real(const char *text) {
+  double value;
+  sqlite3AtoF(text, &value);
+  return value;
+}

@@ -15,7 +15,7 @@ use sha2::{Digest as _, Sha256};
 const INPUT_BYTES: usize = 16 << 10;
 
 /// Bytes needed to detect the encoding: two UTF-16 code units.
-const START_BYTES: u64 = 4;
+const START_BYTES: usize = 4;
 
 /// Minimum output buffer size. Characters may grow in UTF-8 and must not be split.
 const OUTPUT_BYTES_MIN: usize = 16;
@@ -98,7 +98,7 @@ impl<R: Read> Utf8<R> {
 
     fn begin(&mut self) -> io::Result<()> {
         let DecodeState::New(expected) = &mut self.state else { return Ok(()) };
-        let mut start = crate::util::streams::start(&mut self.source, START_BYTES)?;
+        let mut start = read_start(&mut self.source)?;
         let (bom, decoding) = match encoding_of(&start) {
             Some((bom, utf16)) => (bom, utf16.map(Decoding::of_utf16)),
             None => (0, expected.take()),
@@ -193,6 +193,20 @@ fn encoding_of(start: &[u8]) -> Option<(usize, Option<Utf16>)> {
         [0, 1..=255] | [0, 1..=255, 0, ..] => Some((0, Some(UTF_16BE))),
         _ => None,
     })
+}
+
+/// Reads the bytes that tell the encoding. A short line is enough, as a pipe may pause after it.
+fn read_start(source: &mut dyn Read) -> io::Result<Vec<u8>> {
+    let (mut start, mut length) = ([0; START_BYTES], 0);
+    while length < START_BYTES
+        && !matches!(start[..length], [1..=127, b'\n' | b'\r'] | [1..=127, 1..=127, b'\n' | b'\r'])
+    {
+        match crate::util::streams::read(source, &mut start[length..])? {
+            0 => break,
+            count => length += count,
+        }
+    }
+    Ok(start[..length].to_vec())
 }
 
 /// Reads and decodes a whole text file. Fails on I/O errors and invalid encoding.

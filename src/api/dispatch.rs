@@ -186,12 +186,16 @@ impl Api {
         reply.headers.push(("X-RQLITE-VERSION", RQLITE_VERSION.into()));
         reply.headers.push(("X-QUORLITE-VERSION", VERSION.into()));
         reply.headers.push(("Access-Control-Allow-Methods", "OPTIONS, GET, POST".into()));
-        if self.users().is_none() {
-            reply.headers.push(("Access-Control-Allow-Headers", "Content-Type".into()));
-        } else {
+        let has_users = self.users().is_some();
+        // Without an origin no browser uses the list, so it stays as rqlite's.
+        let allowed = match (has_users, &self.settings.allow_origin) {
+            (false, None) => "Content-Type",
+            (true, None) => "Content-Type, Authorization",
+            (_, Some(_)) => "Content-Type, Authorization, Idempotency-Key, If-None-Match",
+        };
+        reply.headers.push(("Access-Control-Allow-Headers", allowed.into()));
+        if has_users {
             // These make browsers ask for a password. As in rqlite, every response has them.
-            let allowed = "Content-Type, Authorization";
-            reply.headers.push(("Access-Control-Allow-Headers", allowed.into()));
             reply.headers.push(("Access-Control-Allow-Credentials", "true".into()));
             // A response relayed from the leader already has this header.
             reply.headers.retain(|(name, _)| *name != CHALLENGE.0);
@@ -199,6 +203,8 @@ impl Api {
         }
         if let Some(origin) = &self.settings.allow_origin {
             reply.headers.push(("Access-Control-Allow-Origin", origin.clone().into()));
+            let exposed = "ETag, Idempotent-Replayed";
+            reply.headers.push(("Access-Control-Expose-Headers", exposed.into()));
         }
     }
 }

@@ -22,7 +22,7 @@ fn is_client() -> bool {
     let links = iter::once_with(file).flat_map(|file| iter::successors(Some(file), follow));
     let known = |path: &Path| match path.file_stem()?.to_str()? {
         "quorlited" => Some(false),
-        "quorlite" | "rqlite" | "lock-guard" => Some(true),
+        "quorlite" | "rqlite" | "sqlite3" | "lock-guard" => Some(true),
         _ => None,
     };
     let called = std::env::args_os().take(1).map(PathBuf::from);

@@ -4,6 +4,7 @@
 //! defines its own options in its module. A new command needs an example, and a group in `help`.
 
 use std::ffi::OsString;
+use std::path::Path;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
@@ -11,6 +12,7 @@ use super::history::HistoryCommand;
 use super::secrets::{HashPassword, Keygen};
 use super::settings::SettingsCommand;
 use super::users::UsersCommand;
+use super::values::{NUMBER_MARK, PARAMETERS};
 use super::{
     backup, backups, bench, connection, diff, help, lock, mirror, node, restore, revert, sql,
 };
@@ -47,6 +49,8 @@ pub(super) enum Command {
     Execute(sql::ExecuteCommand),
     /// Run the statements of a file, one after the other
     Script(sql::ScriptCommand),
+    /// Take the command line of sqlite3, so that its scripts run on the cluster
+    Sqlite3(sql::Sqlite3Command),
     /// Run a command while no other box runs one under the same name
     Lock(lock::LockCommand),
     /// List who holds each lock
@@ -163,7 +167,52 @@ pub(super) fn definition() -> clap::Command {
     help::with_overview(Arguments::command())
 }
 
-/// Parses a command line that starts with the program name.
+/// Parses a command line that starts with the program name. The name `sqlite3` is that command.
 pub(super) fn parse(words: &[OsString]) -> Result<Arguments, clap::Error> {
-    Arguments::from_arg_matches_mut(&mut definition().try_get_matches_from(words)?)
+    let mut words = words.to_vec();
+    if words.first().is_some_and(|name| Path::new(name).ends_with("sqlite3")) {
+        words[0] = "sqlite3".into();
+        words.insert(0, "quorlite".into());
+    }
+    let is_sqlite3 = |start: &[OsString]| {
+        matches!(parse_plain(start), Ok(Arguments { command: Some(Command::Sqlite3(_)), .. }))
+    };
+    // `clap` would read its option -ascii as our -a scii.
+    match (1..words.len()).find(|at| words[at - 1] == "sqlite3" && is_sqlite3(&words[..*at])) {
+        Some(at) if ["-h", "-help", "--help"].iter().any(|it| words[at] == *it) => {
+            words[at] = "--help".into();
+        }
+        Some(at) => words.insert(at, "--".into()),
+        None => {}
+    }
+    parse_plain(&words)
+}
+
+fn parse_plain(words: &[OsString]) -> Result<Arguments, clap::Error> {
+    let matches = definition().try_get_matches_from(words);
+    Arguments::from_arg_matches_mut(&mut matches.or_else(|error| match_numbers(words, error))?)
+}
+
+/// Tries again with marks before the negative numbers. `clap` takes -.5 and -1e-05 for options.
+/// The first `error` stands unless all of them are parameters of a statement.
+fn match_numbers(words: &[OsString], error: clap::Error) -> Result<clap::ArgMatches, clap::Error> {
+    let (mut words, mut marks) = (words.to_vec(), 0);
+    for word in &mut words {
+        if let Some(number) = word.to_str().filter(|word| is_negative_number(word)) {
+            *word = format!("{NUMBER_MARK}{number}").into();
+            marks += 1;
+        }
+    }
+    let matches = definition().try_get_matches_from(&words[..])?;
+    let parameters = matches.subcommand().and_then(|(_, it)| it.try_get_raw(PARAMETERS).ok()?);
+    let parameters = parameters.into_iter().flatten().filter_map(|word| word.to_str());
+    let taken = parameters.filter(|word| word.starts_with(NUMBER_MARK)).count();
+    if taken == marks { Ok(matches) } else { Err(error) }
+}
+
+/// No option is a digit, so the start is enough. The rest may have a comma or a line break.
+fn is_negative_number(word: &str) -> bool {
+    let digits = word.strip_prefix("-.").or(word.strip_prefix('-')).unwrap_or_default();
+    digits.starts_with(|first: char| first.is_ascii_digit())
+        || ["-inf", "-nan"].iter().any(|name| word.eq_ignore_ascii_case(name))
 }

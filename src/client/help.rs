@@ -10,12 +10,17 @@ use super::failure::STATUSES;
 use crate::manual;
 
 /// Each heading with its commands. `clap` itself can only print one list.
-const GROUPS: [(&str, &[&str]); 5] = [
-    ("SQL", &["shell", "query", "execute", "script", "import", "watch", "schema", "tables"]),
-    ("Backups", &["backup", "dump", "backups", "verify", "prune", "keygen"]),
+const GROUPS: [(&str, &[&str]); 4] = [
     (
-        "Restore and point-in-time recovery",
-        &["restore", "boot", "undo", "history", "revert", "diff"],
+        "SQL",
+        &["shell", "query", "execute", "script", "sqlite3", "import", "watch", "schema", "tables"],
+    ),
+    (
+        "Backups",
+        &[
+            "backup", "dump", "backups", "verify", "prune", "keygen", "restore", "boot", "undo",
+            "history", "revert", "diff",
+        ],
     ),
     (
         "Monitoring, maintenance, membership and failover",

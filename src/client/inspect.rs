@@ -24,6 +24,9 @@ use crate::util::streams;
 /// Bytes that a check leaves free on the disk of its scratch files.
 const FREE_BYTES_MIN: u64 = 8 << 20;
 
+/// Shorter SQL text runs in a few milliseconds.
+const LONG_TEXT_BYTES: u64 = 256 << 10;
+
 const COPY_BYTES: usize = 128 << 10;
 
 /// Bytes of a database's header, which tell how long the file must be.
@@ -54,6 +57,8 @@ pub(super) struct VerifiedFile {
     pub(super) scratch: Vec<TempPath>,
     /// How the indexes of the file disagree with its tables, if any do.
     pub(super) index_damage: Option<String>,
+    /// Whether `contents` lacks most rows of the SQL text.
+    pub(super) lacks_rows: bool,
 }
 
 /// Like `examine`, but leaves at least `free_min` bytes free on the disk of `scratch`.
@@ -97,6 +102,20 @@ pub(super) fn check_header(
 ) -> Result<VerifiedFile, Failure> {
     let disk_space = Room { folder: scratch_folder(), reserve: FREE_BYTES_MIN };
     FileCheck { name, path, disk_space, depth: CheckDepth::Header, terminal }.run()
+}
+
+/// Like `examine` for long SQL text, but runs only a few rows of each table. Returns `None` for
+/// another file and after any error, because a statement may need the rows that were left out.
+pub(super) fn examine_few_rows(
+    name: &str,
+    path: &Path,
+    terminal: Terminal,
+) -> Option<VerifiedFile> {
+    if fs::metadata(path).ok()?.len() < LONG_TEXT_BYTES {
+        return None;
+    }
+    let disk_space = Room { folder: scratch_folder(), reserve: FREE_BYTES_MIN };
+    FileCheck { name, path, disk_space, depth: CheckDepth::FewRows, terminal }.run().ok()
 }
 
 /// Returns `TMPDIR`, or else prefers `/var/tmp` as SQLite does, because `/tmp` may be in memory.
@@ -173,10 +192,12 @@ pub(super) fn needs_extension(error: &str) -> bool {
         .any(|kind| error.contains(&format!("no such {kind}")))
 }
 
-/// How much of a database is checked.
+/// How much of a file is checked.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CheckDepth {
     Header,
+    /// Only for SQL text.
+    FewRows,
     Whole,
 }
 
@@ -210,6 +231,9 @@ impl FileCheck<'_> {
         let (kind, is_packed, is_wal) = (upload.kind(), upload.is_packed(), upload.is_wal());
         let scratch = match kind {
             Kind::Empty => return Err(FileCheckError::Text("the file is empty".to_owned())),
+            Kind::Database if self.depth == CheckDepth::FewRows => {
+                return Err(FileCheckError::Text("the file is no SQL text".to_owned()));
+            }
             Kind::Database if is_packed => vec![self.unpack(&mut upload)?],
             Kind::Database => self.check_whole(bytes).map(|()| Vec::new())?,
             Kind::Script => self.script(upload)?,
@@ -223,7 +247,18 @@ impl FileCheck<'_> {
             form.is_wal = is_wal;
         }
         let name = self.name.to_owned();
-        Ok(VerifiedFile { kind, is_packed, bytes, form, name, contents, scratch, index_damage })
+        let lacks_rows = self.depth == CheckDepth::FewRows;
+        Ok(VerifiedFile {
+            kind,
+            is_packed,
+            bytes,
+            form,
+            name,
+            contents,
+            scratch,
+            index_damage,
+            lacks_rows,
+        })
     }
 
     /// Runs SQL text. The first of the returned files is the database that it has made.
@@ -236,7 +271,13 @@ impl FileCheck<'_> {
         let mut unread = None;
         let read =
             |to: &mut [u8]| upload.read(to).map_err(|it| streams::save_error(it, &mut unread));
-        let rehearsed = rehearse::rehearse(&mut streams::from_fn(read), &path);
+        let mut text = streams::from_fn(read);
+        let rehearsed = if self.depth == CheckDepth::FewRows {
+            rehearse::rehearse(&mut rehearse::with_few_rows(&mut text), &path)
+        } else {
+            rehearse::rehearse(&mut text, &path)
+        };
+        drop(text);
         if let Some(error) = unread {
             return Err(LoadError::from(error).into());
         }

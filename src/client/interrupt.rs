@@ -15,6 +15,7 @@ use rustix::termios::{self, OptionalActions, Termios};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
+use super::ctrl_c;
 use super::failure::Status;
 use crate::os::fs;
 use crate::os::{self, process_tree};
@@ -41,6 +42,9 @@ const COMMAND_GRACE: Duration = Duration::from_secs(5);
 /// Describes the progress of a command that writes in batches.
 static PROGRESS_MESSAGE: Mutex<Option<String>> = Mutex::new(None);
 
+/// What a command does between a signal and the exit.
+static BEFORE_END: Mutex<Option<Box<dyn FnOnce() + Send>>> = Mutex::new(None);
+
 /// Timeout for a final message, in case stderr blocks.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -63,6 +67,7 @@ pub(super) struct InFlightWrite(());
 /// `nohup`, stay ignored.
 pub(super) fn watch() -> io::Result<()> {
     os::outlive_file_limits()?;
+    ctrl_c::record()?;
     let heard = [SIGHUP, SIGINT, SIGTERM].into_iter().filter(|&signal| !os::is_ignored(signal));
     let mut signals = Signals::new(heard)?;
     let wait = move || {
@@ -96,7 +101,15 @@ pub(super) fn run_command(command: &mut Command, input: &[u8]) -> io::Result<Exi
     child.wait().inspect(|_| HAS_COMMAND.store(false, Ordering::Relaxed))
 }
 
+/// Makes a signal run `work` first. It must end within seconds.
+pub(super) fn before_end(work: Box<dyn FnOnce() + Send>) {
+    *os::lock(&BEFORE_END) = Some(work);
+}
+
 fn end() {
+    if let Some(work) = os::lock(&BEFORE_END).take() {
+        work();
+    }
     let temp_paths = os::lock(&TEMP_PATHS);
     if HAS_COMMAND.load(Ordering::Relaxed) {
         // Only now, so that what earlier commands have left in the background goes on.
@@ -124,6 +137,7 @@ fn end() {
     if let Some(written) = os::lock(&PROGRESS_MESSAGE).take() {
         say(written);
     }
+    ctrl_c::die_if_pressed();
     signal_hook::low_level::exit(Status::Interrupted as i32);
 }
 

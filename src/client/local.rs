@@ -17,7 +17,7 @@ use super::point_in_time::PastState;
 use super::session::Session;
 use super::sidecar::Sidecar;
 use super::terminal::{Terminal, warn};
-use crate::db::load;
+use crate::db::{load, mirror};
 use crate::os::fs::File;
 use crate::util::streams;
 
@@ -74,7 +74,10 @@ impl LocalDatabase {
         check: impl FnOnce(&str, &Path) -> Result<VerifiedFile, Failure>,
     ) -> Result<LocalDatabase, Failure> {
         refuse_stream(path)?;
-        let copy = decrypt::file(path, session)?;
+        let copy = match copy_of_mirror(path)? {
+            None => decrypt::file(path, session)?,
+            copy => copy,
+        };
         let clear = copy.as_ref().map_or(path, TempPath::path);
         let mut local = LocalDatabase::of(check(&path.display().to_string(), clear)?);
         local.scratch.extend(copy);
@@ -116,6 +119,25 @@ impl LocalDatabase {
     fn of(found: VerifiedFile) -> LocalDatabase {
         LocalDatabase { name: found.name, path: found.contents, scratch: found.scratch }
     }
+}
+
+/// Copies a mirror, which may change at any time and has pages in its WAL. `None` for other files.
+pub(super) fn copy_of_mirror(path: &Path) -> Result<Option<TempPath>, Failure> {
+    let is_mirror = |real: &PathBuf| {
+        [mirror::LOCK_ENDING, "-wal"].iter().all(|ending| mirror::beside(real, ending).exists())
+    };
+    let Some(real) = path.canonicalize().ok().filter(is_mirror) else { return Ok(None) };
+    let (_, copy) = inspect::make_scratch(&inspect::scratch_folder())?;
+    mirror::copy_live(&real, copy.path()).map_err(|error| {
+        let text = format!("cannot copy the mirror {}: {error}", path.display());
+        match error.into() {
+            mirror::MirrorError::Unusable => Failure::bad_file(text),
+            _ => Failure::local_file(
+                text + "; its -wal and -shm must be readable, and TMPDIR needs room",
+            ),
+        }
+    })?;
+    Ok(Some(copy))
 }
 
 fn refuse_stream(path: &Path) -> Result<(), Failure> {

@@ -15,6 +15,7 @@
 //! | `failure`        | exit statuses and the error type                      |
 //! | `connection`     | connection settings and the HTTP client               |
 //! | `hrana`          | a session on the server, for scripts and the shell    |
+//! | `interpreter`    | reads and runs statements and dot-commands            |
 //! | `results`        | parses SQL responses                                  |
 //! | `output`         | rows in eight formats                                 |
 //! | `sql_text`       | normalises the encoding and line endings of SQL files |
@@ -28,6 +29,7 @@
 //! | `private_folder` | the folder for decrypted backups                      |
 //! | `terminal`       | colours, progress, messages                           |
 //! | `interrupt`      | signal handling and temporary files                   |
+//! | `ctrl_c`         | lets Ctrl-C stop the calling script too               |
 //! | `sql`            | query, watch, execute, script, schema, tables, import |
 //! | `lock`           | lock and locks                                        |
 //! | `mirror`         | mirror                                                |
@@ -60,6 +62,7 @@ mod backup_targets;
 mod backups;
 mod bench;
 mod connection;
+mod ctrl_c;
 mod decrypt;
 mod diff;
 mod failure;
@@ -68,6 +71,7 @@ mod help;
 mod history;
 mod hrana;
 mod inspect;
+mod interpreter;
 mod interrupt;
 mod live_cluster;
 mod local;
@@ -132,7 +136,9 @@ pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {
     let performed = perform(arguments);
     private_folder::leave();
     interrupt::unwatch();
-    status(performed)
+    let status = status(performed);
+    ctrl_c::die_if_pressed();
+    status
 }
 
 /// Prints the help or the page that was asked for, or fails for a wrong command line.
@@ -205,6 +211,7 @@ fn dispatch(command: Command, session: &mut Session) -> Result<(), Failure> {
         Command::Mirror(options) => options.run(session),
         Command::Execute(options) => options.run(session),
         Command::Script(options) => options.run(session),
+        Command::Sqlite3(options) => options.run(session),
         Command::Schema(options) => options.run(session),
         Command::Tables(options) => options.run(session),
         Command::History(options) => options.run(session),

@@ -7,7 +7,7 @@ const HEAD: &str = "\
 Usage: quorlited [flags] DIR
        quorlited init [-new-token] [flags] DIR
        quorlited join [flags] TOKEN DIR
-       quorlited rekey -keep ID,ID... DIR
+       quorlited rekey -keep ID,ID... [-off ID,ID...] DIR
        quorlited log DIR [--json]
        quorlited forget DIR
        quorlited rescue DIR FILE
@@ -21,7 +21,7 @@ Commands:
            for the other boxes. With -new-token, replace the token.
   join     Set DIR up as another box of that cluster. TOKEN may be a file, or - for standard input.
   rekey    After a theft, give the members in -keep a new authority, token and passwords, and
-           remove all others. See quorlited help lost-box.
+           remove all others. See quorlited help rescue.
   log      Print a node's Raft log.
   forget   Move a stopped node's data aside, so that a node that cannot start can rejoin.
   rescue   Copy all of a stopped node's data, including unacknowledged writes, to the new SQLite

@@ -39,6 +39,12 @@ const READ_AT_START: [&str; 5] =
 const MAY_NAME_FILES: [&str; 4] =
     ["extensions-path", "cdc-config", "cluster-secret-also", "query-log"];
 
+/// What ends the name of a flag.
+const SEPARATORS: [char; 3] = ['=', ' ', '\t'];
+
+const ONE_FLAG: &str =
+    "each line must be one flag, -name=value or -name value, without quotes or a comment";
+
 const REPAIR: &str = "Run quorlited init on the data directory again, with this node's own flags: \
     that keeps the data, the keys and the cluster";
 
@@ -62,8 +68,13 @@ pub(crate) fn expand(given: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
     }
     let mut all: Vec<OsString> = lines(&text).map(|line| anchored(line, &folder)).collect();
     let bad = |why: &str| fatal(format!("{}: {}", folder.join(FLAGS).display(), why.trim_end()));
-    if !ServerArguments::read(all.iter().cloned()).map_err(|why| bad(&why.text))?.rest.is_empty() {
-        return Err(bad("each line must be -name=value"));
+    if lines(&text).any(is_for_shell)
+        || !ServerArguments::read(all.iter().cloned())
+            .map_err(|why| bad(&why.text))?
+            .rest
+            .is_empty()
+    {
+        return Err(bad(ONE_FLAG));
     }
     if values.is_given("auth") {
         // The remembered user is one of the remembered file.
@@ -110,7 +121,28 @@ fn check_never_set_up(folder: &Path, given: &FlagValues) -> Result<(), Failure> 
 
 /// The flag of a line, without its dash.
 pub(crate) fn name_of(line: &str) -> &str {
-    line.split('=').next().unwrap_or_default().trim().trim_start_matches('-')
+    line.trim().split(SEPARATORS).next().unwrap_or_default().trim_start_matches('-')
+}
+
+/// Writes `-name value` and `-name = value` as `-name=value`.
+pub(crate) fn normalised(line: &str) -> String {
+    spaced(line).map_or(line.to_owned(), |(flag, value)| format!("{flag}={value}"))
+}
+
+/// The flag and the value of a line that has a space behind the flag.
+fn spaced(line: &str) -> Option<(&str, &str)> {
+    let (flag, rest) = line.split_at(line.find(SEPARATORS)?);
+    let value = rest.trim_start().strip_prefix('=').unwrap_or(rest).trim_start();
+    (flag.starts_with('-') && !rest.starts_with('=')).then_some((flag, value))
+}
+
+/// Whether quotes, a comment or a second flag of a pasted command would become part of a value.
+fn is_for_shell(line: &str) -> bool {
+    spaced(line).is_some_and(|(_, value)| {
+        let mut later_words = value.split_whitespace().skip(1);
+        value.starts_with(['"', '\'', '#'])
+            || later_words.any(|it| it.starts_with(['-', '#', '\\']))
+    })
 }
 
 /// The securing flags that a file does not set. A file that ends with `=` has lost that value.
@@ -148,7 +180,9 @@ pub(crate) fn with_line(text: &str, new: &str) -> String {
 /// The remembered flags to which a command line gives another value.
 pub(crate) fn overridden(text: &str, given: &[OsString]) -> Vec<String> {
     let (given, _) = split(given).ok().flatten().unwrap_or_default();
-    let differs = |line: &&String| sets(text, name_of(line)) && !lines(text).any(|it| it == *line);
+    let differs = |line: &&String| {
+        sets(text, name_of(line)) && !lines(text).any(|it| normalised(it) == **line)
+    };
     given.iter().filter(differs).map(|line| name_of(line).to_owned()).collect()
 }
 
@@ -194,6 +228,7 @@ pub(crate) fn lines(text: &str) -> impl Iterator<Item = &str> {
 
 /// Makes a path relative to the folder of the set-up, so that a data directory can move.
 pub(crate) fn anchored(line: &str, folder: &Path) -> OsString {
+    let line = &normalised(line);
     match line.split_once('=') {
         Some((flag, url)) if flags::is_target_url(name_of(flag), url) => line.into(),
         Some((flag, path)) if !path.is_empty() && is_file(flag.trim_start_matches('-')) => {
@@ -228,5 +263,33 @@ fn read(path: &Path) -> Result<Option<String>, Failure> {
             Err(fatal(format!("cannot read {}: {error}{advice}", path.display())))
         }
         Err(_) => Ok(None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn expanded(lines: &str) -> Result<FlagValues, Failure> {
+        let directory = tempfile::tempdir().unwrap();
+        let folder = directory.path().join(SETUP);
+        fs::create_dir(&folder).unwrap();
+        let securing = SECURING.map(|flag| format!("-{flag} false\n")).concat();
+        fs::write(folder.join(FLAGS), securing + lines).unwrap();
+        Ok(ServerArguments::read(expand(vec![directory.path().into()])?.into_iter())?.values)
+    }
+
+    #[test]
+    fn a_space_may_separate_a_flag_from_its_value() {
+        for line in ["-node-id a=b c", "--node-id\ta=b c", "-node-id = a=b c", "-node-id=a=b c"] {
+            assert_eq!(expanded(line).unwrap().text("node-id"), "a=b c", "{line}");
+            assert_eq!(with_line(line, "-node-id=d"), "-node-id=d\n");
+        }
+        let values = expanded("-auth my.json\n-fk true").unwrap();
+        assert!(values.text("auth").ends_with("/setup/my.json") && values.switch("fk"));
+        assert!(overridden("-node-id a", &["-node-id=a".into()]).is_empty());
+        for line in ["-node-id a -fk", "-node-id 'a'", "-node-id a # b", "-node-id a \\"] {
+            assert!(expanded(line).is_err_and(|why| why.text.contains(ONE_FLAG)), "{line}");
+        }
     }
 }

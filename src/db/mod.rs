@@ -96,6 +96,7 @@ pub(crate) use files::{alone, lineage, owner, partial, stopped};
 pub use files::{checkpoint, mark, recovery, replace, wal};
 pub use query::readers;
 pub(crate) use query::session_reader;
+pub(crate) use run::raw::is_keyword;
 pub use run::{connection, fault, instruction_limit as work, meanwhile, outcome};
 pub(crate) use run::{effects, extensions, heap, query_log, session_step};
 pub(crate) use sql::{class, nesting, pragmas};

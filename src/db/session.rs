@@ -68,6 +68,8 @@ pub(crate) struct SessionStep {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum StepAction {
     Run(StatementClass),
+    /// The text holds several INSERTs. They run one by one until one fails, and return no rows.
+    RunInserts,
     /// The statement is only compiled.
     Describe,
     /// It fails without reaching SQLite.
@@ -117,7 +119,11 @@ impl SessionStep {
 
     /// The class of the statement that it runs; `Blank` if it runs none.
     pub(crate) fn class(&self) -> StatementClass {
-        if let StepAction::Run(class) = self.kind { class } else { StatementClass::Blank }
+        match self.kind {
+            StepAction::Run(class) => class,
+            StepAction::RunInserts => StatementClass::Insert,
+            StepAction::Describe | StepAction::Invalid(_) => StatementClass::Blank,
+        }
     }
 
     /// Whether the step runs, given which earlier steps have succeeded.
@@ -167,10 +173,14 @@ impl SessionStepResult {
     }
 }
 
+/// The stored bytes of each text that has U+FFFD, by its index among all values of a result.
+pub(crate) type StoredTexts = BTreeMap<usize, Vec<u8>>;
+
 /// The result of a statement. Declared types keep their case.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct StepOutput {
     pub(crate) rows: Rows,
+    pub(crate) stored_texts: StoredTexts,
     /// 0 for anything but an INSERT, UPDATE or DELETE.
     pub(crate) rows_changed: u64,
     /// Set after an INSERT.
@@ -196,17 +206,24 @@ pub(crate) struct StepError {
     /// SQLite's extended code, if it says more.
     pub(crate) extended_code: Option<&'static str>,
     pub(crate) message: String,
+    /// How many statements of [`StepAction::RunInserts`] have succeeded before.
+    pub(crate) inserts_done: usize,
 }
 
 impl StepError {
     pub(crate) fn new(code: &'static str, message: &str) -> Self {
-        Self { code, extended_code: None, message: message.to_owned() }
+        Self { code, extended_code: None, message: message.to_owned(), inserts_done: 0 }
     }
 
     pub(in crate::db) fn of_sqlite(code: i32, message: String) -> Self {
         let name = |wanted| CODES.iter().find(|(code, _)| *code == wanted).map(|(_, name)| *name);
         let extended_code = if code > 0xff { name(code) } else { None };
-        Self { code: name(code & 0xff).unwrap_or("SQLITE_ERROR"), extended_code, message }
+        Self {
+            code: name(code & 0xff).unwrap_or("SQLITE_ERROR"),
+            extended_code,
+            message,
+            inserts_done: 0,
+        }
     }
 
     pub(crate) fn read_only() -> Self {
@@ -349,7 +366,7 @@ impl TempDatabase {
     }
 }
 
-fn copy_all(backup: &Backup<'_, '_>) -> Result<()> {
+pub(in crate::db) fn copy_all(backup: &Backup<'_, '_>) -> Result<()> {
     match backup.step(-1)? {
         StepResult::Done => Ok(()),
         _ => Err(Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_BUSY), None)),

@@ -33,7 +33,7 @@ const LOCAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 /// A bound socket that is not serving yet.
 pub struct Listener {
-    socket: Socket,
+    sockets: Vec<Socket>,
     address: SocketAddr,
     limits: Limits,
     tally: Arc<Tally>,
@@ -44,13 +44,18 @@ impl Listener {
     /// Binds `host:port`. The host is a name, an IPv4 address, a bracketed IPv6 address, or empty
     /// for all interfaces. A name uses its first address that can be bound, IPv4 before IPv6.
     pub fn bind(address: &str, limits: Limits) -> io::Result<Self> {
+        Self::bind_tcp(address, limits, false)
+    }
+
+    /// With `may_be_absent`, this machine need not have the address yet.
+    pub(crate) fn bind_tcp(address: &str, limits: Limits, may_be_absent: bool) -> io::Result<Self> {
         let mut last = io::Error::new(ErrorKind::NotFound, "the name has no address");
         for candidate in resolve(address).map_err(|error| at(address, &error))? {
-            match bind(candidate) {
+            match bind(candidate, may_be_absent) {
                 Ok(socket) => {
                     let address = socket.local_addr()?.as_socket().unwrap_or(candidate);
-                    let tally = Arc::default();
-                    return Ok(Self { socket, address, limits, tally, doorkeeper: None });
+                    let (sockets, tally) = (vec![socket], Arc::default());
+                    return Ok(Self { sockets, address, limits, tally, doorkeeper: None });
                 }
                 Err(error) => last = error,
             }
@@ -64,7 +69,17 @@ impl Listener {
         socket.set_nonblocking(true)?;
         socket.bind(&SockAddr::unix(path)?)?;
         socket.listen(BACKLOG)?;
-        Ok(Self { socket, address: LOCAL, limits, tally: Arc::default(), doorkeeper: None })
+        let sockets = vec![socket];
+        Ok(Self { sockets, address: LOCAL, limits, tally: Arc::default(), doorkeeper: None })
+    }
+
+    /// Also listens on 127.0.0.1, if the bound address needs a network.
+    pub(crate) fn add_localhost(&mut self) -> io::Result<()> {
+        let (ip, local) = (self.address.ip(), (Ipv4Addr::LOCALHOST, self.address.port()));
+        if !ip.is_loopback() && !ip.is_unspecified() {
+            self.sockets.push(bind(local.into(), false)?);
+        }
+        Ok(())
     }
 
     /// Enables TLS for all connections.
@@ -94,7 +109,7 @@ impl Listener {
     }
 
     fn serve(self, name: &str, handler: Arc<dyn Handler>, is_paced: bool) -> io::Result<Server> {
-        let Self { socket, limits, tally, doorkeeper, .. } = self;
+        let Self { sockets, limits, tally, doorkeeper, .. } = self;
         let registry = SocketRegistry::new(Arc::clone(&tally));
         let shared =
             Arc::new(ListenerState { handler, limits, registry, tally, doorkeeper, is_paced });
@@ -104,7 +119,7 @@ impl Listener {
         let pool = ThreadPool::new(name, threads_max, Arc::clone(&shared.tally), work);
         let (waker, woken) = UnixStream::pair()?;
         let acceptor = Acceptor {
-            listener: socket,
+            listeners: sockets,
             woken,
             shared: Arc::clone(&shared),
             pool: Arc::clone(&pool),
@@ -154,7 +169,7 @@ impl Drop for Server {
 
 /// State of the accept thread.
 struct Acceptor {
-    listener: Socket,
+    listeners: Vec<Socket>,
     /// Reaches EOF when the server stops.
     woken: UnixStream,
     shared: Arc<ListenerState>,
@@ -166,8 +181,11 @@ struct Acceptor {
 impl Acceptor {
     fn run(mut self) {
         let mut failures = 0;
-        while self.wait_for_client() {
-            match self.listener.accept() {
+        for turn in (0..self.listeners.len()).cycle() {
+            if !self.wait_for_client() {
+                return;
+            }
+            match self.listeners[turn].accept() {
                 Ok((socket, peer)) => {
                     failures = 0;
                     self.shared.tally.one(Count::Accepted);
@@ -229,7 +247,8 @@ impl Acceptor {
     fn refuse_with_spare(&mut self) {
         self.spare = None;
         for _ in 0..BACKLOG {
-            let Ok((socket, _)) = self.listener.accept() else { break };
+            let waiting = self.listeners.iter().find_map(|it| it.accept().ok());
+            let Some((socket, _)) = waiting else { break };
             self.refuse(&socket.into());
         }
         self.spare = File::open("/dev/null").ok();
@@ -237,8 +256,8 @@ impl Acceptor {
 
     /// Waits for a connection. Returns false when the server stops.
     fn wait_for_client(&self) -> bool {
-        let mut polled =
-            [PollFd::new(&self.woken, PollFlags::IN), PollFd::new(&self.listener, PollFlags::IN)];
+        let mut polled = vec![PollFd::new(&self.woken, PollFlags::IN)];
+        polled.extend(self.listeners.iter().map(|it| PollFd::new(it, PollFlags::IN)));
         // If it is interrupted or out of memory, let accept report the error.
         rustix::event::poll(&mut polled, None).is_err() || polled[0].revents().is_empty()
     }
@@ -274,10 +293,14 @@ fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
 }
 
 /// Creates the listening socket. Accepted sockets inherit its options on Linux and the BSDs.
-fn bind(address: SocketAddr) -> io::Result<Socket> {
+fn bind(address: SocketAddr, may_be_absent: bool) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     if address.is_ipv6() {
         socket.set_only_v6(!address.ip().is_unspecified())?;
+    }
+    if may_be_absent {
+        // Linux applies IP_FREEBIND to sockets of IPv6 too.
+        socket.set_freebind_v4(true)?;
     }
     socket.set_reuse_address(true)?;
     socket.set_tcp_nodelay(true)?;

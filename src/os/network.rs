@@ -85,3 +85,9 @@ fn unstable_addresses() -> Vec<IpAddr> {
     };
     table.lines().filter_map(read).collect()
 }
+
+/// Whether `host` is an IP address that this machine does not have now.
+pub(crate) fn is_absent(host: &str) -> bool {
+    let bound = host.parse::<IpAddr>().map(|ip| UdpSocket::bind((ip, 0)));
+    matches!(bound, Ok(Err(error)) if error.kind() == std::io::ErrorKind::AddrNotAvailable)
+}

@@ -65,14 +65,28 @@ pub(crate) fn exec(program: &Path, arguments: impl Iterator<Item = OsString>) ->
     io::Error::last_os_error()
 }
 
-/// Gives up the rights of root for good, and goes on as this user and group.
+/// Gives up the rights of root for good, and goes on as this user, with this group and its others.
 pub(crate) fn become_user(user: u32, group: u32) -> io::Result<()> {
+    let groups = supplementary_groups(user).unwrap_or_default();
     #[expect(unsafe_code, reason = "only libc changes the user of all threads (setuid(2))")]
-    // SAFETY: the list of groups is empty, so its pointer is not read.
+    // SAFETY: the pointer and the length are those of `groups`, which outlives the call.
     let has_failed = unsafe {
-        libc::setgroups(0, ptr::null()) != 0 || libc::setgid(group) != 0 || libc::setuid(user) != 0
+        libc::setgroups(groups.len(), groups.as_ptr()) != 0
+            || libc::setgid(group) != 0
+            || libc::setuid(user) != 0
     };
     if has_failed { Err(io::Error::last_os_error()) } else { Ok(()) }
+}
+
+/// Reads the files, because a static program cannot load the modules that `initgroups` needs.
+fn supplementary_groups(user: u32) -> Option<Vec<u32>> {
+    let id = |line: &str| line.split(':').nth(2)?.parse::<u32>().ok();
+    let users = std::fs::read_to_string("/etc/passwd").ok()?;
+    let name = users.lines().find(|line| id(line) == Some(user))?.split(':').next()?;
+    let has_user =
+        |line: &&str| line.split(':').nth(3).is_some_and(|all| all.split(',').any(|it| it == name));
+    let groups = std::fs::read_to_string("/etc/group").ok()?;
+    Some(groups.lines().filter(has_user).filter_map(id).collect())
 }
 
 /// Whether this process ignores a signal, as it may under `nohup` or as a background job.

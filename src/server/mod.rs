@@ -95,7 +95,7 @@ pub(crate) fn serve(
     if let Some(end) = refill(config, &components, &has_moved, &mut signals)? {
         return Ok(end);
     }
-    let listener = bind(&config.http_address, limits.clone(), components.api_tls.clone())?;
+    let listener = bind_for_clients(config, &components, limits.clone())?;
     let nodes_listener = bind_for_nodes(config, &components)?;
     let ordered = prepare_directory(config, &components)?;
     let stop = backup::Stop::default();
@@ -214,8 +214,23 @@ fn refill(
     refill::run(&settings::node(config, components, false), &bind, has_moved, signals)
 }
 
+fn bind_for_clients(
+    config: &Config,
+    components: &Components,
+    limits: http::Limits,
+) -> Result<http::Listener, ServerError> {
+    let mut listener = bind(config, &config.http_address, limits, components.api_tls.clone())?;
+    // Another node on this machine may have that port.
+    if SetupFolder::of(&config.folder).is_some()
+        && let Err(why) = listener.add_localhost()
+    {
+        log::warn!("this node serves only {}, and not localhost: {why}", config.http_address);
+    }
+    Ok(listener)
+}
+
 fn bind_for_nodes(config: &Config, components: &Components) -> Result<http::Listener, ServerError> {
-    bind(&config.raft_address, settings::nodes(), components.node_tls.clone())
+    bind(config, &config.raft_address, settings::nodes(), components.node_tls.clone())
 }
 
 fn new_backups(
@@ -355,11 +370,21 @@ fn wait_for_end(
 }
 
 fn bind(
+    config: &Config,
     address: &Address,
     limits: http::Limits,
     acceptor: Option<Arc<Doorkeeper>>,
 ) -> Result<http::Listener, ServerError> {
-    let listener = http::Listener::bind(&address.to_string(), limits);
+    // A box may boot before its router. `init` and `join` have refused a mistyped address.
+    let is_late =
+        SetupFolder::of(&config.folder).is_some() && os::network::is_absent(&address.host);
+    if is_late {
+        log::warn!(
+            "this box does not have the address {address} yet. If it has changed, give the new \
+             -http-addr and -raft-addr to quorlited init"
+        );
+    }
+    let listener = http::Listener::bind_tcp(&address.to_string(), limits, is_late);
     let listener = listener.map_err(failed_to(format!("listen on {address}")))?;
     Ok(match acceptor {
         Some(acceptor) => listener.encrypted(acceptor),

@@ -43,6 +43,18 @@ fn the_command_gives_its_status_and_gets_a_rising_number() {
 }
 
 #[test]
+fn a_plain_run_keeps_the_time_that_stops_a_late_run() {
+    let server = Server::fresh();
+    let end_after = |options: &[&str]| {
+        lock(&server, options, "true").run().expect();
+        server.value("SELECT kept_until FROM quorlite_locks")
+    };
+    let end = end_after(&["--at-least", "10ms"]);
+    assert_ne!(end, 0);
+    assert_eq!(end_after(&[]), end);
+}
+
+#[test]
 fn a_signal_is_passed_on_and_frees_the_lock() {
     let server = Server::fresh();
     let (mut holder, child) = hold(&server, "20s");

@@ -307,3 +307,27 @@ fn without_room_for_the_copy_the_mirror_stays_as_it_is() {
     once(&server, &path).expect();
     await_value(&Connection::open(only_copy(&path, "of-another-cluster")).unwrap(), COUNT, 1000);
 }
+
+#[test]
+fn commands_that_read_a_file_take_a_live_mirror_with_its_wal() {
+    let (server, other) = (Server::fresh(), Server::fresh());
+    restore(&server, "PRAGMA page_size=1024; CREATE TABLE t(a)");
+    let (_mirror, path) = start(&server, server.scratch());
+    let reader = Connection::open(&path).unwrap();
+    let link = other.scratch().join("link.db");
+    std::os::unix::fs::symlink(&path, &link).unwrap();
+    let sql = "SELECT count(*) FROM t";
+    for (rows, file, option) in
+        [(1, &path, "-q"), (2, &link, "--no-verify"), (3, &path, "--table=t")]
+    {
+        server.execute(&["INSERT INTO t VALUES(1)"]);
+        await_value(&reader, sql, rows);
+        let file = file.to_str().unwrap();
+        let run = |words: &[&str]| quorlite(&other, words).run().expect();
+        assert_eq!(run(&["query", "-f", "list", "--in", file, sql]), format!("{rows}\n"));
+        run(&["restore", "--yes", option, file]);
+        assert_eq!(other.value(sql), rows);
+        run(&["diff", file, "live"]);
+    }
+    assert_eq!(errors(&server), "");
+}

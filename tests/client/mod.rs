@@ -7,6 +7,8 @@ mod doctor;
 mod fake;
 #[cfg(test)]
 pub(crate) mod guides;
+#[cfg(test)]
+mod habits;
 mod hashing;
 mod key_table;
 #[cfg(test)]

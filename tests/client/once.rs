@@ -84,7 +84,7 @@ fn what_cannot_be_kept_is_refused_and_writes_nothing() {
     server.execute(&["DELETE FROM t", "UPDATE quorlite_keys SET answer = 'changed'"]);
     assert_eq!(keyed(&server, "/db/execute", "k", &[PAY]).status(), 409);
     assert_eq!(rows(&server), 0);
-    quorlite(&server, &["execute", "--once=", PAY]).run().fails(2, "1 to 255");
+    quorlite(&server, &["execute", "--once=", PAY]).run().fails(2, "cannot be empty");
     for words in [["--once", "k", PAY], ["INSERT INTO t VALUES(?)", "--once", "k"]] {
         quorlite(&server, &[&["execute"][..], &words].concat()).run().fails(2, "--once=KEY");
     }
@@ -154,6 +154,9 @@ fn the_client_repeats_one_key_and_names_it_and_an_old_server_is_refused() {
     ran.fails(6, "--once=");
     let key = ran.stderr.rsplit_once('=').unwrap().1.trim();
     assert!(lost.heads().iter().all(|head| head.contains(key)));
+    let (folder, host) = (tempfile::tempdir().unwrap(), lost.address.to_string());
+    let words = ["-H", &host, "execute", "--once=my $file", "--once-for=0s", PAY];
+    quorlite_alone(folder.path(), &words).run().fails(6, "--once='my $file'");
     let old = Fake::start(|head| match head.starts_with("POST /db/execute") {
         true => reply("200 OK", &[], br#"{"results":[{}]}"#),
         false => reply("404 Not Found", &[], b""),

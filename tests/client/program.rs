@@ -63,10 +63,19 @@ impl Call {
     }
 
     /// Starts the client, with its messages in the file `errors` of its folder.
-    pub(crate) fn start(mut self) -> Running {
+    pub(crate) fn start(self) -> Running {
+        self.start_with(Stdio::null())
+    }
+
+    /// Like `start`, with an input that stays open until the status is asked for.
+    pub(crate) fn start_piped(self) -> Running {
+        self.start_with(Stdio::piped())
+    }
+
+    fn start_with(mut self, input: Stdio) -> Running {
         let path = self.command.get_current_dir().expect("it has a folder").join("errors");
         let errors = std::fs::File::options().append(true).create(true).open(path);
-        self.command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(errors.expect("it opens"));
+        self.command.stdin(input).stdout(Stdio::null()).stderr(errors.expect("it opens"));
         Running(self.command.spawn().expect("the client starts"))
     }
 
@@ -98,6 +107,11 @@ impl Call {
 pub(crate) struct Running(pub(crate) std::process::Child);
 
 impl Running {
+    pub(crate) fn feed(&mut self, text: &str) {
+        let input = self.0.stdin.as_mut().expect("it was piped");
+        input.write_all(text.as_bytes()).expect("the client reads");
+    }
+
     pub(crate) fn signal(&self, signal: rustix::process::Signal) {
         let process = rustix::process::Pid::from_child(&self.0);
         rustix::process::kill_process(process, signal).expect("it is a child");

@@ -2,8 +2,9 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read as _, Write as _};
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -30,6 +31,11 @@ pub(crate) struct Pty {
 impl Pty {
     /// Starts `quorlite ...` in this folder, which is its home.
     pub(crate) fn start(home: &Path, arguments: &[&str]) -> Pty {
+        Pty::start_under(home, &[], arguments)
+    }
+
+    /// Like `start`, but gives the client's command line to the command `starter`.
+    pub(crate) fn start_under(home: &Path, starter: &[&str], arguments: &[&str]) -> Pty {
         let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)
             .expect("there is a pseudo-terminal");
         grantpt(&master).and_then(|()| unlockpt(&master)).expect("it is ours");
@@ -52,7 +58,7 @@ impl Pty {
         };
         reader.spawn(read).expect("there are threads");
         let end = || Stdio::from(slave.try_clone().expect("it is a file"));
-        let child = command(home, arguments)
+        let child = command(home, starter, arguments)
             .stdin(end())
             .stdout(end())
             .stderr(end())
@@ -80,11 +86,17 @@ impl Pty {
 
     /// Asserts that the client exits with this status.
     pub(crate) fn ends(&mut self, status: i32) {
-        let child = &mut self.child;
-        let ended = eventually("the client ends", PRINT_MAX, || {
-            child.try_wait().expect("a child can be waited for")
-        });
-        assert_eq!(ended.code(), Some(status), "{:?}", self.text());
+        assert_eq!(self.end().code(), Some(status), "{:?}", self.text());
+    }
+
+    pub(crate) fn dies_of_ctrl_c(&mut self) {
+        assert_eq!(self.end().signal(), Some(Signal::INT.as_raw()), "{:?}", self.text());
+    }
+
+    fn end(&mut self) -> ExitStatus {
+        eventually("the client ends", PRINT_MAX, || {
+            self.child.try_wait().expect("a child can be waited for")
+        })
     }
 
     /// Whether the terminal is in its normal mode, with line buffering, echo and signals.
@@ -121,7 +133,7 @@ impl Drop for Pty {
 
 /// Builds a command that makes the terminal the client's controlling one, so that Ctrl-C works.
 /// `setsid` forks only if it leads a process group, so the child's pid is the client's.
-fn command(home: &Path, arguments: &[&str]) -> Command {
+fn command(home: &Path, starter: &[&str], arguments: &[&str]) -> Command {
     let mut command = Command::new("setsid");
     let plain = program::command(home);
     command.env_clear().current_dir(home);
@@ -132,6 +144,7 @@ fn command(home: &Path, arguments: &[&str]) -> Command {
         .env("TERM", "xterm")
         .arg("--ctty")
         .args(program::HEARING)
+        .args(starter)
         .arg(client_program())
         .args(arguments);
     command

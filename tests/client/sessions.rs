@@ -261,6 +261,7 @@ fn assert_lost(arguments: &[&str], filler: &str, status: i32) {
 fn a_change_of_leader_leaves_nothing_of_a_transaction() {
     assert_lost(&["--batch"], "", 1);
     assert_lost(&[], "", 0);
+    assert_lost(&["sqlite3", "app.db"], ".print | 17 |\n", 1);
     let first = "CREATE TEMP TABLE orders(a);\nSELECT 17;\n";
     let (_, said) = across_a_change_of_leader(&[], first, &"DELETE FROM orders;\n".repeat(2));
     assert!(said.contains("temporary tables are lost"), "{said}");

@@ -94,3 +94,23 @@ fn a_signal_ends_the_command_and_its_processes() {
     assert_eq!(watch.status(), Some(9));
     assert!(!std::path::Path::new(&child).exists());
 }
+
+#[test]
+fn a_frozen_node_is_left_and_a_silent_one_is_not() {
+    let [first, second] = [1, 2].map(|number| {
+        let server = Server::fresh();
+        server.execute(&[&format!("CREATE TABLE t AS SELECT {number} AS a")]);
+        server
+    });
+    // Without a timeout, only the probe can end the wait.
+    let other = second.http().to_string();
+    let words = ["-a", &other, "-t", "0s", "watch", "--until", "SELECT a = 2 FROM t"];
+    let idle = quorlite(&first, &[&words[..], &["--timeout", "5s"]].concat()).run();
+    idle.fails(10, "not become true");
+    let waiting = || first.get("/status?key=http.watch.waiting").json();
+    eventually("nobody waits", START_MAX, || (waiting() == 0).then_some(()));
+    let mut watch = quorlite(&first, &words).start();
+    eventually("the client waits", START_MAX, || (waiting() == 1).then_some(()));
+    first.signal(rustix::process::Signal::STOP);
+    assert!(eventually("it leaves", START_MAX, || watch.0.try_wait().unwrap()).success());
+}

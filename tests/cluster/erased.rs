@@ -86,6 +86,27 @@ fn a_member_comes_back_at_a_new_address() {
 }
 
 #[test]
+fn a_member_with_files_of_another_keeps_its_own_identity() {
+    let Some(mut cluster) = filled(Plan::default()) else { return };
+    let folders = [2, 3].map(|number| cluster.node(number).directory().join("db"));
+    let owners = || {
+        let files = folders.iter().flat_map(|it| fs::read_dir(it).unwrap().flatten());
+        let names = files.map(|file| file.file_name().into_string().unwrap());
+        Vec::from_iter(names.filter(|name| name.starts_with("member-")))
+    };
+    let before = owners();
+    for (victim, other) in [(2, &before[1]), (3, &before[0])] {
+        cluster.kill9(victim);
+        fs::write(cluster.node(victim).directory().join("db").join(other), "").unwrap();
+        erase(cluster.node(victim).directory(), &["identity"], 0xff);
+        cluster.spawn(victim);
+        cluster.await_all_ready(CONVERGE_MAX);
+        cluster.converge(CONVERGE_MAX);
+    }
+    assert_eq!(owners(), before);
+}
+
+#[test]
 fn two_new_boxes_elect_a_leader_whichever_loses_its_log() {
     for victim in [1, 2] {
         let Some(mut cluster) = Cluster::start(Plan { nodes: 2, ..Plan::default() }) else {

@@ -23,6 +23,7 @@ fn send(address: SocketAddr, kind: &str) -> u64 {
             return 1;
         }
         "/db/load" => (format!("{INSERT};"), 1),
+        "/db/execute?queue" => (json!(["DELETE FROM t WHERE 0"]).to_string(), 0),
         _ if kind.starts_with("/db/query") => (json!(["SELECT count(*) FROM t"]).to_string(), 0),
         _ => (json!([INSERT]).to_string(), 1),
     };
@@ -37,6 +38,7 @@ fn under_load(cluster: &mut Cluster, change: fn(&mut Cluster)) -> u64 {
     let (address, rows) = (cluster.node(1).http, &AtomicU64::new(0));
     let kinds = [
         "/db/execute",
+        "/db/execute?queue",
         "/db/request?level=none",
         "/db/load",
         "/db/query",
@@ -64,7 +66,9 @@ fn under_load(cluster: &mut Cluster, change: fn(&mut Cluster)) -> u64 {
 
 #[test]
 fn a_step_down_a_stop_and_a_removal_fail_no_request() {
-    let plan = Plan { network: NetworkKind::Nothing, ..Plan::steady() };
+    let mut plan = Plan { network: NetworkKind::Nothing, ..Plan::steady() };
+    // Only a queue that has not written lately looks for a leader.
+    plan.flags.extend(["-write-queue-timeout=5s", "-write-queue-batch-size=1000"]);
     let Some(mut cluster) = Cluster::start(plan) else { return };
     cluster.node(1).execute(&["CREATE TABLE t(a)"]);
     let rows = under_load(&mut cluster, |cluster| {

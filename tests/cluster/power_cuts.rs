@@ -151,7 +151,7 @@ impl Site {
             let nodes = self.curl(number, "https://localhost:4001/nodes")?;
             let nodes: Value = serde_json::from_str(&nodes).ok()?;
             let is_right = |node: &&Value| {
-                let url = node["api_addr"].as_str().unwrap();
+                let url = node["api_addr"].as_str().unwrap_or_default();
                 node["reachable"] == true
                     && node["voter"] == true
                     && hosts.iter().any(|host| url == format!("https://{host}:4001"))
@@ -228,6 +228,26 @@ fn all_boxes_come_back_by_themselves() {
 }
 
 #[test]
+fn a_box_with_fixed_addresses_starts_before_it_has_them() {
+    let Some(mut site) = Site::new() else { return };
+    let connect = |site: &mut Site| [false, true].map(|is_v6| site.connect(1, is_v6));
+    connect(&mut site);
+    site.run(1, "$SERVER init -http-addr 10.9.1.1:4001 -raft-addr '[fd00:1::1]:4002' $DIR");
+    site.run(1, "ip addr flush scope global");
+    site.set_up(1);
+    site.repeat(1, "grep 'does not have the address 10.9.1.1:4001' log1");
+    connect(&mut site);
+    for host in ["10.9.1.1", "localhost"] {
+        eventually(host, PATIENCE, || site.curl(1, &format!("-f https://{host}:4001/readyz")));
+    }
+    site.run(1, "ip addr add 172.17.0.1/16 dev docker");
+    assert_eq!(site.curl(1, "-k https://172.17.0.1:4001/readyz"), None);
+    site.connect(2, false);
+    site.connect(2, true);
+    site.set_up(2);
+}
+
+#[test]
 fn a_box_without_a_network_serves_localhost_and_names_the_cause() {
     let Some(mut site) = Site::new() else { return };
     site.run(1, "ip addr flush scope global");
@@ -240,6 +260,8 @@ fn a_box_without_a_network_serves_localhost_and_names_the_cause() {
     site.repeat(1, "$SERVER init $DIR > token");
     site.set_up(2);
     site.repeat(1, "test $($CLIENT nodes | grep -cE ' (voter|leader) ') = 2");
+    // A later write shows that the new voter is on the disk.
+    site.write(1);
     site.switch_off();
     site.run(1, "ip addr flush scope global");
     site.step(1, BootStep::Node);

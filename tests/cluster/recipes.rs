@@ -84,6 +84,28 @@ fn payments_happen_once_and_a_mirror_shows_only_whole_ones() {
 }
 
 #[test]
+fn piped_lines_are_stored_once_and_in_order() {
+    let mut cluster = Cluster::start(Plan::default()).expect("proxies need no rights");
+    let client = clients(&cluster);
+    client(0, &["execute", "--once", "CREATE TABLE t(n INTEGER)"]).run().expect();
+    let sent = std::sync::atomic::AtomicI64::new(0);
+    amid_failures(&mut cluster, 1, |_, is_over| {
+        let mut logger = client(0, &["import", "--follow", "--batch=5", "-", "t"]).start_piped();
+        while !is_over.load(Ordering::Relaxed) && sent.load(Ordering::Relaxed) < 1000 {
+            logger.feed(&format!("{{\"n\":{}}}\n", sent.fetch_add(1, Ordering::Relaxed) + 1));
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        assert_eq!(logger.status(), Some(0));
+    });
+    cluster.converge(CONVERGE_MAX);
+    let sent = sent.into_inner();
+    assert_eq!(
+        cluster.node(1).rows("SELECT count(*), sum(n = rowid) FROM t"),
+        json!([[sent, sent]])
+    );
+}
+
+#[test]
 fn commands_under_one_lock_never_overlap() {
     let mut cluster = Cluster::start(Plan::default()).expect("proxies need no rights");
     let client = clients(&cluster);

@@ -23,6 +23,7 @@ mod clones;
 mod erased;
 mod https;
 mod rekey;
+mod sudo;
 mod total_loss;
 mod users;
 
@@ -44,6 +45,13 @@ fn ran(command: &mut Command) -> RunOutput {
     let output = command.output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (output.status.code(), text(output.stdout), text(output.stderr))
+}
+
+/// Repeats a command while the other members are too slow to confirm the token.
+fn with_majority(command: &mut Command) -> RunOutput {
+    eventually("a majority", PATIENCE, || {
+        Some(ran(command)).filter(|(_, _, err)| !err.contains("a majority must confirm"))
+    })
 }
 
 fn done((code, out, err): RunOutput) -> String {
@@ -119,7 +127,7 @@ impl SetupNode {
 
     fn joined(token: &str) -> Self {
         let mut node = Self::new();
-        done(ran(&mut node.set_up("join", &[token])));
+        done(with_majority(&mut node.set_up("join", &[token])));
         node.start();
         node
     }
@@ -148,7 +156,7 @@ impl SetupNode {
     fn await_voters(&self, count: usize) {
         eventually("the voters", PATIENCE, || {
             let is_known = self.read("setup/members").lines().count() == count - 1;
-            (is_known && self.client(&["nodes"]).lines().count() == count + 1).then_some(())
+            (is_known && self.try_client(&["nodes"]).1.lines().count() == count + 1).then_some(())
         });
     }
 }

@@ -22,17 +22,35 @@ const EDGES: &str = "0 -0 0.0 -0.0 007 1. 1.e2 .5 -.5 1e 1e+ 1e999 -9.0e+999 1e-
     1_000 0x10 -0x10 1e1-1 12ab NULL null NULLL TRUE '' '''' 'a''b' '1' '1.50' '1e3' ';' '?' \
     '\u{feff}a' '\u{e9}\u{ffff}\u{1f600}' 'a\r\nb' 'a'||'b' x'' X'00fF' x'0' x'0g' x'ff''00' \"i\" 'open";
 
+/// Parts of texts, with escapes that are whole, cut short or invalid.
+const PARTS: &str = "a n aa '' ; \u{e9} \u{feff} \u{ffff} \u{1f600} \\n \\r \\012 \\ \\\\ \\u000a \
+    \\u000D \\u001f \\u0000 \\u0027 \\u00e9 \\ud800 \\u000 \\u000g \\000a 1 .5";
+
+/// A text with line breaks as dumps write it, or nearly so.
+fn call(random: &mut Random) -> String {
+    let parts: Vec<&str> = PARTS.split(' ').collect();
+    let text: String = (0..random.below(6)).map(|_| random.pick(&parts)).collect();
+    if random.below(2) == 0 {
+        return format!("unistr('{text}')");
+    }
+    (0..=random.below(3)).fold(format!("'{text}'"), |inner, _| {
+        let pattern = random.pick(&["\\n", "\\r", "\\012", "\\", "aa", "", "''", "\u{fffd}"]);
+        format!("replace({inner},'{pattern}',char({}))", random.pick(&["10", "10", "13", "0"]))
+    })
+}
+
 fn literal(random: &mut Random) -> String {
     let mut digits = |most: usize| -> String {
         (0..=random.below(most)).map(|_| random.below(10).to_string()).collect()
     };
     let (whole, long, fraction, exponent) = (digits(3), digits(24), digits(30), digits(3));
     let (sign, edges) = (random.pick(&["", "-"]), EDGES.split(' ').collect::<Vec<_>>());
-    match random.below(6) {
+    match random.below(9) {
         0 => format!("{sign}{long}"),
         1 => format!("{sign}{whole}.{fraction}"),
         2 => format!("{sign}{long}.{whole}e{}{exponent}", random.pick(&["", "-", "+"])),
         3 => format!("{sign}{whole}.{fraction}E-{exponent}"),
+        4..=6 => call(random),
         _ => random.pick(&edges).to_owned(),
     }
 }
@@ -165,7 +183,7 @@ fn every_value_and_every_error_is_that_of_plain_sqlite() {
             db
         });
         let mut dump = String::new();
-        for _ in 0..4000 {
+        for _ in 0..6000 {
             let (value, table) = (literal(&mut random), random.pick(&["t", "t", "exact"]));
             let sql = format!("INSERT INTO {table} VALUES({});\n", [&*value; 5].join(","));
             let answer = asked.execute(&[&sql]).remove(0);

@@ -18,6 +18,7 @@ use super::text::TextFormat;
 use crate::api::params::{Params, QueryFlag};
 use crate::command::Value;
 use crate::db::outcome::{Cell, Columns, Outcome, Row, StatementResult};
+use crate::db::session::StoredTexts;
 use crate::http::{Outlet, Reply};
 
 /// The endpoint being served. Each formats errors and writes slightly differently.
@@ -103,9 +104,19 @@ pub(in crate::api) fn encode(
     envelope: ResponseEnvelope<'_>,
     form: ResultOptions,
 ) -> Vec<u8> {
+    encode_with_texts(outcomes, &StoredTexts::new(), envelope, form)
+}
+
+/// Like `encode`. If there are `texts`, there must be only one outcome.
+pub(in crate::api) fn encode_with_texts(
+    outcomes: &[Outcome],
+    texts: &StoredTexts,
+    envelope: ResponseEnvelope<'_>,
+    form: ResultOptions,
+) -> Vec<u8> {
     let mut out = Vec::with_capacity(CAPACITY);
     out.extend(HEAD);
-    push_array(&mut out, outcomes, |out, outcome| push_buffered(out, outcome, form));
+    push_array(&mut out, outcomes, |out, outcome| push_buffered(out, outcome, texts, form));
     push_envelope(&mut out, envelope, form);
     if form.pretty { indent(&out) } else { out }
 }
@@ -139,15 +150,15 @@ pub(in crate::api) fn push_envelope(
 }
 
 /// Appends an outcome whose rows are in memory.
-fn push_buffered(out: &mut Vec<u8>, outcome: &Outcome, form: ResultOptions) {
+fn push_buffered(out: &mut Vec<u8>, outcome: &Outcome, texts: &StoredTexts, form: ResultOptions) {
     out.push(b'{');
     let StatementResult::Rows(rows) = &outcome.result else {
         return push_outcome(out, None, outcome, form);
     };
     let (names, declared) = (rows.columns.clone(), rows.declared.clone());
     let mut table = ResultSetEncoder::new(Columns { names, declared }, form);
-    for row in rows.values.chunks_exact(rows.columns.len().max(1)) {
-        table.push_row(out, &BufferedRow(row));
+    for (number, row) in rows.values.chunks_exact(rows.columns.len().max(1)).enumerate() {
+        table.push_row(out, &RowWithTexts { row, first: number * row.len(), texts });
     }
     push_outcome(out, Some(table), outcome, form);
 }
@@ -209,6 +220,24 @@ pub(in crate::api) struct BufferedRow<'r>(pub(in crate::api) &'r [Value]);
 impl Row for BufferedRow<'_> {
     fn cell(&self, column: usize) -> Cell<'_> {
         Cell::from(&self.0[column])
+    }
+}
+
+/// A row in memory that knows the stored bytes of some texts.
+struct RowWithTexts<'r> {
+    row: &'r [Value],
+    /// The index of its first value in the result.
+    first: usize,
+    texts: &'r StoredTexts,
+}
+
+impl Row for RowWithTexts<'_> {
+    fn cell(&self, column: usize) -> Cell<'_> {
+        Cell::from(&self.row[column])
+    }
+
+    fn text_bytes(&self, column: usize) -> Option<&[u8]> {
+        self.texts.get(&(self.first + column)).map(Vec::as_slice)
     }
 }
 

@@ -164,6 +164,14 @@ fn push_output(out: &mut Vec<u8>, ran: &StepOutput, spill: Spill<'_>) {
     push_columns(out, &ran.rows);
     out.extend(br#","rows":"#);
     push_array(out, rows_of(&ran.rows), |out, row| push_row(out, row, spill));
+    if !ran.stored_texts.is_empty() {
+        out.extend(br#","stored_texts":"#);
+        push_array(out, &ran.stored_texts, |out, (index, bytes)| {
+            write!(out, "[{index},").expect(TAKES_ALL);
+            pieces::push_base64(out, bytes, spill);
+            out.push(b']');
+        });
+    }
     out.push(b',');
     push_counts(out, ran);
     // SQLite does not count the rows that it looks at, so these are the rows that it returned.
@@ -252,10 +260,14 @@ fn push_value(out: &mut Vec<u8>, value: &Value, spill: Spill<'_>) {
     out.push(b'}');
 }
 
-fn push_failure(out: &mut Vec<u8>, StepError { code, extended_code, message }: &StepError) {
+fn push_failure(out: &mut Vec<u8>, failure: &StepError) {
+    let StepError { code, extended_code, message, inserts_done } = failure;
     out.extend(br#"{"message":"#);
     push_string(out, message);
     write!(out, r#","code":"{code}""#).expect(TAKES_ALL);
+    if *inserts_done > 0 {
+        write!(out, r#","inserts_done":{inserts_done}"#).expect(TAKES_ALL);
+    }
     if let Some(extended_code) = extended_code {
         write!(out, r#","extended_code":"{extended_code}""#).expect(TAKES_ALL);
     }

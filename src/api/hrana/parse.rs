@@ -18,7 +18,7 @@ use crate::api::guards::memory::BODY_COPIES;
 use crate::api::params::Params;
 use crate::command::{Parameters, Value};
 use crate::db::outcome::{Outcome, Rows, StatementResult};
-use crate::db::session::StepCondition;
+use crate::db::session::{StepCondition, StoredTexts};
 
 /// Clients differ in whether they pad.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -60,6 +60,8 @@ pub(in crate::api) enum HranaRequest {
 pub(in crate::api) enum SqlSource {
     Text(String),
     Stored(i32),
+    /// Several INSERTs in a step of a batch. This is our own addition to the protocol.
+    Inserts(String),
 }
 
 pub(in crate::api) struct HranaStatement {
@@ -176,7 +178,16 @@ fn check_statement(statement: Option<WireStatement>) -> Result<HranaRequest, Bad
 fn check_batch(batch: Option<WireBatch>) -> Result<HranaRequest, BadHranaBody> {
     let steps = batch.ok_or(BadHranaBody::Missing("batch"))?.steps.into_iter().enumerate();
     let check = |(position, step): (usize, WireStep)| {
-        Ok((step.condition.map(|it| it.check(position)).transpose()?, step.stmt.check()?))
+        let statement = match (step.stmt, step.inserts) {
+            (Some(statement), _) => statement.check()?,
+            (None, Some(text)) => HranaStatement {
+                sql: SqlSource::Inserts(text),
+                parameters: Parameters::Positional(Vec::new()),
+                wants_rows: false,
+            },
+            (None, None) => return Err(BadHranaBody::Missing("stmt")),
+        };
+        Ok((step.condition.map(|it| it.check(position)).transpose()?, statement))
     };
     steps.map(check).collect::<Result<_, _>>().map(HranaRequest::Batch)
 }
@@ -189,7 +200,8 @@ struct WireBatch {
 #[derive(Deserialize)]
 struct WireStep {
     condition: Option<WireCondition>,
-    stmt: WireStatement,
+    stmt: Option<WireStatement>,
+    inserts: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -326,6 +338,8 @@ impl<'de> Deserialize<'de> for Argument {
 pub(crate) struct HranaResult {
     cols: Vec<WireColumn>,
     rows: Vec<Vec<Argument>>,
+    #[serde(default)]
+    stored_texts: Vec<(usize, String)>,
     pub(crate) affected_row_count: i64,
     pub(crate) last_insert_rowid: Option<String>,
     query_duration_ms: Option<f64>,
@@ -358,7 +372,12 @@ impl HranaResult {
         let (columns, declared) = self.cols.into_iter().map(column).unzip();
         let values = self.rows.into_iter().flatten().map(|value| value.0).collect();
         let result = StatementResult::Rows(Rows { columns, declared, values });
-        Some(results::encode(&[Outcome { result, seconds }], ResponseEnvelope::default(), form))
+        let mut texts = StoredTexts::new();
+        for (index, base64) in self.stored_texts {
+            texts.insert(index, BASE64.decode(base64).ok()?);
+        }
+        let outcomes = [Outcome { result, seconds }];
+        Some(results::encode_with_texts(&outcomes, &texts, ResponseEnvelope::default(), form))
     }
 }
 

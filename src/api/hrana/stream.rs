@@ -96,10 +96,8 @@ impl HranaCaller<'_> {
         let Pipeline { baton, requests } = pipeline;
         let Api { node, settings, used_batons, .. } = self.api;
         // This keeps the session, so that the client can send less at a time.
-        let steps =
-            |it: &HranaRequest| if let HranaRequest::Batch(steps) = it { steps.len() } else { 0 };
         let (wait_max, steps_max) = (settings.apply_timeout, settings.limits.statements_max);
-        if requests.iter().map(steps).sum::<usize>() > steps_max {
+        if batches_exceed(&requests, steps_max) {
             return Err(PipelineError::TooManyStatements);
         }
         let run: StepRunner<'_> =
@@ -274,6 +272,26 @@ impl HranaCaller<'_> {
     }
 }
 
+/// Whether the batches hold more than `count_max` statements.
+fn batches_exceed(requests: &[HranaRequest], count_max: usize) -> bool {
+    let exceeds = |count_in: fn(&str) -> usize| {
+        let mut count = 0;
+        for request in requests {
+            let HranaRequest::Batch(steps) = request else { continue };
+            for (_, HranaStatement { sql, .. }) in steps {
+                count += if let SqlSource::Inserts(text) = sql { count_in(text) } else { 1 };
+            }
+        }
+        count > count_max
+    };
+    // Counting semicolons is much faster than splitting.
+    exceeds(|text| 1 + memchr::memchr_iter(b';', text.as_bytes()).count())
+        && exceeds(|text| {
+            let mut splitter = Splitter::new();
+            text.bytes().filter(|byte| splitter.ends_at(*byte)).count().max(1)
+        })
+}
+
 /// The SQL of all statements and scripts.
 fn texts(requests: &[HranaRequest]) -> impl Iterator<Item = &SqlSource> {
     requests.iter().flat_map(|request| match request {
@@ -383,6 +401,15 @@ impl StepBuilder<'_, '_> {
         let left = self.statements_left.checked_sub(1);
         self.statements_left = left.ok_or(PipelineError::TooManyStatements)?;
         let HranaStatement { sql, parameters, wants_rows } = it;
+        if let SqlSource::Inserts(sql) = sql {
+            let statement = command::Statement { sql, parameters };
+            return Ok(SessionStep {
+                statement,
+                kind: StepAction::RunInserts,
+                condition,
+                wants_rows,
+            });
+        }
         let mut step = SessionStep::new(command::Statement { sql: self.text(sql)?, parameters });
         if matches!(step.statement.parameters, Parameters::Mixed { .. }) {
             let message = "a statement takes either args or named_args";
@@ -398,7 +425,7 @@ impl StepBuilder<'_, '_> {
 
     fn text(&mut self, sql: SqlSource) -> Result<String, PipelineError> {
         let id = match sql {
-            SqlSource::Text(text) => return Ok(text),
+            SqlSource::Text(text) | SqlSource::Inserts(text) => return Ok(text),
             SqlSource::Stored(id) => id,
         };
         let Some(text) = self.session.texts.get(&id).cloned() else {

@@ -13,6 +13,7 @@ use crate::api::body::{self, Submission};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
 use crate::api::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndpoint};
+use crate::api::forward::Lookup;
 use crate::api::params::QueryFlag;
 use crate::api::sql::statements::check_legacy;
 use crate::command::BadBody;
@@ -23,7 +24,19 @@ use crate::stats::{self, Stat};
 /// How long a member waits for its queue on behalf of the leader, which can ask again.
 pub(in crate::api) const FLUSH_MAX: Duration = Duration::from_secs(5);
 
+/// How long a drained queue stays closed if the restart does not come. The others drain meanwhile.
+const CLOSED_MAX: Duration = Duration::from_secs(30);
+
 impl Api {
+    /// Closes the queue before a restart, and writes all of it. False if that takes too long.
+    pub(crate) fn drain_queue(&self) -> bool {
+        let began = Instant::now();
+        *os::lock(&self.queue.shared.closed_until) = Some(began + CLOSED_MAX);
+        // A write that is already counted may enter the queue behind a flush.
+        while self.queue.unwritten() > 0 && began.elapsed() < FLUSH_MAX && self.flush_queue() {}
+        self.queue.unwritten() == 0
+    }
+
     /// Answers the call `flush`. Its question names, by node id, the losses that a sync has reported.
     pub(crate) fn answer_flush(&self, question: &Value) -> Value {
         let reported = &question["reported"];
@@ -81,7 +94,8 @@ pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
     }
     let has_leader = call.has(QueryFlag::NoLeader)
         || call.api.queue.has_written_lately()
-        || call.node.has_leader();
+        || call.node.has_leader()
+        || !matches!(call.api.remote.find(), Lookup::Nobody);
     if !has_leader {
         stats::add(Stat::LeaderNotFound, 1);
         return Ok(reply::text(503, "leader not found"));
@@ -103,6 +117,10 @@ fn put(
     let (unwritten, number) =
         (&call.api.queue.shared.unwritten, submission.statements.len() as u64);
     unwritten.fetch_add(number, Ordering::Relaxed);
+    if os::lock(&call.api.queue.shared.closed_until).is_some_and(|end| Instant::now() < end) {
+        unwritten.fetch_sub(number, Ordering::Relaxed);
+        return Ok(reply::text(503, "node is about to restart: try again later"));
+    }
     let sender = query_log::sender();
     if waiter.is_none() {
         os::lock(&call.api.queue.shared.losses).mark();

@@ -84,6 +84,8 @@ struct QueueState {
     /// Time of the last written batch in milliseconds since `started`; 0 if none.
     last_written: AtomicU64,
     is_stopping: AtomicBool,
+    /// New writes are refused until then.
+    closed_until: Mutex<Option<Instant>>,
     retries_max: AtomicU64,
     /// The batches for the next process, once it is known that there is one.
     handed_on: OnceLock<Mutex<Vec<UnwrittenBatch>>>,
@@ -120,6 +122,7 @@ pub(super) fn start(
         started: Instant::now(),
         last_written: AtomicU64::new(0),
         is_stopping: AtomicBool::new(false),
+        closed_until: Mutex::default(),
         retries_max: AtomicU64::new(u64::MAX),
         handed_on: OnceLock::new(),
         unwritten: AtomicU64::new(0),

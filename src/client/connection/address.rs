@@ -43,14 +43,14 @@ pub(in crate::client) enum BadAddress {
     Credentials,
     #[error("the host is missing")]
     NoHost,
-    #[error("{0} is a URL and not a host")]
-    UrlAsHost(String),
     #[error("{0} is no host")]
     Host(String),
     #[error("{0} is not of the form HOST:PORT")]
     NoPort(String),
     #[error("-H and -p name different ports; give only one")]
     TwoPorts,
+    #[error("-H and -s name different schemes; give only one")]
+    TwoSchemes,
     #[error("its address is http, and with https a node is not asked in clear")]
     Downgrade,
 }
@@ -122,9 +122,6 @@ pub(super) fn host_of(text: &str) -> Result<String, BadAddress> {
     }
     let shown = without_user(text);
     let is_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-    if text.contains("//") {
-        return Err(BadAddress::UrlAsHost(shown.to_owned()));
-    }
     if text.chars().all(is_name) {
         Ok(text.to_owned())
     } else {

@@ -15,6 +15,7 @@ use ureq::unversioned::transport::Connector as _;
 use ureq::{Agent, SendBody, Timeout};
 
 use super::address::SOCKET;
+use super::liveness::LivenessProbe;
 use super::lost::{self, SendFailure};
 use super::redirect;
 use super::request::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
@@ -151,7 +152,7 @@ impl Client {
     ) -> Result<ServerResponse, Failure> {
         let mut left = match call.timeout_policy {
             TimeoutPolicy::Configured | TimeoutPolicy::Idle => self.settings.timeout.min(BUSY_MAX),
-            TimeoutPolicy::Within(time) => time.min(BUSY_MAX),
+            TimeoutPolicy::Within(time) | TimeoutPolicy::WhileAlive(time) => time.min(BUSY_MAX),
             TimeoutPolicy::Transfer(_) => BUSY_MAX,
         };
         let mut pause = BUSY_PAUSE;
@@ -341,11 +342,12 @@ impl Client {
         let usage = |why: String| SendFailure::Local(Failure::usage(why));
         let request = request.body(body).map_err(|error| usage(error.to_string()))?;
         let proxy = proxy::find(url).map_err(usage)?;
-        let mut configured = self
-            .agent
-            .configure_request(request)
-            .allow_non_standard_methods(true)
-            .proxy(if is_socket(url) { None } else { proxy });
+        let proxy = if is_socket(url) { None } else { proxy };
+        let is_probed =
+            matches!(timeout_policy, TimeoutPolicy::WhileAlive(_)) && self.settings.nodes.len() > 1;
+        let probe = is_probed.then(|| LivenessProbe::new(&self.agent, url, proxy.clone()));
+        let mut configured =
+            self.agent.configure_request(request).allow_non_standard_methods(true).proxy(proxy);
         if effect == SideEffect::Some {
             configured = configured.max_idle_age(Duration::ZERO);
         }
@@ -357,13 +359,15 @@ impl Client {
                 .timeout_connect(Some(self.settings.timeout.min(CONNECT_TIMEOUT)))
                 .timeout_per_read(timeout)
                 .timeout_per_write(timeout),
-            TimeoutPolicy::Within(time) => configured.timeout_global(Some(time)),
+            TimeoutPolicy::Within(time) | TimeoutPolicy::WhileAlive(time) => {
+                configured.timeout_global((time < Duration::MAX).then_some(time))
+            }
             TimeoutPolicy::Transfer(answer_max) => configured
                 .timeout_recv_response(Some(answer_max))
                 .timeout_per_read(Some(TRANSFER_IDLE_TIMEOUT))
                 .timeout_per_write(Some(TRANSFER_IDLE_TIMEOUT)),
         };
-        self.send_state.begin(url.authority());
+        self.send_state.begin(url.authority(), probe);
         let response = self.agent.run(configured.build()).map_err(|error| {
             let (node, timeout) = (node_name(url), self.settings.timeout);
             let late = |time| format!("{NO_ANSWER}{node} within {}", duration::print(time));
@@ -374,7 +378,10 @@ impl Client {
                 | (Some(Timeout::Global), TimeoutPolicy::Configured) => {
                     Some(late(timeout) + " (--http-timeout)")
                 }
-                (Some(Timeout::Global), TimeoutPolicy::Within(time)) => Some(late(time)),
+                (
+                    Some(Timeout::Global),
+                    TimeoutPolicy::Within(time) | TimeoutPolicy::WhileAlive(time),
+                ) => Some(late(time)),
                 _ => None,
             };
             let why = why.unwrap_or_else(|| format!("{node}: {}", lost::describe(&error)));

@@ -8,6 +8,7 @@
 //! | password   | reads passwords and hides them in messages |
 //! | client     | requests over `ureq`, with failover        |
 //! | response   | responses and HTTP errors                  |
+//! | liveness   | notices a frozen node during a long wait   |
 //! | lost       | transport errors                           |
 //! | send_state | tracks whether a request was sent          |
 //! | request    | a request's body, timeout and side effect  |
@@ -15,6 +16,7 @@
 
 mod address;
 mod client;
+mod liveness;
 mod lost;
 mod password;
 mod redirect;

@@ -21,6 +21,8 @@ pub(in crate::client) enum TimeoutPolicy {
     Idle,
     /// The whole exchange must finish within this time.
     Within(Duration),
+    /// Like `Within`, but a node that stands still is left early if there is another.
+    WhileAlive(Duration),
     /// No limit while bytes flow. The server has this long to start its response.
     Transfer(Duration),
 }

@@ -20,6 +20,7 @@ use ureq::unversioned::transport::{
 use ureq::{Error, Timeout};
 
 use super::client::is_socket;
+use super::liveness::{LivenessProbe, SILENCE_MAX};
 use crate::os;
 use crate::outbound::CoalescingSocket;
 use crate::storage::durable;
@@ -29,13 +30,16 @@ use crate::storage::durable;
 pub(super) struct SendState {
     /// The destination server, as opposed to a proxy.
     target: Mutex<Option<Authority>>,
+    /// Runs whenever the server is silent for long.
+    probe: Mutex<Option<LivenessProbe>>,
     has_sent: AtomicBool,
     has_stopped_sending: AtomicBool,
 }
 
 impl SendState {
     /// Resets the state for a new request.
-    pub(super) fn begin(&self, target: Option<&Authority>) {
+    pub(super) fn begin(&self, target: Option<&Authority>, probe: Option<LivenessProbe>) {
+        *os::lock(&self.probe) = probe;
         *os::lock(&self.target) = target.cloned();
         self.has_sent.store(false, Ordering::Relaxed);
         self.has_stopped_sending.store(false, Ordering::Relaxed);
@@ -137,7 +141,18 @@ impl<T: Transport> Transport for TrackedTransport<T> {
         if timeout.reason == Timeout::RecvResponse {
             timeout.per_read = None;
         }
-        self.inner.await_input(timeout)
+        let Some(send_state) = &self.send_state else { return self.inner.await_input(timeout) };
+        // It is taken out, because its own request passes here too.
+        let probe = os::lock(&send_state.probe).take();
+        let Some(probe) = probe else { return self.inner.await_input(timeout) };
+        timeout.per_read = Some(SILENCE_MAX.into());
+        let has_progressed = match self.inner.await_input(timeout) {
+            // ureq then calls again, with the time that is left.
+            Err(Error::Timeout(Timeout::PerRead)) => probe.check().map(|()| true),
+            other => other,
+        };
+        *os::lock(&send_state.probe) = Some(probe);
+        has_progressed
     }
 
     fn is_open(&mut self) -> bool {

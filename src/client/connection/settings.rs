@@ -4,7 +4,10 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::address::{BadAddress, PORT, PasswordScope, SOCKET, host_of, is_path, node_of, split};
+use super::address::{
+    AddressSyntax, BadAddress, NodeAddress, PORT, PasswordScope, SOCKET, host_of, is_path, node_of,
+    split,
+};
 use super::{password, sources};
 use crate::client::failure::Failure;
 use crate::client::terminal::Terminal;
@@ -22,7 +25,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 #[command(next_help_heading = "Connection")]
 #[group(id = "connection")]
 pub(in crate::client) struct ConnectionArguments {
-    /// The node's name or address, with or without :PORT, or the path of its -http-socket [default: 127.0.0.1]
+    /// The node's name, address or URL, with or without :PORT, or the path of its -http-socket [default: 127.0.0.1]
     #[arg(short = 'H', long, global = true, value_name = "HOST", value_hint = clap::ValueHint::Hostname)]
     pub(super) host: Option<String>,
     /// The node's port [default: 4001]
@@ -126,8 +129,17 @@ impl fmt::Debug for UserAndPassword {
 }
 
 impl ConnectionArguments {
-    /// Turns `-H HOST:PORT` into `-H HOST -p PORT`.
+    /// Turns `-H [SCHEME://]HOST:PORT` into `-s SCHEME -H HOST -p PORT`.
     pub(super) fn split_host(mut self) -> Result<ConnectionArguments, BadAddress> {
+        if let Some(url) = self.host.as_deref().filter(|it| it.contains('/') && !is_path(it)) {
+            let NodeAddress { scheme, host, port } =
+                NodeAddress::parse(url, AddressSyntax::UrlOrHost)?;
+            if scheme.zip(self.scheme).is_some_and(|(one, other)| one != other) {
+                return Err(BadAddress::TwoSchemes);
+            }
+            self.scheme = scheme.or(self.scheme);
+            self.host = Some(format!("{host}:{}", port.or(self.port).unwrap_or(PORT)));
+        }
         if let Some((host, Some(port))) = self.host.as_deref().and_then(split) {
             if self.port.is_some_and(|other| other != port) {
                 return Err(BadAddress::TwoPorts);

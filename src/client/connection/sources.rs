@@ -52,7 +52,7 @@ pub(super) fn complete(
     if given.password_file.is_some() && given.has_password() {
         return Err(Failure::usage("the password is given twice, by -u and by --password-file"));
     }
-    let given = given.split_host().map_err(|why| Failure::usage(why.to_string()))?;
+    let given = given.split_host().map_err(|why| Failure::usage(format!("--host: {why}")))?;
     let environment = from_environment(&given)?;
     Ok(merge(given, environment, from_file(terminal)?))
 }

@@ -29,6 +29,12 @@ pub(super) use statement::{ForeignKeysScope, InputStatement, SessionNeed};
 /// Without it a new session enforces foreign keys, as libSQL's clients expect.
 const FOREIGN_KEYS: &str = "X-QUORLITE-FOREIGN-KEYS";
 
+/// Fewer INSERTs get a step each, which spares an older server a refused request.
+const SHARED_STATEMENTS_MIN: usize = 16;
+
+/// A step takes no more INSERTs once it has this much SQL, which both sides copy.
+const SHARED_BYTES_MAX: usize = 64 << 10;
+
 /// The client's side of a session. The server begins it with the first request.
 #[derive(Default)]
 pub(super) struct HranaStream {
@@ -39,6 +45,8 @@ pub(super) struct HranaStream {
     pub(super) has_lost_transaction: bool,
     /// Whether the server has said that it has no sessions.
     pub(super) is_unsupported: bool,
+    /// Whether the server has refused a step with several INSERTs.
+    needs_single_steps: bool,
     /// Why the server has refused the last request as a whole, if that has a code.
     pub(super) last_error: Option<ErrorCode>,
     /// Whether it may have temporary objects or pragmas, which a query outside it would miss.
@@ -110,6 +118,8 @@ struct Autocommit {
 struct StepErrorReply {
     message: String,
     code: String,
+    #[serde(default)]
+    inserts_done: usize,
 }
 
 impl HranaStream {
@@ -122,6 +132,7 @@ impl HranaStream {
     pub(super) fn can_run_outside(&self, statement: &InputStatement) -> bool {
         let is_free = !self.is_open && !self.has_state && statement.need.is_none();
         match statement {
+            it if it.arguments.is_some() => false,
             it if it.is_forbidden() => !self.is_open,
             it if it.shows_setting() => is_free && !self.has_begun(),
             it => is_free && it.class.is_read(),
@@ -152,8 +163,21 @@ impl HranaStream {
         self.last_error = None;
         let is_read = !self.is_open && statements.iter().all(|it| it.class.is_read());
         let effect = if is_read { SideEffect::None } else { SideEffect::Some };
-        let response = post(client, &self.body(statements, on_error), effect, self.keys_setting());
-        let bytes = self.accept(response.map_err(HranaStreamError::Failed)?)?;
+        let may_share = on_error == OnError::Stop
+            && !self.needs_single_steps
+            && !url_parameters.iter().any(|it| it == "timings");
+        let groups = group_into_steps(statements, may_share);
+        let response = post(client, &self.body(&groups, on_error), effect, self.keys_setting());
+        let response = response.map_err(HranaStreamError::Failed)?;
+        let may_be_older = response.status == 400 && groups.len() < statements.len();
+        let bytes = match self.accept(response) {
+            // An older server cannot parse the body, so nothing has run.
+            Err(HranaStreamError::Failed(why)) if may_be_older && why.status == Status::Refused => {
+                self.needs_single_steps = true;
+                return self.run(client, statements, on_error, url_parameters);
+            }
+            accepted => accepted?,
+        };
         let odd = || {
             let failure = Failure::not_of_this_api();
             HranaStreamError::Failed(if is_read {
@@ -176,7 +200,7 @@ impl HranaStream {
         }
         self.is_open = !autocommit.is_autocommit;
         self.has_state |= statements.iter().any(|it| it.need == Some(SessionNeed::State));
-        let steps = self.steps(batch.result, url_parameters).ok_or_else(odd)?;
+        let steps = self.steps(batch.result, &groups, url_parameters).ok_or_else(odd)?;
         let is_stopped =
             on_error == OnError::Stop && matches!(steps.last(), Some(HranaOutcome::Failed(_)));
         if steps.len() == statements.len() || is_stopped { Ok(steps) } else { Err(odd()) }
@@ -213,18 +237,28 @@ impl HranaStream {
         }
     }
 
-    fn body(&self, statements: &[InputStatement], on_error: OnError) -> Vec<u8> {
+    fn body(&self, groups: &[&[InputStatement]], on_error: OnError) -> Vec<u8> {
         let head = r#""requests":[{"type":"batch","batch":{"steps":["#;
         let mut body = format!(r#"{{"baton":{},{head}"#, json!(self.baton)).into_bytes();
-        for (index, statement) in statements.iter().enumerate() {
+        for (index, group) in groups.iter().enumerate() {
             body.extend_from_slice(if index == 0 { b"{" } else { b",{" });
             if on_error == OnError::Stop
                 && let Some(last) = index.checked_sub(1)
             {
                 body.extend(format!(r#""condition":{{"type":"ok","step":{last}}},"#).as_bytes());
             }
+            let [statement] = group else {
+                let text: String = group.iter().map(|it| it.sql.as_str()).collect();
+                body.extend(br#""inserts":"#);
+                serde_json::to_writer(&mut body, &text).expect("a Vec takes everything");
+                body.push(b'}');
+                continue;
+            };
             body.extend(br#""stmt":{"sql":"#);
             serde_json::to_writer(&mut body, &statement.sql).expect("a Vec takes everything");
+            if let Some(arguments) = &statement.arguments {
+                body.extend(format!(r#","args":[{arguments}]"#).as_bytes());
+            }
             body.extend(b"}}");
         }
         body.extend(br#"]}},{"type":"get_autocommit"}]}"#);
@@ -260,13 +294,20 @@ impl HranaStream {
     fn steps(
         &mut self,
         all: BatchSteps<'_>,
+        groups: &[&[InputStatement]],
         url_parameters: &[String],
     ) -> Option<Vec<HranaOutcome>> {
         let query = url_parameters.join("&");
         let mut steps = Vec::with_capacity(all.step_results.len());
-        for pair in all.step_results.into_iter().zip(all.step_errors) {
+        for (pair, group) in all.step_results.into_iter().zip(all.step_errors).zip(groups) {
+            let silent = match &pair {
+                (_, Some(error)) => Some(error.inserts_done).filter(|done| *done < group.len())?,
+                (Some(_), None) => group.len() - 1,
+                (None, None) => 0,
+            };
+            steps.resize_with(steps.len() + silent, || HranaOutcome::Done(WriteCounts::default()));
             steps.push(match pair {
-                (_, Some(StepErrorReply { message, code })) => {
+                (_, Some(StepErrorReply { message, code, .. })) => {
                     self.has_lost_transaction |= code.starts_with("TRANSACTION_");
                     let is_denied = code == "SQLITE_AUTH"
                         && ErrorCode::of_message(&message) == Some(ErrorCode::NotPermitted);
@@ -304,6 +345,23 @@ impl HranaStream {
             seconds,
         }))
     }
+}
+
+/// Returns the statements of each step. A step and its result cost more than an INSERT itself.
+fn group_into_steps(mut rest: &[InputStatement], may_share: bool) -> Vec<&[InputStatement]> {
+    let mut groups = Vec::new();
+    while !rest.is_empty() {
+        let mut bytes = 0;
+        let shares = |it: &&InputStatement| {
+            bytes += it.sql.len();
+            may_share && it.may_share_step && bytes <= SHARED_BYTES_MAX
+        };
+        let count = rest.iter().take_while(shares).count();
+        let (group, behind) = rest.split_at(if count < SHARED_STATEMENTS_MIN { 1 } else { count });
+        groups.push(group);
+        rest = behind;
+    }
+    groups
 }
 
 /// Sets the cluster for an input with nothing but `PRAGMA foreign_keys`, and says so.

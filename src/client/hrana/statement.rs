@@ -3,6 +3,7 @@
 use crate::db::class::{self, StatementClass, statement as tokens};
 use crate::db::lexer::{Token, non_blank};
 use crate::db::pragmas::Pragma;
+use crate::db::scan::contains;
 
 /// The functions whose value comes from earlier statements.
 const COUNTERS: [&str; 3] = ["changes", "last_insert_rowid", "total_changes"];
@@ -14,6 +15,12 @@ pub(in crate::client) struct InputStatement {
     pub(in crate::client) line: u64,
     pub(in crate::client) class: StatementClass,
     pub(in crate::client) need: Option<SessionNeed>,
+    /// Whether it begins on the line where the last statement ends.
+    pub(in crate::client) is_joined: bool,
+    /// The values of its variables in Hrana's JSON, separated by commas.
+    pub(in crate::client) arguments: Option<String>,
+    /// Whether it is an INSERT of which only success or failure matters.
+    pub(in crate::client) may_share_step: bool,
 }
 
 /// Why a statement is wrong without a session.
@@ -37,14 +44,35 @@ pub(in crate::client) enum ForeignKeysScope {
 
 impl InputStatement {
     pub(in crate::client) fn new(sql: String, line: u64) -> InputStatement {
-        let (class, need) = (StatementClass::of(&sql), need(&sql));
-        InputStatement { sql, line, class, need }
+        let class = StatementClass::of(&sql);
+        let is_row = class == StatementClass::Insert && !may_have_empty_call(&sql);
+        let need = if is_row { None } else { need(&sql) };
+        InputStatement {
+            sql,
+            line,
+            class,
+            need,
+            is_joined: false,
+            arguments: None,
+            may_share_step: false,
+        }
     }
 
     /// Whether it is an INSERT without rows. The rows of one request share a limit.
     pub(in crate::client) fn is_plain_insert(&self) -> bool {
-        self.class == StatementClass::Insert
-            && !tokens(&self.sql).any(|token| token.is_word("RETURNING"))
+        self.class == StatementClass::Insert && !self.may_have_rows()
+    }
+
+    pub(in crate::client) fn may_have_rows(&self) -> bool {
+        self.class.may_read()
+            || (contains(&self.sql, "returning")
+                && tokens(&self.sql).any(|token| token.is_word("RETURNING")))
+    }
+
+    /// Whether it is a pragma that SQL files have for a local database. It is skipped there.
+    pub(in crate::client) fn tunes_file(&self) -> bool {
+        self.class == StatementClass::Pragma
+            && Pragma::of(&self.sql).is_some_and(Pragma::tunes_file)
     }
 
     /// Whether it is BEGIN, COMMIT or ROLLBACK.
@@ -101,6 +129,13 @@ fn names(token: Token<'_>, names: &[&str]) -> bool {
     token.name().is_some_and(|name| names.iter().any(|it| name.eq_ignore_ascii_case(it)))
 }
 
+/// False if a value follows each opening parenthesis. The rows of a dump then need no lexer.
+fn may_have_empty_call(sql: &str) -> bool {
+    let is_value = |next: &u8| next.is_ascii_alphanumeric() || matches!(next, b'\'' | b'"');
+    let bytes = sql.as_bytes();
+    memchr::memchr_iter(b'(', bytes).any(|at| !bytes.get(at + 1).is_some_and(is_value))
+}
+
 fn need(sql: &str) -> Option<SessionNeed> {
     let sets =
         Pragma::of(sql).is_some_and(|pragma| pragma.policy.lasts() && pragma.value.is_some());
@@ -133,6 +168,7 @@ mod tests {
         for (sql, expected) in [
             ("-- BEGIN\nSELECT changes ( );", counter),
             ("INSERT INTO changes(a) VALUES('changes()');", None),
+            ("INSERT INTO t VALUES(changes(/**/));", counter),
             ("PRAGMA main.legacy_alter_table(1)", state),
             ("PRAGMA automatic_index=OFF", state),
             ("PRAGMA automatic_index", None),
@@ -143,7 +179,7 @@ mod tests {
             ("CREATE VIEW v AS SELECT changes()", state),
             ("CREATE TRIGGER r INSERT ON t BEGIN SELECT changes(); END", None),
         ] {
-            assert_eq!(need(sql), expected, "{sql}");
+            assert_eq!(InputStatement::new(sql.to_owned(), 1).need, expected, "{sql}");
         }
     }
 }

@@ -37,6 +37,9 @@ const CANNOT_RUN: u8 = 126;
 const NOT_FOUND: u8 = 127;
 const SIGNALLED: i32 = 128;
 
+/// The status of a command that has died of SIGINT.
+pub(super) const INTERRUPTED: i32 = SIGNALLED + SIGINT;
+
 /// The client's side.
 pub(super) struct GuardProcess {
     process: Child,
@@ -58,7 +61,7 @@ fn send_to_guard(mut socket: &UnixStream, number: i64) {
     socket.write_all(&number.to_le_bytes()).ok();
 }
 
-fn milliseconds(time: Duration) -> i64 {
+pub(super) fn milliseconds(time: Duration) -> i64 {
     i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
 }
 

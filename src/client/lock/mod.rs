@@ -21,8 +21,8 @@ use self::guard::{CommandEnd, GuardProcess};
 use self::row::{LockClaim, LockRow, ObservedRow};
 use super::failure::{Failure, Status};
 use super::session::Session;
-use super::terminal;
 use super::values::read_duration;
+use super::{ctrl_c, terminal};
 use crate::duration;
 use crate::os::process_tree::uptime;
 
@@ -106,10 +106,17 @@ struct LockWaiter {
     /// The rest of `--timeout`.
     left: Duration,
     has_at_least: bool,
+    /// Time since this run began.
+    waited: Duration,
 }
 
 impl LockWaiter {
     fn next_action(self, row: &LockRow) -> WaiterAction {
+        // A run belongs to the period in which it began, however late it reaches the leader.
+        let began = self.now.saturating_sub(guard::milliseconds(self.waited)).max(0);
+        if self.has_at_least && began < row.kept_until {
+            return WaiterAction::GiveUp;
+        }
         let lease = Duration::from_millis(row.lease.into());
         let kept =
             Duration::from_millis(row.kept_until.saturating_sub(self.now).try_into().unwrap_or(0));
@@ -120,9 +127,6 @@ impl LockWaiter {
         let until_free = kept.max(held);
         if until_free.is_zero() {
             return WaiterAction::Take;
-        }
-        if !kept.is_zero() && self.has_at_least {
-            return WaiterAction::GiveUp;
         }
         if !self.left.is_zero() {
             return WaiterAction::Wait(until_free.min(self.left));
@@ -239,13 +243,17 @@ impl LockCommand {
             return Err(Failure::new(Status::LockLost, text));
         };
         held.release(session);
+        // A command such as an editor may have taken Ctrl-C as input.
+        if status == guard::INTERRUPTED {
+            ctrl_c::die_if_pressed();
+        }
         signal_hook::low_level::exit(status)
     }
 
     /// Waits for the lock. After the first answer, it outlasts restarts and elections.
     fn acquire(&self, session: &mut Session) -> Result<HeldLock, Failure> {
         let claim = LockClaim::new(&self.name, self.lease);
-        let (began, watch_request) = (Instant::now(), claim.watch_request());
+        let (began, watch_request) = (uptime(), claim.watch_request());
         let mut wait = Wait { began, watch_request, seen: None, changes: 0, has_told: false };
         let (fence, renewed) = loop {
             match self.try_acquire(session, &claim, &mut wait) {
@@ -254,7 +262,7 @@ impl LockCommand {
                 Err(failure) => {
                     let limit = self.limit().saturating_add(RELEASE_MAX);
                     let is_away = wait.seen.is_none() && failure.status == Status::Unreachable;
-                    let is_late = wait.began.elapsed() >= limit;
+                    let is_late = uptime().saturating_sub(wait.began) >= limit;
                     if is_away || is_late || !failure.is_retryable() {
                         return Err(failure);
                     }
@@ -304,9 +312,10 @@ impl LockCommand {
             ),
             Some((Some(row), since)) if !claim.is_own(row) => {
                 let (now, _) = claim.clock(session, self.lease / 8)?;
-                let left = self.limit().saturating_sub(wait.began.elapsed());
+                let (waited, unchanged) = (uptime().saturating_sub(wait.began), since.elapsed());
+                let left = self.limit().saturating_sub(waited);
                 let (has_seen_change, has_at_least) = (wait.changes > 1, self.at_least.is_some());
-                LockWaiter { now, unchanged: since.elapsed(), has_seen_change, left, has_at_least }
+                LockWaiter { now, unchanged, has_seen_change, left, has_at_least, waited }
                     .next_action(row)
             }
             Some(_) => WaiterAction::Take,
@@ -355,7 +364,8 @@ impl LockCommand {
 
 /// The state of a wait for the lock.
 struct Wait {
-    began: Instant,
+    /// An uptime, which also counts a suspend.
+    began: Duration,
     watch_request: super::sql::WatchRequest,
     /// The last answer, and when it first came.
     seen: Option<(ObservedRow, Instant)>,
@@ -381,6 +391,7 @@ mod tests {
         has_seen_change: false,
         left: Duration::MAX,
         has_at_least: false,
+        waited: Duration::ZERO,
     };
 
     #[test]
@@ -410,6 +421,14 @@ mod tests {
             LockWaiter { now: 100_000, has_seen_change: true, ..hasty }.next_action(&held()),
             WaiterAction::GiveUp
         );
+    }
+
+    #[test]
+    fn a_late_run_is_judged_by_when_it_began() {
+        let kept = LockRow { holder: None, kept_until: 103_000, ..held() };
+        let late = |waited| LockWaiter { has_at_least: true, now: 200_000, waited, ..PATIENT };
+        assert_eq!(late(98 * SECOND).next_action(&kept), WaiterAction::GiveUp);
+        assert_eq!(late(97 * SECOND).next_action(&kept), WaiterAction::Take);
     }
 
     #[test]

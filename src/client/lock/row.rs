@@ -65,6 +65,7 @@ impl LockClaim {
     /// Takes the lock if its token is still `seen`. Returns the fencing number.
     ///
     /// The number follows the clock, so that it also rises after a restore of an older row.
+    /// The end of the last `--at-least` stays, because a run that was cut off is judged by it.
     pub(super) fn take(
         &self,
         session: &mut Session,
@@ -74,7 +75,7 @@ impl LockClaim {
         let sql = format!(
             "INSERT INTO quorlite_locks VALUES(?1, ?2, ?3, {NOW}, ?4, {NOW}, iif(?5, {NOW} + ?5, 0)) \
              ON CONFLICT DO UPDATE SET holder = ?2, token = ?3, fence = max(fence + 1, {NOW}), \
-             lease = ?4, renewed = {NOW}, kept_until = excluded.kept_until \
+             lease = ?4, renewed = {NOW}, kept_until = max(kept_until, excluded.kept_until) \
              WHERE token IS ?6 OR holder = ?2 RETURNING fence"
         );
         let (lease, kept) = (self.lease.as_millis(), at_least.as_millis());

@@ -12,13 +12,11 @@ use std::time::{Duration, Instant};
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 
 use crate::client::failure::Failure;
-use crate::db::mirror::beside;
+use crate::db::mirror::{LOCK_ENDING, beside};
 use crate::os;
 use crate::os::fs::{File, OpenOptions};
 use crate::os::process_tree::uptime;
 use crate::storage::durable;
-
-const ENDING: &str = "-mirror";
 
 /// Interval between two writes of the time. After a kill, the age is too great by this at most.
 const WRITE_EVERY: Duration = Duration::from_mins(10);
@@ -34,7 +32,7 @@ pub(super) struct MirrorLockFile {
 impl MirrorLockFile {
     /// Fails for a file that is no mirror, and for one that another process keeps.
     pub(super) fn claim(mirror: &Path) -> Result<Self, Failure> {
-        let (path, name) = (beside(mirror, ENDING), mirror.display());
+        let (path, name) = (beside(mirror, LOCK_ENDING), mirror.display());
         if mirror.symlink_metadata().is_ok() && !path.metadata().is_ok_and(|it| it.len() > 0) {
             let text = format!("{name} exists, and is no mirror: name another file, or remove it");
             return Err(Failure::refused(text));
@@ -53,7 +51,7 @@ impl MirrorLockFile {
     /// Says that the file which is about to get the mirror's name may be overwritten. An empty
     /// lock file is left by a run that has made no mirror.
     pub(super) fn allow_overwrite(&mut self, mirror: &Path) -> Result<(), Failure> {
-        let path = beside(mirror, ENDING);
+        let path = beside(mirror, LOCK_ENDING);
         if !path.metadata().is_ok_and(|it| it.len() > 0) {
             // The lock file was removed, or another program has made a file of that name meanwhile.
             if !path.exists() || mirror.symlink_metadata().is_ok() {
@@ -79,7 +77,7 @@ impl MirrorLockFile {
 
 /// The seconds since the mirror was last known to be current.
 pub(super) fn age(mirror: &Path) -> Result<u64, Failure> {
-    let path = beside(mirror, ENDING);
+    let path = beside(mirror, LOCK_ENDING);
     let failed = |error: io::Error| Failure::local(path.display(), &error);
     mirror.metadata().map_err(|error| Failure::local(mirror.display(), &error))?;
     let file = File::open(&path).map_err(failed)?;

@@ -3,6 +3,7 @@
 use serde_json::value::RawValue;
 
 use super::{RowFormat, RowStyle};
+use crate::client::failure::Failure;
 use crate::client::results::Rows;
 
 /// Declared types whose values the API rewrites.
@@ -50,6 +51,15 @@ impl<'r> ExportLoss<'r> {
                 found.map(|(column, _)| ExportLoss::Rewritten(column))
             }
             None => None,
+        }
+    }
+
+    /// Fails if rows that were asked for with `lossless` lack the bytes of a text.
+    pub(in crate::client) fn check_texts(rows: &Rows<'_>) -> Result<(), Failure> {
+        let exact = RowStyle { format: RowFormat::Insert, ..RowStyle::default() };
+        match ExportLoss::of(&exact, rows) {
+            Some(loss @ ExportLoss::Bytes(_)) => Err(Failure::refused(loss.to_string())),
+            _ => Ok(()),
         }
     }
 

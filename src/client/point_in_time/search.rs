@@ -11,6 +11,7 @@ use crate::client::failure::Failure;
 use crate::client::history::warn_of_shared_entry;
 use crate::client::session::Session;
 use crate::client::terminal::warn;
+use crate::client::values::shell_word;
 use crate::client::{live_cluster, private_folder};
 use crate::os;
 use crate::restore::{Archive, ArchiveError, ArchiveSet, Moment, TargetLocation, TimelineOptions};
@@ -227,12 +228,6 @@ fn command_line() -> String {
         words.push(if word == "--at latest" { word } else { shell_word(&word) });
     }
     words.join(" ")
-}
-
-fn shell_word(word: &str) -> String {
-    let is_plain = |letter: char| letter.is_alphanumeric() || "-_./:=@,+".contains(letter);
-    let is_plain = !word.is_empty() && word.chars().all(is_plain);
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 /// The statements of one entry, as far as the archive has them.

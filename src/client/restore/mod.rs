@@ -58,6 +58,7 @@ encrypted (--identity).
 
 The file is checked before anything is sent: every page and index, or every statement, and against
 the sidecar FILE.json of a backup. Then the server checks it too. An invalid file changes nothing.
+Most rows of a large dump are checked only by the server.
 
 On a terminal restore asks before it goes on. It does not ask in a script, where standard input is
 no terminal, or if FILE is -.
@@ -261,6 +262,7 @@ impl RestoreCommand {
         let spooled = spooled.transpose()?;
         let source = source.replaced(spooled.as_ref().map(TempPath::path))?;
         let mut verified = self.common.verify(&source, self.on_broken_index(), session)?;
+        let lacks_rows = verified.as_ref().is_some_and(|verified| verified.lacks_rows);
         let reindexed = verified.as_mut().filter(|verified| verified.index_damage.is_some());
         let reindexed = reindexed.and_then(|verified| verified.scratch.pop());
         let source = source.replaced(reindexed.as_ref().map(TempPath::path))?;
@@ -272,7 +274,9 @@ impl RestoreCommand {
             upload::send(session, &ancestry::route_with_lineage("db/load", origin), &source)?
         };
         let bytes = sent.bytes;
-        let written = written(sent, &source, kind)?;
+        let written = written(sent, &source, kind).map_err(|failure| {
+            if lacks_rows { blame_file(failure, &source, session) } else { failure }
+        })?;
         let done = FinishedUpload { verb: "restored", bytes, written, kind, started };
         self.common.report(&source, &done, session)
     }
@@ -346,6 +350,10 @@ impl UploadOptions {
         }
         let Some(path) = source.path() else { return Ok(None) };
         Sidecar::read_verified(path, session.terminal)?;
+        // The server runs all rows or none. But only an empty database shows SQL that is no dump.
+        if let Some(verified) = inspect::examine_few_rows(&source.name, path, session.terminal) {
+            return Ok(Some(verified));
+        }
         local::check_reindexed(&source.name, path, on_broken_index, session.terminal)
             .map(Some)
             .map_err(hint)
@@ -403,7 +411,7 @@ fn confirm_replacement(
     let live = live::fetch_summary(&mut session.client)
         .map(|live| sizes(&live.elements))
         .unwrap_or_default();
-    let held = match verified {
+    let held = match verified.filter(|verified| !verified.lacks_rows) {
         Some(verified) => sizes(&verified.elements()?),
         None => String::new(),
     };
@@ -445,6 +453,15 @@ fn written(sent: SentUpload, source: &RestoreInput, kind: Option<Kind>) -> Resul
         }
     }
     Ok(written)
+}
+
+/// Runs all of a dump that the server has refused. If it fails by itself too, the file is bad.
+fn blame_file(failure: Failure, source: &RestoreInput, session: &Session) -> Failure {
+    let (Status::Refused, Some(path)) = (failure.status, source.path()) else { return failure };
+    match inspect::examine(&source.name, path, &inspect::scratch_folder(), session.terminal) {
+        Err(own) if own.status == Status::BadFile => hint(own),
+        _ => failure,
+    }
 }
 
 /// Suggests `script` for SQL that fails on an empty database.

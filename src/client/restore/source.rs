@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use crate::client::connection::OpenedBody;
-use crate::client::decrypt;
 use crate::client::failure::Failure;
 use crate::client::inspect::{self, InodeStamp};
 use crate::client::interrupt::TempPath;
 use crate::client::session::Session;
 use crate::client::sidecar::Sidecar;
+use crate::client::{decrypt, local};
 use crate::encrypt;
 use crate::os::fs::File;
 use crate::util::streams;
@@ -23,6 +23,8 @@ pub(in crate::client) struct RestoreInput {
     pub(super) is_stdin: bool,
     /// Set if this is the temporary copy of an encrypted source.
     pub(super) clear: Option<DecryptedFile>,
+    /// Set if this is the temporary copy of a mirror.
+    _mirror_copy: Option<TempPath>,
     content: InputContent,
 }
 
@@ -51,6 +53,9 @@ struct StreamState {
 }
 
 impl RestoreInput {
+    /// How every SQLite file begins.
+    pub(in crate::client) const MAGIC: &[u8] = b"SQLite format 3\0";
+
     /// Opens a command-line argument. `-` is standard input.
     pub(in crate::client) fn of(path: &Path) -> Result<RestoreInput, Failure> {
         if path == Path::new("-") {
@@ -75,14 +80,26 @@ impl RestoreInput {
                 _file: file,
                 stamp: InodeStamp::of(&found),
             };
-            return Ok(RestoreInput { name, is_stdin: false, clear: None, content });
+            return Ok(RestoreInput {
+                name,
+                is_stdin: false,
+                clear: None,
+                _mirror_copy: None,
+                content,
+            });
         }
         Ok(RestoreInput::stream(name, false, Box::new(file)))
     }
 
     fn stream(name: String, is_stdin: bool, reader: Box<dyn Read>) -> RestoreInput {
         let stream = Stream(Rc::new(RefCell::new(StreamState { reader, is_begun: false })));
-        RestoreInput { name, is_stdin, clear: None, content: InputContent::Stream(stream) }
+        RestoreInput {
+            name,
+            is_stdin,
+            clear: None,
+            _mirror_copy: None,
+            content: InputContent::Stream(stream),
+        }
     }
 
     /// `None` for a stream.
@@ -101,12 +118,17 @@ impl RestoreInput {
         Ok(RestoreInput { name: self.name, is_stdin: self.is_stdin, ..RestoreInput::of(copy)? })
     }
 
-    /// Replaces an encrypted source by a clear copy. With `verify`, a file must match its sidecar.
+    /// Replaces an encrypted source by a clear copy, and a mirror by a copy of one state. With
+    /// `verify`, an encrypted file must match its sidecar.
     pub(in crate::client) fn decrypted(
         self,
         verify: bool,
         session: &Session,
     ) -> Result<RestoreInput, Failure> {
+        if let Some(copy) = self.path().map(local::copy_of_mirror).transpose()?.flatten() {
+            let source = self.replaced(Some(copy.path()))?;
+            return Ok(RestoreInput { _mirror_copy: Some(copy), ..source });
+        }
         let name = &self.name;
         let unreadable =
             |error| Failure::local(format!("cannot read {name}, nothing was changed"), &error);
@@ -122,6 +144,14 @@ impl RestoreInput {
         let mut source = self.replaced(Some(copy.path()))?;
         source.clear = Some(DecryptedFile { _copy: copy, sidecar });
         Ok(source)
+    }
+
+    pub(in crate::client) fn check_is_database(&self) -> Result<(), Failure> {
+        let start = self.start(Self::MAGIC.len() as u64);
+        if start.map_err(|error| Failure::unreadable(&self.name, &error))? == Self::MAGIC {
+            return Ok(());
+        }
+        Err(Failure::bad_file(format!("{} is not a valid SQLite file", self.name)))
     }
 
     /// Returns up to `count` leading bytes without consuming them.

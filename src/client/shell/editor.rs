@@ -5,7 +5,7 @@
 //! discards it. Ctrl-C on an empty first line exits, like Ctrl-D.
 
 use std::cell::{Cell, RefCell};
-use std::io::Write as _;
+use std::io::{Cursor, Write as _};
 
 use rustyline::config::Configurer as _;
 use rustyline::error::ReadlineError;
@@ -17,7 +17,7 @@ use super::line_history::LineHistory;
 use super::schema_cache::SchemaNameCache;
 use super::{Shell, script};
 use crate::client::failure::Failure;
-use crate::client::interrupt;
+use crate::client::{interpreter, interrupt};
 use crate::db::incomplete::is_incomplete;
 use crate::db::lexer::{Token, non_blank};
 use crate::db::splitter::Splitter;
@@ -47,7 +47,8 @@ pub(super) fn run(shell: &mut Shell<'_>) -> Result<(), Failure> {
         // Saving history is best effort.
         history.add(text).ok();
         let answered = if text.contains('\n') {
-            script::run(shell, &mut text.as_bytes(), "the input")
+            let input = script::by_semicolon("the input", Box::new(Cursor::new(text.to_owned())));
+            interpreter::run(shell, input).map_err(Into::into)
         } else {
             shell.run_line(text)
         };

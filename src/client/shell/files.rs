@@ -9,19 +9,13 @@ use super::{Shell, ShellError, ShellResult, script, usage};
 use crate::client::backup;
 use crate::client::connection::SideEffect;
 use crate::client::failure::{Failure, Status};
+use crate::client::interpreter;
 use crate::client::restore::RestoreInput;
 use crate::client::restore::upload::transfer;
 use crate::client::results::{self, ResponseBody};
 use crate::client::session::Session;
-use crate::client::sql_text::SqlText;
 use crate::db::upload;
 use crate::os::fs::File;
-
-/// How every SQLite file begins.
-const SQLITE_MAGIC: &[u8; 16] = b"SQLite format 3\0";
-
-/// Maximum nesting of `.read`, which stops a file that reads itself.
-const READ_DEPTH_MAX: usize = 16;
 
 pub(super) fn backup(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     let path = file(argument, "please specify an output file for the backup")?;
@@ -49,11 +43,8 @@ pub(super) fn restore(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
 pub(super) fn boot(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     shell.check_no_transaction()?;
     let path = file(argument, "please specify an input file to boot with")?;
-    let (source, start) = source(&path, shell.session)?;
-    if start != SQLITE_MAGIC {
-        let text = format!("{} is not a valid SQLite file", path.display());
-        return Err(Failure::bad_file(text).into());
-    }
+    let (source, _) = source(&path, shell.session)?;
+    source.check_is_database()?;
     let sent = transfer(shell.session, "boot", &source, b"");
     shell.is_schema_changed = true;
     let response = sent?.response.successful_with(|line, text| match text {
@@ -66,20 +57,12 @@ pub(super) fn boot(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
 
 pub(super) fn read(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     let path = file(argument, "please specify an input file to read from")?;
-    if shell.depth == READ_DEPTH_MAX {
-        return Err(usage(format!("{}: .read is nested too deeply", path.display())));
-    }
     let unreadable = |error: &io::Error| Failure::local(path.display(), error);
     let by_line = is_by_line(&path).map_err(|error| unreadable(&error))?;
-    let run = if by_line { script::run_lines } else { script::run };
+    let split = if by_line { script::by_line } else { script::by_semicolon };
     let file = File::open(&path).map_err(|error| unreadable(&error))?;
-    let is_at_prompt = shell.is_at_prompt();
-    let (mut input, name) = (BufReader::new(SqlText::new(file)), path.display().to_string());
-    let mut run = |shell: &mut Shell<'_>| run(shell, &mut input, &name);
-    shell.depth += 1;
-    let done = if is_at_prompt { shell.run_input(run) } else { run(shell) };
-    shell.depth -= 1;
-    done
+    let input = split(&path.display().to_string(), Box::new(file)).inside(&shell.input)?;
+    if shell.is_at_prompt() { shell.run_input(input) } else { Ok(interpreter::run(shell, input)?) }
 }
 
 /// Whether the file has no semicolon, as is usual for rqlite's shell. Always false for a pipe,
@@ -111,7 +94,7 @@ fn copy(shell: &mut Shell<'_>, path: &Path, sql_of: Option<Vec<String>>) -> Shel
 fn source(path: &Path, session: &Session) -> Result<(RestoreInput, Vec<u8>), Failure> {
     let unreadable = |error| Failure::local(path.display(), &error);
     let source = RestoreInput::at(path).map_err(unreadable)?.decrypted(true, session)?;
-    let start = source.start(SQLITE_MAGIC.len() as u64).map_err(unreadable)?;
+    let start = source.start(RestoreInput::MAGIC.len() as u64).map_err(unreadable)?;
     Ok((source, start))
 }
 

@@ -19,7 +19,7 @@
 //! | `statement`    | runs SQL and prints results; the session and its transaction |
 //! | `node`         | commands about nodes and the cluster; JSON as indented text  |
 //! | `files`        | backup, restore and `.read`                                  |
-//! | `script`       | splits input into statements, with or without semicolons     |
+//! | `script`       | runs the items of an input; reads one without semicolons     |
 //! | `editor`       | the terminal session                                         |
 //! | `completion`   | tab completion                                               |
 //! | `line_history` | the file of typed lines                                      |
@@ -36,15 +36,15 @@ mod schema_cache;
 mod script;
 mod statement;
 
-use std::io::{self, BufReader, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 
 use self::options::ShellOptions;
 use super::connection::{CallBody, ClientCall, ServerResponse, SideEffect};
 use super::failure::{Failure, Status};
 use super::hrana::{ForeignKeysScope, HranaStream};
+use super::interpreter::{Input, unreadable};
 use super::session::Session;
-use super::sql_text::SqlText;
-use super::{screen, sql, terminal};
+use super::{screen, terminal};
 
 /// The state of a shell session.
 struct Shell<'s> {
@@ -53,16 +53,13 @@ struct Shell<'s> {
     /// Whether a transaction could not begin, or an error has rolled it back. Its other statements
     /// are refused, because each would commit by itself.
     has_failed_transaction: bool,
-    /// Whether the input that is being read is known to need no session.
-    is_checked: bool,
+    input: Input,
     /// What the input so far says of `PRAGMA foreign_keys`.
     foreign_keys_scope: ForeignKeysScope,
     options: ShellOptions,
     error_mode: ErrorMode,
     /// Set by `.quit`.
     is_over: bool,
-    /// The nesting depth of `.read`.
-    depth: usize,
     /// Whether the completion cache may be stale.
     is_schema_changed: bool,
     /// The status of a failure that came after some of its statement's rows were printed.
@@ -99,12 +96,11 @@ impl<'s> Shell<'s> {
             session,
             hrana: HranaStream::with_error_format(explain),
             has_failed_transaction: false,
-            is_checked: false,
+            input: Input::default(),
             foreign_keys_scope: ForeignKeysScope::default(),
             options: ShellOptions::default(),
             error_mode,
             is_over: false,
-            depth: 0,
             is_schema_changed: false,
             incomplete: None,
         }
@@ -136,7 +132,7 @@ impl<'s> Shell<'s> {
 
     /// Whether the statement was typed or piped in, and comes from no file or batch.
     fn is_at_prompt(&self) -> bool {
-        self.error_mode == ErrorMode::Lenient && self.depth == 0
+        self.error_mode == ErrorMode::Lenient && self.input.depth == 0
     }
 
     /// The prompt names the current node, which changes on failover. An open transaction comes
@@ -290,7 +286,7 @@ fn piped(session: &mut Session) -> Result<(), Failure> {
         let prompt = shell.prompt();
         shell.session.output.write_all(prompt.as_bytes())?;
         shell.session.output.flush()?;
-        let next = lines.next().map_err(|error| sql::unreadable("standard input", &error))?;
+        let next = lines.next().map_err(|error| unreadable("standard input", &error))?;
         let Some((_, text)) = next else { break };
         if let Err(shell_error) = shell.run_line(&text) {
             shell.report_error(shell_error)?;
@@ -303,7 +299,6 @@ fn piped(session: &mut Session) -> Result<(), Failure> {
 
 fn batch(session: &mut Session) -> Result<(), Failure> {
     let mut shell = Shell::new(session, ErrorMode::Strict);
-    let mut input = BufReader::new(SqlText::new(io::stdin().lock()));
-    shell.run_input(|shell| script::run(shell, &mut input, "standard input"))?;
+    shell.run_input(script::by_semicolon("standard input", Box::new(io::stdin())))?;
     shell.leave().map_or(Ok(()), |text| Err(Failure::refused(text)))
 }

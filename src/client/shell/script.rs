@@ -1,7 +1,4 @@
-//! Splits input into dot-commands and statements, and runs them.
-//!
-//! [`InputSplitter`] ends a statement at its semicolon. [`LineJoiner`] reads input that may lack
-//! semicolons.
+//! The shell as a dialect of the interpreter, and a reader of input that may lack semicolons.
 //!
 //! rqlite's shell runs each line at once, even a `DELETE` in a trigger body. Here an incomplete
 //! statement waits for the next line. A complete one without a semicolon may also continue, for
@@ -11,19 +8,20 @@
 //! continuation only if running early could change the wrong rows.
 
 use std::collections::VecDeque;
-use std::io::{self, BufRead, BufReader, Read, Write as _};
+use std::io::{self, BufRead as _, BufReader, Read, Write as _};
 
 use rustix::event::Timespec;
 
 use super::statement::{self, NO_SESSIONS};
-use super::{ErrorMode, Shell, ShellError, ShellResult, commands};
+use super::{ErrorMode, Shell, ShellError, commands};
 use crate::client::failure::Failure;
-use crate::client::hrana::{InputSpool, InputStatement};
-use crate::client::sql::{is_stdin_ready, unreadable};
+use crate::client::hrana::InputStatement;
+use crate::client::interpreter::{Dialect, Input, InputItem, ItemKind, Syntax, unreadable};
+use crate::client::sql::is_stdin_ready;
 use crate::client::sql_text::SqlText;
 use crate::db::incomplete::is_incomplete;
 use crate::db::lexer::{Token, non_blank};
-use crate::db::splitter::{STATEMENT_BYTES_MAX, Splitter};
+use crate::db::splitter::{STATEMENT_BYTES_MAX, Splitter, invalid};
 
 /// How long to wait for a continuation. Enough for a piped file, and too short to notice.
 const GRACE: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
@@ -39,160 +37,69 @@ const BUFFER_BYTES: usize = 128 << 10;
 const BEGINNINGS: &str = "ALTER ANALYZE ATTACH BEGIN COMMIT CREATE DELETE DETACH DROP END EXPLAIN \
     INSERT PRAGMA REINDEX RELEASE REPLACE ROLLBACK SAVEPOINT SELECT UPDATE VACUUM VALUES WITH";
 
-/// A part of the input.
-#[derive(Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-enum InputItem {
-    Statement(String),
-    /// A line that is a dot-command, or `quit` or `exit`.
-    Command(String),
-}
+impl Dialect for Shell<'_> {
+    fn input(&mut self) -> &mut Input {
+        &mut self.input
+    }
 
-/// Splits the input, buffering one statement at a time.
-struct InputSplitter<'r> {
-    source: &'r mut dyn BufRead,
-    splitter: Splitter,
-    /// The input buffer.
-    text: Vec<u8>,
-    /// The offset of the first byte not yet returned. The splitter has scanned up to `seen`.
-    begin: usize,
-    seen: usize,
-    /// The number of lines returned.
-    lines: usize,
-}
-
-/// The pieces of an input, with their lines.
-type InputItems<'i> = Box<dyn Iterator<Item = Result<(usize, InputItem), Failure>> + 'i>;
-
-/// Runs `source`, called `name` in errors. Only strict mode stops at the first error.
-pub(super) fn run(shell: &mut Shell<'_>, source: &mut dyn BufRead, name: &str) -> ShellResult {
-    let mut pieces = InputSplitter::new(source);
-    let next = || pieces.next().map_err(|error| unreadable(name, &error)).transpose();
-    run_all(shell, Box::new(std::iter::from_fn(next)), name)
-}
-
-/// Runs statements that have no semicolons: each ends where the next one begins.
-pub(super) fn run_lines(
-    shell: &mut Shell<'_>,
-    source: &mut dyn BufRead,
-    name: &str,
-) -> ShellResult {
-    let mut lines = LineJoiner::of(source);
-    let next = || lines.next().map_err(|error| unreadable(name, &error)).transpose();
-    let piece = |(number, text): (usize, String)| match commands::find(text.trim()) {
-        Some(_) => (number, InputItem::Command(text)),
-        None => (number, InputItem::Statement(text)),
-    };
-    run_all(shell, Box::new(std::iter::from_fn(next).map(|line| line.map(piece))), name)
-}
-
-fn run_all(shell: &mut Shell<'_>, mut input: InputItems<'_>, name: &str) -> ShellResult {
-    let mut is_checked = false;
-    while !shell.is_over {
-        // A program may wait for a result before it sends its COMMIT.
-        shell.session.output.flush()?;
-        let Some((line, piece)) = input.next().transpose()? else { break };
-        shell.is_checked = is_checked;
-        let outcome = match &piece {
-            InputItem::Statement(sql) => statement::run(shell, sql.trim()),
-            InputItem::Command(line) => shell.run_line(line),
+    /// Only strict mode stops at the first error.
+    fn run_item(&mut self, item: InputItem) -> Result<(), Failure> {
+        let outcome = if item.kind == ItemKind::Command {
+            self.run_line(&item.text)
+        } else {
+            statement::run(self, item.text.trim())
         };
         match outcome {
             Ok(()) => {}
             Err(ShellError::Unchecked) => {
-                input = checked(std::iter::once(Ok((line, piece))).chain(input), name)?;
-                is_checked = true;
+                let name = self.input.name.clone();
+                check_needs_no_session(&name, &InputStatement::new(item.text.clone(), item.line))?;
+                self.input.check_rest(&mut |statement| check_needs_no_session(&name, statement))?;
+                return self.run_item(item);
             }
-            Err(shell_error) if shell.error_mode == ErrorMode::Strict => {
-                return Err(shell_error.at(&format!("{name}, line {line}")));
+            Err(shell_error) if self.error_mode == ErrorMode::Strict => {
+                return Err(shell_error
+                    .at(&format!("{}, line {}", self.input.name, item.line))
+                    .into());
             }
-            Err(shell_error) => shell.report_error(shell_error)?,
+            Err(shell_error) => self.report_error(shell_error)?,
         }
-    }
-    Ok(())
-}
-
-/// Reads all of the input, and refuses it if it needs a session.
-fn checked(
-    input: impl Iterator<Item = Result<(usize, InputItem), Failure>>,
-    name: &str,
-) -> Result<InputItems<'static>, Failure> {
-    let mut spool = InputSpool::new()?;
-    for next in input {
-        let next = next?;
-        spool.push(&next)?;
-        let (line, InputItem::Statement(sql)) = next else { continue };
-        let what = match InputStatement::new(sql, 1) {
-            InputStatement { need: Some(need), .. } => need.in_words(),
-            InputStatement { class, .. } if class.begins() => "a transaction",
-            _ => continue,
-        };
-        return Err(Failure::refused(format!("{name}, line {line}: {what} {NO_SESSIONS}")));
-    }
-    Ok(Box::new(spool.read()?))
-}
-
-impl<'r> InputSplitter<'r> {
-    fn new(source: &'r mut dyn BufRead) -> Self {
-        InputSplitter {
-            source,
-            splitter: Splitter::new(),
-            text: Vec::new(),
-            begin: 0,
-            seen: 0,
-            lines: 0,
+        if self.is_over {
+            self.input.end();
         }
+        self.catch_up()
     }
 
-    /// Returns the next piece and its line number. The last statement needs no semicolon.
-    fn next(&mut self) -> io::Result<Option<(usize, InputItem)>> {
-        loop {
-            while self.seen < self.text.len() {
-                self.seen += 1;
-                if self.splitter.ends_at(self.text[self.seen - 1]) {
-                    return self
-                        .take(self.seen)
-                        .map(|(at, sql)| Some((at, InputItem::Statement(sql))));
-                }
-            }
-            self.text.drain(..self.begin);
-            (self.begin, self.seen) = (0, self.text.len());
-            let is_between = self.splitter.is_between();
-            let end = self.seen;
-            let bytes_left = (STATEMENT_BYTES_MAX - end.min(STATEMENT_BYTES_MAX)) as u64;
-            if self.source.take(bytes_left).read_until(b'\n', &mut self.text)? == 0 {
-                if end >= STATEMENT_BYTES_MAX {
-                    return Err(invalid("a statement is too long"));
-                }
-                let (at, sql) = self.take(end)?;
-                return Ok((!sql.trim().is_empty()).then_some((at, InputItem::Statement(sql))));
-            }
-            if is_between && is_command(&self.text[end..]) {
-                // Discard whitespace and comments before the command.
-                self.take(end)?;
-                self.seen = self.text.len();
-                return self.take(self.seen).map(|(at, line)| Some((at, InputItem::Command(line))));
-            }
-        }
-    }
-
-    /// Consumes the text up to `end` and returns it with its line number.
-    fn take(&mut self, end: usize) -> io::Result<(usize, String)> {
-        let bytes = self.text[self.begin..end].to_vec();
-        self.begin = end;
-        let text = String::from_utf8(bytes).map_err(|_| invalid("the text is not UTF-8"))?;
-        let newlines = |text: &str| text.matches('\n').count();
-        let blanks = &text[..text.len() - text.trim_start().len()];
-        let at = self.lines + newlines(blanks) + 1;
-        self.lines += newlines(&text);
-        Ok((at, text))
+    fn catch_up(&mut self) -> Result<(), Failure> {
+        Ok(self.session.output.flush()?)
     }
 }
 
-/// Whether a line between statements is a shell command.
-fn is_command(line: &[u8]) -> bool {
-    let line = line.trim_ascii();
-    let is_word = std::str::from_utf8(line).is_ok_and(|line| commands::find(line).is_some());
-    line.starts_with(b".") || is_word
+fn check_needs_no_session(name: &str, statement: &InputStatement) -> Result<(), Failure> {
+    let what = match statement.need {
+        Some(need) => need.in_words(),
+        None if statement.class.begins() => "a transaction",
+        None => return Ok(()),
+    };
+    Err(Failure::refused(format!("{name}, line {}: {what} {NO_SESSIONS}", statement.line)))
+}
+
+/// An input whose statements end with semicolons. The shell holds nothing back, so needs no pauses.
+pub(super) fn by_semicolon(name: &str, source: Box<dyn Read>) -> Input {
+    Input::new(name, source, Syntax::Shell, || false)
+}
+
+/// An input without semicolons: each statement ends where the next one begins.
+pub(super) fn by_line(name: &str, source: Box<dyn Read>) -> Input {
+    let (mut lines, place) = (LineJoiner::of(source), name.to_owned());
+    let item = |(number, text): (usize, String)| {
+        let kind = commands::find(text.trim()).map_or(ItemKind::Statement, |_| ItemKind::Command);
+        InputItem { kind, text, line: number as u64 }
+    };
+    let next = move || {
+        Some(lines.next().transpose()?.map(item).map_err(|error| unreadable(&place, &error)))
+    };
+    Input::of_items(name, Box::new(std::iter::from_fn(next)))
 }
 
 /// The lines of an input.
@@ -347,38 +254,9 @@ pub(super) fn outermost(text: &str) -> impl Iterator<Item = Token<'_>> {
     })
 }
 
-fn invalid(message: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, message)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn statements_span_lines_and_commands_stand_alone() {
-        let mut source: &[u8] =
-            b"-- a\n.tables\nSELECT 1,\n.5; SELECT 2;\n/* \n.no\n*/ .mode csv\n\
-            ;\nCREATE TRIGGER r AFTER INSERT ON t BEGIN\n SELECT 1;\nEND;\n QUIT \nSELECT '\n.a";
-        let mut pieces = InputSplitter::new(&mut source);
-        let mut found = Vec::new();
-        while let Some((at, piece)) = pieces.next().unwrap() {
-            found.push(match piece {
-                InputItem::Statement(text) => format!("{at} S {}", text.trim()),
-                InputItem::Command(text) => format!("{at} C {}", text.trim()),
-            });
-        }
-        let wanted = [
-            "2 C .tables",
-            "3 S SELECT 1,\n.5;",
-            "4 S SELECT 2;",
-            "5 S /* \n.no\n*/ .mode csv\n;",
-            "9 S CREATE TRIGGER r AFTER INSERT ON t BEGIN\n SELECT 1;\nEND;",
-            "12 C QUIT",
-            "13 S SELECT '\n.a",
-        ];
-        assert_eq!(found, wanted);
-    }
 
     fn statements(mut lines: LineJoiner<'_>) -> Vec<(usize, String)> {
         std::iter::from_fn(|| lines.next().unwrap()).collect()

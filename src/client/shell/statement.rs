@@ -9,7 +9,8 @@ use crate::client::hrana::{
     self, ForeignKeysScope, HranaOutcome, HranaStreamError, InputStatement, OnError,
     TransactionNesting,
 };
-use crate::client::output::{self, ExportLoss, Printer, RowFormat};
+use crate::client::interpreter::{self, Input};
+use crate::client::output::{ExportLoss, Printer, RowFormat};
 use crate::client::parts::ResponseParts;
 use crate::client::results::{self, ResponseBody, Rows, WriteCounts};
 use crate::client::sql::LevelOption;
@@ -60,6 +61,9 @@ fn send(shell: &mut Shell<'_>, path: &str, sql: &str) -> ShellResult {
         && !shell.is_in_transaction()
         && matches!(statements[..], [InputStatement { class: StatementClass::ForeignKeys(_), .. }]);
     statements.iter().for_each(|statement| shell.foreign_keys_scope.follow(statement));
+    if !shell.is_at_prompt() && matches!(&statements[..], [only] if only.tunes_file()) {
+        return Ok(());
+    }
     if is_for_cluster {
         send_plain(shell, &with_query(path, &url_parameters), sql, SideEffect::Some, counts)?;
         // A session has the setting that the cluster had when it began.
@@ -85,7 +89,10 @@ fn parameters(shell: &Shell<'_>) -> Vec<String> {
         parameters.push(format!("level={}", name_of(&options.consistency)));
     }
     parameters.extend(options.blobarray.then(|| "blob_array".to_owned()));
-    parameters.extend((options.mode == RowFormat::Insert).then(|| output::LOSSLESS.to_owned()));
+    // A batch exports values as the commands do. Elsewhere they look as in rqlite's shell.
+    if shell.error_mode == ErrorMode::Strict || options.mode == RowFormat::Insert {
+        parameters.extend(options.style(false, false).parameters().map(str::to_owned));
+    }
     parameters.extend(options.timer.then(|| "timings".to_owned()));
     parameters
 }
@@ -194,7 +201,7 @@ impl Shell<'_> {
             Ok(Some(HranaOutcome::Failed(failure))) => ShellError::Sql(failure),
             Ok(step) => return Ok(step),
             Err(HranaStreamError::Unsupported)
-                if self.error_mode == ErrorMode::Strict && !self.is_checked =>
+                if self.error_mode == ErrorMode::Strict && !self.input.is_checked =>
             {
                 return Err(ShellError::Unchecked);
             }
@@ -230,9 +237,9 @@ impl Shell<'_> {
     }
 
     /// Runs a whole input. One with nothing but `PRAGMA foreign_keys` sets the cluster.
-    pub(super) fn run_input(&mut self, run: impl FnOnce(&mut Self) -> ShellResult) -> ShellResult {
+    pub(super) fn run_input(&mut self, input: Input) -> ShellResult {
         self.foreign_keys_scope = ForeignKeysScope::default();
-        run(self)?;
+        interpreter::run(self, input)?;
         match self.foreign_keys_scope {
             ForeignKeysScope::ForCluster(is_on) if !self.is_in_transaction() => {
                 Ok(hrana::set_cluster_keys_and_report(self.session, is_on)?)

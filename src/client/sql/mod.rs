@@ -6,6 +6,7 @@
 //! | watch      | SQL that reads, again after each change       |
 //! | execute    | SQL that writes                               |
 //! | script     | many statements from a file                   |
+//! | sqlite3    | the dot-commands and formats of `sqlite3`     |
 //! | catalog    | schema and tables                             |
 //! | import     | CSV or JSON Lines into a table                |
 //! | source     | input from arguments, files or standard input |
@@ -26,6 +27,7 @@ mod printing;
 mod query;
 mod script;
 mod source;
+mod sqlite3;
 mod watch;
 
 pub(super) use catalog::{SchemaCommand, TablesCommand};
@@ -33,6 +35,6 @@ pub(super) use execute::ExecuteCommand;
 pub(super) use import::ImportCommand;
 pub(super) use level::LevelOption;
 pub(super) use query::QueryCommand;
-pub(super) use script::ScriptCommand;
-pub(super) use source::{is_stdin_ready, unreadable};
+pub(super) use script::{ScriptCommand, Sqlite3Command};
+pub(super) use source::is_stdin_ready;
 pub(super) use watch::{WatchCommand, WatchRequest};

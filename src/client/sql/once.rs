@@ -1,7 +1,11 @@
 //! `--once`: sends a write with an idempotency key, and repeats it until its outcome is known.
 
+use std::ffi::OsStr;
 use std::io::{Cursor, Read as _};
 use std::time::{Duration, Instant};
+
+use clap::builder::{OsStringValueParser, TypedValueParser as _};
+use sha2::{Digest as _, Sha256};
 
 use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use crate::client::failure::{Failure, Status};
@@ -9,8 +13,9 @@ use crate::client::interrupt;
 use crate::client::parts::ResponseParts;
 use crate::client::results::{PartPosition, ResponseBody};
 use crate::client::session::Session;
-use crate::client::values::read_duration;
-use crate::db::idempotency::{KEY_RULE, is_key};
+use crate::client::values::{read_duration, shell_word};
+use crate::db::idempotency::is_key;
+use crate::util::hex;
 use crate::{duration, os};
 
 /// The first and the longest pause between two attempts. An election takes about a second.
@@ -28,11 +33,12 @@ const NO_KEYS: &str = "--once needs Quorlite 0.4.0 or later, on the node and on 
 const KEY_APART: &str = "the word after --once is not taken as its key: write --once=KEY, or put \
                          --once just before the SQL";
 
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct OnceOptions {
     /// Write exactly once: repeat until the outcome is known. A later run with the same KEY changes
     /// nothing, and prints the first result
-    #[arg(long, value_name = "KEY", num_args = 0..=1, require_equals = true, value_parser = read_key)]
+    #[arg(long, value_name = "KEY", num_args = 0..=1, require_equals = true)]
+    #[arg(value_parser = OsStringValueParser::new().try_map(|name| read_key(&name)))]
     #[expect(clippy::option_option, reason = "that is how clap gives an optional value")]
     once: Option<Option<String>>,
     /// With --once: how long to repeat, before the status is 6 and the key is printed
@@ -41,8 +47,13 @@ pub(super) struct OnceOptions {
     once_for: Duration,
 }
 
-fn read_key(text: &str) -> Result<String, &'static str> {
-    is_key(text).then(|| text.to_owned()).ok_or(KEY_RULE)
+/// A name that the header cannot carry is replaced by its hash.
+fn read_key(name: &OsStr) -> Result<String, &'static str> {
+    match name.to_str() {
+        Some("") => Err("a key cannot be empty"),
+        Some(key) if is_key(key) => Ok(key.to_owned()),
+        _ => Ok(format!("sha256:{}", hex::encode(&Sha256::digest(name.as_encoded_bytes())))),
+    }
 }
 
 impl OnceOptions {
@@ -80,7 +91,7 @@ impl OnceOptions {
         body: &[u8],
     ) -> Result<ResponseParts, Failure> {
         let key = self.once.clone().flatten().unwrap_or_else(os::random_name);
-        let advice = format!("to settle it, repeat the command with --once={key}");
+        let advice = format!("to settle it, repeat the command with --once={}", shell_word(&key));
         interrupt::set_progress_message(advice.clone());
         // A server without keys knows no such path, and so cannot ignore the header.
         let target = target.replacen("db/", "db/once/", 1);

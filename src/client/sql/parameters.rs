@@ -8,6 +8,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::client::failure::Failure;
+use crate::client::values::{PARAMETERS, read_parameter};
 use crate::command::hex_literal;
 use crate::db::lexer::{Kind, Tokens};
 
@@ -16,6 +17,7 @@ pub(super) struct ParameterOptions {
     /// Values for the parameters of the statement: a number as SQLite writes it (3, -1.5) is a number,
     /// all else (01234, 1.50, 1e5) is text
     #[arg(value_name = "PARAM", allow_negative_numbers = true)]
+    #[arg(id = PARAMETERS, value_parser = read_parameter)]
     given: Vec<String>,
     /// Each PARAM is text, also 3 and -1.5
     #[arg(long, conflicts_with = "json_params")]

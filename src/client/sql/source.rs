@@ -10,22 +10,37 @@ use std::rc::Rc;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::client::failure::{Failure, Status};
+pub(super) use crate::client::interpreter::unreadable;
+use crate::client::interpreter::{Input, Syntax};
 use crate::client::sql_text::SqlText;
 use crate::client::terminal::{ProgressMeter, Terminal};
+use crate::db::pragmas::Pragma;
 use crate::db::splitter::Statements;
 use crate::os::fs::{self, File};
 
 /// Size limit of SQL held in memory. `script` has no such limit.
 const SQL_BYTES_MAX: u64 = 64 << 20;
 
-/// Splits the given SQL into at least one statement.
+/// Replaces a skipped statement, so that the others keep their numbers. SQLite ignores unknown
+/// pragmas (pragma.html).
+const NO_OP: &str = "PRAGMA skipped";
+
+/// Splits the given SQL into at least one statement. Skips the tuning pragmas of standard input.
 pub(super) fn statements(sql: Option<&str>) -> Result<Vec<String>, Failure> {
     match sql {
         Some(sql) if sql != "-" => split_statements(&mut sql.as_bytes()),
         None if io::stdin().is_terminal() => {
             Err(Failure::usage("there is no SQL: give it as an argument, or on standard input"))
         }
-        Some(_) | None => split_statements(&mut SqlText::new(io::stdin().lock())),
+        Some(_) | None => {
+            let mut statements = split_statements(&mut SqlText::new(io::stdin().lock()))?;
+            for sql in &mut statements {
+                if Pragma::of(sql).is_some_and(Pragma::tunes_file) {
+                    NO_OP.clone_into(sql);
+                }
+            }
+            Ok(statements)
+        }
     }
 }
 
@@ -53,14 +68,6 @@ fn bad_sql(error: &io::Error) -> Failure {
     match failure.status {
         Status::BadFile => Failure::usage(failure.text),
         _ => failure,
-    }
-}
-
-/// Maps a read error to `BadFile` for invalid data, and otherwise to `LocalFile`.
-pub(in crate::client) fn unreadable(what: &str, error: &io::Error) -> Failure {
-    match error.kind() {
-        io::ErrorKind::InvalidData => Failure::bad_file(format!("{what}: {error}")),
-        _ => Failure::unreadable(what, error),
     }
 }
 
@@ -113,6 +120,11 @@ impl InputFile {
             reader: Box::new(file),
             progress: SharedProgress::default(),
         })
+    }
+
+    pub(super) fn into_input(self, syntax: Syntax) -> Input {
+        let (name, may_wait) = (self.name.clone(), self.may_wait);
+        Input::new(&name, Box::new(self), syntax, may_wait)
     }
 
     /// Starts a progress bar for the bytes read.

@@ -221,11 +221,7 @@ impl WatchRequest {
         let time = wait.saturating_add(session.client.settings().timeout);
         let time = time.min(left.saturating_add(GRACE));
         let headers: Vec<_> = self.tag.iter().map(|tag| ("If-None-Match", tag.clone())).collect();
-        let timeout_policy = if time == Duration::MAX {
-            TimeoutPolicy::Configured
-        } else {
-            TimeoutPolicy::Within(time)
-        };
+        let timeout_policy = TimeoutPolicy::WhileAlive(time);
         let target = format!("{}&watch={}ns", self.target, wait.as_nanos());
         let call = ClientCall::post(&target, CallBody::Json(&self.body), SideEffect::None);
         let response =

@@ -2,7 +2,7 @@
 //!
 //! Only running a dump can verify it. This uses the server's load code, so the errors match.
 
-use std::io::Read;
+use std::io::{Cursor, Read};
 use std::path::{Path, PathBuf};
 
 use crate::command::{BLOCK_BYTES, Stamp};
@@ -11,10 +11,13 @@ use crate::db::run::connection::WriterSettings;
 use crate::db::run::fault::{Fault, FaultKind};
 use crate::db::run::instruction_limit::Interrupter;
 use crate::db::run::outcome::StatementResult;
+use crate::db::sql::row;
+use crate::db::sql::splitter::{Splitter, Statements};
 use crate::db::write::apply::Applier;
 use crate::db::write::draft::unless_files_fail;
 use crate::db::write::size_limit::FULL;
 use crate::os;
+use crate::util::streams;
 
 /// Why a dry run failed.
 #[derive(Debug, thiserror::Error)]
@@ -60,6 +63,28 @@ pub fn rehearse_within(
     run(open_with(path, WriterSettings::default(), interrupter)?, source, bytes_max)
 }
 
+/// Leaves out most of the INSERTs that follow one for the same table.
+pub(crate) fn with_few_rows(source: &mut dyn Read) -> impl Read {
+    let (mut statements, mut kept) = (Statements::new(source), Cursor::new(String::new()));
+    streams::from_fn(move |buffer| {
+        if kept.position() == kept.get_ref().len() as u64 {
+            kept = Cursor::new(statements.next()?.unwrap_or_default());
+            if let Some((head, _)) = row::split_head(kept.get_ref().trim_ascii_start()) {
+                let (mut rest, mut count) = (statements.ahead(), 0);
+                let mut splitter = Splitter::new();
+                while let Some(values) = rest.trim_ascii_start().strip_prefix(head.as_bytes())
+                    && let Some(end) = splitter.find_end(values)
+                {
+                    (rest, count) = (&values[end + 1..], count + 1);
+                }
+                let bytes = statements.ahead().len() - rest.len();
+                statements.skip(count, bytes);
+            }
+        }
+        kept.read(buffer)
+    })
+}
+
 /// Opens a scratch database that is a single file again after each commit.
 pub(in crate::db) fn open_scratch(path: &Path, foreign_keys: bool) -> Result<Applier, Fault> {
     open_with(path, WriterSettings { foreign_keys }, Interrupter::default())
@@ -93,8 +118,10 @@ fn run(
         seed: os::random_u64(),
         database_blocks_max: bytes_max.map_or(0, |bytes| (bytes / BLOCK_BYTES).max(1)),
     };
+    let mut statements = Statements::new(source);
+    statements.names_line = true;
     // Replacing the connection afterwards would bring the WAL back.
-    match unless_files_fail(|| applier.apply_script_without_cleanup(stamp, source))?.result {
+    match unless_files_fail(|| applier.apply_script_without_cleanup(stamp, statements))?.result {
         StatementResult::Failed(message) => Err(RehearsalError::Failed(message)),
         StatementResult::Written { .. } | StatementResult::Rows(_) => Ok(()),
     }

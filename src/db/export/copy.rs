@@ -81,7 +81,7 @@ fn compare(
 }
 
 /// Opens the destination without journal or syncs, because a partial copy is useless anyway.
-fn open(path: &Path) -> rusqlite::Result<Connection> {
+pub(in crate::db) fn open(path: &Path) -> rusqlite::Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(path, flags)?;
     connection.execute_batch("PRAGMA journal_mode=OFF; PRAGMA synchronous=OFF")?;

@@ -13,16 +13,22 @@ const PREFIX: &str = "member-";
 /// Only warns of a failure, because a node must run on a full disk.
 pub(crate) fn write(folder: &Path, incarnation: &str) {
     let path = |incarnation: &str| folder.join(format!("{PREFIX}{incarnation}"));
-    let new = path(incarnation);
-    let written = match read(folder) {
-        Some(old) if old == incarnation => return,
-        Some(old) => durable::rename(&path(&old), &new),
-        None => File::create(&new).and_then(|_| durable::sync_folder(folder)),
+    let (new, found) = (path(incarnation), incarnations(folder));
+    let written = if found.is_empty() {
+        File::create(&new).and_then(|_| durable::sync_folder(folder))
+    } else {
+        let mut others = found.iter().filter(|old| *old != incarnation);
+        others.try_for_each(|old| durable::rename(&path(old), &new))
     };
     written.unwrap_or_else(|error| log::warn!("{} cannot be created: {error}", new.display()));
 }
 
+/// Returns `None` if there are several, as after another member's files were copied here.
 pub(crate) fn read(folder: &Path) -> Option<String> {
+    <[String; 1]>::try_from(incarnations(folder)).ok().map(|[only]| only)
+}
+
+fn incarnations(folder: &Path) -> Vec<String> {
     let parse = |file: fs::DirEntry| Some(file.file_name().to_str()?.strip_prefix(PREFIX)?.into());
-    fs::read_dir(folder).ok()?.flatten().find_map(parse)
+    fs::read_dir(folder).into_iter().flatten().flatten().filter_map(parse).collect()
 }

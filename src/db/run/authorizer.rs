@@ -366,6 +366,12 @@ impl Authorizer {
             {
                 Err(AuthorizerDenial::WriteInQuery)
             }
+            // After a merge, FTS3 looks for the table `_stat` of FTS4, and fails until the
+            // connection writes a row of the index or is replaced.
+            A::Function { function_name } if is_in(WRITING, function_name) => {
+                self.session_state.set_if(!self.is_legacy());
+                Ok(())
+            }
             A::Transaction { .. } | A::Savepoint { .. } if self.allows_transactions.get() => Ok(()),
             A::Transaction { .. } | A::Savepoint { .. } if access == ConnectionMode::Read => {
                 Err(AuthorizerDenial::WriteInQuery)

@@ -4,14 +4,12 @@ use rusqlite::config::DbConfig;
 
 use super::authorizer::ConnectionMode;
 use super::bind::Bindings;
-use super::compile;
-use super::execute::{ExecError, Executor};
-use super::outcome::StatementResult;
+use super::execute::{ExecError, Executor, RowCounts};
 use super::rows::RowBuffer;
+use super::{compile, extensions, raw};
 use crate::command::{Parameters, Statement};
 use crate::db::sql::class::StatementClass;
-use crate::db::sql::row::{self, InsertTemplate};
-use crate::db::sql::splitter::Statements;
+use crate::db::sql::row::{self, InsertTemplate, LiteralRules};
 use crate::memory;
 
 /// The most values in an INSERT that joins the rows of a script. More would hardly be faster.
@@ -25,6 +23,16 @@ const JOINS_MIN: usize = 4;
 /// A table WITHOUT ROWID is as slow as an index.
 const KEEP_ROWS_APART: [&str; 4] = ["changes", "virtual", "conflict", "without"];
 
+/// What [`Executor::rows_like`] has done. After an error, the next statement is the one to blame.
+#[derive(Default)]
+pub(in crate::db) struct InsertedRows {
+    /// The length of the statements that were read.
+    pub(in crate::db) bytes: usize,
+    /// For each statement that has succeeded, how many rows it has added.
+    pub(in crate::db) counts: Vec<u64>,
+    pub(in crate::db) last_insert_id: Option<i64>,
+}
+
 impl Executor<'_> {
     /// Returns the statement with parameters in place of its literals, if it may be kept so.
     pub(super) fn as_row(&self, Statement { sql, parameters }: &Statement) -> Option<Statement> {
@@ -34,80 +42,73 @@ impl Executor<'_> {
         if !(is_bare && may_keep && is_usual && compile::is_short(sql)) {
             return None;
         }
-        row::with_parameters(sql, &|text| self.real(text))
+        row::with_parameters(sql, literal_rules())
     }
 
-    fn real(&self, text: &str) -> Option<f64> {
-        (self.before_each)();
-        let mut cast = self.connection.prepare_cached("SELECT CAST(?1 AS REAL)").ok()?;
-        cast.query_row([text], |row| row.get(0)).ok()
-    }
-
-    /// Runs the next statements of a script, as long as they differ from `done` only in their
-    /// literals. Counts them in `number`, and returns the result of the last that has changed a
-    /// row.
+    /// Runs the statements that begin `text`, as long as they differ from `done` only in their
+    /// literals. An enclosing transaction must be rolled back after an error.
     pub(in crate::db) fn rows_like(
         &self,
         done: &Statement,
-        statements: &mut Statements<'_>,
-        number: &mut u64,
-    ) -> Result<Option<StatementResult>, ExecError> {
+        text: &[u8],
+        inserted: &mut InsertedRows,
+    ) -> Result<(), ExecError> {
         let Some(row) = self.as_row(done).filter(|row| compile::is_cacheable(&row.sql)) else {
-            return Ok(None);
+            return Ok(());
         };
+        let (shape, mut values) = (InsertTemplate::of(&row.sql), Vec::new());
+        let bytes = shape.read_rows(text, literal_rules(), &mut values);
+        if bytes == 0 {
+            return Ok(());
+        }
         self.prepare_to_compile()?;
         let is_plain = self.connection.with_compiled(&row.sql, |_| {
             let is_plain = self.authorizer.take_event().is_none();
             (is_plain, is_plain)
         });
         if !is_plain.map_err(|error| self.exec_error(&error))? {
-            return Ok(None);
+            return Ok(());
         }
-        let (shape, mut values) = (InsertTemplate::of(&row.sql), Vec::new());
-        statements.take(|text| shape.read_rows(text, &|text| self.real(text), &mut values));
+        inserted.bytes = bytes;
         let mut left = values.len() / shape.columns;
         let parameters = Parameters::Positional(values);
-        let (mut values, mut last) = (Bindings::of(&parameters), None);
+        let mut values = Bindings::of(&parameters);
         let joined = memory::scaled(JOINED_VALUES_MAX) / shape.columns;
         if joined > 1 && left > JOINS_MIN * joined && self.may_join(shape) {
             let sql = shape.with_rows(joined);
             // The last row runs alone, because `changes()` may follow.
             while left > joined {
                 let mut again = values.clone();
-                if let Err(stop) = self.insert(&sql, 1, &mut values, (&mut 0, &mut last)) {
+                if let Err(stop) = self.insert(&sql, 1, &mut values, &mut InsertedRows::default()) {
                     if matches!(stop, ExecError::Failed(_)) {
                         // The script fails in any case. This finds the statement to blame.
-                        self.insert(&row.sql, joined, &mut again, (number, &mut last))?;
+                        self.insert(&row.sql, joined, &mut again, inserted)?;
                     }
                     return Err(stop);
                 }
-                (left, *number) = (left - joined, *number + joined as u64);
+                left -= joined;
+                inserted.counts.resize(inserted.counts.len() + joined, 1);
             }
         }
-        self.insert(&row.sql, left, &mut values, (number, &mut last))?;
-        Ok(last.map(|last_insert_id| StatementResult::Written { last_insert_id, rows_affected: 1 }))
+        self.insert(&row.sql, left, &mut values, inserted)
     }
 
-    /// Runs an INSERT several times. Counts the runs, and keeps the id of the last added row.
+    /// Runs an INSERT several times.
     fn insert(
         &self,
         sql: &str,
         times: usize,
         values: &mut Bindings<'_>,
-        (number, last): (&mut u64, &mut Option<i64>),
+        inserted: &mut InsertedRows,
     ) -> Result<(), ExecError> {
         let ran = self.connection.with_compiled(sql, |compiled| {
             let mut sink = RowBuffer::default();
             let ran = (0..times).try_for_each(|_| {
-                *number += 1;
-                let result = self.execute_compiled(
-                    compiled,
-                    (sql, StatementClass::Insert),
-                    values,
-                    &mut sink,
-                )?;
-                if let StatementResult::Written { last_insert_id, rows_affected: 1.. } = result {
-                    *last = Some(last_insert_id);
+                self.execute_compiled(compiled, (sql, StatementClass::Insert), values, &mut sink)?;
+                let RowCounts { last_insert_id, rows_affected } = self.counts.get();
+                inserted.counts.push(rows_affected);
+                if rows_affected > 0 {
+                    inserted.last_insert_id = Some(last_insert_id);
                 }
                 Ok(())
             });
@@ -124,6 +125,8 @@ impl Executor<'_> {
     /// statement's journal for each row.
     fn may_join(&self, shape: InsertTemplate<'_>) -> bool {
         let is_usual = self.recorder.is_none()
+            // A session may go on after an error, and must then have the rows before it.
+            && self.is_enclosed
             && self.connection.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY) == Ok(false)
             // A temporary table may hide the table, and a temporary trigger may watch it.
             && !self.authorizer.session_state.get();
@@ -139,11 +142,16 @@ impl Executor<'_> {
     }
 }
 
+fn literal_rules() -> LiteralRules {
+    LiteralRules { read_real: raw::read_real, knows_functions: !extensions::are_loaded() }
+}
+
 #[cfg(test)]
 mod tests {
     use crate::command::Stamp;
     use crate::db::run::connection::WriterSettings;
     use crate::db::run::instruction_limit::Interrupter;
+    use crate::db::run::outcome::StatementResult;
     use crate::db::write::apply::Applier;
 
     #[test]
@@ -172,8 +180,7 @@ mod tests {
             let outcome = super::super::meanwhile::with_pauses(&mut || pauses += 1, || {
                 applier.apply_script(Stamp::default(), &mut script.as_bytes()).unwrap()
             });
-            let written =
-                super::StatementResult::Written { last_insert_id: 1000, rows_affected: 1 };
+            let written = StatementResult::Written { last_insert_id: 1000, rows_affected: 1 };
             assert_eq!((outcome.result, pauses < 1000), (written, is_joined), "{schema}");
         }
     }

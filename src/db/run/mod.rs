@@ -19,7 +19,7 @@ pub mod fault;
 pub(crate) mod heap;
 pub mod instruction_limit;
 mod limit_errors;
-mod literals;
+pub(super) mod literals;
 pub mod meanwhile;
 pub mod outcome;
 pub(crate) mod query_log;

@@ -48,6 +48,20 @@ pub(in crate::db) fn set_changes(connection: &Connection, count: u64) {
     unsafe { quorlite_set_changes(connection.handle(), count) }
 }
 
+/// Converts a real with the rounding of SQLite's parser. Returns `None` for a very long one.
+pub(super) fn read_real(number: &[u8]) -> Option<f64> {
+    /// Dumps write at most half as many.
+    const BYTES_MAX: usize = 63;
+    unsafe extern "C" {
+        /// It is in `scripts/sqlite.c`.
+        fn quorlite_read_real(text: *const c_char) -> f64;
+    }
+    let mut text = [0_u8; BYTES_MAX + 1];
+    text[..BYTES_MAX].get_mut(..number.len())?.copy_from_slice(number);
+    // SAFETY: the text ends with a NUL, and SQLite keeps no pointer.
+    Some(unsafe { quorlite_read_real(text.as_ptr().cast()) })
+}
+
 /// Maps the columns in the current row of the newest statement with this `sql`. `read` gets each
 /// UTF-16 text, and whether it is big-endian. A text that `rusqlite` has read is no longer UTF-16.
 pub(in crate::db) fn utf16_texts<T>(
@@ -149,4 +163,11 @@ pub(super) fn number_as_text(context: &Context<'_>, number: ValueRef<'_>) -> Res
     let connection = unsafe { context.get_connection()? };
     let mut cast = connection.prepare_cached("SELECT CAST(?1 AS TEXT)")?;
     cast.query_row([ToSqlOutput::Borrowed(number)], |row| row.get(0))
+}
+
+/// Whether SQLite has this keyword, in any case.
+pub(crate) fn is_keyword(word: &str) -> bool {
+    let Ok(length) = c_int::try_from(word.len()) else { return false };
+    // SAFETY: SQLite reads `length` bytes and keeps no pointer.
+    unsafe { ffi::sqlite3_keyword_check(word.as_ptr().cast(), length) != 0 }
 }

@@ -1,5 +1,6 @@
 //! Sinks for the rows of a running statement. Rows are copied only if they must be buffered.
 
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use rusqlite::types::ValueRef;
@@ -142,6 +143,39 @@ impl RowBuffer {
         Self { rows: Rows::default(), bytes: before, before, charged: 0 }
     }
 
+    /// Adds to `texts` the stored bytes of each text with U+FFFD in `row`, which was buffered last.
+    pub(super) fn keep_stored_texts(
+        &mut self,
+        row: &FetchedRow<'_, '_>,
+        texts: &mut BTreeMap<usize, Vec<u8>>,
+    ) -> Result<(), SinkError> {
+        let first = self.rows.values.len() - row.columns;
+        for column in 0..row.columns {
+            if let Value::Text(text) = &self.rows.values[first + column]
+                && text.contains(char::REPLACEMENT_CHARACTER)
+                && let Some(bytes) = row.text_bytes(column)
+            {
+                // A map takes about as much for an entry as two values.
+                self.make_room(2, bytes.len())?;
+                texts.insert(first + column, bytes.to_vec());
+            }
+        }
+        Ok(())
+    }
+
+    fn make_room(&mut self, values: usize, payload_bytes: usize) -> Result<(), SinkError> {
+        let bytes = VALUE_BYTES * values + payload_bytes;
+        self.bytes += bytes as u64;
+        if self.bytes > buffer_bytes_max() {
+            *self = Self::after(self.before);
+            return Err(SinkError::TooLarge(buffer_bytes_max()));
+        }
+        let charge = bytes + ALLOCATION_BYTES * values;
+        memory::charge(charge).map_err(SinkError::Short)?;
+        self.charged += charge;
+        Ok(())
+    }
+
     /// The caller charges the rows anew if it keeps them.
     pub(in crate::db) fn into_rows(mut self) -> Rows {
         std::mem::take(&mut self.rows)
@@ -165,15 +199,7 @@ impl RowSink for RowBuffer {
     }
 
     fn row(&mut self, row: &FetchedRow<'_, '_>) -> Result<(), SinkError> {
-        let bytes = VALUE_BYTES * row.columns + row.payload_bytes;
-        self.bytes += bytes as u64;
-        if self.bytes > buffer_bytes_max() {
-            *self = Self::after(self.before);
-            return Err(SinkError::TooLarge(buffer_bytes_max()));
-        }
-        let charge = bytes + ALLOCATION_BYTES * row.columns;
-        memory::charge(charge).map_err(SinkError::Short)?;
-        self.charged += charge;
+        self.make_room(row.columns, row.payload_bytes)?;
         self.rows.values.extend((0..row.columns).map(|column| owned(row.cell(column))));
         Ok(())
     }

@@ -12,7 +12,7 @@ use super::{compile, raw};
 use crate::command::Statement;
 use crate::db::session::{
     SessionContext, SessionStep, SessionStepResult, StatementDescription, StepAction, StepError,
-    StepOutput,
+    StepOutput, StoredTexts,
 };
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::pragmas;
@@ -56,6 +56,7 @@ impl Executor<'_> {
             StepAction::Describe => {
                 self.describe(&step.statement.sql).map(SessionStepResult::Described)
             }
+            StepAction::RunInserts => unreachable!("the writer makes a step of each INSERT"),
             StepAction::Run(_) => {
                 self.run_step(step, context, counters, results).map(SessionStepResult::Ran)
             }
@@ -77,18 +78,48 @@ impl Executor<'_> {
         results: &mut ResultBudget,
     ) -> Result<StepOutput, ExecError> {
         let _timer = StatementTimer::start(&step.statement);
-        let (connection, started) = (self.connection, Instant::now());
-        let (class, total_before) = (step.class(), connection.total_changes());
+        let (class, started) = (step.class(), Instant::now());
+        let bytes_max = if class.may_read() { results.read_bytes_max } else { 0 };
+        let mut sink = StepSink {
+            buffer: RowBuffer::after(results.bytes),
+            stored_texts: StoredTexts::new(),
+            step,
+            left: bytes_max,
+            bytes_max,
+        };
+        let rows_changed = self.with_counters(class, context, counters, &mut |run| {
+            run.execute_into(&step.statement, &mut sink).map(drop)
+        })?;
+        results.bytes = sink.buffer.bytes;
+        if self.connection.is_autocommit() {
+            context.follow_pragma(step);
+        }
+        Ok(StepOutput {
+            rows: sink.buffer.into_rows(),
+            stored_texts: sink.stored_texts,
+            rows_changed,
+            last_insert_id: (class == StatementClass::Insert).then_some(context.last_insert_id),
+            time: started.elapsed(),
+        })
+    }
+
+    /// Runs statements of one class with the session's counters, and brings those up to date.
+    /// Returns how many rows the last has changed.
+    pub(in crate::db) fn with_counters(
+        &self,
+        class: StatementClass,
+        context: &mut SessionContext,
+        counters: &ChangeCounters,
+        work: &mut dyn FnMut(&Executor<'_>) -> Result<(), ExecError>,
+    ) -> Result<u64, ExecError> {
+        let (connection, total_before) = (self.connection, self.connection.total_changes());
         raw::set_last_insert_rowid(connection, context.last_insert_id);
         let SessionContext { changes, total_changes, .. } = *context;
         raw::set_changes(connection, changes);
         counters.set_session_totals(Some(SessionTotals { total_changes, total_before }));
         self.authorizer.has_run.take();
         let counts = Cell::new(RowCounts::NONE);
-        let bytes_max = if class.may_read() { results.read_bytes_max } else { 0 };
-        let mut sink =
-            StepSink { buffer: RowBuffer::after(results.bytes), step, left: bytes_max, bytes_max };
-        let result = Executor { counts: &counts, ..*self }.execute_into(&step.statement, &mut sink);
+        let result = work(&Executor { counts: &counts, ..*self });
         counters.set_session_totals(None);
         context.pragmas.extend(self.authorizer.take_pragmas());
 
@@ -101,17 +132,7 @@ impl Executor<'_> {
             context.changes = connection.changes();
             context.last_insert_id = connection.last_insert_rowid();
         }
-        result?;
-        results.bytes = sink.buffer.bytes;
-        if connection.is_autocommit() {
-            context.follow_pragma(step);
-        }
-        Ok(StepOutput {
-            rows: sink.buffer.into_rows(),
-            rows_changed: rows_changed.unwrap_or(0),
-            last_insert_id: (class == StatementClass::Insert).then_some(context.last_insert_id),
-            time: started.elapsed(),
-        })
+        result.map(|()| rows_changed.unwrap_or(0))
     }
 
     fn describe(&self, sql: &str) -> Result<StatementDescription, ExecError> {
@@ -138,6 +159,7 @@ impl Executor<'_> {
 /// Buffers the rows if the step wants them.
 struct StepSink<'s> {
     buffer: RowBuffer,
+    stored_texts: StoredTexts,
     step: &'s SessionStep,
     left: u64,
     /// 0: no limit.
@@ -147,6 +169,7 @@ struct StepSink<'s> {
 impl RowSink for StepSink<'_> {
     fn begin(&mut self, is_last: bool) {
         self.buffer.begin(is_last);
+        self.stored_texts.clear();
     }
 
     fn columns(&mut self, columns: Columns) {
@@ -161,6 +184,7 @@ impl RowSink for StepSink<'_> {
             let left = self.left.checked_sub(row.encoded_bytes());
             self.left = left.ok_or(SinkError::TooLarge(self.bytes_max))?;
         }
-        self.buffer.row(row)
+        self.buffer.row(row)?;
+        self.buffer.keep_stored_texts(row, &mut self.stored_texts)
     }
 }

@@ -81,7 +81,8 @@ pub(crate) fn non_blank(sql: &str) -> impl Iterator<Item = Token<'_>> + Clone {
 /// Returns the first token of the first statement.
 pub(super) fn head(sql: &str) -> Option<Token<'_>> {
     // Each statement of a bulk insert is asked many times, and nearly all begin with a keyword.
-    Token::leading_word(sql).or_else(|| non_blank(sql).find(|token| !token.is_sign(";")))
+    Token::leading_word(sql.trim_ascii_start())
+        .or_else(|| non_blank(sql).find(|token| !token.is_sign(";")))
 }
 
 /// The tokens of a text, in order.

@@ -138,7 +138,7 @@ pub(crate) struct Pragma<'s> {
     /// The first token of the argument, without quotes.
     pub(crate) value: Option<&'s str>,
     /// False if SQLite will refuse it, as after a missing semicolon.
-    is_exact: bool,
+    pub(crate) is_exact: bool,
 }
 
 impl<'s> Pragma<'s> {
@@ -185,6 +185,13 @@ impl<'s> Pragma<'s> {
     pub(super) fn refuses_request(self) -> bool {
         let is_fixed = self.policy == PragmaPolicy::Recovery || self.name == "query_only";
         self.name == "wal_checkpoint" || (is_fixed && self.value.is_some())
+    }
+
+    /// Whether it only tunes a local file, and the server would refuse it.
+    pub(crate) fn tunes_file(self) -> bool {
+        let is_exclusive = self.value.is_some_and(|it| it.eq_ignore_ascii_case("exclusive"));
+        let locks = self.name == "locking_mode" && is_exclusive;
+        self.is_exact && (locks || (self.refuses_request() && self.name != "query_only"))
     }
 
     /// Whether a load does not run it.

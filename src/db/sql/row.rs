@@ -1,5 +1,6 @@
 //! Takes the literals out of an INSERT of one row, so that the rows of a dump share one compiled
-//! statement. Anything but plain literals stays with SQLite's parser.
+//! statement. The calls with which dumps write line breaks count as literals. Anything else stays
+//! with SQLite's parser.
 
 use super::class::StatementClass;
 use super::lexer::{self, Kind, Tokens};
@@ -9,14 +10,23 @@ use crate::util::hex;
 /// The most values that are read ahead of their statements. They take 256 KiB beside their text.
 const READ_VALUES_MAX: usize = 8192;
 
-/// Converts the text of a real. Only SQLite knows how it rounds.
-pub(in crate::db) type ReadReal<'a> = &'a dyn Fn(&str) -> Option<f64>;
+/// A dump nests one `replace()` for line feeds and one for carriage returns.
+const REPLACEMENTS_MAX: usize = 2;
+
+/// What the value of a literal depends on.
+#[derive(Clone, Copy)]
+pub(in crate::db) struct LiteralRules {
+    /// Converts the text of a real. Only SQLite knows how it rounds.
+    pub(in crate::db) read_real: fn(&[u8]) -> Option<f64>,
+    /// False if an extension may have redefined `char`, `replace` or `unistr`.
+    pub(in crate::db) knows_functions: bool,
+}
 
 /// Returns the same statement with a parameter in place of each literal.
-pub(in crate::db) fn with_parameters(sql: &str, read_real: ReadReal<'_>) -> Option<Statement> {
+pub(in crate::db) fn with_parameters(sql: &str, rules: LiteralRules) -> Option<Statement> {
     let (head, row) = split_head(sql.trim_ascii_start())?;
     let mut values = Vec::with_capacity(8);
-    let rest = read_row(row.as_bytes(), read_real, &mut values)?;
+    let rest = read_row(row.as_bytes(), rules, &mut values)?;
     let sql = [head, "(", &"?,".repeat(values.len() - 1), "?)"].concat();
     let parameters = Parameters::Positional(values);
     matches!(rest.trim_ascii(), b"" | b";").then_some(Statement { sql, parameters })
@@ -56,13 +66,13 @@ impl<'s> InsertTemplate<'s> {
     pub(in crate::db) fn read_rows(
         self,
         text: &[u8],
-        real: ReadReal<'_>,
+        rules: LiteralRules,
         values: &mut Vec<Value>,
     ) -> usize {
         let (mut rest, mut count) = (text, values.len());
         while count + self.columns <= READ_VALUES_MAX
             && let Some(row) = rest.trim_ascii_start().strip_prefix(self.head.as_bytes())
-            && let Some([b';', behind @ ..]) = read_row(row, real, values)
+            && let Some([b';', behind @ ..]) = read_row(row, rules, values)
             && values.len() == count + self.columns
         {
             (rest, count) = (behind, values.len());
@@ -73,10 +83,10 @@ impl<'s> InsertTemplate<'s> {
 }
 
 /// Reads literals in parentheses, and returns the text behind them.
-fn read_row<'t>(text: &'t [u8], real: ReadReal<'_>, values: &mut Vec<Value>) -> Option<&'t [u8]> {
+fn read_row<'t>(text: &'t [u8], rules: LiteralRules, values: &mut Vec<Value>) -> Option<&'t [u8]> {
     let mut rest = text.trim_ascii_start().strip_prefix(b"(")?;
     loop {
-        let (value, after) = literal(rest.trim_ascii_start(), real)?;
+        let (value, after) = literal(rest.trim_ascii_start(), rules)?;
         values.push(value);
         rest = match after.trim_ascii_start() {
             [b',', rest @ ..] => rest,
@@ -87,7 +97,7 @@ fn read_row<'t>(text: &'t [u8], real: ReadReal<'_>, values: &mut Vec<Value>) -> 
 }
 
 /// Splits behind the keyword VALUES, if only a table and its columns come before it.
-fn split_head(sql: &str) -> Option<(&str, &str)> {
+pub(in crate::db) fn split_head(sql: &str) -> Option<(&str, &str)> {
     let mut length = 0;
     for token in Tokens::of(sql) {
         let is_plain = match token.kind {
@@ -114,62 +124,128 @@ fn split_head(sql: &str) -> Option<(&str, &str)> {
 }
 
 /// Reads a literal, and returns it with the text behind it.
-fn literal<'t>(sql: &'t [u8], read_real: ReadReal<'_>) -> Option<(Value, &'t [u8])> {
-    let quoted = |rest: &'t [u8]| {
-        let (inside, rest) = rest.split_at(memchr::memchr2(b'\'', 0, rest)?);
-        str::from_utf8(inside).ok().zip(rest.strip_prefix(b"'"))
-    };
-    match sql {
-        [b'\'', rest @ ..] => {
-            let (mut text, mut rest) = quoted(rest).map(|(text, rest)| (text.to_owned(), rest))?;
-            while let Some(more) = rest.strip_prefix(b"'") {
-                let (part, behind) = quoted(more)?;
-                text.extend(["'", part]);
-                rest = behind;
-            }
-            Some((Value::Text(text), rest))
-        }
-        [b'x' | b'X', b'\'', rest @ ..] => {
+fn literal(sql: &[u8], rules: LiteralRules) -> Option<(Value, &[u8])> {
+    let (text, rest) = match sql {
+        [b'0'..=b'9', ..] | [b'-', b'0'..=b'9', ..] => return number(sql, rules),
+        [b'\'', ..] => string(sql)?,
+        [b'r', ..] if rules.knows_functions => replaced(sql, REPLACEMENTS_MAX)?,
+        [b'u', ..] if rules.knows_functions => unescaped(sql)?,
+        [b'x' | b'X', rest @ ..] => {
             let (digits, rest) = quoted(rest)?;
-            Some((Value::Blob(hex::decode(digits)?), rest))
-        }
-        _ if let Some((number, rest)) = short_integer(sql) => Some((Value::Integer(number), rest)),
-        [b'0'..=b'9', ..] | [b'-', b'0'..=b'9', ..] => {
-            let is_part =
-                |byte: &&u8| matches!(byte, b'0'..=b'9' | b'.' | b'e' | b'E' | b'+' | b'-');
-            let (number, rest) = sql.split_at(sql.iter().take_while(is_part).count());
-            let number = str::from_utf8(number).ok()?;
-            // Of these signs, Rust accepts the same numbers as SQLite.
-            let real = || number.parse::<f64>().ok().and_then(|_| read_real(number));
-            let value = number.parse().map(Value::Integer).ok().or_else(|| real().map(Value::Real));
-            Some((value?, rest))
+            return Some((Value::Blob(hex::decode(str::from_utf8(digits).ok()?)?), rest));
         }
         _ => {
             let (word, rest) = sql.split_at_checked("NULL".len())?;
-            word.eq_ignore_ascii_case(b"NULL").then_some((Value::Null, rest))
+            return word.eq_ignore_ascii_case(b"NULL").then_some((Value::Null, rest));
         }
-    }
+    };
+    Some((Value::Text(String::from_utf8(text).ok()?), rest))
 }
 
-/// Reads the usual value in one pass: up to 18 digits, which cannot overflow, before `,` or `)`.
-fn short_integer(sql: &[u8]) -> Option<(i64, &[u8])> {
-    let mut number = 0;
-    for (at, byte) in sql.iter().enumerate() {
-        match byte {
-            b'0'..=b'9' if at < 18 => number = number * 10 + i64::from(byte - b'0'),
-            b',' | b')' if at > 0 => return Some((number, &sql[at..])),
-            _ => break,
-        }
+/// `sql` begins with a digit, or with a minus and a digit.
+fn number(sql: &[u8], rules: LiteralRules) -> Option<(Value, &[u8])> {
+    let (sign, mut rest) = if let [b'-', rest @ ..] = sql { (-1, rest) } else { (1, sql) };
+    let mut integer = Some(0_i64);
+    while let [digit @ b'0'..=b'9', behind @ ..] = rest {
+        let digit = sign * i64::from(digit - b'0');
+        (integer, rest) = (integer.and_then(|it| it.checked_mul(10)?.checked_add(digit)), behind);
     }
-    None
+    if let [b'.', fraction @ ..] = rest {
+        (integer, rest) = (None, skip_digits(fraction));
+    }
+    if let [b'e' | b'E', b'+' | b'-', b'0'..=b'9', digits @ ..]
+    | [b'e' | b'E', b'0'..=b'9', digits @ ..] = rest
+    {
+        (integer, rest) = (None, skip_digits(digits));
+    }
+    let value = match integer {
+        Some(integer) => Value::Integer(integer),
+        None => Value::Real((rules.read_real)(&sql[..sql.len() - rest.len()])?),
+    };
+    Some((value, rest))
+}
+
+fn skip_digits(mut text: &[u8]) -> &[u8] {
+    while let [b'0'..=b'9', rest @ ..] = text {
+        text = rest;
+    }
+    text
+}
+
+/// Reads from a quote to the next one.
+fn quoted(sql: &[u8]) -> Option<(&[u8], &[u8])> {
+    let rest = sql.strip_prefix(b"'")?;
+    let (inside, rest) = rest.split_at(memchr::memchr2(b'\'', 0, rest)?);
+    Some((inside, rest.strip_prefix(b"'")?))
+}
+
+fn string(sql: &[u8]) -> Option<(Vec<u8>, &[u8])> {
+    let (first, mut rest) = quoted(sql)?;
+    while let [b'\'', ..] = rest {
+        rest = quoted(rest)?.1;
+    }
+    let text = sql[1..sql.len() - rest.len() - 1].to_vec();
+    let has_quotes = text.len() > first.len();
+    Some((if has_quotes { decode(text, b'\'', &|_| Some((b'\'', 2)))? } else { text }, rest))
+}
+
+/// Reads `replace('a\nb','\n',char(10))`, as `sqlite3` wrote it before version 3.50.
+fn replaced(sql: &[u8], depth_max: usize) -> Option<(Vec<u8>, &[u8])> {
+    let Some(rest) = sql.strip_prefix(b"replace(") else { return string(sql) };
+    let (text, rest) = replaced(rest, depth_max.checked_sub(1)?)?;
+    let (pattern, rest) = quoted(rest.strip_prefix(b",")?)?;
+    let (byte, rest) = match rest.strip_prefix(b",")?.trim_ascii_start().split_first_chunk::<9>()? {
+        (b"char(10))", rest) if pattern.is_ascii() => (b'\n', rest),
+        (b"char(13))", rest) if pattern.is_ascii() => (b'\r', rest),
+        _ => return None,
+    };
+    let mark = *pattern.first()?;
+    let read =
+        |at: &[u8]| Some(if at.starts_with(pattern) { (byte, pattern.len()) } else { (mark, 1) });
+    Some((decode(text, mark, &read)?, rest))
+}
+
+/// Reads `unistr('a\u000ab')`, if only control characters and backslashes are escaped.
+fn unescaped(sql: &[u8]) -> Option<(Vec<u8>, &[u8])> {
+    let (text, rest) = string(sql.strip_prefix(b"unistr(")?)?;
+    let read = |at: &[u8]| match *at {
+        [_, b'\\', ..] => Some((b'\\', 2)),
+        [_, b'u', b'0', b'0', high @ (b'0' | b'1'), low, ..] => {
+            let byte = (high - b'0') * 16 + u8::try_from(char::from(low).to_digit(16)?).ok()?;
+            (byte != 0).then_some((byte, 6))
+        }
+        _ => None,
+    };
+    Some((decode(text, b'\\', &read)?, rest.strip_prefix(b")")?))
+}
+
+/// Returns the byte for the escape that begins a text, and the length of that escape.
+type ReadEscape<'r> = &'r dyn Fn(&[u8]) -> Option<(u8, usize)>;
+
+/// Replaces the escapes, which begin with `mark`.
+fn decode(mut text: Vec<u8>, mark: u8, read: ReadEscape<'_>) -> Option<Vec<u8>> {
+    let (mut from, mut to) = (0, 0);
+    while let Some(plain) = memchr::memchr(mark, &text[from..]) {
+        let (byte, length) = read(&text[from + plain..])?;
+        text.copy_within(from..from + plain, to);
+        text[to + plain] = byte;
+        (from, to) = (from + plain + length, to + plain + 1);
+    }
+    text.drain(to..from);
+    Some(text)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const RULES: LiteralRules = LiteralRules {
+        read_real: |text| str::from_utf8(text).ok()?.parse().ok(),
+        knows_functions: true,
+    };
+
     fn split(sql: &str) -> Option<Statement> {
-        with_parameters(sql, &|text| text.parse().ok())
+        with_parameters(sql, RULES)
     }
 
     #[test]
@@ -191,7 +267,7 @@ mod tests {
     fn only_a_whole_statement_of_the_same_shape_is_read_like_a_row() {
         let like = |text: &[u8]| {
             let (sql, mut values) = (split("INSERT INTO t VALUES(1,2)").unwrap().sql, Vec::new());
-            let length = InsertTemplate::of(&sql).read_rows(text, &|_| None, &mut values);
+            let length = InsertTemplate::of(&sql).read_rows(text, RULES, &mut values);
             assert_eq!(length == 0, values.is_empty());
             (length > 0)
                 .then_some((length, Statement { sql, parameters: Parameters::Positional(values) }))
@@ -203,6 +279,22 @@ mod tests {
             assert_eq!(like(&[b"INSERT INTO t VALUES", row].concat()), None, "{row:?}");
         }
         assert_eq!(like(b"INSERT INTO u VALUES(1,2);"), None);
+    }
+
+    #[test]
+    fn the_line_breaks_of_dumps_are_literals_unless_an_extension_is_loaded() {
+        let plain = split("INSERT INTO t VALUES('a''\r\n\\')").unwrap();
+        for call in [
+            r"replace(replace('a''\r\n\','\r',char(13)),'\n', char(10))",
+            r"unistr('a''\u000d\u000a\\')",
+        ] {
+            let sql = format!("INSERT INTO t VALUES({call})");
+            assert_eq!(split(&sql).as_ref(), Some(&plain));
+            assert_eq!(
+                with_parameters(&sql, LiteralRules { knows_functions: false, ..RULES }),
+                None
+            );
+        }
     }
 
     #[test]

@@ -90,12 +90,12 @@ pub fn words(sql: &str, count: usize) -> Vec<&str> {
 }
 
 /// Where the first statement begins, in bytes; `None` when there is nothing to run.
-pub(in crate::db) fn first_word(sql: &str) -> Option<usize> {
+pub(crate) fn first_word(sql: &str) -> Option<usize> {
     head(sql).map(|token| token.text.as_ptr().addr() - sql.as_ptr().addr())
 }
 
 /// Ignores case. It is much faster than the lexer if `part` begins with a rare letter.
-pub(in crate::db) fn contains(sql: &str, part: &str) -> bool {
+pub(crate) fn contains(sql: &str, part: &str) -> bool {
     let (sql, part) = (sql.as_bytes(), part.as_bytes());
     memchr::memchr2_iter(part[0], part[0].to_ascii_uppercase(), sql)
         .any(|at| sql.get(at..at + part.len()).is_some_and(|it| it.eq_ignore_ascii_case(part)))

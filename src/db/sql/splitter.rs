@@ -131,7 +131,7 @@ impl Splitter {
     }
 
     /// Takes bytes up to the end of a statement, and returns the place of its last one.
-    fn find_end(&mut self, bytes: &[u8]) -> Option<usize> {
+    pub(crate) fn find_end(&mut self, bytes: &[u8]) -> Option<usize> {
         let matters = |byte: &u8| matches!(byte, b';' | b'\'' | b'"' | b'`' | b'[' | b'-' | b'*');
         let mut at = 0;
         loop {
@@ -259,6 +259,10 @@ pub struct Statements<'r> {
     line_next: u64,
     /// The line of the first word of the last statement returned.
     line: u64,
+    /// How many statements were returned or skipped.
+    pub(in crate::db) count: u64,
+    /// Whether errors name the line. Those of `/db/load` must not, because clients parse them.
+    pub(in crate::db) names_line: bool,
     /// Passes shell commands, NULs and carriage returns on to SQLite, as release 0.1.0 did.
     pub(in crate::db) is_legacy: bool,
     /// Bytes charged to the memory budget for the last statement.
@@ -276,6 +280,8 @@ impl<'r> Statements<'r> {
             at: 0,
             line_next: 1,
             line: 1,
+            count: 0,
+            names_line: false,
             is_legacy: false,
             charged: 0,
         }
@@ -325,13 +331,16 @@ impl<'r> Statements<'r> {
         }
     }
 
-    /// Shows `read` the text behind the last statement, as far as it is in memory. That returns the
-    /// length of the whole statements that it has taken.
-    pub(in crate::db) fn take(&mut self, read: impl FnOnce(&[u8]) -> usize) {
-        let rest = &self.chunk[self.at..];
-        let length = read(rest);
-        self.line_next += count_lines(&rest[..length]);
-        self.at += length;
+    /// The text behind the last statement, as far as it is in memory.
+    pub(in crate::db) fn ahead(&self) -> &[u8] {
+        &self.chunk[self.at..]
+    }
+
+    /// Skips `count` whole statements, which are the first `bytes` of [`Self::ahead`].
+    pub(in crate::db) fn skip(&mut self, count: u64, bytes: usize) {
+        self.line_next += count_lines(&self.ahead()[..bytes]);
+        self.count += count;
+        self.at += bytes;
     }
 
     /// Validates a piece and strips shell commands. Returns `None` if the rest is blank.
@@ -342,18 +351,14 @@ impl<'r> Statements<'r> {
             invalid("the script is not UTF-8")
         })?;
         if self.is_legacy {
+            self.count += u64::from(!scan::is_blank(&text));
             return Ok(scan::first_word(&text).map(|_| text));
         }
         if let Some(at) = text.find('\0') {
             self.line = self.line_next + count_lines(&text.as_bytes()[..at]);
             return Err(invalid("the script contains a NUL character: is it a text file?"));
         }
-        if hides_lines(&text) {
-            return Err(invalid(
-                "a comment continues after a carriage return, and would hide what follows: end the \
-                 lines with a line feed",
-            ));
-        }
+        check_comments(&text)?;
         loop {
             let found = scan::first_word(&text);
             let begin = found.unwrap_or(text.len());
@@ -361,6 +366,7 @@ impl<'r> Statements<'r> {
             let command = text[begin..].starts_with('.').then(|| text[begin..].lines().next());
             let Some(command) = command.flatten() else {
                 self.line_next += count_lines(text.as_bytes());
+                self.count += u64::from(found.is_some());
                 return Ok(found.map(|_| text));
             };
             if !is_shell_setting(command) {
@@ -375,137 +381,33 @@ impl<'r> Statements<'r> {
     }
 }
 
-/// Whether a `--` comment swallows text after a bare carriage return.
-fn hides_lines(text: &str) -> bool {
+/// Fails if a `--` comment swallows text after a bare carriage return.
+pub(crate) fn check_comments(text: &str) -> io::Result<()> {
     let hides = |comment: &str| {
         let mut rest = comment.split('\r').skip(1);
         comment.starts_with("--") && rest.any(|line| !line.trim().is_empty())
     };
-    text.contains('\r')
-        && Tokens::of(text).any(|token| token.kind == Kind::Blank && hides(token.text))
+    if text.contains('\r') && Tokens::of(text).any(|it| it.kind == Kind::Blank && hides(it.text)) {
+        return Err(invalid(
+            "a comment continues after a carriage return, and would hide what follows: end the \
+             lines with a line feed",
+        ));
+    }
+    Ok(())
 }
 
-fn is_shell_setting(command: &str) -> bool {
+pub(crate) fn is_shell_setting(command: &str) -> bool {
     let name = command.split_whitespace().next().unwrap_or_default();
     SHELL_SETTINGS.iter().any(|setting| name.eq_ignore_ascii_case(setting))
 }
 
-fn count_lines(text: &[u8]) -> u64 {
+pub(crate) fn count_lines(text: &[u8]) -> u64 {
     memchr::memchr_iter(b'\n', text).count() as u64
 }
 
-fn invalid(message: &str) -> io::Error {
+pub(crate) fn invalid(message: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn skipping_finds_the_ends_that_single_bytes_find() {
-        let parts = ["a ", ";", "'", "[", "]", "-", "/", "*", "\n", ".", "CREATE TRIGGER ", "END"];
-        let mut seed = 1_usize;
-        let mut part = |_| {
-            seed = seed.wrapping_mul(1_103_515_245).wrapping_add(12_345);
-            parts[(seed >> 16) % parts.len()]
-        };
-        for chunk_bytes in (1..40).cycle().take(5000) {
-            let text: String = (0..24).map(&mut part).collect();
-            let (mut single, mut skipping) = (Splitter::new(), Splitter::new());
-            for mut chunk in text.as_bytes().chunks(chunk_bytes) {
-                while !chunk.is_empty() {
-                    let end = chunk.iter().position(|byte| single.ends_at(*byte));
-                    assert_eq!(skipping.find_end(chunk), end, "{text:?}");
-                    chunk = &chunk[end.map_or(chunk.len(), |at| at + 1)..];
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn statements_end_where_sqlite_ends_them() {
-        let statements = [
-            "CREATE TABLE \"a;b\"(c DEFAULT ';', [d;e]) -- x;\n;",
-            "/*;*/ INSERT INTO t VALUES('it''s; fine', 1 -- 2;\n /2/*/;*/);",
-            " CREATE TEMP TRIGGER x AFTER INSERT ON t BEGIN SELECT CASE 1 WHEN 1 THEN 2 END; \
-             DELETE FROM t; END;",
-            "EXPLAIN QUERY PLAN CREATE TRIGGER y DELETE ON t BEGIN SELECT 1; END ;",
-            " SELECT `;`, 1-1; ",
-            "SELECT 'no end",
-        ];
-        let text = statements.concat().replace("; SELECT 'no", ";;-- ;\n SELECT 'no");
-        let pieces: Vec<String> =
-            Splitter::pieces(&text).into_iter().map(|piece| piece.trim().to_owned()).collect();
-        let wanted: Vec<&str> = statements.iter().map(|piece| piece.trim()).collect();
-        assert_eq!(pieces[..5], wanted[..5]);
-        assert!(pieces[5].ends_with(wanted[5]));
-        assert_eq!(pieces.len(), wanted.len());
-    }
-
-    #[test]
-    fn a_stream_is_cut_like_a_text() {
-        let text = "SELECT 1;; SELECT '\u{e4}\n;';\n;\n-- two\nSELECT 3";
-        let mut source = text.as_bytes();
-        let mut statements = Statements::new(&mut source);
-        let mut found = Vec::new();
-        while let Some(statement) = statements.next().unwrap() {
-            found.push((statements.line(), statement.trim().to_owned()));
-        }
-        let found: Vec<_> = found.iter().map(|(line, text)| (*line, text.as_str())).collect();
-        let last = "-- two\nSELECT 3";
-        assert_eq!(found, [(1, "SELECT 1;"), (1, "SELECT '\u{e4}\n;';"), (5, last)]);
-    }
-
-    #[test]
-    fn settings_of_the_sqlite3_shell_are_passed_over() {
-        let read = |text: &str| {
-            let mut source = text.as_bytes();
-            let mut statements = Statements::new(&mut source);
-            let mut found = Vec::new();
-            while let Some(statement) = statements.next()? {
-                found.push((statements.line(), statement));
-            }
-            io::Result::Ok(found)
-        };
-        let text = ".dbconfig defensive off\r\n-- it's\n.print it's;\nSELECT 1;\n.timer on";
-        assert_eq!(read(text).unwrap(), [(4, "SELECT 1;".to_owned())]);
-        let error = read("SELECT 1;\n.read more.sql\nSELECT 2;").unwrap_err().to_string();
-        assert!(error.contains(".read more.sql"), "{error}");
-    }
-
-    #[test]
-    fn text_of_windows_is_cut_alike() {
-        let text = "\u{feff}SELECT 'K\u{fc}che';\r\n";
-        let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for bytes in [text.as_bytes(), &utf16] {
-            let mut source = bytes;
-            let found = Statements::new(&mut source).next().unwrap();
-            assert_eq!(found.as_deref(), Some("SELECT 'K\u{fc}che';"));
-        }
-    }
-
-    #[test]
-    fn nothing_is_left_out_without_a_word() {
-        let read = |text: &str| {
-            let mut source = text.as_bytes();
-            let mut statements = Statements::new(&mut source);
-            let found = std::iter::from_fn(|| statements.next().transpose());
-            found.collect::<io::Result<Vec<String>>>().map_err(|error| error.to_string())
-        };
-        assert!(read("SELECT 1;\0\nSELECT 2;").unwrap_err().contains("NUL"));
-        assert!(read("-- one\rSELECT 1;\rSELECT 2;").unwrap_err().contains("carriage return"));
-        assert_eq!(read("-- one\r\r\nSELECT 1;\rSELECT 2;").unwrap().len(), 2);
-    }
-
-    #[test]
-    fn what_lacks_its_end_is_open() {
-        let trigger = "CREATE TRIGGER a AFTER INSERT ON t BEGIN SELECT 1;";
-        for text in ["SELECT 'a", "SELECT \"a;", "/* x", "SELECT [a", trigger] {
-            assert!(is_open(text), "{text}");
-        }
-        for text in ["", "SELECT 1", "SELECT 'a';", "-- x", &format!("{trigger} END;")] {
-            assert!(!is_open(text), "{text}");
-        }
-    }
-}
+mod tests;

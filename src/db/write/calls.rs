@@ -19,7 +19,9 @@ use crate::db::run::execute::{ExecError, Executor, RowsOf};
 use crate::db::run::fault::Fault;
 use crate::db::run::instruction_limit::IsGone;
 use crate::db::run::session_step::ResultBudget;
-use crate::db::session::{SessionContext, SessionStep, SessionStepResult, StepError, TempDatabase};
+use crate::db::session::{
+    SessionContext, SessionStep, SessionStepResult, StepAction, StepError, TempDatabase,
+};
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::scan;
 use crate::memory;
@@ -74,8 +76,8 @@ pub(super) struct ActiveSession {
     /// The statements as the start of a JSON array. Reads are left out.
     record: RecordedStatements,
     /// The statements that the record lacks.
-    summary: Option<RequestSummary>,
-    outcomes: Vec<Option<u64>>,
+    pub(super) summary: Option<RequestSummary>,
+    pub(super) outcomes: Vec<Option<u64>>,
     is_read_only: bool,
 }
 
@@ -90,6 +92,7 @@ impl SessionCall {
         let is_plain = self.context.pragmas.is_empty() && !self.context.has_temporary();
         let is_alone = !self.continues && self.opening.is_empty();
         match self.rest() {
+            [step] if step.kind == StepAction::RunInserts => None,
             [step] if step.class().is_write() && is_plain && is_alone => Some(step),
             _ => None,
         }
@@ -122,7 +125,13 @@ impl SessionCall {
             };
             statement.sql.len() + values
         };
-        Asked::bytes(self.rest().iter().map(bytes).sum(), self.rest().len())
+        let count = |step: &SessionStep| match step.kind {
+            StepAction::RunInserts => {
+                1 + memchr::memchr_iter(b';', step.statement.sql.as_bytes()).count()
+            }
+            StepAction::Run(_) | StepAction::Describe | StepAction::Invalid(_) => 1,
+        };
+        Asked::bytes(self.rest().iter().map(bytes).sum(), self.rest().iter().map(count).sum())
     }
 }
 
@@ -255,12 +264,15 @@ impl Applier {
         Ok(())
     }
 
-    fn run_step(
+    pub(super) fn run_step(
         &mut self,
         step: &SessionStep,
         limit: u64,
         called: &mut CallResult,
     ) -> Result<SessionStepResult, Fault> {
+        if step.kind == StepAction::RunInserts {
+            return self.run_inserts(&step.statement.sql, limit, called);
+        }
         if !self.is_in_transaction() {
             self.session.is_read_only = step.class() == StatementClass::BeginToRead;
         } else if self.session.is_read_only && step.class().is_write() {
@@ -288,10 +300,7 @@ impl Applier {
                 SessionStepResult::Failed(context.explain(step, why))
             }
             Ok(done) => done,
-            Err(ExecError::Interrupted) if self.writer.meter.take_exceeded() => {
-                SessionStepResult::Failed(StepError::new("SQLITE_INTERRUPT", "execute timeout"))
-            }
-            Err(stop) => return Err(stop.into_fault()),
+            Err(stop) => SessionStepResult::Failed(self.step_error(stop)?),
         };
         // The first words do not show every write: a pragma or a function may write too.
         if self.session.is_read_only && self.has_written() {
@@ -309,6 +318,18 @@ impl Applier {
             self.effects.get_mut().skip_text();
         }
         Ok(done)
+    }
+
+    pub(super) fn step_error(&self, stop: ExecError) -> Result<StepError, Fault> {
+        match stop {
+            ExecError::Failed(why) => {
+                Ok(StepError::of_sqlite(self.writer.authorizer.take_code(), why))
+            }
+            ExecError::Interrupted if self.writer.meter.take_exceeded() => {
+                Ok(StepError::new("SQLITE_INTERRUPT", "execute timeout"))
+            }
+            stop => Err(stop.into_fault()),
+        }
     }
 
     fn has_written(&self) -> bool {

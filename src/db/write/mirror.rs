@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rusqlite::TransactionBehavior::Immediate;
+use rusqlite::backup::Backup;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags, Transaction};
 
@@ -29,12 +30,17 @@ use super::base::{self, PageFile, PageWriteError, SCHEMA_COOKIE};
 use super::changes::{ChainChecksum, without_counters};
 use super::draft::ChainStep;
 use super::page_writer::PageWriter;
+use crate::db::export::copy;
 use crate::db::export::delta::{self, Patched};
 pub(crate) use crate::db::files::wal::beside;
 use crate::db::past::recorder::UndoRecorder;
 use crate::db::run::fault::{Fault, FaultKind};
 use crate::db::run::{raw, schema};
+use crate::db::session::copy_all;
 use crate::os::fs::{self, File, OpenOptions};
+
+/// Ends the name of the file that marks a mirror.
+pub(crate) const LOCK_ENDING: &str = "-mirror";
 
 /// How long another writer or a reader may hold the mirror up, before it tries again.
 const BUSY_MAX: Duration = Duration::from_secs(2);
@@ -154,6 +160,14 @@ fn has_other_layout(first: &[u8], other: &[u8]) -> bool {
     let layout =
         |page: &[u8]| [page[PAGE_SIZE_AT], page[PAGE_SIZE_AT + 1], page[ENCODING_AT].max(1)];
     layout(first) != layout(other)
+}
+
+/// Copies one state of a mirror that another process may write. It needs only the right to read.
+/// `to` is an empty file.
+pub(crate) fn copy_live(mirror: &Path, to: &Path) -> rusqlite::Result<()> {
+    let from = Connection::open_with_flags(mirror, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+    let mut to = copy::open(to)?;
+    copy_all(&Backup::new(&from, &mut to)?)
 }
 
 impl Mirror {

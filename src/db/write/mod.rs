@@ -10,6 +10,7 @@ pub(super) mod draft;
 pub mod drafting;
 mod group_commit;
 pub(crate) mod idempotency;
+mod inserts;
 pub(crate) mod mirror;
 mod page_entries;
 mod page_writer;

@@ -18,6 +18,7 @@ use crate::db::run::connection::without_foreign_keys;
 use crate::db::run::denial::AuthorizerDenial;
 use crate::db::run::execute::{ExecError, Executor, RowsOf};
 use crate::db::run::fault::{self, Fault, FaultKind};
+use crate::db::run::literals::InsertedRows;
 use crate::db::run::outcome::{Outcome, StatementResult};
 use crate::db::run::query_log::StatementTimer;
 use crate::db::run::{authorizer, raw, schema};
@@ -52,7 +53,7 @@ impl Applier {
     /// A local fault, including a failure to read the script. The script is rolled back, unless
     /// only the cleanup after its commit failed.
     pub fn apply_script(&mut self, stamp: Stamp, sql: &mut dyn Read) -> Result<Outcome, Fault> {
-        let outcome = self.apply_script_without_cleanup(stamp, sql);
+        let outcome = self.apply_script_without_cleanup(stamp, Statements::new(sql));
         let cleaned = self.clean_up_within(crate::memory::shares().loaded_schema_bytes_max());
         outcome.and_then(|outcome| cleaned.map(|()| outcome))
     }
@@ -61,13 +62,13 @@ impl Applier {
     pub(in crate::db) fn apply_script_without_cleanup(
         &mut self,
         stamp: Stamp,
-        sql: &mut dyn Read,
+        statements: Statements<'_>,
     ) -> Result<Outcome, Fault> {
         let started = Instant::now();
         let foreign_keys = self.foreign_keys;
         self.use_foreign_keys(None)?;
         self.set_defensive(false)?;
-        let result = self.script(stamp, sql);
+        let result = self.script(stamp, statements);
         // The authorizer would refuse some of a script's statements in a request.
         self.writer.connection.forget_compiled();
         self.rollback()?;
@@ -91,7 +92,7 @@ impl Applier {
     fn script(
         &mut self,
         stamp: Stamp,
-        source: &mut dyn Read,
+        mut statements: Statements<'_>,
     ) -> Result<StatementResult, ExecError> {
         self.start(stamp);
         self.limit_growth(stamp).map_err(ExecError::Fault)?;
@@ -99,15 +100,13 @@ impl Applier {
         if !is_legacy {
             raw::set_changes(&self.writer.connection, 0);
         }
-        let mut statements = Statements::new(source);
         statements.is_legacy = is_legacy;
-        let (mut number, mut begun, mut is_open) = (0_u64, false, false);
+        let (mut begun, mut is_open) = (false, false);
         let mut last = StatementResult::Written { last_insert_id: 0, rows_affected: 0 };
         let (mut end, mut loosened) = (ScriptEnd::default(), LoosenedTable::default());
         let mut keys = ForeignKeysTracker::of_load(self.foreign_keys);
         let mut keeps_keys = is_legacy;
         while let Some(sql) = next(&mut statements)? {
-            number += 1;
             keeps_keys |= is_own_script(&sql);
             if !is_legacy {
                 self.enforce_foreign_keys(keys.follow(&sql)).map_err(ExecError::Fault)?;
@@ -132,15 +131,15 @@ impl Applier {
                         end.key_table = end.key_table.or(name);
                     }
                     if let ScriptStatement::VirtualTable { name, sql } = &part {
-                        self.add_virtual_table(name, sql, number)?;
+                        self.add_virtual_table(name, sql, &statements)?;
                         end.raises_version = true;
                     } else if let ScriptStatement::Definition { name, sql } = &part {
-                        self.define(&mut loosened, name, sql, number)?;
+                        self.define(&mut loosened, name, sql, &statements)?;
                         end.raises_version = true;
                     } else if part == ScriptStatement::SequenceTable {
                         self.as_trusted(add_counters).map_err(|error| ExecError::of(&error))?;
                     } else if let Some(written) =
-                        self.script_work(sql, &mut statements, &mut number, &mut end.checks_keys)?
+                        self.script_work(sql, &mut statements, &mut end.checks_keys)?
                     {
                         last = written;
                     }
@@ -187,32 +186,31 @@ impl Applier {
         &self,
         sql: String,
         statements: &mut Statements<'_>,
-        number: &mut u64,
         checks_keys_last: &mut bool,
     ) -> Result<Option<StatementResult>, ExecError> {
         let statement = Statement::plain(sql);
-        let first = *number;
-        let mut run = |number: &mut u64| self.script_statement(&statement, statements, number);
+        let first = statements.count;
+        let run = |rest: &mut Statements<'_>| self.script_statement(&statement, rest);
         match StatementClass::of(&statement.sql) {
-            _ if self.writer.authorizer.is_legacy() => return run(number),
+            _ if self.writer.authorizer.is_legacy() => return run(statements),
             StatementClass::Create => {
                 return self
                     .writer
-                    .with_short_sorts(|| run(number))
+                    .with_short_sorts(|| run(statements))
                     .map_err(|error| ExecError::of(&error))?;
             }
             StatementClass::Insert => {}
-            _ => return run(number),
+            _ => return run(statements),
         }
         if !*checks_keys_last {
             let lacks_parent = |why: &str| LACKS_PARENT.iter().any(|it| why.starts_with(it));
-            match run(number) {
-                Err(ExecError::Failed(why)) if *number == first && lacks_parent(&why) => {}
+            match run(statements) {
+                Err(ExecError::Failed(why)) if statements.count == first && lacks_parent(&why) => {}
                 other => return other,
             }
             *checks_keys_last = true;
         }
-        without_foreign_keys(&self.writer.connection, || run(number))
+        without_foreign_keys(&self.writer.connection, || run(statements))
             .map_err(|error| ExecError::of(&error))?
     }
 
@@ -236,7 +234,6 @@ impl Applier {
         &self,
         statement: &Statement,
         statements: &mut Statements<'_>,
-        number: &mut u64,
     ) -> Result<Option<StatementResult>, ExecError> {
         let run = Executor {
             before_each: &|| self.writer.meter.start(0),
@@ -244,21 +241,37 @@ impl Applier {
             ..self.executor(RowsOf::Returning, true)
         };
         let _timer = StatementTimer::start(statement);
-        let ran = run
-            .execute(statement)
-            .and_then(|first| Ok(run.rows_like(statement, statements, number)?.unwrap_or(first)));
+        let ran = run.execute(statement).and_then(|first| {
+            let mut inserted = InsertedRows::default();
+            if let Err(stop) = run.rows_like(statement, statements.ahead(), &mut inserted) {
+                if matches!(stop, ExecError::Failed(_)) {
+                    // This finds the line of the failed statement.
+                    (0..=inserted.counts.len()).try_for_each(|_| next(statements).map(drop))?;
+                }
+                return Err(stop);
+            }
+            statements.skip(inserted.counts.len() as u64, inserted.bytes);
+            let one =
+                |last_insert_id| StatementResult::Written { last_insert_id, rows_affected: 1 };
+            Ok(inserted.last_insert_id.map_or(first, one))
+        });
         match ran {
             Ok(written @ StatementResult::Written { rows_affected: 1.., .. }) => Ok(Some(written)),
             Ok(_) => Ok(None),
-            Err(ExecError::Failed(message)) => Err(failed_at(*number, &message)),
+            Err(ExecError::Failed(message)) => Err(failed_at(statements, &message)),
             Err(stop) => Err(stop),
         }
     }
 
     /// Inserts a virtual table directly into the schema, as sqlite3 dumps do. CREATE would also
     /// create the shadow tables, which the script is about to create itself.
-    fn add_virtual_table(&mut self, name: &str, sql: &str, number: u64) -> Result<(), ExecError> {
-        let failed = |why: String| Err(failed_at(number, &why));
+    fn add_virtual_table(
+        &mut self,
+        name: &str,
+        sql: &str,
+        statements: &Statements<'_>,
+    ) -> Result<(), ExecError> {
+        let failed = |why: String| Err(failed_at(statements, &why));
         if VirtualModule::parse(sql).is_some_and(|module| authorizer::shows_pages(&module.name)) {
             return failed(AuthorizerDenial::Internal.to_string());
         }
@@ -301,7 +314,7 @@ impl Applier {
         loosened: &mut LoosenedTable,
         name: &str,
         sql: &str,
-        number: u64,
+        statements: &Statements<'_>,
     ) -> Result<(), ExecError> {
         // A rollback would not undo the change in this connection's cached schema.
         self.writer.authorizer.session_state.set(true);
@@ -309,7 +322,7 @@ impl Applier {
         if is_done.map_err(|error| ExecError::of(&error))? {
             return Ok(());
         }
-        Err(failed_at(number, "table sqlite_master may not be modified"))
+        Err(failed_at(statements, "table sqlite_master may not be modified"))
     }
 
     fn set_defensive(&self, on: bool) -> Result<(), Fault> {
@@ -325,8 +338,13 @@ fn add_counters(connection: &Connection) -> rusqlite::Result<()> {
     connection.execute_batch("PRAGMA writable_schema=OFF").and(added)
 }
 
-fn failed_at(number: u64, why: &str) -> ExecError {
-    ExecError::Failed(format!("{why} (statement {number})"))
+fn failed_at(statements: &Statements<'_>, why: &str) -> ExecError {
+    let line = if statements.names_line && statements.line() > 1 {
+        format!(", line {}", statements.line())
+    } else {
+        String::new()
+    };
+    ExecError::Failed(format!("{why} (statement {}{line})", statements.count))
 }
 
 fn sets_layout(pragma: &str) -> bool {

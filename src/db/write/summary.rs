@@ -39,6 +39,14 @@ impl RequestSummary {
         self.count += 1;
     }
 
+    /// Takes note of `times` texts that differ from `sql` only in their values.
+    pub(super) fn note_like(&mut self, sql: &str, times: usize) {
+        if let Some(others) = times.checked_sub(1) {
+            self.count += others;
+            self.note(sql);
+        }
+    }
+
     /// What follows the JSON of the request in the entry.
     pub(crate) fn encode(&self) -> Vec<u8> {
         if self.is_incomplete {

@@ -48,14 +48,23 @@ pub fn forget(directory: &Path) -> Result<String, StartError> {
     if !fs::is_folder(directory) {
         return Err(StartError(format!("{} is not a directory", directory.display())));
     }
+    // Under sudo, a new lock file would belong to root, and the node could not start.
+    if !fs::is_present(&directory.join("lock")) {
+        content_of(directory)?;
+    }
     let _lock = DirectoryLock::take(directory).map_err(start_error)?;
     remove_order(directory).map_err(start_error)?;
     let settings = settings_warning(directory);
     let aside = move_aside(directory)?;
+    let joining = if fs::is_folder(&directory.join("setup")) {
+        "run quorlited join TOKEN DIR, and start the node as before"
+    } else {
+        "start the node as before, under the same -node-id and addresses, with -join and the Raft \
+         address of another node"
+    };
     Ok(format!(
         "What {} held is in {} now; nothing was deleted.\n\
-         In a cluster: start the node as before, under the same -node-id and addresses, with \
-         -join and the Raft address of another node. It gets everything from the leader.\n\
+         In a cluster: {joining}. It gets everything from the leader.\n\
          A node that was alone: start it as before, and load a backup (quorlite restore).\n\
          {settings}When all is well, remove {}.\n",
         directory.display(),
@@ -74,14 +83,18 @@ pub(in crate::node) fn settings_warning(directory: &Path) -> &'static str {
      password. Add them again before you restore: quorlite users, backups add, settings.\n"
 }
 
-/// Returns the directory that has received the content. The caller holds the lock.
-pub(in crate::node) fn move_aside(directory: &Path) -> Result<PathBuf, StartError> {
+fn content_of(directory: &Path) -> Result<Vec<&'static str>, StartError> {
     let names: Vec<&str> =
         CONTENT.into_iter().filter(|name| fs::is_present(&directory.join(name))).collect();
     if names.is_empty() {
         return Err(StartError(format!("{} holds no node's data", directory.display())));
     }
-    let aside = next_aside(directory);
+    Ok(names)
+}
+
+/// Returns the directory that has received the content. The caller holds the lock.
+pub(in crate::node) fn move_aside(directory: &Path) -> Result<PathBuf, StartError> {
+    let (names, aside) = (content_of(directory)?, next_aside(directory));
     durable::create_folder(&aside).map_err(start_error)?;
     for name in names {
         durable::rename(&directory.join(name), &aside.join(name)).map_err(start_error)?;

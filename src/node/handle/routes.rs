@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use super::Handle;
 use crate::node::cluster::routes::PeerRoutes;
 use crate::node::messages::ConsensusEvent;
+use crate::os::lock;
 use crate::os::network::source_towards;
 use crate::raft::NodeId;
 
@@ -37,9 +38,17 @@ impl Handle {
         }
     }
 
-    /// Says why this machine's own network keeps it from the voters, if that can be seen here.
+    /// Makes [`Self::network_fault`] give this advice.
+    pub(crate) fn set_key_advice(&self, advice: Option<String>) {
+        *lock(&self.inner.monitor.join_state.key_advice) = advice;
+    }
+
+    /// Says why this machine's network or keys keep it from the voters, if that can be seen here.
     pub(crate) fn network_fault(&self) -> Option<String> {
         let join_state = &self.inner.monitor.join_state;
+        if let Some(advice) = &*lock(&join_state.key_advice) {
+            return Some(advice.clone());
+        }
         let lacks_own_address = join_state.routes().lacks_own_address;
         let cause = if lacks_own_address {
             format!("is not connected at its address {}", join_state.own().raft_address)

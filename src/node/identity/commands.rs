@@ -50,6 +50,11 @@ impl IdentityMonitor {
         self.process.get_or_init(|| process);
     }
 
+    /// Says why a restart of this process would fail, if it would.
+    pub(crate) fn restart_error(&self) -> Option<String> {
+        (self.process.get()?.restart_error)()
+    }
+
     /// Asks the other nodes, and returns what `command` would do. Changes nothing.
     pub(crate) fn plan(
         &self,

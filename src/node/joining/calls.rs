@@ -146,12 +146,15 @@ pub(in crate::node) struct JoinState {
     bind_count: AtomicU64,
     notices: Mutex<BTreeMap<String, Instant>>,
     routes: Mutex<PeerRoutes>,
+    /// What to do about a member that has other keys than this node.
+    pub(in crate::node) key_advice: Mutex<Option<String>>,
 }
 
 impl JoinState {
     pub(in crate::node) fn new(own: Member, identity: IdentityFile) -> Self {
         let (identity, bind_count) = (Mutex::new(identity), AtomicU64::new(0));
-        Self { own, identity, bind_count, notices: Mutex::default(), routes: Mutex::default() }
+        let (notices, routes, key_advice) = Default::default();
+        Self { own, identity, bind_count, notices, routes, key_advice }
     }
 
     /// Returns this node as configured at startup.

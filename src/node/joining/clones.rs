@@ -57,7 +57,7 @@ pub(in crate::node) fn check(
 }
 
 /// Whether the leader has refused this node as a clone.
-pub(super) fn is_refusal(why: &JoinError) -> bool {
+pub(in crate::node) fn is_refusal(why: &JoinError) -> bool {
     let JoinError::Call(CallError::Refused { status, text }) = why else { return false };
     match *status {
         STATUS_CLONE => true,

@@ -22,6 +22,7 @@ use crate::db::{alone, owner, past};
 use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::{Member, Membership, is_address};
 use crate::node::joining::calls::PeerCaller as _;
+use crate::node::joining::clones;
 use crate::node::scrub;
 use crate::node::settings::Settings;
 use crate::os::{self, fs, lock};
@@ -166,6 +167,11 @@ impl Refill {
             let member = Member { raft_address: self.own.address.clone(), ..own.clone() };
             let question = json!({ "member": member });
             let noted = self.settings.cluster.call(&source.raft_address, "notify", &question);
+            // A clone that waited would take the member's place at that one's next restart.
+            if let Some(why) = noted.as_ref().err().filter(|why| clones::is_refusal(why)) {
+                log::error!("{why}");
+                return Ok(Err(NoSource::Alone));
+            }
             noted.map_err(io::Error::other)?;
         }
         if self.needs_database() {

@@ -14,7 +14,7 @@ use super::contents::{self, DirectoryContents, lock_holder};
 use super::handler::{NEW_TOKEN_PATH, SetupGrant, TOKEN_PATH};
 use super::https;
 use super::keys::{RETIRED, SetupFiles, new_files, retired_line};
-use super::rekey::{RekeyError, replace_keys};
+use super::rekey::{KeptIds, RekeyError, replace_keys};
 use super::requests;
 use super::token::{JoinToken, TOKEN_NAME, TokenSecret, digest};
 use super::{
@@ -31,9 +31,9 @@ use crate::storage::durable;
 const USAGE: &str = "\
 Usage: quorlited init [-new-token] [flags] DIR
        quorlited join [flags] TOKEN DIR
-       quorlited rekey -keep ID,ID... DIR
+       quorlited rekey -keep ID,ID... [-off ID,ID...] DIR
 Flags come first. TOKEN is what init prints, a file that holds it, or - for standard input.
-quorlited help three-boxes explains init and join, and quorlited help lost-box explains rekey.
+quorlited help three-boxes explains init and join, and quorlited help rescue explains rekey.
 ";
 
 /// Flags that would undo the set-up, or keep other boxes from joining.
@@ -83,10 +83,8 @@ pub(in crate::server) fn rekey(arguments: &[OsString]) -> (u8, String) {
     let words: Vec<_> = arguments.iter().map(|word| word.to_str().unwrap_or_default()).collect();
     let kept = match words[..] {
         ["-h" | "-help" | "--help"] => return (0, USAGE.to_owned()),
-        [_] => Some(""),
-        ["-keep" | "--keep", ids, _] => Some(ids),
-        [flag, _] => flag.trim_start_matches('-').strip_prefix("keep="),
-        _ => None,
+        [ref flags @ .., _] => KeptIds::parse(flags),
+        [] => None,
     };
     let Some((kept, directory)) = kept.zip(arguments.last().filter(|it| config::is_path(it)))
     else {
@@ -96,7 +94,7 @@ pub(in crate::server) fn rekey(arguments: &[OsString]) -> (u8, String) {
     let run = || -> Result<String, RekeyError> {
         let directory = SetupJob::begin(Path::new(directory), &[])?.directory;
         let setup = SetupFolder::of(&directory).ok_or(SetupError::NotSetUp(directory.clone()))?;
-        let text = replace_keys(&setup, &kept.split(',').map(str::to_owned).collect::<Vec<_>>())?;
+        let text = replace_keys(&setup, &kept)?;
         Ok(match init(&directory, &[], false) {
             Ok(_) => text,
             Err(why) => format!("{text}warning: run quorlited init DIR for the token: {why}\n"),
@@ -330,7 +328,7 @@ impl SetupJob {
         {
             os::become_user(found.uid(), found.gid())?;
         }
-        let name = |line: &str| line.split('=').next().unwrap_or_default().to_owned();
+        let name = |line: &str| format!("-{}", remembered::name_of(line));
         let is_reserved = |line: &str| RESERVED.split(' ').any(|flag| flag == name(line));
         let path = directory.join(SETUP).join(FLAGS);
         path.try_exists().map_err(|error| durable::at(&path, &error))?;
@@ -472,7 +470,7 @@ impl SetupJob {
              curl:        curl --cacert {folder}/{AUTHORITY} -u \"admin:$(cat {folder}/{})\" \
              {}/nodes\n  \
              application: give it {AUTHORITY}, and a user of its own: quorlite users add\n  \
-             browser:     give it lan-ca.pem, never {AUTHORITY}: quorlite help certificates\n",
+             browser:     give it lan-ca.pem, never {AUTHORITY}: quorlite help users\n",
             setup.password_file(),
             setup.curl_target(&self.config)
         )

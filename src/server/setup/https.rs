@@ -79,5 +79,5 @@ pub(super) fn names_issued(line: &str) -> bool {
 
 fn sets_identity(line: &str, value: &str) -> bool {
     IDENTITY_FLAGS.contains(&remembered::name_of(line))
-        && line.split_once('=').is_some_and(|(_, given)| given == value)
+        && remembered::normalised(line).split_once('=').is_some_and(|(_, given)| given == value)
 }

@@ -19,6 +19,8 @@ use crate::settings::{CDC_OFF, ClusterState, Setting};
 #[derive(Serialize, Deserialize)]
 pub(super) enum KeyStep {
     Report,
+    /// Writes what is queued, and queues no more until the restart.
+    Drain,
     /// Stores the keys, and then restarts.
     Take(SetupFiles),
     /// The leader removes all but the `kept` members, and sets the hashes of [`FIRST_USERS`].
@@ -33,8 +35,10 @@ pub(super) enum KeyStep {
 pub(super) struct KeyReport {
     pub(super) id: String,
     pub(super) members: Vec<Member>,
-    /// Whether it has applied all that [`KeyStep::Finish`] asks for.
+    /// Whether it has done all that [`KeyStep::Drain`] or [`KeyStep::Finish`] asks for.
     pub(super) is_finished: bool,
+    /// For [`KeyStep::Report`]: why it could not store new keys, or not start again.
+    pub(super) obstacle: Option<String>,
     /// Whether its Raft address admits only certificates of the set-up's authority.
     pub(super) is_guarded: bool,
     /// A line for each secret that `rekey` does not replace.
@@ -82,12 +86,20 @@ impl KeySteps {
         }
         let is_finished = match step {
             KeyStep::Report => false,
+            KeyStep::Drain => self.api.drain_queue(),
             KeyStep::Take(files) => self.setup.store_next_keys(files).map(|()| false)?,
             KeyStep::Finish { kept, hashes } => self.finish(kept, hashes)?,
         };
         let (cluster, other_secrets) = (self.node.cluster(), self.other_secrets());
         let (id, members) = (cluster.id, cluster.members.into_values().collect());
-        Ok(KeyReport { id, members, is_finished, is_guarded: self.is_guarded, other_secrets })
+        let obstacle = if matches!(step, KeyStep::Report) { self.obstacle() } else { None };
+        let is_guarded = self.is_guarded;
+        Ok(KeyReport { id, members, is_finished, obstacle, is_guarded, other_secrets })
+    }
+
+    fn obstacle(&self) -> Option<String> {
+        let unwritable = self.setup.check_room_for_keys().err().map(|why| why.to_string());
+        unwritable.or_else(|| Some(self.node.monitor().restart_error()?.trim_end().to_owned()))
     }
 
     /// Returns whether all was done before. The command repeats the step until then.

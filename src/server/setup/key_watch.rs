@@ -31,30 +31,32 @@ pub(in crate::server) fn watch_keys(
         }
         let (cluster, (polls, asking)) = (node.cluster(), &mut *os::lock(&state));
         *polls = if cluster.leader.is_some() { 0 } else { *polls + 1 };
-        if *polls % POLLS_BETWEEN == FIRST_POLL && asking.iter().all(JoinHandle::is_finished) {
+        if *polls == 0 {
+            node.set_key_advice(None);
+        } else if *polls % POLLS_BETWEEN == FIRST_POLL && asking.iter().all(JoinHandle::is_finished)
+        {
             // A box that is off must not hold up the other polls.
-            let setup = setup.clone();
-            *asking = os::spawn("keys", move || advise(&setup, &cluster)).ok();
+            let (setup, node) = (setup.clone(), node.clone());
+            *asking = os::spawn("keys", move || node.set_key_advice(advise(&setup, &cluster))).ok();
         }
     }))
 }
 
 /// Anybody can show an authority, so this only advises.
-fn advise(setup: &SetupFolder, cluster: &Cluster) {
-    let Ok(own) = setup.read(AUTHORITY) else { return };
+fn advise(setup: &SetupFolder, cluster: &Cluster) -> Option<String> {
+    let own = setup.read(AUTHORITY).ok()?;
     let is_unknown = |pem: String| {
         pem.starts_with("-----BEGIN") && pem != own && !setup.has_retired(&digest(&pem))
     };
     let mut others = cluster.members.values().filter(|it| it.id != cluster.id);
-    if let Some(other) =
-        others.find(|it| requests::authority_at(&it.http_address).is_ok_and(is_unknown))
-    {
-        let advice = format!(
-            "the box at {} has other keys. If this one has missed quorlited rekey, print the new \
-             token there with quorlited init DIR, and run here: quorlited join TOKEN DIR",
-            other.http_address
-        );
-        log::error!("{advice}");
-        supervisor::notify_status(&advice);
-    }
+    let other = others.find(|it| requests::authority_at(&it.http_address).is_ok_and(is_unknown))?;
+    let advice = format!(
+        "the box at {} has other keys. If this one has missed quorlited rekey, print the new token \
+         there with quorlited init DIR, and run here: quorlited join TOKEN DIR. If that box has \
+         lost its data, see quorlite help two-boxes",
+        other.http_address
+    );
+    log::error!("{advice}");
+    supervisor::notify_status(&advice);
+    Some(advice)
 }

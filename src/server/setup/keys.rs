@@ -21,6 +21,9 @@ use crate::{os, tls};
 /// The files that the next start installs, as a JSON object.
 const NEXT_KEYS: &str = "keys.next";
 
+/// Room for that file and for the installation of its parts, with a thousand users.
+const KEYS_BYTES_MAX: usize = 256 << 10;
+
 /// The SHA-256 of each authority that this cluster has replaced, one a line.
 pub(super) const RETIRED: &str = "retired";
 
@@ -62,6 +65,12 @@ impl SetupFolder {
 
     pub(super) fn has_next_keys(&self) -> bool {
         self.0.join(NEXT_KEYS).exists()
+    }
+
+    /// Fails on a disk that is full or read-only.
+    pub(super) fn check_room_for_keys(&self) -> std::io::Result<()> {
+        let trial = durable::TemporaryPath::new(durable::temporary_path(&self.0.join(NEXT_KEYS)));
+        os::fs::write(&*trial, vec![0; KEYS_BYTES_MAX]).map_err(|error| durable::at(&trial, &error))
     }
 
     /// Leaves the `given` keys for the next start. The other users of this box's file stay.

@@ -38,12 +38,12 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::config::remembered::{AUTHORITY_KEY, CLIENT, FLAGS, MEMBERS, SETUP};
+use crate::config::remembered::{AUTHORITY_KEY, CLIENT, FLAGS, MEMBERS, SETUP, normalised};
 use crate::config::{Address, Config, Failure};
 use crate::os::fs;
 use crate::storage::durable;
 use crate::util::hex;
-use crate::{node, tls};
+use crate::{node, os, tls};
 
 pub(super) use commands::{rekey, set_up};
 pub(super) use handler::SetupHandler;
@@ -138,7 +138,7 @@ impl SetupFolder {
     /// Writes the client's file, or corrects its host and keeps what the operator has added.
     fn write_client_config(&self, listener: &Address) -> Result<(), SetupError> {
         let mut address = listener.clone();
-        if address.is_wildcard() {
+        if address.is_wildcard() || os::network::is_absent(&address.host) {
             "localhost".clone_into(&mut address.host);
         }
         let path = self.0.with_file_name(CLIENT);
@@ -212,7 +212,8 @@ impl SetupFolder {
 
     /// The error for a file that the node needs, and that only `join` can bring back.
     pub(super) fn loss(&self) -> Option<SetupError> {
-        let has_own_users = self.read(FLAGS).is_ok_and(|it| !it.contains(&format!("={USERS}")));
+        let names_users = |line: &str| normalised(line.trim()).contains(&format!("={USERS}"));
+        let has_own_users = self.read(FLAGS).is_ok_and(|it| !it.lines().any(names_users));
         let is_lost = |name: &&str| match self.read(name) {
             Err(SetupError::Damaged(_)) => true,
             _ if [PASSWORD, SECRET].contains(name) || (*name == USERS && has_own_users) => false,

@@ -1,6 +1,7 @@
 //! `quorlited rekey`: gives new keys to the members that the operator names, and removes the rest.
 //!
-//! 1. It asks the named members for a report. A majority of the voters must answer.
+//! 1. It asks the named members for a report. A majority of the voters must answer, and each
+//!    must be able to restart. They then write what they have queued under the old passwords.
 //! 2. It notes how to reach a member that has the new keys, so that a repetition finds all again.
 //! 3. It sends the keys to each, which restarts with them. They never enter the log, and nobody can
 //!    ask for them with the old keys.
@@ -40,7 +41,8 @@ pub(super) enum RekeyError {
     OwnNode(SetupError),
     #[error(
         "nothing was changed: -keep must name the members that you still have, with commas, and \
-         this box ({own}) among them. All others are removed. The members are:\n{members}"
+         this box ({own}) among them. -off names those that are switched off. All others are \
+         removed. The members are:\n{members}"
     )]
     Kept { own: String, members: String },
     #[error(
@@ -55,9 +57,15 @@ pub(super) enum RekeyError {
     )]
     Unguarded(String),
     #[error(
+        "nothing was changed: node {0} could not restart with new keys. Correct this there, and \
+         repeat the command: {1}"
+    )]
+    NoRestart(String, String),
+    #[error(
         "nothing was changed: the kept members that answer are no majority of the voters.\n{0}\
-         Start the others. Or first run quorlite remove ID for the lost box, or quorlite takeover \
-         if there is no leader. If rekey was interrupted on another box, repeat it there"
+         Start all boxes that you still have, and name them in -keep. If they are too few, first \
+         run quorlite remove ID for the lost box, or quorlite takeover if there is no leader. If \
+         rekey was interrupted on another box, repeat it there"
     )]
     NoMajority(String),
     #[error(
@@ -70,6 +78,32 @@ pub(super) enum RekeyError {
     Setup(#[from] SetupError),
 }
 
+/// The members that the operator still has.
+#[derive(Default)]
+pub(super) struct KeptIds {
+    all: Vec<String>,
+    /// These are never called, because the lost box could answer at their addresses.
+    off: Vec<String>,
+}
+
+impl KeptIds {
+    /// Reads `-keep` and `-off`. Returns `None` for any other word.
+    pub(super) fn parse(words: &[&str]) -> Option<Self> {
+        let (mut kept, mut words) = (Self::default(), words.iter().copied());
+        while let Some(word) = words.next() {
+            let (flag, ids) = word.split_once('=').or_else(|| Some((word, words.next()?)))?;
+            let ids = ids.split(',').map(str::to_owned);
+            match flag {
+                "-keep" | "--keep" => {}
+                "-off" | "--off" => kept.off.extend(ids.clone()),
+                _ => return None,
+            }
+            kept.all.extend(ids);
+        }
+        Some(kept)
+    }
+}
+
 /// A kept member that has answered.
 struct KeptMember {
     address: String,
@@ -78,7 +112,7 @@ struct KeptMember {
 }
 
 /// Replaces the keys, and returns the text for the operator.
-pub(super) fn replace_keys(setup: &SetupFolder, kept: &[String]) -> Result<String, RekeyError> {
+pub(super) fn replace_keys(setup: &SetupFolder, kept: &KeptIds) -> Result<String, RekeyError> {
     let path = setup.0.join(LOGINS);
     let mut logins: Vec<OwnerLogin> = match durable::read(&path).map_err(SetupError::from)? {
         Some(bytes) => serde_json::from_slice(&bytes).or(Err(RekeyError::Damaged(path.clone())))?,
@@ -89,6 +123,7 @@ pub(super) fn replace_keys(setup: &SetupFolder, kept: &[String]) -> Result<Strin
     let find = |address: &str| retry(patience, || KeptMember::at(address, &logins));
     let own = find(&setup.local_address().unwrap_or_default()).map_err(RekeyError::OwnNode)?;
     let (found, absent) = survey(&own, kept, &find)?;
+    let unwritten = drain_queues(&found)?;
 
     let [admin, node] = [NewSecret::password(), NewSecret::password()];
     let mut files = new_files([&admin.text, &node.text], TokenSecret::parse(&setup.read(SECRET)?))?;
@@ -97,12 +132,12 @@ pub(super) fn replace_keys(setup: &SetupFolder, kept: &[String]) -> Result<Strin
     logins.push(login.clone());
     durable::replace(&path, json!(logins).to_string().as_bytes()).map_err(SetupError::from)?;
     deliver(&found, files)?;
-    let step = KeyStep::Finish { kept: kept.to_vec(), hashes: [admin.hash, node.hash] };
+    let step = KeyStep::Finish { kept: kept.all.clone(), hashes: [admin.hash, node.hash] };
     let secrets = retry(FINISH_MAX, || finish(&found, &login, &step))?;
     durable::remove(&path).map_err(SetupError::from)?;
 
     let renewed = found.iter().map(|it| format!("  {} at {}\n", it.report.id, it.address));
-    let removed = own.report.members.iter().filter(|it| !kept.contains(&it.id));
+    let removed = own.report.members.iter().filter(|it| !kept.all.contains(&it.id));
     let folder = setup.0.display();
     let sections = [
         ("These members have a new authority, token and passwords:", renewed.collect()),
@@ -112,6 +147,7 @@ pub(super) fn replace_keys(setup: &SetupFolder, kept: &[String]) -> Result<Strin
              quorlited join TOKEN DIR with this release and the new token, which keeps its data:",
             absent,
         ),
+        ("warning: queued writes of admin may be lost on these members:", unwritten),
         (
             "Clients must renew:",
             format!(
@@ -123,28 +159,36 @@ pub(super) fn replace_keys(setup: &SetupFolder, kept: &[String]) -> Result<Strin
     ];
     let sections = sections.iter().filter(|(_, lines)| !lines.is_empty());
     Ok(sections.flat_map(|(head, lines)| [*head, "\n", lines]).collect::<String>()
-        + "The card has all data up to its loss. See: quorlited help lost-box\n")
+        + "The card has all data up to its loss. See: quorlited help rescue\n")
 }
 
 /// Returns the kept members that answer, and a line for each that does not.
 fn survey(
     own: &KeptMember,
-    kept: &[String],
+    KeptIds { all: kept, off }: &KeptIds,
     find: &dyn Fn(&str) -> Result<KeptMember, SetupError>,
 ) -> Result<(Vec<KeptMember>, String), RekeyError> {
     let KeyReport { id: own_id, members, .. } = &own.report;
-    if !kept.contains(own_id) || !kept.iter().all(|id| members.iter().any(|it| it.id == *id)) {
+    let are_members = kept.iter().all(|id| members.iter().any(|it| it.id == *id));
+    if !kept.contains(own_id) || off.contains(own_id) || !are_members {
         let members: String = members.iter().map(member_line).collect();
         return Err(RekeyError::Kept { own: own_id.clone(), members: members.trim_end().into() });
     }
     let (mut found, mut absent) = (Vec::new(), String::new());
     for Member { id, http_address, .. } in members.iter().filter(|it| kept.contains(&it.id)) {
+        if off.contains(id) {
+            absent += &format!("  {id} at {http_address}: it is named in -off\n");
+            continue;
+        }
         // A load balancer could pass the keys to the lost box.
         let is_shared = members.iter().any(|it| it.id != *id && it.http_address == *http_address);
         let why = match find(if id == own_id { &own.address } else { http_address }) {
             _ if is_shared && id != own_id => "another member has the same address".to_owned(),
             Ok(it) if it.report.id != *id => format!("node {} answers there", it.report.id),
             Ok(it) if !it.report.is_guarded => return Err(RekeyError::Unguarded(id.clone())),
+            Ok(KeptMember { report: KeyReport { obstacle: Some(why), .. }, .. }) => {
+                return Err(RekeyError::NoRestart(id.clone(), why));
+            }
             Ok(it) => {
                 found.push(it);
                 continue;
@@ -162,9 +206,24 @@ fn survey(
         present.count() * 2 > voters.count()
     };
     if !found.iter().chain([own]).all(has_majority) {
+        for Member { id, http_address, .. } in members.iter().filter(|it| !kept.contains(&it.id)) {
+            absent += &format!("  {id} at {http_address}: it is not named in -keep\n");
+        }
         return Err(RekeyError::NoMajority(absent));
     }
     Ok((found, absent))
+}
+
+/// Returns a line for each member that still has queued writes. That is no reason to stop: after an
+/// interrupted command, only new keys bring a leader back.
+fn drain_queues(members: &[KeptMember]) -> Result<String, RekeyError> {
+    let mut lines = String::new();
+    for member in members {
+        if !member.ask(&member.login, &KeyStep::Drain)?.is_finished {
+            lines += &format!("  {} at {}\n", member.report.id, member.address);
+        }
+    }
+    Ok(lines)
 }
 
 /// Goes by the order of the ids, so that the later of two commands fails at the first member.

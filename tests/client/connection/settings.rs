@@ -221,7 +221,9 @@ fn what_cannot_be_a_connection_is_a_usage_error_without_the_password() {
         (&["-u", "me:sesame", "-t", "5"], &[], "not a duration such as 90s"),
         (&["-u", "me:sesame", "--frob"], &[], "unexpected argument '--frob'"),
         (&["-H", "db1:4001", "-p", "1"], &[(user, "me:sesame")], "different ports"),
-        (&["-H", "http://db1"], &[], "is a URL and not a host"),
+        (&["-H", "http://db1:4001", "-p", "1"], &[], "different ports"),
+        (&["-H", "http://db1", "-s", "https"], &[], "different schemes"),
+        (&["-H", "http://db1/db"], &[], "--host: it goes on behind the port"),
         (&["-H", "a b"], &[], "a b is no host"),
         (&["-P", "a?b"], &[], "is no path"),
         (&["-a", "db2"], &[], "db2 is not of the form HOST:PORT"),
@@ -232,7 +234,7 @@ fn what_cannot_be_a_connection_is_a_usage_error_without_the_password() {
         (&[], &[("RQLITE_HOST", "//db1:x")], "the port is not a number"),
         (&[], &[("QUORLITE_HOST", "http://me:sesame@db1")], "QUORLITE_HOST is db1: credentials"),
         (&[], &[("RQLITE_HOST", "me:sesame@db1")], "RQLITE_HOST is db1: there is no //"),
-        (&["-H", "http://me:se@sesame@db1"], &[], "db1 is a URL and not a host"),
+        (&["-H", "http://me:se@sesame@db1"], &[], "credentials are not allowed here"),
         (&["-H", "me:sesame@db1:4001"], &[], "db1:4001 is no host"),
         (&["-H", "me:sesame@db 1"], &[], "db 1 is no host"),
         (&["-a", "http://me:sesame@db2:4001"], &[], "-a: db2:4001 is not of the form"),
@@ -295,7 +297,7 @@ fn a_password_is_asked_for_on_a_terminal_and_not_shown() {
     let expected = format!("authorization: Basic {}\r\n", STANDARD.encode("me:ses:ame"));
     assert!(fake.heads()[0].contains(&expected));
     let mut terminal = asked("ses\x03");
-    terminal.ends(9);
+    terminal.dies_of_ctrl_c();
     assert_eq!(terminal.text().trim_end(), "Password of me:");
     assert_eq!(fake.heads().len(), 1);
 }

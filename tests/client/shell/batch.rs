@@ -37,7 +37,7 @@ fn the_first_error_ends_a_batch_and_says_where() {
     let input = "SELECT 1;\n-- here\n\nSELECT *\nFROM nosuch;\nSELECT 2;\n";
     let ran = quorlite(&server, &["--batch"]).input(input).run();
     assert_eq!(ran.stdout, "+---+\n| 1 |\n+---+\n| 1 |\n+---+\n");
-    assert_eq!(ran.stderr, "quorlite: standard input, line 2: no such table: nosuch\n");
+    assert_eq!(ran.stderr, "quorlite: standard input, line 4: no such table: nosuch\n");
     assert_eq!(ran.status, Some(1));
 
     fs::write(server.scratch().join("f.sql"), "SELECT 1 WHERE 0;\n\nnonsense;\n").unwrap();

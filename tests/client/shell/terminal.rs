@@ -232,7 +232,7 @@ fn ctrl_c_ends_a_statement_that_takes_too_long() {
     session.terminal.press("SELECT 'never'\r");
     session.terminal.expect("SELECT 'never'\n");
     session.terminal.press(CTRL_C);
-    session.terminal.ends(9);
+    session.terminal.dies_of_ctrl_c();
     server.signal(Signal::CONT);
     assert!(session.terminal.is_cooked());
 }

@@ -1,8 +1,16 @@
 //! Tests of the client: query, execute, script, schema, tables, import.
 
+#[cfg(test)]
+mod beside_sqlite3;
+#[cfg(test)]
+mod dumps;
 mod exit_statuses;
 mod foreign_keys;
 mod imports;
+#[cfg(test)]
+mod interpreter;
+#[cfg(test)]
+mod pipes;
 #[cfg(test)]
 mod round_trips;
 

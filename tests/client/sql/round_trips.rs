@@ -152,6 +152,51 @@ fn an_older_server_changes_no_value_in_silence() {
 }
 
 #[test]
+fn a_session_keeps_text_that_is_not_utf8() {
+    let server = Server::fresh();
+    let rows = "INSERT INTO t VALUES('a', char(65533)), (CAST(x'4af6' AS TEXT), 2)";
+    server.execute(&["CREATE TABLE t(a, b)", rows]);
+    let written = |first: &str, second: &str| {
+        quorlite(&server, &["sqlite3", "a.db", first, ".output out", second]).run().expect();
+        fs::read(server.scratch().join("out")).unwrap()
+    };
+    for first in ["BEGIN", "BEGIN IMMEDIATE", "CREATE TEMP TABLE u(a)"] {
+        for sql in ["SELECT * FROM t", "UPDATE t SET a = a RETURNING *"] {
+            assert_eq!(written(first, sql), b"a|\xef\xbf\xbd\nJ\xf6|2\n", "{first}; {sql}");
+        }
+        assert_eq!(written(first, ".dump"), written("SELECT 1", ".dump"), "{first}");
+    }
+}
+
+#[test]
+fn sqlite3_fails_if_it_cannot_print_the_stored_text() {
+    for (value, command, words) in [
+        ("\"J\u{fffd}\"", "SELECT a", "has U+FFFD"),
+        ("\"J\u{fffd}\"", ".dump", "has U+FFFD"),
+        (r#"{"$text":"SvY="}"#, ".dump", "the schema has text that is not UTF-8"),
+    ] {
+        let body =
+            format!(r#"{{"results":[{{"columns":["a"],"types":["text"],"values":[[{value}]]}}]}}"#);
+        let fake = Fake::start(move |_| reply("200 OK", &[], body.as_bytes()));
+        let (home, port) = (tempfile::tempdir().unwrap(), fake.address.port().to_string());
+        let line = ["-H", "127.0.0.1", "-p", &port, "sqlite3", "a.db", command];
+        quorlite_alone(home.path(), &line).run().fails(1, words);
+    }
+}
+
+#[test]
+fn a_transaction_of_script_imports_all_rows_or_none() {
+    let server = Server::fresh();
+    server.execute(&["CREATE TABLE t(a UNIQUE)", "CREATE TABLE u(a UNIQUE ON CONFLICT ROLLBACK)"]);
+    fs::write(server.scratch().join("rows"), "1\n1\n2\n").unwrap();
+    for (table, input) in [("t", ".import rows t\n"), ("u", ".import rows u\n")] {
+        let script = quorlite(&server, &["script", "--transaction", "-"]);
+        script.input(input).run().fails(1, "rows:2: UNIQUE");
+        assert_eq!(server.value(&format!("SELECT count(*) FROM {table}")), 0);
+    }
+}
+
+#[test]
 fn dates_and_booleans_come_back_as_they_were() {
     let server = Server::fresh();
     let create = |name| format!("CREATE TABLE {name}(born DATE, seen DATETIME, chipped BOOLEAN)");

@@ -3,7 +3,8 @@
 use std::fs;
 use std::process::Command;
 
-use super::{SetupNode, done, ran};
+use super::{PATIENCE, SetupNode, done, ran, with_majority};
+use crate::support::eventually;
 
 /// Copies a stopped box. Its new ports stand for the address of another box.
 fn clone_of(original: &SetupNode) -> SetupNode {
@@ -19,7 +20,7 @@ fn follow_advice(clone: &mut SetupNode, token: &str) {
         done(ran(&mut clone.server(&["forget"])));
     }
     fs::remove_dir_all(clone.data().join("setup")).unwrap();
-    done(ran(&mut clone.set_up("join", &[token])));
+    done(with_majority(&mut clone.set_up("join", &[token])));
     clone.start();
     assert_eq!(clone.client(&["query", "-f", "csv", "SELECT n FROM kept"]), "n\n7");
 }
@@ -48,6 +49,15 @@ fn clones_of_each_age_are_named_and_become_members() {
     started.start();
     of_member.spawn(&[]);
     of_member.await_line("copies of one data directory");
+    // Without its identity, it does not wait for the member to stop.
+    of_member.kill();
+    for name in ["identity", "identity.copy"] {
+        fs::write(of_member.data().join(name), [0; 64]).unwrap();
+    }
+    of_member.spawn(&[]);
+    of_member.await_line("copies of one data directory");
+    let end = eventually("its end", PATIENCE, || of_member.node.as_mut()?.try_wait().unwrap());
+    assert!(!end.success());
     follow_advice(&mut of_member, &token);
     first.await_voters(4);
 }

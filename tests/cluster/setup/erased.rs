@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
-use super::{PATIENCE, SetupNode, done, founded, ran};
+use super::{PATIENCE, SetupNode, done, founded, ran, with_majority};
 use crate::support::{corrupt, eventually};
 
 /// Fills the beginning of each file in a folder of the data directory.
@@ -83,7 +83,7 @@ fn join_mends_a_member_that_has_lost_the_spare_too() {
         lose(&first);
         is_refused(&first, "quorlited join TOKEN DIR");
         assert_eq!(ran(&mut first.set_up("join", &[&foreign])).0, Some(1));
-        done(ran(&mut first.set_up("join", &[&token])));
+        done(with_majority(&mut first.set_up("join", &[&token])));
         starts_with_its_data(&mut first);
         assert_eq!(first.read("identity"), identity);
     }

@@ -32,7 +32,7 @@ fn accepts(client: &str, trusted: &Path, name: &str, node: &SetupNode) -> bool {
 }
 
 /// Writes a self-signed certificate, followed by its key.
-fn own_certificate(node: &SetupNode) -> PathBuf {
+pub(super) fn own_certificate(node: &SetupNode) -> PathBuf {
     let names = ["db.example.com", "localhost", "127.0.0.1"].map(str::to_owned);
     let made = rcgen::generate_simple_self_signed(names).unwrap();
     let path = node.scratch.path().join("own.pem");
@@ -96,6 +96,7 @@ fn an_own_certificate_is_served_while_boxes_join_and_the_client_works() {
         }
         assert!(accepts(CURL, &wide, "db.lan", node));
     }
+    first.await_voters(2);
     first.client(&["nodes", "-c", file]);
     let advised = report.lines().find_map(|line| line.trim().strip_prefix("curl:")).unwrap();
     let nodes = done(ran(Command::new("sh").args(["-c", advised]).env("no_proxy", "*")));

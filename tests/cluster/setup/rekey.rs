@@ -22,7 +22,7 @@ fn boxes<const N: usize>(voters: usize) -> ([SetupNode; N], String) {
         if number == 0 {
             token = done(ran(&mut node.set_up("init", &["-node-id", &id])));
         } else {
-            done(ran(&mut node.set_up("join", &["-node-id", &id, &role, &token])));
+            done(with_majority(&mut node.set_up("join", &["-node-id", &id, &role, &token])));
         }
         node.start();
     }
@@ -31,7 +31,7 @@ fn boxes<const N: usize>(voters: usize) -> ([SetupNode; N], String) {
         eventually("all members", PATIENCE, || {
             let is_known = node.read("setup/members").lines().count() == N - 1
                 && node.read("client.conf").contains("owner.password");
-            (is_known && node.client(&["nodes"]).lines().count() == voters + 1).then_some(())
+            (is_known && node.try_client(&["nodes"]).1.lines().count() == voters + 1).then_some(())
         });
     }
     (all, token)
@@ -93,11 +93,12 @@ fn nothing_of_a_lost_leader_is_admitted_and_a_member_that_was_off_comes_back() {
     let backup = first.scratch.path().join("backup").display().to_string();
     first.client(&["backup", &backup]);
     off.kill();
-    assert_eq!(lost.statuses_at(&first), ["200"; 5]);
+    eventually("the old keys", PATIENCE, || (lost.statuses_at(&first) == ["200"; 5]).then_some(()));
     let (old, of_first) = (lost.keys(), first.keys());
     fails(ran(&mut first.rekey("0")), "this box (1) among them");
     fails(ran(&mut first.rekey("1,two")), "The members are");
     fails(ran(&mut first.rekey("1,3")), "no majority");
+    fails(ran(&mut first.rekey("1")), &format!("2 at {}: it is not named in -keep", second.http));
     assert_eq!(first.keys(), of_first);
 
     let mut connection = TcpStream::connect(&second.raft).unwrap();
@@ -116,17 +117,27 @@ fn nothing_of_a_lost_leader_is_admitted_and_a_member_that_was_off_comes_back() {
     let identity = off.read("identity");
     off.spawn(&[]);
     off.await_line("with quorlited init DIR, and run here: quorlited join TOKEN DIR");
-    done(ran(&mut off.server(&["join", &second.init()])));
+    for command in ["ready", "doctor"] {
+        let advice = eventually(command, PATIENCE, || {
+            let (_, out, err) = off.try_client(&[command]);
+            Some(out + &err).filter(|it| it.contains("other keys") && !it.contains("takeover"))
+        });
+        assert!(advice.contains("quorlited join TOKEN DIR"), "{advice}");
+    }
+    done(with_majority(&mut off.server(&["join", &second.init()])));
     off.has_the_data();
     assert_eq!(off.read("identity"), identity);
     eventually("the new users", PATIENCE, || (first.statuses_at(&off) == ["200"; 5]).then_some(()));
     for member in [&first, &second, &off] {
-        assert_eq!(lost.statuses_at(member), ["000", "401", "401", "401", "403"]);
+        let statuses = eventually("a majority checks the token", PATIENCE, || {
+            Some(lost.statuses_at(member)).filter(|all| all[4] != "503")
+        });
+        assert_eq!(statuses, ["000", "401", "401", "401", "403"]);
         assert!(member.keys().iter().all(|text| !old.contains(text)));
     }
     first.refuses(&old_token, "from before quorlited rekey");
     SetupNode::new().refuses(&old_token, "no member has admitted");
-    lost.refuses(token.trim(), "was removed");
+    fails(with_majority(&mut lost.server(&["join", token.trim()])), "was removed");
     assert_eq!(lost.keys(), old);
 }
 
@@ -150,16 +161,67 @@ fn a_removed_box_gets_no_token_and_joins_only_as_a_new_node() {
         removed.refuses(&token, "quorlited forget");
         removed.spawn(&[]);
         removed.await_line("HTTP API available");
-        fails(ran(&mut removed.server(&["init", "-new-token"])), "was removed");
+        fails(with_majority(&mut removed.server(&["init", "-new-token"])), "was removed");
         assert_ne!(removed.read("setup/token.secret"), secret);
     }
     leader.await_line("removed from");
     leader.refuses(&token, "quorlited forget");
     leader.kill();
-    done(ran(&mut leader.server(&["forget"])));
+    let (code, _, advice) = ran(&mut leader.server(&["forget"]));
+    assert!(code == Some(0) && advice.contains("quorlited join TOKEN DIR"), "{advice}");
     done(ran(&mut leader.server(&["join", &token])));
     leader.start();
     leader.has_the_data();
+}
+
+#[test]
+fn a_member_that_could_not_restart_stops_rekey_before_any_change() {
+    let ([first, second], _) = boxes(2);
+    let (old, flags, setup) =
+        (first.keys(), second.read("setup/flags"), second.data().join("setup"));
+    fs::write(setup.join("flags"), format!("{flags}-auto-backup=gone.json\n")).unwrap();
+    fails(ran(&mut first.rekey("0,1")), "gone.json");
+    fs::write(setup.join("flags"), flags).unwrap();
+    // This fails the write, as a full disk does.
+    fs::create_dir(setup.join("keys.next.tmp")).unwrap();
+    fails(ran(&mut first.rekey("0,1")), "nothing was changed: node 1 could not restart");
+    second.has_the_data();
+    assert_eq!(first.keys(), old);
+}
+
+#[test]
+fn queued_writes_go_out_before_their_password_is_replaced() {
+    if lacks("curl") || Command::new("strace").arg("-V").output().is_err() {
+        return skip("curl or strace is missing");
+    }
+    let ([first, mut replica], _) = boxes(1);
+    first.client(&["execute", "DELETE FROM kept"]);
+    replica.kill();
+    replica.spawn(&["-write-queue-timeout=1h"]);
+    replica.client(&["ready", "--wait", "2m"]);
+    let login = format!("admin:{}", replica.read("setup/admin.password").trim());
+    let mut curl = Command::new("curl");
+    curl.args(["--noproxy", "*", "-ksu", &login, "-d", r#"["INSERT INTO kept VALUES(7)"]"#]);
+    curl.arg(format!("https://{}/db/execute?queue&noleader", replica.http));
+    assert!(ran(&mut curl).1.contains("sequence_number"));
+    // The sixth connection would carry the first keys.
+    assert!(!outlives(&first.rekey("0,1"), "connect", 6));
+    assert!(ran(&mut curl).1.contains("about to restart"));
+    first.has_the_data();
+}
+
+#[test]
+fn whoever_answers_for_a_member_that_is_off_gets_no_keys() {
+    let ([first, second], _) = boxes(1);
+    let (old, rekey) =
+        (second.keys(), |off| ran(&mut first.server(&["rekey", "-keep=0", "-off", off])));
+    fails(rekey("0"), "this box (0) among them");
+    fails(rekey("one"), "The members are");
+    let (code, token, said) = rekey("1");
+    assert!(code == Some(0) && said.contains("its data:\n  1 at"), "{said}");
+    assert!(second.read("setup/keys.next").is_empty() && second.keys() == old);
+    done(ran(&mut second.server(&["join", token.trim()])));
+    second.has_the_data();
 }
 
 #[test]
@@ -168,8 +230,8 @@ fn repeating_rekey_mends_a_kill_at_each_step() {
         return skip("strace is missing");
     }
     let (mut all, _) = boxes::<2>(2);
-    // Three connections ask for reports, two carry the keys, and the sixth begins to finish.
-    for (calls, nth) in [("connect", 4), ("connect", 5), ("connect", 6), ("?unlink,?unlinkat", 1)] {
+    // Three connections ask for reports, two drain, two carry the keys, and the eighth finishes.
+    for (calls, nth) in [("connect", 6), ("connect", 7), ("connect", 8), ("?unlink,?unlinkat", 1)] {
         let old = all[0].read("setup/ca.key");
         assert!(!outlives(&all[0].rekey("0,1"), calls, nth));
         assert!(all[0].data().join("setup/rekeying").exists(), "{calls} {nth}");
@@ -179,7 +241,7 @@ fn repeating_rekey_mends_a_kill_at_each_step() {
             node.await_line("HTTP API available");
         }
         let keys = || all.each_ref().map(|node| node.read("setup/ca.key"));
-        assert_eq!(keys()[0] != keys()[1], nth == 5);
+        assert_eq!(keys()[0] != keys()[1], nth == 7);
         done(ran(&mut all[0].rekey("0,1")));
         assert!(keys()[0] == keys()[1] && keys()[0] != old);
     }

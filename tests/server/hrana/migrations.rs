@@ -135,6 +135,27 @@ fn a_query_that_merges_a_search_index_runs_as_a_write() {
 }
 
 #[test]
+fn an_index_of_fts3_can_be_merged_again() {
+    let merge = "SELECT optimize(t) FROM t LIMIT 1";
+    let mut server = Server::fresh();
+    server.execute(&["CREATE VIRTUAL TABLE t USING fts3(a)", "INSERT INTO t VALUES(1)"]);
+    for is_session in [false, true] {
+        server.execute(&["INSERT INTO t VALUES(2)"]);
+        // The connection must not have written to the index.
+        server.restart();
+        let mut stream = Stream::to(server.http());
+        for said in ["Index optimized", "Index already optimal", "Index already optimal"] {
+            let rows = if is_session {
+                stream.all(&[merge])
+            } else {
+                server.post("/db/request", &json!([merge])).json()["results"][0]["values"].take()
+            };
+            assert_eq!(rows, json!([[said]]));
+        }
+    }
+}
+
+#[test]
 fn a_websocket_is_told_the_url_that_works() {
     let server = Server::fresh();
     let reply = server.request("GET", "/", &[("Upgrade", "websocket")], b"");

@@ -75,7 +75,7 @@ fn writes_that_share_a_transaction_keep_their_users() {
     std::thread::scope(|scope| {
         for name in names {
             scope.spawn(move || {
-                all(name).for_each(|sql| post_as(server, name, "/db/execute", &json!([sql])))
+                all(name).for_each(|sql| post_as(server, name, "/db/execute", &json!([sql])));
             });
         }
     });

@@ -13,6 +13,10 @@ pub(super) struct ArraySplitter {
     /// The open brackets, with that of the array itself.
     depth: usize,
     lines_ended: u64,
+    /// The element so far. It is kept here because the input may pause within it.
+    text: Vec<u8>,
+    is_quoted: bool,
+    is_escaped: bool,
     /// Where the latest element begins, or the fault is.
     pub(super) line: u64,
 }
@@ -30,40 +34,44 @@ pub(super) enum BadArray {
 }
 
 impl ArraySplitter {
+    /// The last line before the next element.
+    pub(super) fn lines_done(&self) -> u64 {
+        if self.text.is_empty() { self.lines_ended } else { self.line - 1 }
+    }
+
     /// Returns the text of the next element.
     pub(super) fn next(
         &mut self,
         source: impl BufRead,
         skipped: &LineRanges,
     ) -> Result<Option<Vec<u8>>, BadArray> {
-        let (mut text, mut is_quoted, mut is_escaped) = (Vec::new(), false, false);
         for byte in source.bytes() {
             let (byte, line) = (byte?, self.lines_ended + 1);
             self.lines_ended += u64::from(byte == b'\n');
-            if skipped.has(line) || text.is_empty() && byte.is_ascii_whitespace() {
+            if skipped.has(line) || self.text.is_empty() && byte.is_ascii_whitespace() {
                 continue;
-            } else if text.is_empty() {
+            } else if self.text.is_empty() {
                 self.line = line;
             }
             match (byte, self.depth) {
-                _ if text.len() == RECORD_BYTES_MAX => return Err(BadArray::Long),
-                _ if is_quoted => {
-                    is_quoted = is_escaped || byte != b'"';
-                    is_escaped = !is_escaped && byte == b'\\';
+                _ if self.text.len() == RECORD_BYTES_MAX => return Err(BadArray::Long),
+                _ if self.is_quoted => {
+                    self.is_quoted = self.is_escaped || byte != b'"';
+                    self.is_escaped = !self.is_escaped && byte == b'\\';
                 }
                 (b'[', 0) | (b',' | b']', 1) => {
                     self.depth = usize::from(byte != b']');
-                    if text.is_empty() {
+                    if self.text.is_empty() {
                         continue;
                     }
-                    return Ok(Some(text));
+                    return Ok(Some(std::mem::take(&mut self.text)));
                 }
                 (_, 0) => return Err(BadArray::Outside),
                 (b'[' | b'{', _) => self.depth += 1,
                 (b']' | b'}', 2..) => self.depth -= 1,
-                _ => is_quoted = byte == b'"',
+                _ => self.is_quoted = byte == b'"',
             }
-            text.push(byte);
+            self.text.push(byte);
         }
         if self.depth == 0 { Ok(None) } else { Err(BadArray::Open) }
     }

@@ -10,6 +10,8 @@ use super::options::LineRanges;
 /// Memory limit of a record. An unclosed quote would otherwise swallow the rest of the file.
 pub(super) const RECORD_BYTES_MAX: usize = 64 << 20;
 
+const OPEN_QUOTE: &str = "a quote that begins here has no end";
+
 /// One record.
 #[derive(Debug, Default)]
 pub(super) struct CsvRecord {
@@ -47,10 +49,14 @@ pub(super) struct CsvDialect {
 /// Records of a file.
 pub(super) struct CsvReader<R> {
     source: BufReader<R>,
-    dialect: CsvDialect,
+    pub(super) dialect: CsvDialect,
     skipped: LineRanges,
     /// The line that is read next.
     pub(super) line: u64,
+    /// Whether each line is a record. A stray quote then spoils only its own line.
+    pub(super) is_by_line: bool,
+    /// The record within which the input has paused.
+    unfinished: Option<(CsvRecord, FieldState)>,
 }
 
 /// Where in a field the parser is.
@@ -74,7 +80,14 @@ impl<R: Read> CsvReader<R> {
     /// Creates a reader. `source` must have no byte order mark.
     pub(super) fn new(source: R, dialect: CsvDialect) -> CsvReader<R> {
         let source = BufReader::with_capacity(64 << 10, source);
-        CsvReader { source, dialect, skipped: LineRanges::default(), line: dialect.first_line }
+        CsvReader {
+            source,
+            dialect,
+            skipped: LineRanges::default(),
+            line: dialect.first_line,
+            is_by_line: false,
+            unfinished: None,
+        }
     }
 
     /// Leaves out these lines, which need not be CSV.
@@ -84,26 +97,69 @@ impl<R: Read> CsvReader<R> {
 
     /// Whether all of the file was read.
     pub(super) fn is_at_end(&mut self) -> bool {
-        self.source.fill_buf().is_ok_and(<[u8]>::is_empty)
+        loop {
+            match self.source.fill_buf() {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                rest => return rest.is_ok_and(<[u8]>::is_empty),
+            }
+        }
     }
 
-    /// Reads the next record into `record`; false at the end.
+    /// The last line before the next record.
+    pub(super) fn lines_done(&self) -> u64 {
+        self.unfinished.as_ref().map_or(self.line, |(record, _)| record.line) - 1
+    }
+
+    /// Reads the next record into `record`; false at the end, and at a pause of the input.
     pub(super) fn next(&mut self, record: &mut CsvRecord) -> Result<bool, CsvError> {
-        record.bytes.clear();
-        record.ends.clear();
+        match self.parse(record) {
+            Err(CsvError::File(error)) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
+            Err(bad @ CsvError::CsvRecord(..)) if self.is_by_line => {
+                self.source.skip_until(b'\n').map_err(CsvError::File)?;
+                self.line = record.line + 1;
+                Err(bad)
+            }
+            parsed => parsed,
+        }
+    }
+
+    /// Returns the buffered part of the next line, and leaves it unread.
+    pub(super) fn peek_line(&mut self) -> io::Result<Vec<u8>> {
+        self.skip_lines()?;
+        Ok(self.source.fill_buf()?.iter().copied().take_while(|byte| *byte != b'\n').collect())
+    }
+
+    fn skip_lines(&mut self) -> io::Result<()> {
         let line_end = if self.dialect.ends_in_return { b'\r' } else { b'\n' };
-        while self.skipped.has(self.line)
-            && self.source.skip_until(line_end).map_err(CsvError::File)? > 0
-        {
+        while self.skipped.has(self.line) && self.source.skip_until(line_end)? > 0 {
             self.line += 1;
         }
+        Ok(())
+    }
+
+    /// Takes up the unfinished record, or else begins one.
+    fn begin(&mut self, record: &mut CsvRecord) -> io::Result<FieldState> {
+        if let Some((unfinished, state)) = self.unfinished.take() {
+            *record = unfinished;
+            return Ok(state);
+        }
+        record.bytes.clear();
+        record.ends.clear();
+        self.skip_lines()?;
         record.line = self.line;
-        let mut state = FieldState::Start;
+        Ok(FieldState::Start)
+    }
+
+    fn parse(&mut self, record: &mut CsvRecord) -> Result<bool, CsvError> {
+        let mut state = self.begin(record).map_err(CsvError::File)?;
         loop {
             let chunk = match self.source.fill_buf() {
                 Ok(chunk) => chunk,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => return Err(CsvError::File(error)),
+                Err(error) => {
+                    self.unfinished = Some((std::mem::take(record), state));
+                    return Err(CsvError::File(error));
+                }
             };
             if chunk.is_empty() {
                 return end(record, state);
@@ -122,6 +178,8 @@ impl<R: Read> CsvReader<R> {
                 if byte == b'\n' && state == FieldState::Start {
                     self.source.consume(at + 1);
                     return Ok(true);
+                } else if byte == b'\n' && self.is_by_line {
+                    return Err(CsvError::CsvRecord(record.line, OPEN_QUOTE));
                 }
             }
             self.source.consume(length);
@@ -207,9 +265,7 @@ fn step_tsv(record: &mut CsvRecord, state: FieldState, byte: u8) -> FieldState {
 
 fn end(record: &mut CsvRecord, state: FieldState) -> Result<bool, CsvError> {
     match state {
-        FieldState::Quoted => {
-            Err(CsvError::CsvRecord(record.line, "a quote that begins here has no end"))
-        }
+        FieldState::Quoted => Err(CsvError::CsvRecord(record.line, OPEN_QUOTE)),
         FieldState::Start if record.ends.is_empty() => Ok(false),
         FieldState::Start
         | FieldState::Blank

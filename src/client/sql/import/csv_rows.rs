@@ -1,17 +1,19 @@
 //! Turns the records of a CSV file into INSERT statements.
 
+use std::io;
+
 use super::columns;
 use super::csv::{CsvError, CsvReader, CsvRecord};
 use super::detect::{DecodedText, FileSample};
 use super::layout::{self, ColumnSums};
-use super::numbers::{self, NumberParser};
+use super::numbers::{self, Decimal, NumberParser};
 use super::options::{EmptyRows, ImportCommand, LineRanges, TotalRows};
-use super::rows::{self, ImportHeader, RowReader};
+use super::rows::{self, ImportHeader, ImportTarget, RowReader};
+use super::stamp::ArrivalStamp;
 use super::types::{ConversionError, ValueConverter};
 use crate::client::failure::Failure;
 use crate::client::output::insert_head;
 use crate::client::screen::unescaped;
-use crate::client::session::Session;
 use crate::client::sql::source;
 use crate::db::dump::literal;
 
@@ -38,6 +40,10 @@ pub(super) struct CsvRows {
     total_rows: Option<TotalRows>,
     skipped: LineRanges,
     sums: ColumnSums,
+    stamp: Option<ArrivalStamp>,
+    decimal: Option<Decimal>,
+    /// Whether the first line that fits the table has yet to decide the separator.
+    is_provisional: bool,
 }
 
 /// Why a record is no row. Fields are counted from 1.
@@ -60,20 +66,25 @@ enum CsvRowError {
     Value(#[from] ConversionError),
 }
 
+fn number_parser(decimal: Option<Decimal>, follows: bool, sample: &FileSample) -> NumberParser {
+    // One garbled line must not change how all later numbers are read.
+    let implied = (follows && sample.has_points()).then_some(Decimal::Point);
+    NumberParser::new(decimal.or(implied), sample.has_points())
+}
+
 impl CsvRows {
-    /// Reads the header and the types of the columns.
+    /// Reads the header.
     pub(super) fn open(
         import: &ImportCommand,
-        session: &mut Session,
-        name: &str,
+        target: ImportTarget,
         reader: CsvReader<DecodedText>,
         sample: &FileSample,
     ) -> Result<(CsvRows, ImportHeader), Failure> {
-        let mut types = ValueConverter::new(
-            NumberParser::new(import.decimal, sample.has_points()),
-            import.misfits,
-        );
-        let unseen = types.fetch_columns(session, &import.table)?;
+        let name = import.input_name();
+        let numbers = number_parser(import.decimal, import.follow, sample);
+        let mut types = ValueConverter::new(numbers, import.misfits);
+        types.set_columns(target.columns.as_deref().ok());
+        let has_no_totals = import.tsv || import.follow;
         if let Some(title) = layout::title(import, sample, &types.names()) {
             return Err(rows::bad(name, title.line, title.explain(&import.skipped())));
         }
@@ -91,26 +102,21 @@ impl CsvRows {
             width: (!import.columns.is_empty()).then_some(import.columns.len()),
             names: import.columns.clone(),
             types,
-            empty_rows: import.empty_rows,
-            total_rows: import.total_rows.or(import.tsv.then_some(TotalRows::Keep)),
+            empty_rows: import.empty_rows.or(import.follow.then_some(EmptyRows::Skip)),
+            total_rows: import.total_rows.or(has_no_totals.then_some(TotalRows::Keep)),
             skipped: import.skipped(),
             sums: ColumnSums::default(),
+            stamp: target.stamp,
+            decimal: import.decimal,
+            is_provisional: sample.is_provisional,
         };
-        if !import.no_header {
-            csv_rows.read_header()?;
-        }
-        if import.create && csv_rows.names.is_empty() {
-            let text = "--create needs the names of the columns: a header line, or --columns";
-            return Err(Failure::usage(text));
-        }
-        csv_rows.names = csv_rows.types.choose(&csv_rows.names);
-        csv_rows.head = insert_head(&import.table, &csv_rows.names);
+        csv_rows.choose_columns(import)?;
         let names = usize::from(!import.no_header);
         // A write-only user cannot read the column types. Fail only if numbers need conversion.
         let is_foreign =
             |field: &[u8]| numbers::needs_conversion(field, import.decimal, sample.has_points());
         let has_foreign = |row: CsvRecord| row.fields().any(|(field, _)| is_foreign(field));
-        if let Some(Failure { status, text }) = unseen
+        if let Err(Failure { status, text }) = target.columns
             && sample.rows(names).any(has_foreign)
         {
             let what = "cannot see which columns hold numbers, and some have a comma or a point";
@@ -123,6 +129,34 @@ impl CsvRows {
         let (names, line) = (csv_rows.names.clone(), csv_rows.record.line.max(1));
         let start = ImportHeader { names, line, notes: csv_rows.types.notes(), header_warning };
         Ok((csv_rows, start))
+    }
+
+    fn choose_columns(&mut self, import: &ImportCommand) -> Result<(), Failure> {
+        if !import.no_header {
+            self.read_header()?;
+        } else if import.follow && self.names.is_empty() {
+            // The first line may be cut short, so it must not decide the width.
+            let stamped = self.stamp.as_ref().map(|stamp| stamp.column.as_str());
+            let others = self.types.names().into_iter().filter(|name| Some(*name) != stamped);
+            self.names = others.map(str::to_owned).collect();
+            self.width = Some(self.names.len());
+        }
+        if (import.create || import.follow) && self.names.is_empty() {
+            let who = if import.create {
+                "--create"
+            } else {
+                "without a table that it can read, --follow"
+            };
+            let text = format!("{who} needs the names of the columns: a header line, or --columns");
+            return Err(Failure::usage(text));
+        }
+        self.names = self.types.choose(&self.names);
+        let mut names = self.names.clone();
+        if let Some(stamp) = &self.stamp {
+            stamp.push_name(&mut names).map_err(|why| Failure::usage(why.to_string()))?;
+        }
+        self.head = insert_head(&import.table, &names);
+        Ok(())
     }
 
     /// Takes the names from the first line, unless others were given.
@@ -221,6 +255,9 @@ impl CsvRows {
                 None => statement.extend_from_slice(b"NULL"),
             }
         }
+        if let Some(stamp) = &self.stamp {
+            stamp.push_value(&mut statement, self.record.line);
+        }
         statement.extend_from_slice(b");\n");
         Ok(statement)
     }
@@ -256,6 +293,7 @@ impl CsvRows {
         let is_note = self.record.filled().count() == 1 && !has_number;
         let is_name = |text: &[u8]| self.names.iter().any(|name| name.as_bytes() == text);
         match fault {
+            _ if self.reader.is_by_line => {}
             CsvRowError::Width(_, 1) => {
                 text.push_str(": is there a title above the header, or is --separator wrong?");
             }
@@ -281,7 +319,36 @@ impl CsvRows {
         self.bad(line, &text)
     }
 
+    /// Takes the separator from `line`, if it fits the table.
+    fn detect_separator(&mut self, line: Vec<u8>) -> Result<(), Failure> {
+        let fits = |(index, (field, _)): (usize, (&[u8], bool))| {
+            let text = String::from_utf8_lossy(field.trim_ascii());
+            let is_null = text.is_empty() || text == self.null;
+            is_null || !self.types.is_number(index) || self.types.is_value(index, &text)
+        };
+        let is_row =
+            |row: &CsvRecord| self.width == Some(row.len()) && row.fields().enumerate().all(fits);
+        let found = FileSample::of_row(line, self.reader.dialect, is_row)
+            .map_err(|why| Failure::usage(format!("{}:{}: {why}", self.name, self.reader.line)))?;
+        if let Some(sample) = found {
+            if sample.dialect.separator != self.reader.dialect.separator {
+                self.types.numbers = number_parser(self.decimal, true, &sample);
+            }
+            self.reader.dialect = sample.dialect;
+            self.is_spaced = sample.is_spaced();
+            self.is_provisional = false;
+        }
+        Ok(())
+    }
+
     fn read(&mut self) -> Result<bool, Failure> {
+        if self.is_provisional && self.width != Some(1) {
+            match self.reader.peek_line() {
+                Ok(line) => self.detect_separator(line)?,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
+                Err(error) => return Err(source::unreadable(&self.name, &error)),
+            }
+        }
         self.reader.next(&mut self.record).map_err(|bad| match bad {
             CsvError::CsvRecord(line, why) => self.bad(line, why),
             CsvError::File(error) => source::unreadable(&self.name, &error),
@@ -294,6 +361,10 @@ impl CsvRows {
 }
 
 impl RowReader for CsvRows {
+    fn lines_done(&self) -> u64 {
+        self.reader.lines_done()
+    }
+
     fn next(&mut self) -> Result<Option<(Vec<u8>, u64)>, Failure> {
         while self.read_row()? {
             if !self.is_total() {

@@ -3,19 +3,15 @@
 //! Spreadsheets write different CSV dialects in different locales. If the dialect is ambiguous, the
 //! user must specify it.
 
-use std::io::{Chain, Cursor, Read};
-
-use encoding_rs::UTF_8;
+use std::io::{self, Chain, Cursor, Read};
 
 use super::array::ArraySplitter;
 use super::csv::{CsvDialect, CsvError, CsvReader, CsvRecord};
 use super::options::{ImportCommand, LineRanges};
 use crate::client::failure::Failure;
-use crate::client::sql::source::{self, InputFile};
+use crate::client::sql::source;
 use crate::client::sql_text::ENCRYPTED;
 use crate::encrypt::is_encrypted;
-use crate::text::Utf8;
-use crate::util::streams;
 
 /// Bytes used for detection. More rarely help.
 const SAMPLE_BYTES: u64 = 64 << 10;
@@ -27,7 +23,7 @@ const SEPARATORS: [(u8, &str); 4] =
 /// Two separators fit the file.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("its fields may be separated by {0} or by {1}: say which with --separator")]
-struct AmbiguousSeparator(&'static str, &'static str);
+pub(super) struct AmbiguousSeparator(&'static str, &'static str);
 
 /// Magic bytes of formats that are often mistaken for CSV.
 const OTHERS: [(&[u8], &str); 4] = [
@@ -38,15 +34,19 @@ const OTHERS: [(&[u8], &str); 4] = [
 ];
 
 /// The text of a file, as UTF-8.
-pub(super) type DecodedText = Chain<Cursor<Vec<u8>>, Utf8<InputFile>>;
+pub(super) type DecodedText = Chain<Cursor<Vec<u8>>, Box<dyn Read>>;
 
 /// The first bytes of a file and the detected dialect.
 pub(super) struct FileSample {
     bytes: Vec<u8>,
-    dialect: CsvDialect,
+    pub(super) dialect: CsvDialect,
     skipped: LineRanges,
     /// Whether the sample is the whole file.
     pub(super) is_whole: bool,
+    /// Whether any line but the first may be bad.
+    has_bad_lines: bool,
+    /// Whether the sample may hold no row, but only a device's banner or the end of a line.
+    pub(super) is_provisional: bool,
 }
 
 /// A file whose format is known.
@@ -57,19 +57,23 @@ pub(super) enum DetectedFile {
 }
 
 /// Detects the format and the dialect. Fails if the separator is ambiguous.
-pub(super) fn open(import: &ImportCommand, source: InputFile) -> Result<DetectedFile, Failure> {
-    let name = source.name.clone();
-    let mut text = match import.encoding {
-        Some(encoding) if encoding != UTF_8 => Utf8::of(source, encoding),
-        Some(_) | None => Utf8::new(source),
-    };
-    let read = streams::start(&mut text, SAMPLE_BYTES);
-    let mut bytes = read.map_err(|error| source::unreadable(&name, &error))?;
+pub(super) fn open(
+    import: &ImportCommand,
+    mut text: Box<dyn Read>,
+) -> Result<DetectedFile, Failure> {
+    let name = import.input_name();
+    let (mut bytes, is_whole) =
+        read_sample(import, &mut text).map_err(|error| source::unreadable(name, &error))?;
     let other = OTHERS.iter().find(|(start, _)| bytes.starts_with(start)).map(|(_, what)| *what);
     if let Some(what) = other.or(is_encrypted(&bytes).then_some(ENCRYPTED)) {
         return Err(Failure::bad_file(format!("{name} is {what}")));
     }
     if import.separator.is_none() && !import.tsv {
+        // A device may be in the middle of a line when the import begins.
+        let is_object = |line: &[u8]| line.starts_with(b"{\"");
+        if import.follow && bytes.split(|byte| *byte == b'\n').any(is_object) {
+            return Ok(DetectedFile::Json(Cursor::new(bytes).chain(text), None));
+        }
         let signs = first_signs(&bytes, &import.skipped());
         let is_json = match &signs[..] {
             b"{\"" | b"{}" | b"[{" | b"[]" | b"[[" | b"[\"" => true,
@@ -78,10 +82,14 @@ pub(super) fn open(import: &ImportCommand, source: InputFile) -> Result<Detected
         };
         if is_json {
             let array = signs.starts_with(b"[").then(ArraySplitter::default);
+            if import.follow && array.is_some() {
+                return Err(Failure::usage(format!(
+                    "{name} is a JSON array, and --follow takes one object a line: use --batch"
+                )));
+            }
             return Ok(DetectedFile::Json(Cursor::new(bytes).chain(text), array));
         }
     }
-    let is_whole = (bytes.len() as u64) < SAMPLE_BYTES;
     let ends_in_return = !import.tsv && ends_in_return(&bytes);
     let declared = if import.tsv { None } else { declared_separator(&bytes, ends_in_return) };
     let first_line = 1 + u64::from(declared.is_some());
@@ -89,19 +97,59 @@ pub(super) fn open(import: &ImportCommand, source: InputFile) -> Result<Detected
         bytes.drain(..length);
     }
     let dialect = CsvDialect { separator: b',', is_tsv: import.tsv, ends_in_return, first_line };
-    let mut sample = FileSample { bytes, dialect, skipped: import.skipped(), is_whole };
+    let mut sample = FileSample {
+        bytes,
+        dialect,
+        skipped: import.skipped(),
+        is_whole,
+        has_bad_lines: import.follow,
+        is_provisional: false,
+    };
     sample.dialect.separator = match (import.separator, declared) {
         (None, None) if import.tsv => b'\t',
         (Some(separator), _) | (None, Some((separator, _))) => separator,
+        (None, None) if import.follow && import.no_header => {
+            sample.is_provisional = true;
+            sample.separator(import.columns.len()).unwrap_or(b',')
+        }
         (None, None) => sample
             .separator(import.columns.len())
             .map_err(|why| Failure::bad_file(format!("{name}: {why}")))?,
     };
     let start = Cursor::new(sample.bytes.clone());
-    Ok(DetectedFile::Csv(
-        CsvReader::new(start.chain(text), sample.dialect).without(&sample.skipped),
-        sample,
-    ))
+    let mut reader = CsvReader::new(start.chain(text), sample.dialect).without(&sample.skipped);
+    reader.is_by_line = import.follow;
+    Ok(DetectedFile::Csv(reader, sample))
+}
+
+/// Returns the first bytes, and whether they are all. A pause ends them once they hold a row.
+fn read_sample(import: &ImportCommand, text: &mut dyn Read) -> io::Result<(Vec<u8>, bool)> {
+    let (mut bytes, mut limited) = (Vec::new(), text.take(SAMPLE_BYTES));
+    loop {
+        match limited.read_to_end(&mut bytes) {
+            Ok(_) => return Ok((bytes, limited.limit() > 0)),
+            // A pipe that has stopped says so again after these rows.
+            Err(error)
+                if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Other)
+                    && has_row(import, &bytes) =>
+            {
+                return Ok((bytes, false));
+            }
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+fn has_row(import: &ImportCommand, sample: &[u8]) -> bool {
+    let skipped = import.skipped();
+    let end = if ends_in_return(sample.trim_ascii_end()) { b'\r' } else { b'\n' };
+    let is_filled = |(line, number): &(&[u8], u64)| {
+        line.ends_with(&[end]) && !line.trim_ascii().is_empty() && !skipped.has(*number)
+    };
+    let lines = sample.split_inclusive(|byte| *byte == end).zip(1..).filter(is_filled).count();
+    let is_json = matches!(&first_signs(sample, &skipped)[..], b"{\"" | b"{}" | b"[{");
+    lines > usize::from(!import.no_header && !is_json)
 }
 
 /// Returns the first two bytes that are not blank, below any comments and skipped lines.
@@ -145,6 +193,30 @@ fn declared_separator(sample: &[u8], ends_in_return: bool) -> Option<(u8, usize)
 }
 
 impl FileSample {
+    /// Returns `line` as a sample with the separator that makes it a row, if one does.
+    pub(super) fn of_row(
+        line: Vec<u8>,
+        dialect: CsvDialect,
+        is_row: impl Fn(&CsvRecord) -> bool,
+    ) -> Result<Option<Self>, AmbiguousSeparator> {
+        let sample = Self {
+            bytes: line,
+            dialect,
+            skipped: LineRanges::default(),
+            is_whole: true,
+            has_bad_lines: false,
+            is_provisional: false,
+        };
+        let mut fitting = SEPARATORS.to_vec();
+        fitting.retain(|(separator, _)| sample.records(*separator).0.iter().any(&is_row));
+        if let [(_, one), (_, other), ..] = fitting[..] {
+            return Err(AmbiguousSeparator(one, other));
+        }
+        Ok(fitting
+            .pop()
+            .map(|(separator, _)| Self { dialect: CsvDialect { separator, ..dialect }, ..sample }))
+    }
+
     /// Returns the complete records in the sample, and whether it parsed without error.
     fn records(&self, separator: u8) -> (Vec<CsvRecord>, bool) {
         let mut reader = CsvReader::new(&self.bytes[..], CsvDialect { separator, ..self.dialect })
@@ -160,7 +232,8 @@ impl FileSample {
                 Err(CsvError::File(_)) => break false,
             }
         };
-        if !self.is_whole && is_right && records.len() > 1 {
+        let is_cut = !self.is_whole && !self.bytes.ends_with(b"\n");
+        if is_cut && is_right && records.len() > 1 {
             records.pop();
         }
         (records, is_right)
@@ -205,7 +278,7 @@ impl FileSample {
     fn separator(&self, wanted: usize) -> Result<u8, AmbiguousSeparator> {
         let mut even = Vec::new();
         // The first line alone is no evidence: a single column may hold a semicolon.
-        let mut likeliest = (b',', 1);
+        let mut likeliest = (b',', usize::from(!self.has_bad_lines));
         for (separator, name) in SEPARATORS {
             let (mut records, is_right) = self.records(separator);
             records.retain(|record| !record.is_blank());
@@ -236,7 +309,14 @@ mod tests {
         let bytes = text.as_bytes().to_vec();
         let ends_in_return = ends_in_return(&bytes);
         let dialect = CsvDialect { separator: b',', is_tsv: false, ends_in_return, first_line: 1 };
-        FileSample { bytes, dialect, skipped: LineRanges::default(), is_whole: true }
+        FileSample {
+            bytes,
+            dialect,
+            skipped: LineRanges::default(),
+            is_whole: true,
+            has_bad_lines: false,
+            is_provisional: false,
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //! --stored` writes comes back exactly.
 
 use std::fmt;
-use std::io::{BufRead as _, BufReader, Read as _};
+use std::io::{self, BufRead as _, BufReader, Read as _};
 
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
@@ -15,11 +15,12 @@ use super::csv::RECORD_BYTES_MAX;
 use super::detect::DecodedText;
 use super::numbers::NumberParser;
 use super::options::{ImportCommand, LineRanges};
-use super::rows::{self, ImportHeader, RowReader};
+use super::pipe::Pipe;
+use super::rows::{self, ImportHeader, ImportTarget, RowReader};
+use super::stamp::ArrivalStamp;
 use super::types::{ValueConverter, loses_digits};
-use crate::client::failure::Failure;
+use crate::client::failure::{Failure, Status};
 use crate::client::output::{CellValue, insert_head};
-use crate::client::session::Session;
 use crate::client::sql::source;
 use crate::db::dump::literal;
 
@@ -39,17 +40,21 @@ pub(super) struct JsonRows {
     head: Vec<u8>,
     /// The first row, which is read early for its keys.
     first: Option<(Vec<u8>, u64)>,
+    /// The line within which the input has paused.
+    unfinished: Vec<u8>,
+    stamp: Option<ArrivalStamp>,
 }
 
 impl JsonRows {
-    /// Reads the types of the columns and the first object.
+    /// Reads the first object.
     pub(super) fn open(
         import: &ImportCommand,
-        session: &mut Session,
-        name: &str,
+        target: ImportTarget,
+        pipe: Option<&Pipe>,
         text: DecodedText,
         array: Option<ArraySplitter>,
     ) -> Result<(JsonRows, ImportHeader), Failure> {
+        let name = import.input_name();
         if let Some(option) = import.csv_option() {
             let what = if array.is_some() { "a JSON array" } else { "JSON Lines" };
             return Err(Failure::usage(format!(
@@ -58,7 +63,7 @@ impl JsonRows {
             )));
         }
         let mut types = ValueConverter::new(NumberParser::new(None, true), import.misfits);
-        types.fetch_columns(session, &import.table)?;
+        types.set_columns(target.columns.as_deref().ok());
         let mut objects = JsonRows {
             source: BufReader::new(text),
             array,
@@ -70,8 +75,17 @@ impl JsonRows {
             names: Vec::new(),
             head: Vec::new(),
             first: None,
+            unfinished: Vec::new(),
+            stamp: target.stamp,
         };
-        objects.first = objects.next()?;
+        objects.first = loop {
+            match (objects.next(), pipe) {
+                (Err(Failure { status: Status::BadFile, text }), Some(pipe)) if import.follow => {
+                    pipe.leave_out(&text);
+                }
+                (first, _) => break first?,
+            }
+        };
         if import.create && objects.names.is_empty() {
             return Err(objects.bad("--create needs the names of the columns in the first object"));
         }
@@ -85,17 +99,20 @@ impl JsonRows {
             .map_err(|_| self.bad(super::options::not_utf8("the line is")))?;
         let JsonRow { keys, values } =
             serde_json::from_str(line.trim_end()).map_err(|error| self.no_object(&error))?;
-        if keys.is_empty() {
+        if keys.is_empty() && self.stamp.is_none() {
             let table = literal::quote_name(&self.table);
             return Ok(format!("INSERT INTO {table} DEFAULT VALUES;\n").into_bytes());
         }
-        if keys != self.names {
+        if keys != self.names || self.head.is_empty() {
             self.choose(keys)?;
         }
         let mut statement = self.head.clone();
         for (index, raw) in values.into_iter().enumerate() {
             statement.extend_from_slice(if index == 0 { b"" } else { b"," });
             self.cell(index, raw)?.push_literal(&mut statement);
+        }
+        if let Some(stamp) = &self.stamp {
+            stamp.push_value(&mut statement, self.line);
         }
         statement.extend_from_slice(b");\n");
         Ok(statement)
@@ -120,7 +137,12 @@ impl JsonRows {
                 return Err(self.bad(format!("two keys name the column {key:?}: remove one")));
             }
         }
-        self.head = insert_head(&self.table, &self.types.choose(&keys));
+        self.head.clear();
+        let mut names = self.types.choose(&keys);
+        if let Some(stamp) = &self.stamp {
+            stamp.push_name(&mut names).map_err(|why| self.bad(why))?;
+        }
+        self.head = insert_head(&self.table, &names);
         self.names = keys;
         Ok(())
     }
@@ -145,6 +167,7 @@ impl JsonRows {
             }
             CellValue::Text(text) => text.as_ref(),
             CellValue::Other(text) => text,
+            CellValue::Number(digits) if self.types.is_date(index) => digits,
             CellValue::Null
             | CellValue::Boolean(_)
             | CellValue::Number(_)
@@ -158,12 +181,22 @@ impl JsonRows {
         Ok(if is_kept { cell } else { CellValue::Null })
     }
 
+    /// A pause of the input is no failure.
+    fn pause_or_fail(&self, error: &io::Error) -> Result<Option<(Vec<u8>, u64)>, Failure> {
+        let is_pause = error.kind() == io::ErrorKind::WouldBlock;
+        if is_pause { Ok(None) } else { Err(source::unreadable(&self.name, error)) }
+    }
+
     fn bad(&self, why: impl fmt::Display) -> Failure {
         rows::bad(&self.name, self.line.max(1), why)
     }
 }
 
 impl RowReader for JsonRows {
+    fn lines_done(&self) -> u64 {
+        self.array.as_ref().map_or(self.line, ArraySplitter::lines_done)
+    }
+
     fn next(&mut self) -> Result<Option<(Vec<u8>, u64)>, Failure> {
         if let Some(first) = self.first.take() {
             return Ok(Some(first));
@@ -173,15 +206,19 @@ impl RowReader for JsonRows {
             self.line = array.line;
             return match element {
                 Ok(text) => text.map(|text| Ok((self.statement(&text)?, self.line))).transpose(),
-                Err(BadArray::File(error)) => Err(source::unreadable(&self.name, &error)),
+                Err(BadArray::File(error)) => self.pause_or_fail(&error),
                 Err(why) => Err(self.bad(why)),
             };
         }
         loop {
-            let mut line = Vec::new();
-            let read =
-                self.source.by_ref().take(RECORD_BYTES_MAX as u64).read_until(b'\n', &mut line);
-            if read.map_err(|error| source::unreadable(&self.name, &error))? == 0 {
+            let room = (RECORD_BYTES_MAX - self.unfinished.len()) as u64;
+            if let Err(error) =
+                self.source.by_ref().take(room).read_until(b'\n', &mut self.unfinished)
+            {
+                return self.pause_or_fail(&error);
+            }
+            let line = std::mem::take(&mut self.unfinished);
+            if line.is_empty() {
                 return Ok(None);
             }
             self.line += 1;

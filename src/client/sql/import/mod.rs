@@ -18,25 +18,38 @@
 //! | jsonl    | turns JSON objects into INSERT statements  |
 //! | rows     | gathers the statements of either format    |
 //! | stream   | streams a large file                       |
+//! | pipe     | reads a pipe ahead, and hears signals      |
+//! | lines    | cuts and counts the lines of a pipe        |
+//! | stamp    | adds the time of arrival                   |
+//! | follow   | stores rows exactly once                   |
+//! | outage   | waits between attempts                     |
 
 mod array;
 mod columns;
 mod csv;
 mod csv_rows;
 mod detect;
+mod follow;
 mod jsonl;
 mod layout;
+mod lines;
 mod numbers;
 mod options;
+mod outage;
+mod pipe;
 mod rows;
+mod stamp;
 mod stream;
 mod types;
 
 use std::rc::Rc;
 
+use self::follow::OnceSender;
 pub(in crate::client) use self::options::ImportCommand;
 use self::options::MismatchPolicy;
+use self::pipe::Pipe;
 use self::rows::{ImportRows, InsertBuffer};
+use self::types::ImportNotes;
 use super::batch::SqlBatch;
 use crate::client::connection::SideEffect;
 use crate::client::failure::{Failure, Status};
@@ -49,20 +62,55 @@ const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// Bytes of SQL in one request with `--batch`: a server takes no more than 256 MiB.
 const BATCH_BYTES_MAX: usize = 64 << 20;
 
+/// Rows in one request of `--follow`, unless `--batch` says otherwise. Others wait for it briefly.
+const FOLLOW_ROWS_MAX: u32 = 1000;
+
+/// Bytes of SQL that end a request of `--follow`. The smallest node takes that much.
+const FOLLOW_BYTES_MAX: usize = 256 << 10;
+
 impl ImportCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let rows = ImportRows::open(self, session)?;
+        let Some(pipe) = Pipe::open(self)? else { return self.import(session, None) };
+        let imported = self.import(session, Some(&pipe));
+        pipe.finish(imported.as_ref().err());
+        let counts = &pipe.state().counts;
+        let summary = counts.summary(&self.table);
+        match imported {
+            Err(failure) if self.follow => Err(said(failure, &summary)),
+            Ok(()) if counts.unknown > 0 => Err(Failure::new(Status::Unknown, summary)),
+            Ok(()) if counts.bad > 0 => Err(Failure::bad_file(summary)),
+            imported => imported,
+        }
+    }
+
+    fn import(&self, session: &mut Session, pipe: Option<&Pipe>) -> Result<(), Failure> {
+        let rows = ImportRows::open(self, session, pipe)?;
         let notes = Rc::clone(&rows.start.notes);
         if let Some(doubt) = &rows.start.header_warning {
             terminal::warn(doubt);
         }
-        let count = match self.batch {
-            Some(size) => self.in_batches(session, rows, size),
-            None => self.at_once(session, rows),
+        let count = match (pipe, self.batch) {
+            (Some(pipe), _) if self.follow => self.follow(session, rows, pipe),
+            (_, Some(size)) => self.in_batches(session, rows, size, pipe),
+            (_, None) => self.at_once(session, rows),
         }?;
-        let plural = if count == 1 { "" } else { "s" };
-        session.terminal.remark(format_args!("{count} row{plural} imported into {}", self.table));
-        let (notes, terminal) = (notes.borrow(), session.terminal);
+        if let Some(pipe) = pipe
+            && !self.is_in_batches()
+        {
+            pipe.settle(u64::MAX, count);
+        }
+        if !pipe.is_some_and(Pipe::is_signalled) {
+            let plural = if count == 1 { "" } else { "s" };
+            session
+                .terminal
+                .remark(format_args!("{count} row{plural} imported into {}", self.table));
+        }
+        self.report(session, &notes.borrow());
+        Ok(())
+    }
+
+    fn report(&self, session: &Session, notes: &ImportNotes) {
+        let terminal = session.terminal;
         if notes.is_unchecked {
             terminal.remark("the values were not checked: the column types cannot be read");
         }
@@ -86,7 +134,6 @@ impl ImportCommand {
             Some(MismatchPolicy::Keep) => terminal.remark(notes),
             Some(MismatchPolicy::Null) | None => terminal::warn(notes),
         }
-        Ok(())
     }
 
     /// Imports all rows in one transaction and returns their count.
@@ -114,30 +161,100 @@ impl ImportCommand {
         session: &mut Session,
         mut rows: ImportRows,
         size: u32,
+        pipe: Option<&Pipe>,
     ) -> Result<u64, Failure> {
         let mut done = 0_u64;
-        interrupt::set_progress_message(format!("rows that are in {}: 0", self.table));
+        let note = |done: u64| {
+            interrupt::set_progress_message(format!("rows that are in {}: {done}", self.table));
+        };
+        pipe.map_or_else(|| note(0), Pipe::begin_batches);
         loop {
-            let mut inserts = InsertBuffer::default();
             let so_far = |failure: Failure| with(failure, &format!("rows that are in: {done}"));
-            while inserts.count() < size.into() && rows.next(&mut inserts).map_err(so_far)? {
-                if inserts.text.len() > BATCH_BYTES_MAX {
-                    let limit = BATCH_BYTES_MAX >> 20;
-                    let text = format!("{size} rows are more than {limit} MiB: lower --batch");
-                    return Err(so_far(Failure::usage(text)));
-                }
+            let mut inserts = InsertBuffer::default();
+            let has_more = self.gather(&mut rows, &mut inserts, size, pipe).map_err(so_far)?;
+            if let Some(pipe) = pipe {
+                pipe.check_grace()?;
+                pipe.state().counts.in_doubt = rows.lines_done();
             }
             let all = done + inserts.count();
-            done += send(session, &rows, &inserts).map_err(|failure| match failure.status {
-                Status::Unknown => said(failure, &format!("rows that are in: {done} or {all}")),
-                _ => so_far(failure),
+            done += send(session, &rows, &inserts).map_err(|failure| {
+                if failure.status == Status::Unknown {
+                    return said(failure, &format!("rows that are in: {done} or {all}"));
+                } else if let Some(pipe) = pipe {
+                    pipe.state().counts.in_doubt = 0;
+                }
+                so_far(failure)
             })?;
-            interrupt::set_progress_message(format!("rows that are in {}: {done}", self.table));
+            match pipe {
+                Some(pipe) => pipe.settle(rows.lines_done(), inserts.count()),
+                None => note(done),
+            }
             rows.create = None;
-            if inserts.count() < size.into() {
+            if !has_more {
                 return Ok(done);
             }
         }
+    }
+
+    fn follow(
+        &self,
+        session: &mut Session,
+        mut rows: ImportRows,
+        pipe: &Pipe,
+    ) -> Result<u64, Failure> {
+        let (mut sender, size) = (OnceSender::new(pipe), self.batch.unwrap_or(FOLLOW_ROWS_MAX));
+        let mut reported = [false; 3];
+        pipe.begin_batches();
+        loop {
+            let mut inserts = InsertBuffer::default();
+            let has_more = self.gather(&mut rows, &mut inserts, size, Some(pipe));
+            sender.send(session, &rows, &inserts.statements().collect::<Vec<_>>())?;
+            pipe.settle(rows.lines_done(), 0);
+            if !has_more? {
+                if rows.trial().is_some() {
+                    send(session, &rows, &inserts)?;
+                }
+                return Ok(pipe.state().counts.stored);
+            }
+            // The end may be months away, so each kind of note is also reported when it is new.
+            let notes = rows.start.notes.borrow();
+            let kinds = [notes.is_unchecked, notes.nulls > 0, notes.count > 0];
+            if std::mem::replace(&mut reported, kinds) != kinds {
+                self.report(session, &notes);
+            }
+        }
+    }
+
+    /// Reads rows until there are `size` or the input pauses. Returns whether more may come.
+    fn gather(
+        &self,
+        rows: &mut ImportRows,
+        inserts: &mut InsertBuffer,
+        size: u32,
+        pipe: Option<&Pipe>,
+    ) -> Result<bool, Failure> {
+        for _ in 0..size {
+            match (rows.next(inserts), pipe) {
+                (Ok(true), _) if self.follow && inserts.text.len() > FOLLOW_BYTES_MAX => break,
+                (Ok(true), _) if inserts.text.len() > BATCH_BYTES_MAX => {
+                    let limit = BATCH_BYTES_MAX >> 20;
+                    let text = format!("{size} rows are more than {limit} MiB: lower --batch");
+                    return Err(Failure::usage(text));
+                }
+                (Ok(true), _) => {}
+                (Ok(false), _) => return Ok(pipe.is_some_and(|pipe| !pipe.state().has_ended)),
+                (Err(why), Some(pipe)) if why.status == Status::BadFile && self.follow => {
+                    pipe.leave_out(&why.text);
+                }
+                (Err(why), Some(pipe))
+                    if why.status == Status::LocalFile && pipe.is_signalled() =>
+                {
+                    return Ok(false);
+                }
+                (Err(why), _) => return Err(why),
+            }
+        }
+        Ok(true)
     }
 }
 

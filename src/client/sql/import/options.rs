@@ -1,18 +1,25 @@
 //! The options of `import`.
 
+use std::io::Read;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-use encoding_rs::Encoding;
+use encoding_rs::{Encoding, UTF_8};
 
 use super::numbers::Decimal;
 use crate::client::values::BadValue;
+use crate::text::Utf8;
 
 /// Help text below the options.
 const DETAILS: &str = "\
 All rows go in or none. An import of over 4 MiB of SQL is streamed to /db/load, for which the user
 needs the permission `load`; with --batch the permission `execute` is enough, but the batches before
 an error stay in.
+
+With --follow, a pipe is a logger. Each line is one row, and is stored within a second, exactly once
+and in order. In an outage the lines wait in memory. A bad line is reported and left out, and the
+status at the end is then 7. With --follow or --batch, a signal stores what was read from a pipe,
+or names the lines that are lost.
 
 Values are sent as text, which numeric columns convert. A field that is empty and not quoted is
 NULL, and \"\" is empty text, just as `query --format csv` writes them; with --null TEXT it is TEXT
@@ -28,9 +35,10 @@ values keep their types. `query --format jsonl --stored` writes a file that come
 
 A name finds its column in any case and with blanks, - or _: \"Sold On\" goes into sold_on.
 
-Example: quorlite import --create sales.csv sales";
+Example: quorlite import --create sales.csv sales
+         sensor | quorlite import --follow --stamp at - readings";
 
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 #[command(after_help = DETAILS)]
 pub(in crate::client) struct ImportCommand {
     /// The file; - is standard input
@@ -77,9 +85,16 @@ pub(in crate::client) struct ImportCommand {
     /// The unquoted field that is NULL
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     pub(super) null: String,
-    /// Commit this many rows per transaction
+    /// Commit this many rows per transaction, or fewer when a pipe pauses
     #[arg(long, value_name = "ROWS", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) batch: Option<u32>,
+    /// Store each line of a pipe as it comes, exactly once, through failovers and outages
+    #[arg(long)]
+    pub(super) follow: bool,
+    /// With --follow: put each line's time of arrival into this column, as Unix seconds, or as UTC
+    /// text if it holds text or dates
+    #[arg(long, value_name = "COLUMN", requires = "follow")]
+    pub(super) stamp: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -125,6 +140,23 @@ fn read_encoding(text: &str) -> Result<&'static Encoding, BadValue> {
 }
 
 impl ImportCommand {
+    /// The file name for messages.
+    pub(super) fn input_name(&self) -> &str {
+        if self.file == "-" { "stdin" } else { &self.file }
+    }
+
+    pub(super) fn is_in_batches(&self) -> bool {
+        self.follow || self.batch.is_some()
+    }
+
+    /// Returns the text of `source` as UTF-8.
+    pub(super) fn decoded(&self, source: Box<dyn Read>) -> Box<dyn Read> {
+        Box::new(match self.encoding {
+            Some(encoding) if encoding != UTF_8 => Utf8::of(source, encoding),
+            Some(_) | None => Utf8::new(source),
+        })
+    }
+
     pub(super) fn skipped(&self) -> LineRanges {
         self.skip_lines.clone().unwrap_or_default()
     }

@@ -2,22 +2,38 @@
 
 use std::cell::RefCell;
 use std::fmt;
+use std::io::Read;
 use std::rc::Rc;
 
 use super::csv_rows::CsvRows;
 use super::detect::{self, DetectedFile};
 use super::jsonl::JsonRows;
 use super::options::ImportCommand;
+use super::outage::Outage;
+use super::pipe::Pipe;
+use super::stamp::ArrivalStamp;
 use super::types::ImportNotes;
-use crate::client::failure::Failure;
+use crate::client::failure::{Failure, Status};
 use crate::client::session::Session;
+use crate::client::sql::catalog;
 use crate::client::sql::source::InputFile;
 use crate::db::dump::literal;
+use crate::util::streams;
 
 /// Reads the rows of one format.
 pub(super) trait RowReader {
-    /// Returns the next row as a statement, with its line.
+    /// Returns the next row as a statement, with its line. `None` at the end or at a pause.
     fn next(&mut self) -> Result<Option<(Vec<u8>, u64)>, Failure>;
+
+    /// The last line up to which all rows were returned.
+    fn lines_done(&self) -> u64;
+}
+
+/// What a [`RowReader`] has to know of the table.
+pub(super) struct ImportTarget {
+    /// Names and types, or none if it is missing. The failure is that of a user who may only write.
+    pub(super) columns: Result<Vec<(String, String)>, Failure>,
+    pub(super) stamp: Option<ArrivalStamp>,
 }
 
 /// What an [`RowReader`] finds out before the first row.
@@ -41,6 +57,7 @@ pub(super) struct ImportRows {
     table: String,
     /// The CREATE TABLE statement, until it has run.
     pub(super) create: Option<String>,
+    pub(super) is_csv: bool,
     has_rows: bool,
 }
 
@@ -58,25 +75,34 @@ impl ImportRows {
     pub(super) fn open(
         import: &ImportCommand,
         session: &mut Session,
+        pipe: Option<&Pipe>,
     ) -> Result<ImportRows, Failure> {
-        let source = InputFile::open(&import.file)?;
-        source.show(session.terminal, "importing");
-        let name = source.name.clone();
-        let (input, start, declared): (Box<dyn RowReader>, _, _) =
-            match detect::open(import, source)? {
-                DetectedFile::Csv(reader, sample) => {
-                    let (sheet, start) = CsvRows::open(import, session, &name, reader, &sample)?;
-                    (Box::new(sheet), start, " TEXT")
-                }
-                // JSON values have types, which only a column without a type keeps.
-                DetectedFile::Json(text, array) => {
-                    let (objects, start) = JsonRows::open(import, session, &name, text, array)?;
-                    (Box::new(objects), start, "")
-                }
-            };
-        let table = literal::quote_name(&import.table);
-        let create = import.create.then(|| create(&table, &start.names, declared));
-        Ok(ImportRows { input, start, name, table, create, has_rows: false })
+        let detected = detect::open(import, open_text(import, session, pipe)?)?;
+        if let Some(pipe) = pipe {
+            // The header is read whole.
+            pipe.state().reports_pauses = false;
+        }
+        let target = ImportTarget::fetch(import, session, pipe)?;
+        let is_csv = matches!(detected, DetectedFile::Csv(..));
+        let (input, start, declared): (Box<dyn RowReader>, _, _) = match detected {
+            DetectedFile::Csv(reader, sample) => {
+                let (sheet, start) = CsvRows::open(import, target, reader, &sample)?;
+                (Box::new(sheet), start, " TEXT")
+            }
+            // JSON values have types, which only a column without a type keeps.
+            DetectedFile::Json(text, array) => {
+                let (objects, start) = JsonRows::open(import, target, pipe, text, array)?;
+                (Box::new(objects), start, "")
+            }
+        };
+        let (name, table) = (import.input_name().to_owned(), literal::quote_name(&import.table));
+        let create =
+            import.create.then(|| create(&table, &start.names, declared, import.stamp.as_deref()));
+        Ok(ImportRows { input, start, name, table, create, is_csv, has_rows: false })
+    }
+
+    pub(super) fn lines_done(&self) -> u64 {
+        self.input.lines_done()
     }
 
     /// For a file without rows, returns a no-op INSERT that validates the table and column names.
@@ -90,7 +116,7 @@ impl ImportRows {
         Some((*line, format!("INSERT INTO {table}({}) SELECT {nulls} WHERE 0", names.join(","))))
     }
 
-    /// Adds the next row; false at the end.
+    /// Adds the next row; false at the end or at a pause.
     pub(super) fn next(&mut self, inserts: &mut InsertBuffer) -> Result<bool, Failure> {
         let Some((statement, line)) = self.input.next()? else { return Ok(false) };
         self.has_rows = true;
@@ -107,6 +133,34 @@ impl ImportRows {
     /// Returns the failure for a row that the server rejected.
     pub(super) fn at(&self, line: u64, why: &str) -> Failure {
         Failure::refused(format!("{}:{line}: {why}", self.name))
+    }
+}
+
+impl ImportTarget {
+    fn fetch(
+        import: &ImportCommand,
+        session: &mut Session,
+        pipe: Option<&Pipe>,
+    ) -> Result<Self, Failure> {
+        let mut outage = Outage::default();
+        let columns = loop {
+            match (catalog::columns(session, &import.table), pipe) {
+                (Err(why), Some(pipe)) if import.follow && why.is_retryable() => {
+                    outage.wait(session, pipe, &why)?;
+                }
+                // The import itself would wait and fail in the same way.
+                (Err(why), _) if matches!(why.status, Status::Unreachable | Status::NotReady) => {
+                    return Err(why);
+                }
+                (columns, _) => break columns,
+            }
+        };
+        let Some(pipe) = pipe else { return Ok(Self { columns, stamp: None }) };
+        outage.end(pipe);
+        let known = columns.as_deref().unwrap_or_default();
+        let stamp =
+            import.stamp.as_ref().map(|name| ArrivalStamp::new(name, known, pipe)).transpose()?;
+        Ok(Self { columns, stamp })
     }
 }
 
@@ -131,8 +185,30 @@ pub(super) fn bad(name: &str, line: u64, why: impl fmt::Display) -> Failure {
     Failure::bad_file(format!("{name}:{line}: {why}"))
 }
 
-fn create(table: &str, columns: &[String], declared: &str) -> String {
-    let columns: Vec<String> =
+/// Returns the input as UTF-8. It has a progress bar, unless it is meant to have no end.
+fn open_text(
+    import: &ImportCommand,
+    session: &Session,
+    pipe: Option<&Pipe>,
+) -> Result<Box<dyn Read>, Failure> {
+    let Some(mut pipe) = pipe.cloned() else {
+        let source = InputFile::open(&import.file)?;
+        source.show(session.terminal, "importing");
+        return Ok(import.decoded(Box::new(source)));
+    };
+    pipe.state().reports_pauses = import.is_in_batches();
+    if import.follow {
+        return Ok(Box::new(pipe));
+    }
+    let progress = session.terminal.progress("importing", None);
+    Ok(Box::new(streams::from_fn(move |buffer| {
+        pipe.read(buffer).inspect(|count| progress.add(*count as u64))
+    })))
+}
+
+fn create(table: &str, columns: &[String], declared: &str, stamp: Option<&str>) -> String {
+    let mut columns: Vec<String> =
         columns.iter().map(|name| literal::quote_name(name) + declared).collect();
+    columns.extend(stamp.map(|name| literal::quote_name(name) + " INTEGER"));
     format!("CREATE TABLE IF NOT EXISTS {table}({})", columns.join(","))
 }

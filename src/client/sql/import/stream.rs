@@ -15,6 +15,7 @@ use crate::client::failure::Failure;
 use crate::client::results::ResponseBody;
 use crate::client::session::Session;
 use crate::db::delta::in_pieces;
+use crate::os::fs;
 
 /// Response timeout after the last byte. The server then runs the SQL, at minutes per gigabyte.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -73,8 +74,8 @@ fn refused(session: &mut Session, import: &ImportCommand, rows: &ImportRows, why
         Some((what, number.checked_sub(before).filter(|row| *row > 0)?))
     });
     let Some((what, row)) = number else { return Failure::refused(format!("{name}: {why}")) };
-    let is_file = import.file != "-";
-    match is_file.then(|| ImportRows::open(import, session).ok()?.line_of(row)).flatten() {
+    let is_file = import.file != "-" && fs::metadata(&import.file).is_ok_and(|it| it.is_file());
+    match is_file.then(|| ImportRows::open(import, session, None).ok()?.line_of(row)).flatten() {
         Some(line) => Failure::refused(format!("{name}:{line}: {what}")),
         None => Failure::refused(format!("{name}: row {row}: {what}")),
     }

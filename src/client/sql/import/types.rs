@@ -16,9 +16,6 @@ use super::columns;
 use super::csv::CsvRecord;
 use super::numbers::{BadNumber, NumberParser};
 use super::options::MismatchPolicy;
-use crate::client::failure::{Failure, Status};
-use crate::client::session::Session;
-use crate::client::sql::catalog;
 
 /// What a column holds, by its declared type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +51,7 @@ pub(super) struct ValueConverter {
     table: Vec<ImportColumn>,
     /// The column of each field.
     fields: Vec<ImportColumn>,
-    numbers: NumberParser,
+    pub(super) numbers: NumberParser,
     misfits: Option<MismatchPolicy>,
     notes: Rc<RefCell<ImportNotes>>,
 }
@@ -119,27 +116,14 @@ impl ValueConverter {
         }
     }
 
-    /// Fetches the columns of the table. A missing table is not an error. The inner failure is that
-    /// of a user who may only write.
-    pub(super) fn fetch_columns(
-        &mut self,
-        session: &mut Session,
-        table: &str,
-    ) -> Result<Option<Failure>, Failure> {
-        let column =
-            |(name, declared): (String, String)| ImportColumn { name, kind: kind_of(&declared) };
-        match catalog::columns(session, table) {
-            Ok(columns) => self.table = columns.into_iter().map(column).collect(),
-            // The import itself would wait and fail in the same way.
-            Err(it) if matches!(it.status, Status::Unreachable | Status::NotReady) => {
-                return Err(it);
-            }
-            Err(failure) => {
-                self.notes.borrow_mut().is_unchecked = true;
-                return Ok(Some(failure));
-            }
-        }
-        Ok(None)
+    /// Takes the names and types of the table's columns. `None` if the user may only write.
+    pub(super) fn set_columns(&mut self, columns: Option<&[(String, String)]>) {
+        let column = |(name, declared): &(String, String)| ImportColumn {
+            name: name.clone(),
+            kind: kind_of(declared),
+        };
+        self.table = columns.unwrap_or_default().iter().map(column).collect();
+        self.notes.borrow_mut().is_unchecked = columns.is_none();
     }
 
     /// The names of the table's columns.
@@ -221,28 +205,18 @@ impl ValueConverter {
         text: &'t str,
         line: u64,
     ) -> Result<Option<Cow<'t, str>>, ConversionError> {
-        let (read, fits) = match self.kind(index).unwrap_or(ColumnKind::Other) {
-            ColumnKind::Other | ColumnKind::Text => return Ok(Some(text.into())),
+        let read = match self.kind(index) {
             // `query` writes infinity so.
-            ColumnKind::Number if text == "Infinity" => ("9e999".into(), true),
-            ColumnKind::Number if text == "-Infinity" => ("-9e999".into(), true),
-            ColumnKind::Number | ColumnKind::Unknown => {
-                let read = self.numbers.read(text).map_err(ConversionError::Decimal)?;
-                let fits = is_number(&read);
-                if fits && loses_digits(read.trim_ascii()) {
-                    return Err(ConversionError::TooLong(shortened(text)));
-                }
-                (read, fits)
+            Some(ColumnKind::Number) if text == "Infinity" => "9e999".into(),
+            Some(ColumnKind::Number) if text == "-Infinity" => "-9e999".into(),
+            Some(ColumnKind::Number | ColumnKind::Unknown) => {
+                self.numbers.read(text).map_err(ConversionError::Decimal)?
             }
-            ColumnKind::Boolean => match text.trim() {
-                word if word.eq_ignore_ascii_case("true") => ("1".into(), true),
-                word if word.eq_ignore_ascii_case("false") => ("0".into(), true),
-                word => (text.into(), is_number(word)),
-            },
-            ColumnKind::Date => (text.into(), is_date(text)),
-            ColumnKind::Blob => (text.into(), false),
+            Some(ColumnKind::Boolean) if text.trim().eq_ignore_ascii_case("true") => "1".into(),
+            Some(ColumnKind::Boolean) if text.trim().eq_ignore_ascii_case("false") => "0".into(),
+            _ => text.into(),
         };
-        if fits || text.is_empty() {
+        if text.is_empty() || self.fits(index, &read)? {
             return Ok(Some(read));
         }
         Ok(self.keeps_misfit(index, text, line)?.then(|| text.into()))
@@ -255,15 +229,35 @@ impl ValueConverter {
         text: &str,
         line: u64,
     ) -> Result<bool, ConversionError> {
-        match self.kind(index) {
-            Some(ColumnKind::Number) if !is_number(text) => self.keeps_misfit(index, text, line),
-            Some(ColumnKind::Blob)
-                if self.misfits != Some(MismatchPolicy::Keep) && STANDARD.decode(text).is_ok() =>
-            {
-                Err(ConversionError::Base64 { column: self.fields[index].name.clone() })
-            }
-            _ => Ok(true),
+        let kind = self.kind(index);
+        if kind == Some(ColumnKind::Blob)
+            && self.misfits != Some(MismatchPolicy::Keep)
+            && STANDARD.decode(text).is_ok()
+        {
+            return Err(ConversionError::Base64 { column: self.fields[index].name.clone() });
         }
+        let is_nothing = text.is_empty() && kind != Some(ColumnKind::Number);
+        Ok(is_nothing || self.fits(index, text)? || self.keeps_misfit(index, text, line)?)
+    }
+
+    /// Whether the column at `index` holds dates.
+    pub(super) fn is_date(&self, index: usize) -> bool {
+        self.kind(index) == Some(ColumnKind::Date)
+    }
+
+    /// Whether text suits the column at `index`, whichever format it comes from.
+    fn fits(&self, index: usize, text: &str) -> Result<bool, ConversionError> {
+        Ok(match self.kind(index).unwrap_or(ColumnKind::Other) {
+            ColumnKind::Other | ColumnKind::Text => true,
+            ColumnKind::Number | ColumnKind::Unknown
+                if loses_digits(text.trim_ascii()) && is_number(text) =>
+            {
+                return Err(ConversionError::TooLong(shortened(text)));
+            }
+            ColumnKind::Number | ColumnKind::Unknown | ColumnKind::Boolean => is_number(text),
+            ColumnKind::Date => is_date(text),
+            ColumnKind::Blob => false,
+        })
     }
 
     /// Refuses or counts a value that does not fit. False means that it becomes NULL.

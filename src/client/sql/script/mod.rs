@@ -2,7 +2,11 @@
 //!
 //! Only one request is in memory at a time. It holds statements that commit one by one, or as much
 //! of one transaction as fits. This file gathers the requests, and `sending` sends them.
+//! `dialect` feeds it, `commands` has the dot-commands, and `as_sqlite3` is `quorlite sqlite3`.
 
+mod as_sqlite3;
+mod commands;
+mod dialect;
 mod file_transaction;
 mod sending;
 
@@ -10,18 +14,23 @@ use self::file_transaction::FileTransaction;
 use super::level::ReadLevelOptions;
 use super::once::OnceOptions;
 use super::printing::PrintOptions;
-use super::source::{self, InputFile, SharedProgress};
+use super::source::{InputFile, SharedProgress};
+use super::sqlite3::bindings::ScriptParameters;
+use super::sqlite3::context::no_sessions;
+use super::sqlite3::modes::OutputMode;
+use super::sqlite3::redirect::Redirect;
+use super::sqlite3::tuning::Tuning;
 use crate::client::failure::{Failure, Status};
 use crate::client::hrana::{
-    self, ForeignKeysScope, HranaStream, InputSpool, InputStatement, SessionNeed,
-    TransactionNesting,
+    self, ForeignKeysScope, HranaStream, InputStatement, SessionNeed, TransactionNesting,
 };
+use crate::client::interpreter::{self, Input, Syntax};
 use crate::client::output::RowStyle;
 use crate::client::session::Session;
-use crate::client::sql_text::SqlText;
 use crate::client::terminal::print_error;
 use crate::db::class::StatementClass;
-use crate::db::splitter::Statements;
+
+pub(in crate::client) use as_sqlite3::Sqlite3Command;
 
 /// The SQL of a transaction in one request. The server never cuts a request short for another
 /// writer. It needs about three times the size in memory, and refuses more than 256 MiB.
@@ -44,6 +53,8 @@ back, with status 1.
 A PRAGMA foreign_keys holds for the rest of the script, and for nobody else.
 With --transaction, ON never makes DROP TABLE cascade: see `help sqlite`.
 A script with nothing but that pragma sets the cluster.
+Pragmas that only tune a local file, such as journal_mode, are skipped.
+It takes the dot-commands of `quorlite sqlite3`; --format overrides .mode.
 
 Example: quorlite script --transaction migration.sql";
 
@@ -52,6 +63,16 @@ Example: quorlite script --transaction migration.sql";
 pub(in crate::client) struct ScriptCommand {
     /// The file; - is standard input
     file: String,
+    #[command(flatten)]
+    rules: ScriptRules,
+    #[command(flatten)]
+    levels: ReadLevelOptions,
+    #[command(flatten)]
+    printing: PrintOptions,
+}
+
+#[derive(Clone, Debug, Default, clap::Args)]
+struct ScriptRules {
     /// Run the file as one transaction, ignoring any BEGIN and COMMIT in it
     #[arg(long)]
     transaction: bool,
@@ -60,14 +81,7 @@ pub(in crate::client) struct ScriptCommand {
     /// Continue after an error; the exit status is still 1
     #[arg(long, conflicts_with = "transaction")]
     keep_going: bool,
-    #[command(flatten)]
-    levels: ReadLevelOptions,
-    #[command(flatten)]
-    printing: PrintOptions,
 }
-
-/// Statements with their lines.
-type ScriptInput<'i> = dyn Iterator<Item = Result<(String, u64), Failure>> + 'i;
 
 /// The script's progress, reported on a signal.
 #[derive(Clone, Copy, Default)]
@@ -78,18 +92,32 @@ struct ScriptProgress {
 
 /// The state of a running script.
 struct ScriptRunner<'a> {
-    script: &'a ScriptCommand,
+    script: ScriptRules,
+    /// Whether it follows the rules of `sqlite3`. Then `begun` stays `None`.
+    is_sqlite3: bool,
+    is_read_only: bool,
     session: &'a mut Session,
-    input: Box<ScriptInput<'a>>,
-    /// Whether reading the input may have to wait for its writer now.
-    may_wait: fn() -> bool,
+    input: Input,
+    /// The line of the last item.
+    line: u64,
     hrana: HranaStream,
     style: RowStyle,
     url_parameters: Vec<String>,
-    name: String,
+    mode: OutputMode,
+    /// Whether `mode` prints the rows, instead of `style`.
+    has_mode: bool,
+    redirect: Redirect,
+    parameters: ScriptParameters,
+    tuning: Tuning,
+    /// Whether the script has set `PRAGMA writable_schema`, which the server never sees.
+    is_schema_writable: bool,
+    foreign_keys_scope: ForeignKeysScope,
+    file_transaction: FileTransaction,
     /// The statements that are not sent yet, and the length of their SQL.
     pending: Vec<InputStatement>,
     pending_bytes: usize,
+    /// How many at the start of `pending` are known to print nothing.
+    silent_count: usize,
     /// It shrinks when the server finds a request too large.
     request_statements_max: usize,
     nesting: TransactionNesting,
@@ -97,10 +125,15 @@ struct ScriptRunner<'a> {
     begun: Option<u64>,
     /// Whether that transaction has failed, so that its other statements are left out.
     is_skipping: bool,
+    /// Whether the last statement has failed, so that `sqlite3` leaves out the rest of its line.
+    skips_line: bool,
     done: ScriptProgress,
     /// `done` with the open transaction.
     drafted: ScriptProgress,
     has_failed: bool,
+    has_quit: bool,
+    /// The argument of `.exit`.
+    exit_status: Option<i32>,
     progress: SharedProgress,
 }
 
@@ -111,77 +144,81 @@ impl ScriptCommand {
         self.printing.add_to(&style, &mut url_parameters);
         let source = InputFile::open(&self.file)?;
         let progress = source.show(session.terminal, "running");
-        let (name, may_wait) = (source.name.clone(), source.may_wait);
-        let mut text = SqlText::new(source);
-        let mut statements = Statements::new(&mut text);
-        let input = std::iter::from_fn(|| {
-            let (next, line) = (statements.next().transpose()?, statements.line());
-            let unreadable = |error| source::unreadable(&format!("{name}:{line}"), &error);
-            Some(next.map(|sql| (sql, line)).map_err(unreadable))
-        });
-        let mut runner = ScriptRunner {
-            script: self,
+        let mut runner = ScriptRunner::new(session, self.rules.clone());
+        (runner.style, runner.url_parameters, runner.progress) = (style, url_parameters, progress);
+        // A key belongs to one request, so the transaction must not go to a session.
+        runner.hrana.is_unsupported = self.rules.once.is_on();
+        runner.hrana.is_wrapped = self.rules.transaction;
+        let ran = runner.run(source.into_input(Syntax::Script));
+        runner.finish(ran.map_err(|failure| self.rules.once.advise(failure)))
+    }
+}
+
+impl<'a> ScriptRunner<'a> {
+    fn new(session: &'a mut Session, script: ScriptRules) -> Self {
+        ScriptRunner {
+            script,
+            is_sqlite3: false,
+            is_read_only: false,
             session,
-            input: Box::new(input),
-            may_wait,
+            input: Input::default(),
+            line: 1,
             hrana: HranaStream::default(),
-            style,
-            url_parameters,
-            name: name.clone(),
+            style: RowStyle::default(),
+            url_parameters: Vec::new(),
+            mode: OutputMode::default(),
+            has_mode: false,
+            redirect: Redirect::default(),
+            parameters: ScriptParameters::default(),
+            tuning: Tuning::default(),
+            is_schema_writable: false,
+            foreign_keys_scope: ForeignKeysScope::default(),
+            file_transaction: FileTransaction::default(),
             pending: Vec::new(),
             pending_bytes: 0,
+            silent_count: 0,
             request_statements_max: TRANSACTION_STATEMENTS_MAX,
             nesting: TransactionNesting::default(),
             begun: None,
             is_skipping: false,
+            skips_line: false,
             done: ScriptProgress::default(),
             drafted: ScriptProgress::default(),
             has_failed: false,
-            progress,
-        };
-        // A key belongs to one request, so the transaction must not go to a session.
-        runner.hrana.is_unsupported = self.once.is_on();
-        runner.hrana.is_wrapped = self.transaction;
-        let ran = runner.run().map_err(|failure| self.once.advise(failure));
-        runner.hrana.close(&mut runner.session.client);
-        ran
-    }
-}
-
-impl ScriptRunner<'_> {
-    fn run(&mut self) -> Result<(), Failure> {
-        let (mut last, mut foreign_keys_scope) = (1, ForeignKeysScope::default());
-        let mut file_transaction = FileTransaction::default();
-        while let Some(next) = self.input.next() {
-            let (sql, line) = match next {
-                Ok(next) => next,
-                Err(failure) if self.begun.is_some() => return Err(failure),
-                Err(failure) => return self.send().and(Err(failure)),
-            };
-            let statement = InputStatement::new(sql, line);
-            foreign_keys_scope.follow(&statement);
-            if self.script.transaction
-                && let Some(sql) = file_transaction.follow(statement.class)
-            {
-                self.take(InputStatement::new(sql.to_owned(), line))?;
-            }
-            self.take(statement)?;
-            last = line;
+            has_quit: false,
+            exit_status: None,
+            progress: SharedProgress::default(),
         }
+    }
+
+    fn run(&mut self, input: Input) -> Result<(), Failure> {
+        // Errors at the end name the file too.
+        self.input.name.clone_from(&input.name);
+        interpreter::run(self, input)?;
         match self.begun {
             Some(_) if self.script.transaction => {
-                self.push_in_transaction(InputStatement::new("COMMIT".to_owned(), last))?;
+                self.push_in_transaction(InputStatement::new("COMMIT".to_owned(), self.line))?;
             }
             Some(line) => {
                 let text = "this transaction has no COMMIT: nothing of it was done";
                 return Err(self.at(line, &Failure::refused(text)));
             }
-            None => self.send()?,
+            None => {}
         }
-        if let ForeignKeysScope::ForCluster(is_on) = foreign_keys_scope {
+        if let ForeignKeysScope::ForCluster(is_on) = self.foreign_keys_scope {
             hrana::set_cluster_keys_and_report(self.session, is_on)?;
         }
-        if self.has_failed { Err(Failure::silent(Status::Refused)) } else { Ok(()) }
+        Ok(())
+    }
+
+    fn take_from_file(&mut self, statement: InputStatement) -> Result<(), Failure> {
+        self.foreign_keys_scope.follow(&statement);
+        if self.script.transaction
+            && let Some(sql) = self.file_transaction.follow(statement.class)
+        {
+            self.take(InputStatement::new(sql.to_owned(), statement.line))?;
+        }
+        if statement.tunes_file() { Ok(()) } else { self.take(statement) }
     }
 
     fn take(&mut self, statement: InputStatement) -> Result<(), Failure> {
@@ -201,13 +238,17 @@ impl ScriptRunner<'_> {
             }
             _ if is_open => return self.push_in_transaction(statement),
             StatementClass::ForeignKeys(_) => return self.push_autocommit(statement),
-            _ if is_whole || statement.class.begins() => return self.begin(statement),
+            _ if is_whole => {
+                self.begin_whole(statement.line)?;
+                return self.push_in_transaction(statement);
+            }
+            class if class.begins() => return self.begin(statement),
             _ => return self.push_autocommit(statement),
         };
         if !is_open {
             self.send()?;
         } else if self.script.keep_going {
-            (self.pending, self.pending_bytes) = (Vec::new(), 0);
+            self.take_pending();
             return self.fail(statement.line, &Failure::refused(mistake));
         }
         self.give_up(self.at(statement.line, &Failure::refused(mistake)))
@@ -218,16 +259,18 @@ impl ScriptRunner<'_> {
         self.nesting.follow(statement.class, &statement.sql);
         self.send()?;
         (self.begun, self.nesting) = (Some(statement.line), TransactionNesting::default());
-        if self.script.transaction {
-            self.push_in_transaction(InputStatement::new("BEGIN".to_owned(), statement.line))?;
-        }
         self.push_in_transaction(statement)
+    }
+
+    /// Begins the transaction of `--transaction`.
+    fn begin_whole(&mut self, line: u64) -> Result<(), Failure> {
+        self.begin(InputStatement::new("BEGIN".to_owned(), line))
     }
 
     /// Adds a statement that commits by itself.
     fn push_autocommit(&mut self, statement: InputStatement) -> Result<(), Failure> {
         // Other statements may be slow, and --http-timeout counts for a whole request.
-        let is_quick = statement.is_plain_insert() || self.script.keep_going;
+        let is_quick = statement.is_plain_insert() || (self.script.keep_going && !self.is_sqlite3);
         let is_alone = statement.need == Some(SessionNeed::State)
             || statement.class.is_read()
             || statement.shows_setting()
@@ -236,7 +279,7 @@ impl ScriptRunner<'_> {
         self.push(statement);
         let is_full = self.pending.len() >= AUTOCOMMIT_STATEMENTS_MAX
             || self.pending_bytes >= AUTOCOMMIT_BYTES_MAX;
-        if is_alone || is_full || !is_quick || (self.may_wait)() { self.send() } else { Ok(()) }
+        if is_alone || is_full || !is_quick { self.send() } else { Ok(()) }
     }
 
     /// Adds a statement to the transaction.
@@ -250,12 +293,21 @@ impl ScriptRunner<'_> {
             (self.begun, self.is_skipping) = (None, false);
             return sent;
         }
-        let is_full = self.pending_bytes > TRANSACTION_BYTES_MAX
-            || self.pending.len() >= TRANSACTION_STATEMENTS_MAX;
-        if is_full { self.send() } else { Ok(()) }
+        if self.is_transaction_full() { self.send() } else { Ok(()) }
     }
 
-    fn push(&mut self, statement: InputStatement) {
+    fn is_transaction_full(&self) -> bool {
+        self.pending_bytes > TRANSACTION_BYTES_MAX
+            || self.pending.len() >= TRANSACTION_STATEMENTS_MAX
+    }
+
+    fn take_pending(&mut self) -> Vec<InputStatement> {
+        (self.pending_bytes, self.silent_count) = (0, 0);
+        std::mem::take(&mut self.pending)
+    }
+
+    fn push(&mut self, mut statement: InputStatement) {
+        statement.may_share_step = statement.arguments.is_none() && statement.is_plain_insert();
         self.pending_bytes += statement.sql.len();
         self.pending.push(statement);
     }
@@ -266,7 +318,11 @@ impl ScriptRunner<'_> {
         if self.script.transaction {
             return Ok(());
         }
-        let name = self.name.clone();
+        // The files around a nested one cannot be checked from here.
+        if self.input.depth > 0 {
+            return Err(self.at(unsent[0].line, &no_sessions()));
+        }
+        let name = self.input.name.clone();
         let mut has_written = false;
         let mut check = |statement: &InputStatement, is_open: bool| {
             // A transaction is one request too, so it knows what it has counted itself.
@@ -285,16 +341,11 @@ impl ScriptRunner<'_> {
             )))
         };
         unsent.iter().try_for_each(|statement| check(statement, self.begun.is_some()))?;
-        let (mut spool, mut nesting) = (InputSpool::new()?, self.nesting.clone());
-        for next in &mut self.input {
-            let (sql, line) = next?;
-            spool.push(&(&sql, line))?;
-            let statement = InputStatement::new(sql, line);
+        let mut nesting = self.nesting.clone();
+        self.input.check_rest(&mut |statement| {
             nesting.follow(statement.class, &statement.sql);
-            check(&statement, nesting.is_open())?;
-        }
-        self.input = Box::new(spool.read()?);
-        Ok(())
+            check(statement, nesting.is_open())
+        })
     }
 
     /// Returns the failure. With `--keep-going`, an SQL error or refusal is only printed.
@@ -308,6 +359,6 @@ impl ScriptRunner<'_> {
     }
 
     fn at(&self, line: u64, failure: &Failure) -> Failure {
-        Failure::new(failure.status, format!("{}:{line}: {}", self.name, failure.text))
+        Failure::new(failure.status, format!("{}:{line}: {}", self.input.name, failure.text))
     }
 }

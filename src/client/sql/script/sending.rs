@@ -8,7 +8,7 @@ use crate::client::connection::SideEffect;
 use crate::client::failure::Failure;
 use crate::client::hrana::{HranaOutcome, HranaStreamError, InputStatement, OnError};
 use crate::client::interrupt;
-use crate::client::output::Printer;
+use crate::client::output::{ExportLoss, Printer, RowFormat, RowStyle};
 use crate::client::results::StatementReply;
 use crate::client::sql::batch::SqlBatch;
 use crate::client::sql::printing;
@@ -17,21 +17,31 @@ use crate::db::class::StatementClass;
 impl ScriptRunner<'_> {
     /// Sends all pending statements.
     pub(super) fn send(&mut self) -> Result<(), Failure> {
-        let pending = std::mem::take(&mut self.pending);
-        self.pending_bytes = 0;
+        let pending = self.take_pending();
         let mut rest = pending.as_slice();
         while !rest.is_empty() && !self.is_skipping {
-            let count = self.send_first(rest)?;
+            let count = if self.is_sqlite3 {
+                self.send_first_as_sqlite3(rest)
+            } else {
+                self.send_first(rest)
+            }?;
             rest = &rest[count..];
             if !self.hrana.is_open {
                 self.done = self.drafted;
                 let ScriptProgress { statements, line } = self.done;
-                let (is, name) = (if statements == 1 { " is" } else { "s are" }, &self.name);
+                let (is, name) = (if statements == 1 { " is" } else { "s are" }, &self.input.name);
                 let note = format!("{name}: {statements} statement{is} done, up to line {line}");
                 interrupt::set_progress_message(note);
             }
         }
         Ok(())
+    }
+
+    /// Sends all pending statements, and returns false if their transaction must be one request.
+    pub(super) fn send_early(&mut self) -> Result<bool, Failure> {
+        let is_one_request = self.begun.is_some()
+            && (self.hrana.is_unsupported || self.late_foreign_keys_line(&self.pending).is_some());
+        if is_one_request { Ok(false) } else { self.send().map(|()| true) }
     }
 
     /// Sends one request with the first statements, and returns how many are dealt with.
@@ -47,8 +57,9 @@ impl ScriptRunner<'_> {
                 return self.send_plain(unsent).map(|()| unsent.len());
             }
             if let Some(line) = switch {
-                let text = "with --transaction, a file this large must set PRAGMA foreign_keys \
-                            before BEGIN and all other statements; nothing of it was done";
+                let text = "with --transaction, a file with dot-commands or this large must set \
+                            PRAGMA foreign_keys before BEGIN and all other statements; nothing of \
+                            it was done";
                 return Err(self.at(line, &Failure::refused(text)));
             }
             unsent.len()
@@ -98,7 +109,7 @@ impl ScriptRunner<'_> {
         unsent[..end].iter().find(is_switch).map(|it| it.line)
     }
 
-    fn print_steps(
+    pub(super) fn print_steps(
         &mut self,
         statements: &[InputStatement],
         steps: &[HranaOutcome],
@@ -129,7 +140,7 @@ impl ScriptRunner<'_> {
     }
 
     /// Sends statements outside the session. A transaction must be whole.
-    fn send_plain(&mut self, statements: &[InputStatement]) -> Result<(), Failure> {
+    pub(super) fn send_plain(&mut self, statements: &[InputStatement]) -> Result<(), Failure> {
         let last = statements.last().expect("there is one");
         match last.class {
             _ if self.begun.is_some() && self.nesting.is_open() => {
@@ -139,8 +150,8 @@ impl ScriptRunner<'_> {
                     "this server has no sessions"
                 };
                 let text = format!(
-                    "{why}, and a transaction of more than {} MiB is too \
-                     large for one request, so nothing of it was sent: `quorlite restore` runs a \
+                    "{why}, and a transaction with dot-commands or of more than {} MiB does not \
+                     fit one request, so nothing of it was sent: `quorlite restore` runs a \
                      file of any size, all of it or nothing",
                     TRANSACTION_BYTES_MAX >> 20
                 );
@@ -185,7 +196,8 @@ impl ScriptRunner<'_> {
         url_parameters.extend(is_transaction.then(|| "transaction".to_owned()));
         let is_read = statements.iter().all(|it| it.class.is_read());
         let parts = if is_read {
-            batch.stream(self.session, "db/request", &url_parameters, SideEffect::None)
+            let path = if self.is_read_only { "db/query" } else { "db/request" };
+            batch.stream(self.session, path, &url_parameters, SideEffect::None)
         } else {
             batch.write(self.session, "db/request", &url_parameters, &self.script.once)
         };
@@ -229,7 +241,16 @@ impl ScriptRunner<'_> {
             _ if statement.is_begin_or_end() => {}
             StatementReply::Rows(rows) => {
                 self.progress.borrow_mut().take();
-                printing::print_rows(self.session, printer, &self.style, rows)?;
+                let out = self.redirect.or(&mut self.session.output);
+                if self.has_mode {
+                    ExportLoss::check_texts(rows)?;
+                    self.mode.write(out, rows).and_then(|()| out.flush())?;
+                    let exact = RowStyle { format: RowFormat::Insert, ..RowStyle::default() };
+                    printing::report_loss_and_timing(self.session, printer, &exact, rows);
+                } else {
+                    printer.write(out, &self.style, rows).and_then(|()| out.flush())?;
+                    printing::report_loss_and_timing(self.session, printer, &self.style, rows);
+                }
             }
             StatementReply::WriteCounts(done) => {
                 printing::print_seconds(self.session, done.seconds);
@@ -247,6 +268,7 @@ impl ScriptRunner<'_> {
     pub(super) fn fail(&mut self, line: u64, failure: &Failure) -> Result<(), Failure> {
         let mut failure = self.at(line, failure);
         if self.begun.is_none() {
+            self.skips_line = true;
             return self.give_up(failure);
         }
         failure.text.push_str(" (nothing of the transaction was done)");
@@ -264,7 +286,7 @@ impl ScriptRunner<'_> {
     }
 
     /// Names the lines of a whole request in its failure.
-    fn at_all(&self, statements: &[InputStatement], failure: &Failure) -> Failure {
+    pub(super) fn at_all(&self, statements: &[InputStatement], failure: &Failure) -> Failure {
         let mut lines = statements.iter().filter(|it| !it.is_begin_or_end()).map(|it| it.line);
         let first = lines.next().unwrap_or(statements[0].line);
         let text = match lines.next_back().filter(|last| *last != first) {

@@ -202,7 +202,7 @@ pub(super) fn push_doubled(out: &mut Vec<u8>, text: &[u8]) {
     push_inner(out, text, b'\'');
 }
 
-fn push_quoted(out: &mut Vec<u8>, bytes: &[u8], quote: u8) {
+pub(crate) fn push_quoted(out: &mut Vec<u8>, bytes: &[u8], quote: u8) {
     out.reserve(bytes.len() + 2);
     out.push(quote);
     push_inner(out, bytes, quote);

@@ -41,7 +41,8 @@ pub(in crate::db) use column::lossy;
 pub(in crate::db) use loose::LoosenedTable;
 pub(crate) use module::ShadowTables;
 pub(in crate::db) use module::{RowStorage, VirtualModule};
-pub(in crate::db) use schema_sql::{quote, with_writable_schema};
+pub(in crate::db) use schema_sql::with_writable_schema;
+pub(crate) use schema_sql::{quote, terminator};
 
 /// The version of the dump's text. Raise it with every change of the text, because a scrub compares
 /// digests of the text only between nodes with the same version.

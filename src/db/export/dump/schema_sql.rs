@@ -19,15 +19,18 @@ pub(super) fn terminated(sql: &str) -> String {
             _ => text.push_str(token.text),
         }
     }
-    // An open comment would swallow the semicolon.
-    let last = tokens.last().map_or("", |token| token.text);
-    text.push_str(match last {
+    text + terminator(first)
+}
+
+/// What ends a statement. An open comment would swallow a plain semicolon.
+pub(crate) fn terminator(sql: &str) -> &'static str {
+    let last = Tokens::of(sql).last().map_or("", |token| token.text);
+    match last {
         ";" => "",
         _ if last.starts_with("--") && !last.ends_with('\n') => "\n;",
         _ if last.strip_prefix("/*").is_some_and(|inner| !inner.ends_with("*/")) => "*/;",
         _ => ";",
-    });
-    text
+    }
 }
 
 /// The shell takes a line with only `go` or `/` for a semicolon.
@@ -46,7 +49,7 @@ pub(in crate::db) fn with_writable_schema(statement: &str) -> String {
 }
 
 /// A text as one literal, which is the only form that a load accepts for the schema table.
-pub(in crate::db) fn quote(text: &str) -> String {
+pub(crate) fn quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 

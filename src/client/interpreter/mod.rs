@@ -1,0 +1,111 @@
+//! Reads and runs files of statements and dot-commands, for `script`, `sqlite3` and the shell.
+//!
+//! They share the reading, the loop, nested files and the session. A [`Dialect`] adds what differs:
+//! its dot-commands, its output, when it sends, and what follows an error.
+
+mod reader;
+
+use std::io::Read;
+
+use self::reader::InputReader;
+use super::failure::Failure;
+use super::hrana::{InputSpool, InputStatement};
+
+pub(super) use reader::{InputItem, ItemKind, Syntax, unreadable};
+
+/// Maximum nesting of `.read`, which stops a file that reads itself.
+const READ_DEPTH_MAX: usize = 16;
+
+pub(super) trait Dialect {
+    /// The input that is running.
+    fn input(&mut self) -> &mut Input;
+
+    /// Runs an item, or keeps it for a later request. A failure ends all inputs.
+    fn run_item(&mut self, item: InputItem) -> Result<(), Failure>;
+
+    /// Runs and prints what must not wait for more input.
+    fn catch_up(&mut self) -> Result<(), Failure>;
+}
+
+type InputItems = Box<dyn Iterator<Item = Result<InputItem, Failure>>>;
+
+/// The rest of a file, a pipe or a text.
+#[derive(Default)]
+pub(super) struct Input {
+    /// The name used in messages.
+    pub(super) name: String,
+    /// How many `.read` commands lead to it.
+    pub(super) depth: usize,
+    /// Whether it has passed [`Input::check_rest`].
+    pub(super) is_checked: bool,
+    items: Option<InputItems>,
+}
+
+impl Input {
+    /// `may_wait` tells whether a read would have to wait for a writer now.
+    pub(super) fn new(
+        name: &str,
+        source: Box<dyn Read>,
+        syntax: Syntax,
+        may_wait: fn() -> bool,
+    ) -> Input {
+        Input::of_items(name, Box::new(InputReader::new(name, source, syntax, may_wait)))
+    }
+
+    pub(super) fn of_items(name: &str, items: InputItems) -> Input {
+        Input { name: name.to_owned(), items: Some(items), ..Input::default() }
+    }
+
+    /// Makes it a file that `outer` reads.
+    pub(super) fn inside(self, outer: &Input) -> Result<Input, Failure> {
+        if outer.depth == READ_DEPTH_MAX {
+            return Err(Failure::usage(format!("{}: .read is nested too deeply", self.name)));
+        }
+        Ok(Input { depth: outer.depth + 1, ..self })
+    }
+
+    /// Leaves the rest unread.
+    pub(super) fn end(&mut self) {
+        self.items = None;
+    }
+
+    /// Shows `check` all statements that are still to come, before any of them runs.
+    pub(super) fn check_rest(
+        &mut self,
+        check: &mut dyn FnMut(&InputStatement) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let mut spool = InputSpool::new()?;
+        while let Some(InputItem { kind, text, line }) = self.next()? {
+            spool.push(&(kind, &text, line))?;
+            if matches!(kind, ItemKind::Statement | ItemKind::Joined) {
+                check(&InputStatement::new(text, line))?;
+            }
+        }
+        let item = |(kind, text, line)| InputItem { kind, text, line };
+        self.items = Some(Box::new(spool.read()?.map(move |next| next.map(item))));
+        self.is_checked = true;
+        Ok(())
+    }
+
+    fn next(&mut self) -> Result<Option<InputItem>, Failure> {
+        self.items.as_mut().and_then(Iterator::next).transpose()
+    }
+}
+
+/// Runs `input` to its end, and then returns to the input that was running.
+pub(super) fn run(dialect: &mut dyn Dialect, input: Input) -> Result<(), Failure> {
+    let outer = std::mem::replace(dialect.input(), input);
+    let ran = run_items(dialect);
+    *dialect.input() = outer;
+    ran
+}
+
+fn run_items(dialect: &mut dyn Dialect) -> Result<(), Failure> {
+    loop {
+        match dialect.input().next() {
+            Ok(Some(InputItem { kind: ItemKind::Pause, .. })) => dialect.catch_up()?,
+            Ok(Some(item)) => dialect.run_item(item)?,
+            end => return dialect.catch_up().and(end.map(drop)),
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Waits between the attempts of `--follow`, and says when an outage begins and ends.
+
+use std::time::Duration;
+
+use super::pipe::Pipe;
+use crate::client::failure::{Failure, Status};
+use crate::client::session::Session;
+use crate::client::terminal;
+use crate::os;
+
+/// The first and the longest pause. Rows then flow within a second of an outage's end.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
+
+/// Causes that one outage reports. Few exist, unless a proxy words each answer differently.
+const REPORTS_MAX: usize = 20;
+
+/// The failed attempts at one request.
+#[derive(Default)]
+pub(super) struct Outage {
+    failures: u32,
+    /// Each cause is reported once, so that a long outage does not fill a log.
+    reported: Vec<String>,
+}
+
+impl Outage {
+    /// Returns when the next attempt is due. Fails if a signal leaves no time for it.
+    pub(super) fn wait(
+        &mut self,
+        session: &mut Session,
+        pipe: &Pipe,
+        why: &Failure,
+    ) -> Result<(), Failure> {
+        pipe.state().is_in_outage = true;
+        // The usual text asks the user to look, which the next attempt does.
+        let why = if why.status == Status::Unknown { "an answer is missing" } else { &why.text };
+        let cause: String = why.chars().filter(|letter| !letter.is_ascii_digit()).collect();
+        if !self.reported.contains(&cause) && self.reported.len() < REPORTS_MAX {
+            self.reported.push(cause);
+            terminal::print_error(format_args!("{why}; keeping the lines and trying again"));
+        }
+        session.client.next_node();
+        std::thread::sleep(os::backoff(PAUSES.0, PAUSES.1, self.failures));
+        self.failures = self.failures.saturating_add(1);
+        pipe.check_grace()
+    }
+
+    pub(super) fn end(self, pipe: &Pipe) {
+        pipe.state().is_in_outage = false;
+        if self.failures > 0 {
+            terminal::print_error("the import goes on");
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! `--stamp`: adds the time at which its line was read to each row.
+
+use super::columns::find_column;
+use super::pipe::Pipe;
+use crate::client::failure::Failure;
+use crate::util::utc;
+
+/// The last column of each INSERT.
+pub(super) struct ArrivalStamp {
+    pub(super) column: String,
+    form: TimeForm,
+    pipe: Pipe,
+}
+
+#[derive(Clone, Copy)]
+enum TimeForm {
+    Seconds,
+    SecondsWithFraction,
+    /// As SQLite's `datetime('now', 'subsec')`.
+    Text,
+}
+
+/// Substrings of type names. The first match wins, and any other type gets whole seconds.
+const FORMS: [(&[&str], TimeForm); 3] = [
+    (&["INT"], TimeForm::Seconds),
+    (&["CHAR", "CLOB", "TEXT", "DATE", "TIME"], TimeForm::Text),
+    (&["REAL", "FLOA", "DOUB"], TimeForm::SecondsWithFraction),
+];
+
+/// A row has a value for the column of the stamp. SQLite would silently use only one of the two.
+#[derive(Debug, thiserror::Error)]
+#[error("the input has the column {0:?} itself: give --stamp another column, or leave it out")]
+pub(super) struct StampedTwice(String);
+
+impl ArrivalStamp {
+    /// `table` has the names and types of the columns, or nothing if they are unknown.
+    pub(super) fn new(
+        name: &str,
+        table: &[(String, String)],
+        pipe: &Pipe,
+    ) -> Result<Self, Failure> {
+        let names: Vec<&str> = table.iter().map(|(name, _)| name.as_str()).collect();
+        let Some(column) = find_column(name, &names).or(names.is_empty().then_some(name)) else {
+            let names = names.join(", ");
+            return Err(Failure::usage(format!("--stamp {name} is none of the columns: {names}")));
+        };
+        let declared = table.iter().find(|(name, _)| name == column);
+        let declared =
+            declared.map(|(_, declared)| declared.to_ascii_uppercase()).unwrap_or_default();
+        let form = FORMS.iter().find(|(parts, _)| parts.iter().any(|part| declared.contains(part)));
+        let form = form.map_or(TimeForm::Seconds, |(_, form)| *form);
+        Ok(Self { column: column.to_owned(), form, pipe: pipe.clone() })
+    }
+
+    pub(super) fn push_name(&self, names: &mut Vec<String>) -> Result<(), StampedTwice> {
+        if names.iter().any(|name| name.eq_ignore_ascii_case(&self.column)) {
+            return Err(StampedTwice(self.column.clone()));
+        }
+        names.push(self.column.clone());
+        Ok(())
+    }
+
+    /// Appends the time of `line` to an open list of values.
+    pub(super) fn push_value(&self, statement: &mut Vec<u8>, line: u64) {
+        let milliseconds = self.pipe.arrival(line);
+        let (seconds, fraction) = (milliseconds / 1000, milliseconds % 1000);
+        let value = match self.form {
+            TimeForm::Seconds => seconds.to_string(),
+            TimeForm::SecondsWithFraction => format!("{seconds}.{fraction:03}"),
+            TimeForm::Text => {
+                let time = utc::civil(i128::from(seconds) * 1_000_000_000).unwrap_or_default();
+                format!("'{time}.{fraction:03}'").replace('T', " ")
+            }
+        };
+        statement.extend_from_slice(if statement.ends_with(b"(") { b"" } else { b"," });
+        statement.extend_from_slice(value.as_bytes());
+    }
+}

@@ -1,0 +1,234 @@
+//! The dot-commands of `script` and `sqlite3`.
+
+use super::ScriptRunner;
+use crate::client::failure::{Failure, Status};
+use crate::client::hrana::ForeignKeysScope;
+use crate::client::interpreter::{self, Input, Syntax};
+use crate::client::output::{LOSSLESS, RowFormat};
+use crate::client::sql::source::InputFile;
+use crate::client::sql::sqlite3::context::DotContext;
+use crate::client::sql::sqlite3::words::{self, expected, unsupported};
+use crate::client::sql::sqlite3::{catalog, copies, dump, import, modes};
+use crate::client::terminal;
+use crate::db::splitter::is_shell_setting;
+
+type ContextCommand = fn(&mut DotContext<'_>, &[String]) -> Result<(), Failure>;
+
+#[derive(Clone, Copy)]
+enum DotAction {
+    /// It sets how rows look.
+    Format(ContextCommand),
+    /// It uses the database.
+    Reads(ContextCommand),
+    Writes(ContextCommand),
+    Control(fn(&mut ScriptRunner<'_>, &[String]) -> Result<(), Failure>),
+    ReadFile,
+}
+
+/// Each command, with the length of its shortest abbreviation.
+const COMMANDS: [(&str, usize, DotAction); 22] = [
+    ("backup", 3, DotAction::Reads(copies::backup)),
+    ("bail", 3, DotAction::Control(bail)),
+    ("dump", 2, DotAction::Reads(dump::dump)),
+    ("exit", 2, DotAction::Control(exit)),
+    ("headers", 1, DotAction::Format(modes::headers)),
+    ("import", 2, DotAction::Writes(import::import)),
+    ("indexes", 3, DotAction::Reads(catalog::indexes)),
+    ("indices", 4, DotAction::Reads(catalog::indexes)),
+    ("mode", 1, DotAction::Format(modes::mode)),
+    ("nullvalue", 2, DotAction::Format(modes::nullvalue)),
+    ("once", 2, DotAction::Control(once)),
+    ("output", 1, DotAction::Control(output)),
+    ("parameter", 3, DotAction::Control(parameter)),
+    ("print", 3, DotAction::Control(print)),
+    ("quit", 1, DotAction::Control(|runner, _| exit(runner, &[]))),
+    ("read", 3, DotAction::ReadFile),
+    ("restore", 3, DotAction::Writes(copies::restore)),
+    ("schema", 3, DotAction::Reads(catalog::schema)),
+    ("separator", 2, DotAction::Format(modes::separator)),
+    ("tables", 2, DotAction::Reads(catalog::tables)),
+    ("timeout", 5, DotAction::Control(timeout)),
+    ("width", 2, DotAction::Format(modes::width)),
+];
+
+/// Switches that are always off here. A script may say so.
+const ALWAYS_OFF: [&str; 5] = ["changes", "echo", "eqp", "stats", "timer"];
+
+impl ScriptRunner<'_> {
+    pub(super) fn run_command(&mut self, text: &str, line: u64) -> Result<(), Failure> {
+        let words = words::split(&text[1..]).map_err(|failure| self.at(line, &failure))?;
+        let Some((name, words)) = words.split_first() else { return Ok(()) };
+        let found =
+            COMMANDS.iter().find(|it| name.len() >= it.1 && it.0.starts_with(name.as_str()));
+        let action = found.map(|it| it.2);
+        let uses_data = matches!(action, Some(DotAction::Reads(_) | DotAction::Writes(_)));
+        if uses_data {
+            self.foreign_keys_scope = ForeignKeysScope::ForInput;
+            if self.script.transaction && self.begun.is_none() {
+                self.begin_whole(line)?;
+            }
+        }
+        // A transaction stays one request if nothing can tell the difference.
+        let is_setting = is_shell_setting(text);
+        let can_wait = match found {
+            Some(("quit" | "exit", ..)) | None => true,
+            Some(_) => is_setting && !self.has_pending_rows(),
+        };
+        let is_in_order = (self.begun.is_some() && can_wait) || self.send_early()?;
+        self.flush()?;
+        let starts_program = matches!(found, Some(("import" | "once" | "output", ..)))
+            && words.iter().any(|word| word.starts_with('|'));
+        let ran = match action {
+            _ if starts_program && !self.is_sqlite3 => {
+                Err(Failure::usage("`script` starts no programs: use `quorlite sqlite3`"))
+            }
+            None if ALWAYS_OFF.contains(&name.as_str())
+                && matches!(words, [it] if !words::boolean(it)) =>
+            {
+                Ok(())
+            }
+            None => Err(unsupported(&format!(".{name}"))),
+            _ if !is_in_order => Err(Failure::usage(format!(
+                ".{name} cannot run inside a transaction that must be one request"
+            ))),
+            _ if uses_data && self.begun.is_some() && self.is_skipping => Ok(()),
+            Some(DotAction::Format(run)) => self.set_format(run, words),
+            Some(DotAction::Writes(_)) if self.is_read_only => Err(read_only()),
+            Some(DotAction::Reads(run) | DotAction::Writes(run)) => run(&mut self.context(), words),
+            Some(DotAction::Control(run)) => run(self, words),
+            Some(DotAction::ReadFile) => match self.open_file(words) {
+                Ok(input) => return interpreter::run(self, input),
+                Err(failure) => Err(failure),
+            },
+        };
+        self.flush()?;
+        ran.or_else(|failure| self.fail_command(line, failure, is_setting))
+    }
+
+    /// Looks at each statement once, because a long transaction may have many a `.print`.
+    fn has_pending_rows(&mut self) -> bool {
+        let unseen = self.pending.iter().skip(self.silent_count);
+        self.silent_count += unseen.take_while(|it| !it.may_have_rows()).count();
+        self.silent_count < self.pending.len()
+    }
+
+    fn fail_command(
+        &mut self,
+        line: u64,
+        mut failure: Failure,
+        is_setting: bool,
+    ) -> Result<(), Failure> {
+        if failure.text.is_empty() {
+            return Err(failure);
+        }
+        if is_setting && !self.is_sqlite3 {
+            // `script` was released as accepting these lines.
+            terminal::warn(format!("{}; the line is skipped", self.at(line, &failure)));
+            return Ok(());
+        }
+        if self.is_sqlite3 && matches!(failure.status, Status::LocalFile | Status::BadFile) {
+            failure.status = Status::Refused;
+        }
+        self.fail(line, &failure)
+    }
+
+    pub(super) fn open_file(&self, words: &[String]) -> Result<Input, Failure> {
+        let [path] = words else { return Err(expected(".read FILE")) };
+        if path.starts_with('|') {
+            return Err(unsupported(".read from a command"));
+        }
+        if self.hrana.is_unsupported {
+            let text = ".read needs a session, so it works neither with --once nor with rqlite";
+            return Err(Failure::usage(text));
+        }
+        let syntax = if self.is_sqlite3 { Syntax::Sqlite3 } else { Syntax::Script };
+        InputFile::open(path)?.into_input(syntax).inside(&self.input)
+    }
+
+    fn set_format(&mut self, run: ContextCommand, words: &[String]) -> Result<(), Failure> {
+        self.check_no_format()?;
+        run(&mut self.context(), words)?;
+        self.print_as_sqlite3();
+        Ok(())
+    }
+
+    /// A program that has asked for a format must get nothing else.
+    fn check_no_format(&self) -> Result<(), Failure> {
+        let text = "--format decides what is printed, and not .mode, .headers, .print and the like";
+        if self.style.format == RowFormat::Table { Ok(()) } else { Err(Failure::usage(text)) }
+    }
+
+    pub(super) fn print_as_sqlite3(&mut self) {
+        if !std::mem::replace(&mut self.has_mode, true) {
+            self.url_parameters.push(LOSSLESS.to_owned());
+        }
+    }
+
+    pub(super) fn context(&mut self) -> DotContext<'_> {
+        self.progress.borrow_mut().take();
+        DotContext {
+            session: self.session,
+            hrana: &mut self.hrana,
+            mode: &mut self.mode,
+            redirect: &mut self.redirect,
+            keeps_going: &mut self.script.keep_going,
+            is_all_or_nothing: self.begun.is_some(),
+        }
+    }
+}
+
+pub(super) fn read_only() -> Failure {
+    Failure::refused("attempt to write a readonly database")
+}
+
+fn bail(runner: &mut ScriptRunner<'_>, words: &[String]) -> Result<(), Failure> {
+    let [word] = words else { return Err(expected(".bail on or .bail off")) };
+    let keeps_going = !words::boolean(word);
+    if !runner.is_sqlite3 && keeps_going != runner.script.keep_going {
+        return Err(Failure::usage("--keep-going decides what follows an error, and not .bail"));
+    }
+    runner.script.keep_going = keeps_going;
+    // `sqlite3` also bails out for an earlier error.
+    if runner.has_failed && !keeps_going { Err(Failure::silent(Status::Refused)) } else { Ok(()) }
+}
+
+/// Without a status it ends only the current file, as in `sqlite3`.
+fn exit(runner: &mut ScriptRunner<'_>, words: &[String]) -> Result<(), Failure> {
+    runner.input.end();
+    runner.has_quit = runner.input.depth == 0;
+    let status = words.first().and_then(|word| word.trim_end_matches(';').parse().ok());
+    runner.exit_status = status.filter(|status| *status != 0);
+    runner.exit_status.map_or(Ok(()), |_| Err(Failure::silent(Status::Refused)))
+}
+
+fn output(runner: &mut ScriptRunner<'_>, words: &[String]) -> Result<(), Failure> {
+    if runner.style.format == RowFormat::Table {
+        runner.print_as_sqlite3();
+    }
+    runner.redirect.open(words)
+}
+
+fn once(runner: &mut ScriptRunner<'_>, words: &[String]) -> Result<(), Failure> {
+    output(runner, words)?;
+    runner.redirect.is_used_up = Some(false);
+    Ok(())
+}
+
+fn parameter(runner: &mut ScriptRunner<'_>, words: &[String]) -> Result<(), Failure> {
+    let mut parameters = std::mem::take(&mut runner.parameters);
+    let ran = parameters.run(&mut runner.context(), words);
+    runner.parameters = parameters;
+    ran
+}
+
+fn print(runner: &mut ScriptRunner<'_>, words: &[String]) -> Result<(), Failure> {
+    runner.check_no_format()?;
+    Ok(writeln!(runner.context().out(), "{}", words.join(" "))?)
+}
+
+/// Writes wait for their turn on the server anyway, so only the pragma shows the value.
+fn timeout(runner: &mut ScriptRunner<'_>, words: &[String]) -> Result<(), Failure> {
+    let milliseconds = words.first().map_or("0", String::as_str);
+    runner.tuning.answer(&format!("PRAGMA busy_timeout={milliseconds}"));
+    Ok(())
+}

@@ -1,0 +1,105 @@
+//! Takes the items of a script from the interpreter, and ends the script.
+
+use std::io;
+
+use super::ScriptRunner;
+use crate::client::failure::{Failure, Status};
+use crate::client::hrana::InputStatement;
+use crate::client::interpreter::{Dialect, Input, InputItem, ItemKind};
+use crate::client::{interrupt, private_folder};
+use crate::db::class::{StatementClass, statement as tokens};
+use crate::db::pragmas::{self, Pragma};
+
+impl Dialect for ScriptRunner<'_> {
+    fn input(&mut self) -> &mut Input {
+        &mut self.input
+    }
+
+    fn run_item(&mut self, InputItem { kind, text, line }: InputItem) -> Result<(), Failure> {
+        let is_joined = kind == ItemKind::Joined;
+        match self.redirect.is_used_up {
+            Some(false) => self.redirect.is_used_up = Some(true),
+            Some(true) if !is_joined => {
+                self.send_early_or_fail(line)?;
+                self.redirect.close()?;
+            }
+            Some(true) | None => {}
+        }
+        self.line = line;
+        if kind == ItemKind::Command {
+            return self.run_command(text.trim(), line);
+        }
+        let mut statement = InputStatement { is_joined, ..InputStatement::new(text, line) };
+        if self.is_sqlite3 || !self.parameters.is_empty() {
+            statement.arguments = self.parameters.arguments(&statement.sql);
+        }
+        match statement.class {
+            StatementClass::Blank => Ok(()),
+            _ if self.skips_for_schema(&statement)? => Ok(()),
+            _ if self.is_sqlite3 => self.take_as_sqlite3(statement),
+            _ => self.take_from_file(statement),
+        }
+    }
+
+    fn catch_up(&mut self) -> Result<(), Failure> {
+        // Errors name the file that is running, so a nested file leaves nothing pending.
+        if self.begun.is_none() || self.input.depth > 0 {
+            self.send_early_or_fail(self.line)?;
+        }
+        Ok(self.flush()?)
+    }
+}
+
+impl ScriptRunner<'_> {
+    pub(super) fn flush(&mut self) -> io::Result<()> {
+        self.redirect.or(&mut self.session.output).flush()
+    }
+
+    /// A dump of a newer `sqlite3` makes the schema writable only to create `sqlite_sequence`, which
+    /// its tables have created already. Any other use of that ends the script.
+    fn skips_for_schema(&mut self, statement: &InputStatement) -> Result<bool, Failure> {
+        let InputStatement { sql, class, line, .. } = statement;
+        if class.is_pragma()
+            && let Some(Pragma {
+                name: "writable_schema", value: Some(value), is_exact: true, ..
+            }) = Pragma::of(sql)
+        {
+            self.is_schema_writable = pragmas::is_on(value);
+            return Ok(true);
+        }
+        if !self.is_schema_writable {
+            return Ok(false);
+        }
+        let head = tokens(sql).take_while(|it| !it.is_sign("(") && !it.is_word("SELECT"));
+        let names = |table: &str| {
+            head.clone().filter_map(|it| it.name()).any(|it| it.eq_ignore_ascii_case(table))
+        };
+        if class.changes_rows() && (names("sqlite_schema") || names("sqlite_master")) {
+            self.catch_up()?;
+            let text = "the schema cannot be written directly: load a dump with `quorlite restore`";
+            return Err(self.at(*line, &Failure::refused(text)));
+        }
+        Ok(*class == StatementClass::Create && names("sqlite_sequence"))
+    }
+
+    fn send_early_or_fail(&mut self, line: u64) -> Result<(), Failure> {
+        let text = ".read and .once cannot run inside a transaction that must be one request";
+        if self.send_early()? { Ok(()) } else { Err(self.at(line, &Failure::usage(text))) }
+    }
+
+    /// Ends the session and the output, and gives the outcome of the whole script.
+    pub(super) fn finish(mut self, ran: Result<(), Failure>) -> Result<(), Failure> {
+        self.hrana.close(&mut self.session.client);
+        let closed = self.redirect.close().and(self.flush());
+        if let Some(status) = self.exit_status {
+            closed?;
+            private_folder::leave();
+            interrupt::unwatch();
+            // `Status` has only our own statuses.
+            signal_hook::low_level::exit(status);
+        }
+        ran?;
+        closed?;
+        if self.has_failed { Err(Failure::silent(Status::Refused)) } else { Ok(()) }
+    }
+}

@@ -1,0 +1,122 @@
+//! `.parameter`: values for the variables of later statements.
+//!
+//! `sqlite3` keeps them in a temporary table. Here that would make every query a write, so the
+//! client keeps them.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+
+use super::context::DotContext;
+use super::words::{expected, unsupported};
+use crate::client::failure::{Failure, Status};
+use crate::client::output::CellValue;
+use crate::db::dump::literal::literal_of;
+use crate::db::lexer::{Kind, non_blank};
+
+const NULL: &str = r#"{"type":"null"}"#;
+
+/// `.parameter list` pads names up to this width, as `sqlite3` does.
+const NAME_COLUMNS_MAX: usize = 40;
+
+/// The parameters, sorted by name.
+#[derive(Default)]
+pub(in crate::client::sql) struct ScriptParameters(Vec<ScriptParameter>);
+
+struct ScriptParameter {
+    name: String,
+    /// The value in Hrana's JSON, and in SQL.
+    json: String,
+    literal: String,
+}
+
+impl ScriptParameters {
+    pub(in crate::client::sql) fn run(
+        &mut self,
+        context: &mut DotContext<'_>,
+        words: &[String],
+    ) -> Result<(), Failure> {
+        match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+            // There is no table to create.
+            ["init"] => {}
+            ["clear"] => self.0.clear(),
+            ["unset", name] => self.0.retain(|it| it.name != name),
+            ["set", name, value] => match self.set(context, name, value) {
+                // What is no expression is a text.
+                Err(failure) if failure.status == Status::Refused => {
+                    self.set(context, name, &literal_of(value))?;
+                }
+                other => other?,
+            },
+            ["list"] => {
+                let longest = self.0.iter().map(|it| it.name.chars().count()).max();
+                let width = longest.unwrap_or(0).min(NAME_COLUMNS_MAX);
+                for ScriptParameter { name, literal, .. } in &self.0 {
+                    writeln!(context.out(), "{name:width$} {literal}")?;
+                }
+            }
+            _ => return Err(expected("init, clear, list, set NAME VALUE or unset NAME")),
+        }
+        Ok(())
+    }
+
+    fn set(
+        &mut self,
+        context: &mut DotContext<'_>,
+        name: &str,
+        value: &str,
+    ) -> Result<(), Failure> {
+        // The value must not end the statement and begin another.
+        if non_blank(value).any(|token| token.is_sign(";")) {
+            return Err(expected("one expression"));
+        }
+        let sql = format!("WITH p(v) AS MATERIALIZED (VALUES({value})) SELECT v, quote(v) FROM p");
+        context.query(&sql, &mut |_, rows| {
+            let Some([value, literal]) = rows.values.iter().next() else { return Ok(()) };
+            let CellValue::Text(literal) = CellValue::of(literal) else {
+                return Err(unsupported("a parameter that is not UTF-8"));
+            };
+            let typed = |kind: &str| format!(r#"{{"type":"{kind}","value":{value}}}"#);
+            let json = match CellValue::of(value) {
+                CellValue::Null => NULL.to_owned(),
+                CellValue::Number(_) if literal.parse::<i64>().is_ok() => {
+                    format!(r#"{{"type":"integer","value":"{literal}"}}"#)
+                }
+                CellValue::Number(_) => typed("float"),
+                CellValue::Blob(bytes) => {
+                    format!(r#"{{"type":"blob","base64":"{}"}}"#, STANDARD.encode(bytes))
+                }
+                _ => typed("text"),
+            };
+            self.0.retain(|it| it.name != name);
+            let place = self.0.partition_point(|it| it.name.as_str() < name);
+            let (name, literal) = (name.to_owned(), literal.into_owned());
+            self.0.insert(place, ScriptParameter { name, json, literal });
+            Ok(())
+        })
+    }
+
+    pub(in crate::client::sql) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The values for the variables of `sql`, numbered as SQLite does (SQLite: lang_expr.html). One
+    /// that is not set is NULL.
+    pub(in crate::client::sql) fn arguments(&self, sql: &str) -> Option<String> {
+        let bytes = sql.as_bytes();
+        memchr::memchr3(b':', b'@', b'$', bytes).or_else(|| memchr::memchr(b'?', bytes))?;
+        let mut names: Vec<String> = Vec::new();
+        for token in non_blank(sql).filter(|token| token.kind == Kind::Value) {
+            let name = token.text;
+            if let Some(digits) = name.strip_prefix('?') {
+                let last = digits.parse::<u16>().map_or(names.len() + 1, usize::from);
+                names.extend((names.len()..last).map(|before| format!("?{}", before + 1)));
+            } else if name.starts_with([':', '@', '$']) && !names.iter().any(|it| it == name) {
+                names.push(name.to_owned());
+            }
+        }
+        let find = |name: &String| self.0.iter().find(|it| it.name == *name);
+        let values: Vec<&str> =
+            names.iter().map(|name| find(name).map_or(NULL, |it| &it.json)).collect();
+        (!values.is_empty()).then(|| values.join(","))
+    }
+}

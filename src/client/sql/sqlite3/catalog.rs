@@ -1,0 +1,139 @@
+//! `.tables`, `.indexes` and `.schema`.
+
+use super::context::DotContext;
+use super::values::{sql_name, with_columns};
+use super::words::{check_no_options, expected, take_flag};
+use crate::client::failure::{Failure, Status};
+use crate::db::dump::literal::literal_of;
+use crate::db::dump::terminator;
+
+/// `sqlite3` fills lines of this length with names.
+const LINE_BYTES: usize = 80;
+
+/// The schema table has no entry of its own, so `.schema` makes one up for these names.
+const SCHEMA_TABLES: &str =
+    "VALUES('sqlite_master'),('sqlite_schema'),('sqlite_temp_master'),('sqlite_temp_schema')";
+const SCHEMA_COLUMNS: &str =
+    "(\n  type text,\n  name text,\n  tbl_name text,\n  rootpage integer,\n  sql text\n)";
+
+pub(in crate::client::sql) fn tables(
+    context: &mut DotContext<'_>,
+    words: &[String],
+) -> Result<(), Failure> {
+    list(context, "type IN ('table', 'view') AND name NOT LIKE 'sqlite_%' AND name", words)
+}
+
+pub(in crate::client::sql) fn indexes(
+    context: &mut DotContext<'_>,
+    words: &[String],
+) -> Result<(), Failure> {
+    if words.len() > 1 {
+        return Err(expected(".indexes [PATTERN]"));
+    }
+    list(context, "type = 'index' AND tbl_name", words)
+}
+
+/// Prints names down the columns. `filter` ends with what the pattern must match.
+fn list(context: &mut DotContext<'_>, filter: &str, words: &[String]) -> Result<(), Failure> {
+    let (all, pattern) = (objects(context), literal_of(words.first().map_or("%", String::as_str)));
+    let names = context.texts(&format!(
+        "SELECT iif(db = 'main', '', 'temp.') || name FROM {all} WHERE {filter} LIKE {pattern} \
+         ORDER BY 1"
+    ))?;
+    let width = names.iter().map(String::len).max().unwrap_or(0);
+    let lines = names.len().div_ceil((LINE_BYTES / (width + 2)).max(1));
+    for line in 0..lines {
+        let padded = |name: &String| format!("{name}{}", " ".repeat(width - name.len()));
+        let cells: Vec<String> = names[line..].iter().step_by(lines).map(padded).collect();
+        writeln!(context.out(), "{}", cells.join("  "))?;
+    }
+    Ok(())
+}
+
+/// A subquery for all objects. Only a session has temporary ones.
+fn objects(context: &DotContext<'_>) -> String {
+    let temporary = " UNION ALL SELECT 'temp', rowid, * FROM sqlite_temp_schema";
+    let more = if context.reads_in_session() { temporary } else { "" };
+    format!("(SELECT 'main' AS db, rowid AS place, * FROM sqlite_schema{more})")
+}
+
+pub(in crate::client::sql) fn schema(
+    context: &mut DotContext<'_>,
+    words: &[String],
+) -> Result<(), Failure> {
+    let (mut words, mut filter) = (words.to_vec(), "sql NOT NULL".to_owned());
+    if take_flag(&mut words, "nosys") {
+        filter += " AND name NOT LIKE 'sqlite_%'";
+    }
+    check_no_options(&words)?;
+    if words.len() > 1 {
+        return Err(expected(".schema [--nosys] [PATTERN]"));
+    }
+    if let Some(pattern) = words.first() {
+        let quoted = literal_of(pattern.as_str());
+        let like = format!("LIKE {quoted} ESCAPE '\\'");
+        if !context
+            .texts(&format!("SELECT 1 FROM ({SCHEMA_TABLES}) WHERE column1 {like}"))?
+            .is_empty()
+        {
+            writeln!(context.out(), "CREATE TABLE {pattern} {SCHEMA_COLUMNS};")?;
+        }
+        let prefix = if pattern.contains('.') { "db || '.' || " } else { "" };
+        let test = if pattern.contains(['*', '?', '[']) { format!("GLOB {quoted}") } else { like };
+        filter += &format!(" AND lower({prefix}tbl_name) {test}");
+    }
+    let all = objects(context);
+    let query = format!("SELECT db, name, sql FROM {all} WHERE {filter} ORDER BY db, place");
+    for [db, name, sql] in context.texts(&query)?.as_chunks().0 {
+        let sql = annotated(context, db, name, sql)?;
+        context.out().write_all(definition(&sql).as_bytes())?;
+    }
+    Ok(())
+}
+
+/// Marks a temporary object, and lists the columns of a view or a virtual table in a comment.
+fn annotated(
+    context: &mut DotContext<'_>,
+    db: &str,
+    name: &str,
+    sql: &str,
+) -> Result<String, Failure> {
+    let prefix = if db == "main" { "" } else { "temp." };
+    let has_adjective = sql.starts_with("CREATE UNIQUE") || sql.starts_with("CREATE VIRTUAL");
+    let rest = sql.splitn(3 + usize::from(has_adjective), ' ').last().unwrap_or(sql);
+    let marked = [&sql[..sql.len() - rest.len()], prefix, rest].concat();
+    if !sql.starts_with("CREATE VI") {
+        return Ok(marked);
+    }
+    match columns(context, name, Some(db)) {
+        Ok(columns) => {
+            Ok(format!("{marked}\n/* {prefix}{} */", with_columns(&sql_name(name), &columns)))
+        }
+        // The view's table or the table's module is missing.
+        Err(failure)
+            if failure.status == Status::Refused && !context.hrana.has_lost_transaction =>
+        {
+            Ok(marked)
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
+/// The columns that an INSERT fills. There are none if the table does not exist.
+pub(super) fn columns(
+    context: &mut DotContext<'_>,
+    table: &str,
+    db: Option<&str>,
+) -> Result<Vec<String>, Failure> {
+    let db = db.map_or(String::new(), |db| format!(", {}", literal_of(db)));
+    context.texts(&format!("SELECT name FROM pragma_table_info({}{db})", literal_of(table)))
+}
+
+/// The SQL of an object as a line. A quoted table may be one that a virtual table has created.
+pub(super) fn definition(sql: &str) -> String {
+    let end = terminator(sql);
+    match sql.strip_prefix("CREATE TABLE ").filter(|rest| rest.starts_with(['"', '\''])) {
+        Some(rest) => format!("CREATE TABLE IF NOT EXISTS {rest}{end}\n"),
+        None => format!("{sql}{end}\n"),
+    }
+}

@@ -1,0 +1,66 @@
+//! Reads the command line of `sqlite3`. Options have one dash or two, and may stand anywhere.
+
+use super::modes::OutputMode;
+use super::words::unsupported;
+use crate::client::failure::Failure;
+
+const WITH_VALUE: [&str; 5] = ["cmd", "init", "newline", "nullvalue", "separator"];
+
+const VERSION: &str = "SELECT sqlite_version() || ' ' || sqlite_source_id()";
+
+#[derive(Default)]
+pub(in crate::client::sql) struct CommandLine<'w> {
+    pub(in crate::client::sql) bails: bool,
+    pub(in crate::client::sql) is_read_only: bool,
+    pub(in crate::client::sql) init: Option<&'w str>,
+    /// `-cmd` and the options of the output, which act in their order.
+    pub(in crate::client::sql) options: Vec<(&'w str, Option<&'w str>)>,
+    /// SQL and dot-commands, which replace standard input.
+    pub(in crate::client::sql) arguments: Vec<&'w str>,
+}
+
+impl<'w> CommandLine<'w> {
+    pub(in crate::client::sql) fn parse(words: &'w [String]) -> Result<Self, Failure> {
+        let (mut line, mut words) = (Self::default(), words.iter().map(String::as_str));
+        while let Some(word) = words.next() {
+            let Some(name) = word.strip_prefix("--").or_else(|| word.strip_prefix('-')) else {
+                line.arguments.push(word);
+                continue;
+            };
+            let missing = || Failure::usage(format!("{word} needs a value"));
+            let value = WITH_VALUE.contains(&name).then(|| words.next().ok_or_else(missing));
+            let value = value.transpose()?;
+            match name {
+                _ if word == "--" => line.arguments.extend(&mut words),
+                "bail" => line.bails = true,
+                // There never is a prompt.
+                "batch" => {}
+                "init" => line.init = value,
+                "readonly" => line.is_read_only = true,
+                "version" => return Ok(Self { arguments: vec![VERSION], ..Self::default() }),
+                _ if name == "cmd" || OutputMode::default().set_option(name, value) => {
+                    line.options.push((name, value));
+                }
+                _ => return Err(unsupported(&format!("the option {word}"))),
+            }
+        }
+        let file = if line.arguments.is_empty() { "" } else { line.arguments.remove(0) };
+        line.read_file_name(file)?;
+        Ok(line)
+    }
+
+    /// The name is a placeholder, except for what it says of access (SQLite: uri.html).
+    fn read_file_name(&mut self, file: &str) -> Result<(), Failure> {
+        let uri = file.strip_prefix("file:");
+        let (path, query) = uri.map_or((file, ""), |uri| uri.split_once('?').unwrap_or((uri, "")));
+        let has = |pair: &str| query.split('&').any(|it| it == pair);
+        if matches!(path, "" | ":memory:") || has("mode=memory") || has("vfs=memdb") {
+            return Err(Failure::usage(
+                "without a file's name, or with :memory:, a script expects an empty database of \
+                 its own: run it with the real sqlite3, or name any file to work on the cluster",
+            ));
+        }
+        self.is_read_only |= has("mode=ro") || has("immutable=1");
+        Ok(())
+    }
+}

@@ -1,0 +1,128 @@
+//! `.dump` in the words of `sqlite3`. The server's dump has another order and other literals.
+//!
+//! One transaction reads all tables. It first checks that the schema is still the one that was
+//! planned with.
+
+use super::catalog::{columns, definition};
+use super::context::DotContext;
+use super::modes::push_insert;
+use super::values::sql_name;
+use super::words::{check_no_options, take_flag};
+use crate::client::failure::Failure;
+use crate::client::output::{Printer, RowFormat, RowStyle};
+use crate::client::terminal;
+use crate::db::dump::literal::{literal_of, quote_name};
+use crate::db::dump::quote;
+
+const SCHEMA_VERSION: &str = "SELECT * FROM pragma_schema_version";
+
+/// The queries of a dump, and the text around their rows.
+#[derive(Default)]
+struct DumpOutline {
+    queries: Vec<String>,
+    /// For each query but the first: the text before its rows, and its table.
+    sections: Vec<(String, String)>,
+    /// The text after the last rows so far.
+    rest: String,
+    writes_schema: bool,
+}
+
+pub(in crate::client::sql) fn dump(
+    context: &mut DotContext<'_>,
+    words: &[String],
+) -> Result<(), Failure> {
+    let mut patterns = words.to_vec();
+    let has_schema = !take_flag(&mut patterns, "data-only");
+    let has_system = !take_flag(&mut patterns, "nosys");
+    check_no_options(&patterns)?;
+    let version = context.texts(SCHEMA_VERSION)?.concat();
+    let mut outline = DumpOutline::default();
+    outline.queries.push(SCHEMA_VERSION.to_owned());
+    outline.rest += "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n";
+    for [kind, name, sql] in context.texts(&objects_query(&patterns))?.as_chunks().0 {
+        if kind != "table" {
+            outline.rest += sql;
+            outline.rest += if sql.contains("--") { "\n;\n" } else { ";\n" };
+        } else if has_system || !name.starts_with("sqlite_") {
+            if has_schema && sql.starts_with("CREATE VIRTUAL TABLE") {
+                outline.add_virtual_table(name, sql);
+            } else {
+                outline.add_table(name, sql, &columns(context, name, Some("main"))?);
+            }
+        }
+    }
+    let (mut sections, mut table, mut line) = (outline.sections.iter(), "", Vec::new());
+    let style = RowStyle { format: RowFormat::Insert, ..RowStyle::default() };
+    let (mut printer, mut is_checked) = (Printer::default(), false);
+    context.query_together(&outline.queries, &mut |out, rows| {
+        if !std::mem::replace(&mut is_checked, true) {
+            let is_same = rows.values.iter().all(|row| row[0].get() == version);
+            let text = "the schema has changed during .dump: run it again";
+            return if is_same { Ok(()) } else { Err(Failure::refused(text)) };
+        }
+        if !rows.is_continued
+            && let Some((before, name)) = sections.next()
+        {
+            table = name;
+            if has_schema {
+                out.write_all(before.as_bytes())?;
+            }
+        }
+        if let Some(loss) = printer.new_loss(&style, rows) {
+            terminal::warn(loss);
+        }
+        for row in rows.values.iter() {
+            line.clear();
+            push_insert(&mut line, table, row);
+            out.write_all(&line)?;
+        }
+        Ok(())
+    })?;
+    if has_schema {
+        let reset = if outline.writes_schema { "PRAGMA writable_schema=OFF;\n" } else { "" };
+        writeln!(context.out(), "{}{reset}COMMIT;", outline.rest)?;
+    }
+    Ok(())
+}
+
+/// Lists what the patterns name, tables first. A virtual table brings its shadow tables.
+fn objects_query(patterns: &[String]) -> String {
+    let mut filter = u8::from(patterns.is_empty()).to_string();
+    for pattern in patterns {
+        let is_named = format!("name LIKE {} ESCAPE '\\'", literal_of(pattern.as_str()));
+        filter += &format!(
+            " OR {is_named} OR (SELECT count(*) FROM sqlite_schema WHERE {is_named} \
+             AND sql LIKE 'CREATE VIRTUAL %' AND instr(dumped.name, name || '_') = 1)"
+        );
+    }
+    format!(
+        "SELECT type, name, sql FROM sqlite_schema AS dumped WHERE sql NOT NULL AND ({filter}) \
+         ORDER BY type <> 'table', name = 'sqlite_sequence', rowid"
+    )
+}
+
+impl DumpOutline {
+    fn add_table(&mut self, name: &str, sql: &str, columns: &[String]) {
+        match name.strip_prefix("sqlite_") {
+            None => self.rest += &definition(sql),
+            Some("sequence") => self.rest += "DELETE FROM sqlite_sequence;\n",
+            Some("stat1") => self.rest += "ANALYZE sqlite_schema;\n",
+            // A usual `sqlite3` has no `sqlite_stat4`, and could not load its rows.
+            Some(_) => return,
+        }
+        let columns: Vec<String> = columns.iter().map(|column| quote_name(column)).collect();
+        self.queries.push(format!("SELECT {} FROM main.{}", columns.join(","), quote_name(name)));
+        self.sections.push((std::mem::take(&mut self.rest), sql_name(name)));
+    }
+
+    fn add_virtual_table(&mut self, name: &str, sql: &str) {
+        if !std::mem::replace(&mut self.writes_schema, true) {
+            self.rest += "PRAGMA writable_schema=ON;\n";
+        }
+        let (name, sql) = (quote(name), quote(sql));
+        self.rest += &format!(
+            "INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)\
+             VALUES('table',{name},{name},0,{sql});\n"
+        );
+    }
+}

@@ -1,0 +1,56 @@
+//! Answers the pragmas that only tune a local file, as SQLite would. The server never sees them.
+
+use crate::db::class::statement as tokens;
+use crate::db::pragmas::Pragma;
+
+/// Each pragma, whether setting it prints the value, and its words. Those of a pragma that prints
+/// nothing stand for their positions (SQLite: pragma.html).
+const PRAGMAS: [(&str, bool, &str); 12] = [
+    ("busy_timeout", true, ""),
+    ("cache_size", false, ""),
+    ("hard_heap_limit", true, ""),
+    ("journal_mode", true, "delete truncate persist memory wal off"),
+    ("journal_size_limit", true, ""),
+    ("locking_mode", true, "normal exclusive"),
+    ("mmap_size", true, ""),
+    ("soft_heap_limit", true, ""),
+    ("synchronous", false, "off normal full extra"),
+    ("temp_store", false, "default file memory"),
+    ("threads", true, ""),
+    ("wal_autocheckpoint", true, ""),
+];
+
+/// The values that the script has set, as SQL literals in the order of [`PRAGMAS`].
+#[derive(Default)]
+pub(in crate::client::sql) struct Tuning([Option<String>; PRAGMAS.len()]);
+
+impl Tuning {
+    /// Returns the SQL that stands in for such a pragma. It is empty if nothing is printed.
+    pub(in crate::client::sql) fn answer(&mut self, sql: &str) -> Option<String> {
+        let pragma = Pragma::of(sql).filter(|pragma| pragma.is_exact)?;
+        if pragma.name == "wal_checkpoint" {
+            return Some("SELECT 0 AS busy, 0 AS log, 0 AS checkpointed".to_owned());
+        }
+        let place = PRAGMAS.iter().position(|it| it.0 == pragma.name)?;
+        let ((name, prints, words), known) = (PRAGMAS[place], &mut self.0[place]);
+        if let Some(value) = pragma.value {
+            let mut value = value.to_ascii_lowercase();
+            value.extend(tokens(sql).skip_while(|it| !it.is_sign("-")).nth(1).map(|it| it.text));
+            let literal = match words.split_whitespace().position(|word| word == value) {
+                Some(_) if prints => Some(format!("'{value}'")),
+                Some(number) => Some(number.to_string()),
+                None if prints && !words.is_empty() => None,
+                None => value.parse::<i64>().is_ok().then_some(value),
+            };
+            *known = literal.or(known.take());
+            if !prints {
+                return Some(String::new());
+            }
+        }
+        let column = name.trim_start_matches("busy_");
+        Some(match known {
+            Some(value) => format!("SELECT {value} AS {column}"),
+            None => format!("PRAGMA {name}"),
+        })
+    }
+}

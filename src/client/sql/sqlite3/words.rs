@@ -1,0 +1,90 @@
+//! Splits a dot-command into words (SQLite: cli.html, "Rules for dot-commands").
+
+use crate::client::failure::Failure;
+use crate::client::terminal;
+
+/// Splits a line. Backslashes are escapes except in single quotes.
+pub(in crate::client::sql) fn split(line: &str) -> Result<Vec<String>, Failure> {
+    let (mut words, mut rest) = (Vec::new(), line.as_bytes().trim_ascii());
+    while let Some(&first) = rest.first() {
+        let is_quoted = matches!(first, b'\'' | b'"');
+        rest = &rest[usize::from(is_quoted)..];
+        let ends = |byte: u8| if is_quoted { byte == first } else { byte.is_ascii_whitespace() };
+        let mut word = Vec::new();
+        while let Some(&byte) = rest.split_off_first()
+            && !ends(byte)
+        {
+            let has_next = rest.first().is_some_and(|next| is_quoted || !ends(*next));
+            let escapes = byte == b'\\' && first != b'\'' && has_next;
+            word.push(if escapes { take_escape(&mut rest) } else { byte });
+        }
+        let word = String::from_utf8(word);
+        words.push(word.map_err(|_| unsupported("an argument that is not UTF-8"))?);
+        rest = rest.trim_ascii_start();
+    }
+    Ok(words)
+}
+
+/// Takes what follows a backslash: one character, or up to three octal digits.
+fn take_escape(rest: &mut &[u8]) -> u8 {
+    let digits = rest.iter().take(3).take_while(|byte| matches!(byte, b'0'..=b'7')).count();
+    let (escape, after) = rest.split_at(digits.max(1));
+    *rest = after;
+    if digits > 0 {
+        return escape.iter().fold(0, |sum, digit| (sum << 3) | (digit - b'0'));
+    }
+    // These letters stand for the bytes 7 to 13.
+    let named = b"abtnvfr".iter().zip(7..).find(|(letter, _)| **letter == escape[0]);
+    named.map_or(escape[0], |(_, byte)| byte)
+}
+
+/// Reads a switch. Like `sqlite3`, it warns of any other word and takes it as "off".
+pub(in crate::client::sql) fn boolean(word: &str) -> bool {
+    match (word.to_ascii_lowercase().as_str(), word.parse::<u64>()) {
+        (_, Ok(number)) => number != 0,
+        ("on" | "yes", _) => true,
+        ("off" | "no", _) => false,
+        _ => {
+            terminal::warn(format!("{word:?} is neither on nor off, so it counts as off"));
+            false
+        }
+    }
+}
+
+/// Reads the number that a word begins with. As in `sqlite3`, no number is 0.
+pub(super) fn integer(word: &str) -> i32 {
+    let rest = word.trim_start_matches(|it: char| matches!(it, '0'..='9' | '-' | '+'));
+    word[..word.len() - rest.len()].parse().unwrap_or(0)
+}
+
+/// Removes an option without a value, and returns whether it was there.
+pub(super) fn take_flag(words: &mut Vec<String>, name: &str) -> bool {
+    find_option(words, name).map(|place| words.remove(place)).is_some()
+}
+
+/// Removes an option, and returns its value.
+pub(super) fn take_option(words: &mut Vec<String>, name: &str) -> Option<String> {
+    let place = find_option(words, name).filter(|place| place + 1 < words.len())?;
+    words.remove(place);
+    Some(words.remove(place))
+}
+
+fn find_option(words: &[String], name: &str) -> Option<usize> {
+    words.iter().position(|word| matches!(word.strip_suffix(name), Some("-" | "--")))
+}
+
+/// Refuses something that SQLite's shell may have.
+pub(in crate::client::sql) fn unsupported(what: &str) -> Failure {
+    Failure::usage(format!("{what} is not supported: see `quorlite help sqlite3`"))
+}
+
+/// Refuses arguments that SQLite's shell refuses too.
+pub(in crate::client::sql) fn expected(pattern: &str) -> Failure {
+    Failure::refused(format!("wrong arguments: write {pattern}"))
+}
+
+/// Refuses the options of a command that has none here.
+pub(in crate::client::sql) fn check_no_options(words: &[String]) -> Result<(), Failure> {
+    let option = words.iter().find(|word| word.starts_with('-'));
+    option.map_or(Ok(()), |option| Err(unsupported(&format!("the option {option}"))))
+}

@@ -1,0 +1,225 @@
+//! Imports from a pipe that stays open: pauses, bad lines, outages, lost answers and signals.
+
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::mpsc;
+
+use rustix::process::Signal;
+use serde_json::json;
+
+use crate::client::program::{Running, quorlite, quorlite_alone};
+use crate::support::eventually;
+use crate::support::server::{START_MAX, Server};
+
+fn server() -> Server {
+    let server = Server::fresh();
+    server.execute(&["CREATE TABLE t(n INTEGER CHECK(n < 100), note TEXT, at REAL)"]);
+    server
+}
+
+fn import(server: &Server, options: &[&str]) -> Running {
+    quorlite(server, &[&["import", "-", "t"], options].concat()).start_piped()
+}
+
+fn await_rows(server: &Server, rows: &str) {
+    let has = || server.value("SELECT group_concat(n) FROM t") == rows;
+    eventually(rows, START_MAX, || has().then_some(()));
+}
+
+fn await_message(server: &Server, words: &str) {
+    let said = || std::fs::read_to_string(server.scratch().join("errors")).unwrap();
+    eventually(words, START_MAX, || said().contains(words).then_some(()));
+}
+
+#[test]
+fn a_batch_ends_at_a_pause_also_within_a_row() {
+    let server = server();
+    for (early, late) in [
+        ("n;note\n1;x\n2;\"a\n", "b\"\n"),
+        ("{\"n\":1}\n{\"n\":2,\"note\":\"a", "\\nb\"}\n"),
+        ("[{\"n\":1},\n{\"n\":2,\"note\":\"a\\", "nb\"}]"),
+    ] {
+        server.execute(&["DELETE FROM t"]);
+        let mut client = import(&server, &["--batch", "100"]);
+        client.feed(early);
+        await_rows(&server, "1");
+        client.feed(late);
+        await_rows(&server, "1,2");
+        assert_eq!(client.status(), Some(0));
+        assert_eq!(server.value("SELECT note FROM t WHERE n = 2"), "a\nb");
+    }
+}
+
+#[test]
+fn bad_lines_are_named_and_the_rest_go_on() {
+    let server = server();
+    let csv = "n,note\n1,a\n2,\"open\n3,\"a\"b\nERR\nx,a\n100,a\n\n4,Total\r\n5,cu";
+    let json =
+        "7}\n{\"n\":1}\n{\"n\":\n{\"y\":1}\n{\"at\":1}\n{\"n\":\"x\"}\n{\"n\":100}\n{\"n\":4}";
+    for (input, lines) in [(csv, [3, 4, 5, 6, 7, 10]), (json, [1, 3, 4, 5, 6, 7])] {
+        server.execute(&["DELETE FROM t"]);
+        let ran = quorlite(&server, &["import", "--follow", "--stamp", "at", "-", "t"])
+            .input(input)
+            .run();
+        ran.fails(7, "rows that are in t: 2; bad lines: 6\n");
+        for line in lines {
+            ran.fails(7, &format!("stdin:{line}: "));
+        }
+        await_rows(&server, "1,4");
+    }
+    for (table, input, why) in [("u", "n\n1\n", "no such table"), ("t", "y\n1\n", "no column")] {
+        quorlite(&server, &["import", "--follow", "-", table]).input(input).run().fails(1, why);
+    }
+}
+
+#[test]
+fn a_bad_first_line_does_not_decide_the_separator() {
+    let server = server();
+    let options = ["--follow", "--no-header", "--columns=note,n"];
+    for (first, rest) in [
+        ("Sensor v1; ready\n", "a,1.5\nb,2\n"),
+        ("Hello, v1; ready\n", "a\t1.5\nb\t2\n"),
+        ("8\n", "\n\"a\";1,5\nb;2\n"),
+    ] {
+        server.execute(&["DELETE FROM t"]);
+        let mut client = import(&server, &options);
+        client.feed(first);
+        await_message(&server, "stdin:1: ");
+        client.feed(rest);
+        await_rows(&server, "1.5,2");
+        assert_eq!(client.status(), Some(7));
+    }
+    let arguments = [&["import", "-", "t"], &options[..]].concat();
+    quorlite(&server, &arguments).input("ready\na;1,5\n").run().fails(2, "--separator");
+    await_rows(&server, "1.5,2");
+}
+
+#[test]
+fn csv_and_json_get_the_same_warnings() {
+    let server = Server::fresh();
+    server.execute(&["CREATE TABLE t(d DATE, b BOOLEAN, n INT)"]);
+    let run = |input: &str| quorlite(&server, &["import", "-", "t"]).input(input).run();
+    for (name, value, words) in [
+        ("d", "\"31.12.2026\"", "does not fit"),
+        ("d", "43952", "does not fit"),
+        ("b", "\"yes\"", "does not fit"),
+        ("n", "\"12345678901234567890123\"", "would lose digits"),
+    ] {
+        let csv = run(&format!("{name}\n{value}\n"));
+        run(&format!("{{\"{name}\":{value}}}\n")).fails(csv.status.unwrap(), words);
+        assert!(csv.stderr.contains(words), "{csv:?}");
+    }
+}
+
+#[test]
+fn lines_keep_their_time_and_wait_for_a_node_for_room_and_for_their_table() {
+    let mut server = server();
+    server.kill9();
+    let mut client = import(&server, &["--follow", "--stamp=at", "--no-header", "--columns=n"]);
+    client.feed("1\n");
+    await_message(&server, "keeping the lines");
+    let read_by = quorlite::os::wall_clock();
+    server.change_flags(&["-disk-free-min", "1000000G"]);
+    server.spawn();
+    await_message(&server, "disk");
+    server.change_flags(&[]);
+    server.restart();
+    await_rows(&server, "1");
+    let age = read_by.as_secs_f64() - server.value("SELECT at FROM t").as_f64().unwrap();
+    assert!((0.0..3600.0).contains(&age), "{age}");
+    server.execute(&["ALTER TABLE t RENAME TO away"]);
+    client.feed("2\n");
+    await_message(&server, "no such table");
+    server.execute(&["DELETE FROM quorlite_keys", "ALTER TABLE away RENAME TO t"]);
+    assert_eq!(client.status(), Some(0));
+    await_rows(&server, "1,2");
+}
+
+#[test]
+fn a_signal_stores_what_was_read_or_names_what_is_lost() {
+    let mut server = server();
+    for (option, is_up, words) in [
+        ("--batch=9", true, "rows that are in t: 2; lines that are lost: 1 (4-4)\n"),
+        ("--follow", true, "rows that are in t: 2; bad lines: 1\n"),
+        ("--follow", false, "rows that are in t: 1; bad lines: 1; lines that are lost: 1 (3-3)\n"),
+    ] {
+        server.execute(&["DELETE FROM t"]);
+        let mut client = import(&server, &[option]);
+        client.feed("n\n1\n");
+        await_rows(&server, "1");
+        if !is_up {
+            server.terminate(Signal::TERM);
+        }
+        client.feed("2\n3");
+        let _open = client.0.stdin.take();
+        client.signal(Signal::TERM);
+        assert_eq!(client.status(), Some(9));
+        await_message(&server, words);
+        if is_up {
+            await_rows(&server, "1,2");
+        }
+    }
+}
+
+/// Starts a proxy that holds the first answer with the row id 77, and drops it when told to.
+fn losing_proxy(server: &Server) -> (String, mpsc::Sender<()>) {
+    let (listener, node) = (TcpListener::bind("127.0.0.1:0").unwrap(), server.http());
+    let (address, (tell, told)) = (listener.local_addr().unwrap(), mpsc::channel());
+    let told = std::sync::Arc::new(std::sync::Mutex::new(Some(told)));
+    let serve = move || {
+        for mut client in listener.incoming().map_while(Result::ok) {
+            let (mut node, told) = (TcpStream::connect(node).unwrap(), told.clone());
+            let (mut from, mut to) = (client.try_clone().unwrap(), node.try_clone().unwrap());
+            quorlite::os::spawn("requests", move || std::io::copy(&mut from, &mut to)).unwrap();
+            let answer = move || {
+                let mut buffer = [0; 4096];
+                while let Ok(count @ 1..) = node.read(&mut buffer) {
+                    if String::from_utf8_lossy(&buffer[..count]).contains("_id\":77")
+                        && let Some(told) = told.lock().unwrap().take()
+                    {
+                        told.recv().ok();
+                        break;
+                    }
+                    client.write_all(&buffer[..count]).ok();
+                }
+                client.shutdown(Shutdown::Both).ok();
+            };
+            quorlite::os::spawn("answers", answer).unwrap();
+        }
+    };
+    quorlite::os::spawn("proxy", serve).unwrap();
+    (address.to_string(), tell)
+}
+
+#[test]
+fn a_lost_answer_is_settled_by_the_database_or_reported_as_unknown() {
+    let server = server();
+    for (meanwhile, rows, status) in [
+        ("nothing", "0,1,2,3", 0),
+        ("restore", "0,1,2,3", 0),
+        ("expiry", "0,1,2,3", 6),
+        ("older restore", "0,3", 6),
+    ] {
+        server.execute(&["DELETE FROM t", "INSERT INTO t(rowid, n) VALUES(75, 0)"]);
+        let older = server.get("/db/backup");
+        let (proxy, lose) = losing_proxy(&server);
+        let words = ["-H", &proxy, "-t", "10m", "import", "--follow", "-", "t"];
+        let mut client = quorlite_alone(server.scratch(), &words).start_piped();
+        client.feed("n\n1\n");
+        await_rows(&server, "0,1");
+        let newer = server.get("/db/backup");
+        client.feed("2\n");
+        await_rows(&server, "0,1,2");
+        match meanwhile {
+            "restore" => assert!(server.post_bytes("/db/load", &newer.body).is_success()),
+            "older restore" => assert!(server.post_bytes("/db/load", &older.body).is_success()),
+            "expiry" => server.execute(&["DELETE FROM quorlite_keys"]),
+            _ => {}
+        }
+        lose.send(()).unwrap();
+        client.feed("3\n");
+        let found = (client.status(), server.value("SELECT group_concat(n) FROM t"));
+        assert_eq!(found, (Some(status), json!(rows)), "{meanwhile}");
+    }
+    await_message(&server, "VALUES('2'); -- stdin:3\n");
+}

@@ -1,0 +1,39 @@
+//! Root runs the commands on the directory of a service's user.
+
+use std::process::Command;
+
+use super::https::own_certificate;
+use super::{SetupNode, done, ran};
+use crate::support::programs::server_program;
+use crate::support::skipping::skip;
+
+#[test]
+fn init_reads_a_key_through_a_group_of_the_user() {
+    if !Command::new("unshare").args(["-m", "true"]).output().is_ok_and(|it| it.status.success()) {
+        return skip("a mount namespace needs root");
+    }
+    let node = SetupNode::new();
+    own_certificate(&node);
+    let script = r#"chmod 755 .; chown 0:4243 own.pem; chmod 640 own.pem
+        install -d -o 4242 -g 4242 data
+        echo db:x:4242:4242::/:/bin/false > passwd; mount --bind passwd /etc/passwd
+        echo "ssl-cert:x:4243:$1" > group; mount --bind group /etc/group
+        exec "$0" init -http-cert own.pem -http-key own.pem data"#;
+    let init = |members: &str| {
+        let mut shell = Command::new("unshare");
+        shell.args(["-m", "sh", "-ec", script]).arg(server_program()).arg(members);
+        ran(shell.current_dir(node.scratch.path()))
+    };
+    let (code, _, err) = init("www,db2");
+    assert!(code == Some(1) && err.contains("own.pem: Permission denied"), "{err}");
+    done(init("www,db"));
+}
+
+#[test]
+fn forget_leaves_no_lock_on_a_box_that_has_never_started() {
+    let node = SetupNode::new();
+    node.init();
+    let (code, _, err) = ran(&mut node.server(&["forget"]));
+    assert!(code == Some(1) && err.contains("holds no node's data"), "{err}");
+    assert!(!node.data().join("lock").exists());
+}
