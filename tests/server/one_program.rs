@@ -76,6 +76,7 @@ fn each_limit_fails_on_a_planted_change() {
         mkdir -p tools target/release
         cp -r "$scripts" scripts
         ln -s /bin/true tools/cargo
+        printf '#!/bin/sh\necho "$PWD/target/release"\n' >scripts/build-static
         printf '#!/bin/sh\necho "${0##*/} 1"; exit\n' >target/release/quorlited
         chmod +x target/release/quorlited
         cp -r target/release target/small
