@@ -140,7 +140,7 @@ fn a_bucket_holds_an_archive_with_one_request_for_a_write() {
     let requests = [(); 4].map(|()| {
         server.execute(&["INSERT INTO t DEFAULT VALUES"]);
         await_archived(&server);
-        bucket.proxy.count(&["counted.gz.log/0"])
+        bucket.proxy.count(&["counted.gz.log/0000000000"])
     });
     assert_eq!(requests[3] - requests[1], 2);
 }

@@ -17,6 +17,9 @@ use crate::support::server::Server;
 /// The uploads from one merge to the next.
 const CYCLE: usize = 65;
 
+/// How the name of a log file begins. The random name of an index may begin with a zero too.
+const LOG_FILE: &str = "b.log/0000000000";
+
 #[derive(Default)]
 struct Traffic {
     connections: usize,
@@ -113,7 +116,7 @@ fn pieces_go_in_one_batch_and_the_connection_stays_open() {
     let node = Metered::start(json!({}));
     node.write_cycle();
     let cost = node.write_cycle();
-    assert_eq!(cost.requests(&["/b.log/0"]), CYCLE, "{:#?}", cost.request_lines());
+    assert_eq!(cost.requests(&[LOG_FILE]), CYCLE, "{:#?}", cost.request_lines());
     assert_eq!(cost.requests(&["POST ", "delete"]), 1);
     assert_eq!(cost.requests(&["PUT ", ".index"]), 2);
     // A young leader also checks its index by the clock, with up to three requests.
@@ -121,7 +124,7 @@ fn pieces_go_in_one_batch_and_the_connection_stays_open() {
     let requests = cost.requests(&[]) - 3 * checks;
     assert!(requests * 8640 / CYCLE < 12_000, "{requests}");
     assert!(cost.connections <= 1, "{}", cost.connections);
-    assert!(node.names("b.log/0").len() < 10);
+    assert!(node.names(LOG_FILE).len() < 10);
     node.restore();
 }
 
@@ -178,6 +181,6 @@ fn an_old_append_only_target_is_not_listed_whole() {
     let answers = String::from_utf8_lossy(&cost.down);
     let seen = (0..AGE).filter(|it| answers.contains(&format!(".index.{it:010}<"))).count();
     assert!(seen < 200, "only the first page and the end are needed, not {seen} versions");
-    assert!(cost.requests(&["GET ", "/b.log/0"]) < CYCLE / 2);
+    assert!(cost.requests(&["GET ", LOG_FILE]) < CYCLE / 2);
     assert_eq!(cost.requests(&["-00000150?"]), 0, "later pieces are not tried one by one");
 }
