@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use super::{assert_described, fill, folder, names, said, sidecar, spawn, text};
-use crate::client::program::quorlite;
+use crate::client::program::{HEARING, quorlite};
 use crate::support::disk::Disk;
 use crate::support::programs::client_program;
 use crate::support::server::Server;
@@ -146,7 +146,8 @@ fn an_interrupt_at_any_moment_leaves_nothing_behind() {
 
 /// Runs the client with an strace injection. Returns the exit status (`None` if killed) and stderr.
 fn traced(fixture: &CrashFixture, inject: &str) -> (Option<i32>, String) {
-    let mut command = Command::new("strace");
+    let mut command = Command::new(HEARING[0]);
+    command.args([HEARING[1], "strace"]);
     command.args(["-f", "-qq", "-o", "/dev/null", "-e", &format!("inject={inject}")]);
     command.arg(client_program()).args(fixture.arguments()).current_dir(&fixture.folder);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -249,13 +250,17 @@ fn a_signal_while_it_is_published_says_so() {
         return;
     }
     let fixture = CrashFixture::new(100);
-    // The second rename gives the backup its final name.
-    let (status, said) = traced(&fixture, "rename:signal=INT:when=2");
-    assert!(fixture.assert_whole("interrupted while it is published"));
-    let is_done = status == Some(0) && said.contains("verified");
-    let is_said = status == Some(9) && said.contains("app.db is written, but a signal");
-    assert!(is_done || is_said, "{status:?}: {said}");
-    assert_eq!(names(&fixture.folder), ["app.db", "app.db.json"]);
+    // A SIGINT of strace comes from the kernel, as that of Ctrl-C does. So the client dies of it.
+    for (signal, done, interrupted) in [("TERM", Some(0), Some(9)), ("INT", None, None)] {
+        fixture.reset();
+        // The second rename gives the backup its final name.
+        let (status, said) = traced(&fixture, &format!("rename:signal={signal}:when=2"));
+        assert!(fixture.assert_whole("interrupted while it is published"));
+        let is_done = status == done && said.contains("verified");
+        let is_said = status == interrupted && said.contains("app.db is written, but a signal");
+        assert!(is_done || is_said, "{signal}: {status:?}: {said}");
+        assert_eq!(names(&fixture.folder), ["app.db", "app.db.json"]);
+    }
 }
 
 #[test]
