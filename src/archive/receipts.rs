@@ -144,12 +144,18 @@ impl LogReceipts {
         json!({ "oldest": oldest, "lines": state.lines(end, SHARED_MAX) })
     }
 
-    pub(super) fn copy(&self, timeline: &str, shared: &Value) {
-        // Otherwise the question was about the entries of another timeline.
-        if self.follow_timeline(timeline).is_none() {
-            self.forget_before(shared["oldest"].as_u64().unwrap_or(0));
-            shared["lines"].as_str().unwrap_or_default().lines().for_each(|it| self.add_line(it));
+    /// Takes the leader's answer. Returns whether the leader has no further receipts.
+    pub(super) fn copy(&self, timeline: &str, shared: &Value) -> bool {
+        let asked_from = self.end();
+        // The question was about the entries of another timeline.
+        if self.follow_timeline(timeline).is_some() {
+            return false;
         }
+        self.forget_before(shared["oldest"].as_u64().unwrap_or(0));
+        let lines = shared["lines"].as_str().unwrap_or_default().lines();
+        lines.clone().for_each(|it| self.add_line(it));
+        // Lines that cannot be read would come again and again.
+        lines.count() < SHARED_MAX || self.end() <= asked_from
     }
 
     pub(super) fn is_save_due(&self) -> bool {
@@ -178,6 +184,20 @@ impl ReceiptState {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_follower_of_another_timeline_asks_until_it_has_all_receipts_of_an_idle_leader() {
+        for (count, questions) in [(3, 2), (2 * SHARED_MAX as u64, 4)] {
+            let (leader, follower) = (LogReceipts::default(), LogReceipts::default());
+            follower.follow_timeline("former");
+            for entry in 1..=count {
+                leader.add(LogReceipt { first: entry, last: entry, ..LogReceipt::default() });
+            }
+            let asked = (1..10).find(|_| follower.copy("t", &leader.share(follower.end())));
+            assert_eq!((asked, follower.all()), (Some(questions), leader.all()));
+            assert!(follower.copy("t", &json!({ "lines": "?\n".repeat(SHARED_MAX) })));
+        }
+    }
 
     #[test]
     fn a_follower_has_the_leaders_receipts_after_a_merge_and_a_restart() {

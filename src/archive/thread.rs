@@ -267,7 +267,11 @@ impl Archiver {
         let is_same_target = answer["target"] == self.lookup.key;
         if is_same_target && let Some(timeline) = answer["timeline"].as_str() {
             self.lookup.remember(timeline);
-            self.receipts.copy(timeline, &answer["receipts"]);
+            // A follower that has caught up asks no more, so it takes all receipts first.
+            if !self.receipts.copy(timeline, &answer["receipts"]) {
+                self.due = os::now();
+                return;
+            }
         }
         if let Some(archived) = answer["archived"].as_u64() {
             self.status.with(|status| {
