@@ -167,6 +167,9 @@ fn status(outcome: Result<(), Failure>) -> ExitCode {
 }
 
 fn perform(arguments: Arguments) -> Result<(), Failure> {
+    if let Some(Command::Sqlite3(command)) = &arguments.command {
+        command.pass_on_other_file()?;
+    }
     interrupt::watch().map_err(|error| Failure::local("cannot wait for signals", &error))?;
     let mut output = Screen::new(io::stdout().lock());
     let terminal = Terminal { is_quiet: arguments.quiet };

@@ -12,6 +12,8 @@ mod interpreter;
 #[cfg(test)]
 mod pipes;
 #[cfg(test)]
+mod placeholder;
+#[cfg(test)]
 mod round_trips;
 
 use std::path::Path;

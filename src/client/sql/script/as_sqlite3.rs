@@ -16,6 +16,7 @@ use crate::client::session::Session;
 use crate::client::sql::source::InputFile;
 use crate::client::sql::sqlite3::command_line::CommandLine;
 use crate::client::sql::sqlite3::context::no_sessions;
+use crate::client::sql::sqlite3::placeholder;
 use crate::client::sql::sqlite3::words::unsupported;
 use crate::client::terminal;
 use crate::db::class::{StatementClass, creates_temporary, statement as tokens};
@@ -26,6 +27,8 @@ use crate::db::splitter::{Splitter, count_lines};
 /// Help text below the options.
 const DETAILS: &str = "\
 FILE is only a placeholder: every name means the cluster's one database.
+If a script opens several files, name the cluster's in QUORLITE_PLACEHOLDER.
+The real sqlite3 then gets the others.
 Without SQL or dot-commands as arguments, it reads standard input.
 The options of the connection stand before the word sqlite3.
 
@@ -50,6 +53,11 @@ pub(in crate::client) struct Sqlite3Command {
 }
 
 impl Sqlite3Command {
+    /// Becomes the real `sqlite3` if the call is not for the cluster.
+    pub(in crate::client) fn pass_on_other_file(&self) -> Result<(), Failure> {
+        placeholder::pass_on_other_file(&self.words)
+    }
+
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let line = CommandLine::parse(&self.words)?;
         let rules = ScriptRules { keep_going: !line.bails, ..ScriptRules::default() };

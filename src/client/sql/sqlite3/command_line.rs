@@ -1,6 +1,7 @@
 //! Reads the command line of `sqlite3`. Options have one dash or two, and may stand anywhere.
 
 use super::modes::OutputMode;
+use super::placeholder;
 use super::words::unsupported;
 use crate::client::failure::Failure;
 
@@ -51,8 +52,7 @@ impl<'w> CommandLine<'w> {
 
     /// The name is a placeholder, except for what it says of access (SQLite: uri.html).
     fn read_file_name(&mut self, file: &str) -> Result<(), Failure> {
-        let uri = file.strip_prefix("file:");
-        let (path, query) = uri.map_or((file, ""), |uri| uri.split_once('?').unwrap_or((uri, "")));
+        let (path, query) = placeholder::path_and_query(file);
         let has = |pair: &str| query.split('&').any(|it| it == pair);
         if matches!(path, "" | ":memory:") || has("mode=memory") || has("vfs=memdb") {
             return Err(Failure::usage(
@@ -61,6 +61,6 @@ impl<'w> CommandLine<'w> {
             ));
         }
         self.is_read_only |= has("mode=ro") || has("immutable=1");
-        Ok(())
+        placeholder::check_is_no_backup(path)
     }
 }

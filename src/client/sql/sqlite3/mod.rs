@@ -6,6 +6,7 @@
 //! | file           | purpose                                         |
 //! |----------------|-------------------------------------------------|
 //! | `command_line` | the options of `sqlite3`                        |
+//! | `placeholder`  | which file names mean the cluster               |
 //! | `words`        | the arguments of a dot-command                  |
 //! | `context`      | what a dot-command can use                      |
 //! | `redirect`     | `.output` and `.once`                           |
@@ -30,6 +31,7 @@ pub(super) mod copies;
 pub(super) mod dump;
 pub(super) mod import;
 pub(super) mod modes;
+pub(super) mod placeholder;
 mod reals;
 mod records;
 pub(super) mod redirect;

@@ -1,0 +1,93 @@
+//! Which file names of `quorlite sqlite3` mean the cluster.
+
+use std::fs;
+use std::process::Command;
+
+use crate::client::program::quorlite;
+use crate::support::programs::client_program;
+use crate::support::server::Server;
+use crate::support::skipping::lacks;
+
+const VARIABLE: &str = "QUORLITE_PLACEHOLDER";
+
+const TEXT: &str = "The data is in Quorlite.\n";
+
+const SEVERAL_DATABASES: &str = "
+    sqlite3 app.db 'CREATE TABLE t(a); INSERT INTO t VALUES(1)' '.backup old.db'
+    [ -f app.db ] && sqlite3 ./app.db 'INSERT INTO t VALUES(2)'
+    sqlite3 test.db '.restore old.db'
+    mkdir copies && cd copies
+    sqlite3 ../app.db .dump | sqlite3 app.db
+    for name in app.db ../old.db ../test.db 'file:../app.db?mode=ro'; do
+        sqlite3 $name 'SELECT sum(a) FROM t'
+    done
+    sqlite3 -html :memory: 'SELECT 7'
+";
+
+#[test]
+fn a_script_with_several_databases_prints_what_it_does_with_sqlite3() {
+    if lacks("sqlite3") {
+        return;
+    }
+    let (server, plain) = (Server::fresh(), tempfile::tempdir().unwrap());
+    let (home, mut shell) = (server.scratch(), Command::new("sh"));
+    let wanted = shell.args(["-ec", SEVERAL_DATABASES]).current_dir(&plain).output().unwrap();
+    assert!(wanted.stdout.starts_with(b"3\n1\n1\n3\n"), "{wanted:?}");
+
+    fs::write(home.join("app.db"), TEXT).unwrap();
+    std::os::unix::fs::symlink(client_program(), home.join("sqlite3")).unwrap();
+    shell.env_clear().env("QUORLITE_HOST", server.http().to_string());
+    shell.env("PATH", format!("{}:{}", home.display(), std::env::var("PATH").unwrap()));
+    let ours = shell.env(VARIABLE, home.join("app.db")).current_dir(home).output().unwrap();
+    assert_eq!((&ours.stdout, ours.status), (&wanted.stdout, wanted.status), "{ours:?}");
+    assert_eq!(server.value("SELECT sum(a) FROM t"), 3);
+
+    for sql in ["ATTACH 'app.db' AS a; CREATE TABLE a.u(a)", ".backup app.db", ".restore app.db"] {
+        let call = quorlite(&server, &["sqlite3", "test.db", sql]);
+        let ran = call.environment(VARIABLE, home.join("app.db").to_str().unwrap()).run();
+        assert_ne!(ran.status, Some(0), "{sql}: {ran:?}");
+    }
+    assert_eq!(fs::read_to_string(home.join("app.db")).unwrap(), TEXT);
+}
+
+#[test]
+fn a_placeholder_that_was_removed_or_replaced_is_refused_until_the_advice_is_followed() {
+    let server = Server::fresh();
+    server.execute(&["CREATE TABLE t AS SELECT 1 AS a"]);
+    let path = server.scratch().join("app.db");
+    let call = || quorlite(&server, &["sqlite3", "app.db", "SELECT a FROM t"]);
+    let read = || call().environment(VARIABLE, path.to_str().unwrap()).run();
+    call().environment(VARIABLE, "app.db").run().fails(2, "give the full path");
+    read().fails(2, "is no file");
+    fs::write(&path, "\n").unwrap();
+    read().fails(2, "is empty");
+    fs::write(&path, server.get("/db/backup").body).unwrap();
+    server.execute(&["DELETE FROM t"]);
+    read().fails(2, "load it with `quorlite restore`");
+    quorlite(&server, &["restore", "--yes", "app.db"]).run().expect();
+    fs::write(&path, TEXT).unwrap();
+    assert_eq!(read().expect(), "1\n");
+}
+
+#[test]
+fn another_file_is_refused_without_a_real_sqlite3() {
+    let server = Server::fresh();
+    let (link, path) = (server.scratch().join("sqlite3"), server.scratch().join("app.db"));
+    std::os::unix::fs::symlink(client_program(), &link).unwrap();
+    fs::write(&path, TEXT).unwrap();
+    let mut command = Command::new(link);
+    command.env_clear().env("QUORLITE_HOST", server.http().to_string()).env(VARIABLE, path);
+    let ran = command.env("PATH", server.scratch()).args(["b.db", "SELECT 1"]).output().unwrap();
+    assert_eq!(ran.status.code(), Some(2));
+    assert!(String::from_utf8(ran.stderr).unwrap().contains("needs the real sqlite3"));
+}
+
+#[test]
+fn the_name_of_a_backup_does_not_mean_the_cluster() {
+    let server = Server::fresh();
+    quorlite(&server, &["sqlite3", "a.db", "CREATE TABLE t(a)", ".backup b.db"]).run().expect();
+    let check = || quorlite(&server, &["sqlite3", "b.db", "PRAGMA integrity_check"]).run();
+    check().fails(2, "b.db is a backup");
+    fs::remove_file(server.scratch().join("b.db.json")).unwrap();
+    assert_eq!(check().expect(), "ok\n");
+}
