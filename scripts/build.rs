@@ -1,4 +1,5 @@
-//! Cargo's build script. It compiles SQLite with our options, and finds the commit for `-version`.
+//! Cargo's build script. It compiles SQLite with our options, packs the manual and the console, and
+//! finds the commit for `-version`.
 //!
 //! `libsqlite3-sys` takes options only from the environment, which `cargo install` does not set. So
 //! this script compiles that crate's source again. The linker gets our library first and as a
@@ -8,6 +9,9 @@
 use std::path::Path;
 use std::process::Command;
 use std::{env, fs, io};
+
+use flate2::Compression;
+use flate2::read::GzEncoder;
 
 /// The options, without the prefix `SQLITE_`. The manual's page on SQLite gives their reasons.
 const SQLITE_OPTIONS: &[&str] = &[
@@ -47,12 +51,16 @@ const SOURCES: [&str; 4] = ["Cargo.lock", "Cargo.toml", "scripts/build.rs", "src
 /// Set for packages, which must name the very commit that they were built from.
 const WATCH_GIT: &str = "QUORLITE_WATCH_GIT";
 
+/// The folders whose files `include_packed!` can take.
+const PACKED: [&str; 3] = ["src/manual", "src/api/console", "src/api/console/views"];
+
 fn main() {
     for path in SOURCES {
         println!("cargo::rerun-if-changed={path}");
     }
     println!("cargo::rerun-if-env-changed={WATCH_GIT}");
     compile_sqlite().expect("the build folder can be written");
+    PACKED.into_iter().try_for_each(pack).expect("the build folder can be written");
     let commit = commit_of_checkout().or_else(commit_of_crate);
     let short = commit.as_ref().and_then(|commit| commit.get(..7));
     println!("cargo::rustc-env=QUORLITE_COMMIT={}", short.unwrap_or("unknown"));
@@ -110,6 +118,19 @@ fn compile_sqlite() -> io::Result<()> {
     fs::write(&stamp, "")?;
     build.compile("quorlite_sqlite");
     fs::write(stamp, command)
+}
+
+fn pack(folder: &str) -> io::Result<()> {
+    let output = Path::new(&variable("OUT_DIR")).join(folder);
+    fs::create_dir_all(&output)?;
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        if entry.path().is_file() {
+            let mut packed = GzEncoder::new(fs::File::open(entry.path())?, Compression::best());
+            io::copy(&mut packed, &mut fs::File::create(output.join(entry.file_name()))?)?;
+        }
+    }
+    Ok(())
 }
 
 fn commit_of_checkout() -> Option<String> {

@@ -27,6 +27,7 @@ use crate::restore::store::{ArchiveDamage, ArchiveError, ArchiveStore};
 use crate::storage::Entry;
 use crate::util::clock_steps::SETBACK_MIN_MS;
 use crate::util::stop::Stop;
+use crate::util::trees::CollectTree as _;
 use crate::{memory, os};
 
 /// Pieces are merged once they have this many unpacked bytes.
@@ -370,8 +371,9 @@ impl ArchiveWriter {
         backups: &[BaseBackup],
         retired: u64,
     ) -> Result<(), ArchiveWriteError> {
-        let names =
-            |all: &[BaseBackup]| -> BTreeSet<_> { all.iter().map(|it| it.name.clone()).collect() };
+        let names = |all: &[BaseBackup]| -> BTreeSet<_> {
+            all.iter().map(|it| it.name.clone()).collect_tree()
+        };
         for backup in backups {
             // The name of a removed backup may be used again.
             let is_it = |base: &BaseBackup| base.name == backup.name && base.start == backup.start;

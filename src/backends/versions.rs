@@ -22,6 +22,7 @@ use super::backend::{
 };
 use super::series;
 use crate::os;
+use crate::util::trees::CollectTree as _;
 
 type Versions = BTreeMap<u64, ListedFile>;
 
@@ -89,7 +90,10 @@ impl VersionedBackend {
         let why = match listing {
             Ok(Some(files)) => {
                 let number = |file: &ListedFile| file.name.strip_prefix(prefix)?.parse().ok();
-                return Ok(files.into_iter().filter_map(|it| Some((number(&it)?, it))).collect());
+                return Ok(files
+                    .into_iter()
+                    .filter_map(|it| Some((number(&it)?, it)))
+                    .collect_tree());
             }
             Ok(None) => "sub has no \"list\" command".to_owned(),
             Err(error @ BackendError::Temporary(_)) => return Err(error),

@@ -11,6 +11,7 @@ use crate::backends::{self, BackendError, StorageBackend};
 use crate::restore::catalogue::{BackupRecord, Catalogue};
 use crate::restore::index::is_name;
 use crate::restore::{ArchiveError, ArchiveStore, StoredSettings, Succession};
+use crate::util::trees::CollectTree as _;
 
 /// An idle cluster shows once an hour that it is alive, and a box may be off for the night.
 const SIGN_OF_LIFE_MAX: Duration = Duration::from_hours(24);
@@ -71,13 +72,13 @@ pub(super) fn remove_logs(
     catalogue: &Catalogue,
     backups: &[BackupRecord],
 ) -> Result<BTreeSet<String>, ArchiveError> {
-    let names = backups.iter().map(|backup| backup.name.clone()).collect();
+    let names = backups.iter().map(|backup| backup.name.clone()).collect_tree();
     let logs = backups.iter().filter_map(|backup| Some(&backup.log.as_ref()?.timeline));
-    for timeline in logs.filter(|timeline| is_name(timeline)).collect::<BTreeSet<_>>() {
+    for timeline in logs.filter(|timeline| is_name(timeline)).collect_tree::<BTreeSet<_>>() {
         archive::prune_ended(store, lists, timeline, &names)?;
     }
     let encrypted = backups.iter().filter(|backup| !backup.encrypted_to.is_empty());
-    for cluster in encrypted.map(BackupRecord::cluster).collect::<BTreeSet<_>>() {
+    for cluster in encrypted.map(BackupRecord::cluster).collect_tree::<BTreeSet<_>>() {
         let mut all = catalogue.records.iter().chain(&catalogue.others);
         if is_name(cluster) && all.all(|it| it.cluster() != cluster || names.contains(&it.name)) {
             StoredSettings::remove(store, cluster)?;

@@ -25,6 +25,7 @@ use crate::stats::{self, Stat};
 use crate::storage::checked_file::CheckedFile;
 use crate::storage::durable::{self, TemporaryPath};
 use crate::util::stop::Stop;
+use crate::util::trees::CollectTree as _;
 
 /// zstd's default compression level.
 const ZSTD_LEVEL: i32 = 3;
@@ -155,7 +156,7 @@ fn verify(path: &Path, stop: &Stop) -> Result<Option<BTreeMap<String, u64>>, Bac
     }
     let elements = inventory::elements(path).map_err(BackupError::Corrupt)?;
     let rows = elements.into_iter().filter_map(|element| Some((element.name, element.rows?)));
-    Ok(Some(rows.collect()))
+    Ok(Some(rows.collect_tree()))
 }
 
 fn check_local_space(

@@ -14,6 +14,7 @@ use crate::archive::{ArchiveStatus, SharedArchiveStatus};
 use crate::os;
 use crate::restore::{Archive, ArchiveError, inventory};
 use crate::util::stop::Stop;
+use crate::util::trees::CollectTree as _;
 
 /// The status of automatic backups. Clones are cheap and share their state.
 #[derive(Clone, Debug)]
@@ -340,7 +341,8 @@ impl Board {
             status["alarm"] = json!(self.unusable_alarm(None));
         }
         if self.targets().len() > 1 {
-            status["targets"] = self.targets().iter().map(|it| (it.label(), it.status())).collect();
+            status["targets"] =
+                self.targets().iter().map(|it| (it.label(), it.status())).collect_object();
         }
         if let Some(why) = &os::lock(&self.0).reload_error {
             status["file_error"] = json!(why);

@@ -9,7 +9,7 @@ use clap_mangen::Man;
 
 use super::arguments;
 use super::failure::STATUSES;
-use crate::manual::{self, PAGES};
+use crate::manual::{self, PACKED_PAGES};
 
 /// The ENVIRONMENT section.
 const ENVIRONMENT: [(&str, &str); 13] = [
@@ -71,7 +71,7 @@ pub(super) fn topic<'a>(given: &'a [OsString], error: &clap::Error) -> Option<&'
     let topic = topic.to_str()?;
     match error.get(ContextKind::InvalidSubcommand) {
         Some(ContextValue::String(unknown)) if unknown == topic => Some(topic),
-        None if error.kind() == ErrorKind::DisplayHelp => manual::find(topic).map(|_| topic),
+        None if error.kind() == ErrorKind::DisplayHelp => manual::text(topic).map(|_| topic),
         _ => None,
     }
 }
@@ -105,7 +105,7 @@ pub(super) fn page() -> io::Result<Vec<u8>> {
         }
     }
     writeln!(page, ".SH PAGES\nprinted by quorlite help TOPIC")?;
-    for one in PAGES {
+    for one in PACKED_PAGES {
         writeln!(page, ".TP\n\\fB{}\\fR\n{}", one.name, escape(one.about))?;
     }
     Ok(page)

@@ -144,8 +144,8 @@ pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {
 /// Prints the help or the page that was asked for, or fails for a wrong command line.
 fn explain(given: &[OsString], error: clap::Error) -> Result<(), Failure> {
     let topic = manual::topic(given, &error);
-    match topic.and_then(pages::find) {
-        Some(page) => io::stdout().write_all(page.text.as_bytes())?,
+    match topic.and_then(pages::text) {
+        Some(text) => io::stdout().write_all(text.as_bytes())?,
         None if !error.use_stderr() => error.print()?,
         None => {
             let text = connection::without_users(error).to_string();

@@ -127,8 +127,8 @@ fn read_rescue_command(given: &[OsString]) -> Result<Parsed, Failure> {
 fn read_help_command(topics: &[OsString]) -> Result<Parsed, Failure> {
     match topics {
         [] => Ok(Parsed::Manual(help::usage_and_topics())),
-        [topic] => match topic.to_str().and_then(manual::find) {
-            Some(page) => Ok(Parsed::Manual(page.text.to_owned())),
+        [topic] => match topic.to_str().and_then(manual::text) {
+            Some(text) => Ok(Parsed::Manual(text)),
             None => Err(Failure { code: 2, text: help::no_such_page(&topic.to_string_lossy()) }),
         },
         _ => Err(Failure { code: 2, text: "Usage: quorlited help [TOPIC]\n".to_owned() }),

@@ -9,6 +9,7 @@ use super::arguments::{Failure, FlagValue, FlagValues, fatal};
 use super::query_log::QueryLogConfig;
 use crate::duration;
 use crate::settings::{CDC_OFF, NamedValues, Setting};
+use crate::util::trees::CollectTree as _;
 
 /// The values of the newer flags.
 #[derive(Clone, Debug)]
@@ -62,7 +63,7 @@ impl ExtraConfig {
 
 fn named_values(values: &FlagValues) -> NamedValues {
     let given = Setting::ALL.iter().filter(|it| values.is_given(it.name));
-    given.map(|it| (it.name.to_owned(), as_setting(&values.all[it.name]))).collect()
+    given.map(|it| (it.name.to_owned(), as_setting(&values.all[it.name]))).collect_tree()
 }
 
 fn as_setting(value: &FlagValue) -> Value {

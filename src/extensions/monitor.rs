@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use crate::db;
 use crate::node::Handle;
 use crate::os::{self, Worker};
+use crate::util::trees::CollectTree as _;
 
 /// The pause between comparisons doubles up to this. Extensions change only at a restart.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -59,5 +60,5 @@ fn compare(node: &Handle, info: &impl Fn(&str) -> Option<Value>) -> BTreeMap<Str
             let names = info(&member.raft_address)?.get("extensions").cloned().unwrap_or(json!([]));
             (names != own).then_some((member.id, names))
         })
-        .collect()
+        .collect_tree()
 }

@@ -6,6 +6,8 @@
 
 use std::fmt::Write as _;
 
+use crate::util::packed::{PackedText, include_packed};
+
 /// One topic.
 pub struct Page {
     /// The argument to `help`.
@@ -16,71 +18,92 @@ pub struct Page {
     pub text: &'static str,
 }
 
-/// The page of this file name, compiled in.
-macro_rules! page {
-    ($name:literal, $about:literal) => {
-        Page { name: $name, about: $about, text: include_str!(concat!($name, ".md")) }
+/// A page as the programs hold it. They never use [`PAGES`], so the linker leaves its texts out.
+pub(crate) struct PackedPage {
+    pub(crate) name: &'static str,
+    pub(crate) about: &'static str,
+    pub(crate) text: PackedText,
+}
+
+/// Takes the file name and the summary of each page.
+macro_rules! pages {
+    ($(($name:literal, $about:literal),)*) => {
+        /// All pages: the guides, and then the reference.
+        pub static PAGES: &[Page] =
+            &[$(Page { name: $name, about: $about, text: include_str!(concat!($name, ".md")) }),*];
+
+        pub(crate) static PACKED_PAGES: &[PackedPage] = &[$(
+            PackedPage { name: $name, about: $about, text: include_packed!("manual/", $name, ".md") }
+        ),*];
     };
 }
 
 /// How many pages at the start of `PAGES` are guides, which one follows from top to bottom.
 const GUIDES: usize = 6;
 
-/// All pages: the guides, and then the reference.
-pub static PAGES: &[Page] = &[
-    page!("start", "Getting started: run a node, first statements"),
-    page!("three-boxes", "A secure cluster by init and join, with backups and losses"),
-    page!("applications", "Connect a program or an ORM, and know what to retry"),
-    page!("recipes", "Scripts: a job queue, a nightly job, a watcher, a migration"),
-    page!("rescue", "Disaster recovery: from what went wrong to the one command"),
-    page!("moving", "Moving in from rqlite, a SQLite file, Litestream or libSQL"),
-    page!("install", "Services, packages for boards, containers"),
-    page!("upgrading", "The steps from an older release"),
-    page!("operations", "Monitoring, disks, damage, memory"),
-    page!("users", "Users, permissions, TLS, certificates and the cluster's secret"),
-    page!("settings", "What the cluster keeps, and how files and flags combine with it"),
-    page!("flags", "All flags of the server, by topic"),
-    page!("cluster", "Replication and high availability: members, reads, leaders"),
-    page!("two-boxes", "Two machines: manual failover by takeover and rejoin"),
-    page!("discovery", "Nodes that find each other: LAN, DNS, Consul, etcd"),
-    page!("backups", "Backup and restore: in one command, to files, over HTTP"),
-    page!("targets", "Scheduled backups: URLs, files, S3, retention, -auto-restore"),
-    page!("archive", "Point-in-time recovery: query or restore any moment"),
-    page!("revert", "Take back one write, and keep the later ones"),
-    page!("compare", "Query and compare backups, get a table back, undo a restore"),
-    page!("histories", "Timelines: list the backups, and which one is the newest"),
-    page!("offsite", "Encrypted backups, several targets, append-only buckets"),
-    page!("deltas", "Incremental backups for slow links, resumed downloads"),
-    page!("client", "The command quorlite: jobs for scripts and cron, the shell"),
-    page!("console", "The page in the browser: queries, backups, the history"),
-    page!("api", "The HTTP API: all endpoints and parameters"),
-    page!("transactions", "Sessions: guarantees, migrations, limits, tested clients"),
-    page!("cdc", "Change data capture: send every changed row to an endpoint"),
-    page!("extensions", "Loading SQLite extensions"),
-    page!("sqlite", "Where SQL differs from plain SQLite, and why"),
-    page!("rqlite", "What is the same as in rqlite, and what is not"),
-    page!("performance", "Measured speed, with commands and hardware"),
-    page!("formats", "The files that Quorlite stores, and their versions"),
-    page!("internals", "How it works, and how it is tested"),
-    page!("glossary", "The terms of this manual, and of the output"),
+pages![
+    ("start", "Getting started: run a node, first statements"),
+    ("three-boxes", "A secure cluster by init and join, with backups and losses"),
+    ("applications", "Connect a program or an ORM, and know what to retry"),
+    ("recipes", "Scripts: a job queue, a nightly job, a watcher, a migration"),
+    ("rescue", "Disaster recovery: from what went wrong to the one command"),
+    ("moving", "Moving in from rqlite, a SQLite file, Litestream or libSQL"),
+    ("install", "Services, packages for boards, containers"),
+    ("upgrading", "The steps from an older release"),
+    ("operations", "Monitoring, disks, damage, memory"),
+    ("users", "Users, permissions, TLS, certificates and the cluster's secret"),
+    ("settings", "What the cluster keeps, and how files and flags combine with it"),
+    ("flags", "All flags of the server, by topic"),
+    ("cluster", "Replication and high availability: members, reads, leaders"),
+    ("two-boxes", "Two machines: manual failover by takeover and rejoin"),
+    ("discovery", "Nodes that find each other: LAN, DNS, Consul, etcd"),
+    ("backups", "Backup and restore: in one command, to files, over HTTP"),
+    ("targets", "Scheduled backups: URLs, files, S3, retention, -auto-restore"),
+    ("archive", "Point-in-time recovery: query or restore any moment"),
+    ("revert", "Take back one write, and keep the later ones"),
+    ("compare", "Query and compare backups, get a table back, undo a restore"),
+    ("histories", "Timelines: list the backups, and which one is the newest"),
+    ("offsite", "Encrypted backups, several targets, append-only buckets"),
+    ("deltas", "Incremental backups for slow links, resumed downloads"),
+    ("client", "The command quorlite: jobs for scripts and cron, the shell"),
+    ("console", "The page in the browser: queries, backups, the history"),
+    ("api", "The HTTP API: all endpoints and parameters"),
+    ("transactions", "Sessions: guarantees, migrations, limits, tested clients"),
+    ("cdc", "Change data capture: send every changed row to an endpoint"),
+    ("extensions", "Loading SQLite extensions"),
+    ("sqlite", "Where SQL differs from plain SQLite, and why"),
+    ("rqlite", "What is the same as in rqlite, and what is not"),
+    ("performance", "Measured speed, with commands and hardware"),
+    ("formats", "The files that Quorlite stores, and their versions"),
+    ("internals", "How it works, and how it is tested"),
+    ("glossary", "The terms of this manual, and of the output"),
 ];
 
 /// The page with this name.
 #[must_use]
 pub fn find(name: &str) -> Option<&'static Page> {
+    position(name).map(|at| &PAGES[at])
+}
+
+/// The text of the page with this name.
+pub(crate) fn text(name: &str) -> Option<String> {
+    position(name).map(|at| PACKED_PAGES[at].text.unpack())
+}
+
+fn position(name: &str) -> Option<usize> {
     // That page was released under another name than its title.
     let name = if name == "timelines" { "histories" } else { name };
-    PAGES.iter().find(|page| page.name == name)
+    PACKED_PAGES.iter().position(|page| page.name == name)
 }
 
 /// The list of all pages, a line each, under the headings of the guides and the reference.
 #[must_use]
 pub fn topics() -> String {
     let mut text = String::new();
-    let (guides, reference) = PAGES.split_at(GUIDES);
+    let (guides, reference) = PACKED_PAGES.split_at(GUIDES);
     for (heading, pages) in [(" Guides\n", guides), (" Reference\n", reference)] {
         text.push_str(heading);
-        for Page { name, about, .. } in pages {
+        for PackedPage { name, about, .. } in pages {
             writeln!(text, "  {name:<12} {about}").expect("a String takes everything");
         }
     }
@@ -96,6 +119,7 @@ mod tests {
         for page in PAGES {
             let found = find(page.name).expect("it is listed");
             assert!(std::ptr::eq(found, page), "{} is there twice", page.name);
+            assert_eq!(text(page.name).as_deref(), Some(page.text));
             assert!(page.text.starts_with("# "), "{} begins with its title", page.name);
             assert!(topics().contains(page.about), "{} is in the list", page.name);
         }

@@ -25,6 +25,7 @@ use crate::backends::{
 use crate::fields::ConfigError;
 use crate::os;
 use crate::util::stop::Stop;
+use crate::util::trees::CollectTree as _;
 
 /// Digits of the time that begins the name of a timestamped backup: YYYYMMDDhhmmss.
 const TIME_DIGITS: usize = 14;
@@ -109,7 +110,7 @@ impl BackupListing {
         has_others: bool,
     ) -> Vec<StoredState> {
         let (plain, files) = (self.backend.name().to_owned(), self.list());
-        let names: BTreeSet<&str> = files.iter().map(|file| file.name.as_str()).collect();
+        let names: BTreeSet<&str> = files.iter().map(|file| file.name.as_str()).collect_tree();
         let is_shown = |name: &str| names.is_empty() || names.contains(name);
         let mut backups = catalogue.files();
         backups.retain(|backup| backup.is_taken || is_shown(&backup.name));
@@ -120,7 +121,8 @@ impl BackupListing {
                 backups.push(backup);
             }
         }
-        let known: BTreeSet<String> = backups.iter().map(|backup| backup.name.clone()).collect();
+        let known: BTreeSet<String> =
+            backups.iter().map(|backup| backup.name.clone()).collect_tree();
         let unknown = files.iter().filter(|file| !known.contains(&file.name));
         let mut unknown: Vec<_> = unknown
             .filter_map(|file| Some((file.stored_at, time_of(&file.name, &plain)?, file)))
@@ -230,7 +232,7 @@ fn by_name(
 ) -> Vec<StoredState> {
     let last = known.iter().max_by_key(|it| (it.backup.sequence, it.backup.taken_at));
     let last_taken = known.iter().map(|it| it.backup.taken_at).max();
-    let names: BTreeSet<&String> = known.iter().map(|it| &it.backup.name).collect();
+    let names: BTreeSet<&String> = known.iter().map(|it| &it.backup.name).collect_tree();
     let stored = files.iter().filter(|file| names.contains(&file.name));
     let last_stored = stored.filter_map(|file| file.stored_at).max();
     let first_taken = known.iter().map(|it| it.backup.taken_at).min().unwrap_or(0);

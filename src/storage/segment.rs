@@ -24,6 +24,7 @@ use super::record::{self, HEADER_BYTES, Header, Kind, RecordContext};
 use crate::os::fs::{self, File, OpenOptions};
 use crate::raft::{EntryId, HardState};
 use crate::stats::{self, Stat};
+use crate::util::sorting;
 
 /// The current format version. Newer versions are refused.
 pub(super) const VERSION: u32 = 1;
@@ -156,7 +157,7 @@ pub(super) fn list(folder: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
             segments.push((sequence, path));
         }
     }
-    segments.sort();
+    sorting::by(&mut segments, Ord::cmp);
     Ok(segments)
 }
 

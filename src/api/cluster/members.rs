@@ -29,6 +29,7 @@ use crate::node::{
     Cluster, Member, MemberError, PRIORITY_DEFAULT, RecoveryCommand, RecoveryProgress,
 };
 use crate::stats::{self, Stat};
+use crate::util::trees::CollectTree as _;
 
 /// Polling interval while waiting for a leadership transfer.
 const POLL_EVERY: Duration = Duration::from_millis(10);
@@ -48,7 +49,7 @@ pub(in crate::api) fn nodes(call: &mut RouteCall<'_, '_>) -> RouteResult {
             node["quorlite_version"].take();
             (member.id.clone(), without_nulls(node))
         });
-        return Ok(call.json(&by_id.collect::<Value>()));
+        return Ok(call.json(&by_id.collect_object()));
     }
     let found = differences(&call.api.ask_settings(&reachable(&shown, &nodes)));
     Ok(call.json(&without_nulls(json!({
@@ -96,7 +97,7 @@ fn behind(api: &Api, health: &BTreeMap<&str, MemberProbe>) -> BTreeMap<String, u
         held.extend(known.filter(|(_, matched)| *matched > 0));
     }
     held.extend(answered.map(|(id, (_, applied))| (id.to_owned(), applied)));
-    held.into_iter().map(|(id, index)| (id, commit.saturating_sub(index))).collect()
+    held.into_iter().map(|(id, index)| (id, commit.saturating_sub(index))).collect_tree()
 }
 
 /// Returns a description of the leader.

@@ -13,6 +13,7 @@ use crate::api::forward::{NodeCallError, NodeCallResult};
 use crate::api::{Api, RQLITE_VERSION, VERSION};
 use crate::node::{Cluster, Member};
 use crate::stats::{self, Stat};
+use crate::util::trees::CollectTree as _;
 use crate::{db, os};
 
 /// Timeout for a probe.
@@ -126,7 +127,7 @@ impl Api {
         thread::scope(|scope| {
             let asked: Vec<_> =
                 members.iter().map(|member| scope.spawn(move || ask(member))).collect();
-            asked.into_iter().filter_map(|asked| asked.join().ok()).collect()
+            asked.into_iter().filter_map(|asked| asked.join().ok()).collect_tree()
         })
     }
 

@@ -12,6 +12,7 @@ use super::encode::reply;
 use crate::auth::{Credentials, Needed, Permission, SETTINGS, SETTINGS_NAME, Verdict};
 use crate::backup::Board;
 use crate::http::{Reply, Request};
+use crate::util::packed::{PackedText, include_packed};
 
 /// Only our own files run, no text can become markup, and no page can frame this one.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
@@ -29,10 +30,10 @@ const HEADERS: [(&str, &str); 6] = [
 ];
 
 macro_rules! files {
-    ($($name:literal,)*) => { &[$(($name, include_str!($name))),*] };
+    ($($name:literal,)*) => { &[$(($name, include_packed!("api/console/", $name))),*] };
 }
 
-static FILES: &[(&str, &str)] = files![
+static FILES: &[(&str, PackedText)] = files![
     "index.html",
     "icon.svg",
     "page.css",
@@ -85,7 +86,7 @@ pub(super) fn console(call: &mut RouteCall<'_, '_>) -> RouteResult {
 }
 
 fn file(name: &str, request: &Request<'_>) -> Option<Reply> {
-    let (_, text) = FILES.iter().find(|(known, _)| *known == name)?;
+    let text = FILES.iter().find(|(known, _)| *known == name)?.1.unpack();
     let content_type = match name.rsplit_once('.')?.1 {
         "html" => "text/html; charset=utf-8",
         "css" => "text/css; charset=utf-8",
@@ -94,7 +95,7 @@ fn file(name: &str, request: &Request<'_>) -> Option<Reply> {
     };
     let tag = format!("\"{:x}-{:x}\"", text.len(), crc32c::crc32c(text.as_bytes()));
     let is_known = conditions::is_known(request, &tag);
-    let reply = if is_known { reply::empty(304) } else { reply::bytes(text.as_bytes().into()) };
+    let reply = if is_known { reply::empty(304) } else { reply::bytes(text.into_bytes().into()) };
     Some(reply.with("Content-Type", content_type).with("ETag", tag))
 }
 
@@ -134,13 +135,16 @@ fn sign_in(call: &RouteCall<'_, '_>) -> Reply {
     verdict.and_then(|it| dispatch::enforce(&it).err()).unwrap_or_else(|| reply::empty(204))
 }
 
-/// The page must load quickly over a slow link.
-const BYTES_MAX: usize = 150_000;
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-const _: () = {
-    let (mut bytes, mut rest) = (0, FILES);
-    while let [(_, text), others @ ..] = rest {
-        (bytes, rest) = (bytes + text.len(), others);
+    /// The page must load quickly over a slow link.
+    const BYTES_MAX: usize = 150_000;
+
+    #[test]
+    fn the_files_are_small() {
+        let bytes: usize = FILES.iter().map(|(_, text)| text.unpack().len()).sum();
+        assert!(bytes < BYTES_MAX, "the console has grown to {bytes} bytes");
     }
-    assert!(bytes < BYTES_MAX, "the console has grown too large");
-};
+}

@@ -17,12 +17,13 @@ use crate::http::{Count, Counters};
 use crate::node::{Cluster, Status};
 use crate::os::fs;
 use crate::stats::{self, Sample};
+use crate::util::packed::PackedText;
 
 /// Content type of the Prometheus text format.
 pub(in crate::api) const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// This program's licence and those of the crates in it, as `scripts/licenses` collects them.
-const LICENSES: &[u8] = include_bytes!("../licenses.txt.gz");
+const LICENSES: PackedText = PackedText(include_bytes!("../licenses.txt.gz"));
 
 /// Group name of the listener's counters.
 const LISTENER: &str = "listener";
@@ -234,8 +235,7 @@ pub(in crate::api) fn licenses(_: &mut RouteCall<'_, '_>) -> RouteResult {
 }
 
 fn license_text() -> String {
-    std::io::read_to_string(flate2::bufread::GzDecoder::new(LICENSES))
-        .expect("a test decompresses this file")
+    LICENSES.unpack()
 }
 
 /// Returns the process's resident memory, or 0 if it is unavailable.

@@ -22,6 +22,7 @@ use crate::auth::{Credentials, Needed, Permission, Verdict};
 use crate::backup::Board;
 use crate::node::{Cluster, Member};
 use crate::os;
+use crate::util::trees::CollectTree as _;
 
 /// How long a member may take. Its own checks wait for one second at most.
 const ASK_MAX: Duration = Duration::from_secs(2);
@@ -133,7 +134,7 @@ pub(crate) fn own_report(api: &Api) -> Value {
         "has_backups": backups.is_some(),
         // What another node knows of the targets dates from the time when it led.
         "backups": if leads { backups.map(Board::overview) } else { None },
-        "lacking": lacking.collect::<Value>(),
+        "lacking": lacking.collect_object(),
         "cdc": cdc,
         "activity": api.activity.steps(),
         "disk": {

@@ -19,6 +19,7 @@ use crate::api::guards::memory;
 use crate::api::routes::ROUTES;
 use crate::api::{Api, RQLITE_VERSION, VERSION};
 use crate::node::{DatabaseStatus, Status};
+use crate::util::trees::CollectTree as _;
 use crate::util::utc;
 use crate::{auth, db, duration, os, stats};
 
@@ -289,7 +290,9 @@ fn quorlite(api: &Api, status: &Status) -> Value {
 /// Bytes written to disk since startup, by purpose.
 fn written() -> Value {
     let rows = stats::snapshot().filter(|(row, _)| row.group == stats::WRITTEN);
-    rows.map(|(row, value)| (row.key, value)).chain([("past", stats::written_past())]).collect()
+    rows.map(|(row, value)| (row.key, value))
+        .chain([("past", stats::written_past())])
+        .collect_object()
 }
 
 fn raft(api: &Api, status: &Status) -> Value {
@@ -339,7 +342,7 @@ fn peers(api: &Api) -> Value {
         });
         (peer.id, without_nulls(value))
     });
-    Value::Object(peers.collect())
+    Value::Object(peers.collect_tree())
 }
 
 /// Reports the database file as the only snapshot, once there has been a checkpoint.

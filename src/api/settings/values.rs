@@ -13,6 +13,7 @@ use crate::api::{Api, Limits};
 use crate::cdc::{self, CdcConfig};
 use crate::node::Level;
 use crate::settings::{CDC_OFF, ClusterState, ClusterValue, Setting, SettingValues};
+use crate::util::trees::CollectTree as _;
 
 /// How long the end of CDC waits for the endpoint, unless `timeout` is shorter. It covers
 /// one failed attempt and the next.
@@ -51,7 +52,7 @@ impl Api {
         let own = self.node.setting_values();
         let values = SettingValues::new(&own.flags, own.is_founder, state);
         let summary = |it: Value| if it.is_object() { cdc::summary(&it) } else { it.to_string() };
-        Setting::ALL.iter().map(|it| (it.name.to_owned(), summary(values.get(*it)))).collect()
+        Setting::ALL.iter().map(|it| (it.name.to_owned(), summary(values.get(*it)))).collect_tree()
     }
 }
 

@@ -21,6 +21,7 @@ use crate::os::{self, Sleeper, Worker};
 use crate::restore::{ArchiveError, ArchiveStore, SETTINGS_FORMAT, StoredSettings};
 use crate::settings::{Setting, SettingValues};
 use crate::util::stop::Stop;
+use crate::util::trees::CollectTree as _;
 
 /// How often the settings are compared with the stored ones. That takes no request.
 const POLL_EVERY: Duration = Duration::from_millis(500);
@@ -201,9 +202,9 @@ impl SettingsWriter {
             entry: self.node.progress().1,
             unix_ms: os::unix_milliseconds(),
             foreign_keys: stamp.foreign_keys,
-            users: users.map(|(name, user)| (name, json!(user))).collect(),
+            users: users.map(|(name, user)| (name, json!(user))).collect_tree(),
             file_users,
-            values: changed.map(|it| (it.name.to_owned(), values.get(*it))).collect(),
+            values: changed.map(|it| (it.name.to_owned(), values.get(*it))).collect_tree(),
             targets: ClusterTarget::all_in(&state).iter().map(|it| json!(it)).collect(),
         }
     }

@@ -15,6 +15,7 @@ use crate::fields::{ConfigError, Fields};
 use crate::restore::TARGETS_MAX;
 use crate::settings::{ClusterState, Record};
 use crate::tls;
+use crate::util::trees::CollectTree as _;
 
 /// Stands before the label of a cluster's target on a box whose file uses that label too.
 pub(super) const LABEL_PREFIX: &str = "cluster:";
@@ -104,7 +105,7 @@ impl From<Value> for ClusterTarget {
 fn with_plain_names(value: Value) -> Value {
     let Value::Object(fields) = value else { return value };
     let given = fields.into_iter().filter(|(_, value)| !value.is_null());
-    given.map(|(name, value)| (name.to_ascii_lowercase(), with_plain_names(value))).collect()
+    given.map(|(name, value)| (name.to_ascii_lowercase(), with_plain_names(value))).collect_object()
 }
 
 impl ClusterTarget {

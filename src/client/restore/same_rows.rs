@@ -7,6 +7,7 @@ use serde_json::json;
 use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use crate::client::session::Session;
 use crate::restore::Point;
+use crate::util::trees::CollectTree as _;
 
 /// The tables and parents in which no key has passed to another row since a state.
 pub(super) struct SameRows<'s> {
@@ -27,7 +28,7 @@ impl<'s> SameRows<'s> {
             let answer = response.successful().ok()?.json().ok()?;
             let names = answer["same_rows"].as_array()?.iter().filter_map(|name| name.as_str());
             // The state may come from the archive of another cluster.
-            (answer["since"] == since.to_json()).then(|| names.map(str::to_owned).collect())
+            (answer["since"] == since.to_json()).then(|| names.map(str::to_owned).collect_tree())
         });
         Self { since, restored, tables: answer.unwrap_or_default() }
     }

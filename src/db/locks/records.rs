@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::settings::{ClusterState, LOCK_KINDS, Record, STATE_BYTES_MAX};
+use crate::util::trees::CollectTree as _;
 
 /// The other half of the state stays for users, targets and settings.
 pub(super) const LOCK_BYTES_MAX: usize = STATE_BYTES_MAX / 2;
@@ -118,7 +119,7 @@ impl LockSet {
     fn prune(&mut self, now: i64) {
         let free = self.rows.iter().filter(|(_, lock)| lock.is_free(now));
         let by_age: BTreeSet<_> =
-            free.map(|(name, lock)| (Reverse(lock.renewed), name.clone())).collect();
+            free.map(|(name, lock)| (Reverse(lock.renewed), name.clone())).collect_tree();
         for (_, name) in by_age.iter().skip(RELEASED_MAX) {
             self.rows.remove(name);
         }

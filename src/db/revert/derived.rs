@@ -19,6 +19,7 @@ use crate::db::schema::{
     name_of,
 };
 use crate::db::sql::lexer::Token;
+use crate::util::trees::CollectTree as _;
 
 /// A column, or a whole table, that one statement of a trigger maintains. Columns are quoted.
 pub(super) struct DerivedColumn<'s> {
@@ -58,7 +59,8 @@ impl<'s> DerivedColumn<'s> {
         let own = schema.columns(&trigger.owner, "1").unwrap_or_default();
         let inputs = |parts: &[&[Token<'_>]]| -> Vec<String> {
             let tokens = parts.iter().copied().flatten().chain(&condition);
-            let names: BTreeSet<_> = tokens.filter_map(name_of).map(|it| quote_name(&it)).collect();
+            let names: BTreeSet<_> =
+                tokens.filter_map(name_of).map(|it| quote_name(&it)).collect_tree();
             own.iter().filter(|it| names.contains(&it.to_ascii_lowercase())).cloned().collect()
         };
         let (mut all, condition) = (Vec::new(), &condition[..]);
@@ -204,7 +206,7 @@ impl RevertScript<'_> {
             return MergeRule::Ask { origins: Origins::Set, has_sums: false };
         };
         let kept: BTreeSet<Formula> =
-            derived_columns.clone().map(|derived| derived.formula).collect();
+            derived_columns.clone().map(|derived| derived.formula).collect_tree();
         let is_gone = |it: &&SchemaObject| self.resulting("trigger", &it.name).is_none();
         let gone = self
             .seen

@@ -25,6 +25,7 @@ use crate::db::sql::splitter::Splitter;
 use crate::db::state_pages::StatePages;
 use crate::db::virtual_file::VirtualDatabase;
 use crate::memory;
+use crate::util::trees::CollectTree as _;
 
 /// Memory for the rows of one table that came or went, which is enough for about 250,000.
 const BYTES_MAX: usize = 16 << 20;
@@ -74,7 +75,7 @@ pub(crate) fn tables_with_same_rows(
     tables: &[String],
 ) -> Option<BTreeSet<String>> {
     let (then, up_to) = (open_state(past.state(after).ok()?)?, past.newest().entry);
-    let named: BTreeSet<_> = tables.iter().map(|name| name.to_ascii_lowercase()).collect();
+    let named: BTreeSet<_> = tables.iter().map(|name| name.to_ascii_lowercase()).collect_tree();
     let (mut found, mut with_other_key) = (named.clone(), BTreeSet::new());
     for schema in [&then, &open_state(past.state(up_to).ok()?)?] {
         for child in schema.objects.iter().filter(|one| one.kind == "table") {

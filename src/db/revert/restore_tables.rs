@@ -10,6 +10,7 @@ use super::script::RevertOptions;
 use crate::db::diff::{Change, Comparison, Counts, DiffError, Difference, Purpose, rows};
 use crate::db::export::dump::RowStorage;
 use crate::db::schema::{RowPairs, SchemaObject, TableInfo, TableMigration};
+use crate::util::trees::CollectTree as _;
 
 /// A restore that is being planned. All names are in lower case.
 pub(super) struct TableRestorePlanner<'r> {
@@ -37,9 +38,9 @@ impl RevertPlan {
         }
         let tables = if tables.is_empty() {
             let both = all.old.objects.iter().chain(&all.new.objects);
-            both.map(|one| one.owner.to_ascii_lowercase()).collect()
+            both.map(|one| one.owner.to_ascii_lowercase()).collect_tree()
         } else {
-            tables.iter().map(|name| name.to_ascii_lowercase()).collect()
+            tables.iter().map(|name| name.to_ascii_lowercase()).collect_tree()
         };
         let mut restore = TableRestorePlanner {
             all,

@@ -15,6 +15,7 @@ use crate::db::run::effects::{RequestEffects, TextEffects};
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::lexer::{Kind, Token, Tokens};
 use crate::db::sql::splitter::Splitter;
+use crate::util::trees::CollectTree as _;
 
 /// A cut may fall into the escape of a letter, which has at most this many bytes.
 const ESCAPE_BYTES_MAX: usize = r"\ud83d\ude00".len();
@@ -101,7 +102,7 @@ fn bound(sql: &str, parameters: &[Value], mut taken: usize) -> Vec<Value> {
     let mut kept = if taken == 0 { Vec::new() } else { parameters.to_vec() };
     for names in kept.iter_mut().filter_map(Value::as_object_mut) {
         let variables = Tokens::of(sql).filter(|token| is_variable(*token));
-        let used: BTreeSet<&str> = variables.flat_map(|it| [it.text, &it.text[1..]]).collect();
+        let used: BTreeSet<&str> = variables.flat_map(|it| [it.text, &it.text[1..]]).collect_tree();
         names.retain(|name, _| used.contains(name.as_str()));
         taken = taken.saturating_sub(names.len());
     }

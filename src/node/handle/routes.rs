@@ -9,6 +9,7 @@ use crate::node::messages::ConsensusEvent;
 use crate::os::lock;
 use crate::os::network::source_towards;
 use crate::raft::NodeId;
+use crate::util::trees::CollectTree as _;
 
 /// The contact of this node with its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,7 +26,7 @@ impl Handle {
         let has_silent_peer = self.inner.monitor.has_silent_peer();
         self.inner.shared.consensus.with_raft(|view| {
             let members = view.membership.members.values();
-            let listed = members.map(|it| (it.node_id(), it.raft_address.clone())).collect();
+            let listed = members.map(|it| (it.node_id(), it.raft_address.clone())).collect_tree();
             PeerContact { listed, leader: view.leader.clone(), has_silent_peer }
         })
     }

@@ -10,6 +10,7 @@ use crate::node::cluster::membership::{Member, Membership};
 use crate::node::joining::calls::PeerCaller;
 use crate::node::joining::info::{LastEntry, NodeInfo};
 use crate::util::injected_bug::{InjectedBug, planted};
+use crate::util::trees::CollectTree as _;
 
 /// The answers of other nodes, each with the address that was called.
 pub(in crate::node) type PeerAnswers = Vec<(String, NodeInfo)>;
@@ -89,7 +90,7 @@ impl NodeFacts {
         let mut questions: BTreeMap<&str, Value> = (former.chain(successor))
             .chain(self.announced_takeover.iter().chain(join))
             .map(|address| (address.as_str(), question.clone()))
-            .collect();
+            .collect_tree();
         for member in members.values() {
             let asked = questions.entry(&member.raft_address).or_insert_with(|| question.clone());
             // A node that was removed has no claim on anybody.

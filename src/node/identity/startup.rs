@@ -25,6 +25,7 @@ use crate::os;
 use crate::os::fs;
 use crate::raft::EntryId;
 use crate::storage::lock::DirectoryLock;
+use crate::util::trees::CollectTree as _;
 
 /// Returns the directory to start with: this one, or an empty one in its place.
 pub(in crate::node) fn open(
@@ -202,7 +203,7 @@ fn alone(
         .fold(directory.log.hard_state().term.max(last.0), |term, it| term.max(it.since));
     let histories = outranked().flat_map(|it| &it.histories).chain(known.replaced_timelines());
     let histories: BTreeSet<&str> =
-        histories.map(String::as_str).chain([known.timeline()]).collect();
+        histories.map(String::as_str).chain([known.timeline()]).collect_tree();
     let replaces = histories.into_iter().map(str::to_owned).collect();
     let since = peers_file::next_since(term);
     let others = known.members.values().filter(|one| one.id != own.id);

@@ -54,6 +54,7 @@ use super::calls::{ClusterBinding, JoinHost, JoinState, PeerCaller};
 use super::error::JoinError;
 use super::info::NodeInfo;
 use crate::node::cluster::membership::{Member, Membership};
+use crate::util::trees::CollectTree as _;
 
 /// The result of one polling round.
 #[derive(Debug)]
@@ -306,7 +307,7 @@ fn claim(
         });
         node.caller.call(&voter.raft_address, "claim", &question)?;
     }
-    let members = voters.iter().map(|voter| (voter.id.clone(), voter.clone())).collect();
+    let members = voters.iter().map(|voter| (voter.id.clone(), voter.clone())).collect_tree();
     log::info!("founding cluster {cluster} of {} nodes", voters.len());
     node.host.found(Membership { cluster, members, upgraded, ..Membership::default() })
 }

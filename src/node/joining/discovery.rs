@@ -33,6 +33,7 @@ use super::error::{FatalJoinError, JoinError};
 use super::info::NodeInfo;
 use super::{Joiner, ROUND_EVERY, WarnOnce};
 use crate::node::cluster::membership::{Member, Membership, is_address};
+use crate::util::trees::CollectTree as _;
 
 /// Interval between the leader's checks of the key. Each costs one read.
 const REFRESH_EVERY: Duration = Duration::from_secs(2);
@@ -246,7 +247,7 @@ impl DiscoveryRecord {
             http_address: own.http_address.clone(),
             raft_address: own.raft_address.clone(),
             cluster: Some(membership.cluster.clone()),
-            nodes: voters.map(|one| (one.id.clone(), one.raft_address.clone())).collect(),
+            nodes: voters.map(|one| (one.id.clone(), one.raft_address.clone())).collect_tree(),
         }
     }
 
@@ -274,7 +275,7 @@ impl DiscoveryRecord {
     }
 
     pub(super) fn addresses(&self) -> Vec<String> {
-        let all: BTreeSet<_> = self.nodes.values().chain([&self.raft_address]).collect();
+        let all: BTreeSet<_> = self.nodes.values().chain([&self.raft_address]).collect_tree();
         all.into_iter().filter(|address| is_address(address)).cloned().collect()
     }
 

@@ -51,6 +51,7 @@ use super::cluster::membership::{Member, Membership};
 use super::requests::MemberError;
 use super::settings::ClusterSettings;
 use crate::os;
+use crate::util::trees::CollectTree as _;
 
 /// Limit on redirects for one join, since the leader may change meanwhile.
 const HOPS_MAX: usize = 5;
@@ -355,7 +356,7 @@ impl Joiner<'_> {
         let others = membership.members.values().filter(|one| one.id != self.join_state.own().id);
         let routes = self.join_state.routes().clone();
         let unrouted = others.filter(|member| !routes.by_node.contains_key(&member.node_id()));
-        let mut untried: BTreeSet<_> = unrouted.map(|member| &member.raft_address).collect();
+        let mut untried: BTreeSet<_> = unrouted.map(|member| &member.raft_address).collect_tree();
         // A dead address costs seconds, so `-join` counts only until all members are found.
         if routes.by_node.is_empty() || !untried.is_empty() {
             untried.extend(&self.settings.join);

@@ -42,6 +42,7 @@ use crate::db::lineage::Lineage;
 use crate::db::start::Start;
 use crate::fields::lenient;
 use crate::raft::EntryId;
+use crate::util::trees::CollectTree as _;
 
 /// The version of the format.
 const VERSION: u64 = 1;
@@ -370,7 +371,7 @@ impl Catalogue {
 /// Leaves out a table whose count is no number.
 fn row_counts<'de, D: Deserializer<'de>>(field: D) -> Result<BTreeMap<String, u64>, D::Error> {
     let tables: BTreeMap<String, Value> = lenient(field)?;
-    Ok(tables.into_iter().filter_map(|(name, rows)| Some((name, rows.as_u64()?))).collect())
+    Ok(tables.into_iter().filter_map(|(name, rows)| Some((name, rows.as_u64()?))).collect_tree())
 }
 
 fn state<S: Serializer>(is_taken: &bool, to: S) -> Result<S::Ok, S::Error> {

@@ -8,6 +8,7 @@ use super::{ArchiveFacts, NamedBy, PlanInput, PlanRefusal, ids};
 use crate::restore::descent::{self, StoredState, TimelineStates};
 use crate::restore::moment::Moment;
 use crate::restore::store::ArchiveError;
+use crate::util::trees::CollectTree as _;
 
 /// Returns at least one archive, and at most one for each target. It needs no search of a log, so
 /// it also tells the reader which logs are worth searching.
@@ -127,7 +128,7 @@ fn apply_takeovers(
         }
     }
     let current = begun.iter().filter(|old| !begun.iter().any(|new| new.replaces(old)));
-    let names: BTreeSet<&String> = current.map(|index| &index.timeline).collect();
+    let names: BTreeSet<&String> = current.map(|index| &index.timeline).collect_tree();
     prefer(archives, |archive| names.contains(&archive.index.timeline));
     Ok(())
 }

@@ -12,6 +12,7 @@ use crate::db::lexer::{self, Kind};
 use crate::db::locks;
 use crate::db::part::own_comment;
 use crate::db::revert::RevertTarget;
+use crate::util::trees::CollectTree as _;
 
 /// Requests that a refusal names, and characters of each. They fit on a screen.
 const NAMED_MAX: usize = 20;
@@ -137,7 +138,7 @@ pub(super) fn kind_of(request: &[Value]) -> u64 {
         }
         hasher.finish()
     };
-    request.iter().map(shape).collect::<BTreeSet<_>>().into_iter().fold(0, u64::wrapping_add)
+    request.iter().map(shape).collect_tree::<BTreeSet<_>>().into_iter().fold(0, u64::wrapping_add)
 }
 
 pub(super) fn is_same_request(one: &Value, other: &Value) -> bool {

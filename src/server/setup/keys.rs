@@ -16,6 +16,7 @@ use super::{
 use crate::storage::durable;
 use crate::storage::lock::DirectoryLock;
 use crate::util::hex;
+use crate::util::trees::CollectTree as _;
 use crate::{os, tls};
 
 /// The files that the next start installs, as a JSON object.
@@ -87,7 +88,7 @@ impl SetupFolder {
         next.insert(USERS.into(), users.ok_or_else(|| SetupError::BadUsers(self.0.join(USERS)))?);
         let retired =
             self.read(RETIRED).unwrap_or_default() + given.get(RETIRED).map_or("", String::as_str);
-        let retired: BTreeSet<_> = retired.split_inclusive('\n').collect();
+        let retired: BTreeSet<_> = retired.split_inclusive('\n').collect_tree();
         next.insert(RETIRED.to_owned(), retired.into_iter().collect());
         Ok(durable::replace(&self.0.join(NEXT_KEYS), json!(next).to_string().as_bytes())?)
     }
@@ -121,7 +122,10 @@ fn with_passwords_of(own: &str, new: &str) -> Option<String> {
             serde_json::from_str(text.trim_start_matches('\u{feff}')).ok()?;
         let lower = |(field, value): (String, Value)| (field.to_ascii_lowercase(), value);
         Some(
-            users.into_iter().map(|it| it.into_iter().map(lower).collect()).collect::<Vec<Value>>(),
+            users
+                .into_iter()
+                .map(|it| it.into_iter().map(lower).collect_object())
+                .collect::<Vec<Value>>(),
         )
     };
     let (mut own, new) = (read(own)?, read(new)?);

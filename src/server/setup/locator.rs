@@ -26,6 +26,7 @@ use crate::os::network::{self, LocalAddress};
 use crate::os::{self, Worker};
 use crate::server::services::PollTask;
 use crate::transport::Way;
+use crate::util::trees::CollectTree as _;
 
 /// The longest pause between searches while no leader is known, and writes therefore fail.
 const PAUSE_WITHOUT_LEADER: Duration = Duration::from_secs(5);
@@ -175,7 +176,8 @@ impl Locator {
     }
 
     fn publish(&self, book: &AddressBook) {
-        let by_node = book.peers.iter().map(|(id, it)| (id.clone(), it.route.clone())).collect();
+        let by_node =
+            book.peers.iter().map(|(id, it)| (id.clone(), it.route.clone())).collect_tree();
         self.node.set_routes(PeerRoutes { by_node, lacks_own_address: self.lacks_advertised() });
     }
 }
@@ -231,7 +233,7 @@ impl Search {
         let introduction = self.locator.introduction(self.change);
         let question = json!({ FIELD: introduction });
         let raft = |pair: &AddressPair| pair.0.clone();
-        let mut asked: BTreeSet<String> = introduction.all.iter().map(raft).collect();
+        let mut asked: BTreeSet<String> = introduction.all.iter().map(raft).collect_tree();
         let mut ask = |mut addresses: Vec<String>| {
             addresses.retain(|address| asked.insert(address.clone()));
             let mut found = sightings::ask_all(&addresses, &question, way);

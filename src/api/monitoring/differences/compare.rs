@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::backup::{TargetSource, TargetSummary, shortfalls};
+use crate::util::trees::CollectTree as _;
 
 const IMPORT: &str = "make the files and flags of the boxes equal, or, on the box that is right: \
     quorlite settings import";
@@ -82,7 +83,7 @@ pub(in crate::api) fn differences(all: &[MemberSettings]) -> Vec<SettingsDiffere
     }));
     // The rest counts only on a node that can lead.
     current.retain(|(it, _)| it.is_voter);
-    let names: BTreeSet<_> = current.iter().flat_map(|(_, it)| it.values.keys()).collect();
+    let names: BTreeSet<_> = current.iter().flat_map(|(_, it)| it.values.keys()).collect_tree();
     found.extend(names.into_iter().filter_map(|name| {
         let sides = sides(&current, &|it| it.values.get(name))?;
         let text = format!("the setting {name} differs between {sides}");
@@ -182,7 +183,7 @@ fn will_equal(own: &[TargetSummary], wanted: &TargetSummary) -> bool {
 fn other_backups(voters: &[Compared<'_>]) -> Vec<SettingsDifference> {
     let all = voters.iter().flat_map(|(_, it)| &it.targets);
     let of_files: BTreeMap<_, _> =
-        all.filter(|it| it.source != TargetSource::Cluster).map(|it| (&it.id, it)).collect();
+        all.filter(|it| it.source != TargetSource::Cluster).map(|it| (&it.id, it)).collect_tree();
     let describe = |target: &TargetSummary| {
         let sides = sides(voters, &|it| find(&it.targets, target).map(|same| &same.digest))?;
         Some(SettingsDifference {

@@ -21,6 +21,7 @@ use crate::api::Api;
 use crate::api::forward::NodeCallError;
 use crate::node::Member;
 use crate::os::{self, Sleeper, Worker};
+use crate::util::trees::CollectTree as _;
 
 /// A change reaches all logs within two of these pauses, and an idle node rarely wakes for them.
 const LOOK_EVERY: Duration = Duration::from_secs(3);
@@ -132,7 +133,7 @@ fn watch(api: &Api, sleeper: &Sleeper) {
     while sleeper.sleep(std::mem::replace(&mut pause, LOOK_EVERY)) {
         let (now, then) = (api.comparison_inputs(), os::lock(&api.known_settings.last).0.clone());
         if now.own != then.own || now.members != then.members {
-            untold = now.members.keys().cloned().collect();
+            untold = now.members.keys().cloned().collect_tree();
         } else if is_complete && now == then {
             continue;
         }

@@ -16,6 +16,7 @@ use serde_json::{Map, Value, json};
 
 use super::differences::compare::{MemberSettings, SettingsInEffect, differences, lagging};
 use crate::duration;
+use crate::util::trees::CollectTree as _;
 
 /// All that the judgement rests on.
 pub(super) struct ClusterFacts<'a> {
@@ -127,7 +128,7 @@ pub(super) fn judge(facts: &ClusterFacts<'_>) -> Value {
         "title": title,
         "problems": problems,
         "checks": checks,
-        "members": ids.zip(members.iter().map(|it| json!(it))).collect::<Map<_, _>>(),
+        "members": ids.zip(members.iter().map(|it| json!(it))).collect_tree::<Map<_, _>>(),
     })
 }
 

@@ -23,6 +23,7 @@ use crate::db::sql::part;
 use crate::db::sql::splitter::Splitter;
 use crate::db::write::redact;
 use crate::memory;
+use crate::util::trees::CollectTree as _;
 
 /// Memory for statements, which is enough for about 100,000. Older ones lose their values.
 const BYTES_MAX: usize = 24 << 20;
@@ -294,7 +295,7 @@ impl<'p> ReplayCandidates<'p> {
             let changes = table.changes;
             table.has_grown |= step.verb == WriteVerb::Insert;
             let written = changes.written(&step);
-            let used = names(&tokens).chain(written.iter().cloned()).collect();
+            let used = names(&tokens).chain(written.iter().cloned()).collect_tree();
             let renamed = renames.columns_behind(changes, &used);
             if changes.only_adds(&step) || !is_table_renamed && renamed.is_empty() {
                 continue;
@@ -484,7 +485,8 @@ fn unknown_after(
     if finds_others || has_query(&step.rest) {
         return None;
     }
-    Some(set.iter().filter(|one| is_unknown(one.value)).map(|it| quote_name(&it.column)).collect())
+    let unknown = set.iter().filter(|one| is_unknown(one.value));
+    Some(unknown.map(|it| quote_name(&it.column)).collect_tree())
 }
 
 pub(super) fn is_volatile(token: &Token<'_>) -> bool {

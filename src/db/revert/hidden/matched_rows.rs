@@ -22,6 +22,7 @@ use crate::db::sql::class::StatementClass;
 use crate::db::sql::lexer::{Token, Tokens};
 use crate::db::sql::splitter::Splitter;
 use crate::db::write::redact;
+use crate::util::trees::CollectTree as _;
 
 /// Statements that are looked up for one revert. Each opens a state and runs its query again.
 const STATEMENTS_MAX: usize = 1000;
@@ -85,7 +86,7 @@ impl FilteredWrite<'_> {
         if !is_simple || self.target.shape.key.is_empty() || !is_repeatable(&filter_tokens) {
             return None;
         }
-        let mut read: BTreeSet<_> = filter_tokens.iter().filter_map(name_of).collect();
+        let mut read: BTreeSet<_> = filter_tokens.iter().filter_map(name_of).collect_tree();
         read.insert(self.target.table.clone());
         let mut state = open_state(past.state(self.write.entry.checked_sub(1)?).ok()?)?;
         state.connection.progress_handler(INSTRUCTIONS_MAX, Some(|| true)).ok()?;

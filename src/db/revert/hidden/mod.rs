@@ -33,6 +33,7 @@ use super::error::RevertError;
 use super::later_writes::LaterWrites;
 use super::staging::{StagingTable, staged};
 use crate::db::diff::Comparison;
+use crate::util::trees::CollectTree as _;
 use candidates::ReplayCandidate;
 use origins::ReplayedColumn;
 
@@ -178,7 +179,7 @@ impl StatementList {
 
     /// One line for each statement, the oldest first.
     pub(super) fn lines(&self) -> Vec<String> {
-        let sorted: BTreeSet<_> = self.0.iter().map(|(text, entry)| (entry, text)).collect();
+        let sorted: BTreeSet<_> = self.0.iter().map(|(text, entry)| (entry, text)).collect_tree();
         sorted.iter().map(|(entry, text)| format!("entry {entry}: {text}")).collect()
     }
 }

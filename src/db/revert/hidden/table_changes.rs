@@ -8,6 +8,7 @@ use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::quote_name;
 use crate::db::schema::{Formula, SchemaObject, WriteStatement, WriteVerb, name_of, top_level};
 use crate::db::sql::lexer::{Kind, Token};
+use crate::util::trees::CollectTree as _;
 
 /// Quoted names of columns, in lower case.
 pub(super) type ColumnSet = BTreeSet<String>;
@@ -69,7 +70,7 @@ impl TableChanges {
         if shape.columns.is_empty() {
             return Ok(None);
         }
-        let lower = |all: Vec<String>| all.iter().map(|it| it.to_ascii_lowercase()).collect();
+        let lower = |all: Vec<String>| all.iter().map(|it| it.to_ascii_lowercase()).collect_tree();
         let mut keys = seen.columns(&after.name, "pk")?;
         keys.extend(seen.foreign_keys(&after.name)?.into_iter().flat_map(|link| link.from));
         let has_ids = !shape.key.is_empty() || shape.rowid.is_some();
@@ -137,9 +138,9 @@ impl TableChanges {
     /// The columns that a statement may write in a row that exists.
     pub(super) fn written(&self, step: &WriteStatement<'_>) -> ColumnSet {
         if self.replaces(step) {
-            return self.shape.columns.iter().map(|it| it.to_ascii_lowercase()).collect();
+            return self.shape.columns.iter().map(|it| it.to_ascii_lowercase()).collect_tree();
         }
-        step.assignments().iter().map(|one| quote_name(&one.column)).collect()
+        step.assignments().iter().map(|one| quote_name(&one.column)).collect_tree()
     }
 
     /// Those of them that the entry changed. A sum is left out, because what was added shows.

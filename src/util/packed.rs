@@ -1,0 +1,18 @@
+//! Texts that the program holds in gzip form.
+
+pub(crate) struct PackedText(pub(crate) &'static [u8]);
+
+impl PackedText {
+    pub(crate) fn unpack(&self) -> String {
+        std::io::read_to_string(flate2::bufread::GzDecoder::new(self.0))
+            .expect("tests unpack each of these texts")
+    }
+}
+
+/// Includes a file that the build script has packed. The arguments make its path below `src`.
+macro_rules! include_packed {
+    ($($part:literal),+) => {
+        $crate::util::packed::PackedText(include_bytes!(concat!(env!("OUT_DIR"), "/src/", $($part),+)))
+    };
+}
+pub(crate) use include_packed;
