@@ -309,7 +309,7 @@ impl FileCheck<'_> {
         let Some(other) = wal.or(journal) else { return Ok(()) };
         Err(FileCheckError::Text(format!(
             "the database was not closed, a part of it is in {}: make a copy that is whole with \
-             sqlite3 FILE \"VACUUM INTO 'COPY'\"",
+             the real sqlite3 FILE \"VACUUM INTO 'COPY'\"",
             other.display()
         )))
     }

@@ -18,9 +18,10 @@ const SEVERAL_DATABASES: &str = "
     sqlite3 test.db '.restore old.db'
     mkdir copies && cd copies
     sqlite3 ../app.db .dump | sqlite3 app.db
-    for name in app.db ../old.db ../test.db 'file:../app.db?mode=ro'; do
+    for name in app.db ../old.db ../test.db 'file:../app.db?mode=ro' file:../app%2Edb#x; do
         sqlite3 $name 'SELECT sum(a) FROM t'
     done
+    sqlite3 app.db '.once |sqlite3 inner.db' .dump && sqlite3 inner.db .tables
     sqlite3 -html :memory: 'SELECT 7'
 ";
 
@@ -66,6 +67,9 @@ fn a_placeholder_that_was_removed_or_replaced_is_refused_until_the_advice_is_fol
     read().fails(2, "load it with `quorlite restore`");
     quorlite(&server, &["restore", "--yes", "app.db"]).run().expect();
     fs::write(&path, TEXT).unwrap();
+    fs::write(path.with_extension("db-wal"), "old").unwrap();
+    read().fails(2, "move that to the old database");
+    fs::rename(path.with_extension("db-wal"), path.with_extension("old-wal")).unwrap();
     assert_eq!(read().expect(), "1\n");
 }
 
@@ -86,8 +90,12 @@ fn another_file_is_refused_without_a_real_sqlite3() {
 fn the_name_of_a_backup_does_not_mean_the_cluster() {
     let server = Server::fresh();
     quorlite(&server, &["sqlite3", "a.db", "CREATE TABLE t(a)", ".backup b.db"]).run().expect();
-    let check = || quorlite(&server, &["sqlite3", "b.db", "PRAGMA integrity_check"]).run();
-    check().fails(2, "b.db is a backup");
-    fs::remove_file(server.scratch().join("b.db.json")).unwrap();
-    assert_eq!(check().expect(), "ok\n");
+    let check = |name: &str| quorlite(&server, &["sqlite3", name, "PRAGMA integrity_check"]).run();
+    let home = server.scratch();
+    std::os::unix::fs::symlink("b.db", home.join("latest.db")).unwrap();
+    check("b.db").fails(2, "b.db is a backup");
+    check("latest.db").fails(2, "latest.db is a backup");
+    fs::rename(home.join("b.db"), home.join("c.db")).unwrap();
+    assert!(check("c.db").stderr.contains("c.db is a local database"));
+    assert_eq!(check("b.db").expect(), "ok\n");
 }

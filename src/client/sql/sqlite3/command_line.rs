@@ -54,13 +54,13 @@ impl<'w> CommandLine<'w> {
     fn read_file_name(&mut self, file: &str) -> Result<(), Failure> {
         let (path, query) = placeholder::path_and_query(file);
         let has = |pair: &str| query.split('&').any(|it| it == pair);
-        if matches!(path, "" | ":memory:") || has("mode=memory") || has("vfs=memdb") {
+        if matches!(&*path, "" | ":memory:") || has("mode=memory") || has("vfs=memdb") {
             return Err(Failure::usage(
                 "without a file's name, or with :memory:, a script expects an empty database of \
-                 its own: run it with the real sqlite3, or name any file to work on the cluster",
+                 its own: run it with the real sqlite3, or name a file to work on the cluster",
             ));
         }
         self.is_read_only |= has("mode=ro") || has("immutable=1");
-        placeholder::check_is_no_backup(path)
+        placeholder::check_means_cluster(&path)
     }
 }

@@ -3,55 +3,78 @@
 //! Every name does, unless [`VARIABLE`] names one file. That file must be no database. Then the
 //! real `sqlite3` fails if it attaches it, and `rm` or a `cp` onto it is noticed.
 
+use std::borrow::Cow;
 use std::env;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use percent_encoding::percent_decode_str;
+
 use crate::client::failure::Failure;
-use crate::client::inspect;
 use crate::client::restore::RestoreInput;
 use crate::client::sidecar::Sidecar;
+use crate::client::{inspect, terminal};
+use crate::db::mirror::beside;
 use crate::os::fs;
 
 const VARIABLE: &str = "QUORLITE_PLACEHOLDER";
 
-/// How many programs called `sqlite3` have led back here, as a link or a wrapper script does.
-const TRIED: &str = "QUORLITE_SQLITE3_TRIED";
+const ELF_MAGIC: &[u8] = b"\x7fELF";
 
 /// SQLite takes a shorter file for an empty database.
 const BYTES_MIN: usize = 2;
 
 /// Splits a file's name into its path and the query of a URI (SQLite: uri.html).
-pub(super) fn path_and_query(file: &str) -> (&str, &str) {
-    file.strip_prefix("file:").map_or((file, ""), |uri| uri.split_once('?').unwrap_or((uri, "")))
+pub(super) fn path_and_query(file: &str) -> (Cow<'_, str>, &str) {
+    let Some(uri) = file.strip_prefix("file:") else { return (file.into(), "") };
+    let uri = uri.split_once('#').map_or(uri, |(before, _)| before);
+    let (path, query) = uri.split_once('?').unwrap_or((uri, ""));
+    let path = path.strip_prefix("//localhost").unwrap_or(path);
+    (percent_decode_str(path).decode_utf8_lossy(), query)
 }
 
 /// A script that checks its backup must not get the cluster's answer.
-pub(super) fn check_is_no_backup(path: &str) -> Result<(), Failure> {
-    if placeholder().is_some() || Sidecar::read(Path::new(path)).is_none() {
-        return Ok(());
+pub(super) fn check_means_cluster(name: &str) -> Result<(), Failure> {
+    if let Some(placeholder) = placeholder() {
+        let other = || Failure::usage(format!("{name} is not the file that {VARIABLE} names"));
+        return is_same_file(name.as_ref(), &placeholder).then_some(()).ok_or_else(other);
     }
-    Err(Failure::usage(format!(
-        "{path} is a backup, but here every name means the cluster: open it with the real \
-         sqlite3, or set {VARIABLE} as `quorlite help client` says. For the cluster, use another \
-         name or remove {path}.json"
-    )))
+    let Ok(path) = fs::canonicalize(name) else { return Ok(()) };
+    let advice = format!(
+        "but here every name means the cluster: open it with the real sqlite3, or set {VARIABLE} \
+         as `quorlite help client` says. For the cluster, use another name or move the file away"
+    );
+    if Sidecar::read(&path).is_some() {
+        return Err(Failure::usage(format!("{name} is a backup, {advice}")));
+    }
+    // This may also be the file that the script has used until its move.
+    if starts_with(&path, RestoreInput::MAGIC) {
+        terminal::warn(format_args!("{name} is a local database, {advice}"));
+    }
+    Ok(())
 }
 
 /// Returns only if the call is for the cluster, or if it fails.
 pub(in crate::client::sql) fn pass_on_other_file(words: &[String]) -> Result<(), Failure> {
     let Some(placeholder) = placeholder() else { return Ok(()) };
     check(&placeholder)?;
-    let identity = |path: &Path| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
-    let wanted = identity(&placeholder);
     // Any word counts, because only the real program knows which of its options take a value.
     let is_ours = |word: &String| {
         matches!(word.as_str(), "-version" | "--version")
-            || (wanted.is_some() && identity(Path::new(path_and_query(word).0)) == wanted)
+            || is_same_file(Path::new(&*path_and_query(word).0), &placeholder)
     };
     if words.iter().any(is_ours) { Ok(()) } else { Err(become_sqlite3(words, &placeholder)) }
+}
+
+fn is_same_file(one: &Path, other: &Path) -> bool {
+    let [one, other] = [one, other].map(|it| fs::metadata(it).ok().map(|it| (it.dev(), it.ino())));
+    one.is_some() && one == other
+}
+
+fn starts_with(path: &Path, magic: &[u8]) -> bool {
+    fs::is_file(path) && inspect::start_of(path, magic.len() as u64).is_ok_and(|it| it == magic)
 }
 
 fn placeholder() -> Option<PathBuf> {
@@ -74,25 +97,35 @@ fn check(placeholder: &Path) -> Result<(), Failure> {
             start if start.len() < BYTES_MIN => {
                 "is empty, so other programs would use it as a database: write a line of text to it"
             }
+            _ if ["-wal", "-journal"].iter().any(|it| fs::is_file(&beside(placeholder, it))) => {
+                "has a -wal or -journal file beside it, from which SQLite would read old data: \
+                 move that to the old database"
+            }
             _ => return Ok(()),
         }
     };
     Err(Failure::usage(format!("{VARIABLE}: {} {why}", placeholder.display())))
 }
 
+/// A script, and a link to or a copy of this program, would lead back here.
+fn is_real_sqlite3(path: &Path) -> bool {
+    let own_bytes = fs::metadata("/proc/self/exe").map_or(0, |it| it.len());
+    let is_ours = |it: &Path| it.ends_with("quorlite") || it.ends_with("quorlited");
+    fs::metadata(path).is_ok_and(|it| it.mode() & 0o111 != 0 && it.len() != own_bytes)
+        && fs::canonicalize(path).is_ok_and(|it| !is_ours(&it))
+        && starts_with(path, ELF_MAGIC)
+}
+
 fn become_sqlite3(words: &[String], placeholder: &Path) -> Failure {
-    let tried: usize = env::var(TRIED).ok().and_then(|it| it.parse().ok()).unwrap_or(0);
     let folders = env::var_os("PATH").unwrap_or_default();
-    let can_run =
-        |path: &PathBuf| fs::metadata(path).is_ok_and(|it| it.is_file() && it.mode() & 0o111 != 0);
-    let mut programs = env::split_paths(&folders).map(|it| it.join("./sqlite3")).filter(can_run);
-    let Some(program) = programs.nth(tried) else {
+    let mut programs = env::split_paths(&folders).map(|it| Path::new(".").join(it).join("sqlite3"));
+    let Some(program) = programs.find(|it| is_real_sqlite3(it)) else {
         return Failure::usage(format!(
             "only {} means the cluster ({VARIABLE}). Another database needs the real sqlite3: \
              install it in a folder of PATH",
             placeholder.display()
         ));
     };
-    let error = Command::new(&program).args(words).env(TRIED, (tried + 1).to_string()).exec();
+    let error = Command::new(&program).args(words).exec();
     Failure::local(format!("cannot run {}", program.display()), &error)
 }
