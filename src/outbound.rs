@@ -8,7 +8,6 @@ use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crossbeam_channel::bounded;
 use percent_encoding::percent_decode_str;
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendFlags};
@@ -99,7 +98,7 @@ pub(crate) fn resolve(address: &str, wait_max: Duration) -> io::Result<Vec<Socke
     if let Ok(address) = address.parse() {
         return Ok(vec![address]);
     }
-    let (name, (sender, receiver)) = (address.to_owned(), bounded(1));
+    let (name, (sender, receiver)) = (address.to_owned(), oneshot::channel());
     os::spawn_with_stack("resolve", STACK_BYTES, move || {
         drop(sender.send(name.to_socket_addrs()));
     })?;

@@ -8,7 +8,6 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::RecvTimeoutError;
-use serde_json::json;
 
 use super::cluster::{ArchiveProgress, ClockWatch, Peers, confirm_lead, is_ready_leader};
 use super::drain::{self, ArchiverHandle};
@@ -26,6 +25,7 @@ use crate::os::{self, Sleeper, Worker};
 use crate::restore::Archive;
 use crate::restore::index::{BaseBackup, ClockSetback, Proof};
 use crate::restore::store::{ArchiveError, ArchiveStore};
+use crate::util::json::json;
 use crate::util::stop::Stop;
 
 /// Maximum interval between checks of leadership and of new backups.

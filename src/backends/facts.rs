@@ -6,11 +6,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use crate::os;
 use crate::os::fs;
 use crate::storage::durable;
+use crate::util::json::json;
 
 /// Name of the file in the data directory.
 const FILE_NAME: &str = "backup-places.json";

@@ -74,7 +74,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 pub use local_catalogue::Keeper;
 pub(crate) use needs::BackupNeeds;
@@ -108,6 +108,7 @@ pub use crate::util::stop::Stop;
 use crate::archive::{self, ArchiveProgress};
 use crate::auth::Users;
 use crate::node::Handle;
+use crate::util::json::json;
 use carry::writer::SettingsThread;
 use config::BackupPlan;
 use run::BackupRunner;

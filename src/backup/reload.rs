@@ -9,8 +9,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use serde_json::json;
-
 use super::fingerprint::ConfigFingerprint;
 use super::needs::BackupNeeds;
 use super::page_repair::{BackupRepairThread, start_page_repair};
@@ -25,6 +23,7 @@ use crate::auth::Users;
 use crate::memory::{self, Reservation};
 use crate::node::Handle;
 use crate::os::{self, Sleeper, Worker};
+use crate::util::json::json;
 
 /// How often the file is read. A change counts at the second read, when its editor has finished.
 const POLL_EVERY: Duration = Duration::from_secs(1);

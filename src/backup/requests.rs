@@ -86,11 +86,11 @@ impl Default for BackupRequests {
 
 impl BackupRequests {
     /// Shows the progress of reading `source` to those who wait for a backup.
-    pub(super) fn counting<R: Read>(
+    pub(super) fn counting<'r, R: Read + 'r>(
         &self,
         step: &'static str,
         mut source: R,
-    ) -> impl Read + use<R> {
+    ) -> impl Read + use<'r, R> {
         let bytes = Arc::new(AtomicU64::new(0));
         *lock(&self.transfer) = (step, Arc::downgrade(&bytes));
         streams::from_fn(move |buffer| {

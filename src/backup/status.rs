@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::shared::record::ClusterTarget;
 use super::shared::summary::TargetSummary;
@@ -13,6 +13,7 @@ use super::target_status::{Gauges, TargetStatus};
 use crate::archive::{ArchiveStatus, SharedArchiveStatus};
 use crate::os;
 use crate::restore::{Archive, ArchiveError, inventory};
+use crate::util::json::json;
 use crate::util::stop::Stop;
 use crate::util::trees::CollectTree as _;
 

@@ -4,7 +4,7 @@ use std::io::{self, Read as _};
 use std::sync::Arc;
 use std::thread::sleep;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::on_demand::{self, OnDemandError, POLL_EVERY, request_backup, send_log, wait};
 use super::run::BackupOutcome;
@@ -13,6 +13,7 @@ use super::target_status::TargetStatus;
 use crate::archive::LogCheck;
 use crate::backends::{BackendError, BackendPurpose, throttle};
 use crate::restore::catalogue::BackupRecord;
+use crate::util::json::json;
 use crate::util::stop::Stop;
 use crate::util::streams;
 

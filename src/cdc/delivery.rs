@@ -4,7 +4,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::config::CdcConfig;
 use super::peers::{self, GapResolution};
@@ -14,6 +14,7 @@ use crate::os::{self, Worker, lock};
 use crate::settings::Setting;
 use crate::stats::{self, Stat};
 use crate::storage::outbox::{Batch, Gap, Outbox, Position};
+use crate::util::json::json;
 use crate::util::stop::Stop;
 
 /// Longest time until a pause notices a shutdown or a change of leader.

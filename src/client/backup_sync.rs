@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::bounded;
 use indicatif::HumanBytes;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::connection::{CallBody, Client, ClientCall, ServerResponse, SideEffect, TimeoutPolicy};
 use super::failure::{Failure, Status};
@@ -15,6 +15,7 @@ use super::screen::message;
 use super::session::Session;
 use super::terminal::{Spinner, warn};
 use crate::duration;
+use crate::util::json::json;
 
 const ROUTE: &str = "backups/sync";
 

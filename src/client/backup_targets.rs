@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::backup_sync::SyncOptions;
 use super::backups::{list, text};
@@ -16,6 +16,7 @@ use super::terminal::warn;
 use super::url_options::UrlOptions;
 use super::values::read_duration;
 use crate::backup::{ClusterTarget, FileTargets};
+use crate::util::json::json;
 use crate::util::target_url::{self, KEEP_DEFAULT, TargetUrl};
 use crate::{duration, os};
 

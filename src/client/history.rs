@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::io::{self, Write};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::failure::{Failure, Status};
 use super::point_in_time::ArchiveOptions;
@@ -13,6 +13,7 @@ use super::{forget, live_cluster};
 use crate::command::history::{LEFT_OUT, RepeatFilter, TRUNCATED, has_changed, is_partial};
 use crate::db::part::own_comment;
 use crate::restore::{Archive, Moment, local_time, parse_time};
+use crate::util::json::json;
 
 /// Characters of a statement that a line shows. `--json` shows all.
 const SHOWN_MAX: usize = 200;

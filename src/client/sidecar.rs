@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use rustix::fs::OFlags;
-use serde_json::{Value, json};
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use super::failure::Failure;
@@ -17,6 +17,7 @@ use super::terminal::Terminal;
 use crate::db::mirror::beside;
 use crate::os::fs::{self, File};
 use crate::util::hex;
+use crate::util::json::json;
 use crate::util::streams;
 
 /// The read limit. Real sidecars have a few hundred bytes.

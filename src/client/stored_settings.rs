@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::failure::Failure;
 use super::point_in_time::ArchiveOptions;
@@ -16,6 +16,7 @@ use super::{live_cluster, settings_call};
 use crate::backup::ClusterTarget;
 use crate::db::lineage::Lineage;
 use crate::restore::{NO_SETTINGS, StoredSettings, TargetLocation, local_time};
+use crate::util::json::json;
 use crate::util::stop::Stop;
 
 /// What is left to do about the settings once the rows are restored.

@@ -5,7 +5,7 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::backups::{list, text};
 use super::connection::first_line;
@@ -16,6 +16,7 @@ use super::terminal::warn;
 use super::{secrets, settings_call};
 use crate::auth::{NewSecret, hash_chosen};
 use crate::os::fs::File;
+use crate::util::json::json;
 
 const DETAILS: &str = "\
 A change reaches all members without a restart. add, password and token print the new secret,

@@ -3,12 +3,11 @@
 //! The parent module documents the layout. Old logs must stay readable, so a new field needs a
 //! header byte that was zero, or a new version. This code must never generate a stamp itself.
 
-use serde_json::json;
-
 use super::body::{BadBody, parse_entry};
 use super::pages::{self, Asked, Changes, FLAG_RETURNS_ROWS, Pages};
 use super::{BLOCKS_MAX, Batch, Command, Stamp, Work};
 use crate::settings::StateChange;
+use crate::util::json::json;
 
 /// Bytes before the payload.
 pub const HEAD_LENGTH: usize = 32;
@@ -84,9 +83,10 @@ impl Command {
                 entry(kind, flags(batch), batch.instructions_max, payload)
             }
             Work::Load { sha256, only_if_empty } => {
-                let fields = match payload {
-                    [] => json!({ "sha256": sha256 }),
-                    _ => json!({ "origin": String::from_utf8_lossy(payload), "sha256": sha256 }),
+                let fields = if payload.is_empty() {
+                    json!({ "sha256": sha256 })
+                } else {
+                    json!({ "origin": String::from_utf8_lossy(payload), "sha256": sha256 })
                 };
                 let flags = if *only_if_empty { FLAG_ONLY_IF_EMPTY } else { 0 };
                 entry(KIND_LOAD, flags, 0, fields.to_string().as_bytes())

@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead};
 
-use serde_json::json;
+use crate::util::json::json;
 
 /// A group ends after this many bytes. Nodes tell each other how many groups of an entry are
 /// delivered, so all versions must split alike.

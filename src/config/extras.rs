@@ -3,12 +3,13 @@
 
 use std::path::PathBuf;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::arguments::{Failure, FlagValue, FlagValues, fatal};
 use super::query_log::QueryLogConfig;
 use crate::duration;
 use crate::settings::{CDC_OFF, NamedValues, Setting};
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
 /// The values of the newer flags.

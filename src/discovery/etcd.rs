@@ -6,13 +6,14 @@ use std::sync::Mutex;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::web::{self, KvEndpoint, KvRequestError, KvTls};
 use super::{CONFIG_LOCATION, finish};
 use crate::fields::{ConfigError, Fields, whole};
 use crate::node::Register;
 use crate::os;
+use crate::util::json::json;
 
 /// Settings of the gRPC client that rqlite uses.
 const GRPC_SETTINGS: [&str; 10] = [

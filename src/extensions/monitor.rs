@@ -7,11 +7,12 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::db;
 use crate::node::Handle;
 use crate::os::{self, Worker};
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
 /// The pause between comparisons doubles up to this. Extensions change only at a restart.

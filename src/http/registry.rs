@@ -19,6 +19,7 @@ use rustix::net::sockopt::set_socket_linger;
 use super::counters::{Count, Tally};
 use super::limits::Limits;
 use crate::os;
+use crate::util::sorting;
 
 /// The state of a socket is `BUSY`, `CLOSED`, or the millisecond at which it became idle.
 const BUSY: u64 = u64::MAX;
@@ -201,7 +202,7 @@ impl SocketRegistry {
             .map(|link| (link.state.load(Ordering::SeqCst), link.number))
             .filter(|&(since, _)| since < CLOSED)
             .collect();
-        idle.sort_unstable();
+        sorting::by(&mut idle, Ord::cmp);
         for (since, number) in idle {
             if open.links[&number].close_if_idle(since) {
                 self.tally.one(Count::Evicted);

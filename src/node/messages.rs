@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
-use crossbeam_channel::{Sender, bounded};
+use crossbeam_channel::Sender;
 
 use super::cluster::changes::ChangeRequest;
 use super::cluster::membership::Membership;
@@ -62,27 +62,27 @@ pub(super) enum ConsensusEvent {
     /// A liveness check.
     Ping { reply: Sender<()> },
     /// Report the status of the peers.
-    Peers { reply: Sender<Vec<PeerStatus>> },
+    Peers { reply: oneshot::Sender<Vec<PeerStatus>> },
     /// A member announced its address, which may differ from the one in the log.
     AddressAnnounced { id: NodeId, address: String },
     /// The peers answer at other addresses than before.
     RoutesFound(PeerRoutes),
     /// Change the membership.
-    Change { request: ChangeRequest, reply: Sender<Result<(), MemberError>> },
+    Change { request: ChangeRequest, reply: oneshot::Sender<Result<(), MemberError>> },
     /// Begin the log of a new cluster with these members.
-    Bootstrap { membership: Membership, reply: Sender<Result<(), JoinError>> },
+    Bootstrap { membership: Membership, reply: oneshot::Sender<Result<(), JoinError>> },
     /// Set whether a snapshot that the core does not need goes to the writer for a repair.
     AwaitSnapshot { is_awaited: bool },
     /// Send a member the body it requested.
     SendBody { to: NodeId, sha256: String },
     /// Send a member the snapshot it requested.
-    SendSnapshot { to: NodeId, reply: Sender<Result<(), RepairRefusal>> },
+    SendSnapshot { to: NodeId, reply: oneshot::Sender<Result<(), RepairRefusal>> },
     /// Stamp new entries with the current time, even if the log has later stamps.
-    SetClockBack { reply: Sender<Result<(), MemberError>> },
+    SetClockBack { reply: oneshot::Sender<Result<(), MemberError>> },
     /// Transfer leadership to the named node, or to the most suitable voter.
-    StepDown { to: Option<String>, reply: Sender<Result<(), MemberError>> },
+    StepDown { to: Option<String>, reply: oneshot::Sender<Result<(), MemberError>> },
     /// Say whether this node should lead.
-    Report { reply: Sender<RankReport> },
+    Report { reply: oneshot::Sender<RankReport> },
     /// A voter has said whether it should lead, or has not answered.
     Reported { from: NodeId, report: Option<RankReport> },
     /// A member has restarted, perhaps too fast for a heartbeat to fail.
@@ -114,13 +114,14 @@ pub(super) enum WriterOrder {
     /// Run a request and propose its changes.
     Run(WriterRequest),
     /// Open a read transaction between two batches.
-    Pin { connection: Unpinned, reply: Sender<Result<Snapshot, Fault>> },
+    Pin { connection: Unpinned, reply: oneshot::Sender<Result<Snapshot, Fault>> },
     /// Open a short read transaction for a scrub.
-    PinSlice { connection: Unpinned, reply: Sender<Result<Slice, Fault>> },
+    PinSlice { connection: Unpinned, reply: oneshot::Sender<Result<Slice, Fault>> },
     /// Open a read transaction at an exact entry, or at the deadline if that comes first.
     PinAt(PinAt),
-    /// Stop applying until the leader's database has replaced the local one.
-    ApplyHold(ApplyHold),
+    /// Stop applying until the leader's database has replaced the local one. `begun` receives the
+    /// entry at which applying stopped.
+    ApplyHold { hold: ApplyHold, begun: oneshot::Sender<EntryId> },
     /// Install the snapshot that an `ApplyHold` waits for.
     Repair(LeaderSnapshot),
     /// Resume applying, whether or not the snapshot has arrived.
@@ -130,11 +131,11 @@ pub(super) enum WriterOrder {
     /// Remove a file that arrived and was not wanted.
     Discard(PathBuf),
     /// Make a checkpoint now, keeping `trailing` entries in the log.
-    Checkpoint { trailing: u64, reply: Sender<Result<bool, Fault>> },
+    Checkpoint { trailing: u64, reply: oneshot::Sender<Result<bool, Fault>> },
     /// A liveness check.
     Ping { reply: Sender<()> },
     /// Release the disk reserve if the next write may need it.
-    OpenReserve { reply: Sender<()> },
+    OpenReserve { reply: oneshot::Sender<()> },
     /// Make a last checkpoint and end.
     Stop,
 }
@@ -144,7 +145,7 @@ pub(super) struct PinAt {
     pub(super) index: Index,
     pub(super) until: Instant,
     pub(super) connection: Unpinned,
-    pub(super) reply: Sender<Result<Snapshot, Fault>>,
+    pub(super) reply: oneshot::Sender<Result<Snapshot, Fault>>,
 }
 
 /// The writer's share of one `Ready` from the Raft core.
@@ -163,8 +164,6 @@ pub(super) struct AppendBatch {
 
 /// A request to stop applying until the leader's snapshot is installed.
 pub(super) struct ApplyHold {
-    /// Receives the entry at which applying stopped.
-    pub(super) begun: Sender<EntryId>,
     /// Receives the new database's last entry, or an error.
     pub(super) done: Sender<Result<EntryId, RepairError>>,
     /// The snapshot, while its entry is not known to be committed here.
@@ -193,7 +192,7 @@ pub(super) enum ScrubTask {
 }
 
 /// Receives the result of a task.
-pub(super) type TaskReply<E> = Sender<Result<(), E>>;
+pub(super) type TaskReply<E> = oneshot::Sender<Result<(), E>>;
 
 /// The queues of the node's threads, and the state that they share.
 pub(super) struct NodeChannels {
@@ -205,8 +204,11 @@ pub(super) struct NodeChannels {
 }
 
 /// Sends a message to another thread and waits for its reply. `None` if the node is stopping.
-pub(super) fn ask<M, T>(queue: &Sender<M>, message: impl FnOnce(Sender<T>) -> M) -> Option<T> {
-    let (reply, answer) = bounded(1);
+pub(super) fn ask<M, T>(
+    queue: &Sender<M>,
+    message: impl FnOnce(oneshot::Sender<T>) -> M,
+) -> Option<T> {
+    let (reply, answer) = oneshot::channel();
     queue.send(message(reply)).ok()?;
     answer.recv().ok()
 }

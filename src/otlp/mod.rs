@@ -19,11 +19,12 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::duration;
 use crate::os::{self, Worker};
 use crate::stats::Sample;
+use crate::util::json::json;
 use collector::PushError;
 
 pub(crate) use collector::Collector;

@@ -131,7 +131,7 @@ impl DownloadCache {
 
     fn reader(self: Arc<Self>, mut parts: Vec<Range<u64>>) -> BoxedReader {
         parts.reverse();
-        Box::new(streams::from_fn(move |buffer: &mut [u8]| {
+        Box::new(streams::FnReader(move |buffer: &mut [u8]| {
             let Some(part) = parts.last_mut() else { return Ok(0) };
             let left = usize::try_from(part.end - part.start).unwrap_or(usize::MAX);
             let count = left.min(buffer.len());
@@ -144,7 +144,7 @@ impl DownloadCache {
 
     fn recorder(self: Arc<Self>, key: String, mut source: BoxedReader) -> BoxedReader {
         let mut recorded = Some(Vec::new());
-        Box::new(streams::from_fn(move |buffer: &mut [u8]| {
+        Box::new(streams::FnReader(move |buffer: &mut [u8]| {
             // After an error, the end of the stream is not the end of the file.
             let parts = recorded.take();
             let count = source.read(buffer)?;
@@ -197,7 +197,7 @@ mod tests {
         let mut first = record("first", Box::new(&b"abcd"[..]));
         first.read_exact(&mut [0; 2]).unwrap();
         let mut error = Some(io::Error::other("cut"));
-        let cut = streams::from_fn(move |_| error.take().map_or(Ok(0), Err));
+        let cut = streams::FnReader(move |_| error.take().map_or(Ok(0), Err));
         let mut broken = record("broken", Box::new(b"xy".chain(cut)));
         assert!(io::read_to_string(&mut broken).is_err());
         assert_eq!([text(broken), text(first)], ["", "cd"]);

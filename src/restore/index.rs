@@ -9,12 +9,13 @@
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::loss::ArchiveCheck;
 use crate::db::lineage::Lineage;
 use crate::db::start::Start;
 use crate::fields::lenient;
+use crate::util::json::json;
 
 /// Pieces are merged once there are this many. A reader of the newest state fetches each of them.
 pub(crate) const PIECES_MAX: u32 = 64;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::catalogue::{Catalogue, rfc3339};
 use super::contents::{TargetContents, open_timelines};
@@ -12,6 +12,7 @@ use super::location::TargetLocation;
 use super::moment::Point;
 use super::reader::Archive;
 use super::store::{ArchiveDamage, ArchiveError};
+use crate::util::json::json;
 use crate::util::stop::Stop;
 use crate::util::target_url;
 

@@ -34,7 +34,7 @@
 //! | `succession` | which timelines a restore or a takeover has replaced |
 //! | `fetch`, `download` | getting the newest intact backup; unpacking one |
 //! | `downloads` | the cache of one command's downloads |
-//! | `moment` | times as people write them |
+//! | `moment`, `zones` | times as people write them; time zones |
 //! | `archive_set`, `planner` | reading the archives; choosing one for a moment |
 //! | `takeover` | opening the timeline from before a takeover |
 //! | `reader`, `rebuild` | finding entries; making the database of a moment |
@@ -75,6 +75,7 @@ mod succession;
 mod tail;
 mod takeover;
 mod verify;
+mod zones;
 
 pub(crate) use ancestry::{ancestry, has_loaded};
 pub(crate) use archive_set::ArchiveSet;

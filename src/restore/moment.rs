@@ -5,9 +5,11 @@ use std::fmt;
 use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Span, Timestamp};
-use serde_json::{Value, json};
+use serde_json::Value;
 
+use super::zones;
 use crate::os;
+use crate::util::json::json;
 
 /// Digits of a Unix time since 2001. A shorter number may be meant as an entry or a date.
 const UNIX_DIGITS: usize = 10;
@@ -103,7 +105,8 @@ impl fmt::Display for Point {
 /// Formats a time in the local zone. [`parse_time`] reads the result.
 pub fn local_time(unix_milliseconds: i64) -> String {
     let time = Timestamp::from_millisecond(unix_milliseconds).unwrap_or_default();
-    time.to_zoned(TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S%.3f%:z").to_string()
+    let zone = zones::local().unwrap_or(TimeZone::UTC);
+    time.to_zoned(zone).strftime("%Y-%m-%d %H:%M:%S%.3f%:z").to_string()
 }
 
 /// Parses a past time into milliseconds since 1970. A time without a zone is local.
@@ -113,10 +116,7 @@ pub fn parse_time(text: &str) -> Result<i64, String> {
 
 fn read_time(text: &str) -> Result<i64, TimeError> {
     let now = Timestamp::UNIX_EPOCH.saturating_add(os::wall_clock()).unwrap_or_default();
-    // A machine without a zone of its own is in UTC.
-    let unset = || std::env::var_os("TZ").is_none().then_some(TimeZone::UTC);
-    let local = TimeZone::try_system().ok().or_else(unset);
-    parse_time_at(text.trim(), now, local).map(Timestamp::as_millisecond)
+    parse_time_at(text.trim(), now, zones::local()).map(Timestamp::as_millisecond)
 }
 
 /// `local` is `None` if `TZ` names a zone that is not known.
@@ -139,7 +139,7 @@ fn parse_time_at(
     {
         here.checked_sub(span.abs()).map_err(|_| wrong())?.timestamp()
     } else {
-        let zone = name.map_or(local, |name| TimeZone::get(name).ok());
+        let zone = name.map_or(local, zones::named);
         let today = now.to_zoned(zone.clone().unwrap_or(TimeZone::UTC)).date();
         // A bare number may be meant as an entry, and the parsers would drop an offset or a zone.
         let civil = if clock.contains(['+', '[']) {

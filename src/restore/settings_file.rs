@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::contents::TargetContents;
 use super::descent::{self, StoredState, TimelineStates};
@@ -18,6 +18,7 @@ use crate::backends::{self, BackendError, BackendKind, BackendPurpose, LOG};
 use crate::db::lineage::{Ancestor, Lineage};
 use crate::encrypt::{self, DecryptionError};
 use crate::settings::{NamedValues, STATE_BYTES_MAX, Setting};
+use crate::util::json::json;
 use crate::util::stop::Stop;
 use crate::util::{sorting, streams};
 

@@ -4,8 +4,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, bounded};
-
 use super::location::TargetLocation;
 use super::log_file::is_load;
 use super::reader::{Archive, add_later_backups};
@@ -30,7 +28,7 @@ pub(crate) struct ConfiguredArchives<'a>(
 struct PendingTail {
     label: String,
     stop: Stop,
-    answer: Receiver<Result<ArchiveTail, ArchiveError>>,
+    answer: oneshot::Receiver<Result<ArchiveTail, ArchiveError>>,
 }
 
 struct ArchiveTail {
@@ -55,7 +53,7 @@ impl ArchiveSource for ConfiguredArchives<'_> {
 
 impl PendingTail {
     fn ask(location: TargetLocation, config: PathBuf, cluster: &str) -> io::Result<Self> {
-        let (reply, answer) = bounded(1);
+        let (reply, answer) = oneshot::channel();
         let pending = Self { label: location.label.clone(), stop: Stop::default(), answer };
         let (prefix, stop) = (format!("{cluster}-"), pending.stop.clone());
         let work = move || drop(reply.send(ArchiveTail::open(&location, &prefix, config, &stop)));

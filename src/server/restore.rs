@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crossbeam_channel::{RecvTimeoutError, bounded};
+use oneshot::RecvTimeoutError;
 use signal_hook::consts::SIGHUP;
 use signal_hook::iterator::Signals;
 
@@ -39,7 +39,7 @@ pub(super) fn begin(
     let joins = joins(config);
     let (file, folder) = (config.auto_restore.clone(), config.folder.clone());
     let (backup, seen) = (config.auto_backup.clone(), stop.clone());
-    let (send, outcome) = bounded(1);
+    let (send, outcome) = oneshot::channel();
     let work = move || {
         drop(send.send(Restore::begin_as(
             joins,

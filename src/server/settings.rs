@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::ServerError;
 use super::components::Components;
@@ -14,6 +14,7 @@ use crate::cdc::CDC_BYTES;
 use crate::config::extras::ExtraConfig;
 use crate::config::{Also, Config, DiskLimits, Queue, Secret};
 use crate::memory::{self, BudgetOptions, MemoryShares};
+use crate::util::json::json;
 use crate::{api, db, duration, http, node, os, transport};
 
 const MIB: u64 = 1 << 20;

@@ -12,13 +12,14 @@ use std::sync::{Arc, Mutex};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use crate::os;
 use crate::raft::EntryId;
 use crate::util::hex;
 use crate::util::injected_bug::{InjectedBug, planted};
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
 /// Each checkpoint writes the whole state. This holds about a thousand users or locks.

@@ -4,6 +4,7 @@ pub(crate) mod clock_steps;
 pub(crate) mod error_code;
 pub(crate) mod hex;
 pub(crate) mod injected_bug;
+pub(crate) mod json;
 pub(crate) mod packed;
 pub(crate) mod separated;
 pub(crate) mod sorting;

@@ -18,15 +18,18 @@ pub(crate) fn start(source: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     source.take(bytes_max).read_to_end(&mut start).map(|_| start)
 }
 
-/// Makes a reader of a function that does what [`Read::read`] does.
-pub(crate) fn from_fn(read: impl FnMut(&mut [u8]) -> io::Result<usize>) -> impl Read {
-    struct Reader<F>(F);
-    impl<F: FnMut(&mut [u8]) -> io::Result<usize>> Read for Reader<F> {
-        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-            (self.0)(buffer)
-        }
+/// Makes an [`FnReader`]. With the box, the provided methods of [`Read`] are compiled only once.
+pub(crate) fn from_fn<'f>(read: impl FnMut(&mut [u8]) -> io::Result<usize> + 'f) -> impl Read + 'f {
+    FnReader::<Box<dyn FnMut(&mut [u8]) -> _>>(Box::new(read))
+}
+
+/// A reader of a function that does what [`Read::read`] does. It is `Send` if the function is.
+pub(crate) struct FnReader<F: FnMut(&mut [u8]) -> io::Result<usize>>(pub(crate) F);
+
+impl<F: FnMut(&mut [u8]) -> io::Result<usize>> Read for FnReader<F> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        (self.0)(buffer)
     }
-    Reader(read)
 }
 
 /// Saves a read error, which the reader's user would wrap or discard, and returns one of the same

@@ -96,7 +96,7 @@ impl World {
         let report = place.and_then(|to| {
             self.enter(to);
             let parts = &mut self.nodes[to].running.as_mut()?.parts;
-            let (reply, report) = bounded(1);
+            let (reply, report) = oneshot::channel();
             parts.handle.inner.events.send(ConsensusEvent::Report { reply }).expect("it runs");
             parts.consensus.turn(false);
             report.try_recv().ok()

@@ -2,7 +2,6 @@
 
 use std::io::Read as _;
 
-use crossbeam_channel::bounded;
 use rusqlite::Connection;
 
 use super::invariants::state_of;
@@ -29,7 +28,7 @@ impl RunningNode {
     pub(super) fn pin(&self) -> PendingPin {
         let inner = &self.parts.handle.inner;
         let connection = snapshot::connect(&inner.readers.path()).expect("the database opens");
-        let (reply, pinned) = bounded(1);
+        let (reply, pinned) = oneshot::channel();
         inner.orders.send(WriterOrder::Pin { connection, reply }).expect("the writer is there");
         pinned
     }
@@ -56,7 +55,7 @@ impl World {
                 self.backs_up_at = self.now + PINNED_MAX;
                 Some(BackupState::Requested(running.pin()))
             }
-            Some(BackupState::Requested(pinning)) if !pinning.is_empty() => {
+            Some(BackupState::Requested(pinning)) if pinning.has_message() => {
                 let pinned = pinning.recv().expect("it is there");
                 let snapshot = pinned.expect("a snapshot can be pinned");
                 self.backs_up_at += snapshot.bytes() / BYTES_PER_MILLISECOND;

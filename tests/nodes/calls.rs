@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use crossbeam_channel::bounded;
 use serde_json::Value;
 
 use crate::node::cluster::changes::ChangeRequest;
@@ -80,7 +79,7 @@ impl JoinHost for NonBlockingHost {
         }
         inner
             .events
-            .send(ConsensusEvent::Change { request, reply: bounded(1).0 })
+            .send(ConsensusEvent::Change { request, reply: oneshot::channel().0 })
             .expect("it runs");
         Err(MemberError::Unknown("it is not committed yet".to_owned()))
     }

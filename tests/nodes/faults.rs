@@ -1,7 +1,5 @@
 //! Random faults and operator actions.
 
-use crossbeam_channel::bounded;
-
 use super::node::{ELECTION, Node};
 use super::random::place;
 use super::world::World;
@@ -89,17 +87,17 @@ impl World {
         let inner = &running.parts.handle.inner;
         let mut done = Vec::new();
         if happens[0] {
-            let (reply, _) = bounded(1);
+            let (reply, _) = oneshot::channel();
             inner.orders.send(WriterOrder::Checkpoint { trailing, reply }).expect("it runs");
             done.push("checkpoints");
         }
         if happens[1] && inner.shared.consensus.is_leading() {
-            let (reply, _) = bounded(1);
+            let (reply, _) = oneshot::channel();
             inner.events.send(ConsensusEvent::StepDown { to: None, reply }).expect("it runs");
             done.push("transfers");
         }
         if happens[2] && inner.shared.consensus.is_leading() {
-            let (reply, _) = bounded(1);
+            let (reply, _) = oneshot::channel();
             let request = ChangeRequest::Remove { id: removed, is_forced: false };
             inner.events.send(ConsensusEvent::Change { request, reply }).expect("it runs");
             done.push("removals");

@@ -39,7 +39,7 @@ pub(super) const ELECTION: u64 = 1_000;
 const ANY_NODE: &str = "any-node:2";
 
 /// A snapshot requested from the writer.
-pub(super) type PendingPin = Receiver<Result<crate::db::snapshot::Snapshot, Fault>>;
+pub(super) type PendingPin = oneshot::Receiver<Result<crate::db::snapshot::Snapshot, Fault>>;
 
 /// A peer that is waiting for this node's response.
 pub(super) struct WaitingPeer {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{TryRecvError, bounded};
+use crossbeam_channel::TryRecvError;
 
 use super::calls::CallNetwork;
 use super::clients::Clients;
@@ -352,7 +352,7 @@ impl World {
                     may_replace: true,
                     is_upgraded: true,
                 };
-                let (reply, _) = bounded(1);
+                let (reply, _) = oneshot::channel();
                 inner.events.send(ConsensusEvent::Change { request, reply }).expect("it runs");
                 return;
             }

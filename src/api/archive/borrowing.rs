@@ -14,13 +14,14 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::api::Api;
 use crate::api::settings::members::{LOOK_EVERY, SETTINGS_ANSWER_MAX};
 use crate::node::Member;
 use crate::restore::{Moment, Point};
 use crate::settings::ForgottenPast;
+use crate::util::json::json;
 use crate::util::{sorting, streams};
 use crate::{memory, os};
 
@@ -88,7 +89,7 @@ fn oldest(api: &Api) -> Option<Point> {
 }
 
 /// Reads the lender's records that end at the entry `up_to`, a slice at a time.
-fn segment(api: &Api, lender: &Member, up_to: u64, ticket: &str) -> impl Read {
+fn segment<'a>(api: &'a Api, lender: &'a Member, up_to: u64, ticket: &str) -> impl Read + 'a {
     let mut question = json!({
         "up_to": up_to,
         "bytes_max": memory::scaled(SLICE_BYTES),

@@ -3,7 +3,6 @@
 use std::io::{self, BufWriter, Write};
 
 use serde::Deserialize;
-use serde_json::json;
 
 use super::source;
 use crate::api::call::{RouteCall, RouteResult};
@@ -15,6 +14,7 @@ use crate::db::diff::{Comparison, DiffError, report};
 use crate::db::virtual_file::{self, VirtualDatabase};
 use crate::http::Outlet;
 use crate::restore::{MOMENT_HEADER, Moment, Point};
+use crate::util::json::json;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -5,7 +5,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::source::{self, PastSource};
 use crate::api::call::{RouteCall, RouteResult};
@@ -27,6 +27,7 @@ use crate::restore::revert::{
     RevertReport, RevertSource,
 };
 use crate::restore::{Archive, Moment};
+use crate::util::json::json;
 use crate::util::stop::Stop;
 
 const NO_ENTRY: &str = "name the entry: index=ENTRY, or entries=FROM..TO without request. A \

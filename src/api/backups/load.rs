@@ -11,8 +11,6 @@
 use std::io::{self, Read, sink};
 use std::time::Instant;
 
-use serde_json::json;
-
 use super::conditions;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
@@ -28,6 +26,7 @@ use crate::http::{Method, Reply, Request};
 use crate::node::{Accept, Answer, LoadError, ProposeError};
 use crate::stats::{self, Stat};
 use crate::text::Utf8;
+use crate::util::json::json;
 use crate::util::streams;
 
 /// Bytes to peek at, enough for the pragmas at the start of a script.

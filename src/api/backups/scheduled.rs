@@ -2,7 +2,7 @@
 //! `/backups/sync` waits until the targets have all acknowledged writes.
 
 use serde::Deserialize as _;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
@@ -11,6 +11,7 @@ use crate::api::queue::FLUSH_MAX;
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::http::{Method, Reply};
 use crate::node::Member;
+use crate::util::json::json;
 
 const NO_TARGET: &str = "start it with -auto-backup, or run quorlite backups add URL";
 

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use super::peers::{MemberProbe, ProbeError};
 use crate::api::call::{RouteCall, RouteResult};
@@ -29,6 +29,7 @@ use crate::node::{
     Cluster, Member, MemberError, PRIORITY_DEFAULT, RecoveryCommand, RecoveryProgress,
 };
 use crate::stats::{self, Stat};
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
 /// Polling interval while waiting for a leadership transfer.

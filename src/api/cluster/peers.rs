@@ -7,12 +7,13 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::api::forward::{NodeCallError, NodeCallResult};
 use crate::api::{Api, RQLITE_VERSION, VERSION};
 use crate::node::{Cluster, Member};
 use crate::stats::{self, Stat};
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 use crate::{db, os};
 

@@ -3,8 +3,6 @@
 //! The page uses the public API, so it can do nothing that its user may not. `main.js` starts it,
 //! and each file in `views` is one view. `scripts/check-console` checks their format and types.
 
-use serde_json::json;
-
 use super::backups::conditions;
 use super::call::{RouteCall, RouteResult};
 use super::dispatch;
@@ -12,6 +10,7 @@ use super::encode::reply;
 use crate::auth::{Credentials, Needed, Permission, SETTINGS, SETTINGS_NAME, Verdict};
 use crate::backup::Board;
 use crate::http::{Reply, Request};
+use crate::util::json::json;
 use crate::util::packed::{PackedText, include_packed};
 
 /// Only our own files run, no text can become markup, and no page can frame this one.
@@ -95,7 +94,7 @@ fn file(name: &str, request: &Request<'_>) -> Option<Reply> {
     };
     let tag = format!("\"{:x}-{:x}\"", text.len(), crc32c::crc32c(text.as_bytes()));
     let is_known = conditions::is_known(request, &tag);
-    let reply = if is_known { reply::empty(304) } else { reply::bytes(text.into_bytes().into()) };
+    let reply = if is_known { reply::empty(304) } else { reply::bytes(text.into_bytes()) };
     Some(reply.with("Content-Type", content_type).with("ETag", tag))
 }
 

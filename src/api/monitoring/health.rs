@@ -12,7 +12,7 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::differences::compare::fewer_backups;
 use crate::api::Api;
@@ -21,6 +21,7 @@ use crate::api::encode::reply;
 use crate::api::forward::NodeCallError;
 use crate::api::params::{Params, QueryFlag};
 use crate::http::Reply;
+use crate::util::json::json;
 use crate::{backup, duration, os};
 
 /// How long the node reports not ready after a disk read error. This exceeds typical probe

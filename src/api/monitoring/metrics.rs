@@ -6,7 +6,7 @@
 use std::fmt::Write;
 use std::time::Duration;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
@@ -17,6 +17,7 @@ use crate::http::{Count, Counters};
 use crate::node::{Cluster, Status};
 use crate::os::fs;
 use crate::stats::{self, Sample};
+use crate::util::json::json;
 use crate::util::packed::PackedText;
 
 /// Content type of the Prometheus text format.

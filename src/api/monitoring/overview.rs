@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use super::differences::compare::lagging;
 use super::doctor::{ClusterFacts, judge};
@@ -22,6 +22,7 @@ use crate::auth::{Credentials, Needed, Permission, Verdict};
 use crate::backup::Board;
 use crate::node::{Cluster, Member};
 use crate::os;
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
 /// How long a member may take. Its own checks wait for one second at most.

@@ -7,7 +7,7 @@ use std::process;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use super::metrics;
 use crate::api::call::{RouteCall, RouteResult};
@@ -19,6 +19,7 @@ use crate::api::guards::memory;
 use crate::api::routes::ROUTES;
 use crate::api::{Api, RQLITE_VERSION, VERSION};
 use crate::node::{DatabaseStatus, Status};
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 use crate::util::utc;
 use crate::{auth, db, duration, os, stats};

@@ -5,7 +5,7 @@
 //! differs from the box, the import takes the rest and then fails.
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::change::parse_request;
 use super::trial::try_on_members;
@@ -22,6 +22,7 @@ use crate::backup::{Board, ClusterTarget, FileTargets, InheritedTargets, TargetC
 use crate::cdc;
 use crate::node::StateError;
 use crate::settings::{CDC_OFF, ClusterState, ClusterValue, NamedValues, Setting};
+use crate::util::json::json;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::api::call::{EarlyReturn, RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
@@ -13,6 +13,7 @@ use crate::api::{Api, Limits};
 use crate::cdc::{self, CdcConfig};
 use crate::node::Level;
 use crate::settings::{CDC_OFF, ClusterState, ClusterValue, Setting, SettingValues};
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
 /// How long the end of CDC waits for the endpoint, unless `timeout` is shorter. It covers

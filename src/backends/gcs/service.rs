@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::client::{GcsClient, JSON};
 use super::settings::encode;
@@ -16,6 +16,7 @@ use crate::backends::bucket::{
     COMPLETE_TIMEOUT, ListingPage, ListingQuery, ObjectKeys, ObjectStore, ResumeRange, listed_time,
 };
 use crate::fields::whole;
+use crate::util::json::json;
 
 /// rqlite's metadata field for the Raft index of a backup.
 const INDEX_FIELD: &str = "rqlite-auto-backup-id";

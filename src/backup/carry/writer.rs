@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, select, unbounded};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::archive::{self, NotLeading};
 use crate::auth::{ClusterUser, Users};
@@ -20,6 +20,7 @@ use crate::node::Handle;
 use crate::os::{self, Sleeper, Worker};
 use crate::restore::{ArchiveError, ArchiveStore, SETTINGS_FORMAT, StoredSettings};
 use crate::settings::{Setting, SettingValues};
+use crate::util::json::json;
 use crate::util::stop::Stop;
 use crate::util::trees::CollectTree as _;
 

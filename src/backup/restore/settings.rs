@@ -4,8 +4,6 @@
 
 use std::io;
 
-use serde_json::json;
-
 use super::Restore;
 use crate::auth::Users;
 use crate::db::lineage::Lineage;
@@ -13,6 +11,7 @@ use crate::node::{Handle, ProposeError, StateError, WriteOptions};
 use crate::os::fs;
 use crate::restore::{NO_SETTINGS, StoredSettings, TargetLocation};
 use crate::storage::{copies, durable};
+use crate::util::json::json;
 use crate::util::stop::Stop;
 
 /// The settings that wait to be applied. It is written before the backup.

@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use crate::backends::BackendConfig;
 use crate::os::fs;
 use crate::util::hex;
+use crate::util::json::json;
 
 /// Enough to tell a cluster's few targets apart.
 const HASH_BYTES: usize = 8;

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::destination::TargetDestination;
 use super::folder;
@@ -15,6 +15,7 @@ use crate::fields::{ConfigError, Fields};
 use crate::restore::TARGETS_MAX;
 use crate::settings::{ClusterState, Record};
 use crate::tls;
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
 /// Stands before the label of a cluster's target on a box whose file uses that label too.

@@ -1,11 +1,11 @@
 //! Describes the targets of a node without secrets, so that nodes can be compared.
 
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use super::destination::{TargetDestination, short_hash};
 use crate::backup::config::{BackupFrequency, BackupPlan};
 use crate::backup::timetable::AGE_MAX;
+use crate::util::json::json;
 use crate::{duration, os};
 
 /// Where a node has a target from.

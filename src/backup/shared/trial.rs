@@ -7,9 +7,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use crossbeam_channel::bounded;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::access::{self, FolderAccessError};
 use super::destination::{TargetDestination, short_hash};
@@ -23,6 +22,7 @@ use crate::backup::status::{Board, ReloadError};
 use crate::backup::target::Context;
 use crate::os;
 use crate::os::fs::{self, File};
+use crate::util::json::json;
 use crate::util::stop::Stop;
 
 /// It covers a bucket's retries after a refused connection, and ends before a forwarded request.
@@ -102,7 +102,7 @@ impl TargetTrial {
     ) -> Self {
         let (deadline, stop) = (os::now() + step.time_max(), Stop::default());
         let begin = |position| {
-            let (reply, answer) = bounded(1);
+            let (reply, answer) = oneshot::channel();
             let (board, all, stop) = (board.clone(), targets.to_vec(), stop.clone());
             let (step, names) = (step.clone(), names.map(str::to_owned));
             let work =

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use indicatif::DecimalBytes;
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::delta::DeltaBase;
 use super::destination::{FileDestination, PartFile};
@@ -25,6 +25,7 @@ use crate::client::{decrypt, private_folder};
 use crate::encrypt::Recipients;
 use crate::os;
 use crate::storage::pacing::WriteBehind;
+use crate::util::json::json;
 
 /// A broken transfer is retried once, because the leader may have changed. More immediate retries
 /// are unlikely to help.

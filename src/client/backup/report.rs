@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use indicatif::DecimalBytes;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::download::Downloaded;
 use super::fetch::{BackupHeaders, BackupRequest};
@@ -17,6 +17,7 @@ use crate::client::values::name_of;
 use crate::db::load;
 use crate::duration::Span;
 use crate::util::hex;
+use crate::util::json::json;
 
 /// A finished backup.
 pub(super) struct FinishedBackup {

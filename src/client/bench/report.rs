@@ -2,12 +2,13 @@
 
 use std::io::{self, Write};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::sample::ErrorCounts;
 use super::workload::LOAD;
 use super::{rounds, transfers};
 use crate::client::failure::{Failure, Status};
+use crate::util::json::json;
 
 /// One line of the tables.
 pub(super) enum ReportLine {

@@ -9,7 +9,6 @@ mod spool;
 mod statement;
 
 use serde::Deserialize;
-use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::connection::{
@@ -21,6 +20,7 @@ use super::session::Session;
 use crate::api::HranaResult;
 use crate::db::class::StatementClass;
 use crate::util::error_code::ErrorCode;
+use crate::util::json::json;
 
 pub(super) use crate::db::nesting::TransactionNesting;
 pub(super) use spool::InputSpool;

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use crate::client::failure::Failure;
@@ -16,6 +16,7 @@ use crate::client::session::Session;
 use crate::client::sql::WatchRequest;
 use crate::db::locks::CREATE;
 use crate::os;
+use crate::util::json::json;
 
 /// The leader's clock in milliseconds.
 const NOW: &str = "CAST(unixepoch('subsec') * 1000 AS INTEGER)";

@@ -5,13 +5,14 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::live::LiveSummary;
 use crate::client::inspect::VerifiedFile;
 use crate::client::sidecar::{Sidecar, format_time};
 use crate::db::inventory::Element;
 use crate::db::upload::Kind;
+use crate::util::json::json;
 
 const LABEL_WIDTH: usize = 16;
 

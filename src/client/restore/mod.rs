@@ -26,7 +26,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use self::describe::DryRunReport;
 use self::upload::SentUpload;
@@ -44,6 +44,7 @@ use super::stored_settings::SettingsPlan;
 use crate::db::lineage::Lineage;
 use crate::db::upload::Kind;
 use crate::restore::{FetchedBackup, Point};
+use crate::util::json::json;
 use crate::util::target_url::url_in;
 
 pub(super) use source::RestoreInput;

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::json;
-
 use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use crate::client::session::Session;
 use crate::restore::Point;
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
 /// The tables and parents in which no key has passed to another row since a state.

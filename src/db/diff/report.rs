@@ -2,11 +2,12 @@
 
 use std::io::{self, Write};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::comparison::{Change, Comparison, Difference, Number};
 use super::rows::{Counts, Tally};
 use crate::text::escaped;
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
 /// Prints the differences for a reader.

@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use crate::settings::{ClusterState, LOCK_KINDS, Record, STATE_BYTES_MAX};
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
 /// The other half of the state stays for users, targets and settings.

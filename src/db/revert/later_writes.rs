@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::target::RevertTarget;
 use crate::command::history;
@@ -13,6 +13,7 @@ use crate::db::export::dump::literal::quote_name;
 use crate::db::schema::{FileSchema, Formula, SchemaObject, WriteStatement, WriteVerb, name_of};
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::lexer::{self, Token};
+use crate::util::json::json;
 
 /// No quoted column has this name.
 const ALL_BUT_FIRST: &str = "-";

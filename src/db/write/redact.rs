@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use serde_json::{Deserializer, Value, json};
+use serde_json::{Deserializer, Value};
 
 use crate::command::history::LEFT_OUT;
 use crate::command::split_json;
@@ -15,6 +15,7 @@ use crate::db::run::effects::{RequestEffects, TextEffects};
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::lexer::{Kind, Token, Tokens};
 use crate::db::sql::splitter::Splitter;
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
 /// A cut may fall into the escape of a letter, which has at most this many bytes.

@@ -3,10 +3,11 @@
 //! The leader adds its reason to the entry, as `"why"`. Releases that do not know the field ignore
 //! it.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::changes::ChangeRequest;
 use super::membership::{Member, Membership};
+use crate::util::json::json;
 
 /// The body of a membership entry with its reason.
 pub(in crate::node) fn body(members: &Membership, why: &str) -> Vec<u8> {

@@ -23,13 +23,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::membership::{Member, Membership, read_incarnation};
 use crate::os;
 use crate::os::fs;
 use crate::raft::{Index, NodeId};
 use crate::storage::durable;
+use crate::util::json::json;
 
 const NAME: &str = "identity";
 

@@ -16,10 +16,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use serde_json::json;
 
 use crate::raft::{Configuration, NodeId, Term};
 pub(in crate::node) use crate::transport::id_of;
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
 /// Limit on an address's length, because every membership entry holds all addresses.

@@ -34,7 +34,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::membership::{Member, Membership, is_address};
 use crate::node::identity::facts::ask_all;
@@ -44,6 +44,7 @@ use crate::os::fs;
 use crate::raft::Term;
 use crate::storage::durable;
 use crate::text;
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
 /// The file's name in the log directory.

@@ -10,8 +10,6 @@
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::Sender;
-
 use super::Consensus;
 use super::reconfiguration::{ChangeReply, answer};
 use crate::node::cluster::membership::{Member, id_of};
@@ -242,7 +240,7 @@ impl Consensus {
     }
 
     /// Replies with this node's report. The caller finds out whom it reaches.
-    pub(super) fn report(&self, reply: &Sender<RankReport>) {
+    pub(super) fn report(&self, reply: oneshot::Sender<RankReport>) {
         let is_busy = self.shared.is_restoring() || self.shared.is_stopping();
         let report = RankReport {
             priority: self.shared.priority(),
@@ -253,7 +251,7 @@ impl Consensus {
             reaches_all: true,
         };
         // The caller may have stopped waiting.
-        reply.try_send(report).ok();
+        reply.send(report).ok();
     }
 
     pub(super) fn note_report(&mut self, from: &NodeId, mut report: Option<RankReport>) {

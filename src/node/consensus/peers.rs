@@ -202,7 +202,11 @@ impl Consensus {
     }
 
     /// Sends the database to a member that requested it, regardless of its replication progress.
-    pub(super) fn send_snapshot(&self, to: &NodeId, reply: &Sender<Result<(), RepairRefusal>>) {
+    pub(super) fn send_snapshot(
+        &self,
+        to: &NodeId,
+        reply: oneshot::Sender<Result<(), RepairRefusal>>,
+    ) {
         let is_member = self.core.configuration().members().any(|id| id == to);
         let answer = if !self.core.is_established() {
             Err(RepairRefusal::NotLeader)
@@ -213,7 +217,7 @@ impl Consensus {
             Ok(())
         };
         // The caller may have stopped waiting.
-        drop(reply.try_send(answer));
+        drop(reply.send(answer));
     }
 
     fn note_leader_contact(&mut self, from: &NodeId, commit: Option<Index>, is_append: bool) {
@@ -309,7 +313,7 @@ impl Consensus {
     }
 
     /// Replies with each peer's link status and, on a leader, its match index.
-    pub(super) fn show_peers(&self, reply: &Sender<Vec<PeerStatus>>) {
+    pub(super) fn show_peers(&self, reply: oneshot::Sender<Vec<PeerStatus>>) {
         let links = self.links.status().into_iter();
         let peers = links.map(|link| PeerStatus {
             matched: self.core.matched(&link.id),
@@ -317,7 +321,7 @@ impl Consensus {
             link,
         });
         // The caller may have stopped waiting.
-        drop(reply.try_send(peers.collect()));
+        drop(reply.send(peers.collect()));
     }
 
     fn receiver_state(&self, id: &NodeId) -> ReceiverState {

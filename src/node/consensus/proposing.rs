@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use crossbeam_channel::Sender;
 use oneshot::TryRecvError;
 
 use super::Consensus;
@@ -164,7 +163,7 @@ impl Consensus {
     }
 
     /// Resets SQL time to the present, even if entries have later stamps.
-    pub(super) fn set_clock_back(&mut self, reply: &Sender<Result<(), MemberError>>) {
+    pub(super) fn set_clock_back(&mut self, reply: oneshot::Sender<Result<(), MemberError>>) {
         let result = if self.core.is_established() {
             let ahead = Duration::from_millis(self.shared.reset_time());
             log::warn!("time in SQL is set back by {ahead:?}, to the time of the clocks");
@@ -175,7 +174,7 @@ impl Consensus {
             Err(MemberError::NotLeader)
         };
         // The caller may have stopped waiting.
-        drop(reply.try_send(result));
+        drop(reply.send(result));
     }
 
     /// Checks the request that `propose_flags` submitted, and schedules a retry if it failed.
@@ -410,7 +409,7 @@ mod tests {
         assert!(shared.now() < ahead, "a join does not bring the wrong time back");
         shared.clock.set(Some(SkewReading::of(ahead, &[ahead], 0)));
         assert!(consensus.stamp().unix_milliseconds >= ahead, "with peers, a jump is suspect");
-        consensus.set_clock_back(&unbounded().0);
+        consensus.set_clock_back(oneshot::channel().0);
         assert!(consensus.stamp().unix_milliseconds < ahead, "the operator has confirmed it");
         shared.clock.set(Some(SkewReading::of(ahead, &[ahead], 0)));
         assert!(shared.sql_time() >= ahead);

@@ -6,8 +6,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::time::Instant;
 
-use crossbeam_channel::Sender;
-
 use super::Consensus;
 use super::addresses::AddressOverrides;
 use crate::node::cluster::changes::{self, ChangeRequest, NextChange, ReapAfter};
@@ -32,7 +30,7 @@ const WAITING_MAX: usize = 64;
 /// member. An earlier one may have been on its way when its sender died.
 const IN_FLIGHT_TICKS: u32 = TICKS_PER_ELECTION / 2;
 
-pub(super) type ChangeReply = Sender<Result<(), MemberError>>;
+pub(super) type ChangeReply = oneshot::Sender<Result<(), MemberError>>;
 
 /// State of queued and running membership changes.
 #[derive(Default)]
@@ -78,10 +76,10 @@ impl Consensus {
     /// Queues a membership change. `reply` gets the result once the change is committed.
     pub(super) fn change(&mut self, request: ChangeRequest, reply: ChangeReply) {
         if !self.core.is_leader() {
-            drop(reply.try_send(Err(MemberError::NotLeader)));
+            drop(reply.send(Err(MemberError::NotLeader)));
         } else if self.changes.waiting.len() >= WAITING_MAX {
             let text = "too many membership changes are queued; try again later";
-            drop(reply.try_send(Err(MemberError::Refused(text.to_owned()))));
+            drop(reply.send(Err(MemberError::Refused(text.to_owned()))));
         } else {
             self.changes.waiting.push_back((request, Some(reply)));
             self.advance_changes();
@@ -245,10 +243,14 @@ impl Consensus {
     }
 
     /// Begins the log of a new cluster.
-    pub(super) fn bootstrap(&mut self, members: Membership, reply: &Sender<Result<(), JoinError>>) {
+    pub(super) fn bootstrap(
+        &mut self,
+        members: Membership,
+        reply: oneshot::Sender<Result<(), JoinError>>,
+    ) {
         let accepted = self.core.found(members.configuration()).map_err(|_| JoinError::NotEmpty);
         let result = accepted.map(|id| self.accept_members(id, members, "the cluster is founded"));
-        drop(reply.try_send(result));
+        drop(reply.send(result));
     }
 
     fn accept_members(&mut self, id: EntryId, mut members: Membership, why: &str) {
@@ -388,7 +390,7 @@ impl Consensus {
 /// Sends the result, ignoring a caller that has stopped waiting.
 pub(super) fn answer(reply: Option<ChangeReply>, result: Result<(), MemberError>) {
     if let Some(reply) = reply {
-        drop(reply.try_send(result));
+        drop(reply.send(result));
     }
 }
 

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use crossbeam_channel::Sender;
-
 use super::Handle;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::cluster::membership::Member;
@@ -51,7 +49,7 @@ impl Handle {
 
     fn ask_member(
         &self,
-        event: impl FnOnce(Sender<Result<(), MemberError>>) -> ConsensusEvent,
+        event: impl FnOnce(oneshot::Sender<Result<(), MemberError>>) -> ConsensusEvent,
     ) -> Result<(), MemberError> {
         let stopping = || MemberError::Refused("the node is stopping".to_owned());
         ask(&self.inner.events, event).ok_or_else(stopping)?

@@ -321,7 +321,7 @@ pub(in crate::node) fn pin(node: &HandleInner) -> Result<snapshot::Snapshot, Pin
 pub(in crate::node) fn pin_by<T>(
     readers: &Readers,
     writer: &Sender<WriterOrder>,
-    order: impl FnOnce(Unpinned, Sender<Result<T, Fault>>) -> WriterOrder,
+    order: impl FnOnce(Unpinned, oneshot::Sender<Result<T, Fault>>) -> WriterOrder,
 ) -> Result<T, PinError> {
     let connection = snapshot::connect(&readers.path()).map_err(|fault| match fault.kind {
         FaultKind::Damaged => PinError::Damaged(fault),

@@ -2,8 +2,6 @@
 
 use std::time::Instant;
 
-use crossbeam_channel::bounded;
-
 use super::Handle;
 use crate::node::messages::{ScrubTask, TaskReply};
 use crate::node::status::ScrubStatus;
@@ -49,7 +47,7 @@ impl Handle {
         waits: bool,
         task: fn(Option<TaskReply<E>>) -> ScrubTask,
     ) -> Result<(), String> {
-        let (reply, result) = bounded(1);
+        let (reply, result) = oneshot::channel();
         let task = task(waits.then_some(reply));
         let busy = |_| "too many scrubs or repairs are queued; try again later".to_owned();
         let is_repair = matches!(task, ScrubTask::Repair(_));

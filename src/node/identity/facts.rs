@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::thread;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::files::Successor;
 use crate::node::cluster::membership::{Member, Membership};
 use crate::node::joining::calls::PeerCaller;
 use crate::node::joining::info::{LastEntry, NodeInfo};
 use crate::util::injected_bug::{InjectedBug, planted};
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
 /// The answers of other nodes, each with the address that was called.

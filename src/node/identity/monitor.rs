@@ -6,7 +6,7 @@
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::decide::{IdentityAction, decide};
 use super::facts::{LocalData, NodeFacts, NodePhase, PeerAnswers};
@@ -25,6 +25,7 @@ use crate::node::shared::SharedState;
 use crate::os::fs;
 use crate::os::{self, lock};
 use crate::transport::Own;
+use crate::util::json::json;
 
 /// Interval between questions to nodes that are not members. They may be gone for good.
 const ASK_OTHERS_EVERY: Duration = Duration::from_secs(2);

@@ -48,12 +48,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::json;
-
 use super::calls::{ClusterBinding, JoinHost, JoinState, PeerCaller};
 use super::error::JoinError;
 use super::info::NodeInfo;
 use crate::node::cluster::membership::{Member, Membership};
+use crate::util::json::json;
+use crate::util::sorting;
 use crate::util::trees::CollectTree as _;
 
 /// The result of one polling round.
@@ -260,7 +260,7 @@ impl BootstrapPoll {
         if nodes.is_empty() {
             return RoundOutcome::Waits(JoinError::BoundElsewhere(join_state.own().id.clone()));
         }
-        crate::util::sorting::by_key(&mut nodes, |(info, _)| info.leader.is_none());
+        sorting::by_key(&mut nodes, |(info, _)| info.leader.is_none());
         RoundOutcome::Join(nodes.into_iter().map(|(_, address)| address.clone()).collect())
     }
 }
@@ -270,14 +270,14 @@ fn all_addresses(addresses: &[String], join_state: &JoinState) -> Vec<String> {
     let mut all = join_state.noticed();
     all.extend(addresses.iter().cloned());
     all.retain(|address| *address != join_state.own().raft_address);
-    all.sort();
+    sorting::by(&mut all, Ord::cmp);
     all.dedup();
     all
 }
 
 /// Picks the initial voters, founder first.
 fn founders(expected: usize, mut found: Vec<Member>) -> Result<Vec<Member>, JoinError> {
-    crate::util::sorting::by(&mut found, |one, other| one.id.cmp(&other.id));
+    sorting::by(&mut found, |one, other| one.id.cmp(&other.id));
     for pair in found.windows(2) {
         if pair[0].id == pair[1].id {
             let (one, other) = (pair[0].raft_address.clone(), pair[1].raft_address.clone());

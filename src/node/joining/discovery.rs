@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::bootstrap::{self, RoundOutcome};
 use super::calls::JoinHost;
@@ -33,6 +33,7 @@ use super::error::{FatalJoinError, JoinError};
 use super::info::NodeInfo;
 use super::{Joiner, ROUND_EVERY, WarnOnce};
 use crate::node::cluster::membership::{Member, Membership, is_address};
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
 /// Interval between the leader's checks of the key. Each costs one read.

@@ -40,7 +40,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use self::bootstrap::{BootstrapNode, RoundOutcome};
 use self::calls::{JoinHost, JoinState, PeerCaller};
@@ -51,6 +51,7 @@ use super::cluster::membership::{Member, Membership};
 use super::requests::MemberError;
 use super::settings::ClusterSettings;
 use crate::os;
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
 /// Limit on redirects for one join, since the leader may change meanwhile.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize as _;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::decide::{NoSource, Offer, OwnFacts};
 use super::source::{SILENCE_MAX, WINDOW_BYTES};
@@ -31,6 +31,7 @@ use crate::storage::lock::DirectoryLock;
 use crate::storage::watermark::{StoredWatermark, Watermark};
 use crate::storage::{Log, durable};
 use crate::transport::{CallConnection, Way};
+use crate::util::json::json;
 
 /// An empty file with which a running node asks its next start for a refill.
 pub(super) const ORDER: &str = "refill";

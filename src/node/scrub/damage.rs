@@ -13,11 +13,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::node::status::Comparison;
 use crate::os::fs;
 use crate::storage::durable;
+use crate::util::json::json;
 
 const NAME: &str = "damage";
 

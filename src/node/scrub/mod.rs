@@ -192,7 +192,7 @@ impl Scrubber {
         }
         for reply in self.waiting.drain(..) {
             // The caller may have stopped waiting.
-            reply.try_send(result.clone()).ok();
+            reply.send(result.clone()).ok();
         }
     }
 

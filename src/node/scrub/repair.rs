@@ -14,7 +14,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use serde::Deserialize as _;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::error::{RepairError, RepairRefusal};
 use super::{Scrubber, damage};
@@ -23,6 +23,7 @@ use crate::node::cluster::membership::Member;
 use crate::node::handle::Handle;
 use crate::node::messages::{ApplyHold, ConsensusEvent, TaskReply, WriterOrder, ask};
 use crate::raft::EntryId;
+use crate::util::json::json;
 
 /// Interval between requests to the leader. Each response reports the progress.
 const ASK_EVERY: Duration = Duration::from_secs(2);
@@ -110,7 +111,7 @@ impl Scrubber {
         }
         let is_done = result.is_ok();
         // The caller may have stopped waiting.
-        reply.and_then(|reply| reply.try_send(result).ok());
+        reply.and_then(|reply| reply.send(result).ok());
         is_done
     }
 
@@ -119,7 +120,8 @@ impl Scrubber {
         self.transfer_leadership()?;
         let inner = &self.handle.inner;
         let (done, result) = bounded(1);
-        let hold = |begun| WriterOrder::ApplyHold(ApplyHold { begun, done, snapshot: None });
+        let hold =
+            |begun| WriterOrder::ApplyHold { hold: ApplyHold { done, snapshot: None }, begun };
         let stands_at = ask(&inner.orders, hold).ok_or(RepairError::Stopping)?;
         log::warn!(
             "the database is to be exchanged for the leader's, from entry {} on",

@@ -5,8 +5,6 @@
 
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::Sender;
-
 use super::Writer;
 use super::disk_space::SMALL_BYTES;
 use crate::db::WriteBackGoal;
@@ -76,7 +74,7 @@ pub(super) struct CheckpointThresholds {
 }
 
 /// An order for a checkpoint: the entries to keep, and where to say whether one was made.
-type CheckpointRequest = (u64, Sender<Result<bool, Fault>>);
+type CheckpointRequest = (u64, oneshot::Sender<Result<bool, Fault>>);
 
 /// Why a checkpoint has begun, and when.
 struct RunningCheckpoint {
@@ -224,7 +222,7 @@ impl Writer {
         self.drop_unreadable();
         let mut requests = std::mem::take(&mut self.checkpoints.requests);
         if self.machine.applied() <= self.checkpoints.last {
-            requests.drain(..).for_each(|(_, reply)| drop(reply.try_send(Ok(false))));
+            requests.drain(..).for_each(|(_, reply)| drop(reply.send(Ok(false))));
         }
         let wal = self.machine.wal().unwrap_or_default();
         if requests.is_empty() && !self.is_checkpoint_due(wal.to_copy) {
@@ -293,7 +291,7 @@ impl Writer {
         self.checkpoints.tried_at = (ended != Ok(true)).then(os::now);
         for (_, reply) in begun.requests {
             self.saver().finish_removing();
-            drop(reply.try_send(ended.clone().map(|_| true)));
+            drop(reply.send(ended.clone().map(|_| true)));
         }
         if let Err(fault) = ended {
             stats::add(Stat::WalSnapshotsFailed, begun.is_for_wal.into());

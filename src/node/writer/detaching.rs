@@ -30,7 +30,7 @@ pub(super) struct DetachedUpload {
     taken: u64,
     moved_at: Instant,
     asked_at: Instant,
-    peers: Option<Receiver<Vec<PeerStatus>>>,
+    peers: Option<oneshot::Receiver<Vec<PeerStatus>>>,
 }
 
 impl DetachedUpload {
@@ -70,12 +70,12 @@ impl DetachedUpload {
                         (self.taken, self.moved_at) = (taken, os::now());
                     }
                 }
-                Err(TryRecvError::Empty) => self.peers = Some(peers),
-                Err(TryRecvError::Disconnected) => {}
+                Err(oneshot::TryRecvError::Empty) => self.peers = Some(peers),
+                Err(oneshot::TryRecvError::Disconnected) => {}
             }
         } else if os::since(self.asked_at) >= ASK_EVERY {
             self.asked_at = os::now();
-            let (reply, peers) = bounded(1);
+            let (reply, peers) = oneshot::channel();
             saver.send_event(ConsensusEvent::Peers { reply });
             self.peers = Some(peers);
         }

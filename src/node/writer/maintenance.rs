@@ -104,9 +104,9 @@ impl Writer {
                 self.pins_at.push(pin);
                 self.pin_due();
             }
-            WriterOrder::ApplyHold(hold) => {
+            WriterOrder::ApplyHold { hold, begun } => {
                 // If the caller is gone, the hold ends soon.
-                hold.begun.try_send(self.machine.applied()).ok();
+                begun.send(self.machine.applied()).ok();
                 self.apply_pause = Some(hold);
             }
             WriterOrder::Repair(copy) => {
@@ -124,7 +124,7 @@ impl Writer {
             WriterOrder::OpenReserve { reply } => {
                 self.open_reserve();
                 // The caller may have timed out.
-                reply.try_send(()).ok();
+                reply.send(()).ok();
             }
             WriterOrder::GiveUp => self.saver().give_up_waiting(),
             WriterOrder::Discard(file) => {

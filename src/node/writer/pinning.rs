@@ -64,9 +64,9 @@ pub(super) fn meanwhile(saver: &Mutex<LogSaver>) -> impl FnMut(&mut StateMachine
 
 fn carry_out(machine: &mut StateMachine, order: WriterOrder) {
     match order {
-        WriterOrder::Pin { connection, reply } => drop(reply.try_send(machine.pin(connection))),
+        WriterOrder::Pin { connection, reply } => drop(reply.send(machine.pin(connection))),
         WriterOrder::PinSlice { connection, reply } => {
-            drop(reply.try_send(machine.pin_slice(connection)));
+            drop(reply.send(machine.pin_slice(connection)));
         }
         _ => unreachable!("only pins come here"),
     }

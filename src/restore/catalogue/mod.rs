@@ -33,7 +33,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use self::age::CountedAge;
 use super::descent::DataVersion;
@@ -42,6 +42,7 @@ use crate::db::lineage::Lineage;
 use crate::db::start::Start;
 use crate::fields::lenient;
 use crate::raft::EntryId;
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
 /// The version of the format.

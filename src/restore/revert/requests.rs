@@ -6,12 +6,13 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::db::lexer::{self, Kind};
 use crate::db::locks;
 use crate::db::part::own_comment;
 use crate::db::revert::RevertTarget;
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
 /// Requests that a refusal names, and characters of each. They fit on a screen.

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::refusal::{RevertFailure, RevertRefusal};
 use crate::command::{Command, Work, history};
@@ -14,6 +14,7 @@ use crate::restore::index::BaseBackup;
 use crate::restore::log_file::is_load;
 use crate::restore::reader::Archive;
 use crate::restore::store::{ArchiveDamage, ArchiveError};
+use crate::util::json::json;
 
 /// The client or the node that runs a revert. Its files must last as long as the revert does.
 pub(crate) trait RevertHost {

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::refusal::{RevertFailure, RevertRefusal};
 use super::report::RevertReport;
@@ -12,6 +12,7 @@ use super::source::{HostResult, RevertHost, RevertSource};
 use crate::db::diff::report as differences;
 use crate::db::revert::{RevertError, RevertOptions, RevertPlan, RevertTarget};
 use crate::db::virtual_file::ScratchCopy;
+use crate::util::json::json;
 
 pub(crate) struct PlannedRevert {
     pub(crate) plan: RevertPlan,

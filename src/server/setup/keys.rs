@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use super::token::{TokenSecret, digest};
 use super::{
@@ -16,6 +16,7 @@ use super::{
 use crate::storage::durable;
 use crate::storage::lock::DirectoryLock;
 use crate::util::hex;
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 use crate::{os, tls};
 

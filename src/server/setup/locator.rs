@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use serde::Deserialize as _;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::address_book::{self, AddressBook, AddressPair, offered, own_pairs, pair_at};
 use super::sightings::{self, BoxAddresses, FIELD, Sighting, reached_from};
@@ -26,6 +26,7 @@ use crate::os::network::{self, LocalAddress};
 use crate::os::{self, Worker};
 use crate::server::services::PollTask;
 use crate::transport::Way;
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
 /// The longest pause between searches while no leader is known, and writes therefore fail.

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{io, thread};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use self::compare::{MemberSettings, SettingsDifference, SettingsInEffect, differences, lagging};
 use self::known::ComparisonInputs;
@@ -21,6 +21,7 @@ use crate::api::Api;
 use crate::api::forward::NodeCallError;
 use crate::node::Member;
 use crate::os::{self, Sleeper, Worker};
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
 /// A change reaches all logs within two of these pauses, and an idle node rarely wakes for them.

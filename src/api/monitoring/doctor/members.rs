@@ -5,6 +5,7 @@ use serde_json::Value;
 use super::{ClusterFacts, HealthCheck, Tone, count, list, number, span, text, time};
 use crate::api::monitoring::status::friendly;
 use crate::node::{SET_SINCE, SKEW_MAX};
+use crate::util::sorting;
 
 /// Members are asked at slightly different moments, so a busy one always seems a little behind.
 const BEHIND_MAX: u64 = 10_000;
@@ -118,7 +119,7 @@ fn clock_fault(facts: &ClusterFacts<'_>, report: &Value) -> Option<String> {
     }
     let all = facts.nodes.iter().filter_map(|node| time(&facts.report_of(node)["time"]));
     let mut all: Vec<i64> = all.filter(|time| *time >= SET_SINCE).collect();
-    all.sort_unstable();
+    sorting::by(&mut all, Ord::cmp);
     let ahead = own - all[(all.len() - 1) / 2];
     if ahead.abs() <= SKEW_MAX {
         return report["clock_warning"].as_str().map(str::to_owned);

@@ -12,10 +12,11 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use serde::Serialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use super::differences::compare::{MemberSettings, SettingsInEffect, differences, lagging};
 use crate::duration;
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
 /// All that the judgement rests on.

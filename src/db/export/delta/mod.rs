@@ -91,7 +91,7 @@ impl Checksums {
 /// Streams the pieces that `next` puts into an empty buffer. An empty piece ends it.
 pub(crate) fn in_pieces(mut next: impl FnMut(&mut Vec<u8>) -> io::Result<()>) -> impl Read {
     let mut piece = Cursor::new(Vec::new());
-    streams::from_fn(move |buffer| {
+    streams::FnReader(move |buffer| {
         if piece.position() == piece.get_ref().len() as u64 {
             piece.set_position(0);
             piece.get_mut().clear();

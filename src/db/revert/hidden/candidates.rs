@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::super::later_rows::has_changed;
 use super::super::later_writes::LaterWrites;
@@ -23,6 +23,7 @@ use crate::db::sql::part;
 use crate::db::sql::splitter::Splitter;
 use crate::db::write::redact;
 use crate::memory;
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
 /// Memory for statements, which is enough for about 100,000. Older ones lose their values.

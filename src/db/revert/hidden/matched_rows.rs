@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::super::later_rows::open_state;
 use super::super::staging::values;
@@ -22,6 +22,7 @@ use crate::db::sql::class::StatementClass;
 use crate::db::sql::lexer::{Token, Tokens};
 use crate::db::sql::splitter::Splitter;
 use crate::db::write::redact;
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
 /// Statements that are looked up for one revert. Each opens a state and runs its query again.

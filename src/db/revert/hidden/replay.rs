@@ -12,7 +12,6 @@ use std::path::Path;
 
 use rusqlite::types::ToSqlOutput;
 use rusqlite::{Connection, params_from_iter};
-use serde_json::json;
 
 use super::super::error::RevertError;
 use super::super::staging::{self, StagedRows, TableShape, differs, same, staged};
@@ -30,6 +29,7 @@ use crate::db::sql::lexer;
 use crate::db::write::apply::{Applier, Task};
 use crate::os::fs::File;
 use crate::raft::EntryId;
+use crate::util::json::json;
 
 /// Staging tables with the rows before and after the entry. Their column `other` links a changed
 /// row.
