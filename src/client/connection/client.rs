@@ -42,6 +42,8 @@ const UNAPPLIED_HEADER: &str = "x-quorlite-unapplied";
 /// The node has to rejoin its cluster, and has done nothing.
 const OUT_HEADER: &str = "x-quorlite-out";
 
+const UNAUTHORISED: u16 = 401;
+
 /// Maximum total wait for retries after status 429.
 const BUSY_MAX: Duration = Duration::from_secs(60);
 
@@ -159,7 +161,12 @@ impl Client {
         loop {
             let response = self.send_to_any(&mut call)?;
             // A stream may come from a pipe, which cannot be read twice.
-            let is_final = response.status != TOO_MANY || matches!(call.body, CallBody::Stream(_));
+            let can_repeat = !matches!(call.body, CallBody::Stream(_));
+            // A command that runs for days must outlive a change of its password, as by `rekey`.
+            if response.status == UNAUTHORISED && self.settings.renew_password() && can_repeat {
+                continue;
+            }
+            let is_final = response.status != TOO_MANY || !can_repeat;
             let wait = response.retry_after().max(pause);
             if is_final || wait > left {
                 self.warn_of_missing(&response);

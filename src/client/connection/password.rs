@@ -11,7 +11,7 @@ use super::settings::UserAndPassword;
 use crate::client::failure::{Failure, Status};
 use crate::client::interrupt;
 use crate::client::terminal::warn;
-use crate::os::fs::File;
+use crate::os::fs::{self, File};
 use crate::text::Utf8;
 
 /// Maximum length of a password line. A longer line suggests the wrong file.
@@ -57,6 +57,12 @@ fn read(path: &Path) -> Result<String, Failure> {
         warn(format_args!("{} holds no password: its first line is empty", path.display()));
     }
     read.map_err(|error| Failure::local(what(), &error))
+}
+
+/// A pipe cannot be read twice, and a file is empty while it is rewritten.
+pub(super) fn read_again(path: &Path) -> Option<String> {
+    let line = fs::is_file(path).then(|| File::open(path).and_then(first_line).ok())?;
+    line.filter(|line| !line.is_empty())
 }
 
 /// Reads the first line, without its line ending.

@@ -92,6 +92,7 @@ pub(in crate::client) struct ConnectionSettings {
     pub(in crate::client) prefix: String,
     /// Name and password. Requests take them from [`Self::user_for`].
     pub(in crate::client) user: Option<(String, String)>,
+    pub(in crate::client) password_file: Option<PathBuf>,
     pub(in crate::client) password_scope: PasswordScope,
     pub(in crate::client) trust: Trust,
     /// The files of the secret keys for encrypted backups.
@@ -231,6 +232,7 @@ impl ConnectionSettings {
             scheme: given.scheme.unwrap_or_default(),
             prefix: prefix_of(given.prefix.as_deref().unwrap_or_default())?,
             user: password::complete(given.user, given.password_file.as_deref())?,
+            password_file: given.password_file,
             password_scope,
             trust: Trust { trusts_any: given.insecure, authorities, identity, server_name: None },
             identity_files: given.identity,
@@ -241,6 +243,14 @@ impl ConnectionSettings {
             },
             terminal,
         })
+    }
+
+    /// Reads the password's file again, and returns whether it has another password now.
+    pub(super) fn renew_password(&mut self) -> bool {
+        let (Some((_, old)), Some(path)) = (&mut self.user, &self.password_file) else {
+            return false;
+        };
+        password::read_again(path).filter(|new| new != old).map(|new| *old = new).is_some()
     }
 
     /// The name and password, if they may be sent to the node at `host:port`.

@@ -23,6 +23,7 @@ impl ConnectionSettings {
             scheme: Scheme::Http,
             prefix: "/".to_owned(),
             user: None,
+            password_file: None,
             password_scope: PasswordScope::Any,
             trust: Trust::default(),
             identity_files: Vec::new(),

@@ -223,3 +223,42 @@ fn a_lost_answer_is_settled_by_the_database_or_reported_as_unknown() {
     }
     await_message(&server, "VALUES('2'); -- stdin:3\n");
 }
+
+#[test]
+fn rows_that_a_restore_has_removed_are_reported() {
+    let server = server();
+    let run = |words: &[&str]| quorlite(&server, words).run().expect();
+    run(&["backup", "empty.db"]);
+    let mut client = import(&server, &["--follow", "--no-header", "--columns=n"]);
+    client.feed("1\n");
+    await_rows(&server, "1");
+    run(&["backup", "one.db"]);
+    client.feed("2\n");
+    await_rows(&server, "1,2");
+    for (file, line, rows) in [("one.db", 3, "1,3"), ("empty.db", 4, "4")] {
+        run(&["restore", "--yes", file]);
+        client.feed(&format!("{line}\n"));
+        await_rows(&server, rows);
+        await_message(&server, &format!("stdin:{}: the record that this line", line - 1));
+    }
+}
+
+#[test]
+fn an_import_takes_a_new_password_from_its_file() {
+    let mut server = server();
+    let (users, file) = (server.scratch().join("users.json"), server.scratch().join("password"));
+    server.change_flags(&["-auth", users.to_str().unwrap()]);
+    let options = ["--follow", "--no-header", "--columns=n", "-u=a", "--password-file=password"];
+    let mut client = None;
+    for (password, rows) in [("1", "1"), ("2", "1,2")] {
+        let writer = json!({ "username": "a", "password": password, "perms": ["all"] });
+        let reader = json!({ "username": "*", "perms": ["query", "ready", "status"] });
+        server.terminate(Signal::TERM);
+        std::fs::write(&users, json!([writer, reader]).to_string()).unwrap();
+        std::fs::write(&file, password).unwrap();
+        server.start();
+        client.get_or_insert_with(|| import(&server, &options)).feed(&format!("{password}\n"));
+        await_rows(&server, rows);
+    }
+    assert_eq!(client.unwrap().status(), Some(0));
+}

@@ -6,6 +6,7 @@
 //! | statement | fails if |
 //! |---|---|
 //! | looks for the bookmark | it has expired, or a restore has removed it |
+//! | compares it with the last stored line | a restore or takeover has set it back: a warning |
 //! | moves it to the request's last line | it is at the first line or beyond: this is a repeat |
 //! | the rows | one is bad: each half is then sent alone |
 //!
@@ -63,6 +64,8 @@ pub(super) struct OnceSender {
     pipe: Pipe,
     /// The key of the bookmark, and when it was made.
     bookmark: Option<(String, Instant)>,
+    /// The last line that was stored under this bookmark, or 0.
+    recorded: u64,
     /// Whether the latest request has found the table.
     has_table: bool,
 }
@@ -77,7 +80,7 @@ enum Delivery {
 
 impl OnceSender {
     pub(super) fn new(pipe: &Pipe) -> Self {
-        Self { pipe: pipe.clone(), bookmark: None, has_table: false }
+        Self { pipe: pipe.clone(), bookmark: None, recorded: 0, has_table: false }
     }
 
     /// Stores or reports each row.
@@ -87,7 +90,9 @@ impl OnceSender {
         rows: &ImportRows,
         inserts: &[NumberedInsert<'_>],
     ) -> Result<(), Failure> {
-        self.bookmark.take_if(|(_, made)| made.elapsed() > BOOKMARK_AGE_MAX);
+        if self.bookmark.take_if(|(_, made)| made.elapsed() > BOOKMARK_AGE_MAX).is_some() {
+            self.recorded = 0;
+        }
         self.send_part(session, rows, inserts)
     }
 
@@ -100,7 +105,10 @@ impl OnceSender {
         let Some(&(last, sql)) = inserts.last() else { return Ok(()) };
         let (name, count) = (&rows.name, inserts.len() as u64);
         let stored = match self.deliver(session, rows, inserts)? {
-            Delivery::Stored => count,
+            Delivery::Stored => {
+                self.recorded = last;
+                count
+            }
             Delivery::BadRow(_) if count > 1 => {
                 let (early, late) = inserts.split_at(inserts.len() / 2);
                 self.send_part(session, rows, early)?;
@@ -164,7 +172,7 @@ impl OnceSender {
             None => &*self.bookmark.insert((add_bookmark(session)?, Instant::now())),
         };
         let (first, last) = (inserts[0].0, inserts[inserts.len() - 1].0);
-        let guards = guards(key, first, last);
+        let guards = guards(key, self.recorded, first, last);
         let mut statements: Vec<&str> = guards.iter().map(String::as_str).collect();
         statements.extend(if self.has_table { None } else { rows.create.as_deref() });
         let first_row = statements.len();
@@ -189,8 +197,15 @@ impl OnceSender {
         };
         let is_guard = why.starts_with("NOT NULL constraint failed");
         match index {
-            0 if is_guard || why.starts_with("no such table") => Ok(Delivery::NoBookmark),
-            1 if is_guard => Ok(Delivery::Stored),
+            0 if is_guard || why.starts_with("no such table") => {
+                self.warn_of_older_state(rows);
+                Ok(Delivery::NoBookmark)
+            }
+            1 if is_guard && self.recorded > 0 => {
+                self.warn_of_older_state(rows);
+                self.attempt(session, rows, inserts)
+            }
+            2 if is_guard => Ok(Delivery::Stored),
             _ if index < first_row || concerns_all_rows(&why, rows) => {
                 self.has_table = false;
                 Err(Failure::refused(why))
@@ -198,15 +213,28 @@ impl OnceSender {
             _ => Ok(Delivery::BadRow(why)),
         }
     }
+
+    fn warn_of_older_state(&mut self, rows: &ImportRows) {
+        if let line @ 1.. = std::mem::take(&mut self.recorded) {
+            terminal::print_error(format_args!(
+                "{}:{line}: the record that this line was stored is gone. After a restore or a \
+                 takeover, rows up to here may be missing, and they are not sent again",
+                rows.name
+            ));
+        }
+    }
 }
 
-/// The first two statements of a request. Each fails by writing NULL where none may be.
-fn guards(key: &str, first: u64, last: u64) -> [String; 2] {
+/// The first statements of a request. Each fails by writing NULL where none may be.
+fn guards(key: &str, recorded: u64, first: u64, last: u64) -> [String; 3] {
     let own = format!("WHERE user = '' AND key = '{key}'");
+    let exists = |more: &str| {
+        let row = format!("SELECT 1 FROM {PLAIN} {own}{more}");
+        format!("INSERT INTO {PLAIN}(key) SELECT NULL WHERE NOT EXISTS({row})")
+    };
     [
-        format!(
-            "INSERT INTO {PLAIN}(key) SELECT NULL WHERE NOT EXISTS(SELECT 1 FROM {PLAIN} {own})"
-        ),
+        exists(""),
+        exists(&format!(" AND answer + 0 >= {recorded}")),
         format!("UPDATE {PLAIN} SET answer = CASE WHEN answer + 0 < {first} THEN {last} END {own}"),
     ]
 }
