@@ -128,6 +128,11 @@ impl LogReceipts {
         os::lock(&self.0).by_last_entry.retain(|last, _| *last >= entry);
     }
 
+    /// Whether this file is known to have entries after `entry`.
+    pub(super) fn ends_after(&self, name: &str, entry: u64) -> bool {
+        os::lock(&self.0).by_last_entry.values().any(|it| it.name == name && it.last > entry)
+    }
+
     /// The oldest comes first.
     pub(super) fn all(&self) -> Vec<LogReceipt> {
         os::lock(&self.0).by_last_entry.values().cloned().collect()

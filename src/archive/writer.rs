@@ -411,7 +411,10 @@ impl ArchiveWriter {
         }
         // Where others remove the files, each step would only cost a version of the index.
         let most = if self.store.removes { REMOVED_AT_ONCE } else { usize::MAX };
-        if expiry::remove_expired(&self.store, &mut self.index, expired, most)? < most {
+        // Without the receipt, each new leader would download several files to learn this.
+        if self.index.file(0).is_some_and(|oldest| self.receipts.ends_after(&oldest, expired))
+            || expiry::remove_expired(&self.store, &mut self.index, expired, most)? < most
+        {
             self.cleared = expired;
         }
         self.save()

@@ -301,7 +301,8 @@ fn a_bucket_is_checked_without_downloads_also_by_the_next_leader() {
         for _ in 0..3 {
             fill_file(&site.server);
         }
-        await_archived(&second);
+        let entry = await_archived(&site.server);
+        await_log(&second, "the receipts", |log| log["last_entry"].as_u64() >= Some(entry));
         eventually("the second node leads", WAIT_MAX, || {
             site.server.post("/leader", &json!({ "id": "2" }));
             (second.get("/status").json()["store"]["raft"]["state"] == "Leader").then_some(())
@@ -314,6 +315,7 @@ fn a_bucket_is_checked_without_downloads_also_by_the_next_leader() {
         second.post_bytes("/backups", b"");
         let log = await_log(&second, "a check", |log| log["checked"].is_string());
         assert_eq!((downloads(), &log["lost"]), (before, &json!([])));
+        assert_eq!(bucket.proxy.count(&["GET /copies/b.gz.log/", "-m-00000000"]), 0);
 
         await_probe(&second, 200);
         let denied = bucket::Fault::Answer(403, bucket::error("AccessDenied", "x"));
