@@ -27,6 +27,13 @@ fn cluster() -> [Server; 3] {
     let join = first.raft().to_string();
     let [second, third] = ["2", "3"]
         .map(|id| Options::default().flags(&rare).flags(&["-node-id", id, "-join", &join]).start());
+    // A change of the voters makes a checkpoint due. It must not cover the test's first writes.
+    second.await_line(&format!("node 3 at {} is now a voter", third.raft()));
+    eventually("a checkpoint of the voters", WAIT_MAX, || {
+        second.post_bytes("/snapshot", b"");
+        let raft = second.get("/status").json()["store"]["raft"].take();
+        (raft["last_snapshot_index"] == raft["last_log_index"]).then_some(())
+    });
     [first, second, third]
 }
 
