@@ -1,0 +1,1 @@
+//! Promise 7: each printed command works as printed, and ends the problem that it was printed for.

@@ -1,0 +1,1 @@
+//! Promise 6: a command changes only what it was aimed at.

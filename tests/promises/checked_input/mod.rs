@@ -1,0 +1,1 @@
+//! Promise 2: what is loaded has been checked.

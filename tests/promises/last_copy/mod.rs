@@ -1,0 +1,1 @@
+//! Promise 1: nothing destroys the last copy of a write, except a retention that the user has stated.

@@ -1,0 +1,6 @@
+//! Tries each promise through each entrance: a command, a dot command, a route or a start.
+
+mod advice;
+mod aimed;
+mod checked_input;
+mod last_copy;
