@@ -13,6 +13,7 @@ use crate::client::failure::Failure;
 use crate::client::terminal::Terminal;
 use crate::client::values::read_duration;
 use crate::tls::Trust;
+use crate::util::advice::{Advice, advice};
 
 /// The default host.
 const HOST: &str = "127.0.0.1";
@@ -101,6 +102,8 @@ pub(in crate::client) struct ConnectionSettings {
     pub(in crate::client) timeout: Duration,
     /// Receives failover messages.
     pub(in crate::client) terminal: Terminal,
+    /// The options of the command line that another command needs to reach the same cluster.
+    pub(in crate::client) given_options: Advice,
 }
 
 impl Scheme {
@@ -192,6 +195,24 @@ impl ConnectionArguments {
         self.has_password() && self.user.as_ref().is_some_and(|known| known.name == user.name)
     }
 
+    /// The options that name the cluster and the user. A password is never printed.
+    fn to_repeat(&self) -> Advice {
+        let alternatives = self.alternatives.iter().map(|node| advice!("-a {}", node));
+        let options = [
+            self.host.as_ref().map(|host| advice!("-H {}", host)),
+            self.port.map(|port| advice!("-p {}", port)),
+            self.scheme.map(|scheme| advice!("-s {}", scheme.name())),
+            self.prefix.as_ref().map(|prefix| advice!("-P {}", prefix)),
+            self.user.as_ref().map(|user| advice!("-u {}", user.name)),
+            self.password_file.as_ref().map(|file| advice!("--password-file {}", file.display())),
+            self.insecure.then(|| advice!("-i")),
+            self.ca_cert.as_ref().map(|file| advice!("-c {}", file.display())),
+            self.client_cert.as_ref().map(|file| advice!("-d {}", file.display())),
+            self.client_key.as_ref().map(|file| advice!("-k {}", file.display())),
+        ];
+        Advice::default().and(options.into_iter().flatten()).and(alternatives)
+    }
+
     /// Whether the host, port or scheme is set.
     pub(super) fn names_node(&self) -> bool {
         self.host.is_some() || self.port.is_some() || self.scheme.is_some()
@@ -204,6 +225,7 @@ impl ConnectionSettings {
         given: &ConnectionArguments,
         terminal: Terminal,
     ) -> Result<ConnectionSettings, Failure> {
+        let given_options = given.to_repeat();
         let (given, password_scope) = sources::complete(given.clone(), terminal)?;
         let host = given.host.as_deref().unwrap_or(HOST);
         let socket = is_path(host).then(|| PathBuf::from(host));
@@ -242,7 +264,13 @@ impl ConnectionSettings {
                 Some(time) => time,
             },
             terminal,
+            given_options,
         })
+    }
+
+    /// Makes an advised command go to this cluster, and not to the default one.
+    pub(in crate::client) fn aim(&self, command: Advice) -> Advice {
+        command.and([self.given_options.clone()])
     }
 
     /// Reads the password's file again, and returns whether it has another password now.

@@ -29,6 +29,7 @@ impl ConnectionSettings {
             identity_files: Vec::new(),
             timeout: TIMEOUT,
             terminal: Terminal { is_quiet: true },
+            given_options: Default::default(),
         }
     }
 }

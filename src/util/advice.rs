@@ -1,0 +1,70 @@
+//! Commands that messages tell the user to run.
+//!
+//! A command with a variable part is an [`Advice`], so a shell reads each value as one word. A
+//! constant one may stand in its sentence. `tests/promises/advice` finds both kinds in the source,
+//! and gives them to the programs. A word in capitals, such as FILE, is for the user to fill in.
+//!
+//! The client passes a command for the cluster that it talks to through `ConnectionSettings::aim`.
+
+use std::fmt;
+
+/// A command line, or some options of one, as a shell reads it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Advice(String);
+
+/// Makes an [`Advice`]. Each `{}` takes one word: `advice!("quorlite remove {}", id)`.
+macro_rules! advice {
+    ($line:literal $(, $word:expr)* $(,)?) => {
+        // With `concat!`, the line cannot capture a variable, which would stay unquoted.
+        $crate::util::advice::Advice::from_quoted(format_args!(
+            concat!($line) $(, $crate::util::advice::shell_word(&$word))*
+        ))
+    };
+}
+pub(crate) use advice;
+
+impl Advice {
+    /// Only for [`advice!`].
+    pub(crate) fn from_quoted(line: fmt::Arguments<'_>) -> Self {
+        Self(line.to_string())
+    }
+
+    /// Appends options: `command.and(key.map(|key| advice!("--identity {}", key)))`.
+    pub(crate) fn and(mut self, options: impl IntoIterator<Item = Self>) -> Self {
+        for option in options.into_iter().filter(|option| !option.0.is_empty()) {
+            if !self.0.is_empty() {
+                self.0.push(' ');
+            }
+            self.0 += &option.0;
+        }
+        self
+    }
+}
+
+impl fmt::Display for Advice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// Quotes a word if a shell would split or change it.
+pub(crate) fn shell_word(word: &dyn fmt::Display) -> String {
+    let word = word.to_string();
+    let is_plain = |letter: char| letter.is_alphanumeric() || "-_./:=@,+".contains(letter);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        return word;
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_shell_reads_each_value_as_one_word() {
+        for word in ["", "a.db", "my shop", "it's", "$HOME `id`", "*", "~", "a?b&c", "é\n\\\""] {
+            let line = advice!("printf '<%s>' {}", word).and([advice!(""), advice!("-o {}", 7)]);
+            let shell = std::process::Command::new("sh").arg("-c").arg(line.to_string()).output();
+            assert_eq!(shell.unwrap().stdout, format!("<{word}><-o><7>").as_bytes(), "{line}");
+        }
+    }
+}
