@@ -139,6 +139,14 @@ mod tests {
     }
 
     #[test]
+    fn the_examples_of_the_man_page_parse() {
+        for (line, _) in crate::client::manual::EXAMPLES {
+            let words = shell_words(&line[line.find("quorlite ").unwrap()..]);
+            assert!(definition().try_get_matches_from(words).is_ok(), "{line}");
+        }
+    }
+
+    #[test]
     fn every_command_has_an_example_and_all_examples_parse() {
         for command in definition().get_subcommands() {
             let mut has_example = false;

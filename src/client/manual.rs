@@ -55,7 +55,7 @@ const PASSWORDS: [(&str, &str); 2] = [
 ];
 
 /// The EXAMPLES section.
-const EXAMPLES: [(&str, &str); 4] = [
+pub(super) const EXAMPLES: [(&str, &str); 4] = [
     ("quorlite query 'SELECT * FROM t WHERE id = ?' 7", "the rows as a table"),
     ("quorlite -H db1 -a db2:4001,db3:4001 ready --wait 1m", "wait until the cluster is up"),
     ("quorlite -u backup --password-file /etc/db.pw backup -o /var/backups/db.sqlite", "from cron"),

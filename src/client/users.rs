@@ -16,6 +16,7 @@ use super::terminal::warn;
 use super::{secrets, settings_call};
 use crate::auth::{NewSecret, hash_chosen};
 use crate::os::fs::File;
+use crate::util::advice::advice;
 use crate::util::json::json;
 
 const DETAILS: &str = "\
@@ -164,9 +165,11 @@ impl UsersCommand {
         };
         let printed = writeln!(session.output, "{line}").and_then(|()| session.output.flush());
         printed.map_err(|error| {
+            let name = self.name.as_deref().unwrap_or("NAME");
+            let again = session.client.settings().aim(advice!("quorlite users {} {}", field, name));
             Failure::local_file(format!(
                 "the change was sent, but its result cannot be printed: {error}. If that has lost \
-                 a new {field}, make another with quorlite users {field}"
+                 a new {field}, make another with {again}"
             ))
         })
     }

@@ -22,6 +22,7 @@ use crate::db::sql::pragmas::Pragma;
 use crate::db::sql::scan;
 use crate::db::sql::splitter::Splitter;
 use crate::os;
+use crate::util::advice::advice;
 
 /// The names of the result codes that a statement can cause.
 const CODES: &[(i32, &str)] = &[
@@ -316,10 +317,9 @@ impl SessionContext {
                             quorlite settings set session-foreign-keys false";
         // Alembic has committed its empty copy, and would fail on it at the next try.
         if let Some(copy) = tokens().find(|it| it.text.contains("_alembic_tmp_")) {
-            failure.message += &format!(
-                ". Before the next try, also run: quorlite execute 'DROP TABLE IF EXISTS {}'",
-                copy.text
-            );
+            let sql = format!("DROP TABLE IF EXISTS {}", copy.text);
+            let command = advice!("quorlite execute {}", sql);
+            failure.message += &format!(". Before the next try, also run: {command}");
         }
         failure
     }

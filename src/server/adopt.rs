@@ -25,6 +25,7 @@ use crate::extensions;
 use crate::os::fs::{self, DirBuilder, File};
 use crate::storage::durable;
 use crate::storage::lock::{DirectoryLock, LockError};
+use crate::util::advice::advice;
 
 /// rqlite's log. Every version has it, locks it while it runs, and changes it with each write.
 const LOG: &str = "raft.db";
@@ -61,13 +62,15 @@ const DOUBTFUL: u8 = 3;
 pub(super) enum AdoptError {
     #[error(
         "{0} holds rqlite's data, and a node started here would be empty. If this was the only \
-         node or the leader, stop rqlited and run: quorlited adopt {0}. Otherwise give this node \
+         node or the leader, stop rqlited and run: {adopt}. Otherwise give this node \
          an empty directory, and let it join or restore a backup of the running rqlite. See: \
-         quorlited help moving"
+         quorlited help moving",
+        adopt = advice!("quorlited adopt {}", .0.display())
     )]
     NotAdopted(PathBuf),
     #[error(
-        "rqlite's log has changed since it was adopted: stop rqlited and run: quorlited adopt {0}"
+        "rqlite's log has changed since it was adopted: stop rqlited and run: {}",
+        advice!("quorlited adopt {}", .0.display())
     )]
     Outdated(PathBuf),
     #[error(
@@ -87,7 +90,8 @@ pub(super) enum AdoptError {
     NoDatabase(PathBuf),
     #[error(
         "{0} holds the data of a Quorlite node already. To go on from rqlite's data instead, \
-         first move that aside: quorlited forget {0}"
+         first move that aside: {forget}",
+        forget = advice!("quorlited forget {}", .0.display())
     )]
     Used(PathBuf),
     #[error("{0} would give the new cluster members that it does not have: move that file away")]

@@ -37,6 +37,7 @@ use crate::node::{BoxSettings, Node, Settings, StartError};
 use crate::os::fs;
 use crate::settings::Setting;
 use crate::tls::Doorkeeper;
+use crate::util::advice::advice;
 use crate::{api, backup, cdc, db, extensions, http, os};
 use components::Components;
 use error::{failed_to, to_error};
@@ -419,11 +420,9 @@ fn check_sqlite() {
 fn announce(config: &Config) {
     let address = &config.http_advertised;
     let scheme = config.http_tls.scheme();
-    let option = if scheme == "https" { "-s https " } else { "" };
+    let connect = advice!("quorlite")
+        .and((scheme == "https").then(|| advice!("-s https")))
+        .and([advice!("-H {} -p {}", address.host, address.port)]);
     log::info!("node HTTP API available at {scheme}://{address}");
-    log::info!(
-        "connect using the command-line tool via 'quorlite {option}-H {} -p {}'",
-        address.host,
-        address.port
-    );
+    log::info!("connect using the command-line tool via '{connect}'");
 }

@@ -15,6 +15,7 @@ use crate::config::extras::{ExtraConfig, SocketFlags};
 use crate::db::mark::Mark;
 use crate::http::{self, Handler, Reply, Request};
 use crate::os::fs::{self, Permissions};
+use crate::util::advice::advice;
 
 /// A socket that serves. Its file goes with it.
 pub(super) struct UnixSocketServer {
@@ -97,7 +98,8 @@ fn check_user(name: &str, users: Option<&Arc<Users>>, folder: &Path) -> Result<(
     if name != EVERYBODY && state.is_some_and(|state| state.get::<ClusterUser>(name).is_some()) {
         return Ok(());
     }
-    let none = || to_error(format!("-http-socket-user needs -auth, or quorlite users add {name}"));
+    let add = advice!("quorlite users add {} --perms PERMS", name);
+    let none = || to_error(format!("-http-socket-user needs -auth, or {add}"));
     if users.ok_or_else(none)?.voucher(name).is_none() {
         return Err(to_error(format!(
             "-http-socket-user: the file of -auth has no user {name:?}, and this node knows no \

@@ -12,6 +12,7 @@ use serde_json::Value;
 use super::state::{ClusterState, Record};
 use crate::duration::{self, Span};
 use crate::size;
+use crate::util::advice::advice;
 use crate::util::json::json;
 
 /// The value of [`Setting::CDC`] without an endpoint.
@@ -219,8 +220,8 @@ impl SettingValues {
         };
         self.flags.iter().filter(differs).map(|(name, _)| {
             let why = format!(
-                "the cluster's setting overrides -{name} of this box: to use the flag, run \
-                 quorlite settings unset {name}"
+                "the cluster's setting overrides -{name} of this box: to use the flag, run {}",
+                advice!("quorlite settings unset {}", name)
             );
             (name.clone(), why)
         })

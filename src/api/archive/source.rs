@@ -20,6 +20,7 @@ use crate::node::{EarlierState, Level};
 use crate::restore::{
     Archive, ArchiveError, Downloads, Moment, Point, SourceChoice, SourceFacts, Step, choose_source,
 };
+use crate::util::advice::advice;
 use crate::util::stop::Stop;
 
 pub(super) const LOCKED: &str = "the archive is encrypted, and the leader lacks the key. Use the \
@@ -220,7 +221,8 @@ fn refusal(error: PastError, others: &OtherPasts) -> ApiError {
             let way_out = match (&others.holder, others.unread.join(", ")) {
                 (Some(id), _) => format!(
                     "Node {id} has it, but the leader could not copy it, or has no room for it: \
-                     try again, or run quorlite stepdown {id}"
+                     try again, or run {}",
+                    advice!("quorlite stepdown {}", id)
                 ),
                 (None, ids) if ids.is_empty() => {
                     "Anything older needs a backup; quorlite history lists what came later".into()

@@ -17,6 +17,7 @@ use crate::backup::{ClusterTarget, InheritedTargets};
 use crate::node::{StateError, WriteOptions};
 use crate::os;
 use crate::settings::{ClusterState, ClusterValue, Record};
+use crate::util::advice::advice;
 use crate::util::json::json;
 
 /// Says that `init` has taken the first box's files in, so that no crash makes it do so again.
@@ -80,19 +81,19 @@ impl BoxFiles {
         self.update_copies(&mut wanted);
         let (old, new) = (ClusterTarget::all_in(state), ClusterTarget::all_in(&wanted));
         for gone in old.iter().filter(|old| new.iter().all(|it| it.id() != old.id())) {
-            fixes.push(format!("quorlite backups remove {}", gone.label()));
+            fixes.push(advice!("quorlite backups remove {}", gone.label()));
         }
         if new.iter().any(|it| !old.contains(it)) {
-            fixes.push("quorlite backups add FILE".to_owned());
+            fixes.push(advice!("quorlite backups add FILE"));
         }
         for name in inherited_values(state) {
             match wanted.get::<ClusterValue>(&name) {
-                None => fixes.push(format!("quorlite settings unset {name}")),
+                None => fixes.push(advice!("quorlite settings unset {}", name)),
                 same if same == state.get(&name) => {}
-                Some(_) => fixes.push(format!("quorlite settings set {name} VALUE")),
+                Some(_) => fixes.push(advice!("quorlite settings set {} VALUE", name)),
             }
         }
-        fixes
+        fixes.iter().map(ToString::to_string).collect()
     }
 }
 

@@ -22,6 +22,7 @@ use crate::backup::{Board, ClusterTarget, FileTargets, InheritedTargets, TargetC
 use crate::cdc;
 use crate::node::StateError;
 use crate::settings::{CDC_OFF, ClusterState, ClusterValue, NamedValues, Setting};
+use crate::util::advice::advice;
 use crate::util::json::json;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -96,7 +97,8 @@ impl BoxFiles {
             {
                 self.warnings.push(format!(
                     "the cluster's {name} stays, although this box has no such flag. For the \
-                     default, run quorlite settings unset {name}"
+                     default, run {}",
+                    advice!("quorlite settings unset {}", name)
                 ));
             }
         }
@@ -111,14 +113,15 @@ impl BoxFiles {
             if result == "differs" {
                 change["conflict"] = json!(format!(
                     "the cluster keeps its {kind} {name}, which differs from this box's. If the \
-                     box is right, run quorlite {fix}"
+                     box is right, run {fix}"
                 ));
             }
             changes.push(change);
         };
         let kept = |is_same| if is_same { "kept" } else { "differs" };
         for (name, result) in self.users.add_to(state)? {
-            note("user", &name, Value::Null, result, "users password, perms, token, add or remove");
+            let fix = "quorlite users password, perms, token, add or remove";
+            note("user", &name, Value::Null, result, fix);
         }
         for target in &self.targets {
             let (label, result) = match known_target(state, target) {
@@ -131,12 +134,13 @@ impl BoxFiles {
                 }
                 None => (target.add_to(state)?.0, "added"),
             };
-            note("target", &label, target.place().into(), result, "backups add FILE");
+            note("target", &label, target.place().into(), result, "quorlite backups add FILE");
         }
         for (name, given) in &self.values {
             let value = checked(name, given)?;
             let word = if value.is_object() { "FILE".to_owned() } else { value.to_string() };
-            let fix = format!("settings set {name} {}", word.trim_matches('"'));
+            let fix =
+                advice!("quorlite settings set {} {}", name, word.trim_matches('"')).to_string();
             if let Some(known) = state.get::<ClusterValue>(name).filter(|it| !it.is_from_init) {
                 note("setting", name, shown(&known.value), kept(known.value == value), &fix);
             } else {

@@ -13,6 +13,7 @@ use crate::api::{Api, Limits};
 use crate::cdc::{self, CdcConfig};
 use crate::node::Level;
 use crate::settings::{CDC_OFF, ClusterState, ClusterValue, Setting, SettingValues};
+use crate::util::advice::advice;
 use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
@@ -124,8 +125,9 @@ pub(in crate::api) fn unset(call: &mut RouteCall<'_, '_>) -> RouteResult {
     for (member, answer) in call.api.ask_about_settings(&json!({ "value": name })) {
         if answer["value"].as_str().is_some_and(|value| value != default) {
             warnings.push(format!(
-                "node {} uses its flag -{name}: take that out, or run quorlite settings set",
-                member.id
+                "node {} uses its flag -{name}: take that out, or run {}",
+                member.id,
+                advice!("quorlite settings set {} VALUE", name)
             ));
         }
     }

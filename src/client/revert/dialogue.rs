@@ -10,6 +10,7 @@ use crate::client::session::{self, Session};
 use crate::client::terminal::warn;
 use crate::db::revert::{RevertOptions, RevertTarget, list_statements};
 use crate::restore::revert::{RefusalKind, RevertReport};
+use crate::util::advice::{Advice, advice};
 use crate::util::json::json;
 
 const KEPT: &str = "these later statements set values of the entry again, and those values stay. \
@@ -53,7 +54,7 @@ impl RevertDialogue {
                 return Err(Failure::refused(format!(
                     "nothing was changed, because {doubt}\nGive an entry in place of last. For the \
                      one that is shown: {}",
-                    command_for(target)
+                    session.client.settings().aim(command_for(target))
                 )));
             }
             warn(doubt);
@@ -74,7 +75,9 @@ impl RevertDialogue {
         let target = self.report.target;
         let ran = ran.map_err(|failure| match (failure.status, target) {
             (Status::Unknown, Some(target)) => {
-                let check = format!("compare it with \"{} --dry-run\"", command_for(target));
+                let dry_run = command_for(target).and([advice!("--dry-run")]);
+                let check =
+                    format!("compare it with \"{}\"", session.client.settings().aim(dry_run));
                 let why = failure.text.split("; compare it with").next().unwrap_or_default();
                 Failure::new(Status::Unknown, format!("{why}; {check}"))
             }
@@ -169,7 +172,7 @@ fn name_of(target: RevertTarget) -> String {
     format!("{}{target}", part.unwrap_or_default())
 }
 
-fn command_for(target: RevertTarget) -> String {
-    let part = target.request.map(|number| format!(" --request {number}"));
-    format!("quorlite revert {}{}", target.numbers(), part.unwrap_or_default())
+fn command_for(target: RevertTarget) -> Advice {
+    let part = target.request.map(|number| advice!("--request {}", number));
+    advice!("quorlite revert {}", target.numbers()).and(part)
 }

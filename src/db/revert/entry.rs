@@ -18,13 +18,14 @@ use crate::db::diff::{self, Change, Comparison, Difference};
 use crate::db::export::dump::RowStorage;
 use crate::db::past::LocalPast;
 use crate::db::schema::{FileSchema, SchemaObject, TableMigration};
+use crate::util::advice::advice;
 
 const REVERT: &str = "Revert the later entries first, or move what is in the way. Unless the entry \
-    is taken back already, quorlite query --before shows the old rows";
+    is taken back already, quorlite query --before ENTRY SQL shows the old rows";
 
 const RESTORE: &str = "Name the tables that belong together with --table, or change what is in the \
     way: a newer row that has taken a key can move with its children to a free one. quorlite query \
-    --in shows the rows of a file";
+    --in FILE SQL shows the rows of a file";
 
 const RENAME_BACK: &str = "If a table or a column was renamed since, rename it back, revert, and \
     rename it again. If not, revert the later entries first";
@@ -34,7 +35,7 @@ const RENAMED: &str = "If the entry renamed a table or a column, rename it back 
 
 const NAME_REUSED: &str = "Move the newer table or column aside, rename the old one back, and revert. \
     If the old values belong under these names as they are, give --same-columns to quorlite \
-    revert. Or else copy the rows with quorlite query --before";
+    revert. Or else copy the rows with quorlite query --before ENTRY SQL";
 
 impl RevertPlan {
     /// Compares the states before and after an entry, or one of its requests. The files must not
@@ -250,9 +251,12 @@ impl RevertScript<'_> {
                     _ if self.may_rename()? => RENAMED.to_owned(),
                     Some(_) => RENAME_BACK.to_owned(),
                     None => format!(
-                        "quorlite restore --before {} --table {name} --only-missing adds the old \
-                         rows to the new table",
-                        entry.first
+                        "{} adds the old rows to the new table",
+                        advice!(
+                            "quorlite restore --before {} --table {} --only-missing",
+                            entry.first,
+                            name
+                        )
                     ),
                 });
             }

@@ -43,8 +43,8 @@ pub(crate) enum RevertError {
     Nothing,
     /// The entry changed this table, whose rows SQL cannot compare or write.
     #[error(
-        "it changed the table {0}, whose rows SQL cannot copy; quorlite restore --before goes back \
-         with the whole database"
+        "it changed the table {0}, whose rows SQL cannot copy; quorlite restore --before ENTRY \
+         goes back with the whole database"
     )]
     Opaque(String),
     /// One request cannot be told from the others of its entry, for this reason.
@@ -143,7 +143,7 @@ pub(super) enum TableRestoreRefusal {
         "row {key} of {table} differs from the file's; if it is the same row, add \
          --same-rows; if a newer row has taken the key, first move that row and its \
          children to a key that neither side has, or take back the DELETE with quorlite \
-         revert --new-ids"
+         revert ENTRY --new-ids"
     )]
     KeyReused { table: String, key: String },
     /// The name of a column may mean another column now.
@@ -151,7 +151,7 @@ pub(super) enum TableRestoreRefusal {
         "{column} of {table} may be another column than the file's; if a column was \
          renamed, give the newer one a free name and rename it back for the restore; if \
          the file's values belong there as they are, add --same-columns; or else copy the \
-         rows with quorlite query --in"
+         rows with quorlite query --in FILE SQL"
     )]
     Moved { table: String, column: String },
     /// The file's table may be called `heir` now.
@@ -170,8 +170,8 @@ pub(super) enum TableRestoreRefusal {
     NewOrChanged { table: String },
     /// The two definitions of a table share no key and no row id.
     #[error(
-        "no key tells which rows of {table} are gone; copy them with quorlite query --in, \
-         or drop the table first to get the file's"
+        "no key tells which rows of {table} are gone; copy them with quorlite query --in \
+         FILE SQL, or drop the table first to get the file's"
     )]
     NoPairs { table: String },
     /// The values of a column would be lost if it was renamed.

@@ -21,7 +21,7 @@ const NO_MIRROR: &str = "the index does not hold every row as it is, so it canno
     it and its triggers first, and then create and fill it again, or restore --table it with its table";
 
 const LOST: &str = "the index did not hold every row as it is, so it cannot be rebuilt; create and \
-    fill it yourself, or name it and its tables in quorlite restore --before --table";
+    fill it yourself, or name it and its tables in quorlite restore --before ENTRY --table NAME";
 
 /// An index of so many rows is rebuilt in a moment, and that also mends what it has missed.
 const REBUILT_ROWS_MAX: u64 = 1_000;

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::os::fs;
 use crate::raft::Term;
 use crate::storage::durable;
+use crate::util::advice::advice;
 use crate::util::json::json;
 
 pub(in crate::node) const CLAIMED: &str = "claimed";
@@ -134,10 +135,12 @@ pub(super) fn lost_writes(directory: &Path) -> Option<String> {
     let name = names.filter(|it| it.starts_with(LOST_WRITES) && it.ends_with(".sqlite")).min()?;
     let file = std::path::absolute(directory.join(name)).ok()?;
     let file = file.display();
+    let diff = advice!("quorlite diff {} live", file);
+    let restore = advice!("quorlite restore {} --table NAME --only-missing", file);
     Some(format!(
-        "the cluster has lost acknowledged writes, which are kept in {file}. `quorlite diff {file} \
-         live` shows the differences, and `quorlite restore {file} --table NAME --only-missing` \
-         brings missing rows back. Then move the file away, which ends this alarm"
+        "the cluster has lost acknowledged writes, which are kept in {file}. `{diff}` shows the \
+         differences, and `{restore}` brings missing rows back. Then move the file away, \
+         which ends this alarm"
     ))
 }
 

@@ -25,6 +25,7 @@ use crate::os;
 use crate::os::fs;
 use crate::raft::EntryId;
 use crate::storage::lock::DirectoryLock;
+use crate::util::advice::advice;
 use crate::util::trees::CollectTree as _;
 
 /// Returns the directory to start with: this one, or an empty one in its place.
@@ -107,11 +108,14 @@ fn log_ignored_flags(facts: &NodeFacts, settings: &Settings) {
     let flags = &settings.cluster;
     let own = facts.membership.members.get(&facts.own.id);
     if own.is_some_and(|own| (own.is_voter || own.is_joining) != flags.is_voter) {
-        let (role, order) =
-            if flags.is_voter { ("a read replica", "promote") } else { ("a voter", "demote") };
+        let (role, order) = if flags.is_voter {
+            ("a read replica", advice!("quorlite promote {}", facts.own.id))
+        } else {
+            ("a voter", advice!("quorlite demote {}", facts.own.id))
+        };
         log::info!(
-            "this node stays {role}: -raft-non-voter counts only for a new member, and quorlite \
-             {order} changes the role"
+            "this node stays {role}: -raft-non-voter counts only for a new member, and {order} \
+             changes the role"
         );
     }
     let names_others = flags.join.iter().any(|address| *address != settings.raft_address);
@@ -238,8 +242,8 @@ fn export_and_clear(
             files::remove_order(folder).map_err(start_error)?;
             return Ok(Err(StartError(format!(
                 "this node's data cannot be saved: {why}. Make room and run `quorlite rejoin` again. \
-                 To join without that file, stop the node, run `quorlited forget {}`, and start it with -join",
-                folder.display()
+                 To join without that file, stop the node, run `{}`, and start it with -join",
+                advice!("quorlited forget {}", folder.display())
             ))));
         }
     };

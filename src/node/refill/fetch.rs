@@ -31,6 +31,7 @@ use crate::storage::lock::DirectoryLock;
 use crate::storage::watermark::{StoredWatermark, Watermark};
 use crate::storage::{Log, durable};
 use crate::transport::{CallConnection, Way};
+use crate::util::advice::advice;
 use crate::util::json::json;
 
 /// An empty file with which a running node asks its next start for a refill.
@@ -133,9 +134,10 @@ impl Refill {
                 reported_at = Some(os::now());
                 log::error!(
                     "the identity or db/mark in {directory} is damaged, and this node waits for \
-                     its peers: {why}. If that lasts, stop it and run `quorlited rescue \
-                     {directory} rescued.db`, then `quorlited forget {directory}`. Start it with \
-                     -join, or restore that file if the cluster is gone"
+                     its peers: {why}. If that lasts, stop it and run `{}`, then `{}`. Start it \
+                     with -join, or restore that file if the cluster is gone",
+                    advice!("quorlited rescue {} rescued.db", directory),
+                    advice!("quorlited forget {}", directory)
                 );
             }
             std::thread::sleep(ASK_EVERY);

@@ -5,6 +5,11 @@ use serde::{Deserialize, Serialize};
 use crate::db::past::PastError;
 use crate::db::revert::{RevertError, RevertTarget};
 use crate::restore::store::ArchiveError;
+use crate::util::advice::{Advice, advice};
+
+fn restore_table(before: u64) -> Advice {
+    advice!("quorlite restore --before {} --table NAME", before)
+}
 
 /// Why nothing is taken back, or why the result is in doubt.
 #[derive(Debug, thiserror::Error)]
@@ -21,18 +26,19 @@ pub(crate) enum RevertRefusal {
     #[error("the past cannot be read: {0}")]
     Past(String),
     #[error(
-        "it replaced the whole database; quorlite undo, or quorlite restore --before {0}, brings \
-         back the previous one"
+        "it replaced the whole database; quorlite undo, or {}, brings back the previous one",
+        advice!("quorlite restore --before {}", .0)
     )]
     IsLoad(u64),
     #[error(
-        "entry {load} has replaced the whole database since; quorlite restore --before {entry} \
-         --table NAME gets a table back"
+        "entry {load} has replaced the whole database since; {} gets a table back",
+        restore_table(*.entry)
     )]
     Loaded { entry: u64, load: u64 },
     #[error(
         "it is from before a takeover, and the node's log no longer shows all that was written \
-         since; quorlite restore --before {0} --table NAME gets a table back"
+         since; {} gets a table back",
+        restore_table(*.0)
     )]
     Takeover(u64),
     #[error(
@@ -43,15 +49,16 @@ pub(crate) enum RevertRefusal {
     #[error(
         "they hold different requests, and some may be other people's:\n{lines}--whole-range \
          takes back all of them. To keep some, revert the ranges between them, the newest first. \
-         If only the wrong ones wrote to a table, quorlite restore --before {first} --table NAME \
-         sets it back"
+         If only the wrong ones wrote to a table, {} sets it back",
+        restore_table(*.first)
     )]
     Mixed { lines: String, first: u64 },
     #[error("no recent write of yours has changed data; quorlite history lists all writes")]
     NoLastWrite,
     #[error(
-        "entry {by} has taken back {target} already. quorlite revert {by} takes back that \
-         revert, and quorlite history lists the other writes"
+        "entry {by} has taken back {target} already. {} takes back that revert, and quorlite \
+         history lists the other writes",
+        advice!("quorlite revert {}", .by)
     )]
     LastIsReverted { target: RevertTarget, by: u64 },
     #[error("a write since the preview has changed what must be done; try again")]

@@ -27,6 +27,7 @@ use crate::os;
 use crate::os::fs::{self, File};
 use crate::server::components::Components;
 use crate::storage::durable;
+use crate::util::advice::advice;
 
 const USAGE: &str = "\
 Usage: quorlited init [-new-token] [flags] DIR
@@ -457,21 +458,27 @@ impl SetupJob {
     }
 
     fn report(&self, setup: &SetupFolder) -> String {
-        let (directory, folder) = (self.directory.display(), setup.0.display());
+        let directory = self.directory.display();
+        let client =
+            advice!("QUORLITE_CONFIG={} quorlite nodes", self.directory.join(CLIENT).display());
+        let curl = advice!(
+            "curl --cacert {} -u \"admin:$(cat {})\"",
+            setup.0.join(AUTHORITY).display(),
+            setup.0.join(setup.password_file()).display()
+        );
         let state = match lock_holder(&self.directory) {
             Some(_) => "its node is running".to_owned(),
             None => {
-                format!("start its node with systemctl start quorlite, or: quorlited {directory}")
+                let start = advice!("quorlited {}", directory);
+                format!("start its node with systemctl start quorlite, or: {start}")
             }
         };
         format!(
             "{directory} is set up; {state}\n  \
-             quorlite:    QUORLITE_CONFIG={directory}/{CLIENT} quorlite nodes\n  \
-             curl:        curl --cacert {folder}/{AUTHORITY} -u \"admin:$(cat {folder}/{})\" \
-             {}/nodes\n  \
+             quorlite:    {client}\n  \
+             curl:        {curl} {}/nodes\n  \
              application: give it {AUTHORITY}, and a user of its own: quorlite users add\n  \
              browser:     give it lan-ca.pem, never {AUTHORITY}: quorlite help users\n",
-            setup.password_file(),
             setup.curl_target(&self.config)
         )
     }

@@ -42,6 +42,7 @@ use crate::config::remembered::{AUTHORITY_KEY, CLIENT, FLAGS, MEMBERS, SETUP, no
 use crate::config::{Address, Config, Failure};
 use crate::os::fs;
 use crate::storage::durable;
+use crate::util::advice::advice;
 use crate::util::hex;
 use crate::{node, os, tls};
 
@@ -257,8 +258,9 @@ pub(in crate::server) enum SetupError {
     TokenFile(io::Error),
     #[error(
         "{0} holds data, and joining would replace it. To keep it, run quorlited init on it and \
-         let the other boxes join. To join anyway, stop the node and run quorlited forget {0}, \
-         which moves the data aside"
+         let the other boxes join. To join anyway, stop the node and run {forget}, \
+         which moves the data aside",
+        forget = advice!("quorlited forget {}", .0.display())
     )]
     HasData(PathBuf),
     #[error(
@@ -268,14 +270,16 @@ pub(in crate::server) enum SetupError {
     HasPeers(PathBuf),
     #[error(
         "{0} is set up for another cluster than the token's. To leave that cluster, stop the node, \
-         run quorlited forget {0} if it has ever started, and rename {0}/setup"
+         run {forget} if it has ever started, and rename {0}/setup",
+        forget = advice!("quorlited forget {}", .0.display())
     )]
     OtherCluster(PathBuf),
     #[error(
         "{0} has the same keys as the token's cluster, but is a cluster of its own: a card or \
          directory was cloned after init. Nothing was changed. To join, stop this node, run \
-         quorlited forget {0} if it has ever started, remove {0}/setup, and repeat this command. \
-         forget moves this box's data aside, and the cluster does not get it"
+         {forget} if it has ever started, remove {0}/setup, and repeat this command. \
+         forget moves this box's data aside, and the cluster does not get it",
+        forget = advice!("quorlited forget {}", .0.display())
     )]
     Cloned(PathBuf),
     #[error(

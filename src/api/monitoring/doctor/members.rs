@@ -5,6 +5,7 @@ use serde_json::Value;
 use super::{ClusterFacts, HealthCheck, Tone, count, list, number, span, text, time};
 use crate::api::monitoring::status::friendly;
 use crate::node::{SET_SINCE, SKEW_MAX};
+use crate::util::advice::advice;
 use crate::util::sorting;
 
 /// Members are asked at slightly different moments, so a busy one always seems a little behind.
@@ -20,7 +21,8 @@ pub(super) fn judge(facts: &ClusterFacts<'_>, node: &Value) -> HealthCheck {
     let (id, report) = (text(&node["id"]), facts.report_of(node));
     let mut check = HealthCheck::new(&format!("Node {id}"), Tone::Good, "ready", "");
     if node["reachable"] != true {
-        let fix = format!("start it; only if it is gone for good: quorlite remove {id}");
+        let remove = advice!("quorlite remove {}", id);
+        let fix = format!("start it; only if it is gone for good: {remove}");
         check.fail("unreachable", &format!("it is unreachable: {}", text(&node["error"])), &fix);
         return check;
     }

@@ -16,6 +16,7 @@ use serde_json::{Map, Value};
 
 use super::differences::compare::{MemberSettings, SettingsInEffect, differences, lagging};
 use crate::duration;
+use crate::util::advice::advice;
 use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 
@@ -159,7 +160,7 @@ fn majority(facts: &ClusterFacts<'_>) -> HealthCheck {
         let fix = if up < voters {
             "start the missing voters, or replace them: quorlite help three-boxes".to_owned()
         } else if voters + spare.len() >= 3 {
-            format!("quorlite promote {}", text(&spare[0]["id"]))
+            advice!("quorlite promote {}", text(&spare[0]["id"])).to_string()
         } else {
             "on two boxes, make one a replica (see quorlite help two-boxes); or start a third \
              voter with -join or, in a cluster of init, after: quorlited join TOKEN DIR"
