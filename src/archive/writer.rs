@@ -18,6 +18,7 @@ use super::receipts::LogReceipts;
 use super::timeline_lookup::TimelineLookup;
 use crate::backends::throttle::MeteredReader;
 use crate::db::lineage::Lineage;
+use crate::db::verdict::CopyVerdict;
 use crate::node::{Fork, Handle, body_of};
 use crate::restore::index::{
     ArchiveIndex, BaseBackup, ClockSetback, LogBreak, LogRun, PIECES_MAX, Proof, TakeoverRecord,
@@ -485,10 +486,9 @@ fn resume(
         |(own, file): (Entry, LogFileSummary)| log_file::fingerprint(&own) != file.fingerprint;
     // The node may have dropped that entry.
     let lineage = node.lineage().1.term_ranges;
-    let has_left = index.lineage.term_ranges.last().is_some_and(|noted| {
-        lineage.iter().any(|own| own.term <= noted.term)
-            && !lineage.iter().any(|own| own.has(noted))
-    });
+    let noted = index.lineage.term_ranges.last();
+    let has_left =
+        noted.is_some_and(|it| CopyVerdict::of(*it, &lineage, true) == CopyVerdict::Ahead);
     if newest > node.progress().1 || has_left || own.zip(last).is_some_and(differs) {
         log::warn!("this cluster's data was set back: the archive begins a new timeline");
         return Ok(None);

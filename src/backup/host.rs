@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::error::BackupError;
 use crate::archive::{self, NotLeading};
 use crate::db::lineage::Lineage;
+use crate::db::verdict::DataVersion;
 use crate::node::{Content, Handle};
-use crate::restore::DataVersion;
 
 /// A new leader applies the entries of its predecessor within this time.
 const APPLY_WAIT_MAX: Duration = Duration::from_secs(10);

@@ -23,6 +23,7 @@ use super::target_status::TargetStatus;
 use super::timetable::civil;
 use crate::archive::NotLeading;
 use crate::backends::BackendError;
+use crate::db::verdict::CopyVerdict;
 use crate::node::Content;
 use crate::os;
 use crate::restore::catalogue::{BackupRecord, Catalogue};
@@ -198,7 +199,7 @@ impl BackupRunner {
             if self.target.find(&other.name)? != Found::Absent {
                 // A database that was restored from that backup continues it, even if it is empty.
                 let is_own =
-                    crate::restore::has_loaded(&self.host.lineage(), &other.data_version());
+                    self.host.position().verdict_on(&other.data_version()) == CopyVerdict::Ancestor;
                 return Ok(if is_own { ForeignBackups::Absent } else { ForeignBackups::Present });
             }
         }

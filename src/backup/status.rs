@@ -11,6 +11,7 @@ use super::shared::record::ClusterTarget;
 use super::shared::summary::TargetSummary;
 use super::target_status::{Gauges, TargetStatus};
 use crate::archive::{ArchiveStatus, SharedArchiveStatus};
+use crate::db::verdict::DataVersion;
 use crate::os;
 use crate::restore::{Archive, ArchiveError, inventory};
 use crate::util::json::json;
@@ -352,8 +353,8 @@ impl Board {
     }
 
     /// Reads the targets, and lists what they can restore.
-    pub(crate) fn inventory(&self) -> Value {
-        inventory(self.targets().iter().map(TargetStatus::location), &Stop::default())
+    pub(crate) fn inventory(&self, live: impl FnOnce() -> Option<DataVersion>) -> Value {
+        inventory(self.targets().iter().map(TargetStatus::location), live, &Stop::default())
     }
 
     /// The status of each target with its backups, for `/overview`.

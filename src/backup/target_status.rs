@@ -86,6 +86,8 @@ pub(super) struct TargetState {
     others: usize,
     /// Those of them that are on a timeline from which this cluster has diverged.
     diverged: usize,
+    /// No restore has brought back the writes of one of those.
+    lacks_writes: bool,
     /// Whether those of other clusters are all older than this cluster's, as after a restore.
     are_others_past: bool,
     /// Why this follower could not write to the folder if it led.
@@ -128,7 +130,7 @@ impl TargetState {
     }
 
     fn warning_with(&self, others: Option<String>, encrypts: bool) -> Option<String> {
-        let left = (self.diverged > 0).then(|| DIVERGED_WARNING.to_owned());
+        let left = self.lacks_writes.then(|| DIVERGED_WARNING.to_owned());
         let clear = (self.unencrypted > 0 && encrypts).then(|| {
             format!(
                 "{} older copies and their log are not encrypted: remove them, or wait until keep \
@@ -301,11 +303,11 @@ impl TargetStatus {
             let (earlier, others): (Vec<_>, Vec<_>) =
                 catalogue.taken_by_others().partition(|backup| backup.is_before(replaced));
             (state.earlier, state.others) = (earlier.len(), others.len());
-            let is_own = |backup: &BackupRecord| {
-                catalogue.newest().is_some_and(|it| it.cluster() == backup.cluster())
-            };
-            state.diverged =
-                others.iter().filter(|backup| backup.is_left && is_own(backup)).count();
+            let own = catalogue.newest().map(BackupRecord::data_version).unwrap_or_default();
+            let left = others.iter().filter(|it| it.is_left && it.cluster() == own.cluster);
+            let ends: Vec<_> = left.map(|backup| backup.data_version().term_range()).collect();
+            state.diverged = ends.len();
+            state.lacks_writes = ends.iter().any(|end| !own.has_loaded(&own.cluster, *end));
             let first = catalogue.taken().map(|it| it.taken_at).min().unwrap_or(i64::MAX);
             state.are_others_past = others.iter().all(|it| it.taken_at < first);
             let listed = earlier.into_iter().chain(catalogue.taken()).rev().take(LISTED_MAX);

@@ -6,9 +6,8 @@ use std::path::Path;
 
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
-use super::backup::cluster_in;
 use super::sidecar::Sidecar;
-use crate::db::lineage::{Ancestor, Lineage, TermRange};
+use crate::db::lineage::{Ancestor, Lineage, SOURCES_MAX};
 use crate::os;
 
 /// An extended attribute needs no second file, and follows a rename.
@@ -28,20 +27,14 @@ pub(super) fn of_file(file: &Path) -> Lineage {
     let length = getxattr(file, ATTRIBUTE, &mut text).unwrap_or(0);
     let mut origin = Lineage::parse(&String::from_utf8_lossy(&text[..length]));
     let sidecar = Sidecar::read(file);
-    if let Some((cluster, term_range)) = sidecar.as_ref().and_then(|it| state_in(it.etag()?)) {
+    let version = sidecar.map(|it| it.data_version()).unwrap_or_default();
+    if !version.cluster.is_empty() {
         let now = os::unix_milliseconds().unsigned_abs();
-        origin.ancestors.push(Ancestor::TermRange(cluster.to_owned(), term_range));
-        origin.ancestors.push(Ancestor::Alive(cluster.to_owned(), now));
+        origin.ancestors.push(Ancestor::TermRange(version.cluster.clone(), version.term_range()));
+        origin.ancestors.push(Ancestor::Alive(version.cluster.clone(), now));
+        origin.ancestors.extend(version.as_sources().take(SOURCES_MAX));
     }
     origin
-}
-
-/// The cluster and the last change that the `ETag` of a backup names.
-fn state_in(tag: &str) -> Option<(&str, TermRange)> {
-    let cluster = cluster_in(tag)?;
-    let mut numbers = tag.split_once(cluster)?.1.split(['-', '.', '"']).skip(1);
-    let (term, last) = (numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?);
-    Some((cluster, TermRange { term, id: 0, last }))
 }
 
 /// The target of a request that loads a file with this origin.

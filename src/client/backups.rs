@@ -90,20 +90,26 @@ impl BackupsCommand {
         } else {
             "reading the targets"
         });
-        let found = if !is_backup_now
-            && (self.from.is_some() || ArchiveOptions::is_in_environment())
-        {
-            let targets = point_in_time::targets(self.from.as_deref(), session)?;
-            inventory(targets.into_iter().map(|(location, _)| (location, None)), &Stop::default())
-        } else {
-            ask_leader(is_backup_now, session)?
-        };
+        let found =
+            if !is_backup_now && (self.from.is_some() || ArchiveOptions::is_in_environment()) {
+                let targets = point_in_time::targets(self.from.as_deref(), session)?;
+                inventory(
+                    targets.into_iter().map(|(location, _)| (location, None)),
+                    || None,
+                    &Stop::default(),
+                )
+            } else {
+                ask_leader(is_backup_now, session)?
+            };
         drop(waiting);
         let targets = list(&found["targets"]);
         if self.json {
             writeln!(session.output, "{found}")?;
         } else if !is_backup_now {
             write_inventory(&found, &mut session.output)?;
+            for line in super::lost_writes::lines(&found, session.client.settings()) {
+                writeln!(session.output, "{line}")?;
+            }
         } else if !session.terminal.is_quiet {
             for target in targets.iter().filter(|target| target["copy"].is_string()) {
                 let [label, result, copy] =

@@ -76,6 +76,7 @@ mod interrupt;
 mod live_cluster;
 mod local;
 mod lock;
+mod lost_writes;
 mod manual;
 mod mirror;
 mod node;

@@ -14,13 +14,15 @@ use sha2::{Digest as _, Sha256};
 
 use super::failure::Failure;
 use super::terminal::Terminal;
+use crate::db::lineage::Lineage;
 use crate::db::mirror::beside;
+use crate::db::verdict::DataVersion;
 use crate::os::fs::{self, File};
 use crate::util::hex;
 use crate::util::json::json;
 use crate::util::streams;
 
-/// The read limit. Real sidecars have a few hundred bytes.
+/// The read limit. Real sidecars have at most 4 KiB.
 const BYTES_MAX: u64 = 64 << 10;
 
 /// The start of every sidecar, because the keys are sorted.
@@ -141,6 +143,27 @@ impl Sidecar {
     /// Returns the ETag if it is a valid header value.
     pub(super) fn etag(&self) -> Option<&str> {
         self.0["etag"].as_str().filter(|tag| tag.bytes().all(|byte| byte.is_ascii_graphic()))
+    }
+
+    /// The state that the backup holds. Release 0.5.0 recorded no lineage.
+    pub(super) fn data_version(&self) -> DataVersion {
+        let lineage = Lineage::parse(self.0["lineage"].as_str().unwrap_or_default());
+        DataVersion::of_etag(self.etag().unwrap_or_default(), &lineage)
+    }
+
+    /// Whether both backups were asked for with the same options.
+    pub(super) fn has_form_of(&self, other: &Sidecar) -> bool {
+        let keys = ["fmt", "vacuum", "compressed", "tables", "recipients"];
+        keys.iter().all(|key| self.0[key] == other.0[key])
+    }
+
+    pub(super) fn is_dump(&self) -> bool {
+        self.0["fmt"] == "sql"
+    }
+
+    /// The tables of a dump. Empty means all, and `None` that they are secret.
+    pub(super) fn tables(&self) -> Option<Vec<&str>> {
+        Some(self.0["tables"].as_array()?.iter().filter_map(Value::as_str).collect())
     }
 
     /// The short names of the keys that the backup is encrypted to. Empty if it is clear.

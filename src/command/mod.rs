@@ -26,6 +26,7 @@ pub mod events;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 pub mod history;
+pub(crate) mod later_writes;
 mod pages;
 mod parameters;
 

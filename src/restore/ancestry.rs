@@ -6,43 +6,22 @@
 use std::collections::BTreeSet;
 
 use super::contents::TargetContents;
-use super::descent::{self, DataVersion, StoredState, TimelineStates};
+use super::descent::{self, StoredState, TimelineStates};
 use super::listing::BackupListing;
 use super::location::TargetLocation;
-use crate::db::lineage::{Ancestor, Lineage, TermRange};
+use crate::db::lineage::{Ancestor, Lineage, SOURCES_MAX, TermRange};
 use crate::util::stop::Stop;
 
 /// The timelines that a restored database names as given up. Each has named those before it.
 const HEADS_MAX: usize = 32;
 
-/// Marks a *source*: a term range that was loaded up to an entry, and not merely given up. The word
-/// has the form of any other term range, so that release 0.4.0 keeps it.
-const SOURCE: &str = "from-";
-
-/// The sources that a restored database names. Each has named those before it.
-const SOURCES_MAX: usize = 16;
-
-/// The cluster and the term range, if the ancestor is a source.
-pub(super) fn as_source(ancestor: &Ancestor) -> Option<(&str, &TermRange)> {
-    let Ancestor::TermRange(name, range) = ancestor else { return None };
-    Some((name.strip_prefix(SOURCE)?, range))
-}
-
-/// Whether a restore has given the database with this `lineage` all writes of `version`.
-pub(crate) fn has_loaded(lineage: &Lineage, version: &DataVersion) -> bool {
-    let end = TermRange { last: version.changed.index, ..version.term_range() };
-    let mut sources = lineage.ancestors.iter().filter_map(as_source);
-    sources
-        .any(|(cluster, loaded)| cluster == version.cluster && (end.last == 0 || loaded.has(&end)))
-}
-
-/// The `loaded` state as a source, and then its own sources.
+/// The `loaded` state as a source, then its own sources, and then its earlier term ranges.
 fn sources(loaded: &StoredState) -> impl Iterator<Item = Ancestor> {
     let version = &loaded.data_version;
     let last = loaded.backup.index.max(version.changed.index);
-    let name = format!("{SOURCE}{}", version.cluster);
-    let own = Ancestor::TermRange(name, TermRange { last, ..version.term_range() });
-    let earlier = version.lineage.ancestors.iter().filter(|it| as_source(it).is_some()).cloned();
+    let own = Ancestor::source(&version.cluster, TermRange { last, ..version.term_range() });
+    let earlier = version.lineage.ancestors.iter().filter(|it| it.as_source().is_some()).cloned();
+    let earlier = earlier.chain(version.as_sources().skip(1));
     (!version.cluster.is_empty()).then_some(own).into_iter().chain(earlier).take(SOURCES_MAX)
 }
 
@@ -96,7 +75,7 @@ pub(super) fn of_state(
         }
     }
     ancestors.extend(sources(loaded));
-    ancestors.extend(ancestries.into_iter().flatten().filter(|it| as_source(it).is_none()));
+    ancestors.extend(ancestries.into_iter().flatten().filter(|it| it.as_source().is_none()));
     let mut ancestry = Lineage::default();
     ancestry.add_ancestors(ancestors);
     ancestry

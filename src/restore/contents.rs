@@ -3,13 +3,14 @@
 use std::fmt::Write as _;
 
 use super::catalogue::Catalogue;
-use super::descent::{self, DataVersion, StoredState, TimelineStates};
+use super::descent::{self, StoredState, TimelineStates};
 use super::error::FetchError;
 use super::listing::BackupListing;
 use super::location::TargetLocation;
 use super::moment::local_time;
 use super::reader::{Archive, add_later_backups};
 use super::store::ArchiveError;
+use crate::db::verdict::DataVersion;
 use crate::util::stop::Stop;
 
 /// How the caller wants diverged timelines to be handled.

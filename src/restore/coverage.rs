@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use super::catalogue::{BackupRecord, LogAnchor};
-use super::descent::{DataVersion, StoredState};
+use super::descent::StoredState;
 use super::index::BaseBackup;
 use super::log_file::time_of;
 use super::moment::Point;
@@ -11,6 +11,7 @@ use super::reader::{Archive, point_of};
 use super::store::ArchiveError;
 use crate::command::{Command, Work};
 use crate::db::lineage::Lineage;
+use crate::db::verdict::DataVersion;
 use crate::raft::EntryId;
 use crate::storage;
 

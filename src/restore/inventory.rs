@@ -12,9 +12,12 @@ use super::location::TargetLocation;
 use super::moment::Point;
 use super::reader::Archive;
 use super::store::{ArchiveDamage, ArchiveError};
+use crate::db::verdict::{CopyVerdict, DataVersion};
 use crate::util::json::json;
 use crate::util::stop::Stop;
 use crate::util::target_url;
+
+const EARLIER: &str = "earlier";
 
 const NOTHING: &str = "it holds no backup; if it is a disk, mount it";
 
@@ -27,9 +30,11 @@ pub(crate) fn backups_hint(file: &Path) -> String {
 }
 
 /// Each target has `label`, `place`, `error` and `histories`, the newest first.
-/// A target comes with its catalogue if the nodes keep that.
+/// A target comes with its catalogue if the nodes keep that. `live` gives the state of the cluster,
+/// if it is known. It is called after the targets were read, so they have no later write of it.
 pub(crate) fn inventory(
     targets: impl Iterator<Item = (TargetLocation, Option<Catalogue>)>,
+    live: impl FnOnce() -> Option<DataVersion>,
     stop: &Stop,
 ) -> Value {
     let (mut listings, mut unusable) = (Vec::new(), Vec::new());
@@ -44,6 +49,7 @@ pub(crate) fn inventory(
     let contents = TargetContents::with_logs(&mut listings, stop);
     let all = TimelineStates::all(&contents.states);
     let top_ranked = descent::top_ranked(&contents.states);
+    let live = live();
     let targets = listings.iter().enumerate().map(|(target, listing)| {
         let failure = contents.failures.iter().find(|(at, _)| *at == target);
         let mut error = failure.map(|(_, why)| why.to_string());
@@ -67,12 +73,16 @@ pub(crate) fn inventory(
             let rank = rank_of(timeline, &top_ranked);
             if !backups.is_empty() || !log.is_empty() {
                 // This name works even if the other targets are away.
-                let name =
-                    TimelineStates(timeline.0.iter().copied().filter(is_own).collect()).name();
-                let cluster = &timeline.head().data_version.cluster;
-                described.push(json!({
-                    "name": name, "cluster": cluster, "rank": rank, "copies": backups, "log": log,
-                }));
+                let own = TimelineStates(timeline.0.iter().copied().filter(is_own).collect());
+                let version = &own.head().data_version;
+                let mut history = json!({
+                    "name": own.name(), "cluster": version.cluster, "rank": rank, "copies": backups, "log": log,
+                });
+                // The user has chosen against an earlier one.
+                if rank != EARLIER && live.as_ref().is_some_and(|it| it.verdict_on(version) == CopyVerdict::Ahead) {
+                    history["lost_up_to"] = json!(version.changed.index);
+                }
+                described.push(history);
             }
         }
         let has_log = |it: &StoredState| it.target == target && it.backup.log.is_some();
@@ -92,7 +102,7 @@ pub(crate) fn inventory(
 
 fn rank_of(timeline: &TimelineStates<'_>, best: &[TimelineStates<'_>]) -> &'static str {
     if !best.iter().any(|one| timeline.0.contains(&one.head())) {
-        "earlier"
+        EARLIER
     } else if best.len() == 1 {
         "newest"
     } else {

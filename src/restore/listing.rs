@@ -13,7 +13,7 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
 use super::catalogue::{BackupRecord, Catalogue};
-use super::descent::{DataVersion, StoredState};
+use super::descent::StoredState;
 use super::error::FetchError;
 use super::location::TargetLocation;
 use super::reader::Archive;
@@ -22,6 +22,7 @@ use crate::backends::{
     self, BackendError, BackendKind, BackendPurpose, BoxedReader, CATALOGUE, IDLE_TIMEOUT,
     ListedFile, StorageBackend, versions,
 };
+use crate::db::verdict::DataVersion;
 use crate::fields::ConfigError;
 use crate::os;
 use crate::util::stop::Stop;

@@ -77,10 +77,10 @@ mod takeover;
 mod verify;
 mod zones;
 
-pub(crate) use ancestry::{ancestry, has_loaded};
+pub(crate) use ancestry::ancestry;
 pub(crate) use archive_set::ArchiveSet;
 pub(crate) use contents::{TimelineOptions, may_be_ahead_of};
-pub(crate) use descent::{DataVersion, next_alive_at};
+pub(crate) use descent::next_alive_at;
 pub(crate) use downloads::Downloads;
 pub(crate) use error::FetchError;
 pub(crate) use fetch::{BackupCandidates, FetchedBackup};

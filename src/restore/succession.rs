@@ -3,7 +3,6 @@
 //! A timeline is *replaced* if another has loaded all its writes, and it has shown no sign of life
 //! since. One that was only given up has writes of its own, and is not replaced.
 
-use super::ancestry::as_source;
 use super::catalogue::{BackupRecord, Catalogue};
 use super::contents::TargetContents;
 use super::descent::{self, StoredState, TimelineStates};
@@ -101,8 +100,7 @@ fn has_all(state: &StoredState, old: &TimelineStates<'_>) -> bool {
     // Without the key, any entry of a log may be a write.
     let unread = old.logs().filter(|log| log.may_be_later).map(|log| log.backup.index);
     let end = TermRange { last: unread.fold(head.changed.index, u64::max), ..head.term_range() };
-    let mut sources = version.lineage.ancestors.iter().filter_map(as_source);
-    sources.any(|(cluster, loaded)| cluster == head.cluster && loaded.has(&end))
+    version.has_loaded(&head.cluster, end)
         || state.backup.replaces.contains(&head.cluster) && version.includes(end, true)
 }
 

@@ -28,6 +28,7 @@ use crate::api::call::{EarlyReturn, RouteCall, RouteResult};
 use crate::api::encode::reply;
 use crate::api::params::{self, Params, QueryFlag};
 use crate::api::remote::{ForwardBody, ForwardKind};
+use crate::db::lineage;
 use crate::db::pages::Journal;
 use crate::http::{Method, Reply};
 use crate::node::{self, Backup, BackupHead, EarlierState, Format};
@@ -154,7 +155,13 @@ pub(super) fn sent(call: &RouteCall<'_, '_>, backup: Backup, format: &Format) ->
     }
     let is_sql = matches!(format, Format::Sql { .. });
     let content_type = if is_sql { "application/sql" } else { "application/octet-stream" };
-    call.served(described(reply::stream(length, source), &head)).with("Content-Type", content_type)
+    let reply = described(reply::stream(length, source), &head).with("Content-Type", content_type);
+    // It is read after the content, so it covers all of that.
+    let lineage = call.node.lineage().1.for_header();
+    if call.params.names_moment() || lineage.is_empty() {
+        return call.served(reply);
+    }
+    call.served(reply.with(lineage::HEADER, lineage.to_string()))
 }
 
 /// Returns the journal mode of a format that consists of the database's own pages.

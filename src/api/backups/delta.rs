@@ -15,7 +15,7 @@ use crate::api::params::{Params, QueryFlag};
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::auth::{Needed, Permission};
 use crate::db::delta::{self, Checksums, Patched};
-use crate::db::lineage::{Lineage, TermRange};
+use crate::db::lineage::Lineage;
 use crate::db::mirror::MirrorPosition;
 use crate::http::Reply;
 use crate::node::{Accept, Backup, Format, Level, LoadError, MirrorSteps};
@@ -116,8 +116,8 @@ pub(in crate::api) fn compare(call: &mut RouteCall<'_, '_>) -> RouteResult {
         let length = backup::length_of(&new);
         let source =
             Cursor::new(position.bytes()).chain(delta::difference(old, new.source, length));
-        let term_ranges = call.node.lineage().1.term_ranges;
-        Ok(with_term_ranges(reply::stream(None, Box::new(source)), term_ranges))
+        let lineage = call.node.lineage().1.for_header();
+        Ok(with_lineage(reply::stream(None, Box::new(source)), &lineage))
     })
 }
 
@@ -139,8 +139,8 @@ pub(in crate::api) fn follow(call: &mut RouteCall<'_, '_>) -> RouteResult {
             if steps.has_changes || left.is_zero() {
                 let held = memory::work().record(steps.memory_bytes);
                 let reply = reply::holding(reply::stream(Some(steps.length), steps.source), held);
-                let newest = call.node.lineage().1.term_ranges.pop();
-                return Ok(with_term_ranges(reply, Vec::from_iter(newest)));
+                let term_ranges = Vec::from_iter(call.node.lineage().1.term_ranges.pop());
+                return Ok(with_lineage(reply, &Lineage { term_ranges, ..Lineage::default() }));
             }
             drop(steps);
             call.node.await_change(seen, left)?;
@@ -153,8 +153,7 @@ pub(in crate::api) fn follow(call: &mut RouteCall<'_, '_>) -> RouteResult {
     })
 }
 
-/// The term ranges must be read after the content, so that they cover all of it.
-fn with_term_ranges(reply: Reply, term_ranges: Vec<TermRange>) -> Reply {
-    let lineage = Lineage { term_ranges, ..Lineage::default() };
+/// The lineage must be read after the content, so that it covers all of it.
+fn with_lineage(reply: Reply, lineage: &Lineage) -> Reply {
     reply.with("ETag", format!("{}\"{lineage}\"", conditions::WEAK))
 }

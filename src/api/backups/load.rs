@@ -153,11 +153,14 @@ pub(in crate::api) fn undo(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if !conditions::is_wanted(call.request, &tag) {
         return Ok(reply::text(412, OUTDATED));
     }
+    let (counted_to, mut later) = call.node.writes_since_load();
     if call.request.method == Method::Post {
         let loaded = match call.node.load(&mut previous.file, Accept::File, wait_max) {
             Err(LoadError::BadFile(why) | LoadError::Upload(why)) => return Ok(unusable(&why)),
             loaded => loaded?,
         };
+        // Writes go on while the file is checked and sent.
+        later.is_exact &= loaded.index == counted_to + 1;
         match loaded.outcomes.first().map(|outcome| &outcome.result) {
             Some(StatementResult::Failed(why)) => return Ok(unusable(why)),
             None if stamp.bytes == 0 => return Ok(unusable("its file is empty")),
@@ -165,7 +168,12 @@ pub(in crate::api) fn undo(call: &mut RouteCall<'_, '_>) -> RouteResult {
         }
     }
     let written = jiff::Timestamp::from_nanosecond(stamp.modified).unwrap_or_default();
-    let described = json!({ "bytes": stamp.bytes, "last_written": format!("{written:.0}") });
+    let described = json!({
+        "bytes": stamp.bytes,
+        "last_written": format!("{written:.0}"),
+        "later_writes": later,
+        "warning": later.warning(),
+    });
     Ok(call.served(call.json(&described).with("ETag", tag)))
 }
 

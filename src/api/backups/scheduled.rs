@@ -9,8 +9,9 @@ use crate::api::encode::errors::ApiError;
 use crate::api::encode::reply;
 use crate::api::queue::FLUSH_MAX;
 use crate::api::remote::{ForwardBody, ForwardKind};
+use crate::db::verdict::DataVersion;
 use crate::http::{Method, Reply};
-use crate::node::Member;
+use crate::node::{Level, Member};
 use crate::util::json::json;
 
 const NO_TARGET: &str = "start it with -auto-backup, or run quorlite backups add URL";
@@ -29,7 +30,11 @@ pub(in crate::api) fn backups(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let found = if call.request.method == Method::Post {
         board.take_now(&waits)
     } else {
-        board.inventory()
+        board.inventory(|| {
+            // A new leader that has not applied all entries yet would seem to have lost them.
+            call.node.await_leader(Level::Weak, call.params.timeout() / 2).ok()?;
+            DataVersion::of(&call.node.content_tag(), &call.node.lineage().1)
+        })
     };
     // The last target may have been removed meanwhile.
     found["targets"].get(0).ok_or_else(none)?;

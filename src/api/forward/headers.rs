@@ -37,7 +37,7 @@ const NOT_FORWARDED: [&str; 14] = [
 ];
 
 /// Response headers relayed to the client, in the spelling that this node sends.
-const RELAYED: [&str; 23] = [
+const RELAYED: [&str; 24] = [
     "Accept-Ranges",
     "Allow",
     "Cache-Control",
@@ -53,6 +53,7 @@ const RELAYED: [&str; 23] = [
     "WWW-Authenticate",
     "X-Content-Type-Options",
     error_code::HEADER,
+    crate::db::lineage::HEADER,
     MOMENT_HEADER,
     OLDEST_HEADER,
     "X-QUORLITE-OUTCOME",

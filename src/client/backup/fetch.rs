@@ -15,13 +15,15 @@ use super::destination::{FileDestination, PartFile};
 use super::download::{self, DownloadError, Downloaded};
 use super::encryptor::BackupEncryptor;
 use super::options::SharedBackupOptions;
-use super::source::{BackupSpec, cluster_in};
+use super::source::BackupSpec;
 use crate::client::connection::{
     CallBody, Client, ClientCall, ServerResponse, SideEffect, TimeoutPolicy,
 };
 use crate::client::failure::{Failure, Status};
 use crate::client::terminal::Terminal;
 use crate::client::{decrypt, private_folder};
+use crate::db::lineage::{self, Lineage};
+use crate::db::verdict::DataVersion;
 use crate::encrypt::Recipients;
 use crate::os;
 use crate::storage::pacing::WriteBehind;
@@ -51,15 +53,9 @@ pub(super) struct BackupHeaders {
     pub(super) index: Option<u64>,
     pub(super) term: Option<u64>,
     pub(super) etag: Option<String>,
+    pub(super) version: DataVersion,
     pub(super) node: String,
     pub(super) taken_at: Timestamp,
-}
-
-impl BackupHeaders {
-    /// Returns the cluster id in the ETag, if any.
-    pub(super) fn cluster(&self) -> Option<&str> {
-        self.etag.as_deref().and_then(cluster_in)
-    }
 }
 
 /// A backup request and the client that sends it.
@@ -261,10 +257,12 @@ impl BackupRequest<'_> {
     fn head(&self, response: &ServerResponse, taken_at: Timestamp) -> BackupHeaders {
         let number = |name: &str| response.header(name).and_then(|text| text.parse().ok());
         let node = response.header("x-rqlite-served-by").unwrap_or(self.client.node());
+        let lineage = Lineage::parse(response.header(lineage::HEADER).unwrap_or_default());
         BackupHeaders {
             index: number(INDEX_HEADER),
             term: number("x-quorlite-raft-term"),
             etag: response.header("etag").map(str::to_owned),
+            version: DataVersion::of_etag(response.header("etag").unwrap_or_default(), &lineage),
             node: node.to_owned(),
             taken_at,
         }

@@ -6,12 +6,14 @@
 //! | file        | purpose                                                 |
 //! |-------------|---------------------------------------------------------|
 //! | options     | command-line options and their conflicts                |
-//! | source      | the format, the source node and its cluster id          |
+//! | source      | the format and the source node                          |
 //! | download    | checks of length, digest and first bytes                |
 //! | delta       | builds the backup from an old one                       |
 //! | destination | the destination, its lock and the temporary file        |
 //! | encryptor   | encrypts the backup                                     |
 //! | preserve    | preserves files that must not be overwritten            |
+//! | leader      | tells a lagging node from a cluster that was set back   |
+//! | recovery    | the commands that get the rows of a kept file back      |
 //! | publish     | renames the backup into place; recovers after a kill    |
 //! | temp_names  | safe temporary names in shared folders                  |
 //! | run         | the steps of one backup                                 |
@@ -25,10 +27,12 @@ mod destination;
 mod download;
 mod encryptor;
 mod fetch;
+mod leader;
 mod options;
 mod pattern;
 mod preserve;
 mod publish;
+mod recovery;
 mod report;
 mod retention;
 mod run;
@@ -37,4 +41,3 @@ mod temp_names;
 
 pub(super) use options::{BackupCommand, DumpCommand, to_file};
 pub(super) use preserve::{PreserveReason, PreservedFile};
-pub(super) use source::cluster_in;

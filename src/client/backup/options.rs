@@ -69,11 +69,10 @@ unless the error says otherwise. A copy to standard output or to a pipe is not v
 FILE keeps its permissions and its group if it is yours. Else it is for you only, and for the group
 of a folder with mode 2750.
 
-A backup never replaces a copy of another cluster. A server that lost its data directory begins a
-new cluster: the last copy of the old one is then kept as FILE.of-another-cluster-DATE, and a line
-on standard error says so, also with --quiet. A database of unknown origin is kept as
-FILE.of-unknown-origin-DATE, a copy that was written to since as FILE.changed-DATE. Only you remove
-these files.
+A backup replaces a copy only if the cluster has all its writes. Any other is kept, as
+FILE.with-lost-writes-DATE, FILE.of-another-cluster-DATE, FILE.of-unknown-origin-DATE or
+FILE.changed-DATE. A line on standard error then says what to do, also with --quiet. Only you remove
+these files. --keep spares the last copy with writes that the cluster has lost.
 
 With --recipient the copy is encrypted in the age format; \"quorlite keygen\" makes a key. The check
 reads a private clear copy in TMPDIR. A clear backup never replaces an encrypted one.

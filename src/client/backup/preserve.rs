@@ -1,8 +1,8 @@
 //! Preserves a file under another name if a new backup or a mirror must not overwrite it.
 //!
-//! A run overwrites only this cluster's backups and files that hold no database. Any other file may
-//! be the last backup of a lost cluster, or a user's database. Its new name is longer than any
-//! backup name, so later runs neither count nor remove it.
+//! A run overwrites only ancestors of the new state, and files that hold no database. Any other
+//! file may be the last copy of some writes. Its new name is longer than any backup name, so later
+//! runs neither count nor remove it.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -10,12 +10,15 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 
-use super::source::{cluster_in, is_dump};
+use super::recovery::{how_to_compare, how_to_restore};
+use super::source::is_dump;
+use crate::client::connection::ConnectionSettings;
 use crate::client::inspect;
 use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::Terminal;
 use crate::db::mirror::beside;
 use crate::db::upload;
+use crate::db::verdict::{CopyVerdict, DataVersion};
 use crate::encrypt::is_encrypted;
 use crate::os::fs::{self, File, Metadata};
 
@@ -48,12 +51,22 @@ pub(in crate::client) struct PreservedFile {
 }
 
 impl PreserveReason {
-    fn sentence(self) -> &'static str {
+    /// `None` if the copy may go.
+    pub(in crate::client) fn of(verdict: CopyVerdict) -> Option<PreserveReason> {
+        match verdict {
+            CopyVerdict::Ancestor => None,
+            CopyVerdict::Ahead => Some(PreserveReason::Ahead),
+            CopyVerdict::Foreign => Some(PreserveReason::OtherCluster),
+            CopyVerdict::Unknown => Some(PreserveReason::Unknown),
+        }
+    }
+
+    pub(super) fn sentence(self) -> &'static str {
         match self {
             PreserveReason::OtherCluster => "is a copy of another cluster",
             PreserveReason::Ahead => "has writes that the cluster has lost",
             PreserveReason::Changed => "has changed since it was taken",
-            PreserveReason::Unknown => "is not known to be a copy of this cluster",
+            PreserveReason::Unknown => "is not known to be an earlier copy of this database",
         }
     }
 
@@ -69,12 +82,20 @@ impl PreserveReason {
 }
 
 impl ExistingFile {
-    /// Decides whether a backup of `cluster` may overwrite `path`. May read the whole file.
-    /// `cluster` is `None` if the server is not quorlited.
-    pub(super) fn examine(path: &Path, cluster: Option<&str>, terminal: Terminal) -> ExistingFile {
+    /// Decides whether a backup of the state `new` may overwrite `path`. May read the whole file.
+    pub(super) fn examine(path: &Path, new: &DataVersion, terminal: Terminal) -> ExistingFile {
         let found = fs::symlink_metadata(path).ok().filter(Metadata::is_file);
-        let reason = found.as_ref().and_then(|found| reason(path, found.len(), cluster, terminal));
+        let reason = found.as_ref().and_then(|found| reason(path, found.len(), new, terminal));
         ExistingFile { path: path.to_owned(), found, reason }
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Its sidecar, if the file is sound and has writes that the new backup lacks.
+    pub(super) fn if_ahead(&self) -> Option<Sidecar> {
+        (self.reason == Some(PreserveReason::Ahead)).then(|| Sidecar::read(&self.path))?
     }
 
     /// Whether the file was replaced or modified since `examine`.
@@ -113,10 +134,20 @@ impl PreservedFile {
     }
 
     /// Returns the warning for the user.
-    pub(in crate::client) fn warning(&self) -> String {
+    pub(in crate::client) fn warning(&self, settings: &ConnectionSettings) -> String {
         let (old, path) = (self.old.display(), self.path.display());
         let why = self.reason.sentence();
-        format!("the old {old} {why}: it is kept as {path}; remove that file when nobody needs it")
+        let how = match self.reason {
+            PreserveReason::Ahead | PreserveReason::OtherCluster => {
+                how_to_restore(&self.path, settings)
+            }
+            PreserveReason::Changed | PreserveReason::Unknown => {
+                how_to_compare(&self.path, settings)
+            }
+        };
+        format!(
+            "the old {old} {why}: it is kept as {path}; remove that file when nobody needs it. {how}"
+        )
     }
 
     fn sidecars(&self) -> (PathBuf, PathBuf) {
@@ -169,7 +200,7 @@ fn free_name(old: &Path, reason: PreserveReason, found: &Metadata) -> PathBuf {
 fn reason(
     path: &Path,
     bytes: u64,
-    cluster: Option<&str>,
+    new: &DataVersion,
     terminal: Terminal,
 ) -> Option<PreserveReason> {
     let Some(sidecar) = Sidecar::read(path) else {
@@ -178,11 +209,7 @@ fn reason(
     if !sidecar.has_size(bytes) || !sidecar.matches_hash(path, terminal).unwrap_or(false) {
         return may_hold_database(path).then_some(PreserveReason::Changed);
     }
-    match (sidecar.etag().and_then(cluster_in), cluster) {
-        (old, new) if old == new => None,
-        (Some(_), Some(_)) => Some(PreserveReason::OtherCluster),
-        (None, _) | (_, None) => Some(PreserveReason::Unknown),
-    }
+    PreserveReason::of(new.verdict_on(&sidecar.data_version()))
 }
 
 /// Whether the file starts like a database, gzip, a dump or age. True if it is unreadable.

@@ -21,6 +21,7 @@ use std::path::{Path, PathBuf};
 use super::destination::{FileDestination, FolderLock, PartFile};
 use super::preserve::{ExistingFile, PreservedFile};
 use super::temp_names::MODE;
+use crate::client::connection::ConnectionSettings;
 use crate::client::failure::Failure;
 use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::{Terminal, warn};
@@ -49,9 +50,10 @@ impl PartFile {
         destination: &FileDestination,
         _folder: &FolderLock,
         old: &ExistingFile,
-        target: &Path,
         sidecar: &Sidecar,
+        settings: &ConnectionSettings,
     ) -> Result<Option<PathBuf>, Failure> {
+        let target = old.path();
         let failed = |what: &str, error| Failure::local(format!("cannot {what}"), &error);
         if let Some(mut remote) = self.remote.take() {
             let sent =
@@ -90,7 +92,7 @@ impl PartFile {
         let (preserved, is_described) =
             is_placed.map_err(|error| failed(&format!("replace {}", target.display()), error))?;
         if let Some(preserved) = &preserved {
-            warn(preserved.warning());
+            warn(preserved.warning(settings));
         }
         is_described.map_err(|error| {
             let what = format!("{} is replaced, but not described", target.display());

@@ -60,6 +60,9 @@ impl BackupRequest<'_> {
             "node": head.node,
             "duration_seconds": (took.as_secs_f64() * 1000.0).round() / 1000.0,
         });
+        if !head.version.lineage.is_empty() {
+            object["lineage"] = json!(head.version.lineage);
+        }
         if let Some(recipients) = self.recipients {
             object["recipients"] = json!(recipients.short_names());
             // The names are part of the secret.
@@ -105,15 +108,19 @@ impl BackupRequest<'_> {
 }
 
 /// Formats the result of pruning for the end of the summary line.
-pub(super) fn pruning_summary(PrunedFiles { removed, others }: &PrunedFiles) -> String {
-    let names = removed.iter().filter_map(|path| path.file_name());
-    let names: Vec<_> = names.map(|name| name.to_string_lossy()).collect();
-    let removed =
-        if names.is_empty() { String::new() } else { format!("; removed: {}", names.join(", ")) };
+pub(super) fn pruning_summary(PrunedFiles { removed, spared, others }: &PrunedFiles) -> String {
     let others = match others {
         0 => String::new(),
         1 => "; 1 copy of another cluster stays".to_owned(),
         _ => format!("; {others} copies of other clusters stay"),
     };
-    removed + &others
+    listed("removed", removed)
+        + &listed("kept for writes that the cluster may lack", spared)
+        + &others
+}
+
+fn listed(label: &str, paths: &[PathBuf]) -> String {
+    let names = paths.iter().filter_map(|path| path.file_name());
+    let names: Vec<_> = names.map(|name| name.to_string_lossy()).collect();
+    if names.is_empty() { String::new() } else { format!("; {label}: {}", names.join(", ")) }
 }

@@ -1,7 +1,8 @@
 //! Lists the backups in a folder, and removes those beyond `--keep`.
 //!
 //! Only regular files that match the pattern and have a sidecar count. A file is removed only if it
-//! still matches its sidecar. The newest verified backup is always kept.
+//! still matches its sidecar, and is an ancestor of a backup that stays. So the last backup from
+//! before the cluster was set back stays. The newest verified backup is always kept.
 //!
 //! Backups are ordered by the sequence numbers in their sidecars, so clock changes do not matter.
 
@@ -12,10 +13,10 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use super::destination::{FileDestination, FolderLock};
-use super::source::cluster_in;
 use crate::client::failure::Failure;
 use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::Terminal;
+use crate::db::verdict::{CopyVerdict, DataVersion};
 use crate::os::fs;
 use crate::storage::copies;
 
@@ -32,12 +33,15 @@ struct BackupInFolder {
     bytes: u64,
     modified: SystemTime,
     sidecar: Sidecar,
+    version: DataVersion,
 }
 
 /// The result of pruning.
 #[derive(Default)]
 pub(super) struct PrunedFiles {
     pub(super) removed: Vec<PathBuf>,
+    /// Those beyond `--keep` that are no ancestor of another.
+    pub(super) spared: Vec<PathBuf>,
     /// How many stay because they are not this cluster's.
     pub(super) others: usize,
 }
@@ -50,9 +54,17 @@ impl PrunedFiles {
 }
 
 impl BackupInFolder {
-    /// Whether this is a backup of `cluster`, which is `None` if the server is not quorlited.
-    fn is_of(&self, cluster: Option<&str>) -> bool {
-        self.sidecar.etag().and_then(cluster_in) == cluster
+    /// Whether another sound one of `all` has all its writes. That of `new` was just checked.
+    fn is_covered(&self, new: &DataVersion, all: &[&Self], terminal: Terminal) -> bool {
+        let is_lost = |backup: &Self| new.verdict_on(&backup.version) == CopyVerdict::Ahead;
+        let mut descendants = all.iter().filter(|other| {
+            other.path != self.path
+                && other.version.verdict_on(&self.version) == CopyVerdict::Ancestor
+                // Two sidecars without lineages do not show that their timelines differ.
+                && (!is_lost(self) || is_lost(other))
+        });
+        descendants.clone().any(|other| other.version == *new)
+            || descendants.any(|other| other.is_described(terminal))
     }
 
     /// Whether the file matches its sidecar. Reads the whole file. False if it is unreadable.
@@ -81,7 +93,8 @@ impl<'a> BackupFolder<'a> {
                 && let Some(sidecar) = Sidecar::read(&path)
             {
                 let (bytes, modified) = (metadata.len(), metadata.modified()?);
-                self.backups.push(BackupInFolder { path, bytes, modified, sidecar });
+                let version = sidecar.data_version();
+                self.backups.push(BackupInFolder { path, bytes, modified, sidecar, version });
             }
         } else if let Some(of) = path.to_str().and_then(|path| path.strip_suffix(".json")) {
             let of = PathBuf::from(of);
@@ -123,19 +136,28 @@ impl<'a> BackupFolder<'a> {
     }
 
     /// Removes this cluster's backups beyond the newest `keep` and records them in `pruning`.
+    /// `new` is the state of the newest.
     pub(super) fn prune(
         self,
         keep: usize,
-        cluster: Option<&str>,
+        new: &DataVersion,
         terminal: Terminal,
         pruning: &mut PrunedFiles,
     ) -> Result<(), Failure> {
         let fitting = self.backups.iter().filter(|backup| backup.sidecar.has_size(backup.bytes));
-        let (own, others): (Vec<_>, Vec<_>) = fitting.partition(|backup| backup.is_of(cluster));
+        let (mut own, others): (Vec<_>, Vec<_>) =
+            fitting.partition(|backup| backup.version.cluster == new.cluster);
         pruning.others = others.len();
-        let mut old = surplus(own, keep);
+        let mut old = Vec::new();
         // Hash the files before taking the lock.
-        old.retain(|backup| backup.is_described(terminal));
+        for backup in surplus(own.clone(), keep) {
+            if !backup.is_covered(new, &own, terminal) {
+                pruning.spared.push(backup.path.clone());
+            } else if backup.is_described(terminal) {
+                own.retain(|other| other.path != backup.path);
+                old.push(backup);
+            }
+        }
         let _folder = FolderLock::lock(self.destination.folder());
         let remove = |path: &Path| {
             copies::remove(path)
@@ -186,7 +208,13 @@ mod tests {
         let modified = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
         let sidecar =
             Sidecar::new(serde_json::json!({ "sequence": sequence, "verified": is_verified }));
-        BackupInFolder { path: name.into(), bytes: 0, modified, sidecar }
+        BackupInFolder {
+            path: name.into(),
+            bytes: 0,
+            modified,
+            sidecar,
+            version: DataVersion::default(),
+        }
     }
 
     fn removed(found: &[BackupInFolder], keep: usize) -> Vec<&OsStr> {

@@ -12,10 +12,11 @@ use super::download::{self, ChunkSink, DownloadError};
 use super::encryptor::{self, BackupEncryptor};
 use super::fetch::{ATTEMPTS, BackupRequest, no_such_table, truncated};
 use super::options::SharedBackupOptions;
-use super::preserve::ExistingFile;
+use super::preserve::{ExistingFile, PreserveReason};
+use super::recovery::how_to_restore;
 use super::report::{FinishedBackup, pruning_summary};
 use super::retention::{BackupFolder, PrunedFiles};
-use super::source::{BackupFileFormat, BackupSpec, cluster_in};
+use super::source::{BackupFileFormat, BackupSpec};
 use crate::client::failure::{Failure, Status};
 use crate::client::inspect::{self, VerifiedFile};
 use crate::client::session::Session;
@@ -23,6 +24,7 @@ use crate::client::sidecar::Sidecar;
 use crate::client::terminal::{Terminal, warn};
 use crate::client::{decrypt, private_folder};
 use crate::db::upload::Kind;
+use crate::db::verdict::{CopyVerdict, DataVersion};
 use crate::encrypt::Recipients;
 use crate::os;
 use crate::os::fs::File;
@@ -116,13 +118,14 @@ impl BackupRequest<'_> {
                 Err(why) => self.give_up_delta(why),
             }
         }
-        let Some((head, mut downloaded)) = self.download(&mut part, destination, etag)? else {
+        let Some((mut head, mut downloaded)) = self.download(&mut part, destination, etag)? else {
             let (path, sidecar) = known.expect("only what is known is unchanged");
             return self.unchanged(destination, &path, &sidecar, output);
         };
+        self.complete(&mut head.version);
         let target = destination.target(head.taken_at);
         // Hash the old file before taking the lock.
-        let (mut old, index_damage) = self.examine(&part, destination, &target, head.cluster())?;
+        let (mut old, index_damage) = self.examine(&part, destination, &target, &head.version)?;
         if let Some(mut encryptor) = part.encryptor.take() {
             downloaded = encryptor.wait()?;
             // The clear copy may be on the same disk.
@@ -131,7 +134,7 @@ impl BackupRequest<'_> {
         }
         let folder = FolderLock::lock(destination.folder());
         if old.has_changed() {
-            old = ExistingFile::examine(&target, head.cluster(), self.terminal);
+            old = ExistingFile::examine(&target, &head.version, self.terminal);
         }
         let backups = BackupFolder::read(destination)?;
         let sequence = backups.next_sequence();
@@ -145,24 +148,45 @@ impl BackupRequest<'_> {
         };
         let sidecar = self.describe(&done);
         self.check_target(&part, &done.target)?;
-        let preserved = part.publish(destination, &folder, &old, &done.target, &sidecar)?;
+        if let Some(newer) = old.if_ahead()
+            && self.is_lagging(&done.head.version, &newer.data_version())
+        {
+            drop(folder);
+            self.accept_newer(&done, newer.has_form_of(&sidecar))?;
+            return self.unchanged(destination, &done.target, &newer, output);
+        }
+        let settings = self.client.settings();
+        let preserved = part.publish(destination, &folder, &old, &sidecar, settings)?;
         drop(folder);
+        self.warn_if_set_back(&backups, &done);
         done.warn_of_indexes();
         self.warn_if_no_longer_encrypted(&backups, &done.target);
-        let (pruning, pruned) = self.prune(destination, done.head.cluster());
+        self.finish(destination, &done, &sidecar, preserved.as_deref(), output)
+    }
+
+    /// Prunes and reports after a new backup.
+    fn finish(
+        &self,
+        destination: &FileDestination,
+        done: &FinishedBackup,
+        sidecar: &Sidecar,
+        preserved: Option<&Path>,
+        output: &mut impl Write,
+    ) -> Result<(), Failure> {
+        let (pruning, pruned) = self.prune(destination, &done.head.version);
         if !copies::can_sync(destination.folder()) {
             let folder = destination.folder().display();
             self.terminal.remark(format_args!("{folder}: {}", copies::NOT_SYNCED));
         }
         if !self.options.is_silent {
-            self.report(&done, &sidecar, &pruning);
+            self.report(done, sidecar, &pruning);
         }
-        let preserved = preserved.as_ref().map(|path| path.to_string_lossy());
+        let preserved = preserved.map(Path::to_string_lossy);
         let mut more = json!({ "removed": pruning.removed_as_text(), "kept_aside": preserved });
         if self.options.is_delta {
             more["delta_bytes"] = json!(done.downloaded.transferred);
         }
-        let printed = self.print(&done.target, &sidecar, more, output);
+        let printed = self.print(&done.target, sidecar, more, output);
         printed
             .and(pruned)
             .map_err(|failure| failure_after_backup("written", &done.target, &failure))
@@ -182,6 +206,35 @@ impl BackupRequest<'_> {
         Ok(newest.filter(|(_, sidecar)| sidecar.recipients() == names))
     }
 
+    /// Lets the old file serve in place of the backup of a lagging node, if it has the same form.
+    fn accept_newer(&self, done: &FinishedBackup, has_same_form: bool) -> Result<(), Failure> {
+        let (node, target) = (&done.head.node, done.target.display());
+        let text =
+            format!("{node} has not applied all writes that {target} has, so that file stays");
+        if !has_same_form {
+            return Err(Failure::not_ready(format!("{text}: ask the leader, or use another name")));
+        }
+        if self.options.is_silent {
+            warn(text);
+        } else {
+            self.terminal.remark(text);
+        }
+        Ok(())
+    }
+
+    /// With a pattern, the last backup keeps its name. Only the next run warns of it.
+    fn warn_if_set_back(&mut self, earlier: &BackupFolder<'_>, done: &FinishedBackup) {
+        let Some(last) = earlier.newest_path().filter(|last| *last != done.target) else { return };
+        let Some(old) = Sidecar::read(&last).map(|it| it.data_version()) else { return };
+        let new = &done.head.version;
+        if new.verdict_on(&old) == CopyVerdict::Ahead && !self.is_lagging(new, &old) {
+            let (why, how) =
+                (PreserveReason::Ahead.sentence(), how_to_restore(&last, self.client.settings()));
+            let last = last.display();
+            warn(format_args!("{last} {why}, so --keep does not remove it. {how}"));
+        }
+    }
+
     fn warn_if_no_longer_encrypted(&self, earlier: &BackupFolder<'_>, new: &Path) {
         if self.recipients.is_none()
             && let Some(last) = earlier.newest_path()
@@ -199,7 +252,7 @@ impl BackupRequest<'_> {
         sidecar: &Sidecar,
         output: &mut impl Write,
     ) -> Result<(), Failure> {
-        let (pruning, pruned) = self.prune(destination, sidecar.etag().and_then(cluster_in));
+        let (pruning, pruned) = self.prune(destination, &sidecar.data_version());
         let index = sidecar.raft_index().map(|index| format!(" (raft index {index})"));
         let index = index.unwrap_or_default();
         let removal = pruning_summary(&pruning);
@@ -217,21 +270,20 @@ impl BackupRequest<'_> {
         part: &PartFile,
         destination: &FileDestination,
         target: &Path,
-        cluster: Option<&str>,
+        new: &DataVersion,
     ) -> Result<(ExistingFile, Option<String>), Failure> {
         let verify =
             || if self.options.no_verify { Ok(None) } else { self.verify(part, destination) };
         if self.base.is_none() {
             return verify()
-                .map(|damage| (ExistingFile::examine(target, cluster, self.terminal), damage));
+                .map(|damage| (ExistingFile::examine(target, new, self.terminal), damage));
         }
         // After a delta, these steps and the sync take most of the time. So they run side by side.
         let failed = |error| Failure::local("cannot finish the copy", &error);
         let (file, path) = (part.file.try_clone().map_err(failed)?, part.path().to_owned());
         let syncing = os::spawn("sync", move || durable::sync(&file, &path)).map_err(failed)?;
-        let (target, cluster) = (target.to_owned(), cluster.map(str::to_owned));
-        let examine =
-            move || ExistingFile::examine(&target, cluster.as_deref(), Terminal { is_quiet: true });
+        let (target, new) = (target.to_owned(), new.clone());
+        let examine = move || ExistingFile::examine(&target, &new, Terminal { is_quiet: true });
         let looking = os::spawn("old-copy", examine).map_err(failed)?;
         let damage = verify()?;
         syncing.join().expect("a sync returns its errors").map_err(failed)?;
@@ -310,12 +362,11 @@ impl BackupRequest<'_> {
     fn prune(
         &self,
         destination: &FileDestination,
-        cluster: Option<&str>,
+        new: &DataVersion,
     ) -> (PrunedFiles, Result<(), Failure>) {
         let mut pruning = PrunedFiles::default();
-        let prune = |keep| {
-            BackupFolder::read(destination)?.prune(keep, cluster, self.terminal, &mut pruning)
-        };
+        let prune =
+            |keep| BackupFolder::read(destination)?.prune(keep, new, self.terminal, &mut pruning);
         let pruned = self.options.keep.map_or(Ok(()), prune);
         (pruning, pruned)
     }

@@ -191,9 +191,9 @@ impl MirrorState<'_> {
                 if self.position_file.reason_to_keep(&state).is_some() {
                     // The leader would not wait for a long copy.
                     drop((file, response));
-                    return self.prepare_for(&state).map(|()| None);
+                    return self.prepare_for(&state, session).map(|()| None);
                 }
-                self.prepare_for(&state)?;
+                self.prepare_for(&state, session)?;
                 let mut delta = BufReader::with_capacity(BUFFER_BYTES, response.reader());
                 file.resync(&mut delta).map(|()| OpenMirror { file, at, compared: Instant::now() })
             }
@@ -229,7 +229,7 @@ impl MirrorState<'_> {
         durable::sync(&new, &path).map_err(local)?;
         drop(new);
         self.lock_file.allow_overwrite(self.file)?;
-        self.prepare_for(&state)?;
+        self.prepare_for(&state, session)?;
         if self.file.exists() {
             let name = self.file.display();
             terminal::print_error(format_args!(
@@ -250,9 +250,9 @@ impl MirrorState<'_> {
     }
 
     /// Comes before the file is overwritten with `state`. Keeps it if it may be the last copy.
-    fn prepare_for(&mut self, state: &TimelinePosition) -> Result<(), Failure> {
+    fn prepare_for(&mut self, state: &TimelinePosition, session: &Session) -> Result<(), Failure> {
         if let Some(reason) = self.position_file.reason_to_keep(state) {
-            preserve::keep(self.file, reason)
+            preserve::keep(self.file, reason, session.client.settings())
                 .map_err(|error| self.failure(&MirrorError::Local(error.to_string())))?;
         }
         self.position_file.replace(state)

@@ -10,8 +10,9 @@ use std::path::{Path, PathBuf};
 use crate::client::backup::PreserveReason;
 use crate::client::connection::ServerResponse;
 use crate::client::failure::Failure;
-use crate::db::lineage::{Lineage, TermRange};
+use crate::db::lineage::{Ancestor, Lineage, TermRange};
 use crate::db::mirror::{MirrorPosition, beside};
+use crate::db::verdict::DataVersion;
 use crate::os::fs::{self, File};
 use crate::storage::durable;
 
@@ -25,19 +26,18 @@ const TEXT_BYTES: usize = 127;
 pub(super) struct TimelinePosition {
     at: MirrorPosition,
     /// `None` from a leader of release 0.4.0.
-    term_ranges: Option<Vec<TermRange>>,
+    lineage: Option<Lineage>,
 }
 
 impl TimelinePosition {
     pub(super) fn of(at: MirrorPosition, response: &ServerResponse) -> Self {
-        let text = response.header("ETag").and_then(|tag| tag.split('"').nth(1));
-        Self { at, term_ranges: text.map(|text| Lineage::parse(text).term_ranges) }
+        Self { at, lineage: response.header("ETag").and_then(Lineage::in_etag) }
     }
 
     fn parse(text: &str) -> Option<Self> {
         let mut words = text.split_whitespace();
         let at = MirrorPosition::parse(words.next()?)?;
-        Some(Self { at, term_ranges: words.next().map(|text| Lineage::parse(text).term_ranges) })
+        Some(Self { at, lineage: words.next().map(Lineage::parse) })
     }
 
     fn text(&self) -> String {
@@ -46,24 +46,29 @@ impl TimelinePosition {
     }
 
     fn newest(&self) -> Option<&TermRange> {
-        self.term_ranges.as_ref()?.last()
+        self.lineage.as_ref()?.term_ranges.last()
     }
 
     /// Why a file with this state must be kept before it gets the state `new`, if it must.
     fn reason_to_keep(&self, new: &Self) -> Option<PreserveReason> {
-        if self.at.cluster != new.at.cluster {
-            return Some(PreserveReason::OtherCluster);
-        }
-        let (Some(own), Some(term_ranges)) = (self.newest(), &new.term_ranges) else {
-            return (self.at.index > new.at.index).then_some(PreserveReason::Ahead);
-        };
-        if term_ranges.iter().any(|range| range.has(own)) {
-            None
-        } else if term_ranges.first().is_some_and(|oldest| oldest.term <= own.term) {
-            Some(PreserveReason::Ahead)
+        let have_lineages = self.newest().is_some() && new.lineage.is_some();
+        let [own, new] = [self, new].map(|state| state.data_version(have_lineages));
+        PreserveReason::of(new.verdict_on(&own))
+    }
+
+    /// A position has only a checksum of its cluster's name, and no term.
+    fn data_version(&self, by_lineage: bool) -> DataVersion {
+        let mut lineage = self.lineage.clone().unwrap_or_default();
+        if by_lineage {
+            let sources = lineage.ancestors.iter().filter_map(Ancestor::as_source);
+            let renamed = sources.map(|(cluster, range)| {
+                Ancestor::source(&MirrorPosition::checksum_of(cluster).to_string(), *range)
+            });
+            lineage.ancestors = renamed.collect();
         } else {
-            Some(PreserveReason::Unknown)
+            lineage.term_ranges = vec![TermRange { last: self.at.index, ..TermRange::default() }];
         }
+        DataVersion::at_end(&self.at.cluster.to_string(), &lineage)
     }
 }
 

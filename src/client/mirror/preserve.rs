@@ -7,6 +7,7 @@ use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::Path;
 
 use crate::client::backup::{PreserveReason, PreservedFile};
+use crate::client::connection::ConnectionSettings;
 use crate::client::interrupt::TempPath;
 use crate::client::terminal;
 use crate::db::mirror::{Mirror, MirrorError, beside};
@@ -16,7 +17,11 @@ use crate::storage::durable;
 const ADVICE: &str = "it stays as it is until that works; or give mirror another file";
 
 /// This process must not have the mirror open: closing a file drops SQLite's locks on it.
-pub(super) fn keep(mirror: &Path, reason: PreserveReason) -> io::Result<()> {
+pub(super) fn keep(
+    mirror: &Path,
+    reason: PreserveReason,
+    settings: &ConnectionSettings,
+) -> io::Result<()> {
     let Some(found) = durable::optional(mirror, mirror.metadata())? else { return Ok(()) };
     let preserved = PreservedFile::plan(mirror, reason, &found);
     // The checksums show that SQLite can read all pages.
@@ -27,7 +32,7 @@ pub(super) fn keep(mirror: &Path, reason: PreserveReason) -> io::Result<()> {
         Err(error) => Err(io::Error::other(error)),
     };
     copied.map_err(|error| preserved.failure(&error, ADVICE))?;
-    terminal::warn(preserved.warning());
+    terminal::warn(preserved.warning(settings));
     Ok(())
 }
 

@@ -2,17 +2,21 @@
 
 use std::io::Write as _;
 
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::upload::LOAD_TIMEOUT;
 use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use crate::client::failure::{Failure, Status};
 use crate::client::session::{self, Session};
+use crate::client::terminal::warn;
+use crate::command::later_writes::LaterWrites;
+use crate::util::advice::advice;
 
 /// Help text below the options.
 const DETAILS: &str = "\
 When a SQLite file replaces the database, each node keeps the previous one. undo loads it again, so
-it also takes back every write since. A second undo takes back the first.
+it also takes back every write since, and says how many. A second undo takes back the first.
 
 Statements, SQL text and restore --table are ordinary writes: quorlite revert last takes one back.
 
@@ -34,6 +38,16 @@ pub(in crate::client) struct UndoCommand {
     json: bool,
 }
 
+/// The answer of `/db/undo`.
+#[derive(Deserialize)]
+struct PreviousDatabase {
+    bytes: u64,
+    last_written: String,
+    /// Release 0.5.0 does not count them.
+    #[serde(default)]
+    later_writes: LaterWrites,
+}
+
 impl UndoCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let response = session.client.get("db/undo")?;
@@ -45,43 +59,50 @@ impl UndoCommand {
             failure
         })?;
         let tag = response.header("etag").map(str::to_owned);
-        let previous: Value = serde_json::from_slice(&response.bytes()?).unwrap_or_default();
-        let (Some(tag), Some(bytes), Some(time)) =
-            (tag, previous["bytes"].as_u64(), previous["last_written"].as_str())
+        let mut printed: Value = serde_json::from_slice(&response.bytes()?).unwrap_or_default();
+        let (Some(tag), Ok(PreviousDatabase { bytes, last_written, later_writes })) =
+            (tag, PreviousDatabase::deserialize(&printed))
         else {
             return Err(Failure::not_of_this_api());
         };
         let node = session.client.node().to_owned();
+        let again = session.client.settings().aim(advice!("quorlite undo"));
+        let way_back = format!("Until another file is loaded, `{again}` reverses this");
         let what = format!(
             "This replaces the database of {node} by the one from before the last load of a whole \
-             file ({bytes} bytes, last written {time}). It takes back every write since."
+             file ({bytes} bytes, last written {last_written}). It takes back {later_writes}. \
+             {way_back}."
         );
         if !self.dry_run {
             if !self.yes && session::is_interactive()? {
                 session::confirm(&what)?;
             }
-            load(tag, session)?;
+            printed = serde_json::from_slice(&load(tag, session)?).unwrap_or(printed);
         }
         if self.json {
-            writeln!(session.output, "{previous}")?;
+            writeln!(session.output, "{printed}")?;
         } else if self.dry_run {
             writeln!(session.output, "{what}")?;
         } else {
-            let text =
-                format!("{node} has the database of {time} again; another undo reverses this");
-            session.terminal.remark(text);
+            let done = PreviousDatabase::deserialize(&printed);
+            let taken = done.map_or(later_writes, |done| done.later_writes);
+            let text = format!(
+                "{node} has the database of {last_written} again, which takes back {taken}. \
+                 {way_back}"
+            );
+            if taken.count > 0 { warn(text) } else { session.terminal.remark(text) }
         }
         Ok(())
     }
 }
 
 /// Loads the previous database, if it is still the one with this tag.
-fn load(tag: String, session: &mut Session) -> Result<(), Failure> {
+fn load(tag: String, session: &mut Session) -> Result<Vec<u8>, Failure> {
     let _waiting = session.terminal.spinner("the server loads it");
     let call = ClientCall::post("db/undo", CallBody::Empty, SideEffect::Some)
         .with_timeout(TimeoutPolicy::Transfer(LOAD_TIMEOUT));
     let sent = session.client.send(call.with_headers(&[("If-Match", tag)]));
-    sent.and_then(|response| response.successful()?.bytes()).map(drop).map_err(|mut failure| {
+    sent.and_then(|response| response.successful()?.bytes()).map_err(|mut failure| {
         if failure.status == Status::Unknown {
             failure.text += "; look at the data first, because a second undo reverses the first";
         }

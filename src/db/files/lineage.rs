@@ -38,6 +38,19 @@ const ANCESTORS_MAX: usize = 80;
 /// The word has the form of a term range, so that release 0.4.0 keeps it.
 const ALIVE: &str = "alive-";
 
+/// Marks a *source*: a term range that was loaded up to an entry, and not merely given up. The word
+/// has the form of any other term range, so that release 0.4.0 keeps it.
+const SOURCE: &str = "from-";
+
+/// The sources that a restored database names. Each has named those before it.
+pub(crate) const SOURCES_MAX: usize = 16;
+
+/// The header in which a backup comes with its lineage.
+pub(crate) const HEADER: &str = "X-QUORLITE-LINEAGE";
+
+/// With the sources, they fit the 4 KiB that nginx allows for the head of a response.
+const HEADER_TERM_RANGES_MAX: usize = 100;
+
 const LOADED: &str = "loaded-";
 
 const KEY: &str = "{\"lineage\":\"";
@@ -73,6 +86,16 @@ pub(crate) enum Ancestor {
 }
 
 impl Ancestor {
+    pub(crate) fn source(cluster: &str, loaded: TermRange) -> Self {
+        Self::TermRange(format!("{SOURCE}{cluster}"), loaded)
+    }
+
+    /// The cluster and the term range, if it is a source.
+    pub(crate) fn as_source(&self) -> Option<(&str, &TermRange)> {
+        let Self::TermRange(name, range) = self else { return None };
+        Some((name.strip_prefix(SOURCE)?, range))
+    }
+
     /// Whether it says all that `other` says.
     fn covers(&self, other: &Self) -> bool {
         match (self, other) {
@@ -120,6 +143,20 @@ impl Lineage {
             lineage.ancestors.extend(ancestor);
         }
         lineage
+    }
+
+    /// Parses the `ETag` of an answer to a mirror.
+    pub(crate) fn in_etag(etag: &str) -> Option<Self> {
+        etag.split('"').nth(1).map(Self::parse)
+    }
+
+    /// What a client needs to judge its copies: the newest term ranges and sources.
+    pub(crate) fn for_header(self) -> Self {
+        let Self { mut term_ranges, mut ancestors, .. } = self;
+        term_ranges.drain(..term_ranges.len().saturating_sub(HEADER_TERM_RANGES_MAX));
+        ancestors.retain(|ancestor| ancestor.as_source().is_some());
+        ancestors.truncate(SOURCES_MAX);
+        Self { term_ranges, ancestors, ..Self::default() }
     }
 
     /// The lineage as it was when `changed` was the last change. It has no term ranges if an older

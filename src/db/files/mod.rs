@@ -20,6 +20,7 @@ mod spare_mark;
 pub(crate) mod stopped;
 mod sums_table;
 pub(super) mod undo_checksum;
+pub(crate) mod verdict;
 mod verify;
 pub mod wal;
 pub(super) mod wal_index;

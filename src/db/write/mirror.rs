@@ -12,8 +12,8 @@
 //! | to a position | the last entry covered, the last one applied, then steps |
 //! | a step | its entry, the chain after it, the length of its changes, the changes |
 //!
-//! Its weak `ETag` has the term ranges of the database's lineage: all for checksums, and else the
-//! newest. Followers of every release relay that header. A leader of release 0.4.0 sends none.
+//! Its weak `ETag` has the database's lineage for checksums, and else only the newest term
+//! range. Followers of every release relay that header. A leader of release 0.4.0 sends none.
 
 use std::cell::RefCell;
 use std::io::{self, BufRead, Read};
@@ -63,6 +63,10 @@ pub(crate) struct MirrorPosition {
 }
 
 impl MirrorPosition {
+    pub(crate) fn checksum_of(cluster: &str) -> u64 {
+        crc32c::crc32c(cluster.as_bytes()).into()
+    }
+
     pub(crate) fn text(self) -> String {
         format!("{}-{}-{}", self.cluster, self.index, self.chain)
     }

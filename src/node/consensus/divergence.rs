@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::db::lineage::{Lineage, TermRange};
 use crate::db::mark::Standing;
+use crate::db::verdict::CopyVerdict;
 use crate::node::cluster::membership::id_of;
 use crate::node::settings::TICKS_PER_ELECTION;
 use crate::node::shared::{Divergence, SharedState};
@@ -93,8 +94,8 @@ fn lacks_change(snapshot: &Standing, shared: &SharedState, before_start: EntryId
     let earlier = TermRange { term: before_start.term, id: 0, last: before_start.index };
     let theirs = snapshot.lineage().term_ranges;
     applied.into_iter().chain([earlier]).any(|own| {
-        let is_covered = (1..=snapshot.applied.index).contains(&own.last)
-            && theirs.first().map_or(snapshot.changed.index == 0, |oldest| oldest.term <= own.term);
-        is_covered && !theirs.iter().any(|term_range| term_range.has(&own))
+        (1..=snapshot.applied.index).contains(&own.last)
+            && (snapshot.changed.index == 0
+                || CopyVerdict::of(own, &theirs, true) == CopyVerdict::Ahead)
     })
 }

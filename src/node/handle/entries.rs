@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::{Handle, backups};
+use crate::command::later_writes::LaterWrites;
 use crate::command::{Command, history};
 use crate::db::lineage::Lineage;
 use crate::db::past::PastError;
@@ -16,6 +17,9 @@ use crate::storage::{Entry, ReadError};
 
 /// A page of the history ends after this many entries or statements, which bounds its memory.
 const HISTORY_PAGE: usize = 100;
+
+/// Bounds the time of a count. Beyond some thousand writes, their number changes no decision.
+const COUNTED_PAGES_MAX: usize = 100;
 
 impl Handle {
     /// Returns consecutive applied entries of about `bytes_max` bytes. They begin at `from`, or
@@ -101,6 +105,21 @@ impl Handle {
     /// Takes the database as a recent load left it, if the node has pinned one for this archive.
     pub(crate) fn take_loaded_for(&self, archive: usize) -> Option<Content> {
         Some(backups::content(self, self.inner.shared.unarchived.take_loaded(archive)?))
+    }
+
+    /// The last applied entry, and the writes from the last load up to it.
+    pub(crate) fn writes_since_load(&self) -> (Index, LaterWrites) {
+        let applied = self.inner.shared.writer.applied();
+        let (mut last, mut writes) = (applied, LaterWrites::default());
+        for _ in 0..COUNTED_PAGES_MAX {
+            let Ok((changes, next, has_more)) = self.history(last) else { break };
+            writes.add(&changes);
+            if writes.is_exact || !has_more {
+                break;
+            }
+            last = next;
+        }
+        (applied, writes)
     }
 
     /// Lists changes from entry `last` backwards. Also returns the entry to continue at, and

@@ -87,6 +87,6 @@ impl MirrorSteps {
 }
 
 fn position(node: &Handle, index: Index, chain: Option<u64>) -> MirrorPosition {
-    let cluster = crc32c::crc32c(node.cluster_name().as_bytes()).into();
+    let cluster = MirrorPosition::checksum_of(&node.cluster_name());
     MirrorPosition { cluster, index, chain: chain.unwrap_or_default() }
 }

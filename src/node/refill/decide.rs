@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::db::lineage::{Lineage, TermRange};
+use crate::db::verdict::CopyVerdict;
 use crate::node::cluster::membership::{Member, Membership};
 use crate::raft::{EntryId, Index, Term};
 
@@ -111,11 +112,10 @@ impl OwnFacts {
 impl Offer {
     /// A peer lacks a committed change if it is behind, or was put back from an image.
     fn has(&self, change: &TermRange) -> bool {
-        let theirs = &self.lineage.term_ranges;
-        let is_covered = (1..=self.applied).contains(&change.last)
-            && theirs.first().is_some_and(|oldest| oldest.term <= change.term);
+        let is_lost = (1..=self.applied).contains(&change.last)
+            && CopyVerdict::of(*change, &self.lineage.term_ranges, true) == CopyVerdict::Ahead;
         let reaches = self.last >= change.last && self.last_term >= change.term;
-        reaches && (!is_covered || theirs.iter().any(|range| range.has(change)))
+        reaches && !is_lost
     }
 }
 

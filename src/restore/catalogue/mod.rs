@@ -36,10 +36,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
 use self::age::CountedAge;
-use super::descent::DataVersion;
 use super::index::{BaseBackup, stored_start};
 use crate::db::lineage::Lineage;
 use crate::db::start::Start;
+use crate::db::verdict::DataVersion;
 use crate::fields::lenient;
 use crate::raft::EntryId;
 use crate::util::json::json;

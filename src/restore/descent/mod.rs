@@ -13,23 +13,14 @@ mod ranking;
 use std::cmp::Reverse;
 
 use super::catalogue::BackupRecord;
-use crate::db::lineage::{Ancestor, Lineage, TermRange};
+use crate::db::lineage::{Ancestor, TermRange};
+use crate::db::verdict::{CopyVerdict, DataVersion};
 use crate::raft::EntryId;
 
 pub(crate) use ranking::{idle_restores, newest, top_ranked};
 
 /// A takeover replaces a cluster however long that stays alive.
 const FOR_EVER: u64 = i64::MAX.unsigned_abs();
-
-/// Identifies the data of a state.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct DataVersion {
-    /// Empty for a file that says nothing of itself.
-    pub(crate) cluster: String,
-    /// The last entry that changed the data.
-    pub(crate) changed: EntryId,
-    pub(crate) lineage: Lineage,
-}
 
 /// A state that a target holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,65 +52,6 @@ struct StateOrder {
     /// Of equal states, that at the first target is tried first.
     target: Reverse<usize>,
     sequence: u64,
-}
-
-impl DataVersion {
-    /// Parses a tag, which is `CLUSTER-TERM-INDEX.SEED`.
-    pub(crate) fn of(tag: &str, lineage: &Lineage) -> Option<Self> {
-        let mut parts = tag.rsplitn(3, '-');
-        let index = parts.next()?.split('.').next()?.parse().ok()?;
-        let changed = EntryId { term: parts.next()?.parse().ok()?, index };
-        Some(Self::at(parts.next()?, changed, lineage))
-    }
-
-    pub(crate) fn at(cluster: &str, changed: EntryId, lineage: &Lineage) -> Self {
-        Self { cluster: cluster.to_owned(), changed, lineage: lineage.clone().up_to(changed) }
-    }
-
-    /// The state of the same timeline after an entry, which need not have changed data.
-    pub(crate) fn back_to(&self, entry: u64) -> Self {
-        if entry >= self.changed.index {
-            return self.clone();
-        }
-        let term_range =
-            self.lineage.term_ranges.iter().find(|term_range| term_range.last >= entry);
-        let term = term_range.map_or(self.changed.term, |term_range| term_range.term);
-        Self::at(&self.cluster, EntryId { term, index: entry }, &self.lineage)
-    }
-
-    pub(super) fn term_range(&self) -> TermRange {
-        let unnamed = TermRange { term: self.changed.term, id: 0, last: self.changed.index };
-        self.lineage.term_ranges.last().copied().unwrap_or(unnamed)
-    }
-
-    /// Its own term ranges, the newest first.
-    fn term_ranges(&self) -> impl Iterator<Item = TermRange> {
-        [self.term_range()]
-            .into_iter()
-            .chain(self.lineage.term_ranges.iter().rev().skip(1).copied())
-    }
-
-    /// Whether `old` is an earlier state of the same timeline, or has the same data. Without ids,
-    /// the entry numbers decide. `needs_index_check` says that other evidence speaks against them.
-    pub(crate) fn continues(&self, old: &Self, is_doubted: bool) -> bool {
-        self.cluster == old.cluster && self.includes(old.term_range(), is_doubted)
-    }
-
-    pub(super) fn includes(&self, term_range: TermRange, is_doubted: bool) -> bool {
-        is_within(term_range, &self.term_ranges().collect::<Vec<_>>(), is_doubted)
-    }
-}
-
-/// Whether a database with the `known` term ranges has all changes of `own`.
-fn is_within(own: TermRange, known: &[TermRange], is_doubted: bool) -> bool {
-    if known.iter().all(|range| range.term > own.term) {
-        // The lineage does not go back that far, so only the entry numbers tell.
-        return !is_doubted && known.iter().any(|range| own.last <= range.last);
-    }
-    known.iter().filter(|range| range.has(&own)).any(|range| {
-        let have_ids = range.id != 0 && own.id != 0;
-        have_ids || range.last == own.last || !is_doubted
-    })
 }
 
 impl StoredState {
@@ -229,7 +161,9 @@ impl StoredState {
             }
         }
         let is_doubted = head.backup.is_left || head.is_stored_after(self);
-        if is_within(head.data_version.term_range(), &term_ranges, is_doubted) {
+        if CopyVerdict::of(head.data_version.term_range(), &term_ranges, is_doubted)
+            == CopyVerdict::Ancestor
+        {
             return loaded_at.max(Some(alive_at));
         }
         loaded_at

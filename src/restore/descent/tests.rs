@@ -1,6 +1,7 @@
 //! Tests the order of states.
 
 use super::*;
+use crate::db::lineage::Lineage;
 
 /// Makes states of one catalogue from their tags and lineages. Each is named by its number.
 fn stored(backups: &[(&str, &str)]) -> Vec<StoredState> {

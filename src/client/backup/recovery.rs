@@ -1,0 +1,69 @@
+//! Names the commands that get the rows of a kept copy back into the cluster.
+
+use std::path::Path;
+
+use crate::client::connection::ConnectionSettings;
+use crate::client::sidecar::Sidecar;
+use crate::util::advice::{Advice, advice};
+
+/// The sentences about a copy that the cluster may need. It may have no sidecar.
+pub(super) fn how_to_compare(copy: &Path, settings: &ConnectionSettings) -> String {
+    format!("`{}` shows how it differs", KeptCopy::at(copy, settings).diff())
+}
+
+/// Like [`how_to_compare`], for a mirror or a sound backup with writes that the cluster lacks.
+pub(super) fn how_to_restore(copy: &Path, settings: &ConnectionSettings) -> String {
+    let kept = KeptCopy::at(copy, settings);
+    let entry = kept.sidecar.as_ref().map(|sidecar| sidecar.data_version().changed.index);
+    let later =
+        entry.map_or("later writes".to_owned(), |it| format!("writes after its entry {it}"));
+    format!(
+        "{}. `{}` puts its rows in the place of the present ones. If the cluster has backup \
+         targets, they may hold {later}, so first run `{}`",
+        how_to_compare(copy, settings),
+        kept.restore(),
+        settings.aim(advice!("quorlite backups")),
+    )
+}
+
+struct KeptCopy<'a> {
+    /// It is absolute, because the reader of cron's mail is in another folder.
+    path: String,
+    sidecar: Option<Sidecar>,
+    settings: &'a ConnectionSettings,
+}
+
+impl<'a> KeptCopy<'a> {
+    fn at(copy: &Path, settings: &'a ConnectionSettings) -> Self {
+        let path = std::path::absolute(copy).unwrap_or_else(|_| copy.to_owned());
+        Self { path: path.display().to_string(), sidecar: Sidecar::read(copy), settings }
+    }
+
+    fn diff(&self) -> Advice {
+        self.with_keys(advice!("quorlite diff live {}", self.path))
+    }
+
+    /// A dump cannot simply be run, because its tables exist.
+    fn restore(&self) -> String {
+        let restore = self.with_keys(advice!("quorlite restore {}", self.path));
+        let Some(dump) = self.sidecar.as_ref().filter(|sidecar| sidecar.is_dump()) else {
+            return restore.to_string();
+        };
+        let tables = dump.tables().unwrap_or_else(|| vec!["NAME"]);
+        if tables.is_empty() {
+            let run = self.settings.aim(advice!("quorlite restore -"));
+            return format!("{} | {run}", self.diff().and([advice!("--sql")]));
+        }
+        restore.and(tables.iter().map(|table| advice!("--table={}", table))).to_string()
+    }
+
+    fn with_keys(&self, command: Advice) -> Advice {
+        let is_encrypted = self.sidecar.as_ref().is_some_and(|it| !it.recipients().is_empty());
+        let command = self.settings.aim(command);
+        match &self.settings.identity_files[..] {
+            _ if !is_encrypted => command,
+            [] => command.and([advice!("--identity FILE")]),
+            keys => command.and(keys.iter().map(|key| advice!("--identity {}", key.display()))),
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Ends the list of `backups` with the commands for writes that only a target still has.
+
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::Value;
+
+use super::connection::ConnectionSettings;
+use super::screen::message;
+use crate::util::advice::advice;
+
+#[derive(Default, Deserialize)]
+struct ListedTargets {
+    targets: Vec<ListedTimelines>,
+}
+
+#[derive(Deserialize)]
+struct ListedTimelines {
+    histories: Vec<ListedTimeline>,
+}
+
+#[derive(Deserialize)]
+struct ListedTimeline {
+    name: String,
+    log: Vec<IgnoredAny>,
+    /// Its last change, if the leader lacks that.
+    lost_up_to: Option<u64>,
+}
+
+/// One line for each such timeline of the inventory. The one that reaches furthest comes first.
+pub(super) fn lines(inventory: &Value, settings: &ConnectionSettings) -> Vec<String> {
+    let listed = ListedTargets::deserialize(inventory).unwrap_or_default();
+    let timelines = listed.targets.iter().flat_map(|target| &target.histories);
+    let mut lost: Vec<_> = timelines.filter_map(|it| Some((it.lost_up_to?, it))).collect();
+    crate::util::sorting::by_key(&mut lost, |(entry, _)| *entry);
+    lost.iter().rev().map(|(entry, timeline)| line(*entry, timeline, settings)).collect()
+}
+
+fn line(entry: u64, timeline: &ListedTimeline, settings: &ConnectionSettings) -> String {
+    let name = &timeline.name;
+    let restore = settings.aim(if timeline.log.is_empty() {
+        advice!("quorlite restore --newest-copy --timeline={}", name)
+    } else {
+        advice!("quorlite restore --at latest --timeline={}", name)
+    });
+    message(format_args!(
+        "The history {name} has writes up to entry {entry} that the cluster has lost. `{restore}` \
+         puts its rows in the place of the present ones."
+    ))
+}
