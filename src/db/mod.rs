@@ -92,7 +92,7 @@ pub(crate) use files::checksum::PageId;
 pub(crate) use files::cluster_state;
 pub(crate) use files::healing::PageSource;
 pub(crate) use files::remains;
-pub(crate) use files::{alone, lineage, owner, partial, stopped, verdict};
+pub(crate) use files::{alone, lineage, owner, partial, stopped, verdict, wal_state};
 pub use files::{checkpoint, mark, recovery, replace, wal};
 pub use query::readers;
 pub(crate) use query::session_reader;

@@ -19,6 +19,7 @@ use super::files::healing::PageSource;
 use super::files::mark::Standing;
 use super::files::recovery::{self, RecoveryError};
 use super::files::replace::{self, ReplaceError};
+use super::files::wal_index;
 use super::past::recorder::UndoRecorder;
 use super::query::readers::Readers;
 use super::run::connection::{self, Pragmas};
@@ -80,21 +81,35 @@ pub struct StateMachine {
 impl StateMachine {
     /// Recovers and opens the database, or creates an empty one.
     pub fn open(options: &Options) -> Result<Self, OpenError> {
-        Self::open_healing(options, |_| None)
+        Self::open_examined(recovery::examine(&options.directory)?, options)
     }
 
-    /// Like `open`. Damaged pages of the schema come from the source that `source_of` finds.
-    pub(crate) fn open_healing(
-        options: &Options,
-        source_of: impl FnOnce(&Standing) -> Option<PageSource>,
-    ) -> Result<Self, OpenError> {
-        durable::create_folder(&options.directory).map_err(RecoveryError::Files)?;
-        let marked = recovery::recover(&options.directory)?;
+    /// Fails if SQLite finds the marked state damaged. It leaves the WAL as it is. Damaged pages of
+    /// the schema come from `source`.
+    pub(crate) fn check_opens(marked: &Marked, source: PageSource) -> Result<(), OpenError> {
+        let database = marked.database();
+        wal_index::reset(&database).map_err(RecoveryError::Files)?;
+        marked.sums().healer().set_source(Some(source));
+        let opened = BaseDatabase::open(marked.sums()).map(drop);
+        // The index would hide the unmarked frames from another program.
+        wal_index::reset(&database).map_err(RecoveryError::Files)?;
+        match opened {
+            Err(fault) if fault.kind == FaultKind::Damaged => {
+                Err(OpenError::Fault { database, fault })
+            }
+            // The rest of the recovery may end other faults, such as a full disk.
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Completes the recovery, and opens the database.
+    pub(crate) fn open_examined(marked: Marked, options: &Options) -> Result<Self, OpenError> {
+        let marked = recovery::finish(marked)?;
         let standing = marked.mark().standing.clone();
         let database = marked.database();
-        marked.sums().healer().set_source(source_of(&standing));
         let base = BaseDatabase::open(marked.sums())
             .map_err(|fault| OpenError::Fault { database: database.clone(), fault })?;
+        marked.sums().healer().set_source(None);
         let readers = Arc::new(Readers::new(&database, options.readers_max));
         readers.switch_to(&database, Some(base.cache.clone()));
         readers.set_foreign_keys(standing.settings.foreign_keys);
@@ -362,7 +377,7 @@ pub enum OpenError {
     #[error(transparent)]
     Recovery(#[from] RecoveryError),
     /// SQLite cannot open the database.
-    #[error("{database}: {fault}{}", remedy(.fault))]
+    #[error("{database}: {fault}{}", remedy(.database, .fault))]
     Fault {
         /// The database file.
         database: PathBuf,
@@ -394,13 +409,11 @@ impl OpenError {
     }
 }
 
-fn remedy(fault: &Fault) -> &'static str {
+fn remedy(database: &Path, fault: &Fault) -> String {
     if fault.kind != FaultKind::Damaged {
-        return "";
+        return String::new();
     }
-    "; `quorlited rescue DIR FILE` saves the rows that are left. Then restore a backup or that \
-     file into a new data directory, or, in a cluster, set this node's data aside with \
-     `quorlited forget DIR`, and let it join again with -join"
+    format!("; {}", recovery::remedy(&database.with_file_name("")))
 }
 
 #[cfg(test)]

@@ -5,8 +5,8 @@
 //! entry, including those that were never acknowledged.
 //!
 //! The data directory is only read. Its files are copied, because opening SQLite or the log
-//! writes to them. `replay` applies the log to the copied database. If that is damaged, `salvage`
-//! does, and the rows that are left are copied one by one.
+//! writes to them. `replay` applies the log to the newest proved state of the copied database and
+//! its WAL. If that is damaged, `salvage` does, and the rows that are left are copied one by one.
 
 use std::ffi::OsString;
 use std::io;
@@ -20,6 +20,7 @@ use super::salvage::{RemainsReplay, ReplayStart};
 use crate::db::mark::Mark;
 use crate::db::remains::{DatabaseRemains, PageProof};
 use crate::db::state_pages::StatePages;
+use crate::db::wal_state::UnmarkedFrames;
 use crate::db::{load, salvage};
 use crate::os;
 use crate::os::fs::{self, DirBuilder, File};
@@ -28,6 +29,7 @@ use crate::storage::bodies::Bodies;
 use crate::storage::lock::DirectoryLock;
 use crate::storage::salvage::Salvage;
 use crate::storage::{Log, copies, durable};
+use crate::util::advice::advice;
 
 /// Suffixes of files that SQLite would treat as part of the new database.
 const COMPANIONS: [&str; 2] = ["-wal", "-journal"];
@@ -35,6 +37,10 @@ const COMPANIONS: [&str; 2] = ["-wal", "-journal"];
 /// The way around a loss.
 const DAMAGED_PAGES: &str = "A backup or an archive may have what is lost. If the node starts, \
      `quorlite repair --from BACKUP` puts damaged pages back and keeps all writes";
+
+const UNPROVED_FRAMES: &str = "The WAL has transactions that no checksum in db/mark.spare proves, \
+     and they are left out. They may be older or newer. To compare, copy the folder db, and open the \
+     copy with sqlite3";
 
 /// More numbers of pages would fill the screen.
 const NAMED_MAX: usize = 10;
@@ -59,7 +65,7 @@ pub struct Rescued {
     pub is_whole: bool,
 }
 
-/// Writes the last checkpoint plus all later log entries to a new file. Creates none on error.
+/// Writes the database plus all later log entries to a new file. Creates none on error.
 pub fn rescue(directory: &Path, file: &Path) -> Result<Rescued, StartError> {
     check_target(directory, file)?;
     let _lock = DirectoryLock::take_to_read(directory).map_err(start_error)?;
@@ -74,7 +80,7 @@ pub(super) fn in_place(directory: &Path, file: &Path) -> Result<Rescued, StartEr
 }
 
 fn export(directory: &Path, file: &Path) -> Result<Rescued, StartError> {
-    let scratch = RescueScratch::copy(directory, file)?;
+    let scratch = RescueScratch::create(file)?;
     let rescued = write(directory, file, &scratch);
     // Report the original paths, not those of the copies.
     rescued.map_err(|error| StartError(scratch.with_original_paths(directory, &error.to_string())))
@@ -110,7 +116,7 @@ fn check_target(directory: &Path, file: &Path) -> Result<(), StartError> {
 /// A database that is ready to become the output file.
 struct RescuedState {
     database: PathBuf,
-    /// The last checkpoint and the last applied entry, if they are known.
+    /// The entry of the database files and the last applied one, if they are known.
     entries: Option<(Index, Index)>,
     /// Why later entries are missing.
     problems: Vec<String>,
@@ -122,10 +128,14 @@ struct RescuedState {
 
 /// Builds the output file from the scratch copy.
 fn write(directory: &Path, file: &Path, scratch: &RescueScratch) -> Result<Rescued, StartError> {
-    let state = match replay_sound(directory, scratch)? {
+    let frames = scratch.fill(directory, file, 1)?;
+    let mut state = match replay_sound(directory, scratch)? {
         Some(state) => state,
         None => salvage_damaged(directory, file, scratch)?,
     };
+    if frames.has_unproved && !state.problems.is_empty() {
+        state.losses.push(UNPROVED_FRAMES.to_owned());
+    }
     finish(&state.database, file)?;
     let text = scratch.with_original_paths(directory, &report(directory, file, &state));
     let is_whole = state.problems.is_empty() && state.losses.is_empty();
@@ -220,7 +230,8 @@ fn describe_pages(remains: &DatabaseRemains) -> (Vec<String>, Vec<String>) {
         let (count, named) = (remains.pages_with(proof).count(), Vec::from_iter(named).join(", "));
         Vec::from_iter((count > 0).then(|| format!("Pages {what}: {count} (page {named})")))
     };
-    let unproved = "whose checksums are lost, so that their rows may be wrong or outdated";
+    let unproved =
+        "whose checksums are lost or in doubt, so that their rows may be wrong or outdated";
     let mut doubts = describe(PageProof::Unproved, unproved);
     if !remains.is_of_one_state {
         let what = if remains.standing.is_some() { "The WAL" } else { "db/mark" };
@@ -294,13 +305,13 @@ fn report(directory: &Path, file: &Path, state: &RescuedState) -> String {
     let (directory, file) = (directory.display(), file.display());
     let mut lines = vec![match state.entries {
         Some((checkpoint, applied)) => format!(
-            "{file} holds the database of {directory} as of entry {applied} of its log. The last \
-             checkpoint stood at entry {checkpoint}."
+            "{file} holds the database of {directory} as of entry {applied} of its log. Its \
+             database files stood at entry {checkpoint}."
         ),
         None => format!("{file} holds what is left of the database of {directory}."),
     }];
     if state.entries.is_none_or(|(checkpoint, applied)| applied > checkpoint) {
-        let text = "One node alone does not know which entries after the checkpoint were committed: \
+        let text = "One node alone does not know which later entries were committed: \
                     some may hold writes that were never acknowledged.";
         lines.push(text.to_owned());
     }
@@ -310,7 +321,8 @@ fn report(directory: &Path, file: &Path, state: &RescuedState) -> String {
     lines.extend(state.notes.iter().chain(&state.losses).map(|line| format!("{line}.")));
     lines.push(format!(
         "{directory} is as it was. To go on from {file}, start a node with a new data directory and \
-         run: quorlite restore {file}"
+         run: {}",
+ advice!("quorlite restore {}", file)
     ));
     lines.join("\n") + "\n"
 }
@@ -335,8 +347,7 @@ impl RescueScratch {
         file.with_file_name(name)
     }
 
-    /// Copies the database's files, if there is enough disk space for the whole rescue.
-    fn copy(directory: &Path, file: &Path) -> Result<Self, StartError> {
+    fn create(file: &Path) -> Result<Self, StartError> {
         let folder = Self::folder_for(file);
         DirBuilder::new().mode(0o700).create(&folder).map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => StartError(format!(
@@ -346,12 +357,17 @@ impl RescueScratch {
             )),
             _ => start_error(durable::at(&folder, &error)),
         })?;
-        let scratch = Self { folder };
-        scratch.fill(directory, file, 1).map(|()| scratch)
+        Ok(Self { folder })
     }
 
-    /// Makes new copies, if there is space for the log and so many databases.
-    fn fill(&self, directory: &Path, file: &Path, databases: u64) -> Result<(), StartError> {
+    /// Makes new copies, if there is space for the log and so many databases. Their mark covers
+    /// all of the WAL that is proved.
+    fn fill(
+        &self,
+        directory: &Path,
+        file: &Path,
+        databases: u64,
+    ) -> Result<UnmarkedFrames, StartError> {
         durable::remove_folder(&self.database()).map_err(start_error)?;
         let files = files_of(directory)?;
         check_disk_space(directory, file, &files, databases)?;
@@ -360,7 +376,7 @@ impl RescueScratch {
             let (from, to) = (directory.join(name), self.folder.join(name));
             copy_with_time(&from, &to).map_err(|error| start_error(durable::at(&from, &error)))?;
         }
-        Ok(())
+        UnmarkedFrames::mark_in_copy(&self.database()).map_err(start_error)
     }
 
     fn read_log(&self, directory: &Path, after: EntryId) -> Result<Salvage, StartError> {

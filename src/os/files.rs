@@ -11,26 +11,39 @@ use super::fs::{self, File};
 #[cfg(test)]
 use super::simulated;
 
-/// Takes a shared POSIX lock on one byte, without waiting. It bars only other processes.
-pub(crate) fn lock_shared(file: &File, byte: u8) -> io::Result<()> {
-    lock_part(file, libc::F_RDLCK, byte, 1)
+/// Takes a shared lock on a part of a file, without waiting. A POSIX lock ends when the process
+/// closes any descriptor of the file. This one belongs to `file`.
+pub(crate) fn lock_shared(file: &File, part: Range<i32>) -> io::Result<()> {
+    lock_part(file, libc::F_OFD_SETLK, libc::F_RDLCK, part).map(drop)
 }
 
-/// Like `lock_shared`, but the lock is exclusive and on the first bytes.
+/// Ends a [`lock_shared`], even if a child process has inherited the descriptor.
+pub(crate) fn unlock(file: &File, part: Range<i32>) -> io::Result<()> {
+    lock_part(file, libc::F_OFD_SETLK, libc::F_UNLCK, part).map(drop)
+}
+
+/// Takes an exclusive POSIX lock on the first bytes, without waiting. It bars only other processes.
 pub(crate) fn lock_first(file: &File, bytes: u64) -> io::Result<()> {
-    lock_part(file, libc::F_WRLCK, 0, bytes.try_into().unwrap_or(i32::MAX))
+    lock_part(file, libc::F_SETLK, libc::F_WRLCK, 0..bytes.try_into().unwrap_or(i32::MAX)).map(drop)
 }
 
+/// Whether another process has a lock on this byte.
+pub(crate) fn is_locked(file: &File, byte: i32) -> bool {
+    let found = lock_part(file, libc::F_GETLK, libc::F_WRLCK, byte..byte + 1);
+    found.is_ok_and(|kind| kind != libc::F_UNLCK)
+}
+
+/// Returns the kind of lock that the kernel has answered with.
 #[expect(unsafe_code, reason = "rustix locks only whole files")]
-fn lock_part(file: &File, kind: i32, start: u8, bytes: i32) -> io::Result<()> {
-    // SAFETY: the structure is plain numbers, and the call only reads it.
-    let code = unsafe {
+fn lock_part(file: &File, command: i32, kind: i32, part: Range<i32>) -> io::Result<i32> {
+    // SAFETY: the structure is plain numbers, and it outlives the call.
+    let (code, lock) = unsafe {
         let mut lock: libc::flock = std::mem::zeroed();
         lock.l_type = kind.try_into().expect("it is small");
-        (lock.l_start, lock.l_len) = (start.into(), bytes.into());
-        libc::fcntl(std::os::fd::AsRawFd::as_raw_fd(file), libc::F_SETLK, &raw const lock)
+        (lock.l_start, lock.l_len) = (part.start.into(), (part.end - part.start).into());
+        (libc::fcntl(std::os::fd::AsRawFd::as_raw_fd(file), command, &raw mut lock), lock)
     };
-    if code == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if code == 0 { Ok(lock.l_type.into()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Gives a part of a file its disk space, if the file system can do that.

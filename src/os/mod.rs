@@ -24,8 +24,8 @@ mod worker;
 pub(crate) use clock::{backoff, milliseconds, run_queue_time, thread_time, unix_milliseconds};
 pub use clock::{now, patience, since, wall_clock};
 pub(crate) use files::{
-    MOVE_DATA, SET_TMPDIR, allocate, disk_bytes, lock_first, lock_shared, margin, room_advice,
-    write_out,
+    MOVE_DATA, SET_TMPDIR, allocate, disk_bytes, is_locked, lock_first, lock_shared, margin,
+    room_advice, unlock, write_out,
 };
 pub use files::{folder_bytes, free_bytes, is_no_room, outlive_file_limits, raise_files_max};
 pub(crate) use machine::MachineMemory;

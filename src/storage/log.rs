@@ -74,6 +74,8 @@ pub struct Log {
     /// Set by the first failure that leaves the disk's contents unknown.
     has_failed: bool,
     was_garbled: bool,
+    /// The file still has a torn write behind `end`.
+    is_torn: bool,
     /// Only the log of a running node has one.
     watermark: Option<WatermarkFile>,
     /// The removal of obsolete segments that is under way.
@@ -92,10 +94,13 @@ impl Log {
     /// # Errors
     /// `Damaged` and `Version` need an operator. `Io` may be temporary.
     pub fn open(folder: &Path, options: Options) -> Result<(Self, Recovered), OpenError> {
-        Ok(Self::of(folder, options, recovery::replay_log(folder, 0)?))
+        let (mut log, recovered) = Self::of(folder, options, recovery::replay_log(folder, 0)?);
+        log.sync().map_err(io::Error::other)?;
+        Ok((log, recovered))
     }
 
     /// Opens a log that must exist and reach from `checkpoint` on. Returns `None` if it does not.
+    /// No segment changes before the first sync.
     pub(crate) fn open_after(
         folder: &Path,
         checkpoint: Option<Index>,
@@ -130,6 +135,7 @@ impl Log {
             hard_state: replayed.hard_state,
             has_failed: false,
             was_garbled: replayed.is_garbled,
+            is_torn: recovered.cut.is_some(),
             watermark: None,
             removing: None,
             background: BackgroundQueue::default(),
@@ -215,6 +221,9 @@ impl Log {
     /// Like [`Self::sync`], but calls `on_step` after each synced part of a large batch.
     pub fn sync_by_steps(&mut self, on_step: &mut dyn FnMut()) -> Result<(), LogError> {
         self.check()?;
+        if std::mem::take(&mut self.is_torn) {
+            self.cut_file()?;
+        }
         if self.batch.is_empty() {
             return Ok(());
         }
@@ -402,18 +411,20 @@ impl Log {
         if !os::is_no_room(&error) {
             return self.failure(error);
         }
-        if let Err(failure) = self.finish_removing() {
+        if let Err(failure) = self.finish_removing().and_then(|()| self.cut_file()) {
             return failure;
-        }
-        let cut = self.segment.file.set_len(self.end);
-        if let Err(error) = cut.and_then(|()| self.segment.file.sync_all()) {
-            return self.failure(error);
         }
         match recovery::replay_log(&self.folder, 0) {
             Ok(replayed) => self.adopt(replayed),
             Err(error) => return self.failure(io::Error::other(error)),
         }
         LogError::Full { path: self.segment.path.clone(), source: error }
+    }
+
+    /// Cuts off all behind the synced records. The sync keeps it from reappearing after new ones.
+    fn cut_file(&mut self) -> Result<(), LogError> {
+        let file = &self.segment.file;
+        file.set_len(self.end).and_then(|()| file.sync_all()).map_err(|error| self.failure(error))
     }
 
     fn adopt(&mut self, replayed: ReplayedLog) {

@@ -1,8 +1,7 @@
 //! Rebuilds the log's in-memory state from its files at startup.
 //!
-//! Recovery reads all segments in order and verifies every checksum and the chain. It truncates a
-//! torn tail, which a power cut explains, and refuses any other damage. It changes only the end of
-//! the last segment and removes temporary files.
+//! Recovery reads all segments in order and verifies every checksum and the chain. It finds a torn
+//! tail, which a power cut explains, and refuses any other damage. It removes only temporary files.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -207,28 +206,13 @@ impl ReplayedLog {
         if is_last {
             self.is_garbled |=
                 !is_blank && !window.lacks_sector(self.end, head.salt).map_err(at)?;
-            self.truncate_and_sync(&segment, length, is_blank).map_err(at)?;
+            self.cut = (!is_blank).then(|| Cut { path: path.clone(), offset: self.end });
+            self.blank_end = if is_blank { length } else { self.end };
+            // A killed process may have left data only in the page cache, and the next record will
+            // claim that it is synced.
+            segment.file.sync_all().map_err(at)?;
         }
         Ok(())
-    }
-
-    /// Truncates a torn tail and syncs the last segment.
-    ///
-    /// A killed process may have left data only in the page cache, and the next record will claim
-    /// that it is synced. The sync also keeps truncated bytes from reappearing after new ones.
-    fn truncate_and_sync(
-        &mut self,
-        segment: &Segment,
-        length: u64,
-        is_blank: bool,
-    ) -> io::Result<()> {
-        self.blank_end = length;
-        if !is_blank {
-            segment.file.set_len(self.end)?;
-            self.blank_end = self.end;
-            self.cut = Some(Cut { path: segment.path.clone(), offset: self.end });
-        }
-        segment.file.sync_all()
     }
 
     /// Replays records up to the first flaw, and leaves `self.end` at its offset.

@@ -433,6 +433,7 @@ fn a_body_with_a_flipped_bit_is_fetched_again() {
         has_table(scenario.cluster.node(victim), "loaded").then_some(())
     });
     scenario.kill9(victim);
+    corrupt::lose_proof_of_wal(scenario.cluster.node(victim).directory());
     let bodies = std::fs::read_dir(scenario.cluster.node(victim).directory().join("bodies"));
     let body = bodies.expect("the folder is there").next().expect("a body is kept");
     corrupt::flip(&body.expect("it can be read").path(), 50);

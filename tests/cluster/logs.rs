@@ -130,6 +130,7 @@ fn stop_with_two_copies(cluster: &mut Cluster) -> [usize; 3] {
     await_rows(cluster, leader, ROWS);
     cluster.kill9(victim);
     cluster.kill9(leader);
+    corrupt::lose_proof_of_wal(cluster.node(victim).directory());
     [leader, victim, lagging]
 }
 

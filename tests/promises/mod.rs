@@ -3,4 +3,5 @@
 mod advice;
 mod aimed;
 mod checked_input;
+mod crashed_node;
 mod last_copy;

@@ -219,6 +219,7 @@ fn killed_after_a_checkpoint() -> Server {
         }
     }
     server.kill9();
+    corrupt::lose_proof_of_wal(server.directory());
     server
 }
 

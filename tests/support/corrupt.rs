@@ -72,6 +72,13 @@ pub(crate) fn erase_log_from(directory: &Path, text: &str, byte: u8) {
     overwrite(&path, start, &vec![byte; length - start]);
 }
 
+/// Drops the unsynced end of `mark.spare`, as a power cut may. The WAL then cannot stand in for the
+/// log, whether or not the node had time to write it.
+pub(crate) fn lose_proof_of_wal(directory: &Path) {
+    let path = directory.join("db/mark.spare");
+    shorten(&path, offsets_of(&path, "\n").get(1).map_or(0, |end| end + 1));
+}
+
 /// Cuts the file to this length.
 pub(crate) fn shorten(path: &Path, length: usize) {
     let file = OpenOptions::new().write(true).open(path).expect("it opens");

@@ -25,6 +25,10 @@ use crate::os::fs::{File, OpenOptions};
 use crate::stats::{self, Stat};
 use crate::storage::{durable, pacing};
 
+/// The bytes of the main file that a connection locks (SQLite: os.h, `SHARED_FIRST`). One that gets
+/// them exclusively copies the WAL at its close, and deletes it.
+const SHARED_LOCK: Range<i32> = (1 << 30) + 2..(1 << 30) + 512;
+
 /// Closing the main file or the WAL index drops SQLite's POSIX locks on it. So these stay open for
 /// as long as the writer's connection.
 struct DatabaseFiles {
@@ -32,6 +36,12 @@ struct DatabaseFiles {
     wal: File,
     index: File,
     sums: PageSums,
+}
+
+impl Drop for DatabaseFiles {
+    fn drop(&mut self) {
+        os::unlock(&self.main, SHARED_LOCK).ok();
+    }
 }
 
 /// The database in its files.
@@ -78,6 +88,9 @@ impl StoredPages {
             index: open(&wal::shared_memory_of(path), false)?,
             sums,
         };
+        // A loaded file is also a body, so whoever closes that drops SQLite's own lock. That lock
+        // is all there is before Linux 3.15, where this call fails.
+        os::lock_shared(&files.main, SHARED_LOCK).ok();
         Self::of(Arc::new(files), pages, WalPosition::default(), Vec::new()).after(pages)
     }
 
@@ -188,13 +201,6 @@ impl StoredPages {
                 return;
             }
         }
-    }
-
-    /// Keeps other programs from checkpointing, which would change pages without their checksums.
-    /// Each checkpoint of this process takes the same lock and then drops it.
-    pub(in crate::db) fn block_checkpoints(&self) {
-        // It fails while another program holds the lock, and the next call tries again.
-        os::lock_shared(&self.files.index, wal_index::CHECKPOINT_LOCK_AT).ok();
     }
 
     /// The frames that the next transaction is likely to leave in the WAL before its own.

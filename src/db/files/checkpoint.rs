@@ -84,6 +84,15 @@ impl Marked {
     /// Takes over the mark that recovery found.
     pub fn new(folder: PathBuf, mark: Mark) -> Self {
         let checksum = Mark::read_with_checksum(&folder).ok().and_then(|(_, checksum)| checksum);
+        Self::with_checksum(folder, mark, checksum)
+    }
+
+    /// Like `new`, for a mark that the disk may not have yet.
+    pub(super) fn with_checksum(
+        folder: PathBuf,
+        mark: Mark,
+        checksum: Option<DatabaseChecksum>,
+    ) -> Self {
         let verified = verify::load_sums(&folder, &mark, checksum, Healer::default());
         Self { folder, mark, verified, has_synced_name: false }
     }
@@ -93,6 +102,15 @@ impl Marked {
         let (folder, mark, verified) =
             (self.folder.clone(), self.mark.clone(), self.verified.clone());
         Self { folder, mark, verified, ..*self }
+    }
+
+    pub(super) const fn verified(&self) -> &VerifiedSums {
+        &self.verified
+    }
+
+    /// Whether the pages contradict the mark, and no checksum tells which one is damaged.
+    pub(crate) fn is_unproven(&self) -> bool {
+        self.sums().is_unverified()
     }
 
     /// The checksums of the database's pages.

@@ -24,3 +24,4 @@ pub(crate) mod verdict;
 mod verify;
 pub mod wal;
 pub(super) mod wal_index;
+pub(crate) mod wal_state;

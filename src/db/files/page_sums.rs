@@ -107,6 +107,12 @@ impl PageSums {
         if wal.salts == salts { wal.frames.get(frame as usize).copied() } else { None }
     }
 
+    /// The length of the WAL as far as its frames have checksums.
+    pub(in crate::db) fn wal_bytes(&self) -> u64 {
+        let frames = u32::try_from(self.known().wal.frames.len()).unwrap_or(u32::MAX);
+        wal::frame_offset(self.page_bytes(), frames)
+    }
+
     /// The locations that hold this version of a page, or should.
     pub(in crate::db) fn locations_of(&self, id: PageId) -> Vec<PageLocation> {
         let known = self.known();

@@ -1,8 +1,8 @@
 //! Crash recovery: restores the database files to exactly the entry that the mark names.
 //!
-//! It runs before SQLite opens the database, trusts only the mark, and is idempotent. It removes
-//! the WAL index, unmarked WAL frames and leftovers of an interrupted replacement. Any other
-//! difference is an error.
+//! `examine` compares the files with the mark, and removes no data. `finish` then removes the
+//! unmarked WAL frames and the leftovers of an interrupted replacement. Both run while SQLite does
+//! not have the database open, and both are idempotent.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,19 +12,25 @@ use rusqlite::Connection;
 use super::checkpoint::Marked;
 use super::checksum::DatabaseChecksum;
 use super::mark::{self, Mark, MarkError, NAME_AFTER, Stamp, Standing, State, number_in};
-use super::{spare_mark, sums_table, wal};
+use super::{spare_mark, sums_table, verify, wal, wal_index};
 use crate::os::fs;
 use crate::storage::durable;
+use crate::util::advice::advice;
 
 /// Size of a newly created database: one empty page.
 pub(super) const EMPTY_BYTES: u64 = 4096;
 
-/// Advice for the operator when the database does not match its mark.
-const REMEDY: &str = "`quorlited rescue DIR FILE` saves the rows that are left. Then run \
-     `quorlited forget` with the data directory, which sets the data aside. In a cluster, start \
-     the node with -join. Otherwise start it, and restore a backup, an archive or that file with \
-     `quorlite restore`. To keep what another program has written, use sqlite3's .backup and \
-     load the copy, which is unchecked and may lack the latest writes";
+/// Advice for the operator when no node can start from the database in `folder`.
+pub(crate) fn remedy(folder: &Path) -> String {
+    let directory = folder.parent().unwrap_or(folder).display();
+    format!(
+        "to save the rows that are left, run `{}`. Then run `{}`, which sets the data aside. In a \
+         cluster, start the node with -join. Otherwise start it, and run `quorlite restore \
+         rescued.db`, or restore a backup or an archive",
+        advice!("quorlited rescue {} rescued.db", directory),
+        advice!("quorlited forget {}", directory)
+    )
+}
 
 /// Why a node cannot start from its database folder.
 #[derive(Debug, thiserror::Error)]
@@ -37,8 +43,8 @@ pub enum RecoveryError {
     Create(rusqlite::Error),
     /// The mark is missing or damaged, so the database's state is unknown.
     #[error(
-        "cannot start from {folder}: {error}; without it nothing is known of the database: \
-         {REMEDY}"
+        "cannot start from {folder}: {error}; without it nothing is known of the database: {}",
+        remedy(.folder)
     )]
     Mark {
         /// The folder it should be in.
@@ -47,7 +53,12 @@ pub enum RecoveryError {
         error: MarkError,
     },
     /// The database files do not match the mark.
-    #[error("{database} is not as this node left it: {how}; {REMEDY}")]
+    #[error(
+        "{database} is not as this node left it: {how}; {}. To keep what another program has \
+         written, use sqlite3's .backup and load the copy, which is unchecked and may lack the \
+         latest writes",
+        remedy(&.database.with_file_name(""))
+    )]
     Changed {
         /// The database file.
         database: PathBuf,
@@ -61,6 +72,11 @@ pub enum RecoveryError {
 /// # Errors
 /// All but [`RecoveryError::Files`] and [`RecoveryError::Create`] need an operator.
 pub fn recover(folder: &Path) -> Result<Marked, RecoveryError> {
+    finish(examine(folder)?)
+}
+
+/// Finds the state of the files, or creates an empty database on first start.
+pub(crate) fn examine(folder: &Path) -> Result<Marked, RecoveryError> {
     durable::create_folder(folder).map_err(RecoveryError::Files)?;
     let (mut mark, mut checksum) = match Mark::read_with_checksum(folder) {
         Ok(read) => read,
@@ -70,9 +86,12 @@ pub fn recover(folder: &Path) -> Result<Marked, RecoveryError> {
     };
     let database = mark.path(folder);
     let stamp = Stamp::of(&database).map_err(|error| missing(&database, error))?;
-    remove(&wal::shared_memory_of(&database))?;
     let as_left = match mark.state {
-        State::Draining { frames, salts } => truncate_wal(&database, frames, salts),
+        // SQLite would delete the WAL of such a file (pager.c, `pagerOpenWalIfPresent`).
+        State::Draining { .. } if stamp.bytes <= 1 => {
+            Err(RecoveryError::Changed { database: database.clone(), how: "it is empty".into() })
+        }
+        State::Draining { frames, salts } => check_wal(&database, frames, salts),
         State::Whole(expected) if expected == stamp => Ok(()),
         State::Whole(Stamp { bytes, modified })
             if modified == stamp.modified && bytes > stamp.bytes =>
@@ -80,7 +99,7 @@ pub fn recover(folder: &Path) -> Result<Marked, RecoveryError> {
             lengthen(&database, bytes).map_err(RecoveryError::Files)
         }
         State::Whole(expected) => {
-            let how = describe_change(expected, stamp, checksum.is_some());
+            let how = describe_change(&database, expected, stamp, checksum.is_some());
             Err(RecoveryError::Changed { database: database.clone(), how })
         }
     };
@@ -88,26 +107,69 @@ pub fn recover(folder: &Path) -> Result<Marked, RecoveryError> {
         (mark, checksum) = recognize(folder, mark, checksum)?.ok_or(changed)?;
         mark.state = State::Whole(stamp);
         durable::sync_file(&database).map_err(RecoveryError::Files)?;
-        mark.write_with_checksum(folder, checksum).map_err(RecoveryError::Files)?;
     } else {
         as_left?;
     }
-    if let State::Whole(_) = mark.state {
-        remove(&wal::path_of(&database))?;
+    let is_older = verify::is_of_older_release(folder);
+    let mut marked = Marked::with_checksum(folder.to_owned(), mark, checksum);
+    if is_older {
+        // Its checksums have just got the present format, and the next start expects a mark to fit.
+        store_mark(&mut marked).map_err(RecoveryError::Files)?;
     }
-    sweep(folder, &mark)?;
-    let mut marked = Marked::new(folder.to_owned(), mark.clone());
+    Ok(marked)
+}
+
+/// Makes the files hold exactly the state of `marked`. Whatever else they hold is lost.
+pub(crate) fn finish(mut marked: Marked) -> Result<Marked, RecoveryError> {
+    store_mark(&mut marked).and_then(|()| cut_wal(&marked)).map_err(RecoveryError::Files)?;
+    sweep(marked.folder(), marked.mark())?;
+    Ok(marked)
+}
+
+fn store_mark(marked: &mut Marked) -> io::Result<()> {
+    let (folder, mark) = (marked.folder(), marked.mark().clone());
+    let stored = Mark::read_with_checksum(folder).ok().filter(|(stored, _)| *stored == mark);
+    let Some((_, checksum)) = stored else {
+        if let State::Draining { .. } = mark.state {
+            durable::sync_file(&wal::path_of(&marked.database()))?;
+            durable::sync_folder(folder)?;
+        }
+        return marked.replace(mark);
+    };
     let text = mark.to_text(checksum).into_bytes();
     let is_marked = Mark::read_text(folder).is_ok_and(|stored| stored == text);
     if !is_marked && checksum.is_some() {
         log::warn!("the mark in {} is damaged or missing: its copy is used", folder.display());
     }
     let is_settled = is_marked && checksum.is_some() && spare_mark::texts(folder).eq([text]);
-    if !is_settled && (checksum.is_some() || !marked.sums().is_unverified()) {
+    if !is_settled && (checksum.is_some() || !marked.is_unproven()) {
         // A node must start on a full disk, and the mark that was read is still right.
         marked.replace(mark).ok();
     }
-    Ok(marked)
+    Ok(())
+}
+
+/// It needs no sync, because the start after a crash repeats it.
+fn cut_wal(marked: &Marked) -> io::Result<()> {
+    let database = marked.database();
+    let path = wal::path_of(&database);
+    match marked.mark().state {
+        State::Draining { frames, .. } => {
+            wal::cut(&path, &wal::header(&path)?.ok_or(io::ErrorKind::InvalidData)?, frames)?;
+        }
+        // The other program would go on with the removed file.
+        State::Whole(_) if wal_index::is_shared(&database) && fs::is_present(&path) => {
+            wal::set_length(&path, 0)?;
+        }
+        State::Whole(_) => durable::remove(&path)?,
+    }
+    wal_index::reset(&database)
+}
+
+/// Whether [`quarantine`] can do its work, which it cannot in the directory of an older release.
+pub(crate) fn can_quarantine(folder: &Path) -> bool {
+    matches!(Mark::read_with_checksum(folder), Ok((_, Some(_))))
+        && fs::is_present(&folder.join(spare_mark::NAME))
 }
 
 /// Moves a database that cannot be opened to the folder `aside`, and leaves an empty file in its
@@ -116,10 +178,10 @@ pub fn recover(folder: &Path) -> Result<Marked, RecoveryError> {
 ///
 /// Returns false, and changes nothing, for the directory of an older release.
 pub(crate) fn quarantine(folder: &Path, aside: &Path) -> Result<bool, RecoveryError> {
-    let Ok((old, checksum @ Some(_))) = Mark::read_with_checksum(folder) else { return Ok(false) };
-    if !fs::is_present(&folder.join(spare_mark::NAME)) {
+    let (true, Ok((old, checksum))) = (can_quarantine(folder), Mark::read_with_checksum(folder))
+    else {
         return Ok(false);
-    }
+    };
     let (database, name) = (old.path(folder), next_name(&old.database));
     let stamp = install_empty(&folder.join(&name))?;
     let move_aside = || -> io::Result<()> {
@@ -203,7 +265,7 @@ fn is_before_first_mark(folder: &Path) -> Result<bool, RecoveryError> {
     Ok(true)
 }
 
-fn truncate_wal(database: &Path, frames: u32, salts: [u32; 2]) -> Result<(), RecoveryError> {
+fn check_wal(database: &Path, frames: u32, salts: [u32; 2]) -> Result<(), RecoveryError> {
     let path = wal::path_of(database);
     let changed = |how: &str| RecoveryError::Changed {
         database: database.to_owned(),
@@ -218,7 +280,7 @@ fn truncate_wal(database: &Path, frames: u32, salts: [u32; 2]) -> Result<(), Rec
     if good != frames {
         return Err(changed(&format!("has only {good} good frames of {frames}")));
     }
-    wal::cut(&path, &header, frames).map_err(RecoveryError::Files)
+    Ok(())
 }
 
 /// Gives back its length to a file whose end the disk has lost. The pages are healed like others.
@@ -253,13 +315,8 @@ fn recognize(
     if checksum == expected_checksum || (is_as_summed && sums.next().is_none()) {
         return Ok(Some((mark, checksum)));
     }
-    let mut later = spare_mark::texts(folder).filter_map(|text| Mark::from_text(&text).ok());
-    let is_it = |(other, expected_checksum): &(Mark, Option<DatabaseChecksum>)| {
-        let is_later = other.standing.applied.index > mark.standing.applied.index;
-        *expected_checksum == checksum && other.database == mark.database && is_later
-    };
-    Ok(later.find(is_it).map(|(mut found, checksum)| {
-        found.standing.complete_cluster_state(&mark.standing);
+    let later = spare_mark::last_after(folder, &mark, |other| Some(other) == checksum);
+    Ok(later.map(|(found, _)| {
         log::warn!(
             "another program has opened {} after a crash, and changed no data; it is as of entry {}",
             database.display(),
@@ -269,7 +326,7 @@ fn recognize(
     }))
 }
 
-fn describe_change(expected: Stamp, found: Stamp, has_checksum: bool) -> String {
+fn describe_change(database: &Path, expected: Stamp, found: Stamp, has_checksum: bool) -> String {
     if expected.bytes != found.bytes {
         return format!(
             "it has {} bytes, not {}: another program wrote to it while the node was stopped",
@@ -277,16 +334,17 @@ fn describe_change(expected: Stamp, found: Stamp, has_checksum: bool) -> String 
         );
     }
     let time = jiff::Timestamp::from_nanosecond(expected.modified).unwrap_or_default();
+    let touch = advice!("touch -d {} {}", time, database.display());
     if has_checksum {
         return format!(
             "its content differs: another program wrote to it while the node was stopped. If it \
-             was only copied, a page is damaged: after `touch -d {time} FILE` the node starts and \
+             was only copied, a page is damaged: after `{touch}` the node starts and \
              can heal that"
         );
     }
     format!(
         "it was written to by another program while the node was stopped, or copied without its \
-         times, which `cp -a` keeps; if it was only copied, `touch -d {time} FILE` gives it its \
+         times, which `cp -a` keeps; if it was only copied, `{touch}` gives it its \
          time back"
     )
 }

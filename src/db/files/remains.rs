@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io::{self, BufRead};
 use std::path::{Path, PathBuf};
 
-use super::checksum;
+use super::checksum::{self, DatabaseChecksum};
 use super::header::{DatabaseHeader, HEADER_BYTES, word};
 use super::mark::{self, BadMark, Mark, Standing, State};
 use super::sums_table::{self, SumsTable};
@@ -20,13 +20,28 @@ use crate::os::fs::{self, File};
 use crate::raft::EntryId;
 use crate::storage::checked_file::CheckedFile;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The best comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PageProof {
     /// It has its checksum.
     Proved,
-    /// Its checksum is lost.
+    /// Its checksum is lost or in doubt.
     Unproved,
     Lost,
+}
+
+impl PageProof {
+    fn of(page: &[u8], expected: u32, is_sealed: bool) -> Self {
+        // An erased checksum is that of an erased page.
+        let is_erased = !is_sealed && page.iter().all(|byte| *byte == page[0]);
+        if !is_erased && checksum::sum(page) == expected {
+            Self::Proved
+        } else if is_erased || is_sealed {
+            Self::Lost
+        } else {
+            Self::Unproved
+        }
+    }
 }
 
 /// Whether the changes of an entry were made from the pages here.
@@ -79,10 +94,12 @@ impl DatabaseRemains {
             frames.database_pages = remains.pages_in(bytes)?;
         }
         let is_sealed = seal.flatten() == Some(sums.checksum(&frames)?);
-        remains.is_of_one_state |= is_sealed;
-        remains.check_pages(&sums, &frames, is_sealed)?;
+        let found = remains.check_pages(&sums, &frames, is_sealed)?;
         if let Ok(wal) = File::open(&wal_path) {
             remains.heal_from(&wal, &sums)?;
+        }
+        if let Some(seal) = seal.flatten() {
+            remains.apply_seal(seal == found);
         }
         Ok(remains)
     }
@@ -147,33 +164,45 @@ impl DatabaseRemains {
         Ok(copied)
     }
 
-    /// Unless the mark has sealed the checksums, one that looks erased says nothing.
+    /// Only checksums that the mark has sealed can show that a page is wrong. Returns the database
+    /// checksum of the pages that are kept, with the stored checksums of the lost ones.
     fn check_pages(
         &mut self,
         sums: &SumsTable,
         frames: &FrameSummary,
         is_sealed: bool,
-    ) -> io::Result<()> {
+    ) -> io::Result<DatabaseChecksum> {
         self.resize(frames.database_pages)?;
         let mut page = vec![0; self.page_bytes as usize];
-        let empty = checksum::sum(&page);
+        let (empty, mut found) = (checksum::sum(&page), DatabaseChecksum(0));
         for number in 1..=frames.database_pages {
             let expected = frames.sum_of(number).map_or_else(|| sums.get(number), Ok)?;
-            let is_known = is_sealed || (expected != empty && expected != !empty);
-            let proof_of = |page: &[u8]| match is_known {
-                true if checksum::sum(page) == expected => PageProof::Proved,
-                false if page.iter().any(|byte| *byte != page[0]) => PageProof::Unproved,
-                _ => PageProof::Lost,
-            };
             self.read_back(number, &mut page)?;
-            let mut proof = proof_of(&page);
-            if number == 1 && proof == PageProof::Lost {
-                proof = proof_of(sums.first());
-                self.write(1, sums.first())?;
+            let mut proof = PageProof::of(&page, expected, is_sealed);
+            if number == 1 && PageProof::of(sums.first(), expected, is_sealed) < proof {
+                page.copy_from_slice(sums.first());
+                proof = PageProof::of(&page, expected, is_sealed);
+                self.write(1, &page)?;
             }
             self.proofs[number as usize - 1] = proof;
+            let sum = if proof == PageProof::Unproved { checksum::sum(&page) } else { expected };
+            found.change(number, empty, sum);
         }
-        Ok(())
+        Ok(found)
+    }
+
+    /// The mark's database checksum proves all pages at once. If it fails, and no other doubt
+    /// explains that, any page may be outdated together with its checksum.
+    fn apply_seal(&mut self, is_met: bool) {
+        self.is_of_one_state |= is_met;
+        let proof = if is_met {
+            PageProof::Proved
+        } else if self.is_of_one_state && !self.proofs.contains(&PageProof::Unproved) {
+            PageProof::Unproved
+        } else {
+            return;
+        };
+        self.proofs.iter_mut().filter(|it| **it != PageProof::Lost).for_each(|it| *it = proof);
     }
 
     /// The WAL keeps old frames until it overwrites them. A page's checksum tells the right one.

@@ -3,11 +3,13 @@
 //! The copy stands in for a mark that is damaged or missing. Each later commit to the WAL appends a
 //! mark of its own, without a sync. A program that opens the database after a crash copies the WAL
 //! into the main file and removes it. The database checksum then tells at which entry that file
-//! stands.
+//! stands. It also proves the state of a WAL that is still there; see `wal_state`.
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::path::Path;
 
+use super::checksum::DatabaseChecksum;
+use super::mark::Mark;
 use crate::os::fs::{self, File};
 use crate::stats::{self, Stat};
 use crate::storage::durable;
@@ -25,10 +27,27 @@ pub(super) fn renew(folder: &Path, mark: &str) -> io::Result<()> {
 }
 
 /// Appends the text of a mark for the WAL's last commit. An error is ignored, because the text is
-/// needed only if another program opens the database after a crash.
+/// needed only if a crash is followed by damage, or by another program.
 pub(super) fn append(folder: &Path, mark: &str) {
     let file = File::options().append(true).open(folder.join(NAME));
     file.and_then(|mut file| file.write_all(mark.as_bytes())).ok();
+}
+
+/// The newest state after `mark` whose database checksum `is_held` accepts.
+pub(super) fn last_after(
+    folder: &Path,
+    mark: &Mark,
+    is_held: impl Fn(DatabaseChecksum) -> bool,
+) -> Option<(Mark, DatabaseChecksum)> {
+    let held = texts(folder).filter_map(|text| {
+        let (other, checksum) = Mark::from_text(&text).ok()?;
+        let is_later = other.standing.applied.index > mark.standing.applied.index;
+        let fits = is_later && other.database == mark.database && is_held(checksum?);
+        fits.then_some((other, checksum?))
+    });
+    let (mut found, checksum) = held.last()?;
+    found.standing.complete_cluster_state(&mark.standing);
+    Some((found, checksum))
 }
 
 /// The texts of the marks in the file, the copy first.

@@ -39,9 +39,7 @@ pub(super) fn load_sums(
     let database = mark.path(folder);
     let expected_checksum =
         if planted(InjectedBug::SumsFromDisk) { None } else { expected_checksum };
-    // Up to 0.3.0, a checkpoint by another program left a wrong database checksum for sound pages.
-    let is_older = !fs::is_present(&folder.join(spare_mark::NAME))
-        && SumsTable::open(&folder.join(NAME)).is_none();
+    let is_older = is_of_older_release(folder);
     let (wal, frames) = match mark.state {
         // Recovery has read these frames. If that fails now, the database checksum will not match.
         State::Draining { frames, .. } => read_wal(&database, frames).unwrap_or_default(),
@@ -70,6 +68,11 @@ pub(super) fn load_sums(
     // The mark keeps a checksum that has failed, so that every later start finds the damage too.
     let checksum = if is_corrupt { expected_checksum } else { found };
     VerifiedSums { sums, checksum: checksum.unwrap_or(DatabaseChecksum(0)), marked }
+}
+
+/// Up to 0.3.0, a checkpoint by another program left a wrong database checksum for sound pages.
+pub(super) fn is_of_older_release(folder: &Path) -> bool {
+    !fs::is_present(&folder.join(spare_mark::NAME)) && SumsTable::open(&folder.join(NAME)).is_none()
 }
 
 /// Compares page checksums with the database checksum in a mark.

@@ -89,7 +89,7 @@ pub(in crate::db) fn trim(path: &Path, frame_bytes: u64) -> io::Result<()> {
     set_length(path, length)
 }
 
-fn set_length(path: &Path, length: u64) -> io::Result<()> {
+pub(super) fn set_length(path: &Path, length: u64) -> io::Result<()> {
     let cut = OpenOptions::new().write(true).open(path).and_then(|file| file.set_len(length));
     cut.map_err(|error| durable::at(path, &error))
 }
@@ -111,6 +111,34 @@ pub fn count_good_frames(path: &Path, header: &Header, frames_max: u32) -> io::R
         Ok(committed)
     };
     count().map_err(|error| durable::at(path, &error))
+}
+
+/// Shows each valid frame from the zero-based frame `first` on: the count of frames with it, its
+/// page, and the database's page count if it is a commit, otherwise 0.
+pub(super) fn each_good_frame(
+    path: &Path,
+    header: &Header,
+    first: u32,
+    visit: &mut dyn FnMut(u32, PageId, u32) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut walk_all = || {
+        let (mut walk, mut count) = (FrameReader::from(path, header, first)?, first);
+        while walk.next()? && walk.page() != 0 {
+            count += 1;
+            let id = PageId { page: walk.page(), sum: checksum::sum(walk.content()) };
+            visit(count, id, walk.database_pages())?;
+        }
+        Ok(())
+    };
+    readable(walk_all()).map_err(|error| durable::at(path, &error))
+}
+
+/// Takes the end of the file and a bad block for the end of what there is to read.
+pub(super) fn readable<T: Default>(read: io::Result<T>) -> io::Result<T> {
+    read.or_else(|error| {
+        let is_end = error.kind() == io::ErrorKind::UnexpectedEof || durable::is_bad_block(&error);
+        if is_end { Ok(T::default()) } else { Err(error) }
+    })
 }
 
 /// Reads frames in order and verifies the running checksum.

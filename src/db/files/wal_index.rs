@@ -6,9 +6,12 @@
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 
 use super::wal;
+use crate::os;
 use crate::os::fs::File;
+use crate::storage::durable;
 
 /// The index consists of blocks of this size.
 pub(in crate::db) const BLOCK_BYTES: usize = 32 << 10;
@@ -27,8 +30,34 @@ const SALTS: Range<usize> = 32..40;
 const COPIED_AT: usize = 96;
 const ATTEMPTED_AT: u64 = 128;
 
-/// A checkpoint locks this byte (SQLite: walformat.html, 2.3.1).
-pub(in crate::db) const CHECKPOINT_LOCK_AT: u8 = 121;
+/// A write transaction locks this byte (SQLite: walformat.html, 2.3.1).
+const WRITE_LOCK_AT: i32 = 120;
+
+/// Each process that has the index open locks this byte (os_unix.c, `UNIX_SHM_DMS`).
+const OPEN_LOCK_AT: i32 = 128;
+
+/// Whether another program has the index of this database open. This process must not have.
+pub(super) fn is_shared(database: &Path) -> bool {
+    File::open(wal::shared_memory_of(database)).is_ok_and(|it| os::is_locked(&it, OPEN_LOCK_AT))
+}
+
+/// Makes the next connection build the index anew. If another program has it open, the file stays,
+/// because that program would not see the locks on a new one.
+pub(in crate::db) fn reset(database: &Path) -> io::Result<()> {
+    let path = wal::shared_memory_of(database);
+    if !is_shared(database) {
+        return durable::unlink(&path).map(drop);
+    }
+    let at = |error| durable::at(&path, &error);
+    let index = File::options().write(true).open(&path).map_err(at)?;
+    if os::is_locked(&index, WRITE_LOCK_AT) {
+        return Err(io::Error::other(format!(
+            "another program is writing to {}: end it, and start the node again",
+            database.display()
+        )));
+    }
+    index.write_all_at(&[0; 2 * HEADER_BYTES], 0).map_err(at)
+}
 
 /// Where a WAL stands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

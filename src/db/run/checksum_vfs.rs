@@ -2,6 +2,9 @@
 //!
 //! It lies between SQLite's own VFS and the connections that use a node's files directly: the one
 //! that writes pages, and those of snapshots. It passes other files through.
+//!
+//! No page may come in without its checksum. So SQLite sees no frame of the WAL that lacks one, and
+//! the connection that writes keeps its locks until it closes. Other programs can only read.
 
 #![allow(unsafe_code, reason = "a VFS is a table of C functions")]
 
@@ -31,6 +34,9 @@ const IOCAP_SUBPAGE_READ: c_int = 0x8000;
 /// The page size in the database's header (SQLite: fileformat2.html, section 1.3.2).
 const PAGE_SIZE_AT: usize = 16;
 
+/// The first locks of the WAL index: for a write and for a checkpoint (SQLite: walformat.html).
+const KEPT_LOCKS: c_int = 2;
+
 type IoMethods = ffi::sqlite3_io_methods;
 
 /// The databases that are checked, the latest last.
@@ -52,6 +58,8 @@ struct ChecksummedFile {
     default: &'static IoMethods,
     sums: PageSums,
     is_wal: bool,
+    may_write: bool,
+    has_kept_locks: Cell<bool>,
 }
 
 impl ChecksumRegistration {
@@ -132,6 +140,9 @@ fn methods_over(default: &'static IoMethods) -> &'static IoMethods {
         xRead: Some(read),
         xWrite: Some(write),
         xTruncate: Some(truncate),
+        xFileSize: Some(size),
+        xShmLock: Some(lock_index),
+        xShmUnmap: Some(close_index),
         xDeviceCharacteristics: Some(characteristics),
         ..*default
     }));
@@ -163,7 +174,13 @@ unsafe extern "C" fn open(
             os::lock(&CHECKED_DATABASES).iter().rfind(|(path, _)| *path == database)
         {
             let default = &*(*file).pMethods;
-            tail(file).write(ChecksummedFile { default, sums: sums.clone(), is_wal });
+            tail(file).write(ChecksummedFile {
+                default,
+                sums: sums.clone(),
+                is_wal,
+                may_write: flags & ffi::SQLITE_OPEN_READWRITE != 0,
+                has_kept_locks: Cell::new(false),
+            });
             (*file).pMethods = methods_over(default);
         }
         code
@@ -258,6 +275,54 @@ unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, size: ffi::sqlite3_i
             tail.sums.note_new_wal([0; 8]);
         }
         tail.default.xTruncate.expect("a file can be cut")(file, size)
+    }
+}
+
+unsafe extern "C" fn size(file: *mut ffi::sqlite3_file, size: *mut ffi::sqlite3_int64) -> c_int {
+    // SAFETY: SQLite passes an open file and a valid output pointer, which a success has filled.
+    unsafe {
+        let tail = &*tail(file);
+        let code = tail.default.xFileSize.expect("a file has a size")(file, size);
+        if code == ffi::SQLITE_OK && tail.is_wal {
+            *size = (*size).min(tail.sums.wal_bytes().cast_signed());
+        }
+        code
+    }
+}
+
+unsafe extern "C" fn lock_index(
+    file: *mut ffi::sqlite3_file,
+    first: c_int,
+    count: c_int,
+    flags: c_int,
+) -> c_int {
+    // SAFETY: SQLite passes an open file whose index it has opened. All ranges are valid.
+    unsafe {
+        let tail = &*tail(file);
+        let lock = tail.default.xShmLock.expect("an index has locks");
+        if !tail.may_write {
+            return lock(file, first, count, flags);
+        }
+        if !tail.has_kept_locks.get() {
+            match lock(file, 0, KEPT_LOCKS, ffi::SQLITE_SHM_LOCK | ffi::SQLITE_SHM_EXCLUSIVE) {
+                ffi::SQLITE_OK => tail.has_kept_locks.set(true),
+                code => return code,
+            }
+        }
+        let (start, end) = (first.max(KEPT_LOCKS), first + count);
+        if start < end { lock(file, start, end - start, flags) } else { ffi::SQLITE_OK }
+    }
+}
+
+unsafe extern "C" fn close_index(file: *mut ffi::sqlite3_file, removes: c_int) -> c_int {
+    // SAFETY: SQLite passes an open file. Its index is open for as long as it has the locks.
+    unsafe {
+        let tail = &*tail(file);
+        if tail.has_kept_locks.take() {
+            let unlock = ffi::SQLITE_SHM_UNLOCK | ffi::SQLITE_SHM_EXCLUSIVE;
+            tail.default.xShmLock.expect("an index has locks")(file, 0, KEPT_LOCKS, unlock);
+        }
+        tail.default.xShmUnmap.expect("an index can be closed")(file, removes)
     }
 }
 

@@ -104,7 +104,6 @@ impl BaseDatabase {
         }
         let stored =
             StoredPages::open(sums.clone(), pages).map_err(|error| Fault::unreadable(&error))?;
-        stored.block_checkpoints();
         let cache = WriteBackCache::new(stored);
         let (page_bytes, folder) = (page_bytes as usize, path.parent().unwrap_or(path));
         let mut base = Self {
@@ -144,9 +143,7 @@ impl BaseDatabase {
         self.has_read_tables = true;
         let result = work(&mut self.connection);
         // After a checkpoint, this sends reads straight to the main file.
-        let stored = self.cache.version().stored;
-        stored.note_copied();
-        stored.block_checkpoints();
+        self.cache.version().stored.note_copied();
         result
     }
 

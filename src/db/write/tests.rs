@@ -290,6 +290,7 @@ fn an_entry_that_was_made_from_a_stale_header_is_applied() {
         // An entry without changes comes first. SQLite corrects the header then.
         base.write(&mut [], &|_| Ok(()), &mut UndoRecorder::default()).unwrap();
         if is_restarted {
+            drop(base);
             base = BaseDatabase::open(&sums).unwrap();
         }
         let step = ChainStep { from: ChainChecksum(1), to };

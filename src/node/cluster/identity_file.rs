@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::membership::{Member, Membership, read_incarnation};
+use crate::db::recovery;
 use crate::os;
 use crate::os::fs;
 use crate::raft::{Index, NodeId};
@@ -73,9 +74,7 @@ pub(in crate::node) enum IdentityError {
     Files(io::Error),
     /// The file is corrupt, for the given reason.
     #[error(
-        "{0} is damaged: {1}. In a cluster, run quorlited forget on the data directory and let the \
-         node join again with -join. For a single node, save its data with quorlited rescue, run \
-         quorlited forget, start the node, and restore the saved file"
+        "{0} is damaged: {1}; {remedy}", remedy = recovery::remedy(&.0.with_file_name("db"))
     )]
     Damaged(PathBuf, &'static str),
     /// The directory belongs to another cluster.

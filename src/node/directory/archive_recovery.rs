@@ -29,7 +29,7 @@ const WAIT_MAX_DAMAGED: Duration = Duration::from_mins(1);
 const READ_BYTES: usize = 4 << 20;
 
 /// The folder for downloads, inside that of the log.
-pub(super) const SCRATCH: &str = "refill";
+const SCRATCH: &str = "refill";
 
 /// The cluster state after all entries of the log. The replay reports an unreadable entry.
 pub(in crate::node) fn state_at_end(checkpoint: &Standing, log: &Log) -> ClusterState {
@@ -212,6 +212,8 @@ impl ArchiveRecovery<'_> {
                 io::copy(&mut File::open(body)?, &mut staging)?;
                 staging.finish()?;
             }
+            // A write that does not fit takes all buffered records with it.
+            log.sync().map_err(io::Error::other)?;
             for entry in entries {
                 if entry.id.term > log.hard_state().term {
                     log.set_hard_state(&HardState { term: entry.id.term, vote: None });

@@ -7,7 +7,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{DataDirectory, SCAN_BYTES, StartError, start_error};
+use super::database::DatabasePlan;
+use super::plan::StartPlan;
+use super::{SCAN_BYTES, StartError, start_error};
 use crate::command::{Command, Pages, Work};
 use crate::db::mark::Mark;
 use crate::db::past;
@@ -110,7 +112,7 @@ fn next_aside(directory: &Path) -> PathBuf {
     directory.join(format!("{ASIDE}{}", numbers.max().unwrap_or(0) + 1))
 }
 
-impl DataDirectory {
+impl StartPlan {
     /// Whether a node has run in `directory`, and has left no database file with a table.
     pub(in crate::node) fn may_be_unwritten(directory: &Path) -> bool {
         let is_large = |file: fs::DirEntry| {
@@ -122,21 +124,28 @@ impl DataDirectory {
 
     /// What the database and the entries that are not applied yet hold.
     pub(in crate::node) fn local_data(&self) -> Result<LocalData, StartError> {
-        let file = fs::metadata(self.machine.readers().path()).map_err(start_error)?;
-        let (changed, restored) = (self.machine.standing().changed.index, self.identity.restored());
+        let bytes = match &self.stored.database {
+            DatabasePlan::Keep(marked) => {
+                fs::metadata(marked.database()).map_err(start_error)?.len()
+            }
+            DatabasePlan::Replace { .. } => 0,
+        };
+        let (changed, restored) = (self.standing().changed.index, self.identity.restored());
         if self.membership().is_none() {
             return Ok(LocalData::Written);
         }
-        let mut local_data = if changed == 0 && file.len() <= EMPTY_BYTES_MAX {
+        let mut local_data = if changed == 0 && bytes <= EMPTY_BYTES_MAX {
             LocalData::Empty
         } else if Some(changed) == restored {
             LocalData::RestoredBackup
         } else {
             return Ok(LocalData::Written);
         };
-        let mut next = self.machine.applied().index + 1;
-        while next <= self.log.last().index {
-            for entry in self.log.entries(next, memory::scaled(SCAN_BYTES)).map_err(start_error)? {
+        let mut next = self.standing().applied.index + 1;
+        while next <= self.last().index {
+            for entry in
+                self.stored.log.entries(next, memory::scaled(SCAN_BYTES)).map_err(start_error)?
+            {
                 if Some(entry.id.index) == restored {
                     local_data = LocalData::RestoredBackup;
                 } else if entry.kind == EntryKind::Command && may_write(&entry.body) {
@@ -150,8 +159,9 @@ impl DataDirectory {
 
     /// Whether the log proves that the cluster never had a second member.
     pub(in crate::node) fn was_always_alone(&self) -> bool {
-        self.log.start().index == 0
-            && self.memberships.iter().all(|(_, all)| all.members.len() == 1 && all.since == 0)
+        let content = &self.stored.content;
+        content.start.index == 0
+            && content.memberships.iter().all(|(_, all)| all.members.len() == 1 && all.since == 0)
     }
 
     /// Moves the content aside, which leaves the directory of a new node.
@@ -168,7 +178,7 @@ impl DataDirectory {
     }
 
     /// Closes all files but the lock.
-    fn close(self) -> DirectoryLock {
+    pub(in crate::node) fn close(self) -> DirectoryLock {
         self.lock
     }
 }

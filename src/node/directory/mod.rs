@@ -1,11 +1,13 @@
 //! Opens and validates a data directory. Starts no threads.
 //!
-//! The order is lock, identity, database, log, so each part is checked against the earlier ones.
-//! Unexpected content fails the start with an error. Nothing is guessed or repaired silently.
+//! A start first judges, and then acts. `plan` reads the files and finds each reason to refuse. It
+//! removes, cuts and moves nothing that may hold data. Only [`DataDirectory::carry_out`] does.
 
 pub(super) mod archive_recovery;
+mod database;
 pub(super) mod forget;
 mod opening;
+pub(super) mod plan;
 mod scan;
 pub(super) mod skipped;
 #[cfg(test)]
@@ -13,29 +15,27 @@ pub(super) mod tests;
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use self::archive_recovery::ArchiveSource;
-use self::scan::scan_and_compact;
+use self::plan::{ForcedBy, StartPlan, StoredState};
 use super::bodies::BodyRefs;
 use super::cluster::identity_file::IdentityFile;
 use super::cluster::membership::{Member, Membership};
 use super::cluster::peers_file;
 use super::identity::files::SUPERSEDED;
-use super::settings::{BoxSettings, Settings};
-use crate::db::state_machine::{self, OpenError, StateMachine};
-use crate::db::{mark, past};
+use super::settings::{BoxSettings, Capture, Settings};
+use crate::command::{Command, Pages, Work};
+use crate::db::past;
+use crate::db::state_machine::StateMachine;
 use crate::os;
 use crate::os::fs;
 use crate::raft::{Configuration, EntryId, EntryKind, HardState, Index, Term};
 use crate::stats::{self, Stat};
 use crate::storage::lock::DirectoryLock;
-use crate::storage::outbox::Outbox;
+use crate::storage::outbox::{Opening, Outbox};
 use crate::storage::reserve::Reserve;
-use crate::storage::watermark::StoredWatermark;
-use crate::storage::{Entry, Log, Options, durable};
-use crate::transport::NAME_BYTES_MAX;
+use crate::storage::{Entry, Log, durable};
 
 /// Bytes read at a time when scanning the log at startup.
 const SCAN_BYTES: usize = 4 << 20;
@@ -50,6 +50,16 @@ pub struct StartError(pub(super) String);
 
 pub(super) fn start_error(error: impl fmt::Display) -> StartError {
     StartError(error.to_string())
+}
+
+/// A folder that is removed on drop.
+struct ScratchFolder(PathBuf);
+
+impl Drop for ScratchFolder {
+    fn drop(&mut self) {
+        // Its next use removes what stays.
+        durable::remove_folder(&self.0).ok();
+    }
 }
 
 /// An opened data directory.
@@ -86,77 +96,59 @@ pub(super) struct DataDirectory {
 impl DataDirectory {
     /// Opens the directory, creating it if needed.
     pub(super) fn open(settings: &Settings) -> Result<Self, StartError> {
-        Self::open_with(settings, None)
+        Self::carry_out(StartPlan::new(settings, None)?, settings)
     }
 
-    /// Like [`Self::open`]. A sole voter takes from `archives` what its log has lost.
-    pub(super) fn open_with(
-        settings: &Settings,
-        archives: Option<&dyn ArchiveSource>,
-    ) -> Result<Self, StartError> {
-        let directory = &settings.directory;
-        settings.id.as_ref().map_or(Ok(()), |id| check_length(id))?;
-        let lock = DirectoryLock::take(directory).map_err(start_error)?;
-        fs::watch_directory(directory);
-        durable::sweep(directory).map_err(start_error)?;
-        let reserve = open_reserve(settings)?;
-        let folder = directory.join("raft");
-        let has_log = Log::is_in(&folder).map_err(start_error)?;
-        let identity = IdentityFile::open(directory, has_log).map_err(start_error)?;
-        // The log is created before the identity and the database, so they show if it is lost.
-        if !has_log && identity.is_none() && !fs::is_present(&directory.join("db").join(mark::NAME))
+    /// Changes the files as planned. Only a failing disk can end the start now.
+    pub(super) fn carry_out(plan: StartPlan, settings: &Settings) -> Result<Self, StartError> {
+        let (directory, is_in_doubt) = (&settings.directory, plan.is_in_doubt());
+        let StoredState { database, log, repair, content } = plan.stored;
+        if is_full(directory)
+            && let Err(error) = durable::remove_folder(&directory.join(past::FOLDER))
         {
-            Log::open(&folder, Options::default()).map_err(start_error)?;
+            log::warn!("the disk is full, and the local past cannot be removed: {error}");
         }
-        let mut machine = opening::open_database(settings, identity.as_ref(), archives)?;
-        let watermark = StoredWatermark::read(&folder).map_err(start_error)?.watermark();
-        let standing = machine.standing();
-        let start = opening::LogOpener {
-            settings,
-            identity: identity.as_ref(),
-            standing,
-            watermark,
-            archives,
-        };
-        let mut log = start.open()?;
-        let skipped = skipped::read(&folder).map_err(start_error)?;
+        // The mark comes first, because the log may begin at a state that only the WAL has.
+        let mut machine = database.carry_out(settings)?;
+        let mut log = repair.carry_out(log, &directory.join("raft"))?;
+        if is_in_doubt && !log.hard_state().is_in_doubt() {
+            log.set_hard_state(&HardState::in_doubt(log.hard_state().term));
+            log.sync().map_err(start_error)?;
+        }
+        begin_log(&mut log, content.start)?;
+        machine.note_log_begun();
         if machine.applied() != EntryId::default() {
             stats::add(Stat::NumRestoresStartSkipped, 1);
         }
-        join_log_and_database(&mut log, &mut machine)?;
-        let folder = directory.join("bodies");
-        let mut content = scan_and_compact(&mut log, &folder, machine.applied().index)?;
-        content.memberships.splice(..0, membership_of_mark(&log, &machine)?);
-        let last = content.memberships.last().map(|(_, membership)| membership);
-        let identity = identity.map_or_else(|| new_identity(settings, last), Ok)?;
-        check_name(settings, &identity.id)?;
         let named = content.bodies.iter().map(|(_, sha256)| sha256.clone());
-        let body_refs = BodyRefs::open(&folder, named).map_err(start_error)?;
-        let is_held = log.term_at(watermark.changed.index) == Some(watermark.changed.term);
-        let changed = if is_held { watermark.changed } else { EntryId::default() };
+        let body_refs = BodyRefs::open(&directory.join("bodies"), named).map_err(start_error)?;
+        let changed =
+            if scan::holds(&log, plan.changed) { plan.changed } else { EntryId::default() };
         let mut opened = Self {
-            lock,
-            reserve,
-            identity,
+            lock: plan.lock,
+            reserve: plan.reserve,
+            identity: plan.identity,
             log,
             machine,
             changed,
             outbox: None,
             box_settings: BoxSettings::default(),
             announces_loads: false,
-            skipped,
+            skipped: plan.skipped,
             body_refs: Arc::new(body_refs),
             terms: content.terms,
             named_bodies: content.bodies,
             clock: content.clock,
             memberships: content.memberships,
-            owes_members: false,
-            keeps_voters: false,
+            owes_members: plan.owes_members,
+            keeps_voters: plan.keeps_voters,
         };
-        opened.drop_superseded();
-        opened.doubt_if_garbled(settings)?;
-        opened.apply_peers_file(settings)?;
-        opened.check_members()?;
+        for (forced, means) in &plan.forced {
+            opened.force(forced, directory, *means)?;
+        }
+        if let Some((_, membership)) = opened.memberships.last() {
+            opened.identity.bind(&membership.cluster).map_err(start_error)?;
+        }
         Ok(opened)
     }
 
@@ -190,67 +182,12 @@ impl DataDirectory {
         self.identity.bind(&cluster).map_err(start_error)
     }
 
-    /// Puts the node in doubt if the end of its log may have been acknowledged before it was cut
-    /// off.
-    fn doubt_if_garbled(&mut self, settings: &Settings) -> Result<(), StartError> {
-        let members = self.membership().map(|(_, members)| members);
-        if self.log.was_garbled() && opening::has_peers(settings, &self.identity, members) {
-            self.log.set_hard_state(&HardState::in_doubt(self.log.hard_state().term));
-            self.log.sync().map_err(start_error)?;
-        }
-        Ok(())
-    }
-
-    /// Drops the memberships that predate a manual recovery.
-    fn drop_superseded(&mut self) {
-        let Some(forced) = self.identity.forced() else { return };
-        // The entry that created the first membership is unknown.
-        let start = self.log.start().index;
-        let is_later = |index| {
-            index > start && self.log.term_at(index).is_some_and(|term| term >= forced.since)
-        };
-        let is_old = |(index, members): &&(Index, Membership)| {
-            members.since < forced.since && !is_later(*index)
-        };
-        self.keeps_voters = self.memberships.iter().rfind(is_old).is_some_and(|(_, before)| {
-            before.configuration().voters() == forced.configuration().voters()
-        });
-        self.memberships
-            .retain(|(index, members)| members.since >= forced.since || is_later(*index));
-        for (_, members) in &mut self.memberships {
-            members.since = members.since.max(forced.since);
-        }
-        self.owes_members = self.memberships.is_empty();
-        if self.memberships.first().is_none_or(|(index, _)| *index > start) {
-            self.memberships.insert(0, (start, forced.clone()));
-        }
-    }
-
-    fn apply_peers_file(&mut self, settings: &Settings) -> Result<(), StartError> {
-        let folder = settings.directory.join("raft");
-        let refused = |why| StartError(peers_file::refusal(&why));
-        let Some(text) = peers_file::read(&folder).map_err(refused)? else { return Ok(()) };
-        let known = self.membership().map(|(_, known)| known.clone()).unwrap_or_default();
-        let own = settings.own_member(&self.identity);
-        let term = self.log.hard_state().term.max(self.log.last().term);
-        let mut forced = peers_file::membership(&text, &known, &own, term).map_err(refused)?;
-        // If a crash interrupted this recovery, keep its term: all survivors must use the same one.
-        if self.identity.forced() == Some(&known) && known.members == forced.members {
-            forced = known;
-        } else if let Some(why) = peers_file::find_live_leader(&known, &forced, settings) {
-            let text = format!("{why}: remove the file, and start this node normally");
-            return Err(StartError(peers_file::refusal(&text)));
-        }
-        self.force(&forced, &settings.directory, "peers.json")?;
-        peers_file::set_aside(&folder).map_err(start_error)
-    }
-
-    /// Durably sets the members by hand. The caller repeats this after a crash.
-    pub(super) fn force(
+    /// Durably sets the members by hand. The start after a crash repeats this.
+    fn force(
         &mut self,
         forced: &Membership,
         directory: &Path,
-        means: &str,
+        means: ForcedBy,
     ) -> Result<(), StartError> {
         self.identity.force(forced.clone()).map_err(start_error)?;
         if self.log.hard_state().term < forced.since {
@@ -262,159 +199,71 @@ impl DataDirectory {
         }
         stats::add(Stat::Recoveries, 1);
         let ids: Vec<&str> = forced.members.keys().map(String::as_str).collect();
+        let means = match means {
+            ForcedBy::Takeover => "a takeover",
+            ForcedBy::PeersFile => {
+                peers_file::set_aside(&directory.join("raft")).map_err(start_error)?;
+                "peers.json"
+            }
+        };
         log::warn!("the members were set by hand, by {means}: {}", ids.join(", "));
-        self.drop_superseded();
         Ok(())
     }
 
-    fn check_members(&mut self) -> Result<(), StartError> {
-        let Some((_, membership)) = self.memberships.last() else {
-            if self.log.last() == EntryId::default() {
-                return Ok(());
-            }
-            let text = "the log has entries but names no members: files of the data directory are \
-                        missing; restore a backup into a new one";
-            return Err(StartError(text.to_owned()));
+    /// Turns on change data capture.
+    pub(super) fn capture(
+        &mut self,
+        settings: &Settings,
+        capture: &Capture,
+    ) -> Result<(), StartError> {
+        let folder = settings.outbox_folder();
+        let opening = Opening {
+            applied: self.machine.applied().index,
+            last: self.log.last().index,
+            had_events: fs::is_present(&folder) || self.has_applied_events()?,
+            bytes_max: capture.wanted.bytes_max,
+            free_bytes_min: settings.outbox_free_bytes_min(),
         };
-        let own = membership.members.get(&self.identity.id);
-        if own.is_some_and(|own| own.incarnation != self.identity.incarnation) {
-            // Another directory took over this id. This node no longer votes; its peers will tell
-            // it.
-            log::warn!("node {} has another data directory by now", self.identity.id);
-        }
-        let cluster = membership.cluster.clone();
-        self.identity.bind(&cluster).map_err(start_error)
+        self.outbox = Some(Arc::new(Outbox::open(&folder, opening).map_err(start_error)?));
+        self.announces_loads = capture.announces_loads;
+        self.machine.capture(capture.wanted.clone());
+        Ok(())
     }
-}
 
-/// Opens the disk reserve, and releases it if the disk is too full for the writes at startup.
-fn open_reserve(settings: &Settings) -> Result<Reserve, StartError> {
-    let directory = &settings.directory;
-    let mut reserve = Reserve::open(directory, settings.disk.reserve_bytes).map_err(start_error)?;
-    let is_full = || os::free_bytes(directory).is_ok_and(|free| free < START_BYTES);
-    if is_full()
-        && let Err(error) = durable::remove_folder(&directory.join(past::FOLDER))
-    {
-        log::warn!("the disk is full, and the local past cannot be removed: {error}");
-    }
-    if is_full() && reserve.is_held() {
-        log::warn!("the disk is full: the reserve is given up so that the node can start");
-        reserve.give_up().map_err(start_error)?;
-    }
-    Ok(reserve)
-}
-
-fn open_machine(settings: &Settings) -> Result<StateMachine, OpenError> {
-    let options = state_machine::Options {
-        directory: settings.directory.join("db"),
-        readers_max: settings.readers_max,
-        backup_limits: settings.backup_limits,
-    };
-    let began = os::now();
-    let peers = |standing: &mark::Standing| {
-        let members = Membership::decode(standing.membership.as_bytes());
-        Some(super::page_source::peers(&settings.cluster, &settings.raft_address, move || {
-            members.clone()
-        }))
-    };
-    let machine = StateMachine::open_healing(&options, peers)?;
-    machine.readers().healer().set_source(None);
-    stats::set_duration(Stat::DbOpenDuration, os::since(began));
-    Ok(machine)
-}
-
-/// Checks that the log holds the database's last applied entry. If the database was just installed
-/// from a leader, resets the log to that entry instead.
-fn join_log_and_database(log: &mut Log, machine: &mut StateMachine) -> Result<(), StartError> {
-    let applied = machine.applied();
-    let is_held = log.term_at(applied.index) == Some(applied.term);
-    if !is_held {
-        if !machine.standing().begins_log {
-            return Err(StartError(format!(
-                "the database stands at entry {} of term {}, the log holds entries {} to {}: they \
-                 do not belong together; restore a backup into a new data directory",
-                applied.index,
-                applied.term,
-                log.start().index + 1,
-                log.last().index
-            )));
-        }
-        log::info!("the log restarts after entry {} to match the database", applied.index);
-        // A database that came before the start may be of a term that this node has never seen.
-        if log.hard_state().term < applied.term {
-            let vote = log.hard_state().vote.clone();
-            log.set_hard_state(&HardState { term: applied.term, vote });
-        }
-        log.reset(applied).map_err(start_error)?;
-    }
-    machine.note_log_begun();
-    Ok(())
-}
-
-/// Reads the membership from the database's mark. It can serve as the membership at the log's
-/// start, because applied entries are committed and no earlier membership can return.
-fn membership_of_mark(
-    log: &Log,
-    machine: &StateMachine,
-) -> Result<Option<(Index, Membership)>, StartError> {
-    let text = &machine.standing().membership;
-    if text.is_empty() {
-        return Ok(None);
-    }
-    let Some(membership) = Membership::decode(text.as_bytes()) else {
-        let text = "the mark of the database names no members: it was written by another version";
-        return Err(StartError(text.to_owned()));
-    };
-    Ok(Some((log.start().index, membership)))
-}
-
-/// Creates the identity for a new directory, or for one from an older, single-node release.
-fn new_identity(
-    settings: &Settings,
-    membership: Option<&Membership>,
-) -> Result<IdentityFile, StartError> {
-    let wanted =
-        settings.id.as_ref().or(settings.cluster.new_id.as_ref()).unwrap_or(&settings.raft_address);
-    let (id, incarnation) = match membership {
-        None => {
-            check_length(wanted)?;
-            (wanted, None)
-        }
-        Some(membership) => match membership.members.values().next() {
-            Some(only) if membership.members.len() == 1 && only.incarnation.is_empty() => {
-                check_name(settings, &only.id)?;
-                (&only.id, Some(String::new()))
+    /// Whether a leader captured changes before this node did.
+    fn has_applied_events(&self) -> Result<bool, StartError> {
+        let (mut next, applied) = (self.log.start().index + 1, self.machine.applied().index);
+        while next <= applied {
+            let entries = self.log.reader().entries(next, SCAN_BYTES).map_err(start_error)?;
+            if entries.iter().any(|entry| entry.id.index <= applied && has_events(entry)) {
+                return Ok(true);
             }
-            Some(_) | None => {
-                let text = "the data directory has lost its file identity: bring it back, or \
-                            run `quorlited forget DIR` and let the node join again";
-                return Err(StartError(text.to_owned()));
-            }
-        },
-    };
-    IdentityFile::create(&settings.directory, id.clone(), incarnation).map_err(start_error)
+            next = entries.last().map_or(applied, |entry| entry.id.index) + 1;
+        }
+        Ok(false)
+    }
 }
 
-/// Checks that the id and incarnation together fit the name length that peers accept.
-fn check_length(id: &str) -> Result<(), StartError> {
-    let bytes_max = NAME_BYTES_MAX - os::RANDOM_NAME_BYTES - 1;
-    if id.len() <= bytes_max {
-        return Ok(());
-    }
-    Err(StartError(format!(
-        "the name of this node has {} bytes, and may have {bytes_max}: give it a shorter one by \
-         -node-id",
-        id.len()
-    )))
+fn has_events(entry: &Entry) -> bool {
+    let work = entry.command().and_then(|body| Some(Command::decode(body).ok()?.work));
+    matches!(work, Some(Work::Pages(Pages { event_bytes: Some(1..), .. })))
 }
 
-/// Checks that the configured id matches the one stored in the directory.
-fn check_name(settings: &Settings, id: &str) -> Result<(), StartError> {
-    match &settings.id {
-        Some(wanted) if wanted != id => Err(StartError(format!(
-            "this data directory belongs to node {id}, not to {wanted}: start it with -node-id of \
-             that name, or give {wanted} a directory of its own"
-        ))),
-        Some(_) | None => Ok(()),
+/// Whether the disk is too full for the writes at startup.
+fn is_full(directory: &Path) -> bool {
+    os::free_bytes(directory).is_ok_and(|free| free < START_BYTES)
+}
+
+/// Makes the log begin after `start`. It lacks that entry if the database came from a leader.
+fn begin_log(log: &mut Log, start: EntryId) -> Result<(), StartError> {
+    if scan::holds(log, start) {
+        return log.compact(start).map_err(start_error);
     }
+    log::info!("the log restarts after entry {} to match the database", start.index);
+    // A database that came before the start may be of a term that this node has never seen.
+    if log.hard_state().term < start.term {
+        let vote = log.hard_state().vote.clone();
+        log.set_hard_state(&HardState { term: start.term, vote });
+    }
+    log.reset(start).map_err(start_error)
 }

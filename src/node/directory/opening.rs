@@ -1,8 +1,4 @@
-//! Opens the database and the log, and decides what becomes of a damaged one.
-//!
-//! With other voters, a node starts without a database that cannot be opened. It keeps its log and
-//! its vote, and repairs itself as from any other damage. A sole voter builds the database of its
-//! mark from an archive. A lost mark or identity is left to `refill`.
+//! Reads the log, and decides what becomes of a damaged one.
 //!
 //! | the log's damage may have cost | with other voters | without |
 //! |---|---|---|
@@ -15,78 +11,46 @@
 //! voter never goes on with less than an archive is seen to have; see `archive_recovery`.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use super::archive_recovery::{ArchiveRecovery, ArchiveSource, LogTail, RefillOutcome, SCRATCH};
-use super::{DataDirectory, SCAN_BYTES, StartError, open_machine, start_error};
-use crate::command::{Command, Pages, Work};
-use crate::db::mark::{Mark, Standing};
-use crate::db::partial::ASIDE;
-use crate::db::state_machine::StateMachine;
-use crate::db::{recovery, replace, stopped};
+use super::archive_recovery::{ArchiveRecovery, ArchiveSource, LogTail, RefillOutcome};
+use super::{ScratchFolder, StartError, start_error};
+use crate::db::mark::Standing;
+use crate::db::stopped;
 use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::Membership;
-use crate::node::settings::{Capture, Settings};
-use crate::os::fs;
+use crate::node::settings::Settings;
 use crate::raft::HardState;
-use crate::storage::outbox::{Opening, Outbox};
-use crate::storage::salvage::{self, DAMAGED, Salvage};
+use crate::storage::salvage::{self, DAMAGED, REBUILDING, Salvage};
 use crate::storage::watermark::Watermark;
-use crate::storage::{Entry, Log, OpenError, Options, Recovered, durable};
+use crate::storage::{Entry, Log, OpenError, Options, Recovered};
+use crate::util::advice::advice;
 
-pub(super) fn open_database(
-    settings: &Settings,
-    identity: Option<&IdentityFile>,
-    archives: Option<&dyn ArchiveSource>,
-) -> Result<StateMachine, StartError> {
-    let opened = open_machine(settings);
-    let cause = match &opened {
-        Err(error) if error.is_damage() => error.cause(),
-        Ok(machine) if machine.readers().is_unproven() => "the database is damaged".to_owned(),
-        Ok(_) | Err(_) => return opened.map_err(start_error),
-    };
-    let directory = &settings.directory;
-    let (folder, aside) = (directory.join("db"), directory.join(ASIDE));
-    let (Some(own), Ok(Mark { standing, .. })) = (identity, Mark::read(&folder)) else {
-        return opened.map_err(start_error);
-    };
-    let members = Membership::decode(standing.membership.as_bytes());
-    let scratch = directory.join("raft").join(SCRATCH);
-    let has_peers = has_peers(settings, own, members.as_ref());
-    let built = match (archives, timeline(own, members.as_ref())) {
-        (Some(archives), Some(history)) if !has_peers => {
-            ArchiveRecovery { archives, history, directory, checkpoint: &standing }
-                .database(&scratch)
+/// What has yet to happen to the files of a log that was read.
+pub(super) struct LogRepair {
+    /// Where the new log waits, if the old one is damaged.
+    rebuilt: Option<ScratchFolder>,
+    warning: Option<String>,
+}
+
+impl LogRepair {
+    /// Makes `log` the log in `folder`, which drops a torn end or the damaged segments.
+    pub(super) fn carry_out(self, mut log: Log, folder: &Path) -> Result<Log, StartError> {
+        if let Some(warning) = &self.warning {
+            log::warn!("{warning}");
         }
-        _ => None,
-    };
-    let replace = || {
-        // A member whose database opens is repaired while it runs.
-        let has_source = built.is_some() || (has_peers && opened.is_err());
-        if !has_source || !recovery::quarantine(&folder, &aside).map_err(start_error)? {
-            return opened.map_err(start_error);
+        if self.rebuilt.is_none() {
+            return log.sync().map(|()| log).map_err(start_error);
         }
-        drop(opened);
-        log::warn!(
-            "{cause}: this node takes the database from the {}; its own files in {} may be \
-             deleted once it is ready",
-            if has_peers { "leader" } else { "archive" },
-            aside.display()
-        );
-        let mut machine = open_machine(settings).map_err(start_error)?;
-        if let Some(file) = built {
-            // In another mode it would be copied, which needs room.
-            replace::write_journal_bytes(&file, replace::WAL_BYTES).map_err(start_error)?;
-            machine.install(&file, standing).map_err(start_error)?;
-        }
-        Ok(machine)
-    };
-    let machine = replace();
-    durable::remove_folder(&scratch).map_err(start_error).and(machine)
+        salvage::replace(folder, log).map_err(start_error)?;
+        Ok(Log::open(folder, Options::default()).map_err(start_error)?.0)
+    }
 }
 
 /// The name under which the archives have this node's writes.
-fn timeline<'a>(own: &'a IdentityFile, members: Option<&'a Membership>) -> Option<&'a str> {
+pub(super) fn timeline<'a>(
+    own: &'a IdentityFile,
+    members: Option<&'a Membership>,
+) -> Option<&'a str> {
     effective_members(own, members).map(Membership::timeline).or_else(|| own.cluster())
 }
 
@@ -101,7 +65,7 @@ pub(super) struct LogOpener<'a> {
 }
 
 impl LogOpener<'_> {
-    pub(super) fn open(&self) -> Result<Log, StartError> {
+    pub(super) fn open(&self) -> Result<(Log, LogRepair), StartError> {
         let (folder, standing) = (self.folder(), self.standing);
         salvage::finish(&folder).map_err(start_error)?;
         // A database from the leader need not fit the log.
@@ -114,32 +78,35 @@ impl LogOpener<'_> {
             Err(error @ OpenError::Io(_)) => Some(error),
             Err(error @ OpenError::Version { .. }) => return Err(start_error(error)),
         };
+        let scratch = ScratchFolder(folder.join(REBUILDING));
         match (Salvage::begin(&folder, standing.applied), failure) {
-            (Ok(found), Some(error)) if !found.has_bad_blocks => {
-                found.discard(&folder).map_err(start_error)?;
-                Err(start_error(error))
-            }
-            (Ok(found), _) => self.rebuild(found),
+            (Ok(found), Some(error)) if !found.has_bad_blocks => Err(start_error(error)),
+            (Ok(found), _) => self.rebuild(found, scratch),
             (Err(error), failure) => Err(start_error(failure.unwrap_or(error))),
         }
     }
 
     /// Compares a log that has opened with the archives, because its watermark may be behind.
-    fn check_end(&self, mut log: Log, recovered: &Recovered) -> Result<Log, StartError> {
-        if let Some(cut) = &recovered.cut {
-            log::warn!(
+    fn check_end(
+        &self,
+        mut log: Log,
+        recovered: &Recovered,
+    ) -> Result<(Log, LogRepair), StartError> {
+        let warning = recovered.cut.as_ref().map(|cut| {
+            format!(
                 "{}: the data after byte {} was not written whole, as after a power cut, or is \
                  corrupt, and is dropped",
                 cut.path.display(),
                 cut.offset
-            );
-        }
+            )
+        });
+        let repair = LogRepair { rebuilt: None, warning };
         let (members, applied) =
             (self.members(recovered.memberships.last()), self.standing.applied);
         let fits = log.term_at(applied.index) == Some(applied.term);
         let is_whole = self.watermark.has_ended_at(log.last().index);
         if is_whole || self.has_peers(members.as_ref()) || !fits {
-            return Ok(log);
+            return Ok((log, repair));
         }
         let refill = self.refill(&mut log, members.as_ref(), LogTail::Intact)?;
         if let Some(last) = refill.lacking(&log) {
@@ -152,11 +119,15 @@ impl LogOpener<'_> {
         for why in refill.failures {
             log::warn!("the node starts without comparing its log with the archive: {why}");
         }
-        Ok(log)
+        Ok((log, repair))
     }
 
     /// Replaces a damaged log with what was `found` of it, unless that would lose writes.
-    fn rebuild(&self, mut found: Salvage) -> Result<Log, StartError> {
+    fn rebuild(
+        &self,
+        mut found: Salvage,
+        scratch: ScratchFolder,
+    ) -> Result<(Log, LogRepair), StartError> {
         let (folder, members) = (self.folder(), self.members(found.membership.as_ref()));
         let lost = found.loss.clone().or_else(|| found.garbled.clone());
         let location = lost.clone().or_else(|| found.damage.clone());
@@ -178,7 +149,6 @@ impl LogOpener<'_> {
             let is_made_up = refill.ahead.is_some()
                 && found.known_end.is_some_and(|end| found.log.last().index >= end);
             if (end == LogTail::Damaged && !is_made_up) || refill.lacking(&found.log).is_some() {
-                found.discard(&folder).map_err(start_error)?;
                 return Err(lost_writes_error(location, &self.settings.directory, &refill));
             }
             if refill.ahead.is_some() {
@@ -187,13 +157,11 @@ impl LogOpener<'_> {
                 what = "the last write is dropped, as after a power cut";
             }
         }
-        log::warn!(
+        let warning = format!(
             "{location}: {what}; the log is written anew, and the old files in {} may be deleted",
             folder.join(DAMAGED).display()
         );
-        let hard_state = found.log.hard_state().clone();
-        found.replace(&folder, &hard_state).map_err(start_error)?;
-        Ok(Log::open(&folder, Options::default()).map_err(start_error)?.0)
+        Ok((found.log, LogRepair { rebuilt: Some(scratch), warning: Some(warning) }))
     }
 
     /// Whether the log had nothing beyond the database. What is left of it must agree, because an
@@ -215,8 +183,6 @@ impl LogOpener<'_> {
         let Some((archives, history)) = self.archives.zip(history) else {
             return Ok(RefillOutcome::default());
         };
-        // A write that does not fit takes all buffered records with it.
-        log.sync().map_err(start_error)?;
         let (directory, checkpoint) = (&self.settings.directory, self.standing);
         ArchiveRecovery { archives, history, directory, checkpoint }
             .refill(log, end)
@@ -264,6 +230,7 @@ pub(super) fn has_peers(
 
 fn lost_writes_error(loss: &str, directory: &Path, refill: &RefillOutcome) -> StartError {
     let directory = directory.display();
+    let forget = advice!("quorlited forget {}", directory);
     let (state, export) = match &refill.ahead {
         Some(timeline) => (
             format!("The archive has more than this node, up to entry {}", timeline.last().index),
@@ -271,7 +238,7 @@ fn lost_writes_error(loss: &str, directory: &Path, refill: &RefillOutcome) -> St
         ),
         None => (
             "This node knows no other that has them".to_owned(),
-            format!("quorlited rescue {directory} rescued.db"),
+            advice!("quorlited rescue {} rescued.db", directory).to_string(),
         ),
     };
     let failures: Vec<String> = refill.failures.iter().map(ToString::to_string).collect();
@@ -286,48 +253,8 @@ fn lost_writes_error(loss: &str, directory: &Path, refill: &RefillOutcome) -> St
     };
     StartError(format!(
         "{loss}. Acknowledged writes may be lost. {state}.{retry} To keep all that is left, run \
-         `{export}`, then `quorlited forget {directory}`, start the node, and run `quorlite restore \
+         `{export}`, then `{forget}`, start the node, and run `quorlite restore \
          rescued.db`. A backup or a read replica may hold later writes. If the node was in a \
          cluster, run only `forget`, and start it with -join"
     ))
-}
-
-impl DataDirectory {
-    /// Turns on change data capture.
-    pub(in crate::node) fn capture(
-        &mut self,
-        settings: &Settings,
-        capture: &Capture,
-    ) -> Result<(), StartError> {
-        let folder = settings.outbox_folder();
-        let opening = Opening {
-            applied: self.machine.applied().index,
-            last: self.log.last().index,
-            had_events: fs::is_present(&folder) || self.has_applied_events()?,
-            bytes_max: capture.wanted.bytes_max,
-            free_bytes_min: settings.outbox_free_bytes_min(),
-        };
-        self.outbox = Some(Arc::new(Outbox::open(&folder, opening).map_err(start_error)?));
-        self.announces_loads = capture.announces_loads;
-        self.machine.capture(capture.wanted.clone());
-        Ok(())
-    }
-
-    /// Whether a leader captured changes before this node did.
-    fn has_applied_events(&self) -> Result<bool, StartError> {
-        let (mut next, applied) = (self.log.start().index + 1, self.machine.applied().index);
-        while next <= applied {
-            let entries = self.log.reader().entries(next, SCAN_BYTES).map_err(start_error)?;
-            if entries.iter().any(|entry| entry.id.index <= applied && has_events(entry)) {
-                return Ok(true);
-            }
-            next = entries.last().map_or(applied, |entry| entry.id.index) + 1;
-        }
-        Ok(false)
-    }
-}
-
-fn has_events(entry: &Entry) -> bool {
-    let work = entry.command().and_then(|body| Some(Command::decode(body).ok()?.work));
-    matches!(work, Some(Work::Pages(Pages { event_bytes: Some(1..), .. })))
 }

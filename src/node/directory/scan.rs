@@ -13,6 +13,8 @@ use crate::storage::{Entry, Log};
 /// The result of scanning the whole log.
 #[derive(Default)]
 pub(super) struct LogContent {
+    /// The entry after which the log is to begin.
+    pub(super) start: EntryId,
     pub(super) terms: Vec<Term>,
     pub(super) memberships: Vec<(Index, Membership)>,
     pub(super) bodies: Vec<(Index, String)>,
@@ -22,27 +24,29 @@ pub(super) struct LogContent {
     pub(super) clock: i64,
 }
 
-/// Scans the log. Applied entries whose body is gone from `folder` cannot be replicated, so the log
-/// is compacted past them.
-pub(super) fn scan_and_compact(
-    log: &mut Log,
-    folder: &Path,
-    applied: Index,
-) -> Result<LogContent, StartError> {
-    let content = scan_log(log)?;
+/// Scans the part of the log that is to stay. Applied entries whose body is gone from `folder`
+/// cannot be replicated, so that part begins after them. Nothing stays of a log that lacks `applied`.
+pub(super) fn scan(log: &Log, folder: &Path, applied: EntryId) -> Result<LogContent, StartError> {
+    if !holds(log, applied) {
+        return Ok(LogContent { start: applied, ..LogContent::default() });
+    }
+    let content = scan_after(log, log.start())?;
     let bodies = Bodies::open(folder).map_err(start_error)?;
-    if let Some(index) = content.last_without_body(&bodies, applied)
+    if let Some(index) = content.last_without_body(&bodies, applied.index)
         && let Some(term) = log.term_at(index)
     {
-        log.compact(EntryId { term, index }).map_err(start_error)?;
-        return scan_log(log);
+        return scan_after(log, EntryId { term, index });
     }
     Ok(content)
 }
 
-fn scan_log(log: &Log) -> Result<LogContent, StartError> {
-    let mut content = LogContent::default();
-    let mut next = log.start().index + 1;
+pub(super) fn holds(log: &Log, entry: EntryId) -> bool {
+    log.term_at(entry.index) == Some(entry.term)
+}
+
+fn scan_after(log: &Log, start: EntryId) -> Result<LogContent, StartError> {
+    let mut content = LogContent { start, ..LogContent::default() };
+    let mut next = start.index + 1;
     while next <= log.last().index {
         for entry in log.entries(next, memory::scaled(SCAN_BYTES)).map_err(start_error)? {
             next = entry.id.index + 1;
@@ -54,6 +58,11 @@ fn scan_log(log: &Log) -> Result<LogContent, StartError> {
 }
 
 impl LogContent {
+    pub(super) fn last(&self) -> EntryId {
+        let term = self.terms.last().map_or(self.start.term, |term| *term);
+        EntryId { term, index: self.start.index + self.terms.len() as u64 }
+    }
+
     /// Finds the last entry up to `applied` that cannot be replicated because its body is gone. The
     /// body of a load counts as gone, because it has become the database.
     fn last_without_body(&self, bodies: &Bodies, applied: Index) -> Option<Index> {

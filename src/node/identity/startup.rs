@@ -17,6 +17,7 @@ use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::{Fork, Member, Membership, Takeover};
 use crate::node::cluster::peers_file;
 use crate::node::directory::archive_recovery::ArchiveSource;
+use crate::node::directory::plan::{ForcedBy, StartPlan};
 use crate::node::directory::{DataDirectory, StartError, forget, start_error};
 use crate::node::joining::calls::PeerCaller;
 use crate::node::rescue;
@@ -34,20 +35,24 @@ pub(in crate::node) fn open(
     caller: &dyn PeerCaller,
     archives: Option<&dyn ArchiveSource>,
 ) -> Result<DataDirectory, StartError> {
-    let mut directory = DataDirectory::open_with(settings, archives)?;
-    if let Some(forced) = directory.identity.forced() {
-        alone::write(directory.machine.folder(), EntryId { term: forced.since, index: 0 });
-    }
-    let facts = NodeFacts::of_directory(&directory, settings)?;
-    match ask_and_decide(&facts, settings, caller) {
+    let plan = StartPlan::new(settings, archives)?;
+    let facts = NodeFacts::of_plan(&plan, settings)?;
+    let action = match ask_and_decide(&facts, settings, caller) {
         IdentityAction::Reset { why, .. } => {
-            reset(directory, &why, settings)?;
+            reset(plan, &why, settings)?;
             return open(settings, caller, archives);
         }
         IdentityAction::Refuse(refusal) => {
-            let named = format!("forget {}`", settings.directory.display());
-            return Err(start_error(refusal.to_string().replace("forget DIR`", &named)));
+            let named = advice!("quorlited forget {}", settings.directory.display()).to_string();
+            return Err(start_error(refusal.to_string().replace("quorlited forget DIR", &named)));
         }
+        action => action,
+    };
+    let mut directory = DataDirectory::carry_out(plan, settings)?;
+    if let Some(forced) = directory.identity.forced() {
+        alone::write(directory.machine.folder(), EntryId { term: forced.since, index: 0 });
+    }
+    match action {
         IdentityAction::Fence(successor) => successor.write(&settings.directory),
         IdentityAction::Bootstrap => {
             directory.bootstrap(facts.own)?;
@@ -60,9 +65,7 @@ pub(in crate::node) fn open(
             ),
             None => log::info!("no members yet: waiting for a cluster to belong to"),
         },
-        IdentityAction::Serve | IdentityAction::Recall(_) | IdentityAction::WarnWiped(_) => {
-            log_ignored_flags(&facts, settings);
-        }
+        _ => log_ignored_flags(&facts, settings),
     }
     owner::write(directory.machine.folder(), &directory.identity.incarnation);
     Ok(directory)
@@ -70,16 +73,12 @@ pub(in crate::node) fn open(
 
 /// Empties the directory if the node would reset, so that a restore finds it unused.
 pub(in crate::node) fn reset_if_unused(settings: &Settings) -> Result<(), StartError> {
-    if !DataDirectory::may_be_unwritten(&settings.directory) {
+    if !StartPlan::may_be_unwritten(&settings.directory) {
         return Ok(());
     }
-    let directory = DataDirectory::open(settings)?;
-    match ask_and_decide(
-        &NodeFacts::of_directory(&directory, settings)?,
-        settings,
-        &settings.cluster,
-    ) {
-        IdentityAction::Reset { why, .. } => reset(directory, &why, settings),
+    let plan = StartPlan::new(settings, None)?;
+    match ask_and_decide(&NodeFacts::of_plan(&plan, settings)?, settings, &settings.cluster) {
+        IdentityAction::Reset { why, .. } => reset(plan, &why, settings),
         _ => Ok(()),
     }
 }
@@ -97,9 +96,9 @@ fn ask_and_decide(
     decide(facts, &settings.cluster, &answers)
 }
 
-fn reset(directory: DataDirectory, why: &str, settings: &Settings) -> Result<(), StartError> {
-    let recalled = directory.identity.recalled().map(str::to_owned);
-    directory.reset(settings, why)?;
+fn reset(plan: StartPlan, why: &str, settings: &Settings) -> Result<(), StartError> {
+    let recalled = plan.identity.recalled().map(str::to_owned);
+    plan.reset(settings, why)?;
     let Some(address) = recalled else { return Ok(()) };
     DataDirectory::open(settings)?.identity.recall(&address).map_err(start_error)
 }
@@ -128,20 +127,20 @@ fn log_ignored_flags(facts: &NodeFacts, settings: &Settings) {
 }
 
 impl NodeFacts {
-    fn of_directory(directory: &DataDirectory, settings: &Settings) -> Result<Self, StartError> {
-        let (identity, last) = (&directory.identity, directory.log.last());
+    fn of_plan(plan: &StartPlan, settings: &Settings) -> Result<Self, StartError> {
+        let (identity, last) = (&plan.identity, plan.last());
         Ok(Self {
             own: settings.own_member(identity),
-            membership: directory.membership().map(|(_, known)| known.clone()).unwrap_or_default(),
+            membership: plan.membership().cloned().unwrap_or_default(),
             last: (last.term, last.index),
-            is_in_doubt: directory.log.hard_state().is_in_doubt(),
-            local_data: directory.local_data()?,
-            has_settings: directory.machine.standing().cluster_state().has_settings(),
-            is_bound: identity.cluster().is_some(),
+            is_in_doubt: plan.is_in_doubt(),
+            local_data: plan.local_data()?,
+            has_settings: plan.standing().cluster_state().has_settings(),
+            is_bound: identity.cluster().is_some() || plan.membership().is_some(),
             recalled: identity.recalled().map(str::to_owned),
             successor: files::successor(&settings.directory).map_err(start_error)?,
             announced_takeover: None,
-            phase: NodePhase::Start { was_always_alone: directory.was_always_alone() },
+            phase: NodePhase::Start { was_always_alone: plan.was_always_alone() },
         })
     }
 }
@@ -155,10 +154,13 @@ pub(in crate::node) fn run_recovery_order(
     let outcome = match files::order(folder).map_err(start_error)? {
         None => return Ok(None),
         Some(RecoveryOrder::Takeover { history }) => {
-            let mut directory = DataDirectory::open(settings)?;
-            let outcome = match alone(&directory, history, settings, caller)? {
-                Ok(forced) => Ok(directory.force(&forced, folder, "a takeover")?),
-                Err(why) => Err(start_error(why)),
+            let mut plan = StartPlan::new(settings, None)?;
+            let (outcome, _lock) = match alone(&plan, history, settings, caller)? {
+                Ok(forced) => {
+                    plan.force(forced, ForcedBy::Takeover);
+                    (Ok(()), DataDirectory::carry_out(plan, settings)?.lock)
+                }
+                Err(why) => (Err(start_error(why)), plan.close()),
             };
             files::remove_order(folder).map_err(start_error)?;
             outcome
@@ -186,15 +188,15 @@ pub(in crate::node) fn run_recovery_order(
 
 /// Returns the membership of this node alone, unless the others have come back meanwhile.
 fn alone(
-    directory: &DataDirectory,
+    plan: &StartPlan,
     history: String,
     settings: &Settings,
     caller: &dyn PeerCaller,
 ) -> Result<Result<Membership, rules::RecoveryRefusal>, StartError> {
-    if let Some(forced) = directory.identity.forced().filter(|it| it.timeline() == history) {
+    if let Some(forced) = plan.identity.forced().filter(|it| it.timeline() == history) {
         return Ok(Ok(forced.clone()));
     }
-    let facts = NodeFacts::of_directory(directory, settings)?;
+    let facts = NodeFacts::of_plan(plan, settings)?;
     let answers = facts.ask(&settings.cluster.join, caller);
     if let Err(why) = rules::check_takeover(&facts, &answers) {
         return Ok(Err(why));
@@ -203,8 +205,7 @@ fn alone(
     let NodeFacts { own, membership: known, successor, last, .. } = facts;
     // A takeover that knows of another one outranks it.
     let outranked = || successor.iter().chain(&diverged);
-    let term = outranked()
-        .fold(directory.log.hard_state().term.max(last.0), |term, it| term.max(it.since));
+    let term = outranked().fold(plan.term(), |term, it| term.max(it.since));
     let histories = outranked().flat_map(|it| &it.histories).chain(known.replaced_timelines());
     let histories: BTreeSet<&str> =
         histories.map(String::as_str).chain([known.timeline()]).collect_tree();

@@ -13,6 +13,7 @@ use crate::db::owner;
 use crate::node::{EMPTY_BYTES_MAX, may_write};
 use crate::os::fs;
 use crate::raft::EntryKind;
+use crate::storage::watermark::StoredWatermark;
 use crate::storage::{Kind, inspect};
 
 /// rqlite's log, and a database that waits to be loaded.
@@ -47,6 +48,9 @@ impl DirectoryContents {
         if !directory.join("raft").is_dir() {
             return Ok(found);
         }
+        // The WAL may have writes that a damaged log has lost.
+        found.has_data |=
+            StoredWatermark::read(&directory.join("raft"))?.watermark().changed.index > 0;
         for piece in inspect::inspect(&directory.join("raft"))? {
             let Some(record) = piece?.record else { continue };
             let body = record.body.as_deref().unwrap_or_default();

@@ -25,7 +25,7 @@ use crate::os::fs::{self, File};
 use crate::raft::{EntryId, EntryKind, HardState, Index, Term};
 
 /// The folder in which the new log is written.
-const REBUILDING: &str = "mending";
+pub(crate) const REBUILDING: &str = "mending";
 
 /// The committed new segment, until it has replaced the old ones.
 const REBUILT: &str = "mended";
@@ -77,7 +77,8 @@ pub(crate) struct Salvage {
 }
 
 impl Salvage {
-    /// Begins to rebuild the log in `folder`. [`Self::replace`] or [`Self::discard`] must follow.
+    /// Begins to rebuild the log in `folder`. The caller ends with [`replace`], or removes
+    /// [`REBUILDING`].
     pub(crate) fn begin(folder: &Path, checkpoint: EntryId) -> Result<Self, OpenError> {
         remove_folder(&folder.join(REBUILDING))?;
         Self::read(folder, &folder.join(REBUILDING), checkpoint)
@@ -182,25 +183,6 @@ impl Salvage {
     /// Whether the old log does not lead to the checkpoint.
     pub(crate) const fn misses_checkpoint(&self) -> bool {
         self.end < self.checkpoint.index || self.is_foreign
-    }
-
-    /// Makes the new log, with `hard_state`, the log in `folder`.
-    pub(crate) fn replace(mut self, folder: &Path, hard_state: &HardState) -> io::Result<()> {
-        self.log.set_hard_state(hard_state);
-        self.log.sync().map_err(io::Error::other)?;
-        let segments = segment::list(&folder.join(REBUILDING))?;
-        let [(_, only)] = &segments[..] else {
-            return Err(io::Error::other("there is no room on the disk to mend the log"));
-        };
-        remove_folder(&folder.join(DAMAGED))?;
-        durable::rename(only, &folder.join(REBUILT))?;
-        finish(folder)
-    }
-
-    /// Removes the new log, and leaves `folder` as it was.
-    pub(crate) fn discard(self, folder: &Path) -> io::Result<()> {
-        drop(self);
-        remove_folder(&folder.join(REBUILDING))
     }
 
     fn read_segment(&mut self, path: &Path, is_last: bool) -> Result<(), OpenError> {
@@ -400,6 +382,18 @@ impl Salvage {
 
 fn place(path: &Path, offset: u64, flaw: Flaw) -> String {
     format!("{} is damaged at byte {offset}: {flaw}", path.display())
+}
+
+/// Makes the new log of [`Salvage::begin`] the log in `folder`.
+pub(crate) fn replace(folder: &Path, mut new: Log) -> io::Result<()> {
+    new.sync().map_err(io::Error::other)?;
+    let segments = segment::list(&folder.join(REBUILDING))?;
+    let [(_, only)] = &segments[..] else {
+        return Err(io::Error::other("there is no room on the disk to mend the log"));
+    };
+    remove_folder(&folder.join(DAMAGED))?;
+    durable::rename(only, &folder.join(REBUILT))?;
+    finish(folder)
 }
 
 /// Lets a committed new segment replace the old ones, if there is one.

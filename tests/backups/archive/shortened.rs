@@ -36,6 +36,7 @@ fn lose_rows(server: &mut Server, byte: u8, watermark: Watermark) -> Vec<String>
     await_archived(server);
     let before = contents(server);
     server.kill9();
+    corrupt::lose_proof_of_wal(server.directory());
     corrupt::erase_log_from(server.directory(), FIRST_LOST, byte);
     match watermark {
         Watermark::Current => {}
@@ -80,6 +81,7 @@ fn a_lost_database_comes_from_the_archive_and_later_writes_from_the_log() {
         await_archived(&server);
         let before = contents(&server);
         server.kill9();
+        corrupt::lose_proof_of_wal(server.directory());
         corrupt::overwrite(&corrupt::database_in(server.directory()), from, &[u8::MAX; 4096]);
         fs::write(server.directory().join("db/sums"), [u8::MAX; 4096]).unwrap();
         server.start();
@@ -202,6 +204,7 @@ fn a_node_that_has_lost_more_than_the_archive_has_stops_and_its_advice_keeps_the
         server.execute(&["INSERT INTO t(v) VALUES('in no archive')"]);
         server.kill9();
         fs::rename(target.beside("away"), target.folder()).unwrap();
+        corrupt::lose_proof_of_wal(server.directory());
         corrupt::erase_log_from(server.directory(), FIRST_LOST, 0);
         assert_eq!(run(&["log", server.directory().to_str().unwrap()]).0, Some(3));
         follow(&refusal(&mut server), &mut server, &target);
@@ -218,6 +221,7 @@ fn a_broken_end_beside_an_erased_watermark_is_no_power_cut() {
         await_archived(&server);
         let before = contents(&server);
         server.kill9();
+        corrupt::lose_proof_of_wal(server.directory());
         let log = corrupt::last_segment_in(server.directory());
         let inside = corrupt::offsets_of(&log, FIRST_LOST).pop().unwrap();
         corrupt::overwrite(&log, inside, &vec![byte; fs::read(&log).unwrap().len() - inside]);

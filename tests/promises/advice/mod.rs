@@ -1,1 +1,3 @@
 //! Promise 7: each printed command works as printed, and ends the problem that it was printed for.
+
+mod data_directory;

@@ -1,1 +1,4 @@
 //! Promise 1: nothing destroys the last copy of a write, except a retention that the user has stated.
+
+mod data_directory;
+mod live_file;

@@ -1,0 +1,147 @@
+//! Finds out which state the WAL holds beyond the mark.
+//!
+//! Those frames were never synced, so a power cut may leave any mix of old and new ones. A commit
+//! counts only if it gives the database checksum of a mark in `mark.spare`.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+
+use super::checkpoint::Marked;
+use super::checksum::{self, DatabaseChecksum, PageId};
+use super::mark::{Mark, Standing, State};
+use super::page_sums::PageLocation;
+use super::verify::{self, VerifiedSums};
+use super::{spare_mark, wal};
+use crate::os::fs::File;
+
+/// What the frames behind the mark hold.
+#[derive(Default)]
+pub(crate) struct UnmarkedFrames {
+    pub(crate) proved: Option<WalState>,
+    /// The last commit belongs to no known entry. It may be older or newer than the mark.
+    pub(crate) has_unproved: bool,
+}
+
+/// A state after the mark's. Its entries were applied, and so are committed.
+pub(crate) struct WalState {
+    mark: Mark,
+    checksum: DatabaseChecksum,
+    /// It has a page that is damaged in the main file. No entry can be applied to that page.
+    pub(crate) covers_damage: bool,
+}
+
+impl WalState {
+    pub(crate) const fn standing(&self) -> &Standing {
+        &self.mark.standing
+    }
+
+    /// The database in this state. `recovery::finish` writes its mark.
+    pub(crate) fn into_marked(self, folder: &Path) -> Marked {
+        Marked::with_checksum(folder.to_owned(), self.mark, Some(self.checksum))
+    }
+}
+
+impl UnmarkedFrames {
+    /// SQLite must not have the database open.
+    pub(crate) fn read(marked: &Marked) -> io::Result<Self> {
+        let (mark, path) = (marked.mark(), wal::path_of(&marked.database()));
+        let header = wal::readable(wal::header(&path))?;
+        let Some(header) = header.filter(|it| it.page_bytes == marked.sums().page_bytes()) else {
+            return Ok(Self::default());
+        };
+        let first = match mark.state {
+            State::Whole(_) => 0,
+            State::Draining { frames, salts } if salts == header.salts => frames,
+            State::Draining { .. } => return Ok(Self::default()),
+        };
+        let mut running = RunningChecksum::new(marked.verified());
+        let (mut commits, mut last) = (BTreeMap::new(), running.checksum);
+        wal::each_good_frame(&path, &header, first, &mut |frames, id, database_pages| {
+            running.write(id)?;
+            if database_pages != 0 {
+                running.resize(database_pages)?;
+                last = running.checksum;
+                commits.insert(last.0, frames);
+            }
+            Ok(())
+        })?;
+        let found = spare_mark::last_after(marked.folder(), mark, |it| commits.contains_key(&it.0));
+        let Some((later, checksum)) = found else {
+            return Ok(Self { proved: None, has_unproved: last != marked.verified().checksum });
+        };
+        let state = State::Draining { frames: commits[&checksum.0], salts: header.salts };
+        let (mark, covers_damage) = (Mark { state, ..later }, running.covers_damage());
+        let proved = Some(WalState { mark, checksum, covers_damage });
+        Ok(Self { proved, has_unproved: last != checksum })
+    }
+
+    /// Moves the mark in a scratch copy of a database's folder to the newest proved state.
+    pub(crate) fn mark_in_copy(folder: &Path) -> io::Result<Self> {
+        let Ok((mark, checksum @ Some(_))) = Mark::read_with_checksum(folder) else {
+            return Ok(Self::default());
+        };
+        if verify::is_of_older_release(folder) {
+            return Ok(Self::default());
+        }
+        let found = Self::read(&Marked::with_checksum(folder.to_owned(), mark, checksum))?;
+        if let Some(WalState { mark, checksum, .. }) = &found.proved {
+            mark.write_with_checksum(folder, Some(*checksum))?;
+        }
+        Ok(found)
+    }
+}
+
+/// The database checksum from frame to frame. It begins with the mark's, so damage in a page that
+/// no frame has does not matter.
+struct RunningChecksum<'a> {
+    base: &'a VerifiedSums,
+    written: BTreeMap<u32, u32>,
+    pages: u32,
+    /// The checksum of a page of zeros, which stands for a missing page.
+    empty: u32,
+    checksum: DatabaseChecksum,
+}
+
+impl<'a> RunningChecksum<'a> {
+    fn new(base: &'a VerifiedSums) -> Self {
+        let empty = checksum::sum(&vec![0; base.sums.page_bytes() as usize]);
+        let (pages, checksum) = (base.marked.database_pages, base.checksum);
+        Self { base, written: BTreeMap::new(), pages, empty, checksum }
+    }
+
+    fn sum_of(&self, page: u32) -> io::Result<u32> {
+        let in_wal = self.written.get(&page).copied().or_else(|| self.base.marked.sum_of(page));
+        in_wal.map_or_else(|| self.base.sums.known().main.get(page), Ok)
+    }
+
+    fn write(&mut self, PageId { page, sum }: PageId) -> io::Result<()> {
+        if page <= self.pages {
+            self.checksum.change(page, self.sum_of(page)?, sum);
+        }
+        self.written.insert(page, sum);
+        Ok(())
+    }
+
+    fn resize(&mut self, pages: u32) -> io::Result<()> {
+        for added in self.pages + 1..=pages {
+            self.checksum.change(added, self.empty, self.sum_of(added)?);
+        }
+        for dropped in pages + 1..=self.pages {
+            self.checksum.change(dropped, self.sum_of(dropped)?, self.empty);
+        }
+        self.pages = pages;
+        Ok(())
+    }
+
+    fn covers_damage(&self) -> bool {
+        let VerifiedSums { sums, marked, .. } = self.base;
+        let Ok(main) = File::open(sums.database()) else { return true };
+        let mut bytes = vec![0; sums.page_bytes() as usize];
+        let replaced = self.written.range(..=marked.database_pages).map(|(page, _)| *page);
+        replaced.filter(|page| marked.sum_of(*page).is_none()).any(|page| {
+            sums.read(&main, PageLocation::Main(page), &mut bytes).is_err()
+                || sums.known().main.get(page).ok() != Some(checksum::sum(&bytes))
+        })
+    }
+}

@@ -1,0 +1,121 @@
+//! Examines the database, and decides what becomes of a damaged one.
+//!
+//! With other voters, a node starts without a database that cannot be opened. It keeps its log and
+//! its vote, and repairs itself as from any other damage. A sole voter builds the database of its
+//! mark from an archive. A lost mark or identity is left to `refill`.
+
+use std::path::PathBuf;
+
+use super::archive_recovery::{ArchiveRecovery, ArchiveSource};
+use super::opening::{has_peers, timeline};
+use super::{ScratchFolder, StartError, start_error};
+use crate::db::checkpoint::Marked;
+use crate::db::mark::{Mark, Standing};
+use crate::db::partial::ASIDE;
+use crate::db::recovery::{self, RecoveryError};
+use crate::db::replace;
+use crate::db::state_machine::{OpenError, Options, StateMachine};
+use crate::node::cluster::identity_file::IdentityFile;
+use crate::node::cluster::membership::Membership;
+use crate::node::page_source;
+use crate::node::settings::Settings;
+use crate::os;
+use crate::stats::{self, Stat};
+
+/// The folder in which the database is built from an archive.
+const SCRATCH: &str = "raft/database";
+
+/// The database that a node would start with.
+pub(super) enum DatabasePlan {
+    Keep(Marked),
+    /// The damaged files go aside. Without a `built` one, the database comes from the leader.
+    Replace {
+        mark: Mark,
+        cause: String,
+        built: Option<(PathBuf, ScratchFolder)>,
+    },
+}
+
+impl DatabasePlan {
+    pub(super) fn new(
+        examined: Result<Marked, RecoveryError>,
+        settings: &Settings,
+        identity: Option<&IdentityFile>,
+        archives: Option<&dyn ArchiveSource>,
+    ) -> Result<Self, StartError> {
+        let opened = examined.map_err(OpenError::from).and_then(|it| check_opens(it, settings));
+        let keep = |opened: Result<Marked, OpenError>| opened.map(Self::Keep).map_err(start_error);
+        let cause = match &opened {
+            Err(error) if error.is_damage() => error.cause(),
+            Ok(marked) if marked.is_unproven() => "the database is damaged".to_owned(),
+            Ok(_) | Err(_) => return keep(opened),
+        };
+        let (directory, folder) = (&settings.directory, settings.directory.join("db"));
+        let (Some(own), Ok(mark), true) =
+            (identity, Mark::read(&folder), recovery::can_quarantine(&folder))
+        else {
+            return keep(opened);
+        };
+        let members = Membership::decode(mark.standing.membership.as_bytes());
+        if has_peers(settings, own, members.as_ref()) {
+            // A member whose database opens is repaired while it runs.
+            return Ok(opened.map_or(Self::Replace { mark, cause, built: None }, Self::Keep));
+        }
+        let Some((archives, history)) = archives.zip(timeline(own, members.as_ref())) else {
+            return keep(opened);
+        };
+        let scratch = ScratchFolder(directory.join(SCRATCH));
+        let source = ArchiveRecovery { archives, history, directory, checkpoint: &mark.standing };
+        match source.database(&scratch.0) {
+            Some(file) => Ok(Self::Replace { mark, cause, built: Some((file, scratch)) }),
+            None => keep(opened),
+        }
+    }
+
+    pub(super) fn standing(&self) -> &Standing {
+        match self {
+            Self::Keep(marked) => &marked.mark().standing,
+            Self::Replace { mark, .. } => &mark.standing,
+        }
+    }
+
+    pub(super) fn carry_out(self, settings: &Settings) -> Result<StateMachine, StartError> {
+        let options = Options {
+            directory: settings.directory.join("db"),
+            readers_max: settings.readers_max,
+            backup_limits: settings.backup_limits,
+        };
+        let began = os::now();
+        let machine = match self {
+            Self::Keep(marked) => {
+                StateMachine::open_examined(marked, &options).map_err(start_error)?
+            }
+            Self::Replace { mark, cause, built } => {
+                let aside = settings.directory.join(ASIDE);
+                recovery::quarantine(&options.directory, &aside).map_err(start_error)?;
+                log::warn!(
+                    "{cause}: this node takes the database from the {}; its own files in {} may be \
+                     deleted once it is ready",
+                    if built.is_some() { "archive" } else { "leader" },
+                    aside.display()
+                );
+                let mut machine = StateMachine::open(&options).map_err(start_error)?;
+                if let Some((file, _)) = &built {
+                    // In another mode it would be copied, which needs room.
+                    replace::write_journal_bytes(file, replace::WAL_BYTES).map_err(start_error)?;
+                    machine.install(file, mark.standing).map_err(start_error)?;
+                }
+                machine
+            }
+        };
+        stats::set_duration(Stat::DbOpenDuration, os::since(began));
+        Ok(machine)
+    }
+}
+
+fn check_opens(marked: Marked, settings: &Settings) -> Result<Marked, OpenError> {
+    let members = Membership::decode(marked.mark().standing.membership.as_bytes());
+    let peers =
+        page_source::peers(&settings.cluster, &settings.raft_address, move || members.clone());
+    StateMachine::check_opens(&marked, peers).map(|()| marked)
+}

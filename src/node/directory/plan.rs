@@ -1,0 +1,363 @@
+//! Judges a data directory, and plans its start. Dropping the plan leaves all data as it was.
+//!
+//! The order is lock, identity, database, log, so each part is checked against the earlier ones.
+//! Judging writes only what is missing or proved: the files of a new node, a healed page or
+//! checksum, and entries from an archive. It removes only temporary files and the reserve.
+//!
+//! A node goes on from its checkpoint, because the local past and the change events need the later
+//! entries applied again. That drops the rest of the WAL, so it must be possible to build it anew.
+//! Otherwise the node goes on from the WAL.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use super::archive_recovery::ArchiveSource;
+use super::database::DatabasePlan;
+use super::opening::{self, LogOpener, LogRepair};
+use super::scan::{self, LogContent};
+use super::{StartError, is_full, skipped, start_error};
+use crate::db::checkpoint::Marked;
+use crate::db::mark::{self, Standing};
+use crate::db::recovery::{self, RecoveryError};
+use crate::db::wal_state::{UnmarkedFrames, WalState};
+use crate::node::cluster::identity_file::IdentityFile;
+use crate::node::cluster::membership::Membership;
+use crate::node::cluster::peers_file;
+use crate::node::settings::Settings;
+use crate::os;
+use crate::os::fs;
+use crate::raft::{EntryId, Index, Term};
+use crate::storage::bodies::Bodies;
+use crate::storage::lock::DirectoryLock;
+use crate::storage::reserve::Reserve;
+use crate::storage::watermark::{StoredWatermark, Watermark};
+use crate::storage::{Log, Options, durable};
+use crate::transport::NAME_BYTES_MAX;
+
+/// A data directory as it will be after [`super::DataDirectory::carry_out`], which has the same
+/// fields.
+pub(in crate::node) struct StartPlan {
+    pub(in crate::node) identity: IdentityFile,
+    pub(super) stored: StoredState,
+    pub(super) reserve: Reserve,
+    pub(super) changed: EntryId,
+    pub(super) skipped: BTreeSet<Index>,
+    pub(super) owes_members: bool,
+    pub(super) keeps_voters: bool,
+    /// The members that this start sets by hand.
+    pub(super) forced: Vec<(Membership, ForcedBy)>,
+    /// The end of the log may have been acknowledged before it was garbled.
+    has_lost_end: bool,
+    /// It is last, so that the scratch folders go before it.
+    pub(super) lock: DirectoryLock,
+}
+
+#[derive(Clone, Copy)]
+pub(in crate::node) enum ForcedBy {
+    PeersFile,
+    Takeover,
+}
+
+/// A database, and a log that goes on from it.
+pub(super) struct StoredState {
+    pub(super) database: DatabasePlan,
+    pub(super) log: Log,
+    pub(super) repair: LogRepair,
+    pub(super) content: LogContent,
+}
+
+impl StartPlan {
+    /// Creates the directory if needed. A sole voter takes from `archives` what it has lost.
+    pub(in crate::node) fn new(
+        settings: &Settings,
+        archives: Option<&dyn ArchiveSource>,
+    ) -> Result<Self, StartError> {
+        let directory = &settings.directory;
+        settings.id.as_ref().map_or(Ok(()), |id| check_length(id))?;
+        let lock = DirectoryLock::take(directory).map_err(start_error)?;
+        fs::watch_directory(directory);
+        durable::sweep(directory).map_err(start_error)?;
+        let reserve = open_reserve(settings)?;
+        let folder = directory.join("raft");
+        let has_log = Log::is_in(&folder).map_err(start_error)?;
+        let identity = IdentityFile::open(directory, has_log).map_err(start_error)?;
+        identity.as_ref().map_or(Ok(()), |own| check_name(settings, &own.id))?;
+        // The log is created before the identity and the database, so they show if it is lost.
+        if !has_log && identity.is_none() && !fs::is_present(&directory.join("db").join(mark::NAME))
+        {
+            Log::open(&folder, Options::default()).map_err(start_error)?;
+        }
+        let skipped = skipped::read(&folder).map_err(start_error)?;
+        let watermark = StoredWatermark::read(&folder).map_err(start_error)?.watermark();
+        let stored =
+            StateChooser { settings, identity: identity.as_ref(), watermark, archives }.choose()?;
+        let last = stored.content.memberships.last().map(|(_, membership)| membership);
+        let identity = identity.map_or_else(|| new_identity(settings, last), Ok)?;
+        let mut plan = Self {
+            identity,
+            stored,
+            reserve,
+            changed: watermark.changed,
+            skipped,
+            owes_members: false,
+            keeps_voters: false,
+            forced: Vec::new(),
+            has_lost_end: false,
+            lock,
+        };
+        if let Some(forced) = plan.identity.forced().cloned() {
+            plan.drop_superseded(&forced);
+        }
+        plan.has_lost_end = plan.stored.log.was_garbled()
+            && opening::has_peers(settings, &plan.identity, plan.membership());
+        plan.apply_peers_file(settings)?;
+        plan.check_members()?;
+        Ok(plan)
+    }
+
+    pub(in crate::node) fn membership(&self) -> Option<&Membership> {
+        self.stored.content.memberships.last().map(|(_, membership)| membership)
+    }
+
+    pub(in crate::node) fn standing(&self) -> &Standing {
+        self.stored.database.standing()
+    }
+
+    /// The last entry of the log.
+    pub(in crate::node) fn last(&self) -> EntryId {
+        self.stored.content.last()
+    }
+
+    /// The highest term that this node knows.
+    pub(in crate::node) fn term(&self) -> Term {
+        let forced = self.forced.iter().map(|(members, _)| members.since);
+        forced.fold(self.stored.log.hard_state().term.max(self.last().term), Term::max)
+    }
+
+    /// Members that are set by hand end a doubt, because they begin a new term.
+    pub(in crate::node) fn is_in_doubt(&self) -> bool {
+        let hard_state = self.stored.log.hard_state();
+        (self.has_lost_end || hard_state.is_in_doubt())
+            && self.forced.iter().all(|(members, _)| members.since <= hard_state.term)
+    }
+
+    /// Sets the members by hand.
+    pub(in crate::node) fn force(&mut self, forced: Membership, means: ForcedBy) {
+        self.drop_superseded(&forced);
+        self.forced.push((forced, means));
+    }
+
+    /// Drops the memberships that predate a manual recovery.
+    fn drop_superseded(&mut self, forced: &Membership) {
+        let StoredState { log, content, .. } = &mut self.stored;
+        // The entry that created the first membership is unknown.
+        let start = content.start.index;
+        let is_later =
+            |index| index > start && log.term_at(index).is_some_and(|term| term >= forced.since);
+        let is_old = |(index, members): &&(Index, Membership)| {
+            members.since < forced.since && !is_later(*index)
+        };
+        self.keeps_voters = content.memberships.iter().rfind(is_old).is_some_and(|(_, before)| {
+            before.configuration().voters() == forced.configuration().voters()
+        });
+        content
+            .memberships
+            .retain(|(index, members)| members.since >= forced.since || is_later(*index));
+        for (_, members) in &mut content.memberships {
+            members.since = members.since.max(forced.since);
+        }
+        self.owes_members = content.memberships.is_empty();
+        if content.memberships.first().is_none_or(|(index, _)| *index > start) {
+            content.memberships.insert(0, (start, forced.clone()));
+        }
+    }
+
+    fn apply_peers_file(&mut self, settings: &Settings) -> Result<(), StartError> {
+        let folder = settings.directory.join("raft");
+        let refused = |why| StartError(peers_file::refusal(&why));
+        let Some(text) = peers_file::read(&folder).map_err(refused)? else { return Ok(()) };
+        let known = self.membership().cloned().unwrap_or_default();
+        let own = settings.own_member(&self.identity);
+        let term = self.term();
+        let mut forced = peers_file::membership(&text, &known, &own, term).map_err(refused)?;
+        // If a crash interrupted this recovery, keep its term: all survivors must use the same one.
+        if self.identity.forced() == Some(&known) && known.members == forced.members {
+            forced = known;
+        } else if let Some(why) = peers_file::find_live_leader(&known, &forced, settings) {
+            let text = format!("{why}: remove the file, and start this node normally");
+            return Err(StartError(peers_file::refusal(&text)));
+        }
+        self.force(forced, ForcedBy::PeersFile);
+        Ok(())
+    }
+
+    fn check_members(&mut self) -> Result<(), StartError> {
+        let Some(membership) = self.membership() else {
+            if self.last() == EntryId::default() {
+                return Ok(());
+            }
+            let text = "the log has entries but names no members: files of the data directory are \
+                        missing; restore a backup into a new one";
+            return Err(StartError(text.to_owned()));
+        };
+        let own = membership.members.get(&self.identity.id);
+        if own.is_some_and(|own| own.incarnation != self.identity.incarnation) {
+            // Another directory took over this id. This node no longer votes; its peers will tell
+            // it.
+            log::warn!("node {} has another data directory by now", self.identity.id);
+        }
+        if self.identity.cluster().is_none() {
+            return Ok(());
+        }
+        // For a node that is bound already, this only compares.
+        let cluster = membership.cluster.clone();
+        self.identity.bind(&cluster).map_err(start_error)
+    }
+}
+
+/// What a node knows when it opens its database and its log.
+struct StateChooser<'a> {
+    settings: &'a Settings,
+    identity: Option<&'a IdentityFile>,
+    watermark: Watermark,
+    archives: Option<&'a dyn ArchiveSource>,
+}
+
+impl StateChooser<'_> {
+    fn choose(&self) -> Result<StoredState, StartError> {
+        let directory = &self.settings.directory;
+        let examined = recovery::examine(&directory.join("db"));
+        let in_wal = match &examined {
+            Ok(marked) => UnmarkedFrames::read(marked).map_err(start_error)?.proved,
+            Err(_) => None,
+        };
+        let Some(in_wal) = in_wal else { return self.judge(examined) };
+        if !in_wal.covers_damage
+            && let Ok(stored) = self.judge(examined)
+            && stored.leads_to(&in_wal, directory)
+        {
+            return Ok(stored);
+        }
+        let stored = self.judge(Ok(in_wal.into_marked(&directory.join("db"))))?;
+        if let DatabasePlan::Keep(marked) = &stored.database {
+            log::warn!(
+                "the log, a body or a page is damaged, so the entries up to {} are taken from the \
+                 WAL; check the hardware",
+                marked.mark().standing.applied.index
+            );
+        }
+        Ok(stored)
+    }
+
+    fn judge(&self, examined: Result<Marked, RecoveryError>) -> Result<StoredState, StartError> {
+        let Self { settings, identity, watermark, archives } = *self;
+        let database = DatabasePlan::new(examined, settings, identity, archives)?;
+        let standing = database.standing();
+        let (log, repair) =
+            LogOpener { settings, identity, standing, watermark, archives }.open()?;
+        if !standing.begins_log && !scan::holds(&log, standing.applied) {
+            return Err(StartError(format!(
+                "the database stands at entry {} of term {}, the log holds entries {} to {}: they \
+                 do not belong together; {}",
+                standing.applied.index,
+                standing.applied.term,
+                log.start().index + 1,
+                log.last().index,
+                recovery::remedy(&settings.directory.join("db"))
+            )));
+        }
+        let mut content = scan::scan(&log, &settings.directory.join("bodies"), standing.applied)?;
+        let first = membership_of_mark(standing)?.map(|members| (content.start.index, members));
+        content.memberships.splice(..0, first);
+        Ok(StoredState { database, log, repair, content })
+    }
+}
+
+impl StoredState {
+    /// Whether the log and its bodies have all entries up to that state.
+    fn leads_to(&self, state: &WalState, directory: &Path) -> bool {
+        let end = state.standing().applied;
+        let needed = self.database.standing().applied.index + 1..=end.index;
+        let mut named = self.content.bodies.iter().filter(|(index, _)| needed.contains(index));
+        scan::holds(&self.log, end)
+            && Bodies::open(&directory.join("bodies"))
+                .is_ok_and(|bodies| named.all(|(_, name)| bodies.is_whole(name).unwrap_or(false)))
+    }
+}
+
+/// Opens the disk reserve, and releases it if the disk is too full for the writes at startup.
+fn open_reserve(settings: &Settings) -> Result<Reserve, StartError> {
+    let directory = &settings.directory;
+    let mut reserve = Reserve::open(directory, settings.disk.reserve_bytes).map_err(start_error)?;
+    if is_full(directory) && reserve.is_held() {
+        log::warn!("the disk is full: the reserve is given up so that the node can start");
+        reserve.give_up().map_err(start_error)?;
+    }
+    Ok(reserve)
+}
+
+/// Reads the membership from the database's mark. It can serve as the membership at the log's
+/// start, because applied entries are committed and no earlier membership can return.
+fn membership_of_mark(standing: &Standing) -> Result<Option<Membership>, StartError> {
+    let text = &standing.membership;
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let Some(membership) = Membership::decode(text.as_bytes()) else {
+        let text = "the mark of the database names no members: it was written by another version";
+        return Err(StartError(text.to_owned()));
+    };
+    Ok(Some(membership))
+}
+
+/// Creates the identity for a new directory, or for one from an older, single-node release.
+fn new_identity(
+    settings: &Settings,
+    membership: Option<&Membership>,
+) -> Result<IdentityFile, StartError> {
+    let wanted =
+        settings.id.as_ref().or(settings.cluster.new_id.as_ref()).unwrap_or(&settings.raft_address);
+    let (id, incarnation) = match membership {
+        None => {
+            check_length(wanted)?;
+            (wanted, None)
+        }
+        Some(membership) => match membership.members.values().next() {
+            Some(only) if membership.members.len() == 1 && only.incarnation.is_empty() => {
+                check_name(settings, &only.id)?;
+                (&only.id, Some(String::new()))
+            }
+            Some(_) | None => {
+                return Err(StartError(format!(
+                    "the data directory has lost its file identity: bring it back, or, {}",
+                    recovery::remedy(&settings.directory.join("db"))
+                )));
+            }
+        },
+    };
+    IdentityFile::create(&settings.directory, id.clone(), incarnation).map_err(start_error)
+}
+
+/// Checks that the id and incarnation together fit the name length that peers accept.
+fn check_length(id: &str) -> Result<(), StartError> {
+    let bytes_max = NAME_BYTES_MAX - os::RANDOM_NAME_BYTES - 1;
+    if id.len() <= bytes_max {
+        return Ok(());
+    }
+    Err(StartError(format!(
+        "the name of this node has {} bytes, and may have {bytes_max}: give it a shorter one by \
+         -node-id",
+        id.len()
+    )))
+}
+
+/// Checks that the configured id matches the one stored in the directory.
+fn check_name(settings: &Settings, id: &str) -> Result<(), StartError> {
+    match &settings.id {
+        Some(wanted) if wanted != id => Err(StartError(format!(
+            "this data directory belongs to node {id}, not to {wanted}: start it with -node-id of \
+             that name, or give {wanted} a directory of its own"
+        ))),
+        Some(_) | None => Ok(()),
+    }
+}

@@ -1,0 +1,68 @@
+//! The commands that a refused start and `rescue` print bring the rows back.
+
+use std::fs;
+use std::process::Command;
+
+use crate::promises::crashed_node::{
+    COUNT, ORDERS, crashed, crashed_after, erase_end_of_log, text,
+};
+use crate::support::corrupt;
+use crate::support::programs::{client_program, server_program};
+use crate::support::server::{Options, Server, run};
+
+/// Runs a line in a shell whose client talks to `server`.
+fn run_as_printed(server: &Server, line: &str) {
+    let programs = r#"quorlited() { "$S" "$@"; }; quorlite() { "$C" -H "$H" "$@"; }"#;
+    let mut shell = Command::new("sh");
+    shell.arg("-c").arg(format!("{programs}; {line}")).current_dir(server.scratch());
+    shell.env("S", server_program()).env("C", client_program()).env("HOME", server.scratch());
+    let ran = shell.env("H", server.http().to_string()).output().expect("it runs");
+    let has_saved_a_part = line.starts_with("quorlited rescue") && ran.status.code() == Some(3);
+    assert!(ran.status.success() || has_saved_a_part, "{line}: {ran:?}");
+}
+
+fn follow_refusal(spoil: impl FnOnce(&Server)) {
+    let home = tempfile::tempdir().expect("a folder can be made");
+    let mut server = crashed_after(Options::default().directory(&home.path().join("my node")), &[]);
+    spoil(&server);
+    assert!(!server.start_or_end(), "it starts");
+    let log = server.log();
+    let refusal = log.lines().last().expect("it says why");
+    let advised = |start: &str| refusal.split('`').find(|it| it.starts_with(start)).expect(refusal);
+    run_as_printed(&server, advised("quorlited rescue"));
+    run_as_printed(&server, advised("quorlited forget"));
+    server.start();
+    run_as_printed(&server, advised("quorlite restore"));
+    assert_eq!(server.value(COUNT), ORDERS, "the orders");
+}
+
+#[test]
+fn server_start_with_a_damaged_log() {
+    follow_refusal(erase_end_of_log);
+}
+
+#[test]
+fn server_start_with_lost_marks() {
+    follow_refusal(|server| {
+        for name in ["db/mark", "db/mark.spare"] {
+            fs::write(server.directory().join(name), "").unwrap();
+        }
+    });
+}
+
+#[test]
+fn server_start_with_a_changed_file() {
+    follow_refusal(|server| {
+        let path = corrupt::database_in(server.directory());
+        corrupt::overwrite(&path, fs::read(&path).unwrap().len(), &[1; 4096]);
+    });
+}
+
+#[test]
+fn server_rescue() {
+    let (old, new) = (crashed(), Server::fresh());
+    let (_, _, said) =
+        run(&["rescue", text(old.directory()), text(&new.scratch().join("my rows.db"))]);
+    run_as_printed(&new, said.lines().find_map(|line| line.split_once("run: ")).expect(&said).1);
+    assert_eq!(new.value(COUNT), ORDERS);
+}
