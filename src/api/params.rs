@@ -59,6 +59,8 @@ pub(super) enum QueryFlag {
     Report,
     Incomplete,
     Fail,
+    Codes,
+    KeepForeignKeys,
     Leader,
 }
 
@@ -300,6 +302,8 @@ fn flag(name: &str) -> Option<QueryFlag> {
         "force" => QueryFlag::Force,
         "incomplete" => QueryFlag::Incomplete,
         "fail" => QueryFlag::Fail,
+        "codes" => QueryFlag::Codes,
+        "keep_foreign_keys" => QueryFlag::KeepForeignKeys,
         "leader" => QueryFlag::Leader,
         _ => return None,
     })

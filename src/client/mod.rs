@@ -14,7 +14,7 @@
 //! | `manual`         | the `man` page and `help` topics                      |
 //! | `failure`        | exit statuses and the error type                      |
 //! | `connection`     | connection settings and the HTTP client               |
-//! | `hrana`          | a session on the server, for scripts and the shell    |
+//! | `sender`         | sends the SQL of all commands and of the shell        |
 //! | `interpreter`    | reads and runs statements and dot-commands            |
 //! | `results`        | parses SQL responses                                  |
 //! | `output`         | rows in eight formats                                 |
@@ -69,7 +69,6 @@ mod failure;
 mod forget;
 mod help;
 mod history;
-mod hrana;
 mod inspect;
 mod interpreter;
 mod interrupt;
@@ -89,6 +88,7 @@ mod results;
 mod revert;
 mod screen;
 mod secrets;
+mod sender;
 pub(super) mod session;
 mod settings;
 mod settings_call;

@@ -7,21 +7,13 @@ use std::slice::ChunksExact;
 use serde::de::{Deserialize, Deserializer, Error, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::connection::{self, ServerResponse, SideEffect, leaves_outcome_unknown};
+use super::connection::{self, ServerResponse, SideEffect};
 use super::failure::{Failure, Status};
-
-/// Prefixes of top-level errors that mean the node is temporarily unavailable.
-const NOT_READY: &[&str] = &[
-    "leader not found",
-    "leadership was not confirmed",
-    "not leader",
-    "stale read",
-    "store not open",
-    "store not ready",
-];
+use crate::util::error_code::{leaves_outcome_unknown, means_not_ready};
+use crate::util::sql_cause::SqlCause;
 
 /// Ends the message of a failure that comes after a part of the response was printed.
-pub(super) const INCOMPLETE: &str = "; the output is incomplete";
+const INCOMPLETE: &str = "; the output is incomplete";
 
 /// The buffered response body, or one part of it, from which [`Results`] borrow.
 #[derive(Debug)]
@@ -99,16 +91,14 @@ impl ResponseBody {
                 self.malformed(&Failure::not_of_this_api().text)
             }
         })?;
-        said.map(|results| results.at(self.position)).map_err(|failure| {
-            let begins = |with: &&str| failure.text.starts_with(with);
-            let may_be_done =
-                self.effect == SideEffect::Some && leaves_outcome_unknown(&failure.text);
-            let status = match failure.status {
-                Status::Refused if may_be_done => Status::Unknown,
-                Status::Refused if NOT_READY.iter().any(begins) => Status::NotReady,
-                other => other,
+        said.map(|results| results.at(self.position)).map_err(|RequestError { text, is_queued }| {
+            let status = match self.effect {
+                _ if is_queued => Status::Refused,
+                SideEffect::Some if leaves_outcome_unknown(&text) => Status::Unknown,
+                _ if means_not_ready(&text) => Status::NotReady,
+                _ => Status::Refused,
             };
-            self.position.explain(Failure { status, ..failure })
+            self.position.explain(Failure::new(status, text))
         })
     }
 
@@ -151,7 +141,35 @@ pub(super) struct Results<'a> {
 pub(super) enum StatementReply<'a> {
     Rows(Rows<'a>),
     WriteCounts(WriteCounts),
-    Failed(String),
+    Failed(StatementError),
+}
+
+/// The error of one statement. Its message may hold a user's words, so only `cause` may decide.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
+pub(super) struct StatementError {
+    pub(super) message: String,
+    pub(super) cause: Option<SqlCause>,
+}
+
+impl StatementError {
+    pub(super) fn failure(&self) -> Failure {
+        let is_denied = self.cause == Some(SqlCause::NotPermitted);
+        Failure::new(if is_denied { Status::Unauthorised } else { Status::Refused }, self)
+    }
+}
+
+impl From<&StatementError> for String {
+    fn from(error: &StatementError) -> String {
+        error.message.clone()
+    }
+}
+
+/// The top-level error of a response.
+struct RequestError {
+    text: String,
+    /// The queue reports the error of a statement in this place.
+    is_queued: bool,
 }
 
 /// The rows of a query.
@@ -189,16 +207,18 @@ impl<'a> Results<'a> {
     /// Parses a response of `/db/query`, `/db/execute`, `/db/request` or `/db/load`. Fails if it is
     /// malformed or has a top-level error.
     pub(super) fn parse(bytes: &'a [u8]) -> Result<Results<'a>, Failure> {
-        Results::read(bytes).map_err(|_| Failure::not_of_this_api())?
+        Results::read(bytes)
+            .map_err(|_| Failure::not_of_this_api())?
+            .map_err(|error| Failure::refused(error.text))
     }
 
     /// Parses a response. The inner error is the server's top-level error.
-    fn read(bytes: &'a [u8]) -> serde_json::Result<Result<Results<'a>, Failure>> {
+    fn read(bytes: &'a [u8]) -> serde_json::Result<Result<Results<'a>, RequestError>> {
         let all: BTreeMap<String, &'a RawValue> = serde_json::from_slice(bytes)?;
-        if let Some(error) = read::<String>(&all, "error")? {
-            return Ok(Err(Failure::refused(error)));
+        let sequence_number: Option<i64> = read(&all, "sequence_number")?;
+        if let Some(text) = read(&all, "error")? {
+            return Ok(Err(RequestError { text, is_queued: sequence_number.is_some() }));
         }
-        let sequence_number = read(&all, "sequence_number")?;
         let listed: Option<Vec<BTreeMap<String, &'a RawValue>>> = read(&all, "results")?;
         if listed.is_none() && sequence_number.is_none() {
             return Err(Error::custom("there are no results"));
@@ -213,7 +233,7 @@ impl<'a> Results<'a> {
         if position.is_continued {
             match self.results.first_mut() {
                 Some(StatementReply::Rows(rows)) => rows.is_continued = true,
-                Some(StatementReply::Failed(why)) => why.push_str(INCOMPLETE),
+                Some(StatementReply::Failed(why)) => why.message.push_str(INCOMPLETE),
                 Some(StatementReply::WriteCounts(_)) | None => {}
             }
         }
@@ -236,10 +256,15 @@ impl<'a> Results<'a> {
         })
     }
 
-    /// The first statement that failed, counted from 0, and why.
+    /// Like `error`, with only the message.
     pub(super) fn failure(&self) -> Option<(usize, &str)> {
+        self.error().map(|(position, error)| (position, error.message.as_str()))
+    }
+
+    /// The first statement that failed, counted from 0, and why.
+    pub(super) fn error(&self) -> Option<(usize, &StatementError)> {
         self.numbered().find_map(|(position, outcome)| match outcome {
-            StatementReply::Failed(why) => Some((position, why.as_str())),
+            StatementReply::Failed(why) => Some((position, why)),
             StatementReply::Rows(_) | StatementReply::WriteCounts(_) => None,
         })
     }
@@ -248,8 +273,13 @@ impl<'a> Results<'a> {
 impl<'a> StatementReply<'a> {
     fn read(fields: &BTreeMap<String, &'a RawValue>) -> serde_json::Result<StatementReply<'a>> {
         let seconds = read(fields, "time")?;
-        if let Some(text) = read(fields, "error")? {
-            return Ok(StatementReply::Failed(text));
+        if let Some(message) = read::<String>(fields, "error")? {
+            let cause = if fields.contains_key("code") {
+                read(fields, "cause")?.and_then(SqlCause::parse)
+            } else {
+                SqlCause::of(None, &message)
+            };
+            return Ok(StatementReply::Failed(StatementError { message, cause }));
         }
         if let Some(columns) = read(fields, "columns")? {
             let types = read(fields, "types")?.unwrap_or_default();
@@ -338,7 +368,7 @@ mod tests {
         assert!(
             matches!(all.results[1], StatementReply::WriteCounts(done) if done == WriteCounts::default())
         );
-        assert!(matches!(&all.results[3], StatementReply::Failed(text) if text == "no"));
+        assert!(matches!(&all.results[3], StatementReply::Failed(text) if text.message == "no"));
         assert_eq!(Results::parse(br#"{"results":[],"error":"e"}"#).unwrap_err().text, "e");
         assert!(Results::parse(b"<html>").is_err());
         let uneven = br#"{"results":[{"columns":["a"],"values":[[1,2]]}]}"#;

@@ -14,6 +14,7 @@ use rusqlite::{Connection, Error, Result, ffi};
 use serde::{Deserialize, Serialize};
 
 use crate::command::Statement;
+use crate::db::run::codes;
 use crate::db::run::outcome::Rows;
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::foreign_keys::KeyEnforcement;
@@ -23,31 +24,6 @@ use crate::db::sql::scan;
 use crate::db::sql::splitter::Splitter;
 use crate::os;
 use crate::util::advice::advice;
-
-/// The names of the result codes that a statement can cause.
-const CODES: &[(i32, &str)] = &[
-    (ffi::SQLITE_ABORT, "SQLITE_ABORT"),
-    (ffi::SQLITE_AUTH, "SQLITE_AUTH"),
-    (ffi::SQLITE_CONSTRAINT, "SQLITE_CONSTRAINT"),
-    (ffi::SQLITE_CONSTRAINT_CHECK, "SQLITE_CONSTRAINT_CHECK"),
-    (ffi::SQLITE_CONSTRAINT_DATATYPE, "SQLITE_CONSTRAINT_DATATYPE"),
-    (ffi::SQLITE_CONSTRAINT_FOREIGNKEY, "SQLITE_CONSTRAINT_FOREIGNKEY"),
-    (ffi::SQLITE_CONSTRAINT_NOTNULL, "SQLITE_CONSTRAINT_NOTNULL"),
-    (ffi::SQLITE_CONSTRAINT_PRIMARYKEY, "SQLITE_CONSTRAINT_PRIMARYKEY"),
-    (ffi::SQLITE_CONSTRAINT_ROWID, "SQLITE_CONSTRAINT_ROWID"),
-    (ffi::SQLITE_CONSTRAINT_TRIGGER, "SQLITE_CONSTRAINT_TRIGGER"),
-    (ffi::SQLITE_CONSTRAINT_UNIQUE, "SQLITE_CONSTRAINT_UNIQUE"),
-    (ffi::SQLITE_CORRUPT, "SQLITE_CORRUPT"),
-    (ffi::SQLITE_FULL, "SQLITE_FULL"),
-    (ffi::SQLITE_INTERRUPT, "SQLITE_INTERRUPT"),
-    (ffi::SQLITE_LOCKED, "SQLITE_LOCKED"),
-    (ffi::SQLITE_MISMATCH, "SQLITE_MISMATCH"),
-    (ffi::SQLITE_NOMEM, "SQLITE_NOMEM"),
-    // The values do not match the parameters. This is libSQL's name.
-    (ffi::SQLITE_RANGE, "ARGS_INVALID"),
-    (ffi::SQLITE_READONLY, "SQLITE_READONLY"),
-    (ffi::SQLITE_TOOBIG, "SQLITE_TOOBIG"),
-];
 
 /// The pages of a session's temporary objects that stay in memory. The others are in a file.
 const CACHED_PAGES: u64 = 16;
@@ -217,11 +193,10 @@ impl StepError {
     }
 
     pub(in crate::db) fn of_sqlite(code: i32, message: String) -> Self {
-        let name = |wanted| CODES.iter().find(|(code, _)| *code == wanted).map(|(_, name)| *name);
-        let extended_code = if code > 0xff { name(code) } else { None };
+        let (primary, extended) = (codes::name(code & 0xff), codes::name(code));
         Self {
-            code: name(code & 0xff).unwrap_or("SQLITE_ERROR"),
-            extended_code,
+            code: primary,
+            extended_code: (extended != primary).then_some(extended),
             message,
             inserts_done: 0,
         }

@@ -18,6 +18,7 @@ use crate::db::idempotency::IdempotencyKey;
 use crate::db::outcome::Outcome;
 use crate::db::query_log::{self, SqlSender};
 use crate::db::readers::Gone;
+use crate::db::report::RequestReport;
 use crate::memory::{self, Reservation};
 use crate::os;
 use crate::raft::{EntryId, Term};
@@ -101,6 +102,7 @@ pub(crate) struct WriteOptions {
     /// When the request arrived, and whether its client has gone.
     pub(crate) client: Option<(Instant, Gone)>,
     pub(crate) key: Option<Arc<IdempotencyKey>>,
+    pub(crate) report: Option<Arc<RequestReport>>,
     /// When it arrived, if it is a barrier: an empty write that only waits for the earlier ones.
     pub(crate) barrier_since: Option<Instant>,
     /// Whether it writes only locks.

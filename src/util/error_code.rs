@@ -1,28 +1,48 @@
-//! Codes for the errors on which a caller chooses a status or a retry.
+//! Codes for the errors of whole requests, on which a caller chooses a status or a retry.
 //!
 //! A server sends the code in the header [`HEADER`]. Older programs ignore it.
 //!
-//! Some errors have only a message: those of an older server, those of one statement in a response,
-//! and the released Rust types such as `Fault` and `ProposeError`, which can gain no field.
+//! Some errors have only a message: those of rqlite or an older server, and the released Rust types
+//! such as `Fault` and `ProposeError`, which can gain no field.
 //! [`ErrorCode::of_message`] finds their codes by the phrases below. Each such message is built
 //! from its phrase. A phrase must never change, because released programs send it and look for it.
+//!
+//! The error of a statement may hold a user's words, and must never come here: see `sql_cause`.
 
 /// The response header that holds the code of an error.
 pub(crate) const HEADER: &str = "X-QUORLITE-ERROR";
+
+/// The response header for a side effect that the sender may not have meant.
+pub(crate) const WARNING_HEADER: &str = "X-QUORLITE-WARNING";
+
+/// In a response, the cluster's setting: `on` or `off`. In a request, that of a new session: the
+/// same, `cluster`, or `rows`, which leaves DROP and ALTER to the cluster's setting.
+pub(crate) const FOREIGN_KEYS_HEADER: &str = "X-QUORLITE-FOREIGN-KEYS";
 
 pub(crate) const MEMORY_LIMIT: &str = "this needs more memory than the node has for one request";
 pub(crate) const MEMORY_BUSY: &str =
     "other requests kept the node's memory for too long: try again, or raise -memory-max";
 pub(crate) const NOT_UPGRADED: &str = "upgraded from release 0.1.0";
-pub(crate) const NOT_PERMITTED: &str = "needs the permission";
+
+/// How rqlite's errors begin if the node is unavailable for a while.
+const NOT_READY: [&str; 6] = [
+    "leader not found",
+    "leadership was not confirmed",
+    "not leader",
+    "stale read",
+    "store not open",
+    "store not ready",
+];
+
+/// How they begin if the write may still be applied.
+const UNKNOWN: [&str; 3] = ["leadership lost", "timed out enqueuing", "context deadline exceeded"];
 
 /// Each code, its value in [`HEADER`], and its phrases. The first match counts. Servers now send
 /// the header with a lost session, so those phrases are only for older ones.
-const CODES: [(ErrorCode, &str, &[&str]); 6] = [
+const CODES: [(ErrorCode, &str, &[&str]); 5] = [
     (ErrorCode::MemoryLimit, "memory-limit", &[MEMORY_LIMIT]),
     (ErrorCode::MemoryBusy, "memory-busy", &[MEMORY_BUSY]),
     (ErrorCode::NotUpgraded, "not-upgraded", &[NOT_UPGRADED]),
-    (ErrorCode::NotPermitted, "not-permitted", &[NOT_PERMITTED]),
     (ErrorCode::TemporaryTablesLost, "temporary-tables-lost", &["temporary tables are lost"]),
     (ErrorCode::SessionLost, "session-lost", &["does not have the session", "this baton"]),
 ];
@@ -36,8 +56,6 @@ pub(crate) enum ErrorCode {
     MemoryBusy,
     /// The request cannot run while a member has release 0.1.0.
     NotUpgraded,
-    /// The user lacks the permission for one statement.
-    NotPermitted,
     /// Like `SessionLost`, for a session that had temporary tables.
     TemporaryTablesLost,
     /// The server does not accept the baton, so the client must begin a new session.
@@ -64,6 +82,16 @@ impl ErrorCode {
         }
         None
     }
+}
+
+/// Whether a request with this error may succeed later.
+pub(crate) fn means_not_ready(message: &str) -> bool {
+    NOT_READY.iter().any(|beginning| message.starts_with(beginning))
+}
+
+/// Whether a write with this error may still be applied.
+pub(crate) fn leaves_outcome_unknown(message: &str) -> bool {
+    UNKNOWN.iter().any(|beginning| message.starts_with(beginning))
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ pub(crate) mod json;
 pub(crate) mod packed;
 pub(crate) mod separated;
 pub(crate) mod sorting;
+pub(crate) mod sql_cause;
 pub(crate) mod stop;
 pub(crate) mod streams;
 pub(crate) mod target_url;

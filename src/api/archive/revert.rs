@@ -146,6 +146,7 @@ fn run(call: &RouteCall<'_, '_>, goal: RevertGoal, report: &mut RevertReport) ->
         "changes": plan.preview.differences.iter().map(describe).collect::<Value>(),
         "pragmas": plan.preview.pragmas.iter().map(|(name, _)| *name).collect::<Value>(),
         "can_skip": matches!(refusal, Some(RevertError::Hidden(_))),
+        "can_renumber": refusal.as_ref().is_some_and(RevertError::yields_to_new_ids),
         "refusal": refusal.map(|why| why.to_string()),
     }))
 }

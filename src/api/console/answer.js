@@ -16,6 +16,7 @@
  * @property {number} [rows_affected]
  * @property {number} [time]
  * @property {string} [error]
+ * @property {string} [cause]
  * @property {string} [remark] The page adds it if the result alone would mislead.
  * @property {import("./download.js").Read} [read] The page adds it if it may run the statement again.
  *

@@ -93,7 +93,7 @@ export async function json(path, options = {}) {
  */
 export async function run(path, statements, options = {}) {
   const response = await call(
-    `${path}${path.includes("?") ? "&" : "?"}timings&stored&exact&blob_array`,
+    `${path}${path.includes("?") ? "&" : "?"}timings&stored&exact&blob_array&codes`,
     {
       ...options,
       method: "POST",

@@ -11,7 +11,7 @@ import { number, sentence } from "./format.js";
  * @typedef {{ request: number | null, numbers: (number | null)[] }} Part
  * @typedef {{ kept_statements?: string[], doubtful_statements?: string[], can_skip?: boolean }} Later
  * @typedef {{ table: string, old: number, new: number }} NewId
- * @typedef {Effect & Part & Later & { entry: number, tag: string, shown?: string, refusal: string | null, new_ids?: NewId[] }} Preview
+ * @typedef {Effect & Part & Later & { entry: number, tag: string, shown?: string, refusal: string | null, new_ids?: NewId[], can_renumber?: boolean }} Preview
  */
 
 const KINDS = /** @type {const} */ (["added", "removed", "changed"]);
@@ -91,6 +91,6 @@ export function revertView(preview, onChange, choose) {
     refusal && !preview.can_skip
       ? notice("bad", "This entry cannot be reverted", ...sentence(refusal).split("\n"))
       : control(preview, onChange),
-    refusal?.includes("--new-ids") && row(button("Preview with new ids", () => choose("new_ids"))),
+    preview.can_renumber && row(button("Preview with new ids", () => choose("new_ids"))),
   );
 }

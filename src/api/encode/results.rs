@@ -17,9 +17,12 @@ use super::table::ResultSetEncoder;
 use super::text::TextFormat;
 use crate::api::params::{Params, QueryFlag};
 use crate::command::Value;
+use crate::db::codes;
 use crate::db::outcome::{Cell, Columns, Outcome, Row, StatementResult};
+use crate::db::report::ResultCodes;
 use crate::db::session::StoredTexts;
 use crate::http::{Outlet, Reply};
+use crate::util::sql_cause::SqlCause;
 
 /// The endpoint being served. Each formats errors and writes slightly differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +46,8 @@ pub(in crate::api) struct ResultOptions {
     pub(in crate::api) lossless: bool,
     /// In a format other than JSON, puts `'` before text that a spreadsheet would run.
     pub(in crate::api) no_formulas: bool,
+    /// Whether an error comes with its `code` and `cause`.
+    pub(in crate::api) codes: bool,
     pub(in crate::api) timings: bool,
     pub(in crate::api) pretty: bool,
     /// Whether every error shows in the status, or else aborts the connection.
@@ -61,6 +66,7 @@ impl ResultOptions {
             exact: params.has(QueryFlag::Exact),
             lossless: params.has(QueryFlag::Lossless),
             no_formulas: params.has(QueryFlag::NoFormulas),
+            codes: params.has(QueryFlag::Codes),
             timings: params.has(QueryFlag::Timings),
             pretty: params.has(QueryFlag::Pretty),
             fails: params.has(QueryFlag::Fail),
@@ -83,7 +89,7 @@ impl ResultOptions {
     }
 }
 
-/// The top-level fields other than `results`.
+/// What a response has beside its outcomes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::api) struct ResponseEnvelope<'e> {
     /// A failure of the whole request.
@@ -93,6 +99,13 @@ pub(in crate::api) struct ResponseEnvelope<'e> {
     pub(in crate::api) sequence_number: Option<u64>,
     /// Not printed when 0.
     pub(in crate::api) raft_index: u64,
+    pub(in crate::api) codes: Option<&'e ResultCodes>,
+}
+
+impl ResponseEnvelope<'_> {
+    pub(super) fn code(&self, position: usize) -> Option<i32> {
+        self.codes?.get(&position).copied()
+    }
 }
 
 /// Initial buffer size, enough for most responses without rows.
@@ -116,7 +129,9 @@ pub(in crate::api) fn encode_with_texts(
 ) -> Vec<u8> {
     let mut out = Vec::with_capacity(CAPACITY);
     out.extend(HEAD);
-    push_array(&mut out, outcomes, |out, outcome| push_buffered(out, outcome, texts, form));
+    push_array(&mut out, outcomes.iter().enumerate(), |out, (position, outcome)| {
+        push_buffered(out, outcome, envelope.code(position), texts, form);
+    });
     push_envelope(&mut out, envelope, form);
     if form.pretty { indent(&out) } else { out }
 }
@@ -150,17 +165,23 @@ pub(in crate::api) fn push_envelope(
 }
 
 /// Appends an outcome whose rows are in memory.
-fn push_buffered(out: &mut Vec<u8>, outcome: &Outcome, texts: &StoredTexts, form: ResultOptions) {
+fn push_buffered(
+    out: &mut Vec<u8>,
+    outcome: &Outcome,
+    code: Option<i32>,
+    texts: &StoredTexts,
+    form: ResultOptions,
+) {
     out.push(b'{');
     let StatementResult::Rows(rows) = &outcome.result else {
-        return push_outcome(out, None, outcome, form);
+        return push_outcome(out, None, outcome, code, form);
     };
     let (names, declared) = (rows.columns.clone(), rows.declared.clone());
     let mut table = ResultSetEncoder::new(Columns { names, declared }, form);
     for (number, row) in rows.values.chunks_exact(rows.columns.len().max(1)).enumerate() {
         table.push_row(out, &RowWithTexts { row, first: number * row.len(), texts });
     }
-    push_outcome(out, Some(table), outcome, form);
+    push_outcome(out, Some(table), outcome, code, form);
 }
 
 /// Completes a statement's open result object. `table` has encoded the rows in it.
@@ -168,6 +189,7 @@ pub(in crate::api) fn push_outcome<R>(
     out: &mut Vec<u8>,
     table: Option<ResultSetEncoder>,
     Outcome { result, seconds }: &Outcome<R>,
+    code: Option<i32>,
     form: ResultOptions,
 ) {
     let shows_no_rows = table.is_none() && form.endpoint == SqlEndpoint::Query && form.associative;
@@ -184,6 +206,11 @@ pub(in crate::api) fn push_outcome<R>(
             out.extend(if shows_no_rows { &br#""rows":[],"error":"#[..] } else { br#""error":"# });
             push_string(out, error);
             out.push(b',');
+            if form.codes
+                && let Some(code) = code
+            {
+                push_code(out, codes::name(code), error);
+            }
         }
     }
     if form.timings
@@ -199,6 +226,16 @@ pub(in crate::api) fn push_outcome<R>(
     // Every field ends with a comma, so drop the last one.
     out.pop_if(|last| *last == b',');
     out.push(b'}');
+}
+
+fn push_code(out: &mut Vec<u8>, code: &str, error: &str) {
+    out.extend(b"\"code\":");
+    push_string(out, code);
+    if let Some(cause) = SqlCause::of(Some(code), error) {
+        out.extend(b",\"cause\":");
+        push_string(out, cause.name());
+    }
+    out.push(b',');
 }
 
 fn push_written(out: &mut Vec<u8>, last_insert_id: i64, rows_affected: u64) {
@@ -275,6 +312,7 @@ mod tests {
         exact: false,
         lossless: false,
         no_formulas: false,
+        codes: false,
         timings: false,
         pretty: false,
         fails: false,
@@ -386,6 +424,7 @@ mod tests {
             seconds: 0.25,
             sequence_number: Some(3),
             raft_index: 9,
+            codes: None,
         };
         let form = ResultOptions { timings: true, ..PLAIN };
         let expected =

@@ -92,7 +92,8 @@ pub(in crate::api) fn send_held(
 ) -> io::Result<Vec<u8>> {
     // The caller has seen all errors, and has set the status.
     let mut encoder = JsonEncoder::new(outlet, ResultOptions { fails: false, ..form });
-    for Outcome { result, seconds } in outcomes {
+    for (position, Outcome { result, seconds }) in outcomes.into_iter().enumerate() {
+        encoder.code = envelope.code(position);
         let result = result.map_rows(|Rows { columns: names, declared, values }| {
             let rows = values.chunks_exact(names.len().max(1));
             encoder.columns(Columns { names, declared });
@@ -117,6 +118,8 @@ struct JsonEncoder<'o> {
     statement_at: Option<usize>,
     /// The current statement's row encoder, once its columns are known.
     table: Option<ResultSetEncoder>,
+    /// The result code of the current statement, if it has failed.
+    code: Option<i32>,
     /// The client is gone, or sending was abandoned.
     is_lost: bool,
     /// Whether the status says that something has failed.
@@ -138,6 +141,7 @@ impl<'o> JsonEncoder<'o> {
             buffer,
             indenter: Indenter::default(),
             table: None,
+            code: None,
             is_lost: false,
             is_marked: false,
             late: None,
@@ -194,7 +198,7 @@ impl<'o> JsonEncoder<'o> {
         } else {
             let cut =
                 Outcome::<()> { result: StatementResult::Failed(error.clone()), seconds: None };
-            push_outcome(&mut self.buffer, self.table.take(), &cut, self.form);
+            push_outcome(&mut self.buffer, self.table.take(), &cut, None, self.form);
         }
         self.finish(envelope)
     }
@@ -242,6 +246,10 @@ impl Receiver for JsonEncoder<'_> {
         !self.is_lost
     }
 
+    fn result_code(&mut self, code: i32) {
+        self.code = Some(code);
+    }
+
     fn end(&mut self, outcome: Outcome<()>) -> bool {
         if let StatementResult::Failed(error) = &outcome.result {
             self.counted.failures += 1;
@@ -257,7 +265,7 @@ impl Receiver for JsonEncoder<'_> {
         if self.table.is_none() {
             self.open();
         }
-        push_outcome(&mut self.buffer, self.table.take(), &outcome, self.form);
+        push_outcome(&mut self.buffer, self.table.take(), &outcome, self.code.take(), self.form);
         self.counted.outcomes += 1;
         self.statement_at = Some(self.buffer.len());
         self.should_send()

@@ -37,7 +37,7 @@ const NOT_FORWARDED: [&str; 14] = [
 ];
 
 /// Response headers relayed to the client, in the spelling that this node sends.
-const RELAYED: [&str; 24] = [
+const RELAYED: [&str; 26] = [
     "Accept-Ranges",
     "Allow",
     "Cache-Control",
@@ -52,8 +52,10 @@ const RELAYED: [&str; 24] = [
     "Retry-After",
     "WWW-Authenticate",
     "X-Content-Type-Options",
+    error_code::FOREIGN_KEYS_HEADER,
     error_code::HEADER,
     crate::db::lineage::HEADER,
+    error_code::WARNING_HEADER,
     MOMENT_HEADER,
     OLDEST_HEADER,
     "X-QUORLITE-OUTCOME",

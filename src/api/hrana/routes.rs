@@ -26,16 +26,13 @@ use crate::http::{Content, Reply};
 use crate::memory::Reservation;
 use crate::node::{ClientRequestState, SessionClient, SessionError};
 use crate::settings::Setting;
+use crate::util::error_code::FOREIGN_KEYS_HEADER;
 
 /// JavaScript's client reads an error only if the type has no charset.
 const JSON: &str = "application/json";
 
 /// Bytes buffered per response before sending.
 const BUFFER_BYTES_MAX: usize = 64 << 10;
-
-/// Whether a new session enforces foreign keys: `on`, `off`, as the `cluster` does, or at least
-/// for `rows`, which leaves DROP and ALTER to the cluster's setting.
-const FOREIGN_KEYS: &str = "X-QUORLITE-FOREIGN-KEYS";
 
 /// How the driver of knex, `@libsql/sqlite3`, begins its `User-Agent`.
 const KNEX_AGENT: &str = "node-fetch";
@@ -195,7 +192,7 @@ fn caller<'a>(call: &RouteCall<'a, '_>) -> Result<HranaCaller<'a>, Reply> {
         has_committed: false,
         held: None,
     };
-    let foreign_keys = match request.header(FOREIGN_KEYS) {
+    let foreign_keys = match request.header(FOREIGN_KEYS_HEADER) {
         Some("cluster") => Some(api.node.has_foreign_keys()),
         Some("rows") if api.node.has_foreign_keys() => Some(true),
         Some("rows") => None,

@@ -16,7 +16,8 @@ use crate::db::splitter::Splitter;
 use crate::memory::{MemoryShortage, Reservation};
 use crate::node::{ClientRequestState, LOST, Session, SessionError, lost};
 use crate::os;
-use crate::util::error_code::{ErrorCode, NOT_PERMITTED};
+use crate::util::error_code::ErrorCode;
+use crate::util::sql_cause::NOT_PERMITTED;
 
 /// The texts that a session may store. JavaScript's client stores up to 30.
 const STORED_MAX: usize = 128;
@@ -417,7 +418,7 @@ impl StepBuilder<'_, '_> {
         }
         let reads = step.class().may_read() && !step.class().is_pragma();
         if reads && !self.caller.may_read {
-            let message = format!("not authorized: this statement {NOT_PERMITTED} query");
+            let message = format!("{NOT_PERMITTED} query");
             step.kind = StepAction::invalid("SQLITE_AUTH", &message);
         }
         Ok(SessionStep { condition, wants_rows, ..step })

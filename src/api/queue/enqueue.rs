@@ -15,6 +15,7 @@ use crate::api::encode::reply;
 use crate::api::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndpoint};
 use crate::api::forward::Lookup;
 use crate::api::params::QueryFlag;
+use crate::api::sql::foreign_keys;
 use crate::api::sql::statements::check_legacy;
 use crate::command::BadBody;
 use crate::db::query_log;
@@ -114,6 +115,9 @@ fn put(
     let credentials = call.request.header("Authorization").map(str::to_owned);
     stats::add(Stat::QueuedWaits, call.has(QueryFlag::Wait).into());
     let (waiter, result) = call.has(QueryFlag::Wait).then(|| bounded(1)).unzip();
+    let turns_keys_off = !call.api.settings.queue.transaction
+        && foreign_keys::ends_with_keys_off(&submission.statements)
+        && call.node.has_foreign_keys();
     let is_alone = must_be_alone(&submission.statements);
     let (unwritten, number) =
         (&call.api.queue.shared.unwritten, submission.statements.len() as u64);
@@ -154,9 +158,10 @@ fn put(
         error: unwritten.as_ref().map(QueuedWriteError::why),
         seconds: started.elapsed().as_secs_f64(),
         sequence_number: Some(number),
-        raft_index: 0,
+        ..ResponseEnvelope::default()
     };
-    let reply = reply::bytes(results::encode(&[], envelope, form));
+    let mut reply = reply::bytes(results::encode(&[], envelope, form));
+    reply.headers.extend(turns_keys_off.then(foreign_keys::warn));
     Ok(match unwritten {
         Some(unwritten) => form.failed(unwritten.mark(reply)),
         None => reply,

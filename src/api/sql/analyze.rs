@@ -19,6 +19,7 @@ use crate::db::lexer::{Kind, Token, Tokens};
 use crate::http::Method;
 use crate::node::ReadError;
 use crate::os;
+use crate::util::sql_cause::SqlCause;
 
 /// Largest `N` for which `randomblob(N)` is replaced.
 const BLOB_BYTES_MAX: usize = 4096;
@@ -77,7 +78,7 @@ fn push_analysis(out: &mut Vec<u8>, statement: &Statement, error: Option<&str>, 
 
 /// Separates syntax errors from other SQLite errors, such as a missing table.
 fn is_about_syntax(error: &str) -> bool {
-    ["syntax error", "incomplete input", "unrecognized token"].iter().any(|t| error.contains(t))
+    matches!(SqlCause::of(None, error), Some(SqlCause::Syntax | SqlCause::Incomplete))
 }
 
 struct Rewriter<'r> {

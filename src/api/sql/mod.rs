@@ -1,6 +1,7 @@
 //! The routes that take SQL.
 
 pub(super) mod analyze;
+pub(super) mod foreign_keys;
 pub(super) mod keys;
 pub(super) mod statements;
 pub(super) mod watch;

@@ -4,9 +4,10 @@
 //! connection's thread and stop if the client disconnects. This file inspects SQL only to reject
 //! pragmas that would change the database file outside the node's control.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::keys;
+use super::{foreign_keys, keys};
 use crate::api::archive::moments::{self, AnsweredBy};
 use crate::api::body::{self, Submission};
 use crate::api::call::{RouteCall, RouteResult};
@@ -22,6 +23,7 @@ use crate::auth::{Needed, Permission};
 use crate::command::{Batch, Statement, with_user};
 use crate::db::idempotency::SkipReason;
 use crate::db::outcome::{Outcome, StatementResult};
+use crate::db::report::{RequestFacts, RequestReport};
 use crate::http::{Method, Reply};
 use crate::memory::{self, MemoryJob, MemoryShortage, Reservation};
 use crate::node::{Allowance, Answer, Handle, Level, ProposeError, Query, ReadError, WriteOptions};
@@ -146,7 +148,7 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
     let Submission { statements, mut payload, held } = submission;
     call.check_pragmas(&statements, mode.form)?;
     if statements.is_empty() {
-        return Ok(results(call, Answer { index: 0, outcomes: Vec::new() }, held, mode));
+        return Ok(results(call, Answer { index: 0, outcomes: Vec::new() }, None, held, mode));
     }
     check_legacy(call.node, &statements)?;
     if mode.level == Level::None && !call.node.is_leader() {
@@ -170,10 +172,12 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
     let allowance =
         if call.has(QueryFlag::UseReserve) { Allowance::Reserve } else { Allowance::Usual };
     let begin_by = queue_timeout(call.params).and_then(|wait| Instant::now().checked_add(wait));
+    let report = Arc::new(RequestReport::new(call.has(QueryFlag::KeepForeignKeys)));
     let terms = WriteOptions {
         begin_by,
         client: Some((mode.started, call.gone())),
         key,
+        report: Some(Arc::clone(&report)),
         ..WriteOptions::default()
     };
     let write = || call.node.execute_by(batch, &payload, wait_max, allowance, &terms);
@@ -182,9 +186,9 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
             stats::timed_write(write),
             terms.key.and_then(|key| os::lock(&key.skip_reason).take()),
         ) {
-            (Ok(answer), None) => results(call, answer, held, mode),
+            (Ok(answer), None) => results(call, answer, report.take(), held, mode),
             (Ok(answer), Some(SkipReason::Repeat(outcomes))) => {
-                results(call, Answer { outcomes, ..answer }, held, mode)
+                results(call, Answer { outcomes, ..answer }, report.take(), held, mode)
                     .with(keys::REPLAYED, "true")
             }
             (Ok(_), Some(skip_reason))
@@ -217,7 +221,7 @@ fn read(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode)
     let Submission { statements, payload, held } = submission;
     call.check_pragmas(&statements, mode.form)?;
     if statements.is_empty() && mode.form.text.is_none() {
-        return Ok(results(call, Answer { index: 0, outcomes: Vec::new() }, held, mode));
+        return Ok(results(call, Answer { index: 0, outcomes: Vec::new() }, None, held, mode));
     }
     let Some((responder, mut job, unapplied)) = begin_read(call, statements, mode)? else {
         return Ok(call.retry_elsewhere(&payload, mode.form));
@@ -280,6 +284,7 @@ pub(super) fn level(call: &RouteCall<'_, '_>) -> Level {
 fn results(
     call: &RouteCall<'_, '_>,
     answer: Answer,
+    facts: Option<RequestFacts>,
     held: Reservation,
     mode: RequestMode,
 ) -> Reply {
@@ -291,15 +296,20 @@ fn results(
     let raft_index = if call.has(QueryFlag::RaftIndex) { answer.index } else { 0 };
     let envelope = ResponseEnvelope { seconds, raft_index, ..ResponseEnvelope::default() };
     let bytes: u64 = answer.outcomes.iter().map(Outcome::bytes).sum();
-    let reply = if bytes + counted.outcomes * OUTCOME_BYTES <= RESULTS_BYTES_BUFFERED {
+    let headers = facts.as_ref().map(|facts| foreign_keys::headers(facts, mode.form.codes));
+    let codes = facts.map(|facts| facts.codes);
+    let mut reply = if bytes + counted.outcomes * OUTCOME_BYTES <= RESULTS_BYTES_BUFFERED {
+        let envelope = ResponseEnvelope { codes: codes.as_ref(), ..envelope };
         reply::bytes(results::encode(&answer.outcomes, envelope, mode.form))
     } else {
         let kept = memory::work().record(bytes);
         reply::pushed(Box::new(move |outlet| {
             let _until_the_last_row = (held, kept);
+            let envelope = ResponseEnvelope { codes: codes.as_ref(), ..envelope };
             rows::send_held(outlet, answer.outcomes, envelope, mode.form)
         }))
     };
+    reply.headers.extend(headers.unwrap_or_default());
     call.served(if failures > 0 { mode.form.failed(reply) } else { reply })
 }
 

@@ -11,9 +11,6 @@ use crate::client::failure::{Failure, Status};
 use crate::duration;
 use crate::tls::{NOTHING_IN_COMMON, is_of_handshake};
 
-/// Prefixes of rqlite errors after which a write may still be applied.
-const UNKNOWN: &[&str] = &["leadership lost", "timed out enqueuing", "context deadline exceeded"];
-
 /// How far a failed request got, which decides whether it can be retried.
 #[derive(Debug)]
 pub(super) enum SendFailure {
@@ -29,11 +26,6 @@ pub(super) enum SendFailure {
 pub(in crate::client) fn unknown(why: &str) -> Failure {
     let text = format!("nobody knows whether it was done, look before you repeat it: {why}");
     Failure::new(Status::Unknown, text)
-}
-
-/// Whether this server error leaves the outcome of a write unknown.
-pub(in crate::client) fn leaves_outcome_unknown(text: &str) -> bool {
-    UNKNOWN.iter().any(|beginning| text.starts_with(beginning))
 }
 
 /// Whether an error shows that the server refused this client before it took any request. With

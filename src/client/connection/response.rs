@@ -127,7 +127,7 @@ impl ServerResponse {
         let text = error_message(&text);
         // A proxy that lost its upstream does not know the outcome either.
         let is_open =
-            matches!(code, 502 | 504) || (code >= 500 && lost::leaves_outcome_unknown(&text));
+            matches!(code, 502 | 504) || (code >= 500 && error_code::leaves_outcome_unknown(&text));
         let is_unknown = is_unknown || (self.effect == SideEffect::Some && is_open);
         let status = match code {
             _ if is_unknown => return Err(lost::unknown(&word(&line, &text))),
@@ -137,7 +137,7 @@ impl ServerResponse {
             }
             401 | 403 => Status::Unauthorised,
             503 | TOO_MANY => Status::NotReady,
-            500 if text == "store not ready" || text == "leader not found" => Status::NotReady,
+            500 if error_code::means_not_ready(&text) => Status::NotReady,
             _ => Status::Refused,
         };
         Err(Failure::new(status, word(&line, &text)))

@@ -4,12 +4,14 @@
 //! its dot-commands, its output, when it sends, and what follows an error.
 
 mod reader;
+mod spool;
 
 use std::io::Read;
 
 use self::reader::InputReader;
+use self::spool::InputSpool;
 use super::failure::Failure;
-use super::hrana::{InputSpool, InputStatement};
+use super::sender::InputStatement;
 
 pub(super) use reader::{InputItem, ItemKind, Syntax, unreadable};
 

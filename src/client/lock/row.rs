@@ -17,6 +17,7 @@ use crate::client::sql::WatchRequest;
 use crate::db::locks::CREATE;
 use crate::os;
 use crate::util::json::json;
+use crate::util::sql_cause::SqlCause;
 
 /// The leader's clock in milliseconds.
 const NOW: &str = "CAST(unixepoch('subsec') * 1000 AS INTEGER)";
@@ -81,7 +82,7 @@ impl LockClaim {
         );
         let (lease, kept) = (self.lease.as_millis(), at_least.as_millis());
         let take = json!([sql, self.name, self.holder, os::random_name(), lease, kept, seen]);
-        self.write(session, &json!([[CREATE], take]))
+        value(&self.write(session, &json!([[CREATE], take]))?)
     }
 
     /// Returns whether the lock is still this run's.
@@ -99,20 +100,20 @@ impl LockClaim {
              RETURNING fence"
         );
         let update = json!([[sql, os::random_name(), self.name, self.holder]]);
-        absent_as_none(self.write(session, &update))
+        value_if_table(&self.write(session, &update)?)
     }
 
     /// One request may take an eighth of the lease, so that another node can be tried in time.
-    fn write(&self, session: &mut Session, statements: &Value) -> Result<Option<i64>, Failure> {
+    fn write(&self, session: &mut Session, statements: &Value) -> Result<ResponseBody, Failure> {
         let body = statements.to_string();
         let call = ClientCall::post(
-            "db/execute?transaction",
+            "db/execute?transaction&codes",
             CallBody::Json(body.as_bytes()),
             SideEffect::None,
         );
         let response =
             session.client.send(call.with_timeout(TimeoutPolicy::Within(self.lease / 8)))?;
-        value(&ResponseBody::of(response, SideEffect::None)?)
+        ResponseBody::of(response, SideEffect::None)
     }
 
     /// Returns the leader's clock, and how long ago its locks were replaced.
@@ -141,12 +142,9 @@ pub(super) fn next(
     watch_request: &mut WatchRequest,
     time: Duration,
 ) -> Result<Option<ObservedRow>, Failure> {
-    let text = match watch_request.poll(session, time) {
-        Ok(None) => return Ok(None),
-        Ok(Some(received)) => value::<String>(&received),
-        Err(failure) => Err(failure),
-    };
-    let row = absent_as_none(text)?.map(|text| serde_json::from_str(&text)).transpose();
+    let Some(received) = watch_request.poll(session, time)? else { return Ok(None) };
+    let row =
+        value_if_table::<String>(&received)?.map(|text| serde_json::from_str(&text)).transpose();
     let bad = |error| Failure::refused(format!("the lock's row in quorlite_locks is odd: {error}"));
     Ok(Some(row.map_err(bad)?))
 }
@@ -171,8 +169,8 @@ pub(super) fn list(session: &mut Session) -> Result<Vec<ListedLock>, Failure> {
          ORDER BY name) FROM quorlite_locks WHERE holder NOTNULL OR kept_until > {NOW}"
     );
     let body = json!([sql]).to_string();
-    let response = session.client.post("db/query", body.as_bytes(), SideEffect::None)?;
-    let text = absent_as_none(value::<String>(&ResponseBody::of(response, SideEffect::None)?))?;
+    let response = session.client.post("db/query?codes", body.as_bytes(), SideEffect::None)?;
+    let text = value_if_table::<String>(&ResponseBody::of(response, SideEffect::None)?)?;
     serde_json::from_str(text.as_deref().unwrap_or("[]"))
         .map_err(|error| Failure::refused(format!("a row in quorlite_locks is odd: {error}")))
 }
@@ -185,11 +183,11 @@ pub(super) fn host_and_process(holder: &str) -> Option<(&str, &str)> {
 pub(super) type ObservedRow = Option<LockRow>;
 
 /// The table appears with the first lock. Under release 0.4.0, a restore may take it away.
-fn absent_as_none<T>(found: Result<Option<T>, Failure>) -> Result<Option<T>, Failure> {
-    match found {
-        Err(failure) if failure.text.starts_with("no such table") => Ok(None),
-        found => found,
-    }
+fn value_if_table<T: for<'d> Deserialize<'d>>(
+    received: &ResponseBody,
+) -> Result<Option<T>, Failure> {
+    let cause = received.results()?.error().and_then(|(_, error)| error.cause);
+    if cause == Some(SqlCause::NoTable) { Ok(None) } else { value(received) }
 }
 
 /// The first value of the last statement.

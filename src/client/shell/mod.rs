@@ -41,21 +41,19 @@ use std::io::{self, IsTerminal as _, Write as _};
 use self::options::ShellOptions;
 use super::connection::{CallBody, ClientCall, ServerResponse, SideEffect};
 use super::failure::{Failure, Status};
-use super::hrana::{ForeignKeysScope, HranaStream};
 use super::interpreter::{Input, unreadable};
+use super::sender::{PragmaRule, StatementSender};
 use super::session::Session;
 use super::{screen, terminal};
 
 /// The state of a shell session.
 struct Shell<'s> {
     session: &'s mut Session,
-    hrana: HranaStream,
+    sender: StatementSender,
     /// Whether a transaction could not begin, or an error has rolled it back. Its other statements
     /// are refused, because each would commit by itself.
     has_failed_transaction: bool,
     input: Input,
-    /// What the input so far says of `PRAGMA foreign_keys`.
-    foreign_keys_scope: ForeignKeysScope,
     options: ShellOptions,
     error_mode: ErrorMode,
     /// Set by `.quit`.
@@ -92,12 +90,13 @@ type ShellResult = Result<(), ShellError>;
 
 impl<'s> Shell<'s> {
     fn new(session: &'s mut Session, error_mode: ErrorMode) -> Shell<'s> {
+        let mut sender = StatementSender::new(PragmaRule::Typed);
+        sender.stream.format_error = Some(explain);
         Shell {
             session,
-            hrana: HranaStream::with_error_format(explain),
+            sender,
             has_failed_transaction: false,
             input: Input::default(),
-            foreign_keys_scope: ForeignKeysScope::default(),
             options: ShellOptions::default(),
             error_mode,
             is_over: false,
@@ -149,7 +148,7 @@ impl<'s> Shell<'s> {
             return statement::run(self, line);
         };
         if !matches!(command.name, ".read" | ".quit") {
-            self.foreign_keys_scope = ForeignKeysScope::ForInput;
+            self.sender.note_command();
         }
         (command.run)(self, argument)
     }

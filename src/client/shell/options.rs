@@ -61,10 +61,10 @@ impl ShellOptions {
         &mut self,
         standard: &mut dyn Write,
         write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-    ) -> ShellResult {
+    ) -> Result<(), Failure> {
         let Some((path, file)) = &mut self.output else { return Ok(write(standard)?) };
         let written = write(file).and_then(|()| file.flush());
-        Ok(written.map_err(|error| Failure::local(path.display(), &error))?)
+        written.map_err(|error| Failure::local(path.display(), &error))
     }
 
     fn mode_name(&self) -> &'static str {

@@ -2,17 +2,15 @@
 
 use std::io::Write as _;
 
-use super::{ErrorMode, Shell, ShellError, ShellResult, explain};
-use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy, with_query};
+use super::{ErrorMode, Shell, ShellError, ShellResult};
 use crate::client::failure::{Failure, Status};
-use crate::client::hrana::{
-    self, ForeignKeysScope, HranaOutcome, HranaStreamError, InputStatement, OnError,
-    TransactionNesting,
-};
 use crate::client::interpreter::{self, Input};
 use crate::client::output::{ExportLoss, Printer, RowFormat};
-use crate::client::parts::ResponseParts;
-use crate::client::results::{self, ResponseBody, Rows, WriteCounts};
+use crate::client::results::{Rows, StatementReply, WriteCounts};
+use crate::client::sender::{
+    ErrorRule, InputStatement, PragmaRule, SendError, SendOptions, SqlReplies, SqlRoute,
+    TransactionNesting,
+};
 use crate::client::sql::LevelOption;
 use crate::client::terminal;
 use crate::client::values::name_of;
@@ -30,55 +28,59 @@ pub(super) fn run(shell: &mut Shell<'_>, sql: &str) -> ShellResult {
     if Tokens::of(sql).all(|token| token.kind == Kind::Blank) {
         return Ok(());
     }
-    let path = if shell.options.forcewrites { "db/execute" } else { "db/request" };
-    send(shell, path, sql)
+    let route = if shell.options.forcewrites { SqlRoute::Execute } else { SqlRoute::Request };
+    send(shell, route, sql)
 }
 
 pub(super) fn tables(shell: &mut Shell<'_>, _: &str) -> ShellResult {
     let sql = "SELECT name FROM sqlite_master WHERE type = 'table' ORDER BY name";
-    send(shell, "db/query", sql)
+    send(shell, SqlRoute::Query, sql)
 }
 
 pub(super) fn indexes(shell: &mut Shell<'_>, _: &str) -> ShellResult {
-    send(shell, "db/query", "SELECT sql FROM sqlite_master WHERE type = 'index'")
+    send(shell, SqlRoute::Query, "SELECT sql FROM sqlite_master WHERE type = 'index'")
 }
 
 pub(super) fn schema(shell: &mut Shell<'_>, _: &str) -> ShellResult {
-    send(shell, "db/query", "SELECT sql FROM sqlite_master")
+    send(shell, SqlRoute::Query, "SELECT sql FROM sqlite_master")
 }
 
-/// Runs `sql` in the session, or else sends it to `path`.
-fn send(shell: &mut Shell<'_>, path: &str, sql: &str) -> ShellResult {
-    let piece = |piece: &str| InputStatement::new(piece.to_owned(), 1);
-    let statements: Vec<InputStatement> = Splitter::pieces(sql).into_iter().map(piece).collect();
-    let is_read = statements.iter().all(|it| it.class.is_read());
-    // Set even on error, because the write may have been applied.
-    shell.is_schema_changed |= !is_read;
+/// Runs one line. `route` is for statements that need nothing of the session.
+fn send(shell: &mut Shell<'_>, route: SqlRoute, sql: &str) -> ShellResult {
+    let mut pieces = Splitter::pieces(sql);
+    // A lone semicolon has a result too.
+    pieces.extend(pieces.is_empty().then_some(sql));
+    let mut line: Vec<_> =
+        pieces.into_iter().map(|it| InputStatement::new(it.to_owned(), 1)).collect();
+    line.retain(|statement| shell.sender.admit(statement));
+    let Some(last) = line.last() else { return Ok(()) };
     // For other statements the server repeats the counts of the previous write.
-    let counts = statements.last().is_some_and(|last| last.class.changes_rows());
-    let url_parameters = parameters(shell);
-    let is_for_cluster = shell.is_at_prompt()
-        && !shell.is_in_transaction()
-        && matches!(statements[..], [InputStatement { class: StatementClass::ForeignKeys(_), .. }]);
-    statements.iter().for_each(|statement| shell.foreign_keys_scope.follow(statement));
-    if !shell.is_at_prompt() && matches!(&statements[..], [only] if only.tunes_file()) {
-        return Ok(());
+    let counts = last.class.changes_rows();
+    // Set even on error, because the write may have been applied.
+    shell.is_schema_changed |= !line.iter().all(|it| it.class.is_read());
+    if shell.has_failed_transaction {
+        shell.refuse(&line)?;
+        return Ok(print_done(shell, WriteCounts::default(), counts)?);
     }
-    if is_for_cluster {
-        send_plain(shell, &with_query(path, &url_parameters), sql, SideEffect::Some, counts)?;
-        // A session has the setting that the cluster had when it began.
-        let has_begun = shell.hrana.has_begun();
-        return if has_begun { shell.run_in_session(&statements, &[]).map(drop) } else { Ok(()) };
-    }
-    match shell.run_in_session(&statements, &url_parameters)? {
-        Some(HranaOutcome::Rows(received)) => print(shell, [Ok(received)].into_iter(), counts),
-        Some(HranaOutcome::Done(done)) => print_done(shell, done, counts),
-        Some(HranaOutcome::Failed(failure)) => Err(ShellError::Sql(failure)),
-        None => {
-            let effect = if is_read { SideEffect::None } else { SideEffect::Some };
-            send_plain(shell, &with_query(path, &url_parameters), sql, effect, counts)
+    let (url_parameters, was_open) = (parameters(shell), shell.sender.stream.is_open);
+    let options = SendOptions::new(ErrorRule::EndLine, route, &url_parameters);
+    let mut replies = shell.sender.send(shell.session, &line, options).replies;
+    if matches!(replies, Err(SendError::NoSessions)) {
+        if shell.error_mode == ErrorMode::Strict && !shell.input.is_checked {
+            return Err(ShellError::Unchecked);
+        } else if !stays_open(&line) {
+            replies = shell.sender.send_without_session(shell.session, &line, options);
         }
     }
+    let failure = match replies.map(|replies| print(shell, replies, counts)) {
+        Ok(Err(ShellError::Sql(failure))) => failure,
+        Ok(printed) => return printed,
+        Err(SendError::NoSessions) => Failure::refused(format!("a transaction {NO_SESSIONS}")),
+        Err(SendError::RequestFailed(failure)) => return Err(failure.into()),
+        Err(error) => return Err(shell.recover(&line, error.into())),
+    };
+    shell.guard_transaction(&line, was_open)?;
+    Err(ShellError::Sql(failure))
 }
 
 fn parameters(shell: &Shell<'_>) -> Vec<String> {
@@ -97,48 +99,31 @@ fn parameters(shell: &Shell<'_>) -> Vec<String> {
     parameters
 }
 
-/// Sends `sql` outside the session.
-fn send_plain(
-    shell: &mut Shell<'_>,
-    target: &str,
-    sql: &str,
-    effect: SideEffect,
-    counts: bool,
-) -> ShellResult {
-    let json = serde_json::to_vec(&[sql]).expect("a text is JSON");
-    let call =
-        ClientCall::post(target, CallBody::Json(&json), effect).with_timeout(TimeoutPolicy::Idle);
-    let response = shell.session.client.send(call)?.successful_with(explain)?;
-    print(shell, ResponseParts::of_success(response, effect), counts).inspect_err(|shell_error| {
-        if let ShellError::Sql(failure) | ShellError::Other(failure) = shell_error
-            && failure.text.ends_with(results::INCOMPLETE)
-        {
-            shell.incomplete = Some(failure.status);
+fn print(shell: &mut Shell<'_>, replies: SqlReplies, counts: bool) -> ShellResult {
+    let (mut printer, mut is_amid_rows, mut ended) = (Printer::default(), false, Ok(()));
+    let answered = replies.read(&mut |_, reply| match reply {
+        StatementReply::Rows(rows) => {
+            is_amid_rows = rows.has_more;
+            print_rows(shell, &mut printer, rows)
         }
-    })
-}
-
-fn print(
-    shell: &mut Shell<'_>,
-    parts: impl Iterator<Item = Result<ResponseBody, Failure>>,
-    counts: bool,
-) -> ShellResult {
-    let mut printer = Printer::default();
-    for part in parts {
-        for outcome in &part?.results()?.results {
-            match outcome {
-                results::StatementReply::Rows(rows) => print_rows(shell, &mut printer, rows)?,
-                results::StatementReply::WriteCounts(done) => print_done(shell, *done, counts)?,
-                results::StatementReply::Failed(text) => {
-                    return Err(ShellError::Sql(Failure::refused(text)));
-                }
-            }
+        StatementReply::WriteCounts(done) => print_done(shell, *done, counts),
+        StatementReply::Failed(error) => {
+            ended = Err(ShellError::Sql(error.failure()));
+            Ok(())
         }
+    })?;
+    let ended = ended.and(answered.map_err(ShellError::Other));
+    if is_amid_rows && let Err(ShellError::Sql(failure) | ShellError::Other(failure)) = &ended {
+        shell.incomplete = Some(failure.status);
     }
-    Ok(())
+    ended
 }
 
-fn print_rows(shell: &mut Shell<'_>, printer: &mut Printer, rows: &Rows<'_>) -> ShellResult {
+fn print_rows(
+    shell: &mut Shell<'_>,
+    printer: &mut Printer,
+    rows: &Rows<'_>,
+) -> Result<(), Failure> {
     let has_colours = shell.session.terminal.has_colours();
     let style = shell.options.style(shell.session.output.is_terminal(), has_colours);
     let standard = &mut shell.session.output;
@@ -153,7 +138,7 @@ fn print_rows(shell: &mut Shell<'_>, printer: &mut Printer, rows: &Rows<'_>) -> 
     Ok(())
 }
 
-fn print_done(shell: &mut Shell<'_>, done: WriteCounts, counts: bool) -> ShellResult {
+fn print_done(shell: &mut Shell<'_>, done: WriteCounts, counts: bool) -> Result<(), Failure> {
     let count = if counts { done.rows_affected.unwrap_or_default() } else { 0 };
     let rows = if count > 1 { "rows" } else { "row" };
     let output = &mut shell.session.output;
@@ -171,90 +156,42 @@ fn print_done(shell: &mut Shell<'_>, done: WriteCounts, counts: bool) -> ShellRe
 impl Shell<'_> {
     /// Whether the user has begun a transaction and not ended it.
     pub(super) fn is_in_transaction(&self) -> bool {
-        self.hrana.is_open || self.has_failed_transaction
+        self.sender.stream.is_open || self.has_failed_transaction
     }
 
-    /// Returns the result of the last statement that has run, or `None` if the statements must go
-    /// outside the session.
-    fn run_in_session(
-        &mut self,
-        statements: &[InputStatement],
-        url_parameters: &[String],
-    ) -> Result<Option<HranaOutcome>, ShellError> {
-        if self.has_failed_transaction {
-            return self
-                .refuse(statements)
-                .map(|()| Some(HranaOutcome::Done(WriteCounts::default())));
-        }
-        if statements.iter().all(|it| self.hrana.can_run_outside(it)) {
-            return Ok(None);
-        }
-        let was_open = self.hrana.is_open;
-        let ran = if self.hrana.is_unsupported {
-            Err(HranaStreamError::Unsupported)
-        } else {
-            self.hrana.run(&mut self.session.client, statements, OnError::Stop, url_parameters)
-        };
-        let stays_open = stays_open(statements);
-        let has_begin = statements.iter().any(|it| it.class.begins());
-        let shell_error = match ran.map(|mut steps| steps.pop()) {
-            Ok(Some(HranaOutcome::Failed(failure))) => ShellError::Sql(failure),
-            Ok(step) => return Ok(step),
-            Err(HranaStreamError::Unsupported)
-                if self.error_mode == ErrorMode::Strict && !self.input.is_checked =>
-            {
-                return Err(ShellError::Unchecked);
-            }
-            Err(HranaStreamError::Unsupported) if !stays_open => {
-                return self.carry_foreign_keys().map(|()| None);
-            }
-            Err(HranaStreamError::Unsupported) => {
-                ShellError::Sql(Failure::refused(format!("a transaction {NO_SESSIONS}")))
-            }
-            Err(HranaStreamError::TooLarge(failure) | HranaStreamError::Failed(failure)) => {
-                return Err(self.recover(statements, failure));
-            }
-        };
-        if !was_open && has_begin && !stays_open && self.hrana.is_open {
-            // The line was a whole transaction, so the lines after it must not join its remains.
+    /// After an SQL error, keeps the next lines out of a transaction that is not theirs, and out of
+    /// autocommit if they are meant for a transaction.
+    fn guard_transaction(&mut self, line: &[InputStatement], was_open: bool) -> ShellResult {
+        let stays_open = stays_open(line);
+        let is_whole = !was_open && !stays_open && line.iter().any(|it| it.class.begins());
+        if is_whole && let Err(error) = self.sender.roll_back(self.session) {
             let rollback = [InputStatement::new("ROLLBACK".to_owned(), 1)];
-            self.run_in_session(&rollback, &[])?;
+            return Err(self.recover(&rollback, error.into()));
         }
-        let ends = statements.iter().any(|it| it.class.is_end());
+        let (ends, stream) = (line.iter().any(|it| it.class.is_end()), &self.sender.stream);
         // The lines after a failed COMMIT may rely on what it should have written.
-        let is_due = stays_open || (was_open && (!ends || self.hrana.has_lost_transaction));
-        self.has_failed_transaction = is_due && !self.hrana.is_open;
-        Err(shell_error)
-    }
-
-    /// A cluster with a node of release 0.1.0 takes the pragma in a session, but no write. So the
-    /// pragma is sent again, as it is to any server without sessions.
-    fn carry_foreign_keys(&mut self) -> ShellResult {
-        let Some(is_on) = self.hrana.foreign_keys else { return Ok(()) };
-        hrana::set_cluster_keys(&mut self.session.client, is_on)?;
-        self.hrana.foreign_keys = None;
+        let is_due = stays_open || (was_open && (!ends || stream.has_lost_transaction));
+        self.has_failed_transaction = is_due && !stream.is_open;
         Ok(())
     }
 
-    /// Runs a whole input. One with nothing but `PRAGMA foreign_keys` sets the cluster.
+    /// Runs a whole file or batch, with the files that it reads.
     pub(super) fn run_input(&mut self, input: Input) -> ShellResult {
-        self.foreign_keys_scope = ForeignKeysScope::default();
-        interpreter::run(self, input)?;
-        match self.foreign_keys_scope {
-            ForeignKeysScope::ForCluster(is_on) if !self.is_in_transaction() => {
-                Ok(hrana::set_cluster_keys_and_report(self.session, is_on)?)
-            }
-            _ => Ok(()),
-        }
+        self.sender.begin_input();
+        self.sender.pragmas = PragmaRule::OfFile;
+        let ran = interpreter::run(self, input);
+        self.sender.pragmas = PragmaRule::Typed;
+        ran?;
+        if self.is_in_transaction() { Ok(()) } else { Ok(self.sender.end_input(self.session)?) }
     }
 
     /// Lets the user go on after a whole request has failed, but never in autocommit by mistake.
     fn recover(&mut self, statements: &[InputStatement], mut failure: Failure) -> ShellError {
         let is_unknown = failure.status == Status::Unknown;
-        let code = self.hrana.last_error;
+        let code = self.sender.stream.last_error;
         let is_gone = matches!(code, Some(ErrorCode::SessionLost | ErrorCode::TemporaryTablesLost));
         let is_over = match statements.last().map(|it| it.class) {
-            _ if !self.hrana.is_open => is_gone,
+            _ if !self.sender.stream.is_open => is_gone,
             Some(StatementClass::Rollback) => true,
             Some(StatementClass::Commit) => is_unknown,
             _ => false,
@@ -262,12 +199,12 @@ impl Shell<'_> {
         // A statement that was meant for a temporary table could meet a lasting one of that name.
         let lacks_tables = is_over && code == Some(ErrorCode::TemporaryTablesLost);
         if is_over {
-            self.hrana.close(&mut self.session.client);
+            self.sender.stream.close(&mut self.session.client);
             let next = if lacks_tables { "ROLLBACK" } else { "the next statement" };
             failure.text.push_str(&format!("; {next} begins a new session"));
         }
         self.has_failed_transaction =
-            lacks_tables || (stays_open(statements) && !self.hrana.is_open);
+            lacks_tables || (stays_open(statements) && !self.sender.stream.is_open);
         ShellError::Other(failure)
     }
 
@@ -295,7 +232,7 @@ impl Shell<'_> {
     /// Ends the session. Returns what to tell the user if that has rolled a transaction back.
     pub(super) fn leave(&mut self) -> Option<&'static str> {
         let was_open = self.is_in_transaction();
-        self.hrana.close(&mut self.session.client);
+        self.sender.stream.close(&mut self.session.client);
         self.has_failed_transaction = false;
         was_open.then_some("the transaction was not committed, so it was rolled back")
     }

@@ -4,11 +4,11 @@ use std::io::Write as _;
 
 use serde_json::value::RawValue;
 
-use super::batch::SqlBatch;
 use super::level::ReadLevelOptions;
 use crate::client::connection::SideEffect;
 use crate::client::failure::Failure;
-use crate::client::results::StatementReply;
+use crate::client::results::{ResponseBody, StatementReply};
+use crate::client::sender::SqlBatch;
 use crate::client::session::Session;
 use crate::db::dump::{ShadowTables, literal};
 
@@ -85,7 +85,8 @@ fn ask(
 ) -> Result<Vec<Vec<String>>, Failure> {
     let mut batch = SqlBatch::default();
     batch.push(sql, "", 1);
-    let received = batch.send(session, "db/query", &levels.parameters()?, SideEffect::None)?;
+    let response = batch.post(session, "db/query", &levels.parameters()?, SideEffect::None)?;
+    let received = ResponseBody::of(response, SideEffect::None)?;
     let results = received.results_of(1)?;
     match results.results.first() {
         Some(StatementReply::Rows(rows)) => {

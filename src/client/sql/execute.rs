@@ -3,13 +3,13 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use super::once::OnceOptions;
 use super::parameters::ParameterOptions;
 use super::printing::{self, PrintOptions};
-use super::query;
+use super::{query, source};
 use crate::client::failure::Failure;
 use crate::client::output::RowFormat;
 use crate::client::results::{Results, WriteCounts};
+use crate::client::sender::{ErrorRule, OnceOptions, SendOptions, SqlRoute, StatementSender};
 use crate::client::session::Session;
 use crate::client::values::read_duration;
 use crate::db::class::StatementClass;
@@ -19,6 +19,7 @@ const DETAILS: &str = "\
 Prints what each statement changed, and the rows of RETURNING. With json or jsonl that is an object,
 as {\"last_insert_id\":4,\"rows_affected\":1}; with csv, tsv, list and insert it goes to standard error.
 Several statements run one after the other, also after one that failed, unless --transaction is given.
+PRAGMA foreign_keys sets the cluster. In standard input with other statements, OFF ends with them.
 
   quorlite execute 'INSERT INTO users(name, zip) VALUES(?, ?)' Ann 01234
   quorlite execute --transaction 'DELETE FROM a; DELETE FROM b'
@@ -63,24 +64,21 @@ impl ExecuteCommand {
         let style = self.printing.style(session)?;
         let mut url_parameters = Vec::new();
         self.printing.add_to(&style, &mut url_parameters);
-        let flags = [
-            (self.transaction, "transaction"),
-            (self.queue, "queue"),
-            (self.wait, "wait"),
-            (self.use_reserve, "use_reserve"),
-        ];
+        let flags = [(self.queue, "queue"), (self.wait, "wait"), (self.use_reserve, "use_reserve")];
         url_parameters
             .extend(flags.iter().filter(|(is_on, _)| *is_on).map(|(_, name)| (*name).to_owned()));
         if let Some(timeout) = self.timeout {
             url_parameters.push(format!("timeout={}ns", timeout.as_nanos()));
         }
-        let (mut batch, statements) = query::batch(self.sql.as_deref(), &self.parameters)?;
-        let parts = batch.write(session, "db/execute", &url_parameters, &self.once)?;
-        let check = |session: &mut Session, results: &Results<'_>| {
-            if let Some(number) = results.sequence_number {
-                let object = format!("{{\"sequence_number\":{number}}}");
-                return say(session, style.format, &format!("sequence number {number}"), &object);
-            }
+        let (batch, statements) = query::batch(self.sql.as_deref(), &self.parameters)?;
+        let errors = if self.transaction { ErrorRule::ALL_OR_NOTHING } else { ErrorRule::Continue };
+        let options = SendOptions::new(errors, SqlRoute::Execute, &url_parameters);
+        let pragmas = source::pragma_rule(self.sql.as_deref());
+        let mut sender = StatementSender::new(pragmas).with_key(&self.once);
+        let replies = (sender.send_batch(session, batch, &statements, options)?, statements.len());
+        let mut sequence_number = None;
+        let check = |results: &Results<'_>| {
+            sequence_number = results.sequence_number;
             if self.transaction
                 && let Some((index, why)) = results.failure()
             {
@@ -89,15 +87,18 @@ impl ExecuteCommand {
             }
             Ok(())
         };
-        printing::print_all(session, &style, (parts, batch.len()), check, |session, index, done| {
-            let sql = statements.get(index).map_or("", String::as_str);
+        printing::print_all(session, &style, replies, check, |session, index, done| {
+            let sql = &statements[index].sql;
             say(session, style.format, &sentence(sql, done), &object(sql, done))?;
             if StatementClass::of(sql) == StatementClass::Query {
                 session.terminal.remark("its rows are printed by \"quorlite query\"");
             }
             printing::print_seconds(session, done.seconds);
             Ok(())
-        })
+        })?;
+        let Some(number) = sequence_number else { return Ok(()) };
+        let object = format!("{{\"sequence_number\":{number}}}");
+        say(session, style.format, &format!("sequence number {number}"), &object)
     }
 }
 

@@ -11,17 +11,13 @@
 //! | import     | CSV or JSON Lines into a table                |
 //! | source     | input from arguments, files or standard input |
 //! | parameters | values for the `?` and `:name` of a statement |
-//! | batch      | the statements of one request                 |
-//! | once       | repeats a write under an idempotency key      |
 //! | level      | read consistency options                      |
 //! | printing   | output options                                |
 
-mod batch;
 mod catalog;
 mod execute;
 mod import;
 mod level;
-mod once;
 mod parameters;
 mod printing;
 mod query;

@@ -4,13 +4,11 @@ use std::io::Write as _;
 
 use crate::client::failure::{Failure, Status};
 use crate::client::output::{Printer, RowFormat, RowStyle};
-use crate::client::parts::ResponseParts;
-use crate::client::results::{Results, Rows, StatementReply, WriteCounts};
+use crate::client::results::{Results, Rows, StatementError, StatementReply, WriteCounts};
+use crate::client::sender::SqlReplies;
 use crate::client::session::Session;
 use crate::client::terminal::{self, print_error};
-
-/// The server's error for a write sent to `/db/query`.
-const WRITE_IN_QUERY: &str = "attempt to change database via query operation";
+use crate::util::sql_cause::SqlCause;
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Output")]
@@ -128,43 +126,30 @@ pub(super) fn print_seconds(session: &Session, seconds: Option<f64>) {
 pub(super) fn print_all(
     session: &mut Session,
     style: &RowStyle,
-    (parts, count): (ResponseParts, usize),
-    check: impl Fn(&mut Session, &Results<'_>) -> Result<(), Failure>,
+    (replies, count): (SqlReplies, usize),
+    mut check: impl FnMut(&Results<'_>) -> Result<(), Failure>,
     mut print_done: impl FnMut(&mut Session, usize, WriteCounts) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut has_failed = false;
     let mut printer = Printer::default();
-    for part in parts {
-        let part = part?;
-        let results = part.results_of(count)?;
-        check(session, &results)?;
-        let is_queued = results.sequence_number.is_some();
-        if is_queued {
-            continue;
+    replies.read_checked(&mut check, &mut |index, reply| match reply {
+        StatementReply::Rows(rows) => print_rows(session, &mut printer, style, rows),
+        StatementReply::WriteCounts(done) => print_done(session, index, *done),
+        StatementReply::Failed(error) if count == 1 => Err(Failure::refused(hinted(error))),
+        StatementReply::Failed(error) => {
+            session.output.flush()?;
+            print_error(format_args!("statement {}: {}", index + 1, hinted(error)));
+            has_failed = true;
+            Ok(())
         }
-        for (index, outcome) in results.numbered() {
-            match outcome {
-                StatementReply::Rows(rows) => print_rows(session, &mut printer, style, rows)?,
-                StatementReply::WriteCounts(done) => print_done(session, index, *done)?,
-                StatementReply::Failed(why) if count == 1 => {
-                    return Err(Failure::refused(hinted(why)));
-                }
-                StatementReply::Failed(why) => {
-                    let why = hinted(why);
-                    session.output.flush()?;
-                    print_error(format_args!("statement {}: {why}", index + 1));
-                    has_failed = true;
-                }
-            }
-        }
-    }
+    })??;
     if has_failed { Err(Failure::silent(Status::Refused)) } else { Ok(()) }
 }
 
 /// Adds a hint to a known server error.
-pub(super) fn hinted(why: &str) -> String {
-    match why {
-        WRITE_IN_QUERY => format!("{why}; for writes, use \"quorlite execute\""),
-        why => why.to_owned(),
+pub(super) fn hinted(error: &StatementError) -> String {
+    match error.cause {
+        Some(SqlCause::ReadOnly) => format!("{error}; for writes, use \"quorlite execute\""),
+        _ => error.into(),
     }
 }

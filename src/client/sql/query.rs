@@ -1,20 +1,29 @@
 //! `query`: SQL that reads.
 
+use std::io::{self, Read as _};
+use std::panic::resume_unwind;
 use std::path::PathBuf;
 
-use super::batch::SqlBatch;
 use super::level::ReadLevelOptions;
 use super::parameters::ParameterOptions;
 use super::printing::{self, PrintOptions};
 use super::source;
-use crate::client::connection::SideEffect;
+use crate::api::query_file;
+use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy, with_query};
 use crate::client::failure::Failure;
 use crate::client::local::LocalDatabase;
 use crate::client::output::{ExportLoss, RowStyle};
 use crate::client::parts::ResponseParts;
-use crate::client::point_in_time::{FoundState, PastStateOptions};
+use crate::client::point_in_time::{FoundState, NodeState, PastStateOptions};
 use crate::client::results::Results;
+use crate::client::sender::{
+    CODES, ErrorRule, InputStatement, SendOptions, SqlBatch, SqlReplies, SqlRoute, StatementSender,
+};
 use crate::client::session::Session;
+use crate::os;
+
+/// The stack of a query of a file: as much as a main thread has, because SQLite recurses.
+const STACK_BYTES: usize = 8 << 20;
 
 /// Help text below the options.
 const DETAILS: &str = "\
@@ -54,12 +63,13 @@ impl QueryCommand {
         let style = self.printing.style(session)?;
         let mut url_parameters = self.levels.parameters()?;
         self.printing.add_to(&style, &mut url_parameters);
-        let (mut batch, _) = batch(self.sql.as_deref(), &self.parameters)?;
-        let count = batch.len();
+        let (batch, statements) = batch(self.sql.as_deref(), &self.parameters)?;
+        let (count, errors) = (batch.len(), ErrorRule::Continue);
+        let of_parts = |parts| SqlReplies::of_parts(parts, count, errors);
         let local = match (&self.file, self.past.locate(false, session)?) {
             (_, Some(FoundState::Node(state))) => {
-                let failure = match batch.stream_past(session, &state, &url_parameters) {
-                    Ok(parts) => return print(session, &style, (parts, count)),
+                let failure = match of_past(session, batch.clone(), &state, &url_parameters) {
+                    Ok(parts) => return print(session, &style, (of_parts(parts), count)),
                     Err(failure) => failure,
                 };
                 // Whoever can read the archive needs no permission to query it.
@@ -69,21 +79,62 @@ impl QueryCommand {
             (Some(file), None) => Some(LocalDatabase::unverified(file, session)?),
             (None, None) => None,
         };
-        let parts = match &local {
-            Some(file) => batch.query(file, &url_parameters)?,
-            None => batch.stream(session, "db/query", &url_parameters, SideEffect::None)?,
+        let replies = if let Some(file) = &local {
+            of_parts(of_file(batch, file, &url_parameters)?)
+        } else {
+            let mut sender = StatementSender::new(source::pragma_rule(self.sql.as_deref()));
+            let options = SendOptions::new(errors, SqlRoute::Query, &url_parameters);
+            sender.send_batch(session, batch, &statements, options)?
         };
-        print(session, &style, (parts, count))
+        print(session, &style, (replies, count))
     }
+}
+
+/// Has a node query a past state.
+fn of_past(
+    session: &mut Session,
+    batch: SqlBatch,
+    state: &NodeState,
+    parameters: &[String],
+) -> Result<ResponseParts, Failure> {
+    let parameters = [parameters, &[state.parameters(), CODES.to_owned()]].concat();
+    let (target, body) = (with_query("db/query", &parameters), batch.into_body());
+    let call = ClientCall::post(&target, CallBody::Json(&body), SideEffect::None)
+        .with_timeout(TimeoutPolicy::Idle);
+    Ok(ResponseParts::of_success(state.send(call, &mut session.client)?, SideEffect::None))
+}
+
+/// Has a thread query a file.
+fn of_file(
+    batch: SqlBatch,
+    file: &LocalDatabase,
+    parameters: &[String],
+) -> Result<ResponseParts, Failure> {
+    let (path, query, body) = (file.path.clone(), parameters.join("&"), batch.into_body());
+    let failed = |error: io::Error| Failure::local("cannot run the query", &error);
+    let (mut reader, mut writer) = io::pipe().map_err(failed)?;
+    let run = move || query_file(&path, &query, &body, &mut writer);
+    let mut thread = Some(os::spawn_with_stack("query", STACK_BYTES, run).map_err(failed)?);
+    let name = file.name.clone();
+    let source = move |buffer: &mut [u8]| {
+        let count = reader.read(buffer).map_err(failed)?;
+        if count > 0 {
+            return Ok(count);
+        }
+        let Some(ended) = thread.take() else { return Ok(0) };
+        let ran = ended.join().unwrap_or_else(|panic| resume_unwind(panic));
+        ran.map(|()| 0).map_err(|why| Failure::bad_file(format!("{name}: {why}")))
+    };
+    Ok(ResponseParts::new(Box::new(source), SideEffect::None))
 }
 
 fn print(
     session: &mut Session,
     style: &RowStyle,
-    results: (ResponseParts, usize),
+    replies: (SqlReplies, usize),
 ) -> Result<(), Failure> {
-    let check = |_: &mut Session, results: &Results<'_>| check_exact(style, results);
-    printing::print_all(session, style, results, check, |session, _, done| {
+    let check = |results: &Results<'_>| check_exact(style, results);
+    printing::print_all(session, style, replies, check, |session, _, done| {
         printing::print_seconds(session, done.seconds);
         Ok(())
     })
@@ -102,7 +153,7 @@ pub(super) fn check_exact(style: &RowStyle, results: &Results<'_>) -> Result<(),
 pub(super) fn batch(
     sql: Option<&str>,
     parameters: &ParameterOptions,
-) -> Result<(SqlBatch, Vec<String>), Failure> {
+) -> Result<(SqlBatch, Vec<InputStatement>), Failure> {
     let values = parameters.json()?;
     let statements = source::statements(sql)?;
     if statements.len() > 1 && !parameters.is_empty() {
@@ -110,8 +161,8 @@ pub(super) fn batch(
     }
     let mut batch = SqlBatch::default();
     for statement in &statements {
-        parameters.check(statement)?;
-        batch.push(statement, &values, 1);
+        parameters.check(&statement.sql)?;
+        batch.push(&statement.sql, &values, 1);
     }
     Ok((batch, statements))
 }

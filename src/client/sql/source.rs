@@ -12,9 +12,9 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use crate::client::failure::{Failure, Status};
 pub(super) use crate::client::interpreter::unreadable;
 use crate::client::interpreter::{Input, Syntax};
+use crate::client::sender::{InputStatement, PragmaRule};
 use crate::client::sql_text::SqlText;
 use crate::client::terminal::{ProgressMeter, Terminal};
-use crate::db::pragmas::Pragma;
 use crate::db::splitter::Statements;
 use crate::os::fs::{self, File};
 
@@ -25,23 +25,25 @@ const SQL_BYTES_MAX: u64 = 64 << 20;
 /// pragmas (pragma.html).
 const NO_OP: &str = "PRAGMA skipped";
 
-/// Splits the given SQL into at least one statement. Skips the tuning pragmas of standard input.
-pub(super) fn statements(sql: Option<&str>) -> Result<Vec<String>, Failure> {
-    match sql {
+/// What the pragmas of the given SQL are meant for.
+pub(super) fn pragma_rule(sql: Option<&str>) -> PragmaRule {
+    if matches!(sql, None | Some("-")) { PragmaRule::OfFile } else { PragmaRule::Typed }
+}
+
+/// Splits the given SQL into at least one statement.
+pub(super) fn statements(sql: Option<&str>) -> Result<Vec<InputStatement>, Failure> {
+    let texts = match sql {
         Some(sql) if sql != "-" => split_statements(&mut sql.as_bytes()),
         None if io::stdin().is_terminal() => {
             Err(Failure::usage("there is no SQL: give it as an argument, or on standard input"))
         }
-        Some(_) | None => {
-            let mut statements = split_statements(&mut SqlText::new(io::stdin().lock()))?;
-            for sql in &mut statements {
-                if Pragma::of(sql).is_some_and(Pragma::tunes_file) {
-                    NO_OP.clone_into(sql);
-                }
-            }
-            Ok(statements)
-        }
-    }
+        Some(_) | None => split_statements(&mut SqlText::new(io::stdin().lock())),
+    }?;
+    let statement = |text| match InputStatement::new(text, 1) {
+        it if pragma_rule(sql).skips(&it) => InputStatement::new(NO_OP.to_owned(), 1),
+        it => it,
+    };
+    Ok(texts.into_iter().map(statement).collect())
 }
 
 fn split_statements(source: &mut dyn Read) -> Result<Vec<String>, Failure> {

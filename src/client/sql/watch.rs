@@ -8,7 +8,6 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::batch::SqlBatch;
 use super::level::ReadLevelOptions;
 use super::parameters::ParameterOptions;
 use super::printing::{self, PrintOptions};
@@ -17,7 +16,8 @@ use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy}
 use crate::client::failure::{Failure, Status};
 use crate::client::interrupt;
 use crate::client::output::{Printer, RowStyle};
-use crate::client::results::{ResponseBody, Results, Rows};
+use crate::client::results::{PartPosition, ResponseBody, Results, Rows};
+use crate::client::sender::{CODES, InputStatement, SqlBatch};
 use crate::client::session::Session;
 use crate::client::values::read_duration;
 use crate::duration;
@@ -95,7 +95,7 @@ impl WatchCommand {
         let (mut shown, mut is_away) = (None, false);
         loop {
             let (asked, is_first) = (Instant::now(), request.tag.is_none());
-            let answered = request.poll(session, left());
+            let answered = request.poll_rows(session, left());
             let was_away = std::mem::replace(&mut is_away, answered.is_err());
             let is_news = matches!(answered, Ok(Some(_)));
             match answered {
@@ -135,7 +135,8 @@ impl WatchCommand {
             None => SqlBatch::default(),
         };
         if let Some(until) = &self.until {
-            let [condition] = &source::statements(Some(until))?[..] else {
+            let [InputStatement { sql: condition, .. }] = &source::statements(Some(until))?[..]
+            else {
                 return Err(Failure::usage("--until takes one statement"));
             };
             ParameterOptions::default().check(condition)?;
@@ -222,18 +223,22 @@ impl WatchRequest {
         let time = time.min(left.saturating_add(GRACE));
         let headers: Vec<_> = self.tag.iter().map(|tag| ("If-None-Match", tag.clone())).collect();
         let timeout_policy = TimeoutPolicy::WhileAlive(time);
-        let target = format!("{}&watch={}ns", self.target, wait.as_nanos());
+        let target = format!("{}&{CODES}&watch={}ns", self.target, wait.as_nanos());
         let call = ClientCall::post(&target, CallBody::Json(&self.body), SideEffect::None);
         let response =
             session.client.send(call.with_headers(&headers).with_timeout(timeout_policy))?;
         let is_proxy_alone = matches!(response.status, 502 | 504);
-        let response = response.successful().map_err(|failure| {
-            let sql_error = Results::parse(failure.text.as_bytes()).ok().and_then(|results| {
-                results.failure().map(|(_, why)| Failure::refused(printing::hinted(why)))
-            });
-            let status = if is_proxy_alone { Status::Unreachable } else { failure.status };
-            sql_error.unwrap_or(Failure { status, ..failure })
-        })?;
+        let response = match response.successful() {
+            Ok(response) => response,
+            Err(failure) if is_proxy_alone => return Err(Failure::unreachable(failure.text)),
+            // The error of a statement comes with an error status.
+            Err(failure) => {
+                let bytes = failure.text.clone().into_bytes();
+                let body = ResponseBody::of_part(bytes, SideEffect::None, PartPosition::default());
+                let has_error = body.results().is_ok_and(|results| results.error().is_some());
+                return if has_error { Ok(Some(body)) } else { Err(failure) };
+            }
+        };
         if response.status == 304 {
             return Ok(None);
         }
@@ -246,5 +251,18 @@ impl WatchRequest {
         let received = ResponseBody::of_success(response, SideEffect::None)?;
         let is_new = self.tag.replace(tag) != self.tag;
         Ok(is_new.then_some(received))
+    }
+
+    /// Like `poll`, but the error of a statement is a failure.
+    fn poll_rows(
+        &mut self,
+        session: &mut Session,
+        left: Duration,
+    ) -> Result<Option<ResponseBody>, Failure> {
+        let Some(body) = self.poll(session, left)? else { return Ok(None) };
+        if let Some((_, error)) = body.results()?.error() {
+            return Err(Failure::refused(printing::hinted(error)));
+        }
+        Ok(Some(body))
     }
 }

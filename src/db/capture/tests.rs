@@ -246,8 +246,10 @@ fn the_events_of_a_sweeping_request_go_into_its_own_entry() {
         let insert = format!("INSERT INTO t VALUES(zeroblob({bytes}))");
         let batches = [batch(vec![insert; 6], true), batch(["DELETE FROM t".to_owned()], false)];
         let task = |batch| Task { id: EntryId::default(), stamp: Stamp::default(), batch };
-        let requests =
-            batches.each_ref().map(task).map(|it| crate::db::apply::DraftRequest::Batch(it, &None));
+        let requests = batches
+            .each_ref()
+            .map(task)
+            .map(|it| crate::db::apply::DraftRequest::Batch(it, None, &None));
         let (parts, _) = leader.machine.draft_entries(&requests, true, &mut |_| ()).unwrap();
         assert_eq!(parts.len(), 2);
         for (drafted, operation) in parts.into_iter().zip(["INSERT", "DELETE"]) {

@@ -15,8 +15,8 @@ use crate::db::sql::row;
 use crate::db::sql::splitter::{Splitter, Statements};
 use crate::db::write::apply::Applier;
 use crate::db::write::draft::unless_files_fail;
-use crate::db::write::size_limit::FULL;
 use crate::os;
+use crate::util::sql_cause::SqlCause;
 use crate::util::streams;
 
 /// Why a dry run failed.
@@ -34,7 +34,7 @@ impl RehearsalError {
     /// Whether the database outgrew its limit or the disk. The script may then be sound.
     pub(crate) fn is_full(&self) -> bool {
         match self {
-            Self::Failed(message) => message.starts_with(FULL),
+            Self::Failed(message) => SqlCause::of(None, message) == Some(SqlCause::Full),
             Self::Fault(fault) => fault.kind == FaultKind::DiskFull,
         }
     }
@@ -122,6 +122,13 @@ fn run(
     statements.names_line = true;
     // Replacing the connection afterwards would bring the WAL back.
     match unless_files_fail(|| applier.apply_script_without_cleanup(stamp, statements))?.result {
+        // The released error has no place for a code, so its first words must not mislead.
+        StatementResult::Failed(message)
+            if applier.writer.authorizer.cause(&message).is_none()
+                && SqlCause::of(None, &message).is_some() =>
+        {
+            Err(RehearsalError::Failed(format!("a trigger says: {message}")))
+        }
         StatementResult::Failed(message) => Err(RehearsalError::Failed(message)),
         StatementResult::Written { .. } | StatementResult::Rows(_) => Ok(()),
     }

@@ -70,8 +70,12 @@ impl Reading {
                     bytes: 0,
                     bytes_max: options.result_bytes_max,
                 };
+                reader.authorizer.take_code();
                 let outcome =
                     reader.outcome(options, |run| run.execute_into(statement, &mut sink))?;
+                if matches!(outcome.result, StatementResult::Failed(_)) {
+                    receiver.result_code(reader.authorizer.take_code());
+                }
                 if receiver.end(outcome) && !send_buffered(receiver, &reader.cancel) {
                     return Err(reader.cancel.interrupted().err().unwrap_or(ReadError::Gone));
                 }

@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use crate::db::diff::DiffError;
+use crate::util::sql_cause::SqlCause;
 
 /// Begins the script's error if rows conflict. Their number and a JSON array follow.
 pub(super) const CONFLICTS: &str = "conflicts of a revert: ";
@@ -15,15 +16,6 @@ pub(crate) const TAKEN_BACK: &str = "is taken back already";
 
 /// Conflicts that a refusal lists. They fit on a screen.
 pub(super) const LISTED_MAX: usize = 20;
-
-/// How SQLite's errors begin if it lacks something that an extension may bring.
-const LACKS: [&str; 5] = [
-    "no such function",
-    "unknown function",
-    "no such collation",
-    "no such module",
-    "no such tokenizer",
-];
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RevertError {
@@ -61,6 +53,9 @@ pub(crate) enum RevertError {
     File(DiffError),
 }
 
+/// Ends the reason of a conflict that a new id resolves.
+pub(super) const NEW_IDS_HELP: &str = "; --new-ids gives that row a free id";
+
 /// A row, or an element of the schema, that a later write has put in the way.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RevertConflict {
@@ -93,9 +88,15 @@ impl RevertError {
         conflicts().unwrap_or_else(|| Self::Failed(message.to_owned()))
     }
 
+    /// Whether `--new-ids` resolves one of the conflicts.
+    pub(crate) fn yields_to_new_ids(&self) -> bool {
+        let Self::Conflicts { first, .. } = self else { return false };
+        first.iter().any(|conflict| conflict.why.ends_with(NEW_IDS_HELP))
+    }
+
     /// Whether a script that has failed with this message may work where an extension is loaded.
     pub(crate) fn needs_extension(why: &str) -> bool {
-        LACKS.iter().any(|start| why.starts_with(start))
+        SqlCause::of(None, why) == Some(SqlCause::NoExtension)
     }
 }
 

@@ -7,6 +7,7 @@
 
 use std::io::{self, Write};
 
+use super::error::NEW_IDS_HELP;
 use super::script::{RevertScript, refuse};
 use super::staging::{StagedRows, StagingTable, TableShape, copy_rows, copy_table, same, staged};
 use super::taken_ids::IdColumn;
@@ -339,7 +340,7 @@ impl TableScript<'_> {
                 && !options.new_ids
                 && !preview.replaces("table", self.table)
                 && matches!(IdColumn::of(live, self.table), Ok(Some(_)));
-            let way = if can_move { "; --new-ids gives that row a free id" } else { "" };
+            let way = if can_move { NEW_IDS_HELP } else { "" };
             // This says more than a conflict of the same row as a parent.
             writeln!(
                 self.out,

@@ -12,6 +12,7 @@ use rusqlite::hooks::Authorization::{self, Allow, Deny, Ignore};
 use rusqlite::hooks::{AuthAction, AuthContext, TransactionOperation};
 use rusqlite::{Connection, Result};
 
+use super::codes;
 use super::denial::AuthorizerDenial;
 use super::schema::{self, SchemaSummary};
 use super::statement_cache::CachingConnection;
@@ -19,6 +20,7 @@ use crate::db::check;
 use crate::db::legacy::rules;
 use crate::db::sql::pragmas::{self, PragmaPolicy};
 use crate::os::lock;
+use crate::util::sql_cause::SqlCause;
 
 /// The rules under which a connection runs SQL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -168,6 +170,11 @@ impl Authorizer {
         use rusqlite::ffi::{SQLITE_FULL, SQLITE_INTERRUPT, SQLITE_NOMEM};
         let code = self.code.load(Ordering::Relaxed) & 0xff;
         matches!(code, SQLITE_INTERRUPT | SQLITE_FULL | SQLITE_NOMEM)
+    }
+
+    /// The cause of the last error, which has this message.
+    pub(in crate::db) fn cause(&self, message: &str) -> Option<SqlCause> {
+        SqlCause::of(Some(codes::name(self.code.load(Ordering::Relaxed))), message)
     }
 
     pub(in crate::db) fn take_code(&self) -> i32 {

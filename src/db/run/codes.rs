@@ -79,6 +79,37 @@ const CODES: &[(c_int, ErrorScope)] = &[
     (ffi::SQLITE_NOTADB, Local(Damaged)),
 ];
 
+/// The names of the result codes that a statement can cause.
+const NAMES: &[(c_int, &str)] = &[
+    (ffi::SQLITE_ABORT, "SQLITE_ABORT"),
+    (ffi::SQLITE_AUTH, "SQLITE_AUTH"),
+    (ffi::SQLITE_CONSTRAINT, "SQLITE_CONSTRAINT"),
+    (ffi::SQLITE_CONSTRAINT_CHECK, "SQLITE_CONSTRAINT_CHECK"),
+    (ffi::SQLITE_CONSTRAINT_DATATYPE, "SQLITE_CONSTRAINT_DATATYPE"),
+    (ffi::SQLITE_CONSTRAINT_FOREIGNKEY, "SQLITE_CONSTRAINT_FOREIGNKEY"),
+    (ffi::SQLITE_CONSTRAINT_NOTNULL, "SQLITE_CONSTRAINT_NOTNULL"),
+    (ffi::SQLITE_CONSTRAINT_PRIMARYKEY, "SQLITE_CONSTRAINT_PRIMARYKEY"),
+    (ffi::SQLITE_CONSTRAINT_ROWID, "SQLITE_CONSTRAINT_ROWID"),
+    (ffi::SQLITE_CONSTRAINT_TRIGGER, "SQLITE_CONSTRAINT_TRIGGER"),
+    (ffi::SQLITE_CONSTRAINT_UNIQUE, "SQLITE_CONSTRAINT_UNIQUE"),
+    (ffi::SQLITE_CORRUPT, "SQLITE_CORRUPT"),
+    (ffi::SQLITE_FULL, "SQLITE_FULL"),
+    (ffi::SQLITE_INTERRUPT, "SQLITE_INTERRUPT"),
+    (ffi::SQLITE_LOCKED, "SQLITE_LOCKED"),
+    (ffi::SQLITE_MISMATCH, "SQLITE_MISMATCH"),
+    (ffi::SQLITE_NOMEM, "SQLITE_NOMEM"),
+    // The values do not match the parameters. This is libSQL's name.
+    (ffi::SQLITE_RANGE, "ARGS_INVALID"),
+    (ffi::SQLITE_READONLY, "SQLITE_READONLY"),
+    (ffi::SQLITE_TOOBIG, "SQLITE_TOOBIG"),
+];
+
+/// The name of a result code, or else that of its primary code.
+pub(crate) fn name(code: c_int) -> &'static str {
+    let of = |wanted: c_int| NAMES.iter().find(|(code, _)| *code == wanted);
+    of(code).or_else(|| of(code & 0xff)).map_or("SQLITE_ERROR", |(_, name)| name)
+}
+
 /// Classifies a result code. Unknown codes are local faults.
 pub(super) fn scope(code: c_int) -> ErrorScope {
     let of = |wanted: c_int| CODES.iter().find(|(code, _)| *code == wanted);

@@ -1,6 +1,7 @@
 //! Why the authorizer refuses a statement, and what the client is told.
 
 use crate::db::legacy::rules;
+use crate::util::sql_cause::WRITE_IN_QUERY;
 
 /// Why a statement is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -20,7 +21,7 @@ pub(in crate::db) enum AuthorizerDenial {
     Internal,
     #[error("not authorized: COMMIT and ROLLBACK are not available here")]
     TransactionControl,
-    #[error("attempt to change database via query operation")]
+    #[error("{}", WRITE_IN_QUERY)]
     WriteInQuery,
     #[error("{}", rules::REFUSAL)]
     NotUpgraded,

@@ -7,7 +7,7 @@ use super::connection::{VALUE_BYTES_MAX, written_bytes_max};
 use super::execute::{ExecError, Executor};
 use super::fault::{self, Fault};
 use crate::memory::{self, MemoryShortage};
-use crate::util::error_code::ErrorCode;
+use crate::util::sql_cause::SqlCause;
 
 impl Executor<'_> {
     /// Without memory, SQLite may roll back the whole open transaction. The request's next
@@ -31,16 +31,12 @@ impl Executor<'_> {
             }
         }
         match &result {
-            Err(ExecError::Failed(why)) if is_lost && self.access == ConnectionMode::Write => {
-                match ErrorCode::of_message(why) {
-                    Some(ErrorCode::MemoryLimit) => {
-                        Err(ExecError::Fault(Fault::short_of(MemoryShortage::ExceedsLimit)))
-                    }
-                    Some(ErrorCode::MemoryBusy) => {
-                        Err(ExecError::Fault(Fault::short_of(MemoryShortage::Busy)))
-                    }
-                    _ => result,
-                }
+            Err(ExecError::Failed(why))
+                if is_lost
+                    && self.access == ConnectionMode::Write
+                    && self.authorizer.cause(why) == Some(SqlCause::MemoryLimit) =>
+            {
+                Err(ExecError::Fault(Fault::short_of(MemoryShortage::ExceedsLimit)))
             }
             _ => result,
         }

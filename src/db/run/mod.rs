@@ -5,7 +5,7 @@ mod alter_default;
 pub(super) mod authorizer;
 pub(super) mod bind;
 pub(super) mod checksum_vfs;
-mod codes;
+pub(crate) mod codes;
 mod columns;
 pub(super) mod compile;
 pub mod connection;

@@ -136,6 +136,10 @@ pub trait Receiver {
         !self.row(row) || self.send(is_wanted)
     }
 
+    /// Receives SQLite's extended result code, before the outcome of a statement that has failed.
+    #[doc(hidden)]
+    fn result_code(&mut self, _code: i32) {}
+
     /// Receives a statement's outcome, which may be a failure even after some rows. Returns true if
     /// the buffer should be sent.
     fn end(&mut self, outcome: Outcome<()>) -> bool;

@@ -6,9 +6,7 @@
 use rusqlite::Connection;
 
 use super::splitter::{self, Splitter};
-
-/// SQLite's error message when it expects another token.
-const INCOMPLETE: &str = "incomplete input";
+use crate::util::sql_cause::SqlCause;
 
 /// Whether the last statement needs more input: a quote, comment, parenthesis or trigger body is
 /// open, or the grammar expects more. A terminating semicolon always completes it.
@@ -23,7 +21,8 @@ pub fn is_incomplete(sql: &str) -> bool {
     // If this fails, let the server report any syntax error.
     let Ok(connection) = Connection::open_in_memory() else { return false };
     let prepared = connection.prepare(last);
-    prepared.is_err_and(|error| error.to_string().contains(INCOMPLETE))
+    prepared
+        .is_err_and(|error| SqlCause::of(None, &error.to_string()) == Some(SqlCause::Incomplete))
 }
 
 #[cfg(test)]

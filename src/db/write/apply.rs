@@ -11,6 +11,7 @@ use rusqlite::config::DbConfig;
 use super::calls::{ActiveSession, CallResult, SessionCall};
 use super::destination::WriteDestination;
 use super::idempotency::IdempotencyKey;
+use super::report::{RequestReport, ResultCodes};
 use super::size_limit::SizeLimit;
 use crate::command::{Batch, Stamp, Statement};
 use crate::db::run::authorizer::ConnectionMode;
@@ -51,22 +52,22 @@ pub struct Task<'a> {
 /// A request of any kind.
 #[derive(Clone, Copy)]
 pub(crate) enum DraftRequest<'a> {
-    Batch(Task<'a>, &'a SqlSender),
+    Batch(Task<'a>, Option<&'a RequestReport>, &'a SqlSender),
     /// With the name that the table of keys should have.
-    Keyed(Task<'a>, &'a IdempotencyKey, &'static str, &'a SqlSender),
+    Keyed(Task<'a>, &'a IdempotencyKey, &'static str, Option<&'a RequestReport>, &'a SqlSender),
     Call(Stamp, &'a SessionCall, &'a SqlSender),
 }
 
 impl DraftRequest<'_> {
     pub(super) fn stamp(self) -> Stamp {
-        let (Self::Batch(Task { stamp, .. }, _)
+        let (Self::Batch(Task { stamp, .. }, ..)
         | Self::Keyed(Task { stamp, .. }, ..)
         | Self::Call(stamp, ..)) = self;
         stamp
     }
 
     pub(super) fn sender(self) -> SqlSender {
-        let (Self::Batch(_, sender) | Self::Keyed(.., sender) | Self::Call(.., sender)) = self;
+        let (Self::Batch(.., sender) | Self::Keyed(.., sender) | Self::Call(.., sender)) = self;
         sender.clone()
     }
 
@@ -111,6 +112,8 @@ pub struct Applier {
     pub(super) keys: Option<RefCell<ForeignKeysTracker>>,
     /// Set while a request without it runs alone.
     pub(super) uncommitted: Option<RefCell<UncommittedWrites>>,
+    /// Those of the request that runs alone.
+    pub(super) codes: ResultCodes,
     pub(super) session: ActiveSession,
     pub(super) effects: RefCell<RequestEffects>,
     /// Bytes of the rows that the request's statements have returned so far.
@@ -150,6 +153,7 @@ impl Applier {
             session_foreign_keys: None,
             keys: None,
             uncommitted: None,
+            codes: ResultCodes::new(),
             session: ActiveSession::default(),
             effects: RefCell::default(),
             buffered_bytes: Cell::new(0),
@@ -175,7 +179,8 @@ impl Applier {
         let mut done = Vec::with_capacity(tasks.len());
         let mut runs_alone = vec![false; tasks.len()];
         let sender = query_log::sender();
-        let requests: Vec<_> = tasks.iter().map(|it| DraftRequest::Batch(*it, &sender)).collect();
+        let requests: Vec<_> =
+            tasks.iter().map(|it| DraftRequest::Batch(*it, None, &sender)).collect();
         while done.len() < tasks.len() {
             match self.apply_next(&requests[done.len()..], &mut runs_alone[done.len()..]) {
                 Ok(committed) => done.extend(committed.applied),
@@ -248,6 +253,7 @@ impl Applier {
             effects: Some(&self.effects),
             ..self.executor(rows, is_enclosed)
         };
+        self.writer.authorizer.take_code();
         let mut buffer = RowBuffer::after(self.buffered_bytes.get());
         let result = match run.execute_into(statement, &mut buffer) {
             Ok(result) => {

@@ -125,7 +125,8 @@ impl StateMachine {
 
     /// Runs requests in the draft, on top of earlier ones. A fault discards the draft.
     pub fn draft(&mut self, tasks: &[Task<'_>]) -> Result<Drafted, Fault> {
-        let requests: Vec<_> = tasks.iter().map(|it| DraftRequest::Batch(*it, &None)).collect();
+        let requests: Vec<_> =
+            tasks.iter().map(|it| DraftRequest::Batch(*it, None, &None)).collect();
         self.draft_entries(&requests, false, &mut |_| ()).map(|(mut parts, _)| parts.remove(0))
     }
 
@@ -495,7 +496,7 @@ mod tests {
         };
         let batch = &batch(false, &["UPDATE t SET a = 2 * a"]);
         let task = Task { id: EntryId::default(), stamp: Stamp::default(), batch };
-        let requests = [super::DraftRequest::Batch(task, &None)];
+        let requests = [super::DraftRequest::Batch(task, None, &None)];
         let (parts, _) = machine.draft_entries(&requests, false, &mut pause).unwrap();
         for drafted in [&ahead, &parts[0]] {
             assert_eq!(write(&mut machine, drafted), Written::Done);
@@ -527,7 +528,7 @@ mod tests {
             let task = |batch| Task { id: EntryId::default(), stamp: Stamp::default(), batch };
             let tasks = [&insert, &insert, &bulk, &insert, &insert]
                 .map(task)
-                .map(|task| super::DraftRequest::Batch(task, &None));
+                .map(|task| super::DraftRequest::Batch(task, None, &None));
             let apply = |machine: &mut StateMachine, drafted: &Drafted| {
                 assert_eq!(write(machine, drafted), Written::Done);
                 let sql = "SELECT count(*) || ' ' || sum(a) FROM t";

@@ -44,8 +44,12 @@ impl Applier {
             if count <= 1 {
                 query_log::set_sender(|| requests[0].sender());
                 return match requests[0] {
-                    DraftRequest::Batch(task, _) => self.run_alone(&task),
-                    DraftRequest::Keyed(task, key, table, _) => self.run_once(&task, key, table),
+                    DraftRequest::Batch(task, report, _) => {
+                        self.reporting(report, |it| it.run_alone(&task))
+                    }
+                    DraftRequest::Keyed(task, key, table, report, _) => {
+                        self.reporting(report, |it| it.run_once(&task, key, table))
+                    }
                     DraftRequest::Call(stamp, call, _) => self.call(call, stamp),
                 };
             }
@@ -72,7 +76,7 @@ impl Applier {
             return false;
         }
         match request {
-            DraftRequest::Batch(Task { batch, .. }, _) => {
+            DraftRequest::Batch(Task { batch, .. }, ..) => {
                 // A long transaction is a bulk request, and would only delay those behind it.
                 let is_long = batch.statements.len() as u64 >= BULK_ROWS;
                 !(batch.transaction && (is_long || authorizer.is_legacy()))
@@ -118,7 +122,7 @@ impl Applier {
                 _ => INSTRUCTIONS_MAX,
             };
             let outcomes = match *request {
-                DraftRequest::Batch(Task { batch, .. }, _) => {
+                DraftRequest::Batch(Task { batch, .. }, ..) => {
                     self.shared_batch(batch, limit(batch.instructions_max), position == 0)?
                 }
                 DraftRequest::Keyed(..) => None,

@@ -16,6 +16,7 @@ mod page_entries;
 mod page_writer;
 pub(crate) mod patched_file;
 pub(crate) mod redact;
+pub(crate) mod report;
 mod resize;
 mod script;
 pub(super) mod size_limit;

@@ -27,12 +27,10 @@ use crate::db::sql::foreign_keys::ForeignKeysTracker;
 use crate::db::sql::part::{ScriptStatement, is_own_script};
 use crate::db::sql::pragmas::{Pragma, PragmaPolicy};
 use crate::db::sql::splitter::Statements;
+use crate::util::sql_cause::SqlCause;
 
 /// The error for a script that ends inside its own transaction.
 const CUT_SHORT: &str = "the text is cut short: it begins a transaction and does not commit it";
-
-/// How SQLite says that the table or the unique index of a parent does not exist.
-const LACKS_PARENT: [&str; 2] = ["no such table: main.", "foreign key mismatch"];
 
 /// What a script leaves to do before its commit.
 #[derive(Default)]
@@ -203,7 +201,10 @@ impl Applier {
             _ => return run(statements),
         }
         if !*checks_keys_last {
-            let lacks_parent = |why: &str| LACKS_PARENT.iter().any(|it| why.starts_with(it));
+            let lacks_parent = |why: &str| {
+                let cause = self.writer.authorizer.cause(why);
+                matches!(cause, Some(SqlCause::NoTable | SqlCause::NoParentKey))
+            };
             match run(statements) {
                 Err(ExecError::Failed(why)) if statements.count == first && lacks_parent(&why) => {}
                 other => return other,

@@ -8,9 +8,6 @@ use crate::command::BLOCK_BYTES;
 use crate::db::run::connection::WriteConnection;
 use crate::db::run::fault::Fault;
 
-/// SQLite's words for it, and for a full disk, which [`crate::db::run::fault`] tells apart.
-pub(in crate::db) const FULL: &str = "database or disk is full";
-
 /// The most pages a database may have (SQLite: limits.html).
 const PAGES_MAX: u64 = 0xffff_fffe;
 

@@ -2,12 +2,16 @@
 
 use std::cell::RefCell;
 
-use super::apply::{Applier, has_failed};
+use rusqlite::ffi;
+
+use super::apply::{Applier, CommittedGroup, has_failed};
+use super::report::{RequestFacts, RequestReport};
 use crate::command::Batch;
 use crate::db::run::execute::ExecError;
 use crate::db::run::fault::{self, Fault};
 use crate::db::run::outcome::{Outcome, StatementResult};
 use crate::db::sql::foreign_keys::ForeignKeysTracker;
+use crate::os;
 
 const LEFT_OPEN: &str = "the transaction that the request left open was rolled back";
 
@@ -16,6 +20,40 @@ const ABORTED: &str = "rolled back, because a later statement of its transaction
 const NOT_RUN: &str = "not run, because an earlier statement exceeded a limit in a transaction";
 
 impl Applier {
+    /// Runs one request by `run`, and fills in its report.
+    pub(super) fn reporting(
+        &mut self,
+        report: Option<&RequestReport>,
+        run: impl FnOnce(&mut Self) -> Result<CommittedGroup, Fault>,
+    ) -> Result<CommittedGroup, Fault> {
+        let had_foreign_keys = self.foreign_keys;
+        let committed = run(self);
+        let mut codes = std::mem::take(&mut self.codes);
+        let Some(report) = report else { return committed };
+        let mut committed = committed?;
+        let applied = &mut committed.applied[0];
+        if report.keeps_foreign_keys && had_foreign_keys && !self.foreign_keys {
+            self.enforce_foreign_keys(true)?;
+            (self.foreign_keys, applied.foreign_keys) = (true, true);
+        }
+        for (position, _) in applied.outcomes.iter().enumerate().filter(|(_, it)| has_failed(it)) {
+            // Without an error of its own, it was rolled back or left out.
+            codes.entry(position).or_insert(ffi::SQLITE_ABORT);
+        }
+        let facts = RequestFacts { codes, had_foreign_keys, has_foreign_keys: self.foreign_keys };
+        *os::lock(&report.facts) = Some(facts);
+        Ok(committed)
+    }
+
+    /// Runs the statement at this position, and keeps the code of its error.
+    fn run_at(&mut self, batch: &Batch, position: usize) -> Result<Outcome, ExecError> {
+        let outcome = self.outcome(batch, &batch.statements[position], None)?;
+        if has_failed(&outcome) {
+            self.codes.insert(position, self.writer.authorizer.take_code());
+        }
+        Ok(outcome)
+    }
+
     /// Runs a request without `transaction`. The caller rolls back what it leaves open.
     pub(super) fn run_separately(&mut self, batch: &Batch) -> Result<Vec<Outcome>, Fault> {
         // SQL from the log must do what its release did.
@@ -35,10 +73,10 @@ impl Applier {
     }
 
     /// After an abort, the rest of the transaction would commit statement by statement.
-    fn until_aborted(&self, batch: &Batch) -> Result<Vec<Outcome>, ExecError> {
+    fn until_aborted(&mut self, batch: &Batch) -> Result<Vec<Outcome>, ExecError> {
         let mut outcomes = Vec::with_capacity(batch.statements.len());
-        for statement in &batch.statements {
-            outcomes.push(self.outcome(batch, statement, None)?);
+        for position in 0..batch.statements.len() {
+            outcomes.push(self.run_at(batch, position)?);
             match self.uncommitted.as_ref().map(RefCell::borrow_mut) {
                 Some(uncommitted) if uncommitted.is_aborted => break,
                 Some(mut uncommitted) => uncommitted.end_text(),
@@ -56,8 +94,8 @@ impl Applier {
             self.keys = Some(ForeignKeysTracker::of_transaction(self.foreign_keys).into());
         }
         let mut outcomes = Vec::with_capacity(batch.statements.len());
-        for statement in &batch.statements {
-            outcomes.push(self.outcome(batch, statement, None));
+        for position in 0..batch.statements.len() {
+            outcomes.push(self.run_at(batch, position));
             if !matches!(outcomes.last(), Some(Ok(outcome)) if !has_failed(outcome)) {
                 break;
             }
@@ -74,6 +112,8 @@ impl Applier {
             self.rollback()?;
             self.effects.get_mut().roll_back();
             self.forget_written();
+            let code = error.sqlite_error().map(|error| error.extended_code);
+            self.codes.extend(outcomes.len().checked_sub(1).zip(code));
             fail_last(&mut outcomes, &fault::classify(&error)?);
         }
         Ok(outcomes)

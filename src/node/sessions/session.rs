@@ -24,8 +24,8 @@ use crate::node::requests::ProposeError;
 use crate::node::shared::{RequestPermit, SharedState};
 use crate::os;
 use crate::raft::EntryId;
-use crate::util::error_code::NOT_PERMITTED;
 use crate::util::injected_bug::{InjectedBug, planted};
+use crate::util::sql_cause::NOT_PERMITTED;
 
 /// A session and its entry in the table, without what they point to.
 const SESSION_BYTES: u64 = 1 << 10;
@@ -306,7 +306,7 @@ impl Session {
         if request_state.may_write || step.class() == StatementClass::Rollback {
             return None;
         }
-        let message = format!("not authorized: this statement {NOT_PERMITTED} execute");
+        let message = format!("{NOT_PERMITTED} execute");
         Some(SessionStepResult::Failed(StepError::new("SQLITE_AUTH", &message)))
     }
 

@@ -295,8 +295,10 @@ impl Writer {
             all.push(match job {
                 WriteJob::Batch(batch) => {
                     let (task, key) = (Task { id: EntryId::default(), stamp, batch }, &options.key);
-                    let keyed = |key| apply::DraftRequest::Keyed(task, key, key_table, sender);
-                    key.as_deref().map_or(apply::DraftRequest::Batch(task, sender), keyed)
+                    let report = options.report.as_deref();
+                    let keyed =
+                        |key| apply::DraftRequest::Keyed(task, key, key_table, report, sender);
+                    key.as_deref().map_or(apply::DraftRequest::Batch(task, report, sender), keyed)
                 }
                 WriteJob::Call(session_request) => {
                     apply::DraftRequest::Call(stamp, &session_request.call, sender)

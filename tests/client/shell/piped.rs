@@ -255,10 +255,10 @@ fn consistency_and_blobarray_go_along_with_selects() {
     let asked: Vec<&str> = heads.iter().filter_map(|head| head.split(" HTTP").next()).collect();
     let wanted = [
         "GET /status",
-        "POST /db/request",
-        "POST /db/request?level=strong&blob_array&timings",
-        "POST /db/query?level=strong&blob_array&timings",
-        "POST /db/execute?blob_array&timings",
+        "POST /db/request?codes",
+        "POST /db/request?level=strong&blob_array&timings&codes",
+        "POST /db/query?level=strong&blob_array&timings&codes",
+        "POST /db/execute?blob_array&timings&codes",
     ];
     assert_eq!(asked, wanted);
 }

@@ -4,6 +4,7 @@
 mod beside_sqlite3;
 #[cfg(test)]
 mod dumps;
+mod error_codes;
 mod exit_statuses;
 mod foreign_keys;
 mod imports;

@@ -17,9 +17,6 @@ const REMEMBERED_MAX = 50_000;
 /** Characters of a line in the history. */
 const LINE_MAX = 160;
 
-/** What the route for reads answers to a write. */
-const ONLY_READS = "attempt to change database via query operation";
-
 function requestOptions() {
   const level = el("select", {}, ...LEVELS.map((name) => el("option", {}, name)));
   const freshness = el("input", { placeholder: "e.g. 5s", size: 6 });
@@ -117,7 +114,7 @@ async function send(statements, parameters, signal) {
     if (may("query") && onlyReads(statements[at]) && !isWhole)
       result.read = { statement: statements[at], parameters: `${parameters}` };
     if (isWhole && setsKeys(statements[at])) result.remark = "for this text only";
-    if (result.error === ONLY_READS && !may("execute"))
+    if (result.cause === "read-only" && !may("execute"))
       result.error = "Your user may only read. This statement needs the permission execute.";
     // The earlier results would count rows that are not changed any more.
     if (result.error && writes && parameters.has("transaction"))

@@ -23,35 +23,19 @@ use super::pipe::Pipe;
 use super::rows::ImportRows;
 use crate::client::connection::{CallBody, ClientCall, SideEffect};
 use crate::client::failure::{Failure, Status};
-use crate::client::results::ResponseBody;
+use crate::client::results::{ResponseBody, StatementError};
+use crate::client::sender::SqlBatch;
 use crate::client::session::Session;
-use crate::client::sql::batch::SqlBatch;
 use crate::client::terminal;
 use crate::db::keys::PLAIN;
 use crate::os;
-use crate::util::error_code::ErrorCode;
+use crate::util::sql_cause::SqlCause;
 
 /// An older bookmark is replaced, so that an outage begins with nearly all of its day ahead.
 const BOOKMARK_AGE_MAX: Duration = Duration::from_secs(30 * 60);
 
-const TOO_LARGE: u16 = 413;
+pub(super) const TOO_LARGE: u16 = 413;
 const NO_SPACE: u16 = 507;
-
-/// SQLite's words for a statement that finds no room.
-const FULL: &str = "database or disk is full";
-
-/// SQLite's words for what would fail for every row.
-const TABLE_FAULTS: [&str; 9] = [
-    "no such table: ",
-    "no such column: ",
-    "no such function: ",
-    "no such module: ",
-    "cannot modify ",
-    "foreign key mismatch",
-    " values were supplied",
-    "readonly database",
-    "not authorized",
-];
 
 const NO_KEYS: &str = "--follow needs Quorlite 0.4.0 or later, on the node and on its leader: \
                        upgrade them, or import with --batch";
@@ -195,9 +179,9 @@ impl OnceSender {
             TransactionAnswer::TooLarge(why) => return Ok(Delivery::BadRow(why)),
             TransactionAnswer::Failed(index, why) => (index, why),
         };
-        let is_guard = why.starts_with("NOT NULL constraint failed");
+        let is_guard = why.cause == Some(SqlCause::NotNull);
         match index {
-            0 if is_guard || why.starts_with("no such table") => {
+            0 if is_guard || why.cause == Some(SqlCause::NoTable) => {
                 self.warn_of_older_state(rows);
                 Ok(Delivery::NoBookmark)
             }
@@ -208,9 +192,9 @@ impl OnceSender {
             2 if is_guard => Ok(Delivery::Stored),
             _ if index < first_row || concerns_all_rows(&why, rows) => {
                 self.has_table = false;
-                Err(Failure::refused(why))
+                Err(Failure::refused(why.message))
             }
-            _ => Ok(Delivery::BadRow(why)),
+            _ => Ok(Delivery::BadRow(why.message)),
         }
     }
 
@@ -239,11 +223,21 @@ fn guards(key: &str, recorded: u64, first: u64, last: u64) -> [String; 3] {
     ]
 }
 
-fn concerns_all_rows(why: &str, rows: &ImportRows) -> bool {
-    // Each JSON object names columns of its own.
-    (rows.is_csv && why.contains(" has no column named "))
-        || TABLE_FAULTS.iter().any(|words| why.contains(words))
-        || ErrorCode::of_message(why) == Some(ErrorCode::NotPermitted)
+fn concerns_all_rows(error: &StatementError, rows: &ImportRows) -> bool {
+    use SqlCause as C;
+    error.cause.is_some_and(|cause| match cause {
+        // Each JSON object names columns of its own.
+        C::NoInsertColumn => rows.is_csv,
+        C::NotNull | C::MemoryLimit | C::Incomplete | C::Syntax => false,
+        C::Full
+        | C::NotPermitted
+        | C::Forbidden
+        | C::ReadOnly
+        | C::NoTable
+        | C::NoParentKey
+        | C::NoExtension
+        | C::SchemaMismatch => true,
+    })
 }
 
 /// Makes a bookmark before the first line, and returns its key.
@@ -255,8 +249,8 @@ fn add_bookmark(session: &mut Session) -> Result<String, Failure> {
     );
     // A request with a key creates the table, and removes expired rows from it.
     for (sql, request_key) in [("SELECT 1", Some(name)), (insert.as_str(), None)] {
-        if let TransactionAnswer::Failed(_, why) | TransactionAnswer::TooLarge(why) =
-            post(session, &[sql], request_key)?
+        if let TransactionAnswer::Failed(_, StatementError { message: why, .. })
+        | TransactionAnswer::TooLarge(why) = post(session, &[sql], request_key)?
         {
             return Err(Failure::refused(format!("cannot note the progress in {PLAIN}: {why}")));
         }
@@ -267,7 +261,7 @@ fn add_bookmark(session: &mut Session) -> Result<String, Failure> {
 enum TransactionAnswer {
     Committed,
     /// The statement with this index has failed.
-    Failed(usize, String),
+    Failed(usize, StatementError),
     TooLarge(String),
 }
 
@@ -282,7 +276,8 @@ fn post(
         batch.push(sql, "", 1);
     }
     let (body, header) = (batch.into_body(), key.map(|key| ("Idempotency-Key", key)));
-    let target = if header.is_some() { "db/once/execute" } else { "db/execute?transaction" };
+    let target =
+        if header.is_some() { "db/once/execute?codes" } else { "db/execute?transaction&codes" };
     let call = ClientCall::post(target, CallBody::Json(&body), SideEffect::Some);
     let response = session.client.send(call.with_headers(header.as_slice()))?;
     if header.is_some() && response.lacks_route() {
@@ -293,11 +288,9 @@ fn post(
         (NO_SPACE, Err(why)) if !why.is_retryable() => return Err(Failure::not_ready(why.text)),
         (_, received) => received?,
     };
-    let lacks_room =
-        |why: &str| why.contains(FULL) || ErrorCode::of_message(why) == Some(ErrorCode::MemoryBusy);
-    match received.results_of(statements.len())?.failure() {
+    match received.results_of(statements.len())?.error() {
         None => Ok(TransactionAnswer::Committed),
-        Some((_, why)) if lacks_room(why) => Err(Failure::not_ready(why)),
-        Some((index, why)) => Ok(TransactionAnswer::Failed(index, why.to_owned())),
+        Some((_, why)) if why.cause == Some(SqlCause::Full) => Err(Failure::not_ready(why)),
+        Some((index, why)) => Ok(TransactionAnswer::Failed(index, why.clone())),
     }
 }

@@ -44,17 +44,19 @@ mod types;
 
 use std::rc::Rc;
 
-use self::follow::OnceSender;
+use self::follow::{OnceSender, TOO_LARGE};
 pub(in crate::client) use self::options::ImportCommand;
 use self::options::MismatchPolicy;
 use self::pipe::Pipe;
 use self::rows::{ImportRows, InsertBuffer};
 use self::types::ImportNotes;
-use super::batch::SqlBatch;
 use crate::client::connection::SideEffect;
 use crate::client::failure::{Failure, Status};
+use crate::client::results::ResponseBody;
+use crate::client::sender::SqlBatch;
 use crate::client::session::Session;
 use crate::client::{interrupt, terminal};
+use crate::util::sql_cause::SqlCause;
 
 /// Maximum SQL bytes in one request, which both sides buffer. More is streamed.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
@@ -142,14 +144,10 @@ impl ImportCommand {
         let mut inserts = InsertBuffer::default();
         while inserts.text.len() <= REQUEST_BYTES_MAX {
             if !rows.next(&mut inserts).map_err(none)? {
-                match send(session, &rows, &inserts) {
+                match try_send(session, &rows, &inserts).map_err(none)? {
+                    RowsSent::Stored(count) => return Ok(count),
                     // A small node takes as a stream what it cannot hold.
-                    Err(Failure { status: Status::Refused, text })
-                        if text.contains("-memory-max") =>
-                    {
-                        break;
-                    }
-                    sent => return sent.map_err(none),
+                    RowsSent::TooLarge(_) => break,
                 }
             }
         }
@@ -260,6 +258,22 @@ impl ImportCommand {
 
 /// Sends rows as one transaction and returns their count.
 fn send(session: &mut Session, rows: &ImportRows, inserts: &InsertBuffer) -> Result<u64, Failure> {
+    match try_send(session, rows, inserts)? {
+        RowsSent::Stored(count) => Ok(count),
+        RowsSent::TooLarge(failure) => Err(failure),
+    }
+}
+
+enum RowsSent {
+    Stored(u64),
+    TooLarge(Failure),
+}
+
+fn try_send(
+    session: &mut Session,
+    rows: &ImportRows,
+    inserts: &InsertBuffer,
+) -> Result<RowsSent, Failure> {
     let mut batch = SqlBatch::default();
     if let Some(create) = &rows.create {
         batch.push(create, "", 1);
@@ -271,14 +285,24 @@ fn send(session: &mut Session, rows: &ImportRows, inserts: &InsertBuffer) -> Res
         batch.push(&sql, "", line);
     }
     if batch.is_empty() {
-        return Ok(0);
+        return Ok(RowsSent::Stored(0));
     }
     let asked = ["transaction".to_owned()];
-    let received = batch.send(session, "db/execute", &asked, SideEffect::Some)?;
-    if let Some((index, why)) = received.results_of(batch.len())?.failure() {
-        return Err(rows.at(batch.line(index), why));
+    let response = batch.post(session, "db/execute", &asked, SideEffect::Some)?;
+    let received = match (response.status, ResponseBody::of(response, SideEffect::Some)) {
+        (TOO_LARGE, Err(failure)) => return Ok(RowsSent::TooLarge(failure)),
+        (_, received) => received?,
+    };
+    let results = received.results_of(batch.len())?;
+    let Some((index, error)) = results.error() else {
+        return Ok(RowsSent::Stored(inserts.count()));
+    };
+    let failure = rows.at(batch.line(index), &error.message);
+    if error.cause == Some(SqlCause::MemoryLimit) {
+        Ok(RowsSent::TooLarge(failure))
+    } else {
+        Err(failure)
     }
-    Ok(inserts.count())
 }
 
 /// Appends the effect on the table to the message, unless the outcome is unknown.

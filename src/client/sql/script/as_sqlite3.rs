@@ -6,16 +6,13 @@
 use std::io::{self, IsTerminal as _};
 
 use super::commands::read_only;
-use super::{ScriptRules, ScriptRunner, TRANSACTION_STATEMENTS_MAX};
+use super::{ScriptRules, ScriptRunner};
 use crate::client::failure::Failure;
-use crate::client::hrana::{
-    HranaOutcome, HranaStreamError, InputStatement, OnError, TransactionNesting,
-};
 use crate::client::interpreter::{self, Input, InputItem, ItemKind, Syntax};
+use crate::client::sender::{InputStatement, PragmaRule};
 use crate::client::session::Session;
 use crate::client::sql::source::InputFile;
 use crate::client::sql::sqlite3::command_line::CommandLine;
-use crate::client::sql::sqlite3::context::no_sessions;
 use crate::client::sql::sqlite3::placeholder;
 use crate::client::sql::sqlite3::words::unsupported;
 use crate::client::terminal;
@@ -61,13 +58,11 @@ impl Sqlite3Command {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let line = CommandLine::parse(&self.words)?;
         let rules = ScriptRules { keep_going: !line.bails, ..ScriptRules::default() };
-        let mut runner = ScriptRunner::new(session, rules);
+        let mut runner = ScriptRunner::new(session, rules, PragmaRule::AsSqlite3);
         (runner.is_sqlite3, runner.is_read_only) = (true, line.is_read_only);
-        // A script for a file relies on this default, as when it drops a table to rebuild it.
-        runner.hrana.foreign_keys = Some(false);
         runner.print_as_sqlite3();
         let ran = runner.run_command_line(&line);
-        if ran.is_ok() && runner.hrana.is_open {
+        if ran.is_ok() && runner.sender.stream.is_open {
             terminal::warn("the transaction was not committed, so it was rolled back");
         }
         runner.finish(ran)
@@ -156,46 +151,11 @@ impl ScriptRunner<'_> {
         (writes && self.is_read_only).then(read_only)
     }
 
-    /// Sends one request with the first statements, and returns how many are dealt with.
-    pub(super) fn send_first_as_sqlite3(
-        &mut self,
-        unsent: &[InputStatement],
-    ) -> Result<usize, Failure> {
-        let first = &unsent[0];
-        self.skips_line &= first.is_joined;
-        if self.skips_line {
-            return Ok(1);
-        }
-        if self.hrana.can_run_outside(first) {
-            return self.send_plain(&unsent[..1]).map(|()| 1);
-        }
-        let shares = |it: &&InputStatement| first.class.begins() || !self.hrana.can_run_outside(it);
-        let count = unsent.iter().take(self.request_statements_max).take_while(shares).count();
-        let (statements, client) = (&unsent[..count], &mut self.session.client);
-        let steps = match self.hrana.run(client, statements, OnError::Stop, &self.url_parameters) {
-            Ok(steps) => steps,
-            Err(HranaStreamError::TooLarge(_)) if count > 1 => {
-                self.request_statements_max = count / 2;
-                return Ok(0);
-            }
-            Err(HranaStreamError::Unsupported) => return Err(self.at(first.line, &no_sessions())),
-            Err(HranaStreamError::TooLarge(failure) | HranaStreamError::Failed(failure)) => {
-                return Err(self.at_all(statements, &failure));
-            }
-        };
-        if let Some(HranaOutcome::Failed(_)) = steps.last() {
-            let has_not_begun = statements[steps.len() - 1].class.is_begin() && !self.hrana.is_open;
-            self.script.keep_going &= !self.hrana.has_lost_transaction && !has_not_begun;
-            // The rest is sent again, which would take quadratic time with many errors.
-            self.request_statements_max = steps.len();
-        } else if count == self.request_statements_max {
-            self.request_statements_max = (2 * count).min(TRANSACTION_STATEMENTS_MAX);
-        }
-        if steps.len() == unsent.len() && !self.hrana.is_open {
-            // An error may have ended the transaction.
-            self.nesting = TransactionNesting::default();
-        }
-        self.print_steps(statements, &steps).map(|()| steps.len())
+    /// Notes that `last` has failed in the session.
+    pub(super) fn end_if_transaction_is_lost(&mut self, last: &InputStatement) {
+        let stream = &self.sender.stream;
+        let has_not_begun = last.class.is_begin() && !stream.is_open;
+        self.script.keep_going &= !stream.has_lost_transaction && !has_not_begun;
     }
 }
 

@@ -2,7 +2,6 @@
 
 use super::ScriptRunner;
 use crate::client::failure::{Failure, Status};
-use crate::client::hrana::ForeignKeysScope;
 use crate::client::interpreter::{self, Input, Syntax};
 use crate::client::output::{LOSSLESS, RowFormat};
 use crate::client::sql::source::InputFile;
@@ -63,7 +62,7 @@ impl ScriptRunner<'_> {
         let action = found.map(|it| it.2);
         let uses_data = matches!(action, Some(DotAction::Reads(_) | DotAction::Writes(_)));
         if uses_data {
-            self.foreign_keys_scope = ForeignKeysScope::ForInput;
+            self.sender.note_command();
             if self.script.transaction && self.begun.is_none() {
                 self.begin_whole(line)?;
             }
@@ -137,7 +136,7 @@ impl ScriptRunner<'_> {
         if path.starts_with('|') {
             return Err(unsupported(".read from a command"));
         }
-        if self.hrana.is_unsupported {
+        if self.sender.stream.is_unsupported {
             let text = ".read needs a session, so it works neither with --once nor with rqlite";
             return Err(Failure::usage(text));
         }
@@ -168,7 +167,7 @@ impl ScriptRunner<'_> {
         self.progress.borrow_mut().take();
         DotContext {
             session: self.session,
-            hrana: &mut self.hrana,
+            sender: &mut self.sender,
             mode: &mut self.mode,
             redirect: &mut self.redirect,
             keeps_going: &mut self.script.keep_going,

@@ -4,8 +4,8 @@ use std::io;
 
 use super::ScriptRunner;
 use crate::client::failure::{Failure, Status};
-use crate::client::hrana::InputStatement;
 use crate::client::interpreter::{Dialect, Input, InputItem, ItemKind};
+use crate::client::sender::InputStatement;
 use crate::client::{interrupt, private_folder};
 use crate::db::class::{StatementClass, statement as tokens};
 use crate::db::pragmas::{self, Pragma};
@@ -89,7 +89,7 @@ impl ScriptRunner<'_> {
 
     /// Ends the session and the output, and gives the outcome of the whole script.
     pub(super) fn finish(mut self, ran: Result<(), Failure>) -> Result<(), Failure> {
-        self.hrana.close(&mut self.session.client);
+        self.sender.stream.close(&mut self.session.client);
         let closed = self.redirect.close().and(self.flush());
         if let Some(status) = self.exit_status {
             closed?;

@@ -1,43 +1,35 @@
 //! `script` runs the statements of a file in one session, split as SQLite splits them.
 //!
 //! Only one request is in memory at a time. It holds statements that commit one by one, or as much
-//! of one transaction as fits. This file gathers the requests, and `sending` sends them.
+//! of one transaction as fits. This file gathers the requests, and `outcomes` reports them.
 //! `dialect` feeds it, `commands` has the dot-commands, and `as_sqlite3` is `quorlite sqlite3`.
 
 mod as_sqlite3;
 mod commands;
 mod dialect;
 mod file_transaction;
-mod sending;
+mod outcomes;
 
 use self::file_transaction::FileTransaction;
 use super::level::ReadLevelOptions;
-use super::once::OnceOptions;
 use super::printing::PrintOptions;
 use super::source::{InputFile, SharedProgress};
 use super::sqlite3::bindings::ScriptParameters;
-use super::sqlite3::context::no_sessions;
 use super::sqlite3::modes::OutputMode;
 use super::sqlite3::redirect::Redirect;
 use super::sqlite3::tuning::Tuning;
 use crate::client::failure::{Failure, Status};
-use crate::client::hrana::{
-    self, ForeignKeysScope, HranaStream, InputStatement, SessionNeed, TransactionNesting,
-};
 use crate::client::interpreter::{self, Input, Syntax};
 use crate::client::output::RowStyle;
+use crate::client::sender::{
+    InputStatement, OnceOptions, PragmaRule, SendError, SessionNeed, StatementSender,
+    TRANSACTION_BYTES_MAX, TRANSACTION_STATEMENTS_MAX, TransactionNesting,
+};
 use crate::client::session::Session;
 use crate::client::terminal::print_error;
 use crate::db::class::StatementClass;
 
 pub(in crate::client) use as_sqlite3::Sqlite3Command;
-
-/// The SQL of a transaction in one request. The server never cuts a request short for another
-/// writer. It needs about three times the size in memory, and refuses more than 256 MiB.
-const TRANSACTION_BYTES_MAX: usize = 64 << 20;
-
-/// The statements of a transaction in one request: the server's default limit.
-const TRANSACTION_STATEMENTS_MAX: usize = 1_000_000;
 
 /// Limits of a request outside a transaction. Larger requests are no faster.
 const AUTOCOMMIT_STATEMENTS_MAX: usize = 256;
@@ -100,7 +92,7 @@ struct ScriptRunner<'a> {
     input: Input,
     /// The line of the last item.
     line: u64,
-    hrana: HranaStream,
+    sender: StatementSender,
     style: RowStyle,
     url_parameters: Vec<String>,
     mode: OutputMode,
@@ -111,15 +103,12 @@ struct ScriptRunner<'a> {
     tuning: Tuning,
     /// Whether the script has set `PRAGMA writable_schema`, which the server never sees.
     is_schema_writable: bool,
-    foreign_keys_scope: ForeignKeysScope,
     file_transaction: FileTransaction,
     /// The statements that are not sent yet, and the length of their SQL.
     pending: Vec<InputStatement>,
     pending_bytes: usize,
     /// How many at the start of `pending` are known to print nothing.
     silent_count: usize,
-    /// It shrinks when the server finds a request too large.
-    request_statements_max: usize,
     nesting: TransactionNesting,
     /// The first line of the transaction that `pending` belongs to.
     begun: Option<u64>,
@@ -144,26 +133,24 @@ impl ScriptCommand {
         self.printing.add_to(&style, &mut url_parameters);
         let source = InputFile::open(&self.file)?;
         let progress = source.show(session.terminal, "running");
-        let mut runner = ScriptRunner::new(session, self.rules.clone());
+        let mut runner = ScriptRunner::new(session, self.rules.clone(), PragmaRule::OfFile);
         (runner.style, runner.url_parameters, runner.progress) = (style, url_parameters, progress);
-        // A key belongs to one request, so the transaction must not go to a session.
-        runner.hrana.is_unsupported = self.rules.once.is_on();
-        runner.hrana.is_wrapped = self.rules.transaction;
+        runner.sender.stream.is_wrapped = self.rules.transaction;
         let ran = runner.run(source.into_input(Syntax::Script));
         runner.finish(ran.map_err(|failure| self.rules.once.advise(failure)))
     }
 }
 
 impl<'a> ScriptRunner<'a> {
-    fn new(session: &'a mut Session, script: ScriptRules) -> Self {
+    fn new(session: &'a mut Session, script: ScriptRules, pragmas: PragmaRule) -> Self {
         ScriptRunner {
+            sender: StatementSender::new(pragmas).with_key(&script.once),
             script,
             is_sqlite3: false,
             is_read_only: false,
             session,
             input: Input::default(),
             line: 1,
-            hrana: HranaStream::default(),
             style: RowStyle::default(),
             url_parameters: Vec::new(),
             mode: OutputMode::default(),
@@ -172,12 +159,10 @@ impl<'a> ScriptRunner<'a> {
             parameters: ScriptParameters::default(),
             tuning: Tuning::default(),
             is_schema_writable: false,
-            foreign_keys_scope: ForeignKeysScope::default(),
             file_transaction: FileTransaction::default(),
             pending: Vec::new(),
             pending_bytes: 0,
             silent_count: 0,
-            request_statements_max: TRANSACTION_STATEMENTS_MAX,
             nesting: TransactionNesting::default(),
             begun: None,
             is_skipping: false,
@@ -205,20 +190,16 @@ impl<'a> ScriptRunner<'a> {
             }
             None => {}
         }
-        if let ForeignKeysScope::ForCluster(is_on) = self.foreign_keys_scope {
-            hrana::set_cluster_keys_and_report(self.session, is_on)?;
-        }
-        Ok(())
+        self.sender.end_input(self.session)
     }
 
     fn take_from_file(&mut self, statement: InputStatement) -> Result<(), Failure> {
-        self.foreign_keys_scope.follow(&statement);
         if self.script.transaction
             && let Some(sql) = self.file_transaction.follow(statement.class)
         {
             self.take(InputStatement::new(sql.to_owned(), statement.line))?;
         }
-        if statement.tunes_file() { Ok(()) } else { self.take(statement) }
+        if self.sender.admit(&statement) { self.take(statement) } else { Ok(()) }
     }
 
     fn take(&mut self, statement: InputStatement) -> Result<(), Failure> {
@@ -320,7 +301,7 @@ impl<'a> ScriptRunner<'a> {
         }
         // The files around a nested one cannot be checked from here.
         if self.input.depth > 0 {
-            return Err(self.at(unsent[0].line, &no_sessions()));
+            return Err(self.at(unsent[0].line, &SendError::NoSessions.into()));
         }
         let name = self.input.name.clone();
         let mut has_written = false;

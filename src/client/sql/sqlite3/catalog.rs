@@ -111,7 +111,7 @@ fn annotated(
         }
         // The view's table or the table's module is missing.
         Err(failure)
-            if failure.status == Status::Refused && !context.hrana.has_lost_transaction =>
+            if failure.status == Status::Refused && !context.sender.stream.has_lost_transaction =>
         {
             Ok(marked)
         }

@@ -5,19 +5,20 @@ use std::io::Write;
 use super::modes::OutputMode;
 use super::redirect::Redirect;
 use super::values::ShownValue;
-use crate::client::connection::SideEffect;
 use crate::client::failure::Failure;
-use crate::client::hrana::{HranaOutcome, HranaStream, HranaStreamError, InputStatement, OnError};
 use crate::client::output::{ExportLoss, LOSSLESS};
-use crate::client::results::{ResponseBody, Rows, StatementReply};
+use crate::client::results::{Rows, StatementReply};
+use crate::client::sender::{
+    ErrorRule, InputStatement, SendError, SendOptions, SqlBatch, SqlReplies, SqlRoute,
+    StatementSender,
+};
 use crate::client::session::Session;
-use crate::client::sql::batch::SqlBatch;
 
 const NOT_UTF8: &str = "the schema has text that is not UTF-8: use .backup, or query sqlite_schema";
 
 pub(in crate::client::sql) struct DotContext<'c> {
     pub(in crate::client::sql) session: &'c mut Session,
-    pub(in crate::client::sql) hrana: &'c mut HranaStream,
+    pub(in crate::client::sql) sender: &'c mut StatementSender,
     pub(in crate::client::sql) mode: &'c mut OutputMode,
     pub(in crate::client::sql) redirect: &'c mut Redirect,
     /// Whether the script goes on after an error.
@@ -40,15 +41,8 @@ impl DotContext<'_> {
         sql: &str,
         each: &mut RowsReader<'_>,
     ) -> Result<(), Failure> {
-        let statement = InputStatement::new(sql.to_owned(), 1);
-        if !self.hrana.can_run_outside(&statement) {
-            return match self.run(&[statement], OnError::Stop)?.pop() {
-                Some(HranaOutcome::Rows(body)) => self.show(&body, 1, each),
-                Some(HranaOutcome::Failed(failure)) => Err(failure),
-                Some(HranaOutcome::Done(_)) | None => Ok(()),
-            };
-        }
-        self.stream(&[statement.sql], "db/request", &[LOSSLESS.to_owned()], each)
+        let (replies, _) = self.send(&[InputStatement::new(sql.to_owned(), 1)], ErrorRule::Stop)?;
+        self.show(replies, each)
     }
 
     /// Runs queries on one state of the database.
@@ -59,7 +53,11 @@ impl DotContext<'_> {
     ) -> Result<(), Failure> {
         if !self.reads_in_session() {
             let form = [LOSSLESS.to_owned(), "transaction".to_owned()];
-            return self.stream(queries, "db/query", &form, each);
+            let options = SendOptions::new(ErrorRule::Continue, SqlRoute::Query, &form);
+            let mut batch = SqlBatch::default();
+            queries.iter().for_each(|sql| batch.push(sql, "", 1));
+            let replies = self.sender.send_batch(self.session, batch, &[], options)?;
+            return self.show(replies, each);
         }
         self.execute("SAVEPOINT together")?;
         let ran = queries.iter().try_for_each(|sql| self.query(sql, each));
@@ -68,7 +66,7 @@ impl DotContext<'_> {
 
     /// Whether the session has a transaction or temporary objects that a query must see.
     pub(super) fn reads_in_session(&self) -> bool {
-        !self.hrana.can_run_outside(&InputStatement::new("SELECT 1".to_owned(), 1))
+        !self.sender.stream.can_run_outside(&InputStatement::new("SELECT 1".to_owned(), 1))
     }
 
     /// The values of a short result, row by row.
@@ -84,67 +82,44 @@ impl DotContext<'_> {
         Ok(texts)
     }
 
-    fn stream(
-        &mut self,
-        queries: &[String],
-        path: &str,
-        form: &[String],
-        each: &mut RowsReader<'_>,
-    ) -> Result<(), Failure> {
-        let mut batch = SqlBatch::default();
-        for sql in queries {
-            batch.push(sql, "", 1);
-        }
-        for part in batch.stream(self.session, path, form, SideEffect::None)? {
-            self.show(&part?, queries.len(), each)?;
-        }
-        Ok(())
-    }
-
-    fn show(
-        &mut self,
-        body: &ResponseBody,
-        statements: usize,
-        each: &mut RowsReader<'_>,
-    ) -> Result<(), Failure> {
-        for reply in &body.results_of(statements)?.results {
-            match reply {
-                StatementReply::Rows(rows) => {
-                    ExportLoss::check_texts(rows)?;
-                    each(self.out(), rows)?;
-                }
-                StatementReply::Failed(why) => return Err(Failure::refused(why)),
-                StatementReply::WriteCounts(_) => {}
+    fn show(&mut self, replies: SqlReplies, each: &mut RowsReader<'_>) -> Result<(), Failure> {
+        replies.read(&mut |_, reply| match reply {
+            StatementReply::Rows(rows) => {
+                ExportLoss::check_texts(rows)?;
+                each(self.out(), rows)
             }
-        }
-        Ok(())
+            StatementReply::Failed(error) => Err(error.failure()),
+            StatementReply::WriteCounts(_) => Ok(()),
+        })?
     }
 
     pub(in crate::client::sql) fn execute(&mut self, sql: &str) -> Result<(), Failure> {
         self.query(sql, &mut |_, _| Ok(()))
     }
 
-    /// Sends one request to the session. If that or the transaction is lost, the script ends.
-    pub(in crate::client::sql) fn run(
+    /// Sends the first statements, and returns their replies and their number. If the session or
+    /// its transaction is lost, the script ends.
+    pub(super) fn send(
         &mut self,
         statements: &[InputStatement],
-        on_error: OnError,
-    ) -> Result<Vec<HranaOutcome>, Failure> {
-        let form = [LOSSLESS.to_owned()];
-        let failure = match self.hrana.run(&mut self.session.client, statements, on_error, &form) {
-            Ok(steps) if !self.hrana.has_lost_transaction => return Ok(steps),
-            Ok(mut steps) => match steps.pop() {
-                Some(HranaOutcome::Failed(failure)) => failure,
-                _ => Failure::refused("the transaction is lost"),
-            },
-            Err(HranaStreamError::Unsupported) => no_sessions(),
-            Err(HranaStreamError::TooLarge(failure) | HranaStreamError::Failed(failure)) => failure,
+        errors: ErrorRule,
+    ) -> Result<(SqlReplies, usize), Failure> {
+        let url_parameters = &[LOSSLESS.to_owned()];
+        let options =
+            SendOptions { errors, route: SqlRoute::Request, needs_sessions: true, url_parameters };
+        let sent = self.sender.send(self.session, statements, options);
+        let failure = match sent.replies {
+            Ok(replies) if !self.sender.stream.has_lost_transaction => {
+                return Ok((replies, sent.count));
+            }
+            Ok(replies) => {
+                let error = self.show(replies, &mut |_, _| Ok(())).err();
+                error.unwrap_or_else(|| Failure::refused("the transaction is lost"))
+            }
+            Err(SendError::RequestFailed(failure)) => return Err(failure),
+            Err(error) => error.into(),
         };
         *self.keeps_going = false;
         Err(failure)
     }
-}
-
-pub(in crate::client::sql) fn no_sessions() -> Failure {
-    Failure::refused("this needs a session, and this server has none: upgrade all nodes")
 }

@@ -43,7 +43,7 @@ pub(in crate::client::sql) fn restore(
 fn file<'w>(context: &DotContext<'_>, words: &'w [String]) -> Result<&'w Path, Failure> {
     check_no_options(words)?;
     match words {
-        _ if context.hrana.is_open => {
+        _ if context.sender.stream.is_open => {
             Err(Failure::refused("a transaction is open: end it with COMMIT or ROLLBACK first"))
         }
         [database, _] if database != "main" => {

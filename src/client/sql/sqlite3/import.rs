@@ -9,7 +9,8 @@ use super::modes::{ModeKind, OutputMode};
 use super::records::LenientReader;
 use super::words::{check_no_options, expected, integer, take_flag, take_option};
 use crate::client::failure::{Failure, Status};
-use crate::client::hrana::{HranaOutcome, InputStatement, OnError};
+use crate::client::results::StatementReply;
+use crate::client::sender::{ErrorRule, InputStatement};
 use crate::db::dump::literal::{self, quote_name};
 use crate::os::fs::File;
 
@@ -89,11 +90,14 @@ impl DotImport<'_> {
         if self.width == 0 {
             context.execute(&self.create_table()?)?;
         }
-        let was_open = context.hrana.is_open;
+        let was_open = context.sender.stream.is_open;
         let mut stored = self.insert_all(context);
-        if !was_open && context.hrana.is_open {
+        if !was_open && context.sender.stream.is_open {
             stored = stored.and_then(|has_last| context.execute("COMMIT").map(|()| has_last));
-            if stored.is_err() && context.hrana.is_open && context.execute("ROLLBACK").is_err() {
+            if stored.is_err()
+                && context.sender.stream.is_open
+                && context.execute("ROLLBACK").is_err()
+            {
                 *context.keeps_going = false;
             }
         }
@@ -137,30 +141,41 @@ impl DotImport<'_> {
     /// Inserts the rows in a transaction. Returns whether the last one was stored.
     fn insert_all(&mut self, context: &mut DotContext<'_>) -> Result<bool, Failure> {
         let mut has_last = true;
-        let on_error = if context.is_all_or_nothing { OnError::Stop } else { OnError::Continue };
+        let is_all_or_nothing = context.is_all_or_nothing;
+        let errors = if is_all_or_nothing {
+            ErrorRule::FailTransaction { is_complete: false }
+        } else {
+            ErrorRule::Continue
+        };
+        let mut inserts = Vec::new();
         loop {
-            let inserts = self.next_inserts()?;
+            if inserts.is_empty() {
+                inserts = self.next_inserts()?;
+            }
             if inserts.is_empty() {
                 return Ok(has_last);
             }
-            if !context.hrana.is_open {
+            if !context.sender.stream.is_open {
                 context.execute("BEGIN IMMEDIATE")?;
             }
-            for (outcome, insert) in context.run(&inserts, on_error)?.into_iter().zip(&inserts) {
-                has_last = !matches!(outcome, HranaOutcome::Failed(_));
-                match outcome {
-                    HranaOutcome::Failed(failure) if context.is_all_or_nothing => {
-                        let text = format!("{}:{}: {failure}", self.file, insert.line);
-                        return Err(Failure::new(failure.status, text));
-                    }
-                    HranaOutcome::Failed(failure) if failure.status == Status::Refused => {
-                        self.reader.warn(insert.line, &format!("the row is left out: {failure}"));
-                    }
-                    HranaOutcome::Failed(failure) => return Err(failure),
-                    HranaOutcome::Rows(_) | HranaOutcome::Done(_) => {}
+            let (replies, count) = context.send(&inserts, errors)?;
+            replies.read(&mut |index, reply| {
+                has_last = !matches!(reply, StatementReply::Failed(_));
+                let StatementReply::Failed(error) = reply else { return Ok(()) };
+                let (failure, line) = (error.failure(), inserts[index].line);
+                if is_all_or_nothing {
+                    return Err(Failure::new(
+                        failure.status,
+                        format!("{}:{line}: {error}", self.file),
+                    ));
+                } else if failure.status != Status::Refused {
+                    return Err(failure);
                 }
-            }
-            if !context.hrana.is_open {
+                self.reader.warn(line, &format!("the row is left out: {error}"));
+                Ok(())
+            })??;
+            inserts.drain(..count);
+            if !context.sender.stream.is_open {
                 return Err(Failure::refused("an error has rolled back the rows before it"));
             }
         }

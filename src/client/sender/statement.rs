@@ -34,7 +34,7 @@ pub(in crate::client) enum SessionNeed {
 
 /// Whom an input's `PRAGMA foreign_keys` is meant for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::client) enum ForeignKeysScope {
+pub(super) enum ForeignKeysScope {
     #[default]
     Unset,
     /// The input has nothing else, so the pragma would have no effect in its session.
@@ -70,7 +70,7 @@ impl InputStatement {
     }
 
     /// Whether it is a pragma that SQL files have for a local database. It is skipped there.
-    pub(in crate::client) fn tunes_file(&self) -> bool {
+    pub(super) fn tunes_file(&self) -> bool {
         self.class == StatementClass::Pragma
             && Pragma::of(&self.sql).is_some_and(Pragma::tunes_file)
     }
@@ -98,7 +98,13 @@ impl InputStatement {
 }
 
 impl ForeignKeysScope {
-    pub(in crate::client) fn follow(&mut self, statement: &InputStatement) {
+    pub(super) fn of(input: &[InputStatement]) -> Self {
+        let mut scope = Self::default();
+        input.iter().for_each(|statement| scope.follow(statement));
+        scope
+    }
+
+    pub(super) fn follow(&mut self, statement: &InputStatement) {
         let shows = || Pragma::of(&statement.sql).is_some_and(Pragma::shows_foreign_keys);
         *self = match (*self, statement.class) {
             (ForeignKeysScope::ForInput, _) => ForeignKeysScope::ForInput,

@@ -12,21 +12,21 @@ use crate::os;
 use crate::os::fs::{self, File};
 
 /// A file without a name, which holds values in order.
-pub(in crate::client) struct InputSpool(BufWriter<File>);
+pub(super) struct InputSpool(BufWriter<File>);
 
 impl InputSpool {
-    pub(in crate::client) fn new() -> Result<InputSpool, Failure> {
+    pub(super) fn new() -> Result<InputSpool, Failure> {
         let path = scratch_folder().join(format!("quorlite-{}", os::random_name()));
         let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path);
         let file = file.and_then(|file| fs::remove_file(&path).map(|()| file));
         Ok(InputSpool(BufWriter::new(file.map_err(failed)?)))
     }
 
-    pub(in crate::client) fn push(&mut self, value: &impl Serialize) -> Result<(), Failure> {
+    pub(super) fn push(&mut self, value: &impl Serialize) -> Result<(), Failure> {
         serde_json::to_writer(&mut self.0, value).map_err(failed)
     }
 
-    pub(in crate::client) fn read<T: DeserializeOwned + 'static>(
+    pub(super) fn read<T: DeserializeOwned + 'static>(
         self,
     ) -> Result<impl Iterator<Item = Result<T, Failure>>, Failure> {
         let mut file = self.0.into_inner().map_err(failed)?;

@@ -1,33 +1,21 @@
 //! A session on the server, over Hrana. It keeps what one connection of SQLite keeps.
-//!
-//! | file        | purpose                                                  |
-//! |-------------|----------------------------------------------------------|
-//! | `statement` | what a statement does to a session, and needs of it      |
-//! | `spool`     | buffers input that must be checked before it runs        |
-
-mod spool;
-mod statement;
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::connection::{
+use super::replies::SendError;
+use super::rules::ErrorRule;
+use super::statement::{InputStatement, SessionNeed};
+use crate::api::HranaResult;
+use crate::client::connection::{
     self, CallBody, Client, ClientCall, ServerResponse, SideEffect, TimeoutPolicy,
 };
-use super::failure::{Failure, Status};
-use super::results::{PartPosition, ResponseBody, WriteCounts};
-use super::session::Session;
-use crate::api::HranaResult;
+use crate::client::failure::{Failure, Status};
+use crate::client::results::{PartPosition, ResponseBody, StatementError, WriteCounts};
 use crate::db::class::StatementClass;
-use crate::util::error_code::ErrorCode;
+use crate::util::error_code::{ErrorCode, FOREIGN_KEYS_HEADER};
 use crate::util::json::json;
-
-pub(super) use crate::db::nesting::TransactionNesting;
-pub(super) use spool::InputSpool;
-pub(super) use statement::{ForeignKeysScope, InputStatement, SessionNeed};
-
-/// Without it a new session enforces foreign keys, as libSQL's clients expect.
-const FOREIGN_KEYS: &str = "X-QUORLITE-FOREIGN-KEYS";
+use crate::util::sql_cause::SqlCause;
 
 /// Fewer INSERTs get a step each, which spares an older server a refused request.
 const SHARED_STATEMENTS_MIN: usize = 16;
@@ -37,43 +25,27 @@ const SHARED_BYTES_MAX: usize = 64 << 10;
 
 /// The client's side of a session. The server begins it with the first request.
 #[derive(Default)]
-pub(super) struct HranaStream {
+pub(in crate::client) struct HranaStream {
     baton: Option<String>,
     /// Whether a transaction is open, or is lost and not rolled back yet.
-    pub(super) is_open: bool,
+    pub(in crate::client) is_open: bool,
     /// Whether the last request has met a lost transaction.
-    pub(super) has_lost_transaction: bool,
+    pub(in crate::client) has_lost_transaction: bool,
     /// Whether the server has said that it has no sessions.
-    pub(super) is_unsupported: bool,
+    pub(in crate::client) is_unsupported: bool,
     /// Whether the server has refused a step with several INSERTs.
     needs_single_steps: bool,
     /// Why the server has refused the last request as a whole, if that has a code.
-    pub(super) last_error: Option<ErrorCode>,
+    pub(in crate::client) last_error: Option<ErrorCode>,
     /// Whether it may have temporary objects or pragmas, which a query outside it would miss.
     has_state: bool,
     /// The last `PRAGMA foreign_keys = ...` outside a transaction.
     pub(super) foreign_keys: Option<bool>,
     /// Whether the user has asked for one transaction around all statements, that pragma included.
-    pub(super) is_wrapped: bool,
+    pub(in crate::client) is_wrapped: bool,
     /// Words an HTTP error from its status line and its text, instead of the usual way.
-    format_error: Option<fn(&str, &str) -> String>,
+    pub(in crate::client) format_error: Option<fn(&str, &str) -> String>,
     last_insert_id: Option<i64>,
-}
-
-/// What happens after a statement of a request has failed.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum OnError {
-    Stop,
-    Continue,
-}
-
-/// Why a whole request has no results.
-pub(super) enum HranaStreamError {
-    /// The server has no sessions. Nothing has run.
-    Unsupported,
-    /// The request exceeds a limit of the server. Nothing has run.
-    TooLarge(Failure),
-    Failed(Failure),
 }
 
 /// The result of a statement that has run.
@@ -81,7 +53,7 @@ pub(super) enum HranaOutcome {
     /// A response of `/db/query` with one result.
     Rows(ResponseBody),
     Done(WriteCounts),
-    Failed(Failure),
+    Failed(StatementError),
 }
 
 #[derive(Deserialize)]
@@ -123,13 +95,17 @@ struct StepErrorReply {
 }
 
 impl HranaStream {
-    pub(super) fn with_error_format(word: fn(&str, &str) -> String) -> HranaStream {
-        HranaStream { format_error: Some(word), ..HranaStream::default() }
+    /// Turns an error response into a failure.
+    pub(super) fn successful(&self, response: ServerResponse) -> Result<ServerResponse, Failure> {
+        match self.format_error {
+            Some(word) => response.successful_with(word),
+            None => response.successful(),
+        }
     }
 
     /// Whether a statement gives the same outside the session. There it has a read level, and its
     /// rows are streamed.
-    pub(super) fn can_run_outside(&self, statement: &InputStatement) -> bool {
+    pub(in crate::client) fn can_run_outside(&self, statement: &InputStatement) -> bool {
         let is_free = !self.is_open && !self.has_state && statement.need.is_none();
         match statement {
             it if it.arguments.is_some() => false,
@@ -149,9 +125,9 @@ impl HranaStream {
         &mut self,
         client: &mut Client,
         statements: &[InputStatement],
-        on_error: OnError,
+        errors: ErrorRule,
         url_parameters: &[String],
-    ) -> Result<Vec<HranaOutcome>, HranaStreamError> {
+    ) -> Result<Vec<HranaOutcome>, SendError> {
         // A script that only reads after this pragma needs no leader.
         if let ([InputStatement { class: StatementClass::ForeignKeys(is_on), .. }], None) =
             (statements, &self.baton)
@@ -159,28 +135,27 @@ impl HranaStream {
             self.foreign_keys = Some(*is_on);
             return Ok(vec![HranaOutcome::Done(WriteCounts::default())]);
         }
-        self.has_lost_transaction = false;
         self.last_error = None;
         let is_read = !self.is_open && statements.iter().all(|it| it.class.is_read());
         let effect = if is_read { SideEffect::None } else { SideEffect::Some };
-        let may_share = on_error == OnError::Stop
+        let may_share = errors != ErrorRule::Continue
             && !self.needs_single_steps
             && !url_parameters.iter().any(|it| it == "timings");
         let groups = group_into_steps(statements, may_share);
-        let response = post(client, &self.body(&groups, on_error), effect, self.keys_setting());
-        let response = response.map_err(HranaStreamError::Failed)?;
+        let response = post(client, &self.body(&groups, errors), effect, self.keys_setting());
+        let response = response.map_err(SendError::SessionFailed)?;
         let may_be_older = response.status == 400 && groups.len() < statements.len();
         let bytes = match self.accept(response) {
             // An older server cannot parse the body, so nothing has run.
-            Err(HranaStreamError::Failed(why)) if may_be_older && why.status == Status::Refused => {
+            Err(SendError::SessionFailed(why)) if may_be_older && why.status == Status::Refused => {
                 self.needs_single_steps = true;
-                return self.run(client, statements, on_error, url_parameters);
+                return self.run(client, statements, errors, url_parameters);
             }
             accepted => accepted?,
         };
         let odd = || {
             let failure = Failure::not_of_this_api();
-            HranaStreamError::Failed(if is_read {
+            SendError::SessionFailed(if is_read {
                 failure
             } else {
                 connection::unknown(&failure.text)
@@ -202,12 +177,12 @@ impl HranaStream {
         self.has_state |= statements.iter().any(|it| it.need == Some(SessionNeed::State));
         let steps = self.steps(batch.result, &groups, url_parameters).ok_or_else(odd)?;
         let is_stopped =
-            on_error == OnError::Stop && matches!(steps.last(), Some(HranaOutcome::Failed(_)));
+            errors != ErrorRule::Continue && matches!(steps.last(), Some(HranaOutcome::Failed(_)));
         if steps.len() == statements.len() || is_stopped { Ok(steps) } else { Err(odd()) }
     }
 
     /// Ends the session, which rolls its transaction back. The next request begins a new one.
-    pub(super) fn close(&mut self, client: &mut Client) {
+    pub(in crate::client) fn close(&mut self, client: &mut Client) {
         let HranaStream {
             baton,
             is_open,
@@ -227,7 +202,7 @@ impl HranaStream {
         }
     }
 
-    /// The value of [`FOREIGN_KEYS`].
+    /// The value of [`FOREIGN_KEYS_HEADER`]. Without it, a new session would enforce foreign keys.
     fn keys_setting(&self) -> &'static str {
         match self.foreign_keys {
             None => "cluster",
@@ -237,12 +212,12 @@ impl HranaStream {
         }
     }
 
-    fn body(&self, groups: &[&[InputStatement]], on_error: OnError) -> Vec<u8> {
+    fn body(&self, groups: &[&[InputStatement]], errors: ErrorRule) -> Vec<u8> {
         let head = r#""requests":[{"type":"batch","batch":{"steps":["#;
         let mut body = format!(r#"{{"baton":{},{head}"#, json!(self.baton)).into_bytes();
         for (index, group) in groups.iter().enumerate() {
             body.extend_from_slice(if index == 0 { b"{" } else { b",{" });
-            if on_error == OnError::Stop
+            if errors != ErrorRule::Continue
                 && let Some(last) = index.checked_sub(1)
             {
                 body.extend(format!(r#""condition":{{"type":"ok","step":{last}}},"#).as_bytes());
@@ -266,28 +241,24 @@ impl HranaStream {
     }
 
     /// Returns the body of a successful answer.
-    fn accept(&mut self, response: ServerResponse) -> Result<Vec<u8>, HranaStreamError> {
+    fn accept(&mut self, response: ServerResponse) -> Result<Vec<u8>, SendError> {
         let (status, lacks_route) = (response.status, response.lacks_route());
         let error_code = response.error_code();
-        let response = match self.format_error {
-            Some(word) => response.successful_with(word),
-            None => response.successful(),
-        };
-        let failure = match response {
-            Ok(response) => return response.bytes().map_err(HranaStreamError::Failed),
+        let failure = match self.successful(response) {
+            Ok(response) => return response.bytes().map_err(SendError::SessionFailed),
             Err(failure) => failure,
         };
         self.last_error = failure.code(error_code);
         let is_unsupported =
             lacks_route || (status == 503 && self.last_error == Some(ErrorCode::NotUpgraded));
         Err(match status {
-            _ if failure.status == Status::Unknown => HranaStreamError::Failed(failure),
+            _ if failure.status == Status::Unknown => SendError::SessionFailed(failure),
             _ if is_unsupported && !self.is_open && !self.has_state => {
                 (self.is_unsupported, self.baton) = (true, None);
-                HranaStreamError::Unsupported
+                SendError::NoSessions
             }
-            413 => HranaStreamError::TooLarge(failure),
-            _ => HranaStreamError::Failed(failure),
+            413 => SendError::TooLarge(failure),
+            _ => SendError::SessionFailed(failure),
         })
     }
 
@@ -309,10 +280,8 @@ impl HranaStream {
             steps.push(match pair {
                 (_, Some(StepErrorReply { message, code, .. })) => {
                     self.has_lost_transaction |= code.starts_with("TRANSACTION_");
-                    let is_denied = code == "SQLITE_AUTH"
-                        && ErrorCode::of_message(&message) == Some(ErrorCode::NotPermitted);
-                    let status = if is_denied { Status::Unauthorised } else { Status::Refused };
-                    HranaOutcome::Failed(Failure::new(status, message))
+                    let cause = SqlCause::of(Some(&code), &message);
+                    HranaOutcome::Failed(StatementError { message, cause })
                 }
                 (Some(result), None) => self.step(result, &query)?,
                 (None, None) => break,
@@ -364,25 +333,6 @@ fn group_into_steps(mut rest: &[InputStatement], may_share: bool) -> Vec<&[Input
     groups
 }
 
-/// Sets the cluster for an input with nothing but `PRAGMA foreign_keys`, and says so.
-pub(super) fn set_cluster_keys_and_report(
-    session: &mut Session,
-    is_on: bool,
-) -> Result<(), Failure> {
-    set_cluster_keys(&mut session.client, is_on)?;
-    let word = if is_on { "on" } else { "off" };
-    session.terminal.remark(format!("foreign keys are now {word} for the whole cluster"));
-    Ok(())
-}
-
-/// Sets `PRAGMA foreign_keys` for all requests to rqlite's routes.
-pub(super) fn set_cluster_keys(client: &mut Client, is_on: bool) -> Result<(), Failure> {
-    let json = format!(r#"["PRAGMA foreign_keys={}"]"#, if is_on { "ON" } else { "OFF" });
-    let response = client.post("db/request", json.as_bytes(), SideEffect::Some)?;
-    let received = ResponseBody::of(response, SideEffect::Some)?;
-    received.results()?.failure().map_or(Ok(()), |(_, why)| Err(Failure::refused(why)))
-}
-
 fn post(
     client: &mut Client,
     body: &[u8],
@@ -391,5 +341,5 @@ fn post(
 ) -> Result<ServerResponse, Failure> {
     let call = ClientCall::post("v3/pipeline", CallBody::Json(body), effect)
         .with_timeout(TimeoutPolicy::Idle);
-    client.send(call.with_headers(&[(FOREIGN_KEYS, setting.to_owned())]))
+    client.send(call.with_headers(&[(FOREIGN_KEYS_HEADER, setting.to_owned())]))
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use sha2::{Digest as _, Sha256};
 
-use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
+use crate::client::connection::{CallBody, ClientCall, ServerResponse, SideEffect, TimeoutPolicy};
 use crate::client::failure::{Failure, Status};
 use crate::client::interrupt;
 use crate::client::parts::ResponseParts;
@@ -34,7 +34,7 @@ const KEY_APART: &str = "the word after --once is not taken as its key: write --
                          --once just before the SQL";
 
 #[derive(Clone, Debug, Default, clap::Args)]
-pub(super) struct OnceOptions {
+pub(in crate::client) struct OnceOptions {
     /// Write exactly once: repeat until the outcome is known. A later run with the same KEY changes
     /// nothing, and prints the first result
     #[arg(long, value_name = "KEY", num_args = 0..=1, require_equals = true)]
@@ -57,12 +57,16 @@ fn read_key(name: &OsStr) -> Result<String, &'static str> {
 }
 
 impl OnceOptions {
-    pub(super) fn is_on(&self) -> bool {
+    pub(in crate::client) fn is_on(&self) -> bool {
         self.once.is_some()
     }
 
     /// Refuses `--once KEY`, which would make KEY the SQL or a parameter.
-    pub(super) fn check(&self, sql: Option<&str>, has_parameters: bool) -> Result<(), Failure> {
+    pub(in crate::client) fn check(
+        &self,
+        sql: Option<&str>,
+        has_parameters: bool,
+    ) -> Result<(), Failure> {
         let next = std::env::args_os().skip_while(|word| word != "--once").nth(1);
         let next = next.as_ref().and_then(|word| word.to_str());
         let is_sql = |word: &str| Some(word) == sql && word.contains(char::is_whitespace);
@@ -76,19 +80,20 @@ impl OnceOptions {
     }
 
     /// Says how to resolve an unknown outcome, unless the write has a key.
-    pub(super) fn advise(&self, mut failure: Failure) -> Failure {
+    pub(in crate::client) fn advise(&self, mut failure: Failure) -> Failure {
         if failure.status == Status::Unknown && !self.is_on() {
             failure.text += "; look with query --level strong, or write with --once";
         }
         failure
     }
 
-    /// Sends a write for `db/execute` or `db/request`.
+    /// Sends a write for `db/execute` or `db/request`. `look` sees the successful response.
     pub(super) fn send(
         &self,
         session: &mut Session,
         target: &str,
         body: &[u8],
+        look: &dyn Fn(&Session, &ServerResponse),
     ) -> Result<ResponseParts, Failure> {
         let key = self.once.clone().flatten().unwrap_or_else(os::random_name);
         let advice = format!("to settle it, repeat the command with --once={}", shell_word(&key));
@@ -103,11 +108,14 @@ impl OnceOptions {
             let timeout_policy =
                 if is_hurried { TimeoutPolicy::Within(left) } else { TimeoutPolicy::Configured };
             let call = ClientCall::post(&target, CallBody::Json(body), SideEffect::Some);
-            let (failure, is_settled) =
-                match attempt(session, call.with_headers(&headers).with_timeout(timeout_policy)) {
-                    Ok(parts) => return Ok(parts),
-                    Err(failed) => failed,
-                };
+            let (failure, is_settled) = match attempt(
+                session,
+                call.with_headers(&headers).with_timeout(timeout_policy),
+                look,
+            ) {
+                Ok(parts) => return Ok(parts),
+                Err(failed) => failed,
+            };
             is_in_doubt = !is_settled && (is_in_doubt || failure.status == Status::Unknown);
             let left = self.once_for.saturating_sub(began.elapsed());
             if !is_in_doubt && (left.is_zero() || !failure.is_retryable()) {
@@ -125,7 +133,11 @@ impl OnceOptions {
 }
 
 /// Returns the whole answer, or the failure and whether it settles the earlier attempts too.
-fn attempt(session: &mut Session, call: ClientCall<'_>) -> Result<ResponseParts, (Failure, bool)> {
+fn attempt(
+    session: &mut Session,
+    call: ClientCall<'_>,
+    look: &dyn Fn(&Session, &ServerResponse),
+) -> Result<ResponseParts, (Failure, bool)> {
     let effect = call.effect;
     let response = session.client.send(call).map_err(|failure| (failure, false))?;
     if response.lacks_route() {
@@ -134,6 +146,7 @@ fn attempt(session: &mut Session, call: ClientCall<'_>) -> Result<ResponseParts,
     let is_settled = response.status == KEY_TAKEN;
     let is_repeat = response.header("idempotent-replayed").is_some();
     let whole = response.successful().and_then(|response| {
+        look(session, &response);
         let bytes = response.bytes()?;
         ResponseBody::of_part(bytes.clone(), effect, PartPosition::default()).results()?;
         Ok(bytes)

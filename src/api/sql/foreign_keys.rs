@@ -1,0 +1,43 @@
+//! Says when a request turns the cluster's foreign keys off, as the first line of a dump does.
+//!
+//! rqlite's clients rely on that effect, and some refuse an unknown field in a response. So the
+//! warning is a header and a line in the log.
+
+use crate::command::Statement;
+use crate::db::class::StatementClass;
+use crate::db::report::RequestFacts;
+use crate::db::scan::contains;
+use crate::db::splitter::Splitter;
+use crate::http::Header;
+use crate::util::error_code::{FOREIGN_KEYS_HEADER, WARNING_HEADER};
+
+const TURNS_OFF: &str = "PRAGMA foreign_keys=OFF in a request turns foreign keys off for the whole \
+                         cluster, until a request has PRAGMA foreign_keys=ON. Send a dump to \
+                         /db/load, where that pragma ends with the text";
+
+/// The headers for a request that has run. `shows_setting` is the parameter `codes`.
+pub(super) fn headers(facts: &RequestFacts, shows_setting: bool) -> Vec<Header> {
+    let mut headers = Vec::new();
+    if facts.had_foreign_keys && !facts.has_foreign_keys {
+        headers.push(warn());
+    }
+    if shows_setting {
+        let setting = if facts.has_foreign_keys { "on" } else { "off" };
+        headers.push((FOREIGN_KEYS_HEADER, setting.into()));
+    }
+    headers
+}
+
+/// Whether the last such pragma is OFF. A queued request is answered before it runs.
+pub(in crate::api) fn ends_with_keys_off(statements: &[Statement]) -> bool {
+    let texts = statements.iter().filter(|it| contains(&it.sql, "foreign_keys"));
+    let mut classes = texts.flat_map(|it| Splitter::pieces(&it.sql)).map(StatementClass::of);
+    classes.rfind(|class| matches!(class, StatementClass::ForeignKeys(_)))
+        == Some(StatementClass::ForeignKeys(false))
+}
+
+/// Logs the warning, and returns its header.
+pub(in crate::api) fn warn() -> Header {
+    log::warn!("{TURNS_OFF}");
+    (WARNING_HEADER, TURNS_OFF.into())
+}

@@ -1,0 +1,60 @@
+//! Builds and sends one request of SQL statements, and remembers their line numbers.
+
+use crate::client::connection::{ServerResponse, SideEffect, with_query};
+use crate::client::failure::Failure;
+use crate::client::session::Session;
+
+/// The parameter that asks for the codes of errors. An older server ignores it.
+pub(in crate::client) const CODES: &str = "codes";
+
+/// Builds a request body such as `[["SELECT 1"],["SELECT ?",2]]`.
+#[derive(Clone, Debug, Default)]
+pub(in crate::client) struct SqlBatch {
+    body: Vec<u8>,
+    /// The line of each statement in its file.
+    lines: Vec<u64>,
+}
+
+impl SqlBatch {
+    /// Adds a statement; `parameters` is JSON that follows it, each value with a comma before it.
+    pub(in crate::client) fn push(&mut self, sql: &str, parameters: &str, line: u64) {
+        self.body.push(if self.lines.is_empty() { b'[' } else { b',' });
+        self.body.push(b'[');
+        serde_json::to_writer(&mut self.body, sql).expect("a Vec takes everything");
+        self.body.extend_from_slice(parameters.as_bytes());
+        self.body.push(b']');
+        self.lines.push(line);
+    }
+
+    pub(in crate::client) fn is_empty(&self) -> bool {
+        self.lines.is_empty()
+    }
+
+    /// Number of statements.
+    pub(in crate::client) fn len(&self) -> usize {
+        self.lines.len()
+    }
+
+    /// Returns the line of the statement at `index`, or of the last one if out of range.
+    pub(in crate::client) fn line(&self, index: usize) -> u64 {
+        self.lines.get(index).or(self.lines.last()).copied().unwrap_or(1)
+    }
+
+    pub(in crate::client) fn into_body(mut self) -> Vec<u8> {
+        self.body.push(b']');
+        self.body
+    }
+
+    /// Sends SQL that the client has written itself. Line numbers stay available.
+    pub(in crate::client) fn post(
+        &mut self,
+        session: &mut Session,
+        path: &str,
+        parameters: &[String],
+        effect: SideEffect,
+    ) -> Result<ServerResponse, Failure> {
+        self.body.push(b']');
+        let target = with_query(path, &[parameters, &[CODES.to_owned()]].concat());
+        session.client.post(&target, &self.body, effect)
+    }
+}

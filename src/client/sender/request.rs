@@ -1,0 +1,178 @@
+//! Sends statements to rqlite's routes, where `PRAGMA foreign_keys` can reach the whole cluster.
+
+use super::StatementSender;
+use super::batch::{CODES, SqlBatch};
+use super::replies::{SendError, SqlReplies};
+use super::rules::{ErrorRule, PragmaRule, SendOptions, SqlRoute};
+use super::statement::{ForeignKeysScope, InputStatement};
+use crate::client::connection::{
+    CallBody, ClientCall, ServerResponse, SideEffect, TimeoutPolicy, with_query,
+};
+use crate::client::failure::Failure;
+use crate::client::parts::ResponseParts;
+use crate::client::results::StatementReply;
+use crate::client::session::Session;
+use crate::client::terminal;
+use crate::db::class::StatementClass;
+use crate::util::advice::advice;
+use crate::util::error_code::{FOREIGN_KEYS_HEADER, WARNING_HEADER};
+
+const UNAUTHORISED: u16 = 401;
+
+impl StatementSender {
+    /// Sends `batch`, which holds `statements`, as one request outside the session.
+    pub(in crate::client) fn send_batch(
+        &mut self,
+        session: &mut Session,
+        batch: SqlBatch,
+        statements: &[InputStatement],
+        SendOptions { errors, route, url_parameters, .. }: SendOptions<'_>,
+    ) -> Result<SqlReplies, Failure> {
+        let mut inner = statements.iter().filter(|it| !it.is_begin_or_end());
+        let is_read = match route {
+            SqlRoute::Query => true,
+            SqlRoute::Request => inner.clone().all(|it| it.class.is_read()),
+            SqlRoute::Execute => false,
+        };
+        let fits_query =
+            route == SqlRoute::Request && inner.all(|it| it.class.is_read() || it.shows_setting());
+        let may_turn_keys_off = !is_read
+            && !errors.is_transaction()
+            && statements.iter().any(|it| it.class == StatementClass::ForeignKeys(false));
+        let keeps_keys = may_turn_keys_off
+            && self.pragmas != PragmaRule::Typed
+            && ForeignKeysScope::of(statements) == ForeignKeysScope::ForInput;
+        let mut parameters = url_parameters.to_vec();
+        parameters.extend(errors.is_transaction().then(|| "transaction".to_owned()));
+        parameters.extend(keeps_keys.then(|| "keep_foreign_keys".to_owned()));
+        parameters.push(CODES.to_owned());
+        let (count, body) = (batch.len(), batch.into_body());
+        let warn = |session: &Session, response: &ServerResponse| {
+            warn_of_keys(session, response, may_turn_keys_off);
+        };
+        if self.once.is_on() && !is_read {
+            let target = with_query(route.path(), &parameters);
+            let parts = self.once.send(session, &target, &body, &warn)?;
+            return Ok(SqlReplies::of_parts(parts, count, errors));
+        }
+        let effect = if is_read { SideEffect::None } else { SideEffect::Some };
+        let mut post = |route: SqlRoute| {
+            let target = with_query(route.path(), &parameters);
+            let call = ClientCall::post(&target, CallBody::Json(&body), effect);
+            session.client.send(call.with_timeout(TimeoutPolicy::Idle))
+        };
+        let mut response =
+            post(if fits_query && self.is_reader { SqlRoute::Query } else { route })?;
+        // `/db/request` comes first, because only the server knows whether a SELECT writes.
+        if fits_query && !self.is_reader && response.status == UNAUTHORISED {
+            response = post(SqlRoute::Query)?;
+            self.is_reader = response.status != UNAUTHORISED;
+        }
+        let response = self.stream.successful(response)?;
+        warn(session, &response);
+        Ok(SqlReplies::of_parts(ResponseParts::of_success(response, effect), count, errors))
+    }
+
+    /// Sends a line of the shell after [`SendError::NoSessions`].
+    pub(in crate::client) fn send_without_session(
+        &mut self,
+        session: &mut Session,
+        line: &[InputStatement],
+        options: SendOptions<'_>,
+    ) -> Result<SqlReplies, SendError> {
+        // The pragma was kept for a session, before the server said that it has none.
+        if let Some(is_on) = self.stream.foreign_keys {
+            set_cluster_keys(session, is_on).map_err(SendError::RequestFailed)?;
+            self.stream.foreign_keys = None;
+        }
+        self.send_as_text(session, line, options)
+    }
+
+    pub(super) fn send_as_text(
+        &mut self,
+        session: &mut Session,
+        line: &[InputStatement],
+        options: SendOptions<'_>,
+    ) -> Result<SqlReplies, SendError> {
+        let mut batch = SqlBatch::default();
+        batch.push(&line.iter().map(|it| it.sql.as_str()).collect::<String>(), "", 1);
+        self.send_batch(session, batch, line, options).map_err(SendError::RequestFailed)
+    }
+
+    /// Does in one request what the session would do. A transaction must be whole.
+    pub(super) fn send_as_request(
+        &mut self,
+        session: &mut Session,
+        statements: &[InputStatement],
+        mut options: SendOptions<'_>,
+    ) -> Result<SqlReplies, SendError> {
+        let nothing = SqlReplies::of_steps(Vec::new(), options.errors);
+        match statements.last().map(|last| last.class) {
+            Some(StatementClass::Rollback) => return Ok(nothing),
+            // Sent alone, it would affect all clients.
+            Some(StatementClass::ForeignKeys(is_on)) if !options.errors.is_transaction() => {
+                self.stream.foreign_keys = Some(is_on);
+                return Ok(nothing);
+            }
+            _ => {}
+        }
+        let (mut batch, mut positions) = (SqlBatch::default(), Vec::new());
+        if let Some(is_on) = self.stream.foreign_keys
+            && statements.iter().any(needs_foreign_keys)
+        {
+            // The server applies the pragma to one request if that is a transaction.
+            options.errors = ErrorRule::ALL_OR_NOTHING;
+            batch.push(&keys_pragma(is_on).sql, "", 1);
+            positions.push(None);
+        }
+        for (position, it) in statements.iter().enumerate().filter(|(_, it)| !it.is_begin_or_end())
+        {
+            batch.push(&it.sql, "", it.line);
+            positions.push(Some(position));
+        }
+        if batch.is_empty() {
+            return Ok(nothing);
+        }
+        let replies = self.send_batch(session, batch, statements, options);
+        replies.map(|replies| replies.at(positions)).map_err(SendError::RequestFailed)
+    }
+}
+
+/// Sets `PRAGMA foreign_keys` for all requests to rqlite's routes.
+pub(super) fn set_cluster_keys(session: &mut Session, is_on: bool) -> Result<(), Failure> {
+    let options = SendOptions::new(ErrorRule::Stop, SqlRoute::Request, &[]);
+    let mut sender = StatementSender::new(PragmaRule::Typed);
+    let replies = sender.send_as_text(session, &[keys_pragma(is_on)], options)?;
+    replies.read(&mut |_, reply| match reply {
+        StatementReply::Failed(error) => Err(error.failure()),
+        StatementReply::Rows(_) | StatementReply::WriteCounts(_) => Ok(()),
+    })?
+}
+
+fn keys_pragma(is_on: bool) -> InputStatement {
+    InputStatement::new(format!("PRAGMA foreign_keys={};", if is_on { "ON" } else { "OFF" }), 1)
+}
+
+/// Whether foreign keys matter to a statement, and it can run in the transaction that sets them.
+fn needs_foreign_keys(statement: &InputStatement) -> bool {
+    let class = statement.class;
+    !(class.is_read()
+        || class.is_pragma()
+        || statement.is_begin_or_end()
+        || matches!(class, StatementClass::Attach | StatementClass::Vacuum))
+}
+
+/// An older server and the queue do not say what the pragma has done.
+fn warn_of_keys(session: &Session, response: &ServerResponse, may_turn_keys_off: bool) {
+    let has = match response.header(FOREIGN_KEYS_HEADER) {
+        Some("off") if response.header(WARNING_HEADER).is_some() => "has",
+        None if may_turn_keys_off => "may have",
+        Some(_) | None => return,
+    };
+    let command = advice!("quorlite execute 'PRAGMA foreign_keys=ON'");
+    terminal::print_error(format_args!(
+        "PRAGMA foreign_keys=OFF {has} turned foreign keys off for all clients of the cluster. To \
+         turn them on, run: {}",
+        session.client.settings().aim(command)
+    ));
+}

@@ -1,0 +1,157 @@
+//! Gives the statements of a script to the sender, and reports their outcomes.
+
+use super::{ScriptProgress, ScriptRunner};
+use crate::client::failure::Failure;
+use crate::client::interrupt;
+use crate::client::output::{ExportLoss, Printer, RowFormat, RowStyle};
+use crate::client::results::StatementReply;
+use crate::client::sender::{
+    ErrorRule, InputStatement, SendError, SendOptions, SentRequest, SqlRoute, TransactionNesting,
+};
+use crate::client::sql::printing;
+use crate::db::class::StatementClass;
+
+impl ScriptRunner<'_> {
+    /// Sends all pending statements.
+    pub(super) fn send(&mut self) -> Result<(), Failure> {
+        let pending = self.take_pending();
+        let mut rest = pending.as_slice();
+        while !rest.is_empty() && !self.is_skipping {
+            rest = &rest[self.run_first(rest)?..];
+            if !self.sender.stream.is_open {
+                self.done = self.drafted;
+                let ScriptProgress { statements, line } = self.done;
+                let (is, name) = (if statements == 1 { " is" } else { "s are" }, &self.input.name);
+                let note = format!("{name}: {statements} statement{is} done, up to line {line}");
+                interrupt::set_progress_message(note);
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends all pending statements, and returns false if their transaction must be one request.
+    pub(super) fn send_early(&mut self) -> Result<bool, Failure> {
+        let is_one_request = self.begun.is_some()
+            && self.sender.needs_one_request(&self.pending, !self.nesting.is_open());
+        if is_one_request { Ok(false) } else { self.send().map(|()| true) }
+    }
+
+    fn error_rule(&self) -> ErrorRule {
+        match self.begun {
+            Some(_) => ErrorRule::FailTransaction { is_complete: !self.nesting.is_open() },
+            // `sqlite3` must leave out the rest of a line before it goes on.
+            None if self.script.keep_going && !self.is_sqlite3 => ErrorRule::Continue,
+            None => ErrorRule::Stop,
+        }
+    }
+
+    /// Runs the first statements, and returns how many are dealt with.
+    fn run_first(&mut self, unsent: &[InputStatement]) -> Result<usize, Failure> {
+        self.skips_line &= self.is_sqlite3 && unsent[0].is_joined;
+        if self.skips_line {
+            return Ok(1);
+        }
+        let options = SendOptions {
+            errors: self.error_rule(),
+            route: if self.is_read_only { SqlRoute::Query } else { SqlRoute::Request },
+            needs_sessions: self.is_sqlite3,
+            url_parameters: &self.url_parameters,
+        };
+        let SentRequest { count, replies } = self.sender.send(self.session, unsent, options);
+        let sent = &unsent[..count];
+        let answered = match replies {
+            Ok(replies) => {
+                if self.is_sqlite3 && replies.has_failed_in_session() {
+                    self.end_if_transaction_is_lost(&sent[count - 1]);
+                }
+                if self.is_sqlite3 && count == unsent.len() && !self.sender.stream.is_open {
+                    // An error may have ended the transaction.
+                    self.nesting = TransactionNesting::default();
+                }
+                let mut printer = Printer::default();
+                replies.read(&mut |index, reply| self.print(&mut printer, reply, &sent[index]))?
+            }
+            Err(SendError::RequestFailed(failure)) => Err(failure),
+            Err(SendError::NoSessions) if !self.is_sqlite3 => {
+                return self.check_rest(unsent).map(|()| 0);
+            }
+            Err(SendError::TooLarge(failure)) if !self.is_sqlite3 => {
+                return self.fail(sent[0].line, &failure).map(|()| count);
+            }
+            Err(SendError::Unsendable(line, failure)) => return Err(self.at(line, &failure)),
+            // The session may be gone, so not even --keep-going can go on.
+            Err(error) => return Err(self.at_all(sent, &error.into())),
+        };
+        if let Err(failure) = answered {
+            self.drafted = self.done;
+            self.give_up(self.at_all(sent, &failure))?;
+        }
+        Ok(count)
+    }
+
+    /// Prints a result, or a part of one.
+    fn print(
+        &mut self,
+        printer: &mut Printer,
+        outcome: &StatementReply<'_>,
+        statement: &InputStatement,
+    ) -> Result<(), Failure> {
+        match outcome {
+            StatementReply::Failed(why) => {
+                return self.fail(statement.line, &why.failure());
+            }
+            _ if statement.class == StatementClass::Rollback => self.drafted = self.done,
+            _ if statement.is_begin_or_end() => {}
+            StatementReply::Rows(rows) => {
+                self.progress.borrow_mut().take();
+                let out = self.redirect.or(&mut self.session.output);
+                if self.has_mode {
+                    ExportLoss::check_texts(rows)?;
+                    self.mode.write(out, rows).and_then(|()| out.flush())?;
+                    let exact = RowStyle { format: RowFormat::Insert, ..RowStyle::default() };
+                    printing::report_loss_and_timing(self.session, printer, &exact, rows);
+                } else {
+                    printer.write(out, &self.style, rows).and_then(|()| out.flush())?;
+                    printing::report_loss_and_timing(self.session, printer, &self.style, rows);
+                }
+            }
+            StatementReply::WriteCounts(done) => {
+                printing::print_seconds(self.session, done.seconds);
+            }
+        }
+        let goes_on = matches!(outcome, StatementReply::Rows(rows) if rows.has_more);
+        if !goes_on && !statement.class.is_read() && !statement.is_begin_or_end() {
+            self.drafted =
+                ScriptProgress { statements: self.drafted.statements + 1, line: statement.line };
+        }
+        Ok(())
+    }
+
+    /// Handles the error of one statement. Its transaction fails with it.
+    pub(super) fn fail(&mut self, line: u64, failure: &Failure) -> Result<(), Failure> {
+        let mut failure = self.at(line, failure);
+        if self.begun.is_none() {
+            self.skips_line = true;
+            return self.give_up(failure);
+        }
+        failure.text.push_str(" (nothing of the transaction was done)");
+        self.give_up(failure)?;
+        (self.is_skipping, self.drafted) = (true, self.done);
+        if self.sender.roll_back(self.session).is_err() || self.sender.stream.is_open {
+            let text = "the session is lost, so the rest of the script was not run";
+            return Err(self.at(line, &Failure::refused(text)));
+        }
+        Ok(())
+    }
+
+    /// Names the lines of a whole request in its failure.
+    fn at_all(&self, statements: &[InputStatement], failure: &Failure) -> Failure {
+        let mut lines = statements.iter().filter(|it| !it.is_begin_or_end()).map(|it| it.line);
+        let first = lines.next().unwrap_or(statements[0].line);
+        let text = match lines.next_back().filter(|last| *last != first) {
+            Some(last) => format!("lines {first} to {last}: {}", failure.text),
+            None => failure.text.clone(),
+        };
+        self.at(first, &Failure::new(failure.status, text))
+    }
+}

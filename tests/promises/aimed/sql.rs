@@ -1,0 +1,321 @@
+//! SQL changes the rows that it names. A dump leaves the cluster's foreign keys on, or says that it
+//! does not. What only reads changes nothing, and needs no permission to write.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use crate::client::program::{RunOutput, quorlite};
+use crate::support::hrana::execute;
+use crate::support::server::{Options, Server};
+
+/// A dump of `sqlite3`. It needs its pragma, because the child comes before its parent.
+const DUMP: [&str; 7] = [
+    "PRAGMA foreign_keys=OFF;",
+    "BEGIN TRANSACTION;",
+    "CREATE TABLE zip(code REFERENCES town);",
+    "INSERT INTO zip VALUES(501);",
+    "CREATE TABLE town(id INTEGER PRIMARY KEY);",
+    "INSERT INTO town VALUES(501);",
+    "COMMIT;",
+];
+
+const WRITES: [&str; 3] =
+    ["PRAGMA foreign_keys=OFF", "DELETE FROM p", "WITH a AS (SELECT 1) DELETE FROM p RETURNING id"];
+
+const SCRIPT: &[&str] = &["script", "-"];
+const SQLITE3: &[&str] = &["sqlite3", "app.db"];
+
+fn dump() -> String {
+    DUMP.join("\n") + "\n"
+}
+
+fn with_keys() -> Server {
+    let server = Options::default().flags(&["-fk"]).start();
+    server.execute(&[
+        "CREATE TABLE p(id INTEGER PRIMARY KEY); CREATE TABLE c(p REFERENCES p)",
+        "INSERT INTO p VALUES(4711)",
+    ]);
+    fs::write(server.scratch().join("dump.sql"), dump()).unwrap();
+    fs::write(server.scratch().join("zip.csv"), "code\n501\n").unwrap();
+    server
+}
+
+/// Another client must not store an orphan, unless the sender `is_told`.
+fn assert_rest_is_kept(server: &Server, is_told: bool) {
+    assert_eq!(server.query("SELECT id FROM p"), json!([[4711]]));
+    let orphan = server.post("/db/execute", &json!(["INSERT INTO c VALUES(7)"]));
+    assert_eq!(orphan.is_success(), is_told, "{}", orphan.text());
+}
+
+fn assert_loaded(server: &Server, is_told: bool) {
+    assert_eq!(server.value("SELECT code + 0 FROM zip"), 501);
+    assert_rest_is_kept(server, is_told);
+}
+
+fn client_loads(arguments: &[&str], input: &str) {
+    let server = with_keys();
+    let ran = quorlite(&server, arguments).input(input).run();
+    assert_eq!(ran.status, Some(0), "{ran:?}");
+    assert_loaded(&server, ran.stderr.contains("foreign"));
+}
+
+fn route_loads(target: &str, body: &impl ToString) {
+    let server = with_keys();
+    let key = target.contains("/once/").then_some(("Idempotency-Key", "dump"));
+    let reply = server.request("POST", target, key.as_slice(), body.to_string().as_bytes());
+    assert_loaded(&server, reply.head.headers.iter().any(|(_, value)| value.contains("foreign")));
+}
+
+fn hrana_batch() -> Value {
+    json!({ "batch": { "steps": DUMP.map(|sql| json!({ "stmt": { "sql": sql } })) } })
+}
+
+fn only_reads<T>(send: impl Fn(&Server, &str) -> T) {
+    let server = with_keys();
+    for sql in WRITES {
+        send(&server, sql);
+    }
+    assert_rest_is_kept(&server, false);
+}
+
+fn in_url(path: &str, sql: &str) -> String {
+    format!("{path}?q={}", sql.replace(' ', "+").replace('=', "%3D"))
+}
+
+/// A user with only `query` gets what an administrator gets, and changes nothing.
+fn reader_reads(arguments: &[&str], more: &[&str]) {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("users.json");
+    let user = |name, perm| json!({ "username": name, "password": "pw", "perms": [perm] });
+    fs::write(&file, json!([user("ann", "all"), user("bob", "query")]).to_string()).unwrap();
+    let flags = ["-fk", "-auth", file.to_str().unwrap()];
+    let server = Options::default().flags(&flags).login("ann", "pw").start();
+    server.execute(&[
+        "CREATE TABLE p(id INTEGER PRIMARY KEY); CREATE TABLE c(p REFERENCES p)",
+        "INSERT INTO p VALUES(4711); CREATE INDEX i ON c(p); CREATE VIEW v AS SELECT * FROM p",
+    ]);
+    let run = |user, input: &str| -> RunOutput {
+        quorlite(&server, &[&["-u", user], arguments].concat()).input(format!("{input}\n")).run()
+    };
+    let reads = [
+        "SELECT id FROM p;\nSELECT count(*) FROM c;",
+        "PRAGMA table_info(p);",
+        "BEGIN;\nSELECT id FROM p;\nCOMMIT;",
+        "PRAGMA foreign_keys;\n.tables\n.schema\n.indexes",
+    ];
+    for input in reads.iter().chain(more) {
+        assert_eq!(run("bob:pw", input).expect(), run("ann:pw", input).expect(), "{input}");
+    }
+    for sql in WRITES {
+        run("bob:pw", sql);
+    }
+    assert_rest_is_kept(&server, false);
+}
+
+#[test]
+fn client_execute() {
+    client_loads(&["execute"], &dump());
+}
+
+#[test]
+fn client_execute_with_argument() {
+    client_loads(&["-q", "execute", &dump()], "");
+}
+
+#[test]
+fn client_execute_with_once() {
+    client_loads(&["execute", "--once"], &dump());
+}
+
+#[test]
+fn client_execute_with_queue() {
+    client_loads(&["execute", "--queue", "--wait"], &dump());
+}
+
+#[test]
+fn client_shell() {
+    client_loads(&["shell"], &dump());
+}
+
+#[test]
+fn client_shell_with_batch() {
+    client_loads(&["--batch"], &dump());
+}
+
+#[test]
+fn client_shell_with_prompt() {
+    client_loads(&[], &dump());
+}
+
+#[test]
+fn client_script() {
+    client_loads(SCRIPT, &dump());
+}
+
+#[test]
+fn client_script_with_once() {
+    client_loads(&["script", "dump.sql", "--transaction", "--once"], "");
+}
+
+#[test]
+fn client_sqlite3() {
+    client_loads(SQLITE3, &dump());
+}
+
+#[test]
+fn client_import() {
+    client_loads(&["import", "--create", "zip.csv", "zip"], "");
+}
+
+#[test]
+fn client_restore() {
+    client_loads(&["restore", "dump.sql", "--yes"], "");
+}
+
+#[test]
+fn shell_restore() {
+    client_loads(&[], ".restore dump.sql\n");
+}
+
+#[test]
+fn shell_read() {
+    client_loads(&[], ".read dump.sql\n");
+}
+
+#[test]
+fn script_read() {
+    client_loads(SCRIPT, ".read dump.sql\n");
+}
+
+#[test]
+fn script_import() {
+    client_loads(SCRIPT, ".import --csv zip.csv zip\n");
+}
+
+#[test]
+fn sqlite3_read() {
+    client_loads(SQLITE3, ".read dump.sql\n");
+}
+
+#[test]
+fn sqlite3_import() {
+    client_loads(SQLITE3, ".import --csv zip.csv zip\n");
+}
+
+#[test]
+fn post_db_execute() {
+    route_loads("/db/execute", &json!(DUMP));
+}
+
+#[test]
+fn post_db_request() {
+    route_loads("/db/request", &json!(DUMP));
+}
+
+#[test]
+fn post_db_once_execute() {
+    route_loads("/db/once/execute", &json!(DUMP));
+}
+
+#[test]
+fn post_db_once_request() {
+    route_loads("/db/once/request", &json!(DUMP));
+}
+
+#[test]
+fn post_db_execute_with_queue() {
+    route_loads("/db/execute?queue&wait", &json!([dump()]));
+}
+
+#[test]
+fn post_db_load() {
+    route_loads("/db/load", &dump());
+}
+
+#[test]
+fn post_v2_pipeline() {
+    route_loads("/v2/pipeline", &json!({ "requests": DUMP.map(execute) }));
+}
+
+#[test]
+fn post_v3_pipeline() {
+    route_loads("/v3/pipeline", &json!({ "requests": DUMP.map(execute) }));
+}
+
+#[test]
+fn post_v3_cursor() {
+    route_loads("/v3/cursor", &hrana_batch());
+}
+
+#[test]
+fn post_v1_batch() {
+    route_loads("/v1/batch", &hrana_batch());
+}
+
+#[test]
+fn post_v1_execute() {
+    let server = with_keys();
+    server.post("/v1/execute", &json!({ "stmt": { "sql": DUMP[0] } }));
+    assert_rest_is_kept(&server, false);
+}
+
+#[test]
+fn client_query() {
+    only_reads(|server, sql| quorlite(server, &["query", sql]).run());
+}
+
+#[test]
+fn client_watch() {
+    only_reads(|server, sql| quorlite(server, &["watch", sql, "--until", "SELECT 1"]).run());
+}
+
+#[test]
+fn get_db_query() {
+    only_reads(|server, sql| server.get(&in_url("/db/query", sql)));
+}
+
+#[test]
+fn post_db_query() {
+    only_reads(|server, sql| server.post("/db/query", &json!([sql])));
+}
+
+#[test]
+fn get_db_sql() {
+    only_reads(|server, sql| server.get(&in_url("/db/sql", sql)));
+}
+
+#[test]
+fn post_db_sql() {
+    only_reads(|server, sql| server.post("/db/sql", &json!([sql])));
+}
+
+#[test]
+fn post_db_archive_query() {
+    only_reads(|server, sql| server.post("/db/archive/query?at=latest", &json!([sql])));
+}
+
+#[test]
+fn client_shell_with_reader() {
+    reader_reads(&[], &[".consistency strong\nSELECT id FROM p"]);
+}
+
+#[test]
+fn client_shell_with_batch_reader() {
+    reader_reads(&["--batch"], &["EXPLAIN QUERY PLAN SELECT id FROM p;"]);
+}
+
+#[test]
+fn client_script_with_reader() {
+    reader_reads(SCRIPT, &[".dump"]);
+}
+
+#[test]
+fn client_script_with_reader_in_transaction() {
+    reader_reads(&["script", "-", "--transaction"], &[".dump"]);
+}
+
+#[test]
+fn client_sqlite3_with_reader() {
+    reader_reads(SQLITE3, &[".dump", "PRAGMA journal_mode=WAL;\n.parameter set :a 1\nSELECT :a;"]);
+}
