@@ -182,7 +182,10 @@ fn pack(
         BackupCompression::None => (Box::new(source), Some(bytes)),
         BackupCompression::Gzip => (Box::new(compress::compress(source)?), None),
         BackupCompression::Zstd => {
-            (Box::new(zstd::stream::read::Encoder::new(source, ZSTD_LEVEL)?), None)
+            let mut packed = zstd::stream::read::Encoder::new(source, ZSTD_LEVEL)?;
+            // Otherwise only the catalogue could show a changed byte.
+            packed.include_checksum(true)?;
+            (Box::new(packed), None)
         }
     })
 }

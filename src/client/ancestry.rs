@@ -36,8 +36,3 @@ pub(super) fn of_file(file: &Path) -> Lineage {
     }
     origin
 }
-
-/// The target of a request that loads a file with this origin.
-pub(super) fn route_with_lineage(route: &str, origin: &Lineage) -> String {
-    if origin.is_empty() { route.to_owned() } else { format!("{route}?origin={origin}") }
-}

@@ -9,10 +9,8 @@ use super::failure::{Failure, Status};
 use super::interrupt::TempPath;
 use super::local::unwritable;
 use super::session::Session;
-use super::sidecar::Sidecar;
 use super::{inspect, private_folder};
 use crate::encrypt::{self, DecryptionError, KeyError};
-use crate::os::fs::File;
 use crate::util::streams;
 
 /// The size of age's chunks.
@@ -22,29 +20,6 @@ const COPY_BYTES: usize = 64 << 10;
 pub(super) fn is_encrypted(path: &Path) -> bool {
     let start = || inspect::start_of(path, encrypt::START_BYTES as u64);
     path.is_file() && start().is_ok_and(|start| encrypt::is_encrypted(&start))
-}
-
-/// Checks an encrypted file against its sidecar, and decrypts it. Returns `None` for other files.
-pub(super) fn file(path: &Path, session: &Session) -> Result<Option<TempPath>, Failure> {
-    if !is_encrypted(path) {
-        return Ok(None);
-    }
-    let name = path.display().to_string();
-    let unreadable = |error| open_failure(&name, &DecryptionError::Unreadable(error));
-    let file = File::open(path).map_err(unreadable)?;
-    let bytes = file.metadata().map_err(unreadable)?.len();
-    sidecar(path, session)?;
-    copy(&name, file, Some(bytes), session).map(Some)
-}
-
-/// Call this before [`copy`], where a changed header would look like a wrong key.
-pub(super) fn sidecar(path: &Path, session: &Session) -> Result<Option<Sidecar>, Failure> {
-    // Without a key, the failure need not wait until a large file is hashed.
-    if session.identities()?.is_empty() {
-        Ok(None)
-    } else {
-        Sidecar::read_verified(path, session.terminal)
-    }
 }
 
 /// Decrypts all of `source`, which has `bytes` if they are known.

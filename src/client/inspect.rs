@@ -235,7 +235,7 @@ impl FileCheck<'_> {
                 return Err(FileCheckError::Text("the file is no SQL text".to_owned()));
             }
             Kind::Database if is_packed => vec![self.unpack(&mut upload)?],
-            Kind::Database => self.check_whole(bytes).map(|()| Vec::new())?,
+            Kind::Database => self.check_length(bytes).map(|()| Vec::new())?,
             Kind::Script => self.script(upload)?,
         };
         let contents = scratch.first().map_or(self.path, TempPath::path).to_owned();
@@ -297,21 +297,10 @@ impl FileCheck<'_> {
         if free < needed { Err(LoadError::NoSpace { free, needed }.into()) } else { Ok(scratch) }
     }
 
-    /// Rejects a database that is cut short, or whose WAL or journal still holds pages.
-    fn check_whole(&self, bytes: u64) -> Result<(), FileCheckError> {
+    /// Rejects a database that is cut short.
+    fn check_length(&self, bytes: u64) -> Result<(), FileCheckError> {
         let head = start_of(self.path, HEADER_BYTES).map_err(LoadError::Read)?;
-        judge_length(&head, bytes).map_or(Ok(()), Err)?;
-        let [wal, journal] = unmerged_journals(self.path);
-        let wal = match wal {
-            Some(wal) if inventory::form(self.path)?.is_wal => Some(wal),
-            Some(_) | None => None,
-        };
-        let Some(other) = wal.or(journal) else { return Ok(()) };
-        Err(FileCheckError::Text(format!(
-            "the database was not closed, a part of it is in {}: make a copy that is whole with \
-             the real sqlite3 FILE \"VACUUM INTO 'COPY'\"",
-            other.display()
-        )))
+        Ok(judge_length(&head, bytes).map_or(Ok(()), Err)?)
     }
 
     /// Returns [`VerifiedFile::index_damage`].

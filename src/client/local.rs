@@ -9,15 +9,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::connection::{ClientCall, ServerResponse, TimeoutPolicy};
-use super::decrypt;
 use super::failure::Failure;
+use super::input::{CheckedInput, FilesBeside, RawInput};
 use super::inspect::{self, VerifiedFile};
 use super::interrupt::TempPath;
 use super::point_in_time::PastState;
 use super::session::Session;
-use super::sidecar::Sidecar;
 use super::terminal::{Terminal, warn};
-use crate::db::{load, mirror};
+use crate::db::load;
 use crate::os::fs::File;
 use crate::util::streams;
 
@@ -55,32 +54,32 @@ impl LocalDatabase {
         on_broken_index: OnBrokenIndex,
         session: &Session,
     ) -> Result<LocalDatabase, Failure> {
-        LocalDatabase::file(path, session, |name, clear| {
-            Sidecar::read_verified(clear, session.terminal)?;
+        LocalDatabase::file(path, FilesBeside::Compare, session, |name, clear| {
             check_reindexed(name, clear, on_broken_index, session.terminal)
         })
     }
 
-    /// Like `verified`, but does not read every page, so a small query of a large file is quick.
-    pub(super) fn unverified(path: &Path, session: &Session) -> Result<LocalDatabase, Failure> {
-        LocalDatabase::file(path, session, |name, clear| {
+    /// Like `verified`, but does not check the pages and indexes, which takes long in a large file.
+    pub(super) fn unverified(
+        path: &Path,
+        beside: FilesBeside,
+        session: &Session,
+    ) -> Result<LocalDatabase, Failure> {
+        LocalDatabase::file(path, beside, session, |name, clear| {
             inspect::check_header(name, clear, session.terminal)
         })
     }
 
     fn file(
         path: &Path,
+        beside: FilesBeside,
         session: &Session,
         check: impl FnOnce(&str, &Path) -> Result<VerifiedFile, Failure>,
     ) -> Result<LocalDatabase, Failure> {
-        refuse_stream(path)?;
-        let copy = match copy_of_mirror(path)? {
-            None => decrypt::file(path, session)?,
-            copy => copy,
-        };
-        let clear = copy.as_ref().map_or(path, TempPath::path);
-        let mut local = LocalDatabase::of(check(&path.display().to_string(), clear)?);
-        local.scratch.extend(copy);
+        require_file(path)?;
+        let input = CheckedInput::new(RawInput::of(path)?, beside, session)?;
+        let mut local = LocalDatabase::of(check(&input.name, input.path().unwrap_or(path))?);
+        local.scratch.extend(input.into_copy());
         Ok(local)
     }
 
@@ -121,30 +120,14 @@ impl LocalDatabase {
     }
 }
 
-/// Copies a mirror, which may change at any time and has pages in its WAL. `None` for other files.
-pub(super) fn copy_of_mirror(path: &Path) -> Result<Option<TempPath>, Failure> {
-    let is_mirror = |real: &PathBuf| {
-        [mirror::LOCK_ENDING, "-wal"].iter().all(|ending| mirror::beside(real, ending).exists())
-    };
-    let Some(real) = path.canonicalize().ok().filter(is_mirror) else { return Ok(None) };
-    let (_, copy) = inspect::make_scratch(&inspect::scratch_folder())?;
-    mirror::copy_live(&real, copy.path()).map_err(|error| {
-        let text = format!("cannot copy the mirror {}: {error}", path.display());
-        match error.into() {
-            mirror::MirrorError::Unusable => Failure::bad_file(text),
-            _ => Failure::local_file(
-                text + "; its -wal and -shm must be readable, and TMPDIR needs room",
-            ),
-        }
-    })?;
-    Ok(Some(copy))
-}
-
-fn refuse_stream(path: &Path) -> Result<(), Failure> {
+fn require_file(path: &Path) -> Result<(), Failure> {
     let is_pipe = path.metadata().is_ok_and(|found| found.file_type().is_fifo());
     if is_pipe || path.as_os_str() == "-" {
         let text = "this command cannot read a database from a pipe; save it in a file first";
         return Err(Failure::usage(text));
+    }
+    if path.exists() && !path.is_file() {
+        return Err(Failure::local_file(format!("cannot read {}: it is no file", path.display())));
     }
     Ok(())
 }

@@ -20,6 +20,7 @@
 //! | `output`         | rows in eight formats                                 |
 //! | `sql_text`       | normalises the encoding and line endings of SQL files |
 //! | `screen`         | standard output, escaped for terminals                |
+//! | `input`          | the checked input of all that loads or reads a backup |
 //! | `inspect`        | identifies and verifies local files                   |
 //! | `ancestry`       | tells a cluster what a restored file descends from    |
 //! | `backup_sync`    | waits until the targets have all writes               |
@@ -69,6 +70,7 @@ mod failure;
 mod forget;
 mod help;
 mod history;
+mod input;
 mod inspect;
 mod interpreter;
 mod interrupt;

@@ -3,6 +3,7 @@
 use std::io::{self, Read, Write as _};
 use std::path::{Path, PathBuf};
 
+use super::checksum::RecordedChecksum;
 use super::store::ArchiveError;
 use crate::backends::BoxedReader;
 use crate::backends::throttle::MeteredReader;
@@ -58,7 +59,7 @@ impl UnusableBackup {
 pub(crate) fn download(
     stream: BoxedReader,
     path: &Path,
-    sha256: Option<String>,
+    recorded: Option<RecordedChecksum>,
     identities: &Identities,
     stop: &Stop,
 ) -> Result<CheckedFile, UnusableBackup> {
@@ -67,13 +68,13 @@ pub(crate) fn download(
     let unpacked = match identities.open(&mut counted) {
         Ok(clear) => Ok(unpack(clear, path)?),
         // A changed bit in the header looks like another key. The checksum tells them apart.
-        Err(why @ DecryptionError::WrongIdentity) if sha256.is_some() => Err(why),
+        Err(why @ DecryptionError::WrongIdentity) if recorded.is_some() => Err(why),
         Err(why) => return Err(why.into()),
     };
     let found = counted.drain().map_err(LoadError::from)?;
-    if let Some(sha256) = sha256.filter(|sha256| *sha256 != found) {
+    if let Some(RecordedChecksum { sha256, place }) = recorded.filter(|it| it.sha256 != found) {
         let why = format!(
-            "it has changed since it was stored: its SHA-256 is {found}, and {sha256} in the catalogue"
+            "it has changed since it was stored: its SHA-256 is {found}, and {sha256} in {place}"
         );
         return Err(UnusableBackup { why, cause: UnusableCause::Content });
     }

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use super::ancestry;
+use super::checksum::RecordedChecksum;
 use super::contents::{TargetContents, TimelineOptions};
 use super::descent::{StoredState, TimelineStates};
 use super::download::{UnusableBackup, UnusableCause, download};
@@ -118,6 +119,16 @@ impl BackupCandidates {
         self.chosen.as_ref()?.backup.stored_sha256.clone()
     }
 
+    /// A sidecar counts only for a file that no leader has listed or labelled. Otherwise it may be
+    /// left from an earlier file of that name.
+    fn checksum(&self) -> Option<RecordedChecksum> {
+        let StoredState { target, backup, .. } = self.chosen.as_ref()?;
+        if backup.stored_sha256.is_none() && backup.sequence == 0 && backup.tag.is_empty() {
+            return RecordedChecksum::in_sidecar(&*self.listings[*target].backend, &backup.name);
+        }
+        self.sha256().map(RecordedChecksum::of_catalogue)
+    }
+
     /// Rejects the chosen backup, and returns whether another is left. After a read error
     /// (`is_unreadable`) a bucket gives no other, because the newest backup may well be intact.
     pub(crate) fn reject(&mut self, is_unreadable: bool) -> bool {
@@ -198,7 +209,7 @@ impl BackupCandidates {
         let target = self.chosen.as_ref().map_or(0, |chosen| chosen.target);
         let identities = self.listings[target].location.identities()?;
         let check = || -> Result<u64, UnusableBackup> {
-            let file = download(stream, path, self.sha256(), &identities, &self.stop)?;
+            let file = download(stream, path, self.checksum(), &identities, &self.stop)?;
             file.release();
             file.verify().map_err(|error| UnusableBackup {
                 why: error.to_string(),

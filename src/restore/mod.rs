@@ -33,6 +33,7 @@
 //! | `ancestry` | what a restored database descends from |
 //! | `succession` | which timelines a restore or a takeover has replaced |
 //! | `fetch`, `download` | getting the newest intact backup; unpacking one |
+//! | `checksum` | a sidecar at a target; a catalogue beside a local file |
 //! | `downloads` | the cache of one command's downloads |
 //! | `moment`, `zones` | times as people write them; time zones |
 //! | `archive_set`, `planner` | reading the archives; choosing one for a moment |
@@ -47,6 +48,7 @@
 mod ancestry;
 mod archive_set;
 pub(crate) mod catalogue;
+mod checksum;
 mod contents;
 mod coverage;
 mod descent;
@@ -79,6 +81,7 @@ mod zones;
 
 pub(crate) use ancestry::ancestry;
 pub(crate) use archive_set::ArchiveSet;
+pub(crate) use checksum::RecordedChecksum;
 pub(crate) use contents::{TimelineOptions, may_be_ahead_of};
 pub(crate) use descent::next_alive_at;
 pub(crate) use downloads::Downloads;

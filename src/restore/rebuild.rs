@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::checksum::RecordedChecksum;
 use super::download::{UnusableCause, download};
 use super::index::BaseBackup;
 use super::log_file::{FileDefect, is_load};
@@ -131,7 +132,8 @@ impl Archive {
         };
         let copy = scratch.join("copy");
         let (sha256, keys) = (base.sha256.clone(), &self.store.keys.identities);
-        match download(stream, &copy, sha256, keys, &self.stop) {
+        match download(stream, &copy, sha256.map(RecordedChecksum::of_catalogue), keys, &self.stop)
+        {
             Ok(file) => Ok(Ok(ReplayedBackup::open(&copy, file, &base.start, base.time)?)),
             Err(unusable) if unusable.cause != UnusableCause::Content => {
                 Err(unusable.at(&base.name))

@@ -24,7 +24,7 @@ mod long_answers;
 mod lost_pages;
 mod members;
 mod memory;
-mod moving;
+pub(crate) mod moving;
 mod observe;
 mod one_program;
 mod overload;

@@ -83,7 +83,7 @@ fn leave_snapshot(server: &Server, entry: u64, ids: &[&str]) {
     fs::write(folder.join("meta.json"), about.to_string()).expect("a file can be written");
 }
 
-fn rqlite(was_killed: bool) -> Server {
+pub(crate) fn rqlite(was_killed: bool) -> Server {
     let server = Options::default().build();
     leave_files(&server, was_killed);
     server

@@ -15,6 +15,7 @@ use serde_json::Value;
 use crate::backup;
 use crate::client::connection::{CallBody, ClientCall, ServerResponse, SideEffect};
 use crate::client::failure::Failure;
+use crate::client::input::FilesBeside;
 use crate::client::local::LocalDatabase;
 use crate::client::point_in_time::{self, ArchiveOptions};
 use crate::client::session::Session;
@@ -126,7 +127,7 @@ fn heal_from(file: &Path, session: &mut Session) -> Result<(), Failure> {
     let (locations, copy) = if url_in(file).is_some() || is_configuration(file) {
         (ArchiveOptions::of(file).locations(session)?, None)
     } else {
-        (Vec::new(), Some(LocalDatabase::unverified(file, session)?))
+        (Vec::new(), Some(LocalDatabase::unverified(file, FilesBeside::Ignore, session)?))
     };
     let mut state = scrub(session)?;
     let wanted = serde_json::from_value(state["pages_unhealed"].take());

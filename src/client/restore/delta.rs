@@ -7,15 +7,14 @@
 use std::io::{self, Read as _};
 use std::time::Duration;
 
-use super::source::RestoreInput;
 use super::upload::{SentUpload, accepted, explain, send, transfer};
 use crate::client::connection::{Client, ClientCall, TimeoutPolicy};
 use crate::client::failure::Failure;
+use crate::client::input::CheckedInput;
+use crate::client::inspect;
 use crate::client::interrupt::TempPath;
 use crate::client::session::Session;
-use crate::client::{ancestry, inspect};
 use crate::db::delta::{self, Checksums};
-use crate::db::lineage::Lineage;
 use crate::db::upload::{GZIP, may_be_file};
 
 /// A second delta gets past a single write. Steady writes would spoil further ones too.
@@ -42,24 +41,19 @@ enum DeltaUploadError {
 /// Loads `source` by a delta, or else uploads all of it. Fails on an error status.
 pub(super) fn send_delta(
     session: &mut Session,
-    origin: &Lineage,
-    source: &RestoreInput,
+    source: &CheckedInput,
 ) -> Result<SentUpload, Failure> {
-    match patch(session, &ancestry::route_with_lineage("db/patch", origin), source) {
+    match patch(session, source) {
         Ok(sent) => accepted(sent, source),
         Err(DeltaUploadError::SendWholeFile(why)) => {
             session.terminal.remark(format_args!("{why}, so the whole file is sent"));
-            send(session, &ancestry::route_with_lineage("db/load", origin), source)
+            send(session, "db/load", source)
         }
         Err(DeltaUploadError::Failed(failure)) => Err(failure),
     }
 }
 
-fn patch(
-    session: &mut Session,
-    target: &str,
-    source: &RestoreInput,
-) -> Result<SentUpload, DeltaUploadError> {
+fn patch(session: &mut Session, source: &CheckedInput) -> Result<SentUpload, DeltaUploadError> {
     let name = &source.name;
     if source.path().is_none() {
         return Err(DeltaUploadError::SendWholeFile(format!("{name} can be read only once")));
@@ -79,8 +73,8 @@ fn patch(
             )));
         };
         drop(waiting);
-        let delta = RestoreInput::at(spooled.path()).map_err(unmade)?;
-        let sent = transfer(session, target, &delta, b"").map_err(DeltaUploadError::Failed)?;
+        let delta = source.with_content(spooled).map_err(DeltaUploadError::Failed)?;
+        let sent = transfer(session, "db/patch", &delta, b"").map_err(DeltaUploadError::Failed)?;
         if sent.response.lacks_route() {
             return Err(DeltaUploadError::SendWholeFile(NO_DELTAS.to_owned()));
         }
@@ -92,7 +86,7 @@ fn patch(
 }
 
 /// Fetches the checksums of the live database.
-fn checksums(client: &mut Client, source: &RestoreInput) -> Result<Checksums, DeltaUploadError> {
+fn checksums(client: &mut Client, source: &CheckedInput) -> Result<Checksums, DeltaUploadError> {
     let response = client.send(
         ClientCall::get("db/checksums").with_timeout(TimeoutPolicy::Transfer(RESPONSE_TIMEOUT)),
     );
@@ -117,7 +111,7 @@ fn checksums(client: &mut Client, source: &RestoreInput) -> Result<Checksums, De
 /// Writes the delta to a temporary file. Returns `None` if it is no smaller than `source`.
 ///
 /// A delta that was made during the upload could fall below the server's minimum rate.
-fn spool(live: Checksums, source: &RestoreInput) -> io::Result<Option<TempPath>> {
+fn spool(live: Checksums, source: &CheckedInput) -> io::Result<Option<TempPath>> {
     let made = inspect::make_scratch(&inspect::scratch_folder());
     let (mut file, spooled) = made.map_err(|failure| io::Error::other(failure.text))?;
     let (new, length) = source.open()?;

@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::live::LiveSummary;
+use crate::client::input;
 use crate::client::inspect::VerifiedFile;
 use crate::client::sidecar::{Sidecar, format_time};
 use crate::db::inventory::Element;
@@ -159,7 +160,8 @@ impl DryRunReport<'_> {
     }
 
     fn sidecar_name(&self) -> String {
-        let name = Path::new(self.name).file_name().unwrap_or_default();
+        let backup = input::described(Path::new(self.name));
+        let name = backup.file_name().unwrap_or_default();
         format!("{}.json", name.to_string_lossy())
     }
 

@@ -1,10 +1,9 @@
 //! The `restore`, `boot` and `undo` commands.
 //!
-//! Before a file is sent, it must pass the server's checks locally and match its sidecar, if any.
+//! Before a file is sent, it must pass the server's checks locally.
 //!
 //! | file     | purpose                                   |
 //! |----------|-------------------------------------------|
-//! | source   | the input file or stream                  |
 //! | upload   | sends it                                  |
 //! | delta    | sends only the pages that differ          |
 //! | describe | the report of `--dry-run`                 |
@@ -17,12 +16,11 @@ mod delta;
 mod describe;
 mod live;
 mod same_rows;
-mod source;
 mod table;
 mod undo;
 pub(super) mod upload;
 
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -33,13 +31,12 @@ use self::upload::SentUpload;
 use super::ancestry;
 use super::connection::SideEffect;
 use super::failure::{Failure, Status};
+use super::input::{CheckedInput, FilesBeside, RawInput};
 use super::inspect::{self, VerifiedFile};
-use super::interrupt::TempPath;
 use super::local::{self, LocalDatabase, OnBrokenIndex};
 use super::point_in_time::{self, FoundState, PastStateOptions};
 use super::results::{ResponseBody, StatementReply};
 use super::session::Session;
-use super::sidecar::Sidecar;
 use super::stored_settings::SettingsPlan;
 use crate::db::lineage::Lineage;
 use crate::db::upload::Kind;
@@ -47,7 +44,6 @@ use crate::restore::{FetchedBackup, Point};
 use crate::util::json::json;
 use crate::util::target_url::url_in;
 
-pub(super) use source::RestoreInput;
 pub(super) use table::Confirmations;
 pub(super) use undo::UndoCommand;
 
@@ -147,6 +143,13 @@ struct UploadOptions {
     json: bool,
 }
 
+/// What is known of a temporary file that came from a target or from the local past.
+struct FetchedState {
+    name: String,
+    ancestry: Lineage,
+    moment: Option<Point>,
+}
+
 /// A finished upload.
 struct FinishedUpload {
     /// The verb for the summary.
@@ -165,13 +168,7 @@ impl RestoreCommand {
             if url_in(file).is_some() {
                 return Err(Failure::usage("give a URL with --from: quorlite restore --from URL"));
             }
-            return self.restore(
-                file,
-                file.display().to_string(),
-                &ancestry::of_file(file),
-                None,
-                session,
-            );
+            return self.restore(file, None, session);
         }
         let with_hint = |failure| self.past.with_listing_hint(failure);
         if self.newest_copy {
@@ -182,7 +179,8 @@ impl RestoreCommand {
                 return self.written(output, json!({ "copy": place }), &ancestry, session);
             }
             let settings = self.plan_settings(true, &ancestry, session)?;
-            self.restore(&file, place, &ancestry, None, session)?;
+            let fetched = FetchedState { name: place, ancestry, moment: None };
+            self.restore(&file, Some(fetched), session)?;
             return settings.finish(self.dry_run, session);
         }
         let state = self.past.locate(self.offline, session).map_err(with_hint)?;
@@ -201,7 +199,8 @@ impl RestoreCommand {
                 .map_err(with_hint)?;
             let settings = self.plan_settings(is_of_target, &ancestry, session)?;
             let name = format!("the state after entry {entry}");
-            self.restore(&file, name, &ancestry, Some(Point { entry, time }), session)?;
+            let fetched = FetchedState { name, ancestry, moment: Some(Point { entry, time }) };
+            self.restore(&file, Some(fetched), session)?;
             return settings.finish(self.dry_run, session);
         };
         let build = |folder: &Path| state.build(folder, self.on_broken_index(), session);
@@ -244,35 +243,37 @@ impl RestoreCommand {
     fn restore(
         &self,
         file: &Path,
-        name: String,
-        origin: &Lineage,
-        moment: Option<Point>,
+        fetched: Option<FetchedState>,
         session: &mut Session,
     ) -> Result<(), Failure> {
         if !self.tables.is_empty() {
             let mut local = LocalDatabase::verified(file, self.on_broken_index(), session)?;
-            local.name = name;
+            let moment = fetched.as_ref().and_then(|fetched| fetched.moment);
+            local.name = fetched.map_or(local.name, |fetched| fetched.name);
             return self.restore_tables(&local, moment, session);
         }
-        let source = RestoreInput::of(file)?.named(name);
-        if self.dry_run {
-            return self.describe(source, session);
+        let mut source = self.common.open(file, session)?;
+        if let Some(fetched) = fetched {
+            (source.name, source.origin) = (fetched.name, fetched.ancestry);
         }
-        let source = source.decrypted(!self.common.no_verify, session)?;
-        let spooled = (self.reindex && source.path().is_none()).then(|| spool(&source));
-        let spooled = spooled.transpose()?;
-        let source = source.replaced(spooled.as_ref().map(TempPath::path))?;
+        if self.dry_run {
+            return self.describe(file, &source.spooled()?, session);
+        }
+        if self.reindex {
+            source = source.spooled()?;
+        }
         let mut verified = self.common.verify(&source, self.on_broken_index(), session)?;
         let lacks_rows = verified.as_ref().is_some_and(|verified| verified.lacks_rows);
         let reindexed = verified.as_mut().filter(|verified| verified.index_damage.is_some());
-        let reindexed = reindexed.and_then(|verified| verified.scratch.pop());
-        let source = source.replaced(reindexed.as_ref().map(TempPath::path))?;
+        if let Some(copy) = reindexed.and_then(|verified| verified.scratch.pop()) {
+            source = source.with_content(copy)?;
+        }
         let kind = self.common.confirm(&source, verified, session)?;
         let started = Instant::now();
         let sent = if self.delta {
-            delta::send_delta(session, origin, &source)?
+            delta::send_delta(session, &source)?
         } else {
-            upload::send(session, &ancestry::route_with_lineage("db/load", origin), &source)?
+            upload::send(session, "db/load", &source)?
         };
         let bytes = sent.bytes;
         let written = written(sent, &source, kind).map_err(|failure| {
@@ -282,16 +283,15 @@ impl RestoreCommand {
         self.common.report(&source, &done, session)
     }
 
-    fn describe(&self, source: RestoreInput, session: &mut Session) -> Result<(), Failure> {
-        let modified = source.path().and_then(describe::modified);
-        let source = source.decrypted(true, session)?;
-        let spooled = source.path().is_none().then(|| spool(&source)).transpose()?;
-        let path = source.path().or(spooled.as_ref().map(TempPath::path));
-        let (name, path) = (&source.name, path.expect("a stream is spooled"));
-        let sidecar = match &source.clear {
-            Some(clear) => clear.sidecar.clone(),
-            None => Sidecar::read_verified(path, session.terminal)?,
-        };
+    fn describe(
+        &self,
+        file: &Path,
+        source: &CheckedInput,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        let modified =
+            if file.is_file() && !source.is_stdin { describe::modified(file) } else { None };
+        let (name, path) = (&source.name, source.path().expect("a stream is spooled"));
         let verified = local::check_reindexed(name, path, self.on_broken_index(), session.terminal)
             .map_err(hint)?;
         let elements = verified.elements()?;
@@ -300,9 +300,9 @@ impl RestoreCommand {
             name,
             verified: &verified,
             elements: &elements,
-            sidecar: sidecar.as_ref(),
+            sidecar: source.sidecar.as_ref(),
             modified,
-            is_encrypted: source.clear.is_some(),
+            is_encrypted: source.was_encrypted,
             live: live.as_ref().ok().and_then(Option::as_ref),
         };
         if self.common.json {
@@ -317,8 +317,7 @@ impl RestoreCommand {
 
 impl BootCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let source = RestoreInput::of(&self.file)?;
-        let source = source.decrypted(!self.common.no_verify, session)?;
+        let source = self.common.open(&self.file, session)?;
         let verified = self.common.verify(&source, OnBrokenIndex::Refuse, session)?;
         if verified.as_ref().is_some_and(|verified| verified.kind != Kind::Database) {
             let text = format!("{}: a node boots from SQLite files only; use restore", source.name);
@@ -326,8 +325,7 @@ impl BootCommand {
         }
         let kind = self.common.confirm(&source, verified, session)?;
         let started = Instant::now();
-        let target = ancestry::route_with_lineage("boot", &ancestry::of_file(&self.file));
-        let SentUpload { response, bytes } = upload::send(session, &target, &source)?;
+        let SentUpload { response, bytes } = upload::send(session, "boot", &source)?;
         let said = response.bytes()?;
         if !said.is_empty() && serde_json::from_slice::<Value>(&said).is_err() {
             return Err(Failure::not_of_this_api());
@@ -339,10 +337,15 @@ impl BootCommand {
 }
 
 impl UploadOptions {
+    fn open(&self, file: &Path, session: &Session) -> Result<CheckedInput, Failure> {
+        let beside = if self.no_verify { FilesBeside::Ignore } else { FilesBeside::Compare };
+        CheckedInput::new(RawInput::of(file)?, beside, session)
+    }
+
     /// Verifies a file. A stream can be read only once, so only the server checks it.
     fn verify(
         &self,
-        source: &RestoreInput,
+        source: &CheckedInput,
         on_broken_index: OnBrokenIndex,
         session: &Session,
     ) -> Result<Option<VerifiedFile>, Failure> {
@@ -350,7 +353,6 @@ impl UploadOptions {
             return Ok(None);
         }
         let Some(path) = source.path() else { return Ok(None) };
-        Sidecar::read_verified(path, session.terminal)?;
         // The server runs all rows or none. But only an empty database shows SQL that is no dump.
         if let Some(verified) = inspect::examine_few_rows(&source.name, path, session.terminal) {
             return Ok(Some(verified));
@@ -363,7 +365,7 @@ impl UploadOptions {
     /// Asks for confirmation on a terminal. Drops `verified`, which removes its scratch files.
     fn confirm(
         &self,
-        source: &RestoreInput,
+        source: &CheckedInput,
         verified: Option<VerifiedFile>,
         session: &mut Session,
     ) -> Result<Option<Kind>, Failure> {
@@ -375,7 +377,7 @@ impl UploadOptions {
 
     fn report(
         &self,
-        source: &RestoreInput,
+        source: &CheckedInput,
         done: &FinishedUpload,
         session: &mut Session,
     ) -> Result<(), Failure> {
@@ -404,7 +406,7 @@ impl UploadOptions {
 
 /// Describes what will be replaced and waits for a yes.
 fn confirm_replacement(
-    source: &RestoreInput,
+    source: &CheckedInput,
     verified: Option<&VerifiedFile>,
     session: &mut Session,
 ) -> Result<(), Failure> {
@@ -431,7 +433,7 @@ fn confirm_replacement(
 }
 
 /// Parses the response and returns the changes made by SQL text.
-fn written(sent: SentUpload, source: &RestoreInput, kind: Option<Kind>) -> Result<Value, Failure> {
+fn written(sent: SentUpload, source: &CheckedInput, kind: Option<Kind>) -> Result<Value, Failure> {
     let received = ResponseBody::of_success(sent.response, SideEffect::Some);
     let received = received.map_err(|failure| upload::explain(failure, source))?;
     let results = received.results().map_err(|failure| upload::explain(failure, source))?;
@@ -457,7 +459,7 @@ fn written(sent: SentUpload, source: &RestoreInput, kind: Option<Kind>) -> Resul
 }
 
 /// Runs all of a dump that the server has refused. If it fails by itself too, the file is bad.
-fn blame_file(failure: Failure, source: &RestoreInput, session: &Session) -> Failure {
+fn blame_file(failure: Failure, source: &CheckedInput, session: &Session) -> Failure {
     let (Status::Refused, Some(path)) = (failure.status, source.path()) else { return failure };
     match inspect::examine(&source.name, path, &inspect::scratch_folder(), session.terminal) {
         Err(own) if own.status == Status::BadFile => hint(own),
@@ -476,14 +478,4 @@ fn hint(mut failure: Failure) -> Failure {
                          tables is for \"quorlite script\"";
     }
     failure
-}
-
-/// Copies a stream to a temporary file for inspection.
-fn spool(source: &RestoreInput) -> Result<TempPath, Failure> {
-    let (mut file, temp_path) = inspect::make_scratch(&inspect::scratch_folder())?;
-    let unreadable =
-        |error: io::Error| Failure::local(format!("cannot copy {}", source.name), &error);
-    let (mut reader, _) = source.open().map_err(unreadable)?;
-    io::copy(&mut reader, &mut file).map_err(unreadable)?;
-    Ok(temp_path)
 }

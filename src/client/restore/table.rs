@@ -7,9 +7,10 @@
 use std::io::Write as _;
 
 use super::same_rows::SameRows;
-use super::{RestoreCommand, RestoreInput, upload};
+use super::{RestoreCommand, upload};
 use crate::client::connection::SideEffect;
 use crate::client::failure::{Failure, Status};
+use crate::client::input::CheckedInput;
 use crate::client::interrupt::TempPath;
 use crate::client::local::LocalDatabase;
 use crate::client::results::ResponseBody;
@@ -150,7 +151,7 @@ fn apply(script: &TempPath, same: SameRows<'_>, session: &mut Session) -> Result
         let why = format!("a key of {table} may have been used again since the preview; try again");
         return Err(refusal(&why));
     }
-    let source = RestoreInput::of(script.path())?;
+    let source = CheckedInput::of(script.path(), session)?;
     let sent = upload::send(session, "db/load", &source)?;
     let received = ResponseBody::of_success(sent.response, SideEffect::Some)?;
     if let Some((_, why)) = received.results()?.failure() {

@@ -8,11 +8,11 @@ use std::io::{self, Read as _};
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::source::RestoreInput;
 use crate::client::connection::{
     CallBody, ClientCall, OpenedBody, ServerResponse, SideEffect, TimeoutPolicy,
 };
 use crate::client::failure::{Failure, Status};
+use crate::client::input::CheckedInput;
 use crate::client::session::Session;
 use crate::client::terminal::Terminal;
 use crate::util::error_code::ErrorCode;
@@ -29,17 +29,17 @@ pub(in crate::client) struct SentUpload {
     pub(super) bytes: u64,
 }
 
-/// Uploads `source` to `target` and fails on an error status.
+/// Uploads `source` to `route` and fails on an error status.
 pub(in crate::client) fn send(
     session: &mut Session,
-    target: &str,
-    source: &RestoreInput,
+    route: &str,
+    source: &CheckedInput,
 ) -> Result<SentUpload, Failure> {
-    accepted(transfer(session, target, source, b"")?, source)
+    accepted(transfer(session, route, source, b"")?, source)
 }
 
 /// Fails if the server refused the upload of `source`.
-pub(super) fn accepted(sent: SentUpload, source: &RestoreInput) -> Result<SentUpload, Failure> {
+pub(super) fn accepted(sent: SentUpload, source: &CheckedInput) -> Result<SentUpload, Failure> {
     let response = check_status(sent.response).map_err(|failure| explain(failure, source))?;
     // The server accepts an empty body as empty SQL, but it suggests a broken pipeline.
     if sent.bytes == 0 {
@@ -51,8 +51,8 @@ pub(super) fn accepted(sent: SentUpload, source: &RestoreInput) -> Result<SentUp
 /// Uploads `source` followed by `tail`. The caller must check the response status.
 pub(in crate::client) fn transfer(
     session: &mut Session,
-    target: &str,
-    source: &RestoreInput,
+    route: &str,
+    source: &CheckedInput,
     tail: &[u8],
 ) -> Result<SentUpload, Failure> {
     let Session { client, terminal, .. } = session;
@@ -64,20 +64,22 @@ pub(in crate::client) fn transfer(
         tally.take();
         Ok(with_progress((whole, length), Rc::clone(&tally), *terminal))
     };
-    let call = ClientCall::post(target, CallBody::Stream(&mut open), SideEffect::Some);
+    let origin = &source.origin;
+    let target =
+        if origin.is_empty() { route.to_owned() } else { format!("{route}?origin={origin}") };
+    let call = ClientCall::post(&target, CallBody::Stream(&mut open), SideEffect::Some);
     let sent = client.send(call.with_timeout(TimeoutPolicy::Transfer(LOAD_TIMEOUT)));
     let UploadReadState { bytes, read_error } = tally.take();
     // A partial upload was not applied, whatever the response says.
     if let Some(error) = read_error {
-        let what = format!("cannot read {}, nothing was changed", source.name);
-        return Err(Failure::local(what, &error));
+        return Err(source.unreadable(&error));
     }
     let response = sent.map_err(|failure| explain(failure, source))?;
     Ok(SentUpload { response, bytes })
 }
 
 /// Adds to a failure what it means for the database.
-pub(super) fn explain(failure: Failure, source: &RestoreInput) -> Failure {
+pub(super) fn explain(failure: Failure, source: &CheckedInput) -> Failure {
     let (status, text) = (failure.status, failure.text);
     let text = match status {
         Status::BadFile => format!("{}: {text}", source.name),

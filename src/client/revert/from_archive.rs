@@ -11,11 +11,12 @@ use serde_json::Value;
 use super::dialogue::RevertDialogue;
 use crate::client::connection::SideEffect;
 use crate::client::failure::Failure;
+use crate::client::input::CheckedInput;
 use crate::client::inspect;
 use crate::client::interrupt::TempPath;
 use crate::client::local::LocalDatabase;
 use crate::client::point_in_time::{ASK_EVERY, ArchiveOptions, WAIT_MAX};
-use crate::client::restore::{RestoreInput, upload};
+use crate::client::restore::upload;
 use crate::client::results::ResponseBody;
 use crate::client::session::Session;
 use crate::client::terminal::warn;
@@ -142,7 +143,8 @@ impl RevertHost for LocalRevertFiles<'_> {
     }
 
     fn apply(&mut self, script: &Path) -> HostResult<Option<u64>, Self> {
-        let sent = upload::send(self.session, "db/load", &RestoreInput::of(script)?)?;
+        let script = CheckedInput::of(script, self.session)?;
+        let sent = upload::send(self.session, "db/load", &script)?;
         let received = ResponseBody::of_success(sent.response, SideEffect::Some)?;
         match received.results()?.failure() {
             Some((_, why)) => Err(RevertError::since_preview(why).into()),

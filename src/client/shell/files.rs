@@ -9,8 +9,8 @@ use super::{Shell, ShellError, ShellResult, script, usage};
 use crate::client::backup;
 use crate::client::connection::SideEffect;
 use crate::client::failure::{Failure, Status};
+use crate::client::input::{self, CheckedInput, FilesBeside, RawInput, SQLITE_MAGIC};
 use crate::client::interpreter;
-use crate::client::restore::RestoreInput;
 use crate::client::restore::upload::transfer;
 use crate::client::results::{self, ResponseBody};
 use crate::client::session::Session;
@@ -43,7 +43,7 @@ pub(super) fn restore(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
 pub(super) fn boot(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     shell.check_no_transaction()?;
     let path = file(argument, "please specify an input file to boot with")?;
-    let (source, _) = source(&path, shell.session)?;
+    let source = source(&path, shell.session)?;
     source.check_is_database()?;
     let sent = transfer(shell.session, "boot", &source, b"");
     shell.is_schema_changed = true;
@@ -61,6 +61,7 @@ pub(super) fn read(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     let by_line = is_by_line(&path).map_err(|error| unreadable(&error))?;
     let split = if by_line { script::by_line } else { script::by_semicolon };
     let file = File::open(&path).map_err(|error| unreadable(&error))?;
+    input::warn_of_changed_dump(&path, shell.session.terminal);
     let input = split(&path.display().to_string(), Box::new(file)).inside(&shell.input)?;
     if shell.is_at_prompt() { shell.run_input(input) } else { Ok(interpreter::run(shell, input)?) }
 }
@@ -90,16 +91,15 @@ fn copy(shell: &mut Shell<'_>, path: &Path, sql_of: Option<Vec<String>>) -> Shel
     Ok(copied?)
 }
 
-/// Opens the input and peeks at its first bytes.
-fn source(path: &Path, session: &Session) -> Result<(RestoreInput, Vec<u8>), Failure> {
-    let unreadable = |error| Failure::local(path.display(), &error);
-    let source = RestoreInput::at(path).map_err(unreadable)?.decrypted(true, session)?;
-    let start = source.start(RestoreInput::MAGIC.len() as u64).map_err(unreadable)?;
-    Ok((source, start))
+/// Here `-` is a file, because standard input has the commands.
+fn source(path: &Path, session: &Session) -> Result<CheckedInput, Failure> {
+    let raw = RawInput::at(path).map_err(|error| Failure::local(path.display(), &error))?;
+    CheckedInput::new(raw, FilesBeside::Compare, session)
 }
 
 fn load(shell: &mut Shell<'_>, path: &Path) -> ShellResult {
-    let (source, start) = source(path, shell.session)?;
+    let source = source(path, shell.session)?;
+    let start = source.start(SQLITE_MAGIC.len() as u64).map_err(|it| source.unreadable(&it))?;
     let is_text = !upload::may_be_file(&start);
     let tail = if is_text { foreign_keys(shell)? } else { Vec::new() };
     let sent = transfer(shell.session, "db/load", &source, &tail)?;

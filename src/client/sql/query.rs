@@ -11,6 +11,7 @@ use super::source;
 use crate::api::query_file;
 use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy, with_query};
 use crate::client::failure::Failure;
+use crate::client::input::FilesBeside;
 use crate::client::local::LocalDatabase;
 use crate::client::output::{ExportLoss, RowStyle};
 use crate::client::parts::ResponseParts;
@@ -76,7 +77,9 @@ impl QueryCommand {
                 Some(LocalDatabase::past(&self.past.archived(&state, session).ok_or(failure)?)?)
             }
             (_, Some(state)) => Some(state.open(session)?),
-            (Some(file), None) => Some(LocalDatabase::unverified(file, session)?),
+            (Some(file), None) => {
+                Some(LocalDatabase::unverified(file, FilesBeside::Compare, session)?)
+            }
             (None, None) => None,
         };
         let replies = if let Some(file) = &local {

@@ -1,1 +1,6 @@
 //! Promise 2: what is loaded has been checked.
+
+mod account;
+mod files;
+mod on_node;
+mod targets;

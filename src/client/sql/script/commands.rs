@@ -2,6 +2,7 @@
 
 use super::ScriptRunner;
 use crate::client::failure::{Failure, Status};
+use crate::client::input::warn_of_changed_dump;
 use crate::client::interpreter::{self, Input, Syntax};
 use crate::client::output::{LOSSLESS, RowFormat};
 use crate::client::sql::source::InputFile;
@@ -141,6 +142,7 @@ impl ScriptRunner<'_> {
             return Err(Failure::usage(text));
         }
         let syntax = if self.is_sqlite3 { Syntax::Sqlite3 } else { Syntax::Script };
+        warn_of_changed_dump(path.as_ref(), self.session.terminal);
         InputFile::open(path)?.into_input(syntax).inside(&self.input)
     }
 

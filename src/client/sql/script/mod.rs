@@ -19,6 +19,7 @@ use super::sqlite3::modes::OutputMode;
 use super::sqlite3::redirect::Redirect;
 use super::sqlite3::tuning::Tuning;
 use crate::client::failure::{Failure, Status};
+use crate::client::input::warn_of_changed_dump;
 use crate::client::interpreter::{self, Input, Syntax};
 use crate::client::output::RowStyle;
 use crate::client::sender::{
@@ -131,6 +132,7 @@ impl ScriptCommand {
         let style = self.printing.style(session)?;
         let mut url_parameters = self.levels.parameters()?;
         self.printing.add_to(&style, &mut url_parameters);
+        warn_of_changed_dump(self.file.as_ref(), session.terminal);
         let source = InputFile::open(&self.file)?;
         let progress = source.show(session.terminal, "running");
         let mut runner = ScriptRunner::new(session, self.rules.clone(), PragmaRule::OfFile);

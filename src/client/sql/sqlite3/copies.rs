@@ -6,7 +6,8 @@ use super::context::DotContext;
 use super::words::{check_no_options, expected, unsupported};
 use crate::client::connection::SideEffect;
 use crate::client::failure::Failure;
-use crate::client::restore::{RestoreInput, upload};
+use crate::client::input::{CheckedInput, SQLITE_MAGIC};
+use crate::client::restore::upload;
 use crate::client::results::ResponseBody;
 use crate::client::{backup, inspect, interrupt};
 use crate::os::fs;
@@ -17,8 +18,8 @@ pub(in crate::client::sql) fn backup(
 ) -> Result<(), Failure> {
     let path = file(context, words)?;
     if fs::metadata(path).is_ok_and(|old| old.is_file() && old.len() > 0)
-        && inspect::start_of(path, RestoreInput::MAGIC.len() as u64)
-            .is_ok_and(|start| start != RestoreInput::MAGIC)
+        && inspect::start_of(path, SQLITE_MAGIC.len() as u64)
+            .is_ok_and(|start| start != SQLITE_MAGIC)
     {
         let text = format!("{} is not a database: remove it, or use another name", path.display());
         return Err(Failure::refused(text));
@@ -33,7 +34,7 @@ pub(in crate::client::sql) fn restore(
     words: &[String],
 ) -> Result<(), Failure> {
     let path = file(context, words)?;
-    let source = RestoreInput::of(path)?.decrypted(true, context.session)?;
+    let source = CheckedInput::of(path, context.session)?;
     source.check_is_database()?;
     let sent = upload::send(context.session, "db/load", &source)?;
     let body = ResponseBody::of_success(sent.response, SideEffect::Some)?;

@@ -13,7 +13,7 @@ use std::process::Command;
 use percent_encoding::percent_decode_str;
 
 use crate::client::failure::Failure;
-use crate::client::restore::RestoreInput;
+use crate::client::input::SQLITE_MAGIC;
 use crate::client::sidecar::Sidecar;
 use crate::client::{inspect, terminal};
 use crate::db::mirror::beside;
@@ -50,7 +50,7 @@ pub(super) fn check_means_cluster(name: &str) -> Result<(), Failure> {
         return Err(Failure::usage(format!("{name} is a backup, {advice}")));
     }
     // This may also be the file that the script has used until its move.
-    if starts_with(&path, RestoreInput::MAGIC) {
+    if starts_with(&path, SQLITE_MAGIC) {
         terminal::warn(format_args!("{name} is a local database, {advice}"));
     }
     Ok(())
@@ -88,9 +88,9 @@ fn check(placeholder: &Path) -> Result<(), Failure> {
         "is no file: correct the path, or write a line of text to it. Removing it deletes nothing \
          in the cluster"
     } else {
-        let start = inspect::start_of(placeholder, RestoreInput::MAGIC.len() as u64);
+        let start = inspect::start_of(placeholder, SQLITE_MAGIC.len() as u64);
         match start.map_err(|error| Failure::unreadable(placeholder.display(), &error))? {
-            start if start == RestoreInput::MAGIC => {
+            start if start == SQLITE_MAGIC => {
                 "is a database, whose data the cluster may lack: load it with `quorlite restore` \
                  if you want that data, move it away, and write a line of text in its place"
             }

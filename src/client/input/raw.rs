@@ -1,4 +1,4 @@
-//! The input of a restore: a file, or a stream that can be read only once.
+//! A file, or a stream that can be read only once. Only `CheckedInput` gets at its bytes.
 
 use std::cell::RefCell;
 use std::io::{self, Read};
@@ -8,23 +8,14 @@ use std::rc::Rc;
 use crate::client::connection::OpenedBody;
 use crate::client::failure::Failure;
 use crate::client::inspect::{self, InodeStamp};
-use crate::client::interrupt::TempPath;
-use crate::client::session::Session;
-use crate::client::sidecar::Sidecar;
-use crate::client::{decrypt, local};
-use crate::encrypt;
 use crate::os::fs::File;
 use crate::util::streams;
 
 /// A file, or a stream.
-pub(in crate::client) struct RestoreInput {
+pub(in crate::client) struct RawInput {
     /// The name used in messages.
     pub(super) name: String,
     pub(super) is_stdin: bool,
-    /// Set if this is the temporary copy of an encrypted source.
-    pub(super) clear: Option<DecryptedFile>,
-    /// Set if this is the temporary copy of a mirror.
-    _mirror_copy: Option<TempPath>,
     content: InputContent,
 }
 
@@ -36,13 +27,6 @@ enum InputContent {
     Stream(Stream),
 }
 
-/// The temporary copy of an encrypted source.
-pub(super) struct DecryptedFile {
-    _copy: TempPath,
-    /// The sidecar that the encrypted file matches.
-    pub(super) sidecar: Option<Sidecar>,
-}
-
 /// A stream that can be reopened until its first read.
 #[derive(Clone)]
 struct Stream(Rc<RefCell<StreamState>>);
@@ -52,22 +36,19 @@ struct StreamState {
     is_begun: bool,
 }
 
-impl RestoreInput {
-    /// How every SQLite file begins.
-    pub(in crate::client) const MAGIC: &[u8] = b"SQLite format 3\0";
-
+impl RawInput {
     /// Opens a command-line argument. `-` is standard input.
-    pub(in crate::client) fn of(path: &Path) -> Result<RestoreInput, Failure> {
+    pub(in crate::client) fn of(path: &Path) -> Result<RawInput, Failure> {
         if path == Path::new("-") {
             let stdin = Box::new(io::stdin());
-            return Ok(RestoreInput::stream("standard input".to_owned(), true, stdin));
+            return Ok(RawInput::stream("standard input".to_owned(), true, stdin));
         }
         let unreadable = |error| Failure::unreadable(path.display(), &error);
-        RestoreInput::at(path).map_err(unreadable)
+        RawInput::at(path).map_err(unreadable)
     }
 
     /// Opens a path, without treating `-` specially.
-    pub(in crate::client) fn at(path: &Path) -> io::Result<RestoreInput> {
+    pub(in crate::client) fn at(path: &Path) -> io::Result<RawInput> {
         let file = File::open(path)?;
         let found = file.metadata()?;
         if found.is_dir() {
@@ -80,26 +61,14 @@ impl RestoreInput {
                 _file: file,
                 stamp: InodeStamp::of(&found),
             };
-            return Ok(RestoreInput {
-                name,
-                is_stdin: false,
-                clear: None,
-                _mirror_copy: None,
-                content,
-            });
+            return Ok(RawInput { name, is_stdin: false, content });
         }
-        Ok(RestoreInput::stream(name, false, Box::new(file)))
+        Ok(RawInput::stream(name, false, Box::new(file)))
     }
 
-    fn stream(name: String, is_stdin: bool, reader: Box<dyn Read>) -> RestoreInput {
+    fn stream(name: String, is_stdin: bool, reader: Box<dyn Read>) -> RawInput {
         let stream = Stream(Rc::new(RefCell::new(StreamState { reader, is_begun: false })));
-        RestoreInput {
-            name,
-            is_stdin,
-            clear: None,
-            _mirror_copy: None,
-            content: InputContent::Stream(stream),
-        }
+        RawInput { name, is_stdin, content: InputContent::Stream(stream) }
     }
 
     /// `None` for a stream.
@@ -107,55 +76,8 @@ impl RestoreInput {
         if let InputContent::File { path, .. } = &self.content { Some(path) } else { None }
     }
 
-    /// Gives a file another name in messages.
-    pub(super) fn named(self, name: String) -> RestoreInput {
-        if self.path().is_some() { RestoreInput { name, ..self } } else { self }
-    }
-
-    /// Reads `copy` instead, if there is one, under the same name.
-    pub(super) fn replaced(self, copy: Option<&Path>) -> Result<RestoreInput, Failure> {
-        let Some(copy) = copy else { return Ok(self) };
-        Ok(RestoreInput { name: self.name, is_stdin: self.is_stdin, ..RestoreInput::of(copy)? })
-    }
-
-    /// Replaces an encrypted source by a clear copy, and a mirror by a copy of one state. With
-    /// `verify`, an encrypted file must match its sidecar.
-    pub(in crate::client) fn decrypted(
-        self,
-        verify: bool,
-        session: &Session,
-    ) -> Result<RestoreInput, Failure> {
-        if let Some(copy) = self.path().map(local::copy_of_mirror).transpose()?.flatten() {
-            let source = self.replaced(Some(copy.path()))?;
-            return Ok(RestoreInput { _mirror_copy: Some(copy), ..source });
-        }
-        let name = &self.name;
-        let unreadable =
-            |error| Failure::local(format!("cannot read {name}, nothing was changed"), &error);
-        if !encrypt::is_encrypted(&self.start(encrypt::START_BYTES as u64).map_err(unreadable)?) {
-            return Ok(self);
-        }
-        let sidecar = match self.path() {
-            Some(path) if verify => decrypt::sidecar(path, session)?,
-            Some(_) | None => None,
-        };
-        let (reader, bytes) = self.open().map_err(unreadable)?;
-        let copy = decrypt::copy(name, reader, bytes, session)?;
-        let mut source = self.replaced(Some(copy.path()))?;
-        source.clear = Some(DecryptedFile { _copy: copy, sidecar });
-        Ok(source)
-    }
-
-    pub(in crate::client) fn check_is_database(&self) -> Result<(), Failure> {
-        let start = self.start(Self::MAGIC.len() as u64);
-        if start.map_err(|error| Failure::unreadable(&self.name, &error))? == Self::MAGIC {
-            return Ok(());
-        }
-        Err(Failure::bad_file(format!("{} is not a valid SQLite file", self.name)))
-    }
-
     /// Returns up to `count` leading bytes without consuming them.
-    pub(in crate::client) fn start(&self, count: u64) -> io::Result<Vec<u8>> {
+    pub(super) fn start(&self, count: u64) -> io::Result<Vec<u8>> {
         let mut shared = match &self.content {
             InputContent::File { path, .. } => return inspect::start_of(path, count),
             InputContent::Stream(stream) => stream.0.borrow_mut(),
@@ -210,16 +132,16 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("file");
         fs::write(&path, b"first").unwrap();
-        let source = RestoreInput::of(&path).unwrap();
+        let source = RawInput::of(&path).unwrap();
         assert_eq!(source.start(2).unwrap(), b"fi");
         let (mut reader, length) = source.open().unwrap();
         // A file that grows during the upload is cut at the announced length.
         fs::OpenOptions::new().append(true).open(&path).unwrap().write_all(b" and more").unwrap();
         assert_eq!(length, Some(5));
         assert_eq!(io::read_to_string(&mut reader).unwrap(), "first");
-        let refusal = |source: &RestoreInput| source.open().map(|_| ()).unwrap_err().to_string();
+        let refusal = |source: &RawInput| source.open().map(|_| ()).unwrap_err().to_string();
         assert!(refusal(&source).contains("was replaced or written to"), "{}", refusal(&source));
-        let source = RestoreInput::of(&path).unwrap();
+        let source = RawInput::of(&path).unwrap();
         let other = folder.path().join("other");
         fs::copy(&path, &other).unwrap();
         fs::rename(&other, &path).unwrap();
@@ -228,7 +150,7 @@ mod tests {
 
     #[test]
     fn a_look_at_a_stream_takes_nothing_from_it() {
-        let source = RestoreInput::stream("pipe".to_owned(), false, Box::new(&b"abc"[..]));
+        let source = RawInput::stream("pipe".to_owned(), false, Box::new(&b"abc"[..]));
         for (count, start) in [(2, "ab"), (9, "abc"), (1, "a")] {
             assert_eq!(source.start(count).unwrap(), start.as_bytes());
         }

@@ -1,0 +1,188 @@
+//! The one way from a backup on this machine to its contents.
+//!
+//! An upload and a local database are made only from a [`CheckedInput`]. Its constructor does all
+//! that a server cannot do. `inspect` has the checks of the contents, which the server repeats.
+//!
+//! | file     | purpose                                    |
+//! |----------|--------------------------------------------|
+//! | `raw`    | a file or a stream that is not checked yet |
+//! | `beside` | compares a file with the files beside it   |
+
+mod beside;
+mod raw;
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::connection::OpenedBody;
+use super::failure::Failure;
+use super::interrupt::TempPath;
+use super::session::Session;
+use super::sidecar::Sidecar;
+use super::{ancestry, decrypt, inspect};
+use crate::db::lineage::Lineage;
+use crate::db::mirror;
+use crate::db::upload::GZIP;
+use crate::encrypt;
+
+pub(super) use beside::{described, warn_of_changed_dump};
+pub(super) use raw::RawInput;
+
+/// How every SQLite file begins.
+pub(super) const SQLITE_MAGIC: &[u8] = b"SQLite format 3\0";
+
+/// Whether a file must agree with the files beside it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FilesBeside {
+    Compare,
+    /// For `--no-verify`, and for single pages that a node proves by its own checksums.
+    Ignore,
+}
+
+/// A backup in clear that agrees with all that was recorded of it.
+pub(super) struct CheckedInput {
+    /// The name used in messages.
+    pub(super) name: String,
+    pub(super) is_stdin: bool,
+    pub(super) was_encrypted: bool,
+    /// The sidecar that the file matches.
+    pub(super) sidecar: Option<Sidecar>,
+    /// The stored states that it descends from. Each upload names them.
+    pub(super) origin: Lineage,
+    content: RawInput,
+    /// Set if `content` is a temporary file.
+    copy: Option<TempPath>,
+}
+
+impl CheckedInput {
+    /// Opens and checks a command-line argument. `-` is standard input.
+    pub(super) fn of(path: &Path, session: &Session) -> Result<Self, Failure> {
+        Self::new(RawInput::of(path)?, FilesBeside::Compare, session)
+    }
+
+    /// Reads the ancestry, compares the files beside it, and decrypts. Of a mirror it copies one
+    /// state.
+    pub(super) fn new(
+        raw: RawInput,
+        beside: FilesBeside,
+        session: &Session,
+    ) -> Result<Self, Failure> {
+        let origin = raw.path().map(|path| ancestry::of_file(&described(path)));
+        let mut input = Self {
+            name: raw.name.clone(),
+            is_stdin: raw.is_stdin,
+            was_encrypted: false,
+            sidecar: None,
+            origin: origin.unwrap_or_default(),
+            content: raw,
+            copy: None,
+        };
+        if let Some(copy) = input.path().map(copy_of_mirror).transpose()?.flatten() {
+            return input.with_content(copy);
+        }
+        let start = input.start(encrypt::START_BYTES as u64).map_err(|it| input.unreadable(&it))?;
+        input.was_encrypted = encrypt::is_encrypted(&start);
+        // Without a key, the failure need not wait until a large file is hashed.
+        let lacks_key = input.was_encrypted && session.identities()?.is_empty();
+        // This comes first, because a changed header would look like a wrong key.
+        if beside == FilesBeside::Compare && !lacks_key {
+            input.sidecar = input.compare(&start, session)?;
+        }
+        if !input.was_encrypted {
+            return Ok(input);
+        }
+        let (reader, bytes) = input.open().map_err(|error| input.unreadable(&error))?;
+        input.with_content(decrypt::copy(&input.name, reader, bytes, session)?)
+    }
+
+    fn compare(&self, start: &[u8], session: &Session) -> Result<Option<Sidecar>, Failure> {
+        let Some(path) = self.path() else { return Ok(None) };
+        let sidecar = beside::check_sidecar(path, session.terminal)?;
+        if self.is_database()? {
+            beside::check_closed(path)?;
+        }
+        // A catalogue may be stale, so it does not overrule the checksums of gzip and age.
+        if sidecar.is_none() && !self.was_encrypted && !start.starts_with(&GZIP) {
+            beside::check_catalogue(path, session.terminal)?;
+        }
+        Ok(sidecar)
+    }
+
+    /// The same backup in a form that was made from it, such as a delta or a reindexed copy.
+    pub(super) fn with_content(&self, copy: TempPath) -> Result<Self, Failure> {
+        Ok(Self {
+            name: self.name.clone(),
+            sidecar: self.sidecar.clone(),
+            origin: self.origin.clone(),
+            content: RawInput::of(copy.path())?,
+            copy: Some(copy),
+            ..*self
+        })
+    }
+
+    /// Copies a stream to a temporary file, so that it can be read twice.
+    pub(super) fn spooled(self) -> Result<Self, Failure> {
+        if self.path().is_some() {
+            return Ok(self);
+        }
+        let (mut file, copy) = inspect::make_scratch(&inspect::scratch_folder())?;
+        let copied = self.open().and_then(|(mut reader, _)| io::copy(&mut reader, &mut file));
+        copied.map_err(|error| Failure::local(format!("cannot copy {}", self.name), &error))?;
+        self.with_content(copy)
+    }
+
+    /// `None` for a stream.
+    pub(super) fn path(&self) -> Option<&Path> {
+        self.content.path()
+    }
+
+    /// Hands over the file at [`Self::path`], if it is temporary.
+    pub(super) fn into_copy(self) -> Option<TempPath> {
+        self.copy
+    }
+
+    /// Returns up to `count` leading bytes without consuming them.
+    pub(super) fn start(&self, count: u64) -> io::Result<Vec<u8>> {
+        self.content.start(count)
+    }
+
+    /// Fails if the file has changed since its check, or the stream was already read.
+    pub(super) fn open(&self) -> io::Result<OpenedBody> {
+        self.content.open()
+    }
+
+    pub(super) fn check_is_database(&self) -> Result<(), Failure> {
+        if self.is_database()? {
+            return Ok(());
+        }
+        Err(Failure::bad_file(format!("{} is not a valid SQLite file", self.name)))
+    }
+
+    fn is_database(&self) -> Result<bool, Failure> {
+        let start = self.start(SQLITE_MAGIC.len() as u64);
+        Ok(start.map_err(|error| self.unreadable(&error))? == SQLITE_MAGIC)
+    }
+
+    pub(super) fn unreadable(&self, error: &io::Error) -> Failure {
+        Failure::local(format!("cannot read {}, nothing was changed", self.name), error)
+    }
+}
+
+/// Copies a mirror, which may change at any time and has pages in its WAL. `None` for other files.
+fn copy_of_mirror(path: &Path) -> Result<Option<TempPath>, Failure> {
+    let is_mirror = |real: &PathBuf| {
+        [mirror::LOCK_ENDING, "-wal"].iter().all(|ending| mirror::beside(real, ending).exists())
+    };
+    let Some(real) = path.canonicalize().ok().filter(is_mirror) else { return Ok(None) };
+    let (_, copy) = inspect::make_scratch(&inspect::scratch_folder())?;
+    mirror::copy_live(&real, copy.path()).map_err(|error| {
+        let text = format!("cannot copy the mirror {}: {error}", path.display());
+        match error.into() {
+            mirror::MirrorError::Unusable => Failure::bad_file(text),
+            _ => Failure::local_file(
+                text + "; its -wal and -shm must be readable, and TMPDIR needs room",
+            ),
+        }
+    })?;
+    Ok(Some(copy))
+}

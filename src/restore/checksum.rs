@@ -1,0 +1,77 @@
+//! Finds the checksum of a backup that is not read in the way that it was written.
+//!
+//! The client records it in a sidecar, and a leader in the catalogue. But a target may hold a backup
+//! of the client, and the client may be given one file of a target.
+
+use std::io;
+use std::path::Path;
+
+use serde::Deserialize;
+
+use super::catalogue::Catalogue;
+use crate::backends::{BackendError, BackendKind, CATALOGUE, StorageBackend, throttle};
+use crate::os::fs::{self, File};
+use crate::util::stop::Stop;
+use crate::util::streams;
+
+/// Far more than any sidecar has. A file of that name may also be a large one of the user.
+const SIDECAR_BYTES_MAX: u64 = 64 << 10;
+
+/// The SHA-256 that a backup had when it was stored.
+pub(crate) struct RecordedChecksum {
+    pub(super) sha256: String,
+    /// How messages name the file that has recorded it.
+    pub(crate) place: String,
+}
+
+/// The fields that tell a sidecar from other JSON.
+#[derive(Deserialize)]
+struct SidecarFields {
+    sha256: String,
+    #[serde(rename = "sequence")]
+    _sequence: u64,
+}
+
+impl RecordedChecksum {
+    pub(super) fn of_catalogue(sha256: String) -> Self {
+        Self { sha256, place: "the catalogue".to_owned() }
+    }
+
+    /// Reads the sidecar of a file at a target, if it has one.
+    pub(super) fn in_sidecar(backend: &dyn StorageBackend, backup: &str) -> Option<Self> {
+        // A command may give the backup itself for every name, and may work only once.
+        if backend.kind() == BackendKind::Command {
+            return None;
+        }
+        let name = format!("{backup}.json");
+        let place = backend.locate(&name);
+        match backend.get(&name).and_then(|file| Ok(streams::start(file, SIDECAR_BYTES_MAX)?)) {
+            Ok(text) => {
+                let SidecarFields { sha256, .. } = serde_json::from_slice(&text).ok()?;
+                return Some(Self { sha256, place });
+            }
+            // The keys may allow reading only the backup.
+            Err(BackendError::Missing(_) | BackendError::Denied(_)) => {}
+            Err(why) => log::warn!("{backup} is not compared with {place}: {why}"),
+        }
+        None
+    }
+
+    /// Looks a local file up in the catalogue of its folder, if there is one.
+    pub(crate) fn in_catalogue_beside(backup: &Path) -> Option<Self> {
+        let name = backup.file_name()?.to_str()?;
+        // A time and a number may stand before the configured name.
+        let endings = name.match_indices('_').map(|(at, _)| &name[at + 1..]);
+        std::iter::once(name).chain(endings).find_map(|configured| {
+            let path = backup.with_file_name(format!("{configured}{CATALOGUE}"));
+            let text = fs::is_file(&path).then(|| fs::read(&path))?.ok()?;
+            let records = Catalogue::parse(&text).ok()?.files();
+            let sha256 = records.into_iter().find(|record| record.name == name)?.stored_sha256?;
+            Some(Self { sha256, place: path.display().to_string() })
+        })
+    }
+
+    pub(crate) fn matches(&self, backup: &Path) -> io::Result<bool> {
+        Ok(throttle::digest(&mut File::open(backup)?, &Stop::default())? == self.sha256)
+    }
+}

@@ -1,0 +1,70 @@
+//! A node with one row, whose value a flipped bit changes without breaking the database.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use crate::client::program::{RunOutput, quorlite};
+use crate::support::corrupt;
+use crate::support::server::Server;
+
+pub(super) const SAVED: &str = "balance 1000";
+/// What [`rot`] makes of it.
+pub(super) const ROTTEN: &str = "balance 1001";
+/// The value after [`spend`].
+pub(super) const SPENT: &str = "empty";
+
+pub(super) const READ: &str = "SELECT v FROM t";
+
+pub(super) fn open() -> Server {
+    let server = Server::fresh();
+    let insert = format!("INSERT INTO t VALUES(1, '{SAVED}')");
+    server.execute(&["CREATE TABLE t(id INTEGER PRIMARY KEY, v)", &insert]);
+    server
+}
+
+/// Returns the entry of the write.
+pub(super) fn spend(server: &Server) -> u64 {
+    let update = json!([format!("UPDATE t SET v = '{SPENT}'")]);
+    server.post("/db/execute?raft_index", &update).json()["raft_index"].as_u64().expect("an entry")
+}
+
+pub(super) fn rot(path: &Path) {
+    assert!(corrupt::flip_text(path, SAVED) > 0, "{path:?} holds the value");
+}
+
+/// The files of a folder that hold the value. There is at least one.
+pub(super) fn holders(folder: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(folder).expect("it is a folder").flatten().map(|entry| entry.path());
+    let found: Vec<_> =
+        paths.filter(|it| it.is_file() && corrupt::count_text(it, SAVED) > 0).collect();
+    assert!(!found.is_empty(), "a file in {folder:?} holds the value");
+    found
+}
+
+/// Runs the client. In `line`, the input follows ` < `.
+pub(super) fn run(server: &Server, line: &str) -> RunOutput {
+    let (words, input) = line.split_once(" < ").unwrap_or((line, ""));
+    quorlite(server, &words.split(' ').collect::<Vec<_>>()).input(format!("{input}\n")).run()
+}
+
+/// Writes `target.json` for the backups `app.db` in `folder`. Returns its path.
+pub(super) fn write_target(server: &Server, folder: &Path, mut fields: Value) -> String {
+    fields["type"] = json!("file");
+    fields["sub"] = json!({"dir": folder, "name": "app.db"});
+    let path = server.scratch().join("target.json");
+    fs::write(&path, fields.to_string()).expect("a file can be written");
+    path.display().to_string()
+}
+
+/// Gives the cluster a target with a log. Returns its folder, which then has a backup.
+pub(super) fn add_target(server: &Server, compress: &str) -> PathBuf {
+    let folder = server.scratch().join("target");
+    fs::create_dir(&folder).expect("a folder can be made");
+    let fields = json!({"interval": "1h", "timestamp": true, "log": "1s", "compress": compress});
+    write_target(server, &folder, fields);
+    run(server, "backups add target.json").expect();
+    run(server, "backups sync").expect();
+    folder
+}

@@ -1,0 +1,283 @@
+//! The entrances that take a file on the client's machine.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+
+use super::account::{self, READ, ROTTEN, SAVED, SPENT, rot, run, spend};
+use crate::support::server::Server;
+use crate::support::{corrupt, database};
+
+/// `line` must refuse `app.db` while a bit of it is flipped, and only then.
+fn try_both(server: &Server, line: &str) {
+    let path = server.scratch().join("app.db");
+    let before = server.get("/db/digest").json()["digest"].take();
+    rot(&path);
+    let ran = run(server, line);
+    assert!(ran.status != Some(0) && !ran.stdout.contains(ROTTEN), "{ran:?}");
+    assert_eq!(server.get("/db/digest").json()["digest"], before, "nothing was loaded");
+    corrupt::flip_text(&path, ROTTEN);
+    run(server, line).expect();
+}
+
+/// A node that has lost its table after the command `backup`.
+fn after_loss(backup: &str) -> Server {
+    let server = account::open();
+    run(&server, backup).expect();
+    server.execute(&["DROP TABLE t"]);
+    server
+}
+
+fn refuses_changed(backup: &str, line: &str) {
+    try_both(&after_loss(backup), line);
+}
+
+/// The last transaction is only in the WAL, so the file alone is a sound but older database.
+fn refuses_unclosed(line: &str) {
+    let (server, sql) = (account::open(), "PRAGMA journal_mode=WAL; CREATE TABLE t(v)");
+    let path = server.scratch().join("app.db");
+    database::create(&path, sql);
+    let application = database::open(&path);
+    application.execute_batch("INSERT INTO t VALUES('last')").expect("the SQL runs");
+    assert_ne!(run(&server, line).status, Some(0), "a row is missing");
+    assert_eq!(server.value(READ), SAVED, "nothing was loaded");
+    drop(application);
+    run(&server, line).expect();
+}
+
+/// A new cluster that was loaded by `line` must continue the old one's timeline at its target.
+fn passes_on_ancestry(line: &str) {
+    let (mut old, new) = (account::open(), Server::fresh());
+    account::add_target(&old, "gzip");
+    // With this write, the target cannot recognise the file as one of its own backups.
+    old.execute(&["CREATE TABLE later(v)"]);
+    run(&old, "backup app.db").expect();
+    old.kill9();
+    for name in ["app.db", "app.db.json", "target.json"] {
+        fs::copy(old.scratch().join(name), new.scratch().join(name)).expect("it can be copied");
+    }
+    run(&new, line).expect();
+    spend(&new);
+    run(&new, "backups add target.json").expect();
+    run(&new, "backups sync").expect();
+    let latest = run(&new, &format!("query --from target.json --at latest < {READ}")).expect();
+    assert!(latest.contains(SPENT), "{latest}");
+}
+
+/// An edited dump runs, but not in silence.
+fn warns_of_edit(line: &str) {
+    let server = after_loss("dump -o app.sql");
+    for value in [SAVED, ROTTEN] {
+        let ran = run(&server, line);
+        assert_eq!(ran.stderr.contains("app.sql.json"), value == ROTTEN, "{ran:?}");
+        ran.expect();
+        assert_eq!(server.value(READ), value, "the dump has run");
+        server.execute(&["DROP TABLE t"]);
+        corrupt::flip_text(&server.scratch().join("app.sql"), SAVED);
+    }
+}
+
+/// `line` updates `app.db` by the pages that differ, and must not keep a flipped bit.
+fn mends_base(line: &str) {
+    let server = account::open();
+    let path = server.scratch().join("app.db");
+    run(&server, line).expect();
+    database::open(&path).execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").expect("it runs");
+    rot(&path);
+    server.execute(&["CREATE TABLE later(v)"]);
+    run(&server, line).expect();
+    assert!(database::rows(&database::open(&path), READ)[0].contains(SAVED), "the value is right");
+}
+
+#[test]
+fn client_restore() {
+    refuses_changed("backup app.db", "restore app.db");
+}
+
+#[test]
+fn client_restore_with_wal() {
+    refuses_unclosed("restore app.db");
+}
+
+#[test]
+fn client_restore_with_ancestry() {
+    passes_on_ancestry("restore app.db");
+}
+
+#[test]
+fn client_boot() {
+    refuses_changed("backup app.db", "boot app.db");
+}
+
+#[test]
+fn client_boot_with_wal() {
+    refuses_unclosed("boot app.db");
+}
+
+#[test]
+fn client_boot_with_ancestry() {
+    passes_on_ancestry("boot app.db");
+}
+
+#[test]
+fn shell_restore() {
+    refuses_changed("backup app.db", "--batch < .restore app.db");
+}
+
+#[test]
+fn shell_restore_with_wal() {
+    refuses_unclosed("--batch < .restore app.db");
+}
+
+#[test]
+fn shell_restore_with_ancestry() {
+    passes_on_ancestry("--batch < .restore app.db");
+}
+
+#[test]
+fn shell_boot() {
+    refuses_changed("backup app.db", "--batch < .boot app.db");
+}
+
+#[test]
+fn shell_boot_with_wal() {
+    refuses_unclosed("--batch < .boot app.db");
+}
+
+#[test]
+fn shell_boot_with_ancestry() {
+    passes_on_ancestry("--batch < .boot app.db");
+}
+
+#[test]
+fn script_restore() {
+    refuses_changed("backup app.db", "script - < .restore app.db");
+}
+
+#[test]
+fn script_restore_with_wal() {
+    refuses_unclosed("script - < .restore app.db");
+}
+
+#[test]
+fn script_restore_with_ancestry() {
+    passes_on_ancestry("script - < .restore app.db");
+}
+
+#[test]
+fn sqlite3_restore() {
+    refuses_changed("backup app.db", "sqlite3 cluster < .restore app.db");
+}
+
+#[test]
+fn sqlite3_restore_with_wal() {
+    refuses_unclosed("sqlite3 cluster < .restore app.db");
+}
+
+#[test]
+fn sqlite3_restore_with_ancestry() {
+    passes_on_ancestry("sqlite3 cluster < .restore app.db");
+}
+
+#[test]
+fn client_diff() {
+    refuses_changed("backup app.db", "diff app.db live");
+}
+
+#[test]
+fn client_diff_with_wal() {
+    refuses_unclosed("diff app.db live");
+}
+
+#[test]
+fn client_query() {
+    refuses_changed("backup app.db", "query --in app.db < SELECT v FROM t");
+}
+
+#[test]
+fn client_query_with_wal() {
+    refuses_unclosed("query --in app.db < SELECT v FROM t");
+}
+
+#[test]
+fn client_restore_with_table() {
+    refuses_changed("backup app.db", "restore --table t app.db");
+}
+
+#[test]
+fn client_restore_with_dry_run() {
+    refuses_changed("backup app.db", "restore --dry-run app.db");
+}
+
+#[test]
+fn client_restore_with_delta() {
+    refuses_changed("backup app.db", "restore --delta app.db");
+}
+
+#[test]
+fn client_restore_with_dump() {
+    refuses_changed("dump -o app.db", "restore app.db");
+}
+
+#[test]
+fn shell_restore_with_dump() {
+    refuses_changed("dump -o app.db", "--batch < .restore app.db");
+}
+
+#[test]
+fn client_restore_with_link() {
+    let server = after_loss("backup monday.db");
+    symlink("monday.db", server.scratch().join("app.db")).unwrap();
+    try_both(&server, "restore app.db");
+}
+
+#[test]
+fn client_restore_with_file_of_target() {
+    let mut old = account::open();
+    let (folder, new) = (account::add_target(&old, "none"), Server::fresh());
+    old.kill9();
+    symlink(&account::holders(&folder)[0], new.scratch().join("app.db")).unwrap();
+    try_both(&new, "restore app.db");
+}
+
+#[test]
+fn client_restore_with_damaged_sidecar() {
+    let server = after_loss("backup app.db");
+    corrupt::shorten(&server.scratch().join("app.db.json"), 40);
+    assert!(run(&server, "restore app.db").stderr.contains("app.db.json"));
+    assert_eq!(server.value(READ), SAVED);
+}
+
+#[test]
+fn client_script() {
+    warns_of_edit("script app.sql");
+}
+
+#[test]
+fn client_sqlite3() {
+    warns_of_edit("sqlite3 -init app.sql cluster");
+}
+
+#[test]
+fn shell_read() {
+    warns_of_edit("--batch < .read app.sql");
+}
+
+#[test]
+fn script_read() {
+    warns_of_edit("script - < .read app.sql");
+}
+
+#[test]
+fn sqlite3_read() {
+    warns_of_edit("sqlite3 cluster < .read app.sql");
+}
+
+#[test]
+fn client_backup() {
+    mends_base("backup --delta app.db");
+}
+
+#[test]
+fn client_mirror() {
+    mends_base("mirror --once app.db");
+}

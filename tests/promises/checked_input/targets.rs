@@ -1,0 +1,194 @@
+//! The entrances that read a target or the local past.
+
+use std::path::PathBuf;
+
+use serde_json::json;
+
+use super::account::{self, READ, ROTTEN, SAVED, SPENT, holders, rot, run, spend};
+use crate::support::server::{Options, Server};
+
+/// Stores the value and then overwrites it. Returns the folder, and the entry of that write.
+type Store = fn(&mut Server) -> (PathBuf, u64);
+
+fn archive(server: &mut Server) -> (PathBuf, u64) {
+    run(server, "settings set past-keep off").expect();
+    let stored = (account::add_target(server, "none"), spend(server));
+    run(server, "backups sync").expect();
+    stored
+}
+
+/// No leader is left that could replace a changed backup.
+fn left_archive(server: &mut Server) -> (PathBuf, u64) {
+    let stored = archive(server);
+    run(server, "backups remove 1").expect();
+    server.restart();
+    stored
+}
+
+/// A backup of the client, with a sidecar and without a catalogue.
+fn cron_folder(server: &mut Server) -> (PathBuf, u64) {
+    run(server, "backup app.db").expect();
+    account::write_target(server, server.scratch(), json!({}));
+    (server.scratch().to_owned(), spend(server))
+}
+
+fn local_past(server: &mut Server) -> (PathBuf, u64) {
+    let entry = spend(server);
+    run(server, "snapshot").expect();
+    server.restart();
+    (server.directory().join("past"), entry)
+}
+
+/// `succeeds` must do so unless a bit is flipped. A node remembers damage, so each case has its own.
+fn trial(store: Store, succeeds: impl Fn(&Server, &str) -> bool) {
+    let mut server = account::open();
+    let (_, entry) = store(&mut server);
+    assert!(succeeds(&server, &entry.to_string()), "it takes what is intact");
+
+    let mut server = account::open();
+    let (folder, entry) = store(&mut server);
+    holders(&folder).iter().for_each(|path| rot(path));
+    assert!(!succeeds(&server, &entry.to_string()), "it refuses what has changed");
+    assert_eq!(server.value(READ), SPENT, "nothing was loaded");
+    assert!(!server.scratch().join("out.db").exists(), "nothing was written");
+}
+
+fn command(store: Store, line: &str) {
+    trial(store, |server, entry| {
+        let ran = run(server, &line.replace("ENTRY", entry));
+        assert!(!ran.stdout.contains(ROTTEN), "{ran:?}");
+        ran.status == Some(0)
+    });
+}
+
+fn route(store: Store, target: &str, body: &str) {
+    trial(store, |server, entry| {
+        let [target, body] = [target, body].map(|text| text.replace("ENTRY", entry));
+        let reply = match target.strip_prefix("GET ") {
+            Some(target) => server.get(target),
+            None => server.post_bytes(&target, body.as_bytes()),
+        };
+        assert!(!reply.text().contains(ROTTEN), "{}", reply.text());
+        reply.status() == 200 && !reply.text().contains("\"error\"")
+    });
+}
+
+fn auto_restore(store: Store, value: &str) {
+    trial(store, |old, _| {
+        let file = old.scratch().join("target.json").display().to_string();
+        let mut new = Options::default().flags(&["-auto-restore", &file]).build();
+        let has_started = new.start_or_end();
+        assert!(!has_started || new.value(READ) == value, "{}", new.log());
+        has_started
+    });
+}
+
+#[test]
+fn client_restore_with_archive() {
+    command(archive, "restore --from target.json --before ENTRY");
+}
+
+#[test]
+fn client_restore_with_output() {
+    command(archive, "restore --from target.json --before ENTRY -o out.db");
+}
+
+#[test]
+fn client_restore_with_newest_copy() {
+    command(left_archive, "restore --from target.json --newest-copy");
+}
+
+#[test]
+fn client_restore_with_sidecar_at_target() {
+    command(cron_folder, "restore --from target.json --newest-copy");
+}
+
+#[test]
+fn client_restore_with_local_past() {
+    command(local_past, "restore --before ENTRY");
+}
+
+#[test]
+fn client_query_with_archive() {
+    command(archive, "query --from target.json --before ENTRY < SELECT v FROM t");
+}
+
+#[test]
+fn client_diff_with_archive() {
+    command(archive, "diff --from target.json live before:ENTRY --sql");
+}
+
+#[test]
+fn client_revert() {
+    command(archive, "revert --from target.json ENTRY");
+}
+
+#[test]
+fn client_revert_with_local_past() {
+    command(local_past, "revert ENTRY");
+}
+
+#[test]
+fn client_verify() {
+    command(left_archive, "verify --from target.json");
+}
+
+#[test]
+fn client_verify_with_sidecar() {
+    command(cron_folder, "verify --from target.json");
+}
+
+#[test]
+fn server_start() {
+    auto_restore(left_archive, SPENT);
+}
+
+#[test]
+fn server_start_with_sidecar() {
+    auto_restore(cron_folder, SAVED);
+}
+
+#[test]
+fn get_db_query() {
+    route(local_past, "GET /db/query?before=ENTRY&q=SELECT+v+FROM+t", "");
+}
+
+#[test]
+fn post_db_query() {
+    route(archive, "/db/query?before=ENTRY", r#"["SELECT v FROM t"]"#);
+}
+
+#[test]
+fn get_db_backup() {
+    route(local_past, "GET /db/backup?before=ENTRY", "");
+}
+
+#[test]
+fn post_db_archive_state() {
+    route(archive, "/db/archive/state?before=ENTRY", "");
+}
+
+#[test]
+fn post_db_archive_query() {
+    route(archive, "/db/archive/query?before=ENTRY", r#"["SELECT v FROM t"]"#);
+}
+
+#[test]
+fn post_db_archive_restore() {
+    route(archive, "/db/archive/restore?before=ENTRY", "");
+}
+
+#[test]
+fn post_db_archive_preview() {
+    route(archive, "/db/archive/preview?index=ENTRY", "");
+}
+
+#[test]
+fn post_db_archive_revert() {
+    route(archive, "/db/archive/revert?index=ENTRY", "");
+}
+
+#[test]
+fn post_db_archive_diff() {
+    route(local_past, "/db/archive/diff", r#"{"old": "live", "new": "before:ENTRY"}"#);
+}
