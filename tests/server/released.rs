@@ -1,21 +1,33 @@
 //! Everything that a release has stored opens whole. `scripts/store-release` has packed the data.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 
-use flate2::read::GzDecoder;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::client::program::{quorlite, quorlite_alone};
+use crate::client::program::{RunOutput, quorlite, quorlite_alone};
 use crate::support::server::{Options, START_MAX, Server};
 use crate::support::{database, eventually};
 
-const RELEASES: [&str; 2] = ["0.3.0", "0.4.0"];
+const RELEASES: [&str; 5] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
+
+/// The releases that have an archive and events.
+const WITH_ARCHIVE: &[&str] = RELEASES.split_at(1).1;
+
+/// The releases that have encryption, and the present `/db/digest`.
+const WITH_VAULT: &[&str] = RELEASES.split_at(2).1;
 
 /// The releases that have `quorlited init`, idempotency keys, locks and mirrors.
-const WITH_INIT: [&str; 1] = ["0.4.0"];
+const WITH_INIT: &[&str] = RELEASES.split_at(3).1;
+
+/// The releases whose cluster keeps users, settings and targets, and that have a local past.
+const WITH_CLUSTER_STATE: &[&str] = RELEASES.split_at(4).1;
+
+/// The releases whose data lacks the node `replayed` and its dump.
+const WITHOUT_REPLAY: [&str; 2] = ["0.3.0", "0.4.0"];
 
 const FIRST: &str = include_str!("../releases/first.sql");
 const SECOND: &str = include_str!("../releases/second.sql");
@@ -23,8 +35,9 @@ const SECOND: &str = include_str!("../releases/second.sql");
 fn unpack(release: &str) -> TempDir {
     let path = format!("{}/tests/releases/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     let folder = tempfile::tempdir().expect("a temporary directory can be made");
-    let packed = File::open(path).expect("the release has its data");
-    tar::Archive::new(GzDecoder::new(packed)).unpack(folder.path()).expect("it is a tar file");
+    // The crate `tar` drops the nanoseconds by which a node of 0.1.0 knows its database.
+    let unpacked = Command::new("tar").args(["-xozf", &path, "-C"]).arg(folder.path()).status();
+    assert!(unpacked.expect("tar runs").success(), "the release has its data");
     folder
 }
 
@@ -51,15 +64,19 @@ fn a_killed_node_starts_with_its_rows_its_digest_and_its_events() {
         let directory = stored.path().join("data");
         let mut server = Options::default().directory(&directory).flags(&flags).start();
         let both = [FIRST, SECOND].concat();
-        assert_eq!(contents(&server), truth(stored.path(), &both));
+        assert_eq!(contents(&server), truth(stored.path(), &both), "{release}");
 
-        let pinned = fs::read(stored.path().join("digest.json")).unwrap();
-        let pinned: Value = serde_json::from_slice(&pinned).unwrap();
-        assert_eq!(server.get("/db/digest").json()["digest"], pinned["digest"], "{release}");
-        eventually("the old events arrive", START_MAX, || {
-            let sent = fs::read_to_string(&events).unwrap_or_default();
-            (sent.contains("\"ann\"") && sent.contains("after the takeover")).then_some(())
-        });
+        if WITH_VAULT.contains(&release) {
+            let pinned = fs::read(stored.path().join("digest.json")).unwrap();
+            let pinned: Value = serde_json::from_slice(&pinned).unwrap();
+            assert_eq!(server.get("/db/digest").json()["digest"], pinned["digest"], "{release}");
+        }
+        if WITH_ARCHIVE.contains(&release) {
+            eventually("the old events arrive", START_MAX, || {
+                let sent = fs::read_to_string(&events).unwrap_or_default();
+                (sent.contains("\"ann\"") && sent.contains("after the takeover")).then_some(())
+            });
+        }
 
         let later = "INSERT INTO orders VALUES(1, 20);";
         server.execute(&[later]);
@@ -73,19 +90,26 @@ fn backups_and_archives_restore() {
     for release in RELEASES {
         let stored = unpack(release);
         let folder = stored.path();
-        for (name, is_append_only) in [("clear", false), ("vault", true)] {
-            let target = json!({
-                "type": "file", "interval": "1h", "timestamp": true, "log": "10s",
+        let has_log = WITH_ARCHIVE.contains(&release);
+        let vault = WITH_VAULT.contains(&release).then_some(("vault", true));
+        for (name, is_append_only) in [("clear", false)].into_iter().chain(vault) {
+            let mut target = json!({
+                "type": "file", "interval": "1h", "timestamp": true,
                 "append_only": is_append_only,
                 "sub": {"dir": folder.join(name), "name": "app.db.gz"},
             });
+            let mut wishes = vec![(&["--newest-copy"][..], FIRST.to_owned())];
+            if has_log {
+                target["log"] = json!("10s");
+                wishes.push((&["--at", "latest"], [FIRST, SECOND].concat()));
+            }
             fs::write(folder.join("target.json"), target.to_string()).unwrap();
-            let from = ["--from", "target.json", "--identity", "not-a-secret.key"];
+            let mut from = vec!["--from", "target.json"];
+            if vault.is_some() {
+                from.extend(["--identity", "not-a-secret.key"]);
+            }
             quorlite_alone(folder, &[&["verify"], &from[..]].concat()).run().expect();
-            for (wish, sql) in [
-                (&["--at", "latest"][..], [FIRST, SECOND].concat()),
-                (&["--newest-copy"], FIRST.to_owned()),
-            ] {
+            for (wish, sql) in wishes {
                 let restore = [&["restore", "-o", "restored.db"], &from[..], wish].concat();
                 quorlite_alone(folder, &restore).run().expect();
                 let restored = folder.join("restored.db");
@@ -130,5 +154,89 @@ fn a_box_of_init_keeps_its_password_flags_keys_locks_and_mirror() {
         client(&["backup", "copy.db"]).expect();
         let mirrored = database::contents(&folder.join("mirror/app.db"));
         assert_eq!(mirrored, database::contents(&folder.join("copy.db")));
+    }
+}
+
+#[test]
+fn a_log_and_a_dump_give_the_values_that_the_release_had_drawn() {
+    for release in RELEASES.into_iter().filter(|release| !WITHOUT_REPLAY.contains(release)) {
+        let stored = unpack(release);
+        let [directory, last, dump] =
+            ["replayed", "last.db", "last.sql"].map(|name| stored.path().join(name));
+        let server = Options::default().directory(&directory).flags(&["-node-id", "2"]).start();
+        assert_eq!(contents(&server), database::contents(&last), "{release}");
+        let new = Server::fresh();
+        quorlite(&new, &["restore", dump.to_str().unwrap()]).run().expect();
+        assert_eq!(contents(&new), database::contents(&last), "the dump of {release}");
+    }
+}
+
+/// Runs the client in `folder`, as a user whose password is stored there.
+fn run_as(user: &str, server: &Server, folder: &Path, words: &[&str]) -> RunOutput {
+    let password =
+        fs::read_to_string(folder.join(format!("{user}.password"))).expect("it is there");
+    let (host, login) = (server.http().to_string(), format!("{user}:{}", password.trim()));
+    quorlite_alone(folder, &[&["-H", &host, "-u", &login], words].concat()).run()
+}
+
+fn assert_users_and_settings(server: &Server, folder: &Path) {
+    quorlite(server, &["query", "SELECT 1"]).run().fails(5, "401");
+    run_as("reader", server, folder, &["execute", "DELETE FROM notes"]).fails(5, "401");
+    let token = fs::read_to_string(folder.join("reader.token")).expect("it is there");
+    let bearer = format!("Bearer {}", token.trim());
+    let reply = server.request("GET", "/db/query?q=SELECT+1", &[("Authorization", &bearer)], b"");
+    assert!(reply.is_success(), "{}", reply.text());
+
+    let recursion = "CREATE TABLE steps(n);
+        CREATE TRIGGER next AFTER INSERT ON steps WHEN new.n < 5 BEGIN
+            INSERT INTO steps VALUES(new.n + 1);
+        END;
+        INSERT INTO steps VALUES(1)";
+    run_as("admin", server, folder, &["execute", recursion]).expect();
+    let steps =
+        run_as("reader", server, folder, &["query", "-f", "list", "SELECT max(n) FROM steps"]);
+    assert_eq!(steps.expect().trim(), "5", "the trigger fires itself");
+    run_as("admin", server, folder, &["execute", "DROP TABLE steps"]).expect();
+}
+
+#[test]
+fn a_cluster_keeps_its_users_settings_local_past_and_target() {
+    for release in WITH_CLUSTER_STATE {
+        let stored = unpack(release);
+        let folder = stored.path();
+        let options =
+            Options::default().directory(&folder.join("managed")).flags(&["-node-id", "2"]);
+        // The target's path begins at the working folder.
+        let server = options.starter(&["env", "-C", folder.to_str().unwrap()]).start();
+        let admin = |words: &[&str]| run_as("admin", &server, folder, words).expect();
+
+        // The node has no key to its archive, so only the local past has these rows.
+        let mistake = fs::read(folder.join("mistake.json")).unwrap();
+        let mistake: Value = serde_json::from_slice(&mistake).unwrap();
+        admin(&["revert", &mistake["raft_index"].to_string()]);
+        assert_users_and_settings(&server, folder);
+
+        admin(&["backups", "sync"]);
+        let url = format!("file://{}/by-url", folder.display());
+        admin(&["restore", "--from", &url, "--identity", "not-a-secret.key", "-o", "end.db"]);
+        assert_eq!(database::contents(&folder.join("end.db")), truth(folder, FIRST));
+    }
+}
+
+#[test]
+fn an_encrypted_target_gives_a_new_cluster_its_users_and_settings() {
+    for release in WITH_CLUSTER_STATE {
+        let stored = unpack(release);
+        let folder = stored.path();
+        let server = Options::default().starter(&["env", "-C", folder.to_str().unwrap()]).start();
+        let (url, key) =
+            (format!("file://{}/by-url", folder.display()), folder.join("not-a-secret.key"));
+        quorlite(&server, &["restore", "--from", &url, "--identity", key.to_str().unwrap()])
+            .run()
+            .expect();
+        assert_users_and_settings(&server, folder);
+        run_as("admin", &server, folder, &["backup", "copy.db"]).expect();
+        let sql = format!("{FIRST} DELETE FROM orders");
+        assert_eq!(database::contents(&folder.join("copy.db")), truth(folder, &sql));
     }
 }
