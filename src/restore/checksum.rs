@@ -1,7 +1,7 @@
 //! Finds the checksum of a backup that is not read in the way that it was written.
 //!
-//! The client records it in a sidecar, and a leader in the catalogue. But a target may hold a backup
-//! of the client, and the client may be given one file of a target.
+//! The client records it in a sidecar, and a leader in the catalogue. But a target may hold a
+//! backup of the client, and the client may be given one file of a target.
 
 use std::io;
 use std::path::Path;

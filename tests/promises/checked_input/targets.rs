@@ -39,7 +39,7 @@ fn local_past(server: &mut Server) -> (PathBuf, u64) {
     (server.directory().join("past"), entry)
 }
 
-/// `succeeds` must do so unless a bit is flipped. A node remembers damage, so each case has its own.
+/// `succeeds` must do so unless a bit is flipped. A node remembers damage, so each case has one.
 fn trial(store: Store, succeeds: impl Fn(&Server, &str) -> bool) {
     let mut server = account::open();
     let (_, entry) = store(&mut server);
