@@ -1,0 +1,100 @@
+//! The command in the warning about a kept copy, or about an undo, brings the rows back.
+
+use serde_json::json;
+
+use super::message::advised;
+use crate::promises::images::{LOST, WITH_KEEP, ahead_of_its_image, cron, set_back, write};
+use crate::promises::terminal::enter;
+use crate::support::server::Server;
+
+fn trial(line: &str) {
+    let mut server = ahead_of_its_image(Server::fresh());
+    enter(&server, "quorlite -q keygen -o key >recipient").expect();
+    cron(&server, line);
+    set_back(&mut server, 5);
+    let said = cron(&server, line);
+    // This cluster has no target to list.
+    for command in said.split('`').skip(1).step_by(2).filter(|it| *it != "quorlite backups") {
+        enter(&server, &command.replace("--identity FILE", "--identity key")).expect();
+    }
+    assert_eq!(server.value(LOST), 1, "{said}");
+    assert!(!cron(&server, line).contains("lost"));
+}
+
+#[test]
+fn client_backup_with_lost_writes() {
+    trial("quorlite -q backup -o app.db.age --recipient $(cat ../recipient)");
+}
+
+#[test]
+fn client_backup_with_keep() {
+    trial(WITH_KEEP);
+}
+
+#[test]
+fn client_dump() {
+    trial("quorlite -q dump -o app.sql");
+}
+
+#[test]
+fn client_dump_with_tables() {
+    trial("quorlite -q backup --fmt sql --tables t -o app.sql");
+}
+
+#[test]
+fn client_mirror() {
+    trial("quorlite -q mirror --once app.db");
+}
+
+#[test]
+fn shell_backup() {
+    trial("echo .backup app.db | quorlite --batch");
+}
+
+#[test]
+fn shell_dump() {
+    trial("echo .dump app.sql | quorlite --batch");
+}
+
+#[test]
+fn script_backup() {
+    trial("echo .backup app.db | quorlite script -");
+}
+
+#[test]
+fn sqlite3_backup() {
+    trial("quorlite sqlite3 ../live.db '.backup app.db'");
+}
+
+fn with_three_writes_since_a_restore() -> Server {
+    let mut server = Server::fresh();
+    server.execute(&["CREATE TABLE t(v)"]);
+    enter(&server, "quorlite backup -o a.db && quorlite restore a.db").expect();
+    (0..2).for_each(|_| write(&server));
+    server.restart();
+    server.execute(&["DELETE FROM t WHERE 0"]);
+    server.execute(&["INSERT INTO t VALUES('lost')", "INSERT INTO t VALUES(2)"]);
+    server
+}
+
+#[test]
+fn client_undo_with_later_writes() {
+    let server = with_three_writes_since_a_restore();
+    let planned = enter(&server, "quorlite undo --dry-run").expect();
+    let said = enter(&server, "quorlite -q undo").stderr;
+    assert!(planned.contains("back 3 later") && said.contains(" 3 later"), "{planned}{said}");
+    assert_eq!(server.value(LOST), 0);
+    enter(&server, &advised(&said, "quorlite undo")).expect();
+    assert_eq!(server.value(LOST), 1);
+}
+
+#[test]
+fn post_db_undo() {
+    let server = with_three_writes_since_a_restore();
+    for (count, rows) in [(3, 0), (0, 1)] {
+        let planned = server.get("/db/undo").json();
+        assert_eq!(planned["later_writes"], json!({ "count": count, "exact": true }));
+        assert_eq!(server.post_bytes("/db/undo", b"").json()["later_writes"]["count"], count);
+        assert_eq!(server.value(LOST), rows);
+    }
+}

@@ -1,0 +1,87 @@
+//! The main job: all disks of a cluster are put back from old images, and no row is lost.
+
+use std::fs;
+use std::path::Path;
+
+use super::message::advised;
+use crate::client::program::RunOutput;
+use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
+use crate::promises::images;
+use crate::promises::terminal::{output, shell};
+use crate::support::database;
+
+const ROWS: &str = "SELECT v FROM t ORDER BY v";
+
+/// No variable names the cluster or the target, so each printed command must be complete.
+fn run(cluster: &Cluster, line: &str) -> RunOutput {
+    let ran = output(&mut shell(cluster.scratch(), line));
+    assert_eq!(ran.status, Some(0), "{line}: {ran:?}");
+    ran
+}
+
+fn while_all_are_off(cluster: &mut Cluster, work: fn(&Path, &Path)) {
+    for number in 1..=3 {
+        cluster.kill9(number);
+    }
+    for node in &cluster.nodes {
+        work(node.directory(), &cluster.scratch().join(format!("image-{}", node.number)));
+    }
+    cluster.heal();
+    cluster.converge(CONVERGE_MAX);
+}
+
+fn write(cluster: &Cluster, values: impl Iterator<Item = u32>) {
+    for value in values {
+        cluster.node(1).execute(&[&format!("INSERT INTO t VALUES({value})")]);
+    }
+}
+
+fn trial(writes_of_the_images: u32) {
+    let mut cluster = Cluster::start(Plan { nodes: 3, ..Plan::steady() }).unwrap();
+    let (client, nas) =
+        (format!("quorlite -H {}", cluster.node(2).http), cluster.scratch().join("nas"));
+    let (cron, sync) = (format!("{client} -q backup -o app.db"), format!("{client} backups sync"));
+    fs::create_dir(&nas).unwrap();
+    cluster.node(1).execute(&["CREATE TABLE t(v)"]);
+    run(&cluster, &format!("{client} backups add file://{}", nas.display()));
+    write(&cluster, 0..3);
+    run(&cluster, &cron);
+    while_all_are_off(&mut cluster, images::take);
+    write(&cluster, 3..6);
+    assert_eq!(run(&cluster, &cron).stderr, "");
+    write(&cluster, 6..9);
+    run(&cluster, &sync);
+    let all = cluster.node(cluster.leader()).rows(ROWS);
+
+    while_all_are_off(&mut cluster, images::put_back);
+    write(&cluster, 100..100 + writes_of_the_images);
+    let of_the_images = cluster.node(cluster.leader()).rows(ROWS);
+    let mail = run(&cluster, &cron).stderr;
+    assert_eq!(run(&cluster, &cron).stderr, "");
+    run(&cluster, &format!("{client} backups now"));
+
+    let list = advised(&mail, "quorlite backups");
+    run(&cluster, &advised(&run(&cluster, &list).stdout, "quorlite restore"));
+    cluster.converge(CONVERGE_MAX);
+    for node in &cluster.nodes {
+        assert_eq!(node.rows(ROWS), all);
+    }
+
+    run(&cluster, &sync);
+    let listed = run(&cluster, &list).stdout;
+    assert!(!listed.contains("has lost") && !listed.contains("rival"), "{listed}");
+    assert_eq!(run(&cluster, &cron).stderr, "");
+    assert_eq!(database::rows(&database::open(&cluster.scratch().join("app.db")), ROWS).len(), 9);
+    run(&cluster, &format!("{client} undo"));
+    assert_eq!(cluster.node(cluster.leader()).rows(ROWS), of_the_images);
+}
+
+#[test]
+fn client_backup_with_old_images_of_all_disks() {
+    trial(0);
+}
+
+#[test]
+fn client_backups_with_old_images_that_have_written_since() {
+    trial(12);
+}

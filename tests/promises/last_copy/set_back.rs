@@ -1,0 +1,297 @@
+//! A copy with writes that the cluster has lost stays. Ordinary events keep no copy.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use rusqlite::Connection;
+use serde_json::Value;
+
+use crate::backups::test_target::await_backup;
+use crate::client::program::{RunOutput, quorlite_alone};
+use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
+use crate::promises::images::{LOST, WITH_KEEP, ahead_of_its_image, cron, set_back, write};
+use crate::promises::terminal::enter;
+use crate::support::eventually;
+use crate::support::server::{Options, Server};
+
+const BACKUP: &str = "quorlite -q backup -o app.db";
+
+fn copies(folder: &Path) -> Vec<PathBuf> {
+    let is_copy = |name: &str| {
+        name.contains("app")
+            && !name.starts_with('.')
+            && ![".json", "-wal", "-shm", "-mirror"].iter().any(|part| name.contains(part))
+    };
+    let files = fs::read_dir(folder).unwrap().flatten();
+    let files = files.filter(|it| it.path().is_file() && is_copy(it.file_name().to_str().unwrap()));
+    files.map(|file| file.path()).collect()
+}
+
+fn has_lost_row(file: &Path) -> bool {
+    let bytes = fs::read(file).unwrap();
+    let is_dump = bytes.starts_with(b"PRAGMA");
+    let database = Connection::open(if is_dump { Path::new(":memory:") } else { file }).unwrap();
+    if is_dump {
+        database.execute_batch(str::from_utf8(&bytes).unwrap()).unwrap();
+    }
+    database.query_row(LOST, [], |row| row.get(0)) == Ok(1)
+}
+
+/// The number of copies, and of those with the lost row.
+fn counts(server: &Server) -> (usize, usize) {
+    let all = copies(&server.scratch().join("my copies"));
+    let has_row = |file: &&PathBuf| {
+        let mut bytes = fs::read(file).unwrap();
+        if bytes.starts_with(b"age") {
+            let keys = fs::read_to_string(server.scratch().join("key")).unwrap();
+            let key: age::x25519::Identity = keys.lines().last().unwrap().parse().unwrap();
+            bytes = age::decrypt(&key, &bytes).unwrap();
+        }
+        fs::write(server.scratch().join("clear"), bytes).unwrap();
+        enter(server, "gzip -cdf clear >plain").expect();
+        has_lost_row(&server.scratch().join("plain"))
+    };
+    (all.len(), all.iter().filter(has_row).count())
+}
+
+/// Runs `first` before the image is put back, and `line` several times afterwards.
+fn trial_after(first: impl Fn(&Server), line: &str, writes: usize) {
+    let mut server = ahead_of_its_image(Server::fresh());
+    enter(&server, "quorlite -q keygen -o key >recipient").expect();
+    first(&server);
+    set_back(&mut server, writes);
+    cron(&server, line);
+    for _ in 0..2 {
+        write(&server);
+        assert!(!cron(&server, line).contains("quorlite diff"), "it warns only once");
+    }
+    assert_eq!(counts(&server), (2, 1));
+}
+
+fn trial(line: &str) {
+    trial_after(|server| drop(cron(server, line)), line, 5);
+}
+
+/// Runs the line, and leaves the sidecars as release 0.5.0 wrote them.
+fn without_lineage(server: &Server, line: &str) {
+    cron(server, line);
+    for copy in copies(&server.scratch().join("my copies")) {
+        let path = format!("{}.json", copy.display());
+        let mut sidecar: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+        sidecar.as_object_mut().unwrap().remove("lineage");
+        fs::write(path, sidecar.to_string()).unwrap();
+    }
+}
+
+#[test]
+fn client_backup() {
+    trial(BACKUP);
+}
+
+#[test]
+fn client_backup_with_an_idle_image() {
+    let line = "quorlite -q backup -o app.db --from any --if-changed";
+    trial_after(|server| drop(cron(server, line)), line, 0);
+}
+
+#[test]
+fn client_backup_with_vacuum_and_gzip() {
+    trial("quorlite -q backup -o app.db.gz --vacuum --compress");
+}
+
+#[test]
+fn client_backup_with_delta() {
+    trial("quorlite -q backup -o app.db --fmt delete --delta");
+}
+
+#[test]
+fn client_backup_with_encryption() {
+    trial("quorlite -q backup -o app.db.age --recipient $(cat ../recipient)");
+}
+
+#[test]
+fn client_backup_with_keep() {
+    trial(WITH_KEEP);
+}
+
+#[test]
+fn client_backup_with_an_old_sidecar() {
+    for writes in [2, 5] {
+        trial_after(|server| without_lineage(server, BACKUP), BACKUP, writes);
+    }
+}
+
+#[test]
+fn client_backup_with_keep_and_old_sidecars() {
+    let night = |server: &Server| {
+        write(server);
+        without_lineage(server, &WITH_KEEP.replace("--keep 1", ""));
+    };
+    trial_after(|server| (0..3).for_each(|_| night(server)), WITH_KEEP, 9);
+}
+
+#[test]
+fn client_dump() {
+    trial("quorlite -q dump -o app.sql");
+}
+
+#[test]
+fn client_mirror() {
+    trial("quorlite -q mirror --once app.db");
+}
+
+#[test]
+fn shell_backup() {
+    trial("echo .backup app.db | quorlite --batch");
+}
+
+#[test]
+fn shell_dump() {
+    trial("echo .dump app.sql | quorlite --batch");
+}
+
+#[test]
+fn script_backup() {
+    trial("echo .backup app.db | quorlite script -");
+}
+
+#[test]
+fn sqlite3_backup() {
+    trial("quorlite sqlite3 ../live.db '.backup app.db'");
+}
+
+#[test]
+fn client_backup_with_deliberate_restores() {
+    let mut server = ahead_of_its_image(Server::fresh());
+    let both = &format!("{BACKUP} && quorlite -q mirror --once app.copy");
+    cron(&server, &format!("{both} && quorlite backup -o ../old.db"));
+    set_back(&mut server, 0);
+    for _ in 0..2 {
+        cron(&server, "quorlite restore ../old.db");
+        write(&server);
+        cron(&server, both);
+    }
+    assert_eq!(counts(&server), (2, 2));
+}
+
+/// `back_up` brings a target with these `fields` up to date.
+fn trial_of_target(fields: &str, back_up: fn(&Server)) {
+    let mut server = Options::default().build();
+    let (folder, config) = (server.scratch().join("my copies"), server.scratch().join("target"));
+    let sub = serde_json::json!({ "dir": folder, "name": "app.gz" });
+    let text = format!(r#"{{"version":1, "type":"file", "min_free":0, "sub":{sub}, {fields}}}"#);
+    fs::write(&config, text).unwrap();
+    server.change_flags(&["-auto-backup", config.to_str().unwrap()]);
+    server.start();
+    let mut server = ahead_of_its_image(server);
+    back_up(&server);
+    set_back(&mut server, 5);
+    for _ in 0..3 {
+        write(&server);
+        back_up(&server);
+    }
+    server.kill9();
+    assert_eq!(counts(&server).1, 1);
+}
+
+#[test]
+fn server_start_with_scheduled_backups() {
+    trial_of_target(r#""interval":"100ms", "timestamp":true, "keep":{"count":1}"#, |server| {
+        await_backup(server);
+    });
+}
+
+#[test]
+fn client_backups() {
+    trial_of_target(r#""interval":"1h""#, |server| drop(cron(server, "quorlite backups now")));
+}
+
+#[test]
+fn post_backups() {
+    trial_of_target(r#""interval":"1h""#, |server| {
+        assert_eq!(server.post_bytes("/backups", b"").status(), 200);
+    });
+}
+
+#[test]
+fn client_prune() {
+    let fields = r#""interval":"100ms", "timestamp":true, "keep":{"count":1}, "append_only":true"#;
+    trial_of_target(fields, |server| {
+        await_backup(server);
+        cron(server, "quorlite prune --from ../target");
+    });
+}
+
+fn ask(cluster: &Cluster, number: usize, line: &str) -> RunOutput {
+    let line = format!("-H {} {line}", cluster.node(number).http);
+    quorlite_alone(cluster.scratch(), &Vec::from_iter(line.split(' '))).run()
+}
+
+fn insist(cluster: &Cluster, number: usize, line: &str) -> RunOutput {
+    let succeeded = || Some(ask(cluster, number, line)).filter(|ran| ran.status == Some(0));
+    eventually(line, CONVERGE_MAX, succeeded)
+}
+
+/// The last node is stopped, and lacks the row that the others have.
+fn with_a_node_behind() -> Cluster {
+    let mut cluster = Cluster::start(Plan { nodes: 3, ..Plan::default() }).unwrap();
+    let write = |cluster: &Cluster, sql| {
+        eventually(sql, CONVERGE_MAX, || cluster.try_write(1, sql).then_some(()));
+    };
+    write(&cluster, "CREATE TABLE IF NOT EXISTS t(v UNIQUE)");
+    cluster.converge(CONVERGE_MAX);
+    cluster.node_mut(3).terminate();
+    write(&cluster, "REPLACE INTO t VALUES('lost')");
+    cluster
+}
+
+fn leave_only_that_node(cluster: &mut Cluster) {
+    cluster.kill9(1);
+    cluster.kill9(2);
+    cluster.spawn(3);
+}
+
+#[test]
+fn client_backup_with_a_lagging_follower_and_a_failover() {
+    let mut cluster = with_a_node_behind();
+    let back_up = |cluster: &Cluster, options: &str, number| {
+        let said = insist(cluster, number, &format!("-q backup -o app.db{options}")).stderr;
+        let all = copies(cluster.scratch());
+        assert!(
+            all.len() == 1 && has_lost_row(&all[0]) && !said.contains("lost"),
+            "{all:?} {said}"
+        );
+    };
+    back_up(&cluster, "", 1);
+    leave_only_that_node(&mut cluster);
+    back_up(&cluster, " --from any --incomplete", 3);
+    cluster.spawn(2);
+    insist(&cluster, 3, "execute REPLACE\tINTO\tt\tVALUES(1)");
+    back_up(&cluster, "", 3);
+}
+
+/// `rejoin` makes node 1 follow a node that has taken over, and returns the file of its data.
+fn trial_of_rejoin(rejoin: impl Fn(&Cluster) -> String) {
+    let mut cluster = with_a_node_behind();
+    leave_only_that_node(&mut cluster);
+    insist(&cluster, 3, "takeover --yes");
+    cluster.spawn(1);
+    let file = rejoin(&cluster);
+    insist(&cluster, 1, "ready");
+    assert!(has_lost_row(Path::new(file.trim_end())));
+}
+
+#[test]
+fn client_rejoin() {
+    trial_of_rejoin(|cluster| insist(cluster, 1, "rejoin").stdout);
+}
+
+#[test]
+fn post_rejoin() {
+    trial_of_rejoin(|cluster| {
+        eventually("the node accepts", CONVERGE_MAX, || {
+            let reply = cluster.node(1).try_request("POST", "/rejoin", b"").ok()?;
+            Some(reply.json()["file"].as_str()?.to_owned())
+        })
+    });
+}
