@@ -1,7 +1,7 @@
 //! Parses and prints durations in Go's notation: `300ms`, `1m30s`, `-2h45m`, `0`.
 //!
-//! Flags, query parameters and reports all share this code, so they accept the same syntax. The
-//! largest unit is the hour. Nothing here reads a clock.
+//! Flags, options, settings, files and parameters all share this code, so they accept the same
+//! syntax. It adds the unit `d` of 24 hours, which [`print()`] never uses. Nothing here reads a clock.
 
 use std::fmt;
 use std::str::FromStr;
@@ -17,6 +17,7 @@ const UNITS: &[(&str, u64)] = &[
     ("s", SECOND),
     ("m", 60 * SECOND),
     ("h", 3600 * SECOND),
+    ("d", 24 * 3600 * SECOND),
 ];
 
 const SECOND: u64 = 1_000_000_000;
@@ -87,13 +88,15 @@ pub fn print(length: Duration) -> String {
     Span::from(length).to_string()
 }
 
-/// Parses a positive duration that may begin with whole days, as in `30d` or `1d12h`.
-pub(crate) fn with_days(text: &str) -> Option<Duration> {
-    let Some((days, rest)) = text.split_once('d') else {
-        return text.parse::<Span>().ok()?.if_positive();
-    };
-    let hours = days.parse::<u64>().ok()?.checked_mul(24)?;
-    format!("{hours}h{rest}").parse::<Span>().ok()?.if_positive()
+/// Parses a duration above zero.
+pub(crate) fn positive(text: &str) -> Option<Duration> {
+    text.trim().parse::<Span>().ok()?.if_positive()
+}
+
+/// Rewrites a duration that has days, because a node of release 0.5.0 would refuse it.
+pub(crate) fn without_days(text: &str) -> Option<String> {
+    let span: Span = text.trim().parse().ok()?;
+    text.contains('d').then(|| span.to_string())
 }
 
 /// Prints whole days as `30d`, and any other duration as usual.
@@ -168,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_go_reads() {
+    fn reads_what_go_reads_and_days() {
         let table: &[(&str, Option<i64>)] = &[
             ("0", Some(0)),
             ("-0", Some(0)),
@@ -191,7 +194,9 @@ mod tests {
             ("", None),
             ("-", None),
             ("3", None),
-            ("1d", None),
+            ("1d", Some(86_400_000_000_000)),
+            ("0.5d1h", Some(46_800_000_000_000)),
+            ("1w", None),
             (".s", None),
             ("1s ", None),
             ("s", None),

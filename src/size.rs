@@ -1,15 +1,16 @@
-//! Parses byte sizes such as `4096`, `100M` or `2g`, for the server and the client.
+//! Parses byte sizes such as `4096`, `100M` or `10MB`, for the server and the client.
 
-/// Units with the power of 2 that they stand for.
-const UNITS: [(u8, u32); 4] = [(b'K', 10), (b'M', 20), (b'G', 30), (b'T', 40)];
-
-/// Parses digits with an optional suffix K, M, G or T (powers of 1024, in either case). Returns
-/// `None` for invalid input or overflow.
+/// Parses digits with an optional unit K, M, G or T, in either case. These are powers of 1024, also
+/// when written as `MB` or `MiB`. Returns `None` for invalid input or overflow.
 pub fn parse(text: &str) -> Option<u64> {
-    let last = text.as_bytes().last()?.to_ascii_uppercase();
-    let (digits, shift) = match UNITS.iter().find(|(unit, _)| *unit == last) {
-        Some((_, shift)) => (&text[..text.len() - 1], *shift),
-        None => (text, 0),
+    let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
+    let shift = match text[digits.len()..].to_ascii_uppercase().as_str() {
+        "" | "B" => 0,
+        "K" | "KB" | "KIB" => 10,
+        "M" | "MB" | "MIB" => 20,
+        "G" | "GB" | "GIB" => 30,
+        "T" | "TB" | "TIB" => 40,
+        _ => return None,
     };
     digits.parse::<u64>().ok()?.checked_mul(1 << shift)
 }
@@ -35,7 +36,10 @@ mod tests {
             ("-1", None),
             ("1 G", None),
             ("1.5G", None),
-            ("1KB", None),
+            ("1KB", Some(1024)),
+            ("10MiB", Some(10 << 20)),
+            ("7B", Some(7)),
+            ("1BB", None),
             ("1P", None),
             ("1\u{212a}", None),
         ] {

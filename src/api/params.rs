@@ -10,7 +10,7 @@ use std::time::Duration;
 use percent_encoding::percent_decode_str;
 
 use crate::db::lineage::Lineage;
-use crate::duration::Span;
+use crate::duration::{self, Span};
 use crate::node::Freshness;
 use crate::stats::{self, Stat};
 
@@ -173,6 +173,18 @@ pub(crate) enum BadParam {
     StrictWithoutFreshness,
     #[error("query parameter not set")]
     EmptySql,
+}
+
+/// Rewrites the days in the durations of a query string, for a leader of release 0.5.0.
+pub(super) fn without_days(query: &str) -> String {
+    let rewrite = |pair: &str| {
+        let (name, value) = pair.split_once('=')?;
+        let hours = duration::without_days(value)?;
+        let refusal = Params::default().set(name, Cow::Borrowed("no duration"));
+        matches!(refusal, Err(BadParam::Duration(_))).then(|| format!("{name}={hours}"))
+    };
+    let pairs = query.split('&').map(|pair| rewrite(pair).map_or(Cow::Borrowed(pair), Cow::Owned));
+    pairs.collect::<Vec<_>>().join("&")
 }
 
 impl Params {

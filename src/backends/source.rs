@@ -29,7 +29,7 @@ pub(crate) fn parse(text: &str, lookup: EnvLookup<'_>) -> Result<Value, ConfigEr
         return expand::parse(text, lookup);
     }
     let url = TargetUrl::parse(text).map_err(ConfigError::rule)?;
-    let is_span = url.value("keep").is_none_or(|it| duration::with_days(it).is_some());
+    let is_span = url.value("keep").is_none_or(|it| duration::positive(it).is_some());
     forbid(!is_span, "keep must be days or hours above 0, such as 365d or 12h")?;
     let mut target = url.to_json();
     let set = |name: &str| lookup(name).filter(|value| !value.is_empty());

@@ -185,7 +185,7 @@ pub(super) fn count_period(span: Duration) -> Duration {
 }
 
 fn span_of(value: &Value) -> Option<Duration> {
-    duration::with_days(value.as_str()?.trim())
+    duration::positive(value.as_str()?)
 }
 
 /// The sequence number of the last backup of each period, the newest first.

@@ -12,7 +12,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::endpoint::{CdcEndpoint, origin};
 use crate::db::capture::Wanted;
-use crate::fields::{ConfigError, Fields, expand, forbid};
+use crate::fields::{ConfigError, Fields, expand, forbid, use_older_units};
 use crate::node::Capture;
 use crate::util::json::json;
 use crate::{backends, os, outbound, text, tls};
@@ -78,7 +78,7 @@ impl CdcConfig {
         let mut fields = fields_of(&given)?;
         let batch_size = fields.count("max_batch_size")?.unwrap_or(10).max(1);
         let config = Self {
-            given,
+            given: in_older_units(given),
             capture: capture(&mut fields)?,
             endpoint: endpoint(&mut fields, owner)?,
             service_id: fields.text("service_id")?,
@@ -149,7 +149,19 @@ pub(crate) fn for_cluster(mut value: Value) -> Result<Value, ConfigError> {
         section.remove("ca_cert_file");
         section.insert("ca_cert".to_owned(), pem.into());
     }
-    Ok(value)
+    Ok(in_older_units(value))
+}
+
+fn in_older_units(mut value: Value) -> Value {
+    let times = [
+        "max_batch_delay",
+        "high_watermark_interval",
+        "transmit_timeout",
+        "transmit_min_backoff",
+        "transmit_max_backoff",
+    ];
+    use_older_units(&mut value, &times, &["max_queue_size"]);
+    value
 }
 
 /// The changes that a value of the setting asks for.

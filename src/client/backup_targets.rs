@@ -124,7 +124,7 @@ fn check_defaults(
              ?append_only=false",
         ));
     }
-    let usual = duration::with_days(KEEP_DEFAULT).map(os::milliseconds);
+    let usual = duration::positive(KEEP_DEFAULT).map(os::milliseconds);
     if url.value("keep").is_none() && old["keep_ms"].as_i64() != usual {
         return Err(Failure::usage(format!(
             "nothing was changed: this target has another retention than {KEEP_DEFAULT}. Give \

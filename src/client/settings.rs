@@ -167,7 +167,9 @@ impl SettingsCommand {
 /// Reads the file of CDC here, because a node reads no path that a request names.
 fn value_to_send(name: &str, given: &str) -> Result<Value, Failure> {
     if Setting::named(name).ok() != Some(Setting::CDC) || given == CDC_OFF {
-        return Ok(json!(given));
+        // An older server reads the stored form. What this client cannot parse is left to the server.
+        let given = json!(given);
+        return Ok(Setting::named(name).and_then(|it| it.parse(&given)).unwrap_or(given));
     }
     cdc::read_for_cluster(given).map_err(|why| match why {
         CdcConfigError::Unreadable(path, error) => Failure::unreadable(path, &error),

@@ -19,7 +19,7 @@ pub(super) enum BadValue {
     Encoding,
 }
 
-/// Parses a Go duration such as `1m30s`.
+/// Parses a duration such as `1m30s` or `7d`.
 pub(super) fn read_duration(text: &str) -> Result<Duration, BadValue> {
     let span: Span = text.parse().map_err(|_| BadValue::Not("a duration such as 90s or 1m30s"))?;
     if span.nanoseconds < 0 {

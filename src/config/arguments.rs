@@ -146,7 +146,7 @@ fn parse(flag: &Flag, text: &str) -> Result<FlagValue, Failure> {
     let for_flag = if matches!(flag.1, FlagKind::Switch(_)) { "for" } else { "for flag" };
     let example = match flag.1 {
         FlagKind::Bytes(_) => "\nA size is written as 4096, 64K, 48M or 2G.",
-        FlagKind::Span(_) => "\nA duration is written as 500ms, 10s, 5m or 1h30m.",
+        FlagKind::Span(_) => "\nA duration is written as 500ms, 10s, 5m, 1h30m or 7d.",
         _ => "",
     };
     value.ok_or_else(|| {
@@ -287,7 +287,7 @@ mod tests {
             assert_eq!(failure.text.lines().next(), Some(message), "{line}");
             assert!(failure.text.contains("Usage: quorlited"), "{line}: usage follows");
         }
-        let Err(failure) = read("-memory-max 48MB") else { panic!("48MB was read") };
+        let Err(failure) = read("-memory-max 48MX") else { panic!("48MX was read") };
         assert!(failure.text.lines().nth(1).unwrap().contains(" 48M "), "{}", failure.text);
     }
 

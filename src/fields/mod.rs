@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize as _, Deserializer};
 use serde_json::{Map, Value};
 
-use crate::duration::Span;
+use crate::duration::{self, Span};
 use crate::size;
 
 /// Up to here, a bare number was probably meant as seconds. It is a month, or 2.7 ms.
@@ -131,7 +131,7 @@ impl Fields {
         })
     }
 
-    /// Takes a positive duration: a string in Go's format, or a number of nanoseconds.
+    /// Takes a positive duration: a string such as `7d`, or a number of nanoseconds.
     pub(crate) fn duration(&mut self, name: &str) -> Result<Option<Duration>, ConfigError> {
         let span = self.typed(name, "a duration, such as \"5m\" or \"24h\"", |value| {
             let Some(count) = value.as_i64() else { return value.as_str()?.trim().parse().ok() };
@@ -166,6 +166,24 @@ impl Fields {
 
     fn missing(&self, name: &str) -> ConfigError {
         ConfigError::Missing { name: name.to_owned(), place: self.place }
+    }
+}
+
+/// Rewrites `7d` and `10MB` in the named fields of an object that other nodes will read. Release
+/// 0.5.0 refuses those units. A value that it takes stays as it is, and so compares as equal.
+pub(crate) fn use_older_units(object: &mut Value, times: &[&str], sizes: &[&str]) {
+    for (name, value) in object.as_object_mut().into_iter().flatten() {
+        let is_among = |names: &[&str]| names.iter().any(|it| it.eq_ignore_ascii_case(name));
+        let older = match value.as_str().map(str::trim) {
+            Some(text) if is_among(times) => duration::without_days(text).map(Value::from),
+            Some(text) if is_among(sizes) && text.ends_with(['B', 'b']) => {
+                size::parse(text).map(Value::from)
+            }
+            Some(_) | None => None,
+        };
+        if let Some(older) = older {
+            *value = older;
+        }
     }
 }
 

@@ -99,16 +99,11 @@ impl Setting {
             SettingKind::Switch => (switch(&text).map(Value::from), "true or false"),
             SettingKind::Time if text == "off" => return self.parse(&json!("0s")),
             SettingKind::Time => {
-                let days = text.strip_suffix('d').and_then(|days| days.parse::<u32>().ok());
-                let text = days.map_or(text, |days| format!("{}h", u64::from(days) * 24));
                 let span = text.parse::<Span>().ok().filter(|span| span.nanoseconds >= 0);
                 let value = span.map(|span| duration::print(span.or_zero()).into());
                 (value, "a duration such as 10s, 1h30m or 7d, or 0")
             }
-            SettingKind::Bytes => {
-                let short = text.strip_suffix("iB").or(text.strip_suffix('B')).unwrap_or(&text);
-                (size::parse(short).map(Value::from), "a size such as 64K, or 0")
-            }
+            SettingKind::Bytes => (size::parse(&text).map(Value::from), "a size such as 64K, or 0"),
             SettingKind::Percent => {
                 let number = text.strip_suffix('%').unwrap_or(&text).parse::<u8>().ok();
                 (number.filter(|it| *it <= 100).map(Value::from), "a whole number from 0 to 100")

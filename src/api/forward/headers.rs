@@ -103,7 +103,8 @@ pub(super) fn returned(headers: &HeaderMap) -> Vec<Header> {
 pub(super) fn uri(raft_address: &str, path: &str, query: &str) -> String {
     let path = utf8_percent_encode(path, NOT_IN_URI);
     let separator = if query.is_empty() { "" } else { "?" };
-    let query = utf8_percent_encode(query, NOT_IN_URI);
+    let query = crate::api::params::without_days(query);
+    let query = utf8_percent_encode(&query, NOT_IN_URI);
     let prefix = super::PREFIX;
     format!("http://{raft_address}{prefix}{path}{separator}{query}")
 }
@@ -121,8 +122,9 @@ mod tests {
 
     #[test]
     fn a_query_that_is_no_uri_becomes_one_that_means_the_same() {
-        let uri = uri("[::1]:4002", "/db/query", "q=SELECT+'<\"{|}#'%20&pretty");
-        let wanted = "http://[::1]:4002/forward/db/query?q=SELECT+'%3C%22%7B%7C%7D%23'%20&pretty";
+        let uri = uri("[::1]:4002", "/db/query", "q=SELECT+'<\"{|}#'%20&pretty&timeout=1d&grep=1d");
+        let wanted = "http://[::1]:4002/forward/db/query?q=SELECT+'%3C%22%7B%7C%7D%23'%20&pretty\
+                      &timeout=24h0m0s&grep=1d";
         assert_eq!(uri, wanted);
         assert!(uri.parse::<ureq::http::Uri>().is_ok(), "{uri}");
     }

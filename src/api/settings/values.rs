@@ -72,7 +72,7 @@ pub(super) fn checked(name: &str, given: &Value) -> Result<Value, ApiError> {
     let value = Setting::named(name).and_then(|it| it.parse(given));
     let value = value.map_err(|why| refusal(400, why))?;
     if value.is_object() {
-        CdcConfig::of_cluster(&value).map_err(|why| refusal(400, why))?;
+        return Ok(CdcConfig::of_cluster(&value).map_err(|why| refusal(400, why))?.given);
     }
     Ok(value)
 }

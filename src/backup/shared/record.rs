@@ -11,7 +11,7 @@ use super::inherited::InheritedTargets;
 use crate::backends::{BackendConfig, S3_REGION_DEFAULT};
 use crate::backup::config::{self, BackupPlan};
 use crate::encrypt::Recipients;
-use crate::fields::{ConfigError, Fields};
+use crate::fields::{ConfigError, Fields, use_older_units};
 use crate::restore::TARGETS_MAX;
 use crate::settings::{ClusterState, Record};
 use crate::tls;
@@ -98,7 +98,21 @@ impl TargetChange {
 
 impl From<Value> for ClusterTarget {
     fn from(value: Value) -> Self {
-        Self(with_plain_names(value))
+        let mut value = with_plain_names(value);
+        use_older_units(&mut value, &["interval", "log"], &["min_free", "max_rate"]);
+        span_in_older_units(&mut value, "keep");
+        if let Some(rules) = value.get_mut("keep") {
+            span_in_older_units(rules, "within");
+        }
+        Self(value)
+    }
+}
+
+/// In a retention, release 0.5.0 takes whole days at the beginning. Stored targets have those.
+fn span_in_older_units(object: &mut Value, name: &str) {
+    let days = object[name].as_str().and_then(|span| span.trim().rsplit_once('d'));
+    if days.is_some_and(|(days, _)| days.parse::<u64>().is_err()) {
+        use_older_units(object, &[name], &[]);
     }
 }
 
