@@ -1,4 +1,4 @@
-//! Parses the `-auto-backup` file: rqlite's format with extensions.
+//! Validates a target for its writer. The format is that of rqlite's `-auto-backup`, extended.
 //!
 //! rqlite's fields: `version`, `type`, `interval`, `no_compress`, `timestamp`, `vacuum`, `sub`.
 //! Extensions: `schedule`, `keep`, `verify`, `min_free`, `max_rate`, `compress`, `log`, `prove`,
@@ -15,19 +15,18 @@ use serde_json::Value;
 
 use super::heartbeat::MonitorHeartbeat;
 use super::policy::RetentionPolicy;
+use super::safeguards::Safeguards;
+use super::spec::TargetSpec;
 use super::target::{BackupTarget, Context};
 pub(super) use super::timetable::BackupFrequency;
 use crate::backends::{BackendConfig, BackendKind, BackendPurpose, source};
 use crate::encrypt::{EncryptionKeys, Identities, Recipients};
 use crate::fields::expand::EnvLookup;
 use crate::fields::{ConfigError, Fields, forbid};
-use crate::restore::{self, TargetLocation};
+use crate::restore::TargetLocation;
 use crate::util::stop::Stop;
 use crate::util::target_url::is_url;
 use crate::{archive, os};
-
-/// The newest supported version of the format.
-const VERSION_MAX: u64 = 1;
 
 /// Default number of bytes to leave free on each disk that a backup writes to.
 const MIN_FREE_DEFAULT: u64 = 64 << 20;
@@ -66,6 +65,10 @@ pub(super) struct BackupPlan {
     pub(super) address: BackendConfig,
     /// Whether it has come through the API, and not from the box's own file.
     pub(super) is_from_cluster: bool,
+    /// The safeguards as they are written.
+    pub(super) stated: Safeguards,
+    /// Says why an earlier safeguard is in effect in their place.
+    pub(super) held: Option<String>,
 }
 
 /// Why the file of a flag cannot be used.
@@ -130,22 +133,6 @@ pub(super) fn read_file<T>(
     })
 }
 
-/// Parses the targets of a file of backups or of restores.
-pub(super) fn parse_each<T>(
-    text: &str,
-    lookup: EnvLookup<'_>,
-    mut parse: impl FnMut(usize, Fields) -> Result<T, ConfigError>,
-) -> Result<Vec<T>, ConfigError> {
-    restore::parse_targets(source::parse(text, lookup)?, |number, fields| {
-        parse(number, without_version(fields)?)
-    })
-}
-
-fn without_version(mut fields: Fields) -> Result<Fields, ConfigError> {
-    forbid(fields.count("version")?.unwrap_or(0) > VERSION_MAX, "invalid version")?;
-    Ok(fields)
-}
-
 pub(super) fn read(
     path: &Path,
     folder: &Path,
@@ -159,12 +146,9 @@ pub(super) fn parse(
     lookup: EnvLookup<'_>,
     folder: &Path,
 ) -> Result<Vec<(BackupPlan, BackupTarget)>, ConfigError> {
-    let mut all = parse_each(text, lookup, |_, fields| parse_one(fields, &context(folder)))?;
+    let all = TargetSpec::parse_each(text, lookup, |spec| plan(spec, folder))?;
     let (mut labels, mut locations) = (BTreeSet::new(), BTreeSet::new());
-    for (number, (plan, target)) in (1..).zip(&mut all) {
-        if plan.label.is_empty() {
-            plan.label = format!("{number}");
-        }
+    for (number, (plan, target)) in (1..).zip(&all) {
         if !labels.insert(plan.label.clone()) || !locations.insert(target.key.clone()) {
             return Err(ConfigError::Rule(format!(
                 "target {number} has the label or the location of an earlier one: give it its own"
@@ -172,12 +156,6 @@ pub(super) fn parse(
         }
     }
     Ok(tell_apart(all))
-}
-
-/// Parses one target as it is, without variables.
-pub(super) fn parse_value(value: Value, folder: &Path) -> Result<BackupPlan, ConfigError> {
-    let fields = without_version(Fields::new("for the target", value)?)?;
-    parse_one(fields, &context(folder)).map(|(plan, _)| plan)
 }
 
 /// Builds the targets that one node runs together.
@@ -209,16 +187,27 @@ fn tell_apart(mut all: Vec<(BackupPlan, BackupTarget)>) -> Vec<(BackupPlan, Back
     all
 }
 
-fn parse_one(
-    mut fields: Fields,
-    context: &Context,
+/// Validates a target for the node with the data directory `folder`.
+pub(super) fn plan(
+    spec: TargetSpec,
+    folder: &Path,
 ) -> Result<(BackupPlan, BackupTarget), ConfigError> {
-    let kind = fields.word("type")?;
-    let has_log = fields.peek("log").is_some();
-    let sub = fields.peek("sub").unwrap_or_default();
-    let disks = [Some(context.folder.as_path()), sub["dir"].as_str().map(Path::new)];
+    let (stated, has_log, context) = (spec.safeguards()?, spec.has_log(), &context(folder));
+    let TargetSpec { location: TargetLocation { address, label, .. }, mut fields, .. } = spec;
+    for name in ["keep", "append_only"] {
+        fields.take(name);
+    }
+    if label.contains(char::is_control) {
+        return Err(ConfigError::wrong(
+            "label",
+            "for the target",
+            "text without control characters",
+        ));
+    }
+    let dir = address.sub.peek("dir").unwrap_or_default();
+    let disks = [Some(folder), dir.as_str().map(Path::new)];
     let min_free = disks.into_iter().flatten().fold(MIN_FREE_DEFAULT, |it, at| os::margin(at, it));
-    let (frequency, keep) = (BackupFrequency::take(&mut fields)?, keep(&mut fields, has_log)?);
+    let (frequency, keep) = (BackupFrequency::take(&mut fields)?, stated.keep);
     forbid(
         frequency.is_none() && !(has_log && keep.is_some_and(|keep| keep.within.is_some())),
         "invalid interval: set either interval or schedule, or both \"log\": \"10s\" and \
@@ -234,10 +223,12 @@ fn parse_one(
         min_free: fields.bytes("min_free")?.unwrap_or(min_free),
         log: None,
         keys: keys(&mut fields)?,
-        is_append_only: fields.flag("append_only")?.unwrap_or(false),
+        is_append_only: stated.append_only == Some(true),
         heartbeat: fields.text("heartbeat")?.map(|url| MonitorHeartbeat::new(&url)).transpose()?,
-        label: label(&mut fields)?,
-        address: BackendConfig::new(&kind, fields.object("sub", "in sub")?),
+        label,
+        address,
+        stated,
+        held: None,
         is_from_cluster: false,
     };
     plan.address.link.max_rate = fields.bytes("max_rate")?.filter(|rate| *rate > 0);
@@ -269,18 +260,6 @@ pub(super) fn keep(
             keep
         }
     }))
-}
-
-fn label(fields: &mut Fields) -> Result<String, ConfigError> {
-    let label = fields.text("label")?.unwrap_or_default();
-    if label.contains(char::is_control) {
-        return Err(ConfigError::wrong(
-            "label",
-            "for the target",
-            "text without control characters",
-        ));
-    }
-    Ok(label)
 }
 
 fn keys(fields: &mut Fields) -> Result<EncryptionKeys, ConfigError> {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use super::config;
+use super::spec::TargetSpec;
 use crate::text::FileDigest;
 
 #[derive(Clone, PartialEq, Eq)]
@@ -31,8 +32,8 @@ impl ConfigFingerprint {
 /// The values in `encrypt` that may name files.
 fn key_files(path: &Path) -> Vec<PathBuf> {
     let all = config::read_file("auto-backup", path, |text, lookup| {
-        config::parse_each(text, lookup, |_, mut fields| {
-            Ok(fields.take("encrypt").unwrap_or_default())
+        TargetSpec::parse_each(text, lookup, |spec| {
+            Ok(spec.fields.peek("encrypt").unwrap_or_default())
         })
     });
     let values = all.iter().flatten().flat_map(|encrypt: &Value| {

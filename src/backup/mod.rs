@@ -7,8 +7,9 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `config` | the configuration file of `-auto-backup` |
-//! | `shared` | the targets that the cluster keeps, and how they combine with that file |
+//! | `spec`, `config` | the description of a target; the plan of its writer |
+//! | `safeguards`, `file_guard` | which changes of a target are safe; the same for `-auto-backup` |
+//! | `shared` | the targets that the cluster keeps, and how they combine with `-auto-backup` |
 //! | `startup`, `needs` | the targets before the node runs; their memory |
 //! | `fingerprint`, `reload` | noticing that the file has changed; applying a change |
 //! | `timetable`, `thread` | when the next backup is due; the thread that takes it |
@@ -37,6 +38,7 @@ mod chain;
 mod config;
 mod daily_check;
 mod error;
+mod file_guard;
 mod fingerprint;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -55,7 +57,9 @@ mod requests;
 mod restore;
 mod retention;
 mod run;
+mod safeguards;
 mod shared;
+mod spec;
 mod stage;
 mod startup;
 mod status;
@@ -82,11 +86,13 @@ pub(crate) use page_repair::{offer_file, offer_targets};
 pub(crate) use prune::{PruneOptions, prune};
 pub(crate) use reload::ReloadingBackups;
 pub use restore::{Installing, Restore};
+pub(crate) use safeguards::Safeguards;
 pub(crate) use shared::file::FileTargets;
 pub(crate) use shared::inherited::InheritedTargets;
 pub(crate) use shared::record::{ClusterTarget, TargetChange, TargetError};
 pub(crate) use shared::summary::{TargetSource, TargetSummary, shortfalls};
 pub(crate) use shared::trial::{TargetTrial, TrialStep};
+pub(crate) use spec::TargetSpec;
 pub(crate) use startup::StartingBackups;
 pub use status::Board;
 #[doc(hidden)]

@@ -13,11 +13,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jiff::civil::{Date, DateTime};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::timetable::civil;
 use crate::fields::{self, ConfigError, Fields};
 use crate::restore::catalogue::{BackupRecord, Catalogue};
+use crate::util::json::json;
 use crate::util::trees::CollectTree as _;
 use crate::{duration, os};
 
@@ -43,7 +45,8 @@ pub(super) enum RemovalKind {
 type PeriodStart = fn(DateTime) -> Date;
 
 /// How many backups to keep. A backup stays if any of the rules keeps it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "Value", try_from = "Value")]
 pub(super) struct RetentionPolicy {
     /// The span whose backups are kept, together with the last one before it.
     pub(super) within: Option<Duration>,
@@ -55,6 +58,23 @@ pub(super) struct RetentionPolicy {
     pub(super) weekly: u64,
     /// Number of months whose last backup is kept.
     pub(super) monthly: u64,
+}
+
+impl From<RetentionPolicy> for Value {
+    fn from(RetentionPolicy { within, count, daily, weekly, monthly }: RetentionPolicy) -> Self {
+        let within = within.map(duration::print_days);
+        json!({
+            "within": within, "count": count, "daily": daily, "weekly": weekly, "monthly": monthly,
+        })
+    }
+}
+
+impl TryFrom<Value> for RetentionPolicy {
+    type Error = ConfigError;
+
+    fn try_from(value: Value) -> Result<Self, ConfigError> {
+        Self::parse(value)
+    }
 }
 
 impl RetentionPolicy {
@@ -218,8 +238,6 @@ fn to_usize(number: u64) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     const HOUR: i64 = 3_600_000;

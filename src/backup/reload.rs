@@ -9,13 +9,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use super::file_guard::FileGuard;
 use super::fingerprint::ConfigFingerprint;
 use super::needs::BackupNeeds;
 use super::page_repair::{BackupRepairThread, start_page_repair};
 use super::shared::combination::CombinedTargets;
 use super::shared::inherited::InheritedTargets;
 use super::shared::record::ClusterTarget;
-use super::shared::summary::{TargetSource, TargetSummary};
+use super::shared::summary::{TargetSource, TargetSummary, shortfalls};
 use super::startup::{BackupFile, StartingBackups};
 use super::status::{Board, Reload, ReloadError};
 use super::{Configured, Peers, Thread, config};
@@ -52,6 +53,7 @@ struct Reloader {
 /// The settings that are in effect, and what runs by them.
 struct ReloaderState {
     file: BackupFile,
+    guard: FileGuard,
     cluster: Vec<ClusterTarget>,
     /// Those of `cluster` that have threads of their own.
     added: Vec<ClusterTarget>,
@@ -78,6 +80,7 @@ impl ReloadingBackups {
         peers: Arc<dyn Peers>,
         users: Arc<Users>,
     ) -> io::Result<Self> {
+        let guard = FileGuard::open(node.folder());
         let reloader = Arc::new(Reloader {
             node,
             peers,
@@ -87,6 +90,7 @@ impl ReloadingBackups {
             budgeted: starting.budgeted.get().copied().unwrap_or_default(),
             state: Mutex::new(ReloaderState {
                 file: BackupFile::default(),
+                guard,
                 cluster: Vec::new(),
                 added: Vec::new(),
                 threads: BackupThreads::Waiting(Configured::of(Vec::new())),
@@ -207,7 +211,14 @@ impl Reloader {
     }
 
     /// Puts the cluster's present targets into effect, and the file if there is a new one.
-    fn apply(&self, state: &mut ReloaderState, new: Option<BackupFile>) -> Result<(), ReloadError> {
+    fn apply(
+        &self,
+        state: &mut ReloaderState,
+        mut new: Option<BackupFile>,
+    ) -> Result<(), ReloadError> {
+        if let Some(file) = &mut new {
+            state.guard.admit(&mut file.plans);
+        }
         let cluster = self.cluster_targets(new.as_ref().unwrap_or(&state.file));
         let must_restart = new.is_some() || matches!(state.threads, BackupThreads::Broken);
         if !must_restart && cluster == state.cluster {
@@ -224,6 +235,9 @@ impl Reloader {
         if cluster != state.cluster {
             let labels: Vec<_> = cluster.iter().map(ClusterTarget::label).collect();
             log::info!("the backup targets of the cluster are now {labels:?}");
+        }
+        for less in shortfalls(&summaries, &self.board.summaries()) {
+            log::warn!("this node now {less}");
         }
         self.board.describe_as(summaries);
         (state.file, state.cluster, state.added) = (file, cluster, added);

@@ -173,6 +173,11 @@ impl Board {
         self.reloader().map_or(Ok(()), |reloader| reloader.reload())
     }
 
+    /// Says which safeguard stays in effect although the file has dropped it.
+    pub(crate) fn held(&self) -> Option<String> {
+        self.targets().iter().find_map(|target| target.plan.held.clone())
+    }
+
     /// Shows the outcome of a reload, and logs an error once.
     pub(super) fn note_reload(&self, done: &Result<(), ReloadError>) {
         let reload_error = done.as_ref().err().map(ReloadError::to_string);
@@ -346,7 +351,8 @@ impl Board {
             status["targets"] =
                 self.targets().iter().map(|it| (it.label(), it.status())).collect_object();
         }
-        if let Some(why) = &os::lock(&self.0).reload_error {
+        let reload_error = os::lock(&self.0).reload_error.clone();
+        if let Some(why) = reload_error.or_else(|| self.held()) {
             status["file_error"] = json!(why);
         }
         status

@@ -408,6 +408,7 @@ impl TargetStatus {
             // In the status, an alarm of the archive hides it.
             all["doubt"] = json!(state.doubt());
             all["present_warning"] = json!(state.present_warning(all["encrypt"].is_object()));
+            all["keep_warning"] = json!(self.plan.stated.minutes_warning());
             all["verifies"] = json!(self.plan.verify);
             all["before_takeover"] = json!(state.earlier);
         });

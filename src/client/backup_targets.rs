@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::backup_sync::SyncOptions;
@@ -15,10 +16,11 @@ use super::stored_settings;
 use super::terminal::warn;
 use super::url_options::UrlOptions;
 use super::values::read_duration;
-use crate::backup::{ClusterTarget, FileTargets};
+use crate::backup::{ClusterTarget, FileTargets, Safeguards, TargetSpec, TargetSummary};
+use crate::duration;
+use crate::util::advice::advice;
 use crate::util::json::json;
-use crate::util::target_url::{self, KEEP_DEFAULT, TargetUrl};
-use crate::{duration, os};
+use crate::util::target_url::{self, TargetUrl};
 
 const ROUTE: &str = "backups/targets";
 
@@ -55,11 +57,11 @@ impl AddTargetOptions {
         if !read.unshared.is_empty() {
             return Err(unusable(read.unshared.join("; ")));
         }
-        if let Ok(url) = TargetUrl::parse(&source) {
-            check_defaults(&url, &read.shared, session)?;
+        if target_url::is_url(&source) {
+            read.specs.iter().try_for_each(|spec| check_defaults(spec, session))?;
         }
         self.send(&read, as_json, session)?;
-        session.terminal.remark(advice_for_a_loss(&source, &read.shared));
+        session.terminal.remark(advice_for_a_loss(&source, &read));
         Ok(())
     }
 
@@ -106,64 +108,48 @@ impl AddTargetOptions {
     }
 }
 
-/// The defaults of a URL must not remove backups that the user has chosen to keep.
-fn check_defaults(
-    url: &TargetUrl<'_>,
-    new: &[ClusterTarget],
-    session: &mut Session,
-) -> Result<(), Failure> {
-    if url.value("keep").is_some() && url.value("append_only").is_some() {
-        return Ok(());
-    }
-    let answer = get(ROUTE, session)?;
-    let is_replaced = |old: &&Value| new.iter().any(|new| old["id"] == new.id());
-    let Some(old) = list(&answer["targets"]).iter().find(is_replaced) else { return Ok(()) };
-    if url.value("append_only").is_none() && old["append_only"] == true {
-        return Err(Failure::usage(
-            "nothing was changed: this target is append-only. Give --append-only again, or add \
-             ?append_only=false",
-        ));
-    }
-    let usual = duration::positive(KEEP_DEFAULT).map(os::milliseconds);
-    if url.value("keep").is_none() && old["keep_ms"].as_i64() != usual {
-        return Err(Failure::usage(format!(
-            "nothing was changed: this target has another retention than {KEEP_DEFAULT}. Give \
-             --keep, and repeat any other rule in the URL, such as ?monthly=12"
-        )));
-    }
-    Ok(())
+/// The targets that are in effect on the called node.
+pub(super) fn in_effect(session: &mut Session) -> Result<Vec<TargetSummary>, Failure> {
+    Vec::deserialize(&get(ROUTE, session)?["targets"]).map_err(|_| Failure::not_of_this_api())
 }
 
-fn advice_for_a_loss(source: &str, targets: &[ClusterTarget]) -> String {
-    let (kept, whole, options) = match TargetUrl::parse(source) {
+/// The server gets the defaults of a URL as if they were stated, so the client must ask for them.
+fn check_defaults(spec: &TargetSpec, session: &mut Session) -> Result<(), Failure> {
+    // The server reports what is invalid.
+    let Some(new) = spec.safeguards().ok().filter(|it| !it.is_explicit()) else { return Ok(()) };
+    let old = in_effect(session)?.into_iter().find(|old| old.id == spec.id());
+    match old.and_then(|old| new.lapses(&Safeguards::of_summary(&old)).first().copied()) {
+        Some(lapse) => Err(Failure::usage(format!("nothing was changed: this target {lapse}"))),
+        None => Ok(()),
+    }
+}
+
+fn advice_for_a_loss(source: &str, read: &FileTargets) -> String {
+    let (kept, whole) = match TargetUrl::parse(source) {
         Ok(mut url) => {
             // The variables of this machine may be lost with the cluster.
             for name in ["endpoint", "region"] {
-                if let Some(value) = json!(targets)[0]["sub"][name].as_str() {
+                if let Some(value) = json!(read.shared)[0]["sub"][name].as_str() {
                     url.add(name, value.to_owned()).ok();
                 }
             }
-            (
-                "the URL",
-                url.to_text(),
-                url.value("recipient").map_or("", |_| " --identity KEY_FILE"),
-            )
+            ("the URL", url.to_text())
         }
-        Err(_) => (source, source.to_owned(), ""),
+        Err(_) => (source, source.to_owned()),
     };
-    let from = target_url::for_reader(whole.as_ref());
+    let command = advice!("quorlite restore --from {}", target_url::reader_part(whole.as_ref()))
+        .and([TargetSpec::restore_options(&read.specs)]);
     format!(
         "Keep {kept} and its keys away from the cluster. If the cluster is lost, you need them \
-         for: quorlite restore --from {from}{options}"
+         for: {command}"
     )
 }
 
 /// The label of the cluster's target at a URL.
 fn label_at(url: &str, session: &mut Session) -> Result<String, Failure> {
     let wanted = ClusterTarget::of_url(url).map_err(|why| Failure::usage(why.to_string()))?;
-    let answer = get(ROUTE, session)?;
-    let found = list(&answer["targets"]).iter().find(|it| it["id"] == wanted.id());
-    found.and_then(|it| it["cluster_label"].as_str()).map(str::to_owned).ok_or_else(|| {
+    let found = in_effect(session)?.into_iter().find(|it| it.id == wanted.id());
+    found.and_then(|it| it.cluster_label).ok_or_else(|| {
         Failure::refused(format!(
             "the cluster has no target at {}, or it has another endpoint. Give the label that \
              quorlite backups targets shows",

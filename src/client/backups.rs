@@ -2,7 +2,7 @@
 //!
 //! `backups` lists what the scheduled backups can restore. `backups now` takes them at once.
 //!
-//! `verify` and `prune` look after the targets of `-auto-backup` from another machine. They need no
+//! `verify` and `prune` look after the targets from another machine. With `--from`, they need no
 //! node. A target that fails does not keep them from the others.
 
 use std::io::{self, Write};
@@ -13,17 +13,16 @@ use serde_json::Value;
 
 use super::backup_sync::{SyncOptions, WORK_MAX};
 use super::backup_targets::{self, AddTargetOptions};
-use super::connection::{ClientCall, TimeoutPolicy};
+use super::connection::{ClientCall, ServerResponse, TimeoutPolicy};
 use super::failure::{Failure, Status};
-use super::point_in_time::{self, ArchiveOptions};
+use super::point_in_time::{self, FoundTargets, config_file, unnamed};
 use super::private_folder;
 use super::screen::message;
 use super::session::Session;
 use super::terminal::warn;
 use super::values::read_duration;
-use crate::backup::{self, PruneOptions};
-use crate::fields::Fields;
-use crate::restore::{ArchiveError, TargetLocation, VerifiedBackup, inventory, local_time, verify};
+use crate::backup::{self, PruneOptions, TargetSpec};
+use crate::restore::{ArchiveError, VerifiedBackup, inventory, local_time, verify};
 use crate::util::stop::Stop;
 use crate::util::target_url;
 use crate::{duration, os};
@@ -90,17 +89,12 @@ impl BackupsCommand {
         } else {
             "reading the targets"
         });
-        let found =
-            if !is_backup_now && (self.from.is_some() || ArchiveOptions::is_in_environment()) {
-                let targets = point_in_time::targets(self.from.as_deref(), session)?;
-                inventory(
-                    targets.into_iter().map(|(location, _)| (location, None)),
-                    || None,
-                    &Stop::default(),
-                )
-            } else {
-                ask_leader(is_backup_now, session)?
-            };
+        let found = if !is_backup_now && config_file(self.from.as_deref()).is_some() {
+            let targets = point_in_time::targets(self.from.as_deref(), session)?;
+            inventory(targets.specs.into_iter().map(|spec| (spec.location, None)), || None, &Stop::default())
+        } else {
+            ask_leader(is_backup_now, session)?
+        };
         drop(waiting);
         let targets = list(&found["targets"]);
         if self.json {
@@ -127,12 +121,17 @@ impl BackupsCommand {
     }
 }
 
-fn ask_leader(is_backup_now: bool, session: &mut Session) -> Result<Value, Failure> {
+pub(super) fn call_leader(
+    method: &'static str,
+    session: &mut Session,
+) -> Result<ServerResponse, Failure> {
     // A second backup does no harm, so it counts as a read.
     let call = ClientCall::get("backups").with_timeout(TimeoutPolicy::Transfer(WORK_MAX));
-    let response = session
-        .client
-        .send(ClientCall { method: if is_backup_now { "POST" } else { "GET" }, ..call });
+    session.client.send(ClientCall { method, ..call })
+}
+
+fn ask_leader(is_backup_now: bool, session: &mut Session) -> Result<Value, Failure> {
+    let response = call_leader(if is_backup_now { "POST" } else { "GET" }, session);
     let advice = if is_backup_now {
         ""
     } else {
@@ -194,7 +193,7 @@ fn time(value: &Value) -> String {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: quorlite verify -q --from backup.json --identity backup.key")]
 pub(super) struct VerifyCommand {
-    /// The URL or file that names the targets
+    /// The URL or file that names the targets; without it, the cluster is asked
     #[arg(long, value_name = "URL|FILE")]
     from: Option<PathBuf>,
     /// Fail if the newest state at a target is older than this, even if nothing was written since
@@ -203,9 +202,9 @@ pub(super) struct VerifyCommand {
 }
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example: quorlite prune -q --from backup.json --delay 168h")]
+#[command(after_help = "Example: quorlite prune -q --from backup.json --delay 7d")]
 pub(super) struct PruneCommand {
-    /// The URL or file, with credentials that may remove
+    /// The URL or file, with credentials that may remove; without it, the cluster is asked
     #[arg(long, value_name = "URL|FILE")]
     from: Option<PathBuf>,
     /// Go by the lists of this long ago, so that forged ones cannot remove anything before then
@@ -224,10 +223,10 @@ impl VerifyCommand {
         let (folder, terminal) = (private_folder::enter()?, session.terminal);
         let from = self.from.iter().map(|file| format!(" --from {}", target_url::for_reader(file)));
         let command = from.fold("quorlite restore".to_owned(), |all, more| all + &more);
-        for_each_target(self.from.as_deref(), session, |location, fields| {
+        for_each_target(self.from.as_deref(), session, |spec| {
             let _waiting = terminal.spinner("verifying");
             let (scratch, _removed) = point_in_time::scratch_in(&folder)?;
-            let verified = verify(location, fields, &command, &scratch)
+            let verified = verify(&spec.location, spec.has_log(), &command, &scratch)
                 .map_err(|error| with_advice(error).in_folder(&folder, os::SET_TMPDIR))?;
             if let Some(text) = &verified.question {
                 warn(format_args!("a restore would ask: {text}"));
@@ -256,19 +255,34 @@ impl VerifyCommand {
 
 impl PruneCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        if self.timeline.is_none() {
-            point_in_time::require_named_retention(self.from.as_deref())?;
+        if self.delay.is_some() && config_file(self.from.as_deref()).is_none() {
+            return Err(unnamed("--delay trusts no node, and so takes no retention from one"));
         }
         let timeline = self.timeline.as_deref();
         let how = PruneOptions { timeline, delay: self.delay, is_dry_run: self.dry_run };
-        for_each_target(self.from.as_deref(), session, |location, fields| {
-            let pruned = backup::prune(location, fields, how)?;
+        for_each_target(self.from.as_deref(), session, |spec| {
+            if timeline.is_none() {
+                check_retention(&spec)?;
+            }
+            let pruned = backup::prune(&spec.location, spec.fields, how)?;
             let done = if self.dry_run { "would remove" } else { "removed" };
             let (copies, others) = (pruned.backups.len(), pruned.other_files);
             let names = pruned.backups.iter().fold(String::new(), |all, name| all + "\n  " + name);
             Ok(format!("{done}: copies {copies}, other files {others}{names}"))
         })
     }
+}
+
+/// The default of a URL must not remove what the target's writer keeps for longer.
+fn check_retention(spec: &TargetSpec) -> Result<(), Failure> {
+    if spec.has_default_keep {
+        return Err(Failure::usage(
+            "say in the URL what is to stay, such as ?keep=30d. Add &append_only=true if the \
+             target is append-only",
+        ));
+    }
+    spec.safeguards().ok().and_then(|it| it.minutes_warning()).into_iter().for_each(warn);
+    Ok(())
 }
 
 fn with_advice(error: ArchiveError) -> ArchiveError {
@@ -282,24 +296,26 @@ fn with_advice(error: ArchiveError) -> ArchiveError {
 fn for_each_target(
     from: Option<&Path>,
     session: &mut Session,
-    mut work: impl FnMut(&TargetLocation, Fields) -> Result<String, Failure>,
+    mut work: impl FnMut(TargetSpec) -> Result<String, Failure>,
 ) -> Result<(), Failure> {
-    let mut targets = point_in_time::targets(from, session)?;
-    if targets.len() == 1 {
-        let (location, fields) = targets.remove(0);
-        let text = work(&location, fields)?;
-        return say(&text, session);
+    let FoundTargets { mut specs, unread } = point_in_time::targets(from, session)?;
+    if specs.len() == 1 && unread.is_empty() {
+        return say(&work(specs.remove(0))?, session);
     }
     let mut status = None;
-    for (location, fields) in targets {
-        let label = &location.label;
-        match work(&location, fields) {
+    for spec in specs {
+        let label = spec.location.label.clone();
+        match work(spec) {
             Ok(text) => say(&format!("target {label}: {text}"), session)?,
             Err(failure) => {
                 warn(format_args!("target {label}: {failure}"));
                 status.get_or_insert(failure.status);
             }
         }
+    }
+    for failure in unread.iter().map(|why| unnamed(why)) {
+        status.get_or_insert(failure.status);
+        warn(failure);
     }
     status.map_or(Ok(()), |status| Err(Failure::silent(status)))
 }

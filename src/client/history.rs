@@ -135,7 +135,11 @@ impl HistoryCommand {
             }
             next = if goes_on { page["next"].as_u64().unwrap_or(0) } else { 0 };
         }
-        if next > 0 {
+        if next > 0
+            && let Some(archive) = self.origin.open_with_own_key(session)
+        {
+            self.read_archive(&archive, Some(next), printed, session)?;
+        } else if next > 0 {
             session.output.flush()?;
             session.terminal.remark(format_args!(
                 "the node no longer has the entries up to {next}; --from CONFIG reads an archive"

@@ -138,7 +138,7 @@ pub(super) fn targets(
 fn read(
     cluster: &str,
     origin: &ArchiveOptions,
-    session: &Session,
+    session: &mut Session,
 ) -> Result<StoredSettings, Failure> {
     show_logged_warnings();
     StoredSettings::read(&origin.locations(session)?, cluster, &Stop::default())?.ok_or_else(|| {

@@ -76,6 +76,11 @@ impl Fields {
         self.left.remove(&key).filter(|value| !value.is_null())
     }
 
+    pub(crate) fn set(&mut self, name: &str, value: Value) {
+        self.take(name);
+        self.left.insert(name.to_owned(), value);
+    }
+
     /// Returns a field without taking it.
     pub(crate) fn peek(&self, name: &str) -> Option<Value> {
         self.clone().take(name)

@@ -4,11 +4,8 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use crate::backup::Board;
-use crate::encrypt::Identities;
-use crate::restore::{
-    self, Archive, ArchiveSet, Moment, Point, Step, TargetLocation, TimelineOptions,
-};
+use crate::backup::{Board, TargetSpec};
+use crate::restore::{self, Archive, ArchiveSet, Moment, Point, Step, TimelineOptions};
 use crate::util::stop::Stop;
 
 /// Why an archive cannot give what was asked for. Each variant holds a sentence.
@@ -38,8 +35,8 @@ impl Archive {
     /// Opens the archive that a file of `-auto-backup` or `-auto-restore` names. Without a
     /// `timeline`, it takes the one that was being written at the `moment`.
     pub fn open(file: &Path, timeline: Option<&str>, moment: Moment) -> Result<Self, ArchiveError> {
-        let targets = TargetLocation::read(file, &Identities::default()).map_err(released)?;
-        let locations: Vec<_> = targets.into_iter().map(|it| it.0).collect();
+        let targets = TargetSpec::read(file).map_err(released)?;
+        let locations: Vec<_> = targets.into_iter().map(|it| it.location).collect();
         let warn = &mut |text| log::warn!("{text}");
         let options =
             TimelineOptions { timeline: timeline.map(str::to_owned), ..TimelineOptions::default() };

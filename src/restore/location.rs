@@ -1,16 +1,15 @@
 //! The targets in a file of `-auto-backup` or `-auto-restore`, as far as a reader needs them.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde_json::Value;
 
 use super::downloads::Downloads;
 use super::store::{ArchiveError, ArchiveStore};
-use crate::backends::{BackendConfig, source};
+use crate::backends::BackendConfig;
 use crate::encrypt::{EncryptionKeys, Identities, KeyError};
 use crate::fields::{ConfigError, Fields};
 use crate::util::stop::Stop;
-use crate::util::target_url::url_in;
 
 /// Each target costs threads, memory and a copy of the database on the disk.
 pub(crate) const TARGETS_MAX: usize = 8;
@@ -24,7 +23,7 @@ pub(crate) struct TargetLocation {
     /// Whether the file says that the target has backups only.
     pub(crate) lacks_log: bool,
     /// They are read only when needed, so that a key can leave the machine after a restore.
-    identity_files: Vec<PathBuf>,
+    pub(crate) identity_files: Vec<PathBuf>,
     /// If there are any, they replace those files.
     pub(crate) given_identities: Identities,
     pub(super) downloads: Downloads,
@@ -66,48 +65,14 @@ impl TargetLocation {
         !self.given_identities.is_empty() || !self.identity_files.is_empty()
     }
 
-    /// Reads all targets of a file, each with its other fields. Keys that are `given` replace those
-    /// that the file names.
-    pub(crate) fn read(
-        file: &Path,
-        given: &Identities,
-    ) -> Result<Vec<(Self, Fields)>, ArchiveError> {
-        let one = |number, mut fields: Fields| {
-            let mut location = Self::take(number, &mut fields)?;
-            location.take_backup_fields(&mut fields)?;
-            location.given_identities = given.clone();
-            Ok((location, fields))
-        };
-        let read = || {
-            let text = source::read(file).map_err(ConfigError::rule)?;
-            parse_targets(source::parse(&text, &|name| std::env::var(name).ok())?, one)
-        };
-        read().map_err(|why| {
-            if url_in(file).is_some() {
-                return ArchiveError::Usage(format!("cannot use the URL: {why}"));
-            }
-            let file = file.display();
-            ArchiveError::Usage(format!("cannot use {file} as the file of -auto-backup: {why}"))
-        })
-    }
-
-    /// Takes the fields `type`, `sub`, `label` and `identity_file` of the target at this position.
+    /// Takes the fields `type`, `sub` and `label` of the target at this position. It reads
+    /// `identity_file` and leaves it, because a writer refuses that field.
     pub(crate) fn take(number: usize, fields: &mut Fields) -> Result<Self, ConfigError> {
         let address = BackendConfig::take(fields)?;
-        let identity_files = fields.text("identity_file")?.map(PathBuf::from).into_iter().collect();
-        let label = fields.text("label")?.unwrap_or_else(|| number.to_string());
+        let identity_files =
+            fields.clone().text("identity_file")?.map(PathBuf::from).into_iter().collect();
+        let label = fields.non_empty_text("label")?.unwrap_or_else(|| number.to_string());
         Ok(Self { label, identity_files, ..Self::new(address) })
-    }
-
-    /// Takes what a reader needs of a target of `-auto-backup`. Returns whether it is such a one.
-    pub(crate) fn take_backup_fields(&mut self, fields: &mut Fields) -> Result<bool, ConfigError> {
-        let has = |name| fields.peek(name).is_some();
-        let is_of_backups = ["interval", "schedule", "log", "keep"].into_iter().any(has);
-        self.lacks_log = is_of_backups && !has("log");
-        if let Some(Ok(mut keys)) = fields.take("encrypt").map(|it| Fields::new("in encrypt", it)) {
-            self.identity_files.extend(keys.text("identity_file")?.map(PathBuf::from));
-        }
-        Ok(is_of_backups)
     }
 
     pub(crate) fn identities(&self) -> Result<Identities, KeyError> {

@@ -9,7 +9,6 @@ use super::fetch::BackupCandidates;
 use super::location::TargetLocation;
 use super::moment::{Moment, Point};
 use super::store::ArchiveError;
-use crate::fields::Fields;
 use crate::util::stop::Stop;
 
 /// What has passed the checks.
@@ -26,16 +25,15 @@ pub(crate) struct VerifiedBackup {
     pub(crate) question: Option<String>,
 }
 
-/// Checks the newest backup, and the archive if the other `fields` of the target name a log. It
+/// Checks the newest backup, and the archive if the target has a log. It
 /// works in the empty folder `scratch`. Unlike a restore, it never turns to an older backup.
 pub(crate) fn verify(
     location: &TargetLocation,
-    mut fields: Fields,
+    has_log: bool,
     command: &str,
     scratch: &Path,
 ) -> Result<VerifiedBackup, ArchiveError> {
     let (stop, locations) = (Stop::default(), std::slice::from_ref(location));
-    let has_log = ["log", "at", "before"].iter().any(|name| fields.take(name).is_some());
     let verify = |takes_any| -> Result<VerifiedBackup, FetchError> {
         let way = if has_log { "--at latest" } else { "--newest-copy" };
         let options =

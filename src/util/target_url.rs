@@ -8,6 +8,7 @@ use std::path::Path;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::Value;
 
+use crate::util::advice::shell_word;
 use crate::util::json::json;
 
 /// The name of the backups in the folder of a URL. Stored targets depend on it.
@@ -28,6 +29,9 @@ const ENCODED: &AsciiSet =
 /// The parameters that become fields of `sub`.
 const OF_SUB: [&str; 6] =
     ["endpoint", "region", "force_path_style", "ca_cert", "credentials_path", "storage_class"];
+
+/// Those of them that say where a bucket is.
+const OF_SERVICE: [&str; 3] = ["endpoint", "region", "force_path_style"];
 
 /// Those that become fields of `keep`.
 const OF_KEEP: [&str; 3] = ["daily", "weekly", "monthly"];
@@ -126,8 +130,7 @@ impl<'a> TargetUrl<'a> {
             _ if value.starts_with("AGE-SECRET-KEY-") => "no secret key",
             _ if self.kind == "file" && OF_SUB.contains(&name) => "left out for a folder",
             "keep" if !value.ends_with(char::is_alphabetic) => "a duration, such as 30d",
-            // Who means months would keep minutes.
-            "keep" if value.strip_suffix('m').is_some_and(|it| it.parse::<u64>().is_ok()) => {
+            "keep" if bare_minutes(&value).is_some() => {
                 "like 180d for six months, or 0h6m for six minutes"
             }
             "name" if value.contains('/') => "a plain file name",
@@ -147,6 +150,13 @@ impl<'a> TargetUrl<'a> {
     /// A parameter that only `-auto-restore` takes, if it has one.
     pub(crate) fn restore_parameter(&self) -> Option<&'static str> {
         OF_RESTORE.into_iter().find(|name| self.value(name).is_some())
+    }
+
+    /// Whether a client may follow it when a node names it. It must name no file of the client, and
+    /// no host that would get the client's token for Google.
+    pub(crate) fn is_safe_from_node(&self) -> bool {
+        let is_safe = |name| name == "name" || self.kind == "s3" && OF_SERVICE.contains(&name);
+        self.parameters.iter().all(|(name, _)| is_safe(*name))
     }
 
     /// The target as a file would have it.
@@ -209,6 +219,28 @@ impl<'a> TargetUrl<'a> {
     }
 }
 
+/// The number of a retention such as `6m`. It counts minutes, but its author may mean months.
+pub(crate) fn bare_minutes(keep: &str) -> Option<u32> {
+    keep.trim().strip_suffix('m')?.parse().ok()
+}
+
+/// The URL of the backups `name` in a `folder` such as `s3://bucket/app`. `sub` gives its fields.
+pub(crate) fn of_place(
+    folder: &str,
+    name: &str,
+    sub: impl Fn(&str) -> Option<String>,
+) -> Option<String> {
+    let place = utf8_percent_encode(folder, ENCODED).to_string();
+    let mut url = TargetUrl::parse(&place).ok()?;
+    url.add("name", name.to_owned()).ok()?;
+    for name in OF_SERVICE {
+        if let Some(value) = sub(name) {
+            url.add(name, value).ok()?;
+        }
+    }
+    Some(url.to_text())
+}
+
 /// Whether it begins with a scheme, known or not.
 pub(crate) fn is_url(text: &str) -> bool {
     let is_scheme = |it: &str| !it.is_empty() && it.bytes().all(|it| it.is_ascii_alphanumeric());
@@ -222,12 +254,15 @@ pub(crate) fn url_in(source: &Path) -> Option<&str> {
 
 /// A file or a URL as the value of `--from` in a printed command.
 pub(crate) fn for_reader(source: &Path) -> String {
+    shell_word(&reader_part(source))
+}
+
+/// A file, or a URL with only the parameters that a reader needs.
+pub(crate) fn reader_part(source: &Path) -> String {
     let Some(text) = url_in(source) else { return source.display().to_string() };
     let Ok(mut url) = TargetUrl::parse(text) else { return "URL".to_owned() };
     url.parameters.retain(|(name, _)| OF_SUB.contains(name) || OF_READER.contains(name));
-    let text = url.to_text();
-    let is_plain = text.chars().all(|it| it.is_alphanumeric() || "-._/:%".contains(it));
-    if is_plain { text } else { format!("'{}'", text.replace('\'', "%27")) }
+    url.to_text()
 }
 
 /// A `+` stays, because a time may have one.

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::change::parse_request;
-use super::trial::try_on_members;
 use super::values::{checked, refusal, shown};
 use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
@@ -18,7 +17,9 @@ use crate::api::monitoring::differences::compare::{
 };
 use crate::api::params::{QueryFlag, RequestOrigin};
 use crate::auth::UsersImport;
-use crate::backup::{Board, ClusterTarget, FileTargets, InheritedTargets, TargetChange};
+use crate::backup::{
+    Board, ClusterTarget, FileTargets, InheritedTargets, TargetChange, TargetError,
+};
 use crate::cdc;
 use crate::node::StateError;
 use crate::settings::{CDC_OFF, ClusterState, ClusterValue, NamedValues, Setting};
@@ -51,8 +52,13 @@ pub(super) struct BoxFiles {
 impl BoxFiles {
     pub(super) fn without_users(api: &Api) -> Result<Self, ApiError> {
         let file = api.settings.backups.as_ref().and_then(Board::file);
-        let FileTargets { shared, mut unshared, notices } =
+        let FileTargets { shared, mut unshared, notices, .. } =
             file.as_deref().map(FileTargets::read).transpose()?.unwrap_or_default();
+        if let Some(board) = &api.settings.backups {
+            // The cluster must not get a change that this box holds back. `/status` shows an error.
+            board.reload().ok();
+            board.held().map_or(Ok(()), |why| Err(TargetError::Held(why)))?;
+        }
         let mut files = Self { values: api.node.setting_values().flags.clone(), ..Self::default() };
         for target in shared {
             match target.check(api.node.folder()) {
@@ -222,9 +228,8 @@ fn import_as_leader(call: &RouteCall<'_, '_>, request: ImportRequest) -> RouteRe
     };
     let (mut new, mut warnings) = (files.targets.clone(), files.warnings.clone());
     new.retain(|target| known_target(&call.node.cluster_state().get(), target).is_none());
-    new.iter().try_for_each(|target| target.check(call.node.folder()))?;
     if !new.is_empty() {
-        warnings.extend(try_on_members(call.api, &new, force)?);
+        warnings.extend(call.api.admit_targets(&new, force)?);
     }
     let changes = call.change_state(|state| files.add_to(state))?;
     call.api.reload_targets();

@@ -49,6 +49,19 @@ impl Api {
         self.settings.backups.as_ref().map(Board::tested_summaries).unwrap_or_default()
     }
 
+    /// Judges targets that the cluster is to take, and has the members try them. Returns warnings.
+    pub(super) fn admit_targets(
+        &self,
+        targets: &[ClusterTarget],
+        is_forced: bool,
+    ) -> Result<Vec<String>, ApiError> {
+        let (in_effect, mut warnings) = (self.target_summaries(), Vec::new());
+        for target in targets {
+            warnings.extend(target.review(&in_effect, self.node.folder())?);
+        }
+        Ok([try_on_members(self, targets, is_forced)?, warnings].concat())
+    }
+
     /// Has the members put the cluster's targets into effect now. One that is late does so at
     /// its next poll.
     pub(in crate::api) fn reload_targets(&self) {
@@ -103,7 +116,7 @@ pub(in crate::api) fn add(call: &mut RouteCall<'_, '_>) -> RouteResult {
         !it.allow_cleartext && it.targets.iter().any(ClusterTarget::has_secret)
     })?;
     check(call, &targets)?;
-    let mut warnings = try_on_members(call.api, &targets, force)?;
+    let mut warnings = call.api.admit_targets(&targets, force)?;
     if !force {
         for target in &targets {
             warnings.extend(target.check_no_other_writer(&call.api.node).map_err(ApiError::from)?);
@@ -115,7 +128,6 @@ pub(in crate::api) fn add(call: &mut RouteCall<'_, '_>) -> RouteResult {
     warnings.extend(backup::shortfalls(&call.api.target_summaries(), &before).iter().map(|less| {
         format!("the cluster now {less}. If you did not mean that, add the earlier file again")
     }));
-    warnings.extend(targets.iter().filter_map(|it| it.lifecycle_advice(call.node.folder())));
     Ok(call.json(&json!({ "targets": added, "warnings": warnings })))
 }
 
@@ -125,7 +137,6 @@ fn check(call: &RouteCall<'_, '_>, targets: &[ClusterTarget]) -> Result<(), ApiE
         return Err(ApiError::Text(400, "nothing was changed: targets is empty".to_owned()));
     }
     add_all(targets, &mut ClusterState::clone(&call.node.cluster_state().get()))?;
-    targets.iter().try_for_each(|target| target.check(call.node.folder()))?;
     let older = call.node.members_not_upgraded();
     if older.is_empty() { Ok(()) } else { Err(StateError::<ApiError>::NotUpgraded(older).into()) }
 }

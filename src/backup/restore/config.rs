@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use super::{Restore, USED};
 use crate::backends::{BackendPurpose, command};
-use crate::backup::config;
-use crate::encrypt::Identities;
+use crate::backup::TargetSpec;
 use crate::fields::expand::EnvLookup;
 use crate::fields::{ConfigError, Fields, forbid};
 use crate::os::fs;
@@ -70,9 +69,7 @@ pub(in crate::backup) fn parse(
     lookup: EnvLookup<'_>,
     stop: &Stop,
 ) -> Result<AutoRestoreConfig, ConfigError> {
-    let targets = config::parse_each(text, lookup, |number, fields| {
-        RestoreTargetConfig::parse(number, fields, stop)
-    })?;
+    let targets = TargetSpec::parse_each(text, lookup, |spec| RestoreTargetConfig::of(spec, stop))?;
     let continues_on_failure = targets.iter().all(|target| target.continues_on_failure);
     // In all other cases, the file says what to do about a target that is away.
     if let [only] = &targets[..]
@@ -126,10 +123,10 @@ enum ConfiguredMoment {
 }
 
 impl RestoreTargetConfig {
-    fn parse(number: usize, mut fields: Fields, stop: &Stop) -> Result<Self, ConfigError> {
-        let mut location = TargetLocation::take(number, &mut fields)?;
-        let has_encrypt = fields.peek("encrypt").is_some();
-        let is_of_backups = location.take_backup_fields(&mut fields)?;
+    fn of(spec: TargetSpec, stop: &Stop) -> Result<Self, ConfigError> {
+        let TargetSpec { location, is_of_backups, mut fields, .. } = spec;
+        let has_encrypt = fields.take("encrypt").is_some();
+        fields.take("identity_file");
         if is_of_backups {
             for name in OF_BACKUPS {
                 fields.take(name);
@@ -210,8 +207,8 @@ fn commands_in(file: &Path) -> Vec<ConfiguredCommand> {
         let words = command::parse("command", sub.take("command")).ok()??;
         Some(ConfiguredCommand { words, has_fetch: sub.take("fetch").is_some() })
     };
-    let targets = TargetLocation::read(file, &Identities::default()).unwrap_or_default();
-    targets.into_iter().filter_map(|(target, _)| command(target.address.sub)).collect()
+    let targets = TargetSpec::read(file).unwrap_or_default();
+    targets.into_iter().filter_map(|target| command(target.location.address.sub)).collect()
 }
 
 #[cfg(test)]

@@ -5,8 +5,8 @@
 use std::path::Path;
 
 use crate::backends::{BackendError, BackendPurpose, CATALOGUE, LOG, versions};
+use crate::backup::TargetSpec;
 use crate::backup::shared::destination::TargetDestination;
-use crate::encrypt::Identities;
 use crate::os::fs;
 use crate::restore::TargetLocation;
 use crate::util::stop::Stop;
@@ -30,11 +30,11 @@ pub(super) fn is_first_start(
         return Ok(false);
     }
     let place = |target: &TargetLocation| TargetDestination::on_this_box(&target.address);
-    let written = TargetLocation::read(backup, &Identities::default()).unwrap_or_default();
+    let written = TargetSpec::read(backup).unwrap_or_default();
     let mut verdict = Ok(true);
     for target in targets {
         match place(target) {
-            own if written.iter().all(|(it, _)| place(it) != own) => return Ok(false),
+            own if written.iter().all(|it| place(&it.location) != own) => return Ok(false),
             TargetDestination::Folder { folder, .. } if is_absent(&folder) => {
                 verdict = Err(AbsentFolder(folder.display().to_string()));
             }

@@ -36,6 +36,7 @@ impl CombinedTargets {
                 let known = target.plan(data).map(|it| TargetSummary::of(&it)).unwrap_or_default();
                 all.summaries.push(TargetSummary {
                     keep_ms: known.keep_ms,
+                    keep: known.keep,
                     append_only: known.append_only,
                     label: all.free_label(target),
                     cluster_label: Some(target.label().to_owned()),

@@ -2,12 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use crate::backends::BackendConfig;
 use crate::os::fs;
-use crate::util::hex;
 use crate::util::json::json;
+use crate::util::{hex, target_url};
 
 /// Enough to tell a cluster's few targets apart.
 const HASH_BYTES: usize = 8;
@@ -32,7 +33,7 @@ pub(in crate::backup) enum TargetDestination {
 }
 
 impl TargetDestination {
-    pub(super) fn of(address: &BackendConfig) -> Self {
+    pub(in crate::backup) fn of(address: &BackendConfig) -> Self {
         let text = |name| address.sub.clone().text(name).ok().flatten().unwrap_or_default();
         let (bucket, name) = (text("bucket"), text("name"));
         let url = match address.kind.as_str() {
@@ -56,7 +57,7 @@ impl TargetDestination {
     }
 
     /// As `/status` names it.
-    pub(super) fn describe(&self) -> String {
+    pub(in crate::backup) fn describe(&self) -> String {
         match self {
             Self::Folder { folder, name } => format!("dir:{}, file:{name}", folder.display()),
             Self::Bucket { url, .. } => url.clone(),
@@ -66,10 +67,28 @@ impl TargetDestination {
     }
 
     /// Equal on all nodes that have this destination.
-    pub(super) fn id(&self) -> String {
+    pub(in crate::backup) fn id(&self) -> String {
         let host = if let Self::Bucket { host, .. } = self { host.as_str() } else { "" };
         short_hash(&json!([self.describe(), host]).to_string())
     }
+}
+
+/// The URL with which a client can read a target. It holds no secret, so a command has none.
+pub(super) fn reader_url(address: &BackendConfig) -> Option<String> {
+    let whole = match TargetDestination::of(address) {
+        TargetDestination::Folder { folder, name } => {
+            format!("file://{}/{name}", std::path::absolute(folder).ok()?.to_str()?)
+        }
+        TargetDestination::Bucket { url, .. } => url,
+        TargetDestination::Command { .. } => return None,
+    };
+    let (folder, name) = whole.rsplit_once('/')?;
+    target_url::of_place(folder, name, |field| match address.sub.peek(field) {
+        Some(Value::String(text)) => Some(text).filter(|text| !text.is_empty()),
+        Some(other) => Some(other.to_string()),
+        // A URL has another default than a file.
+        None => (field == "force_path_style" && address.kind == "s3").then(|| "false".to_owned()),
+    })
 }
 
 fn host_of(endpoint: &str) -> &str {

@@ -6,12 +6,12 @@ use serde_json::Value;
 
 use super::record::{ClusterTarget, TargetError};
 use crate::backends::{lasting_s3_keys, s3_region_in_environment, source};
-use crate::backup::config;
+use crate::backup::{TargetSpec, config};
 use crate::encrypt::Recipients;
 use crate::fields::{ConfigError, expand};
 use crate::util::json::json;
 use crate::util::target_url::{is_url, url_in};
-use crate::{restore, text, tls};
+use crate::{text, tls};
 
 /// A key or a few certificates. Eight targets must leave most of the cluster state to others.
 const NAMED_FILE_BYTES_MAX: usize = 16 << 10;
@@ -22,6 +22,8 @@ const NO_IDENTITY: &str = "the secret key in identity_file is not shared. A box 
 /// The targets of a file, with this machine's variables and files in place of their names.
 #[derive(Default)]
 pub(crate) struct FileTargets {
+    /// All targets as they are written.
+    pub(crate) specs: Vec<TargetSpec>,
     pub(crate) shared: Vec<ClusterTarget>,
     /// A sentence for each target that cannot be the cluster's.
     pub(crate) unshared: Vec<String>,
@@ -31,12 +33,13 @@ pub(crate) struct FileTargets {
 
 impl FileTargets {
     pub(crate) fn read(file: &Path) -> Result<Self, TargetError> {
+        let mut all = Self::default();
         let (given, probed) = config::read_file("auto-backup", file, |text, lookup| {
+            all.specs = TargetSpec::parse_each(text, lookup, Ok)?;
             let given = source::parse(text, lookup)?;
             if is_url(text) {
                 return Ok((given.clone(), given));
             }
-            restore::parse_targets(given.clone(), |_, _| Ok(()))?;
             // A target that this changes names a variable that only the service may have.
             let all_set = |name: &str| {
                 let is_variable = name.len() > 1 && !name.contains(char::is_lowercase);
@@ -44,7 +47,6 @@ impl FileTargets {
             };
             Ok((given, expand::parse(text, &all_set)?))
         })?;
-        let mut all = Self::default();
         for (number, (given, probed)) in (1..).zip(list(given).into_iter().zip(list(probed))) {
             let (mut target, mut probed) =
                 (ClusterTarget::from(given), ClusterTarget::from(probed));

@@ -45,8 +45,12 @@ impl InheritedTargets {
                 continue;
             }
             state.remove::<ClusterTarget>(old.label());
-            for same in new.iter_mut().filter(|it| it.id() == old.id() && it.label().is_empty()) {
-                same.0["label"] = json!(old.label());
+            for same in new.iter_mut().filter(|it| it.id() == old.id()) {
+                if same.check_replaces(&old).is_err() {
+                    same.clone_from(&old);
+                } else if same.label().is_empty() {
+                    same.0["label"] = json!(old.label());
+                }
             }
         }
         self.following.clear();

@@ -8,10 +8,13 @@ use serde_json::Value;
 use super::destination::TargetDestination;
 use super::folder;
 use super::inherited::InheritedTargets;
+use super::summary::TargetSummary;
 use crate::backends::{BackendConfig, S3_REGION_DEFAULT};
 use crate::backup::config::{self, BackupPlan};
+use crate::backup::safeguards::{Lapse, Safeguards};
+use crate::backup::spec::TargetSpec;
 use crate::encrypt::Recipients;
-use crate::fields::{ConfigError, Fields, use_older_units};
+use crate::fields::{ConfigError, use_older_units};
 use crate::restore::TARGETS_MAX;
 use crate::settings::{ClusterState, Record};
 use crate::tls;
@@ -60,16 +63,16 @@ pub(crate) enum TargetError {
          target first"
     )]
     LabelTaken { label: String, place: String },
-    #[error(
-        "the target at {0} is encrypted: keep its \"encrypt\", or set \"encrypt\": false. With a \
-         URL, give --recipient again, or add ?encrypt=false"
-    )]
-    WasEncrypted(String),
+    #[error("the target at {0} {1}")]
+    Weakened(String, Lapse),
     #[error(
         "another cluster still writes to {place}, last at {time}. Give a drill a target of its \
          own. If that cluster is gone now, restore its last writes first, or insist with --force"
     )]
     InUse { place: String, time: String },
+    /// The sentence says which change of the box's file is not in effect.
+    #[error("{0}")]
+    Held(String),
     #[error("two targets have the destination {0}: keep one of them")]
     Twice(String),
     #[error("the cluster has {TARGETS_MAX} targets already: remove one first")]
@@ -165,7 +168,35 @@ impl ClusterTarget {
     }
 
     pub(super) fn address(&self) -> Result<BackendConfig, ConfigError> {
-        BackendConfig::take(&mut Fields::new("for the target", self.0.clone())?)
+        Ok(TargetSpec::of_record(self.0.clone())?.location.address)
+    }
+
+    fn safeguards(&self) -> Result<Safeguards, ConfigError> {
+        TargetSpec::of_record(self.0.clone())?.safeguards()
+    }
+
+    /// Fails if it would drop a safeguard of `old` without saying so.
+    pub(super) fn check_replaces(&self, old: &Self) -> Result<(), TargetError> {
+        old.safeguards().map_or(Ok(()), |old| self.check_keeps(&old))
+    }
+
+    fn check_keeps(&self, old: &Safeguards) -> Result<(), TargetError> {
+        let lapse = self.safeguards()?.lapses(old).first().copied();
+        lapse.map_or(Ok(()), |lapse| Err(TargetError::Weakened(self.place(), lapse)))
+    }
+
+    /// Judges a new target on the leader, which has the targets `in_effect`. Returns the warnings.
+    pub(crate) fn review(
+        &self,
+        in_effect: &[TargetSummary],
+        data: &Path,
+    ) -> Result<Vec<String>, TargetError> {
+        let (plan, place) = (self.plan(data)?, self.place());
+        let old = in_effect.iter().find(|it| it.id == self.id()).map(Safeguards::of_summary);
+        old.iter().try_for_each(|old| self.check_keeps(old))?;
+        let mut warnings = plan.stated.warnings(old.as_ref(), &place);
+        warnings.extend(plan.is_append_only.then(|| lifecycle_advice(&plan, &place)));
+        Ok(warnings)
     }
 
     /// Fails if the target would give its sender power over a box.
@@ -203,19 +234,6 @@ impl ClusterTarget {
         self.plan(data).map(drop)
     }
 
-    /// Says how to limit the size of a target at which the nodes remove nothing.
-    pub(crate) fn lifecycle_advice(&self, data: &Path) -> Option<String> {
-        let (plan, place) = (self.plan(data).ok().filter(|it| it.is_append_only)?, self.place());
-        let rule = match plan.lifecycle_days() {
-            Some(days) => format!("each file for at least {days} days"),
-            None => "each file for longer than the oldest backup that you need".to_owned(),
-        };
-        Some(format!(
-            "{place} is append-only. Remove old files with quorlite prune, or with a lifecycle rule \
-             that keeps {rule}"
-        ))
-    }
-
     /// Its settings on the node with this data directory. No variable is expanded.
     pub(in crate::backup) fn plan(&self, data: &Path) -> Result<BackupPlan, TargetError> {
         self.check_rules()?;
@@ -225,7 +243,10 @@ impl ClusterTarget {
             // The box's AWS_REGION would make it depend on who leads.
             value["sub"]["region"] = json!(S3_REGION_DEFAULT);
         }
-        Ok(BackupPlan { is_from_cluster: true, ..config::parse_value(value, data)? })
+        Ok(BackupPlan {
+            is_from_cluster: true,
+            ..config::plan(TargetSpec::of_record(value)?, data)?.0
+        })
     }
 
     pub(super) fn lacks_region(&self) -> bool {
@@ -260,11 +281,8 @@ impl ClusterTarget {
         let change = match old {
             None => TargetChange::Added,
             Some(old) if old == new => TargetChange::Unchanged,
-            // The leader would refuse each later backup.
-            Some(old) if old.0["encrypt"].is_object() && new.0["encrypt"].is_null() => {
-                return Err(TargetError::WasEncrypted(old.place()));
-            }
             Some(old) => {
+                new.check_replaces(&old)?;
                 state.remove::<Self>(old.label());
                 TargetChange::Changed
             }
@@ -282,4 +300,16 @@ impl ClusterTarget {
         InheritedTargets::release(&target, state);
         Ok(target)
     }
+}
+
+/// Says how to limit the size of a target at which the nodes remove nothing.
+fn lifecycle_advice(plan: &BackupPlan, place: &str) -> String {
+    let rule = match plan.lifecycle_days() {
+        Some(days) => format!("each file for at least {days} days"),
+        None => "each file for longer than the oldest backup that you need".to_owned(),
+    };
+    format!(
+        "{place} is append-only. Remove old files with quorlite prune, or with a lifecycle rule \
+         that keeps {rule}"
+    )
 }

@@ -2,8 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::destination::{TargetDestination, short_hash};
+use super::destination::{TargetDestination, reader_url, short_hash};
 use crate::backup::config::{BackupFrequency, BackupPlan};
+use crate::backup::policy::RetentionPolicy;
+use crate::backup::spec::TargetSpec;
 use crate::backup::timetable::AGE_MAX;
 use crate::util::json::json;
 use crate::{duration, os};
@@ -28,6 +30,8 @@ pub(crate) struct TargetSummary {
     /// Its name in the cluster, unless only the file has it.
     pub(crate) cluster_label: Option<String>,
     pub(crate) place: String,
+    /// Where a client can read it with its own keys.
+    pub(crate) url: Option<String>,
     /// Equal for the same destination.
     pub(crate) id: String,
     pub(crate) source: TargetSource,
@@ -39,6 +43,7 @@ pub(crate) struct TargetSummary {
     pub(crate) log_ms: Option<i64>,
     /// The span of `keep`, if that is its only rule.
     pub(crate) keep_ms: Option<i64>,
+    pub(in crate::backup) keep: Option<RetentionPolicy>,
     pub(crate) append_only: bool,
     /// The beginning of each key that it encrypts to.
     pub(crate) recipients: Vec<String>,
@@ -75,11 +80,22 @@ impl TargetSummary {
             log: log.map(duration::print),
             log_ms,
             keep_ms,
+            keep: plan.keep,
+            url: reader_url(&plan.address),
             append_only: plan.is_append_only,
             recipients,
             digest: short_hash(&settings.to_string()),
             error: None,
         }
+    }
+
+    /// Gives the target that was read from `url` the label, the log and the retention of this one.
+    pub(crate) fn complete(&self, mut spec: TargetSpec) -> TargetSpec {
+        (spec.location.label, spec.location.lacks_log) = (self.label.clone(), self.log.is_none());
+        spec.fields.set("log", json!(self.log));
+        spec.fields.set("keep", json!(self.keep));
+        spec.fields.set("append_only", json!(self.append_only));
+        TargetSpec { has_default_keep: false, ..spec }
     }
 
     fn shortfall(&self, other: &Self) -> Option<String> {

@@ -2,7 +2,7 @@
 //!
 //! | the user names          | the state comes from                                        |
 //! |-------------------------|-------------------------------------------------------------|
-//! | no archive              | the cluster                                                 |
+//! | no archive              | the cluster; its targets for `latest`, or if it lacks a key |
 //! | `--from`, `--timeline`  | that archive                                                |
 //! | only `QUORLITE_ARCHIVE` | the local past if the cluster writes that archive, else it  |
 
@@ -12,7 +12,7 @@ use super::on_node::NodeState;
 use super::search::ArchiveOptions;
 use super::state::PastState;
 use super::targets::ARCHIVE_VARIABLE;
-use crate::client::failure::Failure;
+use crate::client::failure::{Failure, Status};
 use crate::client::history::warn_of_shared_entry;
 use crate::client::interrupt::TempPath;
 use crate::client::local::{LocalDatabase, OnBrokenIndex};
@@ -33,19 +33,19 @@ impl FoundState {
         moment: Moment,
         session: &mut Session,
     ) -> Result<Self, Failure> {
-        let is_latest = moment == Moment::Latest;
-        if origin.is_given() || is_latest && ArchiveOptions::is_in_environment() {
+        // `latest` is asked for after a loss, when the node's own latest state is an empty one.
+        if origin.is_given() || moment == Moment::Latest {
             return Self::in_archive(origin, moment, session);
         }
-        // `latest` is asked for after a loss, when the node's own latest state is an empty one.
-        if is_latest {
-            return Err(Failure::usage(format!(
-                "latest is the end of an archive: name the file of -auto-backup with --from, or in \
-                 {ARCHIVE_VARIABLE}. For the cluster's present state, give the time now"
-            )));
-        }
         if !ArchiveOptions::is_in_environment() {
-            return Ok(Self::announced(NodeState::find(moment, None, session)?, moment, session));
+            return match NodeState::find(moment, None, session) {
+                Ok(state) => Ok(Self::announced(state, moment, session)),
+                Err(failure) if failure.status == Status::Usage => {
+                    origin.open_with_own_key(session).ok_or(failure)?;
+                    Self::in_archive(origin, moment, session)
+                }
+                Err(failure) => Err(failure),
+            };
         }
         let archive = origin.open(moment, session).map_err(|mut failure| {
             if session.client.fetch("db/archive?index=1&no_archive").is_ok_and(|page| {

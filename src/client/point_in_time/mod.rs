@@ -5,7 +5,8 @@
 //! | moment  | the options that ask for a past state         |
 //! | found   | chooses between the cluster and an archive    |
 //! | on_node | asks the cluster                              |
-//! | targets | reads the configuration of the backup targets |
+//! | targets | finds the backup targets                      |
+//! | of_cluster | asks the cluster for them                  |
 //! | search  | chooses the timeline and finds the entry      |
 //! | state   | rebuilds the database at that entry           |
 //! | cache   | keeps rebuilt databases for the next command  |
@@ -15,6 +16,7 @@ mod cache;
 mod files;
 mod found;
 mod moment;
+mod of_cluster;
 mod on_node;
 mod search;
 mod state;
@@ -23,7 +25,8 @@ mod targets;
 pub(super) use files::{scratch_in, write_new};
 pub(super) use found::FoundState;
 pub(super) use moment::PastStateOptions;
+pub(super) use of_cluster::unnamed;
 pub(super) use on_node::NodeState;
 pub(super) use search::{ASK_EVERY, ArchiveOptions, WAIT_MAX};
 pub(super) use state::PastState;
-pub(super) use targets::{require_named_retention, targets};
+pub(super) use targets::{FoundTargets, config_file, targets};

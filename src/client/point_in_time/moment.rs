@@ -18,7 +18,6 @@ use crate::os;
 use crate::restore::{self, ArchiveError, BackupCandidates, FetchedBackup, Moment};
 use crate::storage::copies;
 use crate::util::stop::Stop;
-use crate::util::target_url::url_in;
 
 /// The options that name a moment.
 #[derive(Debug, clap::Args)]
@@ -39,7 +38,7 @@ impl PastStateOptions {
     pub(in crate::client) fn newest_backup(
         &self,
         output: Option<&Path>,
-        session: &Session,
+        session: &mut Session,
     ) -> Result<(PathBuf, FetchedBackup, TempPath), Failure> {
         let locations = self.origin.locations(session)?;
         let folder = output.map(folder_of_new).transpose()?.unwrap_or_else(inspect::scratch_folder);
@@ -66,7 +65,7 @@ impl PastStateOptions {
     pub(in crate::client) fn lineage(
         &self,
         state: &FoundState,
-        session: &Session,
+        session: &mut Session,
     ) -> Result<Lineage, Failure> {
         let (timeline, is_named) = match state {
             FoundState::Archive(state) => (state.archive.timeline(), state.is_named),
@@ -101,13 +100,13 @@ impl PastStateOptions {
         self.origin.find(state.moment(), session).ok().map(|(state, _)| state)
     }
 
-    /// Finds the moment; `None` if the options ask for none. A URL alone means the end of its log.
+    /// Finds the moment; `None` if the options ask for none. `--from` alone means the end of the log.
     pub(in crate::client) fn locate(
         &self,
         is_offline: bool,
         session: &mut Session,
     ) -> Result<Option<FoundState>, Failure> {
-        let usual = self.origin.from.as_deref().and_then(url_in).map(|_| Moment::Latest);
+        let usual = self.origin.from.as_ref().map(|_| Moment::Latest);
         match self.at.or(self.before.map(Moment::Before)).or(usual) {
             Some(moment) if is_offline => {
                 FoundState::in_archive(&self.origin, moment, session).map(Some)

@@ -1,10 +1,12 @@
 //! `--from` and `--timeline`: chooses a timeline at the targets, and finds a moment in it.
 
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 use std::time::Duration;
 
 use serde_json::Value;
 
+use super::of_cluster::unnamed;
 use super::state::PastState;
 use super::targets::{ARCHIVE_VARIABLE, config_file, targets};
 use crate::client::failure::Failure;
@@ -71,17 +73,20 @@ impl ArchiveOptions {
 
     pub(in crate::client) fn locations(
         &self,
-        session: &Session,
+        session: &mut Session,
     ) -> Result<Vec<TargetLocation>, Failure> {
-        let targets = targets(self.from.as_deref(), session)?;
-        let locations: Vec<_> = targets.into_iter().map(|(location, _)| location).collect();
+        // One command may look for its targets several times.
+        static WARNED: Once = Once::new();
+        let found = targets(self.from.as_deref(), session)?;
+        WARNED.call_once(|| found.unread.iter().for_each(warn));
+        let locations: Vec<_> = found.specs.into_iter().map(|spec| spec.location).collect();
         if locations.iter().any(TargetLocation::has_keys) {
             private_folder::enter()?;
         }
         Ok(locations)
     }
 
-    fn open_all(&self, session: &Session) -> Result<ArchiveSet, Failure> {
+    fn open_all(&self, session: &mut Session) -> Result<ArchiveSet, Failure> {
         Ok(ArchiveSet::open(
             &self.locations(session)?,
             self.timeline_options(),
@@ -106,6 +111,20 @@ impl ArchiveOptions {
         let mut archives = self.open_all(session)?;
         let is_there = live_cluster::prefer_own_timelines(&mut archives, &mut session.client);
         Ok(is_there.then(|| archives.pick(Moment::Latest, &mut warn)).transpose()?)
+    }
+
+    /// The cluster's archive, if this client has a secret key and so may read more than the leader.
+    pub(in crate::client) fn open_with_own_key(&self, session: &mut Session) -> Option<Archive> {
+        if session.client.settings().identity_files.is_empty() || Self::is_in_environment() {
+            return None;
+        }
+        self.open_live(session).ok()?
+    }
+
+    /// Fails if only the cluster could tell the targets.
+    pub(in crate::client) fn check_offline(&self) -> Result<(), Failure> {
+        let named = config_file(self.from.as_deref());
+        named.map(drop).ok_or_else(|| unnamed("--offline asks no node for its targets"))
     }
 
     pub(in crate::client) fn open(

@@ -61,7 +61,7 @@ On a terminal restore asks before it goes on. It does not ask in a script, where
 no terminal, or if FILE is -.
 
 --at and --before take a past state of the cluster in place of FILE. See: quorlite help archive
---from URL without them takes the end of the log at that target.
+--from without them takes the end of the log at that target.
 
 Example: quorlite restore --at '1 hour ago' -o earlier.db";
 
@@ -169,6 +169,9 @@ impl RestoreCommand {
                 return Err(Failure::usage("give a URL with --from: quorlite restore --from URL"));
             }
             return self.restore(file, None, session);
+        }
+        if self.offline {
+            self.past.origin.check_offline()?;
         }
         let with_hint = |failure| self.past.with_listing_hint(failure);
         if self.newest_copy {

@@ -101,7 +101,9 @@ impl RevertCommand {
         let mut ran = Ok(());
         if !self.origin.is_given() && !is_foreign {
             ran = dialogue.run_on_node(session);
-            if !has_archive || !dialogue.may_use_archive(&ran) {
+            if !dialogue.may_use_archive(&ran)
+                || !has_archive && self.origin.open_with_own_key(session).is_none()
+            {
                 return ran;
             }
         } else if dialogue.report.target.is_none() {

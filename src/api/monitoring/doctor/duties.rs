@@ -110,6 +110,11 @@ fn backups(name: &str, target: &Value, now: i64) -> HealthCheck {
                    write: quorlite backups now";
         check.warn("not verified", "the newest has not passed a verification", fix);
     }
+    if let Some(why) = target["keep_warning"].as_str() {
+        let fix =
+            "edit the target's file; if the target is the cluster's: quorlite backups add FILE";
+        check.warn("kept for minutes", why, fix);
+    }
     // A leader before 0.5.0 has only the warning.
     if let Some(why) = target.get("present_warning").unwrap_or(&target["warning"]).as_str() {
         check.warn("warning", why, "see what the target holds: quorlite backups");

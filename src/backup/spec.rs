@@ -1,0 +1,102 @@
+//! The one description of a target: from a URL, a file of backups or of restores, or the cluster.
+//!
+//! Parsing checks only what every use needs. A writer then asks for its plan, and `-auto-restore`
+//! for its goal. So a reader is not stopped by a field that names a variable of the writer's box.
+
+use std::path::Path;
+
+use serde_json::Value;
+
+use super::safeguards::Safeguards;
+use super::shared::destination::TargetDestination;
+use crate::backends::source;
+use crate::fields::expand::EnvLookup;
+use crate::fields::{ConfigError, Fields, forbid};
+use crate::restore::{ArchiveError, TargetLocation, parse_targets};
+use crate::util::advice::{Advice, advice};
+use crate::util::target_url::{TargetUrl, url_in};
+
+/// The newest supported version of the format.
+const VERSION_MAX: u64 = 1;
+
+/// One target, with the defaults of the form in which it was given.
+#[derive(Clone)]
+pub(crate) struct TargetSpec {
+    pub(crate) location: TargetLocation,
+    /// Whether it says how backups are made. A file of restores may only say where they are.
+    pub(super) is_of_backups: bool,
+    /// Whether `keep` is the default of a URL, which nobody has chosen.
+    pub(crate) has_default_keep: bool,
+    /// All but `version`, `type`, `sub` and `label`.
+    pub(crate) fields: Fields,
+}
+
+impl TargetSpec {
+    /// Reads a URL or a file, with the variables of this process.
+    pub(crate) fn read(given: &Path) -> Result<Vec<Self>, ArchiveError> {
+        let text = source::read(given).map_err(ConfigError::rule);
+        let all = text.and_then(|it| Self::parse_each(&it, &|name| std::env::var(name).ok(), Ok));
+        all.map_err(|why| {
+            ArchiveError::Usage(match url_in(given) {
+                Some(_) => format!("cannot use the URL: {why}"),
+                None => {
+                    format!("cannot use {} as the file of -auto-backup: {why}", given.display())
+                }
+            })
+        })
+    }
+
+    /// Parses a URL or the text of a file. An error of `validate` gets the target's position.
+    pub(super) fn parse_each<T>(
+        text: &str,
+        lookup: EnvLookup<'_>,
+        mut validate: impl FnMut(Self) -> Result<T, ConfigError>,
+    ) -> Result<Vec<T>, ConfigError> {
+        let has_default_keep = TargetUrl::parse(text).is_ok_and(|url| url.value("keep").is_none());
+        parse_targets(source::parse(text, lookup)?, |number, fields| {
+            validate(Self { has_default_keep, ..Self::parse(number, fields)? })
+        })
+    }
+
+    /// Parses a record of the cluster. No variable is expanded.
+    pub(super) fn of_record(record: Value) -> Result<Self, ConfigError> {
+        Self::parse(1, Fields::new("for the target", record)?)
+    }
+
+    fn parse(number: usize, mut fields: Fields) -> Result<Self, ConfigError> {
+        forbid(fields.count("version")?.unwrap_or(0) > VERSION_MAX, "invalid version")?;
+        let mut location = TargetLocation::take(number, &mut fields)?;
+        let has = |name| fields.peek(name).is_some();
+        let is_of_backups = ["interval", "schedule", "log", "keep"].into_iter().any(has);
+        location.lacks_log = is_of_backups && !has("log");
+        if let Some(Ok(mut keys)) = fields.peek("encrypt").map(|it| Fields::new("in encrypt", it)) {
+            location.identity_files.extend(keys.text("identity_file")?.map(Into::into));
+        }
+        Ok(Self { location, is_of_backups, has_default_keep: false, fields })
+    }
+
+    /// Identifies its destination.
+    pub(crate) fn id(&self) -> String {
+        TargetDestination::of(&self.location.address).id()
+    }
+
+    /// Whether it has a log, or names a moment of one.
+    pub(crate) fn has_log(&self) -> bool {
+        ["log", "at", "before"].iter().any(|name| self.fields.peek(name).is_some())
+    }
+
+    pub(crate) fn safeguards(&self) -> Result<Safeguards, ConfigError> {
+        Safeguards::parse(&self.fields, self.has_default_keep)
+    }
+
+    /// The options that `restore --from` needs for the newest state of these targets.
+    pub(crate) fn restore_options(all: &[Self]) -> Advice {
+        let lacks_key = |it: &Self| {
+            it.fields.peek("encrypt").is_some_and(|keys| keys.is_object())
+                && !it.location.has_keys()
+        };
+        Advice::default()
+            .and((!all.iter().any(Self::has_log)).then(|| advice!("--newest-copy")))
+            .and(all.iter().any(lacks_key).then(|| advice!("--identity KEY_FILE")))
+    }
+}

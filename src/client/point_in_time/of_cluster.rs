@@ -1,0 +1,129 @@
+//! Asks the cluster for its targets, for a command whose user has named none.
+//!
+//! A node tells only where a target is. The client reads it with its own keys.
+
+use std::path::Path;
+
+use jiff::Timestamp;
+use serde::Deserialize;
+
+use super::targets::{ARCHIVE_VARIABLE, FoundTargets};
+use crate::backup::{TargetSpec, TargetSummary};
+use crate::client::failure::Failure;
+use crate::client::session::Session;
+use crate::client::{backup_targets, backups};
+use crate::restore::{ArchiveError, inventory};
+use crate::util::stop::Stop;
+use crate::util::target_url::TargetUrl;
+
+/// Why this client does not read a target of the cluster.
+#[derive(Debug, thiserror::Error)]
+enum UnreadTarget {
+    #[error("the node gives no URL that this client may follow")]
+    NoUrl,
+    #[error(transparent)]
+    Url(#[from] ArchiveError),
+    #[error("on this machine, its URL leads to another endpoint or key")]
+    OtherPlace,
+    #[error("the leader shows no backup in that folder")]
+    NoBackup,
+    #[error("on this machine, that folder does not show the leader's newest backup")]
+    OtherFolder,
+}
+
+/// The part of an [`inventory`] that tells one folder from another.
+#[derive(Default, Deserialize)]
+struct ShownInventory {
+    targets: Vec<ShownTarget>,
+}
+
+#[derive(Deserialize)]
+struct ShownTarget {
+    place: String,
+    histories: Vec<ShownHistory>,
+}
+
+#[derive(Deserialize)]
+struct ShownHistory {
+    cluster: Option<String>,
+    copies: Vec<ShownCopy>,
+}
+
+#[derive(Deserialize)]
+struct ShownCopy {
+    taken_at: Option<String>,
+}
+
+impl ShownTarget {
+    /// The time and the cluster of its newest backup.
+    fn newest(&self) -> Option<(Timestamp, &Option<String>)> {
+        let time = |copy: &ShownCopy| copy.taken_at.as_ref()?.parse().ok();
+        let all = self.histories.iter();
+        all.filter_map(|it| Some((it.copies.iter().filter_map(time).max()?, &it.cluster))).max()
+    }
+}
+
+/// Fails unless this client can read at least one.
+pub(super) fn find(session: &mut Session) -> Result<FoundTargets, Failure> {
+    let why = match ask(session) {
+        Ok(found) if !found.specs.is_empty() => return Ok(found),
+        Ok(found) if found.unread.is_empty() => "the cluster has no backup target".to_owned(),
+        Ok(found) => found.unread.join("; "),
+        Err(failure) => format!("the cluster does not tell its targets ({failure})"),
+    };
+    Err(unnamed(&why))
+}
+
+/// Asks the user to name the targets.
+pub(in crate::client) fn unnamed(why: &str) -> Failure {
+    Failure::usage(format!(
+        "{why}: name a URL or the file of -auto-backup with --from, or in {ARCHIVE_VARIABLE}"
+    ))
+}
+
+fn ask(session: &mut Session) -> Result<FoundTargets, Failure> {
+    let all = backup_targets::in_effect(session)?;
+    let mut of_leader = ShownInventory::default();
+    if all.iter().filter_map(|it| it.url.as_ref()).any(|url| url.starts_with("file:")) {
+        of_leader = serde_json::from_value(backups::call_leader("GET", session)?.json()?)
+            .map_err(|_| Failure::not_of_this_api())?;
+    }
+    let mut found = FoundTargets::default();
+    for target in &all {
+        match readable(target, &of_leader) {
+            Ok(spec) => found.specs.push(spec),
+            Err(why) => {
+                let TargetSummary { label, place, .. } = target;
+                found.unread.push(format!("target {label} ({place}) is not read, because {why}"));
+            }
+        }
+    }
+    Ok(found)
+}
+
+fn readable(
+    target: &TargetSummary,
+    of_leader: &ShownInventory,
+) -> Result<TargetSpec, UnreadTarget> {
+    let is_safe = |url: &&str| TargetUrl::parse(url).is_ok_and(|url| url.is_safe_from_node());
+    let url = target.url.as_deref().filter(is_safe).ok_or(UnreadTarget::NoUrl)?;
+    let spec = target.complete(TargetSpec::read(Path::new(url))?.pop().ok_or(UnreadTarget::NoUrl)?);
+    if spec.location.address.kind == "file" {
+        check_folder(&spec, of_leader)?;
+    } else if spec.id() != target.id {
+        return Err(UnreadTarget::OtherPlace);
+    }
+    Ok(spec)
+}
+
+/// The same path may be another disk here, with old backups or those of another cluster.
+fn check_folder(spec: &TargetSpec, of_leader: &ShownInventory) -> Result<(), UnreadTarget> {
+    let here = inventory([(spec.location.clone(), None)].into_iter(), || None, &Stop::default());
+    let here: ShownInventory = serde_json::from_value(here).unwrap_or_default();
+    let here = here.targets.first().ok_or(UnreadTarget::OtherFolder)?;
+    let there = of_leader.targets.iter().find(|it| Path::new(&it.place) == Path::new(&here.place));
+    let (time, cluster) = there.and_then(ShownTarget::newest).ok_or(UnreadTarget::NoBackup)?;
+    // The leader may have taken another backup since its answer.
+    let is_same = here.newest().is_some_and(|own| own.0 >= time && own.1 == cluster);
+    if is_same { Ok(()) } else { Err(UnreadTarget::OtherFolder) }
+}
