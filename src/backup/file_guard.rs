@@ -14,7 +14,7 @@ use crate::util::json::json;
 
 const FILE_NAME: &str = "backup-guards.json";
 
-/// The safeguards that were last in effect for the targets of this box's file.
+/// The safeguards that were last in effect on this box, by destination.
 pub(super) struct FileGuard {
     path: PathBuf,
     known: BTreeMap<String, Safeguards>,
@@ -28,26 +28,26 @@ impl FileGuard {
         Self { path, known: serde_json::from_slice(&bytes).unwrap_or_default() }
     }
 
-    /// Gives the plans of a file the safeguards that they must keep, and remembers the result.
-    pub(super) fn admit(&mut self, plans: &mut [BackupPlan]) {
-        let before = json!(self.known);
+    /// Gives the plans of a file the safeguards that they must keep.
+    pub(super) fn admit(&self, plans: &mut [BackupPlan]) {
         for plan in plans {
-            let destination = TargetDestination::on_this_box(&plan.address);
-            let (place, mut key) = (destination.describe(), destination.id());
-            // Several commands can have one id.
-            if matches!(destination, TargetDestination::Command { .. }) {
-                key += &plan.label;
-            }
-            let old = self.known.get(&key);
+            let place = TargetDestination::of(&plan.address).describe();
+            let old = self.known.get(&key_of(plan));
             if let Some(old) = old {
                 plan.keep_safeguards(old, &place);
             }
-            let mut now = plan.stated;
-            now.keep = plan.keep;
-            now.append_only = now.append_only.or(old.and_then(|old| old.append_only));
-            for warning in now.warnings(old, &place).iter().chain(&plan.held) {
+            for warning in plan.in_effect(old).warnings(old, &place).iter().chain(&plan.held) {
                 log::warn!("{warning}");
             }
+        }
+    }
+
+    /// The cluster's targets count too, because a target of the file may later stand in for one.
+    pub(super) fn remember(&mut self, running: &[BackupPlan]) {
+        let before = json!(self.known);
+        for plan in running {
+            let key = key_of(plan);
+            let now = plan.in_effect(self.known.get(&key));
             self.known.insert(key, now);
         }
         let after = json!(self.known);
@@ -61,7 +61,24 @@ impl FileGuard {
     }
 }
 
+fn key_of(plan: &BackupPlan) -> String {
+    match TargetDestination::on_this_box(&plan.address) {
+        // Several commands can have one id.
+        command @ TargetDestination::Command { .. } => command.id() + &plan.label,
+        other => other.id(),
+    }
+}
+
 impl BackupPlan {
+    fn in_effect(&self, old: Option<&Safeguards>) -> Safeguards {
+        let mut now = self.stated;
+        now.keep = self.keep;
+        if self.held.is_some() {
+            now.append_only = now.append_only.or(old.and_then(|old| old.append_only));
+        }
+        now
+    }
+
     fn keep_safeguards(&mut self, old: &Safeguards, place: &str) {
         for lapse in self.stated.lapses(old) {
             match lapse {

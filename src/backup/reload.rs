@@ -227,6 +227,7 @@ impl Reloader {
         let file = new.unwrap_or_else(|| state.file.clone());
         let CombinedTargets { plans, added, summaries } = self.combine(&file, &cluster);
         if must_restart || added != state.added {
+            state.guard.remember(&plans);
             let needs = BackupNeeds::of(&plans);
             let targets = config::open_all(plans, self.node.folder());
             self.replace(state, Configured::of(targets.map_err(ReloadError::invalid)?))?;

@@ -182,7 +182,7 @@ pub(crate) fn use_older_units(object: &mut Value, times: &[&str], sizes: &[&str]
         let older = match value.as_str().map(str::trim) {
             Some(text) if is_among(times) => duration::without_days(text).map(Value::from),
             Some(text) if is_among(sizes) && text.ends_with(['B', 'b']) => {
-                size::parse(text).map(Value::from)
+                size::parse(text).map(|bytes| bytes.to_string().into())
             }
             Some(_) | None => None,
         };

@@ -22,4 +22,6 @@ mod shared_targets;
 mod small;
 mod sync;
 pub(crate) mod test_target;
+#[cfg(test)]
+mod unnamed_targets;
 mod urls;

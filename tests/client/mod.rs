@@ -37,4 +37,6 @@ mod socket;
 mod sql;
 mod transcript;
 #[cfg(test)]
+mod units;
+#[cfg(test)]
 mod watch;

@@ -2,3 +2,4 @@
 
 mod data_directory;
 mod live_file;
+mod targets;

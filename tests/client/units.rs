@@ -1,0 +1,83 @@
+//! Each time takes `7d`, and each size `10MB`. The lists come from the programs and their source.
+
+use serde_json::json;
+
+use super::program::{quorlite, quorlite_alone};
+use crate::backups::test_target::TestTarget;
+use crate::support::server::{Options, Server, run};
+
+/// The options in a help text that take a time or a size, each with such a value.
+fn options_in(help: &str) -> Vec<(&str, &'static str)> {
+    let words: Vec<_> = help.split_whitespace().collect();
+    let options = words.windows(2).filter(|pair| pair[0].starts_with('-'));
+    let with_values = options.filter_map(|pair| match pair[1] {
+        "duration" | "<DURATION>" | "<TIME>" => Some((pair[0], "7d")),
+        "bytes" | "<BYTES>" | "<SIZE>" => Some((pair[0], "10MB")),
+        _ => None,
+    });
+    with_values.collect()
+}
+
+#[test]
+fn flags() {
+    let (status, _, help) = run(&["-h"]);
+    assert!(options_in(&help).len() > 25 && run(&["-memory-max", "7x", "-h"]).2 != help);
+    for (flag, value) in options_in(&help) {
+        let ran = run(&[flag, value, "-h"]);
+        assert!(ran.0 == status && ran.2 == help, "{}", ran.2);
+    }
+}
+
+#[test]
+fn options() {
+    let (home, mut count) = (tempfile::tempdir().unwrap(), 0);
+    let help = |words: &[&str]| quorlite_alone(home.path(), &[words, &["--help"]].concat()).run();
+    help(&["verify", "--max-age", "7x"]).fails(2, "7x");
+    let all = help(&[]).expect();
+    let lines = all.lines().take_while(|line| !line.starts_with("Options"));
+    let commands = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    for command in commands.filter(|it| !["", "help", "sqlite3"].contains(it)) {
+        for (option, value) in options_in(&help(&[command]).expect()) {
+            help(&[command, option, value]).expect();
+            count += usize::from(option != "--http-timeout");
+        }
+    }
+    assert!(count >= 20, "{count}");
+}
+
+#[test]
+fn settings_and_parameters() {
+    let (node, mut count) = (Server::fresh(), 0);
+    for setting in node.get("/settings").json()["settings"].as_array().unwrap() {
+        let set = |it| node.post("/settings", &json!({ "name": setting["name"], "value": it }));
+        for (older, value) in [("168h", "7d"), ("10240K", "10MB")] {
+            let expected = set(older);
+            assert_eq!(set(value).text(), expected.text());
+            count += usize::from(expected.status() == 200);
+        }
+    }
+    let arms = include_str!("../../src/api/params.rs").lines().filter(|it| it.contains("\" =>"));
+    for name in arms.filter_map(|arm| arm.split('"').nth(1)) {
+        let status = |value| node.get(&format!("/settings?{name}={value}")).status();
+        assert_eq!(status("7d"), status("168h"), "{name}");
+        count += usize::from(status("7d") != status("7x"));
+    }
+    assert!(count >= 18, "{count}");
+}
+
+#[test]
+fn files_and_urls() {
+    let target = TestTarget::new();
+    let file = target.config(&json!({
+        "interval": "7d", "log": "7d", "keep": "7.5d", "min_free": "10MB", "max_rate": "10MB",
+        "timestamp": true,
+    }));
+    let node = Options::default().flags(&["-auto-backup", &file]).start();
+    let url = format!("file://{}?", target.beside("usb").display());
+    let add = |more| quorlite(&node, &["backups", "add", &format!("{url}{more}")]).run().expect();
+    add("interval=7d&log=7d&keep=7.5d&min_free=10MB&max_rate=10MB");
+    // The record has the units of release 0.5.0.
+    let said =
+        add("interval=168h0m0s&log=168h0m0s&keep=180h0m0s&min_free=10485760&max_rate=10485760");
+    assert!(said.contains("unchanged"), "{said}");
+}

@@ -1,0 +1,206 @@
+//! No way to add, change or remove a target drops a safeguard that the user has not named.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use crate::backups::test_target::{TestTarget, WAIT_MAX, await_backup, status};
+use crate::client::program::quorlite;
+use crate::support::server::{Options, Server};
+use crate::support::{database, eventually};
+
+/// Gives a node the targets of a file.
+type Entrance = fn(&mut Server, &str);
+
+fn add(node: &mut Server, source: &str) {
+    quorlite(node, &["backups", "add", "--force", source]).run();
+}
+
+fn post(node: &mut Server, file: &str) {
+    let target: Value = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
+    node.post("/backups/targets", &json!({ "targets": [target], "force": true }));
+}
+
+fn start(node: &mut Server, source: &str) {
+    node.change_flags(&["-auto-backup", source]);
+    node.restart();
+}
+
+fn reload(node: &mut Server, _: &str) {
+    quorlite(node, &["backups", "now"]).run();
+}
+
+fn keeping_one(target: &TestTarget, append_only: Option<bool>) -> String {
+    target.config(&json!({ "timestamp": true, "keep": 1, "append_only": append_only }))
+}
+
+fn listed(node: &Server, field: &str) -> Value {
+    node.get("/backups/targets").json()["targets"][0][field].take()
+}
+
+fn back_up(node: &Server, value: &str) {
+    node.execute(&["DROP TABLE IF EXISTS t", &format!("CREATE TABLE t AS SELECT '{value}' AS v")]);
+    await_backup(node);
+}
+
+fn has_first_row(target: &TestTarget) -> bool {
+    target.names().iter().filter(|name| name.ends_with("b.gz")).any(|name| {
+        let copy = database::open(&target.unpack(name));
+        copy.query_row("SELECT 1 FROM t WHERE v = 'first'", [], |_| Ok(())).is_ok()
+    })
+}
+
+/// Only `append_only` keeps the first row. It must outlast settings that leave that field out.
+fn omit_append_only(
+    target: &TestTarget,
+    begin: Entrance,
+    change: impl Fn(&mut Server, &str),
+) -> Server {
+    let mut node = Server::fresh();
+    begin(&mut node, &keeping_one(target, Some(true)));
+    back_up(&node, "first");
+    change(&mut node, &keeping_one(target, None));
+    back_up(&node, "second");
+    back_up(&node, "third");
+    assert!(has_first_row(target) && listed(&node, "append_only") == true, "{}", node.log());
+    node
+}
+
+fn only_a_stated_change_counts(begin: Entrance, change: Entrance) {
+    let target = TestTarget::new();
+    let mut node = omit_append_only(&target, begin, change);
+    change(&mut node, &keeping_one(&target, Some(false)));
+    assert!(listed(&node, "append_only") == false && status(&node)["file_error"].is_null());
+}
+
+/// Of the three retentions that `source` writes, the second is unclear and the third is stated.
+fn retention_stays(begin: Entrance, change: Entrance, source: impl Fn(usize) -> String) {
+    let mut node = Server::fresh();
+    begin(&mut node, &source(0));
+    change(&mut node, &source(1));
+    assert_eq!(listed(&node, "keep_ms"), 90 * 86_400_000_u64);
+    change(&mut node, &source(2));
+    assert_eq!(listed(&node, "keep_ms"), 360_000);
+}
+
+fn minutes_shorten_nothing(begin: Entrance, change: Entrance) {
+    let (target, spans) = (TestTarget::new(), ["90d", "6m", "0h6m"]);
+    retention_stays(begin, change, |at| {
+        target.config(&json!({ "timestamp": true, "keep": spans[at] }))
+    });
+}
+
+fn a_default_shortens_nothing(entrance: Entrance) {
+    let (target, queries) = (TestTarget::new(), ["?keep=90d", "", "?keep=0h6m"]);
+    retention_stays(entrance, entrance, |at| {
+        format!("file://{}{}", target.folder().display(), queries[at])
+    });
+}
+
+fn a_removal_leaves_the_backups(remove: fn(&Server)) {
+    let (target, mut node) = (TestTarget::new(), Server::fresh());
+    add(&mut node, &keeping_one(&target, None));
+    back_up(&node, "first");
+    remove(&node);
+    assert!(listed(&node, "label").is_null() && has_first_row(&target));
+}
+
+/// The box imports its file, and then runs by what the cluster has.
+fn an_import_weakens_nothing(import: fn(&Server)) {
+    omit_append_only(&TestTarget::new(), add, |node, file| {
+        start(node, file);
+        import(node);
+        start(node, "");
+    });
+}
+
+#[test]
+fn client_backups() {
+    only_a_stated_change_counts(add, add);
+}
+
+#[test]
+fn client_backups_with_minutes() {
+    minutes_shorten_nothing(add, add);
+}
+
+#[test]
+fn client_backups_with_url() {
+    a_default_shortens_nothing(add);
+}
+
+#[test]
+fn client_backups_with_remove() {
+    a_removal_leaves_the_backups(|node| drop(quorlite(node, &["backups", "remove", "1"]).run()));
+}
+
+#[test]
+fn client_backups_with_resume() {
+    let (target, mut lost) = (TestTarget::new(), Server::fresh());
+    let [key, vault] = ["key", "vault"].map(|it| target.beside(it).display().to_string());
+    let recipient = quorlite(&lost, &["keygen", "-q", "-o", &key]).run().expect();
+    let url = format!("file://{vault}?recipient={}", recipient.trim());
+    add(&mut lost, &keeping_one(&target, None));
+    add(&mut lost, &url);
+    let cluster = eventually("the stored settings", WAIT_MAX, || {
+        let mut files = fs::read_dir(format!("{vault}/quorlite.db.gz.log")).ok()?.flatten();
+        files.find_map(|it| Some(it.file_name().to_str()?.strip_suffix(".settings")?.to_owned()))
+    });
+    lost.kill9();
+    omit_append_only(&target, add, |node, _| {
+        let resume = ["backups", "resume", &cluster, "--from", &url, "--identity", &key, "--force"];
+        assert_ne!(quorlite(node, &resume).run().status, Some(2), "the settings are read");
+    });
+}
+
+#[test]
+fn post_backups_targets() {
+    only_a_stated_change_counts(post, post);
+}
+
+#[test]
+fn post_backups_targets_with_minutes() {
+    minutes_shorten_nothing(post, post);
+}
+
+#[test]
+fn delete_backups_targets() {
+    a_removal_leaves_the_backups(|node| {
+        node.request("DELETE", "/backups/targets", &[], br#"{"label": "1"}"#);
+    });
+}
+
+#[test]
+fn server_start_with_an_edited_target() {
+    only_a_stated_change_counts(start, start);
+}
+
+#[test]
+fn server_start_with_a_reloaded_target() {
+    only_a_stated_change_counts(start, reload);
+}
+
+#[test]
+fn server_start_with_a_file_for_a_target_of_the_cluster() {
+    only_a_stated_change_counts(add, start);
+}
+
+#[test]
+fn server_start_with_minutes() {
+    minutes_shorten_nothing(start, reload);
+}
+
+#[test]
+fn server_start_with_url() {
+    a_default_shortens_nothing(start);
+}
+
+#[test]
+fn client_settings_with_import() {
+    an_import_weakens_nothing(|node| drop(quorlite(node, &["settings", "import", "--yes"]).run()));
+}
+
+#[test]
+fn post_settings_import() {
+    an_import_weakens_nothing(|node| drop(node.post("/settings/import", &json!({}))));
+}
