@@ -11,6 +11,8 @@ fn options_in(help: &str) -> Vec<(&str, &'static str)> {
     let words: Vec<_> = help.split_whitespace().collect();
     let options = words.windows(2).filter(|pair| pair[0].starts_with('-'));
     let with_values = options.filter_map(|pair| match pair[1] {
+        // A lease lasts for a day at most.
+        "<DURATION>" if pair[0] == "--lease" => Some((pair[0], "1d")),
         "duration" | "<DURATION>" | "<TIME>" => Some((pair[0], "7d")),
         "bytes" | "<BYTES>" | "<SIZE>" => Some((pair[0], "10MB")),
         _ => None,

@@ -106,5 +106,7 @@ pub(super) fn short_hash(text: &str) -> String {
 pub(super) fn real_path(path: &Path) -> PathBuf {
     let resolve =
         |start: &Path| Some(fs::canonicalize(start).ok()?.join(path.strip_prefix(start).ok()?));
-    path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned())
+    let real = path.ancestors().find_map(resolve);
+    // If all of it exists, the join has added a slash.
+    real.as_deref().unwrap_or(path).components().collect()
 }

@@ -35,7 +35,7 @@ fn keeping_one(target: &TestTarget, append_only: Option<bool>) -> String {
 }
 
 fn listed(node: &Server, field: &str) -> Value {
-    node.get("/backups/targets").json()["targets"][0][field].take()
+    node.get("/backups/targets").json()["targets"][0][field].clone()
 }
 
 fn back_up(node: &Server, value: &str) {
