@@ -4,19 +4,18 @@ use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::backup_sync::SyncOptions;
 use super::backups::{list, text};
 use super::failure::Failure;
 use super::session::Session;
-use super::settings_call::{change, get};
+use super::settings_call::{change, get, targets_in_effect};
 use super::stored_settings;
 use super::terminal::warn;
 use super::url_options::UrlOptions;
 use super::values::read_duration;
-use crate::backup::{ClusterTarget, FileTargets, Safeguards, TargetSpec, TargetSummary};
+use crate::backup::{ClusterTarget, FileTargets, Safeguards, TargetSpec};
 use crate::duration;
 use crate::util::advice::advice;
 use crate::util::json::json;
@@ -108,16 +107,11 @@ impl AddTargetOptions {
     }
 }
 
-/// The targets that are in effect on the called node.
-pub(super) fn in_effect(session: &mut Session) -> Result<Vec<TargetSummary>, Failure> {
-    Vec::deserialize(&get(ROUTE, session)?["targets"]).map_err(|_| Failure::not_of_this_api())
-}
-
 /// The server gets the defaults of a URL as if they were stated, so the client must ask for them.
 fn check_defaults(spec: &TargetSpec, session: &mut Session) -> Result<(), Failure> {
     // The server reports what is invalid.
     let Some(new) = spec.safeguards().ok().filter(|it| !it.is_explicit()) else { return Ok(()) };
-    let old = in_effect(session)?.into_iter().find(|old| old.id == spec.id());
+    let old = targets_in_effect(session)?.into_iter().find(|old| old.id == spec.id());
     match old.and_then(|old| new.lapses(&Safeguards::of_summary(&old)).first().copied()) {
         Some(lapse) => Err(Failure::usage(format!("nothing was changed: this target {lapse}"))),
         None => Ok(()),
@@ -148,7 +142,7 @@ fn advice_for_a_loss(source: &str, read: &FileTargets) -> String {
 /// The label of the cluster's target at a URL.
 fn label_at(url: &str, session: &mut Session) -> Result<String, Failure> {
     let wanted = ClusterTarget::of_url(url).map_err(|why| Failure::usage(why.to_string()))?;
-    let found = in_effect(session)?.into_iter().find(|it| it.id == wanted.id());
+    let found = targets_in_effect(session)?.into_iter().find(|it| it.id == wanted.id());
     found.and_then(|it| it.cluster_label).ok_or_else(|| {
         Failure::refused(format!(
             "the cluster has no target at {}, or it has another endpoint. Give the label that \

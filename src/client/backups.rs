@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::backup_sync::{SyncOptions, WORK_MAX};
 use super::backup_targets::{self, AddTargetOptions};
-use super::connection::{ClientCall, ServerResponse, TimeoutPolicy};
+use super::connection::{ClientCall, TimeoutPolicy};
 use super::failure::{Failure, Status};
 use super::point_in_time::{self, FoundTargets, config_file, unnamed};
 use super::private_folder;
@@ -121,17 +121,12 @@ impl BackupsCommand {
     }
 }
 
-pub(super) fn call_leader(
-    method: &'static str,
-    session: &mut Session,
-) -> Result<ServerResponse, Failure> {
+fn ask_leader(is_backup_now: bool, session: &mut Session) -> Result<Value, Failure> {
     // A second backup does no harm, so it counts as a read.
     let call = ClientCall::get("backups").with_timeout(TimeoutPolicy::Transfer(WORK_MAX));
-    session.client.send(ClientCall { method, ..call })
-}
-
-fn ask_leader(is_backup_now: bool, session: &mut Session) -> Result<Value, Failure> {
-    let response = call_leader(if is_backup_now { "POST" } else { "GET" }, session);
+    let response = session
+        .client
+        .send(ClientCall { method: if is_backup_now { "POST" } else { "GET" }, ..call });
     let advice = if is_backup_now {
         ""
     } else {

@@ -2,17 +2,25 @@
 
 use std::time::Duration;
 
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use super::failure::Failure;
 use super::session::Session;
+use crate::backup::TargetSummary;
 
 /// The members try a target first, and the leader then waits for its running backup to end.
 const ANSWER_MAX: Duration = Duration::from_mins(2);
 
 pub(super) fn get(route: &str, session: &mut Session) -> Result<Value, Failure> {
     send(ClientCall::get(route), session)
+}
+
+/// The backup targets of the called node.
+pub(super) fn targets_in_effect(session: &mut Session) -> Result<Vec<TargetSummary>, Failure> {
+    let answer = get("backups/targets", session)?;
+    Vec::deserialize(&answer["targets"]).map_err(|_| Failure::not_of_this_api())
 }
 
 pub(super) fn change(

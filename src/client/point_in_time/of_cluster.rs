@@ -11,7 +11,7 @@ use super::targets::{ARCHIVE_VARIABLE, FoundTargets};
 use crate::backup::{TargetSpec, TargetSummary};
 use crate::client::failure::Failure;
 use crate::client::session::Session;
-use crate::client::{backup_targets, backups};
+use crate::client::settings_call;
 use crate::restore::{ArchiveError, inventory};
 use crate::util::stop::Stop;
 use crate::util::target_url::TargetUrl;
@@ -82,10 +82,10 @@ pub(in crate::client) fn unnamed(why: &str) -> Failure {
 }
 
 fn ask(session: &mut Session) -> Result<FoundTargets, Failure> {
-    let all = backup_targets::in_effect(session)?;
+    let all = settings_call::targets_in_effect(session)?;
     let mut of_leader = ShownInventory::default();
     if all.iter().filter_map(|it| it.url.as_ref()).any(|url| url.starts_with("file:")) {
-        of_leader = serde_json::from_value(backups::call_leader("GET", session)?.json()?)
+        of_leader = serde_json::from_value(settings_call::get("backups", session)?)
             .map_err(|_| Failure::not_of_this_api())?;
     }
     let mut found = FoundTargets::default();
