@@ -91,7 +91,11 @@ impl BackupsCommand {
         });
         let found = if !is_backup_now && config_file(self.from.as_deref()).is_some() {
             let targets = point_in_time::targets(self.from.as_deref(), session)?;
-            inventory(targets.specs.into_iter().map(|spec| (spec.location, None)), || None, &Stop::default())
+            inventory(
+                targets.specs.into_iter().map(|spec| (spec.location, None)),
+                || None,
+                &Stop::default(),
+            )
         } else {
             ask_leader(is_backup_now, session)?
         };

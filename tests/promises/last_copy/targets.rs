@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::backups::test_target::{TestTarget, WAIT_MAX, await_backup, status};
 use crate::client::program::quorlite;
-use crate::support::server::{Options, Server};
+use crate::support::server::Server;
 use crate::support::{database, eventually};
 
 /// Gives a node the targets of a file.
