@@ -5,3 +5,4 @@ mod aimed;
 mod checked_input;
 mod crashed_node;
 mod last_copy;
+mod terminal;
