@@ -118,9 +118,10 @@ pub use cluster::membership::Member;
 pub(crate) use cluster::ranking::PRIORITY_DEFAULT;
 pub(crate) use cluster::routes::{PeerRoute, PeerRoutes};
 pub(crate) use directory::archive_recovery::{ArchiveSource, ArchivedTimeline, TakeEntries};
-pub(crate) use directory::forget::{EMPTY_BYTES_MAX, may_write};
+pub(crate) use directory::forget::EMPTY_BYTES_MAX;
 #[cfg(test)]
 pub(crate) use directory::tests::settings as test_settings;
+pub(crate) use directory::writes::may_write;
 pub use directory::{StartError, forget::forget};
 pub use handle::Handle;
 pub(crate) use handle::backups::{EarlierState, is_strong_tag};

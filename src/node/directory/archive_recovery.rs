@@ -188,7 +188,7 @@ impl ArchiveRecovery<'_> {
         let mut next = self.checkpoint.applied.index + 1;
         while next <= log.last().index {
             for entry in log.entries(next, memory::scaled(READ_BYTES)).map_err(io::Error::other)? {
-                if entry.command().is_some_and(super::forget::may_write) {
+                if entry.command().is_some_and(super::writes::may_write) {
                     let outline = Command::outline(&entry.body).map_err(io::Error::other)?;
                     lineage.change(changed, entry.id, outline.stamp.seed);
                     changed = entry.id;

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use super::database::DatabasePlan;
 use super::plan::StartPlan;
+use super::writes::may_write;
 use super::{SCAN_BYTES, StartError, start_error};
-use crate::command::{Command, Pages, Work};
 use crate::db::mark::Mark;
 use crate::db::past;
 use crate::memory;
@@ -181,14 +181,6 @@ impl StartPlan {
     pub(in crate::node) fn close(self) -> DirectoryLock {
         self.lock
     }
-}
-
-/// Whether the command with this encoded `body` may change the database.
-pub(crate) fn may_write(body: &[u8]) -> bool {
-    !matches!(
-        Command::decode(body).map(|command| command.work),
-        Ok(Work::Read | Work::Begin { .. } | Work::Pages(Pages { has_changes: false, .. }))
-    )
 }
 
 #[cfg(test)]

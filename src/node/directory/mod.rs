@@ -12,6 +12,7 @@ mod scan;
 pub(super) mod skipped;
 #[cfg(test)]
 pub(super) mod tests;
+pub(super) mod writes;
 
 use std::collections::BTreeSet;
 use std::fmt;
