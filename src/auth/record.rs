@@ -50,7 +50,9 @@ pub(crate) enum UserError {
     BadToken,
     #[error(transparent)]
     Hash(#[from] HashError),
-    #[error("user * is everybody, and has no password or token: use quorlite users perms '*'")]
+    #[error(
+        "user * is everybody, and has no password or token: use quorlite users perms '*' PERMS"
+    )]
     Everybody,
     #[error("user {0:?} exists: change it with quorlite users password, token or perms")]
     Exists(String),

@@ -15,6 +15,7 @@ use super::screen::message;
 use super::session::Session;
 use super::terminal::{Spinner, warn};
 use crate::duration;
+use crate::util::advice::advice;
 use crate::util::json::json;
 
 const ROUTE: &str = "backups/sync";
@@ -34,7 +35,7 @@ const QUEUE_LOST: &str = "the targets have all that the database has, but that m
     Check them, and send the missing ones again. The next sync does not repeat this";
 
 const NOT_READ: &str = "the cluster keeps the target and goes on trying, but no backup has been read \
-    back. Repeat the command to check it, or run: quorlite backups remove";
+    back. Repeat the command to check it, or run:";
 
 #[derive(Clone, Copy)]
 pub(super) struct SyncOptions {
@@ -59,7 +60,8 @@ impl SyncOptions {
         let labels: Vec<_> =
             items(&added["targets"]).filter_map(|it| it["label"].as_str()).collect();
         let label = if let [label] = labels[..] { label } else { "LABEL" };
-        let left = format!("{NOT_READ} {label}");
+        let remove = session.client.settings().aim(advice!("quorlite backups remove {}", label));
+        let left = format!("{NOT_READ} {remove}");
         interrupt::set_progress_message(left.clone());
         announce(session)?;
         self.run(&labels, &left, session, &mut |mut answer| {

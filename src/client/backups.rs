@@ -23,6 +23,7 @@ use super::terminal::warn;
 use super::values::read_duration;
 use crate::backup::{self, PruneOptions, TargetSpec};
 use crate::restore::{ArchiveError, VerifiedBackup, inventory, local_time, verify};
+use crate::util::advice::advice;
 use crate::util::stop::Stop;
 use crate::util::target_url;
 use crate::{duration, os};
@@ -220,8 +221,9 @@ pub(super) struct PruneCommand {
 impl VerifyCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let (folder, terminal) = (private_folder::enter()?, session.terminal);
-        let from = self.from.iter().map(|file| format!(" --from {}", target_url::for_reader(file)));
-        let command = from.fold("quorlite restore".to_owned(), |all, more| all + &more);
+        let from = self.from.iter().map(|file| advice!("--from {}", target_url::reader_part(file)));
+        let command =
+            session.client.settings().aim(advice!("quorlite restore").and(from)).to_string();
         for_each_target(self.from.as_deref(), session, |spec| {
             let _waiting = terminal.spinner("verifying");
             let (scratch, _removed) = point_in_time::scratch_in(&folder)?;

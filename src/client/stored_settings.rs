@@ -16,6 +16,7 @@ use super::{live_cluster, settings_call};
 use crate::backup::ClusterTarget;
 use crate::db::lineage::Lineage;
 use crate::restore::{NO_SETTINGS, StoredSettings, TargetLocation, local_time};
+use crate::util::advice::{Advice, advice};
 use crate::util::json::json;
 use crate::util::stop::Stop;
 
@@ -26,8 +27,12 @@ pub(super) struct SettingsPlan {
     /// Unreadable settings do not keep the rows from coming back.
     failure: Option<Failure>,
     /// The command that restores only the settings.
-    command: String,
+    command: Advice,
     advice: Vec<String>,
+}
+
+fn restore_command(cluster: &str, source: &Advice) -> Advice {
+    advice!("quorlite settings restore {}", cluster).and([source.clone()])
 }
 
 impl SettingsPlan {
@@ -39,7 +44,7 @@ impl SettingsPlan {
     ) -> Result<Self, Failure> {
         let (locations, source) = (origin.locations(session)?, origin.source_options(session));
         let cluster = StoredSettings::cluster_of(ancestry).unwrap_or_default();
-        let command = format!("quorlite settings restore {cluster} {source}");
+        let command = restore_command(cluster, &source);
         let mut plan = Self { command, ..Self::default() };
         if !live_cluster::is_new(&mut session.client) {
             let name = StoredSettings { cluster: cluster.to_owned(), ..StoredSettings::default() };
@@ -58,7 +63,7 @@ impl SettingsPlan {
         match StoredSettings::find(&locations, cluster, origin.is_named(), &Stop::default()) {
             Ok(None) => plan.advice.push(NO_SETTINGS.to_owned()),
             Ok(Some(mut settings)) => {
-                plan.command = plan.command.replacen(cluster, &settings.cluster, 1);
+                plan.command = restore_command(&settings.cluster, &source);
                 plan.advice = settings.take_outputs(&source);
                 match (!settings.is_empty()).then(|| preview(&settings, session)) {
                     Some(Ok(answer)) if answer["is_own"] == true => plan.advice.clear(),

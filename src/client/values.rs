@@ -47,10 +47,3 @@ pub(super) const NUMBER_MARK: char = '\0';
 pub(super) fn read_parameter(text: &str) -> Result<String, &'static str> {
     Ok(text.trim_start_matches(NUMBER_MARK).to_owned())
 }
-
-/// Quotes a word of a command that a message suggests.
-pub(super) fn shell_word(word: &str) -> String {
-    let is_plain = |letter: char| letter.is_alphanumeric() || "-_./:=@,+".contains(letter);
-    let is_plain = !word.is_empty() && word.chars().all(is_plain);
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
-}

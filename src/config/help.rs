@@ -2,6 +2,7 @@
 
 use super::flags::{FLAG_GROUPS, Flag, FlagGroup, FlagKind};
 use crate::manual;
+use crate::util::advice::advice;
 
 const HEAD: &str = "\
 Usage: quorlited [flags] DIR
@@ -38,7 +39,8 @@ continue, and 74 if its disk failed. Its last log lines give the reason.
 pub(super) fn usage() -> String {
     let mut text = HEAD.to_owned();
     for FlagGroup { title, page, flags } in FLAG_GROUPS {
-        let more = page.map(|page| format!(" (quorlited help {page})")).unwrap_or_default();
+        let help = page.map(|page| advice!("quorlited help {}", page));
+        let more = help.map(|help| format!(" ({help})")).unwrap_or_default();
         text += &format!("\n{title}{more}:\n");
         for flag in *flags {
             text += &format!("  {}\n", synopsis(flag));

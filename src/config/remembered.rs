@@ -45,7 +45,7 @@ const SEPARATORS: [char; 3] = ['=', ' ', '\t'];
 const ONE_FLAG: &str =
     "each line must be one flag, -name=value or -name value, without quotes or a comment";
 
-const REPAIR: &str = "Run quorlited init on the data directory again, with this node's own flags: \
+const REPAIR: &str = "Run quorlited init DIR again, with this node's own flags: \
     that keeps the data, the keys and the cluster";
 
 /// Puts the flags that the data directory remembers before the given ones, which so override them.

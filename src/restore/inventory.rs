@@ -13,6 +13,7 @@ use super::moment::Point;
 use super::reader::Archive;
 use super::store::{ArchiveDamage, ArchiveError};
 use crate::db::verdict::{CopyVerdict, DataVersion};
+use crate::util::advice::advice;
 use crate::util::json::json;
 use crate::util::stop::Stop;
 use crate::util::target_url;
@@ -24,8 +25,8 @@ const NOTHING: &str = "it holds no backup; if it is a disk, mount it";
 /// The sentence that ends a refusal. `file` names the targets.
 pub(crate) fn backups_hint(file: &Path) -> String {
     format!(
-        "To see what can be restored, run: quorlite backups --from {}",
-        target_url::for_reader(file)
+        "To see what can be restored, run: {}",
+        advice!("quorlite backups --from {}", target_url::reader_part(file))
     )
 }
 

@@ -18,6 +18,7 @@ use crate::backends::{self, BackendError, BackendKind, BackendPurpose, LOG};
 use crate::db::lineage::{Ancestor, Lineage};
 use crate::encrypt::{self, DecryptionError};
 use crate::settings::{NamedValues, STATE_BYTES_MAX, Setting};
+use crate::util::advice::{Advice, advice};
 use crate::util::json::json;
 use crate::util::stop::Stop;
 use crate::util::{sorting, streams};
@@ -159,7 +160,7 @@ impl StoredSettings {
 
     /// Takes out what would make a drill write to the systems of production, and says how to start
     /// it. `source` is the client's options that name the target and the key.
-    pub(crate) fn take_outputs(&mut self, source: &str) -> Vec<String> {
+    pub(crate) fn take_outputs(&mut self, source: &Advice) -> Vec<String> {
         let mut advice = Vec::new();
         if self.values.remove(Setting::CDC.name).is_some() {
             let text = "a restore does not start CDC. If this is no drill, run: quorlite settings \
@@ -168,9 +169,8 @@ impl StoredSettings {
         }
         if !std::mem::take(&mut self.targets).is_empty() {
             advice.push(format!(
-                "a restore starts no backups. If the old cluster is gone, run: quorlite backups \
-                 resume {} {source}",
-                self.cluster
+                "a restore starts no backups. If the old cluster is gone, run: {}",
+                advice!("quorlite backups resume {}", self.cluster).and([source.clone()])
             ));
         }
         advice

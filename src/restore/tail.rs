@@ -13,6 +13,7 @@ use crate::node::{ArchiveSource, ArchivedTimeline, TakeEntries, body_of};
 use crate::os;
 use crate::raft::{EntryId, Index};
 use crate::settings::ClusterState;
+use crate::util::advice::{Advice, advice};
 use crate::util::stop::Stop;
 use crate::util::target_url;
 
@@ -137,12 +138,13 @@ impl ArchivedTimeline for ArchiveTail {
         &self.archive.index.lineage
     }
 
-    fn restore_command(&self, file: &str) -> String {
+    fn restore_command(&self, file: &str) -> Advice {
         let Archive { index, store, .. } = &self.archive;
         let lacks_key = index.is_encrypted && store.keys.identities.is_empty();
-        let key = if lacks_key { " --identity KEY_FILE" } else { "" };
-        let (config, timeline) = (target_url::for_reader(&self.config), &index.timeline);
-        format!("quorlite restore --at latest --from {config} --timeline {timeline}{key} -o {file}")
+        let (config, timeline) = (target_url::reader_part(&self.config), &index.timeline);
+        advice!("quorlite restore --at latest --from {} --timeline {}", config, timeline)
+            .and(lacks_key.then(|| advice!("--identity KEY_FILE")))
+            .and([advice!("-o {}", file)])
     }
 
     fn build(&self, entry: Index, scratch: &Path) -> io::Result<PathBuf> {

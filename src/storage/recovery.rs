@@ -53,7 +53,7 @@ pub enum OpenError {
     #[error(
         "{path} is damaged at byte {offset}: {flaw}, in data that had been synced; the node \
          cannot start, because it may have lost acknowledged writes or votes: run quorlited \
-         forget on the data directory to set its data aside, then join the cluster again with \
+         forget DIR to set its data aside, then join the cluster again with \
          -join or, if it was the only node, restore a backup"
     )]
     Damaged {

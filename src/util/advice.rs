@@ -61,7 +61,8 @@ pub(crate) fn shell_word(word: &dyn fmt::Display) -> String {
 mod tests {
     #[test]
     fn a_shell_reads_each_value_as_one_word() {
-        for word in ["", "a.db", "my shop", "it's", "$HOME `id`", "*", "~", "a?b&c", "é\n\\\""] {
+        for word in ["", "a.db", "my shop", "it's", "$HOME `id`", "*", "~", "a?b&c", "\u{e9}\n\\\""]
+        {
             let line = advice!("printf '<%s>' {}", word).and([advice!(""), advice!("-o {}", 7)]);
             let shell = std::process::Command::new("sh").arg("-c").arg(line.to_string()).output();
             assert_eq!(shell.unwrap().stdout, format!("<{word}><-o><7>").as_bytes(), "{line}");

@@ -8,7 +8,6 @@ use std::path::Path;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::Value;
 
-use crate::util::advice::shell_word;
 use crate::util::json::json;
 
 /// The name of the backups in the folder of a URL. Stored targets depend on it.
@@ -252,11 +251,6 @@ pub(crate) fn url_in(source: &Path) -> Option<&str> {
     source.to_str().filter(|text| is_url(text))
 }
 
-/// A file or a URL as the value of `--from` in a printed command.
-pub(crate) fn for_reader(source: &Path) -> String {
-    shell_word(&reader_part(source))
-}
-
 /// A file, or a URL with only the parameters that a reader needs.
 pub(crate) fn reader_part(source: &Path) -> String {
     let Some(text) = url_in(source) else { return source.display().to_string() };
@@ -303,7 +297,7 @@ mod tests {
             "label": "a&b+c", "sub": { "bucket": "b", "path": "a.zst", "region": "r" },
         });
         assert_eq!((target(url), target("s3://b")["keep"].take()), (expected, json!("30d")));
-        assert_eq!(for_reader(url.as_ref()), "'s3://b/a.zst?region=r'");
+        assert_eq!(reader_part(url.as_ref()), "s3://b/a.zst?region=r");
     }
 
     #[test]
@@ -326,7 +320,7 @@ mod tests {
         ] {
             let said = TargetUrl::parse(url).err().expect(url).to_string();
             assert!(said.contains(words) && !said.contains("hush"), "{url}: {said}");
-            assert_eq!(for_reader(url.as_ref()), "URL");
+            assert_eq!(reader_part(url.as_ref()), "URL");
         }
     }
 }

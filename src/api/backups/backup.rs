@@ -51,7 +51,8 @@ const UNWANTED: &str = "the backup does not have the ETag that If-Match names, a
 const UNNAMED: &str = "the database may have changed since this download began: send the ETag of \
                        the first response as If-Range, or remove the partial file and start again";
 const CHANGED: &str = "the database no longer has the ETag that the request names: remove the \
-                       partial file and start again, or complete it with \"quorlite backup --delta\"";
+                       partial file and start again, or complete it with \"quorlite backup \
+                       --delta FILE\"";
 const UNCOMPARED: &str = "a new or upgraded cluster resumes downloads only after its first write: \
                           remove the partial file and start again";
 const NO_PAGES: &str = "a backup with fmt=sql, vacuum or compress cannot be resumed: remove the \
@@ -190,7 +191,7 @@ fn refusal(count: u64, has_leader: bool) -> String {
     format!(
         "this node has not applied {count} {entries} that its log held at the start, and {they} may \
          hold acknowledged writes, so it makes no copy. {remedy}. For a copy without them, ask with \
-         the parameter incomplete (quorlite backup --incomplete)"
+         the parameter incomplete (quorlite backup --incomplete FILE)"
     )
 }
 

@@ -40,7 +40,7 @@ pub(in crate::api) fn delta(call: &mut RouteCall<'_, '_>) -> RouteResult {
         // The backup starts first, so the limit on backups also bounds the checksums in memory.
         let new = call.node.backup(&format, false)?;
         let old = Checksums::read(&mut call.request.body).map_err(|error| {
-            let way_out = "use \"quorlite backup --delta\"";
+            let way_out = "use \"quorlite backup --delta FILE\"";
             reply::text(400, &format!("the body is no list of checksums: {error}; {way_out}"))
         })?;
         backup::count(call.api);
@@ -78,7 +78,7 @@ pub(in crate::api) fn patch(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let old = call.node.backup(&Format::Binary, false)?.source;
     let origin = load::origin(call);
     let mut new = Patched::new(old, &mut call.request.body).map_err(|error| {
-        let text = format!("the body is no delta: {error}; use \"quorlite restore --delta\"");
+        let text = format!("the body is no delta: {error}; use \"quorlite restore --delta FILE\"");
         reply::text(400, &text)
     })?;
     match call.node.load_from(&mut new, Accept::File, call.api.settings.apply_timeout, origin) {

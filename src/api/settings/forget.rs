@@ -15,7 +15,7 @@ const IN_FREE_PAGES: &str = "the unused space of the database and its WAL, until
     again. VACUUM clears the database, but its old pages go into the local past: forget after it";
 
 const IN_LOG: &str = "the Raft log of each member, until later writes push the entries out. No \
-    command clears it: to erase at once, start a new cluster from quorlite backup --vacuum";
+    command clears it: to erase at once, start a new cluster from quorlite backup --vacuum FILE";
 
 const IN_PREVIOUS: &str = "the database from before the last load or restore, which members keep \
     for quorlite undo until the next one";

@@ -11,6 +11,7 @@ use crate::node::{Handle, ProposeError, StateError, WriteOptions};
 use crate::os::fs;
 use crate::restore::{NO_SETTINGS, StoredSettings, TargetLocation};
 use crate::storage::{copies, durable};
+use crate::util::advice::{Advice, advice};
 use crate::util::json::json;
 use crate::util::stop::Stop;
 
@@ -18,7 +19,9 @@ use crate::util::stop::Stop;
 const FILE: &str = "settings";
 
 /// Stands for the client's options in advice.
-const SOURCE: &str = "--from TARGET --identity KEY";
+fn source() -> Advice {
+    advice!("--from TARGET --identity KEY")
+}
 
 /// Where a restore looks for settings.
 pub(super) struct SettingsSource {
@@ -38,7 +41,7 @@ impl Restore {
         match StoredSettings::find(&from.locations, cluster, from.is_named, &from.stop) {
             Ok(Some(mut settings)) => {
                 settings
-                    .take_outputs(SOURCE)
+                    .take_outputs(&source())
                     .iter()
                     .for_each(|it| log::warn!("auto-restore: {it}"));
                 durable::replace(&path, json!(settings).to_string().as_bytes())?;
@@ -81,7 +84,7 @@ impl Restore {
 
 fn report_missing(cluster: &str, why: &str) {
     log::error!(
-        "auto-restore: users and settings do not come back: {why}. To try again, run: quorlite \
-         settings restore {cluster} {SOURCE}"
+        "auto-restore: users and settings do not come back: {why}. To try again, run: {}",
+        advice!("quorlite settings restore {}", cluster).and([source()])
     );
 }

@@ -7,6 +7,7 @@ use rustix::process::geteuid;
 
 use super::destination::real_path;
 use crate::os::fs;
+use crate::util::advice::shell_word;
 
 const DROP_IN_FOLDER: &str = "/etc/systemd/system/quorlite.service.d";
 
@@ -66,10 +67,6 @@ fn private_mount<'a>(mounts: &'a str, folder: &Path) -> Option<&'a str> {
     let around = mounts.lines().filter_map(fields).filter(|(_, point)| folder.starts_with(point));
     let (root, point) = around.max_by_key(|(_, point)| point.len())?;
     root.contains("/systemd-private-").then_some(point)
-}
-
-fn shell_word(text: &str) -> String {
-    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]

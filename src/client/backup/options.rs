@@ -89,7 +89,7 @@ Every night, keep seven (a crontab wants \\% for each %):
 
 /// Help text below the options of `dump`.
 const DUMP_HELP: &str = "\
-With -o FILE it is a backup in another form: as \"quorlite backup --fmt sql\", whose help says more.
+With -o FILE it is a backup in another form: as \"quorlite backup --fmt sql FILE\", whose help says more.
 
 Example: quorlite dump users orders -o shop.sql";
 

@@ -13,10 +13,10 @@ use crate::client::failure::Failure;
 use crate::client::history::warn_of_shared_entry;
 use crate::client::session::Session;
 use crate::client::terminal::warn;
-use crate::client::values::shell_word;
 use crate::client::{live_cluster, private_folder};
 use crate::os;
 use crate::restore::{Archive, ArchiveError, ArchiveSet, Moment, TargetLocation, TimelineOptions};
+use crate::util::advice::{Advice, advice, shell_word};
 use crate::util::stop::Stop;
 use crate::util::target_url;
 
@@ -62,13 +62,13 @@ impl ArchiveOptions {
         self.timeline.is_some()
     }
 
-    /// The options that give another command the same targets and keys.
-    pub(in crate::client) fn source_options(&self, session: &Session) -> String {
-        let from = config_file(self.from.as_deref()).map(|it| target_url::for_reader(&it));
-        let from = from.map(|it| format!("--from {it}"));
-        let keys = session.client.settings().identity_files.iter();
-        let keys = keys.map(|file| format!("--identity {}", shell_word(&file.to_string_lossy())));
-        from.into_iter().chain(keys).collect::<Vec<_>>().join(" ")
+    /// The options that give another command the same targets, keys and cluster.
+    pub(in crate::client) fn source_options(&self, session: &Session) -> Advice {
+        let from = config_file(self.from.as_deref()).map(|it| target_url::reader_part(&it));
+        let from = from.map(|it| advice!("--from {}", it)).unwrap_or_default();
+        let settings = session.client.settings();
+        let keys = settings.identity_files.iter().map(|it| advice!("--identity {}", it.display()));
+        settings.aim(from.and(keys))
     }
 
     pub(in crate::client) fn locations(

@@ -84,7 +84,7 @@ pub(super) fn explain(failure: Failure, source: &CheckedInput) -> Failure {
     let text = match status {
         Status::BadFile => format!("{}: {text}", source.name),
         Status::Unreachable => format!("{text}; nothing was changed"),
-        Status::Unknown => format!("{text}; compare it with \"quorlite restore --dry-run\""),
+        Status::Unknown => format!("{text}; compare it with \"quorlite restore --dry-run FILE\""),
         _ => text,
     };
     Failure::new(status, text)

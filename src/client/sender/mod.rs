@@ -203,8 +203,8 @@ impl StatementSender {
         };
         Failure::refused(format!(
             "{why}, and a transaction with dot-commands or of more than {} MiB does not fit one \
-             request, so nothing of it was sent: `quorlite restore` runs a file of any size, all \
-             of it or nothing",
+             request, so nothing of it was sent: `quorlite restore FILE` runs a file of any size, \
+             all of it or nothing",
             TRANSACTION_BYTES_MAX >> 20
         ))
     }

@@ -13,8 +13,9 @@ use crate::client::interrupt;
 use crate::client::parts::ResponseParts;
 use crate::client::results::{PartPosition, ResponseBody};
 use crate::client::session::Session;
-use crate::client::values::{read_duration, shell_word};
+use crate::client::values::read_duration;
 use crate::db::idempotency::is_key;
+use crate::util::advice::shell_word;
 use crate::util::hex;
 use crate::{duration, os};
 

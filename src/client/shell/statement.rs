@@ -21,7 +21,7 @@ use crate::util::error_code::ErrorCode;
 
 /// Why `--batch` and the shell cannot run a transaction on an old server, and what can.
 pub(super) const NO_SESSIONS: &str = "needs a session, and this server has none: upgrade all \
-                                      nodes, or use `quorlite script --transaction`";
+                                      nodes, or use `quorlite script --transaction FILE`";
 
 /// Runs `sql` and prints the result of its last statement, as rqlite's shell does.
 pub(super) fn run(shell: &mut Shell<'_>, sql: &str) -> ShellResult {

@@ -34,7 +34,8 @@ impl IntegrityReport {
 /// Describes [`IntegrityReport::index_damage`] and how to repair it.
 pub(crate) fn broken_index(how: &str) -> String {
     format!(
-        "an index is broken ({how}); `quorlite restore --reindex` builds it anew from its table"
+        "an index is broken ({how}); `quorlite restore --reindex FILE` builds it anew from its \
+         table"
     )
 }
 

@@ -138,7 +138,7 @@ fn check_majority(
     }
     let force = match request {
         ChangeRequest::Assign { .. } => "",
-        _ => ", or force it by DELETE /remove?force (quorlite remove --force)",
+        _ => ", or force it by DELETE /remove?force (quorlite remove --force ID)",
     };
     Err(ChangeRefused(format!(
         "the cluster would stop: only {alive} of the {all} voters that are left would answer, for {} \

@@ -17,6 +17,7 @@ use crate::raft::{EntryId, HardState, Index};
 use crate::settings::ClusterState;
 use crate::storage::bodies::Bodies;
 use crate::storage::{Entry, Log, durable};
+use crate::util::advice::Advice;
 
 /// How long a start waits for the targets if its log shows no damage. After a power cut, the
 /// network is often not back yet.
@@ -70,7 +71,7 @@ pub(crate) trait ArchivedTimeline: Send {
     fn lineage(&self) -> &Lineage;
 
     /// The command that writes its newest state to `file`.
-    fn restore_command(&self, file: &str) -> String;
+    fn restore_command(&self, file: &str) -> Advice;
 
     /// Builds the database as of `entry` in the folder `scratch`.
     fn build(&self, entry: Index, scratch: &Path) -> io::Result<PathBuf>;

@@ -238,7 +238,7 @@ fn lost_writes_error(loss: &str, directory: &Path, refill: &RefillOutcome) -> St
         ),
         None => (
             "This node knows no other that has them".to_owned(),
-            advice!("quorlited rescue {} rescued.db", directory).to_string(),
+            advice!("quorlited rescue {} rescued.db", directory),
         ),
     };
     let failures: Vec<String> = refill.failures.iter().map(ToString::to_string).collect();

@@ -96,7 +96,8 @@ impl IdentityMonitor {
         let lacking = consensus.known_commit().saturating_sub(facts.last.1);
         let mut warning = rules::takeover_warning(&facts, &answers, lacking);
         warning += " An archive may have the lost writes: before the takeover, save them with \
-                    `quorlite restore --at latest -o FILE`, or afterwards with --timeline.";
+                    `quorlite restore --from URL --at latest -o FILE`, or afterwards with \
+                    --timeline.";
         warning += " It may also have missed changes of users, backup targets and settings, so a \
                     removed user may be back: afterwards, check `quorlite users`.";
         if let Some(fault) = node.network_fault() {

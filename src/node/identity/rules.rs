@@ -31,7 +31,7 @@ pub(crate) enum RecoveryRefusal {
     TakenOver(String),
     #[error(
         "this node's database is not sound: {0}. Take over on another node, or stop this one and \
-         run `quorlited rescue`"
+         run `quorlited rescue DIR FILE`"
     )]
     Unhealthy(String),
     #[error("no node that answers has taken over from this one, so there is nothing to rejoin")]

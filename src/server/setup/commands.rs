@@ -466,18 +466,18 @@ impl SetupJob {
             setup.0.join(AUTHORITY).display(),
             setup.0.join(setup.password_file()).display()
         );
-        let state = match lock_holder(&self.directory) {
-            Some(_) => "its node is running".to_owned(),
-            None => {
-                let start = advice!("quorlited {}", directory);
-                format!("start its node with systemctl start quorlite, or: {start}")
-            }
+        let state = if lock_holder(&self.directory).is_some() {
+            "its node is running".to_owned()
+        } else {
+            let start = advice!("quorlited {}", directory);
+            format!("start its node with systemctl start quorlite, or: {start}")
         };
         format!(
             "{directory} is set up; {state}\n  \
              quorlite:    {client}\n  \
              curl:        {curl} {}/nodes\n  \
-             application: give it {AUTHORITY}, and a user of its own: quorlite users add\n  \
+             application: give it {AUTHORITY}, and a user of its own: \
+             quorlite users add NAME --perms PERMS\n  \
              browser:     give it lan-ca.pem, never {AUTHORITY}: quorlite help users\n",
             setup.curl_target(&self.config)
         )

@@ -257,9 +257,10 @@ pub(in crate::server) enum SetupError {
     #[error("cannot read the file of the token: {0}")]
     TokenFile(io::Error),
     #[error(
-        "{0} holds data, and joining would replace it. To keep it, run quorlited init on it and \
+        "{0} holds data, and joining would replace it. To keep it, run {init} and \
          let the other boxes join. To join anyway, stop the node and run {forget}, \
          which moves the data aside",
+        init = advice!("quorlited init {}", .0.display()),
         forget = advice!("quorlited forget {}", .0.display())
     )]
     HasData(PathBuf),
@@ -284,7 +285,7 @@ pub(in crate::server) enum SetupError {
     Cloned(PathBuf),
     #[error(
         "the token leads to this box itself: run join on the other boxes. If this card was cloned \
-         after init, take the token that quorlited init DIR now prints on the original"
+         after init, take the token that quorlited init DIR prints on the original now"
     )]
     OwnToken,
     #[error("{0:?} in -http-allow-host is no host name or IP address: write it like box2.lan")]
@@ -303,7 +304,7 @@ pub(in crate::server) enum SetupError {
     RetiredToken,
     #[error("it is restarting with other new keys")]
     KeysWait,
-    #[error("{0} is damaged: remove it, and run quorlited join with the present token")]
+    #[error("{0} is damaged: remove it, and run quorlited join TOKEN DIR with the present token")]
     DamagedKeys(PathBuf),
     #[error("it runs an older release: upgrade and restart it")]
     OlderRelease,

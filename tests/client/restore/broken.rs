@@ -127,7 +127,7 @@ fn a_lost_answer_is_an_unknown_outcome() {
     let ran = restore_to(address, home.path(), "file");
     ran.fails(6, "nobody knows whether it was done");
     assert!(
-        ran.stderr.contains("compare it with \"quorlite restore --dry-run\""),
+        ran.stderr.contains("compare it with \"quorlite restore --dry-run FILE\""),
         "{}",
         ran.stderr
     );
@@ -155,7 +155,7 @@ fn words_that_leave_it_open_are_no_refusal() {
         let (address, server) = lying(answer, text.len() as u64);
         let ran = restore_to(address, home.path(), "text");
         ran.fails(status, said);
-        let is_open = ran.stderr.contains("compare it with \"quorlite restore --dry-run\"");
+        let is_open = ran.stderr.contains("compare it with \"quorlite restore --dry-run FILE\"");
         assert_eq!(is_open, status == 6, "{}", ran.stderr);
         server.join().unwrap();
     }

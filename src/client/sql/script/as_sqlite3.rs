@@ -22,7 +22,7 @@ use crate::db::scan::first_word;
 use crate::db::splitter::{Splitter, count_lines};
 
 /// Help text below the options.
-const DETAILS: &str = "\
+pub(super) const DETAILS: &str = "\
 FILE is only a placeholder: every name means the cluster's one database.
 If a script opens several files, name the cluster's in QUORLITE_PLACEHOLDER.
 The real sqlite3 then gets the others.

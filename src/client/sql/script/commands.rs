@@ -233,3 +233,16 @@ fn timeout(runner: &mut ScriptRunner<'_>, words: &[String]) -> Result<(), Failur
     runner.tuning.answer(&format!("PRAGMA busy_timeout={milliseconds}"));
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::client::sql::script::as_sqlite3::DETAILS;
+
+    #[test]
+    fn the_help_lists_each_command() {
+        for (name, ..) in super::COMMANDS {
+            let name = format!(".{name}").replace(".indices", ".indexes");
+            assert!(DETAILS.split_whitespace().any(|word| word == name), "{name}");
+        }
+    }
+}
