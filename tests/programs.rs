@@ -10,6 +10,7 @@ mod cluster;
 mod console;
 #[cfg(test)]
 mod judge;
+#[cfg(test)]
 mod promises;
 mod server;
 #[expect(dead_code, reason = "the tests of the library use the rest of it")]

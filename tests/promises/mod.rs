@@ -4,5 +4,7 @@ mod advice;
 mod aimed;
 mod checked_input;
 mod crashed_node;
+mod images;
 mod last_copy;
+mod table;
 mod terminal;

@@ -2,5 +2,10 @@
 
 mod data_directory;
 mod foreign_keys;
+mod kept_copies;
 pub(super) mod message;
+mod mishaps;
+mod mistakes;
+mod old_images;
+mod sources;
 mod targets;

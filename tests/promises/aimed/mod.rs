@@ -1,4 +1,6 @@
 //! Promise 6: a command changes only what it was aimed at.
 
+pub(super) mod calls;
 mod data_directory;
+mod recovery;
 mod sql;

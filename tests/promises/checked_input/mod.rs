@@ -3,4 +3,5 @@
 mod account;
 mod files;
 mod on_node;
+mod settings;
 mod targets;

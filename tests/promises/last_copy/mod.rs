@@ -2,4 +2,6 @@
 
 mod data_directory;
 mod live_file;
+mod replaced_database;
+mod set_back;
 mod targets;

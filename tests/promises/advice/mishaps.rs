@@ -1,0 +1,134 @@
+//! The commands that are advised after the loss of a page or a box bring the node back, with its rows.
+
+use std::fs;
+
+use rustix::process::Signal;
+use serde_json::json;
+
+use super::message::{advised, commands};
+use crate::promises::terminal::enter;
+use crate::support::server::{Options, START_MAX, Server};
+use crate::support::{corrupt, eventually};
+
+/// What the user sees of a command, or of `METHOD /path`.
+fn message(server: &Server, entrance: &str) -> String {
+    match entrance.split_once(" /") {
+        Some((method, path)) => {
+            let text = server.request(method, &format!("/{path}"), &[], b"").text();
+            text.replace("\",", "\n").replace("\"}", "\n")
+        }
+        None => enter(server, &format!("{entrance} 2>&1")).stdout,
+    }
+}
+
+fn await_advice(server: &Server, entrance: &str, start: &str) -> String {
+    eventually(&format!("{entrance} advises {start}"), START_MAX, || {
+        server.try_get("/status")?;
+        let said = message(server, entrance);
+        commands(&said).iter().any(|it| it.1.starts_with(start)).then(|| advised(&said, start))
+    })
+}
+
+fn lost_page(entrance: &str) {
+    let mut server = Options::default().flags(&["-scrub-rate=0"]).start();
+    enter(&server, "quorlite settings set past-keep off").expect();
+    server.execute(&["CREATE TABLE t(v); CREATE TABLE later(v); INSERT INTO t VALUES('the row')"]);
+    enter(&server, "quorlite backup BACKUP").expect();
+    server.execute(&["INSERT INTO later VALUES('later')"]);
+    server.terminate(Signal::TERM);
+    let database = corrupt::database_in(server.directory());
+    // Its old frames would give the page back.
+    fs::remove_file(quorlite::db::wal::path_of(&database)).ok();
+    corrupt::flip_text(&database, "the row");
+    server.spawn();
+    eventually("the damage is found", START_MAX, || {
+        enter(&server, "quorlite scrub").stderr.find("quorlite repair")
+    });
+    enter(&server, &await_advice(&server, entrance, "quorlite repair")).expect();
+    enter(&server, "quorlite scrub && quorlite ready --wait 1m").expect();
+    assert_eq!(server.value("SELECT t.v || ', ' || later.v FROM t, later"), "the row, later");
+}
+
+fn lost_voter(entrance: &str) {
+    let mut voter = Options::default().flags(&["-node-id=1"]).start();
+    voter.execute(&["CREATE TABLE t(v); INSERT INTO t VALUES(1)"]);
+    let flags = ["-node-id=2", "-raft-non-voter", "-join", &voter.raft().to_string()];
+    let replica = Options::default().flags(&flags).start();
+    enter(&replica, "quorlite ready --sync --wait 1m").expect();
+    voter.kill9();
+    // A user at a terminal confirms.
+    let takeover = await_advice(&replica, "quorlite doctor", "quorlite takeover") + " --yes";
+    let said = eventually("the takeover", START_MAX, || {
+        Some(enter(&replica, &takeover)).filter(|ran| ran.status == Some(0))
+    });
+    replica.execute(&["INSERT INTO t VALUES(2)"]);
+    voter.spawn();
+    let rejoin = await_advice(&voter, entrance, "quorlite rejoin");
+    assert_eq!(rejoin, advised(&said.stderr, "quorlite rejoin"));
+    enter(&voter, &format!("{rejoin} && quorlite ready --wait 1m")).expect();
+    assert_eq!(voter.query("SELECT v FROM t"), json!([[1], [2]]));
+}
+
+#[test]
+fn client_scrub() {
+    lost_page("quorlite scrub");
+}
+
+#[test]
+fn client_repair() {
+    lost_page("quorlite repair");
+}
+
+#[test]
+fn client_doctor() {
+    lost_page("quorlite doctor");
+}
+
+#[test]
+fn client_ready() {
+    lost_page("quorlite ready");
+}
+
+#[test]
+fn get_doctor() {
+    lost_page("GET /doctor");
+}
+
+#[test]
+fn get_readyz() {
+    lost_page("GET /readyz");
+}
+
+#[test]
+fn post_scrub() {
+    lost_page("POST /scrub?wait");
+}
+
+#[test]
+fn post_repair() {
+    lost_page("POST /repair");
+}
+
+#[test]
+fn client_takeover() {
+    lost_voter("quorlite doctor");
+}
+
+#[test]
+fn client_doctor_with_a_lost_member() {
+    let first = Server::fresh();
+    let flags = ["-node-id=till 2", "-raft-non-voter", "-join", &first.raft().to_string()];
+    Options::default().flags(&flags).start().kill9();
+    enter(&first, &await_advice(&first, "quorlite doctor", "quorlite remove")).expect();
+    assert!(!message(&first, "quorlite doctor").contains("till 2"));
+}
+
+#[test]
+fn client_doctor_with_no_backups() {
+    let (old, new) = (Server::fresh(), Server::fresh());
+    old.execute(&["CREATE TABLE t(v); INSERT INTO t VALUES(1)"]);
+    let url = format!("'file://{}/my nas'", old.scratch().display());
+    let add = await_advice(&old, "quorlite doctor", "quorlite backups add").replace("URL", &url);
+    enter(&new, &advised(&message(&old, &add), "quorlite restore")).expect();
+    assert_eq!(new.value("SELECT v FROM t"), 1);
+}

@@ -1,0 +1,95 @@
+//! The commands that are advised after a mistake in SQL get the rows back.
+
+use serde_json::json;
+
+use super::message::advised;
+use crate::promises::terminal::enter;
+use crate::support::server::Server;
+
+/// The table's name needs quotes in a shell.
+const CREATE: &str = "CREATE TABLE [Order Details](id INTEGER PRIMARY KEY, v)";
+const DELETE: &str = "DELETE FROM [Order Details]";
+
+fn shop() -> Server {
+    let server = Server::fresh();
+    server.execute(&[CREATE, "INSERT INTO [Order Details] VALUES(1, 'a')", "CREATE TABLE log(v)"]);
+    server
+}
+
+/// Writes as an application does, and returns the entry.
+fn write(server: &Server, sql: &str) -> String {
+    server.post("/db/execute?raft_index", &json!([sql])).json()["raft_index"].to_string()
+}
+
+fn assert_rows(server: &Server, rows: &str) {
+    assert_eq!(server.value("SELECT concat(group_concat(v)) FROM [Order Details]"), rows);
+}
+
+fn table_was_created_again(revert: impl Fn(&Server, &str) -> String) {
+    let server = shop();
+    let entry = write(&server, "DROP TABLE [Order Details]");
+    server.execute(&[CREATE, "INSERT INTO [Order Details] VALUES(2, 'b')"]);
+    enter(&server, &advised(&revert(&server, &entry), "quorlite restore")).expect();
+    assert_rows(&server, "a,b");
+}
+
+fn post(server: &Server, route: &str, entry: &str) -> String {
+    let reply = server.post_bytes(&format!("/db/archive/{route}?index={entry}"), b"");
+    reply.text().replace("\\n", "\n")
+}
+
+#[test]
+fn client_revert() {
+    table_was_created_again(|node, entry| enter(node, &format!("quorlite revert {entry}")).stderr);
+}
+
+#[test]
+fn post_db_archive_revert() {
+    table_was_created_again(|server, entry| post(server, "revert", entry));
+}
+
+#[test]
+fn post_db_archive_preview() {
+    table_was_created_again(|server, entry| post(server, "preview", entry));
+}
+
+#[test]
+fn client_revert_with_another_cluster_as_the_default() {
+    let [named, default] = [shop(), shop()];
+    for server in [&named, &default] {
+        enter(server, &format!("quorlite execute '{DELETE}'")).expect();
+        write(server, "INSERT INTO log VALUES(1)");
+    }
+    let said = enter(&default, &format!("quorlite -H {} revert last", named.http())).stderr;
+    enter(&default, &advised(&said, "quorlite revert")).expect();
+    assert_rows(&named, "a");
+    assert_rows(&default, "");
+}
+
+#[test]
+fn client_revert_with_a_restore_since() {
+    let server = shop();
+    let entry = write(&server, DELETE);
+    enter(&server, "quorlite backup a.db && quorlite restore a.db").expect();
+    let said = enter(&server, &format!("quorlite revert {entry}")).stderr;
+    let restore = advised(&said, "quorlite restore").replace("NAME", "'Order Details'");
+    enter(&server, &restore).expect();
+    assert_rows(&server, "a");
+}
+
+#[test]
+fn client_revert_with_a_revert_since() {
+    let server = shop();
+    enter(&server, &format!("quorlite execute '{DELETE}' && quorlite revert last")).expect();
+    let said = enter(&server, "quorlite revert last").stderr;
+    enter(&server, &advised(&said, "quorlite revert")).expect();
+    assert_rows(&server, "");
+}
+
+#[test]
+fn client_undo_with_no_restore() {
+    let server = shop();
+    let said = enter(&server, &format!("quorlite execute '{DELETE}'; quorlite undo")).stderr;
+    enter(&server, &advised(&said, "quorlite revert")).expect();
+    assert_rows(&server, "a");
+}

@@ -1,0 +1,184 @@
+//! Gives each command in the texts of the source to the real program, which must accept its words.
+//!
+//! The examples of the help name hosts and paths, so a unit test of `client::help` only parses them.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::os::unix::net::UnixListener;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use regex_lite::Regex;
+
+use super::message::commands;
+use crate::client::program::Running;
+use crate::promises::terminal::shell;
+use crate::support::server::START_MAX;
+use crate::support::{database, eventually};
+
+/// What a user or the program fills in. Any other `{}` becomes 1.
+const SAMPLES: [(&str, &str); 12] = [
+    ("--from {}", "--from URL"),
+    ("--from FILE", "--from URL"),
+    ("--from CONFIG", "--from URL"),
+    ("--from TARGET", "--from URL"),
+    ("add FILE", "add URL"),
+    ("users {}", "users token"),
+    ("quorlited {}", "quorlited -version DIR"),
+    ("URL", "\"file://$PWD/nas\""),
+    ("ENTRY", "1"),
+    ("TOPIC", "backups"),
+    ("PERMS", "query"),
+    ("{}", "1"),
+];
+
+/// Texts that begin with a program's name and are no command: versions, and a label for a key.
+const NO_COMMANDS: [&str; 3] =
+    ["quorlited {VERSION}", "quorlited {} {} {} sqlite{}", "quorlite lan 1"];
+
+fn source_files(folder: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let paths = paths.filter(|path| path.file_stem().unwrap() != "tests");
+    let paths = paths.flat_map(|path| if path.is_dir() { source_files(&path) } else { vec![path] });
+    paths.filter(|path| path.extension().is_some_and(|it| it == "rs" || it == "js")).collect()
+}
+
+/// The string literals that name a program, and whether each one is the line of an `advice!`.
+fn literals(source: &str) -> Vec<(String, bool)> {
+    let source = source.split("\nmod tests {").next().unwrap();
+    let (mut found, mut at) = (Vec::new(), 0);
+    let through = |from: usize, end: &str| from + source[from..].find(end).unwrap() + end.len();
+    while at < source.len() {
+        at = match &source.as_bytes()[at..] {
+            [b'/', b'/', ..] => through(at, "\n"),
+            [b'r', b'#', b'"', ..] => through(at + 3, "\"#"),
+            [b'\'', b'"', b'\'', ..] => at + 3,
+            [b'"', ..] => {
+                let (text, length) = unescape(&source[at + 1..]);
+                if text.contains("quorlite") {
+                    found.push((text, source[..at].trim_end().ends_with("advice!(")));
+                }
+                at + 1 + length
+            }
+            _ => at + 1,
+        };
+    }
+    found
+}
+
+/// Reads a literal after its opening quote. Also returns its length in the source.
+fn unescape(source: &str) -> (String, usize) {
+    let (mut text, mut letters) = (String::new(), source.char_indices().peekable());
+    while let Some((at, letter)) = letters.next() {
+        match letter {
+            '"' => return (text, at + 1),
+            '\\' => match letters.next().unwrap().1 {
+                '\n' => while letters.next_if(|it| it.1 == ' ').is_some() {},
+                'n' => text.push('\n'),
+                other => text.push(other),
+            },
+            _ => text.push(letter),
+        }
+    }
+    (text, source.len())
+}
+
+struct SourceCommand {
+    file: PathBuf,
+    line: String,
+    is_advice: bool,
+    /// The sentence only names a command, as in "the rows that quorlite restore loads".
+    is_name: bool,
+}
+
+fn commands_in_source() -> Vec<SourceCommand> {
+    let order = Regex::new(r#"(?i)(\brun|:) ["`]?$"#).unwrap();
+    let name = Regex::new(r"^quorlited?( [a-z][a-z0-9-]*)+$").unwrap();
+    let mut found = Vec::new();
+    for file in source_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src")) {
+        let source = fs::read_to_string(&file).unwrap();
+        let has_help = source.contains("after_help");
+        for (text, is_advice) in literals(&source) {
+            for (before, line) in commands(&text) {
+                let start = before.rsplit('\n').next().unwrap();
+                let is_example = has_help
+                    && (start.starts_with("  ") || start.starts_with("Example"))
+                    || file.ends_with("client/manual.rs");
+                if !is_example && !line.contains('[') && !NO_COMMANDS.contains(&line) {
+                    let is_name = name.is_match(line) && !order.is_match(before);
+                    let (file, line) = (file.clone(), line.to_owned());
+                    found.push(SourceCommand { file, line, is_advice, is_name });
+                }
+            }
+        }
+    }
+    found
+}
+
+/// Runs a command in an empty folder, until it ends or asks a node. Returns a usage error.
+fn refusal(line: &str) -> Option<String> {
+    assert!(!line.contains(" -H ") && !line.contains('/'), "{line} names a host or a path");
+    let folder = tempfile::tempdir().unwrap();
+    let [socket, settings, errors] =
+        ["socket", "config", "errors"].map(|it| folder.path().join(it));
+    let node = UnixListener::bind(&socket).unwrap();
+    node.set_nonblocking(true).unwrap();
+    fs::write(&settings, format!("--host={}", socket.display())).unwrap();
+    database::create(&folder.path().join("FILE"), "CREATE TABLE t(v)");
+    let line = SAMPLES.iter().fold(line.to_owned(), |line, (old, new)| line.replace(old, new));
+    let mut command = shell(folder.path(), &format!("exec {line} <<END\nsome input\nEND"));
+    command.env("QUORLITE_CONFIG", settings).stdout(Stdio::null());
+    let mut program = Running(command.stderr(File::create(&errors).unwrap()).spawn().unwrap());
+    let status = eventually(&line, START_MAX, || match node.accept() {
+        Ok(_) => Some(None),
+        Err(_) => program.0.try_wait().unwrap().map(|status| status.code()),
+    });
+    let said = fs::read_to_string(errors).unwrap();
+    (status == Some(2) || said.starts_with("fatal: ")).then_some(said)
+}
+
+#[test]
+fn a_command_with_a_variable_part_is_an_advice() {
+    let plain =
+        commands_in_source().into_iter().filter(|it| !it.is_advice && it.line.contains('{'));
+    let plain: Vec<_> = plain.map(|it| format!("{}: {}", it.file.display(), it.line)).collect();
+    assert!(plain.is_empty(), "a shell may split these values; use advice!: {plain:#?}");
+}
+
+#[test]
+fn the_programs_accept_each_command() {
+    let help = crate::support::server::run(&["-h"]).2;
+    let (mut lines, mut wrong) = (BTreeMap::new(), Vec::new());
+    for SourceCommand { file, line, is_name, .. } in commands_in_source() {
+        // The server takes a lone word for its data directory.
+        if line.strip_prefix("quorlited ").is_some_and(|it| it.chars().all(char::is_lowercase)) {
+            if !is_name || !help.contains(&format!("  {line} ")) {
+                wrong.push(format!("{}: {line}", file.display()));
+            }
+        } else if is_name && !line.contains(" help") {
+            lines.insert(line + " --help", file);
+        } else {
+            lines.insert(line, file);
+        }
+    }
+    println!("{} different commands", lines.len());
+    assert!(lines.contains_key("quorlite remove {}") && lines.contains_key("quorlite backups now"));
+    for (line, file) in lines {
+        wrong.extend(refusal(&line).map(|why| format!("{}: {line}: {why}", file.display())));
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn wrong_commands_are_noticed() {
+    for line in [
+        "quorlite restore --before --table",
+        "quorlite users add NAME",
+        "quorlite backups nwo --help",
+        "quorlite help nothing",
+        "quorlited rescue DIR",
+        "quorlited frget DIR",
+    ] {
+        assert!(refusal(line).is_some(), "{line}");
+    }
+}

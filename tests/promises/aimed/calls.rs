@@ -1,0 +1,163 @@
+//! Makes each call of `calls.txt` on a node in use, and compares all of its state before and after.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::PathBuf;
+
+use serde_json::{Value, json};
+
+use crate::promises::terminal::{enter, output, shell};
+use crate::support::server::{Options, START_MAX, Server};
+use crate::support::{database, eventually};
+
+const CALLS: &str = include_str!("calls.txt");
+
+const SET_UP: &str = "set -e; mkdir work nas usb; cd work
+    quorlite execute 'CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, v);
+        CREATE TABLE other(v); INSERT INTO other VALUES(1)'
+    quorlite backup old.db
+    printf 'id,v\\n5000,x\\n' >rows.csv
+    echo 'INSERT INTO t(v) VALUES(2);' >insert.sql
+    quorlite users add admin --perms all
+    quorlite settings set past-keep 48h
+    quorlite backups add --force \"file://$HOME/nas\"";
+
+/// Each call of a section, with the parts that it is aimed at.
+fn section(name: &str) -> impl Iterator<Item = (&'static str, &'static str)> {
+    let (_, rest) = CALLS.split_once(&format!("[{name}]\n")).unwrap();
+    let lines = rest.lines().take_while(|line| !line.is_empty());
+    lines.map(|line| line.split_once(" => ").unwrap_or((line, "")))
+}
+
+/// The entrances that have a call.
+pub(in crate::promises) fn entrances() -> impl Iterator<Item = String> {
+    let lines = CALLS.lines().filter(|line| !line.starts_with(['#', '[']));
+    let named = lines.map(|line| line.split([' ', '?']).take(2).collect::<Vec<_>>().join(" "));
+    named.flat_map(|name| [name.replace("script .", "sqlite3 ."), name])
+}
+
+struct NodeInUse {
+    server: Server,
+    /// The user's folder.
+    work: PathBuf,
+}
+
+impl NodeInUse {
+    fn start() -> Self {
+        let server = Options::default().flags(&["-fk", "-node-id=1"]).start();
+        enter(&server, SET_UP).expect();
+        Self { work: server.scratch().join("work"), server }
+    }
+
+    /// The lines that describe each part.
+    fn state(&self) -> BTreeMap<String, BTreeSet<String>> {
+        let mut state = BTreeMap::<_, BTreeSet<_>>::new();
+        let mut add = |part: &str, line: String| {
+            state.entry(part.to_owned()).or_default().insert(line);
+        };
+        let copy = self.server.scratch().join("state.db");
+        fs::write(&copy, self.server.get("/db/backup").body).unwrap();
+        for line in database::contents(&copy) {
+            let line = line.replace("sqlite_sequence: ", "t: ");
+            add(line.split_once(": ").map_or("schema", |(table, _)| table), line.clone());
+        }
+        add("foreign-keys", self.server.value("PRAGMA foreign_keys").to_string());
+        for path in ["/users", "/settings", "/backups/targets"] {
+            let reply = self.server.get(path);
+            assert_eq!(reply.status(), 200, "{path}: {}", reply.text());
+            add(path.rsplit('/').next().unwrap(), reply.text());
+        }
+        for (id, node) in self.server.get("/nodes?nonvoters").json().as_object().unwrap() {
+            add("members", format!("{id} {}", node["voter"]));
+        }
+        for file in fs::read_dir(&self.work).unwrap().map(Result::unwrap) {
+            let name = file.file_name().into_string().unwrap();
+            let stem = name.trim_start_matches('.').split('.').next().unwrap();
+            let checksum = crc32c::crc32c(&fs::read(file.path()).unwrap_or_default());
+            add(&format!("./{stem}"), format!("{name} {checksum}"));
+        }
+        state
+    }
+
+    /// Makes the call, and returns the message of a failure.
+    fn call(&self, call: &str) -> Option<String> {
+        let (kind, rest) = call.split_once(' ').unwrap();
+        let line = match kind {
+            "quorlite" | "quorlited" => call.to_owned(),
+            "shell" => format!("echo '{rest}' | quorlite --batch"),
+            "script" => format!("echo '{rest}' | quorlite script -"),
+            "sqlite3" => format!("quorlite sqlite3 app.db '{rest}'"),
+            method => {
+                let (target, body) = rest.split_once(' ').unwrap_or((rest, ""));
+                let file = body.strip_prefix('@').map(|it| fs::read(self.work.join(it)).unwrap());
+                let reply = self.server.request(method, target, &[], &file.unwrap_or(body.into()));
+                return (reply.status() >= 400).then(|| reply.text());
+            }
+        };
+        let host = self.server.http().to_string();
+        let mut command = shell(self.server.scratch(), &line);
+        let ran = output(command.current_dir(&self.work).env("QUORLITE_HOST", host));
+        (ran.status != Some(0)).then(|| format!("{ran:?}"))
+    }
+
+    /// Says what is wrong with the effect of a call.
+    fn fault_of(&self, call: &str, aim: &str) -> Option<String> {
+        let insert = json!(["INSERT INTO t(v) VALUES(random())"]);
+        let entry = eventually("a leader takes a write", START_MAX, || {
+            let reply = self.server.post("/db/execute?raft_index", &insert);
+            serde_json::from_slice::<Value>(&reply.body).ok()?["raft_index"].as_u64()
+        });
+        let before = self.state();
+        let call = call.replace("$ENTRY", &entry.to_string());
+        let call = call.replace("$HOME", self.server.scratch().to_str().unwrap());
+        if let Some(failure) = self.call(&call) {
+            return Some(format!("{call} fails: {failure}"));
+        }
+        let after = self.state();
+        let parts = before.keys().chain(after.keys()).map(String::as_str);
+        let changed: BTreeSet<_> = parts.filter(|it| before.get(*it) != after.get(*it)).collect();
+        (changed != aim.split_whitespace().collect()).then(|| format!("{call} changes {changed:?}"))
+    }
+
+    fn play(&self, calls: impl Iterator<Item = (impl AsRef<str>, &'static str)>) {
+        let faults: Vec<_> =
+            calls.filter_map(|(it, aim)| self.fault_of(it.as_ref(), aim)).collect();
+        assert!(faults.is_empty(), "{}", faults.join("\n"));
+    }
+}
+
+#[test]
+fn commands() {
+    NodeInUse::start().play(section("commands"));
+}
+
+#[test]
+fn dot_commands_of_the_shell() {
+    NodeInUse::start().play(section("shell"));
+}
+
+#[test]
+fn dot_commands_of_script() {
+    NodeInUse::start().play(section("script and sqlite3"));
+}
+
+#[test]
+fn dot_commands_of_sqlite3() {
+    let calls = section("script and sqlite3");
+    NodeInUse::start().play(calls.map(|(call, aim)| (call.replace("script .", "sqlite3 ."), aim)));
+}
+
+#[test]
+fn routes() {
+    NodeInUse::start().play(section("routes"));
+}
+
+#[test]
+fn changes_of_members() {
+    let first = NodeInUse::start();
+    let join = first.server.raft().to_string();
+    let _replicas = ["2", "3", "4", "5"].map(|id| {
+        Options::default().flags(&["-node-id", id, "-raft-non-voter", "-join", &join]).start()
+    });
+    first.play(section("with four replicas"));
+}

@@ -1,0 +1,30 @@
+//! The users that an encrypted target holds are loaded only if their file is sound.
+
+use crate::promises::advice::message::advised;
+use crate::promises::terminal::enter;
+use crate::support::corrupt;
+use crate::support::server::Server;
+
+#[test]
+fn client_settings() {
+    let (old, new) = (Server::fresh(), Server::fresh());
+    let set_up = "exec 2>&1; set -e; quorlite users add bob --perms all
+        quorlite execute 'CREATE TABLE t(v)'
+        quorlite backups add file://$HOME/nas --recipient $(quorlite keygen -o key)
+        quorlite backups sync";
+    enter(&old, set_up).expect();
+    new.execute(&["CREATE TABLE in_use(v)"]);
+    let home = old.scratch().display();
+    let said =
+        enter(&new, &format!("quorlite restore --from file://{home}/nas --identity {home}/key"));
+    let restore = advised(&said.stderr, "quorlite settings restore");
+    let files = enter(&old, "find $HOME/nas -type f -path '*settings*'").expect();
+    for is_sound in [false, true] {
+        for file in files.lines() {
+            corrupt::flip(file.as_ref(), std::fs::read(file).unwrap().len() - 20);
+        }
+        let ran = enter(&new, &restore);
+        assert_eq!(ran.status == Some(0), is_sound, "{ran:?}");
+        assert_eq!(new.get("/users").text().contains("bob"), is_sound);
+    }
+}

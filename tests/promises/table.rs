@@ -1,0 +1,102 @@
+//! Holds `table.txt` against the entrances that the programs list, and the tests that exist.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
+
+use super::aimed::calls;
+use super::terminal::{enter, output};
+use crate::support::server::Server;
+
+const TABLE: &str = include_str!("table.txt");
+
+/// The module with the tests of each column.
+const PROMISES: [&str; 4] = ["last_copy", "checked_input", "aimed", "advice"];
+
+/// An entrance as it stands in the names of its tests: `POST /db/load` is `post_db_load`.
+pub(super) fn test_name(entrance: &str) -> String {
+    let entrance = if entrance == "GET /" { "GET /root" } else { entrance }.to_lowercase();
+    let words = entrance.split(|it: char| !it.is_alphanumeric()).filter(|it| !it.is_empty());
+    let words = words.map(|word| match word {
+        "quorlite" => "client",
+        "quorlited" => "server",
+        _ => word,
+    });
+    words.collect::<Vec<_>>().join("_")
+}
+
+fn rows() -> BTreeMap<&'static str, Vec<&'static str>> {
+    let rows = TABLE.lines().filter(|line| !line.starts_with('#'));
+    let rows = rows.filter_map(|line| line.split_once('|'));
+    rows.map(|(name, cells)| (name.trim(), cells.split('|').map(str::trim).collect())).collect()
+}
+
+/// The first word after `prefix` in each line that begins with it.
+fn words_after<'a>(text: &'a str, prefix: &str) -> Vec<&'a str> {
+    let words = text.lines().filter_map(|line| line.strip_prefix(prefix)?.split(' ').next());
+    words.filter(|word| word.starts_with(|first: char| first.is_ascii_lowercase())).collect()
+}
+
+fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
+    text.split_once(start).unwrap().1.split_once(end).unwrap().0
+}
+
+fn entrances() -> BTreeSet<String> {
+    let server = Server::fresh();
+    let mut all = BTreeSet::from(["quorlited start".to_owned()]);
+    let mut add = |kind: &str, names: &[&str]| {
+        all.extend(names.iter().map(|name| format!("{kind}{name}")));
+    };
+    let help = enter(&server, "quorlite -h").expect();
+    add("quorlite ", &words_after(between(&help, "\nCommands:\n", "\nOptions"), "  "));
+    add("quorlited ", &words_after(&enter(&server, "quorlited -h").stderr, "       quorlited "));
+    add("shell .", &words_after(&enter(&server, "echo .help | quorlite --batch").expect(), "."));
+    // A unit test holds this help against the table of these dot commands.
+    let help = enter(&server, "quorlite sqlite3 -h").expect();
+    let names: Vec<_> = between(&help, "Dot-commands:", "Anything").split_whitespace().collect();
+    add("script ", &names);
+    add("sqlite3 ", &names);
+    for route in server.get("/status?key=http.routes").json().as_array().unwrap() {
+        let [method, path] = ["method", "path"].map(|key| route[key].as_str().unwrap());
+        add(&format!("{method} "), &[path]);
+    }
+    all
+}
+
+/// The promise and the entrance of each test and each call.
+fn tested_cells() -> BTreeSet<(&'static str, &'static str)> {
+    let list = output(Command::new(std::env::current_exe().unwrap()).arg("--list")).expect();
+    let tests = list.lines().filter_map(|it| it.strip_prefix("promises::")?.strip_suffix(": test"));
+    let calls = calls::entrances().map(|entrance| format!("aimed::{}", test_name(&entrance)));
+    let names: Vec<_> = rows().into_keys().map(|it| (it, test_name(it) + "_")).collect();
+    let mut cells = BTreeSet::new();
+    for path in tests.map(str::to_owned).chain(calls) {
+        let promise = PROMISES.into_iter().find(|it| path.split("::").next() == Some(it));
+        let test = format!("{}_", path.rsplit("::").next().unwrap());
+        let fitting = names.iter().filter(|(_, name)| test.starts_with(name));
+        cells.extend(promise.zip(fitting.max_by_key(|(_, name)| name.len()).map(|it| it.0)));
+    }
+    cells
+}
+
+#[test]
+fn each_entrance_has_a_row() {
+    let (real, listed) = (entrances(), rows().into_keys().map(str::to_owned).collect());
+    let odd: Vec<_> = real.symmetric_difference(&listed).collect();
+    assert!(odd.is_empty(), "add or remove these rows of table.txt: {odd:#?}");
+}
+
+#[test]
+fn each_cell_has_a_test_or_a_reason() {
+    let (tested, mut wrong) = (tested_cells(), Vec::new());
+    for (entrance, cells) in rows() {
+        assert_eq!(cells.len(), PROMISES.len(), "{entrance}");
+        for (promise, cell) in PROMISES.into_iter().zip(cells) {
+            let has_test = tested.contains(&(promise, entrance));
+            let has_reason = TABLE.contains(&format!("\n#   {cell}: "));
+            if if has_test { cell != "TEST" } else { !has_reason } {
+                wrong.push(format!("{entrance}, {promise}: {cell}, has a test: {has_test}"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
