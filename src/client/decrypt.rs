@@ -6,8 +6,8 @@ use std::io::{Read, Write as _};
 use std::path::Path;
 
 use super::failure::{Failure, Status};
+use super::inspect::unwritable;
 use super::interrupt::TempPath;
-use super::local::unwritable;
 use super::session::Session;
 use super::{inspect, private_folder};
 use crate::encrypt::{self, DecryptionError, KeyError};

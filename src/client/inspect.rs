@@ -19,6 +19,7 @@ use crate::db::rehearse::{self, RehearsalError};
 use crate::db::upload::{Kind, Room, Upload, judge_length};
 use crate::os;
 use crate::os::fs::{self, File, OpenOptions};
+use crate::util::sql_cause::SqlCause;
 use crate::util::streams;
 
 /// Bytes that a check leaves free on the disk of its scratch files.
@@ -178,7 +179,9 @@ fn explain(name: &str, bad: FileCheckError, folder: &Path) -> Failure {
         FileCheckError::Local(failure) => return failure,
         FileCheckError::File(LoadError::NoSpace { .. }) => (Status::LocalFile, make_room.as_str()),
         FileCheckError::File(LoadError::Read(_)) => (Status::LocalFile, ""),
-        FileCheckError::Text(ref text) if needs_extension(text) => {
+        FileCheckError::Text(ref text)
+            if SqlCause::of(None, text) == Some(SqlCause::NoExtension) =>
+        {
             (Status::BadFile, "; name its extension in QUORLITE_EXTENSIONS")
         }
         FileCheckError::File(_) | FileCheckError::Text(_) => (Status::BadFile, ""),
@@ -186,10 +189,13 @@ fn explain(name: &str, bad: FileCheckError, folder: &Path) -> Failure {
     Failure::new(status, format!("{name}: {bad}{way}"))
 }
 
-pub(super) fn needs_extension(error: &str) -> bool {
-    ["function", "module", "collation", "tokenizer"]
-        .iter()
-        .any(|kind| error.contains(&format!("no such {kind}")))
+/// The failure for a temporary file that cannot be written.
+pub(super) fn unwritable(file: &TempPath, error: &io::Error) -> Failure {
+    if !file.path().starts_with(scratch_folder()) {
+        return Failure::unwritable(file.path(), error);
+    }
+    let path = file.path().display();
+    Failure::local_file(format!("cannot write {path}: {error}; set TMPDIR to a folder with room"))
 }
 
 /// How much of a file is checked.

@@ -3,7 +3,7 @@
 //! `query --in`, `diff` and `restore --table` get their files only here, so they need not know
 //! where a database came from. Broken indexes can be rebuilt in a temporary file.
 
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::connection::{ClientCall, ServerResponse, TimeoutPolicy};
 use super::failure::Failure;
 use super::input::{CheckedInput, FilesBeside, RawInput};
-use super::inspect::{self, VerifiedFile};
+use super::inspect::{self, VerifiedFile, unwritable};
 use super::interrupt::TempPath;
 use super::point_in_time::PastState;
 use super::session::Session;
@@ -130,15 +130,6 @@ fn require_file(path: &Path) -> Result<(), Failure> {
         return Err(Failure::local_file(format!("cannot read {}: it is no file", path.display())));
     }
     Ok(())
-}
-
-/// The failure for a temporary file that cannot be written.
-pub(super) fn unwritable(file: &TempPath, error: &io::Error) -> Failure {
-    if !file.path().starts_with(inspect::scratch_folder()) {
-        return Failure::unwritable(file.path(), error);
-    }
-    let path = file.path().display();
-    Failure::local_file(format!("cannot write {path}: {error}; set TMPDIR to a folder with room"))
 }
 
 /// What becomes of a database whose indexes disagree with its tables.

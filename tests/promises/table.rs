@@ -93,7 +93,8 @@ fn each_cell_has_a_test_or_a_reason() {
         for (promise, cell) in PROMISES.into_iter().zip(cells) {
             let has_test = tested.contains(&(promise, entrance));
             let has_reason = TABLE.contains(&format!("\n#   {cell}: "));
-            if if has_test { cell != "TEST" } else { !has_reason } {
+            let is_right = if has_test { cell == "TEST" } else { has_reason };
+            if !is_right {
                 wrong.push(format!("{entrance}, {promise}: {cell}, has a test: {has_test}"));
             }
         }

@@ -15,8 +15,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::download::Downloaded;
 use crate::client::failure::Failure;
+use crate::client::inspect::unwritable;
 use crate::client::interrupt::TempPath;
-use crate::client::local::unwritable;
 use crate::client::{inspect, private_folder};
 use crate::encrypt::Recipients;
 use crate::os;

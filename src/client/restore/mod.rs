@@ -42,6 +42,7 @@ use crate::db::lineage::Lineage;
 use crate::db::upload::Kind;
 use crate::restore::{FetchedBackup, Point};
 use crate::util::json::json;
+use crate::util::sql_cause::SqlCause;
 use crate::util::target_url::url_in;
 
 pub(super) use table::Confirmations;
@@ -296,7 +297,7 @@ impl RestoreCommand {
             if file.is_file() && !source.is_stdin { describe::modified(file) } else { None };
         let (name, path) = (&source.name, source.path().expect("a stream is spooled"));
         let verified = local::check_reindexed(name, path, self.on_broken_index(), session.terminal)
-            .map_err(hint)?;
+            .map_err(|failure| hint(failure, source))?;
         let elements = verified.elements()?;
         let live = (!self.offline).then(|| live::fetch_summary(&mut session.client)).transpose();
         let description = DryRunReport {
@@ -362,7 +363,7 @@ impl UploadOptions {
         }
         local::check_reindexed(&source.name, path, on_broken_index, session.terminal)
             .map(Some)
-            .map_err(hint)
+            .map_err(|failure| hint(failure, source))
     }
 
     /// Asks for confirmation on a terminal. Drops `verified`, which removes its scratch files.
@@ -465,18 +466,20 @@ fn written(sent: SentUpload, source: &CheckedInput, kind: Option<Kind>) -> Resul
 fn blame_file(failure: Failure, source: &CheckedInput, session: &Session) -> Failure {
     let (Status::Refused, Some(path)) = (failure.status, source.path()) else { return failure };
     match inspect::examine(&source.name, path, &inspect::scratch_folder(), session.terminal) {
-        Err(own) if own.status == Status::BadFile => hint(own),
+        Err(own) if own.status == Status::BadFile => hint(own, source),
         _ => failure,
     }
 }
 
 /// Suggests `script` for SQL that fails on an empty database.
-fn hint(mut failure: Failure) -> Failure {
-    let has = |part| failure.text.contains(part);
-    let is_of_statement = failure.status == Status::BadFile && has(" (statement ");
-    // A syntax error fails on any database.
-    let is_syntax = has("syntax error") || has("incomplete input") || has("unrecognized token");
-    if is_of_statement && !is_syntax && !inspect::needs_extension(&failure.text) {
+fn hint(mut failure: Failure, source: &CheckedInput) -> Failure {
+    let why = failure.text.strip_prefix(&format!("{}: ", source.name)).unwrap_or_default();
+    let is_of_statement = failure.status == Status::BadFile && why.contains(" (statement ");
+    let fails_anywhere = matches!(
+        SqlCause::of(None, why),
+        Some(SqlCause::Syntax | SqlCause::Incomplete | SqlCause::NoExtension)
+    );
+    if is_of_statement && !fails_anywhere {
         failure.text += ", when it is run into an empty database; SQL that changes existing \
                          tables is for \"quorlite script\"";
     }

@@ -1,24 +1,19 @@
 //! The commands that a refused start and `rescue` print bring the rows back.
 
 use std::fs;
-use std::process::Command;
 
 use crate::promises::crashed_node::{
     COUNT, ORDERS, crashed, crashed_after, erase_end_of_log, text,
 };
+use crate::promises::terminal::enter;
 use crate::support::corrupt;
-use crate::support::programs::{client_program, server_program};
 use crate::support::server::{Options, Server, run};
 
 /// Runs a line in a shell whose client talks to `server`.
 fn run_as_printed(server: &Server, line: &str) {
-    let programs = r#"quorlited() { "$S" "$@"; }; quorlite() { "$C" -H "$H" "$@"; }"#;
-    let mut shell = Command::new("sh");
-    shell.arg("-c").arg(format!("{programs}; {line}")).current_dir(server.scratch());
-    shell.env("S", server_program()).env("C", client_program()).env("HOME", server.scratch());
-    let ran = shell.env("H", server.http().to_string()).output().expect("it runs");
-    let has_saved_a_part = line.starts_with("quorlited rescue") && ran.status.code() == Some(3);
-    assert!(ran.status.success() || has_saved_a_part, "{line}: {ran:?}");
+    let ran = enter(server, line);
+    let has_saved_a_part = line.starts_with("quorlited rescue") && ran.status == Some(3);
+    assert!(ran.status == Some(0) || has_saved_a_part, "{line}: {ran:?}");
 }
 
 fn follow_refusal(spoil: impl FnOnce(&Server)) {

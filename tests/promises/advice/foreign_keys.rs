@@ -1,9 +1,8 @@
 //! The warning about a dump's pragma names a command that turns foreign keys on again.
 
-use std::process::Command;
-
+use super::message::advised;
 use crate::client::program::quorlite;
-use crate::support::programs::client_program;
+use crate::promises::terminal::{output, shell};
 use crate::support::server::Options;
 
 const DUMP: &str = "PRAGMA foreign_keys=OFF;\nBEGIN;\nCREATE TABLE t(a);\nCOMMIT;\n";
@@ -11,10 +10,7 @@ const DUMP: &str = "PRAGMA foreign_keys=OFF;\nBEGIN;\nCREATE TABLE t(a);\nCOMMIT
 fn follow_warning(arguments: &[&str]) {
     let server = Options::default().flags(&["-fk"]).start();
     let said = quorlite(&server, arguments).input(DUMP).run().stderr;
-    let (_, words) = said.split_once("run: quorlite ").expect(&said);
-    let mut shell = Command::new("sh");
-    shell.args(["-c", &format!("\"$0\" {words}"), client_program()]);
-    let ran = shell.env_clear().env("HOME", server.scratch()).output().unwrap();
+    let ran = output(&mut shell(server.scratch(), &advised(&said, "quorlite execute")));
     assert_eq!(server.value("PRAGMA foreign_keys"), 1, "{ran:?}");
 }
 

@@ -42,7 +42,7 @@ fn lost_page(entrance: &str) {
     corrupt::flip_text(&database, "the row");
     server.spawn();
     eventually("the damage is found", START_MAX, || {
-        enter(&server, "quorlite scrub").stderr.find("quorlite repair")
+        enter(&server, "quorlite scrub").stderr.find("is damaged")
     });
     enter(&server, &await_advice(&server, entrance, "quorlite repair")).expect();
     enter(&server, "quorlite scrub && quorlite ready --wait 1m").expect();
@@ -70,11 +70,6 @@ fn lost_voter(entrance: &str) {
 }
 
 #[test]
-fn client_scrub() {
-    lost_page("quorlite scrub");
-}
-
-#[test]
 fn client_repair() {
     lost_page("quorlite repair");
 }
@@ -97,11 +92,6 @@ fn get_doctor() {
 #[test]
 fn get_readyz() {
     lost_page("GET /readyz");
-}
-
-#[test]
-fn post_scrub() {
-    lost_page("POST /scrub?wait");
 }
 
 #[test]

@@ -17,12 +17,13 @@ use crate::support::server::START_MAX;
 use crate::support::{database, eventually};
 
 /// What a user or the program fills in. Any other `{}` becomes 1.
-const SAMPLES: [(&str, &str); 12] = [
+const SAMPLES: [(&str, &str); 13] = [
     ("--from {}", "--from URL"),
     ("--from FILE", "--from URL"),
     ("--from CONFIG", "--from URL"),
     ("--from TARGET", "--from URL"),
     ("add FILE", "add URL"),
+    ("help {}", "help TOPIC"),
     ("users {}", "users token"),
     ("quorlited {}", "quorlited -version DIR"),
     ("URL", "\"file://$PWD/nas\""),

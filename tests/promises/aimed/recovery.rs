@@ -77,7 +77,8 @@ fn keeps_a_file(server: &Server, command: &str, name: &str) {
     let file = server.directory().join(name);
     let before = fs::read(&file).unwrap();
     enter(server, &format!("quorlited {command} '{}'", server.directory().display())).expect();
-    assert_eq!(fs::read(file).unwrap(), before);
+    assert_eq!(fs::read(&file).unwrap(), before);
+    fs::remove_file(file).unwrap();
 }
 
 #[test]
@@ -135,7 +136,7 @@ fn server_join() {
 #[test]
 fn server_forget() {
     let mut server = Server::fresh();
-    enter(&server, "quorlite backup node/own.db").expect();
+    enter(&server, "quorlite backup -o - >node/own.db").expect();
     server.terminate(Signal::TERM);
     keeps_a_file(&server, "forget", "own.db");
 }

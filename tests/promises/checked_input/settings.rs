@@ -15,8 +15,10 @@ fn client_settings() {
     enter(&old, set_up).expect();
     new.execute(&["CREATE TABLE in_use(v)"]);
     let home = old.scratch().display();
-    let said =
-        enter(&new, &format!("quorlite restore --from file://{home}/nas --identity {home}/key"));
+    let load = format!("quorlite restore --from file://{home}/nas --identity {home}/key");
+    let refusal = enter(&new, &load).stderr;
+    let timeline = refusal.split_once("add --timeline ").unwrap().1.split('.').next().unwrap();
+    let said = enter(&new, &format!("{load} --timeline {timeline}"));
     let restore = advised(&said.stderr, "quorlite settings restore");
     let files = enter(&old, "find $HOME/nas -type f -path '*settings*'").expect();
     for is_sound in [false, true] {

@@ -30,7 +30,7 @@ const OTHERS: [(&[u8], &str); 4] = [
     (b"PK\x03\x04", "a workbook or a zip archive: save the sheet as CSV"),
     (b"\xd0\xcf\x11\xe0", "an old workbook: save the sheet as CSV"),
     (b"\x1f\x8b", "compressed: unpack it with gunzip"),
-    (b"SQLite format 3\0", "a database: \"quorlite restore\" reads it"),
+    (b"SQLite format 3\0", "a database: \"quorlite restore FILE\" reads it"),
 ];
 
 /// The text of a file, as UTF-8.
