@@ -1,5 +1,7 @@
 //! Ends the list of `backups` with the commands for writes that only a target still has.
 
+use std::cmp::Reverse;
+
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -31,8 +33,9 @@ pub(super) fn lines(inventory: &Value, settings: &ConnectionSettings) -> Vec<Str
     let listed = ListedTargets::deserialize(inventory).unwrap_or_default();
     let timelines = listed.targets.iter().flat_map(|target| &target.histories);
     let mut lost: Vec<_> = timelines.filter_map(|it| Some((it.lost_up_to?, it))).collect();
-    crate::util::sorting::by_key(&mut lost, |(entry, _)| *entry);
-    lost.iter().rev().map(|(entry, timeline)| line(*entry, timeline, settings)).collect()
+    crate::util::sorting::by_key(&mut lost, |(entry, it)| (Reverse(*entry), it.log.is_empty()));
+    lost.dedup_by(|one, other| one.1.name == other.1.name);
+    lost.iter().map(|(entry, timeline)| line(*entry, timeline, settings)).collect()
 }
 
 fn line(entry: u64, timeline: &ListedTimeline, settings: &ConnectionSettings) -> String {

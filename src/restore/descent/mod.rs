@@ -229,8 +229,11 @@ impl<'s> TimelineStates<'s> {
         let all = Self::all(states);
         let had_name = |it: &&StoredState| it.timeline() == Some(name) || short_name(it) == name;
         let exact = all.iter().find(|timeline| timeline.name() == name);
-        let found =
-            exact.or_else(|| all.iter().find(|timeline| timeline.0.iter().any(had_name)))?;
+        // Diverged timelines share the earlier states of a name, so its last state decides.
+        let last = states.iter().filter(had_name).max_by_key(|state| state.order());
+        let found = exact.or_else(|| {
+            all.iter().find(|timeline| last.is_some_and(|it| timeline.0.contains(&it)))
+        })?;
         let own = states.iter().filter(|it| found.0.contains(it) || found.leads_back_to(it));
         Self::all(own).into_iter().find(|timeline| timeline.head() == found.head())
     }
