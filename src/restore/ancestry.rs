@@ -20,8 +20,7 @@ fn sources(loaded: &StoredState) -> impl Iterator<Item = Ancestor> {
     let version = &loaded.data_version;
     let last = loaded.backup.index.max(version.changed.index);
     let own = Ancestor::source(&version.cluster, TermRange { last, ..version.term_range() });
-    let earlier = version.lineage.ancestors.iter().filter(|it| it.as_source().is_some()).cloned();
-    let earlier = earlier.chain(version.as_sources().skip(1));
+    let earlier = version.as_sources().skip(usize::from(version.term_range().id != 0));
     (!version.cluster.is_empty()).then_some(own).into_iter().chain(earlier).take(SOURCES_MAX)
 }
 

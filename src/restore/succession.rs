@@ -59,9 +59,10 @@ impl TargetTimelines {
         let has_own = |it: &TimelineStates<'_>| it.0.iter().any(|it| Some(&*it.backup.name) == own);
         let Some(position) = rest.iter().position(has_own) else { return Succession::default() };
         let mut line = vec![rest.remove(position)];
-        while let Some(position) = rest.iter().position(|old| {
-            line.iter().any(|new| new.0.iter().any(|it| has_all(it, old)) && new.outranks(old))
-        }) {
+        while let Some(position) = rest
+            .iter()
+            .position(|old| line.iter().any(|new| still_has_all(new, old) && new.outranks(old)))
+        {
             line.push(rest.remove(position));
         }
         let Some(last) = line.get(1) else { return Succession::default() };
@@ -92,6 +93,13 @@ impl TargetTimelines {
         let own = named.backups().filter(|backup| !shared.contains(backup));
         Ok(own.map(|state| state.backup.clone()).collect())
     }
+}
+
+/// A later load, such as an undo, may have taken back a restore. So the newest backup decides.
+fn still_has_all(new: &TimelineStates<'_>, old: &TimelineStates<'_>) -> bool {
+    let cluster = &old.head().data_version.cluster;
+    let takeovers = new.0.iter().copied().filter(|it| it.backup.replaces.contains(cluster));
+    takeovers.chain([new.backups().next().unwrap_or(new.head())]).any(|it| has_all(it, old))
 }
 
 /// Whether a restore or a takeover has given the state all writes of `old`.

@@ -83,7 +83,9 @@ pub(in crate::api) fn restore(call: &mut RouteCall<'_, '_>) -> RouteResult {
         Ok(count)
     };
     let wait_max = call.api.settings.apply_timeout;
-    let answer = call.node.load(&mut streams::from_fn(read), Accept::File, wait_max);
+    let sources = call.node.sources_at(point.entry);
+    let answer =
+        call.node.load_from(&mut streams::from_fn(read), Accept::File, wait_max, sources.as_ref());
     unread.iter().try_for_each(|(_, keeper)| source::check(keeper))?;
     Ok(load::loaded(call, &answer?, started).with(MOMENT_HEADER, header))
 }

@@ -158,8 +158,12 @@ pub(super) fn sent(call: &RouteCall<'_, '_>, backup: Backup, format: &Format) ->
     let content_type = if is_sql { "application/sql" } else { "application/octet-stream" };
     let reply = described(reply::stream(length, source), &head).with("Content-Type", content_type);
     // It is read after the content, so it covers all of that.
-    let lineage = call.node.lineage().1.for_header();
-    if call.params.names_moment() || lineage.is_empty() {
+    let lineage = if call.params.names_moment() {
+        call.node.sources_at(id.index).unwrap_or_default().for_header()
+    } else {
+        call.node.lineage().1.for_header()
+    };
+    if lineage.is_empty() {
         return call.served(reply);
     }
     call.served(reply.with(lineage::HEADER, lineage.to_string()))

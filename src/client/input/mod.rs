@@ -60,20 +60,19 @@ impl CheckedInput {
         Self::new(RawInput::of(path)?, FilesBeside::Compare, session)
     }
 
-    /// Reads the ancestry, compares the files beside it, and decrypts. Of a mirror it copies one
+    /// Compares the files beside it, reads the ancestry, and decrypts. Of a mirror it copies one
     /// state.
     pub(super) fn new(
         raw: RawInput,
         beside: FilesBeside,
         session: &Session,
     ) -> Result<Self, Failure> {
-        let origin = raw.path().map(|path| ancestry::of_file(&described(path)));
         let mut input = Self {
             name: raw.name.clone(),
             is_stdin: raw.is_stdin,
             was_encrypted: false,
             sidecar: None,
-            origin: origin.unwrap_or_default(),
+            origin: Lineage::default(),
             content: raw,
             copy: None,
         };
@@ -87,6 +86,9 @@ impl CheckedInput {
         // This comes first, because a changed header would look like a wrong key.
         if beside == FilesBeside::Compare && !lacks_key {
             input.sidecar = input.compare(&start, session)?;
+        }
+        if let Some(path) = input.path() {
+            input.origin = ancestry::of_file(&described(path), input.sidecar.is_some());
         }
         if !input.was_encrypted {
             return Ok(input);

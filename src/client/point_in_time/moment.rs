@@ -70,7 +70,7 @@ impl PastStateOptions {
         let (timeline, is_named) = match state {
             FoundState::Archive(state) => (state.archive.timeline(), state.is_named),
             FoundState::Node(NodeState { timeline: Some(name), .. }) => (name.as_str(), false),
-            FoundState::Node(_) => return Ok(Lineage::default()),
+            FoundState::Node(state) => return Ok(state.sources.clone()),
         };
         let (locations, entry) = (self.origin.locations(session)?, state.point().entry);
         show_logged_warnings();

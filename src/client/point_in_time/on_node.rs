@@ -14,6 +14,7 @@ use crate::client::inspect;
 use crate::client::interrupt::TempPath;
 use crate::client::local::{self, LocalDatabase, OnBrokenIndex, RESPONSE_TIMEOUT};
 use crate::client::session::Session;
+use crate::db::lineage::{self, Lineage};
 use crate::os::fs;
 use crate::restore::{MOMENT_HEADER, Moment, Point, local_time};
 
@@ -25,6 +26,8 @@ pub(in crate::client) struct NodeState {
     pub(in crate::client) point: Point,
     /// The cluster's timeline in an archive that this client can read itself.
     pub(super) timeline: Option<String>,
+    /// What a restore had brought into that state. A load of the state brings it again.
+    pub(super) sources: Lineage,
 }
 
 impl NodeState {
@@ -42,8 +45,9 @@ impl NodeState {
         if response.status != 200 && !response.lacks_route() {
             response = client.send(transfer(&target))?;
         }
-        let (point, _) = named_state(response, client)?;
-        Ok(Self { point, timeline: timeline.map(str::to_owned) })
+        let (point, response) = named_state(response, client)?;
+        let sources = Lineage::parse(response.header(lineage::HEADER).unwrap_or_default());
+        Ok(Self { point, timeline: timeline.map(str::to_owned), sources })
     }
 
     /// Names this state by its entry, which does not depend on any clock.

@@ -12,7 +12,7 @@
 //! | `TERM:ID:LAST` | a term range of this cluster, with its last index |
 //! | `CLUSTER:TERM:ID:LAST` | a term range that a load has brought in |
 //! | `alive-CLUSTER:0:0:TIME` | the last sign of life of that cluster which a restore knew |
-//! | `from-CLUSTER:TERM:ID:ENTRY` | a restore has loaded that cluster's state after this entry |
+//! | `from-CLUSTER:TERM:ID:ENTRY` | the last load has brought that cluster's state after this entry |
 //! | `loaded-INDEX` | all changes were loads; the last, this entry, loaded the first ancestor |
 //! | `NAME:TIME` | a file was loaded then; NAME is its cluster, or the start of its SHA-256 |
 //!
@@ -210,6 +210,15 @@ impl Lineage {
         self.ancestors = all;
     }
 
+    pub(crate) fn sources(&self) -> impl Iterator<Item = Ancestor> {
+        self.ancestors.iter().filter(|it| it.as_source().is_some()).cloned()
+    }
+
+    /// A source lets backups go, so it must not outlive the rows that it stands for.
+    pub(crate) fn drop_sources(&mut self) {
+        self.ancestors.retain(|it| it.as_source().is_none());
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -283,6 +292,7 @@ impl Standing {
             given.into_iter().partition(|it| matches!(it, Ancestor::File(..)));
         self.edit_lineage(None, |lineage| {
             *lineage = std::mem::take(lineage).up_to(changed);
+            lineage.drop_sources();
             // They come last, so that frequent loads do not push out what a restore has said.
             lineage.ancestors.extend(files);
             lineage.add_ancestors(term_ranges);

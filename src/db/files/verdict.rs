@@ -107,10 +107,12 @@ impl DataVersion {
             .chain(self.lineage.term_ranges.iter().rev().skip(1).copied())
     }
 
-    /// Its term ranges with ids, the newest first, as sources of a database that loads it.
+    /// The sources of a database that loads it: its last term range, its own sources, and then its
+    /// earlier term ranges. A term range without an id proves nothing.
     pub(crate) fn as_sources(&self) -> impl Iterator<Item = Ancestor> {
         let named = self.term_ranges().filter(|range| range.id != 0);
-        named.map(|range| Ancestor::source(&self.cluster, range))
+        let mut own = named.map(|range| Ancestor::source(&self.cluster, range));
+        own.next().into_iter().chain(self.lineage.sources()).chain(own)
     }
 
     /// What `copy` is to this state.

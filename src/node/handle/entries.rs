@@ -122,6 +122,26 @@ impl Handle {
         (applied, writes)
     }
 
+    /// The present sources, if the state after `entry` is known to have had them too.
+    pub(crate) fn sources_at(&self, entry: Index) -> Option<Lineage> {
+        let (mut last, lineage) = self.lineage();
+        let sources = Lineage { ancestors: lineage.sources().collect(), ..Lineage::default() };
+        if sources.is_empty() {
+            return None;
+        }
+        for _ in 0..COUNTED_PAGES_MAX {
+            let (changes, next, has_more) = self.history(last).ok()?;
+            if let Some(load) = changes.iter().find(|change| change["sql"] == history::LOAD) {
+                return (load["entry"].as_u64()? <= entry).then_some(sources);
+            }
+            if next <= entry || !has_more {
+                return (next <= entry).then_some(sources);
+            }
+            last = next;
+        }
+        None
+    }
+
     /// Lists changes from entry `last` backwards. Also returns the entry to continue at, and
     /// whether the log or the local past may still have it.
     pub fn history(&self, last: Index) -> Result<(Vec<Value>, Index, bool), String> {
