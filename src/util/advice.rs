@@ -7,6 +7,7 @@
 //! The client passes a command for the cluster that it talks to through `ConnectionSettings::aim`.
 
 use std::fmt;
+use std::path::Path;
 
 /// A command line, or some options of one, as a shell reads it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,6 +46,11 @@ impl fmt::Display for Advice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
+}
+
+/// A path that also works for a reader in another folder, such as that of cron's mail.
+pub(crate) fn absolute(path: &Path) -> String {
+    std::path::absolute(path).as_deref().unwrap_or(path).display().to_string()
 }
 
 /// Quotes a word if a shell would split or change it.

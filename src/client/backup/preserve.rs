@@ -33,6 +33,8 @@ pub(in crate::client) enum PreserveReason {
     Ahead,
     Changed,
     Unknown,
+    /// Its entry numbers fit, but its sidecar has no lineage that could prove more.
+    OlderSidecar,
 }
 
 /// The existing file at the target path.
@@ -67,6 +69,10 @@ impl PreserveReason {
             PreserveReason::Ahead => "has writes that the cluster has lost",
             PreserveReason::Changed => "has changed since it was taken",
             PreserveReason::Unknown => "is not known to be an earlier copy of this database",
+            PreserveReason::OlderSidecar => {
+                "has a sidecar that is too old to prove that the cluster has its writes, which is \
+                 expected once after an upgrade"
+            }
         }
     }
 
@@ -76,7 +82,7 @@ impl PreserveReason {
             PreserveReason::OtherCluster => "of-another-cluster",
             PreserveReason::Ahead => "with-lost-writes",
             PreserveReason::Changed => "changed",
-            PreserveReason::Unknown => "of-unknown-origin",
+            PreserveReason::Unknown | PreserveReason::OlderSidecar => "of-unknown-origin",
         }
     }
 }
@@ -141,7 +147,7 @@ impl PreservedFile {
             PreserveReason::Ahead | PreserveReason::OtherCluster => {
                 how_to_restore(&self.path, settings)
             }
-            PreserveReason::Changed | PreserveReason::Unknown => {
+            PreserveReason::Changed | PreserveReason::Unknown | PreserveReason::OlderSidecar => {
                 how_to_compare(&self.path, settings)
             }
         };
@@ -209,7 +215,13 @@ fn reason(
     if !sidecar.has_size(bytes) || !sidecar.matches_hash(path, terminal).unwrap_or(false) {
         return may_hold_database(path).then_some(PreserveReason::Changed);
     }
-    PreserveReason::of(new.verdict_on(&sidecar.data_version()))
+    let old = sidecar.data_version();
+    match new.verdict_on(&old) {
+        CopyVerdict::Unknown if old.cluster == new.cluster && old.lineage.is_empty() => {
+            Some(PreserveReason::OlderSidecar)
+        }
+        verdict => PreserveReason::of(verdict),
+    }
 }
 
 /// Whether the file starts like a database, gzip, a dump or age. True if it is unreadable.

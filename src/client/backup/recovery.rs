@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::client::connection::ConnectionSettings;
 use crate::client::sidecar::Sidecar;
-use crate::util::advice::{Advice, advice};
+use crate::util::advice::{Advice, absolute, advice};
 
 /// The sentences about a copy that the cluster may need. It may have no sidecar.
 pub(super) fn how_to_compare(copy: &Path, settings: &ConnectionSettings) -> String {
@@ -27,7 +27,6 @@ pub(super) fn how_to_restore(copy: &Path, settings: &ConnectionSettings) -> Stri
 }
 
 struct KeptCopy<'a> {
-    /// It is absolute, because the reader of cron's mail is in another folder.
     path: String,
     sidecar: Option<Sidecar>,
     settings: &'a ConnectionSettings,
@@ -35,8 +34,7 @@ struct KeptCopy<'a> {
 
 impl<'a> KeptCopy<'a> {
     fn at(copy: &Path, settings: &'a ConnectionSettings) -> Self {
-        let path = std::path::absolute(copy).unwrap_or_else(|_| copy.to_owned());
-        Self { path: path.display().to_string(), sidecar: Sidecar::read(copy), settings }
+        Self { path: absolute(copy), sidecar: Sidecar::read(copy), settings }
     }
 
     fn diff(&self) -> Advice {
@@ -63,7 +61,7 @@ impl<'a> KeptCopy<'a> {
         match &self.settings.identity_files[..] {
             _ if !is_encrypted => command,
             [] => command.and([advice!("--identity FILE")]),
-            keys => command.and(keys.iter().map(|key| advice!("--identity {}", key.display()))),
+            keys => command.and(keys.iter().map(|key| advice!("--identity {}", absolute(key)))),
         }
     }
 }

@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::download::Downloaded;
 use super::fetch::{BackupHeaders, BackupRequest};
 use super::retention::PrunedFiles;
+use super::source::BackupFileFormat;
 use crate::client::failure::Failure;
 use crate::client::sidecar::{Sidecar, format_time};
 use crate::client::terminal::warn;
@@ -65,8 +66,10 @@ impl BackupRequest<'_> {
         }
         if let Some(recipients) = self.recipients {
             object["recipients"] = json!(recipients.short_names());
-            // The names are part of the secret.
-            object["tables"] = Value::Null;
+            // The names are part of the secret. The advice for a dump depends on whether it has all.
+            if self.spec.format != BackupFileFormat::Sql || !self.spec.tables.is_empty() {
+                object["tables"] = Value::Null;
+            }
         }
         Sidecar::new(object)
     }

@@ -13,7 +13,7 @@ use crate::client::failure::Failure;
 use crate::client::terminal::Terminal;
 use crate::client::values::read_duration;
 use crate::tls::Trust;
-use crate::util::advice::{Advice, advice};
+use crate::util::advice::{Advice, absolute, advice};
 
 /// The default host.
 const HOST: &str = "127.0.0.1";
@@ -102,7 +102,7 @@ pub(in crate::client) struct ConnectionSettings {
     pub(in crate::client) timeout: Duration,
     /// Receives failover messages.
     pub(in crate::client) terminal: Terminal,
-    /// The options of the command line that another command needs to reach the same cluster.
+    /// The options that another command needs to reach the same cluster.
     pub(in crate::client) given_options: Advice,
 }
 
@@ -195,6 +195,14 @@ impl ConnectionArguments {
         self.has_password() && self.user.as_ref().is_some_and(|known| known.name == user.name)
     }
 
+    fn with_whole_address(mut self) -> Self {
+        if !is_path(self.host.get_or_insert_with(|| HOST.to_owned())) {
+            self.port.get_or_insert(PORT);
+            self.scheme.get_or_insert_default();
+        }
+        self
+    }
+
     /// The options that name the cluster and the user. A password is never printed.
     fn to_repeat(&self) -> Advice {
         let alternatives = self.alternatives.iter().map(|node| advice!("-a {}", node));
@@ -204,11 +212,11 @@ impl ConnectionArguments {
             self.scheme.map(|scheme| advice!("-s {}", scheme.name())),
             self.prefix.as_ref().map(|prefix| advice!("-P {}", prefix)),
             self.user.as_ref().map(|user| advice!("-u {}", user.name)),
-            self.password_file.as_ref().map(|file| advice!("--password-file {}", file.display())),
+            self.password_file.as_ref().map(|file| advice!("--password-file {}", absolute(file))),
             self.insecure.then(|| advice!("-i")),
-            self.ca_cert.as_ref().map(|file| advice!("-c {}", file.display())),
-            self.client_cert.as_ref().map(|file| advice!("-d {}", file.display())),
-            self.client_key.as_ref().map(|file| advice!("-k {}", file.display())),
+            self.ca_cert.as_ref().map(|file| advice!("-c {}", absolute(file))),
+            self.client_cert.as_ref().map(|file| advice!("-d {}", absolute(file))),
+            self.client_key.as_ref().map(|file| advice!("-k {}", absolute(file))),
         ];
         Advice::default().and(options.into_iter().flatten()).and(alternatives)
     }
@@ -225,8 +233,12 @@ impl ConnectionSettings {
         given: &ConnectionArguments,
         terminal: Terminal,
     ) -> Result<ConnectionSettings, Failure> {
-        let given_options = given.to_repeat();
+        let mut repeated = given.clone();
         let (given, password_scope) = sources::complete(given.clone(), terminal)?;
+        // The reader of cron's mail does not have the variables of the crontab.
+        if !repeated.names_node() && sources::has_node_variable() {
+            repeated = given.clone().with_whole_address();
+        }
         let host = given.host.as_deref().unwrap_or(HOST);
         let socket = is_path(host).then(|| PathBuf::from(host));
         let (node, password_scope) = match host_of(host) {
@@ -264,7 +276,7 @@ impl ConnectionSettings {
                 Some(time) => time,
             },
             terminal,
-            given_options,
+            given_options: repeated.to_repeat(),
         })
     }
 

@@ -89,6 +89,12 @@ fn password_scope_of(file: &ConnectionArguments) -> PasswordScope {
     PasswordScope::Only(others.chain([named.as_str()]).map(str::to_owned).collect())
 }
 
+/// Whether a variable may have chosen the node.
+pub(super) fn has_node_variable() -> bool {
+    let names = ["QUORLITE_HOST", "RQLITE_HOST", "QUORLITE_CONFIG"];
+    names.into_iter().filter_map(env::var_os).any(|value| !value.is_empty())
+}
+
 fn from_environment(given: &ConnectionArguments) -> Result<ConnectionArguments, Failure> {
     let mut found = ConnectionArguments::default();
     let variables =

@@ -1,10 +1,11 @@
 //! The command in the warning about a kept copy, or about an undo, brings the rows back.
 
+use rustix::process::Signal;
 use serde_json::json;
 
 use super::message::advised;
-use crate::promises::images::{LOST, WITH_KEEP, ahead_of_its_image, cron, set_back, write};
-use crate::promises::terminal::enter;
+use crate::promises::images::{self, LOST, WITH_KEEP, ahead_of_its_image, cron, set_back, write};
+use crate::promises::terminal::{enter, output, shell};
 use crate::support::server::Server;
 
 fn trial(line: &str) {
@@ -14,8 +15,12 @@ fn trial(line: &str) {
     set_back(&mut server, 5);
     let said = cron(&server, line);
     // This cluster has no target to list.
-    for command in said.split('`').skip(1).step_by(2).filter(|it| *it != "quorlite backups") {
-        enter(&server, &command.replace("--identity FILE", "--identity key")).expect();
+    for command in
+        said.split('`').skip(1).step_by(2).filter(|it| !it.starts_with("quorlite backups"))
+    {
+        // The reader has none of cron's variables.
+        let command = command.replace("--identity FILE", "--identity key");
+        output(&mut shell(server.scratch(), &command)).expect();
     }
     assert_eq!(server.value(LOST), 1, "{said}");
     assert!(!cron(&server, line).contains("lost"));
@@ -39,6 +44,31 @@ fn client_dump() {
 #[test]
 fn client_dump_with_tables() {
     trial("quorlite -q backup --fmt sql --tables t -o app.sql");
+}
+
+#[test]
+fn client_dump_with_encryption() {
+    trial("quorlite -q backup --fmt sql -o app.sql.age --recipient $(cat ../recipient)");
+}
+
+#[test]
+fn client_backups_with_an_image_from_within_a_term() {
+    let mut server = Server::fresh();
+    server.execute(&["CREATE TABLE t(v)"]);
+    let add =
+        "quorlite backups add file://$HOME/nas && quorlite backups add file://$HOME/usb?log=off";
+    enter(&server, add).expect();
+    server.signal(Signal::STOP);
+    images::take(server.directory(), &server.scratch().join("image"));
+    server.signal(Signal::CONT);
+    server.execute(&["INSERT INTO t VALUES('lost')"]);
+    enter(&server, "quorlite backups sync && mv nas away").expect();
+    // A single node would take the lost writes from its archive.
+    set_back(&mut server, 2);
+    let said =
+        enter(&server, "rm -rf nas; mv away nas; quorlite backups now; quorlite backups").expect();
+    enter(&server, &advised(&said, "quorlite restore --newest-copy")).expect();
+    assert_eq!(server.value(LOST), 1, "{said}");
 }
 
 #[test]
