@@ -274,7 +274,7 @@ impl PruneCommand {
     }
 }
 
-/// The default of a URL must not remove what the target's writer keeps for longer.
+/// A default, or minutes that may mean months, must not remove what the writer keeps for longer.
 fn check_retention(spec: &TargetSpec) -> Result<(), Failure> {
     if spec.has_default_keep {
         return Err(Failure::usage(
@@ -282,8 +282,8 @@ fn check_retention(spec: &TargetSpec) -> Result<(), Failure> {
              target is append-only",
         ));
     }
-    spec.safeguards().ok().and_then(|it| it.minutes_warning()).into_iter().for_each(warn);
-    Ok(())
+    let doubt = spec.safeguards().ok().and_then(|it| it.minutes_warning());
+    doubt.map_or(Ok(()), |why| Err(Failure::usage(format!("nothing was removed: {why}"))))
 }
 
 fn with_advice(error: ArchiveError) -> ArchiveError {

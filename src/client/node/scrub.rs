@@ -79,7 +79,8 @@ impl ScrubCommand {
 
 impl RepairCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        if let Some(file) = &self.from {
+        let file = self.from.as_deref();
+        if file.is_some() || !self.no_wait && needs_archive(session) {
             return heal_from(file, session);
         }
         begin(session, "repair")?;
@@ -122,12 +123,21 @@ fn scrub(session: &mut Session) -> Result<Value, Failure> {
     }
 }
 
+/// Whether the node is damaged, and only an archive can give it the pages.
+fn needs_archive(session: &mut Session) -> bool {
+    let members = session.client.fetch("status?key=store.nodes").unwrap_or_default();
+    members.as_array().is_some_and(|all| all.len() == 1)
+        && session.client.fetch(STATE).is_ok_and(|state| damage(&state).is_err())
+        && point_in_time::targets(None, session).is_ok()
+}
+
 /// Offers the node each page that a scrub finds damaged. The node checks what it gets.
-fn heal_from(file: &Path, session: &mut Session) -> Result<(), Failure> {
-    let (locations, copy) = if url_in(file).is_some() || is_configuration(file) {
-        (ArchiveOptions::of(file).locations(session)?, None)
-    } else {
-        (Vec::new(), Some(LocalDatabase::unverified(file, FilesBeside::Ignore, session)?))
+fn heal_from(from: Option<&Path>, session: &mut Session) -> Result<(), Failure> {
+    let (locations, copy) = match from {
+        Some(file) if url_in(file).is_none() && !is_configuration(file) => {
+            (Vec::new(), Some(LocalDatabase::unverified(file, FilesBeside::Ignore, session)?))
+        }
+        Some(_) | None => (ArchiveOptions::of_option(from).locations(session)?, None),
     };
     let mut state = scrub(session)?;
     let wanted = serde_json::from_value(state["pages_unhealed"].take());

@@ -40,6 +40,7 @@ struct ShownInventory {
 #[derive(Deserialize)]
 struct ShownTarget {
     place: String,
+    error: Option<String>,
     histories: Vec<ShownHistory>,
 }
 
@@ -122,6 +123,13 @@ fn check_folder(spec: &TargetSpec, of_leader: &ShownInventory) -> Result<(), Unr
     let here: ShownInventory = serde_json::from_value(here).unwrap_or_default();
     let here = here.targets.first().ok_or(UnreadTarget::OtherFolder)?;
     let there = of_leader.targets.iter().find(|it| Path::new(&it.place) == Path::new(&here.place));
+    // The command then fails with the target's own error, such as a disk that is not mounted.
+    if here.error.is_some()
+        && here.newest().is_none()
+        && there.is_some_and(|it| it.error == here.error)
+    {
+        return Ok(());
+    }
     let (time, cluster) = there.and_then(ShownTarget::newest).ok_or(UnreadTarget::NoBackup)?;
     // The leader may have taken another backup since its answer.
     let is_same = here.newest().is_some_and(|own| own.0 >= time && own.1 == cluster);

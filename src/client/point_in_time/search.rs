@@ -46,10 +46,6 @@ impl ArchiveOptions {
         std::env::var_os(ARCHIVE_VARIABLE).is_some()
     }
 
-    pub(in crate::client) fn of(file: &Path) -> Self {
-        Self { from: Some(file.to_owned()), timeline: None }
-    }
-
     pub(in crate::client) fn of_option(from: Option<&Path>) -> Self {
         Self { from: from.map(Path::to_owned), timeline: None }
     }

@@ -29,11 +29,11 @@ fn await_advice(server: &Server, entrance: &str, start: &str) -> String {
     })
 }
 
-fn lost_page(entrance: &str) {
+fn with_lost_page(back_up: &str) -> Server {
     let mut server = Options::default().flags(&["-scrub-rate=0"]).start();
     enter(&server, "quorlite settings set past-keep off").expect();
     server.execute(&["CREATE TABLE t(v); CREATE TABLE later(v); INSERT INTO t VALUES('the row')"]);
-    enter(&server, "quorlite backup BACKUP").expect();
+    enter(&server, back_up).expect();
     server.execute(&["INSERT INTO later VALUES('later')"]);
     server.terminate(Signal::TERM);
     let database = corrupt::database_in(server.directory());
@@ -44,8 +44,17 @@ fn lost_page(entrance: &str) {
     eventually("the damage is found", START_MAX, || {
         enter(&server, "quorlite scrub").stderr.find("is damaged")
     });
-    enter(&server, &await_advice(&server, entrance, "quorlite repair")).expect();
-    enter(&server, "quorlite scrub && quorlite ready --wait 1m").expect();
+    server
+}
+
+fn lost_page(entrance: &str) {
+    let server = with_lost_page("quorlite backup BACKUP");
+    repair_by(&server, &await_advice(&server, entrance, "quorlite repair"));
+}
+
+fn repair_by(server: &Server, command: &str) {
+    enter(server, command).expect();
+    enter(server, "quorlite scrub && quorlite ready --wait 1m").expect();
     assert_eq!(server.value("SELECT t.v || ', ' || later.v FROM t, later"), "the row, later");
 }
 
@@ -72,6 +81,23 @@ fn lost_voter(entrance: &str) {
 #[test]
 fn client_repair() {
     lost_page("quorlite repair");
+}
+
+#[test]
+fn client_repair_with_the_target_of_the_cluster() {
+    let add = "quorlite backups add file://$HOME/nas --recipient $(quorlite keygen -o key)";
+    repair_by(&with_lost_page(add), "quorlite repair --identity key");
+}
+
+#[test]
+fn client_verify_with_a_missing_disk() {
+    let server = Server::fresh();
+    server.execute(&["CREATE TABLE t(v)"]);
+    enter(&server, "quorlite backups add file://$HOME/nas?log=off && mv nas away").expect();
+    for line in ["quorlite verify --from file://$HOME/nas?log=off", "quorlite verify"] {
+        enter(&server, line).fails(7, "mount");
+    }
+    enter(&server, "mv -T away nas && quorlite verify").expect();
 }
 
 #[test]

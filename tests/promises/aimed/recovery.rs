@@ -136,8 +136,8 @@ fn server_join() {
 #[test]
 fn server_forget() {
     let mut server = Server::fresh();
-    enter(&server, "quorlite backup -o - >node/own.db").expect();
     server.terminate(Signal::TERM);
+    fs::write(server.directory().join("own.db"), "a file of the user").unwrap();
     keeps_a_file(&server, "forget", "own.db");
 }
 

@@ -230,13 +230,13 @@ fn repair_keeps_the_later_write(repair: impl FnOnce(&Server)) {
 #[test]
 fn client_repair() {
     repair_keeps_the_later_write(|it| {
-        drop(quorlite(it, &["repair", "--from", "old.db"]).run().expect())
+        quorlite(it, &["repair", "--from", "old.db"]).run().expect();
     });
 }
 
 #[test]
 fn post_repair() {
     repair_keeps_the_later_write(|server| {
-        assert_ne!(server.post_bytes("/repair", b"").status(), 200)
+        assert_ne!(server.post_bytes("/repair", b"").status(), 200);
     });
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use rusqlite::Connection;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::backups::test_target::await_backup;
 use crate::client::program::{RunOutput, quorlite_alone};
@@ -128,6 +128,51 @@ fn client_backup_with_keep_and_old_sidecars() {
         without_lineage(server, &WITH_KEEP.replace("--keep 1", ""));
     };
     trial_after(|server| (0..3).for_each(|_| night(server)), WITH_KEEP, 9);
+}
+
+/// Runs `line` on a new cluster, beside the backup `app.db` and the target `nas` of a lost one.
+fn backups_after(line: &str) -> (usize, usize) {
+    let mut server = ahead_of_its_image(Server::fresh());
+    cron(&server, &format!("{BACKUP} && quorlite backups add file://$HOME/nas"));
+    server.kill9();
+    fs::remove_dir_all(server.directory()).unwrap();
+    server.start();
+    cron(&server, &format!("{line} && {BACKUP}"));
+    counts(&server)
+}
+
+#[test]
+fn client_backup_with_an_undone_restore() {
+    let line = "quorlite execute 'CREATE TABLE t(v)' && quorlite restore app.db && quorlite undo";
+    assert_eq!(backups_after(line), (2, 1));
+}
+
+#[test]
+fn client_backup_with_a_restore_of_a_later_moment() {
+    let line = "quorlite restore app.db && quorlite restore --at now";
+    assert_eq!(backups_after(line), (1, 1));
+}
+
+#[test]
+fn client_backup_with_a_restore_of_an_edited_file() {
+    for copy in [
+        "quorlite restore --from file://$HOME/nas -o a.db",
+        "cp app.db a.db; cp app.db.json a.db.json",
+    ] {
+        let edit = "sed s/lost/gone/ a.db >b.db && cat b.db >a.db";
+        let line = format!("{copy} && {edit} && quorlite restore --no-verify a.db");
+        assert_eq!(backups_after(&line), (2, 1), "{copy}");
+    }
+}
+
+#[test]
+fn client_prune_with_minutes() {
+    let server = ahead_of_its_image(Server::fresh());
+    let sub = json!({"dir": server.scratch().join("nas"), "name": "app.gz"});
+    let target = json!({"type": "file", "timestamp": true, "log": "10s", "keep": "6m", "sub": sub});
+    fs::write(server.scratch().join("nas.json"), target.to_string()).unwrap();
+    enter(&server, "quorlite backups add file://$HOME/nas/app.gz").expect();
+    enter(&server, "quorlite prune --from nas.json").fails(2, "minutes");
 }
 
 #[test]
