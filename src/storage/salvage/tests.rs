@@ -127,7 +127,7 @@ fn a_crash_while_the_logs_are_exchanged_leaves_the_new_one() {
     let hard_state = HardState::in_doubt(3);
     let mut new = Salvage::begin(folder, CHECKPOINT).unwrap().log;
     new.set_hard_state(&hard_state);
-    super::replace(folder, new).unwrap();
+    replace(folder, new).unwrap();
     for moved in 0..=written.files.len() {
         let (_, new) = segment::list(folder).unwrap().remove(0);
         fs::rename(new, folder.join(REBUILT)).unwrap();
