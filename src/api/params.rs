@@ -418,7 +418,7 @@ mod tests {
             ("q=1%2", "invalid URL escape \"%2\""),
             ("timeout=5", "timeout is not a valid duration"),
             ("timeout", "timeout is not a valid duration"),
-            ("freshness=1d", "freshness is not a valid duration"),
+            ("freshness=1w", "freshness is not a valid duration"),
             ("db_timeout=x", "db_timeout is not a valid duration"),
             ("linearizable_timeout=1", "linearizable_timeout is not a valid duration"),
             ("retries=1.5", "retries is not a valid integer"),

@@ -361,7 +361,9 @@ mod tests {
         assert_eq!(removed(json!("30d"), &all).len(), 2, "an idle database keeps its last");
         all.records[2].is_broken = true;
         assert_eq!(removed(json!({ "within": "29d24h" }), &all), [(1, RemovalKind::Expired)]);
-        for wrong in ["0d", "-1d", "d", "1d-1h", "1.5d", "30 days", "999999999999d"] {
+        let [days, hours] = ["1.5d", "36h"].map(|it| RetentionPolicy::parse(json!(it)).unwrap());
+        assert_eq!(days, hours);
+        for wrong in ["0d", "-1d", "d", "1d-1h", "1,5d", "30 days", "999999999999d"] {
             assert!(RetentionPolicy::parse(json!(wrong)).is_err(), "{wrong}");
         }
     }
