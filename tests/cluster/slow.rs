@@ -48,6 +48,8 @@ fn a_new_member_on_a_slow_link_is_sent_one_copy() {
     let Some((mut cluster, newcomer)) = begin(&flags, 6) else { return };
     let slow = Rule { bytes_per_second: 2_000_000, ..Rule::default() };
     cluster.links().set(1, newcomer, slow);
+    // Otherwise the member may get its first entries from the log.
+    cluster.node(1).request("POST", "/snapshot", b"");
     cluster.spawn(newcomer);
     let (began, mut broke_at) = (Instant::now(), Instant::now());
     let (mut said, mut rows) = (String::new(), 6);
