@@ -12,13 +12,12 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::command::{Asked, Command, split_user};
 use crate::raft::EntryKind;
 use crate::storage::Kind;
 use crate::storage::inspect::{self, Condition, Piece, Record};
-use crate::util::json::json;
 use crate::util::utc;
 
 /// Characters of a request that a line of text shows; JSON shows all of it.

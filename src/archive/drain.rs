@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
 
+use serde_json::json;
+
 use super::cluster::Peers;
 use super::status::SharedArchiveStatus;
 use crate::node::Handle;
 use crate::os::{self, Worker};
-use crate::util::json::json;
 use crate::util::stop::Stop;
 
 /// Interval between checks of the progress, and between questions to the leader.

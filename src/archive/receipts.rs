@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::os;
 use crate::os::fs;
@@ -17,7 +17,6 @@ use crate::restore::file_mark::FileMark;
 use crate::restore::index::MERGED;
 use crate::restore::log_file::LogFileSummary;
 use crate::storage::durable;
-use crate::util::json::json;
 
 /// The file is written whole, so seldom. After a crash, the log of this time is read once.
 const SAVE_EVERY: Duration = Duration::from_hours(2);

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::receipts::LogReceipts;
 use crate::backends::BackendConfig;
@@ -12,7 +12,6 @@ use crate::restore::catalogue::rfc3339;
 use crate::restore::index::{ArchiveIndex, BaseBackup, Proof};
 use crate::restore::loss::{ArchiveCheck, ArchiveLoss, EarlierLoss};
 use crate::restore::store::ArchiveDamage;
-use crate::util::json::json;
 use crate::{duration, os};
 
 /// After this many entries, a scheduled backup is taken even if they changed nothing.

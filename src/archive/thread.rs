@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::RecvTimeoutError;
+use serde_json::json;
 
 use super::cluster::{ArchiveProgress, Peers, confirm_lead, is_ready_leader};
 use super::drain::{self, ArchiverHandle};
@@ -25,7 +26,6 @@ use crate::os::{self, Sleeper, Worker};
 use crate::restore::Archive;
 use crate::restore::index::{BaseBackup, Proof};
 use crate::restore::store::{ArchiveError, ArchiveStore};
-use crate::util::json::json;
 use crate::util::stop::Stop;
 
 /// Maximum interval between checks of leadership and of new backups.

@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use super::status::{ArchiveSettings, SharedArchiveStatus};
@@ -17,7 +18,6 @@ use crate::restore::index::ArchiveIndex;
 use crate::restore::log_file::FileDefect;
 use crate::restore::store::{ArchiveDamage, ArchiveError, ArchiveStore, TIMELINES};
 use crate::util::hex;
-use crate::util::json::json;
 use crate::util::stop::Stop;
 
 /// How long a leader waits. It covers the restart of a file server. A new disk or an emptied

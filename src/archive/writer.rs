@@ -28,7 +28,6 @@ use crate::restore::store::{ArchiveDamage, ArchiveError, ArchiveStore};
 use crate::storage::Entry;
 use crate::util::clock_record::DatedEntry;
 use crate::util::stop::Stop;
-use crate::util::trees::CollectTree as _;
 use crate::{memory, os};
 
 /// Pieces are merged once they have this many unpacked bytes.
@@ -332,7 +331,7 @@ impl ArchiveWriter {
         }
         self.index.breaks.retain(|known| known.first != found.first);
         self.index.breaks.push(found);
-        crate::util::sorting::by_key(&mut self.index.breaks, |known| known.last);
+        self.index.breaks.sort_by_key(|known| known.last);
         self.save()
     }
 
@@ -360,9 +359,8 @@ impl ArchiveWriter {
         backups: &[BaseBackup],
         retired: u64,
     ) -> Result<(), ArchiveWriteError> {
-        let names = |all: &[BaseBackup]| -> BTreeSet<_> {
-            all.iter().map(|it| it.name.clone()).collect_tree()
-        };
+        let names =
+            |all: &[BaseBackup]| -> BTreeSet<_> { all.iter().map(|it| it.name.clone()).collect() };
         for backup in backups {
             // The name of a removed backup may be used again, also for the same entry.
             let is_it = |base: &BaseBackup| {
@@ -374,7 +372,7 @@ impl ArchiveWriter {
             if !self.index.bases.iter().any(is_it) {
                 self.index.forget_base(&backup.name, retired);
                 self.index.bases.push(backup.clone());
-                crate::util::sorting::by_key(&mut self.index.bases, BaseBackup::entry);
+                self.index.bases.sort_by_key(BaseBackup::entry);
             }
         }
         for name in &(&names(&self.index.bases) - &names(backups)) - &self.uncatalogued {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::Deserialize as _;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::permission::SETTINGS;
 use super::record::{ClusterUser, UserError, check_administrator};
@@ -13,7 +13,6 @@ use super::users::Users;
 use super::users_file::EVERYBODY;
 use crate::os;
 use crate::settings::ClusterState;
-use crate::util::json::json;
 
 /// Records of users in JSON, by name.
 type StoredUsers = BTreeMap<String, Value>;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::password::{DigestKey, StoredPassword};
@@ -17,7 +17,6 @@ use super::users::{LoadedUsers, Users};
 use super::users_file::{EVERYBODY, UsersFile};
 use crate::settings::{ClusterState, SharedClusterState};
 use crate::util::hex;
-use crate::util::json::json;
 use crate::{memory, os};
 
 pub(super) const JOINS: Needed<'static> =

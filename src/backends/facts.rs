@@ -6,12 +6,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::os;
 use crate::os::fs;
 use crate::storage::durable;
-use crate::util::json::json;
 
 /// Name of the file in the data directory.
 const FILE_NAME: &str = "backup-places.json";

@@ -22,7 +22,6 @@ use super::backend::{
 };
 use super::series;
 use crate::os;
-use crate::util::trees::CollectTree as _;
 
 type Versions = BTreeMap<u64, ListedFile>;
 
@@ -90,10 +89,7 @@ impl VersionedBackend {
         let why = match listing {
             Ok(Some(files)) => {
                 let number = |file: &ListedFile| file.name.strip_prefix(prefix)?.parse().ok();
-                return Ok(files
-                    .into_iter()
-                    .filter_map(|it| Some((number(&it)?, it)))
-                    .collect_tree());
+                return Ok(files.into_iter().filter_map(|it| Some((number(&it)?, it))).collect());
             }
             Ok(None) => "sub has no \"list\" command".to_owned(),
             Err(error @ BackendError::Temporary(_)) => return Err(error),

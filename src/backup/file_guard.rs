@@ -6,11 +6,12 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use serde_json::json;
+
 use super::config::BackupPlan;
 use super::safeguards::{Lapse, Safeguards};
 use super::shared::destination::TargetDestination;
 use crate::storage::durable;
-use crate::util::json::json;
 
 const FILE_NAME: &str = "backup-guards.json";
 

@@ -8,14 +8,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::archive::Peers;
 use crate::restore::catalogue::Catalogue;
 use crate::storage::durable;
 use crate::util::hex;
-use crate::util::json::json;
 
 /// Name of the file in the data directory.
 const FILE_NAME: &str = "auto-backups.json";

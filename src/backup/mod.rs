@@ -87,7 +87,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 pub use local_catalogue::Keeper;
 pub(crate) use needs::BackupNeeds;
@@ -126,7 +126,6 @@ use crate::archive::{self, ArchiveProgress};
 use crate::auth::Users;
 use crate::findings::Probe;
 use crate::node::Handle;
-use crate::util::json::json;
 use carry::writer::SettingsThread;
 use config::BackupPlan;
 use run::BackupRunner;

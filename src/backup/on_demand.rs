@@ -4,14 +4,13 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::run::BackupOutcome;
 use super::shared::summary::TargetSummary;
 use super::target_status::TargetStatus;
 use crate::backends::BackendError;
 use crate::findings::{FindingKind, Probe};
-use crate::util::json::json;
 
 /// How often the waiting thread looks whether it should go on.
 pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);

@@ -14,13 +14,11 @@ use std::time::Duration;
 
 use jiff::civil::{Date, DateTime};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::timetable::civil;
 use crate::fields::{self, ConfigError, Fields};
 use crate::restore::catalogue::{BackupRecord, Catalogue};
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 use crate::{duration, os};
 
 /// Ages are counted this often in a span, within the bounds below. Each count writes the catalogue.
@@ -165,7 +163,7 @@ impl RetentionPolicy {
     /// The sequence numbers of the backups that one of the rules keeps.
     fn retained(&self, newest_first: &[&BackupRecord]) -> BTreeSet<u64> {
         let newest = newest_first.iter().take(self.newest_kept(newest_first));
-        let mut kept: BTreeSet<u64> = newest.map(|backup| backup.sequence).collect_tree();
+        let mut kept: BTreeSet<u64> = newest.map(|backup| backup.sequence).collect();
         let periods: [(u64, PeriodStart); 3] =
             [(self.daily, DateTime::date), (self.weekly, monday), (self.monthly, first_of_month)];
         for (number, period_start) in periods {

@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use serde_json::json;
+
 use super::file_guard::FileGuard;
 use super::fingerprint::ConfigFingerprint;
 use super::needs::BackupNeeds;
@@ -24,7 +26,6 @@ use crate::auth::Users;
 use crate::memory::{self, Reservation};
 use crate::node::Handle;
 use crate::os::{self, Sleeper, Worker};
-use crate::util::json::json;
 
 /// How often the file is read. A change counts at the second read, when its editor has finished.
 const POLL_EVERY: Duration = Duration::from_secs(1);

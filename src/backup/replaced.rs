@@ -11,7 +11,6 @@ use crate::backends::{self, BackendError, StorageBackend};
 use crate::restore::catalogue::{BackupRecord, Catalogue};
 use crate::restore::index::is_name;
 use crate::restore::{ArchiveError, ArchiveStore, StoredSettings, Succession};
-use crate::util::trees::CollectTree as _;
 
 /// An idle cluster shows once an hour that it is alive, and a box may be off for the night.
 const SIGN_OF_LIFE_MAX: Duration = Duration::from_hours(24);
@@ -22,7 +21,7 @@ pub(super) fn expired(keep: RetentionPolicy, succession: &Succession) -> Vec<Bac
     let counted = |backup: &BackupRecord| BackupRecord { is_extra: false, ..backup.clone() };
     let mut records: Vec<_> = succession.replaced.iter().flatten().map(counted).collect();
     records.extend_from_slice(&succession.own);
-    crate::util::sorting::by_key(&mut records, |backup| backup.sequence);
+    records.sort_by_key(|backup| backup.sequence);
     let all = Catalogue { records, ..Catalogue::default() };
     let removable = keep.removable(&all);
     let is_expired = |old: &&BackupRecord| {
@@ -77,13 +76,13 @@ pub(super) fn remove_logs(
     catalogue: &Catalogue,
     backups: &[BackupRecord],
 ) -> Result<BTreeSet<String>, ArchiveError> {
-    let names = backups.iter().map(|backup| backup.name.clone()).collect_tree();
+    let names = backups.iter().map(|backup| backup.name.clone()).collect();
     let logs = backups.iter().filter_map(|backup| Some(&backup.log.as_ref()?.timeline));
-    for timeline in logs.filter(|timeline| is_name(timeline)).collect_tree::<BTreeSet<_>>() {
+    for timeline in logs.filter(|timeline| is_name(timeline)).collect::<BTreeSet<_>>() {
         archive::prune_ended(store, lists, timeline, &names)?;
     }
     let encrypted = backups.iter().filter(|backup| !backup.encrypted_to.is_empty());
-    for cluster in encrypted.map(BackupRecord::cluster).collect_tree::<BTreeSet<_>>() {
+    for cluster in encrypted.map(BackupRecord::cluster).collect::<BTreeSet<_>>() {
         let mut all = catalogue.records.iter().chain(&catalogue.others);
         if is_name(cluster) && all.all(|it| it.cluster() != cluster || names.contains(&it.name)) {
             StoredSettings::remove(store, cluster)?;

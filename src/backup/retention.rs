@@ -17,7 +17,6 @@ use crate::fields::ConfigError;
 use crate::os;
 use crate::restore::catalogue::{BackupRecord, Catalogue};
 use crate::restore::{self, ArchiveError, ArchiveStore, Succession, TargetTimelines};
-use crate::util::trees::CollectTree as _;
 
 impl BackupRunner {
     /// Counts the ages of the backups, and removes what has left the span of `keep`.
@@ -185,7 +184,7 @@ impl BackupRunner {
         let Some(newest) = catalogue.newest() else { return Ok(()) };
         // One listing serves for all backups. There are many if nobody prunes.
         let Some(files) = self.target.backend.list("")? else { return Ok(()) };
-        let stored: BTreeSet<String> = files.into_iter().map(|file| file.name).collect_tree();
+        let stored: BTreeSet<String> = files.into_iter().map(|file| file.name).collect();
         if !stored.contains(&newest.name) {
             return Ok(());
         }
@@ -229,7 +228,7 @@ impl BackupRunner {
         }
         // A listing saves a lookup for each backup, where the target allows one.
         let files = self.target.backend.list("").ok().flatten().unwrap_or_default();
-        let listed: BTreeSet<String> = files.into_iter().map(|file| file.name).collect_tree();
+        let listed: BTreeSet<String> = files.into_iter().map(|file| file.name).collect();
         let names = catalogue.taken_by_others().map(|backup| backup.name.clone());
         let suspects = self.absent(names.filter(|name| !listed.contains(name)))?;
         if suspects.is_empty() || !self.is_target_visible(catalogue)? {

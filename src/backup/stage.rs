@@ -25,7 +25,6 @@ use crate::stats::{self, Stat};
 use crate::storage::checked_file::CheckedFile;
 use crate::storage::durable::{self, TemporaryPath};
 use crate::util::stop::Stop;
-use crate::util::trees::CollectTree as _;
 
 /// zstd's default compression level.
 const ZSTD_LEVEL: i32 = 3;
@@ -156,7 +155,7 @@ fn verify(path: &Path, stop: &Stop) -> Result<Option<BTreeMap<String, u64>>, Bac
     }
     let elements = inventory::elements(path).map_err(BackupError::Corrupt)?;
     let rows = elements.into_iter().filter_map(|element| Some((element.name, element.rows?)));
-    Ok(Some(rows.collect_tree()))
+    Ok(Some(rows.collect()))
 }
 
 fn check_local_space(

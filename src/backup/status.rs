@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::shared::record::ClusterTarget;
 use super::shared::summary::TargetSummary;
@@ -15,9 +15,7 @@ use crate::db::verdict::DataVersion;
 use crate::findings::{Finding, FindingKind, Probe};
 use crate::os;
 use crate::restore::{Archive, ArchiveError, inventory};
-use crate::util::json::json;
 use crate::util::stop::Stop;
-use crate::util::trees::CollectTree as _;
 
 /// The status of automatic backups. Clones are cheap and share their state.
 #[derive(Clone, Debug)]
@@ -245,7 +243,7 @@ impl Board {
     /// come first.
     pub(crate) fn timelines(&self) -> Vec<String> {
         let mut all = self.archives();
-        crate::util::sorting::by_key(&mut all, |it| it.archive(|log| Readability::of(log)));
+        all.sort_by_cached_key(|it| it.archive(|log| Readability::of(log)));
         all.iter().filter_map(|target| target.archive.timeline().ok()).collect()
     }
 
@@ -365,7 +363,7 @@ impl Board {
         }
         if self.targets().len() > 1 {
             status["targets"] =
-                self.targets().iter().map(|it| (it.label(), it.status())).collect_object();
+                self.targets().iter().map(|it| (it.label(), it.status())).collect::<Value>();
         }
         let reload_error = os::lock(&self.0).reload_error.clone();
         if let Some(why) = reload_error.or_else(|| self.held()) {

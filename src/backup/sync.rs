@@ -4,7 +4,7 @@ use std::io::{self, Read as _};
 use std::sync::Arc;
 use std::thread::sleep;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::on_demand::{self, OnDemandError, POLL_EVERY, request_backup, send_log, wait};
 use super::run::BackupOutcome;
@@ -15,7 +15,6 @@ use crate::backends::{BackendError, BackendPurpose, throttle};
 use crate::findings::{FindingKind, Probe};
 use crate::node::Handle;
 use crate::restore::catalogue::BackupRecord;
-use crate::util::json::json;
 use crate::util::stop::Stop;
 use crate::util::streams;
 

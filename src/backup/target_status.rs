@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::config::BackupPlan;
 use super::requests::{BackupRequests, LookupFailure, PendingLookup};
@@ -18,7 +18,6 @@ use crate::db::lineage::Lineage;
 use crate::findings::{Finding, FindingKind, Probe};
 use crate::restore::TargetLocation;
 use crate::restore::catalogue::{BackupRecord, Catalogue, rfc3339};
-use crate::util::json::json;
 use crate::{duration, os};
 
 /// The upload time that rqlite shows before the first upload.

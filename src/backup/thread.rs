@@ -70,7 +70,7 @@ impl Thread {
             self.0.iter_mut().filter_map(|it| it.archiving.as_mut()).collect();
         archives.iter().for_each(|archive| archive.send_now());
         // A supervisor may end the node while it waits for a target that is away.
-        crate::util::sorting::by_key(&mut archives, |archive| archive.has_alarm());
+        archives.sort_by_cached_key(|archive| archive.has_alarm());
         let mut was_cancelled = false;
         for archive in archives {
             archive.drain(&mut || {

@@ -7,14 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use regex_lite::Regex;
-use serde_json::Value;
+use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::endpoint::{CdcEndpoint, origin};
 use crate::db::capture::Wanted;
 use crate::fields::{ConfigError, Fields, expand, forbid, use_older_units};
 use crate::node::Capture;
-use crate::util::json::json;
 use crate::{backends, os, outbound, text, tls};
 
 /// Default size limit of the outbox on disk. It holds millions of small events.

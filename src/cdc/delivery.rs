@@ -4,7 +4,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::config::CdcConfig;
 use super::peers::{self, GapResolution};
@@ -14,7 +14,6 @@ use crate::os::{self, Worker, lock};
 use crate::settings::Setting;
 use crate::stats::{self, Stat};
 use crate::storage::outbox::{Batch, Gap, Outbox, Position};
-use crate::util::json::json;
 use crate::util::stop::Stop;
 
 /// Longest time until a pause notices a shutdown or a change of leader.
@@ -295,7 +294,7 @@ impl Delivery {
         let cluster = self.shared.node.cluster();
         let mut voters: Vec<Member> = cluster.members.into_values().collect();
         voters.retain(|member| member.is_voter && member.id != cluster.id);
-        crate::util::sorting::by_key(&mut voters, |member| member.id != self.source);
+        voters.sort_by_key(|member| member.id != self.source);
         voters
     }
 

@@ -6,10 +6,9 @@
 
 use std::io;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::storage::outbox::{Batch, Gap, Outbox, Position};
-use crate::util::json::json;
 
 /// Answers another node. A node without CDC has nothing to say.
 pub(crate) fn answer(outbox: Option<&Outbox>, question: &Value) -> io::Result<Value> {

@@ -5,7 +5,7 @@
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::config::{CdcConfig, describe};
 use super::delivery::{AskPeer, CdcThread};
@@ -14,7 +14,6 @@ use crate::node::Handle;
 use crate::os::lock;
 use crate::settings::Setting;
 use crate::stats::{self, Stat};
-use crate::util::json::json;
 
 /// The outbox's recent events, and a batch both as events and as a message.
 pub(crate) const CDC_BYTES: usize = 2 << 20;

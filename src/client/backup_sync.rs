@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::bounded;
 use indicatif::HumanBytes;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::connection::{CallBody, Client, ClientCall, ServerResponse, SideEffect, TimeoutPolicy};
 use super::failure::{Failure, Status};
@@ -16,7 +16,6 @@ use super::session::Session;
 use super::terminal::{Spinner, warn};
 use crate::duration;
 use crate::util::advice::advice;
-use crate::util::json::json;
 
 const ROUTE: &str = "backups/sync";
 

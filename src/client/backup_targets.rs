@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::backup_sync::SyncOptions;
 use super::backups::{list, text};
@@ -18,7 +18,6 @@ use super::values::read_duration;
 use crate::backup::{ClusterTarget, FileTargets, Safeguards, TargetSpec};
 use crate::duration;
 use crate::util::advice::advice;
-use crate::util::json::json;
 use crate::util::target_url::{self, TargetUrl};
 
 const ROUTE: &str = "backups/targets";

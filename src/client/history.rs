@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::io::{self, Write};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::failure::{Failure, Status};
 use super::point_in_time::ArchiveOptions;
@@ -16,7 +16,6 @@ use crate::command::history::{
 use crate::db::part::own_comment;
 use crate::restore::{Archive, Moment, local_time, parse_time};
 use crate::util::clock_record::{ClockRecord, DatedEntry, WantedTime};
-use crate::util::json::json;
 
 /// Characters of a statement that a line shows. `--json` shows all.
 const SHOWN_MAX: usize = 200;

@@ -1,12 +1,11 @@
 //! Asks the live cluster what an archive cannot tell: whose it is, and whether it lacks writes.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::connection::{Client, ServerResponse, SideEffect};
 use super::failure::Failure;
 use crate::command::history::{has_changed, is_between};
 use crate::restore::{Archive, ArchiveSet};
-use crate::util::json::json;
 
 /// Fetches the leader's changes from `entry` backwards. 0 stands for the newest entry.
 pub(super) fn archive_page(entry: u64, client: &mut Client) -> Result<Value, Failure> {

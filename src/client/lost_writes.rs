@@ -33,7 +33,7 @@ pub(super) fn lines(inventory: &Value, settings: &ConnectionSettings) -> Vec<Str
     let listed = ListedTargets::deserialize(inventory).unwrap_or_default();
     let timelines = listed.targets.iter().flat_map(|target| &target.histories);
     let mut lost: Vec<_> = timelines.filter_map(|it| Some((it.lost_up_to?, it))).collect();
-    crate::util::sorting::by_key(&mut lost, |(entry, it)| (Reverse(*entry), it.log.is_empty()));
+    lost.sort_by_key(|(entry, it)| (Reverse(*entry), it.log.is_empty()));
     lost.dedup_by(|one, other| one.1.name == other.1.name);
     lost.iter().map(|(entry, timeline)| line(*entry, timeline, settings)).collect()
 }

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::path::PathBuf;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::backups::{list, text};
 use super::failure::Failure;
@@ -13,7 +13,6 @@ use super::terminal::warn;
 use super::{settings_call, stored_settings};
 use crate::cdc::{self, CdcConfigError};
 use crate::settings::{CDC_OFF, Setting};
-use crate::util::json::json;
 
 const DRY_RUN: &str = "a dry run: nothing was changed";
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use rustix::fs::OFlags;
-use serde_json::Value;
+use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::failure::Failure;
@@ -20,7 +20,6 @@ use crate::db::verdict::DataVersion;
 use crate::os::fs::{self, File};
 use crate::restore::hidden_sidecar::{self, FileIdentity};
 use crate::util::hex;
-use crate::util::json::json;
 use crate::util::streams;
 
 /// The read limit. Real sidecars have at most 4 KiB.

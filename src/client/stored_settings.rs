@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::failure::Failure;
 use super::point_in_time::ArchiveOptions;
@@ -17,7 +17,6 @@ use crate::backup::ClusterTarget;
 use crate::db::lineage::Lineage;
 use crate::restore::{NO_SETTINGS, StoredSettings, TargetLocation, local_time};
 use crate::util::advice::{Advice, advice};
-use crate::util::json::json;
 use crate::util::stop::Stop;
 
 /// What is left to do about the settings once the rows are restored.

@@ -5,7 +5,7 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::backups::{list, text};
 use super::connection::first_line;
@@ -17,7 +17,6 @@ use super::{secrets, settings_call};
 use crate::auth::{NewSecret, hash_chosen};
 use crate::os::fs::File;
 use crate::util::advice::advice;
-use crate::util::json::json;
 
 const DETAILS: &str = "\
 A change reaches all members without a restart. add, password and token print the new secret,

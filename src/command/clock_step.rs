@@ -3,9 +3,10 @@
 //! It is a read, which every release passes over. Its payload is an object, and that of a client's
 //! read is an array.
 
+use serde_json::json;
+
 use super::Command;
 use crate::util::clock_record::ClockStep;
-use crate::util::json::json;
 
 pub(crate) fn payload(step: &ClockStep) -> Vec<u8> {
     json!(step).to_string().into_bytes()

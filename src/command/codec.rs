@@ -3,11 +3,12 @@
 //! The parent module documents the layout. Old logs must stay readable, so a new field needs a
 //! header byte that was zero, or a new version. This code must never generate a stamp itself.
 
+use serde_json::json;
+
 use super::body::{BadBody, parse_entry};
 use super::pages::{self, Asked, Changes, FLAG_RETURNS_ROWS, Pages};
 use super::{BLOCKS_MAX, Batch, Command, Stamp, Work};
 use crate::settings::StateChange;
-use crate::util::json::json;
 
 /// Bytes before the payload.
 pub const HEAD_LENGTH: usize = 32;

@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead};
 
-use crate::util::json::json;
+use serde_json::json;
 
 /// A group ends after this many bytes. Nodes tell each other how many groups of an entry are
 /// delivered, so all versions must split alike.

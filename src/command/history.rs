@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use serde_json::{Deserializer, Value};
+use serde_json::{Deserializer, Value, json};
 
 use super::pages::{Asked, split_json};
 use super::sender::split_sender;
 use super::{Command, HEAD_LENGTH, Work};
-use crate::util::json::json;
 
 /// Stands for the statements behind the part of a request that an entry keeps.
 pub(crate) const TRUNCATED: &str = " -- the log keeps only the beginning of this request";

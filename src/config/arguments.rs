@@ -11,7 +11,6 @@ use std::fmt::Display;
 use super::flags::{self, Flag, FlagKind};
 use crate::duration::Span;
 use crate::size;
-use crate::util::trees::CollectTree as _;
 
 /// Wrong letters up to which a flag is suggested. Two swapped letters count as two.
 const TYPOS_MAX: usize = 2;
@@ -172,10 +171,7 @@ fn misuse(message: &str) -> Failure {
 
 impl Default for FlagValues {
     fn default() -> Self {
-        Self {
-            all: flags::all().map(|flag| (flag.0, default(flag))).collect_tree(),
-            given: Vec::new(),
-        }
+        Self { all: flags::all().map(|flag| (flag.0, default(flag))).collect(), given: Vec::new() }
     }
 }
 

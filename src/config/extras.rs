@@ -3,14 +3,12 @@
 
 use std::path::PathBuf;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::arguments::{Failure, FlagValue, FlagValues, fatal};
 use super::query_log::QueryLogConfig;
 use crate::duration;
 use crate::settings::{CDC_OFF, NamedValues, Setting};
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 
 /// The values of the newer flags.
 #[derive(Clone, Debug)]
@@ -64,7 +62,7 @@ impl ExtraConfig {
 
 fn named_values(values: &FlagValues) -> NamedValues {
     let given = Setting::ALL.iter().filter(|it| values.is_given(it.name));
-    given.map(|it| (it.name.to_owned(), as_setting(&values.all[it.name]))).collect_tree()
+    given.map(|it| (it.name.to_owned(), as_setting(&values.all[it.name]))).collect()
 }
 
 fn as_setting(value: &FlagValue) -> Value {

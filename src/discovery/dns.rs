@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs as _, UdpSocket};
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, header_buffer};
 
@@ -16,7 +16,6 @@ use crate::config::Address;
 use crate::fields::{ConfigError, Fields};
 use crate::node::List;
 use crate::os;
-use crate::util::json::json;
 
 /// rqlite's default for the name and for the service.
 const DEFAULT: &str = "rqlite";

@@ -6,14 +6,13 @@ use std::sync::Mutex;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::web::{self, KvEndpoint, KvRequestError, KvTls};
 use super::{CONFIG_LOCATION, finish};
 use crate::fields::{ConfigError, Fields, whole};
 use crate::node::Register;
 use crate::os;
-use crate::util::json::json;
 
 /// Settings of the gRPC client that rqlite uses.
 const GRPC_SETTINGS: [&str; 10] = [

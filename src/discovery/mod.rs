@@ -21,13 +21,11 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use jiff::Timestamp;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::config::{Config, DiscoveryConfig, DiscoveryMode};
 use crate::fields::{ConfigError, Fields, expand};
 use crate::node::{Discovery, List, Register};
-use crate::util::json::json;
-use crate::util::sorting;
 use crate::{os, text};
 
 pub(crate) use lan::{Lan, LanLink};
@@ -123,7 +121,7 @@ impl<C> WithStatus<C> {
 impl List for WithStatus<Box<dyn List>> {
     fn addresses(&self) -> Result<Vec<String>, String> {
         let mut addresses = self.note(self.client.addresses())?;
-        sorting::by(&mut addresses, Ord::cmp);
+        addresses.sort();
         addresses.dedup();
         os::lock(&self.status)["last_addresses"] = json!(addresses);
         Ok(addresses)

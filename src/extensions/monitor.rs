@@ -7,13 +7,11 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::db;
 use crate::node::Handle;
 use crate::os::{self, Worker};
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 
 /// The pause between comparisons doubles up to this. Extensions change only at a restart.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -61,5 +59,5 @@ fn compare(node: &Handle, info: &impl Fn(&str) -> Option<Value>) -> BTreeMap<Str
             let names = info(&member.raft_address)?.get("extensions").cloned().unwrap_or(json!([]));
             (names != own).then_some((member.id, names))
         })
-        .collect_tree()
+        .collect()
 }

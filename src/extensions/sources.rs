@@ -14,7 +14,6 @@ use rawzip::{CompressionMethod, ZipArchive};
 
 use super::elf::{HEADER_BYTES, MAGIC, check_elf};
 use crate::os::fs::{self, File};
-use crate::util::sorting;
 
 /// Size limit of an unpacked library. ICU with all its data has a sixth of it.
 const LIBRARY_BYTES_MAX: u64 = 256 << 20;
@@ -46,7 +45,7 @@ pub(super) fn libraries(
     let (mut all, mut names) = (Vec::new(), BTreeSet::new());
     for path in paths {
         let mut found = find(path, unpacked).map_err(|why| BadSource::Read(path.clone(), why))?;
-        sorting::by(&mut found, Ord::cmp);
+        found.sort();
         if is_empty_folder(path) {
             log::warn!("the folder {} has no extensions", path.display());
         } else if found.is_empty() {

@@ -19,7 +19,6 @@ use rustix::net::sockopt::set_socket_linger;
 use super::counters::{Count, Tally};
 use super::limits::Limits;
 use crate::os;
-use crate::util::sorting;
 
 /// The state of a socket is `BUSY`, `CLOSED`, or the millisecond at which it became idle.
 const BUSY: u64 = u64::MAX;
@@ -202,7 +201,7 @@ impl SocketRegistry {
             .map(|link| (link.state.load(Ordering::SeqCst), link.number))
             .filter(|&(since, _)| since < CLOSED)
             .collect();
-        sorting::by(&mut idle, Ord::cmp);
+        idle.sort();
         for (since, number) in idle {
             if open.links[&number].close_if_idle(since) {
                 self.tally.one(Count::Evicted);

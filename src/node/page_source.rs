@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use serde_json::json;
 
 use super::cluster::membership::{Member, Membership};
 use super::settings::ClusterSettings;
 use crate::db::{PageId, PageSource};
 use crate::transport::{self, Way};
-use crate::util::json::json;
 
 /// How long a peer may be silent. The writer may be the one that waits, so it is below the time
 /// after which a leader is replaced.

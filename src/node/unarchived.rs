@@ -86,7 +86,7 @@ impl Unarchived {
                 remove(&folder);
             }
         }
-        crate::util::sorting::by_key(&mut lock(&self.0).saved, |saved| saved.log.last().index);
+        lock(&self.0).saved.sort_by_key(|saved| saved.log.last().index);
     }
 
     /// Other archives take over, so the whole log stays until they know which part they need.

@@ -4,8 +4,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use if_addrs::IfAddr;
 
-use crate::util::sorting;
-
 /// The flags `IFA_F_TEMPORARY`, `IFA_F_DADFAILED` and `IFA_F_TENTATIVE` of an IPv6 address.
 const NOT_STABLE: u32 = 0x01 | 0x08 | 0x40;
 
@@ -38,7 +36,7 @@ impl LocalAddress {
             });
             Self { ip: it.ip(), interface: it.index.unwrap_or(0), prefix_bits }
         }));
-        sorting::by_key(&mut all, |it| (it.ip.is_ipv6(), it.interface));
+        all.sort_by_key(|it| (it.ip.is_ipv6(), it.interface));
         all
     }
 

@@ -6,14 +6,13 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use ureq::Agent;
 use ureq::http::Uri;
 
 use super::grpc::{self, DeadlineSocket};
 use super::message;
 use crate::tls::{self, Caller, Trust};
-use crate::util::json::json;
 use crate::util::streams;
 use crate::{outbound, proxy};
 

@@ -19,12 +19,11 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::duration;
 use crate::os::{self, Worker};
 use crate::stats::Sample;
-use crate::util::json::json;
 use collector::PushError;
 
 pub(crate) use collector::Collector;

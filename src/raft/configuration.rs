@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use super::flaw::{RaftBug, planted};
 use super::types::{Index, NodeId};
-use crate::util::trees::CollectTree as _;
 
 /// The members of a cluster, as the protocol knows them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,10 +18,7 @@ impl Configuration {
         voters: impl IntoIterator<Item = NodeId>,
         learners: impl IntoIterator<Item = NodeId>,
     ) -> Self {
-        Self {
-            voters: voters.into_iter().collect_tree(),
-            learners: learners.into_iter().collect_tree(),
-        }
+        Self { voters: voters.into_iter().collect(), learners: learners.into_iter().collect() }
     }
 
     /// The members that count towards a majority.

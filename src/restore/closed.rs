@@ -15,7 +15,6 @@ use super::index::is_run_of;
 use super::location::TargetLocation;
 use crate::db::lineage::Ancestor;
 use crate::util::stop::Stop;
-use crate::util::trees::CollectTree as _;
 
 /// The logs that one claim closes. A boot closes one for each target, and a lineage is short.
 const CLOSED_MAX: usize = 8;
@@ -44,14 +43,14 @@ impl LogEnds {
     pub(super) fn closed(&self, catalogue: &Catalogue) -> BTreeSet<String> {
         let unchanged =
             noted(catalogue).into_iter().filter(|(name, digest)| self.digest(name) == *digest);
-        unchanged.map(|(name, _)| name.to_owned()).collect_tree()
+        unchanged.map(|(name, _)| name.to_owned()).collect()
     }
 }
 
 fn noted(catalogue: &Catalogue) -> BTreeSet<(&str, u64)> {
     let backups = catalogue.taken().chain(catalogue.taken_by_others());
     let all = backups.flat_map(|it| it.claims.ancestors.iter().chain(&it.lineage.ancestors));
-    all.filter_map(Ancestor::as_log_end).collect_tree()
+    all.filter_map(Ancestor::as_log_end).collect()
 }
 
 /// The closed timelines of a target. It makes no request unless the catalogue has notes.
@@ -94,7 +93,7 @@ impl TargetContents {
     pub(super) fn is_decided(&self) -> bool {
         let present = self.states.iter().filter(|state| !state.is_missing);
         let notes = present.flat_map(StoredState::ancestors).filter_map(Ancestor::as_log_end);
-        let closed: BTreeSet<&str> = notes.map(|(name, _)| name).collect_tree();
+        let closed: BTreeSet<&str> = notes.map(|(name, _)| name).collect();
         let mut skipped = self.states.iter().filter(|state| state.has_skipped_log());
         skipped.all(|state| state.timeline().is_some_and(|name| closed.contains(name)))
             && matches!(&descent::top_ranked(&self.states)[..], [only] if only.logs().next().is_some() && !only.head().has_skipped_log())

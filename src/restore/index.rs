@@ -9,14 +9,13 @@
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::loss::ArchiveCheck;
 use crate::db::lineage::Lineage;
 use crate::db::start::Start;
 use crate::fields::lenient;
 use crate::util::clock_record::{ClockRecord, DatedEntry, WantedTime};
-use crate::util::json::json;
 
 /// Pieces are merged once there are this many. A reader of the newest state fetches each of them.
 pub(crate) const PIECES_MAX: u32 = 64;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::catalogue::{Catalogue, rfc3339};
 use super::contents::{TargetContents, open_timelines};
@@ -14,7 +14,6 @@ use super::reader::Archive;
 use super::store::{ArchiveDamage, ArchiveError};
 use crate::db::verdict::{CopyVerdict, DataVersion};
 use crate::util::advice::advice;
-use crate::util::json::json;
 use crate::util::stop::Stop;
 use crate::util::target_url;
 

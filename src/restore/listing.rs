@@ -19,7 +19,6 @@ use crate::db::verdict::DataVersion;
 use crate::fields::ConfigError;
 use crate::os;
 use crate::util::stop::Stop;
-use crate::util::trees::CollectTree as _;
 
 /// The newest files that no list has are asked for their labels. Each costs a request.
 const LABELS_MAX: usize = 32;
@@ -90,7 +89,7 @@ impl BackupListing {
     fn can_do_without_catalogue(&self) -> bool {
         let (plain, mut files) = (self.backend.name(), self.list());
         files.retain(|file| file.name == plain || time_of(&file.name, plain).is_some());
-        crate::util::sorting::by_key(&mut files, |file| time_of(&file.name, plain));
+        files.sort_by_cached_key(|file| time_of(&file.name, plain));
         match &files[..] {
             [.., older, newest] => {
                 self.label(&newest.name).is_some() || self.label(&older.name).is_none()
@@ -108,7 +107,7 @@ impl BackupListing {
         has_others: bool,
     ) -> Vec<StoredState> {
         let (plain, files) = (self.backend.name().to_owned(), self.list());
-        let names: BTreeSet<&str> = files.iter().map(|file| file.name.as_str()).collect_tree();
+        let names: BTreeSet<&str> = files.iter().map(|file| file.name.as_str()).collect();
         let is_shown = |name: &str| names.is_empty() || names.contains(name);
         let mut backups = catalogue.files();
         backups.retain(|backup| backup.is_taken || is_shown(&backup.name));
@@ -125,13 +124,12 @@ impl BackupListing {
                 }
             }
         }
-        let known: BTreeSet<String> =
-            backups.iter().map(|backup| backup.name.clone()).collect_tree();
+        let known: BTreeSet<String> = backups.iter().map(|backup| backup.name.clone()).collect();
         let unknown = files.iter().filter(|file| !known.contains(&file.name));
         let mut unknown: Vec<_> = unknown
             .filter_map(|file| Some((file.stored_at, time_of(&file.name, &plain)?, file)))
             .collect();
-        crate::util::sorting::by_key(&mut unknown, |(stored_at, time, _)| (*stored_at, *time));
+        unknown.sort_by_key(|(stored_at, time, _)| (*stored_at, *time));
         let mut unlabelled = Vec::new();
         for (count, (_, time, file)) in unknown.into_iter().rev().enumerate() {
             let label = if count < LABELS_MAX { self.label(&file.name) } else { None };
@@ -236,7 +234,7 @@ fn by_name(
 ) -> Vec<StoredState> {
     let last = known.iter().max_by_key(|it| (it.backup.sequence, it.backup.taken_at));
     let last_taken = known.iter().map(|it| it.backup.taken_at).max();
-    let names: BTreeSet<&String> = known.iter().map(|it| &it.backup.name).collect_tree();
+    let names: BTreeSet<&String> = known.iter().map(|it| &it.backup.name).collect();
     let stored = files.iter().filter(|file| names.contains(&file.name));
     let last_stored = stored.filter_map(|file| file.stored_at).max();
     let first_taken = known.iter().map(|it| it.backup.taken_at).min().unwrap_or(0);
@@ -250,7 +248,7 @@ fn by_name(
             // With backups of one name, a file with a time is one that was set aside.
             && last.is_none_or(|last| last.backup.name != plain)
     });
-    crate::util::sorting::by_key(&mut unlabelled, |(time, _)| *time);
+    unlabelled.sort_by_key(|(time, _)| *time);
     let place = |((taken_at, number), file): DatedFile<'_>, last: Option<&StoredState>| {
         let mut state = StoredState::of(
             target,

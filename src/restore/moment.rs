@@ -5,11 +5,10 @@ use std::fmt;
 use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Span, Timestamp};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::zones;
 use crate::os;
-use crate::util::json::json;
 
 /// Digits of a Unix time since 2001. A shorter number may be meant as an entry or a date.
 const UNIX_DIGITS: usize = 10;

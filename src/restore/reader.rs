@@ -340,7 +340,7 @@ pub(super) fn add_later_backups<'c>(
     store: &ArchiveStore,
 ) -> Result<(), ArchiveError> {
     let mut bases: Vec<_> = backups.filter_map(catalogue::BackupRecord::base).collect();
-    crate::util::sorting::by_key(&mut bases, |(_, base)| base.entry());
+    bases.sort_by_key(|(_, base)| base.entry());
     for (timeline, base) in bases {
         let is_later = index.bases.last().is_none_or(|last| last.entry() < base.entry());
         if timeline == index.timeline && is_later && store.has(&base.name)? {

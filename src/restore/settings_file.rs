@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::contents::TargetContents;
 use super::descent::{self, StoredState, TimelineStates};
@@ -18,9 +18,8 @@ use crate::db::lineage::{Ancestor, Lineage};
 use crate::encrypt::{self, DecryptionError};
 use crate::settings::{NamedValues, STATE_BYTES_MAX, Setting};
 use crate::util::advice::{Advice, advice};
-use crate::util::json::json;
 use crate::util::stop::Stop;
-use crate::util::{sorting, streams};
+use crate::util::streams;
 
 pub(crate) const SETTINGS_FORMAT: u64 = 1;
 
@@ -208,7 +207,7 @@ fn successors(locations: &[TargetLocation], cluster: &str, stop: &Stop) -> Vec<S
     // Any cluster outranks an empty one.
     own.retain(|it| it.head().data_version.changed.index > 0);
     later.retain(|it| own.iter().any(|own| it.outranks(own)));
-    sorting::by_key(&mut later, |it| all.iter().filter(|other| it.outranks(other)).count());
+    later.sort_by_cached_key(|it| all.iter().filter(|other| it.outranks(other)).count());
     later.iter().map(|it| it.head().data_version.cluster.clone()).collect()
 }
 

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::index::{ArchiveIndex, LogRun, MERGED, PIECES_MAX, is_name};
 use super::store::{ArchiveError, ArchiveLookup, ArchiveStore};
 use crate::backends::{BackendError, BackendKind, ListedFile, series, versions};
-use crate::util::trees::CollectTree as _;
 
 /// Sorts behind the runs, whose names begin with an entry of 20 digits, and before the timelines.
 const BEHIND_RUNS: &str = "000000001";
@@ -70,7 +69,7 @@ impl ArchiveStore {
             run.files.len().max(1),
         );
         Ok(names(files)?
-            .map(|all| run.files.clone().map(path).filter(|it| all.contains(it)).collect_tree()))
+            .map(|all| run.files.clone().map(path).filter(|it| all.contains(it)).collect()))
     }
 
     /// The entries whose detached body exists; `None` if the target cannot be listed.
@@ -104,9 +103,7 @@ pub(super) fn names(
 ) -> Result<Option<BTreeSet<String>>, ArchiveError> {
     match files {
         Err(error @ BackendError::Temporary(_)) => Err(error.into()),
-        files => {
-            Ok(files.ok().flatten().map(|all| all.into_iter().map(|it| it.name).collect_tree()))
-        }
+        files => Ok(files.ok().flatten().map(|all| all.into_iter().map(|it| it.name).collect())),
     }
 }
 
@@ -139,7 +136,7 @@ impl ArchiveListing {
         self.extend_run(index, store)?;
         let first = |run: &str| run.split('-').next().and_then(|it| it.parse::<u64>().ok());
         let names = self.runs.keys().map(|name| name.strip_suffix(MERGED).unwrap_or(name));
-        for name in names.filter(|name| first(name) >= first(&last)).collect_tree::<BTreeSet<_>>() {
+        for name in names.filter(|name| first(name) >= first(&last)).collect::<BTreeSet<_>>() {
             let is_known =
                 |run: &LogRun| run.name.strip_suffix(MERGED).unwrap_or(&run.name) == name;
             // Up to 0.3.0, the name of a run did not tell its timeline.

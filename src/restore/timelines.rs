@@ -82,7 +82,7 @@ impl<'s> KnownTimelines<'s> {
         all.retain(|index| !index.bases.is_empty());
         let line = |index: &ArchiveIndex| self.lines.iter().position(|it| *it == index.timeline);
         let unlisted: Vec<_> = all.extract_if(.., |index| line(index).is_none()).collect();
-        crate::util::sorting::by_key(&mut all, line);
+        all.sort_by_cached_key(line);
         for index in unlisted {
             let later = all.iter().position(|it| it.bases[0].time > index.bases[0].time);
             all.insert(later.unwrap_or(all.len()), index);

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
+use serde_json::json;
+
 use super::services::PollTask;
 use super::setup::SetupFolder;
 use crate::api::Api;
@@ -11,7 +13,6 @@ use crate::backup::Board;
 use crate::config::{Config, FlagValues, remembered};
 use crate::os;
 use crate::text::FileDigest;
-use crate::util::json::json;
 
 /// For each flag without its dash, a message that says what to do.
 pub(super) type PendingReasons = BTreeMap<String, String>;

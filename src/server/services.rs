@@ -7,7 +7,7 @@ use std::io;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::components::Components;
 use crate::api::forward::NodeCallError;
@@ -19,7 +19,6 @@ use crate::extensions::{self, ExtensionMonitor};
 use crate::node::Handle;
 use crate::os::{self, Worker};
 use crate::otlp::{Collector, MetricsPusher};
-use crate::util::json::json;
 
 /// The polling interval.
 const POLL_EVERY: Duration = Duration::from_secs(1);

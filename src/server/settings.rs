@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::ServerError;
 use super::components::Components;
@@ -15,7 +15,6 @@ use crate::config::extras::ExtraConfig;
 use crate::config::{Also, Config, DiskLimits, Queue, Secret};
 use crate::findings::warn_until_restart;
 use crate::memory::{self, BudgetOptions, MemoryShares};
-use crate::util::json::json;
 use crate::{api, db, duration, http, node, os, transport};
 
 const MIB: u64 = 1 << 20;

@@ -7,13 +7,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::state::{ClusterState, Record};
 use crate::duration::{self, Span};
 use crate::size;
 use crate::util::advice::advice;
-use crate::util::json::json;
 
 /// The value of [`Setting::CDC`] without an endpoint.
 pub(crate) const CDC_OFF: &str = "off";

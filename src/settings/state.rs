@@ -12,15 +12,13 @@ use std::sync::{Arc, Mutex};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::os;
 use crate::raft::EntryId;
 use crate::util::hex;
 use crate::util::injected_bug::{InjectedBug, planted};
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 
 /// Each checkpoint writes the whole state. This holds about a thousand users or locks.
 pub(crate) const STATE_BYTES_MAX: usize = 256 << 10;
@@ -82,7 +80,7 @@ impl ClusterState {
         let parse = |(key, value): (&String, &Value)| {
             Some((key.strip_prefix(&prefix)?.to_owned(), R::deserialize(value).ok()?))
         };
-        self.records.iter().filter_map(parse).collect_tree()
+        self.records.iter().filter_map(parse).collect()
     }
 
     pub(crate) fn put<R: Record>(&mut self, name: &str, record: &R) {
@@ -117,7 +115,7 @@ impl ClusterState {
             };
             Some((name, hex::encode(&Sha256::digest(value.to_string())[..BYTES])))
         };
-        self.records.iter().filter_map(digest).collect_tree()
+        self.records.iter().filter_map(digest).collect()
     }
 
     /// Names what differs from the [`Self::record_digests`] of another node. It tells that node no
@@ -129,7 +127,7 @@ impl ClusterState {
         names
             .filter(|it| own.get(*it).map(String::as_str) != other[*it].as_str())
             .cloned()
-            .collect_tree()
+            .collect()
     }
 
     /// The change that leads from this state to the records of `wanted`.

@@ -24,7 +24,6 @@ use super::record::{self, HEADER_BYTES, Header, Kind, RecordContext};
 use crate::os::fs::{self, File, OpenOptions};
 use crate::raft::{EntryId, HardState};
 use crate::stats::{self, Stat};
-use crate::util::sorting;
 
 /// The current format version. Newer versions are refused.
 pub(super) const VERSION: u32 = 1;
@@ -157,7 +156,7 @@ pub(super) fn list(folder: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
             segments.push((sequence, path));
         }
     }
-    sorting::by(&mut segments, Ord::cmp);
+    segments.sort();
     Ok(segments)
 }
 

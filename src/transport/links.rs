@@ -23,7 +23,6 @@ use crate::os::{self, SpinWait};
 use crate::raft::{Append, Index, Message, NodeId, Payload, Term};
 use crate::stats::{self, Stat};
 use crate::storage::{Entry, Reader};
-use crate::util::trees::CollectTree as _;
 
 /// The request path for Raft messages.
 pub(super) const MESSAGE_PATH: &str = "/raft/message";
@@ -53,8 +52,7 @@ impl Links {
     /// Sets the peers and their addresses, starting and stopping threads as needed. A removed peer
     /// produces no further events. This node's own ID is ignored.
     pub fn set_peers(&mut self, peers: &[(NodeId, String)]) {
-        let mut wanted: BTreeMap<_, _> =
-            peers.iter().map(|(id, address)| (id, address)).collect_tree();
+        let mut wanted: BTreeMap<_, _> = peers.iter().map(|(id, address)| (id, address)).collect();
         wanted.retain(|id, _| *id != self.shared.own.id() && id.len() <= NAME_BYTES_MAX);
         let gone = self.peers.extract_if(.., |id, _| !wanted.contains_key(id));
         gone.for_each(|(_, peer)| peer.stop());

@@ -6,9 +6,7 @@
 use std::path::Path;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use serde_json::Value;
-
-use crate::util::json::json;
+use serde_json::{Value, json};
 
 /// The name of the backups in the folder of a URL. Stored targets depend on it.
 pub(crate) const NAME_DEFAULT: &str = "quorlite.db.gz";

@@ -14,15 +14,14 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::api::Api;
 use crate::api::settings::members::{LOOK_EVERY, SETTINGS_ANSWER_MAX};
 use crate::node::Member;
 use crate::restore::{Moment, Point};
 use crate::settings::ForgottenPast;
-use crate::util::json::json;
-use crate::util::{sorting, streams};
+use crate::util::streams;
 use crate::{memory, os};
 
 pub(in crate::api) const PAST_CALL: &str = "past";
@@ -62,7 +61,7 @@ pub(super) fn reach(api: &Api, moment: Moment, is_gone: &dyn Fn() -> bool) -> Ot
             Some(_) | None => {}
         }
     }
-    sorting::by_key(&mut older, |(point, _)| point.entry);
+    older.sort_by_key(|(point, _)| point.entry);
     others.oldest = older.first().map(|(point, _)| *point).filter(|it| !it.reaches(moment));
     let ticket = os::random_name();
     os::lock(&api.box_facts.tickets).insert(ticket.clone());

@@ -3,6 +3,7 @@
 use std::io::{self, BufWriter, Write};
 
 use serde::Deserialize;
+use serde_json::json;
 
 use super::source;
 use crate::api::call::{RouteCall, RouteResult};
@@ -14,7 +15,6 @@ use crate::db::diff::{Comparison, DiffError, report};
 use crate::db::virtual_file::{self, VirtualDatabase};
 use crate::http::Outlet;
 use crate::restore::{MOMENT_HEADER, Moment, Point};
-use crate::util::json::json;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

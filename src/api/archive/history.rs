@@ -3,7 +3,7 @@
 //! `/db/history` reads the log and the local past. `/db/archive` begins with those of the leader,
 //! because the archive may not have the newest writes yet, and goes on in the archive.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::newest;
 use super::source::{self, LOCKED, NO_PAST};
@@ -15,7 +15,6 @@ use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::backup::Board;
 use crate::command::history::{self, is_partial};
 use crate::restore::{Archive, ArchiveError, Point};
-use crate::util::json::json;
 use crate::util::stop::Stop;
 
 /// A page ends with the entry that gives it this many statements.

@@ -1,6 +1,7 @@
 //! `/db/archive/keys`: says in which tables no key has passed to another row since a moment.
 
 use serde::Deserialize;
+use serde_json::json;
 
 use super::source;
 use crate::api::call::{RouteCall, RouteResult};
@@ -10,7 +11,6 @@ use crate::api::guards::memory::FILE_BYTES;
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::db::revert::tables_with_same_rows;
 use crate::restore::Moment;
-use crate::util::json::json;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -7,7 +7,7 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::source::{self, PastSource};
 use crate::api::call::{RouteCall, RouteResult};
@@ -31,7 +31,6 @@ use crate::restore::revert::{
     RevertReport, RevertSource,
 };
 use crate::restore::{Archive, Moment};
-use crate::util::json::json;
 use crate::util::stop::Stop;
 use crate::util::streams;
 

@@ -6,6 +6,8 @@
 use std::io::Read as _;
 use std::time::Instant;
 
+use serde_json::json;
+
 use super::moments;
 use super::source::{self, OpenState};
 use crate::api::backups::{conditions, inspect, load};
@@ -18,7 +20,6 @@ use crate::db::pages::{Journal, Pages};
 use crate::db::snapshot::Snapshot;
 use crate::node::Accept;
 use crate::restore::MOMENT_HEADER;
-use crate::util::json::json;
 use crate::util::streams;
 
 const OUTDATED: &str = "this is not the state that was shown, because the history has changed; \

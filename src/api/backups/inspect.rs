@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::io::{self, BufWriter, Read, Seek as _, Write as _};
 use std::path::Path;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
@@ -21,7 +21,6 @@ use crate::db::upload::{Kind, Room, Upload};
 use crate::db::work::Interrupter;
 use crate::os;
 use crate::os::fs::File;
-use crate::util::json::json;
 use crate::util::stop::Stop;
 
 /// The names that a script drops or rewrites are held in memory. No real schema has as many.

@@ -11,6 +11,8 @@
 use std::io::{self, Read, sink};
 use std::time::Instant;
 
+use serde_json::json;
+
 use super::conditions;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
@@ -30,7 +32,6 @@ use crate::node::WriteOptions;
 use crate::node::{Accept, Answer, LoadError, ProposeError};
 use crate::stats::{self, Stat};
 use crate::text::Utf8;
-use crate::util::json::json;
 use crate::util::streams;
 
 /// Bytes to peek at, enough for the pragmas at the start of a script.

@@ -3,7 +3,7 @@
 //! `/backups/claim` makes this cluster the one that a plain restore gives.
 
 use serde::Deserialize as _;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
@@ -13,7 +13,6 @@ use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::db::verdict::DataVersion;
 use crate::http::{Method, Reply};
 use crate::node::{Level, Member};
-use crate::util::json::json;
 
 const NO_TARGET: &str = "start it with -auto-backup, or run quorlite backups add URL";
 

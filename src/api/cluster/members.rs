@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::peers::{MemberProbe, ProbeError};
 use crate::api::call::{RouteCall, RouteResult};
@@ -29,8 +29,6 @@ use crate::node::{
     Cluster, Member, MemberError, PRIORITY_DEFAULT, RecoveryCommand, RecoveryProgress,
 };
 use crate::stats::{self, Stat};
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 
 /// Polling interval while waiting for a leadership transfer.
 const POLL_EVERY: Duration = Duration::from_millis(10);
@@ -50,7 +48,7 @@ pub(in crate::api) fn nodes(call: &mut RouteCall<'_, '_>) -> RouteResult {
             node["quorlite_version"].take();
             (member.id.clone(), without_nulls(node))
         });
-        return Ok(call.json(&by_id.collect_object()));
+        return Ok(call.json(&by_id.collect::<Value>()));
     }
     let found = differences(&call.api.ask_settings(&reachable(&shown, &nodes)));
     Ok(call.json(&without_nulls(json!({
@@ -98,7 +96,7 @@ fn behind(api: &Api, health: &BTreeMap<&str, MemberProbe>) -> BTreeMap<String, u
         held.extend(known.filter(|(_, matched)| *matched > 0));
     }
     held.extend(answered.map(|(id, (_, applied))| (id.to_owned(), applied)));
-    held.into_iter().map(|(id, index)| (id, commit.saturating_sub(index))).collect_tree()
+    held.into_iter().map(|(id, index)| (id, commit.saturating_sub(index))).collect()
 }
 
 /// Returns a description of the leader.

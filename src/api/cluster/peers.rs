@@ -7,14 +7,12 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::api::forward::{NodeCallError, NodeCallResult};
 use crate::api::{Api, RQLITE_VERSION, VERSION};
 use crate::node::{Cluster, Member};
 use crate::stats::{self, Stat};
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 use crate::{db, os};
 
 /// Timeout for a probe.
@@ -128,7 +126,7 @@ impl Api {
         thread::scope(|scope| {
             let asked: Vec<_> =
                 members.iter().map(|member| scope.spawn(move || ask(member))).collect();
-            asked.into_iter().filter_map(|asked| asked.join().ok()).collect_tree()
+            asked.into_iter().filter_map(|asked| asked.join().ok()).collect()
         })
     }
 

@@ -8,7 +8,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::dates::moment;
@@ -19,7 +19,6 @@ use crate::api::{Api, body};
 use crate::duration;
 use crate::http::Reply;
 use crate::node::{Comparison, DigestError, ScrubReport};
-use crate::util::json::json;
 
 /// The largest page, in base64 and JSON.
 const OFFER_BYTES_MAX: u64 = 96 << 10;

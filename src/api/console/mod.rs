@@ -3,6 +3,8 @@
 //! The page uses the public API, so it can do nothing that its user may not. `main.js` starts it,
 //! and each file in `views` is one view. `scripts/check-console` checks their format and types.
 
+use serde_json::json;
+
 use super::backups::conditions;
 use super::call::{RouteCall, RouteResult};
 use super::dispatch;
@@ -10,7 +12,6 @@ use super::encode::reply;
 use crate::auth::{Credentials, KILL, Needed, Permission, SETTINGS, SETTINGS_NAME, Verdict};
 use crate::backup::Board;
 use crate::http::{Reply, Request};
-use crate::util::json::json;
 use crate::util::packed::{PackedText, include_packed};
 
 /// Only our own files run, no text can become markup, and no page can frame this one.

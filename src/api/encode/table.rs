@@ -10,7 +10,6 @@ use super::json::{
 use super::pieces::{self, Spill};
 use super::results::ResultOptions;
 use crate::db::outcome::{Cell, Columns, Row};
-use crate::util::sorting;
 
 /// The encoder for one result set.
 pub(in crate::api) struct ResultSetEncoder {
@@ -142,7 +141,7 @@ fn key(name: &str) -> Vec<u8> {
 /// Returns the column indexes sorted by name. The last of several equal names wins.
 fn sorted_indexes(names: &[String]) -> Vec<usize> {
     let mut order: Vec<usize> = (0..names.len()).rev().collect();
-    sorting::by_key(&mut order, |index| &names[*index]);
+    order.sort_by_key(|index| &names[*index]);
     order.dedup_by_key(|index| &names[*index]);
     order
 }

@@ -167,7 +167,7 @@ fn first_reached(authority: &str, deadline: Instant) -> Result<TcpStream, Error>
             ErrorKind::WouldBlock => Error::Io(error),
             _ => Error::HostNotFound,
         })?;
-    crate::util::sorting::by_key(&mut addresses, SocketAddr::is_ipv6);
+    addresses.sort_by_key(SocketAddr::is_ipv6);
     let mut reached = Err(Error::HostNotFound);
     for address in &addresses {
         reached = reached.or_else(|_| match left() {

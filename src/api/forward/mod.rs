@@ -31,13 +31,12 @@ use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::http::{Client, Method, Reply};
 use crate::node::Handle;
 use crate::os;
 use crate::tls::Caller;
-use crate::util::json::json;
 use crate::util::streams;
 use attempt::{AttemptError, ForwardAttempt};
 use pool::LeaderPool;

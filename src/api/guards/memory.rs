@@ -5,13 +5,12 @@
 
 use std::sync::Arc;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::limits::Limits;
 use crate::api::encode::reply;
 use crate::http::Reply;
 use crate::memory::{self, MemoryPool, MemoryShortage};
-use crate::util::json::json;
 
 /// A body is in memory as it came, as statements, and on its way to the log.
 pub(in crate::api) const BODY_COPIES: u64 = 3;

@@ -8,14 +8,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::api::Api;
 use crate::api::call::RouteCall;
 use crate::api::remote::ForwardKind;
 use crate::http::{Reply, Request};
 use crate::os;
-use crate::util::json::json;
 
 const MARK_HEADER: &str = "X-QUORLITE-FORWARDER";
 

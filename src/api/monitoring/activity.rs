@@ -9,12 +9,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::api::Api;
 use crate::os::{self, Sleeper, Worker};
 use crate::stats;
-use crate::util::json::json;
 
 /// A small chart has about one pixel for each step, and an idle node rarely wakes for it.
 const STEP: Duration = Duration::from_secs(15);

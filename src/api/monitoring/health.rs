@@ -13,7 +13,7 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::differences::compare::fewer_backups;
 use crate::api::Api;
@@ -23,7 +23,6 @@ use crate::api::forward::NodeCallError;
 use crate::api::params::{Params, QueryFlag};
 use crate::findings::Probe;
 use crate::http::Reply;
-use crate::util::json::json;
 use crate::{backup, duration, os};
 
 /// How long the node reports not ready after a disk read error. This exceeds typical probe

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::doctor::check::{FindingLevel, ListedFinding};
 use super::own_report::own_findings;
@@ -20,7 +20,6 @@ use crate::http::{Count, Counters};
 use crate::node::{Cluster, Status};
 use crate::os::fs;
 use crate::stats::{self, Sample};
-use crate::util::json::json;
 use crate::util::packed::PackedText;
 
 /// Content type of the Prometheus text format.

@@ -7,7 +7,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::activity;
 use super::differences::compare::lagging;
@@ -19,7 +19,6 @@ use crate::api::call::{RouteCall, RouteResult};
 use crate::api::cluster::members;
 use crate::findings::FindingKind;
 use crate::node::{Cluster, Member};
-use crate::util::json::json;
 
 /// How long a member may take. Its own checks wait for one second at most.
 const ASK_MAX: Duration = Duration::from_secs(2);

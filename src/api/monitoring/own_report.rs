@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::doctor::check::ListedFinding;
 use super::doctor::judge_alone;
@@ -16,8 +16,6 @@ use crate::backup::{Board, ClusterTarget};
 use crate::findings::{Finding, FindingKind};
 use crate::settings::Setting;
 use crate::util::advice::advice;
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 use crate::{cdc, os};
 
 /// Builds this node's part of the overview. It first asks the targets and the leader.
@@ -59,7 +57,7 @@ fn report(api: &Api, not_ready: Option<String>) -> Value {
         not_ready,
         locks_hidden: leads && api.node.are_locks_hidden(),
         has_backups: backups.is_some(),
-        lacking: lacking.collect_tree(),
+        lacking: lacking.collect(),
         disk: DiskReport {
             bytes: os::disk_bytes(api.node.folder()),
             free_bytes: os::free_bytes(api.node.folder()).ok(),

@@ -7,7 +7,7 @@ use std::process;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::metrics;
 use crate::api::call::{RouteCall, RouteResult};
@@ -19,8 +19,6 @@ use crate::api::guards::memory;
 use crate::api::routes::ROUTES;
 use crate::api::{Api, RQLITE_VERSION, VERSION};
 use crate::node::{DatabaseStatus, Status};
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 use crate::util::utc;
 use crate::{auth, db, duration, os, stats};
 
@@ -293,7 +291,7 @@ fn written() -> Value {
     let rows = stats::snapshot().filter(|(row, _)| row.group == stats::WRITTEN);
     rows.map(|(row, value)| (row.key, value))
         .chain([("past", stats::written_past())])
-        .collect_object()
+        .collect::<Value>()
 }
 
 fn raft(api: &Api, status: &Status) -> Value {
@@ -343,7 +341,7 @@ fn peers(api: &Api) -> Value {
         });
         (peer.id, without_nulls(value))
     });
-    Value::Object(peers.collect_tree())
+    Value::Object(peers.collect())
 }
 
 /// Reports the database file as the only snapshot, once there has been a checkpoint.

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{RecvTimeoutError, bounded};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::QueueMessage;
 use super::pending::{QueuedWriteError, WriteQueueItem, must_be_alone};
@@ -23,7 +23,6 @@ use crate::db::query_log;
 use crate::node::past_terms;
 use crate::os;
 use crate::stats::{self, Stat};
-use crate::util::json::json;
 
 /// How long a member waits for its queue on behalf of the leader, which can ask again.
 pub(in crate::api) const FLUSH_MAX: Duration = Duration::from_secs(5);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::api::Api;
 use crate::api::encode::reply;
@@ -12,7 +12,6 @@ use crate::db::running::{KillOutcome, RunningWork, WorkId, WorkPhase};
 use crate::findings::{Finding, FindingKind};
 use crate::http::{Reply, Request};
 use crate::os;
-use crate::util::json::json;
 
 /// Work is a finding once it has held up writes this long. No ordinary write comes near it.
 const BLOCKING_MAX: Duration = Duration::from_secs(2);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, bounded};
+use serde_json::json;
 
 use super::listing::parse_tag;
 use super::local::{WorkAnswer, WorkQuestion};
@@ -16,8 +17,6 @@ use crate::api::encode::reply;
 use crate::api::forward::NodeCallError;
 use crate::db::running::{KillOutcome, WorkId};
 use crate::os;
-use crate::util::json::json;
-use crate::util::sorting;
 
 /// How long a frozen member delays the list.
 const LIST_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -46,7 +45,7 @@ pub(in crate::api) fn list(call: &mut RouteCall<'_, '_>) -> RouteResult {
             Err(why) => drop(unknown.insert(member, explain(&why))),
         }
     }
-    sorting::by_key(&mut all.work, |work| Reverse(work["age_ms"].as_u64()));
+    all.work.sort_by_key(|work| Reverse(work["age_ms"].as_u64()));
     Ok(call.json(&json!({
         "work": all.work,
         "in_the_way": all.in_the_way,

@@ -3,12 +3,12 @@
 //! Only a finding that is true now can be accepted, so nobody silences a risk unseen.
 
 use serde::Deserialize;
+use serde_json::json;
 
 use super::values::refusal;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::monitoring::overview;
 use crate::findings::AcceptedFinding;
-use crate::util::json::json;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -6,6 +6,7 @@
 //! asks that member whether it is forwarding this very request.
 
 use serde::de::DeserializeOwned;
+use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use crate::api::call::{EarlyReturn, RouteCall};
@@ -17,7 +18,6 @@ use crate::node::{StateError, WriteOptions};
 use crate::os;
 use crate::settings::{ClusterState, STATE_BYTES_MAX};
 use crate::util::hex;
-use crate::util::json::json;
 
 /// A random name, a blank, and the id of the forwarding member in hex digits.
 const TICKET: &str = "X-QUORLITE-TICKET";

@@ -3,13 +3,13 @@
 //! The order is a record of the cluster state, so a member that is off follows it when it is back.
 
 use serde::Deserialize;
+use serde_json::json;
 
 use super::members::SETTINGS_ANSWER_MAX;
 use crate::api::archive::borrowing::PAST_CALL;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::node::Level;
 use crate::settings::ForgottenPast;
-use crate::util::json::json;
 
 const IN_FREE_PAGES: &str = "the unused space of the database and its WAL, until it is written \
     again. VACUUM clears the database, but its old pages go into the local past: forget after it";

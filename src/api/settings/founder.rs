@@ -6,7 +6,7 @@
 use std::sync::Mutex;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::import::BoxFiles;
 use super::members::SETTINGS_ANSWER_MAX;
@@ -18,7 +18,6 @@ use crate::node::{StateError, WriteOptions};
 use crate::os;
 use crate::settings::{ClusterState, ClusterValue, Record};
 use crate::util::advice::advice;
-use crate::util::json::json;
 
 /// Says that `init` has taken the first box's files in, so that no crash makes it do so again.
 #[derive(Serialize, Deserialize)]

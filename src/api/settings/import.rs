@@ -5,7 +5,7 @@
 //! differs from the box, the import takes the rest and then fails.
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::change::parse_request;
 use super::values::{checked, refusal, shown};
@@ -24,7 +24,6 @@ use crate::cdc;
 use crate::node::StateError;
 use crate::settings::{CDC_OFF, ClusterState, ClusterValue, NamedValues, Setting};
 use crate::util::advice::advice;
-use crate::util::json::json;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]

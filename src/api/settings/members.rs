@@ -14,7 +14,7 @@ use std::sync::{Mutex, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::founder::FounderStatus;
 use crate::api::Api;
@@ -23,7 +23,6 @@ use crate::api::forward::NodeCallError;
 use crate::auth::Users;
 use crate::node::Member;
 use crate::os;
-use crate::util::json::json;
 
 pub(super) const SETTINGS_CALL: &str = "settings";
 

@@ -1,12 +1,12 @@
 //! `POST /settings/restore`: takes the settings that a client has read from an encrypted target.
 
 use serde::Deserialize;
+use serde_json::json;
 
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
 use crate::restore::StoredSettings;
 use crate::settings::ClusterState;
-use crate::util::json::json;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

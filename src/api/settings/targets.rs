@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::members::{SETTINGS_ANSWER_MAX, SETTINGS_CALL};
@@ -16,7 +16,6 @@ use crate::node::{Member, StateError};
 use crate::os;
 use crate::settings::ClusterState;
 use crate::util::hex;
-use crate::util::json::json;
 
 /// How long a member has for an answer. It may read its file first.
 const ANSWER_MAX: Duration = Duration::from_secs(5);

@@ -1,7 +1,7 @@
 //! Has all members try new backup targets, and judges what they have found.
 
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::members::SETTINGS_ANSWER_MAX;
 use crate::api::Api;
@@ -9,7 +9,6 @@ use crate::api::encode::errors::ApiError;
 use crate::backup::{ClusterTarget, TargetTrial, TrialStep};
 use crate::node::Member;
 use crate::os;
-use crate::util::json::json;
 
 type Trials = Vec<(Member, Option<TargetTrial>)>;
 

@@ -4,7 +4,7 @@
 //! response is lost. Other callers may send a password, or get a random one.
 
 use serde::Deserialize;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::change::parse_request;
 use crate::api::Api;
@@ -12,7 +12,6 @@ use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
 use crate::auth::{self, EVERYBODY, UserChange, UserError};
 use crate::node::Member;
-use crate::util::json::json;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::api) enum UserRoute {

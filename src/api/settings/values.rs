@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::api::call::{EarlyReturn, RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
@@ -14,8 +14,6 @@ use crate::cdc::{self, CdcConfig};
 use crate::node::Level;
 use crate::settings::{CDC_OFF, ClusterState, ClusterValue, Setting, SettingValues};
 use crate::util::advice::advice;
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 
 /// How long the end of CDC waits for the endpoint, unless `timeout` is shorter. It covers
 /// one failed attempt and the next.
@@ -54,7 +52,7 @@ impl Api {
         let own = self.node.setting_values();
         let values = SettingValues::new(&own.flags, own.is_founder, state);
         let summary = |it: Value| if it.is_object() { cdc::summary(&it) } else { it.to_string() };
-        Setting::ALL.iter().map(|it| (it.name.to_owned(), summary(values.get(*it)))).collect_tree()
+        Setting::ALL.iter().map(|it| (it.name.to_owned(), summary(values.get(*it)))).collect()
     }
 }
 

@@ -25,7 +25,6 @@ use super::backend::{
 use crate::backends::Link;
 use crate::fields::{ConfigError, Fields, forbid};
 use crate::util::stop::Stop;
-use crate::util::trees::CollectTree as _;
 
 pub(crate) use self::program::CommandError;
 
@@ -198,7 +197,7 @@ impl StorageBackend for CommandBackend {
             return Err(BackendError::Permanent(text));
         }
         let output = String::from_utf8_lossy(&output);
-        let names: BTreeSet<_> = output.lines().filter_map(|line| self.listed(line)).collect_tree();
+        let names: BTreeSet<_> = output.lines().filter_map(|line| self.listed(line)).collect();
         let is_wanted =
             |name: &String| name.strip_prefix(prefix).is_some_and(|it| !it.contains('/'));
         let files = names

@@ -20,6 +20,7 @@ use std::sync::Mutex;
 
 use rustix::fs::{FlockOperation, OFlags, flock};
 use rustix::io::Errno;
+use serde_json::json;
 
 use self::mount::MountCheck;
 use super::backend::{
@@ -34,7 +35,6 @@ use crate::os::fs::{self, DirBuilder, File, OpenOptions};
 use crate::stats::{self, Stat};
 use crate::storage::copies;
 use crate::storage::durable::{self, TemporaryPath};
-use crate::util::json::json;
 use crate::util::stop::Stop;
 
 /// Name prefix of temporary files.

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::failure;
 use super::settings::{AccountKey, GcsSettings, encode, is_url};
@@ -22,7 +22,6 @@ use crate::backends::{BackendPurpose, Link};
 use crate::fields::{ConfigError, Fields};
 use crate::os::fs;
 use crate::tls::{CannotSign, RsaKey};
-use crate::util::json::json;
 use crate::util::stop::Stop;
 use crate::{os, text};
 

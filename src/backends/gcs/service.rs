@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::client::{GcsClient, JSON, json as read_json};
 use super::lifecycle;
@@ -18,7 +18,6 @@ use crate::backends::bucket::{
     SampleObjects, if_offered, listed_time,
 };
 use crate::fields::whole;
-use crate::util::json::json;
 
 /// rqlite's metadata field for the Raft index of a backup.
 const INDEX_FIELD: &str = "rqlite-auto-backup-id";

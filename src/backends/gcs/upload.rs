@@ -7,7 +7,7 @@ use std::io::Read;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::client::{self, GcsClient, INCOMPLETE, JSON};
 use super::settings::encode;
@@ -16,7 +16,6 @@ use crate::backends::bucket::{
 };
 use crate::fields::whole;
 use crate::os;
-use crate::util::json::json;
 
 /// The generation of a name that holds no object.
 pub(super) const ABSENT: &str = "0";

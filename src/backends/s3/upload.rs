@@ -25,7 +25,6 @@ use crate::backends::bucket::{
     fill, reserve,
 };
 use crate::os;
-use crate::util::sorting;
 
 /// The metadata that tells the object of one upload from all others.
 const TOKEN_HEADER: &str = "x-amz-meta-quorlite-upload";
@@ -176,7 +175,7 @@ impl<'a> S3Upload<'a> {
         let mut headers = self.headers.to_vec();
         headers.push((TOKEN_HEADER, &self.token));
         headers.extend(condition);
-        sorting::by(&mut headers, Ord::cmp);
+        headers.sort();
         headers
     }
 

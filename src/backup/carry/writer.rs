@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, select, unbounded};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::archive::{self, NotLeading};
 use crate::auth::{ClusterUser, Users};
@@ -20,9 +20,7 @@ use crate::node::Handle;
 use crate::os::{self, Sleeper, Worker};
 use crate::restore::{ArchiveError, ArchiveStore, SETTINGS_FORMAT, StoredSettings};
 use crate::settings::{Setting, SettingValues};
-use crate::util::json::json;
 use crate::util::stop::Stop;
-use crate::util::trees::CollectTree as _;
 
 /// How often the settings are compared with the stored ones. That takes no request.
 const POLL_EVERY: Duration = Duration::from_millis(500);
@@ -203,9 +201,9 @@ impl SettingsWriter {
             entry: self.node.progress().1,
             unix_ms: os::unix_milliseconds(),
             foreign_keys: stamp.foreign_keys,
-            users: users.map(|(name, user)| (name, json!(user))).collect_tree(),
+            users: users.map(|(name, user)| (name, json!(user))).collect(),
             file_users,
-            values: changed.map(|it| (it.name.to_owned(), values.get(*it))).collect_tree(),
+            values: changed.map(|it| (it.name.to_owned(), values.get(*it))).collect(),
             targets: ClusterTarget::all_in(&state).iter().map(|it| json!(it)).collect(),
         }
     }

@@ -4,6 +4,8 @@
 
 use std::io;
 
+use serde_json::json;
+
 use super::Restore;
 use crate::auth::Users;
 use crate::db::lineage::Lineage;
@@ -12,7 +14,6 @@ use crate::os::fs;
 use crate::restore::{NO_SETTINGS, StoredSettings, TargetLocation};
 use crate::storage::{copies, durable};
 use crate::util::advice::{Advice, advice};
-use crate::util::json::json;
 use crate::util::stop::Stop;
 
 /// The settings that wait to be applied. It is written before the backup.

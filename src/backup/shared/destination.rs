@@ -2,12 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::backends::BackendConfig;
 use crate::os::fs;
-use crate::util::json::json;
 use crate::util::{hex, target_url};
 
 /// Enough to tell a cluster's few targets apart.

@@ -2,14 +2,13 @@
 
 use std::path::Path;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::record::{ClusterTarget, TargetError};
 use crate::backends::{lasting_s3_keys, s3_region_in_environment, source};
 use crate::backup::{TargetSpec, config};
 use crate::encrypt::Recipients;
 use crate::fields::{ConfigError, expand};
-use crate::util::json::json;
 use crate::util::target_url::{is_url, url_in};
 use crate::{text, tls};
 

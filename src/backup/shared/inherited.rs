@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::record::ClusterTarget;
 use crate::settings::{ClusterState, Record};
-use crate::util::json::json;
 
 const RECORD_NAME: &str = "targets";
 

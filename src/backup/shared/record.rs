@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::destination::TargetDestination;
 use super::folder;
@@ -18,8 +18,6 @@ use crate::fields::{ConfigError, use_older_units};
 use crate::restore::TARGETS_MAX;
 use crate::settings::{ClusterState, Record};
 use crate::tls;
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 
 /// Stands before the label of a cluster's target on a box whose file uses that label too.
 pub(super) const LABEL_PREFIX: &str = "cluster:";
@@ -123,7 +121,9 @@ fn span_in_older_units(object: &mut Value, name: &str) {
 fn with_plain_names(value: Value) -> Value {
     let Value::Object(fields) = value else { return value };
     let given = fields.into_iter().filter(|(_, value)| !value.is_null());
-    given.map(|(name, value)| (name.to_ascii_lowercase(), with_plain_names(value))).collect_object()
+    given
+        .map(|(name, value)| (name.to_ascii_lowercase(), with_plain_names(value)))
+        .collect::<Value>()
 }
 
 impl ClusterTarget {

@@ -1,6 +1,7 @@
 //! Describes the targets of a node without secrets, so that nodes can be compared.
 
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::destination::{TargetDestination, reader_url, short_hash};
 use crate::backends::FolderDisk;
@@ -8,7 +9,6 @@ use crate::backup::config::{BackupFrequency, BackupPlan};
 use crate::backup::policy::RetentionPolicy;
 use crate::backup::spec::TargetSpec;
 use crate::backup::timetable::AGE_MAX;
-use crate::util::json::json;
 use crate::{duration, os};
 
 /// Where a node has a target from.

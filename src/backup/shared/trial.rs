@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::access::{self, FolderAccessError};
 use super::destination::{TargetDestination, short_hash};
@@ -23,7 +23,6 @@ use crate::backup::status::{Board, ReloadError};
 use crate::backup::target::Context;
 use crate::os;
 use crate::os::fs::{self, File};
-use crate::util::json::json;
 use crate::util::stop::Stop;
 
 /// It covers a bucket's retries after a refused connection, and ends before a forwarded request.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use indicatif::DecimalBytes;
 use jiff::Timestamp;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::delta::DeltaBase;
 use super::destination::{FileDestination, PartFile};
@@ -27,7 +27,6 @@ use crate::db::verdict::DataVersion;
 use crate::encrypt::Recipients;
 use crate::os;
 use crate::storage::pacing::WriteBehind;
-use crate::util::json::json;
 
 /// A broken transfer is retried once, because the leader may have changed. More immediate retries
 /// are unlikely to help.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use indicatif::DecimalBytes;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::download::Downloaded;
 use super::fetch::{BackupHeaders, BackupRequest};
@@ -18,7 +18,6 @@ use crate::client::values::name_of;
 use crate::db::load;
 use crate::duration::Span;
 use crate::util::hex;
-use crate::util::json::json;
 
 /// A finished backup.
 pub(super) struct FinishedBackup {

@@ -184,9 +184,7 @@ impl<'a> BackupFolder<'a> {
 /// Returns the backups to remove when the newest `keep` are kept, oldest first.
 fn surplus(mut found: Vec<&BackupInFolder>, keep: usize) -> Vec<&BackupInFolder> {
     // The name breaks ties.
-    crate::util::sorting::by_key(&mut found, |it| {
-        (it.sidecar.sequence(), it.modified, it.path.clone())
-    });
+    found.sort_by_cached_key(|it| (it.sidecar.sequence(), it.modified, it.path.clone()));
     let newest_verified = found.iter().rposition(|backup| backup.sidecar.is_verified());
     let old = found.len().saturating_sub(keep);
     found.truncate(old);

@@ -6,6 +6,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use serde_json::json;
+
 use super::delta::DeltaBase;
 use super::destination::{BackupOutput, FileDestination, FolderLock, PartFile, open_pipe};
 use super::download::{self, ChunkSink, DownloadError};
@@ -29,7 +31,6 @@ use crate::encrypt::Recipients;
 use crate::os;
 use crate::os::fs::File;
 use crate::storage::{copies, durable};
-use crate::util::json::json;
 
 /// Runs one backup. On error the target is unchanged, unless the message says otherwise.
 pub(super) fn run(

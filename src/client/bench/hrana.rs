@@ -1,10 +1,9 @@
 //! Builds the requests of Hrana as libSQL's clients send them.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::http;
 use super::url::BenchUrl;
-use crate::util::json::json;
 
 /// A request that ends a session.
 pub(super) const CLOSE: &[u8] = br#"[{"type":"close"}]"#;

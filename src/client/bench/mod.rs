@@ -30,6 +30,8 @@ mod workload;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
 
+use serde_json::json;
+
 use self::report::ReportLine;
 use self::rounds::RequestSource;
 use self::server::BenchServer;
@@ -39,7 +41,6 @@ use self::workload::{Dataset, Workload, WorkloadKind};
 use super::failure::Failure;
 use super::session::Session;
 use super::values::{BadValue, read_size};
-use crate::util::json::json;
 
 /// Help text below the options.
 const DETAILS: &str = "\

@@ -2,13 +2,12 @@
 
 use std::io::{self, Write};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::sample::ErrorCounts;
 use super::workload::LOAD;
 use super::{rounds, transfers};
 use crate::client::failure::{Failure, Status};
-use crate::util::json::json;
 
 /// One line of the tables.
 pub(super) enum ReportLine {

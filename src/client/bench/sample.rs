@@ -4,8 +4,6 @@
 
 use std::time::Duration;
 
-use crate::util::sorting;
-
 /// Log2 of the number of buckets per power of two.
 const PRECISION_BITS: u32 = 6;
 const PER_OCTAVE: usize = 1 << PRECISION_BITS;
@@ -114,7 +112,7 @@ fn middle(bucket: usize) -> f64 {
 
 /// Returns the median, or 0 for no values.
 pub(super) fn median(mut values: Vec<f64>) -> f64 {
-    sorting::by(&mut values, f64::total_cmp);
+    values.sort_by(f64::total_cmp);
     let half = values.len() / 2;
     match (values.len(), values.len() % 2) {
         (0, _) => 0.0,

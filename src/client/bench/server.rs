@@ -3,14 +3,13 @@
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::http::{self, BenchConnection};
 use super::shop::{self, Shop};
 use super::url::BenchUrl;
 use super::workload::{CREATE, DROP, Dataset, ROWS};
 use crate::client::failure::{Failure, Status};
-use crate::util::json::json;
 
 /// Time one statement that prepares the table may take; dropping a large one is slow.
 const TIMEOUT: Duration = Duration::from_secs(120);

@@ -2,12 +2,13 @@
 //!
 //! The shop has its own tables. All other workloads use `quorlite_bench`.
 
+use serde_json::json;
+
 use super::hrana;
 use super::http;
 use super::shop::ShopAction;
 use super::url::BenchUrl;
 use crate::client::failure::Failure;
-use crate::util::json::json;
 
 /// Rows in the table that queries read.
 pub(super) const ROWS: u64 = 10_000;

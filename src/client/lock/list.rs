@@ -3,14 +3,13 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::row::{self, ListedLock};
 use crate::client::failure::Failure;
 use crate::client::node::write_aligned;
 use crate::client::session::Session;
 use crate::duration;
-use crate::util::json::json;
 
 /// Help text below the options.
 const DETAILS: &str = "\

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use crate::client::failure::Failure;
@@ -16,7 +16,6 @@ use crate::client::session::Session;
 use crate::client::sql::WatchRequest;
 use crate::db::locks::CREATE;
 use crate::os;
-use crate::util::json::json;
 use crate::util::sql_cause::SqlCause;
 
 /// The leader's clock in milliseconds.

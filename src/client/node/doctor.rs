@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{raw, write_aligned};
 use crate::client::connection::ClientCall;
@@ -11,7 +11,6 @@ use crate::client::session::Session;
 use crate::client::settings_call;
 use crate::findings::FindingKind;
 use crate::util::advice::advice;
-use crate::util::json::json;
 
 /// Help text below the options.
 const DETAILS: &str = "\

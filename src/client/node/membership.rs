@@ -6,7 +6,7 @@ use std::io::Write as _;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::raw;
 use crate::client::connection::{CallBody, ClientCall, SideEffect};
@@ -14,7 +14,6 @@ use crate::client::failure::{Failure, Status};
 use crate::client::session::{self, Session};
 use crate::client::terminal::warn;
 use crate::client::values::{BadValue, read_duration};
-use crate::util::json::json;
 
 /// Lists the members, with a short timeout for nodes that are down.
 const MEMBERS: &str = "nodes?ver=2&nonvoters&timeout=1s";

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::backup;
 use crate::client::connection::{CallBody, ClientCall, ServerResponse, SideEffect};
@@ -22,7 +22,6 @@ use crate::client::session::Session;
 use crate::client::{inspect, terminal};
 use crate::db::scrub::Finding;
 use crate::os::fs::File;
-use crate::util::json::json;
 use crate::util::stop::Stop;
 use crate::util::target_url::url_in;
 

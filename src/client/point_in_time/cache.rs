@@ -53,8 +53,6 @@ fn cache_folder() -> Option<PathBuf> {
 fn evict_oldest(folder: &Path) -> io::Result<()> {
     let files = fs::read_dir(folder)?.flatten().filter(|found| found.path().is_file());
     let mut files: Vec<PathBuf> = files.map(|found| found.path()).collect();
-    crate::util::sorting::by_key(&mut files, |file| {
-        fs::metadata(file).and_then(|it| it.modified()).ok()
-    });
+    files.sort_by_cached_key(|file| fs::metadata(file).and_then(|it| it.modified()).ok());
     files.iter().rev().skip(CACHED_MAX - 1).try_for_each(|file| copies::remove(file))
 }

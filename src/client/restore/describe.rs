@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use jiff::Timestamp;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::live::LiveSummary;
 use crate::client::input;
@@ -13,7 +13,6 @@ use crate::client::inspect::VerifiedFile;
 use crate::client::sidecar::{self, Sidecar, format_time};
 use crate::db::inventory::Element;
 use crate::db::upload::Kind;
-use crate::util::json::json;
 
 const LABEL_WIDTH: usize = 16;
 

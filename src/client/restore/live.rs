@@ -2,11 +2,12 @@
 //!
 //! All tables are counted in one request, so the counts are from nearly the same moment.
 
+use serde_json::json;
+
 use crate::client::connection::{Client, ClientCall, SideEffect};
 use crate::client::failure::Failure;
 use crate::client::results::{Results, Rows, StatementReply};
 use crate::db::inventory::{Element, SCHEMA_SQL, count_sql, remove_shadows};
-use crate::util::json::json;
 
 /// A summary of the live database.
 #[derive(Clone, Debug, PartialEq)]

@@ -24,7 +24,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use self::describe::DryRunReport;
 use self::upload::SentUpload;
@@ -41,7 +41,6 @@ use super::stored_settings::SettingsPlan;
 use crate::db::lineage::Lineage;
 use crate::db::upload::Kind;
 use crate::restore::{FetchedBackup, Point};
-use crate::util::json::json;
 use crate::util::sql_cause::SqlCause;
 use crate::util::target_url::url_in;
 

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use serde_json::json;
+
 use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use crate::client::session::Session;
 use crate::db::part::own_comment;
 use crate::db::revert::ReusedParents;
 use crate::restore::Point;
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 
 /// The tables and parents in which no key has passed to another row since a state.
 pub(super) struct SameRows<'s> {
@@ -45,7 +45,7 @@ impl<'s> SameRows<'s> {
             let reused = serde_json::from_value(answer["reused"].clone()).unwrap_or_default();
             // The state may come from the archive of another cluster.
             (answer["since"] == since.to_json())
-                .then(|| (names.map(str::to_owned).collect_tree(), reused))
+                .then(|| (names.map(str::to_owned).collect(), reused))
         });
         let (is_from_past, (tables, reused)) = (answer.is_some(), answer.unwrap_or_default());
         Self { since, restored, tables, reused, is_from_past }

@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::conflicts_file::{ConflictsFile, with_file};
 use crate::client::failure::{Failure, Status};
@@ -12,7 +12,6 @@ use crate::client::terminal::warn;
 use crate::db::revert::{RevertOptions, RevertTarget, list_statements};
 use crate::restore::revert::{RefusalKind, RevertReport};
 use crate::util::advice::{Advice, advice};
-use crate::util::json::json;
 
 const KEPT: &str = "these later statements set values of the entry again, and those values stay. \
     --reset-columns sets them back too. To use it after the revert, first revert the revert's own \

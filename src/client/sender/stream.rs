@@ -3,6 +3,7 @@
 use std::io::{self, Write as _};
 
 use serde::Deserialize;
+use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::copy::TransactionCopy;
@@ -19,7 +20,6 @@ use crate::client::results::{PartPosition, ResponseBody, StatementError, WriteCo
 use crate::client::spool::{Spool, not_kept};
 use crate::db::class::StatementClass;
 use crate::util::error_code::{ErrorCode, FOREIGN_KEYS_HEADER, KILLED_STEP};
-use crate::util::json::json;
 use crate::util::sql_cause::SqlCause;
 
 /// Fewer INSERTs get a step each, which spares an older server a refused request.

@@ -15,7 +15,6 @@ use super::schema_cache::{ColumnsByTable, SchemaNameCache};
 use crate::db::dump::literal::quote_name;
 use crate::db::lexer::{Kind, Token, Tokens};
 use crate::os::fs;
-use crate::util::trees::CollectTree as _;
 
 /// The SQL keywords offered for completion.
 const KEYWORDS: &str = "ABORT ADD AFTER ALL ALTER ALWAYS ANALYZE AND AS ASC AUTOINCREMENT BEFORE \
@@ -104,7 +103,7 @@ impl CompletionHelper {
         }
         let words = command.pattern.trim_matches(['[', ']']).split('|').map(str::to_owned);
         let choices = words.filter(|word| word.chars().any(|letter| letter.is_ascii_lowercase()));
-        let mut all: BTreeSet<String> = choices.collect_tree();
+        let mut all: BTreeSet<String> = choices.collect();
         if command.name == ".mode" {
             all.extend(MODES.map(|(mode, _)| mode.to_owned()));
         }
@@ -135,7 +134,7 @@ fn files(folder: &str) -> impl Iterator<Item = String> {
         let name = entry.file_name().into_string().ok()?;
         Some(if is_folder { name + "/" } else { name })
     });
-    named.collect_tree::<BTreeSet<String>>().into_iter()
+    named.collect::<BTreeSet<String>>().into_iter()
 }
 
 /// Returns the number of bytes to replace before the cursor, and the candidates. `typed` is the

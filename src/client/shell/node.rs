@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write};
 
+use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::{Shell, ShellError, ShellResult, explain, usage};
@@ -13,7 +14,6 @@ use crate::client::connection::{
 };
 use crate::client::failure::{Failure, Status};
 use crate::os::fs::File;
-use crate::util::json::json;
 
 /// The endpoints that `.sysdump` fetches from every node.
 const SYSDUMP_TARGETS: [&str; 4] = ["status?pretty", "nodes?pretty", "readyz", "debug/vars"];

@@ -14,7 +14,6 @@ use crate::db::export::dump::literal::quote_name;
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::redefinition::Redefinition;
 use crate::db::sql::scan;
-use crate::util::trees::CollectTree as _;
 
 /// The words that can name a table. `ALTER TABLE main.a RENAME TO b` has the most.
 const WORDS_MAX: usize = 7;
@@ -91,8 +90,7 @@ impl TableSummaries {
                             || (only_gains && !scan::has_word(sql, "DEFAULT")))
                 })
         };
-        let names: BTreeSet<_> =
-            self.0.keys().chain(after.0.keys()).map(String::as_str).collect_tree();
+        let names: BTreeSet<_> = self.0.keys().chain(after.0.keys()).map(String::as_str).collect();
         names.into_iter().filter(|name| !is_same(name)).collect()
     }
 }

@@ -182,7 +182,7 @@ impl Comparison {
         let both = self.new.objects.iter().chain(&self.old.objects).filter(is_selected);
         let mut elements: Vec<_> =
             both.filter(|one| seen.insert((&one.kind, one.name.to_ascii_lowercase()))).collect();
-        crate::util::sorting::by_key(&mut elements, |one| {
+        elements.sort_by_cached_key(|one| {
             let rank = if one.kind == "table" { ListRank::Table } else { ListRank::Dependent };
             (&one.owner, rank, &one.name)
         });

@@ -2,13 +2,11 @@
 
 use std::io::{self, Write};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::comparison::{Change, Comparison, Difference, Number};
 use super::rows::{Counts, Tally};
 use crate::text::escaped;
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 
 /// Prints the differences for a reader.
 pub(crate) fn write(comparison: &Comparison, out: &mut dyn Write) -> io::Result<()> {
@@ -74,7 +72,7 @@ pub(crate) fn json(comparison: &Comparison) -> Value {
     let number = |Number { old, new }| (old != new).then(|| json!({ "old": old, "new": new }));
     let rows = |counts: &Counts| -> Value {
         let described = |tally: &Tally| json!({ "count": tally.rows, "first_keys": tally.keys });
-        tallies(counts).into_iter().map(|(verb, tally)| (verb, described(tally))).collect_object()
+        tallies(counts).into_iter().map(|(verb, tally)| (verb, described(tally))).collect::<Value>()
     };
     let differences = comparison.differences.iter().map(|difference| {
         json!({
@@ -90,7 +88,7 @@ pub(crate) fn json(comparison: &Comparison) -> Value {
     json!({
         "equal": comparison.is_empty(),
         "differences": differences.collect::<Value>(),
-        "pragmas": pragmas.collect_object(),
+        "pragmas": pragmas.collect::<Value>(),
     })
 }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
+use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::snapshot::Snapshot;
@@ -14,7 +14,6 @@ use crate::db::files::header::HEADER_BYTES;
 use crate::db::files::mark::Standing;
 use crate::db::write::changes::without_counters;
 use crate::os::fs::OpenOptions;
-use crate::util::json::json;
 
 /// Pages that are hashed at a time: 4 MiB at the largest page size.
 const PAGES_AT_ONCE: u32 = 64;

@@ -17,14 +17,13 @@ use std::path::{Path, PathBuf};
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::checksum::DatabaseChecksum;
 use super::spare_mark;
 use crate::os::fs;
 use crate::raft::EntryId;
 use crate::storage::durable;
-use crate::util::json::json;
 
 /// The mark's file name.
 pub const NAME: &str = "mark";

@@ -19,7 +19,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::checksum::{self, DatabaseChecksum, read_or_zero};
 use super::mark;
@@ -27,7 +27,6 @@ use super::wal::FrameSummary;
 use crate::memory;
 use crate::os::fs::{self, File};
 use crate::stats::{self, Stat};
-use crate::util::json::json;
 
 /// The file's name.
 pub(super) const NAME: &str = "sums";

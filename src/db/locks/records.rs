@@ -4,10 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use crate::settings::{ClusterState, LOCK_KINDS, Record, STATE_BYTES_MAX};
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 
 /// The other half of the state stays for users, targets and settings.
 pub(super) const LOCK_BYTES_MAX: usize = STATE_BYTES_MAX / 2;
@@ -119,7 +118,7 @@ impl LockSet {
     fn prune(&mut self, now: i64) {
         let free = self.rows.iter().filter(|(_, lock)| lock.is_free(now));
         let by_age: BTreeSet<_> =
-            free.map(|(name, lock)| (Reverse(lock.renewed), name.clone())).collect_tree();
+            free.map(|(name, lock)| (Reverse(lock.renewed), name.clone())).collect();
         for (_, name) in by_age.iter().skip(RELEASED_MAX) {
             self.rows.remove(name);
         }

@@ -14,7 +14,6 @@ use crate::os::fs::{self, DirBuilder, File};
 use crate::raft::Index;
 use crate::storage::{durable, pacing};
 use crate::util::advice::advice;
-use crate::util::sorting;
 
 /// The default is off.
 #[derive(Debug, Default)]
@@ -117,7 +116,7 @@ impl UndoLog {
                 }
             }
         }
-        sorting::by_key(&mut list.segments, |it| it.span.end.id.index);
+        list.segments.sort_by_key(|it| it.span.end.id.index);
         let found = list.start();
         list.end_at(end);
         if let (Some(found), Some(start)) = (found, list.start())

@@ -20,7 +20,6 @@ use crate::db::schema::{
     name_of,
 };
 use crate::db::sql::lexer::Token;
-use crate::util::trees::CollectTree as _;
 
 const SHARES_VALUE: &str =
     "a trigger derives one value from it and from a row that was written since";
@@ -63,8 +62,7 @@ impl<'s> DerivedColumn<'s> {
         let own = schema.columns(&trigger.owner, "1").unwrap_or_default();
         let inputs = |parts: &[&[Token<'_>]]| -> Vec<String> {
             let tokens = parts.iter().copied().flatten().chain(&condition);
-            let names: BTreeSet<_> =
-                tokens.filter_map(name_of).map(|it| quote_name(&it)).collect_tree();
+            let names: BTreeSet<_> = tokens.filter_map(name_of).map(|it| quote_name(&it)).collect();
             own.iter().filter(|it| names.contains(&it.to_ascii_lowercase())).cloned().collect()
         };
         let (mut all, condition) = (Vec::new(), &condition[..]);
@@ -215,7 +213,7 @@ impl RevertScript<'_> {
             return MergeRule::Ask { origins: Origins::Set, has_sums: false };
         };
         let kept: BTreeSet<Formula> =
-            derived_columns.clone().map(|derived| derived.formula).collect_tree();
+            derived_columns.clone().map(|derived| derived.formula).collect();
         let is_gone = |it: &&SchemaObject| self.resulting("trigger", &it.name).is_none();
         let gone = self
             .seen

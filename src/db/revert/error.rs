@@ -7,7 +7,6 @@ use serde_json::Value;
 
 use crate::db::diff::DiffError;
 use crate::util::sql_cause::SqlCause;
-use crate::util::trees::CollectTree as _;
 
 /// Begins the script's error if rows conflict. Their number and a JSON array follow.
 pub(super) const CONFLICTS: &str = "conflicts of a revert: ";
@@ -128,7 +127,7 @@ impl RevertError {
                 let shown: Vec<_> =
                     first.iter().take(SHOWN_MAX).map(RevertConflict::in_short).collect();
                 let mut options: BTreeSet<_> =
-                    first.iter().flat_map(|it| options_in(&it.why)).collect_tree();
+                    first.iter().flat_map(|it| options_in(&it.why)).collect();
                 if first.iter().any(|it| it.why.contains(REUSED) || it.why.starts_with(TAKEN)) {
                     options.remove("--same-rows");
                 }

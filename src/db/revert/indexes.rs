@@ -15,7 +15,6 @@ use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::quote_name;
 use crate::db::schema::{FileSchema, SchemaObject, Trigger, WriteStatement, WriteVerb};
 use crate::db::sql::lexer::Tokens;
-use crate::util::trees::CollectTree as _;
 
 const NO_MIRROR: &str = "the index does not hold every row as it is, so it cannot be rebuilt; drop \
     it and its triggers first, and then create and fill it again, or restore --table it with its table";
@@ -225,7 +224,7 @@ impl<'p> RevertScript<'p> {
             schema
                 .triggers_writing_to(index)
                 .map(|it| it.reduced(|step| step.target == index))
-                .collect_tree()
+                .collect()
         };
         let can_follow = |table: &String| self.preview.can_follow(table, index);
         texts(self.live) == texts(self.seen) && tables.iter().all(can_follow)

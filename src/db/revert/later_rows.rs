@@ -27,7 +27,6 @@ use crate::db::sql::splitter::Splitter;
 use crate::db::state_pages::StatePages;
 use crate::db::virtual_file::VirtualDatabase;
 use crate::memory;
-use crate::util::trees::CollectTree as _;
 
 /// Memory for the rows of one table that came or went, which is enough for about 250,000.
 const BYTES_MAX: usize = 16 << 20;
@@ -83,7 +82,7 @@ pub(crate) fn tables_with_same_rows(
     tables: &[String],
 ) -> Option<(BTreeSet<String>, ReusedParents)> {
     let (then, up_to) = (open_state(past.state(after).ok()?)?, up_to.min(past.newest().entry));
-    let named: BTreeSet<_> = tables.iter().map(|name| name.to_ascii_lowercase()).collect_tree();
+    let named: BTreeSet<_> = tables.iter().map(|name| name.to_ascii_lowercase()).collect();
     let (mut found, mut with_other_key) = (named.clone(), BTreeSet::new());
     for schema in [&then, &open_state(past.state(up_to).ok()?)?] {
         for child in schema.objects.iter().filter(|one| one.kind == "table") {

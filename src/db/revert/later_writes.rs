@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::target::RevertTarget;
 use crate::command::history;
@@ -14,7 +14,6 @@ use crate::db::schema::{FileSchema, Formula, SchemaObject, WriteStatement, Write
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::lexer::{self, Token};
 use crate::db::sql::part::own_comment;
-use crate::util::json::json;
 
 /// No quoted column has this name.
 const ALL_BUT_FIRST: &str = "-";

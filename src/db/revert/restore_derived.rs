@@ -17,7 +17,6 @@ use crate::db::diff::{Comparison, Counts, DiffError, Purpose};
 use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::quote_name;
 use crate::db::schema::{Formula, SchemaObject, TableInfo, Trigger, WriteVerb};
-use crate::util::trees::CollectTree as _;
 
 /// What a restore does for an index.
 enum IndexRestoreAction {
@@ -41,8 +40,7 @@ impl TableRestorePlanner<'_> {
                 && trigger.steps.iter().any(|step| is_newer_index(&step.target))
         });
         let kept: Vec<SchemaObject> = feeders.map(|trigger| trigger.object.clone()).collect();
-        let names: BTreeSet<_> =
-            kept.iter().map(|one| one.name.to_ascii_lowercase()).collect_tree();
+        let names: BTreeSet<_> = kept.iter().map(|one| one.name.to_ascii_lowercase()).collect();
         let is_replaced = |one: &SchemaObject| {
             one.kind == "trigger" && names.contains(&one.name.to_ascii_lowercase())
         };
@@ -54,7 +52,7 @@ impl TableRestorePlanner<'_> {
         let mut must_compare = false;
         let indexes = self.all.old.objects.iter().chain(&self.all.new.objects);
         let indexes = indexes.filter(|one| one.module.is_some()).map(|one| one.owner.clone());
-        for index in indexes.collect_tree::<BTreeSet<_>>() {
+        for index in indexes.collect::<BTreeSet<_>>() {
             let sources = &self.all.old.sources_of(&index) | &self.all.new.sources_of(&index);
             match self.choose(&index, &sources) {
                 Ok(IndexRestoreAction::Nothing) => {}
@@ -283,8 +281,8 @@ impl Comparison {
         if self.replaces("table", table) {
             return false;
         }
-        let live_texts: BTreeSet<_> = own.iter().map(texts).collect_tree();
-        let file_texts: BTreeSet<_> = in_file.map(|one| texts(&one)).collect_tree();
+        let live_texts: BTreeSet<_> = own.iter().map(texts).collect();
+        let file_texts: BTreeSet<_> = in_file.map(|one| texts(&one)).collect();
         if live_texts != file_texts {
             return false;
         }

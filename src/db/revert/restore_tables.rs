@@ -10,7 +10,6 @@ use super::script::RevertOptions;
 use crate::db::diff::{Change, Comparison, Counts, DiffError, Difference, Purpose, rows};
 use crate::db::export::dump::RowStorage;
 use crate::db::schema::{RowPairs, SchemaObject, TableInfo, TableMigration};
-use crate::util::trees::CollectTree as _;
 
 /// A restore that is being planned. All names are in lower case.
 pub(super) struct TableRestorePlanner<'r> {
@@ -39,9 +38,9 @@ impl RevertPlan {
         let named = tables.to_vec();
         let tables = if tables.is_empty() {
             let both = all.old.objects.iter().chain(&all.new.objects);
-            both.map(|one| one.owner.to_ascii_lowercase()).collect_tree()
+            both.map(|one| one.owner.to_ascii_lowercase()).collect()
         } else {
-            tables.iter().map(|name| name.to_ascii_lowercase()).collect_tree()
+            tables.iter().map(|name| name.to_ascii_lowercase()).collect()
         };
         let mut restore = TableRestorePlanner {
             all,

@@ -295,7 +295,7 @@ impl<'p> RevertScript<'p> {
     fn write_tables(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         // A row that comes back has the sums of the file already, so no trigger may add to it.
         let mut tables: Vec<_> = self.preview.tables().collect();
-        crate::util::sorting::by_key(&mut tables, |it| {
+        tables.sort_by_cached_key(|it| {
             self.preview.restore.followed.contains(&it.name.to_ascii_lowercase())
         });
         for (number, table) in tables.into_iter().enumerate() {
@@ -345,7 +345,7 @@ impl<'p> RevertScript<'p> {
             }
             elements.push((rank.unwrap_or(usize::MAX), one));
         }
-        crate::util::sorting::by_key(&mut elements, |(rank, _)| *rank);
+        elements.sort_by_key(|(rank, _)| *rank);
         for kind in ["index", "view", "trigger"] {
             for (_, one) in elements.iter().filter(|(_, one)| one.kind == kind) {
                 writeln!(out, "{};", one.sql)?;

@@ -7,7 +7,7 @@
 
 use std::path::{Path, PathBuf};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::error::RevertError;
 use crate::command::history::{self, LEFT_OUT};
@@ -19,7 +19,6 @@ use crate::db::virtual_file::ScratchCopy;
 use crate::db::write::apply::Task;
 use crate::db::write::draft::unless_files_fail;
 use crate::raft::EntryId;
-use crate::util::json::json;
 
 /// A second run has a clock that is this far off: a year, a day, an hour, a minute and a second.
 const SHIFT_MS: i64 = 31_626_061_001;

@@ -8,7 +8,6 @@ use std::sync::{Mutex, OnceLock};
 use rusqlite::Connection;
 
 use super::{raw, regexp, series};
-use crate::util::sorting;
 
 /// The libraries, and a connection that keeps them loaded even if their files are removed.
 static LOADED: OnceLock<(Vec<PathBuf>, Mutex<Connection>)> = OnceLock::new();
@@ -43,7 +42,7 @@ pub(crate) fn enable(libraries: Vec<PathBuf>) -> Result<(), EnableError> {
 pub(crate) fn names() -> Vec<String> {
     let files = libraries().iter().filter_map(|path| path.file_name());
     let mut names: Vec<String> = files.map(|name| name.to_string_lossy().into_owned()).collect();
-    sorting::by(&mut names, Ord::cmp);
+    names.sort();
     names
 }
 

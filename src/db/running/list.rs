@@ -11,7 +11,6 @@ use super::work::{KillOutcome, RunningWork, WorkClient, WorkId, WorkKind, WorkPh
 use crate::db::sql::lexer::{Kind, Tokens};
 use crate::os;
 use crate::util::advice::{Advice, advice};
-use crate::util::sorting;
 
 /// Consecutive requests use different parts of the list, so they do not wait for each other.
 const PARTS: usize = 32;
@@ -99,7 +98,7 @@ impl WorkList {
         for part in &self.parts {
             all.extend(os::lock(part).iter().filter(|work| !work.is_over()).cloned());
         }
-        sorting::by_key(&mut all, |work| work.id.number);
+        all.sort_by_key(|work| work.id.number);
         all
     }
 

@@ -31,7 +31,6 @@ use crate::db::export::dump::literal::quote_name;
 use crate::db::export::dump::{RowStorage, ShadowTables, VirtualModule};
 use crate::db::sql::lexer::{Kind, Tokens};
 use crate::db::sql::scan;
-use crate::util::trees::CollectTree as _;
 
 pub(in crate::db) use assignment::{Formula, RowLink, TriggerScope};
 pub(in crate::db) use filters::TableFilters;
@@ -157,7 +156,7 @@ impl FileSchema {
         self.objects.retain(|object| !is_replaced(object));
         self.objects.extend(others);
         let key = |object: &SchemaObject| (object.kind.clone(), object.name.to_ascii_lowercase());
-        self.positions = self.objects.iter().map(key).zip(0..).collect_tree();
+        self.positions = self.objects.iter().map(key).zip(0..).collect();
     }
 
     /// The table's AUTOINCREMENT counter, or 0.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use rusqlite::TransactionState;
 use rusqlite::config::DbConfig;
+use serde_json::json;
 
 use super::apply::{Applied, Applier, CommittedGroup};
 use super::summary::RequestSummary;
@@ -24,7 +25,6 @@ use crate::db::session::{
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::scan;
 use crate::memory;
-use crate::util::json::json;
 
 /// The pragma that SQLite turns off at the end of each transaction.
 const DEFER: &str = "defer_foreign_keys";

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use serde_json::{Deserializer, Value};
+use serde_json::{Deserializer, Value, json};
 
 use crate::command::history::LEFT_OUT;
 use crate::command::split_json;
@@ -15,8 +15,6 @@ use crate::db::run::effects::{RequestEffects, TextEffects};
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::lexer::{Kind, Token, Tokens};
 use crate::db::sql::splitter::Splitter;
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 
 /// A cut may fall into the escape of a letter, which has at most this many bytes.
 const ESCAPE_BYTES_MAX: usize = r"\ud83d\ude00".len();
@@ -103,7 +101,7 @@ fn bound(sql: &str, parameters: &[Value], mut taken: usize) -> Vec<Value> {
     let mut kept = if taken == 0 { Vec::new() } else { parameters.to_vec() };
     for names in kept.iter_mut().filter_map(Value::as_object_mut) {
         let variables = Tokens::of(sql).filter(|token| is_variable(*token));
-        let used: BTreeSet<&str> = variables.flat_map(|it| [it.text, &it.text[1..]]).collect_tree();
+        let used: BTreeSet<&str> = variables.flat_map(|it| [it.text, &it.text[1..]]).collect();
         names.retain(|name, _| used.contains(name.as_str()));
         taken = taken.saturating_sub(names.len());
     }

@@ -3,9 +3,10 @@
 //! A revert must know each later write, also one that has changed no page. The summary has every
 //! different statement once, without its values.
 
+use serde_json::json;
+
 use crate::command::SUMMARY_MARK;
 use crate::db::sql::lexer::{self, Kind};
-use crate::util::json::json;
 
 /// A long request repeats a few statements. One with more text than this gets no summary.
 const BYTES_MAX: usize = 8 << 10;

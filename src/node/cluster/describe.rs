@@ -3,11 +3,10 @@
 //! The leader adds its reason to the entry, as `"why"`. Releases that do not know the field ignore
 //! it.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::changes::ChangeRequest;
 use super::membership::{Member, Membership};
-use crate::util::json::json;
 
 /// The body of a membership entry with its reason.
 pub(in crate::node) fn body(members: &Membership, why: &str) -> Vec<u8> {

@@ -23,7 +23,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::membership::{Member, Membership, read_incarnation};
 use crate::db::recovery;
@@ -31,7 +31,6 @@ use crate::os;
 use crate::os::fs;
 use crate::raft::{Index, NodeId};
 use crate::storage::durable;
-use crate::util::json::json;
 
 const NAME: &str = "identity";
 

@@ -16,11 +16,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::json;
 
 use crate::raft::{Configuration, NodeId, Term};
 pub(in crate::node) use crate::transport::id_of;
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 
 /// Limit on an address's length, because every membership entry holds all addresses.
 const ADDRESS_BYTES_MAX: usize = 512;
@@ -164,7 +163,7 @@ impl Membership {
     /// Records the release of a member, and forgets those of former members.
     pub(in crate::node) fn set_upgraded(&mut self, node: &str, is_upgraded: bool) {
         let stays = |id: &NodeId| if id == node { is_upgraded } else { self.upgraded.contains(id) };
-        self.upgraded = self.members.values().map(Member::node_id).filter(stays).collect_tree();
+        self.upgraded = self.members.values().map(Member::node_id).filter(stays).collect();
     }
 
     /// The member with this Raft id.
@@ -240,8 +239,7 @@ fn write_list<S: Serializer>(members: &Members, to: S) -> Result<S::Ok, S::Error
 fn read_list<'de, D: Deserializer<'de>>(from: D) -> Result<Members, D::Error> {
     let list = Vec::<Member>::deserialize(from)?;
     let count = list.len();
-    let members: Members =
-        list.into_iter().map(|member| (member.id.clone(), member)).collect_tree();
+    let members: Members = list.into_iter().map(|member| (member.id.clone(), member)).collect();
     if members.len() == count { Ok(members) } else { Err(D::Error::custom("an id comes twice")) }
 }
 

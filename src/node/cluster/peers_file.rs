@@ -34,7 +34,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::membership::{Member, Membership, is_address};
 use crate::node::identity::facts::ask_all;
@@ -44,8 +44,6 @@ use crate::os::fs;
 use crate::raft::Term;
 use crate::storage::durable;
 use crate::text;
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 
 /// The file's name in the log directory.
 const NAME: &str = "peers.json";
@@ -234,7 +232,7 @@ pub(in crate::node) fn find_live_leader(
 ) -> Option<String> {
     let members = known.members.values().chain(forced.members.values());
     let others = members.filter(|one| one.raft_address != settings.raft_address);
-    let questions = others.map(|one| (one.raft_address.as_str(), json!({}))).collect_tree();
+    let questions = others.map(|one| (one.raft_address.as_str(), json!({}))).collect();
     let found = ask_all(questions, &settings.cluster);
     found.into_iter().find_map(|(address, info)| {
         let leader = unrecovered_leader(info, forced)?;

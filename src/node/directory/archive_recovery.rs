@@ -145,7 +145,7 @@ impl ArchiveRecovery<'_> {
                 Err(why) => refill.failures.push(why),
             }
         }
-        crate::util::sorting::by_key(&mut ahead, |timeline| timeline.last().index);
+        ahead.sort_by_key(|timeline| timeline.last().index);
         for timeline in ahead.iter().rev() {
             if self.is_ahead(&**timeline, log, end)? {
                 refill.failures.extend(self.append(&**timeline, log).err());

@@ -19,7 +19,6 @@ use std::path::{Path, PathBuf};
 use crate::command::Work;
 use crate::raft::Index;
 use crate::storage::durable;
-use crate::util::trees::CollectTree as _;
 
 /// The file's name in the log directory.
 pub(in crate::node) const NAME: &str = "skip.json";
@@ -43,7 +42,7 @@ pub(in crate::node) fn read(log: &Path) -> Result<BTreeSet<Index>, SkipFileError
     let entries: Vec<Index> = serde_json::from_slice(&text)
         .map_err(|error| SkipFileError::Malformed { path: path.clone(), error })?;
     log::warn!("entries {entries:?} are passed over, as {} says", path.display());
-    Ok(entries.into_iter().collect_tree())
+    Ok(entries.into_iter().collect())
 }
 
 /// Whether to skip an entry. Page entries are never skipped, because later ones build on them.

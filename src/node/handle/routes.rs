@@ -9,7 +9,6 @@ use crate::node::messages::ConsensusEvent;
 use crate::os::lock;
 use crate::os::network::source_towards;
 use crate::raft::NodeId;
-use crate::util::trees::CollectTree as _;
 
 /// The contact of this node with its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,7 +25,7 @@ impl Handle {
         let has_silent_peer = self.inner.monitor.has_silent_peer();
         self.inner.shared.consensus.with_raft(|view| {
             let members = view.membership.members.values();
-            let listed = members.map(|it| (it.node_id(), it.raft_address.clone())).collect_tree();
+            let listed = members.map(|it| (it.node_id(), it.raft_address.clone())).collect();
             PeerContact { listed, leader: view.leader.clone(), has_silent_peer }
         })
     }

@@ -12,7 +12,6 @@ use crate::node::shared::RaftView;
 use crate::node::status::{Cluster, DatabaseStatus, Status};
 use crate::os;
 use crate::os::fs;
-use crate::util::trees::CollectTree as _;
 
 /// Pragmas that describe the database rather than a connection.
 const FIGURES: &[&str] = &["compile_options", "freelist_count", "page_count", "page_size"];
@@ -114,7 +113,7 @@ fn database_status(inner: &HandleInner, foreign_keys: bool) -> DatabaseStatus {
         reader_pragmas: connection::PRAGMAS
             .iter()
             .filter_map(|name| Some((*name, first(name)?)))
-            .collect_tree(),
+            .collect(),
         readers_open: readers_busy + readers_idle,
         readers_busy,
     }
@@ -133,7 +132,7 @@ fn pragmas(inner: &HandleInner) -> BTreeMap<&'static str, Vec<String>> {
         });
         texts.collect()
     });
-    names.into_iter().zip(texts).collect_tree()
+    names.into_iter().zip(texts).collect()
 }
 
 impl Cluster {

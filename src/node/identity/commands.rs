@@ -9,7 +9,7 @@
 
 use std::path::PathBuf;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::files::{self, RecoveryOrder};
 use super::monitor::{IdentityMonitor, ProcessHooks};
@@ -18,7 +18,6 @@ use crate::node::cluster::membership::Fork;
 use crate::node::handle::Handle;
 use crate::node::settings::TICKS_PER_ELECTION;
 use crate::os::{self, lock};
-use crate::util::json::json;
 
 /// What an operator asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 use std::thread;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::files::Successor;
 use crate::node::cluster::membership::{Member, Membership};
 use crate::node::joining::calls::PeerCaller;
 use crate::node::joining::info::{LastEntry, NodeInfo};
 use crate::util::injected_bug::{InjectedBug, planted};
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 
 /// The answers of other nodes, each with the address that was called.
 pub(in crate::node) type PeerAnswers = Vec<(String, NodeInfo)>;
@@ -91,7 +89,7 @@ impl NodeFacts {
         let mut questions: BTreeMap<&str, Value> = (former.chain(successor))
             .chain(self.announced_takeover.iter().chain(join))
             .map(|address| (address.as_str(), question.clone()))
-            .collect_tree();
+            .collect();
         for member in members.values() {
             let asked = questions.entry(&member.raft_address).or_insert_with(|| question.clone());
             // A node that was removed has no claim on anybody.

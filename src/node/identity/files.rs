@@ -9,12 +9,12 @@ use std::{fmt, io};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use crate::os::fs;
 use crate::raft::Term;
 use crate::storage::durable;
 use crate::util::advice::advice;
-use crate::util::json::json;
 
 pub(in crate::node) const CLAIMED: &str = "claimed";
 /// Name prefix of the file that gets the data of a node which a takeover has left out.

@@ -6,7 +6,7 @@
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::decide::{IdentityAction, decide};
 use super::facts::{LocalData, NodeFacts, NodePhase, PeerAnswers};
@@ -27,7 +27,6 @@ use crate::os::fs;
 use crate::os::{self, lock};
 use crate::transport::Own;
 use crate::transport::id_of;
-use crate::util::json::json;
 
 /// Interval between questions to nodes that are not members. They may be gone for good.
 const ASK_OTHERS_EVERY: Duration = Duration::from_secs(2);

@@ -8,7 +8,6 @@ use super::facts::{NodeFacts, PeerAnswers};
 use super::files::Successor;
 use crate::node::cluster::membership::{Member, Takeover};
 use crate::node::joining::info::NodeInfo;
-use crate::util::trees::CollectTree as _;
 
 /// Why a takeover or a rejoin is refused. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
@@ -133,7 +132,7 @@ impl NodeFacts {
 
     fn count_voters<'a>(&self, nodes: impl Iterator<Item = &'a Member>) -> usize {
         let voters = nodes.filter_map(|node| self.entry_of(node)).filter(|one| one.is_voter);
-        voters.map(|one| &one.id).collect_tree::<BTreeSet<_>>().len()
+        voters.map(|one| &one.id).collect::<BTreeSet<_>>().len()
     }
 }
 
@@ -177,7 +176,7 @@ pub(super) fn check_takeover(
 pub(super) fn takeover_warning(facts: &NodeFacts, answers: &PeerAnswers, lacking: u64) -> String {
     let id = &facts.own.id;
     let others = facts.membership.members.keys().chain(facts.successor.iter().map(|it| &it.node));
-    let others: BTreeSet<&str> = others.filter(|one| *one != id).map(String::as_str).collect_tree();
+    let others: BTreeSet<&str> = others.filter(|one| *one != id).map(String::as_str).collect();
     let others = Vec::from_iter(others).join(", ");
     let may_split = facts.silent_voters(answers) * 2 > facts.membership.voters();
     let loss = if let Some(Successor { node, .. }) = &facts.successor {

@@ -27,7 +27,6 @@ use crate::os::fs;
 use crate::raft::EntryId;
 use crate::storage::lock::DirectoryLock;
 use crate::util::advice::advice;
-use crate::util::trees::CollectTree as _;
 
 /// Returns the directory to start with: this one, or an empty one in its place.
 pub(in crate::node) fn open(
@@ -208,7 +207,7 @@ fn alone(
     let term = outranked().fold(plan.term(), |term, it| term.max(it.since));
     let histories = outranked().flat_map(|it| &it.histories).chain(known.replaced_timelines());
     let histories: BTreeSet<&str> =
-        histories.map(String::as_str).chain([known.timeline()]).collect_tree();
+        histories.map(String::as_str).chain([known.timeline()]).collect();
     let replaces = histories.into_iter().map(str::to_owned).collect();
     let since = peers_file::next_since(term);
     let others = known.members.values().filter(|one| one.id != own.id);

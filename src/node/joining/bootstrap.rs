@@ -48,13 +48,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde_json::json;
+
 use super::calls::{ClusterBinding, JoinHost, JoinState, PeerCaller};
 use super::error::JoinError;
 use super::info::NodeInfo;
 use crate::node::cluster::membership::{Member, Membership};
-use crate::util::json::json;
-use crate::util::sorting;
-use crate::util::trees::CollectTree as _;
 
 /// The result of one polling round.
 #[derive(Debug)]
@@ -260,7 +259,7 @@ impl BootstrapPoll {
         if nodes.is_empty() {
             return RoundOutcome::Waits(JoinError::BoundElsewhere(join_state.own().id.clone()));
         }
-        sorting::by_key(&mut nodes, |(info, _)| info.leader.is_none());
+        nodes.sort_by_key(|(info, _)| info.leader.is_none());
         RoundOutcome::Join(nodes.into_iter().map(|(_, address)| address.clone()).collect())
     }
 }
@@ -270,14 +269,14 @@ fn all_addresses(addresses: &[String], join_state: &JoinState) -> Vec<String> {
     let mut all = join_state.noticed();
     all.extend(addresses.iter().cloned());
     all.retain(|address| *address != join_state.own().raft_address);
-    sorting::by(&mut all, Ord::cmp);
+    all.sort();
     all.dedup();
     all
 }
 
 /// Picks the initial voters, founder first.
 fn founders(expected: usize, mut found: Vec<Member>) -> Result<Vec<Member>, JoinError> {
-    sorting::by(&mut found, |one, other| one.id.cmp(&other.id));
+    found.sort_by(|one, other| one.id.cmp(&other.id));
     for pair in found.windows(2) {
         if pair[0].id == pair[1].id {
             let (one, other) = (pair[0].raft_address.clone(), pair[1].raft_address.clone());
@@ -307,7 +306,7 @@ fn claim(
         });
         node.caller.call(&voter.raft_address, "claim", &question)?;
     }
-    let members = voters.iter().map(|voter| (voter.id.clone(), voter.clone())).collect_tree();
+    let members = voters.iter().map(|voter| (voter.id.clone(), voter.clone())).collect();
     log::info!("founding cluster {cluster} of {} nodes", voters.len());
     node.host.found(Membership { cluster, members, upgraded, ..Membership::default() })
 }

@@ -26,7 +26,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::clones;
 use super::error::{CallRefusal, CloneConflict, ClusterSeen, JoinError};
@@ -40,7 +40,6 @@ use crate::node::identity::facts::LocalData;
 use crate::node::requests::MemberError;
 use crate::os::lock;
 use crate::raft::{Index, NodeId};
-use crate::util::json::json;
 
 /// How long an address from a `notify` call is remembered.
 const NOTICE_AGE_MAX: Duration = Duration::from_secs(30);

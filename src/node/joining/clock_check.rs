@@ -9,7 +9,6 @@ use super::calls::JoinHost as _;
 use super::neighbours::Neighbours;
 use crate::node::clocks::{self, SkewReading};
 use crate::node::identity::facts::{PeerAnswers, ask_all};
-use crate::util::trees::CollectTree as _;
 
 impl Neighbours {
     /// Compares the local clock with the peers' clocks until the node stops.
@@ -29,7 +28,7 @@ impl Neighbours {
             last = None;
             // The round trip is negligible compared with the allowed skew.
             let questions = peers.values().map(|one| (one.raft_address.as_str(), Value::Null));
-            let answers = ask_all(questions.collect_tree(), &*self.handle.inner.monitor.caller);
+            let answers = ask_all(questions.collect(), &*self.handle.inner.monitor.caller);
             let is_compared = !answers.is_empty();
             // The only voter keeps leading without its peers, so it accepts its own clock unless
             // they found it wrong.

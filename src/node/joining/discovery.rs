@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::bootstrap::{self, RoundOutcome};
 use super::calls::JoinHost;
@@ -33,8 +33,6 @@ use super::error::{FatalJoinError, JoinError};
 use super::info::NodeInfo;
 use super::{Joiner, ROUND_EVERY, WarnOnce};
 use crate::node::cluster::membership::{Member, Membership, is_address};
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 
 /// Interval between the leader's checks of the key. Each costs one read.
 const REFRESH_EVERY: Duration = Duration::from_secs(2);
@@ -248,7 +246,7 @@ impl DiscoveryRecord {
             http_address: own.http_address.clone(),
             raft_address: own.raft_address.clone(),
             cluster: Some(membership.cluster.clone()),
-            nodes: voters.map(|one| (one.id.clone(), one.raft_address.clone())).collect_tree(),
+            nodes: voters.map(|one| (one.id.clone(), one.raft_address.clone())).collect(),
         }
     }
 
@@ -276,7 +274,7 @@ impl DiscoveryRecord {
     }
 
     pub(super) fn addresses(&self) -> Vec<String> {
-        let all: BTreeSet<_> = self.nodes.values().chain([&self.raft_address]).collect_tree();
+        let all: BTreeSet<_> = self.nodes.values().chain([&self.raft_address]).collect();
         all.into_iter().filter(|address| is_address(address)).cloned().collect()
     }
 

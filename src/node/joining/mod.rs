@@ -40,7 +40,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use self::bootstrap::{BootstrapNode, RoundOutcome};
 use self::calls::{JoinHost, JoinState, PeerCaller};
@@ -51,8 +51,6 @@ use super::cluster::membership::{Member, Membership};
 use super::requests::MemberError;
 use super::settings::ClusterSettings;
 use crate::os;
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 
 /// Limit on redirects for one join, since the leader may change meanwhile.
 const HOPS_MAX: usize = 5;
@@ -357,7 +355,7 @@ impl Joiner<'_> {
         let others = membership.members.values().filter(|one| one.id != self.join_state.own().id);
         let routes = self.join_state.routes().clone();
         let unrouted = others.filter(|member| !routes.by_node.contains_key(&member.node_id()));
-        let mut untried: BTreeSet<_> = unrouted.map(|member| &member.raft_address).collect_tree();
+        let mut untried: BTreeSet<_> = unrouted.map(|member| &member.raft_address).collect();
         // A dead address costs seconds, so `-join` counts only until all members are found.
         if routes.by_node.is_empty() || !untried.is_empty() {
             untried.extend(&self.settings.join);

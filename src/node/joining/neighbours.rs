@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::calls::{self, JoinHost, JoinState};
 use super::discovery::{self, Discovery};
@@ -38,7 +38,6 @@ use crate::os;
 use crate::raft::Index;
 use crate::stats::{self, Stat};
 use crate::transport::{self, Way};
-use crate::util::json::json;
 
 /// Idle timeout of the calls that only look for nodes. One hung node delays each round by this.
 const POLL_SILENCE_MAX: Duration = Duration::from_secs(5);

@@ -9,7 +9,7 @@
 use std::thread;
 
 use crossbeam_channel::{Receiver, select};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::calls::{JoinHost as _, PeerCaller as _};
 use super::error::JoinError;
@@ -19,7 +19,6 @@ use crate::node::cluster::ranking::RankReport;
 use crate::node::messages::{ConsensusEvent, ask};
 use crate::node::shared::RankQuery;
 use crate::transport::CallError;
-use crate::util::json::json;
 
 /// The status with which a release refuses a call that it does not know.
 const UNKNOWN_CALL: u16 = 409;

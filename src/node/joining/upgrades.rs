@@ -9,7 +9,6 @@ use super::calls::JoinHost as _;
 use super::neighbours::Neighbours;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::identity::facts::ask_all;
-use crate::util::trees::CollectTree as _;
 
 impl Neighbours {
     /// Makes no call once all members are upgraded.
@@ -20,8 +19,7 @@ impl Neighbours {
         // An upgrade that is not complete may have been taken back on any member.
         let members = self.membership().members;
         let others = members.values().filter(|member| member.id != self.join_state().own().id);
-        let questions =
-            others.map(|member| (member.raft_address.as_str(), Value::Null)).collect_tree();
+        let questions = others.map(|member| (member.raft_address.as_str(), Value::Null)).collect();
         for (_, info) in ask_all(questions, &*self.handle.inner.monitor.caller) {
             self.note_release(info.member.node_id(), info.upgraded);
         }

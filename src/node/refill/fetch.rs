@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize as _;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::decide::{NoSource, Offer, OwnFacts};
 use super::source::{SILENCE_MAX, WINDOW_BYTES};
@@ -32,7 +32,6 @@ use crate::storage::watermark::{StoredWatermark, Watermark};
 use crate::storage::{Log, durable};
 use crate::transport::{CallConnection, Way};
 use crate::util::advice::advice;
-use crate::util::json::json;
 
 /// An empty file with which a running node asks its next start for a refill.
 pub(super) const ORDER: &str = "refill";

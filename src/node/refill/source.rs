@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::decide::Offer;
 use crate::db::delta::{self, Checksums};
@@ -19,7 +19,6 @@ use crate::node::peer_requests::SnapshotProvider;
 use crate::os::{self, lock};
 use crate::raft::NodeId;
 use crate::transport::{SnapshotSource as _, SnapshotStream};
-use crate::util::json::json;
 
 /// Bytes compared in one call. They are whole pages of any size, and fit a response in Base64.
 pub(super) const WINDOW_BYTES: u64 = 512 << 10;

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::error::{PeerDigestError, RepairRefusal};
 use crate::db::dump::TEXT_VERSION;
@@ -23,7 +23,6 @@ use crate::node::shared::SharedState;
 use crate::node::status::Comparison;
 use crate::os::{self, lock};
 use crate::raft::{EntryId, Index};
-use crate::util::json::json;
 
 /// How long a node waits for the entry.
 const ENTRY_WAIT: Duration = Duration::from_secs(3);

@@ -13,12 +13,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::node::status::Comparison;
 use crate::os::fs;
 use crate::storage::durable;
-use crate::util::json::json;
 
 const NAME: &str = "damage";
 

@@ -14,7 +14,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use serde::Deserialize as _;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::error::{RepairError, RepairRefusal};
 use super::{Scrubber, damage};
@@ -23,7 +23,6 @@ use crate::node::cluster::membership::Member;
 use crate::node::handle::Handle;
 use crate::node::messages::{ApplyHold, ConsensusEvent, TaskReply, WriterOrder, ask};
 use crate::raft::EntryId;
-use crate::util::json::json;
 
 /// Interval between requests to the leader. Each response reports the progress.
 const ASK_EVERY: Duration = Duration::from_secs(2);

@@ -2,6 +2,8 @@
 
 use std::io::Read as _;
 
+use serde_json::json;
+
 use crate::command::history::TRUNCATED;
 use crate::command::{Asked, Command, PagesEntry};
 use crate::db::apply::Applied;
@@ -13,7 +15,6 @@ use crate::db::summary::RequestSummary;
 use crate::node::loads::StagedBody;
 use crate::node::proposals::{ExecutedRequest, PreparedEntry, WriteJob, WriterRequest};
 use crate::os::fs::File;
-use crate::util::json::json;
 
 /// Bytes of a script that its log entry keeps for inspection.
 const SCRIPT_BYTES_SHOWN: u64 = 4 << 10;

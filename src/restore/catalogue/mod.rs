@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use self::age::CountedAge;
 use super::index::{BaseBackup, stored_start};
@@ -41,8 +41,6 @@ use crate::db::start::Start;
 use crate::db::verdict::DataVersion;
 use crate::fields::lenient;
 use crate::raft::EntryId;
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 
 /// The version of the format.
 const VERSION: u64 = 1;
@@ -220,7 +218,7 @@ impl Catalogue {
     }
 
     fn of(sequence: u64, mut records: Vec<BackupRecord>) -> Self {
-        crate::util::sorting::by_key(&mut records, |record| record.sequence);
+        records.sort_by_key(|record| record.sequence);
         let highest = records.last().map_or(0, |record| record.sequence);
         Self { sequence: sequence.max(highest), records, ..Self::default() }
     }
@@ -251,7 +249,7 @@ impl Catalogue {
 
     pub(crate) fn to_json(&self) -> Value {
         let mut copies = [&self.records[..], &self.others].concat();
-        crate::util::sorting::by_key(&mut copies, |record| record.sequence);
+        copies.sort_by_key(|record| record.sequence);
         let (sequence, place) = (self.sequence, self.place.clone());
         let mut value = json!(CatalogueFile { version: VERSION, sequence, copies, place });
         // Without an archive, only an extra backup has this key.
@@ -368,7 +366,7 @@ impl Catalogue {
 /// Leaves out a table whose count is no number.
 fn row_counts<'de, D: Deserializer<'de>>(field: D) -> Result<BTreeMap<String, u64>, D::Error> {
     let tables: BTreeMap<String, Value> = lenient(field)?;
-    Ok(tables.into_iter().filter_map(|(name, rows)| Some((name, rows.as_u64()?))).collect_tree())
+    Ok(tables.into_iter().filter_map(|(name, rows)| Some((name, rows.as_u64()?))).collect())
 }
 
 fn state<S: Serializer>(is_taken: &bool, to: S) -> Result<S::Ok, S::Error> {

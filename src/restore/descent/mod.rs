@@ -152,7 +152,7 @@ impl<'s> TimelineStates<'s> {
     /// Groups states into timelines.
     pub(crate) fn all(states: impl IntoIterator<Item = &'s StoredState>) -> Vec<Self> {
         let mut states: Vec<&StoredState> = states.into_iter().collect();
-        crate::util::sorting::by_key(&mut states, |state| Reverse(state.order()));
+        states.sort_by_key(|state| Reverse(state.order()));
         let mut all: Vec<Self> = Vec::new();
         for state in states {
             match all
@@ -163,7 +163,7 @@ impl<'s> TimelineStates<'s> {
                 None => all.push(Self(vec![state])),
             }
         }
-        crate::util::sorting::by_key(&mut all, |timeline| Reverse(timeline.head().backup.taken_at));
+        all.sort_by_key(|timeline| Reverse(timeline.head().backup.taken_at));
         all
     }
 

@@ -49,9 +49,7 @@ pub(super) fn best_of<'a>(
         refuse_disagreement(archives, moment)?;
     }
     let mut ranked = archives.to_vec();
-    crate::util::sorting::by_key(&mut ranked, |archive| {
-        Reverse(SourceRank::of(archive, &setbacks))
-    });
+    ranked.sort_by_cached_key(|archive| Reverse(SourceRank::of(archive, &setbacks)));
     let (best, others) = (ranked[0], &ranked[1..]);
     if moment == Moment::Latest
         && let Some(plan) = damaged_but_later(best, others)

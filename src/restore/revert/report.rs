@@ -1,12 +1,11 @@
 //! What a revert has found and done so far. A node sends it as JSON, and the client prints it.
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::refusal::{RefusalKind, RevertRefusal};
 use crate::db::diff::Difference;
 use crate::db::revert::{DoubtCounts, RevertError, RevertTarget, TAKEN_BACK};
-use crate::util::json::json;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

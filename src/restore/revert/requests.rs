@@ -6,15 +6,13 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::command::history::is_bookkeeping;
 use crate::db::lexer::{self, Kind};
 use crate::db::locks;
 use crate::db::part::own_comment;
 use crate::db::revert::RevertTarget;
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 
 /// Requests that a refusal names, and characters of each. They fit on a screen.
 const NAMED_MAX: usize = 20;
@@ -141,7 +139,7 @@ pub(super) fn kind_of(request: &[Value]) -> u64 {
         }
         hasher.finish()
     };
-    request.iter().map(shape).collect_tree::<BTreeSet<_>>().into_iter().fold(0, u64::wrapping_add)
+    request.iter().map(shape).collect::<BTreeSet<_>>().into_iter().fold(0, u64::wrapping_add)
 }
 
 pub(super) fn is_same_request(one: &Value, other: &Value) -> bool {

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::refusal::{RevertFailure, RevertRefusal};
 use crate::command::{Command, Work, history};
@@ -18,7 +18,6 @@ use crate::restore::log_file::is_load;
 use crate::restore::reader::Archive;
 use crate::restore::store::{ArchiveDamage, ArchiveError};
 use crate::storage::checked_file::CheckedFile;
-use crate::util::json::json;
 
 /// The client or the node that runs a revert. Its files must last as long as the revert does.
 pub(crate) trait RevertHost {

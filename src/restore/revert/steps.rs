@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::refusal::{RevertFailure, RevertRefusal};
 use super::rehearsal::RevertRehearsal;
@@ -12,7 +12,6 @@ use super::source::{HostResult, RevertHost, RevertSource};
 use crate::db::diff::report as differences;
 use crate::db::revert::{RevertDoubts, RevertError, RevertOptions, RevertPlan, RevertTarget};
 use crate::db::virtual_file::ScratchCopy;
-use crate::util::json::json;
 
 /// With `--conflicts`, a script that another write has outdated is made again. On a node that
 /// happens once, because other writes then wait.

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::{SetupError, SetupFolder};
 use crate::config::Config;
 use crate::node::PeerRoute;
 use crate::os::network::{self, LocalAddress};
-use crate::util::json::json;
 
 const ADDRESSES: &str = "addresses";
 

@@ -4,6 +4,7 @@ use std::io::Read as _;
 use std::sync::{Arc, Mutex, Once};
 
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use subtle::ConstantTimeEq as _;
 
 use super::key_steps::KeySteps;
@@ -25,7 +26,6 @@ use crate::server::pending::{PendingReasons, PendingSettings};
 use crate::server::services::PollTask;
 use crate::storage::durable;
 use crate::util::hex;
-use crate::util::json::json;
 
 pub(super) const AUTHORITY_PATH: &str = "/setup/ca";
 pub(super) const JOIN_PATH: &str = "/setup/join";

@@ -15,7 +15,6 @@ use crate::config::{Config, Tls};
 use crate::node::{Handle, Member, WriteOptions};
 use crate::os;
 use crate::settings::{CDC_OFF, ClusterState, Setting};
-use crate::util::trees::CollectTree as _;
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum KeyStep {
@@ -76,7 +75,7 @@ impl KeySteps {
             ("-otlp-key", config.otlp.iter().flat_map(|it| &it.tls).any(has_key)),
         ];
         let line = |(flag, _)| format!("the secrets of {flag}, if the lost box had that flag too");
-        let secrets_of_flags = flags.into_iter().filter(|(_, has)| *has).map(line).collect_tree();
+        let secrets_of_flags = flags.into_iter().filter(|(_, has)| *has).map(line).collect();
         Self { setup, node, api, is_guarded, secrets_of_flags, storing: Mutex::default() }
     }
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::token::{TokenSecret, digest};
 use super::{
@@ -16,8 +16,6 @@ use super::{
 use crate::storage::durable;
 use crate::storage::lock::DirectoryLock;
 use crate::util::hex;
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 use crate::{os, tls};
 
 /// The files that the next start installs, as a JSON object.
@@ -89,7 +87,7 @@ impl SetupFolder {
         next.insert(USERS.into(), users.ok_or_else(|| SetupError::BadUsers(self.0.join(USERS)))?);
         let retired =
             self.read(RETIRED).unwrap_or_default() + given.get(RETIRED).map_or("", String::as_str);
-        let retired: BTreeSet<_> = retired.split_inclusive('\n').collect_tree();
+        let retired: BTreeSet<_> = retired.split_inclusive('\n').collect();
         next.insert(RETIRED.to_owned(), retired.into_iter().collect());
         Ok(durable::replace(&self.0.join(NEXT_KEYS), json!(next).to_string().as_bytes())?)
     }
@@ -125,7 +123,7 @@ fn with_passwords_of(own: &str, new: &str) -> Option<String> {
         Some(
             users
                 .into_iter()
-                .map(|it| it.into_iter().map(lower).collect_object())
+                .map(|it| it.into_iter().map(lower).collect::<Value>())
                 .collect::<Vec<Value>>(),
         )
     };

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use serde::Deserialize as _;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::address_book::{self, AddressBook, AddressPair, offered, own_pairs, pair_at};
 use super::sightings::{self, BoxAddresses, FIELD, Sighting, reached_from};
@@ -26,8 +26,6 @@ use crate::os::network::{self, LocalAddress};
 use crate::os::{self, Worker};
 use crate::server::services::PollTask;
 use crate::transport::Way;
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 
 /// The longest pause between searches while no leader is known, and writes therefore fail.
 const PAUSE_WITHOUT_LEADER: Duration = Duration::from_secs(5);
@@ -177,8 +175,7 @@ impl Locator {
     }
 
     fn publish(&self, book: &AddressBook) {
-        let by_node =
-            book.peers.iter().map(|(id, it)| (id.clone(), it.route.clone())).collect_tree();
+        let by_node = book.peers.iter().map(|(id, it)| (id.clone(), it.route.clone())).collect();
         self.node.set_routes(PeerRoutes { by_node, lacks_own_address: self.lacks_advertised() });
     }
 }
@@ -234,7 +231,7 @@ impl Search {
         let introduction = self.locator.introduction(self.change);
         let question = json!({ FIELD: introduction });
         let raft = |pair: &AddressPair| pair.0.clone();
-        let mut asked: BTreeSet<String> = introduction.all.iter().map(raft).collect_tree();
+        let mut asked: BTreeSet<String> = introduction.all.iter().map(raft).collect();
         let mut ask = |mut addresses: Vec<String>| {
             addresses.retain(|address| asked.insert(address.clone()));
             let mut found = sightings::ask_all(&addresses, &question, way);

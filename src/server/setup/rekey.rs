@@ -13,6 +13,8 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use serde_json::json;
+
 use super::key_steps::{KeyReport, KeyStep};
 use super::keys::{RETIRED, SetupFiles, new_files, retired_line};
 use super::requests::OwnerLogin;
@@ -21,7 +23,6 @@ use super::{AUTHORITY, AUTHORITY_KEY, PASSWORD, SECRET, SetupError, SetupFolder}
 use crate::auth::NewSecret;
 use crate::node::Member;
 use crate::storage::durable;
-use crate::util::json::json;
 
 /// The logins under all keys that members may have while a command is unfinished.
 const LOGINS: &str = "rekeying";

@@ -7,6 +7,7 @@ use std::time::Duration;
 use rustix::fs::{MemfdFlags, memfd_create};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::handler::{AUTHORITY_PATH, JOIN_PATH, KEYS_PATH, SetupGrant};
 use super::key_steps::{KeyReport, KeyStep};
@@ -16,7 +17,6 @@ use crate::os::fs::File;
 use crate::outbound;
 use crate::tls::Trust;
 use crate::util::hex;
-use crate::util::json::json;
 
 /// Time limit of a request. The node may itself wait twice for a silent member.
 const REQUEST_MAX: Duration = Duration::from_secs(15);

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::token::TokenSecret;
 use super::{SECRET, SetupError, SetupFolder};
@@ -16,7 +16,6 @@ use crate::api::Api;
 use crate::api::forward::NodeCallError;
 use crate::node::{Handle, Member};
 use crate::os;
-use crate::util::json::json;
 
 /// How long a member may take to store the secret. That includes a sync on a slow card.
 const ASK_MAX: Duration = Duration::from_secs(3);

@@ -15,7 +15,6 @@ use crate::node::{Member, PeerRoute};
 use crate::os::network::LocalAddress;
 use crate::outbound;
 use crate::transport::{self, Way};
-use crate::util::trees::CollectTree as _;
 
 /// The field of the call `info`, and of its answer, that holds a [`BoxAddresses`].
 pub(super) const FIELD: &str = "box";
@@ -94,5 +93,5 @@ pub(super) fn best<'a>(
 /// The number of nodes that have answered a call from this address.
 pub(super) fn reached_from(all: &[Sighting], own: &LocalAddress) -> usize {
     let reached = all.iter().filter(|it| own.stands_for(it.source));
-    reached.map(|it| &it.node).collect_tree::<BTreeSet<_>>().len()
+    reached.map(|it| &it.node).collect::<BTreeSet<_>>().len()
 }

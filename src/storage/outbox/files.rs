@@ -11,13 +11,11 @@ use std::fmt;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::os::fs;
 use crate::raft::Index;
 use crate::storage::durable;
-use crate::util::json::json;
-use crate::util::sorting;
 
 /// Version of all three kinds of file.
 const VERSION: u64 = 1;
@@ -143,7 +141,7 @@ impl OutboxFiles {
                 segments.push(OutboxSegment { last, bytes: file.metadata()?.len() });
             }
         }
-        sorting::by_key(&mut segments, |segment| segment.last);
+        segments.sort_by_key(|segment| segment.last);
         Ok(segments)
     }
 

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup::{TargetSource, TargetSummary, shortfalls};
 use crate::findings::{Finding, FindingKind};
-use crate::util::trees::CollectTree as _;
 
 const IMPORT: &str = "make the files and flags of the boxes equal, or, on the box that is right: \
     quorlite settings import";
@@ -80,7 +79,7 @@ pub(in crate::api) fn differences(all: &[MemberSettings]) -> Vec<Finding> {
     found.extend(super::disks::other_disks(current.iter().map(|(it, _)| (&*it.id, it.targets()))));
     // The rest counts only on a node that can lead.
     current.retain(|(it, _)| it.is_voter);
-    let names: BTreeSet<_> = current.iter().flat_map(|(_, it)| it.values.keys()).collect_tree();
+    let names: BTreeSet<_> = current.iter().flat_map(|(_, it)| it.values.keys()).collect();
     found.extend(names.into_iter().filter_map(|name| {
         let sides = sides(&current, &|it| it.values.get(name))?;
         let text = format!("the setting {name} differs between {sides}");
@@ -177,7 +176,7 @@ fn will_equal(own: &[TargetSummary], wanted: &TargetSummary) -> bool {
 fn other_backups(voters: &[Compared<'_>]) -> Vec<Finding> {
     let all = voters.iter().flat_map(|(_, it)| &it.targets);
     let of_files: BTreeMap<_, _> =
-        all.filter(|it| it.source != TargetSource::Cluster).map(|it| (&it.id, it)).collect_tree();
+        all.filter(|it| it.source != TargetSource::Cluster).map(|it| (&it.id, it)).collect();
     let describe = |target: &TargetSummary| {
         let sides = sides(voters, &|it| find(&it.targets, target).map(|same| &same.digest))?;
         let text = format!("the options of the backups to {} differ between {sides}", target.place);

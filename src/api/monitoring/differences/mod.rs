@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{io, thread};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use self::compare::{MemberSettings, SettingsInEffect, differences, lagging};
 use self::known::ComparisonInputs;
@@ -23,8 +23,6 @@ use crate::api::forward::NodeCallError;
 use crate::findings::Finding;
 use crate::node::Member;
 use crate::os::{self, Sleeper, Worker};
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 
 /// A change reaches all logs within two of these pauses, and an idle node rarely wakes for them.
 const LOOK_EVERY: Duration = Duration::from_secs(3);
@@ -136,7 +134,7 @@ fn watch(api: &Api, sleeper: &Sleeper) {
     while sleeper.sleep(std::mem::replace(&mut pause, LOOK_EVERY)) {
         let (now, then) = (api.comparison_inputs(), os::lock(&api.known_settings.last).0.clone());
         if now.own != then.own || now.members != then.members {
-            untold = now.members.keys().cloned().collect_tree();
+            untold = now.members.keys().cloned().collect();
         } else if is_complete && now == then {
             continue;
         }

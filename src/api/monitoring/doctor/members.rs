@@ -7,7 +7,6 @@ use crate::api::monitoring::status::friendly;
 use crate::findings::{Finding, FindingKind, Tone};
 use crate::node::{SET_SINCE, SKEW_MAX};
 use crate::util::advice::advice;
-use crate::util::sorting;
 
 /// Members are asked at slightly different moments, so a busy one always seems a little behind.
 const BEHIND_MAX: u64 = 10_000;
@@ -153,7 +152,7 @@ fn clock_fault(facts: &ClusterFacts<'_>, report: &MemberReport) -> Option<Findin
     }
     let all = facts.nodes.iter().filter_map(|node| node.report.clock());
     let mut all: Vec<i64> = all.filter(|time| *time >= SET_SINCE).collect();
-    sorting::by(&mut all, Ord::cmp);
+    all.sort();
     let ahead = own - all[(all.len() - 1) / 2];
     if ahead.abs() <= SKEW_MAX {
         return Some(found(report.clock_warning.as_ref()?, "in SQL"));

@@ -13,7 +13,7 @@ mod tests;
 use std::time::Duration;
 
 use serde::Deserialize as _;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use self::check::{FindingLevel, HealthCheck, ListedFinding};
 use self::reports::{MemberReport, ProbedMember};
@@ -21,7 +21,6 @@ use super::differences::compare::{MemberSettings, SettingsInEffect, differences,
 use crate::duration;
 use crate::findings::{AcceptedFindings, Finding, FindingKind, Tone};
 use crate::util::advice::advice;
-use crate::util::json::json;
 
 /// All that the judgement rests on.
 #[derive(Default)]

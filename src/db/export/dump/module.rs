@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use crate::db::sql::lexer::{Kind, Token, Tokens};
 use crate::db::sql::scan;
-use crate::util::trees::CollectTree as _;
 
 /// FTS5 accepts any prefix of an option's name, and takes the first match in this order.
 const FTS5_OPTIONS: &[&str] = &[
@@ -44,7 +43,7 @@ impl ShadowTables {
             .filter(|(name, _)| names.contains(name))
             // `_stat` is created only if the name is free, and by FTS3 only on demand.
             .filter(|(name, sql)| !name.ends_with("_stat") || sql.ends_with(STAT_COLUMNS));
-        Self(found.map(|(name, _)| name).collect_tree())
+        Self(found.map(|(name, _)| name).collect())
     }
 
     pub(crate) fn has(&self, table: &str) -> bool {

@@ -16,8 +16,6 @@ use super::{Selection, at};
 use crate::db::keys;
 use crate::db::sql::lexer::Tokens;
 use crate::db::sql::scan;
-use crate::util::sorting;
-use crate::util::trees::CollectTree as _;
 
 /// The settings of FTS5 that SQLite 3.40 accepts.
 const FTS5_SETTINGS: &[&str] =
@@ -100,8 +98,8 @@ impl DumpPlan {
                 _ => plan.others.push(element),
             }
         }
-        sorting::by(&mut plan.tables, |one, other| one.name.cmp(&other.name));
-        sorting::by(&mut plan.virtuals, |one, other| one.element.name.cmp(&other.element.name));
+        plan.tables.sort_by(|one, other| one.name.cmp(&other.name));
+        plan.virtuals.sort_by(|one, other| one.element.name.cmp(&other.element.name));
         Ok(plan)
     }
 
@@ -185,7 +183,7 @@ fn elements(connection: &Connection) -> rusqlite::Result<Vec<DumpObject>> {
     // A trigger may spell its table in another case. SQL ignores that, but a selection does not.
     let tables = elements.iter().filter(|element| element.kind != "trigger");
     let declared: BTreeMap<_, _> =
-        tables.map(|table| (table.name.to_ascii_lowercase(), table.name.clone())).collect_tree();
+        tables.map(|table| (table.name.to_ascii_lowercase(), table.name.clone())).collect();
     for element in &mut elements {
         if let Some(name) = declared.get(&element.table.to_ascii_lowercase()) {
             element.table.clone_from(name);

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, Statement, params_from_iter};
+use serde_json::json;
 
 use super::super::error::RevertError;
 use super::super::hidden::StatementList;
@@ -18,7 +19,6 @@ use crate::db::schema::FileSchema;
 use crate::db::{diff, temporary_vfs};
 use crate::os::fs;
 use crate::storage::checked_file::CheckedFile;
-use crate::util::json::json;
 
 const BEGINNING: &str = "PRAGMA journal_mode=OFF; PRAGMA synchronous=OFF; BEGIN;
 CREATE TABLE conflicts(table_name, key, reason, old, wrong, present);

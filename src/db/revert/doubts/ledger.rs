@@ -91,7 +91,7 @@ impl RowLedger {
             }
         }
         // A trigger must make its rows before the patch looks for them. It may read a parent.
-        crate::util::sorting::by_key(&mut ledger.tables, |it| {
+        ledger.tables.sort_by_cached_key(|it| {
             (
                 preview.new.triggers_writing_to(&it.name.to_ascii_lowercase()).next().is_some(),
                 !preview.new.find("table", &it.name).is_some_and(|it| it.has_word("references")),

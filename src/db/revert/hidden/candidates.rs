@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::super::later_rows::has_changed;
 use super::super::later_writes::LaterWrites;
@@ -23,8 +23,6 @@ use crate::db::sql::part;
 use crate::db::sql::splitter::Splitter;
 use crate::db::write::redact;
 use crate::memory;
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 
 /// Memory for statements, which is enough for about 100,000. Older ones lose their values.
 const BYTES_MAX: usize = 24 << 20;
@@ -292,7 +290,7 @@ impl<'p> ReplayCandidates<'p> {
             let changes = table.changes;
             table.has_grown |= step.verb == WriteVerb::Insert;
             let written = changes.written(&step);
-            let used = names(&tokens).chain(written.iter().cloned()).collect_tree();
+            let used = names(&tokens).chain(written.iter().cloned()).collect();
             let renamed = renames.columns_behind(changes, &used);
             if changes.only_adds(&step) || !is_table_renamed && renamed.is_empty() {
                 continue;
@@ -483,7 +481,7 @@ fn unknown_after(
         return None;
     }
     let unknown = set.iter().filter(|one| is_unknown(one.value));
-    Some(unknown.map(|it| quote_name(&it.column)).collect_tree())
+    Some(unknown.map(|it| quote_name(&it.column)).collect())
 }
 
 pub(super) fn is_volatile(token: &Token<'_>) -> bool {

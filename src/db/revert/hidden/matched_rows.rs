@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::super::later_rows::open_state;
 use super::super::staging::values;
@@ -22,8 +22,6 @@ use crate::db::sql::class::StatementClass;
 use crate::db::sql::lexer::{Token, Tokens};
 use crate::db::sql::splitter::Splitter;
 use crate::db::write::redact;
-use crate::util::json::json;
-use crate::util::trees::CollectTree as _;
 
 /// Statements that are looked up for one revert. Each opens a state and runs its query again.
 const STATEMENTS_MAX: usize = 1000;
@@ -87,7 +85,7 @@ impl FilteredWrite<'_> {
         if !is_simple || self.target.shape.key.is_empty() || !is_repeatable(&filter_tokens) {
             return None;
         }
-        let mut read: BTreeSet<_> = filter_tokens.iter().filter_map(name_of).collect_tree();
+        let mut read: BTreeSet<_> = filter_tokens.iter().filter_map(name_of).collect();
         read.insert(self.target.table.clone());
         let mut state = open_state(past.state(self.write.entry.checked_sub(1)?).ok()?)?;
         state.connection.progress_handler(INSTRUCTIONS_MAX, Some(|| true)).ok()?;

@@ -35,7 +35,6 @@ use super::error::RevertError;
 use super::later_writes::LaterWrites;
 use super::staging::{StagingTable, staged};
 use crate::db::diff::Comparison;
-use crate::util::trees::CollectTree as _;
 use candidates::ReplayCandidate;
 use origins::ReplayedColumn;
 
@@ -208,7 +207,7 @@ impl StatementList {
         let all = self.entries.iter().flat_map(|([sql, values], entries)| {
             entries.iter().map(|entry| (entry.cast_signed(), sql.trim(), values.as_str()))
         });
-        all.collect_tree()
+        all.collect()
     }
 
     /// One line for each text with its newest entry, the oldest first.
@@ -218,7 +217,7 @@ impl StatementList {
             let known = newest.entry(shortened(parts)).or_default();
             *known = entries.last().copied().unwrap_or(0).max(*known);
         }
-        let sorted: BTreeSet<_> = newest.iter().map(|(text, entry)| (entry, text)).collect_tree();
+        let sorted: BTreeSet<_> = newest.iter().map(|(text, entry)| (entry, text)).collect();
         sorted.iter().map(|(entry, text)| format!("entry {entry}: {text}")).collect()
     }
 }

@@ -12,7 +12,6 @@ use super::table_changes::{ColumnSet, TableChanges};
 use crate::db::export::dump::literal::quote_name;
 use crate::db::sql::lexer::Token;
 use crate::db::write::redact;
-use crate::util::trees::CollectTree as _;
 
 /// Memory for writes with their values, which is more than anyone reads. Older ones lose them.
 const BYTES_MAX: usize = 1 << 20;
@@ -67,8 +66,7 @@ impl Renames {
         let pairs: Vec<_> = pairs.flatten().cloned().collect();
         let stored = changes.shape.columns.iter().map(|it| it.to_ascii_lowercase());
         let all = stored.chain(changes.generated.iter().cloned());
-        all.filter(|own| linked(own, &pairs).intersection(used).any(|name| name != own))
-            .collect_tree()
+        all.filter(|own| linked(own, &pairs).intersection(used).any(|name| name != own)).collect()
     }
 }
 

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use rusqlite::types::ToSqlOutput;
 use rusqlite::{Connection, params_from_iter};
+use serde_json::json;
 
 use super::super::error::RevertError;
 use super::super::staging::{self, StagedRows, TableShape, differs, same, staged};
@@ -26,7 +27,6 @@ use crate::db::schema::{FileSchema, KeyPart, SchemaObject, WriteStatement};
 use crate::db::sql::lexer;
 use crate::db::write::apply::Applier;
 use crate::os::fs::File;
-use crate::util::json::json;
 
 /// Staging tables with the rows before and after the entry. Their column `other` links a changed
 /// row.

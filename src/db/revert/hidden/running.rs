@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use serde_json::json;
+
 use super::super::error::RevertError;
 use super::super::staging::{staged, values};
 use super::candidates::{ReplayCandidate, TableCandidates, tokens_of};
@@ -18,7 +20,6 @@ use crate::db::schema::{WriteStatement, WriteVerb};
 use crate::db::virtual_file::{self, ScratchCopy};
 use crate::db::write::apply::{Applier, Task};
 use crate::raft::EntryId;
-use crate::util::json::json;
 
 /// Statements that may share a transaction. A commit costs more than a small statement.
 const STATEMENTS_AT_ONCE: usize = 256;

@@ -8,7 +8,6 @@ use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::quote_name;
 use crate::db::schema::{Formula, SchemaObject, WriteStatement, WriteVerb, name_of, top_level};
 use crate::db::sql::lexer::{Kind, Token};
-use crate::util::trees::CollectTree as _;
 
 /// Quoted names of columns, in lower case.
 pub(super) type ColumnSet = BTreeSet<String>;
@@ -70,7 +69,7 @@ impl TableChanges {
         if shape.columns.is_empty() {
             return Ok(None);
         }
-        let lower = |all: Vec<String>| all.iter().map(|it| it.to_ascii_lowercase()).collect_tree();
+        let lower = |all: Vec<String>| all.iter().map(|it| it.to_ascii_lowercase()).collect();
         let mut keys = seen.columns(&after.name, "pk")?;
         keys.extend(seen.foreign_keys(&after.name)?.into_iter().flat_map(|link| link.from));
         let has_ids = !shape.key.is_empty() || shape.rowid.is_some();
@@ -147,9 +146,9 @@ impl TableChanges {
     /// The columns that a statement may write in a row that exists.
     pub(super) fn written(&self, step: &WriteStatement<'_>) -> ColumnSet {
         if self.replaces(step) {
-            return self.shape.columns.iter().map(|it| it.to_ascii_lowercase()).collect_tree();
+            return self.shape.columns.iter().map(|it| it.to_ascii_lowercase()).collect();
         }
-        step.assignments().iter().map(|one| quote_name(&one.column)).collect_tree()
+        step.assignments().iter().map(|one| quote_name(&one.column)).collect()
     }
 
     /// Those of them that the entry changed. A sum is left out, because what was added shows.
