@@ -98,6 +98,7 @@ mod cdc;
 mod chance;
 pub mod client;
 pub mod command;
+mod compare;
 pub mod config;
 pub mod db;
 mod discovery;

@@ -8,10 +8,10 @@ use super::failure::Failure;
 use super::local::{COPY_BYTES, LIVE, LocalDatabase, OnBrokenIndex, RESPONSE_TIMEOUT};
 use super::point_in_time::{ArchiveOptions, FoundState};
 use super::session::Session;
-use crate::db::diff::{Comparison, DiffError};
+use crate::compare::{Comparison, DiffError};
 use crate::restore::Moment;
 
-pub(super) use crate::db::diff::report::{json, write};
+pub(super) use crate::compare::report::{json, write};
 
 /// Help text below the options.
 const DETAILS: &str = "\

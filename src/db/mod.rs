@@ -22,7 +22,6 @@
 //! | `state_pages` | one state of a database, as its pages |
 //! | `virtual_file/` | shows such a state to SQLite under a path |
 //! | `temporary_vfs` | gives SQLite's temporary files checksums |
-//! | `changed_rows/` | the rows in which two states differ, from their changed pages |
 //! | `sql/` | SQL as text: tokens, what statements do, the pragmas |
 //! | `run/` | running SQL on a connection: authorizer, VFS, limits, results, faults |
 //! | `running/` | the list of running work, and how it is killed |
@@ -36,8 +35,6 @@
 //! | `files/` | mark, WAL, page checksums, healing, checkpoints, recovery |
 //! | `export/` | snapshots and backup formats |
 //! | `past/` | the undo log, and the earlier states that it gives |
-//! | `schema/` | the tables, keys and triggers of a file |
-//! | `diff/` | the differences between two files, and their SQL |
 //! | `revert/` | the SQL that reverts one entry, or restores tables |
 //! | `check/` | the check of uploads and backups; the scrub |
 //! | `salvage/` | the rows that a damaged database still has, as a new file |
@@ -60,9 +57,7 @@
 
 mod cache;
 pub mod capture;
-mod changed_rows;
 mod check;
-pub mod diff;
 mod export;
 mod files;
 #[cfg(any(test, fuzzing))]
@@ -76,7 +71,6 @@ pub(crate) mod revert;
 mod run;
 pub(crate) mod running;
 pub(crate) mod salvage;
-mod schema;
 pub(crate) mod session;
 mod sizes;
 mod sql;
@@ -87,23 +81,26 @@ pub(crate) mod virtual_file;
 mod write;
 mod write_back;
 
+pub use crate::released::diff;
 pub use check::{archive, inventory, load, rehearse, scrub, upload};
+pub(crate) use check::{index_scan, untrusted};
 pub(crate) use export::pipe;
 pub use export::{compress, copy, delta, dump, pages, previous, snapshot, start, vacuum};
 pub(crate) use files::checksum::PageId;
 pub(crate) use files::cluster_state;
 pub(crate) use files::healing::PageSource;
 pub(crate) use files::remains;
-pub(crate) use files::{alone, lineage, owner, partial, stopped, verdict, wal_state};
+pub(crate) use files::{alone, header, lineage, owner, partial, stopped, verdict, wal_state};
 pub use files::{checkpoint, mark, recovery, replace, wal};
 pub use query::readers;
 pub(crate) use query::session_reader;
 pub(crate) use run::raw::is_keyword;
-pub(crate) use run::{codes, effects, extensions, heap, query_log, session_step};
+pub(crate) use run::{bind, codes, effects, extensions, heap, query_log, session_step};
 pub use run::{connection, fault, instruction_limit as work, meanwhile, outcome};
-pub(crate) use sql::{class, nesting, pragmas};
+pub(crate) use sql::{assignment, class, nesting, pragmas, statement, tokens};
 pub use sql::{incomplete, lexer, part, scan, splitter};
 pub(crate) use write::changes::database_bytes_after;
+pub(crate) use write::draft::{SpooledFile, unless_files_fail};
 pub use write::{apply, drafting};
 pub(crate) use write::{calls, idempotency, mirror, patched_file, redact, report, summary};
 pub(crate) use write_back::WriteBackGoal;

@@ -19,7 +19,14 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("fields", &["duration", "size"]),
     ("findings", &["os"]),
     ("outbound", &["auth", "os", "proxy", "tls"]),
-    ("db", &["command", "encrypt", "memory", "raft", "released", "stats", "storage", "text", "os"]),
+    (
+        "db",
+        &[
+            "command", "compare", "encrypt", "memory", "raft", "released", "stats", "storage",
+            "text", "os",
+        ],
+    ),
+    ("compare", &["db", "memory", "os", "raft"]),
     ("encrypt", &["text"]),
     (
         "backends",
@@ -38,8 +45,8 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     (
         "restore",
         &[
-            "command", "db", "encrypt", "fields", "node", "os", "backends", "raft", "stats",
-            "storage", "text",
+            "command", "compare", "db", "encrypt", "fields", "node", "os", "backends", "raft",
+            "stats", "storage", "text",
         ],
     ),
     (
@@ -53,8 +60,8 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     (
         "released",
         &[
-            "api", "archive", "auth", "backup", "command", "config", "db", "encrypt", "fields",
-            "node", "restore", "backends", "tls",
+            "api", "archive", "auth", "backup", "command", "compare", "config", "db", "encrypt",
+            "fields", "node", "restore", "backends", "tls",
         ],
     ),
     ("http", &["os", "tls"]),
@@ -81,8 +88,8 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     (
         "api",
         &[
-            "auth", "backup", "cdc", "command", "db", "duration", "encrypt", "http", "memory",
-            "restore", "node", "stats", "os", "outbound", "text", "tls",
+            "auth", "backup", "cdc", "command", "compare", "db", "duration", "encrypt", "http",
+            "memory", "restore", "node", "stats", "os", "outbound", "text", "tls",
         ],
     ),
     ("auth", &["memory", "os", "text"]),
@@ -94,6 +101,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
             "backup",
             "cdc",
             "command",
+            "compare",
             "db",
             "duration",
             "encrypt",
@@ -127,7 +135,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
 
 /// Restricted words, each with the path prefixes in `src/` where it is allowed.
 pub(super) const FENCES: [(&str, &[&str]); 16] = [
-    ("rusqlite", &["db/"]),
+    ("rusqlite", &["compare/", "db/"]),
     ("libsqlite3_sys", &["db/"]),
     ("tiny_http", &["http/"]),
     (
@@ -181,7 +189,7 @@ pub(super) const UNWATCHED: &[&str] = &[
 ];
 
 /// The folders that own the data directory. Even a question about a path goes through `os::fs`.
-pub(super) const DATA_OWNERS: &[&str] = &["archive/", "db/", "node/", "storage/"];
+pub(super) const DATA_OWNERS: &[&str] = &["archive/", "compare/", "db/", "node/", "storage/"];
 
 /// The only files that may hold `unsafe` code.
 pub(super) const UNSAFE: &[&str] = &[

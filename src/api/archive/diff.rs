@@ -11,7 +11,7 @@ use crate::api::encode::errors::ApiError;
 use crate::api::encode::reply;
 use crate::api::guards::memory::FILE_BYTES;
 use crate::api::remote::{ForwardBody, ForwardKind};
-use crate::db::diff::{Comparison, DiffError, report};
+use crate::compare::{Comparison, DiffError, report};
 use crate::db::virtual_file::{self, VirtualDatabase};
 use crate::http::Outlet;
 use crate::restore::{MOMENT_HEADER, Moment, Point};

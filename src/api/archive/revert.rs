@@ -17,7 +17,7 @@ use crate::api::params::{Params, QueryFlag};
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::api::scratch;
 use crate::api::sql::sender::{last_write, recorded_sender, writing_user};
-use crate::db::diff::{Counts, DiffError, Difference};
+use crate::compare::{Counts, DiffError, Difference};
 use crate::db::outcome::StatementResult;
 use crate::db::revert::{RevertError, RevertOptions, RevertTarget};
 use crate::db::running::{self, RunningWork};

@@ -18,7 +18,7 @@ use crate::client::revert::ConflictsFile;
 use crate::client::session::{self, Session};
 use crate::client::terminal::warn;
 use crate::client::{diff, inspect, revert};
-use crate::db::diff::{Change, Purpose};
+use crate::compare::{Change, Purpose};
 use crate::db::rehearse;
 use crate::db::revert::{DoubtCounts, RevertDoubts, RevertError, RevertOptions, RevertPlan};
 use crate::restore::Point;

@@ -21,7 +21,7 @@ use crate::client::restore::upload;
 use crate::client::results::ResponseBody;
 use crate::client::session::Session;
 use crate::client::terminal::warn;
-use crate::db::diff::DiffError;
+use crate::compare::DiffError;
 use crate::db::rehearse;
 use crate::db::revert::{RevertError, RevertTarget};
 use crate::db::virtual_file::ScratchCopy;

@@ -13,7 +13,7 @@ use crate::db::sql::scan;
 use crate::db::{keys, locks, virtual_file};
 use crate::os::fs::File;
 
-pub use crate::db::schema::queries::{SCHEMA_SQL, count_sql};
+pub use crate::db::sql::queries::{SCHEMA_SQL, count_sql};
 
 /// The header fields of a database.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use crate::os::fs;
 
 pub use super::error::{LoadError, Pack};
 pub(crate) use super::integrity::IntegrityReport;
-pub(in crate::db) use super::untrusted::immutable_uri;
+pub(crate) use super::untrusted::immutable_uri;
 pub use super::untrusted::open_untrusted;
 pub(crate) use crate::db::run::schema::LargeSchema;
 #[doc(hidden)]

@@ -2,7 +2,7 @@
 
 pub mod archive;
 pub(super) mod error;
-pub(super) mod index_scan;
+pub(crate) mod index_scan;
 mod integrity;
 pub mod inventory;
 pub mod load;
@@ -10,5 +10,5 @@ mod ownership;
 pub mod rehearse;
 pub(super) mod schema;
 pub mod scrub;
-pub(super) mod untrusted;
+pub(crate) mod untrusted;
 pub mod upload;

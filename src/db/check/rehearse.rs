@@ -86,7 +86,7 @@ pub(crate) fn with_few_rows(source: &mut dyn Read) -> impl Read {
 }
 
 /// Opens a scratch database that is a single file again after each commit.
-pub(in crate::db) fn open_scratch(path: &Path, foreign_keys: bool) -> Result<Applier, Fault> {
+pub(crate) fn open_scratch(path: &Path, foreign_keys: bool) -> Result<Applier, Fault> {
     open_with(path, WriterSettings { foreign_keys }, Interrupter::default())
 }
 
@@ -109,7 +109,7 @@ pub fn rehearse_on_copy(source: &mut dyn Read, path: &Path) -> Result<(), Rehear
 }
 
 /// Like [`rehearse_on_copy`], but `prepare` gets the connection first.
-pub(in crate::db) fn rehearse_prepared(
+pub(crate) fn rehearse_prepared(
     source: &mut dyn Read,
     path: &Path,
     prepare: &dyn Fn(&rusqlite::Connection) -> rusqlite::Result<()>,

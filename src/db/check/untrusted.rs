@@ -29,7 +29,7 @@ pub fn open_untrusted(path: &Path) -> Result<Connection, LoadError> {
 }
 
 /// Turns off triggers, views and CHECK constraints, and makes SQLite check each cell.
-pub(in crate::db) fn harden(connection: Connection) -> rusqlite::Result<Connection> {
+pub(crate) fn harden(connection: Connection) -> rusqlite::Result<Connection> {
     extensions::add_to(&connection)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_VIEW, false)?;
@@ -39,7 +39,7 @@ pub(in crate::db) fn harden(connection: Connection) -> rusqlite::Result<Connecti
     Ok(connection)
 }
 
-pub(in crate::db) fn immutable_uri(path: &Path) -> String {
+pub(crate) fn immutable_uri(path: &Path) -> String {
     const ESCAPED: &AsciiSet =
         &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
     if virtual_file::pages_at(path).is_some() {

@@ -32,7 +32,7 @@ const CACHE_KIBIBYTES: i32 = 512;
 const TO_READ: OpenFlags = OpenFlags::SQLITE_OPEN_READ_ONLY.union(OpenFlags::SQLITE_OPEN_NO_MUTEX);
 
 /// The page at this offset is never used, and SQLite reads it as zeros (fileformat2.html, 1.4).
-pub(in crate::db) const LOCK_BYTE: u32 = 1 << 30;
+pub(crate) const LOCK_BYTE: u32 = 1 << 30;
 
 /// Low disk space aborts a snapshot only if the WAL is larger than this. Otherwise aborting would
 /// free little, just when a backup may be needed.
@@ -201,7 +201,7 @@ fn configure(connection: Connection) -> rusqlite::Result<Connection> {
 }
 
 /// Reads a page through SQLite, which knows its place in the WAL.
-pub(in crate::db) fn read_page<T>(
+pub(crate) fn read_page<T>(
     connection: &Connection,
     page: u32,
     read: impl FnOnce(&[u8]) -> T,
@@ -299,10 +299,7 @@ impl Snapshot {
     }
 
     /// Runs `work` on the snapshot. Fails if the snapshot was aborted meanwhile.
-    pub(in crate::db) fn read<T>(
-        &self,
-        work: impl FnOnce(&Connection) -> io::Result<T>,
-    ) -> io::Result<T> {
+    pub(crate) fn read<T>(&self, work: impl FnOnce(&Connection) -> io::Result<T>) -> io::Result<T> {
         self.read_watched(|connection| work(connection))
     }
 

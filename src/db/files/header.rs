@@ -3,7 +3,7 @@
 use crate::db::check::error::LoadError;
 
 /// Bytes of the header (SQLite: fileformat2.html, section 1.3).
-pub(in crate::db) const HEADER_BYTES: usize = 100;
+pub(crate) const HEADER_BYTES: usize = 100;
 
 /// A file with this prefix is treated as a database and must have a valid header.
 pub(in crate::db) const MAGIC_PREFIX: &[u8] = b"SQLite format";
@@ -21,7 +21,7 @@ pub const ROLLBACK_BYTES: [u8; 2] = [1, 1];
 
 /// How text is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::db) enum TextEncoding {
+pub(crate) enum TextEncoding {
     Utf8,
     Utf16Little,
     Utf16Big,
@@ -29,7 +29,7 @@ pub(in crate::db) enum TextEncoding {
 
 /// A parsed database header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::db) struct DatabaseHeader {
+pub(crate) struct DatabaseHeader {
     /// Bytes of a page: a power of two from 512 to 65,536.
     pub page_bytes: u32,
     /// Page count. `None` if the last writer was too old to maintain this field.
@@ -48,7 +48,7 @@ pub(in crate::db) struct DatabaseHeader {
 
 impl DatabaseHeader {
     /// Parses the header. An invalid field yields [`LoadError::Header`].
-    pub(in crate::db) fn parse(bytes: &[u8; HEADER_BYTES]) -> Result<Self, LoadError> {
+    pub(crate) fn parse(bytes: &[u8; HEADER_BYTES]) -> Result<Self, LoadError> {
         let wrong = |what: String| Err(LoadError::Header(what));
         if &bytes[..16] != MAGIC {
             return wrong("its first 16 bytes are not those of SQLite 3".to_owned());

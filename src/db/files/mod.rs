@@ -4,7 +4,7 @@ pub(crate) mod alone;
 pub mod checkpoint;
 pub(super) mod checksum;
 pub(crate) mod cluster_state;
-pub(super) mod header;
+pub(crate) mod header;
 pub(super) mod healing;
 pub(crate) mod lineage;
 pub(super) mod mapping;

@@ -9,9 +9,9 @@ use rusqlite::fallible_iterator::FallibleIterator as _;
 use rusqlite::{Batch, Connection, Result};
 
 use super::{HIDDEN, PLAIN};
-use crate::db::schema::queries::SCHEMA_SQL;
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::lexer::{Token, non_blank};
+use crate::db::sql::queries::SCHEMA_SQL;
 use crate::db::sql::scan::contains;
 use crate::db::sql::table_names::{is_named, renamed};
 

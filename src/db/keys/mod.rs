@@ -57,12 +57,12 @@ fn names_sql() -> String {
 }
 
 /// The condition that a row of `sqlite_schema` belongs to no table of keys or locks.
-pub(super) fn is_of_user_sql() -> String {
+pub(crate) fn is_of_user_sql() -> String {
     format!("tbl_name NOT IN ({} UNION ALL {})", names_sql(), super::locks::stored_sql())
 }
 
 /// The tables of keys that a database has, in the order of [`NAMES`].
-pub(super) fn tables(connection: &Connection) -> Result<Vec<&'static str>> {
+pub(crate) fn tables(connection: &Connection) -> Result<Vec<&'static str>> {
     let mut found = Vec::new();
     for name in NAMES {
         let is_ours = || connection.prepare(&(names_sql() + " AND name = ?1"))?.exists([name]);

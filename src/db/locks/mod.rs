@@ -23,17 +23,17 @@ mod virtual_table;
 
 use rusqlite::Connection;
 
-use super::schema::WriteStatement;
 use super::sql::lexer::non_blank;
 use super::sql::scan::contains;
 use super::sql::splitter::Splitter;
+use super::sql::statement::WriteStatement;
 use crate::command::Batch;
 
 pub(crate) use records::{has_moved, moved_at};
 pub(super) use view::LockView;
 pub(crate) use virtual_table::SeenLocks;
 
-pub(super) const NAME: &str = "quorlite_locks";
+pub(crate) const NAME: &str = "quorlite_locks";
 
 /// The client sends this before it takes a lock. Its requests and stored tables are recognised by
 /// this text, so it never changes.
@@ -73,7 +73,7 @@ fn has_fences(connection: &Connection) -> rusqlite::Result<bool> {
     connection.column_exists(Some("main"), NAME, "fence")
 }
 
-pub(super) fn is_stored(connection: &Connection) -> rusqlite::Result<bool> {
+pub(crate) fn is_stored(connection: &Connection) -> rusqlite::Result<bool> {
     connection.prepare(&stored_sql())?.exists([])
 }
 

@@ -8,8 +8,8 @@ use crate::command::Statement;
 use crate::db::run::authorizer::ConnectionMode;
 use crate::db::run::denial::AuthorizerDenial;
 use crate::db::run::execute::{ExecError, Executor};
-use crate::db::schema::queries::count_sql;
 use crate::db::sql::class::StatementClass;
+use crate::db::sql::queries::count_sql;
 use crate::db::sql::scan::contains;
 use crate::db::sql::table_names::{NameUse, renamed};
 

@@ -6,8 +6,8 @@ use super::later_writes::KeyReuse;
 use super::rows::{CHANGED, REFUSED, TableScript, exists, is_same};
 use super::script::RevertScript;
 use super::staging::{StagingTable, TableShape, differs};
+use crate::compare::{Change, DiffError};
 use crate::db::check::inventory::count_sql;
-use crate::db::diff::{Change, DiffError};
 use crate::db::export::dump::literal::{literal_of, quote_name};
 
 /// Fewer rows than this are reverted within a second in any way.

@@ -12,13 +12,13 @@ use super::reverted_entry::Assumption;
 use super::script::{RevertScript, refuse};
 use super::staging::{copy_rows, differ, staged};
 use super::suspects::RowVersion;
-use crate::db::diff::{Counts, DiffError, rows};
-use crate::db::export::dump::RowStorage;
-use crate::db::export::dump::literal::quote_name;
-use crate::db::schema::{
+use crate::compare::schema::{
     FileSchema, Formula, RowLink, SchemaObject, Trigger, TriggerScope, WriteStatement, WriteVerb,
     name_of,
 };
+use crate::compare::{Counts, DiffError, rows};
+use crate::db::export::dump::RowStorage;
+use crate::db::export::dump::literal::quote_name;
 use crate::db::sql::lexer::Token;
 
 const SHARES_VALUE: &str =

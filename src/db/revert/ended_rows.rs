@@ -11,7 +11,7 @@ use super::reverted_entry::{Assumption, RevertedEntry};
 use super::rows::{TableScript, exists, is_same};
 use super::script::{RevertScript, refuse};
 use super::staging::{StagingTable, same, staged};
-use crate::db::diff::DiffError;
+use crate::compare::DiffError;
 
 const EDITED: &str = "it has been changed since the entry inserted it; --drop-edits deletes it \
     with that change";

@@ -15,10 +15,10 @@ use super::plan::RevertPlan;
 use super::reverted_entry::RevertedEntry;
 use super::script::{RevertOptions, RevertScript};
 use super::staging::TableShape;
-use crate::db::diff::{self, Change, Comparison, Difference};
+use crate::compare::schema::{FileSchema, SchemaObject, TableMigration};
+use crate::compare::{self, Change, Comparison, Difference};
 use crate::db::export::dump::RowStorage;
 use crate::db::past::LocalPast;
-use crate::db::schema::{FileSchema, SchemaObject, TableMigration};
 use crate::util::advice::advice;
 
 const REVERT: &str = "Revert the later entries first, or move what is in the way. Unless the entry \
@@ -45,7 +45,7 @@ impl RevertPlan {
     ) -> Result<Self, RevertError> {
         let preview = Comparison::exact([after, before], &[])?;
         for (schema, other) in [(&preview.new, after), (&preview.old, before)] {
-            diff::attach(&schema.connection, other, "other")?;
+            compare::attach(&schema.connection, other, "other")?;
         }
         let mut plan = Self::new(preview, [before, after], options);
         for mut difference in std::mem::take(&mut plan.preview.differences) {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::db::diff::DiffError;
+use crate::compare::DiffError;
 use crate::util::sql_cause::SqlCause;
 
 /// Begins the script's error if rows conflict. Their number and a JSON array follow.

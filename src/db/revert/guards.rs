@@ -17,10 +17,10 @@ use super::orphan_scope;
 use super::script::RevertScript;
 use super::staging::{TableShape, copy_rows, listed};
 use super::suspects::RowVersion;
-use crate::db::diff::{Change, Counts, DiffError, Tally};
+use crate::compare::schema::{FileSchema, ForeignKey, SchemaObject, Trigger, quoted_names};
+use crate::compare::{Change, Counts, DiffError, Tally};
 use crate::db::export::dump::literal::{literal_of, quote_name};
 use crate::db::run::{extensions, fault};
-use crate::db::schema::{FileSchema, ForeignKey, SchemaObject, Trigger, quoted_names};
 
 /// Finds a table in one version of the schema.
 type TableFinder<'f, 's> = &'f dyn Fn(&str) -> Option<(&'s FileSchema, &'s SchemaObject)>;

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use super::later_rows::{LaterRows, open_state};
 use super::reverted_entry::RevertedEntry;
 use super::taken_ids::TakenIds;
-use crate::db::changed_rows::{Presence, RowFinder, TableRows};
+use crate::compare::changed_rows::{Presence, RowFinder, TableRows};
+use crate::compare::schema::FileSchema;
 use crate::db::past::{PastKind, PastStep};
-use crate::db::schema::FileSchema;
 
 impl TakenIds {
     /// Groups the ids, as JSON arrays, by the last entry after which no row had them. `None` if

@@ -9,11 +9,11 @@ use std::io::{self, Write};
 
 use super::script::{RevertScript, refuse};
 use super::staging::differ;
-use crate::db::changed_rows::take_varint;
-use crate::db::diff::DiffError;
+use crate::compare::DiffError;
+use crate::compare::changed_rows::take_varint;
+use crate::compare::schema::{FileSchema, SchemaObject, Trigger, WriteStatement, WriteVerb};
 use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::quote_name;
-use crate::db::schema::{FileSchema, SchemaObject, Trigger, WriteStatement, WriteVerb};
 use crate::db::sql::lexer::Tokens;
 
 const NO_MIRROR: &str = "the index does not hold every row as it is, so it cannot be rebuilt; drop \

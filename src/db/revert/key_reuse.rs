@@ -18,9 +18,9 @@ use super::rows::{TableScript, exists, is_same};
 use super::script::RevertScript;
 use super::staging::{InsertBatch, StagingTable, TableShape, copy_rows, listed, staged, values};
 use super::suspects::RowVersion;
-use crate::db::diff::{DiffError, Purpose, rows};
+use crate::compare::schema::{FileSchema, ForeignKey, KeyPart, TableMigration};
+use crate::compare::{DiffError, Purpose, rows};
 use crate::db::export::dump::literal::{literal_of, quote_name};
-use crate::db::schema::{FileSchema, ForeignKey, KeyPart, TableMigration};
 
 /// The highest rows that are compared, besides those of the entry. An unchanged one shows that no
 /// lower key was reused.

@@ -16,11 +16,11 @@ use super::later_writes::{KeyReuse, LaterWrites};
 use super::staging::{staged, values};
 use super::target::RevertTarget;
 use crate::command::history;
-use crate::db::changed_rows::{Presence, RowFinder, RowKey, TableRows};
-use crate::db::diff;
+use crate::compare;
+use crate::compare::changed_rows::{Presence, RowFinder, RowKey, TableRows};
+use crate::compare::schema::{FileSchema, TableInfo};
 use crate::db::export::dump::literal::literal_of;
 use crate::db::past::{LocalPast, PastKind, PastStep};
-use crate::db::schema::{FileSchema, TableInfo};
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::lexer;
 use crate::db::sql::splitter::Splitter;
@@ -125,7 +125,7 @@ pub(super) fn is_primary_key(schema: &FileSchema, table: &str, columns: &[String
 }
 
 pub(super) fn open_state(pages: Arc<dyn StatePages>) -> Option<FileSchema> {
-    diff::open(VirtualDatabase::read_only(pages).path()).ok()
+    compare::open(VirtualDatabase::read_only(pages).path()).ok()
 }
 
 impl LaterRows {

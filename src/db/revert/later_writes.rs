@@ -9,8 +9,10 @@ use serde_json::{Value, json};
 
 use super::target::RevertTarget;
 use crate::command::history;
+use crate::compare::schema::{
+    FileSchema, Formula, SchemaObject, WriteStatement, WriteVerb, name_of,
+};
 use crate::db::export::dump::literal::quote_name;
-use crate::db::schema::{FileSchema, Formula, SchemaObject, WriteStatement, WriteVerb, name_of};
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::lexer::{self, Token};
 use crate::db::sql::part::own_comment;

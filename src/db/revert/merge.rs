@@ -14,9 +14,9 @@ use super::hidden::{Origin, Origins};
 use super::reverted_entry::Assumption;
 use super::rows::{TableScript, exists, is_same};
 use super::staging::{StagingTable, differs, staged};
-use crate::db::diff::DiffError;
+use crate::compare::DiffError;
+use crate::compare::schema::Formula;
 use crate::db::export::dump::literal::literal_of;
-use crate::db::schema::Formula;
 
 const UNCERTAIN: &str = "it has been changed, or is a new row with a reused key; if it is the same \
     row, give --same-rows";

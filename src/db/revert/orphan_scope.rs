@@ -4,10 +4,10 @@
 
 use rusqlite::types::ValueRef;
 
-use crate::db::changed_rows::RowFilter;
-use crate::db::diff::{Comparison, Counts, DiffError, rows};
+use crate::compare::changed_rows::RowFilter;
+use crate::compare::schema::{FileSchema, ForeignKey, TableInfo};
+use crate::compare::{Comparison, Counts, DiffError, rows};
 use crate::db::export::dump::literal::{literal_of, quote_name};
-use crate::db::schema::{FileSchema, ForeignKey, TableInfo};
 
 /// The script has each list of keys twice for each foreign key. Compiled, this takes about 1 MB.
 const LIST_BYTES_MAX: usize = 16 << 10;

@@ -12,8 +12,8 @@ use super::reverted_entry::RevertedEntry;
 use super::script::{RevertOptions, RevertScript};
 use super::suspects::{self, SuspectList};
 use super::taken_ids::{NewId, TakenIds};
+use crate::compare::{self, Change, Comparison, DiffError, Purpose};
 use crate::db::check::rehearse::{self, RehearsalError};
-use crate::db::diff::{self, Change, Comparison, DiffError, Purpose};
 use crate::db::run::fault::FaultKind;
 use crate::storage::checked_file::CheckedFile;
 
@@ -90,7 +90,7 @@ impl RevertPlan {
 
     /// How many rows it changes.
     pub(crate) fn rows(&self) -> u64 {
-        self.preview.tables().flat_map(|it| &it.rows).map(diff::Counts::total).sum()
+        self.preview.tables().flat_map(|it| &it.rows).map(compare::Counts::total).sum()
     }
 
     pub(crate) fn writes_conflicts(&self) -> bool {
@@ -178,7 +178,7 @@ impl RevertPlan {
         if let Some(why) = self.refusal() {
             return Err(RevertError::Refused(why.to_owned()));
         }
-        let mut live = diff::open(copy)?;
+        let mut live = compare::open(copy)?;
         live.keyed.clone_from(&self.preview.old.keyed);
         let mut writer =
             RevertScript::new(&self.preview, &live, self.entry.as_ref(), &self.options)?;

@@ -11,8 +11,8 @@ use super::error::RevertError;
 use super::rows::TableScript;
 use super::script::LABEL_CHARACTERS_MAX;
 use super::staging::{StagingTable, same, staged};
-use crate::db::diff::rows::KEYS_MAX;
-use crate::db::diff::{Change, Comparison, Counts};
+use crate::compare::rows::KEYS_MAX;
+use crate::compare::{Change, Comparison, Counts};
 use crate::db::export::dump::literal::literal_of;
 
 /// Comes before the tables in the script of a revert.

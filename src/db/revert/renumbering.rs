@@ -12,10 +12,10 @@ use super::later_rows::open_state;
 use super::script::{RevertScript, fail_on_conflicts, refuse};
 use super::staging::{InsertBatch, copy_rows, same, staged};
 use super::taken_ids::{IdColumn, TakenIds};
-use crate::db::diff::DiffError;
+use crate::compare::DiffError;
+use crate::compare::schema::{FileSchema, WriteVerb, name_of};
 use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::quote_name;
-use crate::db::schema::{FileSchema, WriteVerb, name_of};
 use crate::db::sql::lexer::{Token, Tokens};
 
 const BY_HAND: &str = "give the newer rows free ids yourself, and revert without --new-ids";

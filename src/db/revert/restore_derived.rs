@@ -12,11 +12,11 @@ use super::derived::{DerivedColumn, count_in};
 use super::error::{IndexAdvice, TableRestoreRefusal};
 use super::indexes::is_mirror;
 use super::restore_tables::TableRestorePlanner;
-use crate::db::diff::rows;
-use crate::db::diff::{Comparison, Counts, DiffError, Purpose};
+use crate::compare::rows;
+use crate::compare::schema::{Formula, SchemaObject, TableInfo, Trigger, WriteVerb};
+use crate::compare::{Comparison, Counts, DiffError, Purpose};
 use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::quote_name;
-use crate::db::schema::{Formula, SchemaObject, TableInfo, Trigger, WriteVerb};
 
 /// What a restore does for an index.
 enum IndexRestoreAction {

@@ -7,9 +7,9 @@ use rusqlite::types::ValueRef;
 use super::rows::{TableScript, is_same};
 use super::script::refuse;
 use super::staging::{StagingTable, TableShape, copy_table, staged};
+use crate::compare::schema::TableInfo;
+use crate::compare::{DiffError, Purpose, rows};
 use crate::db::check::inventory::count_sql;
-use crate::db::diff::{DiffError, Purpose, rows};
-use crate::db::schema::TableInfo;
 
 impl TableScript<'_> {
     /// Gives the table the rows of the file, or only those that it lacks. The seen state is recent,

@@ -7,9 +7,9 @@ use std::path::Path;
 use super::error::TableRestoreRefusal;
 use super::plan::RevertPlan;
 use super::script::RevertOptions;
-use crate::db::diff::{Change, Comparison, Counts, DiffError, Difference, Purpose, rows};
+use crate::compare::schema::{RowPairs, SchemaObject, TableInfo, TableMigration};
+use crate::compare::{Change, Comparison, Counts, DiffError, Difference, Purpose, rows};
 use crate::db::export::dump::RowStorage;
-use crate::db::schema::{RowPairs, SchemaObject, TableInfo, TableMigration};
 
 /// A restore that is being planned. All names are in lower case.
 pub(super) struct TableRestorePlanner<'r> {

@@ -9,7 +9,7 @@ use super::later_writes::{KeyReuse, LaterWrites};
 use super::staging::same;
 use super::taken_ids::NewId;
 use super::target::RevertTarget;
-use crate::db::schema::{FileSchema, Formula, SchemaObject};
+use crate::compare::schema::{FileSchema, Formula, SchemaObject};
 
 /// The entry that is reverted.
 pub(super) struct RevertedEntry {

@@ -11,12 +11,12 @@ use super::error::{NEW_IDS_HELP, TAKEN};
 use super::script::{RevertScript, refuse};
 use super::staging::{StagedRows, StagingTable, TableShape, copy_table, portions, same, staged};
 use super::taken_ids::IdColumn;
-use crate::db::changed_rows::RowFilter;
+use crate::compare::DiffError;
+use crate::compare::changed_rows::RowFilter;
+use crate::compare::schema::{FileSchema, SchemaObject, TableInfo};
 use crate::db::check::inventory::count_sql;
-use crate::db::diff::DiffError;
 use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::{literal_of, quote_name};
-use crate::db::schema::{FileSchema, SchemaObject, TableInfo};
 
 pub(super) const CHANGED: &str = "it has been changed";
 pub(super) const REFUSED: &str =

@@ -18,9 +18,9 @@ use super::rows::TableScript;
 use super::suspects;
 use super::taken_ids::TakenIds;
 use super::target::RevertTarget;
-use crate::db::diff::{Change, Comparison, DiffError, Number};
+use crate::compare::schema::{FileSchema, SchemaObject};
+use crate::compare::{Change, Comparison, DiffError, Number};
 use crate::db::export::dump::literal::{literal_of, quote_name};
-use crate::db::schema::{FileSchema, SchemaObject};
 use crate::db::sql::part::{RESTORE_COMMENT, REVERT_COMMENT};
 
 /// Characters shown of a row's key. It is enough for a UUID or an email address.

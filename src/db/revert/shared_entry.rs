@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use super::error::RevertError;
 use crate::command::history::{self, LEFT_OUT};
 use crate::command::{Batch, Stamp, parse_statements};
+use crate::compare::{self, Comparison, Purpose};
 use crate::db::check::rehearse;
-use crate::db::diff::{self, Comparison, Purpose};
 use crate::db::run::outcome::StatementResult;
 use crate::db::virtual_file::ScratchCopy;
 use crate::db::write::apply::Task;
@@ -168,7 +168,7 @@ fn check(
     let (schema, connection) = (&changes.old, &changes.old.connection);
     connection.execute_batch("COMMIT").ok();
     for (path, name) in attached.iter().zip(["wanted", "one", "other"]) {
-        diff::attach(connection, path, name)?;
+        compare::attach(connection, path, name)?;
     }
     for difference in changes.tables() {
         let Some(table) = schema.table(&difference.name)? else { continue };

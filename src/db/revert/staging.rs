@@ -12,10 +12,10 @@ use std::io::{self, Write};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Row};
 
-use crate::db::changed_rows::RowFilter;
-use crate::db::diff::DiffError;
+use crate::compare::DiffError;
+use crate::compare::changed_rows::RowFilter;
+use crate::compare::schema::{FileSchema, KeyPart, SchemaObject, TableInfo};
 use crate::db::export::dump::literal::push_value;
-use crate::db::schema::{FileSchema, KeyPart, SchemaObject, TableInfo};
 
 /// An INSERT ends after this many bytes. Long ones run faster, and short ones need less memory.
 const STATEMENT_BYTES: usize = 64 << 10;

@@ -9,9 +9,9 @@ use rusqlite::{Result, params_from_iter};
 use serde::{Deserialize, Serialize};
 
 use super::staging::same;
-use crate::db::diff::{Change, Comparison, DiffError, rows};
+use crate::compare::schema::FileSchema;
+use crate::compare::{Change, Comparison, DiffError, rows};
 use crate::db::export::dump::literal::quote_name;
-use crate::db::schema::FileSchema;
 
 /// A newer row that gets another id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,13 +11,13 @@ const KEPT_BYTES_MAX: usize = 1024;
 /// The parameters of one SQL text. Its statements consume positional values in order. Named values
 /// are available to all of them.
 #[derive(Clone)]
-pub(in crate::db) struct Bindings<'a> {
+pub(crate) struct Bindings<'a> {
     parameters: &'a Parameters,
     taken: usize,
 }
 
 /// Why values could not be bound.
-pub(in crate::db) enum BindError {
+pub(crate) enum BindError {
     /// The values do not fit the parameters.
     Mismatch(String),
     /// SQLite rejected a value, for example as too long.
@@ -25,7 +25,7 @@ pub(in crate::db) enum BindError {
 }
 
 impl<'a> Bindings<'a> {
-    pub(in crate::db) fn of(parameters: &'a Parameters) -> Self {
+    pub(crate) fn of(parameters: &'a Parameters) -> Self {
         Self { parameters, taken: 0 }
     }
 
@@ -66,7 +66,7 @@ impl<'a> Bindings<'a> {
     }
 
     /// Binds as rqlite does.
-    pub(in crate::db) fn bind(&mut self, compiled: &mut Statement<'_>) -> Result<(), BindError> {
+    pub(crate) fn bind(&mut self, compiled: &mut Statement<'_>) -> Result<(), BindError> {
         let wanted = compiled.parameter_count();
         match self.parameters {
             Parameters::Positional(values) => {

@@ -190,7 +190,7 @@ pub(in crate::db) fn writer_bytes() -> u64 {
     2 * cache + SORT_BYTES_MIN
 }
 
-pub(in crate::db) fn cache_kib(usual: u32) -> u32 {
+pub(crate) fn cache_kib(usual: u32) -> u32 {
     u32::try_from(memory::scaled(usual as usize)).unwrap_or(usual).max(CACHE_KIB_MIN)
 }
 

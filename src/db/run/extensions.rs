@@ -47,7 +47,7 @@ pub(crate) fn names() -> Vec<String> {
 }
 
 /// Loads the extensions. The operator's come last, so they can replace ours.
-pub(in crate::db) fn add_to(connection: &Connection) -> rusqlite::Result<()> {
+pub(crate) fn add_to(connection: &Connection) -> rusqlite::Result<()> {
     regexp::install(connection)?;
     series::install(connection)?;
     libraries().iter().try_for_each(|path| raw::load_extension(connection, path))

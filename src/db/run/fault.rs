@@ -198,7 +198,7 @@ pub(in crate::db) fn classify(error: &Error) -> Result<String, Fault> {
 }
 
 /// Returns SQLite's error message without rusqlite's additions.
-pub(in crate::db) fn message(error: &Error) -> String {
+pub(crate) fn message(error: &Error) -> String {
     if error.sqlite_error().is_some_and(|error| error.extended_code == UnreadableState::CODE)
         && let Some(why) = UNREADABLE_STATE.with_borrow(Clone::clone)
     {

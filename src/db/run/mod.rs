@@ -3,7 +3,7 @@
 mod alter_column;
 mod alter_default;
 pub(super) mod authorizer;
-pub(super) mod bind;
+pub(crate) mod bind;
 pub(super) mod checksum_vfs;
 pub(crate) mod codes;
 mod columns;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use rusqlite::types::ValueRef;
 
-use crate::db::changed_rows::btree::{BtreeError, BtreePage, BtreeReader};
+use crate::compare::changed_rows::btree::{BtreeError, BtreePage, BtreeReader};
 use crate::db::check::index_scan::{DEPTH_MAX, record_values, utf8};
 use crate::db::export::dump::{RowStorage, VirtualModule};
 use crate::db::files::header::TextEncoding;

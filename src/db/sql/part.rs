@@ -15,13 +15,13 @@ const SCHEMA_TABLES: &[&str] = &["sqlite_schema", "sqlite_master"];
 const COUNTERS: &str = "CREATE TABLE IF NOT EXISTS sqlite_sequence name seq";
 
 /// Begins the script of a revert. The number of the entry follows.
-pub(in crate::db) const REVERT_COMMENT: &str = "/* revert of entry ";
+pub(crate) const REVERT_COMMENT: &str = "/* revert of entry ";
 
 /// Begins the script of a restore of tables.
-pub(in crate::db) const RESTORE_COMMENT: &str = "/* restore of tables */";
+pub(crate) const RESTORE_COMMENT: &str = "/* restore of tables */";
 
 /// Whether this begins the script of a revert, or of a restore of tables.
-pub(in crate::db) fn is_own_script(sql: &str) -> bool {
+pub(crate) fn is_own_script(sql: &str) -> bool {
     sql.starts_with(REVERT_COMMENT) || sql.starts_with(RESTORE_COMMENT)
 }
 

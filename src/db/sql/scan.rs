@@ -80,7 +80,7 @@ pub(in crate::db) fn has_word(sql: &str, word: &str) -> bool {
 }
 
 /// Whether the SQL of a schema element creates a virtual table.
-pub(in crate::db) fn is_virtual_table(sql: &str) -> bool {
+pub(crate) fn is_virtual_table(sql: &str) -> bool {
     non_blank(sql).nth(1).is_some_and(|token| token.is_word("VIRTUAL"))
 }
 

@@ -11,7 +11,7 @@
 mod overlay;
 mod registry;
 #[cfg(test)]
-pub(in crate::db) mod tests;
+pub(crate) mod tests;
 mod vfs;
 
 use std::collections::BTreeSet;
@@ -40,9 +40,9 @@ pub(crate) enum ScratchCopy {
 }
 
 /// Two states that differ at most in the `changed` pages, and in those that only one has.
-pub(in crate::db) struct RelatedStates {
-    pub(in crate::db) states: [Arc<dyn StatePages>; 2],
-    pub(in crate::db) changed: BTreeSet<u32>,
+pub(crate) struct RelatedStates {
+    pub(crate) states: [Arc<dyn StatePages>; 2],
+    pub(crate) changed: BTreeSet<u32>,
 }
 
 impl VirtualDatabase {
@@ -87,7 +87,7 @@ impl Drop for VirtualDatabase {
 impl ScratchCopy {
     /// Copies a real database into `file`. A virtual one gets an overlay, and must not change
     /// while that exists.
-    pub(in crate::db) fn of(from: &Path, file: &Path) -> io::Result<Self> {
+    pub(crate) fn of(from: &Path, file: &Path) -> io::Result<Self> {
         let Some(origin) = find(from) else {
             File::open(from)?.copy_to(&File::create(file)?)?;
             return Ok(Self::File(file.to_owned()));
@@ -114,13 +114,13 @@ pub(crate) fn relate(paths: [&Path; 2], changed: impl IntoIterator<Item = u32>) 
 }
 
 /// `None` unless it is known in which pages the two databases differ.
-pub(in crate::db) fn related(paths: [&Path; 2]) -> Option<RelatedStates> {
+pub(crate) fn related(paths: [&Path; 2]) -> Option<RelatedStates> {
     let (one, other) = (find(paths[0])?, find(paths[1])?);
     Some(RelatedStates { changed: one.changed_pages(&other)?, states: [one, other] })
 }
 
 /// `None` for a real file.
-pub(in crate::db) fn pages_at(path: &Path) -> Option<Arc<dyn StatePages>> {
+pub(crate) fn pages_at(path: &Path) -> Option<Arc<dyn StatePages>> {
     Some(find(path)?)
 }
 

@@ -20,30 +20,30 @@ use crate::raft::EntryId;
 use crate::util::streams;
 
 /// The pages that a file had.
-pub(in crate::db) struct MemoryState {
+pub(crate) struct MemoryState {
     pages: Vec<Vec<u8>>,
-    pub(in crate::db) reads: AtomicU32,
+    pub(crate) reads: AtomicU32,
     /// The page that cannot be read, or 0.
     lost: AtomicU32,
 }
 
 impl MemoryState {
-    pub(in crate::db) fn of(path: &Path) -> Arc<Self> {
+    pub(crate) fn of(path: &Path) -> Arc<Self> {
         let page_bytes = inventory::form(path).unwrap().page_bytes as usize;
         let pages = fs::read(path).unwrap().chunks(page_bytes).map(Vec::from).collect();
         Arc::new(Self { pages, reads: 0.into(), lost: 0.into() })
     }
 
-    pub(in crate::db) fn shared(self: &Arc<Self>) -> Arc<dyn StatePages> {
+    pub(crate) fn shared(self: &Arc<Self>) -> Arc<dyn StatePages> {
         Arc::<Self>::clone(self)
     }
 
-    pub(in crate::db) fn changed(&self, other: &Self) -> impl Iterator<Item = u32> {
+    pub(crate) fn changed(&self, other: &Self) -> impl Iterator<Item = u32> {
         let pairs = self.pages.iter().zip(&other.pages).zip(1..);
         pairs.filter_map(|((one, other), number)| (one != other).then_some(number))
     }
 
-    pub(in crate::db) fn related(states: [&Arc<Self>; 2]) -> [VirtualDatabase; 2] {
+    pub(crate) fn related(states: [&Arc<Self>; 2]) -> [VirtualDatabase; 2] {
         let both = states.map(|state| VirtualDatabase::read_only(state.shared()));
         relate(both.each_ref().map(VirtualDatabase::path), states[0].changed(states[1]));
         both

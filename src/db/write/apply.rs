@@ -194,7 +194,7 @@ impl Applier {
 
     /// Runs the server's own `work` between batches, with the authorizer off. `work` must leave the
     /// connection in autocommit mode.
-    pub(in crate::db) fn as_trusted<T>(&mut self, work: impl FnOnce(&Connection) -> T) -> T {
+    pub(crate) fn as_trusted<T>(&mut self, work: impl FnOnce(&Connection) -> T) -> T {
         self.writer.meter.start(0);
         self.writer.authorizer.as_trusted(|| work(&self.writer.connection))
     }

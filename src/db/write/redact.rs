@@ -157,7 +157,7 @@ fn masked(token: Token<'_>) -> &str {
     if is_literal { "?" } else { token.text }
 }
 
-pub(in crate::db) fn is_variable(token: Token<'_>) -> bool {
+pub(crate) fn is_variable(token: Token<'_>) -> bool {
     token.kind == Kind::Value && !token.text.starts_with(|first: char| first.is_ascii_digit())
 }
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::refusal::{RefusalKind, RevertRefusal};
-use crate::db::diff::Difference;
+use crate::compare::Difference;
 use crate::db::revert::{DoubtCounts, RevertError, RevertTarget, TAKEN_BACK};
 
 #[derive(Debug, Default, Serialize, Deserialize)]

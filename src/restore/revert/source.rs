@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::refusal::{RevertFailure, RevertRefusal};
 use crate::command::{Command, Work, history};
-use crate::db::diff::Comparison;
+use crate::compare::Comparison;
 use crate::db::past::{LocalPast, PastKind};
 use crate::db::revert::{RevertTarget, SharedEntry};
 use crate::db::virtual_file::{self, ScratchCopy, VirtualDatabase};

@@ -9,7 +9,7 @@ use super::rehearsal::RevertRehearsal;
 use super::report::RevertReport;
 use super::requests::{RevertedRequests, is_same_request};
 use super::source::{HostResult, RevertHost, RevertSource};
-use crate::db::diff::report as differences;
+use crate::compare::report as differences;
 use crate::db::revert::{RevertDoubts, RevertError, RevertOptions, RevertPlan, RevertTarget};
 use crate::db::virtual_file::ScratchCopy;
 

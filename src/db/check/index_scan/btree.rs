@@ -13,7 +13,7 @@ use crate::db::files::header::{DatabaseHeader, HEADER_BYTES, TextEncoding};
 use crate::os::fs::File;
 
 /// Header offset of the number of reserved bytes per page.
-pub(in crate::db) const RESERVED_AT: usize = 20;
+pub(crate) const RESERVED_AT: usize = 20;
 
 /// The first byte of an interior page of an index.
 const INTERIOR: u8 = 2;
@@ -22,7 +22,7 @@ const INTERIOR: u8 = 2;
 const LEAF: u8 = 10;
 
 /// SQLite's cursors give up at 20 levels. A real tree has far fewer.
-pub(in crate::db) const DEPTH_MAX: usize = 18;
+pub(crate) const DEPTH_MAX: usize = 18;
 
 /// Only this much of an entry is read, which bounds the memory. Few keys are longer.
 const ENTRY_BYTES_MAX: usize = 256 << 10;
@@ -131,12 +131,12 @@ impl BtreeWalk<'_, '_> {
 }
 
 /// The longest record that a page of an index holds whole.
-pub(in crate::db) fn index_local_max(usable: usize) -> usize {
+pub(crate) fn index_local_max(usable: usize) -> usize {
     (usable - 12) * 64 / 255 - 23
 }
 
 /// How many of a record's `bytes` are in its cell. The others are in overflow pages.
-pub(in crate::db) fn local_bytes(bytes: usize, local_max: usize, usable: usize) -> usize {
+pub(crate) fn local_bytes(bytes: usize, local_max: usize, usable: usize) -> usize {
     if bytes <= local_max {
         return bytes;
     }

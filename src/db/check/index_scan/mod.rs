@@ -36,9 +36,9 @@ use super::error::LoadError;
 use super::untrusted::CheckCancellation;
 use crate::db::files::header::TextEncoding;
 
-pub(in crate::db) use self::btree::{DEPTH_MAX, RESERVED_AT, index_local_max, local_bytes};
+pub(crate) use self::btree::{DEPTH_MAX, RESERVED_AT, index_local_max, local_bytes};
 pub(super) use self::plan::filter_of;
-pub(in crate::db) use self::record::{IndexRecord, record_values, utf8};
+pub(crate) use self::record::{IndexRecord, record_values, utf8};
 
 /// A scan reads each page once, so a larger cache would only take memory.
 const SMALL_CACHE: &str = "PRAGMA cache_size=-128";

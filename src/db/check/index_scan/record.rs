@@ -26,7 +26,7 @@ enum RecordField {
 
 /// The columns that order an entry. It is reused, so that a scan does not allocate for each entry.
 #[derive(Default)]
-pub(in crate::db) struct IndexRecord {
+pub(crate) struct IndexRecord {
     bytes: Vec<u8>,
     fields: Vec<RecordField>,
 }
@@ -54,7 +54,7 @@ impl IndexRecord {
     }
 
     /// The first `columns` of a record, if `bytes` hold them.
-    pub(in crate::db) fn beginning(bytes: &[u8], columns: usize) -> Option<Self> {
+    pub(crate) fn beginning(bytes: &[u8], columns: usize) -> Option<Self> {
         let mut record = Self::default();
         record.decode(bytes, columns).ok().and(Some(record))
     }
@@ -73,7 +73,7 @@ impl IndexRecord {
         Ok(types.is_empty() && at == bytes.len())
     }
 
-    pub(in crate::db) fn values(&self) -> impl Iterator<Item = ValueRef<'_>> {
+    pub(crate) fn values(&self) -> impl Iterator<Item = ValueRef<'_>> {
         self.fields.iter().map(|field| field.value(&self.bytes))
     }
 
@@ -115,7 +115,7 @@ impl RecordField {
 }
 
 /// All values of a whole record of any size, unless it is malformed.
-pub(in crate::db) fn record_values(bytes: &[u8]) -> Option<Vec<ValueRef<'_>>> {
+pub(crate) fn record_values(bytes: &[u8]) -> Option<Vec<ValueRef<'_>>> {
     let (mut rest, mut values) = (bytes, Vec::new());
     let mut at = varint(&mut rest).ok()?;
     let types = bytes.get(bytes.len() - rest.len()..at)?;
@@ -257,7 +257,7 @@ fn trimmed(text: &[u8]) -> &[u8] {
 }
 
 /// Converts valid UTF-16.
-pub(in crate::db) fn utf8(text: &[u8], encoding: TextEncoding) -> Option<Vec<u8>> {
+pub(crate) fn utf8(text: &[u8], encoding: TextEncoding) -> Option<Vec<u8>> {
     let (units, []) = text.as_chunks() else { return None };
     let unit =
         if encoding == TextEncoding::Utf16Big { u16::from_be_bytes } else { u16::from_le_bytes };

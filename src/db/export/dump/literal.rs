@@ -29,7 +29,7 @@ pub(crate) fn literal_of<'v>(value: impl Into<ValueRef<'v>>) -> String {
     String::from_utf8(text).expect("other bytes are written in hexadecimal")
 }
 
-pub(in crate::db) fn push_value(out: &mut Vec<u8>, value: ValueRef<'_>) {
+pub(crate) fn push_value(out: &mut Vec<u8>, value: ValueRef<'_>) {
     match value {
         ValueRef::Null => out.extend_from_slice(b"NULL"),
         ValueRef::Integer(number) => push_integer(out, number),

@@ -40,7 +40,7 @@ use crate::memory::{MemoryJob, MemoryTimeout};
 pub(in crate::db) use column::lossy;
 pub(in crate::db) use loose::LoosenedTable;
 pub(crate) use module::ShadowTables;
-pub(in crate::db) use module::{RowStorage, VirtualModule};
+pub(crate) use module::{RowStorage, VirtualModule};
 pub(in crate::db) use schema_sql::with_writable_schema;
 pub(crate) use schema_sql::{quote, terminator};
 

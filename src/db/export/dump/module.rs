@@ -53,15 +53,15 @@ impl ShadowTables {
 
 /// A virtual table's module and arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::db) struct VirtualModule {
+pub(crate) struct VirtualModule {
     /// In lower case.
-    pub(in crate::db) name: String,
+    pub(crate) name: String,
     arguments: Vec<String>,
 }
 
 /// Where the rows of a virtual table are.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::db) enum RowStorage {
+pub(crate) enum RowStorage {
     /// In the table itself.
     Own,
     /// In the named table, from which the index can be rebuilt.
@@ -76,7 +76,7 @@ pub(in crate::db) enum RowStorage {
 
 impl VirtualModule {
     /// Reads the text of a `CREATE VIRTUAL TABLE`.
-    pub(in crate::db) fn parse(sql: &str) -> Option<Self> {
+    pub(crate) fn parse(sql: &str) -> Option<Self> {
         let mut tokens = Tokens::of(sql);
         tokens.find(|token| token.is_word("USING"))?;
         let name = tokens.find(|token| token.kind != Kind::Blank)?;
@@ -85,7 +85,7 @@ impl VirtualModule {
         Some(Self { name, arguments })
     }
 
-    pub(in crate::db) fn storage(&self) -> RowStorage {
+    pub(crate) fn storage(&self) -> RowStorage {
         match self.name.as_str() {
             "fts4" | "fts5" => match self.option("content") {
                 None => RowStorage::Own,
@@ -135,7 +135,7 @@ impl VirtualModule {
         }
     }
 
-    pub(in crate::db) fn shadow_suffixes(&self) -> Vec<&'static str> {
+    pub(crate) fn shadow_suffixes(&self) -> Vec<&'static str> {
         let (mut suffixes, has_sizes) = match self.name.as_str() {
             "fts3" => (vec!["segments", "segdir", "stat"], false),
             "fts4" => (vec!["segments", "segdir", "stat"], self.option("matchinfo").is_none()),

@@ -6,7 +6,7 @@ use super::super::error::{RevertConflict, RevertError};
 use super::super::plan::RevertPlan;
 use super::ledger::{LedgerTable, RowLedger};
 use super::triggers::TriggerEffect;
-use crate::db::diff::{Change, Comparison};
+use crate::compare::{Change, Comparison};
 use crate::db::export::dump::literal::quote_name;
 
 const CREATE: &str = "DROP TABLE IF EXISTS temp.quorlite_suspects;

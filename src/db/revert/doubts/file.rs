@@ -14,9 +14,10 @@ use super::super::hidden::StatementList;
 use super::super::staging::{TableShape, staged, values};
 use super::super::suspects::RowVersion;
 use super::ledger::{LedgerTable, RowLedger};
+use crate::compare;
+use crate::compare::schema::FileSchema;
 use crate::db::export::dump::literal::{literal_of, quote_name};
-use crate::db::schema::FileSchema;
-use crate::db::{diff, temporary_vfs};
+use crate::db::temporary_vfs;
 use crate::os::fs;
 use crate::storage::checked_file::CheckedFile;
 
@@ -44,7 +45,7 @@ pub(super) fn write(
     fs::remove_file(path).ok();
     let checked = temporary_vfs::create(path)?;
     let file = Connection::open(path)?;
-    diff::limit_cache(&file, "main")?;
+    compare::limit_cache(&file, "main")?;
     file.execute_batch(BEGINNING)?;
     for statement in statements.in_order() {
         file.execute("INSERT INTO statements VALUES(?,?,nullif(?,''))", statement)?;
@@ -52,8 +53,8 @@ pub(super) fn write(
     if let Some(ledger) = ledger {
         // A restore has rehearsed on the seen state, though not on the rows that stay.
         ledger.connection.execute_batch("DETACH other")?;
-        diff::attach(&ledger.connection, &ledger.seen, "other")?;
-        let live = diff::open(live)?;
+        compare::attach(&ledger.connection, &ledger.seen, "other")?;
+        let live = compare::open(live)?;
         for table in &ledger.tables {
             if ledger.staying(table)? > 0 {
                 write_table(&file, ledger, table, &live)?;

@@ -11,11 +11,11 @@ use super::super::error::RevertError;
 use super::super::plan::RevertPlan;
 use super::super::staging::{TableShape, staged};
 use super::super::suspects::RowVersion;
+use crate::compare::schema::{FileSchema, KeyPart};
+use crate::compare::{self, Purpose};
 use crate::db::check::untrusted::harden;
-use crate::db::diff::{self, Purpose};
 use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::literal_of;
-use crate::db::schema::{FileSchema, KeyPart};
 use crate::db::virtual_file::ScratchCopy;
 
 pub(super) struct RowLedger {
@@ -65,7 +65,7 @@ pub(super) fn open_copy(copy: &ScratchCopy) -> rusqlite::Result<Connection> {
     connection.execute_batch(
         "PRAGMA journal_mode=OFF; PRAGMA synchronous=OFF; PRAGMA foreign_keys=OFF",
     )?;
-    ["main", "temp"].iter().try_for_each(|schema| diff::limit_cache(&connection, schema))?;
+    ["main", "temp"].iter().try_for_each(|schema| compare::limit_cache(&connection, schema))?;
     Ok(connection)
 }
 
@@ -75,7 +75,7 @@ impl RowLedger {
         let (preview, copy) = (&plan.preview, ScratchCopy::of(&plan.states[0], file)?);
         let connection = open_copy(&copy)?;
         for (version, path) in RowVersion::BOTH.iter().zip(&plan.states) {
-            diff::attach(&connection, path, version.schema())?;
+            compare::attach(&connection, path, version.schema())?;
         }
         let only_adds = preview.purpose == Purpose::Missing;
         let is_planned =

@@ -5,7 +5,7 @@ use rusqlite::ErrorCode;
 use super::super::staging::{differs, portions, same, staged};
 use super::super::suspects::RowVersion::{Old, Wrong};
 use super::ledger::{LedgerTable, RowLedger};
-use crate::db::changed_rows::RowFilter;
+use crate::compare::changed_rows::RowFilter;
 
 /// A trigger may change a row that was patched already. Chains of triggers are far shorter.
 const PASSES_MAX: usize = 16;

@@ -11,8 +11,8 @@ use super::file;
 use super::ledger::{RowLedger, open_copy};
 use super::ties::RowTies;
 use super::triggers::{self, TriggerEffect};
-use crate::db::diff::{self, Change};
-use crate::db::schema::SchemaObject;
+use crate::compare::schema::SchemaObject;
+use crate::compare::{self, Change};
 use crate::db::virtual_file::ScratchCopy;
 use crate::storage::checked_file::CheckedFile;
 
@@ -68,7 +68,7 @@ impl RevertDoubts {
         {
             return Ok(false);
         }
-        let live = diff::open(live)?;
+        let live = compare::open(live)?;
         let is_back = |it: &&SchemaObject| {
             was_dropped("table", &it.owner)
                 && preview.old.find(&it.kind, &it.name).is_none()

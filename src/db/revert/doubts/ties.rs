@@ -7,9 +7,9 @@ use super::super::plan::RevertPlan;
 use super::super::suspects::RowVersion::{self, Old, Wrong};
 use super::ledger::{LedgerTable, RowLedger};
 use super::triggers::{EffectKind, TriggerEffect};
-use crate::db::diff::{Comparison, Purpose};
+use crate::compare::schema::{FileSchema, quoted_names};
+use crate::compare::{Comparison, Purpose};
 use crate::db::export::dump::literal::literal_of;
-use crate::db::schema::{FileSchema, quoted_names};
 
 /// Each pass reads the lists again. Only a long chain of rows needs more, and then all rows stay.
 const PASSES_MAX: usize = 1_000;

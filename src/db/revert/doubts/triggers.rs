@@ -15,8 +15,8 @@ use super::super::later_writes::{KeyReuse, LaterWrites};
 use super::super::plan::RevertPlan;
 use super::super::staging::differ;
 use super::ledger::RowLedger;
+use crate::compare::schema::{FileSchema, WriteStatement, WriteVerb};
 use crate::db::export::dump::literal::quote_name;
-use crate::db::schema::{FileSchema, WriteStatement, WriteVerb};
 
 /// The relative error that a sum of real numbers may have, because its terms have another order.
 const ROUNDING_MAX: f64 = 1e-9;

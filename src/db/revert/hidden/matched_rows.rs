@@ -13,11 +13,11 @@ use super::super::staging::values;
 use super::candidates::{ReplayCandidate, is_volatile, tokens_of};
 use super::table_changes::{TableChanges, has_query};
 use crate::command::{history, parse_statements};
-use crate::db::diff::{self, Comparison};
+use crate::compare::schema::{FileSchema, WriteStatement, name_of, top_level};
+use crate::compare::{self, Comparison};
 use crate::db::export::dump::literal::literal_of;
 use crate::db::past::LocalPast;
 use crate::db::run::bind::Bindings;
-use crate::db::schema::{FileSchema, WriteStatement, name_of, top_level};
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::lexer::{Token, Tokens};
 use crate::db::sql::splitter::Splitter;
@@ -181,7 +181,7 @@ impl FilteredWrite<'_> {
             return Some(String::new());
         }
         for (side, name) in [(&self.preview.new, "wanted"), (&self.preview.old, "seen")] {
-            diff::attach(&state.connection, Path::new(side.connection.path()?), name).ok()?;
+            compare::attach(&state.connection, Path::new(side.connection.path()?), name).ok()?;
         }
         // A name with its schema means the table itself.
         (!read.contains("main")).then(|| format!("WITH {} ", tables.join(",")))

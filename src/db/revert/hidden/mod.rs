@@ -34,7 +34,7 @@ pub(super) use table_changes::TableChanges;
 use super::error::RevertError;
 use super::later_writes::LaterWrites;
 use super::staging::{StagingTable, staged};
-use crate::db::diff::Comparison;
+use crate::compare::Comparison;
 use candidates::ReplayCandidate;
 use origins::ReplayedColumn;
 

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::super::staging::{TableShape, same};
-use crate::db::diff::{Change, Comparison};
+use crate::compare::schema::{
+    Formula, SchemaObject, WriteStatement, WriteVerb, name_of, top_level,
+};
+use crate::compare::{Change, Comparison};
 use crate::db::export::dump::RowStorage;
 use crate::db::export::dump::literal::quote_name;
-use crate::db::schema::{Formula, SchemaObject, WriteStatement, WriteVerb, name_of, top_level};
 use crate::db::sql::lexer::{Kind, Token};
 
 /// Quoted names of columns, in lower case.

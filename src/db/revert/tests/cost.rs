@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use super::{RevertOptions, RevertScenario};
-use crate::db::diff::Comparison;
+use crate::compare::Comparison;
 use crate::db::virtual_file::VirtualDatabase;
 use crate::db::virtual_file::tests::MemoryState;
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use serde_json::json;
 
 use super::{RevertError, RevertOptions, RevertPlan, SHOP, run};
-use crate::db::diff::Comparison;
+use crate::compare::Comparison;
 use crate::db::revert::RevertDoubts;
 use crate::db::virtual_file::VirtualDatabase;
 use crate::db::virtual_file::tests::MemoryState;

@@ -109,9 +109,7 @@ unsafe fn attach(content: FileStorage, file: *mut ffi::sqlite3_file) {
 
 /// Runs SQL, and fails if one of these files has failed. SQLite reports no error of a rollback. It
 /// leaves the rest to the next reader of the journal, and these journals have none.
-pub(in crate::db) fn unless_files_fail<T>(
-    work: impl FnOnce() -> Result<T, Fault>,
-) -> Result<T, Fault> {
+pub(crate) fn unless_files_fail<T>(work: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
     FAILURE.set(None);
     match (work(), FAILURE.take()) {
         // Half a rollback can look like a damaged database.

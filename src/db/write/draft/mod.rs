@@ -25,11 +25,10 @@ use crate::db::cache::{CacheVersion, WriteBackCache};
 use crate::db::files::header::WAL_BYTES;
 use crate::{memory, os};
 
-pub(in crate::db) use file::{
-    DraftFiles, FILE_BYTES, PagedFiles, open, open_temporary, unless_files_fail,
-};
+pub(crate) use file::unless_files_fail;
+pub(in crate::db) use file::{DraftFiles, FILE_BYTES, PagedFiles, open, open_temporary};
 pub(in crate::db) use paged_file::PagedFile;
-pub(in crate::db) use scratch::SpooledFile;
+pub(crate) use scratch::SpooledFile;
 pub(crate) use scratch::counting_spills;
 
 /// Already applied pages kept in the overlay, because later requests often change them again.

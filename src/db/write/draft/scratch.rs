@@ -26,7 +26,7 @@ pub(crate) fn counting_spills<T>(work: impl FnOnce() -> T) -> (T, u64) {
 }
 
 /// Random-access temporary storage.
-pub(in crate::db) struct SpooledFile {
+pub(crate) struct SpooledFile {
     /// The folder for the spill file.
     folder: PathBuf,
     memory: Vec<u8>,
@@ -37,7 +37,7 @@ pub(in crate::db) struct SpooledFile {
 }
 
 impl SpooledFile {
-    pub(in crate::db) fn new(folder: &Path) -> Self {
+    pub(crate) fn new(folder: &Path) -> Self {
         let memory_bytes_max = memory::scaled(MEMORY_BYTES_MAX);
         let counted = LACKING.get().map(|_| 0);
         Self {
@@ -134,7 +134,7 @@ impl SpooledFile {
     }
 
     /// Returns a reader positioned at the start.
-    pub(in crate::db) fn reader(&self) -> io::BufReader<SpooledReader<'_>> {
+    pub(crate) fn reader(&self) -> io::BufReader<SpooledReader<'_>> {
         io::BufReader::with_capacity(BUFFER_BYTES, SpooledReader { scratch: self, at: 0 })
     }
 
@@ -162,7 +162,7 @@ impl Write for SpooledFile {
 }
 
 /// A sequential reader of a `SpooledFile`.
-pub(in crate::db) struct SpooledReader<'s> {
+pub(crate) struct SpooledReader<'s> {
     scratch: &'s SpooledFile,
     at: u64,
 }

@@ -15,7 +15,7 @@
 //! | `walk` | walks one b-tree in both states |
 //! | `rows` | the keys that differ, and the SQL that selects them |
 
-pub(super) mod btree;
+pub(crate) mod btree;
 mod parents;
 mod rows;
 #[cfg(test)]
@@ -36,8 +36,8 @@ use self::walk::PairWalk;
 use crate::db::state_pages::StatePages;
 use crate::memory;
 
-pub(in crate::db) use self::btree::take_varint;
-pub(in crate::db) use self::rows::{ChangedRow, Presence, RowFilter, RowKey, TableRows};
+pub(crate) use self::btree::take_varint;
+pub(crate) use self::rows::{ChangedRow, Presence, RowFilter, RowKey, TableRows};
 
 /// Memory for the keys of one comparison: about 50,000 row ids. With more, a scan costs little
 /// beside the work on the rows themselves.
@@ -48,7 +48,7 @@ const KEYS_BYTES_MIN: usize = 1 << 20;
 
 /// Compares states. It is fastest if each call begins with the second state of the last.
 #[derive(Default)]
-pub(in crate::db) struct RowFinder {
+pub(crate) struct RowFinder {
     parents: PageParents,
     trees: Arc<SchemaTrees>,
     /// Its key is random, so two records have one hash with a chance of one in 2^64.
@@ -56,8 +56,8 @@ pub(in crate::db) struct RowFinder {
 }
 
 /// How the tables of two states differ.
-pub(in crate::db) struct ChangedRows {
-    pub(in crate::db) is_schema_changed: bool,
+pub(crate) struct ChangedRows {
+    pub(crate) is_schema_changed: bool,
     /// By name in lower case.
     tables: BTreeMap<String, TableRows>,
     trees: Arc<SchemaTrees>,
@@ -66,7 +66,7 @@ pub(in crate::db) struct ChangedRows {
 impl RowFinder {
     /// The pages that both states have must be equal unless they are in `changed`. `wants` picks
     /// tables by their names in lower case.
-    pub(in crate::db) fn compare(
+    pub(crate) fn compare(
         &mut self,
         states: [&Arc<dyn StatePages>; 2],
         changed: &BTreeSet<u32>,
@@ -144,12 +144,12 @@ fn walk_all(
 }
 
 impl ChangedRows {
-    pub(in crate::db) fn of(&self, table: &str) -> &TableRows {
+    pub(crate) fn of(&self, table: &str) -> &TableRows {
         self.tables.get(&table.to_ascii_lowercase()).unwrap_or(&TableRows::Any)
     }
 
     /// The tables of which only known rows differ, by name in lower case.
-    pub(in crate::db) fn filters(&self) -> impl Iterator<Item = (&str, RowFilter)> {
+    pub(crate) fn filters(&self) -> impl Iterator<Item = (&str, RowFilter)> {
         self.trees.by_root.values().flatten().filter_map(|table| match self.of(&table.name) {
             TableRows::Only(rows) => Some((&*table.name, RowFilter::of_rows(&table.key, rows))),
             TableRows::Any => None,

@@ -8,9 +8,9 @@ use std::sync::atomic::Ordering;
 use rusqlite::Connection;
 
 use super::{ChangedRow, Presence, RowFinder, RowKey, TableRows};
-use crate::db::diff::Comparison;
-use crate::db::diff::tests::Dice;
-use crate::db::export::dump::literal::literal_of;
+use crate::compare::Comparison;
+use crate::compare::tests::Dice;
+use crate::db::dump::literal::literal_of;
 use crate::db::state_pages::StatePages as _;
 use crate::db::virtual_file::VirtualDatabase;
 use crate::db::virtual_file::tests::MemoryState;

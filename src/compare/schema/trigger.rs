@@ -2,26 +2,26 @@
 
 use std::collections::BTreeSet;
 
-use super::statement::{VERBS, WriteStatement, WriteVerb};
-use super::tokens::{is_any, name_of, words};
 use super::{FileSchema, SchemaObject};
-use crate::db::sql::lexer::{Token, Tokens};
+use crate::db::lexer::{Token, Tokens};
+use crate::db::statement::{VERBS, WriteStatement, WriteVerb};
+use crate::db::tokens::{is_any, name_of, words};
 
 /// The parts of a `CREATE TRIGGER`.
-pub(in crate::db) struct Trigger<'e> {
-    pub(in crate::db) object: &'e SchemaObject,
+pub(crate) struct Trigger<'e> {
+    pub(crate) object: &'e SchemaObject,
     /// The kind of write that fires it.
-    pub(in crate::db) event: WriteVerb,
+    pub(crate) event: WriteVerb,
     /// The text up to and with BEGIN.
     head: String,
     /// The tokens from WHEN on, without blanks.
-    pub(in crate::db) condition: Vec<Token<'e>>,
+    pub(crate) condition: Vec<Token<'e>>,
     /// The statements that write.
-    pub(in crate::db) steps: Vec<WriteStatement<'e>>,
+    pub(crate) steps: Vec<WriteStatement<'e>>,
 }
 
 impl<'e> Trigger<'e> {
-    pub(in crate::db) fn of(object: &'e SchemaObject) -> Option<Self> {
+    pub(crate) fn of(object: &'e SchemaObject) -> Option<Self> {
         if object.kind != "trigger" {
             return None;
         }
@@ -42,21 +42,18 @@ impl<'e> Trigger<'e> {
         })
     }
 
-    pub(in crate::db) fn steps_to(
-        &self,
-        target: &str,
-    ) -> impl Iterator<Item = &WriteStatement<'e>> {
+    pub(crate) fn steps_to(&self, target: &str) -> impl Iterator<Item = &WriteStatement<'e>> {
         self.steps.iter().filter(move |step| step.target == target)
     }
 
     /// Whether the condition or a statement that writes to `target` may read `table`.
-    pub(in crate::db) fn mentions(&self, target: &str, table: &str) -> bool {
+    pub(crate) fn mentions(&self, target: &str, table: &str) -> bool {
         let mut tokens = self.steps_to(target).flat_map(|step| &step.rest).chain(&self.condition);
         tokens.any(|token| name_of(token).is_some_and(|name| name == table))
     }
 
     /// The definition with only some of its statements.
-    pub(in crate::db) fn reduced(&self, keeps: impl Fn(&WriteStatement<'e>) -> bool) -> String {
+    pub(crate) fn reduced(&self, keeps: impl Fn(&WriteStatement<'e>) -> bool) -> String {
         let steps = self.steps.iter().filter(|step| keeps(step));
         let body: String = steps.map(|step| step.text.clone() + ";").collect();
         format!("{}{body} END", self.head)
@@ -64,19 +61,16 @@ impl<'e> Trigger<'e> {
 }
 
 impl FileSchema {
-    pub(in crate::db) fn triggers(&self) -> impl Iterator<Item = Trigger<'_>> {
+    pub(crate) fn triggers(&self) -> impl Iterator<Item = Trigger<'_>> {
         self.objects.iter().filter_map(Trigger::of)
     }
 
-    pub(in crate::db) fn triggers_writing_to(
-        &self,
-        target: &str,
-    ) -> impl Iterator<Item = Trigger<'_>> {
+    pub(crate) fn triggers_writing_to(&self, target: &str) -> impl Iterator<Item = Trigger<'_>> {
         self.triggers().filter(move |trigger| trigger.steps_to(target).next().is_some())
     }
 
     /// The tables whose triggers write to `target`, directly or through views.
-    pub(in crate::db) fn sources_of(&self, target: &str) -> BTreeSet<String> {
+    pub(crate) fn sources_of(&self, target: &str) -> BTreeSet<String> {
         let (mut found, mut open) = (BTreeSet::new(), vec![target.to_owned()]);
         while let Some(target) = open.pop() {
             for owner in self.triggers_writing_to(&target).map(|trigger| &trigger.object.owner) {

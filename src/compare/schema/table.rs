@@ -4,43 +4,43 @@ use rusqlite::{Connection, Result};
 
 use super::row_pairs::RowPairs;
 use super::{FileSchema, SchemaObject};
-use crate::db::changed_rows::RowFilter;
-use crate::db::export::dump::literal::quote_name;
+use crate::compare::changed_rows::RowFilter;
+use crate::db::dump::literal::quote_name;
 
 /// Aliases for the row id. A column with the same name hides an alias.
 const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
 
 /// A table in one file. All names are quoted for SQL.
-pub(in crate::db) struct TableInfo<'s> {
-    pub(in crate::db) connection: &'s Connection,
-    pub(in crate::db) name: String,
+pub(crate) struct TableInfo<'s> {
+    pub(crate) connection: &'s Connection,
+    pub(crate) name: String,
     /// The columns that take a value. Generated columns follow from them.
-    pub(in crate::db) columns: Vec<String>,
+    pub(crate) columns: Vec<String>,
     /// The primary key. It is empty if there is none, or if a row has NULL in it.
-    pub(in crate::db) key: Vec<KeyPart>,
+    pub(crate) key: Vec<KeyPart>,
     /// The name of the row id, if there is one and no column holds it.
-    pub(in crate::db) rowid: Option<&'static str>,
+    pub(crate) rowid: Option<&'static str>,
     /// The columns that an UPDATE may not set, because another row may still hold the new value.
-    pub(in crate::db) unique: Vec<String>,
+    pub(crate) unique: Vec<String>,
     /// Whether a constraint says ON CONFLICT, and so may drop a row silently.
-    pub(in crate::db) resolves_conflicts: bool,
+    pub(crate) resolves_conflicts: bool,
     /// Whether the key is the row id, which SQLite chooses for a new row.
-    pub(in crate::db) is_numbered: bool,
+    pub(crate) is_numbered: bool,
     /// Set if row ids may have moved. The flag says whether this is the second file.
-    pub(in crate::db) row_pairs: Option<(&'s RowPairs, bool)>,
+    pub(crate) row_pairs: Option<(&'s RowPairs, bool)>,
     /// The rows that may differ on the other side of its comparison. `None` if any may.
-    pub(in crate::db) changed: Option<&'s RowFilter>,
+    pub(crate) changed: Option<&'s RowFilter>,
 }
 
 #[derive(Clone)]
-pub(in crate::db) struct KeyPart {
-    pub(in crate::db) column: String,
+pub(crate) struct KeyPart {
+    pub(crate) column: String,
     /// A COLLATE clause, or nothing. The key's collation may differ from the column's.
-    pub(in crate::db) collate: String,
+    pub(crate) collate: String,
 }
 
 impl<'s> TableInfo<'s> {
-    pub(in crate::db) fn read(schema: &'s FileSchema, object: &SchemaObject) -> Result<Self> {
+    pub(crate) fn read(schema: &'s FileSchema, object: &SchemaObject) -> Result<Self> {
         let connection = &schema.connection;
         let names = |filter: &str| -> Result<Vec<String>> {
             let sql =
@@ -117,7 +117,7 @@ impl<'s> TableInfo<'s> {
     }
 
     /// What identifies a row of this table in `other`. It is empty if nothing does.
-    pub(in crate::db) fn key_towards(&self, other: &Self) -> Vec<KeyPart> {
+    pub(crate) fn key_towards(&self, other: &Self) -> Vec<KeyPart> {
         let columns = |table: &Self| -> Vec<String> {
             table.key.iter().map(|part| part.column.to_ascii_lowercase()).collect()
         };
@@ -128,17 +128,17 @@ impl<'s> TableInfo<'s> {
     }
 
     /// The columns that `other` has too.
-    pub(in crate::db) fn shared_with(&self, other: &TableInfo<'_>) -> Vec<String> {
+    pub(crate) fn shared_with(&self, other: &TableInfo<'_>) -> Vec<String> {
         self.columns.iter().filter(|column| other.has(column)).cloned().collect()
     }
 
-    pub(in crate::db) fn has(&self, column: &str) -> bool {
+    pub(crate) fn has(&self, column: &str) -> bool {
         self.columns.iter().any(|own| own.eq_ignore_ascii_case(column))
     }
 }
 
 impl KeyPart {
-    pub(in crate::db) fn plain(column: &str) -> Self {
+    pub(crate) fn plain(column: &str) -> Self {
         Self { column: column.to_owned(), collate: String::new() }
     }
 }

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use super::DiffError;
-use crate::db::changed_rows::{ChangedRow, Presence, RowFilter, RowFinder, RowKey, TableRows};
-use crate::db::export::dump::RowStorage;
-use crate::db::export::dump::literal::quote_name;
-use crate::db::schema::{FileSchema, SchemaObject, TableFilters};
+use crate::compare::changed_rows::{ChangedRow, Presence, RowFilter, RowFinder, RowKey, TableRows};
+use crate::compare::schema::{FileSchema, SchemaObject, TableFilters};
+use crate::db::dump::RowStorage;
+use crate::db::dump::literal::quote_name;
 use crate::db::virtual_file::{self, RelatedStates};
 
 /// Finds the filters outside of which two databases have the same rows.

@@ -8,7 +8,7 @@ use rusqlite::Connection;
 
 use super::btree::{BtreeError, BtreeReader};
 use super::rows::FilterColumn;
-use crate::db::check::load::open_untrusted;
+use crate::db::load::open_untrusted;
 use crate::db::virtual_file::VirtualDatabase;
 
 /// The root page of the schema table.

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use rusqlite::types::ValueRef;
 
-use crate::db::check::index_scan::IndexRecord;
-use crate::db::export::dump::literal::literal_of;
-use crate::db::files::header::TextEncoding;
+use crate::db::dump::literal::literal_of;
+use crate::db::header::TextEncoding;
+use crate::db::index_scan::IndexRecord;
 
 /// The memory that a row takes in the map.
 const ROW_BYTES: usize = 80;
@@ -16,7 +16,7 @@ const LITERAL_BYTES: usize = 200;
 
 /// The rows of a table that differ between two states.
 #[derive(Debug)]
-pub(in crate::db) enum TableRows {
+pub(crate) enum TableRows {
     /// In the order of [`RowKey`].
     Only(Vec<ChangedRow>),
     /// The table is virtual, or was created, dropped, redefined or moved, or too many rows differ.
@@ -25,14 +25,14 @@ pub(in crate::db) enum TableRows {
 
 /// A row whose stored record differs. Its values may still be equal.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::db) struct ChangedRow {
-    pub(in crate::db) key: RowKey,
-    pub(in crate::db) presence: Presence,
+pub(crate) struct ChangedRow {
+    pub(crate) key: RowKey,
+    pub(crate) presence: Presence,
 }
 
 /// What orders the b-tree of a table.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::db) enum RowKey {
+pub(crate) enum RowKey {
     Rowid(i64),
     /// The primary key of a table without row ids, as SQL literals.
     Primary(Vec<String>),
@@ -40,7 +40,7 @@ pub(in crate::db) enum RowKey {
 
 /// Which of two states have a row or a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::db) enum Presence {
+pub(crate) enum Presence {
     First,
     Second,
     Both,
@@ -51,7 +51,7 @@ pub(super) type FilterColumn = (String, String);
 
 /// Selects rows by their values in some columns, in a way that an index can serve.
 #[derive(Clone, Default)]
-pub(in crate::db) struct RowFilter {
+pub(crate) struct RowFilter {
     key: Vec<FilterColumn>,
     /// The query for the values. `None` selects nothing.
     query: Option<String>,
@@ -67,7 +67,7 @@ pub(super) struct RowCollector {
 }
 
 impl Presence {
-    pub(in crate::db) fn includes(self, side: Self) -> bool {
+    pub(crate) fn includes(self, side: Self) -> bool {
         self == side || self == Self::Both
     }
 }
@@ -88,13 +88,13 @@ impl RowKey {
 
 impl RowFilter {
     /// Each of `rows` lists one literal for each column.
-    pub(in crate::db) fn new(key: &[FilterColumn], rows: &[String]) -> Self {
+    pub(crate) fn new(key: &[FilterColumn], rows: &[String]) -> Self {
         let query = || format!("SELECT * FROM (VALUES({}))", rows.join("),("));
         Self { key: key.to_vec(), query: (!rows.is_empty()).then(query) }
     }
 
     /// If the query has several columns, the first must be named `column1`.
-    pub(in crate::db) fn of_query(key: &[FilterColumn], query: String) -> Self {
+    pub(crate) fn of_query(key: &[FilterColumn], query: String) -> Self {
         Self { key: key.to_vec(), query: Some(query) }
     }
 
@@ -108,12 +108,12 @@ impl RowFilter {
         Self::of_query(key, query)
     }
 
-    pub(in crate::db) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.query.is_none()
     }
 
     /// The SQL condition. `prefix` is an alias with its dot, or nothing.
-    pub(in crate::db) fn on(&self, prefix: &str) -> String {
+    pub(crate) fn on(&self, prefix: &str) -> String {
         let Some(query) = &self.query else { return "0".to_owned() };
         let columns: Vec<_> =
             self.key.iter().map(|(name, collate)| format!("{prefix}{name}{collate}")).collect();

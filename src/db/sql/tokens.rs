@@ -3,7 +3,7 @@
 use crate::db::sql::lexer::{Kind, Token};
 
 /// The positions of the tokens that stand in no parentheses.
-pub(in crate::db) fn top_level(tokens: &[Token<'_>]) -> impl Iterator<Item = usize> {
+pub(crate) fn top_level(tokens: &[Token<'_>]) -> impl Iterator<Item = usize> {
     let mut depth = 0_usize;
     (0..tokens.len()).filter(move |at| {
         let is_outer = depth == 0;
@@ -14,22 +14,22 @@ pub(in crate::db) fn top_level(tokens: &[Token<'_>]) -> impl Iterator<Item = usi
 }
 
 /// The `row` of `row.column`, where `at` is the position of the column.
-pub(super) fn qualifier_of<'t, 'e>(tokens: &'t [Token<'e>], at: usize) -> Option<&'t Token<'e>> {
+pub(crate) fn qualifier_of<'t, 'e>(tokens: &'t [Token<'e>], at: usize) -> Option<&'t Token<'e>> {
     match &tokens[..at] {
         [.., row, dot] if dot.is_sign(".") => Some(row),
         _ => None,
     }
 }
 
-pub(super) fn is_any(token: &Token<'_>, words: &[&str]) -> bool {
+pub(crate) fn is_any(token: &Token<'_>, words: &[&str]) -> bool {
     words.iter().any(|word| token.is_word(word))
 }
 
 /// The name that a token stands for, in lower case.
-pub(in crate::db) fn name_of(token: &Token<'_>) -> Option<String> {
+pub(crate) fn name_of(token: &Token<'_>) -> Option<String> {
     token.unquoted().map(|name| name.to_ascii_lowercase())
 }
 
-pub(super) fn words<'e>(tokens: &[Token<'e>]) -> impl Iterator<Item = Token<'e>> {
+pub(crate) fn words<'e>(tokens: &[Token<'e>]) -> impl Iterator<Item = Token<'e>> {
     tokens.iter().copied().filter(|token| token.kind != Kind::Blank)
 }

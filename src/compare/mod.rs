@@ -9,18 +9,22 @@
 //! | `report` | the differences as text and as JSON |
 //! | `narrowing` | leaves out the rows on unchanged pages of two virtual databases |
 //! | `rows` | pairs the rows of a table, and counts or writes their differences |
+//! | `changed_rows/` | the rows in which two states differ, from their changed pages |
+//! | `schema/` | the tables, keys and triggers of a file |
 
+pub(crate) mod changed_rows;
 mod comparison;
 mod narrowing;
 pub(crate) mod report;
-pub(super) mod rows;
+pub(crate) mod rows;
+pub(crate) mod schema;
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;
 
 use std::io;
 
 pub use comparison::{Change, Comparison, Difference, Number, Purpose};
-pub(super) use comparison::{attach, limit_cache, open};
+pub(crate) use comparison::{attach, limit_cache, open};
 pub use rows::{Counts, Tally};
 
 /// Why two files were not compared, or their SQL was not written.
@@ -39,7 +43,7 @@ pub enum DiffError {
 
 impl DiffError {
     /// Names the table that could not be read.
-    pub(in crate::db) fn at(self, table: &str) -> Self {
+    pub(crate) fn at(self, table: &str) -> Self {
         let Self::Unreadable(why) = self else { return self };
         Self::Unreadable(format!("table {table}: {why}; name the other tables with --table"))
     }
@@ -47,7 +51,7 @@ impl DiffError {
 
 impl From<rusqlite::Error> for DiffError {
     fn from(error: rusqlite::Error) -> Self {
-        Self::Unreadable(crate::db::run::fault::message(&error))
+        Self::Unreadable(crate::db::fault::message(&error))
     }
 }
 

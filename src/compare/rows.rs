@@ -9,12 +9,12 @@ use rusqlite::Row;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 
 use super::DiffError;
-use crate::db::changed_rows::RowFilter;
-use crate::db::export::dump::literal::literal_of;
-use crate::db::schema::{KeyPart, TableInfo};
+use crate::compare::changed_rows::RowFilter;
+use crate::compare::schema::{KeyPart, TableInfo};
+use crate::db::dump::literal::literal_of;
 
 /// Keys kept as examples of each kind of difference. They fit on a line or two.
-pub(in crate::db) const KEYS_MAX: usize = 5;
+pub(crate) const KEYS_MAX: usize = 5;
 
 /// Characters kept of such a key. It is enough for a UUID or an email address.
 const KEY_CHARACTERS_MAX: usize = 60;
@@ -40,7 +40,7 @@ pub struct Tally {
 }
 
 impl Counts {
-    pub(in crate::db) fn total(&self) -> u64 {
+    pub(crate) fn total(&self) -> u64 {
         self.added.rows + self.removed.rows + self.changed.rows
     }
 }
@@ -58,7 +58,7 @@ struct DiffScan<'t> {
 }
 
 /// Counts the differences. A missing table has no rows.
-pub(in crate::db) fn count(
+pub(crate) fn count(
     old: Option<&TableInfo<'_>>,
     new: Option<&TableInfo<'_>>,
 ) -> Result<Counts, DiffError> {
@@ -87,7 +87,7 @@ pub(in crate::db) fn count(
 }
 
 /// Writes the statements that turn `old` into `new`.
-pub(in crate::db) fn write(
+pub(crate) fn write(
     old: Option<&TableInfo<'_>>,
     new: &TableInfo<'_>,
     out: &mut dyn Write,
@@ -116,7 +116,7 @@ pub(in crate::db) fn write(
 
 /// Visits the rows of `table` that `other` lacks or has with other values. The visitor gets the
 /// values of the expressions `list`, and the row of `other`, which begins with its key.
-pub(in crate::db) fn visit(
+pub(crate) fn visit(
     table: &TableInfo<'_>,
     other: Option<&TableInfo<'_>>,
     list: &[String],
@@ -133,7 +133,7 @@ pub(in crate::db) fn visit(
 }
 
 /// The key of the first changed row that no unchanged row follows.
-pub(in crate::db) fn first_of_last_changes(
+pub(crate) fn first_of_last_changes(
     old: &TableInfo<'_>,
     new: &TableInfo<'_>,
 ) -> Result<Option<String>, DiffError> {

@@ -44,10 +44,10 @@ const EXTRAS: &[&str] = &[
 const VALUES: &str = "NULL 1 1.0 '1' 2 3 4 0.1 -0.0 0.0 9e999 'a' 'A' 'it''s;' x'61' x'' \
                       char(97,0,13,10) CAST(x'ff'AS'TEXT') -9223372036854775808";
 
-pub(in crate::db) struct Dice(pub(in crate::db) u64);
+pub(crate) struct Dice(pub(crate) u64);
 
 impl Dice {
-    pub(in crate::db) fn pick<T: Copy>(&mut self, among: &[T]) -> T {
+    pub(crate) fn pick<T: Copy>(&mut self, among: &[T]) -> T {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         among[usize::try_from(self.0 >> 33).unwrap() % among.len()]
     }

@@ -16,11 +16,11 @@ use rusqlite::Connection;
 use super::DiffError;
 use super::narrowing::find_filters;
 use super::rows::{self, Counts};
-use crate::db::check::load;
-use crate::db::export::dump::RowStorage;
-use crate::db::export::dump::literal::{literal_of, quote_name};
-use crate::db::run::connection::cache_kib;
-use crate::db::schema::{FileSchema, RowPairs, SchemaObject, TableInfo};
+use crate::compare::schema::{FileSchema, RowPairs, SchemaObject, TableInfo};
+use crate::db::connection::cache_kib;
+use crate::db::dump::RowStorage;
+use crate::db::dump::literal::{literal_of, quote_name};
+use crate::db::load;
 
 /// The header fields that applications set.
 const PRAGMAS: [&str; 2] = ["user_version", "application_id"];
@@ -30,10 +30,10 @@ const CACHE_KIB: u32 = 2_000;
 
 /// Two open files and their differences.
 pub struct Comparison {
-    pub(in crate::db) old: FileSchema,
-    pub(in crate::db) new: FileSchema,
-    pub(in crate::db) purpose: Purpose,
-    pub(in crate::db) restore: RestoreDecisions,
+    pub(crate) old: FileSchema,
+    pub(crate) new: FileSchema,
+    pub(crate) purpose: Purpose,
+    pub(crate) restore: RestoreDecisions,
     /// The elements that differ, sorted by their table and with the table first.
     pub differences: Vec<Difference>,
     /// The header fields that differ. It is empty if tables were selected.
@@ -44,16 +44,16 @@ pub struct Comparison {
 
 /// What a restore has decided of its tables. All names are in lower case.
 #[derive(Default)]
-pub(in crate::db) struct RestoreDecisions {
-    pub(in crate::db) row_pairs: BTreeMap<String, RowPairs>,
+pub(crate) struct RestoreDecisions {
+    pub(crate) row_pairs: BTreeMap<String, RowPairs>,
     /// The tables whose rows must get the file's row ids, because an index from the file has them.
-    pub(in crate::db) by_rowid: BTreeSet<String>,
+    pub(crate) by_rowid: BTreeSet<String>,
     /// The indexes that come whole from the file.
-    pub(in crate::db) copied: BTreeSet<String>,
+    pub(crate) copied: BTreeSet<String>,
     /// The tables and indexes that triggers keep right during the restore.
-    pub(in crate::db) followed: BTreeSet<String>,
+    pub(crate) followed: BTreeSet<String>,
     /// Why the restore must not run.
-    pub(in crate::db) refusal: Option<String>,
+    pub(crate) refusal: Option<String>,
 }
 
 /// Lists a table before its indexes and triggers.
@@ -124,7 +124,7 @@ pub struct Number {
 impl Comparison {
     /// Opens two files, which must not change while the comparison exists. It finds only the
     /// differences of the header so far.
-    pub(in crate::db) fn open(
+    pub(crate) fn open(
         files: [&Path; 2],
         tables: &[String],
         purpose: Purpose,
@@ -171,10 +171,7 @@ impl Comparison {
         self.differences.is_empty() && self.pragmas.is_empty()
     }
 
-    pub(in crate::db) fn compare_elements(
-        &self,
-        tables: &[String],
-    ) -> Result<Vec<Difference>, DiffError> {
+    pub(crate) fn compare_elements(&self, tables: &[String]) -> Result<Vec<Difference>, DiffError> {
         let is_selected = |object: &&SchemaObject| {
             tables.is_empty() || tables.iter().any(|name| name.eq_ignore_ascii_case(&object.owner))
         };
@@ -218,7 +215,7 @@ impl Comparison {
         Ok(differs.then_some(Difference { kind, name, old_sql, new_sql, rows, counter }))
     }
 
-    pub(in crate::db) fn count(&self, sides: ObjectPair<'_>) -> Result<Option<Counts>, DiffError> {
+    pub(crate) fn count(&self, sides: ObjectPair<'_>) -> Result<Option<Counts>, DiffError> {
         match self.read_pair(sides)? {
             (None, None) => Ok(None),
             (old, new) => rows::count(old.as_ref(), new.as_ref()).map(Some),
@@ -226,7 +223,7 @@ impl Comparison {
     }
 
     /// A full-text index without content can be compared only as it is stored.
-    pub(in crate::db) fn shadows_differ(&self, index: &SchemaObject) -> Result<bool, DiffError> {
+    pub(crate) fn shadows_differ(&self, index: &SchemaObject) -> Result<bool, DiffError> {
         for shadow in index.shadows() {
             if self.count([Some(&shadow); 2])? != Some(Counts::default()) {
                 return Ok(true);
@@ -236,7 +233,7 @@ impl Comparison {
     }
 
     /// Whether this index can be compared and copied only as it is stored.
-    pub(in crate::db) fn is_opaque(&self, index: &SchemaObject) -> bool {
+    pub(crate) fn is_opaque(&self, index: &SchemaObject) -> bool {
         match index.storage() {
             RowStorage::Contentless => true,
             RowStorage::External(_) => self.restore.copied.contains(&index.owner),
@@ -261,43 +258,43 @@ impl Comparison {
     }
 
     /// Like [`Self::read_pair`], for the table with this name.
-    pub(in crate::db) fn pair(&self, name: &str) -> Result<TablePair<'_>, DiffError> {
+    pub(crate) fn pair(&self, name: &str) -> Result<TablePair<'_>, DiffError> {
         self.read_pair(self.sides("table", name))
     }
 
-    pub(in crate::db) fn sides(&self, kind: &str, name: &str) -> ObjectPair<'_> {
+    pub(crate) fn sides(&self, kind: &str, name: &str) -> ObjectPair<'_> {
         [self.old.find(kind, name), self.new.find(kind, name)]
     }
 
     /// The tables that differ.
-    pub(in crate::db) fn tables(&self) -> impl Iterator<Item = &Difference> {
+    pub(crate) fn tables(&self) -> impl Iterator<Item = &Difference> {
         self.differences.iter().filter(|difference| difference.kind == "table")
     }
 
     /// Whether a difference is in `table`, or in one of its indexes or triggers.
-    pub(in crate::db) fn owns(&self, table: &str, difference: &Difference) -> bool {
+    pub(crate) fn owns(&self, table: &str, difference: &Difference) -> bool {
         let sides = self.sides(&difference.kind, &difference.name);
         sides.into_iter().flatten().any(|object| object.owner == table)
     }
 
-    pub(in crate::db) fn find(&self, kind: &str, name: &str) -> Option<&Difference> {
+    pub(crate) fn find(&self, kind: &str, name: &str) -> Option<&Difference> {
         let is_it = |one: &&Difference| one.kind == kind && one.name.eq_ignore_ascii_case(name);
         self.differences.iter().find(is_it)
     }
 
     /// Whether this element is added, removed or redefined.
-    pub(in crate::db) fn replaces(&self, kind: &str, name: &str) -> bool {
+    pub(crate) fn replaces(&self, kind: &str, name: &str) -> bool {
         self.find(kind, name).is_some_and(|one| one.change() != Change::Changed)
     }
 
     /// How the rows of a table differ.
-    pub(in crate::db) fn counts(&self, table: &str) -> Counts {
+    pub(crate) fn counts(&self, table: &str) -> Counts {
         self.find("table", table).and_then(|one| one.rows.clone()).unwrap_or_default()
     }
 
     /// Writes the SQL that turns the first file into the second. After an error, the output has
     /// no COMMIT.
-    pub(in crate::db) fn write_exact(&self, out: &mut dyn Write) -> Result<(), DiffError> {
+    pub(crate) fn write_exact(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         writeln!(out, "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;")?;
         for kind in ["trigger", "view", "index", "table"] {
             let elements = self.old.objects.iter().filter(|object| object.kind == kind);
@@ -392,7 +389,7 @@ const NOT_UTF8: &str = "the schema has text that is not UTF-8, so its tables can
                         restore a whole file, or correct what quorlite schema shows with U+FFFD";
 
 /// Opens a file that must not change meanwhile.
-pub(in crate::db) fn open(path: &Path) -> Result<FileSchema, DiffError> {
+pub(crate) fn open(path: &Path) -> Result<FileSchema, DiffError> {
     let opened = load::open_untrusted(path);
     let connection = opened.map_err(|error| DiffError::Unreadable(error.to_string()))?;
     limit_cache(&connection, "main")?;
@@ -403,12 +400,12 @@ pub(in crate::db) fn open(path: &Path) -> Result<FileSchema, DiffError> {
 }
 
 /// Adds such a file to a connection, as the schema `name`.
-pub(in crate::db) fn attach(to: &Connection, path: &Path, name: &str) -> rusqlite::Result<()> {
+pub(crate) fn attach(to: &Connection, path: &Path, name: &str) -> rusqlite::Result<()> {
     to.execute("ATTACH ?1 AS ?2", [&load::immutable_uri(path), name])?;
     limit_cache(to, name)
 }
 
-pub(in crate::db) fn limit_cache(connection: &Connection, schema: &str) -> rusqlite::Result<()> {
+pub(crate) fn limit_cache(connection: &Connection, schema: &str) -> rusqlite::Result<()> {
     connection.execute_batch(&format!("PRAGMA {schema}.cache_size=-{}", cache_kib(CACHE_KIB)))
 }
 

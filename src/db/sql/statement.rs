@@ -5,7 +5,7 @@ use super::tokens::{is_any, name_of, top_level, words};
 use crate::db::sql::lexer::{Kind, Token};
 
 /// The words that can begin a statement of a trigger.
-pub(super) const VERBS: [&str; 7] =
+pub(crate) const VERBS: [&str; 7] =
     ["INSERT", "UPDATE", "DELETE", "REPLACE", "SELECT", "WITH", "VALUES"];
 
 /// The words that end the assignments behind SET.
@@ -13,20 +13,20 @@ const CLAUSES: [&str; 6] = ["FROM", "WHERE", "ON", "RETURNING", "ORDER", "LIMIT"
 
 /// What a statement does to rows. REPLACE counts as an INSERT.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::db) enum WriteVerb {
+pub(crate) enum WriteVerb {
     Insert,
     Update,
     Delete,
 }
 
 impl WriteVerb {
-    pub(super) fn of(token: &Token<'_>) -> Option<Self> {
+    pub(crate) fn of(token: &Token<'_>) -> Option<Self> {
         [Self::Insert, Self::Update, Self::Delete]
             .into_iter()
             .find(|verb| token.is_word(verb.keyword()))
     }
 
-    pub(in crate::db) fn keyword(self) -> &'static str {
+    pub(crate) fn keyword(self) -> &'static str {
         match self {
             Self::Insert => "INSERT",
             Self::Update => "UPDATE",
@@ -36,21 +36,21 @@ impl WriteVerb {
 }
 
 /// A statement that writes.
-pub(in crate::db) struct WriteStatement<'e> {
+pub(crate) struct WriteStatement<'e> {
     /// The table or view that it writes to, in lower case.
-    pub(in crate::db) target: String,
-    pub(in crate::db) verb: WriteVerb,
+    pub(crate) target: String,
+    pub(crate) verb: WriteVerb,
     /// Whether it removes the rows that are in its way.
-    pub(in crate::db) replaces: bool,
+    pub(crate) replaces: bool,
     /// Whether it says OR IGNORE.
-    pub(in crate::db) ignores: bool,
-    pub(super) text: String,
+    pub(crate) ignores: bool,
+    pub(crate) text: String,
     /// The tokens behind the target, without blanks.
-    pub(in crate::db) rest: Vec<Token<'e>>,
+    pub(crate) rest: Vec<Token<'e>>,
 }
 
 impl<'e> WriteStatement<'e> {
-    pub(in crate::db) fn of(tokens: &[Token<'e>]) -> Option<Self> {
+    pub(crate) fn of(tokens: &[Token<'e>]) -> Option<Self> {
         let words: Vec<_> = words(tokens).collect();
         if !is_any(words.first()?, &VERBS) {
             return None;
@@ -89,7 +89,7 @@ impl<'e> WriteStatement<'e> {
     }
 
     /// Whether it holds only two lists of names, and so no function, operator or condition.
-    pub(in crate::db) fn is_plain(&self) -> bool {
+    pub(crate) fn is_plain(&self) -> bool {
         let is_simple = |token: &Token<'_>| match token.kind {
             Kind::Sign => "(),.".contains(token.text),
             Kind::Word => !token.is_word("WHERE") && !token.is_word("CASE"),
@@ -100,12 +100,12 @@ impl<'e> WriteStatement<'e> {
             && self.rest.iter().filter(|token| token.is_sign("(")).count() <= 2
     }
 
-    pub(in crate::db) fn has_word(&self, word: &str) -> bool {
+    pub(crate) fn has_word(&self, word: &str) -> bool {
         self.rest.iter().any(|token| token.is_word(word))
     }
 
     /// The columns that an INSERT names. `None` if it gives a value for each.
-    pub(in crate::db) fn columns(&self) -> Option<Vec<String>> {
+    pub(crate) fn columns(&self) -> Option<Vec<String>> {
         let list = self.rest.split(|token| token.is_sign(")")).next()?;
         let first = list.first()?;
         if first.is_sign("(") {
@@ -118,7 +118,7 @@ impl<'e> WriteStatement<'e> {
     }
 
     /// Whether it inserts VALUES, and the first one is NULL in each row.
-    pub(in crate::db) fn begins_rows_with_null(&self) -> bool {
+    pub(crate) fn begins_rows_with_null(&self) -> bool {
         let rest = &self.rest;
         let is_null = |at: usize| {
             matches!(&rest[at + 1..], [open, null, end, ..]
@@ -132,7 +132,7 @@ impl<'e> WriteStatement<'e> {
     }
 
     /// Those of an UPDATE, or of the upserts of an INSERT.
-    pub(in crate::db) fn assignments(&self) -> Vec<Assignment<'_, 'e>> {
+    pub(crate) fn assignments(&self) -> Vec<Assignment<'_, 'e>> {
         let mut all = Vec::new();
         for start in top_level(&self.rest).filter(|at| self.rest[*at].is_word("SET")) {
             let rest = &self.rest[start + 1..];

@@ -21,17 +21,17 @@ const KEYWORDS: [&str; 10] =
     ["CASE", "WHEN", "THEN", "ELSE", "END", "NULL", "AS", "TRUE", "FALSE", "excluded"];
 
 /// `column = value` behind SET.
-pub(in crate::db) struct Assignment<'s, 'e> {
+pub(crate) struct Assignment<'s, 'e> {
     /// In lower case.
-    pub(in crate::db) column: String,
-    pub(in crate::db) value: &'s [Token<'e>],
+    pub(crate) column: String,
+    pub(crate) value: &'s [Token<'e>],
     /// The clauses that follow the assignments.
-    pub(in crate::db) filter: &'s [Token<'e>],
+    pub(crate) filter: &'s [Token<'e>],
 }
 
 /// What the new value of a column depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::db) enum Formula {
+pub(crate) enum Formula {
     /// Only the time.
     Clock,
     /// It is a value of the row that has fired the trigger.
@@ -48,27 +48,27 @@ pub(in crate::db) enum Formula {
 
 /// The trigger in which an assignment stands. The default means no trigger.
 #[derive(Clone, Copy, Default)]
-pub(in crate::db) struct TriggerScope<'s> {
+pub(crate) struct TriggerScope<'s> {
     /// The tokens from WHEN on.
-    pub(in crate::db) condition: &'s [Token<'s>],
+    pub(crate) condition: &'s [Token<'s>],
     /// Whether the trigger is defined on the table that the assignment writes to.
-    pub(in crate::db) is_on_target: bool,
+    pub(crate) is_on_target: bool,
 }
 
 /// `WHERE target_column = new.trigger_column`, which limits the rows that a trigger sets.
-pub(in crate::db) struct RowLink {
-    pub(in crate::db) target_column: String,
-    pub(in crate::db) trigger_column: String,
+pub(crate) struct RowLink {
+    pub(crate) target_column: String,
+    pub(crate) trigger_column: String,
 }
 
 impl Assignment<'_, '_> {
     /// Classifies the value without regard to any trigger.
-    pub(in crate::db) fn formula(&self) -> Formula {
+    pub(crate) fn formula(&self) -> Formula {
         self.formula_in(TriggerScope::default())
     }
 
     /// Classifies the value as a part of a trigger.
-    pub(in crate::db) fn formula_in(&self, scope: TriggerScope<'_>) -> Formula {
+    pub(crate) fn formula_in(&self, scope: TriggerScope<'_>) -> Formula {
         let value = without_parentheses(self.value);
         let filter_reads_column = self.reads_column(self.filter, scope);
         let condition_reads_column = self.reads_column(scope.condition, scope);
@@ -131,7 +131,7 @@ impl Assignment<'_, '_> {
     }
 
     /// The names that it reads, without those of the row that has fired the trigger.
-    pub(in crate::db) fn reads(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn reads(&self) -> impl Iterator<Item = String> {
         [self.value, self.filter].into_iter().flat_map(|tokens| {
             (0..tokens.len()).filter_map(|at| match qualifier_of(tokens, at) {
                 Some(row) if is_any(row, &TRIGGER_ROWS) => None,
@@ -141,7 +141,7 @@ impl Assignment<'_, '_> {
     }
 
     /// The first test of the WHERE clause, if it is a link that every updated row must pass.
-    pub(in crate::db) fn link(&self) -> Option<RowLink> {
+    pub(crate) fn link(&self) -> Option<RowLink> {
         let (first, rest) = self.filter.split_first()?;
         if !first.is_word("WHERE") || top_level(rest).any(|at| rest[at].is_word("OR")) {
             return None;
@@ -268,8 +268,8 @@ fn is_other_operator(token: &Token<'_>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::Formula::{Clock, Copy, Input, OldValue, Query, Sum};
-    use crate::db::schema::WriteStatement;
     use crate::db::sql::lexer::Tokens;
+    use crate::db::sql::statement::WriteStatement;
 
     fn step(sql: &str) -> WriteStatement<'_> {
         WriteStatement::of(&Tokens::of(sql).collect::<Vec<_>>()).unwrap()

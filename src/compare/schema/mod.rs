@@ -6,20 +6,12 @@
 //! | `filters` | the rows that may differ from those of another state |
 //! | `row_pairs` | pairs rows without a key by their values and order |
 //! | `migration` | whether a name still means the same column |
-//! | `statement` | what a statement writes |
-//! | `assignment` | what the new value of a column depends on |
 //! | `trigger` | the parts of a trigger |
-//! | `tokens` | helpers for those three |
-//! | `queries` | what a client asks to compare a file with the live database |
 
-mod assignment;
 mod filters;
 mod migration;
-pub(super) mod queries;
 mod row_pairs;
-mod statement;
 mod table;
-mod tokens;
 mod trigger;
 
 use std::collections::BTreeMap;
@@ -27,56 +19,56 @@ use std::sync::Arc;
 
 use rusqlite::{Connection, OptionalExtension as _, Result};
 
-use crate::db::export::dump::literal::quote_name;
-use crate::db::export::dump::{RowStorage, ShadowTables, VirtualModule};
-use crate::db::sql::lexer::{Kind, Tokens};
-use crate::db::sql::scan;
+use crate::db::dump::literal::quote_name;
+use crate::db::dump::{RowStorage, ShadowTables, VirtualModule};
+use crate::db::lexer::{Kind, Tokens};
+use crate::db::scan;
 
-pub(in crate::db) use assignment::{Formula, RowLink, TriggerScope};
-pub(in crate::db) use filters::TableFilters;
-pub(in crate::db) use migration::TableMigration;
-pub(in crate::db) use row_pairs::RowPairs;
-pub(in crate::db) use statement::{WriteStatement, WriteVerb};
-pub(in crate::db) use table::{KeyPart, TableInfo};
-pub(in crate::db) use tokens::{name_of, top_level};
-pub(in crate::db) use trigger::Trigger;
+pub(crate) use crate::db::assignment::{Formula, RowLink, TriggerScope};
+pub(crate) use crate::db::statement::{WriteStatement, WriteVerb};
+pub(crate) use crate::db::tokens::{name_of, top_level};
+pub(crate) use filters::TableFilters;
+pub(crate) use migration::TableMigration;
+pub(crate) use row_pairs::RowPairs;
+pub(crate) use table::{KeyPart, TableInfo};
+pub(crate) use trigger::Trigger;
 
-pub(in crate::db) struct FileSchema {
-    pub(in crate::db) connection: Connection,
+pub(crate) struct FileSchema {
+    pub(crate) connection: Connection,
     /// In the order of their creation, without shadow tables and SQLite's own.
-    pub(in crate::db) objects: Vec<SchemaObject>,
+    pub(crate) objects: Vec<SchemaObject>,
     /// The position of each object, by kind and lower-case name.
     positions: BTreeMap<(String, String), usize>,
     /// The rows that may differ from those on the other side of its comparison.
-    pub(in crate::db) changed: Arc<TableFilters>,
+    pub(crate) changed: Arc<TableFilters>,
     /// The rows that must be found by their keys. The others may have NULL there.
-    pub(in crate::db) keyed: Arc<TableFilters>,
+    pub(crate) keyed: Arc<TableFilters>,
 }
 
 /// A table, index, view or trigger.
 #[derive(Clone)]
-pub(in crate::db) struct SchemaObject {
-    pub(in crate::db) kind: String,
-    pub(in crate::db) name: String,
+pub(crate) struct SchemaObject {
+    pub(crate) kind: String,
+    pub(crate) name: String,
     /// The table or view that it belongs to, in lower case.
-    pub(in crate::db) owner: String,
+    pub(crate) owner: String,
     /// The statements that create it, without the last semicolon.
-    pub(in crate::db) sql: String,
+    pub(crate) sql: String,
     /// Set for a virtual table.
-    pub(in crate::db) module: Option<VirtualModule>,
+    pub(crate) module: Option<VirtualModule>,
 }
 
 /// A foreign key. Columns are quoted.
 #[derive(Clone)]
-pub(in crate::db) struct ForeignKey {
-    pub(in crate::db) from: Vec<String>,
-    pub(in crate::db) parent: String,
+pub(crate) struct ForeignKey {
+    pub(crate) from: Vec<String>,
+    pub(crate) parent: String,
     /// Empty if it means the parent's primary key.
-    pub(in crate::db) to: Vec<String>,
+    pub(crate) to: Vec<String>,
 }
 
 impl FileSchema {
-    pub(in crate::db) fn read(connection: Connection) -> Result<Self> {
+    pub(crate) fn read(connection: Connection) -> Result<Self> {
         // Without a transaction, every lookup would begin its own.
         connection.execute_batch("BEGIN")?;
         let sql = "SELECT lower(type), name, lower(tbl_name), sql FROM sqlite_schema
@@ -85,10 +77,10 @@ impl FileSchema {
             connection.prepare(sql)?.query_map([], SchemaObject::of)?.collect::<Result<_>>()?;
         let shadows = ShadowTables::of(objects.iter().map(|object| (&object.name, &object.sql)));
         objects.retain(|object| !shadows.has(&object.owner));
-        let key_tables = super::keys::tables(&connection)?;
+        let key_tables = crate::db::keys::tables(&connection)?;
         objects.retain(|object| !key_tables.contains(&object.owner.as_str()));
-        if super::locks::is_stored(&connection)? {
-            objects.retain(|object| object.owner != super::locks::NAME);
+        if crate::db::locks::is_stored(&connection)? {
+            objects.retain(|object| object.owner != crate::db::locks::NAME);
         }
         let mut positions = BTreeMap::new();
         for (place, object) in objects.iter_mut().enumerate() {
@@ -100,13 +92,13 @@ impl FileSchema {
         Ok(Self { connection, objects, positions, changed: Arc::default(), keyed: Arc::default() })
     }
 
-    pub(in crate::db) fn find(&self, kind: &str, name: &str) -> Option<&SchemaObject> {
+    pub(crate) fn find(&self, kind: &str, name: &str) -> Option<&SchemaObject> {
         let place = self.positions.get(&(kind.to_owned(), name.to_ascii_lowercase()))?;
         self.objects.get(*place)
     }
 
     /// Whether it has the table with these quoted columns.
-    pub(in crate::db) fn has(&self, table: &str, columns: &[String]) -> bool {
+    pub(crate) fn has(&self, table: &str, columns: &[String]) -> bool {
         let list: String = columns.iter().flat_map(|column| [",t.", column]).collect();
         let sql = format!("SELECT 1{list} FROM main.{} t", quote_name(table));
         self.find("table", table).is_some() && self.connection.prepare(&sql).is_ok()
@@ -114,13 +106,13 @@ impl FileSchema {
 
     /// The quoted names of the columns that pass a filter. Those of the key come last, in its
     /// order.
-    pub(in crate::db) fn columns(&self, table: &str, filter: &str) -> Result<Vec<String>> {
+    pub(crate) fn columns(&self, table: &str, filter: &str) -> Result<Vec<String>> {
         let sql =
             format!("SELECT name FROM pragma_table_xinfo(?1, 'main') WHERE {filter} ORDER BY pk");
         quoted_names(&self.connection, &sql, table)
     }
 
-    pub(in crate::db) fn foreign_keys(&self, child: &str) -> Result<Vec<ForeignKey>> {
+    pub(crate) fn foreign_keys(&self, child: &str) -> Result<Vec<ForeignKey>> {
         let sql = "SELECT seq, \"table\", \"from\", \"to\"
                    FROM pragma_foreign_key_list(?1, 'main') ORDER BY id, seq";
         let mut links: Vec<ForeignKey> = Vec::new();
@@ -138,7 +130,7 @@ impl FileSchema {
     }
 
     /// The columns that a foreign key refers to, if this schema has them.
-    pub(in crate::db) fn key_of(&self, foreign_key: &ForeignKey) -> Result<Option<Vec<String>>> {
+    pub(crate) fn key_of(&self, foreign_key: &ForeignKey) -> Result<Option<Vec<String>>> {
         let to = if foreign_key.to.is_empty() {
             self.columns(&foreign_key.parent, "pk")?
         } else {
@@ -148,7 +140,7 @@ impl FileSchema {
     }
 
     /// Acts as if the file had `others` in place of the objects that `is_replaced` selects.
-    pub(in crate::db) fn replace(
+    pub(crate) fn replace(
         &mut self,
         is_replaced: impl Fn(&SchemaObject) -> bool,
         others: Vec<SchemaObject>,
@@ -160,7 +152,7 @@ impl FileSchema {
     }
 
     /// The table's AUTOINCREMENT counter, or 0.
-    pub(in crate::db) fn counter(&self, table: &str) -> Result<i64> {
+    pub(crate) fn counter(&self, table: &str) -> Result<i64> {
         if !self.connection.table_exists(None, "sqlite_sequence")? {
             return Ok(0);
         }
@@ -170,12 +162,12 @@ impl FileSchema {
     }
 
     /// The table, if its rows are its own.
-    pub(in crate::db) fn table(&self, name: &str) -> Result<Option<TableInfo<'_>>> {
+    pub(crate) fn table(&self, name: &str) -> Result<Option<TableInfo<'_>>> {
         let object = self.find("table", name).filter(|object| object.storage() == RowStorage::Own);
         object.map(|object| TableInfo::read(self, object)).transpose()
     }
 
-    pub(in crate::db) fn number(&self, sql: &str) -> Result<i64> {
+    pub(crate) fn number(&self, sql: &str) -> Result<i64> {
         self.connection.query_row(sql, [], |row| row.get(0))
     }
 }
@@ -188,13 +180,13 @@ impl SchemaObject {
     }
 
     /// Where its rows are.
-    pub(in crate::db) fn storage(&self) -> RowStorage {
+    pub(crate) fn storage(&self) -> RowStorage {
         let plain = if self.kind == "table" { RowStorage::Own } else { RowStorage::None };
         self.module.as_ref().map_or(plain, VirtualModule::storage)
     }
 
     /// The tables in which a virtual table keeps its data.
-    pub(in crate::db) fn shadows(&self) -> impl Iterator<Item = Self> {
+    pub(crate) fn shadows(&self) -> impl Iterator<Item = Self> {
         self.module.iter().flat_map(VirtualModule::shadow_suffixes).map(|suffix| Self {
             kind: self.kind.clone(),
             name: format!("{}_{suffix}", self.name),
@@ -204,17 +196,17 @@ impl SchemaObject {
         })
     }
 
-    pub(in crate::db) fn is_of_module(&self, prefix: &str) -> bool {
+    pub(crate) fn is_of_module(&self, prefix: &str) -> bool {
         self.module.as_ref().is_some_and(|module| module.name.starts_with(prefix))
     }
 
-    pub(in crate::db) fn has_word(&self, word: &str) -> bool {
+    pub(crate) fn has_word(&self, word: &str) -> bool {
         Tokens::of(&self.sql).any(|token| token.is_word(word))
     }
 }
 
 /// Runs a query for names that has the name of a table as its parameter.
-pub(in crate::db) fn quoted_names(on: &Connection, sql: &str, table: &str) -> Result<Vec<String>> {
+pub(crate) fn quoted_names(on: &Connection, sql: &str, table: &str) -> Result<Vec<String>> {
     on.prepare(sql)?.query_map([table], |row| Ok(quote_name(&row.get::<_, String>(0)?)))?.collect()
 }
 

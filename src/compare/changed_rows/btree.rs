@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-use crate::db::check::index_scan::{DEPTH_MAX, RESERVED_AT, index_local_max, local_bytes};
-use crate::db::export::snapshot::LOCK_BYTE;
-use crate::db::files::header::{DatabaseHeader, HEADER_BYTES, TextEncoding};
+use crate::db::header::{DatabaseHeader, HEADER_BYTES, TextEncoding};
+use crate::db::index_scan::{DEPTH_MAX, RESERVED_AT, index_local_max, local_bytes};
+use crate::db::snapshot::LOCK_BYTE;
 use crate::db::state_pages::StatePages;
 
 /// Header offset of the first trunk page of the free list.
@@ -21,7 +21,7 @@ const TABLE_INTERIOR: u8 = 5;
 const INDEX_LEAF: u8 = 10;
 const TABLE_LEAF: u8 = 13;
 
-pub(in crate::db) enum BtreeError {
+pub(crate) enum BtreeError {
     Read(io::Error),
     /// The pages are malformed or too many. Only SQLite can compare them.
     Unusual,
@@ -29,9 +29,9 @@ pub(in crate::db) enum BtreeError {
 
 use BtreeError::Unusual;
 
-pub(in crate::db) struct BtreeReader<'s> {
-    pub(in crate::db) state: &'s Arc<dyn StatePages>,
-    pub(in crate::db) encoding: TextEncoding,
+pub(crate) struct BtreeReader<'s> {
+    pub(crate) state: &'s Arc<dyn StatePages>,
+    pub(crate) encoding: TextEncoding,
     pages: u32,
     page_bytes: u32,
     /// Bytes of a page without the reserved ones.
@@ -40,7 +40,7 @@ pub(in crate::db) struct BtreeReader<'s> {
     has_pointer_maps: bool,
 }
 
-pub(in crate::db) struct BtreePage {
+pub(crate) struct BtreePage {
     pub(super) number: u32,
     bytes: Vec<u8>,
     /// Where its header begins.
@@ -48,10 +48,10 @@ pub(in crate::db) struct BtreePage {
 }
 
 /// A row, or an entry of an index.
-pub(in crate::db) struct BtreeCell<'p> {
-    pub(in crate::db) rowid: Option<i64>,
+pub(crate) struct BtreeCell<'p> {
+    pub(crate) rowid: Option<i64>,
     /// The beginning of its record.
-    pub(in crate::db) local: &'p [u8],
+    pub(crate) local: &'p [u8],
     overflow_bytes: usize,
     first_overflow: u32,
 }
@@ -59,7 +59,7 @@ pub(in crate::db) struct BtreeCell<'p> {
 pub(super) type PageVisitor<'v> = &'v mut dyn FnMut(&BtreePage) -> Result<(), BtreeError>;
 
 impl<'s> BtreeReader<'s> {
-    pub(in crate::db) fn open(state: &'s Arc<dyn StatePages>) -> Result<Self, BtreeError> {
+    pub(crate) fn open(state: &'s Arc<dyn StatePages>) -> Result<Self, BtreeError> {
         let page_bytes = state.page_bytes();
         let mut first = vec![0; page_bytes as usize];
         state.read(1, &mut first).map_err(BtreeError::Read)?;
@@ -76,7 +76,7 @@ impl<'s> BtreeReader<'s> {
     }
 
     /// For a state whose page 1 is lost. It assumes SQLite's defaults, and has no free list to read.
-    pub(in crate::db) fn without_header(state: &'s Arc<dyn StatePages>) -> Self {
+    pub(crate) fn without_header(state: &'s Arc<dyn StatePages>) -> Self {
         Self {
             state,
             encoding: TextEncoding::Utf8,
@@ -111,10 +111,7 @@ impl<'s> BtreeReader<'s> {
     }
 
     /// Visits the pages of the free list. It ends at the first trunk for which `visit` is false.
-    pub(in crate::db) fn visit_free(
-        &self,
-        visit: &mut dyn FnMut(u32) -> bool,
-    ) -> Result<(), BtreeError> {
+    pub(crate) fn visit_free(&self, visit: &mut dyn FnMut(u32) -> bool) -> Result<(), BtreeError> {
         let mut trunk = self.first_trunk;
         for _ in 0..self.pages {
             if trunk == 0 || !visit(trunk) {
@@ -129,7 +126,7 @@ impl<'s> BtreeReader<'s> {
         Err(Unusual)
     }
 
-    pub(in crate::db) fn page(&self, number: u32) -> Result<BtreePage, BtreeError> {
+    pub(crate) fn page(&self, number: u32) -> Result<BtreePage, BtreeError> {
         let start = if number == 1 { HEADER_BYTES } else { 0 };
         let page = BtreePage { number, bytes: self.read(number)?, start };
         let is_known = page.is_leaf() || matches!(page.kind(), INDEX_INTERIOR | TABLE_INTERIOR);
@@ -168,7 +165,7 @@ impl<'s> BtreeReader<'s> {
     }
 
     /// Visits the overflow pages of a cell, each with its part of the record.
-    pub(in crate::db) fn overflow(
+    pub(crate) fn overflow(
         &self,
         cell: &BtreeCell<'_>,
         visit: &mut dyn FnMut(u32, &[u8]),
@@ -218,7 +215,7 @@ impl BtreePage {
         head[if self.is_leaf() { 8 } else { 12 }..].as_chunks().0.get(..count).ok_or(Unusual)
     }
 
-    pub(in crate::db) fn children(&self) -> Result<Vec<u32>, BtreeError> {
+    pub(crate) fn children(&self) -> Result<Vec<u32>, BtreeError> {
         if self.is_leaf() {
             return Ok(Vec::new());
         }
@@ -232,14 +229,14 @@ impl BtreePage {
     }
 
     /// For an interior page of a table, the last row id that each child but the last can hold.
-    pub(in crate::db) fn dividers(&self) -> Result<Vec<i64>, BtreeError> {
+    pub(crate) fn dividers(&self) -> Result<Vec<i64>, BtreeError> {
         let pointers = if self.kind() == TABLE_INTERIOR { self.pointers()? } else { &[] };
         let key = |at: usize| take_varint(&mut self.bytes.get(at + 4..)?);
         pointers.iter().map(|at| key(u16::from_be_bytes(*at).into()).ok_or(Unusual)).collect()
     }
 
     /// The cells with a record. The interior pages of an index have such cells too.
-    pub(in crate::db) fn cells(&self) -> Result<Vec<BtreeCell<'_>>, BtreeError> {
+    pub(crate) fn cells(&self) -> Result<Vec<BtreeCell<'_>>, BtreeError> {
         let pointers = if self.kind() == TABLE_INTERIOR { &[] } else { self.pointers()? };
         let mut cells = Vec::with_capacity(pointers.len());
         for pointer in pointers {
@@ -271,7 +268,7 @@ fn number_at(bytes: &[u8], at: usize) -> Result<u32, BtreeError> {
 }
 
 /// Takes a varint of up to 64 bits from the front of `bytes`.
-pub(in crate::db) fn take_varint(bytes: &mut &[u8]) -> Option<i64> {
+pub(crate) fn take_varint(bytes: &mut &[u8]) -> Option<i64> {
     let mut number = 0;
     for _ in 0..8 {
         let byte = *bytes.split_off_first()?;

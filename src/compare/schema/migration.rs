@@ -8,13 +8,13 @@ use rusqlite::types::ToSqlOutput;
 
 use super::table::TableInfo;
 use super::{FileSchema, SchemaObject};
-use crate::db::export::dump::literal::quote_name;
+use crate::db::dump::literal::quote_name;
 
 /// Rows that must have changed in a column before it counts as replaced. One is an ordinary update.
 const CHANGED_MIN: u64 = 2;
 
 /// One table at two times.
-pub(in crate::db) struct TableMigration<'s> {
+pub(crate) struct TableMigration<'s> {
     then: TableInfo<'s>,
     now: TableInfo<'s>,
     /// The quoted names in lower case, each with its type and its place in the key.
@@ -23,7 +23,7 @@ pub(in crate::db) struct TableMigration<'s> {
 }
 
 impl<'s> TableMigration<'s> {
-    pub(in crate::db) fn read(sides: [(&'s FileSchema, &SchemaObject); 2]) -> Result<Self> {
+    pub(crate) fn read(sides: [(&'s FileSchema, &SchemaObject); 2]) -> Result<Self> {
         let [old, new] = sides.map(|(schema, table)| -> Result<Vec<_>> {
             let sql = "SELECT lower(name), upper(type) || ' ' || pk
                        FROM pragma_table_xinfo(?1, 'main') WHERE hidden = 0 ORDER BY cid";
@@ -36,18 +36,18 @@ impl<'s> TableMigration<'s> {
     }
 
     /// Whether columns were at most added.
-    pub(in crate::db) fn keeps_all(&self) -> bool {
+    pub(crate) fn keeps_all(&self) -> bool {
         self.new.starts_with(&self.old)
     }
 
     /// Whether one name is gone and another is new.
-    pub(in crate::db) fn may_rename(&self) -> bool {
+    pub(crate) fn may_rename(&self) -> bool {
         self.old.iter().any(|it| !self.now.has(&it.0))
             && self.new.iter().any(|it| !self.then.has(&it.0))
     }
 
     /// Whether the columns that both sides have are too few to tell two rows with one key apart.
-    pub(in crate::db) fn hides_rows(&self) -> bool {
+    pub(crate) fn hides_rows(&self) -> bool {
         let is_in_key = |name: &String| self.then.key.iter().any(|part| part.column == *name);
         let shared = self.then.shared_with(&self.now);
         self.may_rename()
@@ -55,7 +55,7 @@ impl<'s> TableMigration<'s> {
     }
 
     /// The first column whose name another column may have taken.
-    pub(in crate::db) fn moved(&self) -> Result<Option<String>> {
+    pub(crate) fn moved(&self) -> Result<Option<String>> {
         let kept = self.old.iter().filter(|it| self.now.has(&it.0));
         if let Some((old, _)) = kept.clone().zip(&self.new).find(|(old, new)| old != new) {
             return Ok(Some(old.0.clone()));
@@ -80,7 +80,7 @@ impl<'s> TableMigration<'s> {
 
     /// The last old column, if no row has kept its value there. A column that was dropped and
     /// added again looks like that.
-    pub(in crate::db) fn refilled(&self) -> Result<Option<String>> {
+    pub(crate) fn refilled(&self) -> Result<Option<String>> {
         if self.then.key.is_empty() {
             return Ok(None);
         }

@@ -10,7 +10,7 @@ use rusqlite::{Connection, OptionalExtension as _, Result};
 use sha2::{Digest as _, Sha256};
 
 use super::table::TableInfo;
-use crate::db::export::dump::literal::literal_of;
+use crate::db::dump::literal::literal_of;
 
 /// Side 0 is the first file. `excess` is how many more copies of a row the second file has. A gap
 /// lies between two rows without excess. A gap is mixed if one of its rows may have become another.
@@ -40,11 +40,11 @@ SELECT EXISTS(SELECT 1 FROM mixed WHERE NOT is_clear) OR EXISTS(SELECT 1 FROM di
   AND EXISTS(SELECT 1 FROM loose WHERE excess < 0)";
 
 /// The row ids that belong together.
-pub(in crate::db) struct RowPairs(Connection);
+pub(crate) struct RowPairs(Connection);
 
 impl RowPairs {
     /// Both tables must have a row id and a common column.
-    pub(in crate::db) fn of(tables: [&TableInfo<'_>; 2]) -> Result<Self> {
+    pub(crate) fn of(tables: [&TableInfo<'_>; 2]) -> Result<Self> {
         let scratch = Connection::open("")?;
         scratch.execute_batch(
             "PRAGMA journal_mode=OFF; BEGIN; CREATE TABLE seen(side, id INTEGER, digest)",
@@ -74,12 +74,12 @@ impl RowPairs {
     }
 
     /// Whether a row without a partner may be a changed row of the other file.
-    pub(in crate::db) fn is_ambiguous(&self) -> Result<bool> {
+    pub(crate) fn is_ambiguous(&self) -> Result<bool> {
         self.0.query_row(IS_AMBIGUOUS, [], |row| row.get(0))
     }
 
     /// The partner of a row of the first or the second file.
-    pub(in crate::db) fn find(&self, is_second: bool, id: i64) -> Result<Option<i64>> {
+    pub(crate) fn find(&self, is_second: bool, id: i64) -> Result<Option<i64>> {
         let sql = if is_second {
             "SELECT first FROM pairs WHERE second = ?"
         } else {
@@ -89,7 +89,7 @@ impl RowPairs {
     }
 
     /// How many rows of the first file have the values of a row that only the second has.
-    pub(in crate::db) fn copies_of_missing(&self) -> Result<i64> {
+    pub(crate) fn copies_of_missing(&self) -> Result<i64> {
         let sql = "SELECT count(*) FROM seen WHERE NOT side AND digest IN
                    (SELECT digest FROM seen WHERE side AND id NOT IN (SELECT second FROM pairs))";
         self.0.query_row(sql, [], |row| row.get(0))
