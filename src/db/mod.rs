@@ -37,7 +37,6 @@
 //! | `past/` | the undo log, and the earlier states that it gives |
 //! | `revert/` | the SQL that reverts one entry, or restores tables |
 //! | `check/` | the check of uploads and backups; the scrub |
-//! | `salvage/` | the rows that a damaged database still has, as a new file |
 //! | `legacy/` | log entries that hold SQL, as release 0.1.0 wrote them |
 //!
 //! # Invariants
@@ -70,7 +69,6 @@ mod query;
 pub(crate) mod revert;
 mod run;
 pub(crate) mod running;
-pub(crate) mod salvage;
 pub(crate) mod session;
 mod sizes;
 mod sql;

@@ -27,6 +27,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     ("compare", &["db", "memory", "os", "raft"]),
+    ("salvage", &["compare", "db", "os"]),
     ("encrypt", &["text"]),
     (
         "backends",
@@ -77,6 +78,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
             "duration",
             "memory",
             "raft",
+            "salvage",
             "stats",
             "storage",
             "text",
@@ -135,7 +137,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
 
 /// Restricted words, each with the path prefixes in `src/` where it is allowed.
 pub(super) const FENCES: [(&str, &[&str]); 16] = [
-    ("rusqlite", &["compare/", "db/"]),
+    ("rusqlite", &["compare/", "db/", "salvage/"]),
     ("libsqlite3_sys", &["db/"]),
     ("tiny_http", &["http/"]),
     (
@@ -189,7 +191,8 @@ pub(super) const UNWATCHED: &[&str] = &[
 ];
 
 /// The folders that own the data directory. Even a question about a path goes through `os::fs`.
-pub(super) const DATA_OWNERS: &[&str] = &["archive/", "compare/", "db/", "node/", "storage/"];
+pub(super) const DATA_OWNERS: &[&str] =
+    &["archive/", "compare/", "db/", "node/", "salvage/", "storage/"];
 
 /// The only files that may hold `unsafe` code.
 pub(super) const UNSAFE: &[&str] = &[

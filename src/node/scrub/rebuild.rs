@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::db::remains::DatabaseRemains;
-use crate::db::salvage::{self, DamagedSnapshot, SalvageError};
 use crate::db::state_pages::StatePages;
 use crate::db::temporary_vfs;
 use crate::node::handle::Handle;
@@ -19,6 +18,7 @@ use crate::node::replay::Unapplied;
 use crate::node::requests::{LoadError, ProposeError};
 use crate::node::salvage::{RemainsReplay, ReplayStart};
 use crate::os::{self, fs};
+use crate::salvage::{self, DamagedSnapshot, SalvageError};
 
 /// The scratch folder in the data directory.
 pub(super) const FOLDER: &str = "rebuilding";

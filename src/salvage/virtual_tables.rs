@@ -7,8 +7,8 @@ use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use super::survey::{SchemaRecord, objection};
-use crate::db::export::dump::literal::quote_name;
-use crate::db::export::dump::{RowStorage, VirtualModule, quote};
+use crate::db::dump::literal::quote_name;
+use crate::db::dump::{RowStorage, VirtualModule, quote};
 
 /// Returns a sentence for each virtual table that may have lost rows with a `damaged` table.
 pub(super) fn add(

@@ -21,7 +21,7 @@ use std::io;
 
 use rusqlite::ErrorCode;
 
-use crate::db::export::snapshot::{Snapshot, read_page};
+use crate::db::snapshot::{Snapshot, read_page};
 use crate::db::state_pages::StatePages;
 
 pub(crate) use self::copy::copy_rows;

@@ -13,10 +13,10 @@ use super::survey::{
     TreeRemains, objection,
 };
 use super::virtual_tables;
-use crate::db::check::untrusted::harden;
-use crate::db::export::dump::literal::quote_name;
-use crate::db::files::header::{DatabaseHeader, TextEncoding};
+use crate::db::dump::literal::quote_name;
+use crate::db::header::{DatabaseHeader, TextEncoding};
 use crate::db::state_pages::StatePages;
+use crate::db::untrusted::harden;
 
 /// The table for rows that cannot go into their own. `.recover` of `sqlite3` has the same name.
 const STRAYS: &str = "lost_and_found";

@@ -10,7 +10,7 @@ use rusqlite::types::Value;
 use tempfile::TempDir;
 
 use super::{copy_rows, has_all_rows};
-use crate::db::check::load;
+use crate::db::load;
 use crate::db::state_pages::StatePages;
 use crate::os::fs;
 

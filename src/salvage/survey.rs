@@ -9,9 +9,9 @@ use std::sync::Arc;
 use rusqlite::types::ValueRef;
 
 use crate::compare::changed_rows::btree::{BtreeError, BtreePage, BtreeReader};
-use crate::db::check::index_scan::{DEPTH_MAX, record_values, utf8};
-use crate::db::export::dump::{RowStorage, VirtualModule};
-use crate::db::files::header::TextEncoding;
+use crate::db::dump::{RowStorage, VirtualModule};
+use crate::db::header::TextEncoding;
+use crate::db::index_scan::{DEPTH_MAX, record_values, utf8};
 use crate::db::state_pages::StatePages;
 
 /// The first and the last row id that a page can hold.
@@ -283,6 +283,6 @@ pub(super) fn objection<T>(ran: rusqlite::Result<T>) -> rusqlite::Result<Option<
         Some(CannotOpen | DiskFull | OperationInterrupted | OutOfMemory | SystemIoFailure) => {
             Err(error)
         }
-        _ => Ok(Some(crate::db::run::fault::message(&error))),
+        _ => Ok(Some(crate::db::fault::message(&error))),
     }
 }
