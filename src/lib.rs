@@ -121,6 +121,7 @@ pub mod proxy;
 pub mod raft;
 mod released;
 mod restore;
+mod revert;
 mod salvage;
 pub mod server;
 mod settings;

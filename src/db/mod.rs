@@ -35,7 +35,6 @@
 //! | `files/` | mark, WAL, page checksums, healing, checkpoints, recovery |
 //! | `export/` | snapshots and backup formats |
 //! | `past/` | the undo log, and the earlier states that it gives |
-//! | `revert/` | the SQL that reverts one entry, or restores tables |
 //! | `check/` | the check of uploads and backups; the scrub |
 //! | `legacy/` | log entries that hold SQL, as release 0.1.0 wrote them |
 //!
@@ -66,7 +65,6 @@ mod legacy;
 pub(crate) mod locks;
 pub(crate) mod past;
 mod query;
-pub(crate) mod revert;
 mod run;
 pub(crate) mod running;
 pub(crate) mod session;

@@ -48,7 +48,7 @@
 //! | `reader`, `rebuild` | finding entries; making the database of a moment |
 //! | `replaying` | applying entries to a downloaded backup |
 //! | `tail` | the end of the archives, for a node that may have lost the end of its log |
-//! | `history`, `revert`, `verify` | the commands of these names |
+//! | `history`, `verify` | the commands of these names |
 //! | `inventory` | the list that `quorlite backups` prints |
 //! | `emptiness` | telling an empty bucket from one that refuses |
 //! | `error` | why no state is fetched |
@@ -84,7 +84,6 @@ mod planner;
 mod reader;
 mod rebuild;
 mod replaying;
-pub(crate) mod revert;
 mod rivals;
 mod settings_file;
 mod start_choice;

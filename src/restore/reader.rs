@@ -281,7 +281,7 @@ impl Archive {
     }
 
     /// Returns a cursor over the entries behind `entry`.
-    pub(super) fn after(&self, entry: u64) -> Result<LogCursor<'_>, ArchiveError> {
+    pub(crate) fn after(&self, entry: u64) -> Result<LogCursor<'_>, ArchiveError> {
         // An unreadable file counts as too late. The cursor then starts earlier than it must, and
         // skips the entries up to `entry`.
         let position = self.bisect(&|first| first.is_some_and(|first| first <= entry + 1))?.start;
@@ -331,6 +331,27 @@ impl Archive {
         }
         Ok(backed_up)
     }
+
+    /// Reads the index again, and returns the last entry that the archive has now.
+    pub(crate) fn catch_up(&mut self) -> Result<u64, ArchiveError> {
+        let index = self.store.index_or_rebuilt(self.timeline())?.map_err(ArchiveDamage::fatal)?;
+        let mut end = index.bases.last().map_or(0, BaseBackup::entry);
+        // A deposed leader's last file may end before an earlier one, which only delays the caller.
+        if let Some(position) = index.file_count().checked_sub(1) {
+            let entries = self.store.entries(&index, position)?.unwrap_or_default();
+            end = end.max(entries.last().map_or(0, |entry| entry.id.index));
+        }
+        if !index.bases.is_empty() {
+            self.index = index;
+        }
+        Ok(end.min(self.last_shared()))
+    }
+
+    /// The first archived entry from `entry` on that replaced the whole database.
+    pub(crate) fn load_since(&self, entry: u64) -> Option<u64> {
+        let mut loads = self.index.breaks.iter().filter(|found| found.is_load);
+        loads.find(|load| (entry..=self.last_shared()).contains(&load.first)).map(|load| load.first)
+    }
 }
 
 /// Adds the backups that an index lacks because it is older than they are.
@@ -355,7 +376,7 @@ pub(super) fn point_of(base: &BaseBackup) -> Point {
 }
 
 /// Reads entries in order, each once, a file at a time.
-pub(super) struct LogCursor<'a> {
+pub(crate) struct LogCursor<'a> {
     archive: &'a Archive,
     position: usize,
     /// The files from the first one up to the last that was read ahead.
@@ -368,7 +389,7 @@ pub(super) struct LogCursor<'a> {
 
 impl LogCursor<'_> {
     /// Returns the next entries, or why they are missing. `None` at the end of the archive.
-    pub(super) fn next(&mut self) -> Result<Option<OrDamage<Vec<Entry>>>, ArchiveError> {
+    pub(crate) fn next(&mut self) -> Result<Option<OrDamage<Vec<Entry>>>, ArchiveError> {
         let Archive { store, index, stop, .. } = self.archive;
         while self.position < index.file_count() {
             stop.check()?;
@@ -425,7 +446,7 @@ impl LogCursor<'_> {
     }
 
     /// Says why the next entry is not there.
-    pub(super) fn why_missing(&self) -> ArchiveDamage {
+    pub(crate) fn why_missing(&self) -> ArchiveDamage {
         let index = &self.archive.index;
         if self.last < index.expired {
             return ArchiveDamage::Expired;

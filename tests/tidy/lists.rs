@@ -19,15 +19,10 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("fields", &["duration", "size"]),
     ("findings", &["os"]),
     ("outbound", &["auth", "os", "proxy", "tls"]),
-    (
-        "db",
-        &[
-            "command", "compare", "encrypt", "memory", "raft", "released", "stats", "storage",
-            "text", "os",
-        ],
-    ),
+    ("db", &["command", "encrypt", "memory", "raft", "released", "stats", "storage", "text", "os"]),
     ("compare", &["db", "memory", "os", "raft"]),
     ("salvage", &["compare", "db", "os"]),
+    ("revert", &["command", "compare", "db", "memory", "node", "os", "raft", "restore", "storage"]),
     ("encrypt", &["text"]),
     (
         "backends",
@@ -46,8 +41,8 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     (
         "restore",
         &[
-            "command", "compare", "db", "encrypt", "fields", "node", "os", "backends", "raft",
-            "stats", "storage", "text",
+            "command", "db", "encrypt", "fields", "node", "os", "backends", "raft", "stats",
+            "storage", "text",
         ],
     ),
     (
@@ -91,7 +86,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
         "api",
         &[
             "auth", "backup", "cdc", "command", "compare", "db", "duration", "encrypt", "http",
-            "memory", "restore", "node", "stats", "os", "outbound", "text", "tls",
+            "memory", "restore", "revert", "node", "stats", "os", "outbound", "text", "tls",
         ],
     ),
     ("auth", &["memory", "os", "text"]),
@@ -114,6 +109,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
             "os",
             "outbound",
             "restore",
+            "revert",
             "proxy",
             "size",
             "storage",
@@ -137,7 +133,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
 
 /// Restricted words, each with the path prefixes in `src/` where it is allowed.
 pub(super) const FENCES: [(&str, &[&str]); 16] = [
-    ("rusqlite", &["compare/", "db/", "salvage/"]),
+    ("rusqlite", &["compare/", "db/", "revert/sql/", "salvage/"]),
     ("libsqlite3_sys", &["db/"]),
     ("tiny_http", &["http/"]),
     (
@@ -192,7 +188,7 @@ pub(super) const UNWATCHED: &[&str] = &[
 
 /// The folders that own the data directory. Even a question about a path goes through `os::fs`.
 pub(super) const DATA_OWNERS: &[&str] =
-    &["archive/", "compare/", "db/", "node/", "salvage/", "storage/"];
+    &["archive/", "compare/", "db/", "node/", "revert/sql/", "salvage/", "storage/"];
 
 /// The only files that may hold `unsafe` code.
 pub(super) const UNSAFE: &[&str] = &[

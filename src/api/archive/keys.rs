@@ -9,8 +9,8 @@ use crate::api::encode::errors::ApiError;
 use crate::api::encode::reply;
 use crate::api::guards::memory::FILE_BYTES;
 use crate::api::remote::{ForwardBody, ForwardKind};
-use crate::db::revert::tables_with_same_rows;
 use crate::restore::Moment;
+use crate::revert::tables_with_same_rows;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -19,18 +19,17 @@ use crate::api::scratch;
 use crate::api::sql::sender::{last_write, recorded_sender, writing_user};
 use crate::compare::{Counts, DiffError, Difference};
 use crate::db::outcome::StatementResult;
-use crate::db::revert::{RevertError, RevertOptions, RevertTarget};
 use crate::db::running::{self, RunningWork};
 use crate::db::upload::Room;
 use crate::db::virtual_file::{ScratchCopy, VirtualDatabase};
 use crate::node::{Format, Level, WriteOptions};
 use crate::os;
 use crate::os::fs::{self, File};
-use crate::restore::revert::{
-    CheckedFile, HistoryPage, PlannedRevert, RefusalKind, RevertFailure, RevertHost, RevertRefusal,
-    RevertReport, RevertSource,
-};
 use crate::restore::{Archive, Moment};
+use crate::revert::{
+    CheckedFile, HistoryPage, PlannedRevert, RefusalKind, RevertError, RevertFailure, RevertHost,
+    RevertOptions, RevertRefusal, RevertReport, RevertSource, RevertTarget,
+};
 use crate::util::stop::Stop;
 use crate::util::streams;
 

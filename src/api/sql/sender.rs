@@ -6,7 +6,7 @@ use crate::command::sender::{
     JOBS_HEADER, JOBS_MAX, SENDER_HEADER, SenderMark, WriteSender, are_marks,
 };
 use crate::os;
-use crate::restore::revert::LastWrite;
+use crate::revert::LastWrite;
 
 /// Begins the `User-Agent` of our client. Without a user, its writes are recorded with an empty
 /// name, by which older releases tell them from an application's.

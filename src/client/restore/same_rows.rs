@@ -7,8 +7,8 @@ use serde_json::json;
 use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use crate::client::session::Session;
 use crate::db::part::own_comment;
-use crate::db::revert::ReusedParents;
 use crate::restore::Point;
+use crate::revert::ReusedParents;
 
 /// The tables and parents in which no key has passed to another row since a state.
 pub(super) struct SameRows<'s> {

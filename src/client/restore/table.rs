@@ -20,9 +20,10 @@ use crate::client::terminal::warn;
 use crate::client::{diff, inspect, revert};
 use crate::compare::{Change, Purpose};
 use crate::db::rehearse;
-use crate::db::revert::{DoubtCounts, RevertDoubts, RevertError, RevertOptions, RevertPlan};
 use crate::restore::Point;
-use crate::restore::revert::ATTEMPTS_MAX;
+use crate::revert::{
+    ATTEMPTS_MAX, DoubtCounts, RevertDoubts, RevertError, RevertOptions, RevertPlan,
+};
 use crate::util::advice::{Advice, advice};
 
 /// What only the user can know, for `restore --table` and for `revert`.

@@ -4,7 +4,7 @@
 
 use super::dialogue::command_for;
 use crate::client::connection::ConnectionSettings;
-use crate::restore::revert::RevertReport;
+use crate::revert::RevertReport;
 
 pub(super) fn add_commands(report: &mut RevertReport, settings: &ConnectionSettings) {
     let Some(doubt) = &mut report.doubt else { return };

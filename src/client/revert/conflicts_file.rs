@@ -7,8 +7,8 @@ use crate::client::failure::Failure;
 use crate::client::inspect;
 use crate::client::interrupt::TempPath;
 use crate::client::terminal::warn;
-use crate::db::revert::{DoubtCounts, RevertOptions};
 use crate::os::fs::{self, File};
+use crate::revert::{DoubtCounts, RevertOptions};
 use crate::storage::{copies, durable};
 use crate::util::advice::{Advice, advice};
 

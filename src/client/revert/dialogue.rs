@@ -9,8 +9,7 @@ use crate::client::failure::{Failure, Status};
 use crate::client::screen;
 use crate::client::session::{self, Session};
 use crate::client::terminal::warn;
-use crate::db::revert::{RevertOptions, RevertTarget, list_statements};
-use crate::restore::revert::{RefusalKind, RevertReport};
+use crate::revert::{RefusalKind, RevertOptions, RevertReport, RevertTarget, list_statements};
 use crate::util::advice::{Advice, advice};
 
 const KEPT: &str = "these later statements set values of the entry again, and those values stay. \

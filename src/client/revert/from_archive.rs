@@ -2,7 +2,7 @@
 //!
 //! The client builds the states from the archive, and rehearses the script on a copy of the live
 //! database. It then sends that script to `/db/load`, which runs it in one transaction. The script
-//! holds its own checks; see `db::revert`.
+//! holds its own checks; see `revert::sql`.
 
 use std::path::{Path, PathBuf};
 
@@ -23,13 +23,13 @@ use crate::client::session::Session;
 use crate::client::terminal::warn;
 use crate::compare::DiffError;
 use crate::db::rehearse;
-use crate::db::revert::{RevertError, RevertTarget};
 use crate::db::virtual_file::ScratchCopy;
 use crate::os;
-use crate::restore::revert::{
-    HistoryPage, HostResult, PlannedRevert, RevertFailure, RevertHost, RevertRefusal, RevertSource,
-};
 use crate::restore::{Archive, Moment};
+use crate::revert::{
+    HistoryPage, HostResult, PlannedRevert, RevertError, RevertFailure, RevertHost, RevertRefusal,
+    RevertSource, RevertTarget,
+};
 use crate::storage::checked_file::CheckedFile;
 
 const OLD_LEADER: &str = "the leader's release does not list later writes that changed nothing, so \

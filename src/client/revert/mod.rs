@@ -1,6 +1,6 @@
 //! `revert`: takes back an entry, a request or a range, and keeps all that was written since.
 //!
-//! The steps are in `restore::revert`. Whoever runs them, they give the same report.
+//! The steps are in `crate::revert`. Whoever runs them, they give the same report.
 //!
 //! | file         | purpose                                   |
 //! |--------------|-------------------------------------------|

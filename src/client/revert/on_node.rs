@@ -19,7 +19,7 @@ use crate::client::session::Session;
 use crate::client::terminal::Spinner;
 use crate::os;
 use crate::os::Worker;
-use crate::restore::revert::{RefusalKind, RevertReport};
+use crate::revert::{RefusalKind, RevertReport};
 
 /// A spinner appears after this time, too.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);

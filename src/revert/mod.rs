@@ -1,0 +1,37 @@
+//! A revert takes back the changes of some entries and keeps the later ones.
+//!
+//! The client and the API share its steps and its report. They differ only in their
+//! [`RevertHost`].
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `steps` | plans, rehearses and applies |
+//! | `rehearsal` | reads the later writes, and tries the script |
+//! | `source` | states and statements, from the local past or from an archive |
+//! | `requests` | the requests of an entry or a range, and whether they belong together |
+//! | `last_write` | finds the caller's last write in the history; pure |
+//! | `candidates` | decides by the senders which write that is; pure |
+//! | `report` | what the user is shown |
+//! | `refusal` | why a revert ends early |
+//! | `sql/` | writes the script, for a revert and for a restore of tables |
+
+mod candidates;
+mod last_write;
+mod refusal;
+mod rehearsal;
+mod report;
+mod requests;
+mod source;
+mod sql;
+mod steps;
+
+pub(crate) use crate::storage::checked_file::CheckedFile;
+pub(crate) use last_write::LastWrite;
+pub(crate) use refusal::{RefusalKind, RevertFailure, RevertRefusal};
+pub(crate) use report::RevertReport;
+pub(crate) use source::{HistoryPage, HostResult, RevertHost, RevertSource};
+pub(crate) use sql::{
+    DoubtCounts, ReusedParents, RevertDoubts, RevertError, RevertOptions, RevertPlan, RevertTarget,
+    list_statements, tables_with_same_rows,
+};
+pub(crate) use steps::{ATTEMPTS_MAX, PlannedRevert};

@@ -1,0 +1,157 @@
+//! Why a revert ends early.
+
+use serde::{Deserialize, Serialize};
+
+use super::sql::{RevertError, RevertTarget};
+use crate::db::past::PastError;
+use crate::restore::store::ArchiveError;
+use crate::util::advice::{Advice, advice};
+
+fn restore_table(before: u64) -> Advice {
+    advice!("quorlite restore --before {} --table NAME", before)
+}
+
+/// Why nothing is taken back, or why the result is in doubt.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RevertRefusal {
+    #[error(
+        "there is no entry {entry} that changed data, and {source_name} ends at entry {end}; \
+         quorlite history lists the entries"
+    )]
+    NoEntry { entry: u64, source_name: &'static str, end: u64 },
+    #[error("entry {0} has no such request; quorlite history --json numbers them")]
+    NoRequest(u64),
+    #[error("the archive ends at entry {end} so far, and entry {wanted} is needed")]
+    Behind { end: u64, wanted: u64 },
+    #[error("the past cannot be read: {0}")]
+    Past(String),
+    #[error(
+        "it replaced the whole database; quorlite undo, or {}, brings back the previous one",
+        advice!("quorlite restore --before {}", .0)
+    )]
+    IsLoad(u64),
+    #[error(
+        "entry {load} has replaced the whole database since; {} gets a table back",
+        restore_table(*.entry)
+    )]
+    Loaded { entry: u64, load: u64 },
+    #[error(
+        "it is from before a takeover, and the node's log no longer shows all that was written \
+         since; {} gets a table back",
+        restore_table(*.0)
+    )]
+    Takeover(u64),
+    #[error(
+        "several requests share it:\n{0}--request NUMBER takes back one of them, and \
+         --whole-entry all"
+    )]
+    Shared(String),
+    #[error(
+        "they hold different requests, and some may be other people's:\n{lines}--whole-range \
+         takes back all of them. To keep some, revert the ranges between them, the newest first. \
+         If only the wrong ones wrote to a table, {} sets it back",
+        restore_table(*.first)
+    )]
+    Mixed { lines: String, first: u64 },
+    #[error("no recent write of yours has changed data; quorlite history lists all writes")]
+    NoLastWrite,
+    #[error(
+        "entry {by} has taken back {target} already. {} takes back that revert, and quorlite \
+         history lists the other writes",
+        advice!("quorlite revert {}", .by)
+    )]
+    LastIsReverted { target: RevertTarget, by: u64 },
+    #[error("a write since the preview has changed what must be done; try again")]
+    Outdated,
+    #[error(
+        "{} reverted, but a write at the same moment may have set one of its values or reused \
+         one of its keys. Check the rows of the last writes in quorlite history",
+        .0.with_verb()
+    )]
+    Overtaken(RevertTarget),
+    #[error("{} reverted, but that cannot be checked: {why}", .target.with_verb())]
+    Unchecked { target: RevertTarget, why: String },
+    #[error("{0}")]
+    Script(RevertError),
+}
+
+/// What the caller can do about a refusal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RefusalKind {
+    /// Name another entry or request.
+    Usage,
+    /// Wait for the archive.
+    Behind,
+    /// Try again.
+    Unavailable,
+    /// Read an archive that the node does not.
+    OutOfReach,
+    /// Check the rows, because the revert is done.
+    Unchecked,
+    /// Follow its advice.
+    #[serde(other)]
+    Refused,
+}
+
+/// A refusal, or an error of the client or the node that runs the steps.
+#[derive(Debug)]
+pub(crate) enum RevertFailure<E> {
+    Refused(RevertRefusal),
+    Host(E),
+}
+
+impl RevertRefusal {
+    pub(crate) fn kind(&self) -> RefusalKind {
+        match self {
+            Self::NoEntry { .. } | Self::NoRequest(_) => RefusalKind::Usage,
+            Self::Behind { .. } => RefusalKind::Behind,
+            Self::Past(_) => RefusalKind::Unavailable,
+            Self::Overtaken(_) | Self::Unchecked { .. } => RefusalKind::Unchecked,
+            _ => RefusalKind::Refused,
+        }
+    }
+
+    /// Whether a script that is made again may work.
+    pub(crate) fn may_be_outdated(&self) -> bool {
+        matches!(self, Self::Outdated) || matches!(self, Self::Script(why) if why.may_be_outdated())
+    }
+
+    pub(super) fn of_load(load: u64, target: RevertTarget) -> Self {
+        if load == target.first {
+            Self::IsLoad(load)
+        } else {
+            Self::Loaded { entry: target.first, load }
+        }
+    }
+}
+
+impl RevertTarget {
+    fn with_verb(self) -> String {
+        format!("{self} {}", if self.is_range() { "are" } else { "is" })
+    }
+}
+
+impl<E> From<RevertRefusal> for RevertFailure<E> {
+    fn from(refusal: RevertRefusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+impl<E> From<RevertError> for RevertFailure<E> {
+    fn from(error: RevertError) -> Self {
+        Self::Refused(RevertRefusal::Script(error))
+    }
+}
+
+impl<E> From<PastError> for RevertFailure<E> {
+    fn from(error: PastError) -> Self {
+        Self::Refused(RevertRefusal::Past(error.to_string()))
+    }
+}
+
+impl<E: From<ArchiveError>> From<ArchiveError> for RevertFailure<E> {
+    fn from(error: ArchiveError) -> Self {
+        Self::Host(error.into())
+    }
+}

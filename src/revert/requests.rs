@@ -1,0 +1,199 @@
+//! The requests that a revert takes back, and whether they belong together.
+//!
+//! A request is the list of its statements, as the history shows them.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use serde_json::{Value, json};
+
+use super::sql::RevertTarget;
+use crate::command::history::is_bookkeeping;
+use crate::db::lexer::{self, Kind};
+use crate::db::locks;
+use crate::db::part::own_comment;
+
+/// Requests that a refusal names, and characters of each. They fit on a screen.
+const NAMED_MAX: usize = 20;
+const CHARACTERS_MAX: usize = 100;
+
+/// The requests of an entry, or one of each kind in a range.
+#[derive(Default)]
+pub(crate) struct RevertedRequests {
+    requests: Vec<Vec<Value>>,
+    /// For a range: what each of `requests` stands for.
+    repeats: Vec<RequestRepeats>,
+    /// The requests of a range that are of further kinds.
+    unnamed: usize,
+}
+
+struct RequestRepeats {
+    kind: u64,
+    count: u64,
+    entries: RevertTarget,
+}
+
+impl RevertedRequests {
+    /// Leaves out the requests that are [`is_idle`].
+    pub(super) fn of_entry(mut requests: Vec<Vec<Value>>, may_hide_changes: bool) -> Self {
+        requests.retain(|request| !is_idle(request, may_hide_changes));
+        Self { requests, ..Self::default() }
+    }
+
+    /// Counts a request of a range. The newest must come first. One that changed nothing counts
+    /// too: it may have set a value that the revert sets back.
+    pub(super) fn count(&mut self, request: Vec<Value>, may_hide_changes: bool) {
+        if is_idle(&request, may_hide_changes)
+            || is_of_locks(&request) && request[0]["unchanged"] == true
+        {
+            return;
+        }
+        let (kind, entry) = (kind_of(&request), target_of(&request).first);
+        if let Some(known) = self.repeats.iter_mut().find(|it| it.kind == kind) {
+            (known.count, known.entries.first) = (known.count + 1, entry);
+        } else if self.requests.len() < NAMED_MAX {
+            let entries = RevertTarget::entry(entry, None);
+            self.repeats.push(RequestRepeats { kind, count: 1, entries });
+            self.requests.push(request);
+        } else {
+            self.unnamed += 1;
+        }
+    }
+
+    pub(crate) fn is_shared(&self) -> bool {
+        self.requests.len() > 1
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        let mut all = json!(self.requests);
+        for (place, repeats) in self.repeats.iter().enumerate() {
+            all[place][0]["times"] = json!(repeats.count);
+        }
+        all
+    }
+
+    /// The numbers of those that [`Self::lines`] shows. A request that is alone has none.
+    pub(crate) fn numbers(&self) -> Value {
+        let named = if self.repeats.is_empty() { NAMED_MAX } else { 0 };
+        self.requests.iter().take(named).map(|all| all[0]["request"].clone()).collect()
+    }
+
+    /// One indented line for each request.
+    pub(crate) fn lines(&self) -> String {
+        let mut lines = String::new();
+        for (place, request) in self.requests.iter().take(NAMED_MAX).enumerate() {
+            let label = match (self.repeats.get(place), target_of(request).request) {
+                (Some(RequestRepeats { count: 1, entries, .. }), _) => format!("{entries}: "),
+                (Some(RequestRepeats { count, entries, .. }), _) => {
+                    format!("{entries}, {count} like this: ")
+                }
+                (None, Some(number)) => format!("request {number}: "),
+                (None, None) => String::new(),
+            };
+            writeln!(lines, "  {label}{}", line_of(request)).expect("a String takes everything");
+        }
+        if let more @ 1.. = self.requests.len().saturating_sub(NAMED_MAX) + self.unnamed {
+            writeln!(lines, "  and {more} more").expect("a String takes everything");
+        }
+        lines
+    }
+}
+
+/// Whether a request has only read, or was undone. One that matched no row is not idle: it may be
+/// the one that the user means. A trigger can keep work of a statement that failed, so the caller
+/// says whether the schema `may_hide_changes`.
+pub(super) fn is_idle(request: &[Value], may_hide_changes: bool) -> bool {
+    request.iter().all(|statement| {
+        let sql = sql_of(statement).trim().to_ascii_lowercase();
+        let is_undone = statement["failed"] == true && !sql.contains("fail");
+        let counts_none = !may_hide_changes && is_undone;
+        // The outcome of a text is that of its last statement.
+        let is_single = !sql.trim_end_matches(';').contains(';');
+        statement["rolled_back"] == true
+            || is_bookkeeping(statement)
+            || (is_single && (counts_none || sql.starts_with("select")))
+    })
+}
+
+pub(super) fn is_of_locks(request: &[Value]) -> bool {
+    request.iter().all(|statement| locks::is_lock_sql(sql_of(statement)))
+}
+
+/// The same for requests of one sender whose statements differ only in their values and number.
+pub(super) fn kind_of(request: &[Value]) -> u64 {
+    let shape = |statement: &Value| {
+        let mut hasher = DefaultHasher::new();
+        (statement["user"].as_str(), statement["by_client"].as_bool()).hash(&mut hasher);
+        let mut tokens = lexer::non_blank(sql_of(statement)).peekable();
+        let mut follows_operand = false;
+        while let Some(token) = tokens.next() {
+            let is_value = matches!(token.kind, Kind::Text | Kind::Value)
+                || token.is_word("null")
+                || token.is_sign("-") && !follows_operand
+                || token.is_word("x") && tokens.peek().is_some_and(|it| it.kind == Kind::Text);
+            if !is_value && !["(", ")", ",", ";", "."].contains(&token.text) {
+                token.text.hash(&mut hasher);
+            }
+            follows_operand = token.kind != Kind::Sign || token.is_sign(")");
+        }
+        hasher.finish()
+    };
+    request.iter().map(shape).collect::<BTreeSet<_>>().into_iter().fold(0, u64::wrapping_add)
+}
+
+pub(super) fn is_same_request(one: &Value, other: &Value) -> bool {
+    one["entry"] == other["entry"] && one["request"] == other["request"]
+}
+
+/// The request must have a statement.
+pub(super) fn target_of(request: &[Value]) -> RevertTarget {
+    let number = request[0]["request"].as_u64().and_then(|it| it.try_into().ok());
+    RevertTarget::entry(request[0]["entry"].as_u64().unwrap_or(0), number)
+}
+
+/// The beginning of a request, and its user.
+pub(super) fn line_of(request: &[Value]) -> String {
+    let texts = request.iter().filter(|one| !is_bookkeeping(one)).map(|one| {
+        let sql = sql_of(one).trim_end().trim_end_matches(';');
+        match &one["parameters"] {
+            all @ Value::Array(values) if !values.is_empty() => format!("{sql} {all}"),
+            _ => own_comment(sql).unwrap_or(sql).to_owned(),
+        }
+    });
+    let text = texts.collect::<Vec<_>>().join("; ");
+    let mut text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    if let Some((end, _)) = text.char_indices().nth(CHARACTERS_MAX) {
+        text.replace_range(end.., "...");
+    }
+    match request.first().and_then(|first| first["user"].as_str()) {
+        Some(user) => format!("{text} (by {user})"),
+        None => text,
+    }
+}
+
+pub(super) fn sql_of(statement: &Value) -> &str {
+    statement["sql"].as_str().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_requests_that_may_have_changed_data_share_an_entry() {
+        let shares = |other: Value, may_hide_changes| {
+            let mistake = json!({ "sql": "DELETE FROM t", "rows": 9 });
+            RevertedRequests::of_entry(vec![vec![mistake], vec![other]], may_hide_changes)
+                .is_shared()
+        };
+        assert!(shares(json!({ "sql": "INSERT INTO u VALUES(1)", "rows": 1 }), false));
+        assert!(shares(json!({ "sql": "DROP TABLE u", "rows": null }), false));
+        assert!(shares(json!({ "sql": "DELETE FROM u; DELETE FROM v", "rows": 0 }), false));
+        assert!(shares(json!({ "sql": "UPDATE OR FAIL u SET a=1", "failed": true }), false));
+        assert!(shares(json!({ "sql": "DELETE FROM a_view", "rows": 0 }), true));
+        assert!(shares(json!({ "sql": "DELETE FROM u;", "rows": 0 }), false));
+        assert!(!shares(json!({ "sql": "INSERT INTO u VALUES(1)", "failed": true }), false));
+        assert!(!shares(json!({ "sql": "SELECT 1" }), true));
+    }
+}

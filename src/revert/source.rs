@@ -1,0 +1,356 @@
+//! The states and statements that a revert needs, from the local past or from an archive.
+
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use super::refusal::{RevertFailure, RevertRefusal};
+use super::sql::{RevertTarget, SharedEntry};
+use crate::command::{Command, Work, history};
+use crate::compare::Comparison;
+use crate::db::past::{LocalPast, PastKind};
+use crate::db::virtual_file::{self, ScratchCopy, VirtualDatabase};
+use crate::node::Handle;
+use crate::os::fs;
+use crate::restore::Archive;
+use crate::restore::log_file::is_load;
+use crate::restore::store::ArchiveError;
+use crate::storage::checked_file::CheckedFile;
+
+/// The client or the node that runs a revert. Its files must last as long as the revert does.
+pub(crate) trait RevertHost {
+    type Error: From<ArchiveError>;
+
+    /// The leader's history from the entry `last` backwards.
+    fn page(&mut self, last: u64) -> Result<HistoryPage, Self::Error>;
+    /// Rebuilds the state after an entry.
+    fn rebuild(&mut self, archive: &Archive, entry: u64) -> Result<ScratchCopy, Self::Error>;
+    /// Makes a copy of the live database, which the dry run changes.
+    fn copy_live(&mut self) -> Result<PathBuf, Self::Error>;
+    /// Names a file that may be written.
+    fn scratch(&mut self) -> Result<PathBuf, Self::Error>;
+    /// Tells the user what comes next. Fails if nobody waits for it any more.
+    fn begin_step(&mut self, step: &str) -> HostResult<(), Self>;
+    /// Lets other writes wait until a script has run, if the host can.
+    fn hold_writes(&mut self) -> HostResult<(), Self>;
+    /// Takes the file of `--conflicts`, in place of an earlier one.
+    fn keep_conflicts(&mut self, file: CheckedFile) -> HostResult<(), Self>;
+    /// Runs a script on the cluster. Returns its entry, if the host learns that.
+    fn apply(&mut self, script: &Path) -> HostResult<Option<u64>, Self>;
+    fn describe(error: Self::Error) -> String;
+}
+
+pub(crate) type HostResult<T, H> = Result<T, RevertFailure<<H as RevertHost>::Error>>;
+
+/// A node's history from an entry backwards, the entry before that, and whether the log has it.
+pub(crate) type HistoryPage = (Vec<Value>, u64, bool);
+
+/// Where the past comes from.
+pub(crate) struct RevertSource {
+    records: PastRecords,
+    /// No load has come up to this entry.
+    checked: u64,
+    /// The states whose paths were given out.
+    states: Vec<VirtualDatabase>,
+    /// The live database, until a dry run has changed it.
+    live: Option<ScratchCopy>,
+    /// Each begins with a restore, and ends with the one that has brought the database back.
+    undone: Vec<RangeInclusive<u64>>,
+    /// The local past is read as if it ended here.
+    end: u64,
+}
+
+enum PastRecords {
+    /// The changes of the dry run spill into `folder`.
+    Local {
+        past: LocalPast,
+        node: Handle,
+        folder: PathBuf,
+    },
+    Archive(Box<Archive>),
+}
+
+impl RevertSource {
+    pub(crate) fn local(past: LocalPast, node: Handle, folder: PathBuf) -> Self {
+        Self::of(PastRecords::Local { past, node, folder })
+    }
+
+    pub(crate) fn archive(archive: Archive) -> Self {
+        Self::of(PastRecords::Archive(Box::new(archive)))
+    }
+
+    fn of(records: PastRecords) -> Self {
+        Self {
+            records,
+            checked: 0,
+            states: Vec::new(),
+            live: None,
+            undone: Vec::new(),
+            end: u64::MAX,
+        }
+    }
+
+    /// The last entry of the local past that counts.
+    pub(super) fn newest(&self) -> Option<u64> {
+        self.local_past().map(|past| past.newest().entry.min(self.end))
+    }
+
+    pub(super) fn undone(&self) -> &[RangeInclusive<u64>] {
+        &self.undone
+    }
+
+    /// Ignores this entry and all later ones. Returns false for an archive, which cannot.
+    pub(super) fn end_before(&mut self, entry: u64) -> bool {
+        self.end = entry - 1;
+        self.discard_live();
+        self.local_past().is_some()
+    }
+
+    pub(super) fn discard_live(&mut self) {
+        if let Some(ScratchCopy::File(path)) = self.live.take() {
+            fs::remove_file(path).ok();
+        }
+    }
+
+    pub(super) fn local_past(&self) -> Option<&LocalPast> {
+        match &self.records {
+            PastRecords::Local { past, .. } => Some(past),
+            PastRecords::Archive(_) => None,
+        }
+    }
+
+    /// Takes in what was written meanwhile, and returns the last entry that the source has.
+    pub(super) fn catch_up<H: RevertHost>(&mut self) -> HostResult<u64, H> {
+        Ok(match &mut self.records {
+            PastRecords::Local { past, node, .. } => {
+                *past = node.past()?;
+                past.newest().entry
+            }
+            PastRecords::Archive(archive) => archive.catch_up()?,
+        })
+    }
+
+    /// Catches up. Refuses unless the target and all later entries can be read, and none of them
+    /// has replaced the database for good.
+    pub(crate) fn check<H: RevertHost>(
+        &mut self,
+        target: RevertTarget,
+        host: &mut H,
+    ) -> HostResult<(), H> {
+        let (end, entry) = (self.catch_up::<H>()?, target.last);
+        self.checked = match &self.records {
+            PastRecords::Local { .. } if end < entry => {
+                return Err(RevertRefusal::NoEntry { entry, source_name: "the log", end }.into());
+            }
+            PastRecords::Local { past, .. } => {
+                let mut loads = Vec::new();
+                for step in past.walk(self.checked.max(target.first - 1), end)? {
+                    let found = step?.entry;
+                    if matches!(found.kind, PastKind::Load) {
+                        loads.push(found.id.index);
+                    }
+                }
+                while let Some(&load) = loads.last() {
+                    let mut back = loads
+                        .iter()
+                        .filter(|it| load > target.last && has_same_rows(past, [load - 1, **it]));
+                    let back = *back.next().ok_or(RevertRefusal::of_load(load, target))?;
+                    self.undone.push(load..=back);
+                    loads.retain(|it| *it > back);
+                }
+                end
+            }
+            PastRecords::Archive(archive) => {
+                let log = NodeLog::read(end.max(self.checked), u64::MAX, host, &mut drop)?;
+                log.check(target, archive, end)?
+            }
+        };
+        Ok(())
+    }
+
+    /// The states before and after the target's entries.
+    pub(super) fn states<H: RevertHost>(
+        &mut self,
+        target: RevertTarget,
+        host: &mut H,
+    ) -> HostResult<[PathBuf; 2], H> {
+        let (before, after) = (target.first - 1, target.last);
+        match &self.records {
+            PastRecords::Local { past, .. } => {
+                let both =
+                    [past.state(before)?, past.state(after)?].map(VirtualDatabase::read_only);
+                if let Some(changed) = past.changed_pages(before, after)? {
+                    virtual_file::relate([both[0].path(), both[1].path()], changed);
+                }
+                Ok(both.map(|state| self.states.push_mut(state).path().to_owned()))
+            }
+            PastRecords::Archive(archive) => {
+                let mut rebuild = |entry| host.rebuild(archive, entry).map_err(RevertFailure::Host);
+                Ok([rebuild(before)?, rebuild(after)?].map(|copy| match copy {
+                    ScratchCopy::File(path) => path,
+                    ScratchCopy::Virtual(state) => self.states.push_mut(state).path().to_owned(),
+                }))
+            }
+        }
+    }
+
+    /// The live database, in a form that the dry run may change.
+    pub(super) fn live<H: RevertHost>(&mut self, host: &mut H) -> HostResult<PathBuf, H> {
+        let live = match (self.live.take(), &self.records) {
+            (Some(live), _) => live,
+            (None, PastRecords::Local { past, folder, .. }) => {
+                let state = past.state(past.newest().entry.min(self.end))?;
+                ScratchCopy::Virtual(VirtualDatabase::writable(state, folder))
+            }
+            (None, PastRecords::Archive(_)) => {
+                ScratchCopy::File(host.copy_live().map_err(RevertFailure::Host)?)
+            }
+        };
+        Ok(self.live.insert(live).path().to_owned())
+    }
+
+    /// Fails if a page of a state could not be read. Nothing that was found in them counts then.
+    pub(super) fn check_reads(&self) -> Result<(), RevertRefusal> {
+        let live =
+            if let Some(ScratchCopy::Virtual(live)) = &self.live { Some(live) } else { None };
+        let failure = self.states.iter().chain(live).find_map(VirtualDatabase::failure);
+        failure.map_or(Ok(()), |why| Err(RevertRefusal::Past(why.to_string())))
+    }
+
+    /// Reads the requests of an entry. An entry without a write has none.
+    pub(super) fn requests<H: RevertHost>(&self, entry: u64) -> HostResult<SharedEntry, H> {
+        match &self.records {
+            PastRecords::Local { past, .. } => {
+                let found = past.entry(entry)?;
+                let (stamp, foreign_keys) = (found.stamp, found.foreign_keys);
+                Ok(SharedEntry { requests: found.requests(), stamp, foreign_keys })
+            }
+            PastRecords::Archive(archive) => Ok(archived_requests(archive, entry)?),
+        }
+    }
+
+    /// Visits the statements after one entry and up to another, the newest first. A part that an
+    /// archive lacks looks like a request that is cut.
+    pub(super) fn visit<H: RevertHost>(
+        &self,
+        (after, up_to): (u64, u64),
+        host: &mut H,
+        visit: &mut dyn FnMut(Value),
+    ) -> HostResult<(), H> {
+        let archive = match &self.records {
+            PastRecords::Local { past, .. } => {
+                for step in past.walk(after, up_to.min(past.newest().entry).min(self.end))? {
+                    let entry = step?.entry;
+                    if !self.undone.iter().any(|it| it.contains(&entry.id.index)) {
+                        entry.requests().into_iter().flatten().rev().for_each(&mut *visit);
+                    }
+                }
+                return Ok(());
+            }
+            PastRecords::Archive(archive) => archive,
+        };
+        let log = NodeLog::read(after, up_to, host, visit)?;
+        if log.forgotten > 0 {
+            archive.statements_from(Some(log.forgotten), &mut |change| {
+                let change = change.unwrap_or_else(|_| json!({ "sql": history::TRUNCATED }));
+                let is_later = change["entry"].as_u64().is_none_or(|at| at > after);
+                if is_later {
+                    visit(change);
+                }
+                is_later
+            })?;
+        }
+        Ok(())
+    }
+}
+
+/// Whether the states after two entries are known to be equal.
+fn has_same_rows(past: &LocalPast, entries: [u64; 2]) -> bool {
+    let [Ok(one), Ok(other)] = entries.map(|it| past.state(it).map(VirtualDatabase::read_only))
+    else {
+        return false;
+    };
+    Comparison::exact([one.path(), other.path()], &[]).is_ok_and(|it| it.is_empty())
+        && one.failure().or(other.failure()).is_none()
+}
+
+/// What a node's log says of the entries that the archive does not have yet.
+#[derive(Default)]
+struct NodeLog {
+    /// The newest entry that changed data, or 0.
+    newest: u64,
+    /// The newest of them that the node no longer has, or 0. A load cuts the log, so one may hide
+    /// there until the archive has this entry.
+    forgotten: u64,
+    /// The newest first.
+    loads: Vec<u64>,
+}
+
+impl NodeLog {
+    /// Reads the log from the entry `last` backwards, and visits the statements after `known`.
+    fn read<H: RevertHost>(
+        known: u64,
+        mut last: u64,
+        host: &mut H,
+        visit: &mut dyn FnMut(Value),
+    ) -> HostResult<Self, H> {
+        let mut log = Self::default();
+        loop {
+            let (changes, next, has_more) = host.page(last).map_err(RevertFailure::Host)?;
+            for change in changes {
+                let at = change["entry"].as_u64().unwrap_or(0);
+                log.newest = log.newest.max(at);
+                if change["sql"] == history::LOAD {
+                    log.loads.push(at);
+                }
+                if at > known {
+                    visit(change);
+                }
+            }
+            if next <= known {
+                return Ok(log);
+            }
+            if !has_more {
+                return Ok(Self { forgotten: next, ..log });
+            }
+            last = next;
+        }
+    }
+
+    /// Checks that the archive, which goes up to `end`, has the target and all later entries that
+    /// the log lacks. Returns the entry up to which no load has come.
+    fn check(
+        &self,
+        target: RevertTarget,
+        archive: &Archive,
+        end: u64,
+    ) -> Result<u64, RevertRefusal> {
+        let RevertTarget { first, last, .. } = target;
+        let (wanted, newest) = (last.max(self.forgotten), end.max(self.newest));
+        match self.loads.iter().copied().rfind(|at| *at >= first).or(archive.load_since(first)) {
+            Some(load) => Err(RevertRefusal::of_load(load, target)),
+            None if self.forgotten == 0 && newest < last => {
+                Err(RevertRefusal::NoEntry { entry: last, source_name: "the archive", end })
+            }
+            None if wanted > archive.last_shared() => Err(RevertRefusal::Takeover(first)),
+            None if end < wanted => Err(RevertRefusal::Behind { end, wanted }),
+            None => Ok(newest),
+        }
+    }
+}
+
+fn archived_requests(archive: &Archive, entry: u64) -> Result<SharedEntry, ArchiveError> {
+    let mut cursor = archive.after(entry.saturating_sub(1))?;
+    let entries = cursor.next()?.unwrap_or_else(|| Err(cursor.why_missing()));
+    let entries = entries
+        .map_err(|why| ArchiveError::Damaged(format!("the archive lacks entry {entry}: {why}")))?;
+    let body =
+        entries.first().filter(|found| !is_load(found)).and_then(crate::storage::Entry::command);
+    let Some((body, Ok(command))) = body.map(|body| (body, Command::decode(body))) else {
+        return Ok(SharedEntry::default());
+    };
+    let foreign_keys = matches!(command.work, Work::Pages(pages) if pages.foreign_keys);
+    let (requests, stamp) = (history::by_request(entry, body), command.stamp);
+    Ok(SharedEntry { requests, stamp, foreign_keys })
+}

@@ -1,0 +1,129 @@
+//! Makes the script of a large mistake cheap in time, disk and memory.
+
+use std::io;
+
+use super::later_writes::KeyReuse;
+use super::rows::{CHANGED, REFUSED, TableScript, exists, is_same};
+use super::script::RevertScript;
+use super::staging::{StagingTable, TableShape, differs};
+use crate::compare::{Change, DiffError};
+use crate::db::dump::literal::{literal_of, quote_name};
+use crate::db::inventory::count_sql;
+
+/// Fewer rows than this are reverted within a second in any way.
+pub(super) const MANY_ROWS: u64 = 20_000;
+
+/// A write at a random place of a large index costs about as much as sorting this many rows.
+const SORTED_ROWS_PER_WRITE: u64 = 5;
+
+impl RevertScript<'_> {
+    /// Whether the script sets none of these quoted columns, and adds and removes no row.
+    pub(super) fn spares(&self, table: &str, columns: &[String]) -> bool {
+        let counts = self.preview.counts(table);
+        let mut all = self.entry.iter().flat_map(|entry| &entry.table_changes);
+        let changes = all.find(|it| it.table.eq_ignore_ascii_case(table));
+        counts.added.rows + counts.removed.rows == 0
+            && !self.options.new_ids
+            && changes.is_some_and(|it| it.spares(columns))
+    }
+}
+
+impl TableScript<'_> {
+    /// The columns that matter, if an UPDATE can take the entry back. Other rows are deleted and
+    /// inserted whole, because they may swap unique values or be new rows under old keys.
+    pub(super) fn updated_shape(
+        &self,
+        shape: &TableShape,
+    ) -> Result<Option<TableShape>, DiffError> {
+        let RevertScript { seen, live, entry, derived_columns, .. } = self.script;
+        let (Some(entry), Some(object), Some(table)) =
+            (entry, live.find("table", self.table), live.table(self.table)?)
+        else {
+            return Ok(None);
+        };
+        let key: Vec<_> = shape.key.iter().map(|part| part.column.clone()).collect();
+        let can_update = !key.is_empty()
+            && self.keeps_definition()
+            && self.script.spares(self.table, &table.unique)
+            && self.script.running_triggers.is_empty()
+            && self.script.indexes_around(self.table).is_empty()
+            && derived_columns.iter().all(|it| it.target != object.owner)
+            && entry.later.reuse(object, &key, &[seen, live]) == KeyReuse::None;
+        let readers = derived_columns.iter().filter(|it| it.trigger.owner == object.owner);
+        let mut narrow = shape.clone();
+        narrow.columns.retain(|column| {
+            key.contains(column)
+                || !self.script.spares(self.table, std::slice::from_ref(column))
+                || readers.clone().any(|it| it.inputs.contains(column))
+        });
+        Ok(can_update.then_some(narrow))
+    }
+
+    /// Whether the old rows have the types of the live table.
+    pub(super) fn keeps_definition(&self) -> bool {
+        let RevertScript { preview, live, entry, .. } = self.script;
+        let both = preview.find("table", self.table).zip(live.find("table", self.table));
+        entry.is_some()
+            && both.is_some_and(|(table, now)| {
+                table.change() == Change::Changed
+                    && now.module.is_none()
+                    && table.new_sql.as_ref() == Some(&now.sql)
+            })
+    }
+
+    /// Gives the live rows the values of `gone`. The two staging tables must have been merged.
+    pub(super) fn update(&mut self, made: &StagingTable, gone: &StagingTable) -> io::Result<()> {
+        self.refuse_staged(made, CHANGED, &format!("NOT {}", exists(made, &is_same(made))))?;
+        let StagingTable { name, shape } = gone;
+        // The sign keeps SQLite from scanning the live table.
+        let values: Vec<_> = gone.values().iter().map(|value| format!("+{value}")).collect();
+        let (mut sets, mut tests) = (Vec::new(), Vec::new());
+        for (column, value) in shape.columns.iter().zip(&values) {
+            if !self.script.spares(self.table, std::slice::from_ref(column)) {
+                sets.push(format!("{column}={value}"));
+                tests.push(differs(value, &format!("l.{column}")));
+            }
+        }
+        if sets.is_empty() {
+            return Ok(());
+        }
+        let (table, sets, has_key) = (&shape.name, sets.join(","), shape.has_key(&values));
+        writeln!(
+            self.out,
+            "UPDATE OR IGNORE main.{table} AS l SET {sets} FROM {name} s WHERE {has_key};"
+        )?;
+        let differs = exists(gone, &format!("({})", tests.join(" OR ")));
+        self.refuse_staged(gone, REFUSED, &format!("{} AND {differs}", gone.has_skipped()))
+    }
+
+    /// Drops the indexes that are cheaper to build anew, and returns the statements that do so.
+    /// With `only_updates`, those stay whose columns do.
+    pub(super) fn drop_indexes(&mut self, only_updates: bool) -> Result<String, DiffError> {
+        let RevertScript { preview, live, running_triggers, .. } = self.script;
+        let (rows, mut again) = (preview.counts(self.table).total(), String::new());
+        if rows < MANY_ROWS
+            || !running_triggers.is_empty()
+            || rows * SORTED_ROWS_PER_WRITE < live.number(&count_sql(self.table))?.unsigned_abs()
+        {
+            return Ok(again);
+        }
+        let own = live.objects.iter().filter(|it| it.owner.eq_ignore_ascii_case(self.table));
+        for index in own.filter(|it| it.kind == "index" && !it.has_word("unique")) {
+            let (name, text) = (quote_name(&index.name), literal_of(index.name.as_str()));
+            let indexed = format!("name IN (SELECT name FROM pragma_index_info({text}))");
+            if preview.replaces("index", &index.name)
+                || only_updates
+                    && self.script.spares(self.table, &live.columns(self.table, &indexed)?)
+            {
+                continue;
+            }
+            writeln!(self.out, "DROP INDEX main.{name};")?;
+            again += &format!("{};\n", index.sql);
+            // Its statistics go with it.
+            if live.number(&format!("SELECT 1 FROM main.sqlite_stat1 WHERE idx={text}")).is_ok() {
+                again += &format!("ANALYZE main.{name};\n");
+            }
+        }
+        Ok(again)
+    }
+}

@@ -1,0 +1,451 @@
+//! The data that triggers derive from other rows: balances, counters, copies and times of change.
+//!
+//! A revert must give what they would hold if the entry had never run. That is known for a sum, to
+//! which later writes have only added, and for a value that a later write has set anyway. In every
+//! other case the revert refuses, and names the trigger. No option overrides that.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+
+use super::hidden::Origins;
+use super::reverted_entry::Assumption;
+use super::script::{RevertScript, refuse};
+use super::staging::{copy_rows, differ, staged};
+use super::suspects::RowVersion;
+use crate::compare::schema::{
+    FileSchema, Formula, RowLink, SchemaObject, Trigger, TriggerScope, WriteStatement, WriteVerb,
+    name_of,
+};
+use crate::compare::{Counts, DiffError, rows};
+use crate::db::dump::RowStorage;
+use crate::db::dump::literal::quote_name;
+use crate::db::lexer::Token;
+
+const SHARES_VALUE: &str =
+    "a trigger derives one value from it and from a row that was written since";
+
+/// A column, or a whole table, that one statement of a trigger maintains. Columns are quoted.
+pub(super) struct DerivedColumn<'s> {
+    pub(super) trigger: &'s SchemaObject,
+    pub(super) event: WriteVerb,
+    /// The table that it writes to, in lower case.
+    pub(super) target: String,
+    /// `None` if it adds whole rows there. With [`Formula::Input`], several rows share one of them.
+    pub(super) column: Option<String>,
+    pub(super) formula: Formula,
+    /// The columns of the trigger's own table that it may read.
+    pub(super) inputs: Vec<String>,
+    /// Limits the rows that it sets.
+    pub(super) link: Option<RowLink>,
+}
+
+/// What becomes of a column that the entry changed, and later writes too.
+pub(super) enum MergeRule {
+    /// What was added since is added to the old value.
+    Add,
+    /// Every change of the row sets it, so it stays even if it has the value that the entry left.
+    Timestamp,
+    /// The later value stays.
+    Latest,
+    /// The user decides, except in a row to which later writes have only added. `has_sums` says
+    /// whether any write has added.
+    Ask { origins: Origins, has_sums: bool },
+    /// The revert refuses, with this advice.
+    Refuse(String),
+}
+
+impl<'s> DerivedColumn<'s> {
+    pub(super) fn all(schema: &'s FileSchema, trigger: &'s SchemaObject) -> Vec<Self> {
+        let Some(Trigger { event, condition, steps, .. }) = Trigger::of(trigger) else {
+            return Vec::new();
+        };
+        let own = schema.columns(&trigger.owner, "1").unwrap_or_default();
+        let inputs = |parts: &[&[Token<'_>]]| -> Vec<String> {
+            let tokens = parts.iter().copied().flatten().chain(&condition);
+            let names: BTreeSet<_> = tokens.filter_map(name_of).map(|it| quote_name(&it)).collect();
+            own.iter().filter(|it| names.contains(&it.to_ascii_lowercase())).cloned().collect()
+        };
+        let (mut all, condition) = (Vec::new(), &condition[..]);
+        let mut add = |step: &WriteStatement<'_>, column, formula, inputs, link| {
+            let target = step.target.clone();
+            all.push(Self { trigger, event, target, column, formula, inputs, link });
+        };
+        for step in &steps {
+            // The triggers of a view do the work, and no one can say for which rows.
+            let is_view = schema.find("view", &step.target).is_some();
+            let inner: Vec<_> =
+                schema.triggers().filter(|it| is_view && it.object.owner == step.target).collect();
+            let inner = inner.iter().filter(|it| it.event == step.verb).flat_map(|it| &it.steps);
+            for own in inner.chain([step]) {
+                if schema.find("table", &own.target).is_none_or(|table| table.module.is_some()) {
+                    continue;
+                }
+                let is_own = own.target == trigger.owner;
+                let scope = TriggerScope { condition, is_on_target: is_own };
+                let feeders: Vec<_> = schema.triggers_writing_to(&own.target).collect();
+                let others = || feeders.iter().flat_map(|it| it.steps_to(&own.target));
+                let kept: Vec<_> =
+                    others().flat_map(WriteStatement::assignments).map(|it| it.column).collect();
+                for one in own.assignments() {
+                    let read =
+                        if is_view { [&step.rest[..], &[]] } else { [one.value, one.filter] };
+                    let (column, mut inputs) = (quote_name(&one.column), inputs(&read));
+                    inputs.retain(|input| !(is_own && input.eq_ignore_ascii_case(&column)));
+                    let link = if is_view { None } else { one.link() };
+                    let is_link =
+                        |name: &String| link.iter().any(|link| link.target_column == *name);
+                    let mut formula = one.formula_in(scope);
+                    // It follows a column that another statement keeps.
+                    let is_kept = |it| it != one.column && !is_link(&it) && kept.contains(&it);
+                    if formula != Formula::Clock && one.reads().any(is_kept) {
+                        formula = Formula::OldValue;
+                    }
+                    let link = link.as_ref().map(quoted);
+                    add(own, Some(column), formula, inputs, link);
+                }
+                if let Some(formula) = formula_of_rows(own, others()) {
+                    add(own, None, formula, inputs(&[&step.rest]), None);
+                }
+            }
+        }
+        all
+    }
+
+    pub(super) fn maintains(&self, table: &str, column: &str) -> bool {
+        self.target.eq_ignore_ascii_case(table)
+            && self.column.as_ref().is_none_or(|own| own.eq_ignore_ascii_case(column))
+    }
+
+    /// Whether its result depends on other rows.
+    pub(super) fn accumulates(&self) -> bool {
+        matches!(self.formula, Formula::Sum | Formula::OldValue | Formula::Query)
+    }
+
+    /// Whether several source rows contribute to a value, or the last of them decides it.
+    fn is_shared(&self) -> bool {
+        match self.formula {
+            Formula::Sum | Formula::OldValue | Formula::Query => true,
+            Formula::Clock => false,
+            Formula::Copy if self.column.is_none() => false,
+            Formula::Copy | Formula::Input => !self.stays_in_row(),
+        }
+    }
+
+    /// Whether another row must change with the one that fires it.
+    pub(super) fn ties_rows(&self) -> bool {
+        self.formula != Formula::Clock && !self.stays_in_row()
+    }
+
+    /// Whether it sets only the row that fires it.
+    pub(super) fn stays_in_row(&self) -> bool {
+        self.target == self.trigger.owner
+            && self.link.as_ref().is_some_and(|link| link.target_column == link.trigger_column)
+    }
+
+    /// Whether it sets a time at each UPDATE of its row.
+    pub(super) fn is_update_timestamp(&self) -> bool {
+        let Some(link) = &self.link else { return false };
+        let is_link = |input: &String| link.target_column.eq_ignore_ascii_case(input);
+        self.formula == Formula::Clock
+            && self.event == WriteVerb::Update
+            && self.stays_in_row()
+            && self.inputs.iter().all(is_link)
+            && !self.trigger.has_word("of")
+    }
+
+    /// Says that its data would be wrong, and what to do.
+    pub(super) fn conflict_message(&self) -> String {
+        let column = self.column.as_ref().map(|it| format!(".{}", it.trim_matches('"')));
+        format!(
+            "the trigger {} keeps {}{}, which would be wrong; drop that trigger and its like, try \
+             again, and then correct the data and create them anew",
+            self.trigger.name,
+            self.target,
+            column.unwrap_or_default()
+        )
+    }
+}
+
+fn quoted(link: &RowLink) -> RowLink {
+    RowLink {
+        target_column: quote_name(&link.target_column),
+        trigger_column: quote_name(&link.trigger_column),
+    }
+}
+
+/// How an INSERT derives whole rows, given `all` statements of triggers that write to its table.
+/// `None` for a log, which only grows or is cut by age.
+fn formula_of_rows<'s>(
+    own: &WriteStatement<'_>,
+    mut all: impl Iterator<Item = &'s WriteStatement<'s>>,
+) -> Option<Formula> {
+    if own.verb != WriteVerb::Insert {
+        return None;
+    }
+    if own.ignores || own.has_word("NOTHING") || own.has_word("EXISTS") {
+        return Some(Formula::Input);
+    }
+    let is_mirror =
+        all.any(|it| it.verb == WriteVerb::Delete && (it.has_word("old") || it.has_word("new")));
+    if !is_mirror && !own.replaces {
+        return None;
+    }
+    Some(if own.has_word("SELECT") { Formula::Query } else { Formula::Copy })
+}
+
+/// How the rows of a table differ between two states, if only these columns count.
+pub(super) fn count_in(
+    [old, new]: [&FileSchema; 2],
+    table: &str,
+    columns: &[String],
+) -> Result<Counts, DiffError> {
+    let [mut old, mut new] = [old.table(table)?, new.table(table)?];
+    let is_counted = |own: &String| columns.iter().any(|it| it.eq_ignore_ascii_case(own));
+    old.iter_mut().chain(&mut new).for_each(|side| side.columns.retain(is_counted));
+    rows::count(old.as_ref(), new.as_ref())
+}
+
+impl RevertScript<'_> {
+    pub(super) fn merge_rule(&self, table: &str, column: &str) -> MergeRule {
+        let derived_columns =
+            self.derived_columns.iter().filter(|derived| derived.maintains(table, column));
+        let Some(entry) = self.entry else {
+            return MergeRule::Ask { origins: Origins::Set, has_sums: false };
+        };
+        let kept: BTreeSet<Formula> =
+            derived_columns.clone().map(|derived| derived.formula).collect();
+        let is_gone = |it: &&SchemaObject| self.resulting("trigger", &it.name).is_none();
+        let gone = self
+            .seen
+            .objects
+            .iter()
+            .filter(is_gone)
+            .flat_map(|it| DerivedColumn::all(self.seen, it));
+        let gone: Vec<_> = gone.filter(|derived| derived.maintains(table, column)).collect();
+        let key = self.seen.columns(table, "pk").unwrap_or_default();
+        let (later, is_whole) = entry.later.formulas(table, column, &key);
+        let mut all = &later | &kept;
+        all.extend(gone.iter().map(|derived| derived.formula));
+        let is_copied = self.is_copied(table, column);
+        let reads_old = later.contains(&Formula::Sum) || later.contains(&Formula::OldValue);
+        if is_whole && all == [Formula::Sum].into() && !is_copied {
+            let (table, column) = (table.to_owned(), column.to_owned());
+            entry.assumed.borrow_mut().push(Assumption::Sum { table, column, key });
+            MergeRule::Add
+        } else if let Some(derived) = derived_columns.clone().find(|derived| derived.is_shared()) {
+            MergeRule::Refuse(derived.conflict_message())
+        } else if derived_columns.clone().any(DerivedColumn::is_update_timestamp) {
+            MergeRule::Timestamp
+        } else if kept.contains(&Formula::Clock) && !reads_old
+            || is_whole && (all == [Formula::Clock].into() || !kept.is_empty() && later.is_empty())
+        {
+            MergeRule::Latest
+        } else {
+            let is_traced = !is_copied && gone.is_empty() && !self.has_newer_trigger_to(table);
+            let origins = match entry.origins(table, column, &key) {
+                _ if gone.iter().any(DerivedColumn::is_shared) => Origins::Unknown,
+                Origins::ByRow(_) if !is_traced => Origins::Unknown,
+                origins => origins,
+            };
+            // Otherwise the script itself refuses a further write, or the user accepts it.
+            let is_assumed = match origins {
+                Origins::Set => self.options.keep_columns || self.options.skip_rows,
+                Origins::ByRow(_) => true,
+                Origins::Unknown => false,
+            };
+            if is_assumed {
+                let (table, column, origins) =
+                    (table.to_owned(), column.to_owned(), origins.clone());
+                entry.assumed.borrow_mut().push(Assumption::Origins {
+                    table,
+                    column,
+                    key,
+                    origins,
+                });
+            }
+            MergeRule::Ask { origins, has_sums: all.contains(&Formula::Sum) }
+        }
+    }
+
+    /// Whether a trigger copies the later values of a column. The copy would miss a corrected sum.
+    fn is_copied(&self, table: &str, column: &str) -> bool {
+        let is_it = |name: &String| name.eq_ignore_ascii_case(column);
+        let copies = |it: &DerivedColumn<'_>| {
+            (it.formula, it.event) == (Formula::Copy, WriteVerb::Update)
+                && it.trigger.owner.eq_ignore_ascii_case(table)
+                && it.inputs.iter().any(is_it)
+        };
+        let is_fed = |index: &&str| {
+            let feeders: Vec<_> = self.live.triggers_writing_to(index).collect();
+            let updates = feeders.iter().filter(|it| it.event == WriteVerb::Update);
+            let tokens = updates.flat_map(|it| it.steps_to(index)).flat_map(|step| &step.rest);
+            tokens.filter_map(name_of).any(|name| is_it(&quote_name(&name)))
+        };
+        self.derived_columns.iter().any(copies) || self.indexes_around(table).iter().any(is_fed)
+    }
+
+    /// Whether a trigger writes to the table that the module `hidden` does not know.
+    fn has_newer_trigger_to(&self, table: &str) -> bool {
+        self.derived_columns.iter().any(|DerivedColumn { target, trigger, .. }| {
+            target.eq_ignore_ascii_case(table)
+                && self.seen.find("trigger", &trigger.name).is_none_or(|it| it.sql != trigger.sql)
+        })
+    }
+
+    /// Records a conflict for each trigger whose data would be wrong, although no row conflicts.
+    pub(super) fn refuse_stale_data(&self, out: &mut dyn Write) -> Result<(), DiffError> {
+        let (preview, is_replaced) =
+            (self.preview, |it: &&SchemaObject| self.preview.replaces("trigger", &it.name));
+        let going = self.live.objects.iter().filter(is_replaced);
+        let going: Vec<_> =
+            going.flat_map(|trigger| DerivedColumn::all(self.live, trigger)).collect();
+        for (number, derived) in self.derived_columns.iter().chain(&going).enumerate() {
+            let (trigger, source) = (derived.trigger, &derived.trigger.owner);
+            let is_idle = derived.formula == Formula::Clock
+                || derived.stays_in_row() && derived.formula == Formula::Sum;
+            if is_idle {
+                continue;
+            }
+            let mut counts = Counts::default();
+            let then = self.seen.find("trigger", &trigger.name);
+            let is_old_sum =
+                derived.formula == Formula::Sum && then.is_some_and(|it| it.sql == trigger.sql);
+            // Counting reads all changed rows, and such a sum is right whichever have moved.
+            if preview.find("table", source).is_some() && !is_old_sum {
+                counts = count_in([self.seen, self.wanted], source, &derived.inputs)?;
+            }
+            let (moves, returns) =
+                (counts != Counts::default(), preview.counts(&derived.target).added.rows > 0);
+            let keys = if is_replaced(&trigger) {
+                None
+            } else if then.is_none_or(|it| it.sql != trigger.sql) {
+                let only_go =
+                    derived.stays_in_row() && counts.added.rows + counts.changed.rows == 0;
+                if (moves || returns) && !only_go {
+                    let why =
+                        format!("it is newer than the entry, and {}", derived.conflict_message());
+                    refuse(&trigger.name, &why, "1", out)?;
+                }
+                continue;
+            } else if derived.is_shared() && !derived.stays_in_row() {
+                let target = preview.counts(&derived.target);
+                let moves = match derived.formula {
+                    Formula::Sum => false,
+                    Formula::Input if derived.column.is_none() => target.removed.rows > 0,
+                    _ => moves,
+                };
+                let is_masked = match self.select_masked_sums(derived, "1") {
+                    Some(sql) if target.changed.rows > 0 => {
+                        self.seen.connection.prepare(&sql)?.exists([])?
+                    }
+                    Some(_) | None => false,
+                };
+                if !moves && !returns && !is_masked {
+                    continue;
+                }
+                self.keys_of(derived, moves)
+            } else {
+                continue;
+            };
+            let (stage, why) = (format!("quorlite_kept_{number}"), derived.conflict_message());
+            let test = self.has_later_writes(&stage, (source, &derived.inputs), keys, out)?;
+            refuse(&trigger.name, &format!("{source} was written since, and {why}"), &test, out)?;
+        }
+        Ok(())
+    }
+
+    /// Selects `list` from the rows whose sum the entry has made NULL or huge. Nothing that is
+    /// added to such a value shows.
+    fn select_masked_sums(&self, derived: &DerivedColumn<'_>, list: &str) -> Option<String> {
+        let (table, column) = (quote_name(&derived.target), derived.column.clone()?);
+        let key = self.seen.columns(&derived.target, "pk").ok()?;
+        let all = [key, vec![column.clone(), format!("{list} quorlite_key")]].concat().join(",");
+        let among = self.seen.changed.condition(&derived.target, "");
+        let sql = format!(
+            "SELECT quorlite_key FROM (SELECT {all} FROM main.{table}
+               WHERE {among} AND ({column} ISNULL OR abs({column}+0.0)>1e15)
+               EXCEPT SELECT {all} FROM other.{table} WHERE {among})"
+        );
+        (derived.formula == Formula::Sum && self.seen.connection.prepare(&sql).is_ok())
+            .then_some(sql)
+    }
+
+    /// Returns the trigger's link column, such as `account_id`, and a query for those of its values
+    /// whose target rows come back. With `moves`, the query adds the values in the rows that the
+    /// entry changed. `None` means that all rows count.
+    fn keys_of<'k>(
+        &self,
+        derived: &'k DerivedColumn<'_>,
+        moves: bool,
+    ) -> Option<(&'k str, String)> {
+        let RowLink { target_column: to, trigger_column: from } = derived.link.as_ref()?;
+        let only = |list: &str, table: &str, [one, other]: [&str; 2]| {
+            let among = self.seen.changed.condition(table, "");
+            let rows = format!("{} WHERE {among}", quote_name(table));
+            format!("(SELECT {list} FROM {one}.{rows} EXCEPT SELECT {list} FROM {other}.{rows})")
+        };
+        let (source, list) =
+            (&derived.trigger.owner, [&derived.inputs[..], std::slice::from_ref(from)].concat());
+        let mut query = format!("SELECT * FROM {}", only(to, &derived.target, ["other", "main"]));
+        query += &self
+            .select_masked_sums(derived, to)
+            .map(|sql| format!(" UNION {sql}"))
+            .unwrap_or_default();
+        if moves {
+            for sides in [["main", "other"], ["other", "main"]] {
+                let key = self.seen.columns(source, "pk").ok()?;
+                let rows = only(&[&list[..], &key].concat().join(","), source, sides);
+                query += &format!(" UNION SELECT {from} FROM {rows}");
+            }
+        }
+        self.seen.connection.prepare(&query).is_ok().then_some((from, query))
+    }
+
+    /// An SQL condition that holds if rows of a table have come, gone or changed in these columns
+    /// since the entry. With `keys`, only the rows count that have a result of that query in that
+    /// column.
+    pub(super) fn has_later_writes(
+        &self,
+        stage: &str,
+        (table, columns): (&str, &[String]),
+        keys: Option<(&str, String)>,
+        out: &mut dyn Write,
+    ) -> Result<String, DiffError> {
+        let has = |schema: &FileSchema, columns: &[String]| {
+            schema.find("table", table).is_some_and(|it| it.storage() == RowStorage::Own)
+                && schema.has(table, columns)
+        };
+        if !has(self.seen, &[]) || !has(self.live, &[]) {
+            return Ok("0".to_owned());
+        }
+        let is_shared =
+            |it: &&String| [self.seen, self.live].iter().all(|side| has(side, &[(*it).clone()]));
+        let list = columns.iter().filter(is_shared).map(|it| format!("+{it} COLLATE BINARY"));
+        let list: Vec<String> = list.chain(["NULL".to_owned()]).collect();
+        let (names, list) = (staged("", list.len() + 1).join(","), list.join(","));
+        let rows = format!("SELECT {list},count(*) FROM main.{}", quote_name(table));
+        let rows = |filter: &str| format!("{rows} WHERE {filter} GROUP BY {list}");
+        writeln!(out, "CREATE TEMP TABLE {stage}({names}); CREATE TEMP TABLE {stage}_keys(c0);")?;
+        let (mut then, mut now) = (rows("1"), rows("1"));
+        if let Some((column, query)) = &keys {
+            copy_rows(self.seen, query, &format!("{stage}_keys"), out)?;
+            then = rows(&format!("{column} IN ({query})"));
+            now = rows(&format!("{column} IN {stage}_keys"));
+        }
+        copy_rows(self.seen, &then, stage, out)?;
+        let then = format!("SELECT * FROM {stage}");
+        let mut shared = columns.iter().filter(is_shared).enumerate();
+        if let Some((at, link)) =
+            keys.and_then(|(link, _)| shared.find(|it| it.1.eq_ignore_ascii_case(link)))
+        {
+            let both = format!(
+                "SELECT * FROM ({then} EXCEPT {now}) UNION ALL SELECT * FROM ({now} EXCEPT {then})"
+            );
+            let query = format!("SELECT quote(c{at}),'{SHARES_VALUE}' FROM ({both})");
+            for version in RowVersion::BOTH {
+                version.suspect((table, std::slice::from_ref(link)), &query, out)?;
+            }
+        }
+        Ok(differ(&now, &then))
+    }
+}

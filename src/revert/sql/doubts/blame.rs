@@ -1,0 +1,137 @@
+//! Leaves the rows that are behind the conflicts of a rehearsal, the fewest first.
+
+use rusqlite::types::{ToSqlOutput, ValueRef};
+
+use super::super::error::{RevertConflict, RevertError};
+use super::super::plan::RevertPlan;
+use super::ledger::{LedgerTable, RowLedger};
+use super::triggers::TriggerEffect;
+use crate::compare::{Change, Comparison};
+use crate::db::dump::literal::quote_name;
+
+const CREATE: &str = "DROP TABLE IF EXISTS temp.quorlite_suspects;
+CREATE TEMP TABLE quorlite_suspects(name COLLATE NOCASE,version,expression,label,why);
+CREATE INDEX temp.quorlite_labels ON quorlite_suspects(name,version,expression,label)";
+
+/// The reason without the options that it names.
+const WHY: &str = "substr(s.why,1,instr(s.why||'; ','; ')-1)";
+
+const SAME_TABLE: &str = "its whole table stays, because of this conflict: ";
+const REUSED: &str = "it differs from the file's, and may be a newer row with a reused key";
+
+impl RowLedger {
+    /// Returns whether more stays than before.
+    pub(super) fn blame(
+        &mut self,
+        plan: &RevertPlan,
+        effects: &[TriggerEffect],
+        failure: &RevertError,
+    ) -> Result<bool, RevertError> {
+        if let Some((name, key)) = &plan.reused_from
+            && let Some(LedgerTable { list, .. }) = self.find(name)
+        {
+            let rows = format!("reason ISNULL AND has_old AND has_wrong AND c0>={key}");
+            return Ok(self
+                .connection
+                .execute(&format!("UPDATE {list} SET reason=? WHERE {rows}"), [REUSED])?
+                > 0);
+        }
+        self.read_suspects(plan, failure)?;
+        // A derived row takes the rows that it follows from with it, and these may explain all.
+        let (derived, others): (Vec<_>, Vec<_>) = self.tables.iter().partition(|table| {
+            effects
+                .iter()
+                .any(|it| it.link.is_none() && it.target.eq_ignore_ascii_case(&table.name))
+        });
+        for tables in [others, derived] {
+            let left = tables.into_iter().map(|table| self.leave_suspects(table));
+            if left.sum::<rusqlite::Result<usize>>()? > 0 {
+                return Ok(true);
+            }
+        }
+        if matches!(failure, RevertError::Hidden(_)) {
+            return Ok(false);
+        }
+        self.leave_named(&plan.preview)
+    }
+
+    fn read_suspects(&self, plan: &RevertPlan, failure: &RevertError) -> Result<(), RevertError> {
+        let transaction = self.connection.unchecked_transaction()?;
+        self.connection.execute_batch(CREATE)?;
+        let sql = "INSERT INTO quorlite_suspects VALUES(?,NULL,NULL,?,?)";
+        let mut by_key = self.connection.prepare(sql)?;
+        if let Some(list) = plan.suspects.take() {
+            let sql = "INSERT INTO quorlite_suspects VALUES(?1->>0,?1->>1,?1->>2,?1->>3,?1->>4)";
+            let mut insert = self.connection.prepare(sql)?;
+            list.visit(|line| -> Result<(), RevertError> {
+                Ok(insert.execute([ToSqlOutput::Borrowed(ValueRef::Text(line))]).map(drop)?)
+            })?;
+        } else if let RevertError::Conflicts { first, .. } = failure {
+            for RevertConflict { name, row, why } in first {
+                by_key.execute((name, row, why))?;
+            }
+        }
+        if let (Some(entry), Err(_)) = (&plan.entry, plan.check_hidden()) {
+            for (table, why, labels) in &entry.hidden.doubted {
+                let sql = "INSERT INTO quorlite_suspects SELECT ?,NULL,NULL,value,? FROM temp.json_each(?)";
+                self.connection
+                    .execute(sql, (table, why, ToSqlOutput::Borrowed(ValueRef::Text(labels))))?;
+            }
+        }
+        Ok(transaction.commit()?)
+    }
+
+    fn leave_suspects(&self, table: &LedgerTable) -> rusqlite::Result<usize> {
+        let sql = "SELECT DISTINCT version,expression FROM quorlite_suspects WHERE name=? AND label NOTNULL ORDER BY 1";
+        let mut select = self.connection.prepare(sql)?;
+        let kinds = select.query_map([&table.name], |row| row.try_into())?;
+        let kinds: Vec<(Option<u8>, Option<String>)> = kinds.collect::<Result<_, _>>()?;
+        let (key, mut count) = (table.shape.label(&table.shape.values("l")), 0);
+        for (only, expression) in &kinds {
+            for version in table.versions().filter(|it| only.is_none_or(|only| only == *it as u8)) {
+                let rows =
+                    format!("{} CROSS JOIN quorlite_suspects s", table.joined("r", version, "l"));
+                let label = expression.as_ref().unwrap_or(&key);
+                let test = format!(
+                    "s.name=? AND s.version IS ? AND s.expression IS ? AND s.label={label}"
+                );
+                // A column may have had another name then. The next step leaves the whole table.
+                if let Ok(mut leave) =
+                    self.connection.prepare(&self.leaving(table, WHY, &rows, &test))
+                {
+                    count += leave.execute((&table.name, only, expression))?;
+                }
+            }
+        }
+        Ok(count)
+    }
+
+    /// Leaves the whole tables that the conflicts name, and the definitions that would come back.
+    fn leave_named(&mut self, preview: &Comparison) -> Result<bool, RevertError> {
+        let sql = format!("SELECT name,{WHY} FROM quorlite_suspects s GROUP BY name");
+        let named: Vec<(String, String)> = self
+            .connection
+            .prepare(&sql)?
+            .query_map([], |row| row.try_into())?
+            .collect::<Result<_, _>>()?;
+        let before = self.count()?;
+        for (name, why) in named {
+            let mut returning =
+                preview.differences.iter().filter(|it| it.change() == Change::Added);
+            if let Some(one) = returning.find(|it| it.kind != "table" && it.name == name) {
+                self.connection.execute_batch(&format!(
+                    "DROP {} IF EXISTS main.{1}; DROP TRIGGER IF EXISTS temp.{1}",
+                    one.kind,
+                    quote_name(&name)
+                ))?;
+                self.definitions.push([name, one.new_sql.clone().unwrap_or_default(), why]);
+                continue;
+            }
+            let owner = preview.old.find("trigger", &name).map_or(&name, |trigger| &trigger.owner);
+            if let Some(table) = self.find(owner) {
+                self.leave_table(table, &format!("{SAME_TABLE}{why}"))?;
+            }
+        }
+        Ok(self.count()? > before)
+    }
+}

@@ -1,0 +1,168 @@
+//! Writes the SQLite file of `--conflicts`.
+//!
+//! Its table `conflicts` is for reading. JSON cannot hold every value, so each table with a row in
+//! doubt also gets three tables with the exact values, from which SQL can copy them.
+
+use std::path::Path;
+
+use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::{Connection, Statement, params_from_iter};
+use serde_json::json;
+
+use super::super::error::RevertError;
+use super::super::hidden::StatementList;
+use super::super::staging::{TableShape, staged, values};
+use super::super::suspects::RowVersion;
+use super::ledger::{LedgerTable, RowLedger};
+use crate::compare;
+use crate::compare::schema::FileSchema;
+use crate::db::dump::literal::{literal_of, quote_name};
+use crate::db::temporary_vfs;
+use crate::os::fs;
+use crate::storage::checked_file::CheckedFile;
+
+const BEGINNING: &str = "PRAGMA journal_mode=OFF; PRAGMA synchronous=OFF; BEGIN;
+CREATE TABLE conflicts(table_name, key, reason, old, wrong, present);
+CREATE TABLE statements(entry, sql, parameters)";
+
+const INSERT: &str = "INSERT INTO conflicts VALUES(?,?,?,?,?,?)";
+
+/// Bytes shown of one value in JSON. The other tables have the rest.
+const SHOWN_BYTES_MAX: usize = 4096;
+
+/// Copies one version of single rows into the file.
+struct VersionCopier<'c> {
+    select: Statement<'c>,
+    insert: Statement<'c>,
+}
+
+pub(super) fn write(
+    path: &Path,
+    ledger: Option<&RowLedger>,
+    statements: &StatementList,
+    live: &Path,
+) -> Result<CheckedFile, RevertError> {
+    fs::remove_file(path).ok();
+    let checked = temporary_vfs::create(path)?;
+    let file = Connection::open(path)?;
+    compare::limit_cache(&file, "main")?;
+    file.execute_batch(BEGINNING)?;
+    for statement in statements.in_order() {
+        file.execute("INSERT INTO statements VALUES(?,?,nullif(?,''))", statement)?;
+    }
+    if let Some(ledger) = ledger {
+        // A restore has rehearsed on the seen state, though not on the rows that stay.
+        ledger.connection.execute_batch("DETACH other")?;
+        compare::attach(&ledger.connection, &ledger.seen, "other")?;
+        let live = compare::open(live)?;
+        for table in &ledger.tables {
+            if ledger.staying(table)? > 0 {
+                write_table(&file, ledger, table, &live)?;
+            }
+        }
+        for [name, sql, why] in &ledger.definitions {
+            let [key, old] = [json!([name]), json!({ "sql": sql })].map(|it| it.to_string());
+            file.execute(INSERT, ("sqlite_schema", key, why, old, None::<&str>, None::<&str>))?;
+        }
+    }
+    file.execute_batch("COMMIT")?;
+    checked.verify()?;
+    Ok(checked)
+}
+
+fn write_table(
+    file: &Connection,
+    ledger: &RowLedger,
+    table: &LedgerTable,
+    live: &FileSchema,
+) -> rusqlite::Result<()> {
+    let mut copiers = Vec::new();
+    for (version, word) in RowVersion::BOTH.into_iter().zip(["old", "wrong"]) {
+        let (from, columns) =
+            ((&ledger.connection, version.schema()), &table.columns[version as usize]);
+        copiers.push(VersionCopier::new(table, columns, from, (file, word))?);
+    }
+    let key: Vec<_> = table.key.iter().map(|part| part.column.clone()).collect();
+    let columns = match live.find("table", &table.name) {
+        Some(now) if live.has(&now.name, &key) => TableShape::read(live, now)?.columns,
+        Some(_) | None => Vec::new(),
+    };
+    copiers.push(VersionCopier::new(
+        table,
+        &columns,
+        (&live.connection, "main"),
+        (file, "present"),
+    )?);
+    let (list, names) = (&table.list, staged("", key.len()).join(","));
+    let sql = format!(
+        "SELECT has_old,has_wrong,1,reason,{names} FROM {list} WHERE reason NOTNULL ORDER BY {names}"
+    );
+    let (mut select, mut insert) = (ledger.connection.prepare(&sql)?, file.prepare(INSERT)?);
+    let mut rows = select.query([])?;
+    while let Some(row) = rows.next()? {
+        let (all, mut shown) = (values(row), [None, None, None]);
+        let (why, key) = (ToSqlOutput::Borrowed(all[3]), &all[4..]);
+        for (at, copier) in copiers.iter_mut().enumerate() {
+            if let Some(copier) = copier
+                && row.get(at)?
+            {
+                shown[at] = copier.copy(key)?;
+            }
+        }
+        let key = format!("[{}]", key.iter().map(|it| to_json(*it)).collect::<Vec<_>>().join(","));
+        let [old, wrong, present] = shown;
+        insert.execute((&table.name, key, why, old, wrong, present))?;
+    }
+    Ok(())
+}
+
+impl<'c> VersionCopier<'c> {
+    /// `None` without columns.
+    fn new(
+        table: &LedgerTable,
+        columns: &[String],
+        (from, schema): (&'c Connection, &str),
+        (file, version): (&'c Connection, &str),
+    ) -> rusqlite::Result<Option<Self>> {
+        if columns.is_empty() {
+            return Ok(None);
+        }
+        let (name, list) = (quote_name(&format!("{version}_{}", table.name)), columns.join(","));
+        file.execute_batch(&format!("CREATE TABLE {name}({list})"))?;
+        let (key, marks) = (table.key_of("l").join("=? AND "), vec!["?"; columns.len()].join(","));
+        Ok(Some(Self {
+            select: from.prepare(&format!(
+                "SELECT {list} FROM {schema}.{} l WHERE {key}=?",
+                table.shape.name
+            ))?,
+            insert: file.prepare(&format!("INSERT INTO {name} VALUES({marks})"))?,
+        }))
+    }
+
+    /// Returns the row as a JSON object, if it exists.
+    fn copy(&mut self, key: &[ValueRef<'_>]) -> rusqlite::Result<Option<String>> {
+        let mut rows =
+            self.select.query(params_from_iter(key.iter().copied().map(ToSqlOutput::Borrowed)))?;
+        let Some(row) = rows.next()? else { return Ok(None) };
+        self.insert
+            .execute(params_from_iter(values(row).into_iter().map(ToSqlOutput::Borrowed)))?;
+        let named = row.as_ref().column_names().zip(values(row));
+        let fields: Vec<_> =
+            named.map(|(name, value)| format!("{}:{}", json!(name), to_json(value))).collect();
+        Ok(Some(format!("{{{}}}", fields.join(","))))
+    }
+}
+
+fn to_json(value: ValueRef<'_>) -> String {
+    let shown = match value {
+        ValueRef::Null => json!(null),
+        ValueRef::Integer(number) => json!(number),
+        ValueRef::Real(number) if number.is_finite() => json!(number),
+        ValueRef::Text(all) | ValueRef::Blob(all) if all.len() > SHOWN_BYTES_MAX => {
+            json!({ "bytes": all.len() })
+        }
+        ValueRef::Text(text) if let Ok(text) = std::str::from_utf8(text) => json!(text),
+        other => json!({ "sql": literal_of(other) }),
+    };
+    shown.to_string()
+}

@@ -1,0 +1,259 @@
+//! Lists the changed rows by their keys, each with the reason why it stays, or NULL.
+//!
+//! Its connection has three states. `original` is the wanted one and `other` the seen one. `main`
+//! is the copy of `original` that gets the rows in doubt. In the SQL, `r` is a row of a list.
+
+use std::path::{Path, PathBuf};
+
+use rusqlite::Connection;
+
+use super::super::error::RevertError;
+use super::super::plan::RevertPlan;
+use super::super::staging::{TableShape, staged};
+use super::super::suspects::RowVersion;
+use crate::compare::schema::{FileSchema, KeyPart};
+use crate::compare::{self, Purpose};
+use crate::db::dump::RowStorage;
+use crate::db::dump::literal::literal_of;
+use crate::db::untrusted::harden;
+use crate::db::virtual_file::ScratchCopy;
+
+pub(super) struct RowLedger {
+    pub(super) connection: Connection,
+    pub(super) copy: ScratchCopy,
+    pub(super) seen: PathBuf,
+    pub(super) tables: Vec<LedgerTable>,
+    /// Holds for the rows `r` that the plan still changes.
+    pub(super) is_planned: &'static str,
+    /// The indexes, views and triggers that do not come back: the name, the SQL and the reason.
+    pub(super) definitions: Vec<[String; 3]>,
+}
+
+pub(super) struct LedgerTable {
+    pub(super) name: String,
+    /// Its temporary table, with the key in `c0`, `c1` and so on.
+    pub(super) list: String,
+    /// The columns and the key that both versions have.
+    pub(super) shape: TableShape,
+    /// That key, or else the row id.
+    pub(super) key: Vec<KeyPart>,
+    /// By [`RowVersion`]. A state without the table has none.
+    pub(super) columns: [Vec<String>; 2],
+    pub(super) resolves_conflicts: bool,
+    /// The quoted columns, in lower case, that a trial does not patch in the rows of both states.
+    pub(super) left_to_triggers: Vec<String>,
+}
+
+impl RowVersion {
+    pub(super) fn schema(self) -> &'static str {
+        ["original", "other"][self as usize]
+    }
+
+    /// The column of a list that says whether the row has this version.
+    pub(super) fn flag(self) -> &'static str {
+        ["has_old", "has_wrong"][self as usize]
+    }
+
+    pub(super) fn opposite(self) -> Self {
+        Self::BOTH[1 - self as usize]
+    }
+}
+
+/// Opens a copy of a state for writing. Only temporary triggers run in it.
+pub(super) fn open_copy(copy: &ScratchCopy) -> rusqlite::Result<Connection> {
+    let connection = harden(Connection::open(copy.path())?)?;
+    connection.execute_batch(
+        "PRAGMA journal_mode=OFF; PRAGMA synchronous=OFF; PRAGMA foreign_keys=OFF",
+    )?;
+    ["main", "temp"].iter().try_for_each(|schema| compare::limit_cache(&connection, schema))?;
+    Ok(connection)
+}
+
+impl RowLedger {
+    /// The copy may go into `file`.
+    pub(super) fn new(plan: &RevertPlan, file: &Path) -> Result<Self, RevertError> {
+        let (preview, copy) = (&plan.preview, ScratchCopy::of(&plan.states[0], file)?);
+        let connection = open_copy(&copy)?;
+        for (version, path) in RowVersion::BOTH.iter().zip(&plan.states) {
+            compare::attach(&connection, path, version.schema())?;
+        }
+        let only_adds = preview.purpose == Purpose::Missing;
+        let is_planned =
+            if only_adds { "r.reason ISNULL AND NOT r.has_wrong" } else { "r.reason ISNULL" };
+        let (seen, tables, definitions) = (plan.states[1].clone(), Vec::new(), Vec::new());
+        let mut ledger = Self { connection, copy, seen, tables, is_planned, definitions };
+        for name in preview.tables().map(|it| &it.name).chain(&plan.tables) {
+            if ledger.find(name).is_none()
+                && let Some(table) = LedgerTable::read(name, ledger.tables.len(), plan)?
+            {
+                ledger.fill(&table, only_adds)?;
+                ledger.tables.push(table);
+            }
+        }
+        // A trigger must make its rows before the patch looks for them. It may read a parent.
+        ledger.tables.sort_by_cached_key(|it| {
+            (
+                preview.new.triggers_writing_to(&it.name.to_ascii_lowercase()).next().is_some(),
+                !preview.new.find("table", &it.name).is_some_and(|it| it.has_word("references")),
+            )
+        });
+        Ok(ledger)
+    }
+
+    fn fill(&self, table: &LedgerTable, only_adds: bool) -> rusqlite::Result<()> {
+        let LedgerTable { list, shape, key, .. } = table;
+        let (names, columns) = (staged("", key.len()), staged("", shape.columns.len()));
+        let declared = names.iter().zip(key).map(|(name, part)| format!("{name}{}", part.collate));
+        self.connection.execute_batch(&format!(
+            "CREATE TEMP TABLE {list}({},has_old DEFAULT 0,has_wrong DEFAULT 0,reason,UNIQUE({}));
+             CREATE INDEX temp.{list}_staying ON {list}(has_wrong) WHERE reason NOTNULL",
+            declared.collect::<Vec<_>>().join(","),
+            names.join(",")
+        ))?;
+        if table.versions().count() == 1 || columns.is_empty() {
+            return self.add_all(table);
+        }
+        let own =
+            if shape.key.is_empty() { "id".to_owned() } else { shape.key_of(&columns).join(",") };
+        for version in RowVersion::BOTH {
+            // The row ids of an old file pair nothing.
+            if only_adds && shape.key.is_empty() && version == RowVersion::Wrong {
+                continue;
+            }
+            let rows = shape.select_own([version.schema(), version.opposite().schema()]);
+            let named =
+                format!("WITH quorlite_own(id,n,own,other,{}) AS ({rows})", columns.join(","));
+            self.add(table, version, &format!("{named} SELECT {own} FROM quorlite_own"))?;
+        }
+        Ok(())
+    }
+
+    /// Lists also the rows whose shared columns are equal.
+    fn add_all(&self, table: &LedgerTable) -> rusqlite::Result<()> {
+        table.versions().try_for_each(|version| {
+            let (key, schema) = (table.key_of("l").join(","), version.schema());
+            self.add(table, version, &format!("SELECT {key} FROM {schema}.{} l", table.shape.name))
+        })
+    }
+
+    fn add(&self, table: &LedgerTable, version: RowVersion, keys: &str) -> rusqlite::Result<()> {
+        let (list, names, flag) =
+            (&table.list, staged("", table.key.len()).join(","), version.flag());
+        self.connection.execute_batch(&format!(
+            "INSERT INTO {list}({names},{flag}) SELECT *,1 FROM ({keys}) WHERE 1
+             ON CONFLICT DO UPDATE SET {flag}=1"
+        ))
+    }
+
+    pub(super) fn find(&self, name: &str) -> Option<&LedgerTable> {
+        self.tables.iter().find(|table| table.name.eq_ignore_ascii_case(name))
+    }
+
+    /// The statement that leaves the planned rows `r` among `rows`. `why` is an expression.
+    pub(super) fn leaving(&self, table: &LedgerTable, why: &str, rows: &str, test: &str) -> String {
+        let (list, is_planned) = (&table.list, self.is_planned);
+        format!(
+            "UPDATE {list} SET reason=found.why FROM (SELECT r.rowid place,{why} why FROM {rows}
+             WHERE {is_planned} AND {test} GROUP BY 1) found WHERE {list}.rowid=+found.place"
+        )
+    }
+
+    /// Returns how many more rows stay.
+    pub(super) fn leave_table(&self, table: &LedgerTable, why: &str) -> rusqlite::Result<usize> {
+        let rows = format!("{} r", table.list);
+        self.connection.execute(&self.leaving(table, &literal_of(why), &rows, "1"), [])
+    }
+
+    pub(super) fn leave_all(&self, why: &str) -> rusqlite::Result<()> {
+        for table in &self.tables {
+            // Each row has lost the values of a column.
+            if table.columns[0].len() > table.shape.columns.len() {
+                self.add_all(table)?;
+            }
+            self.leave_table(table, why)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn staying(&self, table: &LedgerTable) -> rusqlite::Result<u64> {
+        let sql = format!("SELECT count(*) FROM {} WHERE reason NOTNULL", table.list);
+        self.connection.query_row(&sql, [], |row| row.get(0)).map(i64::unsigned_abs)
+    }
+
+    /// The rows and the definitions that stay.
+    pub(super) fn count(&self) -> rusqlite::Result<u64> {
+        let rows = self.tables.iter().map(|table| self.staying(table));
+        rows.chain([Ok(self.definitions.len() as u64)]).sum()
+    }
+}
+
+impl LedgerTable {
+    /// `None` if it has no rows of its own.
+    fn read(name: &str, number: usize, plan: &RevertPlan) -> Result<Option<Self>, RevertError> {
+        let read = |state: &FileSchema| {
+            let object = state.find("table", name).filter(|it| it.storage() == RowStorage::Own);
+            object.map(|object| TableShape::read(state, object)).transpose()
+        };
+        let mut shapes = [read(&plan.preview.new)?, read(&plan.preview.old)?];
+        let Some(mut shape) = shapes.iter().flatten().next().cloned() else { return Ok(None) };
+        if let Some(wrong) = &shapes[1] {
+            let has_key =
+                wrong.key.iter().map(|it| &it.column).eq(shape.key.iter().map(|it| &it.column));
+            if has_key || wrong.rowid.is_some() && wrong.rowid == shape.rowid {
+                shape.columns.retain(|column| wrong.position(column).is_some());
+                shape.rowid.take_if(|id| wrong.rowid != Some(*id));
+                if !has_key {
+                    shape.key.clear();
+                }
+            } else {
+                // Nothing pairs the rows, so the list has only the old ones.
+                shapes[1] = None;
+            }
+        }
+        let key = match (&shape.key[..], shape.rowid) {
+            ([], Some(id)) => vec![KeyPart::plain(id)],
+            ([], None) => return Err(RevertError::Opaque(name.to_owned())),
+            (key, _) => key.to_vec(),
+        };
+        Ok(Some(Self {
+            name: name.to_owned(),
+            list: format!("quorlite_rows_{number}"),
+            shape,
+            key,
+            columns: shapes.map(|it| it.map(|shape| shape.columns).unwrap_or_default()),
+            left_to_triggers: Vec::new(),
+            resolves_conflicts: plan
+                .preview
+                .new
+                .find("table", name)
+                .is_some_and(|it| it.has_word("conflict")),
+        }))
+    }
+
+    pub(super) fn has(&self, version: RowVersion) -> bool {
+        !self.columns[version as usize].is_empty()
+    }
+
+    pub(super) fn versions(&self) -> impl Iterator<Item = RowVersion> {
+        RowVersion::BOTH.into_iter().filter(|version| self.has(*version))
+    }
+
+    pub(super) fn key_of(&self, row: &str) -> Vec<String> {
+        self.key.iter().map(|part| format!("{row}.{}{}", part.column, part.collate)).collect()
+    }
+
+    /// An SQL condition that finds a `row` of a state, given its row of the list.
+    pub(super) fn finds(&self, row: &str, listed: &str) -> String {
+        let tests = self.key_of(row).into_iter().enumerate();
+        tests.map(|(at, own)| format!("{own}=+{listed}.c{at}")).collect::<Vec<_>>().join(" AND ")
+    }
+
+    /// Joins each row of the list with its `row` in one version.
+    pub(super) fn joined(&self, listed: &str, version: RowVersion, row: &str) -> String {
+        let (schema, flag, found) = (version.schema(), version.flag(), self.finds(row, listed));
+        format!(
+            "{} {listed} CROSS JOIN {schema}.{} {row} ON {listed}.{flag} AND {found}",
+            self.list, self.shape.name
+        )
+    }
+}

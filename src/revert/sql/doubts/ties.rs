@@ -1,0 +1,281 @@
+//! The rows that must stay if another one does, so that the wanted state keeps its constraints.
+//!
+//! In the SQL, `r` is the listed row that follows, and `o` is the one that stays already.
+
+use super::super::later_writes::{KeyReuse, LaterWrites};
+use super::super::plan::RevertPlan;
+use super::super::suspects::RowVersion::{self, Old, Wrong};
+use super::ledger::{LedgerTable, RowLedger};
+use super::triggers::{EffectKind, TriggerEffect};
+use crate::compare::schema::{FileSchema, quoted_names};
+use crate::compare::{Comparison, Purpose};
+use crate::db::dump::literal::literal_of;
+
+/// Each pass reads the lists again. Only a long chain of rows needs more, and then all rows stay.
+const PASSES_MAX: usize = 1_000;
+
+const MOVED: &str = "it may be the same row as one that stays under another key";
+const SHARED: &str = "a trigger derives one value from it and from a row that stays";
+const UNIQUE: &str = "a row that stays has its unique value";
+
+#[derive(Default)]
+pub(super) struct RowTies(Vec<RowTie>);
+
+struct RowTie {
+    /// The table whose staying rows it follows, and their number when it last ran.
+    cause: String,
+    known: u64,
+    sql: String,
+}
+
+/// A table, the name of its listed row, a version and some quoted columns.
+type TieEnd<'t> = (&'t LedgerTable, &'static str, RowVersion, &'t [String]);
+
+impl RowTies {
+    /// `own` has the statements of the entry itself.
+    pub(super) fn find(
+        ledger: &RowLedger,
+        plan: &RevertPlan,
+        own: &LaterWrites,
+    ) -> rusqlite::Result<Self> {
+        let (mut ties, preview) = (Self::default(), &plan.preview);
+        for table in &ledger.tables {
+            for version in table.versions() {
+                ties.of_parents(ledger, table, version, (preview, own))?;
+            }
+            if table.versions().count() < 2 {
+                continue;
+            }
+            ties.of_unique_values(ledger, table, &preview.new)?;
+            if preview.purpose == Purpose::Exact {
+                let any = |test| format!("EXISTS(SELECT 1 FROM {} WHERE {test})", table.list);
+                let tests =
+                    ["reason NOTNULL AND has_old<>has_wrong", "NOT has_old", "NOT has_wrong"];
+                let test = format!("r.has_old<>r.has_wrong AND {}", tests.map(any).join(" AND "));
+                ties.add(
+                    table,
+                    ledger.leaving(table, &literal_of(MOVED), &format!("{} r", table.list), &test),
+                );
+            }
+        }
+        Ok(ties)
+    }
+
+    /// Leaves the rows that are tied to the staying ones. Returns false if that does not end.
+    pub(super) fn follow(&mut self, ledger: &RowLedger) -> rusqlite::Result<bool> {
+        for _ in 0..PASSES_MAX {
+            let mut more = 0;
+            for RowTie { cause, known, sql } in &mut self.0 {
+                let count = ledger.staying(ledger.find(cause).expect("the tie was made for it"))?;
+                if std::mem::replace(known, count) != count {
+                    more += ledger.connection.execute(sql, [])?;
+                }
+            }
+            if more == 0 {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn add(&mut self, cause: &LedgerTable, sql: String) {
+        if self.0.iter().all(|it| it.sql != sql) {
+            self.0.push(RowTie { cause: cause.name.clone(), known: 0, sql });
+        }
+    }
+
+    /// A child does not come back without its parent, and a parent does not go without its child.
+    fn of_parents(
+        &mut self,
+        ledger: &RowLedger,
+        child: &LedgerTable,
+        version: RowVersion,
+        (preview, own): (&Comparison, &LaterWrites),
+    ) -> rusqlite::Result<()> {
+        let [state, opposite] = [version, version.opposite()].map(|it| state_of(preview, it));
+        for link in state.foreign_keys(&child.name)? {
+            let parent = ledger.find(&link.parent).filter(|it| it.has(version));
+            let (Some(parent), Some(to)) = (parent, state.key_of(&link)?) else { continue };
+            let mut test = "o.reason NOTNULL".to_owned();
+            // The row with that key in the other state may be another parent.
+            let may_be_another = match state.find("table", &parent.name) {
+                Some(table) if preview.purpose == Purpose::Exact => {
+                    own.reuse(table, &to, &[state]) != KeyReuse::None
+                }
+                _ => version == Old,
+            };
+            if opposite.has(&parent.name, &to) && !may_be_another {
+                let table = format!("{}.{}", version.opposite().schema(), parent.shape.name);
+                test += &format!(
+                    " AND NOT EXISTS(SELECT 1 FROM {table} b WHERE {})",
+                    refers(&link.from, &to)
+                );
+            }
+            let (cause, follower, kin, [of_child, of_parent]) = match version {
+                Old => (parent, child, "its parent", ["r", "o"]),
+                Wrong => (child, parent, "a child", ["o", "r"]),
+            };
+            let rows =
+                linked((child, of_child, version, &link.from), (parent, of_parent, version, &to));
+            let why = literal_of(format!("{kin} in {} is in doubt", cause.name).as_str());
+            self.add(cause, ledger.leaving(follower, &why, &rows, &test));
+        }
+        Ok(())
+    }
+
+    /// Derived data that stays keeps its sources. Unless the trigger `runs`, the reverse holds too.
+    pub(super) fn of_trigger(
+        &mut self,
+        ledger: &RowLedger,
+        effect: &TriggerEffect,
+        runs: bool,
+        preview: &Comparison,
+    ) {
+        let (Some(source), Some(target)) =
+            (ledger.find(&effect.source), ledger.find(&effect.target))
+        else {
+            return;
+        };
+        let is_derived = match effect.kind {
+            EffectKind::Column(_) | EffectKind::Rows | EffectKind::Index => true,
+            EffectKind::Deletes => false,
+            // A log can stay by itself, unless other data follows from it.
+            EffectKind::Adds => {
+                effect.link.is_some()
+                    || preview.new.triggers().any(|it| {
+                        it.object.owner == effect.target
+                            && it.steps.iter().any(|step| step.target != effect.target)
+                    })
+            }
+        };
+        let ways = [(is_derived, [target, source], [1, 0]), (!runs, [source, target], [0, 1])];
+        for (_, [cause, follower], sides) in ways.into_iter().filter(|way| way.0) {
+            let why = literal_of(
+                format!("a trigger ties it to a row of {} that is in doubt", cause.name).as_str(),
+            );
+            let Some(link) = &effect.link else {
+                self.add(
+                    cause,
+                    ledger.leaving(follower, &why, &format!("{} r", follower.list), "1"),
+                );
+                continue;
+            };
+            let [from, to] = sides.map(|side| &link[side][..]);
+            let has = |table: &LedgerTable, version, columns| {
+                state_of(preview, version).has(&table.name, columns)
+            };
+            for one in cause.versions().filter(|it| has(cause, *it, from)) {
+                for other in follower.versions().filter(|it| has(follower, *it, to)) {
+                    let mut ends = [(cause, "o", one, from), (follower, "r", other, to)];
+                    // The second end is looked up, so it must be the one with the key.
+                    if matches!(effect.kind, EffectKind::Column(_)) == (sides[0] == 1) {
+                        ends.reverse();
+                    }
+                    self.add(
+                        cause,
+                        ledger.leaving(
+                            follower,
+                            &why,
+                            &linked(ends[0], ends[1]),
+                            "o.reason NOTNULL",
+                        ),
+                    );
+                }
+            }
+        }
+    }
+
+    /// The sources of one derived value stay together, also if their changes have cancelled out.
+    pub(super) fn of_shared_value(
+        &mut self,
+        ledger: &RowLedger,
+        effect: &TriggerEffect,
+        preview: &Comparison,
+    ) {
+        let (EffectKind::Column(_) | EffectKind::Rows, Some(source)) =
+            (&effect.kind, ledger.find(&effect.source))
+        else {
+            return;
+        };
+        let is_in_both = |columns: &&Vec<String>| {
+            source.versions().all(|it| state_of(preview, it).has(&source.name, columns))
+        };
+        let link = effect.link.as_ref().map(|[from, _]| from).filter(is_in_both);
+        let value = |row| link.map_or("1".to_owned(), |from| format!("{row}.{}", from[0]));
+        let staying = |version| {
+            format!(
+                "SELECT {} FROM {} WHERE o.reason NOTNULL",
+                value("b"),
+                source.joined("o", version, "b")
+            )
+        };
+        let all: Vec<_> = source.versions().map(staying).collect();
+        let test = format!("{} IN ({})", value("a"), all.join(" UNION "));
+        for version in source.versions() {
+            self.add(
+                source,
+                ledger.leaving(
+                    source,
+                    &literal_of(SHARED),
+                    &source.joined("r", version, "a"),
+                    &test,
+                ),
+            );
+        }
+    }
+
+    /// An index with a condition or an expression is left to fail in the patch.
+    fn of_unique_values(
+        &mut self,
+        ledger: &RowLedger,
+        table: &LedgerTable,
+        wanted: &FileSchema,
+    ) -> rusqlite::Result<()> {
+        let sql = "SELECT name FROM pragma_index_list(?1, 'main')
+                   WHERE \"unique\" AND NOT partial AND origin <> 'pk'";
+        for index in wanted
+            .connection
+            .prepare(sql)?
+            .query_map([&table.name], |row| row.get::<_, String>(0))?
+        {
+            let sql = "SELECT coalesce(name, '') FROM pragma_index_info(?1, 'main')";
+            let columns = quoted_names(&wanted.connection, sql, &index?)?;
+            if columns.iter().all(|column| table.shape.position(column).is_some()) {
+                let rows = linked((table, "o", Wrong, &columns), (table, "r", Old, &columns));
+                self.add(
+                    table,
+                    ledger.leaving(table, &literal_of(UNIQUE), &rows, "o.reason NOTNULL"),
+                );
+            }
+        }
+        Ok(())
+    }
+}
+
+fn state_of(preview: &Comparison, version: RowVersion) -> &FileSchema {
+    [&preview.new, &preview.old][version as usize]
+}
+
+/// Joins each listed row `a` of one table with the listed row `b` that it refers to.
+fn linked(
+    (table, listed, version, from): TieEnd<'_>,
+    (other, its_listed, its_version, to): TieEnd<'_>,
+) -> String {
+    let key = other.key_of("b").into_iter().enumerate();
+    let found: Vec<_> = key.map(|(at, value)| format!("{its_listed}.c{at}=+{value}")).collect();
+    format!(
+        "{} CROSS JOIN {}.{} b ON {} CROSS JOIN {} {its_listed} ON {}",
+        table.joined(listed, version, "a"),
+        its_version.schema(),
+        other.shape.name,
+        refers(from, to),
+        other.list,
+        found.join(" AND ")
+    )
+}
+
+/// The affinity and the collation of `b` decide, as those of a parent do (SQLite: foreignkeys.html).
+fn refers(from: &[String], to: &[String]) -> String {
+    let tests = to.iter().zip(from).map(|(to, from)| format!("b.{to}=+a.{from}"));
+    tests.collect::<Vec<_>>().join(" AND ")
+}

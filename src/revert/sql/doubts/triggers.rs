@@ -1,0 +1,250 @@
+//! Decides how the data that triggers write follows the rows that stay.
+//!
+//! If the triggers run in the patch, a sum loses only the share of the proved rows. But the patch
+//! knows only the net change of each row, so it may fire other triggers than the entry did. They
+//! therefore run only if a patch of all rows gives the seen state. Otherwise `ties` keeps their data
+//! together with its sources.
+
+use std::path::Path;
+
+use rusqlite::config::DbConfig;
+
+use super::super::derived::DerivedColumn;
+use super::super::error::RevertError;
+use super::super::later_writes::{KeyReuse, LaterWrites};
+use super::super::plan::RevertPlan;
+use super::super::staging::differ;
+use super::ledger::RowLedger;
+use crate::compare::schema::{FileSchema, WriteStatement, WriteVerb};
+use crate::db::dump::literal::quote_name;
+
+/// The relative error that a sum of real numbers may have, because its terms have another order.
+const ROUNDING_MAX: f64 = 1e-9;
+
+const DELETED: &str = "'a trigger has deleted it with a row that is in doubt'";
+
+/// What the trigger of one table does to another. The names are in lower case.
+pub(super) struct TriggerEffect {
+    pub(super) source: String,
+    pub(super) target: String,
+    pub(super) kind: EffectKind,
+    /// Quoted columns of the source and of the target, equal in the rows that belong together.
+    pub(super) link: Option<[Vec<String>; 2]>,
+    event: WriteVerb,
+}
+
+#[derive(PartialEq, Eq)]
+pub(super) enum EffectKind {
+    /// It maintains this quoted column.
+    Column(String),
+    /// It maintains whole rows.
+    Rows,
+    /// It writes to a virtual table. That always runs.
+    Index,
+    Deletes,
+    /// It adds children or the rows of a log. That never runs, because they would get other ids.
+    Adds,
+}
+
+impl TriggerEffect {
+    pub(super) fn all(wanted: &FileSchema) -> rusqlite::Result<Vec<Self>> {
+        let mut all = Vec::new();
+        for trigger in wanted.triggers() {
+            let (source, event) = (&trigger.object.owner, trigger.event);
+            let derived = DerivedColumn::all(wanted, trigger.object);
+            let mut add = |target: &str, kind, link| {
+                all.push(Self {
+                    source: source.clone(),
+                    target: target.to_owned(),
+                    kind,
+                    link,
+                    event,
+                });
+            };
+            for one in derived.iter().filter(|it| it.ties_rows()) {
+                let link = one
+                    .link
+                    .as_ref()
+                    .map(|it| [&it.trigger_column, &it.target_column].map(|it| vec![it.clone()]));
+                match (&one.column, link_of_child(wanted, &one.target, source)?) {
+                    (Some(column), _) => add(&one.target, EffectKind::Column(column.clone()), link),
+                    (None, None) => add(&one.target, EffectKind::Rows, None),
+                    (None, link) => add(&one.target, EffectKind::Adds, link),
+                }
+            }
+            for WriteStatement { target, verb, .. } in &trigger.steps {
+                let Some(table) = wanted.find("table", target) else { continue };
+                let kind = match verb {
+                    _ if table.module.is_some() => EffectKind::Index,
+                    WriteVerb::Delete => EffectKind::Deletes,
+                    WriteVerb::Insert if derived.iter().all(|it| it.target != *target) => {
+                        EffectKind::Adds
+                    }
+                    WriteVerb::Insert | WriteVerb::Update => continue,
+                };
+                add(target, kind, link_of_child(wanted, target, source)?);
+            }
+        }
+        // All that is done to such a table must be treated alike.
+        let added: Vec<_> = all
+            .iter()
+            .filter(|it| it.kind == EffectKind::Adds)
+            .map(|it| it.target.clone())
+            .collect();
+        for effect in
+            all.iter_mut().filter(|it| it.kind == EffectKind::Deletes && added.contains(&it.target))
+        {
+            effect.kind = EffectKind::Adds;
+        }
+        Ok(all)
+    }
+
+    pub(super) fn runs(&self, are_repeatable: bool) -> bool {
+        self.kind == EffectKind::Index || are_repeatable && self.kind != EffectKind::Adds
+    }
+
+    /// The patch updates a row whose key has passed to another one, and so fires other triggers.
+    /// `own` has the statements of the entry.
+    pub(super) fn may_be_missed(
+        &self,
+        plan: &RevertPlan,
+        own: &LaterWrites,
+    ) -> rusqlite::Result<bool> {
+        let wanted = &plan.preview.new;
+        let (Some(table), Some(_)) = (wanted.find("table", &self.source), &plan.entry) else {
+            return Ok(self.kind == EffectKind::Deletes);
+        };
+        Ok(self.runs(true)
+            && !self.runs(false)
+            && self.event != WriteVerb::Update
+            && plan.preview.counts(&self.source).changed.rows > 0
+            && own.reuse(table, &wanted.columns(&self.source, "pk")?, &[wanted]) != KeyReuse::None)
+    }
+
+    /// Whether the entry or a patch may fire it.
+    pub(super) fn may_fire(&self, plan: &RevertPlan) -> bool {
+        let counts = plan.preview.counts(&self.source);
+        let rows = match self.event {
+            WriteVerb::Insert => counts.removed.rows,
+            WriteVerb::Update => counts.changed.rows,
+            WriteVerb::Delete => counts.added.rows,
+        };
+        rows > 0 || counts.total() > 0 && plan.preview.find("table", &self.target).is_some()
+    }
+}
+
+/// The columns of `parent` and of `child`, if just one foreign key links them.
+fn link_of_child(
+    schema: &FileSchema,
+    child: &str,
+    parent: &str,
+) -> rusqlite::Result<Option<[Vec<String>; 2]>> {
+    let mut links = schema.foreign_keys(child)?;
+    links.retain(|link| link.parent.eq_ignore_ascii_case(parent));
+    let [link] = &links[..] else { return Ok(None) };
+    Ok(schema.key_of(link)?.map(|to| [to, link.from.clone()]))
+}
+
+/// Whether a patch of all rows lets the triggers write what they wrote. It may write `file`.
+pub(super) fn are_repeatable(
+    plan: &RevertPlan,
+    effects: &[TriggerEffect],
+    file: &Path,
+) -> Result<bool, RevertError> {
+    let tried = || effects.iter().filter(|it| it.runs(true) && !it.runs(false));
+    if !tried().any(|it| it.may_fire(plan)) {
+        return Ok(false);
+    }
+    let (mut trial, wanted) = (RowLedger::new(plan, file)?, &plan.preview.new);
+    trial.add_triggers(wanted, effects, true)?;
+    for table in &mut trial.tables {
+        let own = || effects.iter().filter(|it| it.target.eq_ignore_ascii_case(&table.name));
+        for effect in own() {
+            if let EffectKind::Column(column) = &effect.kind {
+                table.left_to_triggers.push(column.to_ascii_lowercase());
+            }
+        }
+        if !own().any(|it| matches!(it.kind, EffectKind::Rows | EffectKind::Index)) {
+            trial.connection.execute(&format!("UPDATE {} SET reason=''", table.list), [])?;
+        }
+    }
+    if !trial.patch()? {
+        return Ok(false);
+    }
+    for TriggerEffect { target, kind, .. } in tried() {
+        let (name, mut key) = (quote_name(target), wanted.columns(target, "pk")?);
+        key.extend(key.is_empty().then(|| "rowid".to_owned()));
+        let both = |list| {
+            differ(
+                &format!("SELECT {list} FROM main.{name}"),
+                &format!("SELECT {list} FROM other.{name}"),
+            )
+        };
+        let test = match kind {
+            EffectKind::Column(it) => format!(
+                "EXISTS(SELECT 1 FROM main.{name} m CROSS JOIN other.{name} w ON (w.{})=(m.{})
+                 WHERE m.{it} IS NOT w.{it} AND NOT (typeof(m.{it})='real' AND typeof(w.{it})='real'
+                  AND abs(m.{it}-w.{it})<={ROUNDING_MAX:e}*max(1,abs(w.{it}))))",
+                key.join(",w."),
+                key.join(",m.")
+            ),
+            EffectKind::Rows => both("*"),
+            _ => both("count(*)"),
+        };
+        // The seen state may lack the table or the column.
+        let Ok(mut differs) = trial.connection.prepare(&format!("SELECT 1 WHERE {test}")) else {
+            return Ok(false);
+        };
+        if differs.exists([])? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+impl RowLedger {
+    pub(super) fn add_triggers(
+        &self,
+        wanted: &FileSchema,
+        effects: &[TriggerEffect],
+        are_repeatable: bool,
+    ) -> rusqlite::Result<()> {
+        self.connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_VIEW, true)?;
+        for trigger in wanted.triggers() {
+            let own = effects
+                .iter()
+                .filter(|it| it.source == trigger.object.owner && it.event == trigger.event);
+            let runs = |step: &WriteStatement<'_>| {
+                wanted.find("view", &step.target).is_some()
+                    || own.clone().any(|it| it.target == step.target && it.runs(are_repeatable))
+            };
+            // A view cannot be written without its trigger, and a trigger needs a statement.
+            let sql = trigger.reduced(runs);
+            let middle = &sql["CREATE".len()..sql.len() - "END".len()];
+            self.connection.execute_batch(&format!("CREATE TEMP{middle}SELECT 1; END"))?;
+        }
+        Ok(())
+    }
+
+    /// Lists the rows that triggers have deleted in the patch, but no mere copies. Returns how many.
+    pub(super) fn leave_deleted(&self, effects: &[TriggerEffect]) -> rusqlite::Result<usize> {
+        let mut count = 0;
+        for table in &self.tables {
+            let has = |kind| {
+                effects
+                    .iter()
+                    .any(|it| it.kind == kind && it.target.eq_ignore_ascii_case(&table.name))
+            };
+            if has(EffectKind::Deletes) && !has(EffectKind::Rows) {
+                let (name, found) = (&table.shape.name, table.finds("m", "r"));
+                let is_gone =
+                    format!("r.has_old AND NOT EXISTS(SELECT 1 FROM main.{name} m WHERE {found})");
+                count += self.connection.execute(
+                    &self.leaving(table, DELETED, &format!("{} r", table.list), &is_gone),
+                    [],
+                )?;
+            }
+        }
+        Ok(count)
+    }
+}

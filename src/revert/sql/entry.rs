@@ -1,0 +1,340 @@
+//! Finds what an entry changed, and whether the live schema still fits that.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::path::Path;
+
+use serde_json::Value;
+
+use super::error::{LISTED_MAX, RENAMED, RevertConflict, RevertError};
+use super::hidden::{HiddenWrites, MatchedRows, ReplayCandidates, TableChanges};
+use super::later_rows::LaterRows;
+use super::later_writes::{LaterWrites, summarized};
+use super::plan::RevertPlan;
+use super::reverted_entry::RevertedEntry;
+use super::script::{RevertOptions, RevertScript};
+use super::staging::TableShape;
+use crate::compare::schema::{FileSchema, SchemaObject, TableMigration};
+use crate::compare::{self, Change, Comparison, Difference};
+use crate::db::dump::RowStorage;
+use crate::db::past::LocalPast;
+use crate::util::advice::advice;
+
+const REVERT: &str = "Revert the later entries first, or move what is in the way. Unless the entry \
+    is taken back already, quorlite query --before ENTRY SQL shows the old rows";
+
+const RESTORE: &str = "Name the tables that belong together with --table, or change what is in the \
+    way: a newer row that has taken a key can move with its children to a free one. quorlite query \
+    --in FILE SQL shows the rows of a file";
+
+const RENAME_BACK: &str = "If a table or a column was renamed since, rename it back, revert, and \
+    rename it again. If not, revert the later entries first";
+
+const NAME_REUSED: &str = "Move the newer table or column aside, rename the old one back, and revert. \
+    If the old values belong under these names as they are, give --same-columns to quorlite \
+    revert. Or else copy the rows with quorlite query --before ENTRY SQL";
+
+impl RevertPlan {
+    /// Compares the states before and after an entry, or one of its requests. The files must not
+    /// change while the plan exists.
+    pub(crate) fn of_entry(
+        (number, request): (u64, Option<usize>),
+        [before, after]: [&Path; 2],
+        options: RevertOptions,
+    ) -> Result<Self, RevertError> {
+        let preview = Comparison::exact([after, before], &[])?;
+        for (schema, other) in [(&preview.new, after), (&preview.old, before)] {
+            compare::attach(&schema.connection, other, "other")?;
+        }
+        let mut plan = Self::new(preview, [before, after], options);
+        for mut difference in std::mem::take(&mut plan.preview.differences) {
+            // An id that was handed out must never be used again.
+            difference.counter.new = difference.counter.new.max(difference.counter.old);
+            if plan.is_real(&difference)? {
+                plan.preview.differences.push(difference);
+            }
+        }
+        if plan.preview.is_empty() {
+            return Err(RevertError::Nothing);
+        }
+        plan.entry = Some(RevertedEntry {
+            number,
+            first: number,
+            request,
+            later: LaterWrites::default(),
+            rows: LaterRows::default(),
+            reused: BTreeMap::new(),
+            matched: MatchedRows::default(),
+            table_changes: TableChanges::all(&plan.preview)?,
+            hidden: HiddenWrites::default(),
+            assumed: RefCell::default(),
+            new_ids: RefCell::default(),
+        });
+        Ok(plan)
+    }
+
+    /// Says that the plan's earlier state is the one before the entry `first`.
+    pub(crate) fn begin_at(&mut self, first: u64) {
+        if let Some(entry) = &mut self.entry {
+            entry.first = first;
+        }
+    }
+
+    /// Lets the next [`Self::read_later`] see which rows the entries up to `up_to` have changed.
+    /// The entries in `undone` have had no lasting effect.
+    pub(crate) fn use_past(
+        &mut self,
+        past: Option<LocalPast>,
+        up_to: u64,
+        undone: &[RangeInclusive<u64>],
+    ) {
+        let Some(RevertedEntry { number, request, rows, matched, .. }) = &mut self.entry else {
+            return;
+        };
+        matched.past.clone_from(&past);
+        rows.undone = undone.to_vec();
+        // The past has no state between the requests of one entry.
+        if request.is_none() {
+            (rows.past, rows.after, rows.up_to) = (past, *number, up_to);
+        }
+    }
+
+    /// Learns the statements since the entry. `read` must pass all of them, the newest first, as
+    /// the history lists them. It must run after the live database was copied. Returns whether a
+    /// script that is written already still holds. `scratch` names a file that may be written.
+    pub(crate) fn read_later<E>(
+        &mut self,
+        scratch: &Path,
+        read: impl FnOnce(&mut dyn FnMut(&Value)) -> Result<(), E>,
+    ) -> Result<Result<bool, RevertError>, E> {
+        let Some(entry) = &mut self.entry else { return Ok(Ok(true)) };
+        let own = entry.target();
+        let RevertedEntry { later, table_changes, matched, .. } = &mut *entry;
+        *later = LaterWrites::default();
+        later.is_whole = true;
+        let mut candidates =
+            ReplayCandidates::new(&self.preview, table_changes, matched, self.options.new_ids);
+        read(&mut |change| {
+            for change in summarized(change).as_deref().unwrap_or(std::slice::from_ref(change)) {
+                later.note(own, change);
+                candidates.note(change, later);
+            }
+        })?;
+        Ok(HiddenWrites::find(candidates, later, (&self.preview, &self.states), scratch).map(
+            |mut found| {
+                if self.options.reset_columns {
+                    found.keep_nothing();
+                }
+                entry.find_reused_keys(&self.preview.old);
+                let earlier = std::mem::replace(&mut entry.hidden, found);
+                let RevertedEntry { later, hidden, assumed, .. } = &*entry;
+                let is_listed = self.options.conflicts && hidden.uncertain == earlier.uncertain;
+                !later.is_reverted
+                    && hidden.keeps_the_same(&earlier)
+                    && (hidden.uncertain.is_empty() || self.options.skip_statements || is_listed)
+                    && assumed.borrow().iter().all(|it| entry.confirms(it, &self.preview.old))
+            },
+        ))
+    }
+
+    /// The later statements that set values of the entry again. Those values stay.
+    pub(crate) fn kept_statements(&self) -> Vec<String> {
+        self.entry.iter().flat_map(|entry| entry.hidden.preserved.lines()).collect()
+    }
+
+    /// The later statements whose effect the revert may undo.
+    pub(crate) fn uncertain_statements(&self) -> Vec<String> {
+        self.entry.iter().flat_map(|entry| entry.hidden.uncertain.lines()).collect()
+    }
+
+    pub(super) fn check_hidden(&self) -> Result<(), RevertError> {
+        let uncertain = self.uncertain_statements();
+        if uncertain.is_empty() || self.options.skip_statements {
+            return Ok(());
+        }
+        Err(RevertError::Hidden(uncertain))
+    }
+
+    /// How the history shows the beginning of the script.
+    pub(crate) fn comment(&self) -> String {
+        RevertScript::comment(self.entry.as_ref(), &self.options)
+    }
+
+    /// Whether a statement may have changed data although it failed or counted no row.
+    pub(crate) fn may_hide_changes(&self) -> bool {
+        let hides = |object: &SchemaObject| object.kind == "trigger" || object.has_word("fail");
+        self.preview.new.objects.iter().chain(&self.preview.old.objects).any(hides)
+    }
+
+    /// Whether more differs than row ids, which VACUUM moves. Fails if SQL cannot take it back.
+    fn is_real(&self, difference: &Difference) -> Result<bool, RevertError> {
+        let Difference { kind, name, counter, .. } = difference;
+        let sides = [&self.preview.new, &self.preview.old].map(|schema| schema.find(kind, name));
+        let lower = name.to_ascii_lowercase();
+        // The shadow tables of an extension look like ordinary ones.
+        let is_shadow = |of: &SchemaObject| {
+            of.storage() == RowStorage::Unknown && lower.starts_with(&format!("{}_", of.owner))
+        };
+        let is_opaque = |side: &&SchemaObject| {
+            matches!(side.storage(), RowStorage::Contentless | RowStorage::Unknown)
+        };
+        if sides.iter().flatten().any(is_opaque)
+            || (kind == "table" && self.preview.old.objects.iter().any(is_shadow))
+        {
+            return Err(RevertError::Opaque(name.clone()));
+        }
+        let ([Some(before), Some(after)], Change::Changed) = (sides, difference.change()) else {
+            return Ok(true);
+        };
+        let (mut before, mut after) = (
+            TableShape::read(&self.preview.new, before)?,
+            TableShape::read(&self.preview.old, after)?,
+        );
+        if before.key.is_empty() || after.key.is_empty() {
+            (before.key, after.key) = (Vec::new(), Vec::new());
+        }
+        Ok(counter.new > counter.old
+            || before.has_own_rows(&self.preview.new)?
+            || after.has_own_rows(&self.preview.old)?)
+    }
+}
+
+impl RevertScript<'_> {
+    /// The advice for conflicts that the script finds.
+    pub(super) fn advice(&self) -> rusqlite::Result<&'static str> {
+        Ok(match self.entry {
+            None => RESTORE,
+            Some(_) if self.may_rename()? => RENAMED,
+            Some(_) => REVERT,
+        })
+    }
+
+    /// Whether the entry may have renamed a table or a column.
+    fn may_rename(&self) -> rusqlite::Result<bool> {
+        for table in self.preview.tables() {
+            if let [Some(now), Some(then)] = self.preview.sides("table", &table.name)
+                && TableMigration::read([(self.wanted, then), (self.seen, now)])?.may_rename()
+            {
+                return Ok(true);
+            }
+        }
+        let has = |way| self.preview.tables().any(|it| it.change() == way);
+        Ok(has(Change::Added) && has(Change::Removed))
+    }
+
+    pub(super) fn check_schema(&self) -> Result<(), RevertError> {
+        let Some(entry) = self.entry else { return Ok(()) };
+        let (mut first, mut way) = (Vec::new(), None);
+        let mut note = |name: &str, why: String| {
+            first.push(RevertConflict { name: name.to_owned(), row: None, why });
+        };
+        for difference in &self.preview.differences {
+            let Difference { kind, name, old_sql, new_sql, .. } = difference;
+            let (now, is_kept) =
+                (self.live.find(kind, name), difference.change() == Change::Changed);
+            if kind == "table"
+                && is_kept
+                && let Some(now) = now
+                && let Some(why) = self.find_reused_name(now, entry)?
+            {
+                note(name, why);
+                way = Some(NAME_REUSED.to_owned());
+                continue;
+            }
+            let why = match (old_sql, now) {
+                (None, None) => continue,
+                (Some(sql), Some(now)) if *sql == now.sql => continue,
+                (_, Some(now)) if is_kept && self.fits(now)? => continue,
+                (_, Some(now)) if new_sql.as_ref() == Some(&now.sql) => {
+                    "is defined as before again"
+                }
+                (None, Some(_)) => "has been created anew",
+                (Some(_), None) => "has been dropped or renamed",
+                (Some(_), Some(_)) => "has another definition now",
+            };
+            note(name, format!("the {kind} {why}"));
+            if kind == "table" && way.is_none() {
+                way = Some(match old_sql {
+                    _ if self.may_rename()? => RENAMED.to_owned(),
+                    Some(_) => RENAME_BACK.to_owned(),
+                    None => format!(
+                        "{} adds the old rows to the new table",
+                        advice!(
+                            "quorlite restore --before {} --table {} --only-missing",
+                            entry.first,
+                            name
+                        )
+                    ),
+                });
+            }
+        }
+        for (_, one) in self.result().filter(|(_, one)| self.relation(&one.owner).is_none()) {
+            note(&one.name, format!("the {} would be left without {}", one.kind, one.owner));
+        }
+        for trigger in self.live.objects.iter().filter(|one| self.feeds_new_index(one)) {
+            let why =
+                "the trigger is newer and fills a virtual table, which would miss the changes";
+            note(&trigger.name, why.to_owned());
+        }
+        let count = first.len() as u64;
+        first.truncate(LISTED_MAX);
+        let way = way.unwrap_or_else(|| REVERT.to_owned());
+        if count == 0 { Ok(()) } else { Err(RevertError::Conflicts { count, first, way }) }
+    }
+
+    /// Says why the old values of a changed table may not belong under their names.
+    fn find_reused_name(
+        &self,
+        now: &SchemaObject,
+        entry: &RevertedEntry,
+    ) -> Result<Option<String>, RevertError> {
+        if self.options.same_columns {
+            return Ok(None);
+        }
+        let after = self.seen;
+        let Some(then) = after.find("table", &now.name) else {
+            return Ok(None);
+        };
+        let passed = entry.later.reused_name(now, [after, self.live])?;
+        if passed.is_some() || then.sql == now.sql || !self.fits(now)? {
+            return Ok(passed);
+        }
+        let moved = TableMigration::read([(after, then), (self.live, now)])?.moved()?;
+        Ok(moved.map(|column| format!("{column} may be another column now")))
+    }
+
+    /// Whether this is a trigger of a changed table that did not exist for the entry, and that
+    /// writes to an index which cannot be rebuilt.
+    fn feeds_new_index(&self, trigger: &SchemaObject) -> bool {
+        let is_fed = |index: &SchemaObject| {
+            index.module.is_some()
+                && matches!(index.storage(), RowStorage::Own | RowStorage::Contentless)
+                && self
+                    .live
+                    .triggers_writing_to(&index.owner)
+                    .any(|it| it.object.name == trigger.name)
+        };
+        trigger.kind == "trigger"
+            && self.preview.find("table", &trigger.owner).is_some()
+            && self.seen.find("trigger", &trigger.name).is_none()
+            && self.live.objects.iter().any(is_fed)
+    }
+
+    /// Whether the old rows fit a table that was altered since. Columns may have been added or
+    /// dropped, but not both, because that cannot be told from a new name.
+    fn fits(&self, now: &SchemaObject) -> Result<bool, RevertError> {
+        let columns = |schema: &FileSchema| -> rusqlite::Result<Vec<(String, bool)>> {
+            let sql = "SELECT json_array(lower(name), upper(type), pk), pk > 0
+                       FROM pragma_table_xinfo(?1, 'main') WHERE hidden = 0 ORDER BY cid";
+            let mut statement = schema.connection.prepare(sql)?;
+            statement.query_map([&now.name], |row| row.try_into())?.collect()
+        };
+        let (old, new) = (columns(self.seen)?, columns(self.live)?);
+        let (few, many) = if old.len() < new.len() { (old, new) } else { (new, old) };
+        let shared = many.iter().filter(|column| column.1 || few.contains(column));
+        let is_plain = |one: &SchemaObject| one.module.is_none();
+        let was_plain = self.seen.find("table", &now.name).is_some_and(is_plain);
+        Ok(was_plain && is_plain(now) && shared.eq(&few))
+    }
+}

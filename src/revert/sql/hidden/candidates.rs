@@ -1,0 +1,493 @@
+//! Picks the later statements that write to the tables of an entry, and says which can run again.
+//!
+//! One can if the log has its values, and if it reads only the row that it writes, or the
+//! local past shows which rows it has matched.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::super::later_rows::has_changed;
+use super::super::later_writes::LaterWrites;
+use super::StatementList;
+use super::matched_rows::{FilteredWrite, MatchedRows};
+use super::renames::Renames;
+use super::table_changes::{ColumnSet, RowsMatched, TableChanges, has_query, names};
+use crate::command::history::{self, LEFT_OUT};
+use crate::compare::schema::{Formula, Trigger, WriteStatement, WriteVerb, name_of};
+use crate::compare::{Change, Comparison};
+use crate::db::class::StatementClass;
+use crate::db::dump::literal::quote_name;
+use crate::db::lexer::{self, Token};
+use crate::db::part;
+use crate::db::redact;
+use crate::db::splitter::Splitter;
+use crate::memory;
+
+/// Memory for statements, which is enough for about 100,000. Older ones lose their values.
+const BYTES_MAX: usize = 24 << 20;
+
+/// Words whose value in a second run may be another. The clock is set, and so is not among them.
+const VOLATILE: [&str; 7] = [
+    "random",
+    "randomblob",
+    "changes",
+    "total_changes",
+    "last_insert_rowid",
+    "'localtime'",
+    "'utc'",
+];
+
+/// Collects statements, the newest first.
+pub(in crate::revert::sql) struct ReplayCandidates<'p> {
+    preview: &'p Comparison,
+    matched: &'p mut MatchedRows,
+    triggers: Vec<Trigger<'p>>,
+    /// The positions of those that a statement may have fired.
+    fired: BTreeSet<usize>,
+    /// Whether a revert or a restore has written rows. The history does not say which.
+    has_own_script: bool,
+    /// Whether the user has said that the rows which took the ids of deleted ones are other rows.
+    gives_new_ids: bool,
+    tables: Vec<TableCandidates<'p>>,
+    uncertain: StatementList,
+    renames: Renames,
+    /// The statements without values so far. A poller repeats one many times.
+    known: BTreeSet<String>,
+    /// The entry and number of the last request with a failure, which may have undone all of it.
+    failed: Option<[Value; 2]>,
+    bytes: usize,
+}
+
+/// A table of the entry with its later statements.
+pub(super) struct TableCandidates<'p> {
+    pub(super) changes: &'p TableChanges,
+    pub(super) writes: Vec<ReplayCandidate>,
+    /// Whether a statement has inserted rows.
+    pub(super) has_grown: bool,
+    /// Whether the entry's rows have kept their keys, and have stood in for no newer rows.
+    pub(super) is_traced: bool,
+    /// The columns of the statements that found no row, but may have without the entry.
+    missed: ColumnSet,
+    /// The changed columns that `writes` may have set again.
+    pub(super) set_again: ColumnSet,
+    /// The columns that may have been set in other rows than a run of `writes` shows.
+    pub(super) untraced: ColumnSet,
+    /// The columns that were written while they or the table had another name.
+    written_renamed: ColumnSet,
+}
+
+/// One later statement.
+#[derive(Clone)]
+pub(super) struct ReplayCandidate {
+    pub(super) entry: u64,
+    pub(super) unix_ms: i64,
+    pub(super) sql: String,
+    /// What the client has sent, if `sql` has keys in place of its WHERE clause.
+    sent: Option<String>,
+    pub(super) parameters: Vec<Value>,
+    /// See [`TableChanges::may_hide`]. Any other statement only prepares the rows for such a one.
+    pub(super) may_hide: bool,
+    matched: RowsMatched,
+    /// The rows that it has counted, if that is known.
+    rows: Option<u64>,
+    /// Whether it is known to have lasted, and with which values.
+    is_exact: bool,
+}
+
+impl ReplayCandidate {
+    /// The statement, and its values as JSON or nothing.
+    pub(super) fn parts(&self) -> [String; 2] {
+        let values = (!self.parameters.is_empty()).then(|| json!(self.parameters).to_string());
+        [self.sent.as_ref().unwrap_or(&self.sql).clone(), values.unwrap_or_default()]
+    }
+}
+
+impl<'p> ReplayCandidates<'p> {
+    pub(in crate::revert::sql) fn new(
+        preview: &'p Comparison,
+        table_changes: &'p [TableChanges],
+        matched: &'p mut MatchedRows,
+        gives_new_ids: bool,
+    ) -> Self {
+        let table = |changes| TableCandidates {
+            changes,
+            writes: Vec::new(),
+            has_grown: false,
+            is_traced: true,
+            missed: ColumnSet::new(),
+            set_again: ColumnSet::new(),
+            untraced: ColumnSet::new(),
+            written_renamed: ColumnSet::new(),
+        };
+        Self {
+            preview,
+            matched,
+            triggers: preview.old.triggers().collect(),
+            fired: BTreeSet::new(),
+            has_own_script: false,
+            gives_new_ids,
+            tables: table_changes.iter().map(table).collect(),
+            uncertain: StatementList::default(),
+            renames: Renames::default(),
+            known: BTreeSet::new(),
+            failed: None,
+            bytes: 0,
+        }
+    }
+
+    /// Takes note of a text as the history lists it. `later` must know the newer ones.
+    pub(in crate::revert::sql) fn note(&mut self, change: &Value, later: &LaterWrites) {
+        let sql = change["sql"].as_str().unwrap_or_default();
+        let (entry, pieces) = (change["entry"].as_u64().unwrap_or(0), Splitter::pieces(sql));
+        let request = Some([change["entry"].clone(), change["request"].clone()]);
+        let is_single = pieces.len() == 1;
+        if change["failed"] == true {
+            self.failed.clone_from(&request);
+            if is_single && !lexer::non_blank(sql).any(|it| it.is_word("fail")) {
+                return;
+            }
+        }
+        // A rename that was reverted counts too, because writes may have used its name.
+        for piece in &pieces {
+            if lexer::non_blank(piece).next().is_some_and(|first| first.is_word("ALTER")) {
+                self.renames.note_rename(&tokens_of(piece));
+            }
+        }
+        // These write only what differs, so nothing of them is hidden.
+        let is_own_script = part::is_own_script(sql);
+        self.has_own_script |= is_own_script;
+        if sql.starts_with(part::RESTORE_COMMENT)
+            && change["failed"] != true
+            && !later.is_undone(change)
+        {
+            self.note_restore(entry, later);
+        }
+        if is_own_script || later.is_undone(change) {
+            return;
+        }
+        if history::is_partial(sql) {
+            return self.uncertain.add(entry, &format!("(the log lacks a part) {sql}"));
+        }
+        let undoes = |it: &&str| {
+            matches!(StatementClass::of(it), StatementClass::Rollback | StatementClass::RollbackTo)
+        };
+        let has_lasted = self.failed != request && !pieces.iter().any(undoes);
+        let mut parameters = change["parameters"].as_array().cloned().unwrap_or_default();
+        // Nothing says which of several statements has taken which value.
+        parameters.retain(|value| is_single && *value != json!([LEFT_OUT]));
+        let matched =
+            if is_single && change["rows"] == 0 { RowsMatched::None } else { RowsMatched::Perhaps };
+        for piece in pieces.into_iter().rev() {
+            let has_values =
+                !parameters.is_empty() || !lexer::non_blank(piece).any(redact::is_variable);
+            self.note_statement(ReplayCandidate {
+                entry,
+                unix_ms: change["unix_ms"].as_i64().unwrap_or(0),
+                sql: piece.to_owned(),
+                sent: None,
+                parameters: parameters.clone(),
+                may_hide: false,
+                rows: if is_single { change["rows"].as_u64() } else { None },
+                matched,
+                is_exact: has_lasted && has_values && change["summarized"] != true,
+            });
+        }
+    }
+
+    /// Newer writes can make restored rows look as the entry left them. `later` has only those.
+    fn note_restore(&mut self, entry: u64, later: &LaterWrites) {
+        for TableChanges { table, .. } in self.tables.iter().map(|it| it.changes) {
+            let is_spared = |past| has_changed(past, entry, table) == Some(false);
+            if later.has_written(table) && !self.matched.past.as_ref().is_some_and(is_spared) {
+                let text = format!("a restore, which may have taken it back in {table} already");
+                self.uncertain.add(entry, &text);
+            }
+        }
+    }
+
+    fn note_statement(&mut self, mut write: ReplayCandidate) {
+        let tokens = tokens_of(&write.sql);
+        let Some(step) = WriteStatement::of(&tokens) else {
+            if self.repeats_definition(&tokens) {
+                self.uncertain.add_write(&write);
+            }
+            return;
+        };
+        self.renames.note_write(write.clone());
+        self.note_triggers(&step, &write);
+        let by_keys = self.by_keys(&step, &write);
+        let mut tables = self.tables.iter_mut();
+        let Some(table) = tables.find(|it| it.changes.table == step.target) else { return };
+        table.has_grown |= step.verb == WriteVerb::Insert;
+        let is_for_newer_rows = self.gives_new_ids
+            && table.changes.changed.is_empty()
+            && write.rows.is_some_and(|rows| table.changes.keys_named_by(&step) == Some(rows));
+        write.may_hide = !is_for_newer_rows && table.changes.may_hide(&step, write.matched);
+        if step.verb == WriteVerb::Insert && table.changes.has_inserted {
+            table.is_traced &= table.changes.only_adds(&step);
+        }
+        if write.matched == RowsMatched::None {
+            table.missed.extend(table.changes.written(&step));
+        }
+        if table.changes.only_adds(&step) || write.matched == RowsMatched::None && !write.may_hide {
+            return;
+        }
+        let is_full = self.bytes > memory::scaled(BYTES_MAX);
+        if is_full {
+            write.sql = redact::no_op_sql(&write.sql);
+            (write.parameters, write.is_exact) = (Vec::new(), false);
+        } else if let Some(sql) = by_keys {
+            write.sent = Some(std::mem::replace(&mut write.sql, sql));
+        }
+        if write.matched == RowsMatched::None && !write.is_exact {
+            self.uncertain.add_write(&write);
+        } else if !is_full || self.known.insert(write.sql.clone()) {
+            let value_bytes = |value: &Value| size_of::<Value>() + value.to_string().len();
+            self.bytes += size_of::<ReplayCandidate>() + write.sql.len();
+            self.bytes += write.parameters.iter().map(value_bytes).sum::<usize>();
+            table.writes.push(write);
+        }
+    }
+
+    /// The form in which a statement with a subquery can run again, if it needs to.
+    fn by_keys(&mut self, step: &WriteStatement<'_>, write: &ReplayCandidate) -> Option<String> {
+        if !write.is_exact || step.verb == WriteVerb::Insert || !has_query(&step.rest) {
+            return None;
+        }
+        let tables: Vec<_> = self.tables.iter().map(|table| table.changes).collect();
+        let is_target =
+            |it: &&TableChanges| it.table == step.target && it.may_hide(step, write.matched);
+        let target = tables.iter().copied().find(is_target)?;
+        self.matched.by_keys(&FilteredWrite { write, target, tables, preview: self.preview })
+    }
+
+    fn note_triggers(&mut self, step: &WriteStatement<'_>, write: &ReplayCandidate) {
+        // SQLite counts no rows for a view.
+        let is_view = self.preview.old.find("view", &step.target).is_some();
+        if is_view || write.matched == RowsMatched::Perhaps {
+            let fired = self.fired_by(step);
+            if fired.iter().any(|place| self.has_hidden_write(&self.triggers[*place])) {
+                self.uncertain.add_write(write);
+            }
+            self.fired.extend(fired);
+        }
+    }
+
+    /// Names a write that may be hidden under another name. Such a one cannot run again.
+    fn note_renamed(&mut self, write: &ReplayCandidate, renames: &Renames) {
+        let tokens = tokens_of(&write.sql);
+        let Some(mut step) = WriteStatement::of(&tokens) else { return };
+        let target = step.target.clone();
+        for name in renames.table_names(&target) {
+            let is_table_renamed = name != target;
+            step.target = name;
+            if is_table_renamed {
+                self.note_triggers(&step, write);
+            }
+            let mut tables = self.tables.iter_mut();
+            let Some(table) = tables.find(|it| it.changes.table == step.target) else { continue };
+            let changes = table.changes;
+            table.has_grown |= step.verb == WriteVerb::Insert;
+            let written = changes.written(&step);
+            let used = names(&tokens).chain(written.iter().cloned()).collect();
+            let renamed = renames.columns_behind(changes, &used);
+            if changes.only_adds(&step) || !is_table_renamed && renamed.is_empty() {
+                continue;
+            }
+            table.written_renamed.extend(renames.columns_behind(changes, &written));
+            table.written_renamed.extend(written);
+            let uses_changed = !renamed.is_disjoint(&(&changes.changed | &changes.generated));
+            if uses_changed || changes.may_hide(&step, write.matched) {
+                self.uncertain.add_write(write);
+            }
+        }
+    }
+
+    /// Whether it creates, drops or sets what the entry has, and so may have found nothing to do.
+    fn repeats_definition(&self, tokens: &[Token<'_>]) -> bool {
+        let Some(first) = tokens.first() else { return false };
+        if first.is_word("PRAGMA") {
+            let is_set = |name| tokens[..tokens.len() - 1].iter().any(|it| it.is_word(name));
+            return self.preview.pragmas.iter().any(|(name, _)| is_set(name));
+        }
+        // The preview leads from the state after the entry to the one before.
+        let undone = if first.is_word("DROP") { Change::Added } else { Change::Removed };
+        let name = match tokens.splitn(2, |token| token.is_word("EXISTS")).nth(1) {
+            Some([_, dot, name, ..]) if dot.is_sign(".") => name_of(name),
+            Some([name, ..]) => name_of(name),
+            Some([]) | None => None,
+        };
+        let mut all = self.preview.differences.iter().filter(|it| it.change() == undone);
+        name.is_some_and(|name| all.any(|it| it.name.eq_ignore_ascii_case(&name)))
+    }
+
+    /// Whether the entry may hide what a trigger writes. The module `derived`
+    /// handles sums, times, and what triggers make of the rows that the entry changed.
+    fn has_hidden_write(&self, trigger: &Trigger<'_>) -> bool {
+        let changes =
+            |name: &str| self.tables.iter().map(|it| it.changes).find(|it| it.table == name);
+        trigger.steps.iter().any(|step| {
+            let Some(target) = changes(&step.target) else { return false };
+            let set = step.assignments();
+            let is_derived = |formula| matches!(formula, Formula::Sum | Formula::Clock);
+            if !set.is_empty() && set.iter().all(|one| is_derived(one.formula())) {
+                return false;
+            }
+            match changes(&trigger.object.owner) {
+                None => target.may_hide(step, RowsMatched::Perhaps),
+                Some(source) => {
+                    source.table == target.table
+                        && trigger.event == WriteVerb::Update
+                        && !target.set_again(step).is_empty()
+                        && !set.iter().any(|one| source.reads(one.value, &source.changed))
+                }
+            }
+        })
+    }
+
+    /// The positions of the triggers that a statement may fire, also through others.
+    fn fired_by(&self, first: &WriteStatement<'_>) -> BTreeSet<usize> {
+        let (mut open, mut fired) = (vec![first], BTreeSet::new());
+        while let Some(step) = open.pop() {
+            for (place, trigger) in self.triggers.iter().enumerate() {
+                let updates = trigger.event == WriteVerb::Update && step.has_word("SET");
+                let is_event = trigger.event == step.verb || updates;
+                if is_event && trigger.object.owner == step.target && fired.insert(place) {
+                    open.extend(&trigger.steps);
+                }
+            }
+        }
+        fired
+    }
+
+    /// Returns the statements to run again, the oldest first, and those that should but cannot.
+    pub(super) fn finish(
+        mut self,
+        later: &LaterWrites,
+    ) -> (Vec<TableCandidates<'p>>, StatementList) {
+        let renames = std::mem::take(&mut self.renames);
+        for write in renames.writes() {
+            self.note_renamed(write, &renames);
+        }
+        let mut tables = std::mem::take(&mut self.tables);
+        for table in &mut tables {
+            let unknown = &self.written_otherwise(table.changes, later) | &table.written_renamed;
+            table.untraced.clone_from(&unknown);
+            table.is_traced &= !self.has_own_script
+                && table.changes.can_replay
+                && !table.changes.resolves_conflicts
+                && !later.may_move_rows(&self.preview.old, &table.changes.table).unwrap_or(true);
+            table.writes.reverse();
+            table.choose(unknown, &mut self.uncertain);
+        }
+        (tables, self.uncertain)
+    }
+
+    /// The columns that triggers, foreign keys or our own scripts may have written since.
+    fn written_otherwise(&self, changes: &TableChanges, later: &LaterWrites) -> ColumnSet {
+        let has = |table: &str, words: [&str; 2]| {
+            let table = self.preview.old.find("table", table);
+            table.is_some_and(|table| words.iter().any(|word| table.has_word(word)))
+        };
+        let mut columns = ColumnSet::new();
+        if self.has_own_script {
+            columns.extend(changes.shape.columns.iter().map(|it| it.to_ascii_lowercase()));
+        } else {
+            let set = later.set_by_foreign_keys(&self.preview.old, &changes.table);
+            columns = set.unwrap_or_else(|_| changes.keys.clone());
+        }
+        for part in &changes.shape.key {
+            columns.remove(&part.column.to_ascii_lowercase());
+        }
+        for (place, trigger) in self.triggers.iter().enumerate() {
+            if self.fired.contains(&place) || has(&trigger.object.owner, ["cascade", "set"]) {
+                let steps = trigger.steps_to(&changes.table);
+                columns.extend(steps.flat_map(|step| changes.written(step)));
+            }
+        }
+        columns
+    }
+}
+
+impl TableCandidates<'_> {
+    /// Whether a row that a run of `writes` loses is certain to be deleted.
+    pub(super) fn shows_deletions(&self) -> bool {
+        let may_err = |it: &ReplayCandidate| self.changes.reads(&tokens_of(&it.sql), &self.missed);
+        self.is_traced && !self.writes.iter().any(may_err)
+    }
+
+    /// Leaves out the statements at these positions, and those that read what they have written.
+    pub(super) fn leave_out(&mut self, places: &[usize], uncertain: &mut StatementList) {
+        for place in places {
+            self.writes[*place].is_exact = false;
+        }
+        self.choose(ColumnSet::new(), uncertain);
+    }
+
+    /// Leaves the statements that must and can run again. `unknown` has the columns whose values
+    /// such a run does not know, and grows with each statement that is left out.
+    fn choose(&mut self, mut unknown: ColumnSet, uncertain: &mut StatementList) {
+        let (changes, mut needed) = (self.changes, ColumnSet::new());
+        for write in self.writes.iter().filter(|write| write.may_hide) {
+            needed.extend(names(&tokens_of(&write.sql)));
+        }
+        for write in std::mem::take(&mut self.writes) {
+            let tokens = tokens_of(&write.sql);
+            let Some(step) = WriteStatement::of(&tokens) else { continue };
+            let (written, set_again) = (changes.written(&step), changes.set_again(&step));
+            let is_needed = write.may_hide
+                || !written.is_disjoint(&needed)
+                || step.verb == WriteVerb::Delete && (self.has_grown || self.is_traced);
+            let can_run = write.is_exact && changes.can_replay && !tokens[0].is_word("WITH");
+            match unknown_after(&step, changes, &unknown) {
+                Some(more) if is_needed && can_run && more.is_disjoint(&set_again) => {
+                    // Which row is in its way may depend on values or rows that the run lacks.
+                    let may_miss = step.verb == WriteVerb::Insert && !unknown.is_subset(&written);
+                    if may_miss || step.ignores || changes.resolves_conflicts {
+                        self.untraced.extend(set_again.iter().cloned());
+                    }
+                    unknown.extend(more);
+                    self.set_again.extend(set_again);
+                    self.writes.push(write);
+                }
+                Some(_) | None => {
+                    unknown.extend(written);
+                    self.untraced.extend(set_again);
+                    if write.may_hide {
+                        uncertain.add_write(&write);
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// The columns to which a second run may give other values. `None` if it may find other rows.
+fn unknown_after(
+    step: &WriteStatement<'_>,
+    changes: &TableChanges,
+    unknown: &ColumnSet,
+) -> Option<ColumnSet> {
+    let is_unknown =
+        |part: &[Token<'_>]| part.iter().any(is_volatile) || changes.reads(part, unknown);
+    let set = step.assignments();
+    let finds_others = match step.verb {
+        WriteVerb::Delete => is_unknown(&step.rest),
+        WriteVerb::Insert if step.rest.iter().any(is_volatile) => true,
+        _ => set.iter().any(|one| is_unknown(one.filter)),
+    };
+    if finds_others || has_query(&step.rest) {
+        return None;
+    }
+    let unknown = set.iter().filter(|one| is_unknown(one.value));
+    Some(unknown.map(|it| quote_name(&it.column)).collect())
+}
+
+pub(super) fn is_volatile(token: &Token<'_>) -> bool {
+    VOLATILE.iter().any(|word| token.text.eq_ignore_ascii_case(word))
+}
+
+pub(super) fn tokens_of(sql: &str) -> Vec<Token<'_>> {
+    lexer::non_blank(sql).filter(|token| !token.is_sign(";")).collect()
+}

@@ -1,0 +1,222 @@
+//! Finds the rows that a later statement with a subquery has matched, in the state that it saw.
+//!
+//! The scratch table of `replay` lacks what a subquery reads. So the keys of those rows take the
+//! place of the WHERE clause, if it would have matched the same rows without the entry.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use super::super::later_rows::open_state;
+use super::super::staging::values;
+use super::candidates::{ReplayCandidate, is_volatile, tokens_of};
+use super::table_changes::{TableChanges, has_query};
+use crate::command::{history, parse_statements};
+use crate::compare::schema::{FileSchema, WriteStatement, name_of, top_level};
+use crate::compare::{self, Comparison};
+use crate::db::bind::Bindings;
+use crate::db::class::StatementClass;
+use crate::db::dump::literal::literal_of;
+use crate::db::lexer::{Token, Tokens};
+use crate::db::past::LocalPast;
+use crate::db::redact;
+use crate::db::splitter::Splitter;
+
+/// Statements that are looked up for one revert. Each opens a state and runs its query again.
+const STATEMENTS_MAX: usize = 1000;
+
+/// Memory for the keys of all statements, which is enough for about 100,000.
+const BYTES_MAX: usize = 1 << 20;
+
+/// A query ends after this many of SQLite's instructions, which take about a second.
+const INSTRUCTIONS_MAX: i32 = 50_000_000;
+
+/// These read the clock, or columns without their names, or depend on the order of rows.
+const UNREPEATABLE: [&str; 5] =
+    ["current_date", "current_time", "current_timestamp", "natural", "limit"];
+
+/// Functions that may read the clock.
+const TIME_FUNCTIONS: [&str; 7] =
+    ["date", "time", "datetime", "julianday", "unixepoch", "strftime", "timediff"];
+
+/// The answers so far, by entry and statement. A revert reads the history three times.
+#[derive(Default)]
+pub(in crate::revert::sql) struct MatchedRows {
+    pub(in crate::revert::sql) past: Option<LocalPast>,
+    known: BTreeMap<(u64, String), Option<String>>,
+    bytes: usize,
+}
+
+/// A later UPDATE or DELETE of the table `target`, and what the reverted entry has changed.
+pub(super) struct FilteredWrite<'w> {
+    pub(super) write: &'w ReplayCandidate,
+    pub(super) target: &'w TableChanges,
+    pub(super) tables: Vec<&'w TableChanges>,
+    pub(super) preview: &'w Comparison,
+}
+
+impl MatchedRows {
+    /// The statement with keys in place of its WHERE clause. It takes the same parameters.
+    pub(super) fn by_keys(&mut self, asked: &FilteredWrite<'_>) -> Option<String> {
+        let name = (asked.write.entry, asked.write.parts().concat());
+        if let Some(known) = self.known.get(&name) {
+            return known.clone();
+        }
+        if self.known.len() == STATEMENTS_MAX || self.bytes > BYTES_MAX {
+            return None;
+        }
+        let sql = asked.by_keys(self.past.as_ref()?);
+        self.bytes += name.1.len() + sql.as_ref().map_or(0, String::len);
+        self.known.entry(name).or_insert(sql).clone()
+    }
+}
+
+impl FilteredWrite<'_> {
+    fn by_keys(&self, past: &LocalPast) -> Option<String> {
+        let tokens: Vec<_> = Tokens::of(&self.write.sql).filter(|it| !it.is_sign(";")).collect();
+        let find = |word| top_level(&tokens).find(|at| tokens[*at].is_word(word));
+        let (start, end) = (find("WHERE")?, find("RETURNING").unwrap_or(tokens.len()));
+        let text = |part: &[Token<'_>]| part.iter().map(|token| token.text).collect::<String>();
+        let (head, filter) = (text(&tokens[..start]), text(tokens.get(start + 1..end)?));
+        let (head_tokens, filter_tokens) = (tokens_of(&head), tokens_of(&filter));
+        let rest = WriteStatement::of(&head_tokens)?.rest;
+        let is_simple = !has_query(&rest) && rest.first().is_none_or(|it| it.is_word("SET"));
+        if !is_simple || self.target.shape.key.is_empty() || !is_repeatable(&filter_tokens) {
+            return None;
+        }
+        let mut read: BTreeSet<_> = filter_tokens.iter().filter_map(name_of).collect();
+        read.insert(self.target.table.clone());
+        let mut state = open_state(past.state(self.write.entry.checked_sub(1)?).ok()?)?;
+        state.connection.progress_handler(INSTRUCTIONS_MAX, Some(|| true)).ok()?;
+        let changes = past.entry(self.write.entry).ok()?.requests().concat();
+        let count = self.count_if_first(&changes, &state, &read)?;
+        let without_entry = self.without_entry(&filter_tokens, &state, &read)?;
+        let shape = &self.target.shape;
+        let key = shape.key.iter().map(|part| format!("{}{}", part.column, part.collate));
+        let key = key.collect::<Vec<_>>().join(",");
+        // The variables before the filter stay, so that each keeps its number.
+        let variables = head_tokens.iter().filter(|token| redact::is_variable(**token));
+        let variables = variables.map(|token| token.text).collect::<Vec<_>>().join(",");
+        let query = format!(
+            "SELECT {key} FROM {} WHERE (0 IN ({variables}) OR 1) AND ({filter}\n)",
+            shape.name
+        );
+        let keys = self.keys(&state, &query)?;
+        let is_independent =
+            without_entry.is_empty() || self.keys(&state, &(without_entry + &query))? == keys;
+        (is_independent && keys.len() as u64 == count && count > 0)
+            .then(|| format!("{head} WHERE ({key}) IN (VALUES{})", Vec::from_iter(keys).join(",")))
+    }
+
+    /// The rows that it has counted, unless an earlier statement of its entry may have written to
+    /// one of the tables in `read`.
+    fn count_if_first(
+        &self,
+        changes: &[Value],
+        state: &FileSchema,
+        read: &BTreeSet<String>,
+    ) -> Option<u64> {
+        let texts: Vec<_> = changes.iter().map(|it| it["sql"].as_str().unwrap_or("")).collect();
+        let parameters = json!(self.write.parameters);
+        let place = (0..changes.len()).rfind(|at| {
+            texts[*at].contains(&self.write.sql) && changes[*at]["parameters"] == parameters
+        })?;
+        let has_actions = read.iter().filter_map(|name| state.find("table", name)).any(|table| {
+            table.has_word("cascade")
+                || table.has_word("set")
+                || state.triggers_writing_to(&table.owner).next().is_some()
+        });
+        let is_apart = |sql: &str| {
+            if let Some(step) = WriteStatement::of(&tokens_of(sql)) {
+                return !has_actions && !read.contains(&step.target);
+            }
+            let class = StatementClass::of(sql);
+            class.is_control() || class.is_pragma() || class == StatementClass::Query
+        };
+        let is_first = texts[..place].iter().all(|sql| {
+            !history::is_partial(sql) && Splitter::pieces(sql).into_iter().all(is_apart)
+        });
+        let is_single = Splitter::pieces(texts[place]).len() == 1;
+        if is_first && is_single { changes[place]["rows"].as_u64() } else { None }
+    }
+
+    /// A WITH clause that gives the tables in `read` their deleted rows back, or nothing if they
+    /// have none. `None` if the filter may read another change of the entry.
+    fn without_entry(
+        &self,
+        filter: &[Token<'_>],
+        state: &FileSchema,
+        read: &BTreeSet<String>,
+    ) -> Option<String> {
+        let mut tables = Vec::new();
+        for table in read.iter().filter_map(|name| state.find("table", name)) {
+            // Its names may have passed to other columns, and an index follows other tables.
+            if table.module.is_some()
+                || self.preview.old.find("table", &table.name)?.sql != table.sql
+            {
+                return None;
+            }
+            if self.preview.find("table", &table.name).is_none() {
+                continue;
+            }
+            let changes = self.tables.iter().find(|it| it.table == table.owner)?;
+            let shape = &changes.shape;
+            let is_clear = changes.can_replay && !changes.has_inserted && !shape.key.is_empty();
+            if !is_clear || changes.reads(filter, &changes.changed) {
+                return None;
+            }
+            if changes.has_deleted {
+                tables.push(format!(
+                    "{0} AS NOT MATERIALIZED (SELECT * FROM main.{0}
+                       UNION ALL SELECT * FROM wanted.{0} s
+                       WHERE ({1}) AND NOT EXISTS(SELECT 1 FROM seen.{0} l WHERE {2}))",
+                    shape.name,
+                    self.preview.old.changed.condition(&table.name, ""),
+                    shape.has_key(&shape.values("s"))
+                ));
+            }
+        }
+        if tables.is_empty() {
+            return Some(String::new());
+        }
+        for (side, name) in [(&self.preview.new, "wanted"), (&self.preview.old, "seen")] {
+            compare::attach(&state.connection, Path::new(side.connection.path()?), name).ok()?;
+        }
+        // A name with its schema means the table itself.
+        (!read.contains("main")).then(|| format!("WITH {} ", tables.join(",")))
+    }
+
+    /// Runs a query with the statement's parameters. Returns each row as a list of literals.
+    fn keys(&self, state: &FileSchema, query: &str) -> Option<BTreeSet<String>> {
+        let request = json!([([vec![json!(query)], self.write.parameters.clone()].concat())]);
+        let (statements, _) = parse_statements(request.to_string().as_bytes()).ok()?;
+        let mut compiled = state.connection.prepare(query).ok()?;
+        Bindings::of(&statements.first()?.parameters).bind(&mut compiled).ok()?;
+        let (mut rows, mut keys, mut bytes) = (compiled.raw_query(), BTreeSet::new(), 0);
+        while let Some(row) = rows.next().ok()? {
+            let key = values(row).into_iter().map(literal_of).collect::<Vec<_>>().join(",");
+            bytes += key.len();
+            // A key comes twice if a newer row has taken that of a deleted one.
+            if bytes > BYTES_MAX || !keys.insert(format!("({key})")) {
+                return None;
+            }
+        }
+        Some(keys)
+    }
+}
+
+/// Whether the result of a filter depends only on the columns that it names.
+fn is_repeatable(filter: &[Token<'_>]) -> bool {
+    let is_any = |token: &Token<'_>, words: &[&str]| words.iter().any(|word| token.is_word(word));
+    let reads_more = |pair: &[Token<'_>]| {
+        let begins_column = is_any(&pair[0], &["SELECT", "DISTINCT", "ALL"])
+            || pair[0].is_sign(".")
+            || pair[0].is_sign(",");
+        is_any(&pair[0], &TIME_FUNCTIONS) && pair[1].is_sign("(")
+            || pair[0].is_word("IN") && !pair[1].is_sign("(")
+            || begins_column && pair[1].is_sign("*")
+    };
+    !filter.iter().any(|token| is_volatile(token) || is_any(token, &UNREPEATABLE))
+        && !filter.windows(2).any(reads_more)
+}

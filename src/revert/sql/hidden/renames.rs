@@ -1,0 +1,80 @@
+//! The other names that tables and columns have had since the entry.
+//!
+//! The history comes with the newest statement first, so a write is read before the rename that
+//! explains it. Writes therefore wait here. The order of renames is ignored, which may name a
+//! statement too many, but none too few.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::super::later_writes::AlterTable;
+use super::candidates::ReplayCandidate;
+use super::table_changes::{ColumnSet, TableChanges};
+use crate::db::dump::literal::quote_name;
+use crate::db::lexer::Token;
+use crate::db::redact;
+
+/// Memory for writes with their values, which is more than anyone reads. Older ones lose them.
+const BYTES_MAX: usize = 1 << 20;
+
+#[derive(Default)]
+pub(super) struct Renames {
+    /// The old and the new name.
+    tables: Vec<[String; 2]>,
+    /// The same, quoted, for each name of a table.
+    columns: BTreeMap<String, Vec<[String; 2]>>,
+    /// The newest write with each text.
+    writes: BTreeMap<String, ReplayCandidate>,
+    bytes: usize,
+}
+
+impl Renames {
+    pub(super) fn note_rename(&mut self, tokens: &[Token<'_>]) {
+        let Some(AlterTable { table, column, to: Some(to) }) = AlterTable::parse(tokens) else {
+            return;
+        };
+        match column {
+            None => self.tables.push([table, to]),
+            Some(column) => {
+                self.columns.entry(table).or_default().push([quote_name(&column), quote_name(&to)]);
+            }
+        }
+    }
+
+    pub(super) fn note_write(&mut self, mut write: ReplayCandidate) {
+        if self.bytes > BYTES_MAX {
+            (write.sql, write.parameters) = (redact::no_op_sql(&write.sql), Vec::new());
+        }
+        self.writes.entry(write.parts().concat()).or_insert_with_key(|text| {
+            self.bytes += size_of::<ReplayCandidate>() + 2 * text.len();
+            write
+        });
+    }
+
+    pub(super) fn writes(&self) -> impl Iterator<Item = &ReplayCandidate> {
+        self.writes.values()
+    }
+
+    /// All names of a table, with this one.
+    pub(super) fn table_names(&self, table: &str) -> BTreeSet<String> {
+        linked(table, &self.tables)
+    }
+
+    /// The columns of the entry's table for which one of the `used` names is another name.
+    pub(super) fn columns_behind(&self, changes: &TableChanges, used: &ColumnSet) -> ColumnSet {
+        let tables = self.table_names(&changes.table);
+        let pairs = tables.iter().filter_map(|table| self.columns.get(table));
+        let pairs: Vec<_> = pairs.flatten().cloned().collect();
+        let stored = changes.shape.columns.iter().map(|it| it.to_ascii_lowercase());
+        let all = stored.chain(changes.generated.iter().cloned());
+        all.filter(|own| linked(own, &pairs).intersection(used).any(|name| name != own)).collect()
+    }
+}
+
+/// The names that renames connect with this one, in either direction.
+fn linked(name: &str, pairs: &[[String; 2]]) -> BTreeSet<String> {
+    let mut all = BTreeSet::from([name.to_owned()]);
+    while let Some(pair) = pairs.iter().find(|[old, new]| all.contains(old) != all.contains(new)) {
+        all.extend(pair.iter().cloned());
+    }
+    all
+}

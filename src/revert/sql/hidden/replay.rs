@@ -1,0 +1,462 @@
+//! Runs later statements again, on a scratch table that has only the rows of the entry.
+//!
+//! The first run begins with the rows after the entry, and so shows what has happened. The second
+//! begins with those before it, and shows what would have happened without the entry. An effect
+//! that only the second has is hidden.
+//!
+//! In the SQL, `g` is a row before the entry, `s` is that row after it, `r` is the result of the
+//! first run, and `l` is the row in the scratch table.
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use rusqlite::types::ToSqlOutput;
+use rusqlite::{Connection, params_from_iter};
+use serde_json::json;
+
+use super::super::error::RevertError;
+use super::super::staging::{self, StagedRows, TableShape, differs, same, staged};
+use super::candidates::{TableCandidates, tokens_of};
+use super::origins::{Origin, ReplayedColumn, RowOrigins};
+use super::running::{self, run_all};
+use super::table_changes::ColumnSet;
+use super::{HiddenWrites, PreservedColumn, StatementList, TempTableSql};
+use crate::compare::Comparison;
+use crate::compare::schema::{FileSchema, KeyPart, SchemaObject, WriteStatement};
+use crate::db::apply::Applier;
+use crate::db::dump::literal::quote_name;
+use crate::db::lexer;
+use crate::os::fs::File;
+
+/// Staging tables with the rows before and after the entry. Their column `other` links a changed
+/// row.
+const GONE: &str = "quorlite_gone";
+const MADE: &str = "quorlite_made";
+
+/// Attempts for one table. Leaving out a statement seldom makes another fail, and each attempt
+/// copies the entry's rows.
+const ATTEMPTS_MAX: usize = 4;
+
+struct ScratchReplay<'r> {
+    table: &'r TableCandidates<'r>,
+    shape: &'r TableShape,
+    preview: &'r Comparison,
+    applier: Applier,
+    /// Begins the names of its tables in the script.
+    prefix: String,
+}
+
+/// Adds to `hidden` what the statements of the table with this `number` mean.
+pub(super) fn analyze(
+    table: &mut TableCandidates<'_>,
+    number: usize,
+    (preview, states): (&Comparison, &[PathBuf; 2]),
+    scratch: &Path,
+    hidden: &mut HiddenWrites,
+) -> Result<(), RevertError> {
+    for _ in 0..ATTEMPTS_MAX {
+        if table.writes.is_empty() {
+            break;
+        }
+        let mut shape = table.changes.shape.clone();
+        let touched = running::touched_rows(table, (preview, states), scratch)?;
+        let has_untouched =
+            touched.is_some() && preview.counts(&table.changes.table).changed.rows > 0;
+        shape.changed = touched.or(shape.changed);
+        File::create(scratch)?;
+        let applier = running::open(scratch)?;
+        let (shape, prefix) = (&shape, format!("quorlite_hidden_{number}"));
+        let mut replay = ScratchReplay { table, shape, preview, applier, prefix };
+        replay.prepare()?;
+        let mut failed = replay.run_with_entry(hidden)?;
+        if failed.is_empty() {
+            failed = replay.run_without_entry()?;
+        }
+        if failed.is_empty() {
+            replay.analyze_rows(hidden)?;
+            replay.analyze_deletions(hidden)?;
+            replay.analyze_origins(hidden)?;
+            return replay.analyze_columns(has_untouched, hidden);
+        }
+        drop(replay);
+        table.leave_out(&failed, &mut hidden.uncertain);
+    }
+    table.writes.iter().filter(|it| it.may_hide).for_each(|it| hidden.uncertain.add_write(it));
+    Ok(())
+}
+
+impl<'r> ScratchReplay<'r> {
+    fn prepare(&mut self) -> Result<(), RevertError> {
+        let (shape, preview, table) = (self.shape, self.preview, &self.table.changes.table);
+        for kind in ["table", "index"] {
+            for one in preview.old.objects.iter().filter(|it| it.kind == kind && it.owner == *table)
+            {
+                self.execute(&one.sql)?;
+            }
+        }
+        let columns = staged("", shape.columns.len()).join(",");
+        self.execute(&format!(
+            "CREATE TABLE quorlite_met(statement, made);
+             CREATE TABLE quorlite_touched(gone INTEGER, statement);
+             CREATE TABLE quorlite_result(made INTEGER PRIMARY KEY,{columns})"
+        ))?;
+        for (stage, schema) in [(GONE, &preview.new), (MADE, &preview.old)] {
+            self.execute(&format!("CREATE TABLE {stage}(id,n,own,other,{columns})"))?;
+            self.applier.as_trusted(|scratch| fill(stage, shape, schema, scratch))?;
+            self.execute(&format!(
+                "UPDATE {stage} SET other=NULL; CREATE INDEX {stage}_key ON {stage}({})",
+                self.staged_key("")
+            ))?;
+        }
+        if !shape.key.is_empty() {
+            let is_pair = format!("({})=({})", self.staged_key("g."), self.staged_key("s."));
+            self.execute(&format!(
+                "UPDATE {GONE} AS g SET other=(SELECT s.rowid FROM {MADE} s WHERE {is_pair});
+                 UPDATE {MADE} AS s SET other=(SELECT g.rowid FROM {GONE} g WHERE {is_pair})"
+            ))?;
+        }
+        Ok(())
+    }
+
+    /// Also names each INSERT that meets a row which the entry has inserted.
+    fn run_with_entry(&mut self, hidden: &mut HiddenWrites) -> Result<Vec<usize>, RevertError> {
+        let (shape, mut steps) = (self.shape, "SELECT 1;".to_owned());
+        for (number, parts) in self.unique_keys()?.iter().enumerate() {
+            let (mut columns, mut test) = ("other".to_owned(), "other ISNULL".to_owned());
+            // An expression is left out, so more rows seem to be in the way than are.
+            for KeyPart { column, collate } in parts {
+                let Some(at) = shape.position(column) else { continue };
+                columns += &format!(",c{at}{collate}");
+                test += &format!(" AND c{at}{collate}=+new.{column}");
+            }
+            self.execute(&format!("CREATE INDEX {MADE}_{number} ON {MADE}({columns})"))?;
+            steps += &format!(
+                "INSERT INTO quorlite_met SELECT statement,s.rowid FROM quorlite_running, {MADE} s
+                 WHERE {test} LIMIT 1;"
+            );
+        }
+        let (name, is_it) = (&shape.name, self.is_row_of("s."));
+        let trigger =
+            format!("CREATE TRIGGER quorlite_meet BEFORE INSERT ON {name} BEGIN {steps} END");
+        let failed = self.run(MADE, &trigger)?;
+        self.execute(&format!(
+            "INSERT INTO quorlite_result SELECT s.rowid,{} FROM {MADE} s CROSS JOIN {name} l ON {is_it};
+             DROP TRIGGER quorlite_meet; DELETE FROM {name}",
+            shape.values("l").join(",")
+        ))?;
+        self.list_statements("SELECT DISTINCT statement FROM quorlite_met", &mut hidden.uncertain)?;
+        let met = format!("{MADE} s WHERE s.rowid IN (SELECT made FROM quorlite_met)");
+        self.doubt(&met, "a later statement would have inserted it too", hidden)?;
+        let deleted = format!("{MADE} s WHERE s.rowid NOT IN (SELECT made FROM quorlite_result)");
+        if self.table.has_grown && !shape.key.is_empty() && self.has(&deleted)? {
+            let keys = self.export_rows("deleted", &shape.key_of(&self.values("s.")), &deleted)?;
+            hidden.deleted.insert(self.table.changes.table.clone(), keys);
+        }
+        Ok(failed)
+    }
+
+    /// Also notes which statements write which rows.
+    fn run_without_entry(&mut self) -> Result<Vec<usize>, RevertError> {
+        let trigger = |(event, row)| {
+            let mut key = self.shape.key_of(&self.shape.values(row));
+            if key.is_empty() {
+                key.push(self.shape.id(row));
+            }
+            format!(
+                "CREATE TRIGGER quorlite_{event} AFTER {event} ON {} BEGIN
+                   INSERT INTO quorlite_touched SELECT g.rowid,statement
+                     FROM quorlite_running, {GONE} g WHERE ({})=(+{}); END;",
+                self.shape.name,
+                self.staged_key("g."),
+                key.join(",+")
+            )
+        };
+        let triggers = [("INSERT", "new"), ("UPDATE", "old"), ("DELETE", "old")].map(trigger);
+        self.run(GONE, &triggers.concat())
+    }
+
+    /// Runs all statements on the rows of a staging table. Returns the positions of those that
+    /// cannot run.
+    fn run(&mut self, stage: &str, triggers: &str) -> Result<Vec<usize>, RevertError> {
+        for index in self.plain_indexes() {
+            self.execute(&format!("DROP INDEX {}", quote_name(&index.name)))?;
+        }
+        let (name, mut values) = (&self.shape.name, self.values(""));
+        let mut columns = self.shape.columns.clone();
+        if let Some(id) = self.shape.rowid {
+            columns.push(id.to_owned());
+            values.push("id".to_owned());
+        }
+        let (columns, values) = (columns.join(","), values.join(","));
+        self.execute(&format!(
+            "INSERT OR IGNORE INTO {name}({columns}) SELECT {values} FROM {stage}; {triggers}"
+        ))?;
+        if self.has(&format!(
+            "(SELECT count(*) n FROM {name}) WHERE n<(SELECT count(*) FROM {stage})"
+        ))? {
+            return Ok((0..self.table.writes.len()).collect());
+        }
+        for index in self.plain_indexes() {
+            self.execute(&index.sql)?;
+        }
+        run_all(&mut self.applier, &self.table.writes)
+    }
+
+    /// They only make the statements faster, and are cheaper to build than to maintain.
+    fn plain_indexes(&self) -> impl Iterator<Item = &'r SchemaObject> + use<'r> {
+        let table = &self.table.changes.table;
+        self.preview
+            .old
+            .objects
+            .iter()
+            .filter(move |it| it.kind == "index" && it.owner == *table && !it.has_word("unique"))
+    }
+
+    /// Names the statements that would have changed a deleted row, or deleted a changed one.
+    fn analyze_rows(&mut self, hidden: &mut HiddenWrites) -> rusqlite::Result<()> {
+        let found = format!("SELECT 1 FROM {} l WHERE {}", self.shape.name, self.is_row_of("g."));
+        let is_intact = same(&self.values("g."), &self.shape.values("l"));
+        let rows = format!(
+            "{GONE} g WHERE iif(g.other ISNULL, NOT EXISTS({found} AND {is_intact}),
+               NOT EXISTS({found}) AND g.other IN (SELECT made FROM quorlite_result))"
+        );
+        self.list_statements(&writers_of(&rows), &mut hidden.uncertain)
+    }
+
+    /// Finds the rows that the entry updated or inserted, and that neither run ends with.
+    fn analyze_deletions(&mut self, hidden: &mut HiddenWrites) -> Result<(), RevertError> {
+        let (shape, changes) = (self.shape, self.table.changes);
+        if shape.key.is_empty() || !self.table.shows_deletions() {
+            return Ok(());
+        }
+        let [old, key] = ["g.", "s."].map(|row| shape.key_of(&self.values(row)));
+        let rows = format!(
+            "{MADE} s LEFT JOIN {GONE} g ON g.rowid=s.other WHERE iif(s.other ISNULL,{},{})
+               AND s.rowid NOT IN (SELECT made FROM quorlite_result)
+               AND NOT EXISTS(SELECT 1 FROM {} l WHERE {})",
+            changes.has_new_rows(),
+            same(&old, &key),
+            shape.name,
+            self.is_row_of("s.")
+        );
+        if self.has(&rows)? {
+            hidden.ended.insert(changes.table.clone(), self.export_rows("ended", &key, &rows)?);
+        }
+        Ok(())
+    }
+
+    /// Analyzes the values that the entry changed, and later statements too.
+    fn analyze_origins(&mut self, hidden: &mut HiddenWrites) -> Result<(), RevertError> {
+        let (shape, table) = (self.shape, self.table);
+        let Some(first) = shape.key.first() else { return Ok(()) };
+        let is_lost = format!("(r.made ISNULL OR l.{} ISNULL)", first.column);
+        for column in &table.set_again {
+            let Some(at) = shape.position(column) else { continue };
+            let [old, new, real] = ["g", "s", "r"].map(|row| format!("{row}.c{at}"));
+            let meant = format!("l.{column}");
+            let (was_changed, is_changed_again) = (differs(&old, &new), differs(&new, &real));
+            let changed = format!(
+                "{GONE} g CROSS JOIN {MADE} s ON s.rowid=g.other
+                 LEFT JOIN quorlite_result r ON r.made=g.other LEFT JOIN {} l ON {}
+                 WHERE {was_changed} AND {is_changed_again}",
+                shape.name,
+                self.is_row_of("g.")
+            );
+            let dependent = format!("{changed} AND NOT {is_lost} AND {}", differs(&real, &meant));
+            let depends_on_entry = self.has(&dependent)?;
+            let mut rows = None;
+            if !table.untraced.contains(column) {
+                let origin = Origin::expression([&old, &new, &real, &meant], &is_lost);
+                let listed = format!("{changed} AND NOT {}", Origin::Added.is(&origin));
+                let list = [shape.key_of(&self.values("g.")), vec![origin]].concat();
+                rows =
+                    Some(RowOrigins(self.export_rows(&format!("{at}_origins"), &list, &listed)?));
+            }
+            let name = (table.changes.table.clone(), column.clone());
+            hidden.replayed.insert(name, ReplayedColumn { depends_on_entry, rows });
+        }
+        Ok(())
+    }
+
+    /// Analyzes the values that the entry changed, and that still look as it left them.
+    fn analyze_columns(
+        &mut self,
+        has_untouched: bool,
+        hidden: &mut HiddenWrites,
+    ) -> Result<(), RevertError> {
+        let (shape, table) = (self.shape, self.table);
+        let pairs = format!(
+            "{GONE} g CROSS JOIN {MADE} s ON s.rowid=g.other
+             CROSS JOIN quorlite_result r ON r.made=g.other CROSS JOIN {} l ON {}",
+            shape.name,
+            self.is_row_of("g.")
+        );
+        // A second run of the mistake sets all its values again. To keep them would revert nothing.
+        let is_repeated = same(&self.values("r."), &shape.values("l"));
+        let is_rerun = !has_untouched && !self.has(&format!("{pairs} WHERE NOT {is_repeated}"))?;
+        for column in &table.set_again {
+            let Some(at) = shape.position(column) else { continue };
+            let [old, new, real] = ["g", "s", "r"].map(|row| [format!("{row}.c{at}")]);
+            let meant = [format!("l.{column}")];
+            let (is_same, looks_untouched) = (same(&meant, &new), same(&real, &new));
+            let mut rows = format!(
+                "{pairs} WHERE {looks_untouched} AND NOT {} AND NOT {}",
+                same(&old, &new),
+                same(&meant, &old)
+            );
+            let kept = format!("{rows} AND {is_same}");
+            if !is_rerun && !self.has_trigger_on(column) && self.has(&kept)? {
+                self.list_statements(&writers_of(&kept), &mut hidden.preserved)?;
+                let list = [shape.key_of(&self.values("g.")), new.to_vec(), vec![self.was_saved()]]
+                    .concat();
+                hidden.kept.push(PreservedColumn {
+                    table: table.changes.table.clone(),
+                    column: column.clone(),
+                    rows: self.export_rows(&at.to_string(), &list, &kept)?,
+                });
+                rows += &format!(" AND NOT {is_same}");
+            }
+            self.list_statements(&writers_of(&rows), &mut hidden.uncertain)?;
+            self.doubt(&rows, &format!("a later statement has set {column} again"), hidden)?;
+        }
+        Ok(())
+    }
+
+    /// An SQL condition that holds if a statement may have saved the row `g` as it was read.
+    fn was_saved(&self) -> String {
+        let saves = |at: &usize| {
+            let tokens = tokens_of(&self.table.writes[*at].sql);
+            WriteStatement::of(&tokens).is_some_and(|step| self.table.changes.may_save_row(&step))
+        };
+        let numbers: Vec<_> = (0..self.table.writes.len()).filter(saves).collect();
+        let saving = format!("SELECT value FROM temp.json_each('{}')", json!(numbers));
+        format!("g.rowid IN (SELECT gone FROM quorlite_touched WHERE statement IN ({saving}))")
+    }
+
+    /// Notes that the rows `s` of `rows`, the rest of a query, are in doubt.
+    fn doubt(&mut self, rows: &str, why: &str, hidden: &mut HiddenWrites) -> rusqlite::Result<()> {
+        let sql = format!(
+            "SELECT json_group_array({}) FROM {rows}",
+            self.shape.label(&self.values("s."))
+        );
+        let labels = self.applier.as_trusted(|it| {
+            it.query_row(&sql, [], |row| Ok(row.get_ref(0)?.as_bytes()?.to_vec()))
+        })?;
+        if labels != b"[]" {
+            hidden.doubted.push((self.table.changes.table.clone(), why.to_owned(), labels));
+        }
+        Ok(())
+    }
+
+    /// Whether a trigger may derive data from a column. The revert takes all of that data back.
+    fn has_trigger_on(&self, column: &str) -> bool {
+        let (changes, column) = (self.table.changes, ColumnSet::from([column.to_owned()]));
+        let mut triggers = self.preview.old.triggers().map(|trigger| trigger.object);
+        triggers.any(|trigger| {
+            trigger.owner == changes.table
+                && changes.reads(&Vec::from_iter(lexer::non_blank(&trigger.sql)), &column)
+        })
+    }
+
+    fn unique_keys(&self) -> rusqlite::Result<Vec<Vec<KeyPart>>> {
+        let sql = "SELECT x.seqno, coalesce(x.name, ''), x.coll
+                   FROM pragma_index_list(?1, 'main') i, pragma_index_xinfo(i.name, 'main') x
+                   WHERE i.\"unique\" AND x.key ORDER BY i.seq, x.seqno";
+        let (mut keys, mut key) = (Vec::new(), self.shape.key.clone());
+        let mut statement = self.preview.old.connection.prepare(sql)?;
+        for part in statement.query_map([&self.table.changes.table], |row| row.try_into())? {
+            let (place, column, collation): (i64, String, String) = part?;
+            if place == 0 {
+                keys.push(std::mem::take(&mut key));
+            }
+            let collate = format!(" COLLATE {}", quote_name(&collation));
+            key.push(KeyPart { column: quote_name(&column), collate });
+        }
+        keys.push(key);
+        keys.retain(|key| !key.is_empty());
+        Ok(keys)
+    }
+
+    fn values(&self, prefix: &str) -> Vec<String> {
+        staged(prefix, self.shape.columns.len())
+    }
+
+    /// The key of a staged row with its collations, or else its row id.
+    fn staged_key(&self, prefix: &str) -> String {
+        let parts = self.shape.key_of(&self.values(prefix)).into_iter().zip(&self.shape.key);
+        let key: Vec<_> = parts.map(|(value, part)| value + &part.collate).collect();
+        if key.is_empty() { format!("{prefix}id") } else { key.join(",") }
+    }
+
+    /// An SQL condition that holds if `l` is the staged row.
+    fn is_row_of(&self, prefix: &str) -> String {
+        if self.shape.key.is_empty() {
+            return format!("{}={prefix}id", self.shape.id("l"));
+        }
+        self.shape.has_key(&self.values(prefix))
+    }
+
+    fn execute(&mut self, sql: &str) -> rusqlite::Result<()> {
+        self.applier.as_trusted(|scratch| scratch.execute_batch(sql))
+    }
+
+    /// `rows` is the rest of a query.
+    fn has(&mut self, rows: &str) -> rusqlite::Result<bool> {
+        self.applier.as_trusted(|it| it.prepare(&format!("SELECT 1 FROM {rows}"))?.exists([]))
+    }
+
+    /// Adds the statements whose numbers a query gives.
+    fn list_statements(&mut self, query: &str, named: &mut StatementList) -> rusqlite::Result<()> {
+        self.applier.as_trusted(|scratch| {
+            for number in scratch.prepare(query)?.query_map([], |row| row.get::<_, u32>(0))? {
+                let write = &self.table.writes[number? as usize];
+                if write.may_hide {
+                    named.add_write(write);
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Copies `values` of `rows` for the script.
+    fn export_rows(
+        &mut self,
+        purpose: &str,
+        values: &[String],
+        rows: &str,
+    ) -> Result<TempTableSql, RevertError> {
+        let (name, mut sql) = (format!("{}_{purpose}", self.prefix), Vec::new());
+        let columns = staged("", values.len()).join(",");
+        writeln!(sql, "CREATE TEMP TABLE {name}({columns},UNIQUE({columns}));")?;
+        let query = format!("SELECT {} FROM {rows}", values.join(","));
+        self.applier
+            .as_trusted(|it| staging::InsertBatch::new(&name).copy(it, &query, &mut sql))?;
+        Ok(TempTableSql { name, sql })
+    }
+}
+
+/// Copies the rows that only this state has into a staging table.
+fn fill(
+    stage: &str,
+    shape: &TableShape,
+    state: &FileSchema,
+    scratch: &Connection,
+) -> rusqlite::Result<()> {
+    let mut select = state.connection.prepare(&shape.select(StagedRows::Own))?;
+    let marks = vec!["?"; select.column_count()].join(",");
+    let mut insert = scratch.prepare(&format!("INSERT INTO {stage} VALUES({marks})"))?;
+    let (transaction, mut rows) = (scratch.unchecked_transaction()?, select.query([])?);
+    while let Some(row) = rows.next()? {
+        insert.execute(params_from_iter(
+            staging::values(row).into_iter().map(ToSqlOutput::Borrowed),
+        ))?;
+    }
+    transaction.commit()
+}
+
+/// A query for the statements that have written one of the rows `g` in the second run.
+fn writers_of(rows: &str) -> String {
+    format!(
+        "SELECT DISTINCT statement FROM quorlite_touched WHERE gone IN (SELECT g.rowid FROM {rows})"
+    )
+}

@@ -1,0 +1,143 @@
+//! Runs later statements in a scratch database, and finds the few rows of a large entry that they
+//! touch.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde_json::json;
+
+use super::super::error::RevertError;
+use super::super::staging::{staged, values};
+use super::candidates::{ReplayCandidate, TableCandidates, tokens_of};
+use crate::command::{Batch, Stamp, parse_statements};
+use crate::compare::Comparison;
+use crate::compare::changed_rows::RowFilter;
+use crate::compare::schema::{WriteStatement, WriteVerb};
+use crate::db::apply::{Applier, Task};
+use crate::db::dump::literal::{literal_of, quote_name};
+use crate::db::outcome::StatementResult;
+use crate::db::rehearse;
+use crate::db::virtual_file::{self, ScratchCopy};
+use crate::raft::EntryId;
+
+/// Statements that may share a transaction. A commit costs more than a small statement.
+const STATEMENTS_AT_ONCE: usize = 256;
+
+/// Running a statement twice more costs about as much as copying and comparing so many rows. The
+/// unit tests compare both ways on small tables.
+const ROWS_PER_STATEMENT: u64 = if cfg!(test) { 0 } else { 10 };
+
+/// Below this, all rows take less time than opening two more databases.
+const ROWS_MIN: u64 = if cfg!(test) { 0 } else { 2_000 };
+
+/// Values in the list of touched keys. Compiled, they take about 2 MB.
+const KEY_VALUES_MAX: usize = 10_000;
+
+/// Opens a database for [`run_all`]. Its table `quorlite_running` has the statement's position.
+pub(super) fn open(path: &Path) -> Result<Applier, RevertError> {
+    let mut applier = rehearse::open_scratch(path, false).map_err(io::Error::other)?;
+    // A statement may write all rows, so the journal is too large for memory.
+    let sql = "PRAGMA journal_mode=DELETE; CREATE TABLE quorlite_running AS SELECT 0 statement";
+    applier.as_trusted(|it| it.execute_batch(sql))?;
+    Ok(applier)
+}
+
+/// Returns the positions of the statements that cannot run.
+pub(super) fn run_all(
+    applier: &mut Applier,
+    writes: &[ReplayCandidate],
+) -> Result<Vec<usize>, RevertError> {
+    let (mut done, mut failed) = (0, Vec::new());
+    while done < writes.len() {
+        let next = writes.iter().enumerate().skip(done).take(STATEMENTS_AT_ONCE);
+        let batches: Vec<_> = next.map_while(batch_of).collect();
+        if batches.is_empty() {
+            failed.push(done);
+            done += 1;
+            continue;
+        }
+        let id = EntryId::default();
+        let tasks = batches.iter().map(|(stamp, batch)| Task { id, stamp: *stamp, batch });
+        let applied = applier.apply(&Vec::from_iter(tasks)).map_err(io::Error::other)?;
+        for one in &applied {
+            if one.outcomes.iter().any(|it| matches!(it.result, StatementResult::Failed(_))) {
+                failed.push(done);
+            }
+            done += 1;
+        }
+    }
+    Ok(failed)
+}
+
+/// Runs the statements on views of the two states, which copies nothing. Returns the rows that they
+/// write in either, unless those may be all that the entry has updated.
+pub(super) fn touched_rows(
+    table: &TableCandidates<'_>,
+    (preview, states): (&Comparison, &[PathBuf; 2]),
+    scratch: &Path,
+) -> Result<Option<RowFilter>, RevertError> {
+    let TableCandidates { changes, writes, .. } = table;
+    let (shape, counts) = (&changes.shape, preview.counts(&changes.table));
+    // Other statements depend on rows that they do not write.
+    let is_plain = |write: &ReplayCandidate| {
+        WriteStatement::of(&tokens_of(&write.sql))
+            .is_some_and(|it| it.verb != WriteVerb::Insert && !it.ignores && !it.replaces)
+    };
+    if counts.total() < ROWS_MIN + ROWS_PER_STATEMENT * writes.len() as u64
+        || shape.key.is_empty()
+        || changes.resolves_conflicts
+        || !writes.iter().all(is_plain)
+        || states.iter().any(|state| virtual_file::pages_at(state).is_none())
+    {
+        return Ok(None);
+    }
+    let (mut keys, keys_max) = (BTreeSet::new(), KEY_VALUES_MAX / shape.key.len());
+    let [old, new] = ["old", "new"].map(|row| shape.key_of(&shape.values(row)).join(","));
+    let (name, columns) = (&shape.name, staged("", shape.key.len()).join(","));
+    for (schema, state) in [&preview.new, &preview.old].into_iter().zip(states) {
+        let own = schema.triggers().filter(|it| it.object.owner == changes.table);
+        let drops: Vec<_> =
+            own.map(|it| format!("DROP TRIGGER {};", quote_name(&it.object.name))).collect();
+        let sql = format!(
+            "{}CREATE TABLE quorlite_touched({columns});
+             CREATE TRIGGER quorlite_update AFTER UPDATE ON {name}
+             BEGIN INSERT INTO quorlite_touched VALUES({old}),({new}); END;
+             CREATE TRIGGER quorlite_delete AFTER DELETE ON {name}
+             BEGIN INSERT INTO quorlite_touched VALUES({old}); END",
+            drops.concat()
+        );
+        let copy = ScratchCopy::of(state, scratch)?;
+        let mut applier = open(copy.path())?;
+        applier.as_trusted(|it| it.execute_batch(&sql))?;
+        if !run_all(&mut applier, writes)?.is_empty() {
+            return Ok(None);
+        }
+        let is_known = format!("{} NOTNULL", columns.replace(',', " NOTNULL AND "));
+        let sql =
+            format!("SELECT DISTINCT * FROM quorlite_touched WHERE {is_known} LIMIT {keys_max}");
+        applier.as_trusted(|it| -> rusqlite::Result<()> {
+            let literals = |row: &rusqlite::Row<'_>| {
+                Ok(values(row).into_iter().map(literal_of).collect::<Vec<_>>().join(","))
+            };
+            for key in it.prepare(&sql)?.query_map([], literals)? {
+                keys.insert(key?);
+            }
+            Ok(())
+        })?;
+        if keys.len() >= keys_max || (1..=keys.len() as u64).contains(&counts.changed.rows) {
+            return Ok(None);
+        }
+    }
+    let key: Vec<_> = shape.key.iter().map(|it| (it.column.clone(), it.collate.clone())).collect();
+    Ok(Some(RowFilter::new(&key, &Vec::from_iter(keys))))
+}
+
+/// The request that runs a statement at the time of its entry.
+fn batch_of((number, write): (usize, &ReplayCandidate)) -> Option<(Stamp, Batch)> {
+    let text = [vec![json!(write.sql)], write.parameters.clone()].concat();
+    let request = json!([["UPDATE quorlite_running SET statement=?", number], text]);
+    let (statements, _) = parse_statements(request.to_string().as_bytes()).ok()?;
+    let stamp = Stamp { unix_milliseconds: write.unix_ms, ..Stamp::default() };
+    Some((stamp, Batch { statements, transaction: true, ..Batch::default() }))
+}

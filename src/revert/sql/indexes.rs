@@ -1,0 +1,308 @@
+//! Keeps the virtual tables right that mirror other tables, such as full-text indexes.
+//!
+//! An index with rows of its own is taken back like any table. One with `content=` is rebuilt only
+//! if it holds every row as it is. Otherwise the statements of the triggers that write to it run
+//! during the script, and no other statement does. Where that is not enough, nothing is changed.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write};
+
+use super::script::{RevertScript, refuse};
+use super::staging::differ;
+use crate::compare::DiffError;
+use crate::compare::changed_rows::take_varint;
+use crate::compare::schema::{FileSchema, SchemaObject, Trigger, WriteStatement, WriteVerb};
+use crate::db::dump::RowStorage;
+use crate::db::dump::literal::quote_name;
+use crate::db::lexer::Tokens;
+
+const NO_MIRROR: &str = "the index does not hold every row as it is, so it cannot be rebuilt; drop \
+    it and its triggers first, and then create and fill it again, or restore --table it with its table";
+
+const LOST: &str = "the index did not hold every row as it is, so it cannot be rebuilt; create and \
+    fill it yourself, or name it and its tables in quorlite restore --before ENTRY --table NAME";
+
+/// An index of so many rows is rebuilt in a moment, and that also mends what it has missed.
+const REBUILT_ROWS_MAX: u64 = 1_000;
+
+/// What the script does for an index.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum IndexAction {
+    /// It is untouched, or taken back like any table.
+    Nothing,
+    Rebuild,
+    /// No trigger shows what it holds, so a rebuild before or after the changes must give its
+    /// words.
+    TestAndRebuild,
+    /// The triggers keep it right.
+    Follow,
+    Refuse(&'static str),
+}
+
+impl<'p> RevertScript<'p> {
+    /// Records a conflict for each index that would be wrong. The tables must still be unchanged.
+    pub(super) fn check_indexes(&self, out: &mut dyn Write) -> Result<(), DiffError> {
+        for (number, (index, choice)) in self.indexes.iter().enumerate() {
+            let prefix = format!("quorlite_index_{number}");
+            match choice {
+                IndexAction::Nothing if self.entry.is_some() => {
+                    self.refuse_missed_writes(index, &prefix, out)?;
+                }
+                IndexAction::TestAndRebuild => {
+                    let name = quote_name(&index.name);
+                    let module = if index.is_of_module("fts5") {
+                        format!("fts5vocab(main,{name},col)")
+                    } else {
+                        format!("fts4aux(main,{name})")
+                    };
+                    writeln!(
+                        out,
+                        "CREATE VIRTUAL TABLE temp.{prefix}_now USING {module};
+                         CREATE TEMP TABLE {prefix}_then AS SELECT * FROM {prefix}_now;"
+                    )?;
+                    rebuild(index, out)?;
+                    writeln!(out, "CREATE TEMP TABLE {prefix} AS SELECT {};", differs(&prefix))?;
+                }
+                IndexAction::Refuse(why) => refuse(&index.name, why, "1", out)?,
+                IndexAction::Nothing | IndexAction::Rebuild | IndexAction::Follow => {}
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn rebuild_indexes(&self, out: &mut dyn Write) -> io::Result<()> {
+        for (number, (index, choice)) in self.indexes.iter().enumerate() {
+            if matches!(choice, IndexAction::Rebuild | IndexAction::TestAndRebuild) {
+                rebuild(index, out)?;
+            }
+            if *choice == IndexAction::TestAndRebuild {
+                let prefix = format!("quorlite_index_{number}");
+                let test = format!("(SELECT * FROM {prefix}) AND ({})", differs(&prefix));
+                refuse(&index.name, NO_MIRROR, &test, out)?;
+                writeln!(out, "DROP TABLE temp.{prefix}_now;")?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn find_running_triggers(&self) -> Vec<(&'p SchemaObject, String)> {
+        let indexes = self.indexes.iter().filter(|(_, choice)| *choice == IndexAction::Follow);
+        let mut followed = self.preview.restore.followed.clone();
+        followed.extend(indexes.map(|(index, _)| index.owner.clone()));
+        let running = |trigger: Trigger<'p>| {
+            let (object, owner) = (trigger.object, &trigger.object.owner);
+            let runs = |step: &WriteStatement<'_>| {
+                step.target != *owner && followed.contains(&step.target)
+            };
+            let stays =
+                self.preview.find("table", owner).is_some_and(|it| it.old_sql == it.new_sql);
+            (stays && trigger.steps.iter().any(runs)).then(|| (object, trigger.reduced(runs)))
+        };
+        self.live.triggers().filter_map(running).collect()
+    }
+
+    pub(super) fn index_action(&self, object: &SchemaObject) -> IndexAction {
+        let (plan, index) = (self.preview, object.owner.as_str());
+        let RowStorage::External(content) = object.storage() else { return IndexAction::Nothing };
+        if plan.is_opaque(object) {
+            return IndexAction::Nothing;
+        }
+        let Some((_, source)) = self.relation(&content) else { return IndexAction::Nothing };
+        if plan.restore.followed.contains(index) {
+            return IndexAction::Follow;
+        }
+        let (is_back, is_plain) = (plan.replaces("table", index), self.is_fed_plainly(index));
+        let mut changed = &self.wanted.sources_of(index) | &self.live.sources_of(index);
+        changed.retain(|table| plan.find("table", table).is_some());
+        let is_touched = is_back || !changed.is_empty() || self.reads_changes(source);
+        if is_mirror(object, &[self.wanted, self.seen, self.live]) {
+            return if is_back || self.restored_triggers(index).next().is_some() {
+                IndexAction::Rebuild
+            } else if !is_touched {
+                IndexAction::Nothing
+            } else if self.can_spare_rebuild(object, &source.owner, &changed) {
+                IndexAction::Follow
+            } else {
+                IndexAction::Rebuild
+            };
+        }
+        if !is_touched {
+            return IndexAction::Nothing;
+        }
+        let is_partial = !is_plain || lacks_rows(self.wanted, index, &content);
+        // No trigger fills the index, and it is the same in both states, so it can stay as it is.
+        // A revert still tests a complete index, because the application may have rebuilt it since.
+        let is_apart = changed.is_empty()
+            && !is_back
+            && (is_partial || self.entry.is_none())
+            && plan.shadows_differ(object).is_ok_and(|it| !it);
+        if is_apart {
+            IndexAction::Nothing
+        } else if !is_back && !changed.is_empty() && self.can_follow(&changed, index) {
+            IndexAction::Follow
+        } else if is_partial {
+            IndexAction::Refuse(if is_back { LOST } else { NO_MIRROR })
+        } else if is_back || plan.replaces("table", &content) {
+            IndexAction::Rebuild
+        } else {
+            IndexAction::TestAndRebuild
+        }
+    }
+
+    /// Whether a large index can follow its triggers, because they alone have carried the entry's
+    /// changes into it. The number of its rows shows a REPLACE, which fires no DELETE trigger.
+    fn can_spare_rebuild(
+        &self,
+        object: &SchemaObject,
+        content: &str,
+        changed: &BTreeSet<String>,
+    ) -> bool {
+        let (index, counts) = (&object.owner, self.preview.counts(content));
+        let [Some(before), Some(after)] = [self.wanted, self.seen].map(|it| fts5_rows(it, object))
+        else {
+            return false;
+        };
+        let feeders: Vec<_> = self.seen.triggers_writing_to(index).collect();
+        let may_update = counts.changed.rows > 0 || counts.added.rows.min(counts.removed.rows) > 0;
+        let sees_all =
+            |it: &Trigger<'_>| it.event == WriteVerb::Update && !it.object.has_word("of");
+        self.entry.is_some()
+            && !self.options.new_ids
+            && !self.options.rebuilds_indexes
+            && after > REBUILT_ROWS_MAX
+            && self.seen.changed.get(content).is_some()
+            && after + counts.added.rows == before + counts.removed.rows
+            && feeders.iter().all(|it| it.condition.is_empty() && it.object.owner == content)
+            && (!may_update || feeders.iter().any(sees_all))
+            && changed.contains(content)
+            && self.can_follow(changed, index)
+    }
+
+    fn restored_triggers<'f>(&'f self, index: &'f str) -> impl Iterator<Item = &'f SchemaObject> {
+        let feeders = self.wanted.triggers_writing_to(index).map(|trigger| trigger.object);
+        feeders.filter(|trigger| self.preview.replaces("trigger", &trigger.name))
+    }
+
+    /// Whether no trigger leaves out a new row, or changes its values.
+    pub(super) fn is_fed_plainly(&self, index: &str) -> bool {
+        is_fed_plainly(index, &[self.wanted, self.seen, self.live])
+    }
+
+    /// The fed indexes with rows of their own that this table feeds, or that it is.
+    pub(super) fn indexes_around(&self, table: &str) -> Vec<&str> {
+        let table = table.to_ascii_lowercase();
+        let has_rows = |one: &&SchemaObject| {
+            one.module.is_some()
+                && matches!(one.storage(), RowStorage::Own | RowStorage::Contentless)
+        };
+        let is_around = |index: &&str| {
+            let sources = self.live.sources_of(index);
+            sources.contains(&table) || (*index == table && !sources.is_empty())
+        };
+        let indexes = self.live.objects.iter().filter(has_rows).map(|one| one.owner.as_str());
+        indexes.filter(is_around).collect()
+    }
+
+    /// Whether the script changes this table or view, or one that it may read.
+    fn reads_changes(&self, source: &SchemaObject) -> bool {
+        let (mut seen, mut open) = (BTreeSet::from([&source.owner]), vec![source]);
+        while let Some(one) = open.pop() {
+            if self.preview.find(&one.kind, &one.name).is_some() {
+                return true;
+            }
+            if one.kind == "view" {
+                let named = Tokens::of(&one.sql).filter_map(|token| self.relation(token.name()?));
+                open.extend(named.map(|(_, it)| it).filter(|it| seen.insert(&it.owner)));
+            }
+        }
+        false
+    }
+
+    /// Whether deleting and inserting rows of these tables leaves the index right.
+    fn can_follow(&self, tables: &BTreeSet<String>, index: &str) -> bool {
+        let texts = |schema: &FileSchema| -> BTreeSet<String> {
+            schema
+                .triggers_writing_to(index)
+                .map(|it| it.reduced(|step| step.target == index))
+                .collect()
+        };
+        let can_follow = |table: &String| self.preview.can_follow(table, index);
+        texts(self.live) == texts(self.seen) && tables.iter().all(can_follow)
+    }
+
+    /// An index has missed what was written while it or one of its triggers was gone.
+    fn refuse_missed_writes(
+        &self,
+        index: &SchemaObject,
+        prefix: &str,
+        out: &mut dyn Write,
+    ) -> Result<(), DiffError> {
+        let (plan, name) = (self.preview, &index.owner);
+        for (number, table) in self.wanted.sources_of(name).iter().enumerate() {
+            let feeds = |it: &SchemaObject| {
+                it.owner == *table || self.wanted.find("view", &it.owner).is_some()
+            };
+            let was_cut = plan.replaces("table", name) || self.restored_triggers(name).any(feeds);
+            let Some(then) = self.seen.table(table)? else { continue };
+            if !was_cut {
+                continue;
+            }
+            let id = if then.key.is_empty() { then.rowid.map(str::to_owned) } else { None };
+            let columns = [Vec::from_iter(id), then.columns].concat();
+            let test =
+                self.has_later_writes(&format!("{prefix}_{number}"), (table, &columns), None, out)?;
+            let why = format!(
+                "the index would miss what was written to {table} since; revert those writes \
+                 first, or create what was dropped yourself and fill the index again"
+            );
+            refuse(&index.name, &why, &test, out)?;
+        }
+        Ok(())
+    }
+}
+
+fn is_fed_plainly(index: &str, schemas: &[&FileSchema]) -> bool {
+    let feeders = schemas.iter().flat_map(|schema| schema.triggers_writing_to(index));
+    let mut inserting = feeders.filter(|trigger| trigger.event == WriteVerb::Insert);
+    inserting.all(|it| it.condition.is_empty() && it.steps_to(index).all(WriteStatement::is_plain))
+}
+
+/// Whether triggers put every row of the `content` table into the index as it is.
+pub(super) fn is_mirror(index: &SchemaObject, schemas: &[&FileSchema]) -> bool {
+    let RowStorage::External(content) = index.storage() else { return false };
+    let copies = |one: Trigger<'_>| {
+        one.event == WriteVerb::Insert && one.object.owner.eq_ignore_ascii_case(&content)
+    };
+    let is_fed = |it: &&FileSchema| {
+        it.find("table", &content).is_some() && it.triggers_writing_to(&index.owner).any(copies)
+    };
+    is_fed_plainly(&index.owner, schemas) && schemas.iter().any(is_fed)
+}
+
+/// The number of rows that an FTS5 index has in its record of averages.
+fn fts5_rows(schema: &FileSchema, index: &SchemaObject) -> Option<u64> {
+    if !index.is_of_module("fts5") {
+        return None;
+    }
+    let data = quote_name(&format!("{}_data", index.name));
+    let sql = format!("SELECT block FROM main.{data} WHERE id=1");
+    let record: Vec<u8> = schema.connection.query_row(&sql, [], |row| row.get(0)).ok()?;
+    u64::try_from(take_varint(&mut &record[..])?).ok()
+}
+
+/// Whether a state has the index, and does not show that it has an entry for each row.
+fn lacks_rows(schema: &FileSchema, index: &str, content: &str) -> bool {
+    let [sizes, content] = [&format!("{index}_docsize"), content].map(quote_name);
+    let sql = format!("SELECT (SELECT count(*) FROM main.{sizes})-count(*) FROM main.{content}");
+    schema.find("table", index).is_some() && !matches!(schema.number(&sql), Ok(0))
+}
+
+/// An SQL condition that holds if the words of an index are not those that were saved. FTS's own
+/// check would not do: it fails as if the database were corrupt.
+fn differs(prefix: &str) -> String {
+    differ(&format!("SELECT * FROM {prefix}_now"), &format!("SELECT * FROM {prefix}_then"))
+}
+
+fn rebuild(index: &SchemaObject, out: &mut dyn Write) -> io::Result<()> {
+    writeln!(out, "INSERT INTO {0}({0}) VALUES('rebuild');", quote_name(&index.name))
+}

@@ -1,0 +1,413 @@
+//! Notices a row that may be a new one with a reused key.
+//!
+//! Two states cannot tell a changed row from a new row that has taken a deleted one's key. Such a
+//! row must not be merged with the old one, nor get its children. And a parent that comes back must
+//! find no newer children.
+
+use std::io::{self, Write};
+
+use rusqlite::Statement;
+use rusqlite::types::{ToSqlOutput, ValueRef};
+
+use super::error::REUSED;
+use super::later_rows::is_primary_key;
+use super::later_writes::KeyReuse;
+use super::orphan_scope::count_stored;
+use super::reverted_entry::Assumption;
+use super::rows::{TableScript, exists, is_same};
+use super::script::RevertScript;
+use super::staging::{InsertBatch, StagingTable, TableShape, copy_rows, listed, staged, values};
+use super::suspects::RowVersion;
+use crate::compare::schema::{FileSchema, ForeignKey, KeyPart, TableMigration};
+use crate::compare::{DiffError, Purpose, rows};
+use crate::db::dump::literal::{literal_of, quote_name};
+
+/// The highest rows that are compared, besides those of the entry. An unchanged one shows that no
+/// lower key was reused.
+const HIGHEST_ROWS_MAX: usize = 100;
+
+const CHANGED: &str = "has changed, or is a new row with a reused key";
+
+const RETURNS: &str = "comes back, and that row may belong to a newer one with its key";
+const UNKNOWN: &str = "cannot be compared with the old one, as after a rename";
+
+impl TableScript<'_> {
+    /// An SQL condition that holds if `l` may be another row than `s`, which has its key in
+    /// `stage`. An unchanged row with a higher key rules that out. For a parent, it does so only if
+    /// the history shows that SQLite has chosen the keys.
+    pub(super) fn may_be_new(
+        &mut self,
+        stage: &StagingTable,
+        is_parent: bool,
+    ) -> Result<String, DiffError> {
+        let (RevertScript { seen, live, entry, .. }, shape) = (self.script, &stage.shape);
+        let (Some(entry), Some(then), Some(_)) =
+            (entry, seen.table(self.table)?, live.find("table", self.table))
+        else {
+            return Ok("1".to_owned());
+        };
+        let key: Vec<String> = shape.key.iter().map(|part| part.column.clone()).collect();
+        let id = then.key.first().map(|part| part.column.as_str()).or(then.rowid);
+        let is_id = then.is_numbered
+            && matches!(&key[..], [only] if id.is_some_and(|it| it.eq_ignore_ascii_case(only)));
+        let tables = [seen, live].map(|side| side.find("table", self.table).expect("it was read"));
+        if is_id
+            && tables.iter().all(|table| table.has_word("autoincrement"))
+            && live.counter(self.table)? >= seen.counter(self.table)?
+        {
+            return Ok("0".to_owned());
+        }
+        let (reuse, list) =
+            (entry.later.reuse(tables[1], &key, &[seen, live]), shape.values("s").join(","));
+        if reuse != KeyReuse::None
+            && is_parent
+            && is_primary_key(seen, self.table, &key)
+            && entry.rows.has_same_rows(seen, self.table)
+        {
+            entry.assumed.borrow_mut().push(Assumption::SameRows { table: self.table.to_owned() });
+            return Ok("0".to_owned());
+        }
+        if reuse == KeyReuse::None || is_parent && is_id && reuse == KeyReuse::Highest {
+            let (table, key) = (tables[1].clone(), key.clone());
+            entry.assumed.borrow_mut().push(Assumption::Keys { table, key, reuse });
+        }
+        let mut test = if reuse == KeyReuse::None { "0" } else { "1" }.to_owned();
+        if is_id && (reuse == KeyReuse::Highest || reuse == KeyReuse::Any && !is_parent) {
+            let highest =
+                StagingTable::new(format!("{}_highest", stage.name), shape.clone(), self.out)?;
+            let (table, id) = (&shape.name, &key[0]);
+            let query = format!(
+                "SELECT NULL,1,1,0,{list} FROM main.{table} s ORDER BY s.{id} DESC LIMIT {HIGHEST_ROWS_MAX}"
+            );
+            copy_rows(seen, &query, &highest.name, self.out)?;
+            let (id, stays) =
+                (shape.key_of(&stage.values()).concat(), exists(stage, &is_same(stage)));
+            test = format!(
+                "coalesce({id}>(SELECT max({id}) FROM (SELECT * FROM {} UNION ALL SELECT * FROM {}) s
+                   WHERE {stays}),1)",
+                stage.name, highest.name
+            );
+        }
+        Ok(test)
+    }
+
+    /// Returns the expression of `ReusedKeys::write` for the staged parents, if the local past has it.
+    fn reused_parents(
+        &mut self,
+        stage: &StagingTable,
+        key: &[String],
+    ) -> io::Result<Option<String>> {
+        let (RevertScript { seen, entry, .. }, table) = (self.script, self.table.to_owned());
+        let keys = match entry {
+            _ if !is_primary_key(seen, &table, key) => None,
+            Some(entry) => entry.rows.reused_keys(seen, &table, "1"),
+            None => self.script.options.reused.get(&table.to_ascii_lowercase()).cloned(),
+        };
+        let Some(keys) = keys else { return Ok(None) };
+        let test = keys.write(
+            &format!("{}_reused", stage.name),
+            &stage.shape.key_of(&stage.values()),
+            self.out,
+        )?;
+        if let Some(entry) = entry {
+            entry.assumed.borrow_mut().push(Assumption::ReusedParents { table, keys });
+        }
+        Ok(Some(test))
+    }
+
+    /// Records a conflict for the staged parents that pass `test`. Their `children` are to blame.
+    fn refuse_parents(
+        &mut self,
+        stage: &StagingTable,
+        children: (&str, &[String]),
+        why: &str,
+        test: &str,
+    ) -> io::Result<()> {
+        self.refuse_staged(stage, why, test)?;
+        let why =
+            literal_of(format!("its parent in {} may be another row now", self.table).as_str());
+        let label = stage.shape.label(&stage.values());
+        RowVersion::Old.suspect(
+            children,
+            &format!("SELECT {label},{why} FROM {} s WHERE {test}", stage.name),
+            self.out,
+        )
+    }
+}
+
+impl RevertScript<'_> {
+    /// The parents stay. Each that gets a child back must be the row that the child had.
+    pub(super) fn refuse_new_parents(&self, out: &mut dyn Write) -> Result<(), DiffError> {
+        for (number, (child, foreign_key)) in self.foreign_keys()?.iter().enumerate() {
+            if self.preview.find("table", child).is_some()
+                && !self.spares(child, &foreign_key.from)
+                && self.wanted.has(child, &foreign_key.from)
+                && self.live.has(&foreign_key.parent, &foreign_key.to)
+                && !self.is_restored(&foreign_key.parent)
+            {
+                let prefix = format!("quorlite_parents_{number}");
+                let mut work =
+                    TableScript { script: self, table: &foreign_key.parent, prefix, out };
+                self.guard_restored_children(child, foreign_key, &mut work)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The children stay. Each whose parent comes back must be as it was. The tables must have been
+    /// written by then.
+    pub(super) fn refuse_new_children(&self, out: &mut dyn Write) -> Result<(), DiffError> {
+        for (number, (child, foreign_key)) in self.foreign_keys()?.iter().enumerate() {
+            let counts = self.preview.counts(&foreign_key.parent);
+            let is_overwritten = self.is_restored(&foreign_key.parent);
+            if (counts.added.rows + counts.changed.rows > 0 || is_overwritten)
+                && !self.is_restored(child)
+                && !self.spares(&foreign_key.parent, &foreign_key.to)
+                && (is_overwritten || self.may_bring_keys_back(foreign_key)?)
+            {
+                self.guard_live_children(
+                    child,
+                    foreign_key,
+                    &format!("quorlite_children_{number}"),
+                    out,
+                )?;
+            }
+        }
+        Ok(())
+    }
+
+    fn may_bring_keys_back(&self, link: &ForeignKey) -> Result<bool, DiffError> {
+        // Without a filter, counting costs as much as the check that it would spare.
+        if self.wanted.changed.get(&link.parent).is_none() {
+            return Ok(true);
+        }
+        let counts = count_stored(self.preview, &link.parent, &link.to)?;
+        Ok(counts.is_none_or(|counts| counts.added.rows + counts.changed.rows > 0))
+    }
+
+    /// Whether all rows of a table become those of the wanted state.
+    fn is_restored(&self, table: &str) -> bool {
+        let (is_whole, table) =
+            (self.preview.purpose == Purpose::Restore, self.preview.find("table", table));
+        table.is_some_and(|it| is_whole || it.old_sql.is_none() || it.new_sql.is_none())
+    }
+
+    /// The foreign keys of the result with their child tables. It leaves out the parents that
+    /// `--same-rows` covers.
+    fn foreign_keys(&self) -> Result<Vec<(&str, ForeignKey)>, DiffError> {
+        let mut links = Vec::new();
+        for (schema, child) in self.result().filter(|(_, one)| one.kind == "table") {
+            for foreign_key in schema.foreign_keys(&child.name)? {
+                if let Some((schema, _)) = self.resulting("table", &foreign_key.parent)
+                    && !self.options.trusts(&foreign_key.parent)
+                    && let Some(to) = schema.key_of(&foreign_key)?
+                {
+                    links.push((child.name.as_str(), ForeignKey { to, ..foreign_key }));
+                }
+            }
+        }
+        Ok(links)
+    }
+
+    /// The parent's key and the columns that both states have; `None` if they cannot tell two rows
+    /// with one key apart.
+    fn comparable(
+        [then, now]: [&FileSchema; 2],
+        foreign_key: &ForeignKey,
+    ) -> Result<Option<Vec<String>>, DiffError> {
+        let parent = &foreign_key.parent;
+        let (Some(old), Some(new)) = (then.table(parent)?, now.table(parent)?) else {
+            return Ok(None);
+        };
+        let sides =
+            [then, now].map(|side| (side, side.find("table", parent).expect("it was read")));
+        let is_clear = [then, now].iter().all(|side| side.has(parent, &foreign_key.to))
+            && !TableMigration::read(sides)?.hides_rows();
+        Ok(is_clear.then(|| [foreign_key.to.clone(), old.shared_with(&new)].concat()))
+    }
+
+    fn guard_restored_children(
+        &self,
+        child: &str,
+        foreign_key: &ForeignKey,
+        work: &mut TableScript<'_>,
+    ) -> Result<(), DiffError> {
+        let (old, Some(mut new)) = self.preview.pair(child)? else { return Ok(()) };
+        let old = if self.seen.has(child, &foreign_key.from) { old } else { None };
+        // A row of a file may be another one than the live row with its key.
+        match self.preview.purpose {
+            Purpose::Restore => {}
+            Purpose::Exact => new.columns.clone_from(&foreign_key.from),
+            Purpose::Missing => new.columns.clear(),
+        }
+        let then = if self.entry.is_some() { self.seen } else { self.wanted };
+        let columns = Self::comparable([then, self.live], foreign_key)?;
+        let shape = |columns: &[String]| TableShape {
+            name: quote_name(&foreign_key.parent),
+            columns: columns.to_vec(),
+            key: foreign_key.to.iter().map(|column| KeyPart::plain(column)).collect(),
+            rowid: None,
+            changed: None,
+        };
+        let unknown = work.stage("unknown", &shape(&foreign_key.to))?;
+        let known = work.stage("known", &shape(columns.as_ref().unwrap_or(&foreign_key.to)))?;
+        let may_be_new = work.may_be_new(&known, true)?;
+        if may_be_new == "0" && columns.is_some() {
+            return Ok(());
+        }
+        let mut lookup = columns.map(|columns| lookup(then, foreign_key, &columns)).transpose()?;
+        let (mut batches, mut last) = ([unknown.batch(), known.batch()], Vec::new());
+        rows::visit(&new, old.as_ref(), &foreign_key.from, |key, _| {
+            let text: Vec<String> = key.iter().map(|value| literal_of(*value)).collect();
+            if key.contains(&ValueRef::Null) || std::mem::replace(&mut last, text) == last {
+                return Ok(());
+            }
+            let mut found = lookup.as_mut().map(|lookup| find(lookup, &key)).transpose()?;
+            Ok(match found.as_mut().map(rusqlite::Rows::next).transpose()?.flatten() {
+                Some(parent) => batches[1].push_row(ValueRef::Null, &values(parent), work.out),
+                None => batches[0].push_row(ValueRef::Null, &key, work.out),
+            }?)
+        })?;
+        batches.into_iter().try_for_each(|batch| batch.finish(work.out))?;
+        let mut differs = exists(&known, &format!("NOT {} AND {may_be_new}", is_same(&known)));
+        let children = (child, &foreign_key.from[..]);
+        if let Some(is_reused) = work.reused_parents(&known, &foreign_key.to)? {
+            let why = format!("a row of {child} would get the wrong parent, because {REUSED}");
+            work.refuse_parents(&known, children, &why, &exists(&known, &is_reused))?;
+            differs = format!("NOT {is_reused} AND {differs}");
+        }
+        work.refuse_parents(&known, children, &conflict_message(child, CHANGED), &differs)?;
+        let why = conflict_message(child, UNKNOWN);
+        Ok(work.refuse_parents(&unknown, children, &why, &exists(&unknown, "1"))?)
+    }
+
+    fn guard_live_children(
+        &self,
+        child: &str,
+        foreign_key: &ForeignKey,
+        name: &str,
+        out: &mut dyn Write,
+    ) -> Result<(), DiffError> {
+        let (ForeignKey { from, parent, to }, (wanted, seen)) =
+            (foreign_key, (self.wanted, self.seen));
+        let overwrites = self.preview.purpose == Purpose::Restore;
+        let has_keys = seen.has(parent, to);
+        if !wanted.has(parent, to)
+            || !has_keys && !overwrites && seen.find("table", parent).is_some()
+        {
+            return Ok(());
+        }
+        let comparable = Self::comparable([wanted, seen], foreign_key)?;
+        let is_blind = overwrites && comparable.is_none() && seen.find("table", parent).is_some();
+        let compared = match comparable {
+            Some(columns) if overwrites => columns,
+            Some(_) | None => to.clone(),
+        };
+        let mut lookup =
+            (has_keys && !is_blind).then(|| lookup(seen, foreign_key, &compared)).transpose()?;
+        let shared = self.child_columns(child, foreign_key)?;
+        let table = quote_name(child);
+        let query = self.select_parents_with_children(child, foreign_key, &compared, &shared);
+        let (names, key) = (staged("", shared.len()), staged("", to.len()));
+        let (all, key) = (names.join(","), key.join(","));
+        writeln!(
+            out,
+            "CREATE TEMP TABLE {name}({all}); CREATE TEMP TABLE {name}_keys({key},UNIQUE({key}));"
+        )?;
+        let mut batches = [InsertBatch::new(&format!("{name}_keys")), InsertBatch::new(name)];
+        let mut statement = wanted.connection.prepare(&query)?;
+        let mut rows = statement.query([])?;
+        while let Some(row) = rows.next()? {
+            let row = values(row);
+            let (own, child) = row.split_at(compared.len());
+            let mut found =
+                lookup.as_mut().map(|lookup| find(lookup, &own[..to.len()])).transpose()?;
+            let found = found.as_mut().map(rusqlite::Rows::next).transpose()?.flatten();
+            if found.is_none_or(|found| overwrites && values(found) != own) {
+                batches[0].push(&own[..to.len()], out)?;
+                if !child.is_empty() {
+                    batches[1].push(child, out)?;
+                }
+            }
+        }
+        batches.into_iter().try_for_each(|batch| batch.finish(out))?;
+        let why = conflict_message(child, if is_blind { UNKNOWN } else { RETURNS });
+        let why = literal_of(why.as_str());
+        writeln!(
+            out,
+            "WITH quorlite_newer({all}) AS (SELECT {} FROM main.{table} c
+               WHERE ({}) IN {name}_keys EXCEPT SELECT * FROM {name})
+             INSERT OR IGNORE INTO quorlite_conflicts SELECT {},{},{why} FROM quorlite_newer;",
+            qualified("c", &shared),
+            qualified("c", from),
+            literal_of(parent.as_str()),
+            listed(&names[..to.len()]),
+        )?;
+        let found = format!(
+            "SELECT label,why FROM quorlite_conflicts WHERE why={why} AND name={}",
+            literal_of(parent.as_str())
+        );
+        Ok(RowVersion::Old.suspect((parent, to), &found, out)?)
+    }
+
+    /// The columns of the foreign key, then those that the result and the wanted state share.
+    fn child_columns(
+        &self,
+        child: &str,
+        foreign_key: &ForeignKey,
+    ) -> rusqlite::Result<Vec<String>> {
+        let (schema, _) = self.resulting("table", child).expect("the link is of one");
+        let mut shared = schema.columns(child, "hidden = 0")?;
+        shared.retain(|column| self.wanted.has(child, std::slice::from_ref(column)));
+        Ok([foreign_key.from.clone(), shared].concat())
+    }
+
+    /// The query for the parents in the wanted state, joined with their children if it has those.
+    fn select_parents_with_children(
+        &self,
+        child: &str,
+        foreign_key: &ForeignKey,
+        parent_columns: &[String],
+        child_columns: &[String],
+    ) -> String {
+        let mut list = qualified("p", parent_columns);
+        let mut tables = format!("main.{} p", quote_name(&foreign_key.parent));
+        if self.wanted.has(child, &foreign_key.from) {
+            let (to, from) = (qualified("p", &foreign_key.to), qualified("c", &foreign_key.from));
+            list += &format!(",{}", qualified("c", child_columns));
+            tables += &format!(" LEFT JOIN main.{} c ON ({to})=({from})", quote_name(child));
+        }
+        let may_differ = self.wanted.changed.condition(&foreign_key.parent, "p.");
+        format!("SELECT {list} FROM {tables} WHERE {may_differ}")
+    }
+}
+
+fn qualified(alias: &str, columns: &[String]) -> String {
+    columns.iter().map(|column| format!("{alias}.{column}")).collect::<Vec<_>>().join(",")
+}
+
+fn conflict_message(child: &str, why: &str) -> String {
+    format!(
+        "a row of {child} may get the wrong parent, because this one {why}; if no key was reused, \
+         give --same-rows"
+    )
+}
+
+/// Prepares the query for these columns of the parent that has a key.
+fn lookup<'s>(
+    schema: &'s FileSchema,
+    foreign_key: &ForeignKey,
+    columns: &[String],
+) -> rusqlite::Result<Statement<'s>> {
+    let (list, to, marks) =
+        (columns.join(","), foreign_key.to.join(","), vec!["?"; foreign_key.to.len()].join(","));
+    let parent = quote_name(&foreign_key.parent);
+    schema.connection.prepare(&format!("SELECT {list} FROM main.{parent} WHERE ({to})=({marks})"))
+}
+
+fn find<'s>(
+    lookup: &'s mut Statement<'_>,
+    key: &[ValueRef<'_>],
+) -> rusqlite::Result<rusqlite::Rows<'s>> {
+    lookup.query(rusqlite::params_from_iter(key.iter().map(|value| ToSqlOutput::Borrowed(*value))))
+}

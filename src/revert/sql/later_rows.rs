@@ -1,0 +1,351 @@
+//! Finds the keys that have passed to other rows, from the rows that each later entry changed.
+//!
+//! The local past shows the states between entries. Within one entry, a row that was replaced looks
+//! like one that was updated. The statements of that entry alone then decide.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Write};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use rusqlite::OptionalExtension as _;
+use serde::{Deserialize, Serialize};
+
+use super::later_writes::{KeyReuse, LaterWrites};
+use super::staging::{staged, values};
+use super::target::RevertTarget;
+use crate::command::history;
+use crate::compare;
+use crate::compare::changed_rows::{Presence, RowFinder, RowKey, TableRows};
+use crate::compare::schema::{FileSchema, TableInfo};
+use crate::db::class::StatementClass;
+use crate::db::dump::literal::literal_of;
+use crate::db::lexer;
+use crate::db::past::{LocalPast, PastKind, PastStep};
+use crate::db::splitter::Splitter;
+use crate::db::state_pages::StatePages;
+use crate::db::virtual_file::VirtualDatabase;
+use crate::memory;
+
+/// Memory for the rows of one table that came or went, which is enough for about 250,000.
+const BYTES_MAX: usize = 16 << 20;
+
+/// What such a row takes in a map, without the values of its key.
+const ROW_BYTES: usize = 64;
+
+/// What the entries after one state have done to rows. A table is read when it is asked for.
+///
+/// Whatever the past cannot show is `None`. The statements alone are judged then, which refuses
+/// more.
+#[derive(Default)]
+pub(super) struct LaterRows {
+    pub(super) past: Option<LocalPast>,
+    pub(super) after: u64,
+    pub(super) up_to: u64,
+    /// Each begins with a restore, and ends with the one that has brought the database back.
+    pub(super) undone: Vec<RangeInclusive<u64>>,
+    /// By name in lower case.
+    tables: RefCell<BTreeMap<String, Option<TableHistory>>>,
+}
+
+#[derive(Default)]
+struct TableHistory {
+    after: u64,
+    /// The last entry that was read.
+    up_to: u64,
+    rows: BTreeMap<RowKey, RowFate>,
+    bytes: usize,
+    has_updates: bool,
+    has_other_triggers: bool,
+}
+
+#[derive(Default)]
+struct RowFate {
+    is_freed: bool,
+    is_taken: bool,
+    may_be_replaced: bool,
+}
+
+/// Primary keys as SQL literals, each with whether its old row is certain to have been deleted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReusedKeys(BTreeSet<(Vec<String>, bool)>);
+
+/// By table, in lower case.
+pub(crate) type ReusedParents = BTreeMap<String, ReusedKeys>;
+
+/// Those of `tables` and of their parents for which `--same-rows` is true between two states.
+/// Also returns the reused keys of the other parents, where they are known.
+pub(crate) fn tables_with_same_rows(
+    past: &LocalPast,
+    (after, up_to): (u64, u64),
+    tables: &[String],
+) -> Option<(BTreeSet<String>, ReusedParents)> {
+    let (then, up_to) = (open_state(past.state(after).ok()?)?, up_to.min(past.newest().entry));
+    let named: BTreeSet<_> = tables.iter().map(|name| name.to_ascii_lowercase()).collect();
+    let (mut found, mut with_other_key) = (named.clone(), BTreeSet::new());
+    for schema in [&then, &open_state(past.state(up_to).ok()?)?] {
+        for child in schema.objects.iter().filter(|one| one.kind == "table") {
+            for link in schema.foreign_keys(&child.name).ok()? {
+                let parent = link.parent.to_ascii_lowercase();
+                if !link.to.is_empty() && !is_primary_key(schema, &parent, &link.to) {
+                    with_other_key.insert(parent);
+                } else if named.contains(&child.owner) {
+                    found.insert(parent);
+                }
+            }
+        }
+    }
+    let mut reused = ReusedParents::new();
+    found.retain(|name| !with_other_key.contains(name));
+    found.retain(|name| {
+        let rows = LaterRows { past: Some(past.clone()), after, up_to, ..LaterRows::default() };
+        let is_same = rows.has_same_rows(&then, name);
+        if !is_same && !named.contains(name) {
+            reused.extend(rows.reused_keys(&then, name, "1").map(|keys| (name.clone(), keys)));
+        }
+        is_same
+    });
+    Some((found, reused))
+}
+
+/// Whether an entry has changed rows of a table, whose name is in lower case.
+pub(super) fn has_changed(past: &LocalPast, entry: u64, table: &str) -> Option<bool> {
+    let step = past.walk(entry.checked_sub(1)?, entry).ok()?.next()?.ok()?;
+    let (states, pages) = ([&step.after, &step.before], BTreeSet::from_iter(step.pages?));
+    let changed = RowFinder::default().compare(states, &pages, &|it| it == table).ok()?;
+    Some(!matches!(changed.of(table), TableRows::Only(rows) if rows.is_empty()))
+}
+
+/// The columns are quoted.
+pub(super) fn is_primary_key(schema: &FileSchema, table: &str, columns: &[String]) -> bool {
+    schema
+        .columns(table, "pk")
+        .is_ok_and(|key| key.concat().eq_ignore_ascii_case(&columns.concat()))
+}
+
+pub(super) fn open_state(pages: Arc<dyn StatePages>) -> Option<FileSchema> {
+    compare::open(VirtualDatabase::read_only(pages).path()).ok()
+}
+
+impl LaterRows {
+    /// Whether no key of the state `then` was reused. Without a key, no row may have been updated.
+    pub(super) fn has_same_rows(&self, then: &FileSchema, name: &str) -> bool {
+        let answer = self.ask(then, name, |table, history| {
+            if table.key.is_empty() {
+                return Some(!history.has_updates);
+            }
+            Some(self.reused(table, history, "1")?.is_empty())
+        });
+        answer == Some(true)
+    }
+
+    /// The reused keys among the rows `s` of the state `then` that pass an SQL `filter`.
+    pub(super) fn reused_keys(
+        &self,
+        then: &FileSchema,
+        name: &str,
+        filter: &str,
+    ) -> Option<ReusedKeys> {
+        self.ask(then, name, |table, history| {
+            // The caller judges values by the triggers that it knows.
+            if table.key.is_empty() || history.has_other_triggers {
+                return None;
+            }
+            self.reused(table, history, filter)
+        })
+    }
+
+    /// Reads the entries that are new since the last question about this table.
+    fn ask<T>(
+        &self,
+        then: &FileSchema,
+        name: &str,
+        answer: impl FnOnce(&TableInfo<'_>, &TableHistory) -> Option<T>,
+    ) -> Option<T> {
+        let (past, name) = (self.past.as_ref()?, name.to_ascii_lowercase());
+        let (table, mut tables) = (then.table(&name).ok()??, self.tables.borrow_mut());
+        let empty =
+            TableHistory { after: self.after, up_to: self.after, ..TableHistory::default() };
+        let known = tables.entry(name.clone()).or_insert(Some(empty));
+        let mut history = known.take()?;
+        if history.up_to < self.up_to {
+            history.read(past, self, &name, &table)?;
+        }
+        answer(&table, known.insert(history))
+    }
+
+    fn reused(
+        &self,
+        table: &TableInfo<'_>,
+        history: &TableHistory,
+        filter: &str,
+    ) -> Option<ReusedKeys> {
+        let now = open_state(self.past.as_ref()?.state(self.up_to).ok()?)?;
+        let key = table.key.iter().map(|part| format!("s.{}{}", part.column, part.collate));
+        let key = key.collect::<Vec<_>>().join(",");
+        let select = format!("SELECT {key} FROM main.{} s WHERE", table.name);
+        let by_key = |literals: &[String]| format!("{select} ({key})=({})", literals.join(","));
+        let id = table.rowid.unwrap_or(&table.key[0].column);
+        let by_id = format!("{select} s.{id}=? AND {filter}");
+        let mut by_id = table.connection.prepare(&by_id).ok()?;
+        // Unless the key is the row id, a row that came and went may have had any key.
+        let has_passing = history.rows.values().any(|fate| fate.is_taken && fate.is_freed);
+        let mut reused = ReusedKeys::default();
+        for (row, fate) in &history.rows {
+            let literals = |row: &rusqlite::Row<'_>| -> rusqlite::Result<Vec<String>> {
+                Ok(values(row).into_iter().map(literal_of).collect())
+            };
+            let old = match row {
+                RowKey::Rowid(_) if table.rowid.is_none() && !table.is_numbered => return None,
+                RowKey::Rowid(id) => by_id.query_row([id], literals),
+                RowKey::Primary(key) => {
+                    let sql = format!("{} AND {filter}", by_key(key));
+                    table.connection.query_row(&sql, [], literals)
+                }
+            };
+            let Some(old) = old.optional().ok()? else { continue };
+            let is_reused = if table.is_numbered {
+                fate.is_taken
+            } else {
+                has_passing || now.connection.prepare(&by_key(&old)).ok()?.exists([]).ok()?
+            };
+            if is_reused {
+                reused.0.insert((old, table.is_numbered && !fate.may_be_replaced));
+            }
+        }
+        Some(reused)
+    }
+}
+
+impl TableHistory {
+    fn read(
+        &mut self,
+        past: &LocalPast,
+        &LaterRows { up_to, ref undone, .. }: &LaterRows,
+        name: &str,
+        table: &TableInfo<'_>,
+    ) -> Option<()> {
+        let (mut finder, mut schema) = (RowFinder::default(), open_state(past.state(up_to).ok()?)?);
+        let key: Vec<_> = table.key.iter().map(|part| part.column.clone()).collect();
+        for step in past.walk(self.up_to, up_to).ok()? {
+            let PastStep { entry, pages, before, after } = step.ok()?;
+            if matches!(entry.kind, PastKind::Unchanged)
+                || undone.iter().any(|it| it.contains(&entry.id.index))
+            {
+                continue;
+            }
+            let pages = BTreeSet::from_iter(pages?);
+            let changed = finder.compare([&after, &before], &pages, &|it| it == name).ok()?;
+            if changed.is_schema_changed {
+                let newer = std::mem::replace(&mut schema, open_state(before)?);
+                let [old, new] = [&schema, &newer].map(|it| it.triggers().map(|it| &it.object.sql));
+                self.has_other_triggers |= !old.eq(new);
+            }
+            let effect = || EntryEffect::of(&entry.requests().concat(), &schema, name, &key);
+            let TableRows::Only(rows) = changed.of(name) else {
+                match effect() {
+                    EntryEffect::AddsColumns => continue,
+                    // The entry that takes a freed row id shows the reuse.
+                    EntryEffect::AddsNoRow if table.is_numbered && !key.is_empty() => continue,
+                    _ => return None,
+                }
+            };
+            let has_updates = rows.iter().any(|row| matches!(row.presence, Presence::Both));
+            let may_replace = has_updates
+                && effect() == EntryEffect::MayReplace
+                && !self.is_revert_within(&entry.requests().concat());
+            self.has_updates |= has_updates;
+            for row in rows {
+                match row.presence {
+                    Presence::First => self.fate(&row.key)?.is_taken = true,
+                    Presence::Second => self.fate(&row.key)?.is_freed = true,
+                    Presence::Both if may_replace => {
+                        let fate = self.fate(&row.key)?;
+                        (fate.is_taken, fate.may_be_replaced) = (true, true);
+                    }
+                    Presence::Both => {}
+                }
+            }
+        }
+        self.up_to = up_to;
+        Some(())
+    }
+
+    /// Such a revert replaces only the rows that the reverted entries have replaced.
+    fn is_revert_within(&self, changes: &[serde_json::Value]) -> bool {
+        let [script] = changes else { return false };
+        let reverted = script["sql"].as_str().and_then(RevertTarget::of_comment);
+        reverted.is_some_and(|(target, is_partial)| {
+            !is_partial && target.request.is_none() && target.first > self.after
+        })
+    }
+
+    fn fate(&mut self, key: &RowKey) -> Option<&mut RowFate> {
+        let fate = self.rows.entry(key.clone()).or_insert_with(|| {
+            self.bytes += ROW_BYTES;
+            if let RowKey::Primary(values) = key {
+                self.bytes += values.iter().map(|it| size_of::<String>() + it.len()).sum::<usize>();
+            }
+            RowFate::default()
+        });
+        (self.bytes <= memory::scaled(BYTES_MAX)).then_some(fate)
+    }
+}
+
+/// The most that the statements of one entry can have done to the rows of a table.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum EntryEffect {
+    AddsColumns,
+    AddsNoRow,
+    KeepsKeys,
+    MayReplace,
+}
+
+impl EntryEffect {
+    fn of(changes: &[serde_json::Value], schema: &FileSchema, name: &str, key: &[String]) -> Self {
+        let texts = changes.iter().map(|change| change["sql"].as_str().unwrap_or_default());
+        let reuse = |table| LaterWrites::of_entry(changes).reuse(table, key, &[schema]);
+        if texts.clone().any(history::is_partial)
+            || schema.find("table", name).map(reuse) != Some(KeyReuse::None)
+        {
+            return Self::MayReplace;
+        }
+        let effect = |sql: &str| match StatementClass::of(sql) {
+            class if class.is_control() => None,
+            StatementClass::Blank | StatementClass::Query | StatementClass::Pragma => None,
+            StatementClass::Alter => {
+                let has_add = lexer::non_blank(sql).any(|token| token.is_word("ADD"));
+                Some(if has_add { Self::AddsColumns } else { Self::MayReplace })
+            }
+            StatementClass::Change if schema.triggers_writing_to(name).next().is_none() => {
+                Some(Self::AddsNoRow)
+            }
+            StatementClass::Change | StatementClass::Insert => Some(Self::KeepsKeys),
+            _ => Some(Self::MayReplace),
+        };
+        texts.flat_map(Splitter::pieces).filter_map(effect).max().unwrap_or(Self::MayReplace)
+    }
+}
+
+impl ReusedKeys {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Writes them into the new table `name`. Returns an expression for the row with this `key`:
+    /// 1 if it was deleted, 0 if it may have been replaced, and NULL if it is the same row.
+    pub(super) fn write(
+        &self,
+        name: &str,
+        key: &[String],
+        out: &mut dyn Write,
+    ) -> io::Result<String> {
+        let columns = staged("", key.len()).join(",");
+        writeln!(out, "CREATE TEMP TABLE {name}({columns},certain,UNIQUE({columns}));")?;
+        for (key, is_certain) in &self.0 {
+            writeln!(out, "INSERT INTO {name} VALUES({},{is_certain});", key.join(","))?;
+        }
+        Ok(format!("(SELECT certain FROM {name} WHERE ({columns})=({}))", key.join(",")))
+    }
+}

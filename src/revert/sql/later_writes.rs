@@ -1,0 +1,403 @@
+//! What the statements since an entry may have done, as far as two states cannot show it.
+//!
+//! States can look alike although a name has passed to another column, or a key to another row. Nor
+//! do they show whether a number was added to, or set.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use super::target::RevertTarget;
+use crate::command::history;
+use crate::compare::schema::{
+    FileSchema, Formula, SchemaObject, WriteStatement, WriteVerb, name_of,
+};
+use crate::db::class::StatementClass;
+use crate::db::dump::literal::quote_name;
+use crate::db::lexer::{self, Token};
+use crate::db::part::own_comment;
+
+/// No quoted column has this name.
+const ALL_BUT_FIRST: &str = "-";
+
+/// The statements since an entry. All names are in lower case.
+#[derive(Default)]
+pub(super) struct LaterWrites {
+    /// The statements that took a name away, the newest first.
+    alters: Vec<AlterTable>,
+    /// The later entries that were taken back, so that their statements do not count.
+    reverted: Vec<RevertTarget>,
+    /// Those that were taken back only in part.
+    partly_reverted: Vec<RevertTarget>,
+    /// The triggers that were dropped.
+    dropped: BTreeSet<String>,
+    /// Whether the statements were read, and the history shows all of each.
+    pub(super) is_whole: bool,
+    /// Whether another entry was reverted. That moves rows, and keeps sums right.
+    has_revert: bool,
+    /// Whether the entry itself is taken back.
+    pub(super) is_reverted: bool,
+    /// The entry of that revert, if it has written a file of conflicts.
+    pub(super) reverted_with_file: Option<u64>,
+    /// An earlier entry that was reverted while some of its rows were deleted.
+    pub(super) earlier_revert: Option<RevertTarget>,
+    writes: BTreeMap<String, TableWrites>,
+    /// The tables in which the local past shows that no row of the entry was replaced.
+    pub(super) spared: BTreeSet<String>,
+}
+
+/// What statements have done to one table.
+#[derive(Clone, Default)]
+struct TableWrites {
+    removes: bool,
+    adds: bool,
+    /// The quoted columns to which an INSERT has given values. An empty name stands for all.
+    given: BTreeSet<String>,
+    /// The same, without a first column that got only NULL. If the INSERT lists no columns,
+    /// [`ALL_BUT_FIRST`] then stands for them.
+    named: BTreeSet<String>,
+    /// How each quoted column was set.
+    sets: BTreeMap<String, BTreeSet<Formula>>,
+    /// The table was dropped or renamed, or rows have replaced others.
+    is_replaced: bool,
+}
+
+/// Which keys of a table may belong to other rows now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum KeyReuse {
+    None,
+    /// SQLite has chosen the new keys, so a higher one that is unchanged rules out reuse below it.
+    Highest,
+    Any,
+}
+
+/// An ALTER TABLE that takes a name away.
+pub(super) struct AlterTable {
+    pub(super) table: String,
+    /// `None` if the table itself is renamed.
+    pub(super) column: Option<String>,
+    /// `None` if the column is dropped.
+    pub(super) to: Option<String>,
+}
+
+/// The statements behind the cut of a long request, if the entry's summary shows that they have
+/// only written rows. Their values, their order and their number are unknown.
+pub(super) fn summarized(change: &Value) -> Option<Vec<Value>> {
+    let statement = |sql: &Value| {
+        let class = StatementClass::of(sql.as_str()?);
+        let is_idle = class.begins() || class.commits() || class == StatementClass::Query;
+        (is_idle || class.changes_rows()).then(|| {
+            let (entry, request) = (&change["entry"], &change["request"]);
+            json!({ "entry": entry, "request": request, "sql": sql, "summarized": true })
+        })
+    };
+    change["rest"].as_array()?.iter().map(statement).collect()
+}
+
+impl KeyReuse {
+    /// Whether no key of this table can have passed to another row.
+    pub(super) fn spares(self, table: &SchemaObject) -> bool {
+        match self {
+            Self::None => true,
+            Self::Highest => table.has_word("autoincrement"),
+            Self::Any => false,
+        }
+    }
+}
+
+impl AlterTable {
+    pub(super) fn parse(tokens: &[Token<'_>]) -> Option<Self> {
+        let (table, verb, rest) = match tokens {
+            [alter, ..] if !alter.is_word("alter") => return None,
+            [_, _, _, dot, table, verb, rest @ ..] if dot.is_sign(".") => (table, verb, rest),
+            [_, _, table, verb, rest @ ..] => (table, verb, rest),
+            _ => return None,
+        };
+        let (column, to) = match rest {
+            [_, to] if verb.is_word("rename") => (None, name_of(to)),
+            [.., column, _, to] if verb.is_word("rename") => (Some(name_of(column)?), name_of(to)),
+            [.., column] if verb.is_word("drop") && !rest[0].is_word("constraint") => {
+                (Some(name_of(column)?), None)
+            }
+            _ => return None,
+        };
+        Some(Self { table: name_of(table)?, column, to })
+    }
+}
+
+impl TableWrites {
+    /// Whether an INSERT may have given a value to one of these columns.
+    fn gives(&self, mut columns: impl Iterator<Item = String>) -> bool {
+        self.given.contains("") || columns.any(|column| self.given.contains(&column))
+    }
+
+    fn note(&mut self, step: &WriteStatement<'_>) {
+        self.is_replaced |= step.replaces;
+        self.removes |= step.verb == WriteVerb::Delete;
+        if step.verb == WriteVerb::Insert {
+            self.adds = true;
+            let given = step.columns().map(|all| all.iter().map(|it| quote_name(it)).collect());
+            let mut given: Vec<String> = given.unwrap_or_else(|| vec![String::new()]);
+            self.given.extend(given.clone());
+            match given.first_mut() {
+                Some(_) if !step.begins_rows_with_null() => {}
+                Some(first) if first.is_empty() => ALL_BUT_FIRST.clone_into(first),
+                Some(_) => drop(given.remove(0)),
+                None => {}
+            }
+            self.named.extend(given);
+        }
+        for one in step.assignments() {
+            self.sets.entry(quote_name(&one.column)).or_default().insert(one.formula());
+        }
+    }
+}
+
+impl LaterWrites {
+    /// The statements of one entry alone, the oldest first.
+    pub(super) fn of_entry(changes: &[Value]) -> Self {
+        let mut own = Self { is_whole: true, ..Self::default() };
+        // Any revert among them then counts as one that has moved rows.
+        let none = RevertTarget::entry(u64::MAX, None);
+        changes.iter().rev().for_each(|change| own.note(none, change));
+        own
+    }
+
+    /// Takes note of a statement after the entry `own`, as the history lists it. The newest must
+    /// come first.
+    pub(super) fn note(&mut self, own: RevertTarget, change: &Value) {
+        let sql = change["sql"].as_str().unwrap_or_default();
+        let mut tokens: Vec<_> = lexer::non_blank(sql).collect();
+        tokens.pop_if(|token| token.is_sign(";"));
+        let statements = tokens.rsplit(|token| token.is_sign(";"));
+        // A text may have failed after its first statements.
+        let is_single = statements.clone().count() == 1 && !history::is_partial(sql);
+        let has_failed = change["failed"] == true && !tokens.iter().any(|it| it.is_word("fail"));
+        if is_single && (has_failed || change["rows"] == 0) || self.is_undone(change) {
+            return;
+        }
+        match RevertTarget::of_comment(sql) {
+            Some(_) if has_failed => {}
+            Some((other, false)) if other.first > own.last && other.request.is_none() => {
+                self.reverted.push(other);
+            }
+            Some((other, _)) if other.overlaps(own) => {
+                self.is_reverted = true;
+                if other == own
+                    && own_comment(sql).is_some_and(|it| it.contains(RevertTarget::WITH_FILE))
+                {
+                    // Its file would not have the rows that are wrong again.
+                    let is_intact = |entry: &u64| {
+                        !self.partly_reverted.iter().any(|it| it.entries().contains(entry))
+                    };
+                    self.reverted_with_file = change["entry"].as_u64().filter(is_intact);
+                }
+            }
+            Some((other, _)) => {
+                self.has_revert = true;
+                self.partly_reverted.push(other);
+                if other.last <= own.first {
+                    self.earlier_revert = RevertTarget::except_deleted(sql).or(self.earlier_revert);
+                }
+            }
+            None => {
+                self.is_whole &= !history::is_partial(sql);
+                statements.for_each(|statement| self.note_statement(statement));
+            }
+        }
+    }
+
+    pub(super) fn has_written(&self, table: &str) -> bool {
+        self.writes.contains_key(table)
+    }
+
+    /// Whether no statement and no trigger has written to a table. A foreign key may have.
+    pub(super) fn spares(&self, table: &str, schema: &FileSchema) -> bool {
+        let table = table.to_ascii_lowercase();
+        self.is_whole
+            && !self.is_reverted
+            && !self.has_revert
+            && self.alters.is_empty()
+            && !self.has_written(&table)
+            && (self.writes.is_empty() || schema.sources_of(&table).is_empty())
+    }
+
+    pub(super) fn is_undone(&self, change: &Value) -> bool {
+        let is_reverted = |entry| self.reverted.iter().any(|it| it.entries().contains(&entry));
+        change["rolled_back"] == true || change["entry"].as_u64().is_some_and(is_reverted)
+    }
+
+    fn note_statement(&mut self, tokens: &[Token<'_>]) {
+        let mut replaced = Vec::new();
+        if let Some(step) = WriteStatement::of(tokens) {
+            self.writes.entry(step.target.clone()).or_default().note(&step);
+        } else if let Some(alter) = AlterTable::parse(tokens) {
+            replaced.extend(alter.to.iter().flat_map(|to| [to.clone(), alter.table.clone()]));
+            self.alters.push(alter);
+        } else if let [drop, kind, .., name] = tokens
+            && drop.is_word("drop")
+        {
+            if kind.is_word("trigger") {
+                self.dropped.extend(name_of(name));
+            } else if kind.is_word("table") {
+                replaced.extend(name_of(name));
+            }
+        }
+        // Nothing shows what a trigger has done that came and went.
+        let head = tokens.iter().take_while(|token| !token.is_word("ON"));
+        if tokens.first().is_some_and(|it| it.is_word("create"))
+            && head.clone().any(|it| it.is_word("trigger"))
+        {
+            self.is_whole &= !head.filter_map(name_of).any(|name| self.dropped.contains(&name));
+        }
+        for table in replaced {
+            self.writes.entry(table).or_default().is_replaced = true;
+        }
+    }
+
+    /// How statements have set a quoted column, and whether it has got its values only so.
+    pub(super) fn formulas(
+        &self,
+        table: &str,
+        column: &str,
+        key: &[String],
+    ) -> (BTreeSet<Formula>, bool) {
+        let writes = self.writes.get(&table.to_ascii_lowercase()).cloned().unwrap_or_default();
+        let mut formulas =
+            writes.sets.get(&column.to_ascii_lowercase()).cloned().unwrap_or_default();
+        let is_put_back =
+            writes.removes && writes.gives(key.iter().map(|it| it.to_ascii_lowercase()));
+        if self.spared.contains(&table.to_ascii_lowercase()) {
+            // A REPLACE may have set a row to the values that it had.
+            formulas.extend(writes.is_replaced.then_some(Formula::Input));
+            return (formulas, true);
+        }
+        (formulas, self.is_whole && !writes.is_replaced && !is_put_back)
+    }
+
+    /// `key` has quoted columns of `table`. Any trigger of the `schemas` may have fired.
+    pub(super) fn reuse(
+        &self,
+        table: &SchemaObject,
+        key: &[String],
+        schemas: &[&FileSchema],
+    ) -> KeyReuse {
+        let mut writes = self.writes.get(&table.owner).cloned().unwrap_or_default();
+        let triggers: Vec<_> = schemas.iter().flat_map(|schema| schema.triggers()).collect();
+        triggers.iter().flat_map(|it| it.steps_to(&table.owner)).for_each(|it| writes.note(it));
+        let aliases = ["rowid", "oid", "_rowid_"].map(quote_name);
+        let key = key.iter().chain(&aliases).map(|column| column.to_ascii_lowercase());
+        let is_removing = |it: &TableWrites| it.removes || it.is_replaced;
+        let cascades = table.has_word("cascade")
+            && (self.writes.values().any(is_removing)
+                || triggers
+                    .iter()
+                    .flat_map(|it| &it.steps)
+                    .any(|step| step.verb == WriteVerb::Delete));
+        if !self.is_whole
+            || self.has_revert
+            || writes.is_replaced
+            || table.has_word("replace")
+            || key.clone().any(|column| writes.sets.contains_key(&column))
+        {
+            KeyReuse::Any
+        } else if !writes.adds || !(writes.removes || cascades) {
+            KeyReuse::None
+        } else if writes.gives(key) {
+            KeyReuse::Any
+        } else {
+            KeyReuse::Highest
+        }
+    }
+
+    /// Whether a row may have left its primary key in another way than by being deleted.
+    pub(super) fn may_move_rows(&self, schema: &FileSchema, table: &str) -> rusqlite::Result<bool> {
+        let writes = self.writes.get(table).cloned().unwrap_or_default();
+        let mut set = self.set_by_foreign_keys(schema, table)?;
+        set.extend(writes.sets.into_keys());
+        let mut key = schema.columns(table, "pk")?;
+        key.extend(["rowid", "oid", "_rowid_"].map(quote_name));
+        let is_key_set = key.iter().any(|column| set.contains(&column.to_ascii_lowercase()));
+        Ok(!self.is_whole || writes.is_replaced || is_key_set)
+    }
+
+    /// Whether a row may have an id that SQLite has not chosen. `id` is quoted, and `is_first`
+    /// says whether it is the table's first column.
+    pub(super) fn may_name_id(
+        &self,
+        table: &str,
+        id: &str,
+        is_first: bool,
+        schema: &FileSchema,
+    ) -> bool {
+        let mut writes = self.writes.get(table).cloned().unwrap_or_default();
+        let triggers: Vec<_> = schema.triggers().collect();
+        triggers.iter().flat_map(|it| it.steps_to(table)).for_each(|it| writes.note(it));
+        let aliases = ["rowid", "oid", "_rowid_"].map(quote_name);
+        let mut names = aliases.iter().map(String::as_str).chain([id, ""]);
+        !self.is_whole
+            || !is_first && writes.named.contains(ALL_BUT_FIRST)
+            || names.any(|name| writes.named.contains(name) || writes.sets.contains_key(name))
+    }
+
+    /// The quoted columns of `table` that an action of a foreign key may have set.
+    pub(super) fn set_by_foreign_keys(
+        &self,
+        schema: &FileSchema,
+        table: &str,
+    ) -> rusqlite::Result<BTreeSet<String>> {
+        let sql = "SELECT lower(\"from\"), lower(\"table\"), \"to\", on_delete LIKE 'SET%'
+                   FROM pragma_foreign_key_list(?1, 'main')
+                   WHERE on_delete LIKE 'SET%' OR on_update NOT IN ('NO ACTION', 'RESTRICT')";
+        let mut columns = BTreeSet::new();
+        for link in schema.connection.prepare(sql)?.query_map([table], |row| row.try_into())? {
+            let (from, parent, to, is_set_on_delete): (String, String, Option<String>, bool) =
+                link?;
+            let mut key = schema.columns(&parent, "pk")?;
+            key.extend(to.as_deref().map(quote_name));
+            // The parent's key may itself follow another one.
+            let mut own = schema.foreign_keys(&parent)?.into_iter().flat_map(|link| link.from);
+            let follows = own.any(|from| key.iter().any(|it| it.eq_ignore_ascii_case(&from)));
+            let may_move = |parent| self.reuse(parent, &key, &[schema]) == KeyReuse::Any;
+            if is_set_on_delete || follows || schema.find("table", &parent).is_none_or(may_move) {
+                columns.insert(quote_name(&from));
+            }
+        }
+        Ok(columns)
+    }
+
+    /// Says which name of the live table `now` has passed to another table or column.
+    pub(super) fn reused_name(
+        &self,
+        now: &SchemaObject,
+        [seen, live]: [&FileSchema; 2],
+    ) -> rusqlite::Result<Option<String>> {
+        let names = |schema: &FileSchema| -> rusqlite::Result<Vec<String>> {
+            let sql = "SELECT lower(name) FROM pragma_table_xinfo(?1, 'main')";
+            schema.connection.prepare(sql)?.query_map([&now.name], |row| row.get(0))?.collect()
+        };
+        let (old, new, mut table) = (names(seen)?, names(live)?, &now.owner);
+        let mut called: Vec<_> = old.iter().map(Some).collect();
+        for alter in self.alters.iter().rev() {
+            if alter.table != *table {
+                continue;
+            }
+            match (&alter.column, &alter.to) {
+                (None, to) => table = to.as_ref().unwrap_or(table),
+                (Some(column), to) => {
+                    called.iter_mut().filter(|it| **it == Some(column)).for_each(|it| {
+                        *it = to.as_ref();
+                    });
+                }
+            }
+        }
+        if *table != now.owner && live.find("table", table).is_some() {
+            return Ok(Some(format!("the table was renamed to {table}, and another has its name")));
+        }
+        let passed = old.iter().zip(called).find(|(old, to)| *to != Some(old) && new.contains(old));
+        Ok(passed.map(|(old, to)| {
+            let fate = to.map_or("dropped".to_owned(), |to| format!("renamed to {to}"));
+            format!("column {old} was {fate}, and another has its name")
+        }))
+    }
+}

@@ -1,0 +1,321 @@
+//! Decides how a restore updates derived data: full-text indexes, balances and counters.
+//!
+//! An index that mirrors its `content` table is rebuilt. For any other, the statements of the
+//! triggers that write to it run during the restore, and no other statement does. Where that is
+//! not enough, the index comes from the file, or the restore is refused.
+
+use std::collections::BTreeSet;
+
+use rusqlite::types::{ToSqlOutput, ValueRef};
+
+use super::derived::{DerivedColumn, count_in};
+use super::error::{IndexAdvice, TableRestoreRefusal};
+use super::indexes::is_mirror;
+use super::restore_tables::TableRestorePlanner;
+use crate::compare::rows;
+use crate::compare::schema::{Formula, SchemaObject, TableInfo, Trigger, WriteVerb};
+use crate::compare::{Comparison, Counts, DiffError, Purpose};
+use crate::db::dump::RowStorage;
+use crate::db::dump::literal::quote_name;
+
+/// What a restore does for an index.
+enum IndexRestoreAction {
+    /// It is untouched, rebuilt, or restored like any table.
+    Nothing,
+    /// The triggers keep it right.
+    Follow,
+    /// It comes whole from the file.
+    Copy,
+}
+
+impl TableRestorePlanner<'_> {
+    /// An index that is newer than the file keeps its triggers.
+    pub(super) fn keep_newer_index_triggers(&mut self) {
+        let is_newer_index = |name: &str| {
+            self.all.old.find("table", name).is_some_and(|table| table.module.is_some())
+                && self.all.new.find("table", name).is_none()
+        };
+        let feeders = self.all.old.triggers().filter(|trigger| {
+            self.tables.contains(&trigger.object.owner)
+                && trigger.steps.iter().any(|step| is_newer_index(&step.target))
+        });
+        let kept: Vec<SchemaObject> = feeders.map(|trigger| trigger.object.clone()).collect();
+        let names: BTreeSet<_> = kept.iter().map(|one| one.name.to_ascii_lowercase()).collect();
+        let is_replaced = |one: &SchemaObject| {
+            one.kind == "trigger" && names.contains(&one.name.to_ascii_lowercase())
+        };
+        self.all.new.replace(is_replaced, kept);
+    }
+
+    /// Decides how each index becomes right. Returns whether the tables must be compared again.
+    pub(super) fn plan_indexes(&mut self) -> Result<bool, DiffError> {
+        let mut must_compare = false;
+        let indexes = self.all.old.objects.iter().chain(&self.all.new.objects);
+        let indexes = indexes.filter(|one| one.module.is_some()).map(|one| one.owner.clone());
+        for index in indexes.collect::<BTreeSet<_>>() {
+            let sources = &self.all.old.sources_of(&index) | &self.all.new.sources_of(&index);
+            match self.choose(&index, &sources) {
+                Ok(IndexRestoreAction::Nothing) => {}
+                Ok(IndexRestoreAction::Follow) => {
+                    must_compare |= self.tables.remove(&index);
+                    self.all.restore.followed.insert(index);
+                }
+                Ok(IndexRestoreAction::Copy) => {
+                    must_compare = true;
+                    self.plan_copy(index, &sources)?;
+                }
+                Err(refusal) => self.refuse(refusal),
+            }
+        }
+        Ok(must_compare)
+    }
+
+    fn choose(
+        &self,
+        index: &str,
+        sources: &BTreeSet<String>,
+    ) -> Result<IndexRestoreAction, TableRestoreRefusal> {
+        let [live, file] = self.all.sides("table", index);
+        let (is_named, is_whole) =
+            (self.tables.contains(index), self.all.purpose != Purpose::Missing);
+        let object = if is_named { live.or(file) } else { live };
+        let object = object.filter(|index| !is_mirror(index, &[&self.all.old, &self.all.new]));
+        let Some(rows) = object.map(SchemaObject::storage) else {
+            return Ok(IndexRestoreAction::Nothing);
+        };
+        // The application fills it, so only the file knows what belongs into it.
+        if let RowStorage::External(content) = &rows
+            && sources.is_empty()
+        {
+            let has_both =
+                is_named && is_whole && self.tables.contains(&content.to_ascii_lowercase());
+            return Ok(if has_both {
+                IndexRestoreAction::Copy
+            } else {
+                IndexRestoreAction::Nothing
+            });
+        }
+        let is_all_gone = sources.iter().all(|table| self.all.old.find("table", table).is_none());
+        if is_named && (is_whole || (live.is_none() && is_all_gone)) {
+            return Ok(IndexRestoreAction::Copy);
+        }
+        let is_changed =
+            |table: &&String| self.all.differences.iter().any(|one| self.all.owns(table, one));
+        let changed: Vec<&String> = sources.iter().filter(is_changed).collect();
+        let Some(&table) = changed.first() else {
+            let is_blind = is_named && sources.is_empty() && rows == RowStorage::Contentless;
+            let table = index.to_owned();
+            return if is_blind {
+                Err(TableRestoreRefusal::NoPairs { table })
+            } else {
+                Ok(IndexRestoreAction::Nothing)
+            };
+        };
+        // A named index may also have lost entries on its own.
+        let added_to = |table: &str| self.all.counts(table).added.rows;
+        let lacks_more = added_to(index) > changed.iter().map(|one| added_to(one)).sum();
+        if live.is_some()
+            && !lacks_more
+            && changed.iter().all(|one| self.all.can_follow(one, index))
+        {
+            return Ok(IndexRestoreAction::Follow);
+        }
+        let with_index = |tables: &BTreeSet<String>| {
+            tables.iter().cloned().chain([index.to_owned()]).collect::<Vec<_>>()
+        };
+        // The index still has the entries of a dropped table's newer rows.
+        let is_addable = rows == RowStorage::Own
+            && changed.iter().all(|table| self.all.old.find("table", table).is_some());
+        let way = if file.is_none() {
+            IndexAdvice::Drop
+        } else if is_whole && sources.is_subset(&self.tables) {
+            return Ok(IndexRestoreAction::Copy);
+        } else if is_named && is_addable {
+            return Ok(IndexRestoreAction::Nothing);
+        } else if is_whole || is_addable {
+            IndexAdvice::Name(with_index(&(sources - &self.tables)))
+        } else {
+            IndexAdvice::NameWhole(with_index(sources))
+        };
+        Err(TableRestoreRefusal::Index { table: table.clone(), index: index.to_owned(), way })
+    }
+
+    /// An index from the file may hold the file's row ids, so its tables need them too.
+    fn plan_copy(&mut self, index: String, sources: &BTreeSet<String>) -> Result<(), DiffError> {
+        let mut sources = sources.clone();
+        if let Some(RowStorage::External(content)) =
+            self.all.new.find("table", &index).map(SchemaObject::storage)
+        {
+            sources.insert(content.to_ascii_lowercase());
+        }
+        for table in &sources & &self.tables {
+            let Some(file) = self.all.new.find("table", &table) else { continue };
+            if !self.merged.contains(&table) {
+                self.all.restore.by_rowid.insert(table);
+            } else if TableInfo::read(&self.all.new, file)?.rowid.is_some() {
+                let way = IndexAdvice::Anew(table.clone());
+                self.refuse(TableRestoreRefusal::Index { table, index: index.clone(), way });
+            }
+        }
+        self.tables.insert(index.clone());
+        self.all.restore.copied.insert(index);
+        Ok(())
+    }
+
+    /// Decides how the sums that triggers keep in other tables stay right.
+    pub(super) fn plan_derived(&mut self) -> Result<(), DiffError> {
+        let (all, is_whole) = (&self.all, self.all.purpose == Purpose::Restore);
+        let sides = [&all.old, &all.new];
+        let derived_columns = sides
+            .iter()
+            .flat_map(|it| it.objects.iter().flat_map(|one| DerivedColumn::all(it, one)));
+        let (mut followed, mut refusal) = (Vec::new(), None);
+        for derived in derived_columns
+            .filter(|it| (it.accumulates() || it.column.is_none()) && !it.stays_in_row())
+        {
+            let (source, target) = (&derived.trigger.owner, &derived.target);
+            let [has_source, has_target] = [source, target].map(|it| self.tables.contains(it));
+            let restores_neither = !has_source && !has_target;
+            let restores_both = has_source && has_target && is_whole;
+            if restores_neither || restores_both {
+                continue;
+            }
+            let column = derived.column.clone();
+            let columns = column.map_or_else(|| all.new.columns(target, "1"), |it| Ok(vec![it]))?;
+            let (inputs, sums) =
+                (count_in(sides, source, &derived.inputs)?, count_in(sides, target, &columns)?);
+            let is_in_file = all.new.has(target, &columns);
+            // A row comes back with the sum of rows that belong elsewhere now, as after SET NULL.
+            let has_lost_rows =
+                has_source && has_target && sums.added.rows > 0 && has_left_missing(all, &derived)?;
+            let is_stale = if has_lost_rows {
+                true
+            } else if has_source {
+                let was_fired = has_fired(&derived, &inputs, is_whole);
+                if was_fired
+                    && derived.formula != Formula::OldValue
+                    && source != target
+                    && all.can_follow(source, target)
+                {
+                    followed.push(target.clone());
+                    continue;
+                }
+                let has_moved = sums.changed.rows > 0
+                    || !is_in_file
+                    || !has_target && derived.column.is_none() && sums.added.rows > 0;
+                (was_fired || all.old.find("table", source).is_none()) && has_moved
+            } else {
+                let overwrites = sums.added.rows > 0 || is_whole && sums.changed.rows > 0;
+                is_in_file && overwrites && derived.column.is_some() && inputs != Counts::default()
+            };
+            // Whoever has dropped the trigger, but not its table, looks after the sums.
+            let is_kept = all.old.find("trigger", &derived.trigger.name).is_some()
+                || all.old.find("table", source).is_none();
+            if is_stale && is_kept {
+                let table = if has_source { target } else { source }.clone();
+                refusal.get_or_insert(TableRestoreRefusal::Derived {
+                    complaint: derived.conflict_message(),
+                    table,
+                });
+            }
+        }
+        self.all.restore.followed.extend(followed);
+        if let Some(refusal) = refusal {
+            self.refuse(refusal);
+        }
+        Ok(())
+    }
+}
+
+/// Whether a live source row has another target than in the file, and that target is missing.
+fn has_left_missing(all: &Comparison, derived: &DerivedColumn<'_>) -> Result<bool, DiffError> {
+    let (Some(link), (Some(live), Some(mut file))) =
+        (&derived.link, all.pair(&derived.trigger.owner)?)
+    else {
+        return Ok(false);
+    };
+    let sql = format!(
+        "SELECT 1 FROM main.{} WHERE {}=?",
+        quote_name(&derived.target),
+        link.target_column
+    );
+    let (mut target, mut has_left) = (all.old.connection.prepare(&sql).ok(), false);
+    file.columns.retain(|column| column.eq_ignore_ascii_case(&link.trigger_column));
+    rows::visit(&file, Some(&live), &file.columns, |values, pair| {
+        if pair.is_some() && values[0] != ValueRef::Null {
+            has_left |= !target
+                .as_mut()
+                .map_or(Ok(false), |it| it.exists([ToSqlOutput::Borrowed(values[0])]))?;
+        }
+        Ok(())
+    })?;
+    Ok(has_left)
+}
+
+/// Whether the restore undoes a write that has fired the trigger. `inputs` counts what the restore
+/// does to the rows that the trigger reads. Unless `is_whole`, it only adds rows.
+fn has_fired(derived: &DerivedColumn<'_>, inputs: &Counts, is_whole: bool) -> bool {
+    match derived.event {
+        WriteVerb::Delete => inputs.added.rows > 0,
+        // A table that mirrors whole rows is known only by its INSERT trigger.
+        WriteVerb::Insert if derived.column.is_none() => {
+            derived.formula != Formula::Input
+                && (inputs.added.rows > 0 || is_whole && *inputs != Counts::default())
+        }
+        WriteVerb::Insert => is_whole && inputs.removed.rows > 0,
+        WriteVerb::Update => is_whole && inputs.changed.rows > 0,
+    }
+}
+
+impl Comparison {
+    /// Whether deleting and inserting rows of `table` in any order leaves the index right.
+    pub(super) fn can_follow(&self, table: &str, index: &str) -> bool {
+        let (own, others): (Vec<_>, Vec<_>) =
+            self.old.triggers_writing_to(index).partition(|one| one.object.owner == table);
+        let in_file = self.new.triggers_writing_to(index).filter(|one| one.object.owner == table);
+        let texts = |one: &Trigger<'_>| one.reduced(|step| step.target == index);
+        let is_read = |other: &String| {
+            other != table && other != index && own.iter().any(|one| one.mentions(index, other))
+        };
+        let has_event = |event| own.iter().any(|one| one.event == event);
+        if self.replaces("table", table) {
+            return false;
+        }
+        let live_texts: BTreeSet<_> = own.iter().map(texts).collect();
+        let file_texts: BTreeSet<_> = in_file.map(|one| texts(&one)).collect();
+        if live_texts != file_texts {
+            return false;
+        }
+        if !has_event(WriteVerb::Insert) || !has_event(WriteVerb::Delete) {
+            return false;
+        }
+        if self.tables().any(|other| is_read(&other.name.to_ascii_lowercase())) {
+            return false;
+        }
+        // Without such a trigger, the index has never seen the changed values.
+        if self.changes_what_is_read(table, index) && !has_event(WriteVerb::Update) {
+            return false;
+        }
+        // What another table has added to an entry would be lost, unless the trigger reads it.
+        others.iter().all(|other| {
+            let owner = &other.object.owner;
+            other.event == WriteVerb::Update
+                || !other.steps_to(index).any(|step| step.verb == WriteVerb::Update)
+                || own.iter().any(|one| one.mentions(index, owner))
+        })
+    }
+
+    /// Whether a changed row differs in a column that the triggers of its table pass to `index`.
+    fn changes_what_is_read(&self, table: &str, index: &str) -> bool {
+        let mut columns = self.old.columns(table, "1").unwrap_or_default();
+        let is_read = |column: &String| {
+            let name = column.trim_matches('"').to_ascii_lowercase();
+            self.old
+                .triggers_writing_to(index)
+                .any(|it| it.object.owner == table && it.mentions(index, &name))
+        };
+        columns.retain(is_read);
+        self.counts(table).changed.rows > 0
+            && count_in([&self.old, &self.new], table, &columns).is_ok_and(|it| it.changed.rows > 0)
+    }
+}

@@ -1,0 +1,189 @@
+//! Builds the states around one request of a shared entry.
+//!
+//! The entry has only the pages after all its requests. So they run again, on the state before it.
+//! That may differ from what the leader got, because of clocks and random numbers. The result
+//! therefore counts only if the rows of the request pass two checks. Their old values must not
+//! depend on such things, and their new ones must lead to what the entry holds.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use super::error::RevertError;
+use crate::command::history::{self, LEFT_OUT};
+use crate::command::{Batch, Stamp, parse_statements};
+use crate::compare::{self, Comparison, Purpose};
+use crate::db::apply::Task;
+use crate::db::outcome::StatementResult;
+use crate::db::rehearse;
+use crate::db::unless_files_fail;
+use crate::db::virtual_file::ScratchCopy;
+use crate::raft::EntryId;
+
+/// A second run has a clock that is this far off: a year, a day, an hour, a minute and a second.
+const SHIFT_MS: i64 = 31_626_061_001;
+
+const CUT: &str = "the log keeps only a part of one";
+
+const DIFFERENT: &str =
+    "they give other rows when they run again, as with random numbers or clocks";
+
+/// The requests of an entry, each with its statements as the history lists them.
+#[derive(Clone, Default)]
+pub(crate) struct SharedEntry {
+    pub(crate) requests: Vec<Vec<Value>>,
+    pub(crate) stamp: Stamp,
+    pub(crate) foreign_keys: bool,
+}
+
+/// A table that the request has changed, as parts of SQL.
+struct CheckedTable {
+    name: String,
+    columns: String,
+    key: String,
+    /// Holds for the rows that the request may have changed.
+    changed: String,
+    /// Holds for the rows that may differ between the schemas `one` and `other`.
+    differing: String,
+}
+
+impl CheckedTable {
+    /// The query for the rows that only the first of two schemas has.
+    fn only_in(&self, schemas: [&str; 2], among: &str) -> String {
+        let Self { name, columns, .. } = self;
+        schemas
+            .map(|it| format!("SELECT {columns} FROM {it}.{name} WHERE {among}"))
+            .join(" EXCEPT ")
+    }
+}
+
+impl SharedEntry {
+    /// Returns the states before and after the request at `place`. Copies of real files go into
+    /// the first two `files`, and the third is for the checks.
+    pub(crate) fn separate(
+        &self,
+        place: usize,
+        states: [&Path; 2],
+        files: &[PathBuf; 3],
+    ) -> Result<[ScratchCopy; 2], RevertError> {
+        // The entry has the time of its end, and the request may be of the second before.
+        let time = self.stamp.unix_milliseconds;
+        match self.separate_at(time, place, states, files) {
+            Err(RevertError::Inseparable(DIFFERENT)) => {
+                self.separate_at(time - time % 1000 - 1, place, states, files)
+            }
+            done => done,
+        }
+    }
+
+    fn separate_at(
+        &self,
+        time: i64,
+        place: usize,
+        [before, after]: [&Path; 2],
+        [wanted, seen, spare]: &[PathBuf; 3],
+    ) -> Result<[ScratchCopy; 2], RevertError> {
+        let (earlier, rest) = self.requests.split_at(place);
+        let wanted = self.run(earlier, [before, wanted], time)?;
+        let seen = self.run(&rest[..1], [wanted.path(), seen], time)?;
+        let changes = Comparison::exact([seen.path(), wanted.path()], &[])?;
+        let again = self.run(earlier, [before, spare], time.saturating_sub(SHIFT_MS))?;
+        check(&changes, [wanted.path(), wanted.path(), again.path()], &|table| {
+            let gone = table.only_in(["wanted", "main"], &table.changed);
+            let unstable = table.only_in(["one", "other"], &table.differing);
+            format!("SELECT * FROM ({gone}) INTERSECT SELECT * FROM ({unstable})")
+        })?;
+        drop(again);
+        let again = self.run(&rest[1..], [seen.path(), spare], time)?;
+        check(&changes, [wanted.path(), again.path(), after], &|table| {
+            let CheckedTable { name, key, changed, differing, .. } = table;
+            let made = table.only_in(["main", "wanted"], changed);
+            let wrong = table.only_in(["one", "other"], differing);
+            format!(
+                "SELECT 1
+                 WHERE EXISTS(SELECT {key} FROM ({made}) INTERSECT SELECT {key} FROM ({wrong}))
+                   OR (SELECT count(*) FROM one.{name} WHERE {differing})
+                     <>(SELECT count(*) FROM other.{name} WHERE {differing})"
+            )
+        })?;
+        Ok([wanted, seen])
+    }
+
+    /// Runs requests on a copy of a file. Each statement must change as many rows as it did.
+    fn run(
+        &self,
+        requests: &[Vec<Value>],
+        [from, to]: [&Path; 2],
+        time: i64,
+    ) -> Result<ScratchCopy, RevertError> {
+        let copy = ScratchCopy::of(from, to)?;
+        let failed = |fault: &dyn ToString| std::io::Error::other(fault.to_string());
+        let mut applier =
+            rehearse::open_scratch(copy.path(), self.foreign_keys).map_err(|it| failed(&it))?;
+        for request in requests {
+            let (mut texts, mut counts) = (Vec::new(), Vec::new());
+            for change in request {
+                let sql = change["sql"].as_str().unwrap_or_default();
+                let parameters = change["parameters"].as_array().cloned().unwrap_or_default();
+                let is_cut = history::is_partial(sql) || parameters.contains(&json!([LEFT_OUT]));
+                if change["failed"] == true
+                    || change["rolled_back"] == true
+                    || is_cut && history::is_no_op(change)
+                {
+                    continue;
+                }
+                if is_cut {
+                    return Err(RevertError::Inseparable(CUT));
+                }
+                texts.push([vec![json!(sql)], parameters].concat());
+                counts.push(change["rows"].as_u64());
+            }
+            let parsed = parse_statements(json!(texts).to_string().as_bytes());
+            let Ok((statements, _)) = parsed else { continue };
+            let stamp =
+                Stamp { unix_milliseconds: time, seed: crate::os::random_u64(), ..self.stamp };
+            let batch = &Batch { statements, ..Batch::default() };
+            let task = Task { id: EntryId::default(), stamp, batch };
+            let applied = unless_files_fail(|| applier.apply(&[task])).map_err(|it| failed(&it))?;
+            for (outcome, count) in applied.iter().flat_map(|it| &it.outcomes).zip(counts) {
+                if let StatementResult::Written { rows_affected, .. } = outcome.result
+                    && count.is_some_and(|count| count != rows_affected)
+                {
+                    return Err(RevertError::Inseparable(DIFFERENT));
+                }
+            }
+        }
+        Ok(copy)
+    }
+}
+
+/// Fails if the query of `test` has a row for a changed table. In it, `main` is the state after the
+/// request, and the `attached` ones are `wanted`, `one` and `other`.
+fn check(
+    changes: &Comparison,
+    attached: [&Path; 3],
+    test: &dyn Fn(&CheckedTable) -> String,
+) -> Result<(), RevertError> {
+    let differing = Comparison::open([attached[1], attached[2]], &[], Purpose::Exact)?.old.changed;
+    let (schema, connection) = (&changes.old, &changes.old.connection);
+    connection.execute_batch("COMMIT").ok();
+    for (path, name) in attached.iter().zip(["wanted", "one", "other"]) {
+        compare::attach(connection, path, name)?;
+    }
+    for difference in changes.tables() {
+        let Some(table) = schema.table(&difference.name)? else { continue };
+        let key: Vec<_> = table.key.iter().map(|part| part.column.as_str()).collect();
+        let list = table.columns.iter().map(|it| format!("{it} COLLATE BINARY {it}"));
+        let sql = test(&CheckedTable {
+            columns: list.collect::<Vec<_>>().join(","),
+            key: if key.is_empty() { table.columns.join(",") } else { key.join(",") },
+            name: table.name,
+            changed: schema.changed.condition(&difference.name, ""),
+            differing: differing.condition(&difference.name, ""),
+        });
+        if connection.prepare(&sql)?.exists([])? {
+            return Err(RevertError::Inseparable(DIFFERENT));
+        }
+    }
+    Ok(connection.execute_batch("DETACH wanted; DETACH one; DETACH other")?)
+}

@@ -1,0 +1,186 @@
+//! Finds the newer rows that have taken the ids of deleted ones, and chooses free ids for them.
+//!
+//! Without AUTOINCREMENT, SQLite gives the ids of the deleted last rows to the next new ones.
+
+use std::collections::BTreeSet;
+
+use rusqlite::types::ToSqlOutput;
+use rusqlite::{Result, params_from_iter};
+use serde::{Deserialize, Serialize};
+
+use super::staging::same;
+use crate::compare::schema::FileSchema;
+use crate::compare::{Change, Comparison, DiffError, rows};
+use crate::db::dump::literal::quote_name;
+
+/// A newer row that gets another id.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NewId {
+    pub(crate) table: String,
+    pub(crate) old: i64,
+    pub(crate) new: i64,
+}
+
+/// A column that holds the ids of a table. Both names are in lower case, and `column` is quoted.
+#[derive(Clone)]
+pub(super) struct IdColumn {
+    pub(super) table: String,
+    pub(super) column: String,
+    /// The position of the column that it refers to; `None` for the table's own id.
+    pub(super) parent: Option<usize>,
+}
+
+/// The ids of one table that a returning row needs, and that a live row has.
+pub(super) struct TakenIds {
+    pub(super) table: String,
+    /// See [`IdColumn::all`].
+    pub(super) columns: Vec<IdColumn>,
+    pub(super) newer: BTreeSet<i64>,
+    /// These rows equal the deleted ones, so somebody may have put those back.
+    equal: Vec<i64>,
+    /// No column holds a higher id.
+    highest: i64,
+}
+
+impl IdColumn {
+    /// The id of a table, if SQLite chooses it and it is not the id of a parent.
+    pub(super) fn of(schema: &FileSchema, table: &str) -> Result<Option<Self>> {
+        let is_plain = schema.find("table", table).is_some_and(|it| it.module.is_none());
+        let column = match schema.table(table)? {
+            Some(info) if is_plain && info.is_numbered => info.key[0].column.to_ascii_lowercase(),
+            Some(_) | None => return Ok(None),
+        };
+        let mut referring = schema.foreign_keys(table)?.into_iter().flat_map(|it| it.from);
+        let is_own = !referring.any(|from| from.eq_ignore_ascii_case(&column));
+        Ok(is_own.then(|| Self { table: table.to_ascii_lowercase(), column, parent: None }))
+    }
+
+    /// That id, and then each column that refers to one before it.
+    pub(super) fn all(schema: &FileSchema, table: &str) -> Result<Vec<Self>> {
+        let (mut all, mut next) = (Vec::from_iter(Self::of(schema, table)?), 0);
+        while let Some(parent) = all.get(next).cloned() {
+            for child in schema.objects.iter().filter(|one| one.kind == "table") {
+                for foreign_key in schema.foreign_keys(&child.name)? {
+                    let to = schema.key_of(&foreign_key)?.unwrap_or_default();
+                    for (from, to) in foreign_key.from.iter().zip(&to) {
+                        if parent.is(&foreign_key.parent, to)
+                            && !all.iter().any(|known| known.is(&child.name, from))
+                        {
+                            let (table, column) = (child.owner.clone(), from.to_ascii_lowercase());
+                            all.push(Self { table, column, parent: Some(next) });
+                        }
+                    }
+                }
+            }
+            next += 1;
+        }
+        Ok(all)
+    }
+
+    pub(super) fn is(&self, table: &str, column: &str) -> bool {
+        self.table.eq_ignore_ascii_case(table) && self.column.eq_ignore_ascii_case(column)
+    }
+
+    /// The values of a column in the rows that hold one of these ids.
+    pub(super) fn select(
+        &self,
+        column: &str,
+        ids: &BTreeSet<i64>,
+        schema: &FileSchema,
+    ) -> Result<BTreeSet<i64>> {
+        let rows = self.rows_with(&serde_json::json!(ids).to_string());
+        let mut select = schema.connection.prepare(&format!("SELECT l.{column} FROM {rows}"))?;
+        select.query_map([], |row| row.get(0))?.collect()
+    }
+
+    /// The rest of a query for the rows `l` that hold one of these ids.
+    pub(super) fn rows_with(&self, ids: &str) -> String {
+        // A foreign key compares with the affinity of the parent (SQLite: foreignkeys.html).
+        format!(
+            "main.{} AS l WHERE l.{} IN (SELECT CAST(value AS INTEGER) FROM json_each('{ids}'))",
+            quote_name(&self.table),
+            self.column
+        )
+    }
+}
+
+impl TakenIds {
+    pub(super) fn find(preview: &Comparison, live: &FileSchema) -> Result<Vec<Self>, DiffError> {
+        let mut all = Vec::new();
+        for table in preview.tables().filter(|it| it.change() == Change::Changed) {
+            all.extend(Self::of(&table.name, preview, live)?);
+        }
+        while Self::add_equal_children(&mut all, live)? {}
+        all.retain(|it| !it.newer.is_empty());
+        for taken in &mut all {
+            // An orphan must not find a parent under a new id.
+            for schema in [live, &preview.new] {
+                for IdColumn { table, column, .. } in IdColumn::all(schema, &taken.table)? {
+                    let table = quote_name(&table);
+                    let sql = format!("SELECT coalesce(max({column}|0),0) FROM main.{table}");
+                    taken.highest = taken.highest.max(schema.number(&sql)?);
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    fn of(table: &str, preview: &Comparison, live: &FileSchema) -> Result<Option<Self>, DiffError> {
+        let columns = IdColumn::all(live, table)?;
+        let ((Some(seen), Some(wanted)), Some(now), Some(id)) =
+            (preview.pair(table)?, live.table(table)?, columns.first())
+        else {
+            return Ok(None);
+        };
+        let list = [vec![id.column.clone()], wanted.shared_with(&now)].concat();
+        let marks: Vec<_> = (1..=list.len()).map(|number| format!("?{number}")).collect();
+        let is_equal = same(&list, &marks);
+        let sql = format!("SELECT {is_equal} FROM main.{} WHERE {}=?1", now.name, id.column);
+        let mut lookup = live.connection.prepare(&sql)?;
+        let (mut newer, mut equal) = (BTreeSet::new(), Vec::new());
+        rows::visit(&wanted, Some(&seen), &list, |values, pair| {
+            let (None, Ok(id)) = (pair, values[0].as_i64()) else { return Ok(()) };
+            let values = params_from_iter(values.into_iter().map(ToSqlOutput::Borrowed));
+            match lookup.query(values)?.next()?.map(|row| row.get(0)).transpose()? {
+                Some(true) => equal.push(id),
+                Some(false) => newer.extend([id]),
+                None => {}
+            }
+            Ok(())
+        })?;
+        let highest = live.counter(table)?;
+        Ok(Some(Self { table: table.to_owned(), columns, newer, equal, highest }))
+    }
+
+    /// The child of a newer row is newer too, whatever its values. Returns whether there was one.
+    fn add_equal_children(all: &mut [Self], live: &FileSchema) -> Result<bool> {
+        let mut has_added = false;
+        for parent in 0..all.len() {
+            let (ids, columns) = (all[parent].newer.clone(), all[parent].columns.clone());
+            for column in &columns[1..] {
+                for child in all.iter_mut().filter(|it| it.columns[0].table == column.table) {
+                    let found = column.select(&child.columns[0].column, &ids, live)?;
+                    for id in child.equal.extract_if(.., |id| found.contains(id)) {
+                        has_added |= child.newer.insert(id);
+                    }
+                }
+            }
+        }
+        Ok(has_added)
+    }
+
+    /// The present ids of the newer rows, as a JSON array.
+    pub(super) fn old_ids(&self) -> String {
+        serde_json::json!(self.newer).to_string()
+    }
+
+    /// If no higher id exists, a row keeps its own and remains a conflict.
+    pub(super) fn pairs(&self) -> impl Iterator<Item = NewId> {
+        let pair = |(old, below): (&i64, i64)| NewId {
+            table: self.table.clone(),
+            old: *old,
+            new: below + 1,
+        };
+        self.newer.iter().zip(self.highest..i64::MAX).map(pair)
+    }
+}

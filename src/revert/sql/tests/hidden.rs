@@ -1,0 +1,202 @@
+//! Later writes that the entry hides. A revert gives what plain SQLite gives for them alone, or it
+//! names them.
+
+use std::fs;
+
+use rusqlite::Connection;
+use serde_json::{Value, json};
+
+use super::super::{RevertError, RevertOptions, RevertPlan};
+use super::RevertScenario;
+use crate::db::redact;
+
+const START: &str = "
+    CREATE TABLE t(id INTEGER PRIMARY KEY, name TEXT UNIQUE COLLATE NOCASE, a, b, twice AS (2 * a));
+    INSERT INTO t VALUES(1, 'ann', 1, 1), (2, 'bob', 2, 1), (3, 'cy', 3, 2), (4, 'di', 4, 2);
+    CREATE TABLE loose AS SELECT id, a FROM t;
+    CREATE TABLE bans(id); CREATE VIEW tv AS SELECT * FROM t;
+    CREATE TRIGGER ban AFTER INSERT ON bans BEGIN UPDATE t SET a = 0 WHERE id = new.id; END;
+    CREATE TRIGGER pass INSTEAD OF UPDATE ON tv BEGIN UPDATE t SET a = new.a WHERE id = old.id; END;";
+
+const ZERO: &str = "UPDATE t SET a = 0 WHERE id < 4";
+const DELETE: &str = "DELETE FROM t WHERE id < 3";
+const INSERT: &str = "INSERT INTO t VALUES(5, 'ed', 5, 5)";
+const MEANT: &str = "UPDATE t SET a = 0 WHERE id = 2";
+
+/// A mistake, and the statements that follow it.
+const EXACT: &[(&str, &str)] = &[
+    (ZERO, MEANT),
+    (ZERO, "UPDATE t SET a = 0 WHERE b = 2"),
+    (ZERO, "UPDATE t SET a = 0 WHERE b = 2 AND a <> 0"),
+    (ZERO, "UPDATE t SET a = 7 WHERE id = 2; UPDATE t SET a = 0 WHERE id = 2"),
+    (ZERO, "UPDATE t SET b = 7 WHERE id = 2; UPDATE t SET a = 0 WHERE b = 7; UPDATE t SET b = 1"),
+    (ZERO, "UPDATE t SET a = iif(id = 2, 0, a)"),
+    (ZERO, "UPDATE t SET a = a + 1; UPDATE t SET a = a - 1"),
+    (ZERO, "UPDATE t SET a = 0 WHERE id = 99; DELETE FROM t WHERE b = 99"),
+    (ZERO, "INSERT INTO t(name, a) VALUES('Bob', 0) ON CONFLICT DO UPDATE SET a = excluded.a"),
+    (ZERO, "INSERT OR IGNORE INTO t VALUES(2, 'bob', 0, 1)"),
+    ("UPDATE t SET a = NULL, b = 0.1", "UPDATE t SET a = NULL WHERE id = 1; UPDATE t SET b = 0.1"),
+    ("UPDATE w SET v = 7", "UPDATE w SET v = 7 WHERE k = 'A' COLLATE BINARY"),
+    (DELETE, "UPDATE t SET a = 9 WHERE id = 3; DELETE FROM t WHERE id = 4"),
+    (INSERT, "INSERT OR IGNORE INTO t VALUES(6, 'flo', 6, 6)"),
+    ("UPDATE loose SET a = 0 WHERE id < 3", "UPDATE loose SET a = 0 WHERE id = 3"),
+];
+
+/// The last statement must be named.
+const NAMED: &[(&str, &str)] = &[
+    (ZERO, ZERO),
+    (ZERO, "/* revert of entry 3 */ DELETE FROM p; UPDATE t SET a = 0 WHERE b = 2"),
+    (ZERO, "UPDATE t SET a = 0 WHERE id = 2 AND a <> 0"),
+    (ZERO, "UPDATE t SET a = 0 WHERE twice = 4"),
+    (ZERO, "UPDATE t SET a = a * 2 WHERE id = 2"),
+    (ZERO, "UPDATE t SET a = 0 WHERE id = (SELECT max(id) - 1 FROM t)"),
+    (ZERO, "UPDATE t SET a = 0 FROM o WHERE o.id = t.id AND c = 2"),
+    (ZERO, "UPDATE t SET b = (SELECT 7 FROM o) WHERE id = 2; UPDATE t SET a = 0 WHERE b = 7"),
+    (ZERO, "ALTER TABLE t ADD c; UPDATE t SET a = 0, c = 1 WHERE id = 2"),
+    (ZERO, "DELETE FROM t WHERE a > 2"),
+    (ZERO, "INSERT INTO bans VALUES(2)"),
+    (ZERO, "UPDATE tv SET a = 0 WHERE id = 2"),
+    ("ALTER TABLE t ADD c; UPDATE t SET a = 0", MEANT),
+    (DELETE, "DELETE FROM t WHERE id = 2"),
+    (DELETE, "DELETE FROM t WHERE id IN (2, 3)"),
+    (DELETE, "UPDATE t SET a = 100 * a"),
+    (INSERT, "INSERT OR IGNORE INTO t(name) VALUES('ED')"),
+    (INSERT, "REPLACE INTO t VALUES(5, 'ed', 5, 5)"),
+    (INSERT, "INSERT INTO t(name, a) VALUES('ed', 5) ON CONFLICT DO UPDATE SET a = 5"),
+    (INSERT, "INSERT INTO t(id) SELECT 5 WHERE NOT EXISTS(SELECT 1 FROM t WHERE id = 5)"),
+    ("UPDATE loose SET a = 0", "UPDATE loose SET a = 0 WHERE id = 2"),
+    ("UPDATE notes SET body = 'x'", "UPDATE notes SET body = 'x' WHERE rowid = 1"),
+    ("DROP TABLE loose; DROP TABLE p", "DROP TABLE IF EXISTS main.loose"),
+    ("CREATE INDEX i ON t(a)", "CREATE INDEX IF NOT EXISTS i ON t(a)"),
+    ("PRAGMA user_version = 3", "PRAGMA user_version = 3"),
+];
+
+/// Runs statements on the live file, and lists them as the history would.
+pub(super) fn play(scenario: &RevertScenario, later: &str) -> Vec<Value> {
+    let live = Connection::open(scenario.file("live")).unwrap();
+    let play = |(sql, entry): (&str, u64)| {
+        let total = live.total_changes();
+        live.prepare(sql).unwrap().query_map([], |_| Ok(())).unwrap().for_each(Result::unwrap);
+        let sql = if live.total_changes() == total { redact::no_op_sql(sql) } else { sql.into() };
+        json!({ "entry": entry, "sql": sql, "rows": live.changes() })
+    };
+    later.split("; ").zip(8..).map(play).collect()
+}
+
+pub(super) fn plan(scenario: &RevertScenario, options: RevertOptions) -> RevertPlan {
+    RevertPlan::of_entry((7, None), [&scenario.file("before"), &scenario.file("after")], options)
+        .unwrap()
+}
+
+pub(super) fn holds(plan: &mut RevertPlan, scenario: &RevertScenario, history: &[Value]) -> bool {
+    let read = plan.read_later(&scenario.file("replay"), |note| -> Result<(), RevertError> {
+        history.iter().rev().for_each(note);
+        Ok(())
+    });
+    read.unwrap().unwrap()
+}
+
+fn revert(
+    scenario: &RevertScenario,
+    history: &[Value],
+    options: RevertOptions,
+) -> Result<String, RevertError> {
+    let mut plan = plan(scenario, options);
+    holds(&mut plan, scenario, history);
+    fs::copy(scenario.file("live"), scenario.file("copy")).unwrap();
+    plan.dry_run(&scenario.file("copy"), &scenario.file("script"))?;
+    Ok(rows(scenario, "copy"))
+}
+
+fn rows(scenario: &RevertScenario, file: &str) -> String {
+    let sql =
+        "SELECT group_concat(row ORDER BY row) FROM (SELECT json_array(id, name, a, b) row FROM t
+        UNION ALL SELECT json_array(id, a) FROM loose UNION ALL SELECT json_array(k, v) FROM w)";
+    Connection::open(scenario.file(file)).unwrap().query_row(sql, [], |row| row.get(0)).unwrap()
+}
+
+#[test]
+fn a_value_that_was_saved_with_others_stays_only_if_the_user_says_so() {
+    for later in [
+        "UPDATE main.\"T\" SET \"A\" = 0, b = 9 WHERE name = 'BOB' RETURNING *",
+        "REPLACE INTO t VALUES(2, 'bob', 0, 1)",
+    ] {
+        let scenario = RevertScenario::of(START, ZERO, "");
+        scenario.branch("before", "expected", &later.replace("RETURNING *", ""));
+        let history = play(&scenario, later);
+        let said = revert(&scenario, &history, RevertOptions::default()).unwrap_err().to_string();
+        assert!(said.contains("row 2: a later statement has saved it"), "{said}");
+        let keeps = RevertOptions { keep_columns: true, ..RevertOptions::default() };
+        assert_eq!(revert(&scenario, &history, keeps).unwrap(), rows(&scenario, "expected"));
+    }
+}
+
+#[test]
+fn a_value_that_was_set_again_stays() {
+    for (mistake, later) in EXACT {
+        let scenario = RevertScenario::of(START, mistake, "");
+        scenario.branch("before", "expected", &later.replace("RETURNING *", ""));
+        let found = revert(&scenario, &play(&scenario, later), RevertOptions::default());
+        assert_eq!(found.map_err(|it| it.to_string()), Ok(rows(&scenario, "expected")), "{later}");
+    }
+}
+
+#[test]
+fn a_statement_whose_effect_is_not_certain_is_named() {
+    for (mistake, later) in NAMED {
+        let scenario = RevertScenario::of(START, mistake, "");
+        let history = play(&scenario, later);
+        let (last, found) =
+            (history.last().unwrap(), revert(&scenario, &history, RevertOptions::default()));
+        let line = format!("entry {}: {}", last["entry"], last["sql"].as_str().unwrap());
+        assert!(
+            matches!(&found, Err(RevertError::Hidden(all)) if *all == [line]),
+            "{later}: {found:?}"
+        );
+        revert(
+            &scenario,
+            &history,
+            RevertOptions { skip_statements: true, ..RevertOptions::default() },
+        )
+        .unwrap();
+    }
+}
+
+#[test]
+fn a_row_that_was_deleted_and_inserted_again_is_named() {
+    for (mistake, row) in [(ZERO, "2, 'bob', 0, 1"), (INSERT, "5, 'ed', 5, 5")] {
+        let scenario = RevertScenario::of(START, mistake, "");
+        let later = format!("DELETE FROM t WHERE id = {row:.1}; INSERT INTO t VALUES({row})");
+        let said =
+            revert(&scenario, &play(&scenario, &later), RevertOptions::default()).unwrap_err();
+        assert!(said.to_string().contains("deleted and inserted again"), "{said}");
+    }
+}
+
+#[test]
+fn a_value_does_not_stay_without_what_a_trigger_has_made_of_it() {
+    let sum =
+        "CREATE TRIGGER s AFTER UPDATE ON t BEGIN UPDATE p SET v = v + 9 * (new.a - old.a); END";
+    let scenario = RevertScenario::of(&format!("{START}{sum}"), ZERO, "");
+    let found = revert(&scenario, &play(&scenario, MEANT), RevertOptions::default());
+    assert!(matches!(found, Err(RevertError::Hidden(_))), "{found:?}");
+}
+
+#[test]
+fn a_statement_runs_again_at_its_own_time() {
+    let scenario = RevertScenario::of(START, "UPDATE t SET a = '1970-01-02'", "");
+    let meant = json!({ "sql": "UPDATE t SET a = date() WHERE id = 2", "unix_ms": 90_000_000 });
+    let found = revert(&scenario, &[meant], RevertOptions::default()).unwrap();
+    assert_eq!(found, rows(&scenario, "before").replace("\"bob\",2", "\"bob\",\"1970-01-02\""));
+}
+
+#[test]
+fn a_hidden_write_after_the_rehearsal_outdates_the_script() {
+    for (later, expected) in
+        [(MEANT, false), ("DELETE FROM t WHERE a = 2", false), ("UPDATE t SET b = 0", true)]
+    {
+        let scenario = RevertScenario::of(START, ZERO, "");
+        let mut plan = plan(&scenario, RevertOptions::default());
+        assert_eq!(holds(&mut plan, &scenario, &play(&scenario, later)), expected, "{later}");
+    }
+}

@@ -1,0 +1,141 @@
+//! The files of one test, and the revert between them.
+
+use std::fs;
+use std::path::Path;
+
+use serde_json::json;
+
+use super::{RevertError, RevertOptions, RevertPlan, SHOP, run};
+use crate::compare::Comparison;
+use crate::db::virtual_file::VirtualDatabase;
+use crate::db::virtual_file::tests::MemoryState;
+use crate::revert::sql::RevertDoubts;
+
+/// Plays the shop, a mistake and later writes.
+pub(super) struct RevertScenario(pub(super) tempfile::TempDir);
+
+impl RevertScenario {
+    pub(super) fn of(start: &str, mistake: &str, later: &str) -> Self {
+        let scenario = Self(tempfile::tempdir().unwrap());
+        run(
+            &scenario.file("before"),
+            &format!("PRAGMA synchronous=OFF; BEGIN; {SHOP} COMMIT; {start}"),
+        );
+        scenario.branch("before", "after", mistake);
+        scenario.branch("after", "live", later);
+        scenario
+    }
+
+    pub(super) fn file(&self, name: &str) -> std::path::PathBuf {
+        self.0.path().join(name)
+    }
+
+    pub(super) fn branch(&self, from: &str, to: &str, sql: &str) {
+        fs::copy(self.file(from), self.file(to)).unwrap();
+        run(&self.file(to), &format!("PRAGMA synchronous=OFF; {sql}"));
+    }
+
+    /// Reverts the mistake in the named file. The history shows nothing.
+    pub(super) fn revert(&self, name: &str) -> Result<(), RevertError> {
+        self.revert_with(name, RevertOptions::default(), None)
+    }
+
+    /// The history has the text `later`, if there is one. A revert that reads only the changed
+    /// pages must give the same.
+    pub(super) fn revert_with(
+        &self,
+        name: &str,
+        options: RevertOptions,
+        later: Option<&str>,
+    ) -> Result<(), RevertError> {
+        let [before, after, copy] = ["before", "after", "copy"].map(|name| self.file(name));
+        fs::copy(self.file(name), &copy).unwrap();
+        let states = self.virtual_states();
+        let overlay = VirtualDatabase::writable(MemoryState::of(&copy), self.0.path());
+        let paths = states.each_ref().map(VirtualDatabase::path);
+        let narrowed = self.dry_run(paths, overlay.path(), options.clone(), later);
+        let whole = self.dry_run([&before, &after], &copy, options.clone(), later);
+        let shown = |done: &Result<(), RevertError>| {
+            format!("{done:?}").split(" (statement ").next().map(String::from)
+        };
+        assert_eq!(shown(&narrowed), shown(&whole));
+        if whole.is_err() {
+            self.check_conflicts(name, options, later);
+        }
+        whole?;
+        assert_eq!(Comparison::exact([&copy, overlay.path()], &[]).unwrap().differences, []);
+        Ok(fs::rename(copy, self.file(name))?)
+    }
+
+    /// Whatever is refused must finish with `--conflicts`, and leave a sound database.
+    fn check_conflicts(&self, name: &str, options: RevertOptions, later: Option<&str>) {
+        let (states, copy) = (self.virtual_states(), self.file("settled"));
+        let paths = states.each_ref().map(VirtualDatabase::path);
+        let Ok(mut plan) = RevertPlan::of_entry((7, None), paths, options) else { return };
+        let rehearse = |plan: &mut RevertPlan| {
+            fs::copy(self.file(name), &copy).unwrap();
+            self.rehearse(plan, &copy, later)
+        };
+        let why = rehearse(&mut plan).unwrap_err();
+        if !plan.can_settle(&why) {
+            return;
+        }
+        let mut doubts = RevertDoubts::new(["wanted", "seen", "conflicts"].map(|it| self.file(it)));
+        let settled = doubts.settle(&mut plan, &why, |plan| Ok::<_, RevertError>(rehearse(plan)));
+        let written = settled.and_then(|()| doubts.write_file(&plan, &self.file(name)));
+        drop(written.unwrap_or_else(|error| panic!("{error}, after {why}")));
+        let count = |file: &str, rows: &str| -> Option<u32> {
+            let sql = format!("SELECT count(*) FROM {rows}");
+            rusqlite::Connection::open(self.file(file))
+                .unwrap()
+                .query_row(&sql, [], |row| row.get(0))
+                .ok()
+        };
+        assert_eq!(
+            count("conflicts", "conflicts").map(u64::from),
+            Some(doubts.counts(&plan).unwrap().in_doubt),
+            "{why}"
+        );
+        for flaws in
+            ["pragma_foreign_key_check", "pragma_integrity_check WHERE integrity_check<>'ok'"]
+        {
+            assert!(
+                count("settled", flaws) <= count(name, flaws).max(count("before", flaws)),
+                "{why}"
+            );
+        }
+    }
+
+    /// The states before and after the mistake, which know their changed pages.
+    pub(super) fn virtual_states(&self) -> [VirtualDatabase; 2] {
+        let states = ["before", "after"].map(|name| MemoryState::of(&self.file(name)));
+        MemoryState::related(states.each_ref())
+    }
+
+    pub(super) fn dry_run(
+        &self,
+        states: [&Path; 2],
+        copy: &Path,
+        options: RevertOptions,
+        later: Option<&str>,
+    ) -> Result<(), RevertError> {
+        self.rehearse(&mut RevertPlan::of_entry((7, None), states, options)?, copy, later)
+    }
+
+    fn rehearse(
+        &self,
+        plan: &mut RevertPlan,
+        copy: &Path,
+        later: Option<&str>,
+    ) -> Result<(), RevertError> {
+        if let Some(sql) = later {
+            plan.read_later(&self.file("replay"), |note| -> Result<(), RevertError> {
+                note(&json!({ "sql": sql }));
+                Ok(())
+            })??;
+        }
+        plan.dry_run(copy, &self.file("script"))?;
+        run(copy, "DROP TABLE quorlite_recount; PRAGMA journal_mode=DELETE");
+        Ok(())
+    }
+}
