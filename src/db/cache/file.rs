@@ -269,9 +269,6 @@ unsafe extern "C" fn fetch(
         let version = shown.version.as_ref().filter(fits)?;
         version.fetch(number, shown.arena.as_deref()).inspect(|page| {
             shown.fetched += 1;
-            if let Some(arena) = &shown.arena {
-                arena.pin(*page);
-            }
             // SAFETY: the version or the arena keeps the page.
             prefetch(unsafe { std::slice::from_raw_parts(*page, version.page_bytes()) });
         })
@@ -307,7 +304,8 @@ unsafe extern "C" fn unfetch(
     {
         shown.fetched -= 1;
         if let Some(arena) = &shown.arena {
-            arena.unpin(address.cast());
+            // SAFETY: SQLite gives back an address from `fetch`, once.
+            unsafe { arena.unpin(address.cast()) };
         }
     }
     ffi::SQLITE_OK

@@ -274,9 +274,9 @@ impl StoredPages {
         Ok(())
     }
 
-    /// Returns the address of a page that is in the arena.
+    /// Pins a page that is in the arena, and returns its address.
     pub(super) fn fetch(&self, number: u32, arena: &PageArena) -> Option<*const u8> {
-        if self.is_in_main(number) { arena.find(number).map(<*mut u8>::cast_const) } else { None }
+        if self.is_in_main(number) { arena.pin(number) } else { None }
     }
 
     pub(super) fn is_in_main(&self, number: u32) -> bool {

@@ -4,8 +4,9 @@
 //! once, and takes its pages without a lock. A page is kept from its second read on, so a single
 //! scan fills nothing. A full arena that keeps refusing pages is replaced by an empty one.
 //!
-//! A checkpoint overwrites pages in the arena as it does in the main file. That is sound only if no
-//! read holds such a page. Two rules elsewhere ensure it, and debug builds count pins to check it:
+//! A checkpoint overwrites pages in the arena as it does in the main file. A read pins each page that
+//! it uses in place, and a pinned page is evicted instead. Two rules elsewhere should keep that from
+//! happening, and debug builds check them:
 //!
 //! * A read of the last commit takes those pages from the WAL (`cache/stored.rs`).
 //! * No checkpoint copies while a read of an earlier commit exists (`write_back`).
@@ -43,8 +44,7 @@ struct Arenas {
 
 /// One mapping: the index, and then the slots. A slot has a page, and its checksum in the padding.
 ///
-/// The index is atomic. A slot is filled before the index names it, and changes afterwards only
-/// while no read wants its page.
+/// The index is atomic. A slot changes only while the index does not name it and it has no pin.
 #[derive(Debug)]
 pub(in crate::db) struct PageArena {
     mapping: Mapping,
@@ -56,7 +56,7 @@ pub(in crate::db) struct PageArena {
     highest: AtomicU32,
     /// Writes no longer come here, so it has no pages.
     is_closed: AtomicBool,
-    /// For each slot, the reads that hold its address. Only a debug build counts them.
+    /// For each slot, the reads that hold its address.
     pins: Box<[AtomicU32]>,
 }
 
@@ -78,8 +78,7 @@ impl PageArena {
         let index_bytes = slots * ENTRIES_PER_SLOT * size_of::<u64>();
         let mapping = Mapping::new(slots * Self::bytes_per_slot(page_bytes), index_bytes)?;
         let (taken, refused, highest, is_closed) = Default::default();
-        let counted = if cfg!(debug_assertions) { slots } else { 0 };
-        let pins = std::iter::repeat_with(AtomicU32::default).take(counted).collect();
+        let pins = std::iter::repeat_with(AtomicU32::default).take(slots).collect();
         Some(Self { mapping, page_bytes, slots, taken, refused, highest, is_closed, pins })
     }
 
@@ -100,44 +99,62 @@ impl PageArena {
         self.mapping.at(at, self.page_bytes + PADDING_BYTES)
     }
 
-    /// The address of a page and its padding. It is valid as long as the arena.
-    pub(in crate::db) fn find(&self, page: u32) -> Option<*mut u8> {
-        let found = self.entry_of(page).load(Ordering::Acquire);
+    /// The slot of a page, if it is kept.
+    fn find(&self, page: u32) -> Option<usize> {
+        let found = self.entry_of(page).load(Ordering::SeqCst);
         let is_kept = found >> 32 == u64::from(page) && slot_in(found) > 0;
-        (is_kept && !self.is_closed.load(Ordering::Acquire)).then(|| self.address(slot_in(found)))
+        (is_kept && !self.is_closed.load(Ordering::Acquire)).then(|| slot_in(found))
     }
 
-    /// Notes that a read uses the page at `address` in place. An address elsewhere is ignored.
-    pub(in crate::db) fn pin(&self, address: *const u8) {
-        if let Some(pins) = self.pins_at(address) {
-            pins.fetch_add(1, Ordering::Relaxed);
+    /// The address of a page and its padding. It is valid as long as the arena, and its bytes stay
+    /// the same until [`Self::unpin`].
+    pub(in crate::db) fn pin(&self, page: u32) -> Option<*const u8> {
+        let slot = self.find(page)?;
+        // `overwrite` evicts and then looks for pins, so one of the two notices the other.
+        self.pins[slot - 1].fetch_add(1, Ordering::SeqCst);
+        if self.find(page) == Some(slot) {
+            return Some(self.address(slot));
         }
+        self.pins[slot - 1].fetch_sub(1, Ordering::Release);
+        None
     }
 
-    /// Undoes [`Self::pin`].
-    pub(in crate::db) fn unpin(&self, address: *const u8) {
-        if let Some(pins) = self.pins_at(address) {
-            let before = pins.fetch_sub(1, Ordering::Relaxed);
+    /// Undoes [`Self::pin`]. An address elsewhere is ignored.
+    ///
+    /// # Safety
+    /// The caller must hold that pin, and may not use the address afterwards.
+    pub(in crate::db) unsafe fn unpin(&self, address: *const u8) {
+        let offset = address.addr().checked_sub(self.address(1).addr());
+        let slot = offset.map(|offset| offset / (self.page_bytes + PADDING_BYTES));
+        if let Some(pins) = slot.and_then(|slot| self.pins.get(slot)) {
+            let before = pins.fetch_sub(1, Ordering::Release);
             debug_assert!(before > 0, "only a pinned page is unpinned");
         }
     }
 
-    fn pins_at(&self, address: *const u8) -> Option<&AtomicU32> {
-        if !cfg!(debug_assertions) {
-            return None;
+    fn evict(&self, page: u32) {
+        self.entry_of(page).store(0, Ordering::SeqCst);
+    }
+
+    /// Gives a kept page new bytes. Returns `false` if it is pinned, and then evicts it.
+    ///
+    /// # Safety
+    /// The caller must hold the write lock of the arenas, which keeps copies and other writes away.
+    unsafe fn overwrite(&self, id: PageId, bytes: &[u8]) -> bool {
+        let Some(slot) = self.find(id.page) else { return true };
+        self.evict(id.page);
+        if self.pins[slot - 1].load(Ordering::SeqCst) > 0 {
+            return false;
         }
-        let offset = address.addr().checked_sub(self.address(1).addr())?;
-        self.pins.get(offset / (self.page_bytes + PADDING_BYTES))
+        // SAFETY: the slot has no pin, and gets none while the index does not name it.
+        unsafe { self.fill(self.address(slot), id.sum, bytes) };
+        self.entry_of(id.page).store(entry(id.page, slot), Ordering::SeqCst);
+        true
     }
 
     /// # Safety
     /// `address` must be that of a slot, which nobody else uses meanwhile.
     unsafe fn fill(&self, address: *mut u8, sum: u32, bytes: &[u8]) {
-        debug_assert!(
-            self.pins_at(address).is_some_and(|pins| pins.load(Ordering::Relaxed) == 0),
-            "no read holds a page while a checkpoint overwrites it"
-        );
-
         // SAFETY: the slot has space for a page and its padding.
         unsafe {
             std::slice::from_raw_parts_mut(address, self.page_bytes).copy_from_slice(bytes);
@@ -193,9 +210,8 @@ impl ResidentPages {
     /// Copies a page, and returns whether it is kept.
     pub(in crate::db) fn read(&self, page: u32, into: &mut [u8]) -> bool {
         let arenas = self.arenas();
-        let Some(address) = arenas.open.as_ref().and_then(|arena| arena.find(page)) else {
-            return false;
-        };
+        let Some(arena) = &arenas.open else { return false };
+        let Some(address) = arena.find(page).map(|slot| arena.address(slot)) else { return false };
         // SAFETY: the slot is filled, and the lock keeps writes away.
         into.copy_from_slice(unsafe { std::slice::from_raw_parts(address, self.page_bytes) });
         true
@@ -234,13 +250,16 @@ impl ResidentPages {
         let arenas = self.arenas_mut();
         let Some(arena) = &arenas.open else { return };
         debug_assert!(!arena.is_closed.load(Ordering::Relaxed), "writes reach the open arena");
-        let Some(address) = arena.find(id.page) else { return };
-        // SAFETY: the lock keeps copies away, and no read has this page in place.
-        unsafe {
-            if let Some(bytes) = bytes {
-                arena.fill(address, id.sum, bytes);
-            } else if address.add(self.page_bytes).cast::<u32>().read_unaligned() != id.sum {
-                arena.entry_of(id.page).store(0, Ordering::Release);
+        if let Some(bytes) = bytes {
+            // SAFETY: this holds the write lock.
+            let was_unpinned = unsafe { arena.overwrite(id, bytes) };
+            debug_assert!(was_unpinned, "no read holds a page while a checkpoint overwrites it");
+        } else if let Some(slot) = arena.find(id.page) {
+            // SAFETY: the slot is filled, and the lock keeps writes away.
+            let sum =
+                unsafe { arena.address(slot).add(self.page_bytes).cast::<u32>().read_unaligned() };
+            if sum != id.sum {
+                arena.evict(id.page);
             }
         }
     }
@@ -250,7 +269,7 @@ impl ResidentPages {
         let Some(arena) = self.arenas_mut().open.clone() else { return };
         for page in pages + 1..=arena.highest.swap(pages, Ordering::Relaxed) {
             if arena.find(page).is_some() {
-                arena.entry_of(page).store(0, Ordering::Release);
+                arena.evict(page);
             }
         }
     }
@@ -312,8 +331,22 @@ mod tests {
     fn overwriting_a_page_under_a_read_is_noticed() {
         let resident = with_first_page();
         let arena = resident.arena().unwrap();
-        arena.pin(arena.find(1).unwrap());
+        arena.pin(1).unwrap();
         resident.note_written(PageId { page: 1, sum: 8 }, Some(&[8; 512]));
+    }
+
+    #[test]
+    fn a_pinned_page_keeps_its_bytes_and_is_evicted() {
+        let (resident, id) = (with_first_page(), PageId { page: 1, sum: 8 });
+        let arena = resident.arena().unwrap();
+        // SAFETY: no other thread has the arena, and each address is used only while it is pinned.
+        unsafe {
+            arena.unpin(arena.pin(1).unwrap());
+            assert!(arena.overwrite(id, &[8; 512]));
+            let pinned = arena.pin(1).unwrap();
+            assert!(!arena.overwrite(id, &[9; 512]));
+            assert_eq!((*pinned, arena.pin(1), first_byte(&resident, 1)), (8, None, None));
+        }
     }
 
     #[test]
