@@ -122,8 +122,7 @@ pub struct WriterSettings {
     pub foreign_keys: bool,
 }
 
-/// A write connection and the state shared with its hooks. Field order matters: the connection must
-/// drop before its VFS.
+/// A write connection and the state shared with its hooks.
 pub(in crate::db) struct WriteConnection {
     pub(in crate::db) connection: CachingConnection,
     pub(in crate::db) vfs: WriterVfs,
@@ -221,7 +220,7 @@ pub(in crate::db) fn open_writer(
     settings: WriterSettings,
     interrupter: Interrupter,
 ) -> Result<WriteConnection, Fault> {
-    let vfs = WriterVfs::register();
+    let vfs = WriterVfs::new();
     let open = || -> Result<Connection> {
         let connection = Connection::open_with_flags_and_vfs(path, TO_WRITE, vfs.name())?;
         connection.execute_batch(&format!("PRAGMA page_size={PAGE_BYTES}"))?;
@@ -239,7 +238,7 @@ pub(in crate::db) fn open_in_memory(
     settings: WriterSettings,
     interrupter: Interrupter,
 ) -> Result<WriteConnection, Fault> {
-    let vfs = WriterVfs::register();
+    let vfs = WriterVfs::new();
     let open = || {
         let connection = Connection::open_in_memory_with_flags_and_vfs(TO_WRITE, vfs.name())?;
         prepare(&connection, Dialect::Plain)?;
@@ -255,7 +254,7 @@ pub(in crate::db) fn open_draft(
     interrupter: Interrupter,
     dialect: Dialect,
 ) -> Result<WriteConnection, Fault> {
-    let vfs = WriterVfs::register_for(Some(files));
+    let vfs = WriterVfs::serving(Some(files));
     let open = || {
         let connection = Connection::open_with_flags_and_vfs("draft", TO_WRITE, vfs.name())?;
         prepare(&connection, dialect)?;
@@ -301,7 +300,6 @@ fn use_wal(connection: &Connection) -> Result<(), Fault> {
     Err(Fault::new(FaultKind::Unavailable, message))
 }
 
-/// Parameters drop in reverse order, so after an error the connection closes before its VFS goes.
 fn configure(
     vfs: WriterVfs,
     mut connection: Connection,

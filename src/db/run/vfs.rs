@@ -8,6 +8,7 @@
 
 #![allow(unsafe_code, reason = "a VFS is a table of C functions")]
 
+use std::cell::UnsafeCell;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -38,33 +39,29 @@ struct WrappedMethods {
 /// One wrapper per kind of file and default method table (locking and non-locking).
 static METHODS: Mutex<Vec<&'static WrappedMethods>> = Mutex::new(Vec::new());
 
-/// The registered VFS. SQLite's struct comes first, so a pointer can be cast between the two.
+/// A registered VFS. SQLite's struct comes first, so a pointer can be cast between the two.
+///
+/// It is never freed, so a connection cannot outlive it. [`WriterVfs`] only borrows one.
 #[repr(C)]
 struct VfsState {
-    base: ffi::sqlite3_vfs,
+    /// SQLite changes it when it links its list.
+    base: UnsafeCell<ffi::sqlite3_vfs>,
     default: *mut ffi::sqlite3_vfs,
     julian_milliseconds: AtomicI64,
     name: CString,
-    /// Set if the database is a draft.
-    files: Option<draft::PagedFiles>,
+    /// Whether it is made for a database that is not on the disk.
+    is_for_drafts: bool,
+    files: Mutex<Option<draft::PagedFiles>>,
 }
 
-/// A registered VFS with a clock of its own; it must outlive the connections opened through it.
-pub(in crate::db) struct WriterVfs {
-    vfs: *mut VfsState,
-}
+// SAFETY: only SQLite uses `base`, and it changes it only under its own lock. `default` is static.
+unsafe impl Sync for VfsState {}
 
-// SAFETY: the structure is only changed through its atomic; SQLite itself reads it from any thread.
-unsafe impl Send for WriterVfs {}
+/// Those that nobody has borrowed. No more exist than write connections were ever open at once.
+static UNUSED: Mutex<Vec<&'static VfsState>> = Mutex::new(Vec::new());
 
-impl WriterVfs {
-    /// Registers a VFS under a unique name.
-    pub(in crate::db) fn register() -> Self {
-        Self::register_for(None)
-    }
-
-    /// Like `register`. With `files`, the VFS serves that draft.
-    pub(super) fn register_for(files: Option<draft::PagedFiles>) -> Self {
+impl VfsState {
+    fn register(is_for_drafts: bool) -> &'static Self {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let name = CString::new(format!("quorlite-{number}")).expect("digits hold no NUL");
@@ -76,40 +73,63 @@ impl WriterVfs {
         base.xOpen = Some(open);
         // With this method, SQLite never calls the older `xCurrentTime`.
         base.xCurrentTimeInt64 = Some(current_time_milliseconds);
-        if files.is_some() {
+        if is_for_drafts {
             without_named_files(&mut base, draft::FILE_BYTES);
         }
-        let julian_milliseconds = AtomicI64::new(JULIAN_EPOCH_MILLISECONDS);
-        let vfs =
-            Box::into_raw(Box::new(VfsState { base, default, julian_milliseconds, name, files }));
-        // SAFETY: the structure stays where it is until `drop` has unregistered it.
-        let code = unsafe { ffi::sqlite3_vfs_register(vfs.cast(), 0) };
+        let (base, (julian_milliseconds, files)) = (UnsafeCell::new(base), Default::default());
+        let state: &Self = Box::leak(Box::new(Self {
+            base,
+            default,
+            julian_milliseconds,
+            name,
+            is_for_drafts,
+            files,
+        }));
+        // SAFETY: the structure is never moved or freed.
+        let code = unsafe { ffi::sqlite3_vfs_register(ptr::from_ref(state).cast_mut().cast(), 0) };
         assert_eq!(code, ffi::SQLITE_OK, "registering only links a list");
-        Self { vfs }
+        state
+    }
+}
+
+/// A VFS with a clock of its own. Once it is dropped, that clock may become another connection's.
+pub(in crate::db) struct WriterVfs(&'static VfsState);
+
+impl WriterVfs {
+    /// A VFS for files on the disk.
+    pub(in crate::db) fn new() -> Self {
+        Self::serving(None)
+    }
+
+    /// With `files`, the VFS serves that draft.
+    pub(super) fn serving(files: Option<draft::PagedFiles>) -> Self {
+        let is_for_drafts = files.is_some();
+        let mut unused = os::lock(&UNUSED);
+        let found = unused.iter().position(|state| state.is_for_drafts == is_for_drafts);
+        let found = found.map(|at| unused.swap_remove(at));
+        drop(unused);
+        let vfs = Self(found.unwrap_or_else(|| VfsState::register(is_for_drafts)));
+        *os::lock(&vfs.0.files) = files;
+        vfs.set_time(0);
+        vfs
     }
 
     /// The name to open a connection with.
     pub(super) fn name(&self) -> &CStr {
-        // SAFETY: the structure lives as long as `self`.
-        unsafe { &(*self.vfs).name }
+        &self.0.name
     }
 
     /// Freezes the clock at the given time.
     pub(in crate::db) fn set_time(&self, unix_milliseconds: i64) {
         let time = JULIAN_EPOCH_MILLISECONDS.saturating_add(unix_milliseconds);
-        // SAFETY: the structure lives as long as `self`.
-        unsafe { (*self.vfs).julian_milliseconds.store(time, Ordering::Relaxed) }
+        self.0.julian_milliseconds.store(time, Ordering::Relaxed);
     }
 }
 
 impl Drop for WriterVfs {
     fn drop(&mut self) {
-        // SAFETY: it was registered by `register`, connections that use it are closed (they are
-        // dropped first), and nobody else frees it.
-        unsafe {
-            ffi::sqlite3_vfs_unregister(self.vfs.cast());
-            drop(Box::from_raw(self.vfs));
-        }
+        *os::lock(&self.0.files) = None;
+        os::lock(&UNUSED).push(self.0);
     }
 }
 
@@ -122,8 +142,8 @@ unsafe extern "C" fn open(
 ) -> c_int {
     // SAFETY: SQLite passes the structure that was registered, and a file of the size asked for.
     let drafted = unsafe {
-        let files = (*vfs.cast::<VfsState>()).files.as_ref();
-        files.and_then(|files| draft::open(files, file, flags))
+        let files = os::lock(&(*vfs.cast::<VfsState>()).files);
+        files.as_ref().and_then(|files| draft::open(files, file, flags))
     };
     if let Some(code) = drafted {
         return code;
@@ -398,8 +418,16 @@ mod tests {
     }
 
     #[test]
+    fn a_connection_may_outlive_its_vfs() {
+        let (vfs, flags) = (WriterVfs::new(), OpenFlags::SQLITE_OPEN_READ_WRITE);
+        let connection = Connection::open_in_memory_with_flags_and_vfs(flags, vfs.name()).unwrap();
+        drop(vfs);
+        assert_eq!(connection.query_row("SELECT length(date())", [], |row| row.get(0)), Ok(10));
+    }
+
+    #[test]
     fn two_connections_have_two_times() {
-        let clocks = [WriterVfs::register(), WriterVfs::register()];
+        let clocks = [WriterVfs::new(), WriterVfs::new()];
         let times: Vec<String> = clocks
             .iter()
             .zip([0, 1_000_000_000_123])

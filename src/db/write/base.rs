@@ -34,7 +34,7 @@ pub(super) const SCHEMA_COOKIE: Range<usize> = 40..44;
 /// Checks the database's new size in bytes, and may refuse it.
 type CheckSize<'c> = &'c dyn Fn(u64) -> Result<(), Fault>;
 
-/// The connection that writes pages. It must drop before its VFS and before the cache's files.
+/// The connection that writes pages. It must drop before the cache's files.
 pub(in crate::db) struct BaseDatabase {
     connection: Connection,
     _files: WriterVfs,
@@ -94,7 +94,7 @@ impl BaseDatabase {
     /// Opens the database for writing, creating it if needed.
     pub(in crate::db) fn open(sums: &PageSums) -> Result<Self, Fault> {
         let (path, registration, files) =
-            (sums.database(), ChecksumRegistration::new(sums), WriterVfs::register());
+            (sums.database(), ChecksumRegistration::new(sums), WriterVfs::new());
         let connection = connection::open_base(path, &files)?;
         let number = |name| connection.pragma_query_value(None, name, |row| row.get(0));
         let sizes = number("page_count").and_then(|pages| Ok((pages, number("page_size")?)));
