@@ -27,7 +27,7 @@ static BELOW: AtomicPtr<ffi::sqlite3_vfs> = AtomicPtr::new(ptr::null_mut());
 static FOLDER: Mutex<Option<PathBuf>> = Mutex::new(None);
 
 /// Makes `folder` the place for temporary files, unless the environment names one. SQLite's default,
-/// `/var/tmp`, is often small, in memory or read-only. SQLite cannot be configured afterwards.
+/// `/var/tmp`, is often small, in memory or read-only.
 pub(crate) fn keep_files_in(folder: &Path) {
     *os::lock(&FOLDER) = Some(folder.to_owned());
     register();

@@ -200,7 +200,6 @@ fn set_up_resources(
     extras: &ExtraConfig,
     components: &Components,
 ) -> Result<http::Limits, ServerError> {
-    // SQLite takes its allocator only before its first use.
     settings::install_budget(config, extras, components)?;
     check_sqlite();
     Ok(settings::clients(config, extras, os::raise_files_max()))

@@ -255,7 +255,7 @@ pub(super) fn install_budget(
         db::heap::limit_caches(i32::try_from(pages).unwrap_or(i32::MAX));
     }
     if db::heap::draw_from_budget().is_none() {
-        log::warn!("SQLite was in use before the node started, so its heap has no limit");
+        log::warn!("another library has started SQLite, so its heap has no limit");
     }
     db::temporary_vfs::keep_files_in(&config.folder);
     Ok(())

@@ -1,4 +1,7 @@
 //! Process-wide settings of SQLite: its heap draws from the memory budget.
+//!
+//! `sqlite3_config` is not thread-safe, and works only before SQLite's first use. So our functions
+//! are installed before `main`. They only pass each call on until a node sets its budget.
 
 #![allow(unsafe_code, reason = "rusqlite has no wrapper for these calls")]
 
@@ -6,6 +9,7 @@ use std::ffi::{c_int, c_void};
 use std::mem::MaybeUninit;
 use std::ptr::null_mut;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 
 use rusqlite::ffi;
 
@@ -24,9 +28,42 @@ struct DefaultAllocator {
 
 static DEFAULT_ALLOCATOR: OnceLock<DefaultAllocator> = OnceLock::new();
 
-/// Charges SQLite's allocations to the job of the thread that makes them. Returns `None` if SQLite
-/// is in use already. No other thread may use it meanwhile.
+/// Whether allocations are charged.
+static IS_BUDGETED: AtomicBool = AtomicBool::new(false);
+
+/// The most pages in one cache.
+static CACHE_PAGES_MAX: AtomicI32 = AtomicI32::new(c_int::MAX);
+
+// SAFETY: the loader calls each function of this section once, before any thread can reach SQLite.
+#[used]
+#[unsafe(link_section = ".init_array")]
+static BEFORE_MAIN: unsafe extern "C" fn() = configure;
+
+/// # Safety
+/// No other thread may use SQLite meanwhile.
+unsafe extern "C" fn configure() {
+    // SAFETY: the caller guarantees what both need. `draw_from_budget` reports a failure.
+    unsafe {
+        wrap_caches().and_then(|()| wrap_allocator());
+    }
+}
+
+/// Charges SQLite's allocations from now on to the job of the thread that makes them. Returns `None`
+/// if another library has used SQLite before `main`, so that this is impossible.
 pub(crate) fn draw_from_budget() -> Option<()> {
+    IS_BUDGETED.store(true, Ordering::Relaxed);
+    DEFAULT_ALLOCATOR.get().map(drop)
+}
+
+/// Limits every later page cache to `pages`. That of a temporary table has no pragma, and two of the
+/// usual size would take all that a small node has for one statement.
+pub(crate) fn limit_caches(pages: c_int) {
+    CACHE_PAGES_MAX.store(pages, Ordering::Relaxed);
+}
+
+/// # Safety
+/// As for [`configure`].
+unsafe fn wrap_allocator() -> Option<()> {
     let mut methods = MaybeUninit::<ffi::sqlite3_mem_methods>::uninit();
     // SAFETY: this option fills the struct whenever it returns SQLITE_OK.
     let methods = unsafe {
@@ -51,16 +88,15 @@ pub(crate) fn draw_from_budget() -> Option<()> {
     (code == ffi::SQLITE_OK).then_some(())
 }
 
-/// Limits every page cache to `pages`. That of a temporary table has no pragma, and two of the
-/// usual size would take all that a small node has for one statement. Call it like
-/// [`draw_from_budget`].
-pub(crate) fn limit_caches(pages: c_int) -> Option<()> {
+/// # Safety
+/// As for [`configure`].
+unsafe fn wrap_caches() -> Option<()> {
     type SetSize = unsafe extern "C" fn(*mut ffi::sqlite3_pcache, c_int);
-    static LIMIT: OnceLock<(SetSize, c_int)> = OnceLock::new();
+    static PLAIN: OnceLock<SetSize> = OnceLock::new();
     unsafe extern "C" fn set_size(cache: *mut ffi::sqlite3_pcache, wanted: c_int) {
-        if let Some((plain, pages)) = LIMIT.get() {
+        if let Some(plain) = PLAIN.get() {
             // SAFETY: SQLite calls this as it would call its own function.
-            unsafe { plain(cache, wanted.min(*pages)) }
+            unsafe { plain(cache, wanted.min(CACHE_PAGES_MAX.load(Ordering::Relaxed))) }
         }
     }
     let mut methods = MaybeUninit::<ffi::sqlite3_pcache_methods2>::uninit();
@@ -69,7 +105,7 @@ pub(crate) fn limit_caches(pages: c_int) -> Option<()> {
         let code = ffi::sqlite3_config(ffi::SQLITE_CONFIG_GETPCACHE2, methods.as_mut_ptr());
         (code == ffi::SQLITE_OK).then(|| methods.assume_init())?
     };
-    LIMIT.set((methods.xCachesize.replace(set_size)?, pages)).ok()?;
+    PLAIN.set(methods.xCachesize.replace(set_size)?).ok()?;
     // SAFETY: SQLite copies the struct. Our function only wraps the one that it had.
     let code = unsafe { ffi::sqlite3_config(ffi::SQLITE_CONFIG_PCACHE2, &raw const methods) };
     (code == ffi::SQLITE_OK).then_some(())
@@ -83,9 +119,19 @@ const fn cost(bytes: c_int) -> usize {
     bytes.unsigned_abs() as usize + OVERHEAD_BYTES
 }
 
+fn charge(bytes: usize) -> bool {
+    !IS_BUDGETED.load(Ordering::Relaxed) || memory::charge(bytes).is_ok()
+}
+
+fn refund(bytes: usize) {
+    if IS_BUDGETED.load(Ordering::Relaxed) {
+        memory::refund(bytes);
+    }
+}
+
 unsafe extern "C" fn allocate(bytes: c_int) -> *mut c_void {
     // SAFETY: SQLite calls this as it would call its own function. So it is in the two below.
-    memory::charge(cost(bytes)).map_or(null_mut(), |()| unsafe { (plain().allocate)(bytes) })
+    if charge(cost(bytes)) { unsafe { (plain().allocate)(bytes) } } else { null_mut() }
 }
 
 unsafe extern "C" fn free(block: *mut c_void) {
@@ -95,16 +141,24 @@ unsafe extern "C" fn free(block: *mut c_void) {
         (plain().free)(block);
         bytes
     };
-    memory::refund(cost(bytes));
+    refund(cost(bytes));
 }
 
 unsafe extern "C" fn resize(block: *mut c_void, bytes: c_int) -> *mut c_void {
     // SAFETY: see `allocate`.
     let (before, after) = (cost(unsafe { (plain().size)(block) }), cost(bytes));
-    if memory::charge(after.saturating_sub(before)).is_err() {
+    if !charge(after.saturating_sub(before)) {
         return null_mut();
     }
-    memory::refund(before.saturating_sub(after));
+    refund(before.saturating_sub(after));
     // SAFETY: see `allocate`.
     unsafe { (plain().resize)(block, bytes) }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_allocator_is_wrapped_before_any_test_runs() {
+        assert!(super::DEFAULT_ALLOCATOR.get().is_some());
+    }
 }
