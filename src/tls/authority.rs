@@ -131,7 +131,7 @@ mod tests {
         let (authority, key) = new_authority().unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(read(&authority)).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = crate::tls::provider::provider();
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
         let verifier = verifier.build().unwrap();
         let holds = |key: &str, name: &'static str, seconds| {

@@ -96,7 +96,6 @@ pub(super) fn identity(
 
 #[cfg(test)]
 mod tests {
-    use rustls::crypto::ring;
 
     use super::*;
 
@@ -116,7 +115,7 @@ mod tests {
             for (path, text) in paths.iter().zip(&texts) {
                 fs::write(path, save(text)).unwrap();
             }
-            identity(&paths[0], &paths[1], &ring::default_provider()).unwrap();
+            identity(&paths[0], &paths[1], &crate::tls::provider::provider()).unwrap();
         }
     }
 }

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -131,7 +130,7 @@ impl Doorkeeper {
 }
 
 fn config(demands: &Demands, issued: &[PathBuf]) -> Result<ListenerConfig, Unusable> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = super::provider::provider();
     let identity = files::identity(&demands.certificate, &demands.key, &provider)?;
     // A node must start even if a full disk has kept it from writing one of these.
     let load = |path: &PathBuf| {

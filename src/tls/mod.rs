@@ -5,6 +5,7 @@
 //! | `files`, `watched` | loads PEM files; reloads them on change |
 //! | `authority` | issues the certificates of `init` and `join` |
 //! | `expiry` | notices the end of a certificate |
+//! | `provider` | the choice of cryptography |
 //! | `rsa` | RSA signatures outside TLS |
 //! | `unsupported` | explains unsupported certificates |
 //! | `incoming` | the server side and client verification |
@@ -18,6 +19,7 @@ mod expiry;
 mod files;
 mod incoming;
 mod outgoing;
+mod provider;
 mod resolver;
 mod rsa;
 mod session;

@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::SingleCertAndKey;
@@ -136,7 +136,7 @@ fn config_with(
     trust: &Trust,
     named: Vec<CertificateDer<'static>>,
 ) -> Result<ClientConfig, Unusable> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = super::provider::provider();
     let mut subjects = Vec::new();
     let checks: Option<Arc<dyn ServerCertVerifier>> = match &trust.authorities {
         _ if trust.trusts_any => None,

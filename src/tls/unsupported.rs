@@ -59,8 +59,6 @@ pub(super) fn explain(certificate: &[u8], error: Error) -> Error {
 mod tests {
     use std::fs;
 
-    use rustls::crypto::ring;
-
     use crate::tls::files::identity;
 
     /// A version 1 certificate from plain `openssl x509 -req`, and its key.
@@ -121,7 +119,8 @@ Ng==\n\
             for (path, text) in paths.iter().zip(files) {
                 fs::write(path, text).unwrap();
             }
-            let refused = identity(&paths[0], &paths[1], &ring::default_provider()).unwrap_err();
+            let refused =
+                identity(&paths[0], &paths[1], &crate::tls::provider::provider()).unwrap_err();
             let text = refused.to_string();
             assert!(text.contains("cert.pem: it") && text.contains(word), "{text}");
         }
