@@ -1,123 +1,88 @@
 //! Quorlite: a replicated SQLite server that speaks rqlite's HTTP API.
 //!
-//! This page gives an overview. Each module's own page has the details. The manual's page
-//! `internals` is a tour through the layers.
+//! [`server::Server`] runs a node inside your program. Everything else goes through the node's HTTP
+//! API, which `quorlite help api` describes. This starts a node, writes, backs it up and stops it:
 //!
-//! # Overview
+//! ```
+//! use std::fs::File;
 //!
-//! ```text
-//! clients --HTTP--> api workers --writes--> writer thread: owns the Raft log
-//!                     |   ^                   |   ^    and SQLite's write connection
-//!                     |   +---- outcomes -----+   |
-//!                     |                           | what to save, what is committed
-//!                     v                           v
-//!            reader pool, backups           consensus state
-//!                                                 ^
-//!                                                 v
-//!                                           links (two threads a peer) <--HTTP--> other nodes
+//! use quorlite::server::Server;
+//!
+//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let folder = tempfile::tempdir()?;
+//! # std::env::set_current_dir(&folder)?;
+//! # let free = [0, 1].map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+//! # let [http, raft] = &free.map(|it| it.local_addr().unwrap().to_string());
+//! // The arguments are those of `quorlited`.
+//! let server = Server::start(["-http-addr", http, "-raft-addr", raft, "data"])?;
+//! let url = server.url();
+//!
+//! ureq::post(format!("{url}/db/execute")).send(r#"["CREATE TABLE notes AS SELECT 'hi' text"]"#)?;
+//!
+//! let backup = ureq::get(format!("{url}/db/backup")).call()?;
+//! std::io::copy(&mut backup.into_body().into_reader(), &mut File::create("backup.db")?)?;
+//!
+//! server.stop()?;
+//!
+//! // A backup is a plain SQLite file.
+//! let copy = rusqlite::Connection::open("backup.db")?;
+//! let text: String = copy.query_row("SELECT text FROM notes", [], |row| row.get(0))?;
+//! assert_eq!(text, "hi");
+//! # Ok(())
+//! # }
 //! ```
 //!
-//! **A write.** `http` parses the request. `api` parses the statements and passes them to `node`; a
-//! follower forwards the whole request to the leader instead. `node` stamps them with the time.
-//! The writer thread runs them in a draft of the database, which readers cannot see.
-//! `raft` makes the changed pages a log entry. The writer appends all queued entries to the log in
-//! `storage` and syncs once. Meanwhile `transport` sends them to the followers, which do the same.
-//! Once a majority has synced, the writer applies the pages to the database and answers each
-//! worker.
+//! [`client::run`] is the whole program `quorlite`. It takes over the process's signals.
 //!
-//! **A read.** `api` asks `node` whether this node may serve the requested consistency level. It
-//! then borrows a read-only connection from `db::readers` and encodes the rows. It never waits for
-//! the writer.
-//!
-//! **A transaction** that spans requests belongs to a session (`node::sessions`). It stays open in
-//! the draft while other writes wait, and its COMMIT is a write like any other.
-//!
-//! **A backup.** The writer opens a read transaction between two batches, so the snapshot matches
-//! exactly one Raft index. The worker announces the exact length, then streams the pages in order.
-//!
-//! # Code map
-//!
-//! | module | purpose |
-//! |---|---|
-//! | [`command`] | the commands in log entries, and their encoding |
-//! | [`raft`] | the protocol as a pure state machine: no clock, disk, network or thread |
-//! | [`storage`] | the Raft log and the other files that must survive a crash |
-//! | [`db`] | SQLite: drafts, applying pages, checkpoints, snapshots, dumps, deltas, diffs; the only user of rusqlite |
-//! | [`http`] | the HTTP server, without routes |
-//! | [`transport`] | best-effort, non-blocking delivery of messages, bodies and snapshots between nodes |
-//! | [`node`] | the threads that connect `raft`, `storage` and `db`; joining; the scrub |
-//! | `discovery` | clients that find other nodes: DNS, multicast DNS, Consul, etcd |
-//! | [`api`] | the HTTP API; uses the node only through `node::Handle` |
-//! | `backends` | where backups go: a folder, a command, S3, Google Cloud Storage |
-//! | [`backup`] | scheduled backups, and restore at the first start |
-//! | `archive` | writes the log between the backups, from which any moment can be restored |
-//! | `restore` | reads backups and archives, and plans the restore of a moment |
-//! | `findings` | what is wrong with a cluster, and which probes fail because of it |
-//! | `encrypt` | encrypts backups in the age format |
-//! | `cdc` | delivers changed rows to an endpoint |
-//! | `extensions` | finds and loads SQLite extensions |
-//! | `memory` | the memory budget, and who waits for it |
-//! | `settings` | the cluster state: users, backup targets, named settings and locks |
-//! | [`auth`] | users, passwords and permissions |
-//! | [`tls`] | certificates and encryption |
-//! | `otlp` | pushing metrics to an OpenTelemetry collector |
-//! | [`config`] | parsing and validating the command line, from one table of flags |
-//! | [`client`] | the client: commands for scripts and the interactive shell |
-//! | `released` | adapters for released Rust items that the programs no longer use |
-//! | [`manual`] | the pages that `help TOPIC` prints |
-//!
-//! Smaller modules: [`server`] (startup and shutdown), [`inspect`] (prints a log), [`stats`]
-//! (counters), [`proxy`] (HTTP proxies), [`duration`] (Go's durations), [`size`] (byte sizes),
-//! [`text`] (file encodings), `fields` (JSON configuration files), `outbound` (what all HTTP
-//! clients share), [`os`] (threads, clocks, randomness) and `util` (error codes, dates and other
-//! helpers).
-//!
-//! # Invariants
-//!
-//! * **Nothing in `raft` reads a clock, draws a random number or touches a disk.**
-//! * **Nothing is acknowledged before it is synced** on a majority of the voters' disks.
-//! * **Only the writer thread writes** to the log and to the database.
-//! * **The database file is the snapshot.** `db/mark` records its last entry. After a crash, every
-//!   later entry is applied again, exactly once.
-//! * **SQL runs once, on the leader.** All nodes write the pages that it changed.
-//! * **A statement gives the result that plain SQLite gives**, whatever it is batched with.
-//! * **A local error, such as a disk failure, never becomes the result of an entry.**
-//! * **No allocation is sized by a number that a client sent.**
-//! * **Whatever grows with a request draws from the memory budget.**
-//! * **A failed backup never looks successful.** An error is either reported before the first byte
-//!   or aborts the connection.
+//! Other public modules keep working, but are internals. The manual's page `internals` is a tour
+//! through them, and says how to build their documentation.
 
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod api;
 mod archive;
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod auth;
 mod backends;
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod backup;
 mod cdc;
 #[cfg(test)]
 #[path = "../tests/simulation/random.rs"]
 mod chance;
 pub mod client;
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod command;
 mod compare;
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod config;
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod db;
 mod discovery;
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod duration;
 mod encrypt;
 mod extensions;
 mod fields;
 mod findings;
 #[cfg(any(test, fuzzing))]
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod fuzz;
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod http;
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod inspect;
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod manual;
 mod memory;
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod node;
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod os;
 mod otlp;
 mod outbound;
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod proxy;
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod raft;
 mod released;
 mod restore;
@@ -125,10 +90,16 @@ mod revert;
 mod salvage;
 pub mod server;
 mod settings;
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod size;
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod stats;
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod storage;
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod text;
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod tls;
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod transport;
 mod util;

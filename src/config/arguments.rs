@@ -176,7 +176,7 @@ impl Default for FlagValues {
 }
 
 impl FlagValues {
-    pub(super) fn is_given(&self, name: &str) -> bool {
+    pub(crate) fn is_given(&self, name: &str) -> bool {
         self.given.iter().any(|(given, _)| *given == name)
     }
 

@@ -1,4 +1,4 @@
-//! The SQLite state machine. This is the only module that uses `rusqlite`.
+//! The engine: SQLite as a state machine. `compare`, `revert` and `salvage` build on it.
 //!
 //! The writer thread has two connections. One applies pages from log entries. On the leader, the
 //! other runs client SQL in a copy-on-write overlay, the draft. Reads run on the caller's thread.

@@ -7,6 +7,7 @@ pub(crate) mod ancestors;
 mod clock;
 mod files;
 pub(crate) mod fs;
+mod guest;
 mod machine;
 mod memory;
 pub(crate) mod network;
@@ -30,6 +31,7 @@ pub(crate) use files::{
     unlock, write_out,
 };
 pub use files::{folder_bytes, free_bytes, is_no_room, outlive_file_limits, raise_files_max};
+pub(crate) use guest::Guest;
 pub(crate) use machine::MachineMemory;
 pub use memory::{keep_little_free_memory, memory_bytes, return_memory, share_memory_if_little};
 pub(crate) use memory::{release_unused_stack, reuse_blocks_up_to, share_memory_of};

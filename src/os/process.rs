@@ -39,8 +39,11 @@ pub fn die_of_disk(why: &str) -> ! {
     std::process::exit(DIED_OF_DISK)
 }
 
-/// Starts a graceful shutdown by raising SIGTERM.
+/// Starts a graceful shutdown by raising SIGTERM, unless the signals are another program's.
 pub fn ask_to_stop() {
+    if super::Guest::ask_to_stop() {
+        return;
+    }
     if let Err(error) = signal_hook::low_level::raise(signal_hook::consts::SIGTERM) {
         die(&format!("the process cannot signal itself: {error}"));
     }

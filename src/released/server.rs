@@ -1,25 +1,44 @@
 //! Reading a command line and running a node as two steps.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::path::PathBuf;
+use std::sync::Mutex;
 
-use crate::config::{self, Config, Failure, FlagValues, Parsed, ServerArguments};
-use crate::server::{self, ServerError};
+use crate::config::{self, Config, Failure, Parsed, ServerArguments};
+use crate::os;
+use crate::server::{self, Host, ServerError};
+
+/// The last command line that was parsed for each data directory. `Config` lacks the newer flags,
+/// and a new field would break the programs that build one.
+static COMMAND_LINES: Mutex<BTreeMap<PathBuf, Vec<OsString>>> = Mutex::new(BTreeMap::new());
 
 impl Config {
     /// Parses the arguments, excluding the program name.
     pub fn from_arguments(
         arguments: impl IntoIterator<Item = OsString>,
     ) -> Result<Parsed, Failure> {
-        config::parse(&Vec::from_iter(arguments)).map(|(parsed, _)| parsed)
+        let arguments = Vec::from_iter(arguments);
+        let (parsed, _) = config::parse(&arguments)?;
+        if let Parsed::Start(config) = &parsed {
+            os::lock(&COMMAND_LINES).insert(config.folder.clone(), arguments);
+        }
+        Ok(parsed)
     }
 }
 
 /// Runs a node until SIGTERM or SIGINT. Fails if the node cannot start.
+///
+/// Flags for which `Config` has no field, such as `-memory-max`, are those that
+/// `Config::from_arguments` has read for this data directory.
 pub fn run(config: &Config) -> Result<(), ServerError> {
-    server::serve(config, &FlagValues::default(), None).map(drop)
+    let given = os::lock(&COMMAND_LINES).get(&config.folder).cloned().unwrap_or_default();
+    let arguments =
+        ServerArguments::read(given.into_iter()).map_err(|failure| ServerError(failure.text))?;
+    server::serve(config, &arguments.values, Host::Caller).map(drop)
 }
 
-/// Like [`run`], and obeys the flags for which `Config` has no field.
+/// Like [`run`], with those flags from `arguments`. The node may restart the program.
 #[doc(hidden)]
 pub fn run_with_flags(
     config: &Config,

@@ -1,10 +1,13 @@
 //! Runs the server: starts all components, waits for a signal, and stops them in order.
 //!
-//! This file holds no policy, only the order of startup and shutdown.
+//! [`Server`] runs a node inside another program. [`run`] gives it the process's signals too.
+
+// This file holds no policy, only the order of startup and shutdown.
 
 mod addresses;
 mod adopt;
 mod components;
+mod embedded;
 mod error;
 mod peers;
 mod pending;
@@ -48,7 +51,9 @@ use setup::{Locator, SetupFolder, SetupHandler};
 use socket::UnixSocketServer;
 
 pub use crate::released::server::{run, run_with_flags};
+#[doc(hidden)]
 pub use adopt::adopt;
+pub use embedded::Server;
 pub use error::ServerError;
 pub use program::run_program;
 pub(crate) use restart::AfterStop;
@@ -66,7 +71,7 @@ const LAST_RESPONSE_GRACE: Duration = Duration::from_secs(1);
 /// Runs a node until SIGTERM or SIGINT, and starts the program again if the node asks for that.
 pub(crate) fn serve_and_restart(config: &Config, flags: &FlagValues) -> Result<(), ServerError> {
     let mut queued = restart::inherited().map_err(to_error)?;
-    match serve(config, flags, Some(&mut queued))? {
+    match serve(config, flags, Host::Program { queued: &mut queued })? {
         AfterStop::Restart => Err(restart::exec_self(&queued)),
         AfterStop::Stop if queued.is_empty() => Ok(()),
         AfterStop::Stop => {
@@ -75,18 +80,42 @@ pub(crate) fn serve_and_restart(config: &Config, flags: &FlagValues) -> Result<(
     }
 }
 
-/// A process that may restart has `queued`: the writes that it has got, and those that it hands on.
+/// The process around the node.
+pub(crate) enum Host<'q> {
+    /// It may restart. `queued` has the writes that it has got, and then those that it hands on.
+    Program { queued: &'q mut Vec<api::UnwrittenBatch> },
+    /// Another program, which leaves its signals to the node.
+    Caller,
+    /// Another program, which closes `signals` to stop the node. `listening` gets the node's URL.
+    Library { signals: Signals, listening: oneshot::Sender<String> },
+}
+
+type HostParts<'q> = (Signals, &'q mut Vec<api::UnwrittenBatch>, Option<oneshot::Sender<String>>);
+
+impl<'q> Host<'q> {
+    /// `none` stands in for the queued writes of a process that never restarts.
+    fn into_parts(
+        self,
+        none: &'q mut Vec<api::UnwrittenBatch>,
+    ) -> Result<HostParts<'q>, ServerError> {
+        Ok(match self {
+            Self::Program { queued } => (catch_signals()?, queued, None),
+            Self::Caller => (catch_signals()?, none, None),
+            Self::Library { signals, listening } => (signals, none, Some(listening)),
+        })
+    }
+}
+
 pub(crate) fn serve(
     given: &Config,
     flags: &FlagValues,
-    queued: Option<&mut Vec<api::UnwrittenBatch>>,
+    host: Host<'_>,
 ) -> Result<AfterStop, ServerError> {
     let extras = &ExtraConfig::new(flags).map_err(|failure| ServerError(failure.text))?;
-    let (may_restart, mut none) = (queued.is_some(), Vec::new());
-    let queued = queued.unwrap_or(&mut none);
-    let mut signals = catch_signals()?;
+    let (may_restart, none) = (matches!(host, Host::Program { .. }), &mut Vec::new());
+    let (mut signals, queued, listening) = host.into_parts(none)?;
     let restart = restarter(&signals, may_restart);
-    let has_new_flags = restart::watch_flags(given);
+    let has_new_flags = may_restart.then(|| restart::watch_flags(given));
     let Some(config) = &prepare(given, &mut signals)? else { return Ok(AfterStop::Stop) };
     // Files and addresses first: they are the commonest reasons not to start.
     let mut components = Components::read(config)?.with_extras(extras)?;
@@ -142,7 +171,8 @@ pub(crate) fn serve(
     ]);
     let files = services::poll(poll_tasks.into_iter().flatten().collect()).map_err(to_error)?;
 
-    let mut end = wait_for_end(&mut signals, &components, &node, || may_restart && has_new_flags());
+    listening.map(|it| it.send(url(config)));
+    let mut end = wait_for_end(&mut signals, &components, &node, has_new_flags.as_ref());
     // systemd would end a service that says that it stops.
     if end == AfterStop::Stop {
         supervisor::stopping(watchdog);
@@ -345,13 +375,17 @@ fn drain_archives(
     });
 }
 
-/// Blocks until SIGINT or SIGTERM, or until the node closes `signals`. Reloads files on SIGHUP.
+/// Blocks until SIGINT or SIGTERM, or until `signals` is closed. Reloads files on SIGHUP.
+///
+/// Only a process that may restart has `has_new_flags`. There, a close asks for a restart.
 fn wait_for_end(
     signals: &mut Signals,
     components: &Components,
     node: &Node,
-    has_new_flags: impl Fn() -> bool,
+    has_new_flags: Option<&impl Fn() -> bool>,
 ) -> AfterStop {
+    let after_close = if has_new_flags.is_some() { AfterStop::Restart } else { AfterStop::Stop };
+    let has_new_flags = || has_new_flags.is_some_and(|check| check());
     // `init` sends no signal to a node that does not hold the directory yet.
     if has_new_flags() {
         return AfterStop::Restart;
@@ -370,7 +404,7 @@ fn wait_for_end(
         log::info!("received signal \"{name}\", shutting down");
         return AfterStop::Stop;
     }
-    AfterStop::Restart
+    after_close
 }
 
 fn bind(
@@ -422,6 +456,10 @@ fn announce(config: &Config) {
     let connect = advice!("quorlite")
         .and((scheme == "https").then(|| advice!("-s https")))
         .and([advice!("-H {} -p {}", address.host, address.port)]);
-    log::info!("node HTTP API available at {scheme}://{address}");
+    log::info!("node HTTP API available at {}", url(config));
     log::info!("connect using the command-line tool via '{connect}'");
+}
+
+fn url(config: &Config) -> String {
+    format!("{}://{}", config.http_tls.scheme(), config.http_advertised)
 }

@@ -1,6 +1,6 @@
 //! Sends systemd notifications: ready, watchdog, stopping, and the need for more time.
 //!
-//! Does nothing unless the environment names a notification socket.
+//! Does nothing unless the environment names a notification socket, and the process is ours.
 
 use std::ffi::OsString;
 use std::io;
@@ -12,7 +12,7 @@ use socket2::{Domain, SockAddr, Socket, Type};
 
 use crate::config::Config;
 use crate::node::{Dead, Handle, Pulse};
-use crate::os::Worker;
+use crate::os::{Guest, Worker};
 
 /// Health checks per watchdog timeout, so that three may be late on a busy machine.
 const CHECKS_PER_DEADLINE: u32 = 4;
@@ -97,6 +97,9 @@ fn notify(what: &[NotifyState<'_>]) {
 
 /// `sd_notify::notify` takes the name of an abstract socket, `@name`, for a path.
 fn send(what: &[NotifyState<'_>]) -> io::Result<()> {
+    if Guest::is_present() {
+        return Ok(());
+    }
     let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
     let mut name = name.into_vec();
     if let Some(first @ b'@') = name.first_mut() {

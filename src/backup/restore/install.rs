@@ -4,8 +4,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use signal_hook::consts::SIGTERM;
-
 use super::{ADOPTED, Restore, remove};
 use crate::auth::Users;
 use crate::node::{Handle, LoadError, ProposeError, Restored};
@@ -98,7 +96,7 @@ fn run(
             InstallAttempt::NoBackup(why) => {
                 // Another node may have the backup, and a supervisor may start this one again.
                 log::error!("auto-restore: the cluster has no data, so this node stops");
-                signal_hook::low_level::raise(SIGTERM).ok();
+                crate::os::ask_to_stop();
                 return Some(why);
             }
             InstallAttempt::Failed(why) => {
