@@ -3,7 +3,8 @@
 use std::cell::{Cell, RefCell};
 use std::io::{self, Write};
 
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 
 use super::failure::{Failure, Status};
 use super::point_in_time::ArchiveOptions;
@@ -11,10 +12,10 @@ use super::session::Session;
 use super::terminal::warn;
 use super::{forget, live_cluster};
 use crate::command::history::{
-    LEFT_OUT, RepeatFilter, TRUNCATED, has_changed, is_bookkeeping, is_partial,
+    LEFT_OUT, LoggedStatement, RepeatFilter, TRUNCATED, is_bookkeeping, is_partial,
 };
 use crate::db::part::own_comment;
-use crate::restore::{Archive, Moment, local_time, parse_time};
+use crate::restore::{Archive, HistoryAnswer, Moment, local_time, parse_time};
 use crate::util::clock_record::{ClockRecord, DatedEntry, WantedTime};
 
 /// Characters of a statement that a line shows. `--json` shows all.
@@ -72,6 +73,16 @@ pub(super) struct HistoryCommand {
     clock: RefCell<ClockRecord>,
 }
 
+/// A line of `--json`.
+#[derive(Serialize)]
+struct PrintedStatement<'c> {
+    #[serde(flatten)]
+    change: &'c LoggedStatement,
+    time: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    may_match: bool,
+}
+
 impl HistoryCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         if self.forget {
@@ -90,17 +101,17 @@ impl HistoryCommand {
     fn ask_node(&self, session: &mut Session) -> Result<(), Failure> {
         let (mut printed, mut route) = (0, "db/history?");
         let clock = if self.since.is_some() { "&clock" } else { "" };
-        let mut page = session.client.fetch(&format!("db/history?index=0{clock}"))?;
+        let mut page =
+            live_cluster::page(&format!("db/history?index=0{clock}"), &mut session.client)?;
         let next = loop {
-            let next = page["next"].as_u64().unwrap_or(0);
-            if !self.take_page(&page, &mut printed, session)? || next == 0 {
+            let HistoryAnswer { changes, next, has_more, clock, .. } = page;
+            if !self.take_page(&changes, clock.flatten(), &mut printed, session)? || next == 0 {
                 return Ok(());
             }
-            let has_more = page["more"] == true;
             if !has_more && std::mem::replace(&mut route, OF_MEMBERS) == OF_MEMBERS {
                 break next;
             }
-            page = match session.client.fetch(&format!("{route}index={next}")) {
+            page = match live_cluster::page(&format!("{route}index={next}"), &mut session.client) {
                 Err(_) if !has_more => break next,
                 older => older?,
             };
@@ -123,23 +134,18 @@ impl HistoryCommand {
     ) -> Result<(), Failure> {
         let (mut is_whole, first) = (true, next);
         while next > 0 {
-            let mut page = match live_cluster::archive_page(next, &mut session.client) {
-                Ok(page) if page["timeline"].is_string() && page["locked"].is_null() => page,
+            let page = match live_cluster::archive_page(next, &mut session.client) {
+                Ok(page) if page.timeline.is_some() && page.locked.is_none() => page,
                 Err(failure) if next != first => return Err(failure),
                 Ok(_) | Err(_) => break,
             };
-            for change in page["changes"].as_array_mut().into_iter().flatten() {
-                if let Some(Ok(parsed)) = change["parameters"].as_str().map(str::parse) {
-                    change["parameters"] = parsed;
-                }
-            }
-            let goes_on = self.take_page(&page, &mut printed, session)?;
+            let goes_on = self.take_page(&page.changes, page.clock, &mut printed, session)?;
             session.output.flush()?;
-            for why in page["gaps"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+            for why in page.gaps {
                 is_whole = false;
                 warn(format_args!("the history is not complete: {why}"));
             }
-            next = if goes_on { page["next"].as_u64().unwrap_or(0) } else { 0 };
+            next = if goes_on { page.next.unwrap_or(0) } else { 0 };
         }
         if next > 0
             && let Some(archive) = self.origin.open_with_own_key(session)
@@ -157,15 +163,15 @@ impl HistoryCommand {
     /// Prints the wanted statements of a node's answer. Returns whether older ones may be wanted.
     fn take_page(
         &self,
-        page: &Value,
+        changes: &[LoggedStatement],
+        clock: Option<ClockRecord>,
         printed: &mut u64,
         session: &mut Session,
     ) -> Result<bool, Failure> {
-        let changes = page["changes"].as_array().ok_or_else(Failure::not_of_this_api)?;
-        if let Ok(record) = serde_json::from_value(page["clock"].clone()) {
+        if let Some(record) = clock {
             self.clock.replace(record);
         }
-        for entry in changes.chunk_by(|one, other| one["entry"] == other["entry"]) {
+        for entry in changes.chunk_by(|one, other| one.entry == other.entry) {
             if !self.take_entry(entry, printed, session)? {
                 return Ok(false);
             }
@@ -181,11 +187,12 @@ impl HistoryCommand {
         mut printed: u64,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        let (mut is_whole, mut goes_on, mut entry) = (true, Ok(true), Vec::<Value>::new());
+        let (mut is_whole, mut goes_on, mut entry) =
+            (true, Ok(true), Vec::<LoggedStatement>::new());
         self.clock.replace(archive.clock_record().clone());
-        archive.statements_from(last, &mut |change| {
-            let number = change.as_ref().ok().map(|change| &change["entry"]);
-            if entry.first().is_some_and(|first| Some(&first["entry"]) != number) {
+        archive.visit_statements(last, &mut |change| {
+            let number = change.as_ref().ok().map(|change| change.entry);
+            if entry.first().is_some_and(|first| Some(first.entry) != number) {
                 goes_on = self.take_entry(&std::mem::take(&mut entry), &mut printed, session);
             }
             match change {
@@ -207,7 +214,7 @@ impl HistoryCommand {
     /// Prints the wanted statements of one entry. Returns whether older ones may be wanted too.
     fn take_entry(
         &self,
-        changes: &[Value],
+        changes: &[LoggedStatement],
         printed: &mut u64,
         session: &mut Session,
     ) -> io::Result<bool> {
@@ -219,13 +226,13 @@ impl HistoryCommand {
         for change in changes {
             if !is_full(*printed) && self.print(change, *printed == 0, session)? {
                 *printed += 1;
-                shown.push(&change["request"]);
+                shown.push(change.request);
             }
         }
         shown.dedup();
-        let hidden: Vec<&Value> =
-            changes.iter().filter(|change| !shown.contains(&&change["request"])).collect();
-        if !shown.is_empty() && hidden.iter().copied().any(has_changed) {
+        let hidden: Vec<&LoggedStatement> =
+            changes.iter().filter(|change| !shown.contains(&change.request)).collect();
+        if !shown.is_empty() && hidden.iter().any(|it| !it.is_unchanged) {
             session.output.flush()?;
             warn_of_statements(
                 "is shared with other requests, and --before leaves them out too",
@@ -242,16 +249,20 @@ impl HistoryCommand {
     }
 
     /// Whether a statement and all before it were surely written before `--since`.
-    fn is_too_old(&self, change: &Value) -> bool {
-        let entry = change["entry"].as_u64().unwrap_or(0);
-        let dated = DatedEntry { entry, time: change["unix_ms"].as_i64().unwrap_or(0) };
+    fn is_too_old(&self, change: &LoggedStatement) -> bool {
+        let dated = DatedEntry { entry: change.entry, time: change.unix_ms };
         let (record, now) = (&*self.clock.borrow(), crate::os::unix_milliseconds());
         self.since.is_some_and(|time| !WantedTime { record, time, now }.may_precede(dated))
     }
 
     /// Prints a statement if it is wanted, and says whether it was.
-    fn print(&self, change: &Value, is_first: bool, session: &mut Session) -> io::Result<bool> {
-        let (sql, text) = (change["sql"].as_str().unwrap_or_default(), text_of(change));
+    fn print(
+        &self,
+        change: &LoggedStatement,
+        is_first: bool,
+        session: &mut Session,
+    ) -> io::Result<bool> {
+        let (sql, text) = (change.sql.as_str(), text_of(change));
         let holds = |part: &String| text.to_lowercase().contains(&part.to_lowercase());
         let matches =
             self.grep.iter().all(holds) && self.table.iter().all(|it| names_table(sql, it));
@@ -265,7 +276,7 @@ impl HistoryCommand {
                 warn(format_args!(
                     "--grep may miss writes, because the log lacks their parameters, as in entry \
                      {}; --table NAME lists them",
-                    change["entry"]
+                    change.entry
                 ));
             }
             return Ok(false);
@@ -274,26 +285,23 @@ impl HistoryCommand {
         if is_bookkeeping(change) || self.repeats.borrow_mut().has_seen(change) {
             return Ok(false);
         }
-        let time = local_time(change["unix_ms"].as_i64().unwrap_or(0));
+        let time = local_time(change.unix_ms);
         if self.json {
-            let mut change = change.clone();
-            change["time"] = json!(time.replace(' ', "T"));
-            if !matches {
-                change["may_match"] = json!(true);
-            }
-            writeln!(session.output, "{change}")?;
+            let line =
+                PrintedStatement { change, time: time.replace(' ', "T"), may_match: !matches };
+            writeln!(session.output, "{}", json!(line))?;
             return Ok(true);
         }
         if is_first {
             write_line(&mut session.output, ["entry", "time", "user", "rows", "statement"])?;
         }
-        let unknown = if change["failed"] == true { "failed" } else { "-" };
-        let rows = change["rows"].as_u64().map_or(unknown.to_owned(), |rows| rows.to_string());
-        let (entry, user) = (change["entry"].to_string(), change["user"].as_str());
+        let unknown = if change.has_failed { "failed" } else { "-" };
+        let rows = change.rows.map_or(unknown.to_owned(), |rows| rows.to_string());
+        let (entry, user) = (change.entry.to_string(), change.user.as_deref());
         let text = own_comment(sql).map_or(text, str::to_owned);
         let marked = format!("{MAY_MATCH} {}", text.trim_end_matches(TRUNCATED));
         let mut text = short(if matches { &text } else { &marked });
-        if !has_changed(change) {
+        if change.is_unchanged {
             text += "  -- changed nothing";
         }
         write_line(&mut session.output, [&entry, &time, user.unwrap_or("-"), &rows, &text])?;
@@ -302,16 +310,14 @@ impl HistoryCommand {
 }
 
 /// Whether a statement has changed rows, and the log keeps none of its parameters.
-fn hides_written_values(change: &Value) -> bool {
-    change["parameters"] == json!([[LEFT_OUT]])
-        && change["rows"].as_u64() > Some(0)
-        && change["rolled_back"] != true
+fn hides_written_values(change: &LoggedStatement) -> bool {
+    change.parameters == [json!([LEFT_OUT])] && change.rows > Some(0) && !change.is_rolled_back
 }
 
 /// Names the requests of an entry that `--before` leaves out, if there are several.
-pub(super) fn warn_of_shared_entry(changes: &[Value]) {
-    if changes.iter().any(|change| change["request"] != changes[0]["request"]) {
-        let all: Vec<&Value> = changes.iter().collect();
+pub(super) fn warn_of_shared_entry(changes: &[LoggedStatement]) {
+    if changes.iter().any(|change| change.request != changes[0].request) {
+        let all: Vec<&LoggedStatement> = changes.iter().collect();
         warn_of_statements(
             "is shared by several requests, and the state before it has none of them",
             &all,
@@ -320,11 +326,15 @@ pub(super) fn warn_of_shared_entry(changes: &[Value]) {
 }
 
 /// Warns of some statements of one entry, of which there is at least one.
-fn warn_of_statements(what: &str, changes: &[&Value]) {
-    warn(format_args!("entry {} {what}:", changes[0]["entry"]));
+fn warn_of_statements(what: &str, changes: &[&LoggedStatement]) {
+    warn(format_args!("entry {} {what}:", changes[0].entry));
     for change in changes.iter().take(SHARED_MAX) {
-        let user = change["user"].as_str().map(|user| format!(" by {user}")).unwrap_or_default();
-        warn(format_args!("  request {}{user}: {}", change["request"], short(&text_of(change))));
+        let user = change.user.as_deref().map(|user| format!(" by {user}")).unwrap_or_default();
+        warn(format_args!(
+            "  request {}{user}: {}",
+            change.request.unwrap_or(1),
+            short(&text_of(change))
+        ));
     }
     if changes.len() > SHARED_MAX {
         let more = changes.len() - SHARED_MAX;
@@ -332,11 +342,14 @@ fn warn_of_statements(what: &str, changes: &[&Value]) {
     }
 }
 
-/// The SQL of a statement with its parameters. `/db/archive` gives those as text.
-fn text_of(change: &Value) -> String {
-    let (sql, parameters) = (change["sql"].as_str().unwrap_or_default(), &change["parameters"]);
-    let parameters = parameters.as_str().map_or_else(|| parameters.to_string(), str::to_owned);
-    if parameters == "[]" { sql.to_owned() } else { format!("{sql}  {parameters}") }
+/// The SQL of a statement with its parameters.
+fn text_of(change: &LoggedStatement) -> String {
+    let sql = &change.sql;
+    if change.parameters.is_empty() {
+        sql.clone()
+    } else {
+        format!("{sql}  {}", change.parameters_text())
+    }
 }
 
 fn write_line(output: &mut dyn Write, [entry, time, user, rows, sql]: [&str; 5]) -> io::Result<()> {

@@ -1,39 +1,43 @@
 //! Asks the live cluster what an archive cannot tell: whose it is, and whether it lacks writes.
 
-use serde_json::{Value, json};
+use serde::de::DeserializeOwned;
+use serde_json::json;
 
 use super::connection::{Client, ServerResponse, SideEffect};
 use super::failure::Failure;
-use crate::command::history::{has_changed, is_between};
-use crate::restore::{Archive, ArchiveSet};
+use crate::command::history::{LoggedStatement, is_between};
+use crate::restore::{Archive, ArchiveAnswer, ArchiveSet, HistoryAnswer};
 
-/// Fetches the leader's changes from `entry` backwards. 0 stands for the newest entry.
-pub(super) fn archive_page(entry: u64, client: &mut Client) -> Result<Value, Failure> {
-    client.fetch(&format!("db/archive?index={entry}"))
+/// Fetches a page of `/db/history` or `/db/archive`.
+pub(super) fn page<T: DeserializeOwned>(target: &str, client: &mut Client) -> Result<T, Failure> {
+    serde_json::from_value(client.fetch(target)?).map_err(|_| Failure::not_of_this_api())
+}
+
+/// Fetches the leader's own changes from `entry` backwards. 0 stands for the newest entry.
+pub(super) fn history_page(entry: u64, client: &mut Client) -> Result<HistoryAnswer, Failure> {
+    page(&format!("db/history?leader&index={entry}"), client)
+}
+
+/// Like [`history_page`], but the leader goes on in its archive.
+pub(super) fn archive_page(entry: u64, client: &mut Client) -> Result<ArchiveAnswer, Failure> {
+    page(&format!("db/archive?index={entry}"), client)
 }
 
 /// The statements of one entry, as far as the cluster can list them.
-pub(super) fn changes_of(entry: u64, client: &mut Client) -> Vec<Value> {
-    let recent = client.fetch(&format!("db/history?leader&index={entry}"));
-    let page = match recent {
-        Ok(page) if page["next"] != entry => page,
-        Ok(_) | Err(_) => archive_page(entry, client).unwrap_or_default(),
+pub(super) fn changes_of(entry: u64, client: &mut Client) -> Vec<LoggedStatement> {
+    let mut changes = match history_page(entry, client) {
+        Ok(page) if page.next != entry => page.changes,
+        Ok(_) | Err(_) => archive_page(entry, client).map(|it| it.changes).unwrap_or_default(),
     };
-    let changes = page["changes"].as_array().into_iter().flatten();
-    changes.filter(|change| change["entry"] == entry).cloned().collect()
+    changes.retain(|change| change.entry == entry);
+    changes
 }
 
 /// Whether a page comes from the cluster that writes this timeline.
-pub(super) fn writes_timeline(archive_page: &Value, archive: &Archive) -> bool {
+pub(super) fn writes_timeline(page: &ArchiveAnswer, archive: &Archive) -> bool {
     // Older servers do not name their timeline, but its first millisecond tells it from others.
-    let oldest = json!({ "entry": archive.first().entry, "unix_ms": archive.first().time });
-    let timeline = archive.stands_for();
-    let is_listed =
-        archive_page["timelines"].as_array().is_some_and(|all| all.contains(&json!(timeline)));
-    is_listed
-        || archive_page["timeline"]
-            .as_str()
-            .map_or(archive_page["oldest"] == oldest, |name| name == timeline)
+    page.timelines.iter().chain(&page.timeline).any(|name| name == archive.stands_for())
+        || page.timeline.is_none() && page.oldest == Some(archive.first())
 }
 
 /// Leaves only the timelines that the cluster writes. Returns false, and leaves all, if it has
@@ -48,15 +52,14 @@ pub(super) fn prefer_own_timelines(archives: &mut ArchiveSet, client: &mut Clien
 pub(super) fn was_idle(archive: &Archive, entry: u64, time: i64, client: &mut Client) -> bool {
     let mut next = 0;
     while let Ok(page) = archive_page(next, client)
-        && let Some(changes) = page["changes"].as_array()
         && writes_timeline(&page, archive)
-        && page["gaps"] == json!([])
-        && !changes.iter().any(|change| is_between(change, entry, time))
+        && page.gaps.is_empty()
+        && !page.changes.iter().any(|change| is_between(change, entry, time))
     {
-        match page["next"].as_u64() {
+        match page.next {
             Some(older) if older > entry => next = older,
             // A leader without the key sees only its own log.
-            Some(_) | None => return page["locked"]["entry"].as_u64() <= Some(entry),
+            Some(_) | None => return page.locked.is_none_or(|it| it.entry <= entry),
         }
     }
     false
@@ -64,13 +67,11 @@ pub(super) fn was_idle(archive: &Archive, entry: u64, time: i64, client: &mut Cl
 
 /// Whether the cluster is empty, and not because somebody has dropped its tables.
 pub(super) fn is_new(client: &mut Client) -> bool {
-    let is_unwritten = |archive_page: Value| {
-        archive_page["changes"].as_array().is_some_and(|all| !all.iter().any(has_changed))
-            && archive_page["next"] == 0
-    };
+    let is_unwritten =
+        |page: HistoryAnswer| page.changes.iter().all(|it| it.is_unchanged) && page.next == 0;
     let schema =
         client.post("db/query", br#"["SELECT count(*) FROM sqlite_schema"]"#, SideEffect::None);
     let schema = schema.and_then(ServerResponse::json).unwrap_or_default();
     schema["results"][0]["values"] == json!([[0]])
-        && client.fetch("db/history").is_ok_and(is_unwritten)
+        && page("db/history", client).is_ok_and(is_unwritten)
 }

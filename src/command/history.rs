@@ -1,9 +1,10 @@
 //! Lists the statements of a log entry, as `quorlite history` prints them.
 
 use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
+use std::ops::{Not, RangeInclusive};
 
-use serde_json::{Deserializer, Value, json};
+use serde::{Deserialize, Serialize, de};
+use serde_json::{Deserializer, Map, Value, json};
 
 use super::pages::{Asked, split_json};
 use super::sender::split_sender;
@@ -25,6 +26,80 @@ const SCRIPT: &str = "-- a file of SQL was run";
 /// An entry keeps the first 4 KiB of a script, without a mark. A letter that is cut there grows.
 const SCRIPT_CUT_LENGTHS: RangeInclusive<usize> = 4096..=4098;
 
+/// A node's history from an entry backwards, the entry before that, and whether the node may have it.
+pub(crate) type HistoryPage = (Vec<LoggedStatement>, u64, bool);
+
+/// One statement of an entry, as the history lists it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct LoggedStatement {
+    pub(crate) entry: u64,
+    /// The number of its request, from 1, if the entry has several.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) request: Option<usize>,
+    pub(crate) unix_ms: i64,
+    pub(crate) user: Option<String>,
+    /// Whether the command `quorlite` has sent it without a user.
+    #[serde(rename = "by_client", skip_serializing_if = "Not::not")]
+    pub(crate) is_by_client: bool,
+    /// The mark of the process that has sent it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) sender: Option<String>,
+    pub(crate) sql: String,
+    #[serde(deserialize_with = "list_or_text")]
+    pub(crate) parameters: Vec<Value>,
+    /// Whether its parameters end with [`LEFT_OUT`].
+    #[serde(rename = "left_out", skip_serializing_if = "Not::not")]
+    pub(crate) lacks_values: bool,
+    /// The different statements behind the cut of a long request, without their values.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) rest: Option<Vec<String>>,
+    /// Whether it was made of another's `rest`.
+    #[serde(skip)]
+    pub(crate) is_summarized: bool,
+    /// `None` if it has failed, or if SQLite counts no rows for its kind.
+    pub(crate) rows: Option<u64>,
+    #[serde(rename = "failed")]
+    pub(crate) has_failed: bool,
+    #[serde(rename = "rolled_back", skip_serializing_if = "Not::not")]
+    pub(crate) is_rolled_back: bool,
+    /// Whether the writes of its entry have left every byte as it was.
+    #[serde(rename = "unchanged", skip_serializing_if = "Not::not")]
+    pub(crate) is_unchanged: bool,
+    /// The keys of a newer release, which `--json` passes on.
+    #[serde(flatten)]
+    pub(crate) unknown: Map<String, Value>,
+}
+
+impl LoggedStatement {
+    /// Takes the place of the entries that an archive lacks. It looks like a request that is cut.
+    pub(crate) fn gap() -> Self {
+        Self { sql: TRUNCATED.to_owned(), ..Self::default() }
+    }
+
+    pub(crate) fn is_gap(&self) -> bool {
+        self.entry == 0
+    }
+
+    pub(crate) fn is_of_same_request(&self, other: &Self) -> bool {
+        (self.entry, self.request) == (other.entry, other.request)
+    }
+
+    /// Its parameters as JSON.
+    pub(crate) fn parameters_text(&self) -> String {
+        serde_json::to_string(&self.parameters).expect("they were read from JSON")
+    }
+}
+
+/// `/db/archive` gives the list as text.
+fn list_or_text<'de, D: de::Deserializer<'de>>(from: D) -> Result<Vec<Value>, D::Error> {
+    let list = match Value::deserialize(from)? {
+        Value::String(text) => serde_json::from_str(&text),
+        list => serde_json::from_value(list),
+    };
+    list.map_err(de::Error::custom)
+}
+
 /// Whether this SQL of a change may stand for more statements than it shows. A search must list it,
 /// or it would point to an older statement than the one that is sought.
 pub(crate) fn is_partial(sql: &str) -> bool {
@@ -32,9 +107,10 @@ pub(crate) fn is_partial(sql: &str) -> bool {
 }
 
 /// Whether a change is one statement that has only read, or has counted no row.
-pub(crate) fn is_no_op(change: &Value) -> bool {
-    let sql = change["sql"].as_str().unwrap_or_default().trim().to_ascii_lowercase();
-    !sql.trim_end_matches(';').contains(';') && (change["rows"] == 0 || sql.starts_with("select"))
+pub(crate) fn is_no_op(change: &LoggedStatement) -> bool {
+    let sql = change.sql.trim().to_ascii_lowercase();
+    !sql.trim_end_matches(';').contains(';')
+        && (change.rows == Some(0) || sql.starts_with("select"))
 }
 
 /// What `import --follow` sends with a key, so that the table of keys exists.
@@ -50,32 +126,25 @@ const BOOKKEEPING: [&str; 5] = [
 ];
 
 /// Whether a change is one statement with which `import --follow` notes its progress.
-pub(crate) fn is_bookkeeping(change: &Value) -> bool {
-    let sql = change["sql"].as_str().unwrap_or_default();
+pub(crate) fn is_bookkeeping(change: &LoggedStatement) -> bool {
+    let sql = change.sql.as_str();
     let is_of_record = BOOKKEEPING.iter().any(|start| sql.starts_with(start));
     sql == IMPORT_START || (is_of_record && !sql.contains(';') && !is_partial(sql))
 }
 
-/// Whether the entry of a statement has changed the database.
-pub(crate) fn has_changed(change: &Value) -> bool {
-    change["unchanged"] != true
-}
-
 /// Notices a statement that has changed nothing once more. Those of a poller would fill any list.
 #[derive(Debug, Default)]
-pub(crate) struct RepeatFilter(BTreeSet<String>);
+pub(crate) struct RepeatFilter(BTreeSet<(String, String)>);
 
 impl RepeatFilter {
-    pub(crate) fn has_seen(&mut self, change: &Value) -> bool {
-        !has_changed(change) && !self.0.insert(format!("{}{}", change["sql"], change["parameters"]))
+    pub(crate) fn has_seen(&mut self, change: &LoggedStatement) -> bool {
+        change.is_unchanged && !self.0.insert((change.sql.clone(), change.parameters_text()))
     }
 }
 
 /// Whether a change was made after `entry`, and not later than `time`.
-pub(crate) fn is_between(change: &Value, entry: u64, time: i64) -> bool {
-    has_changed(change)
-        && change["entry"].as_u64() > Some(entry)
-        && change["unix_ms"].as_i64() <= Some(time)
+pub(crate) fn is_between(change: &LoggedStatement, entry: u64, time: i64) -> bool {
+    !change.is_unchanged && change.entry > entry && change.unix_ms <= time
 }
 
 /// Stands for the statements of a load.
@@ -84,11 +153,26 @@ pub(crate) const LOAD: &str = "-- a file replaced the whole database";
 /// Returns one object for each statement of an entry, the last one first. Returns none for an entry
 /// without a write. If its writes have left every byte as it was, each object has `unchanged`.
 pub fn changes(index: u64, body: &[u8]) -> Vec<Value> {
-    by_request(index, body).into_iter().flatten().rev().filter(|it| !is_bookkeeping(it)).collect()
+    newest_first(index, body).iter().map(|it| json!(it)).collect()
 }
 
-/// Like [`changes`], but in the order in which they ran, and with one list for each request.
+/// The statements that [`changes`] describes.
+pub(crate) fn newest_first(index: u64, body: &[u8]) -> Vec<LoggedStatement> {
+    requests(index, body).into_iter().flatten().rev().filter(|it| !is_bookkeeping(it)).collect()
+}
+
+/// [`requests`] as JSON.
 pub(crate) fn by_request(index: u64, body: &[u8]) -> Vec<Vec<Value>> {
+    requests(index, body).iter().map(|all| all.iter().map(|it| json!(it)).collect()).collect()
+}
+
+/// Reads the result of [`changes`], or a part of that of [`by_request`].
+pub(crate) fn from_json(changes: Vec<Value>) -> Vec<LoggedStatement> {
+    serde_json::from_value(changes.into()).expect("this module has written them")
+}
+
+/// Like [`newest_first`], but in the order in which they ran, and with one list for each request.
+pub(crate) fn requests(index: u64, body: &[u8]) -> Vec<Vec<LoggedStatement>> {
     let Ok(Command { stamp, work }) = Command::decode(body) else { return Vec::new() };
     let only = |payload: &[u8]| vec![Asked { payload: payload.to_vec(), outcomes: Vec::new() }];
     let is_unchanged = matches!(&work, Work::Pages(pages) if !pages.has_changes);
@@ -111,37 +195,27 @@ pub(crate) fn by_request(index: u64, body: &[u8]) -> Vec<Vec<Value>> {
         let succeeded: Vec<bool> = outcomes.iter().map(Option::is_some).collect();
         let undone = rolled_back(&statements, &succeeded);
         for (position, (sql, parameters)) in statements.into_iter().take(run).enumerate() {
-            let is_redacted = parameters.last().is_some_and(|last| last[0] == LEFT_OUT);
-            let rows = if counts_rows(&sql) { outcomes.get(position) } else { None };
-            let mut change = json!({
-                "entry": index,
-                "unix_ms": stamp.unix_milliseconds,
-                "user": user.filter(|name| !name.is_empty()).map(String::from_utf8_lossy),
-                "rows": rows,
-                "failed": outcomes.get(position) == Some(&None),
-                "sql": sql,
-                "parameters": parameters,
-            });
+            let outcome = outcomes.get(position).copied();
             // A failure behind the cut may have undone the statements before it.
-            if sql.ends_with(TRUNCATED)
-                && !succeeded.contains(&false)
-                && let Some(rest) = summarized(summary, position)
-            {
-                change["rest"] = rest;
-            }
-            if user.is_some_and(<[u8]>::is_empty) {
-                change["by_client"] = json!(true);
-            }
+            let has_rest = sql.ends_with(TRUNCATED) && !succeeded.contains(&false);
             let mark = marks.get(boundaries.partition_point(|first| *first <= position));
-            if let Some(mark) = mark.filter(|it| !it.is_empty()) {
-                change["sender"] = json!(mark);
-            }
-            if is_redacted {
-                change["left_out"] = json!(true);
-            }
-            if undone[position] {
-                change["rolled_back"] = json!(true);
-            }
+            let name = user.filter(|name| !name.is_empty());
+            let change = LoggedStatement {
+                entry: index,
+                unix_ms: stamp.unix_milliseconds,
+                user: name.map(|name| String::from_utf8_lossy(name).into_owned()),
+                is_by_client: user.is_some_and(<[u8]>::is_empty),
+                sender: mark.filter(|it| !it.is_empty()).map(|it| (*it).to_owned()),
+                lacks_values: parameters.last().is_some_and(|last| last[0] == LEFT_OUT),
+                rest: if has_rest { summarized(summary, position) } else { None },
+                rows: if counts_rows(&sql) { outcome.flatten() } else { None },
+                has_failed: outcome == Some(None),
+                is_rolled_back: undone[position],
+                is_unchanged,
+                sql,
+                parameters,
+                ..LoggedStatement::default()
+            };
             if boundaries.binary_search(&position).is_ok() {
                 changes = all.push_mut(Vec::new());
             }
@@ -150,11 +224,10 @@ pub(crate) fn by_request(index: u64, body: &[u8]) -> Vec<Vec<Value>> {
     }
     if is_unchanged {
         all.retain(|request| has_write(request));
-        all.iter_mut().flatten().for_each(|change| change["unchanged"] = json!(true));
     }
     if all.len() > 1 {
         for (changes, request) in all.iter_mut().zip(1..) {
-            changes.iter_mut().for_each(|change| change["request"] = json!(request));
+            changes.iter_mut().for_each(|change| change.request = Some(request));
         }
     }
     all
@@ -167,22 +240,22 @@ fn marks_of(marks: Option<&str>, requests: usize) -> Vec<&str> {
 }
 
 /// The different statements of a request from the text at `position` on, without their values.
-fn summarized(summary: &[u8], position: usize) -> Option<Value> {
-    let summary: Value = serde_json::from_slice(summary.get(1..)?).ok()?;
-    let is_behind = |one: &&Value| one[0].as_u64() >= Some(position as u64) && one[1] != "";
-    let rest = summary[1].as_array()?.iter().filter(is_behind).map(|one| one[1].clone());
-    (summary[0].as_u64()? <= position as u64).then(|| rest.collect())
+fn summarized(summary: &[u8], position: usize) -> Option<Vec<String>> {
+    let (first, all): (usize, Vec<(usize, String)>) =
+        serde_json::from_slice(summary.get(1..)?).ok()?;
+    let rest = all.into_iter().filter(|(last, sql)| *last >= position && !sql.is_empty());
+    (first <= position).then(|| rest.map(|(_, sql)| sql).collect())
 }
 
 /// Whether a request has a write that was acknowledged.
-fn has_write(request: &[Value]) -> bool {
+fn has_write(request: &[LoggedStatement]) -> bool {
     // A failure at the end may have rolled back a transaction, whose values are left out then.
-    let has_failed = request.last().is_some_and(|last| last["failed"] == true);
+    let has_failed = request.last().is_some_and(|last| last.has_failed);
     request.iter().any(|change| {
-        let is_undone = change["failed"] == true
-            || change["rolled_back"] == true
-            || has_failed && change["left_out"] == true && change["rows"] != 0;
-        let sql = change["sql"].as_str().unwrap_or_default();
+        let is_undone = change.has_failed
+            || change.is_rolled_back
+            || has_failed && change.lacks_values && change.rows != Some(0);
+        let sql = change.sql.as_str();
         !is_undone && (is_partial(sql) || without_comments(sql).split(';').any(is_write))
     })
 }
@@ -311,6 +384,22 @@ fn statements(payload: &[u8]) -> (Vec<(String, Vec<Value>)>, Vec<usize>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_statement_is_passed_on_as_it_came() {
+        // Release 0.5.0 wrote all keys but the last.
+        let sent = json!({
+            "by_client": true, "entry": 7, "failed": false, "left_out": true,
+            "parameters": [u64::MAX, 1.0, ["left out"]], "request": 2, "rest": [], "rolled_back": true,
+            "rows": null, "sql": "a", "unchanged": true, "unix_ms": 9, "user": null, "newer": [1],
+        });
+        let mut of_archive = sent.clone();
+        of_archive["parameters"] = sent["parameters"].to_string().into();
+        for form in [&sent, &of_archive] {
+            let read = LoggedStatement::deserialize(form).unwrap();
+            assert_eq!((json!(read), read.unknown.len()), (sent.clone(), 1));
+        }
+    }
 
     #[test]
     fn queued_requests_are_told_apart() {

@@ -3,9 +3,8 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
-use super::history::{LOAD, has_changed, is_no_op};
+use super::history::{LOAD, LoggedStatement, is_no_op};
 
 /// A number of requests that have changed the database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -18,10 +17,10 @@ pub(crate) struct LaterWrites {
 
 impl LaterWrites {
     /// Adds a page of the history, the last statement first. The count is exact at the load.
-    pub(crate) fn add(&mut self, changes: &[Value]) {
-        let load = changes.iter().position(|change| change["sql"] == LOAD);
-        let requests = changes[..load.unwrap_or(changes.len())]
-            .chunk_by(|one, next| ["entry", "request"].iter().all(|key| one[key] == next[key]));
+    pub(crate) fn add(&mut self, changes: &[LoggedStatement]) {
+        let load = changes.iter().position(|change| change.sql == LOAD);
+        let requests =
+            changes[..load.unwrap_or(changes.len())].chunk_by(LoggedStatement::is_of_same_request);
         self.count += requests.filter(|request| request.iter().any(has_lasted)).count() as u64;
         self.is_exact = load.is_some();
     }
@@ -35,10 +34,10 @@ impl LaterWrites {
     }
 }
 
-fn has_lasted(change: &Value) -> bool {
-    let is_undone = change["failed"] == true || change["rolled_back"] == true;
+fn has_lasted(change: &LoggedStatement) -> bool {
+    let is_undone = change.has_failed || change.is_rolled_back;
     // SQLite counts no row that a trigger on a view writes, so a lone request goes by its entry.
-    has_changed(change) && (change["request"].is_null() || !is_undone && !is_no_op(change))
+    !change.is_unchanged && (change.request.is_none() || !is_undone && !is_no_op(change))
 }
 
 impl fmt::Display for LaterWrites {

@@ -1,19 +1,28 @@
 //! Lists the writes in an archive, for `quorlite history`.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::log_file::FileDefect;
 use super::reader::Archive;
 use super::store::{ArchiveDamage, ArchiveError};
-use crate::command::history;
+use crate::command::history::{self, LoggedStatement};
 
 impl Archive {
-    /// Hands the statements up to entry `last` to `visit`, newest first, until it returns false.
-    /// Where entries are missing, `visit` gets a sentence.
+    /// [`Self::visit_statements`] with each statement as JSON.
     pub(crate) fn statements_from(
         &self,
         last: Option<u64>,
         visit: &mut dyn FnMut(Result<Value, String>) -> bool,
+    ) -> Result<(), ArchiveError> {
+        self.visit_statements(last, &mut |change| visit(change.map(|it| json!(it))))
+    }
+
+    /// Hands the statements up to entry `last` to `visit`, newest first, until it returns false.
+    /// Where entries are missing, `visit` gets a sentence.
+    pub(crate) fn visit_statements(
+        &self,
+        last: Option<u64>,
+        visit: &mut dyn FnMut(Result<LoggedStatement, String>) -> bool,
     ) -> Result<(), ArchiveError> {
         let end = match last {
             // An unreadable file counts as early enough. The loop below then starts later than it
@@ -55,7 +64,7 @@ impl Archive {
                     Some(_) | None => {}
                 }
                 before = Some(index);
-                let changes = entry.command().map(|body| history::changes(index, body));
+                let changes = entry.command().map(|body| history::newest_first(index, body));
                 if !changes.into_iter().flatten().all(|change| visit(Ok(change))) {
                     return Ok(());
                 }

@@ -49,6 +49,7 @@
 //! | `replaying` | applying entries to a downloaded backup |
 //! | `tail` | the end of the archives, for a node that may have lost the end of its log |
 //! | `history`, `verify` | the commands of these names |
+//! | `history_answers` | the pages of the history that a node sends |
 //! | `inventory` | the list that `quorlite backups` prints |
 //! | `emptiness` | telling an empty bucket from one that refuses |
 //! | `error` | why no state is fetched |
@@ -71,6 +72,7 @@ mod fetch;
 pub(crate) mod file_mark;
 pub(crate) mod hidden_sidecar;
 mod history;
+mod history_answers;
 pub(crate) mod index;
 mod inventory;
 pub(crate) mod label;
@@ -107,6 +109,7 @@ pub(crate) use descent::next_alive_at;
 pub(crate) use downloads::Downloads;
 pub(crate) use error::FetchError;
 pub(crate) use fetch::{BackupCandidates, FetchedBackup};
+pub(crate) use history_answers::{ArchiveAnswer, HistoryAnswer, LockedEntries};
 pub(crate) use inventory::{backups_hint, inventory};
 pub(crate) use listing::BackupListing;
 pub(crate) use location::{TARGETS_MAX, TargetLocation, parse_targets};

@@ -1,14 +1,11 @@
 //! Searches the history for the write that `revert last` means.
 
-use serde_json::Value;
-
 use super::candidates::{FoundWrite, WriteCandidates};
 use super::refusal::{RevertFailure, RevertRefusal};
 use super::report::RevertReport;
-use super::requests::{self, is_idle, kind_of, line_of, sql_of, target_of};
-use super::source::HistoryPage;
+use super::requests::{self, is_idle, kind_of, line_of, target_of};
 use super::sql::RevertTarget;
-use crate::command::history::{LOAD, has_changed, is_no_op, is_partial};
+use crate::command::history::{HistoryPage, LOAD, LoggedStatement, is_no_op, is_partial};
 use crate::command::sender::SenderMark;
 use crate::db::lexer;
 use crate::restore::local_time;
@@ -58,7 +55,7 @@ impl LastWrite {
         while last > 0 && searched < SEARCHED_MAX {
             let (mut changes, next, has_more) = page(last).map_err(RevertFailure::Host)?;
             changes.reverse();
-            let mut entries = changes.chunk_by(|one, other| one["entry"] == other["entry"]).rev();
+            let mut entries = changes.chunk_by(|one, other| one.entry == other.entry).rev();
             if !entries.all(|entry| self.note_entry(entry)) || !has_more {
                 break;
             }
@@ -69,45 +66,45 @@ impl LastWrite {
     }
 
     /// Returns whether older entries matter.
-    fn note_entry(&mut self, statements: &[Value]) -> bool {
+    fn note_entry(&mut self, statements: &[LoggedStatement]) -> bool {
         self.unrelated += statements.len();
-        let all = statements.chunk_by(requests::is_same_request);
+        let all = statements.chunk_by(LoggedStatement::is_of_same_request);
         let is_shared = all.clone().filter(|it| !is_idle(it, true)).count() > 1;
         all.rev().for_each(|request| self.note_request(request, is_shared));
-        sql_of(&statements[0]) != LOAD
+        statements[0].sql != LOAD
             && (self.candidates.own.is_none() || self.unrelated < UNRELATED_MAX)
     }
 
-    fn note_request(&mut self, request: &[Value], is_shared: bool) {
+    fn note_request(&mut self, request: &[LoggedStatement], is_shared: bool) {
         let (first, target) = (&request[0], target_of(request));
-        let is_unchanged = !has_changed(first) || is_idle(request, true) || is_upkeep(request);
-        let reverted = RevertTarget::of_comment(sql_of(first)).map(|it| it.0);
+        let is_unchanged = first.is_unchanged || is_idle(request, true) || is_upkeep(request);
+        let reverted = RevertTarget::of_comment(&first.sql).map(|it| it.0);
         if !is_unchanged && self.reverted_by(target).is_none() {
             self.reverts.extend(reverted.map(|it| (it, target.last)));
         }
-        let users = self.user.as_deref().zip(first["user"].as_str());
+        let users = self.user.as_deref().zip(first.user.as_deref());
         if users.is_some_and(|(own, other)| own != other) || requests::is_of_locks(request) {
             return;
         }
         let found = FoundWrite {
             target: if is_shared { target } else { RevertTarget { request: None, ..target } },
-            time: first["unix_ms"].as_i64().unwrap_or(0),
+            time: first.unix_ms,
             line: line_of(request).replace('\n', " "),
             kind: kind_of(request),
             reverted,
-            mark: first["sender"]
-                .as_str()
+            mark: first
+                .sender
+                .as_deref()
                 .and_then(SenderMark::parse)
                 .map(|it| it.with_jobs(&self.jobs)),
-            has_callers_name: users.is_some() || self.user.is_none() && first["by_client"] == true,
+            has_callers_name: users.is_some() || self.user.is_none() && first.is_by_client,
         };
         if self.candidates.nearness(&found).is_some() {
             self.unrelated = 0;
         }
         // A trigger may have worked for a request that has counted no row. That is known only if
         // it is the only writer of its entry.
-        let is_uncounted =
-            is_shared && request.iter().all(|it| it["failed"] == true || is_no_op(it));
+        let is_uncounted = is_shared && request.iter().all(|it| it.has_failed || is_no_op(it));
         match (is_unchanged, is_uncounted) {
             (false, false) => self.candidates.note(&found),
             _ if !self.candidates.may_be_own(&found) => {}
@@ -153,13 +150,13 @@ impl LastWrite {
 }
 
 /// Whether a request changes pages, but no row and no definition.
-fn is_upkeep(request: &[Value]) -> bool {
+fn is_upkeep(request: &[LoggedStatement]) -> bool {
     request.iter().all(|statement| {
-        let mut tokens = lexer::non_blank(sql_of(statement));
+        let mut tokens = lexer::non_blank(&statement.sql);
         let verbs = ["vacuum", "analyze", "reindex"];
         tokens.next().is_some_and(|first| verbs.iter().any(|it| first.is_word(it)))
             && tokens.skip_while(|it| !it.is_sign(";")).all(|it| it.is_sign(";"))
-            && !is_partial(sql_of(statement))
+            && !is_partial(&statement.sql)
     })
 }
 
@@ -177,6 +174,7 @@ mod tests {
         };
         let lock = json!({ "entry": 8, "user": "ann", "sql": "DELETE FROM quorlite_locks" });
         let all = vec![lock, request(3, "ann", 0), request(2, "app", 1), request(1, "ann", 1)];
+        let all: Vec<LoggedStatement> = serde_json::from_value(all.into()).unwrap();
         let find = |user: &str| {
             let mut report = RevertReport::default();
             let page = |_| Ok::<_, ()>((all.clone(), 6, false));

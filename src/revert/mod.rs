@@ -29,7 +29,7 @@ pub(crate) use crate::storage::checked_file::CheckedFile;
 pub(crate) use last_write::LastWrite;
 pub(crate) use refusal::{RefusalKind, RevertFailure, RevertRefusal};
 pub(crate) use report::RevertReport;
-pub(crate) use source::{HistoryPage, HostResult, RevertHost, RevertSource};
+pub(crate) use source::{HostResult, RevertHost, RevertSource};
 pub(crate) use sql::{
     DoubtCounts, ReusedParents, RevertDoubts, RevertError, RevertOptions, RevertPlan, RevertTarget,
     list_statements, tables_with_same_rows,

@@ -2,16 +2,14 @@
 
 use std::path::PathBuf;
 
-use serde_json::Value;
-
-use super::requests::sql_of;
 use super::source::{HostResult, RevertHost, RevertSource};
 use super::sql::{RevertError, RevertPlan, RevertTarget};
+use crate::command::history::LoggedStatement;
 
 pub(super) struct RevertRehearsal {
     pub(super) target: RevertTarget,
     /// The statements of the same entry that came after the request, the newest first.
-    pub(super) following: Vec<Value>,
+    pub(super) following: Vec<LoggedStatement>,
     /// The file in which later statements run again.
     pub(super) scratch: PathBuf,
     pub(super) script: PathBuf,
@@ -77,7 +75,7 @@ impl RevertRehearsal {
                 if counts {
                     note(&change);
                 }
-                counts |= sql_of(&change).starts_with(&comment);
+                counts |= change.sql.starts_with(&comment);
             })?;
             following.iter().for_each(note);
             Ok(())

@@ -9,7 +9,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use serde_json::{Value, json};
 
 use super::sql::RevertTarget;
-use crate::command::history::is_bookkeeping;
+use crate::command::history::{LoggedStatement, is_bookkeeping};
 use crate::db::lexer::{self, Kind};
 use crate::db::locks;
 use crate::db::part::own_comment;
@@ -21,7 +21,7 @@ const CHARACTERS_MAX: usize = 100;
 /// The requests of an entry, or one of each kind in a range.
 #[derive(Default)]
 pub(crate) struct RevertedRequests {
-    requests: Vec<Vec<Value>>,
+    requests: Vec<Vec<LoggedStatement>>,
     /// For a range: what each of `requests` stands for.
     repeats: Vec<RequestRepeats>,
     /// The requests of a range that are of further kinds.
@@ -36,17 +36,18 @@ struct RequestRepeats {
 
 impl RevertedRequests {
     /// Leaves out the requests that are [`is_idle`].
-    pub(super) fn of_entry(mut requests: Vec<Vec<Value>>, may_hide_changes: bool) -> Self {
+    pub(super) fn of_entry(
+        mut requests: Vec<Vec<LoggedStatement>>,
+        may_hide_changes: bool,
+    ) -> Self {
         requests.retain(|request| !is_idle(request, may_hide_changes));
         Self { requests, ..Self::default() }
     }
 
     /// Counts a request of a range. The newest must come first. One that changed nothing counts
     /// too: it may have set a value that the revert sets back.
-    pub(super) fn count(&mut self, request: Vec<Value>, may_hide_changes: bool) {
-        if is_idle(&request, may_hide_changes)
-            || is_of_locks(&request) && request[0]["unchanged"] == true
-        {
+    pub(super) fn count(&mut self, request: Vec<LoggedStatement>, may_hide_changes: bool) {
+        if is_idle(&request, may_hide_changes) || is_of_locks(&request) && request[0].is_unchanged {
             return;
         }
         let (kind, entry) = (kind_of(&request), target_of(&request).first);
@@ -66,7 +67,10 @@ impl RevertedRequests {
     }
 
     pub(super) fn to_json(&self) -> Value {
-        let mut all = json!(self.requests);
+        let describe =
+            |it: &LoggedStatement| if it.is_gap() { json!({ "sql": it.sql }) } else { json!(it) };
+        let request = |all: &Vec<_>| all.iter().map(describe).collect::<Value>();
+        let mut all: Value = self.requests.iter().map(request).collect();
         for (place, repeats) in self.repeats.iter().enumerate() {
             all[place][0]["times"] = json!(repeats.count);
         }
@@ -74,9 +78,9 @@ impl RevertedRequests {
     }
 
     /// The numbers of those that [`Self::lines`] shows. A request that is alone has none.
-    pub(crate) fn numbers(&self) -> Value {
+    pub(crate) fn numbers(&self) -> Vec<Option<usize>> {
         let named = if self.repeats.is_empty() { NAMED_MAX } else { 0 };
-        self.requests.iter().take(named).map(|all| all[0]["request"].clone()).collect()
+        self.requests.iter().take(named).map(|all| all[0].request).collect()
     }
 
     /// One indented line for each request.
@@ -103,29 +107,29 @@ impl RevertedRequests {
 /// Whether a request has only read, or was undone. One that matched no row is not idle: it may be
 /// the one that the user means. A trigger can keep work of a statement that failed, so the caller
 /// says whether the schema `may_hide_changes`.
-pub(super) fn is_idle(request: &[Value], may_hide_changes: bool) -> bool {
+pub(super) fn is_idle(request: &[LoggedStatement], may_hide_changes: bool) -> bool {
     request.iter().all(|statement| {
-        let sql = sql_of(statement).trim().to_ascii_lowercase();
-        let is_undone = statement["failed"] == true && !sql.contains("fail");
+        let sql = statement.sql.trim().to_ascii_lowercase();
+        let is_undone = statement.has_failed && !sql.contains("fail");
         let counts_none = !may_hide_changes && is_undone;
         // The outcome of a text is that of its last statement.
         let is_single = !sql.trim_end_matches(';').contains(';');
-        statement["rolled_back"] == true
+        statement.is_rolled_back
             || is_bookkeeping(statement)
             || (is_single && (counts_none || sql.starts_with("select")))
     })
 }
 
-pub(super) fn is_of_locks(request: &[Value]) -> bool {
-    request.iter().all(|statement| locks::is_lock_sql(sql_of(statement)))
+pub(super) fn is_of_locks(request: &[LoggedStatement]) -> bool {
+    request.iter().all(|statement| locks::is_lock_sql(&statement.sql))
 }
 
 /// The same for requests of one sender whose statements differ only in their values and number.
-pub(super) fn kind_of(request: &[Value]) -> u64 {
-    let shape = |statement: &Value| {
+pub(super) fn kind_of(request: &[LoggedStatement]) -> u64 {
+    let shape = |statement: &LoggedStatement| {
         let mut hasher = DefaultHasher::new();
-        (statement["user"].as_str(), statement["by_client"].as_bool()).hash(&mut hasher);
-        let mut tokens = lexer::non_blank(sql_of(statement)).peekable();
+        (statement.user.as_deref(), statement.is_by_client).hash(&mut hasher);
+        let mut tokens = lexer::non_blank(&statement.sql).peekable();
         let mut follows_operand = false;
         while let Some(token) = tokens.next() {
             let is_value = matches!(token.kind, Kind::Text | Kind::Value)
@@ -142,23 +146,19 @@ pub(super) fn kind_of(request: &[Value]) -> u64 {
     request.iter().map(shape).collect::<BTreeSet<_>>().into_iter().fold(0, u64::wrapping_add)
 }
 
-pub(super) fn is_same_request(one: &Value, other: &Value) -> bool {
-    one["entry"] == other["entry"] && one["request"] == other["request"]
-}
-
 /// The request must have a statement.
-pub(super) fn target_of(request: &[Value]) -> RevertTarget {
-    let number = request[0]["request"].as_u64().and_then(|it| it.try_into().ok());
-    RevertTarget::entry(request[0]["entry"].as_u64().unwrap_or(0), number)
+pub(super) fn target_of(request: &[LoggedStatement]) -> RevertTarget {
+    RevertTarget::entry(request[0].entry, request[0].request)
 }
 
 /// The beginning of a request, and its user.
-pub(super) fn line_of(request: &[Value]) -> String {
+pub(super) fn line_of(request: &[LoggedStatement]) -> String {
     let texts = request.iter().filter(|one| !is_bookkeeping(one)).map(|one| {
-        let sql = sql_of(one).trim_end().trim_end_matches(';');
-        match &one["parameters"] {
-            all @ Value::Array(values) if !values.is_empty() => format!("{sql} {all}"),
-            _ => own_comment(sql).unwrap_or(sql).to_owned(),
+        let sql = one.sql.trim_end().trim_end_matches(';');
+        if one.parameters.is_empty() {
+            own_comment(sql).unwrap_or(sql).to_owned()
+        } else {
+            format!("{sql} {}", one.parameters_text())
         }
     });
     let text = texts.collect::<Vec<_>>().join("; ");
@@ -166,14 +166,10 @@ pub(super) fn line_of(request: &[Value]) -> String {
     if let Some((end, _)) = text.char_indices().nth(CHARACTERS_MAX) {
         text.replace_range(end.., "...");
     }
-    match request.first().and_then(|first| first["user"].as_str()) {
+    match request.first().and_then(|first| first.user.as_deref()) {
         Some(user) => format!("{text} (by {user})"),
         None => text,
     }
-}
-
-pub(super) fn sql_of(statement: &Value) -> &str {
-    statement["sql"].as_str().unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -184,8 +180,8 @@ mod tests {
     fn only_requests_that_may_have_changed_data_share_an_entry() {
         let shares = |other: Value, may_hide_changes| {
             let mistake = json!({ "sql": "DELETE FROM t", "rows": 9 });
-            RevertedRequests::of_entry(vec![vec![mistake], vec![other]], may_hide_changes)
-                .is_shared()
+            let requests = serde_json::from_value(json!([[mistake], [other]])).unwrap();
+            RevertedRequests::of_entry(requests, may_hide_changes).is_shared()
         };
         assert!(shares(json!({ "sql": "INSERT INTO u VALUES(1)", "rows": 1 }), false));
         assert!(shares(json!({ "sql": "DROP TABLE u", "rows": null }), false));

@@ -3,11 +3,10 @@
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
-use serde_json::{Value, json};
-
 use super::refusal::{RevertFailure, RevertRefusal};
 use super::sql::{RevertTarget, SharedEntry};
-use crate::command::{Command, Work, history};
+use crate::command::history::{self, HistoryPage, LoggedStatement};
+use crate::command::{Command, Work};
 use crate::compare::Comparison;
 use crate::db::past::{LocalPast, PastKind};
 use crate::db::virtual_file::{self, ScratchCopy, VirtualDatabase};
@@ -42,9 +41,6 @@ pub(crate) trait RevertHost {
 }
 
 pub(crate) type HostResult<T, H> = Result<T, RevertFailure<<H as RevertHost>::Error>>;
-
-/// A node's history from an entry backwards, the entry before that, and whether the log has it.
-pub(crate) type HistoryPage = (Vec<Value>, u64, bool);
 
 /// Where the past comes from.
 pub(crate) struct RevertSource {
@@ -224,7 +220,8 @@ impl RevertSource {
             PastRecords::Local { past, .. } => {
                 let found = past.entry(entry)?;
                 let (stamp, foreign_keys) = (found.stamp, found.foreign_keys);
-                Ok(SharedEntry { requests: found.requests(), stamp, foreign_keys })
+                let requests = found.requests().into_iter().map(history::from_json).collect();
+                Ok(SharedEntry { requests, stamp, foreign_keys })
             }
             PastRecords::Archive(archive) => Ok(archived_requests(archive, entry)?),
         }
@@ -236,14 +233,17 @@ impl RevertSource {
         &self,
         (after, up_to): (u64, u64),
         host: &mut H,
-        visit: &mut dyn FnMut(Value),
+        visit: &mut dyn FnMut(LoggedStatement),
     ) -> HostResult<(), H> {
         let archive = match &self.records {
             PastRecords::Local { past, .. } => {
                 for step in past.walk(after, up_to.min(past.newest().entry).min(self.end))? {
                     let entry = step?.entry;
                     if !self.undone.iter().any(|it| it.contains(&entry.id.index)) {
-                        entry.requests().into_iter().flatten().rev().for_each(&mut *visit);
+                        history::from_json(entry.requests().concat())
+                            .into_iter()
+                            .rev()
+                            .for_each(&mut *visit);
                     }
                 }
                 return Ok(());
@@ -252,9 +252,9 @@ impl RevertSource {
         };
         let log = NodeLog::read(after, up_to, host, visit)?;
         if log.forgotten > 0 {
-            archive.statements_from(Some(log.forgotten), &mut |change| {
-                let change = change.unwrap_or_else(|_| json!({ "sql": history::TRUNCATED }));
-                let is_later = change["entry"].as_u64().is_none_or(|at| at > after);
+            archive.visit_statements(Some(log.forgotten), &mut |change| {
+                let change = change.unwrap_or_else(|_| LoggedStatement::gap());
+                let is_later = change.is_gap() || change.entry > after;
                 if is_later {
                     visit(change);
                 }
@@ -293,15 +293,15 @@ impl NodeLog {
         known: u64,
         mut last: u64,
         host: &mut H,
-        visit: &mut dyn FnMut(Value),
+        visit: &mut dyn FnMut(LoggedStatement),
     ) -> HostResult<Self, H> {
         let mut log = Self::default();
         loop {
             let (changes, next, has_more) = host.page(last).map_err(RevertFailure::Host)?;
             for change in changes {
-                let at = change["entry"].as_u64().unwrap_or(0);
+                let at = change.entry;
                 log.newest = log.newest.max(at);
-                if change["sql"] == history::LOAD {
+                if change.sql == history::LOAD {
                     log.loads.push(at);
                 }
                 if at > known {
@@ -351,6 +351,6 @@ fn archived_requests(archive: &Archive, entry: u64) -> Result<SharedEntry, Archi
         return Ok(SharedEntry::default());
     };
     let foreign_keys = matches!(command.work, Work::Pages(pages) if pages.foreign_keys);
-    let (requests, stamp) = (history::by_request(entry, body), command.stamp);
+    let (requests, stamp) = (history::requests(entry, body), command.stamp);
     Ok(SharedEntry { requests, stamp, foreign_keys })
 }

@@ -2,14 +2,15 @@
 
 use std::io::Write as _;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::refusal::{RevertFailure, RevertRefusal};
 use super::rehearsal::RevertRehearsal;
 use super::report::RevertReport;
-use super::requests::{RevertedRequests, is_same_request};
+use super::requests::RevertedRequests;
 use super::source::{HostResult, RevertHost, RevertSource};
 use super::sql::{RevertDoubts, RevertError, RevertOptions, RevertPlan, RevertTarget};
+use crate::command::history::LoggedStatement;
 use crate::compare::report as differences;
 use crate::db::virtual_file::ScratchCopy;
 
@@ -292,11 +293,11 @@ fn requests_of_range<H: RevertHost>(
     host: &mut H,
 ) -> HostResult<RevertedRequests, H> {
     let (mut all, mut backwards) = (RevertedRequests::default(), Vec::new());
-    let mut count = |request: &mut Vec<Value>| {
+    let mut count = |request: &mut Vec<LoggedStatement>| {
         all.count(request.drain(..).rev().collect(), may_hide_changes);
     };
     source.visit((target.first - 1, target.last), host, &mut |change| {
-        if backwards.last().is_some_and(|later| !is_same_request(later, &change)) {
+        if backwards.last().is_some_and(|later| !change.is_of_same_request(later)) {
             count(&mut backwards);
         }
         doubts.note_own(&change);

@@ -3,7 +3,7 @@
 //! `/db/history` reads the log and the local past. `/db/archive` begins with those of the leader,
 //! because the archive may not have the newest writes yet, and goes on in the archive.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::newest;
 use super::source::{self, LOCKED, NO_PAST};
@@ -13,8 +13,8 @@ use crate::api::encode::reply;
 use crate::api::params::QueryFlag;
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::backup::Board;
-use crate::command::history::{self, is_partial};
-use crate::restore::{Archive, ArchiveError, Point};
+use crate::command::history::{self, LoggedStatement, is_partial};
+use crate::restore::{Archive, ArchiveAnswer, ArchiveError, HistoryAnswer, LockedEntries, Point};
 use crate::util::stop::Stop;
 
 /// A page ends with the entry that gives it this many statements.
@@ -50,7 +50,7 @@ pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let mut locked = None;
     let goes_on = last > 0 && page.next.is_none();
     if goes_on && let Some(archive) = &archive {
-        let read = archive.statements_from(Some(last), &mut |change| match change {
+        let read = archive.visit_statements(Some(last), &mut |change| match change {
             Ok(change) => page.take(change),
             Err(why) => {
                 gaps.push(why);
@@ -59,7 +59,9 @@ pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
         });
         match read {
             // A client that has the key still learns whose timeline this is.
-            Err(ArchiveError::Locked(_)) => locked = Some(json!({ "entry": last, "why": LOCKED })),
+            Err(ArchiveError::Locked(_)) => {
+                locked = Some(LockedEntries { entry: last, why: LOCKED.to_owned() });
+            }
             Err(why) if call.node.past_reach().is_some() => gaps.push(why.to_string()),
             read => read?,
         }
@@ -69,25 +71,25 @@ pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let local = call.node.past_reach().map(Point::from);
     let oldest = archive.iter().map(Archive::first).chain(local).min_by_key(|it| it.entry);
     let timelines = board.map(Board::timelines).unwrap_or_default();
-    let listed = json!({
-        "changes": page.changes,
-        "next": page.next,
-        "gaps": gaps,
-        "oldest": oldest.map(Point::to_json),
-        "local_oldest": local.map(Point::to_json),
-        "timeline": timelines.first(),
-        "timelines": timelines,
-        "locked": locked,
-        "clock": archive.as_ref().map(Archive::clock_record),
-    });
-    Ok(call.served(call.json(&listed)))
+    let listed = ArchiveAnswer {
+        changes: page.changes,
+        next: page.next,
+        gaps,
+        oldest,
+        local_oldest: local,
+        timeline: timelines.first().cloned(),
+        timelines,
+        locked,
+        clock: archive.as_ref().map(Archive::clock_record).cloned(),
+    };
+    Ok(call.served(call.json(&json!(listed))))
 }
 
 #[derive(Default)]
 struct ChangesPage {
     /// Words in lower case. A statement must hold each of them.
     wanted: String,
-    changes: Vec<Value>,
+    changes: Vec<LoggedStatement>,
     searched: usize,
     repeats: history::RepeatFilter,
     /// The entry of the last statement.
@@ -98,8 +100,8 @@ struct ChangesPage {
 
 impl ChangesPage {
     /// Lists a statement if it is wanted. Returns false if it belongs to the next page.
-    fn take(&mut self, mut change: Value) -> bool {
-        let entry = change["entry"].as_u64();
+    fn take(&mut self, change: LoggedStatement) -> bool {
+        let entry = Some(change.entry);
         let is_full = self.changes.len() >= LISTED_MAX || self.searched >= SEARCHED_MAX;
         if is_full && entry != self.entry {
             self.next = entry;
@@ -109,11 +111,10 @@ impl ChangesPage {
         if self.repeats.has_seen(&change) {
             return true;
         }
-        // As text, a 64-bit integer survives the JSON parser of a browser.
-        change["parameters"] = json!(change["parameters"].to_string());
-        let texts = ["sql", "parameters", "user"].map(|key| change[key].as_str().unwrap_or(""));
-        let text = texts.join(" ").to_lowercase();
-        if self.wanted.split_whitespace().all(|word| text.contains(word)) || is_partial(texts[0]) {
+        let user = change.user.as_deref().unwrap_or_default();
+        let text = [change.sql.as_str(), &change.parameters_text(), user].join(" ").to_lowercase();
+        if self.wanted.split_whitespace().all(|word| text.contains(word)) || is_partial(&change.sql)
+        {
             self.changes.push(change);
         }
         true
@@ -128,11 +129,13 @@ pub(in crate::api) fn history(call: &mut RouteCall<'_, '_>) -> RouteResult {
     newest::ensure(call)?;
     let last = if call.params.index == 0 { u64::MAX } else { call.params.index };
     let (changes, next, has_more) = source::page(call.api, last)?;
-    let more = has_more && next > 0;
-    let mut page =
-        json!({ "changes": changes, "next": next, "more": more, "lists_unchanged": true });
-    if call.has(QueryFlag::Clock) {
-        page["clock"] = json!(call.node.past().and_then(|past| past.clock_record()).ok());
-    }
-    Ok(call.served(reply::with_unapplied(call.json(&page), call.node.unapplied())))
+    let clock = || call.node.past().and_then(|past| past.clock_record()).ok();
+    let page = HistoryAnswer {
+        changes,
+        next,
+        has_more: has_more && next > 0,
+        lists_unchanged: true,
+        clock: call.has(QueryFlag::Clock).then(clock),
+    };
+    Ok(call.served(reply::with_unapplied(call.json(&json!(page)), call.node.unapplied())))
 }

@@ -17,6 +17,7 @@ use crate::api::params::{Params, QueryFlag};
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::api::scratch;
 use crate::api::sql::sender::{last_write, recorded_sender, writing_user};
+use crate::command::history::HistoryPage;
 use crate::compare::{Counts, DiffError, Difference};
 use crate::db::outcome::StatementResult;
 use crate::db::running::{self, RunningWork};
@@ -27,8 +28,8 @@ use crate::os;
 use crate::os::fs::{self, File};
 use crate::restore::{Archive, Moment};
 use crate::revert::{
-    CheckedFile, HistoryPage, PlannedRevert, RefusalKind, RevertError, RevertFailure, RevertHost,
-    RevertOptions, RevertRefusal, RevertReport, RevertSource, RevertTarget,
+    CheckedFile, PlannedRevert, RefusalKind, RevertError, RevertFailure, RevertHost, RevertOptions,
+    RevertRefusal, RevertReport, RevertSource, RevertTarget,
 };
 use crate::util::stop::Stop;
 use crate::util::streams;
@@ -284,7 +285,7 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
     type Error = ApiError;
 
     fn page(&mut self, last: u64) -> Result<HistoryPage, ApiError> {
-        self.call.node.history(last).map_err(ApiError::NotDone)
+        self.call.node.history_page(last).map_err(ApiError::NotDone)
     }
 
     fn rebuild(&mut self, archive: &Archive, entry: u64) -> Result<ScratchCopy, ApiError> {

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use serde_json::Value;
-
 use super::borrowing::{self, OtherPasts};
 use crate::api::Api;
 use crate::api::call::RouteCall;
@@ -11,7 +9,7 @@ use crate::api::encode::errors::ApiError;
 use crate::api::params::QueryFlag;
 use crate::api::scratch::{self, RebuiltState, ScratchGuard, ScratchSource};
 use crate::backup::Board;
-use crate::command::history;
+use crate::command::history::{self, HistoryPage};
 use crate::db::past::{LocalPast, PastError};
 use crate::db::state_pages::StatePages;
 use crate::db::upload::Room;
@@ -129,9 +127,9 @@ pub(super) fn open(call: &RouteCall<'_, '_>, moment: Moment) -> Result<OpenState
     Ok(OpenState { database: EarlierState { path, entry, tag }, point, keeper, turn })
 }
 
-/// Like `Handle::history`. A leader goes on in the past of a member that reaches further back.
-pub(in crate::api) fn page(api: &Api, last: u64) -> Result<(Vec<Value>, u64, bool), ApiError> {
-    let read = || api.node.history(last).map_err(ApiError::InResults);
+/// Like `Handle::history_page`. A leader goes on in the past of a member that reaches further back.
+pub(in crate::api) fn page(api: &Api, last: u64) -> Result<HistoryPage, ApiError> {
+    let read = || api.node.history_page(last).map_err(ApiError::InResults);
     let page @ (_, next, has_more) = read()?;
     if has_more || next == 0 || !api.node.is_leader() {
         return Ok(page);
@@ -324,7 +322,7 @@ fn find_or_build(
 fn was_idle(api: &Api, entry: u64, time: i64) -> bool {
     let (mut last, mut is_in_log) = (u64::MAX, true);
     while is_in_log && last > entry {
-        let Ok((changes, next, has_more)) = api.node.history(last) else { return false };
+        let Ok((changes, next, has_more)) = api.node.history_page(last) else { return false };
         if changes.iter().any(|change| history::is_between(change, entry, time)) {
             return false;
         }

@@ -18,7 +18,7 @@ use crate::client::interrupt::TempPath;
 use crate::client::local::{LocalDatabase, OnBrokenIndex};
 use crate::client::session::Session;
 use crate::client::{inspect, live_cluster};
-use crate::restore::{Moment, Point};
+use crate::restore::{ArchiveAnswer, Moment, Point};
 
 /// A past state, and who has it.
 pub(in crate::client) enum FoundState {
@@ -48,9 +48,9 @@ impl FoundState {
             };
         }
         let archive = origin.open(moment, session).map_err(|mut failure| {
-            if session.client.fetch("db/archive?index=1&no_archive").is_ok_and(|page| {
-                Point::from_json(&page["local_oldest"]).is_some_and(|it| it.reaches(moment))
-            }) {
+            let page = live_cluster::page("db/archive?index=1&no_archive", &mut session.client);
+            let oldest = page.ok().and_then(|page: ArchiveAnswer| page.local_oldest);
+            if oldest.is_some_and(|it| it.reaches(moment)) {
                 failure.text += &format!(". To use the node's own past, unset {ARCHIVE_VARIABLE}");
             }
             failure

@@ -4,8 +4,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Once;
 use std::time::Duration;
 
-use serde_json::Value;
-
 use super::of_cluster::unnamed;
 use super::state::PastState;
 use super::targets::{ARCHIVE_VARIABLE, config_file, targets};
@@ -14,6 +12,7 @@ use crate::client::history::warn_of_shared_entry;
 use crate::client::session::Session;
 use crate::client::terminal::warn;
 use crate::client::{live_cluster, private_folder};
+use crate::command::history::LoggedStatement;
 use crate::os;
 use crate::restore::{Archive, ArchiveError, ArchiveSet, Moment, TargetLocation, TimelineOptions};
 use crate::util::advice::{Advice, advice, shell_word};
@@ -255,10 +254,10 @@ fn command_line() -> String {
 }
 
 /// The statements of one entry, as far as the archive has them.
-fn changes_of(archive: &Archive, entry: u64) -> Result<Vec<Value>, ArchiveError> {
+fn changes_of(archive: &Archive, entry: u64) -> Result<Vec<LoggedStatement>, ArchiveError> {
     let mut changes = Vec::new();
-    let read = archive.statements_from(Some(entry), &mut |change| {
-        let own = change.ok().filter(|change| change["entry"] == entry);
+    let read = archive.visit_statements(Some(entry), &mut |change| {
+        let own = change.ok().filter(|change| change.entry == entry);
         own.map(|change| changes.push(change)).is_some()
     });
     // The entry may be the first under a newer key. The state before it does not need that key.

@@ -36,9 +36,9 @@ impl PastState {
         let client = &mut session.client;
         let why = match live_cluster::archive_page(self.unarchived.unwrap_or(1), client) {
             Ok(page) if live_cluster::writes_timeline(&page, &self.archive) => {
-                let changes = page["changes"].as_array().into_iter().flatten();
-                let left_out = changes.filter(|change| change["entry"].as_u64() == self.unarchived);
-                warn_of_shared_entry(&left_out.cloned().collect::<Vec<_>>());
+                let mut left_out = page.changes;
+                left_out.retain(|change| Some(change.entry) == self.unarchived);
+                warn_of_shared_entry(&left_out);
                 return Ok(());
             }
             Err(failure) if failure.status == Status::Unreachable => return Err(failure),

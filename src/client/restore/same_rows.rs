@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::json;
 
 use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
+use crate::client::live_cluster;
 use crate::client::session::Session;
 use crate::db::part::own_comment;
 use crate::restore::Point;
@@ -68,10 +69,9 @@ impl<'s> SameRows<'s> {
     pub(super) fn overtaken(mut self, session: &mut Session) -> Option<String> {
         self.tables.retain(|name| !self.restored.iter().any(|it| it.eq_ignore_ascii_case(name)));
         self.tables.first().or(self.reused.keys().next())?;
-        let page = session.client.fetch("db/history?leader").unwrap_or_default();
-        let mut changes = page["changes"].as_array().into_iter().flatten();
-        let own = changes.find(|it| it["sql"].as_str().and_then(own_comment).is_some());
-        let end = own.and_then(|it| it["entry"].as_u64()).unwrap_or(0);
+        let changes = live_cluster::history_page(0, &mut session.client).map(|page| page.changes);
+        let own = changes.iter().flatten().find(|it| own_comment(&it.sql).is_some());
+        let end = own.map_or(0, |it| it.entry);
         let now = Self::ask_until(self.since, self.restored, end, session);
         self.differs_from(&now)
     }

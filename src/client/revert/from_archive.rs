@@ -6,8 +6,6 @@
 
 use std::path::{Path, PathBuf};
 
-use serde_json::Value;
-
 use super::conflicts_file::ConflictsFile;
 use super::dialogue::RevertDialogue;
 use crate::client::connection::SideEffect;
@@ -15,20 +13,22 @@ use crate::client::failure::Failure;
 use crate::client::input::CheckedInput;
 use crate::client::inspect;
 use crate::client::interrupt::TempPath;
+use crate::client::live_cluster;
 use crate::client::local::LocalDatabase;
 use crate::client::point_in_time::{ASK_EVERY, ArchiveOptions, WAIT_MAX};
 use crate::client::restore::upload;
 use crate::client::results::ResponseBody;
 use crate::client::session::Session;
 use crate::client::terminal::warn;
+use crate::command::history::HistoryPage;
 use crate::compare::DiffError;
 use crate::db::rehearse;
 use crate::db::virtual_file::ScratchCopy;
 use crate::os;
 use crate::restore::{Archive, Moment};
 use crate::revert::{
-    HistoryPage, HostResult, PlannedRevert, RevertError, RevertFailure, RevertHost, RevertRefusal,
-    RevertSource, RevertTarget,
+    HostResult, PlannedRevert, RevertError, RevertFailure, RevertHost, RevertRefusal, RevertSource,
+    RevertTarget,
 };
 use crate::storage::checked_file::CheckedFile;
 
@@ -87,7 +87,7 @@ impl LocalRevertFiles<'_> {
             planned.check_unshared()?;
         }
         planned.rehearse(false, source, self, report)?;
-        if self.session.client.fetch("db/history?leader&index=1")?["lists_unchanged"] != true {
+        if !live_cluster::history_page(1, &mut self.session.client)?.lists_unchanged {
             warn(OLD_LEADER);
         }
         if !dialogue.agrees(self.session)? {
@@ -127,10 +127,8 @@ impl RevertHost for LocalRevertFiles<'_> {
 
     fn page(&mut self, last: u64) -> Result<HistoryPage, Failure> {
         let index = if last == u64::MAX { 0 } else { last };
-        let mut page = self.session.client.fetch(&format!("db/history?leader&index={index}"))?;
-        let changes = page.get_mut("changes").and_then(Value::as_array_mut).map(std::mem::take);
-        let changes = changes.ok_or_else(Failure::not_of_this_api)?;
-        Ok((changes, page["next"].as_u64().unwrap_or(0), page["more"] == true))
+        let page = live_cluster::history_page(index, &mut self.session.client)?;
+        Ok((page.changes, page.next, page.has_more))
     }
 
     /// Each state may come from another target.

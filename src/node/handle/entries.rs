@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{Handle, backups};
+use crate::command::Command;
+use crate::command::history::{self, HistoryPage};
 use crate::command::later_writes::LaterWrites;
-use crate::command::{Command, history};
 use crate::db::lineage::Lineage;
 use crate::db::past::PastError;
 use crate::node::requests::Content;
@@ -112,7 +113,7 @@ impl Handle {
         let applied = self.inner.shared.writer.applied();
         let (mut last, mut writes) = (applied, LaterWrites::default());
         for _ in 0..COUNTED_PAGES_MAX {
-            let Ok((changes, next, has_more)) = self.history(last) else { break };
+            let Ok((changes, next, has_more)) = self.history_page(last) else { break };
             writes.add(&changes);
             if writes.is_exact || !has_more {
                 break;
@@ -130,9 +131,9 @@ impl Handle {
             return None;
         }
         for _ in 0..COUNTED_PAGES_MAX {
-            let (changes, next, has_more) = self.history(last).ok()?;
-            if let Some(load) = changes.iter().find(|change| change["sql"] == history::LOAD) {
-                return (load["entry"].as_u64()? <= entry).then_some(sources);
+            let (changes, next, has_more) = self.history_page(last).ok()?;
+            if let Some(load) = changes.iter().find(|change| change.sql == history::LOAD) {
+                return (load.entry <= entry).then_some(sources);
             }
             if next <= entry || !has_more {
                 return (next <= entry).then_some(sources);
@@ -145,6 +146,12 @@ impl Handle {
     /// Lists changes from entry `last` backwards. Also returns the entry to continue at, and
     /// whether the log or the local past may still have it.
     pub fn history(&self, last: Index) -> Result<(Vec<Value>, Index, bool), String> {
+        let (changes, next, has_more) = self.history_page(last)?;
+        Ok((changes.iter().map(|it| json!(it)).collect(), next, has_more))
+    }
+
+    /// The statements that [`Self::history`] describes.
+    pub(crate) fn history_page(&self, last: Index) -> Result<HistoryPage, String> {
         let mut next = last.min(self.inner.shared.writer.applied());
         let mut changes = Vec::new();
         let (undo_log, mut older) = (self.undo_log(), None);
@@ -155,13 +162,13 @@ impl Handle {
             }
             match self.inner.log.read(next) {
                 Ok(entry) if entry.kind != EntryKind::Command => {}
-                Ok(entry) => changes.extend(history::changes(next, &entry.body)),
+                Ok(entry) => changes.extend(history::newest_first(next, &entry.body)),
                 Err(ReadError::Compacted { .. }) if undo_log.is_unwritten_at(next) => {
                     return Ok((changes, 0, false));
                 }
                 Err(ReadError::Compacted { .. }) => {
                     match older.get_or_insert_with(|| undo_log.changes(next)).next() {
-                        Some(Ok(found)) => changes.extend(found),
+                        Some(Ok(found)) => changes.extend(history::from_json(found)),
                         Some(Err(why @ PastError::Unavailable(_))) => return Err(why.to_string()),
                         Some(Err(_)) | None => return Ok((changes, next, false)),
                     }

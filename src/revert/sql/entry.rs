@@ -5,8 +5,6 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
-use serde_json::Value;
-
 use super::error::{LISTED_MAX, RENAMED, RevertConflict, RevertError};
 use super::hidden::{HiddenWrites, MatchedRows, ReplayCandidates, TableChanges};
 use super::later_rows::LaterRows;
@@ -15,6 +13,7 @@ use super::plan::RevertPlan;
 use super::reverted_entry::RevertedEntry;
 use super::script::{RevertOptions, RevertScript};
 use super::staging::TableShape;
+use crate::command::history::LoggedStatement;
 use crate::compare::schema::{FileSchema, SchemaObject, TableMigration};
 use crate::compare::{self, Change, Comparison, Difference};
 use crate::db::dump::RowStorage;
@@ -106,7 +105,7 @@ impl RevertPlan {
     pub(crate) fn read_later<E>(
         &mut self,
         scratch: &Path,
-        read: impl FnOnce(&mut dyn FnMut(&Value)) -> Result<(), E>,
+        read: impl FnOnce(&mut dyn FnMut(&LoggedStatement)) -> Result<(), E>,
     ) -> Result<Result<bool, RevertError>, E> {
         let Some(entry) = &mut self.entry else { return Ok(Ok(true)) };
         let own = entry.target();

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::later_writes::{KeyReuse, LaterWrites};
 use super::staging::{staged, values};
 use super::target::RevertTarget;
-use crate::command::history;
+use crate::command::history::{self, LoggedStatement};
 use crate::compare;
 use crate::compare::changed_rows::{Presence, RowFinder, RowKey, TableRows};
 use crate::compare::schema::{FileSchema, TableInfo};
@@ -242,7 +242,9 @@ impl TableHistory {
                 let [old, new] = [&schema, &newer].map(|it| it.triggers().map(|it| &it.object.sql));
                 self.has_other_triggers |= !old.eq(new);
             }
-            let effect = || EntryEffect::of(&entry.requests().concat(), &schema, name, &key);
+            let effect = || {
+                EntryEffect::of(&history::from_json(entry.requests().concat()), &schema, name, &key)
+            };
             let TableRows::Only(rows) = changed.of(name) else {
                 match effect() {
                     EntryEffect::AddsColumns => continue,
@@ -254,7 +256,7 @@ impl TableHistory {
             let has_updates = rows.iter().any(|row| matches!(row.presence, Presence::Both));
             let may_replace = has_updates
                 && effect() == EntryEffect::MayReplace
-                && !self.is_revert_within(&entry.requests().concat());
+                && !self.is_revert_within(&history::from_json(entry.requests().concat()));
             self.has_updates |= has_updates;
             for row in rows {
                 match row.presence {
@@ -273,9 +275,9 @@ impl TableHistory {
     }
 
     /// Such a revert replaces only the rows that the reverted entries have replaced.
-    fn is_revert_within(&self, changes: &[serde_json::Value]) -> bool {
+    fn is_revert_within(&self, changes: &[LoggedStatement]) -> bool {
         let [script] = changes else { return false };
-        let reverted = script["sql"].as_str().and_then(RevertTarget::of_comment);
+        let reverted = RevertTarget::of_comment(&script.sql);
         reverted.is_some_and(|(target, is_partial)| {
             !is_partial && target.request.is_none() && target.first > self.after
         })
@@ -303,8 +305,8 @@ enum EntryEffect {
 }
 
 impl EntryEffect {
-    fn of(changes: &[serde_json::Value], schema: &FileSchema, name: &str, key: &[String]) -> Self {
-        let texts = changes.iter().map(|change| change["sql"].as_str().unwrap_or_default());
+    fn of(changes: &[LoggedStatement], schema: &FileSchema, name: &str, key: &[String]) -> Self {
+        let texts = changes.iter().map(|change| change.sql.as_str());
         let reuse = |table| LaterWrites::of_entry(changes).reuse(table, key, &[schema]);
         if texts.clone().any(history::is_partial)
             || schema.find("table", name).map(reuse) != Some(KeyReuse::None)

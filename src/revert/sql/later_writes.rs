@@ -5,10 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value, json};
-
 use super::target::RevertTarget;
-use crate::command::history;
+use crate::command::history::{self, LoggedStatement};
 use crate::compare::schema::{
     FileSchema, Formula, SchemaObject, WriteStatement, WriteVerb, name_of,
 };
@@ -82,16 +80,19 @@ pub(super) struct AlterTable {
 
 /// The statements behind the cut of a long request, if the entry's summary shows that they have
 /// only written rows. Their values, their order and their number are unknown.
-pub(super) fn summarized(change: &Value) -> Option<Vec<Value>> {
-    let statement = |sql: &Value| {
-        let class = StatementClass::of(sql.as_str()?);
+pub(super) fn summarized(change: &LoggedStatement) -> Option<Vec<LoggedStatement>> {
+    let statement = |sql: &String| {
+        let class = StatementClass::of(sql);
         let is_idle = class.begins() || class.commits() || class == StatementClass::Query;
-        (is_idle || class.changes_rows()).then(|| {
-            let (entry, request) = (&change["entry"], &change["request"]);
-            json!({ "entry": entry, "request": request, "sql": sql, "summarized": true })
+        (is_idle || class.changes_rows()).then(|| LoggedStatement {
+            entry: change.entry,
+            request: change.request,
+            sql: sql.clone(),
+            is_summarized: true,
+            ..LoggedStatement::default()
         })
     };
-    change["rest"].as_array()?.iter().map(statement).collect()
+    change.rest.as_ref()?.iter().map(statement).collect()
 }
 
 impl KeyReuse {
@@ -155,7 +156,7 @@ impl TableWrites {
 
 impl LaterWrites {
     /// The statements of one entry alone, the oldest first.
-    pub(super) fn of_entry(changes: &[Value]) -> Self {
+    pub(super) fn of_entry(changes: &[LoggedStatement]) -> Self {
         let mut own = Self { is_whole: true, ..Self::default() };
         // Any revert among them then counts as one that has moved rows.
         let none = RevertTarget::entry(u64::MAX, None);
@@ -165,15 +166,15 @@ impl LaterWrites {
 
     /// Takes note of a statement after the entry `own`, as the history lists it. The newest must
     /// come first.
-    pub(super) fn note(&mut self, own: RevertTarget, change: &Value) {
-        let sql = change["sql"].as_str().unwrap_or_default();
+    pub(super) fn note(&mut self, own: RevertTarget, change: &LoggedStatement) {
+        let sql = change.sql.as_str();
         let mut tokens: Vec<_> = lexer::non_blank(sql).collect();
         tokens.pop_if(|token| token.is_sign(";"));
         let statements = tokens.rsplit(|token| token.is_sign(";"));
         // A text may have failed after its first statements.
         let is_single = statements.clone().count() == 1 && !history::is_partial(sql);
-        let has_failed = change["failed"] == true && !tokens.iter().any(|it| it.is_word("fail"));
-        if is_single && (has_failed || change["rows"] == 0) || self.is_undone(change) {
+        let has_failed = change.has_failed && !tokens.iter().any(|it| it.is_word("fail"));
+        if is_single && (has_failed || change.rows == Some(0)) || self.is_undone(change) {
             return;
         }
         match RevertTarget::of_comment(sql) {
@@ -190,7 +191,7 @@ impl LaterWrites {
                     let is_intact = |entry: &u64| {
                         !self.partly_reverted.iter().any(|it| it.entries().contains(entry))
                     };
-                    self.reverted_with_file = change["entry"].as_u64().filter(is_intact);
+                    self.reverted_with_file = Some(change.entry).filter(is_intact);
                 }
             }
             Some((other, _)) => {
@@ -222,9 +223,8 @@ impl LaterWrites {
             && (self.writes.is_empty() || schema.sources_of(&table).is_empty())
     }
 
-    pub(super) fn is_undone(&self, change: &Value) -> bool {
-        let is_reverted = |entry| self.reverted.iter().any(|it| it.entries().contains(&entry));
-        change["rolled_back"] == true || change["entry"].as_u64().is_some_and(is_reverted)
+    pub(super) fn is_undone(&self, change: &LoggedStatement) -> bool {
+        change.is_rolled_back || self.reverted.iter().any(|it| it.entries().contains(&change.entry))
     }
 
     fn note_statement(&mut self, tokens: &[Token<'_>]) {

@@ -7,10 +7,10 @@
 
 use std::path::{Path, PathBuf};
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::error::RevertError;
-use crate::command::history::{self, LEFT_OUT};
+use crate::command::history::{self, LEFT_OUT, LoggedStatement};
 use crate::command::{Batch, Stamp, parse_statements};
 use crate::compare::{self, Comparison, Purpose};
 use crate::db::apply::Task;
@@ -31,7 +31,7 @@ const DIFFERENT: &str =
 /// The requests of an entry, each with its statements as the history lists them.
 #[derive(Clone, Default)]
 pub(crate) struct SharedEntry {
-    pub(crate) requests: Vec<Vec<Value>>,
+    pub(crate) requests: Vec<Vec<LoggedStatement>>,
     pub(crate) stamp: Stamp,
     pub(crate) foreign_keys: bool,
 }
@@ -112,7 +112,7 @@ impl SharedEntry {
     /// Runs requests on a copy of a file. Each statement must change as many rows as it did.
     fn run(
         &self,
-        requests: &[Vec<Value>],
+        requests: &[Vec<LoggedStatement>],
         [from, to]: [&Path; 2],
         time: i64,
     ) -> Result<ScratchCopy, RevertError> {
@@ -123,20 +123,17 @@ impl SharedEntry {
         for request in requests {
             let (mut texts, mut counts) = (Vec::new(), Vec::new());
             for change in request {
-                let sql = change["sql"].as_str().unwrap_or_default();
-                let parameters = change["parameters"].as_array().cloned().unwrap_or_default();
+                let LoggedStatement { sql, parameters, .. } = change;
                 let is_cut = history::is_partial(sql) || parameters.contains(&json!([LEFT_OUT]));
-                if change["failed"] == true
-                    || change["rolled_back"] == true
-                    || is_cut && history::is_no_op(change)
+                if change.has_failed || change.is_rolled_back || is_cut && history::is_no_op(change)
                 {
                     continue;
                 }
                 if is_cut {
                     return Err(RevertError::Inseparable(CUT));
                 }
-                texts.push([vec![json!(sql)], parameters].concat());
-                counts.push(change["rows"].as_u64());
+                texts.push([vec![json!(sql)], parameters.clone()].concat());
+                counts.push(change.rows);
             }
             let parsed = parse_statements(json!(texts).to_string().as_bytes());
             let Ok((statements, _)) = parsed else { continue };

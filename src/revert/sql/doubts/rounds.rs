@@ -11,6 +11,7 @@ use super::file;
 use super::ledger::{RowLedger, open_copy};
 use super::ties::RowTies;
 use super::triggers::{self, TriggerEffect};
+use crate::command::history::LoggedStatement;
 use crate::compare::schema::SchemaObject;
 use crate::compare::{self, Change};
 use crate::db::virtual_file::ScratchCopy;
@@ -46,7 +47,7 @@ impl RevertDoubts {
     }
 
     /// Takes note of a statement that is reverted, as the history lists it.
-    pub(crate) fn note_own(&mut self, change: &serde_json::Value) {
+    pub(crate) fn note_own(&mut self, change: &LoggedStatement) {
         self.own.note(RevertTarget::entry(u64::MAX, None), change);
     }
 

@@ -13,7 +13,7 @@ use super::StatementList;
 use super::matched_rows::{FilteredWrite, MatchedRows};
 use super::renames::Renames;
 use super::table_changes::{ColumnSet, RowsMatched, TableChanges, has_query, names};
-use crate::command::history::{self, LEFT_OUT};
+use crate::command::history::{self, LEFT_OUT, LoggedStatement};
 use crate::compare::schema::{Formula, Trigger, WriteStatement, WriteVerb, name_of};
 use crate::compare::{Change, Comparison};
 use crate::db::class::StatementClass;
@@ -55,7 +55,7 @@ pub(in crate::revert::sql) struct ReplayCandidates<'p> {
     /// The statements without values so far. A poller repeats one many times.
     known: BTreeSet<String>,
     /// The entry and number of the last request with a failure, which may have undone all of it.
-    failed: Option<[Value; 2]>,
+    failed: Option<(u64, Option<usize>)>,
     bytes: usize,
 }
 
@@ -137,13 +137,13 @@ impl<'p> ReplayCandidates<'p> {
     }
 
     /// Takes note of a text as the history lists it. `later` must know the newer ones.
-    pub(in crate::revert::sql) fn note(&mut self, change: &Value, later: &LaterWrites) {
-        let sql = change["sql"].as_str().unwrap_or_default();
-        let (entry, pieces) = (change["entry"].as_u64().unwrap_or(0), Splitter::pieces(sql));
-        let request = Some([change["entry"].clone(), change["request"].clone()]);
+    pub(in crate::revert::sql) fn note(&mut self, change: &LoggedStatement, later: &LaterWrites) {
+        let sql = change.sql.as_str();
+        let (entry, pieces) = (change.entry, Splitter::pieces(sql));
+        let request = Some((entry, change.request));
         let is_single = pieces.len() == 1;
-        if change["failed"] == true {
-            self.failed.clone_from(&request);
+        if change.has_failed {
+            self.failed = request;
             if is_single && !lexer::non_blank(sql).any(|it| it.is_word("fail")) {
                 return;
             }
@@ -157,9 +157,7 @@ impl<'p> ReplayCandidates<'p> {
         // These write only what differs, so nothing of them is hidden.
         let is_own_script = part::is_own_script(sql);
         self.has_own_script |= is_own_script;
-        if sql.starts_with(part::RESTORE_COMMENT)
-            && change["failed"] != true
-            && !later.is_undone(change)
+        if sql.starts_with(part::RESTORE_COMMENT) && !change.has_failed && !later.is_undone(change)
         {
             self.note_restore(entry, later);
         }
@@ -173,24 +171,27 @@ impl<'p> ReplayCandidates<'p> {
             matches!(StatementClass::of(it), StatementClass::Rollback | StatementClass::RollbackTo)
         };
         let has_lasted = self.failed != request && !pieces.iter().any(undoes);
-        let mut parameters = change["parameters"].as_array().cloned().unwrap_or_default();
+        let mut parameters = change.parameters.clone();
         // Nothing says which of several statements has taken which value.
         parameters.retain(|value| is_single && *value != json!([LEFT_OUT]));
-        let matched =
-            if is_single && change["rows"] == 0 { RowsMatched::None } else { RowsMatched::Perhaps };
+        let matched = if is_single && change.rows == Some(0) {
+            RowsMatched::None
+        } else {
+            RowsMatched::Perhaps
+        };
         for piece in pieces.into_iter().rev() {
             let has_values =
                 !parameters.is_empty() || !lexer::non_blank(piece).any(redact::is_variable);
             self.note_statement(ReplayCandidate {
                 entry,
-                unix_ms: change["unix_ms"].as_i64().unwrap_or(0),
+                unix_ms: change.unix_ms,
                 sql: piece.to_owned(),
                 sent: None,
                 parameters: parameters.clone(),
                 may_hide: false,
-                rows: if is_single { change["rows"].as_u64() } else { None },
+                rows: if is_single { change.rows } else { None },
                 matched,
-                is_exact: has_lasted && has_values && change["summarized"] != true,
+                is_exact: has_lasted && has_values && !change.is_summarized,
             });
         }
     }

@@ -6,13 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::super::later_rows::open_state;
 use super::super::staging::values;
 use super::candidates::{ReplayCandidate, is_volatile, tokens_of};
 use super::table_changes::{TableChanges, has_query};
-use crate::command::{history, parse_statements};
+use crate::command::history::{self, LoggedStatement};
+use crate::command::parse_statements;
 use crate::compare::schema::{FileSchema, WriteStatement, name_of, top_level};
 use crate::compare::{self, Comparison};
 use crate::db::bind::Bindings;
@@ -89,7 +90,7 @@ impl FilteredWrite<'_> {
         read.insert(self.target.table.clone());
         let mut state = open_state(past.state(self.write.entry.checked_sub(1)?).ok()?)?;
         state.connection.progress_handler(INSTRUCTIONS_MAX, Some(|| true)).ok()?;
-        let changes = past.entry(self.write.entry).ok()?.requests().concat();
+        let changes = history::from_json(past.entry(self.write.entry).ok()?.requests().concat());
         let count = self.count_if_first(&changes, &state, &read)?;
         let without_entry = self.without_entry(&filter_tokens, &state, &read)?;
         let shape = &self.target.shape;
@@ -113,14 +114,13 @@ impl FilteredWrite<'_> {
     /// one of the tables in `read`.
     fn count_if_first(
         &self,
-        changes: &[Value],
+        changes: &[LoggedStatement],
         state: &FileSchema,
         read: &BTreeSet<String>,
     ) -> Option<u64> {
-        let texts: Vec<_> = changes.iter().map(|it| it["sql"].as_str().unwrap_or("")).collect();
-        let parameters = json!(self.write.parameters);
+        let texts: Vec<_> = changes.iter().map(|it| it.sql.as_str()).collect();
         let place = (0..changes.len()).rfind(|at| {
-            texts[*at].contains(&self.write.sql) && changes[*at]["parameters"] == parameters
+            texts[*at].contains(&self.write.sql) && changes[*at].parameters == self.write.parameters
         })?;
         let has_actions = read.iter().filter_map(|name| state.find("table", name)).any(|table| {
             table.has_word("cascade")
@@ -138,7 +138,7 @@ impl FilteredWrite<'_> {
             !history::is_partial(sql) && Splitter::pieces(sql).into_iter().all(is_apart)
         });
         let is_single = Splitter::pieces(texts[place]).len() == 1;
-        if is_first && is_single { changes[place]["rows"].as_u64() } else { None }
+        if is_first && is_single { changes[place].rows } else { None }
     }
 
     /// A WITH clause that gives the tables in `read` their deleted rows back, or nothing if they

@@ -193,7 +193,8 @@ fn a_request_is_told_apart_only_if_its_rows_come_out_the_same() {
         ([delete, "DELETE FROM t WHERE v = 77", random], false),
     ] {
         let scenario = RevertScenario::of(start, &requests.join(";"), "");
-        let requests = requests.map(|sql| vec![json!({ "sql": sql, "rows": 1 })]).to_vec();
+        let requests = json!(requests.map(|sql| [json!({ "sql": sql, "rows": 1 })]));
+        let requests = serde_json::from_value(requests).unwrap();
         let files = ["wanted", "seen", "spare"].map(|name| scenario.file(name));
         let shared = SharedEntry { requests, ..SharedEntry::default() };
         let real = ["before", "after"].map(|name| scenario.file(name));

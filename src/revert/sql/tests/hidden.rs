@@ -4,10 +4,10 @@
 use std::fs;
 
 use rusqlite::Connection;
-use serde_json::{Value, json};
 
 use super::super::{RevertError, RevertOptions, RevertPlan};
 use super::RevertScenario;
+use crate::command::history::LoggedStatement;
 use crate::db::redact;
 
 const START: &str = "
@@ -72,13 +72,13 @@ const NAMED: &[(&str, &str)] = &[
 ];
 
 /// Runs statements on the live file, and lists them as the history would.
-pub(super) fn play(scenario: &RevertScenario, later: &str) -> Vec<Value> {
+pub(super) fn play(scenario: &RevertScenario, later: &str) -> Vec<LoggedStatement> {
     let live = Connection::open(scenario.file("live")).unwrap();
     let play = |(sql, entry): (&str, u64)| {
         let total = live.total_changes();
         live.prepare(sql).unwrap().query_map([], |_| Ok(())).unwrap().for_each(Result::unwrap);
         let sql = if live.total_changes() == total { redact::no_op_sql(sql) } else { sql.into() };
-        json!({ "entry": entry, "sql": sql, "rows": live.changes() })
+        LoggedStatement { entry, sql, rows: Some(live.changes()), ..LoggedStatement::default() }
     };
     later.split("; ").zip(8..).map(play).collect()
 }
@@ -88,7 +88,11 @@ pub(super) fn plan(scenario: &RevertScenario, options: RevertOptions) -> RevertP
         .unwrap()
 }
 
-pub(super) fn holds(plan: &mut RevertPlan, scenario: &RevertScenario, history: &[Value]) -> bool {
+pub(super) fn holds(
+    plan: &mut RevertPlan,
+    scenario: &RevertScenario,
+    history: &[LoggedStatement],
+) -> bool {
     let read = plan.read_later(&scenario.file("replay"), |note| -> Result<(), RevertError> {
         history.iter().rev().for_each(note);
         Ok(())
@@ -98,7 +102,7 @@ pub(super) fn holds(plan: &mut RevertPlan, scenario: &RevertScenario, history: &
 
 fn revert(
     scenario: &RevertScenario,
-    history: &[Value],
+    history: &[LoggedStatement],
     options: RevertOptions,
 ) -> Result<String, RevertError> {
     let mut plan = plan(scenario, options);
@@ -148,7 +152,7 @@ fn a_statement_whose_effect_is_not_certain_is_named() {
         let history = play(&scenario, later);
         let (last, found) =
             (history.last().unwrap(), revert(&scenario, &history, RevertOptions::default()));
-        let line = format!("entry {}: {}", last["entry"], last["sql"].as_str().unwrap());
+        let line = format!("entry {}: {}", last.entry, last.sql);
         assert!(
             matches!(&found, Err(RevertError::Hidden(all)) if *all == [line]),
             "{later}: {found:?}"
@@ -185,7 +189,8 @@ fn a_value_does_not_stay_without_what_a_trigger_has_made_of_it() {
 #[test]
 fn a_statement_runs_again_at_its_own_time() {
     let scenario = RevertScenario::of(START, "UPDATE t SET a = '1970-01-02'", "");
-    let meant = json!({ "sql": "UPDATE t SET a = date() WHERE id = 2", "unix_ms": 90_000_000 });
+    let sql = "UPDATE t SET a = date() WHERE id = 2".to_owned();
+    let meant = LoggedStatement { sql, unix_ms: 90_000_000, ..LoggedStatement::default() };
     let found = revert(&scenario, &[meant], RevertOptions::default()).unwrap();
     assert_eq!(found, rows(&scenario, "before").replace("\"bob\",2", "\"bob\",\"1970-01-02\""));
 }

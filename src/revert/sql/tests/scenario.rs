@@ -3,9 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use serde_json::json;
-
 use super::{RevertError, RevertOptions, RevertPlan, SHOP, run};
+use crate::command::history::LoggedStatement;
 use crate::compare::Comparison;
 use crate::db::virtual_file::VirtualDatabase;
 use crate::db::virtual_file::tests::MemoryState;
@@ -130,7 +129,7 @@ impl RevertScenario {
     ) -> Result<(), RevertError> {
         if let Some(sql) = later {
             plan.read_later(&self.file("replay"), |note| -> Result<(), RevertError> {
-                note(&json!({ "sql": sql }));
+                note(&LoggedStatement { sql: sql.to_owned(), ..LoggedStatement::default() });
                 Ok(())
             })??;
         }

@@ -1,0 +1,95 @@
+//! The answers of the routes that list writes. A node writes them, and the client reads them.
+//!
+//! A key that every release sends has no default, so that other JSON is never an empty history.
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde_json::{Value, json};
+
+use super::moment::Point;
+use crate::command::history::LoggedStatement;
+use crate::util::clock_record::ClockRecord;
+
+/// A page of `/db/history`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct HistoryAnswer {
+    /// The newest comes first.
+    pub(crate) changes: Vec<LoggedStatement>,
+    /// The entry at which the next page begins, or 0.
+    pub(crate) next: u64,
+    /// Whether the node may have that entry.
+    #[serde(rename = "more")]
+    pub(crate) has_more: bool,
+    /// Before release 0.5.0, a node left out the writes that changed nothing.
+    #[serde(default)]
+    pub(crate) lists_unchanged: bool,
+    /// Absent unless the request asks for it, and null without a local past.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) clock: Option<Option<ClockRecord>>,
+}
+
+/// A page of `/db/archive`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ArchiveAnswer {
+    /// The newest comes first.
+    #[serde(serialize_with = "with_parameters_as_text")]
+    pub(crate) changes: Vec<LoggedStatement>,
+    /// The entry at which the next page begins.
+    pub(crate) next: Option<u64>,
+    /// A sentence for each part that cannot be read.
+    pub(crate) gaps: Vec<String>,
+    pub(crate) oldest: Option<Point>,
+    pub(crate) local_oldest: Option<Point>,
+    /// The first of `timelines`.
+    pub(crate) timeline: Option<String>,
+    /// Those that the leader writes.
+    #[serde(default)]
+    pub(crate) timelines: Vec<String>,
+    pub(crate) locked: Option<LockedEntries>,
+    pub(crate) clock: Option<ClockRecord>,
+}
+
+/// The leader lacks the key of the archive, and so lists nothing up to `entry`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct LockedEntries {
+    pub(crate) entry: u64,
+    pub(crate) why: String,
+}
+
+/// As text, a 64-bit integer survives the JSON parser of a browser.
+fn with_parameters_as_text<S: Serializer>(
+    changes: &[LoggedStatement],
+    to: S,
+) -> Result<S::Ok, S::Error> {
+    to.collect_seq(changes.iter().map(|change| {
+        let mut object = json!(change);
+        object["parameters"] = change.parameters_text().into();
+        object
+    }))
+}
+
+impl Serialize for Point {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        self.to_json().serialize(to)
+    }
+}
+
+impl<'de> Deserialize<'de> for Point {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        Self::from_json(&Value::deserialize(from)?).ok_or_else(|| de::Error::custom("no state"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pages_of_the_first_release_are_read() {
+        let page = r#"{"changes":[],"gaps":[],"next":null,"oldest":{"entry":3,"unix_ms":9}}"#;
+        let page: ArchiveAnswer = serde_json::from_str(page).unwrap();
+        assert_eq!((page.oldest, page.timeline), (Some(Point { entry: 3, time: 9 }), None));
+        let page = r#"{"changes":[],"more":false,"next":0}"#;
+        assert!(!serde_json::from_str::<HistoryAnswer>(page).unwrap().lists_unchanged);
+        assert!(serde_json::from_str::<HistoryAnswer>("{}").is_err());
+    }
+}
