@@ -8,8 +8,9 @@ use super::failure::Failure;
 use super::local::{COPY_BYTES, LIVE, LocalDatabase, OnBrokenIndex, RESPONSE_TIMEOUT};
 use super::point_in_time::{ArchiveOptions, FoundState};
 use super::session::Session;
+use crate::compare::report::{DiffAnswer, DiffRequest};
 use crate::compare::{Comparison, DiffError};
-use crate::restore::Moment;
+use crate::restore::{Moment, Point};
 
 pub(super) use crate::compare::report::{json, write};
 
@@ -83,9 +84,8 @@ impl DiffCommand {
             return Ok(None);
         }
         let _waiting = session.terminal.spinner("the node compares");
-        let asked =
-            serde_json::json!({ "old": old, "new": new, "tables": self.tables, "sql": self.sql });
-        let body = asked.to_string().into_bytes();
+        let asked = DiffRequest { old, new, tables: self.tables.clone(), sql: self.sql };
+        let body = serde_json::json!(asked).to_string().into_bytes();
         let call = ClientCall::post("db/archive/diff", CallBody::Json(&body), SideEffect::None)
             .with_timeout(TimeoutPolicy::Transfer(RESPONSE_TIMEOUT));
         let response = session.client.send(call)?;
@@ -100,11 +100,11 @@ impl DiffCommand {
             }
             return Ok(());
         }
-        let answer = response.json()?;
-        let text = answer["text"].as_str().ok_or_else(Failure::not_of_this_api)?;
+        let DiffAnswer::<Point> { diff, text, .. } =
+            serde_json::from_value(response.json()?).map_err(|_| Failure::not_of_this_api())?;
         if self.json {
-            writeln!(session.output, "{}", answer["diff"])?;
-        } else if answer["diff"]["equal"] == true {
+            writeln!(session.output, "{}", serde_json::json!(diff))?;
+        } else if diff.is_equal {
             session.terminal.remark("no differences");
         } else {
             session.output.write_all(text.as_bytes())?;

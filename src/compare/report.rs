@@ -1,12 +1,47 @@
 //! A comparison as text for a reader, and as JSON.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
 
 use super::comparison::{Change, Comparison, Difference, Number};
 use super::rows::{Counts, Tally};
 use crate::text::escaped;
+
+/// What `diff --json` prints.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct DiffReport {
+    #[serde(rename = "equal")]
+    pub(crate) is_equal: bool,
+    differences: Vec<Value>,
+    pub(crate) pragmas: BTreeMap<String, Value>,
+    /// The keys of a newer release, which `--json` passes on.
+    #[serde(flatten)]
+    unknown: Map<String, Value>,
+}
+
+/// The body of `/db/archive/diff`. Each side is `live`, `at:TIME` or `before:ENTRY`.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DiffRequest {
+    pub(crate) old: String,
+    pub(crate) new: String,
+    #[serde(default)]
+    pub(crate) tables: Vec<String>,
+    #[serde(default)]
+    pub(crate) sql: bool,
+}
+
+/// Its answer without `sql`. `old` and `new` name the compared states.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct DiffAnswer<State> {
+    pub(crate) old: State,
+    pub(crate) new: State,
+    pub(crate) diff: DiffReport,
+    pub(crate) text: String,
+}
 
 /// Prints the differences for a reader.
 pub(crate) fn write(comparison: &Comparison, out: &mut dyn Write) -> io::Result<()> {
@@ -69,6 +104,10 @@ fn is_invisible(letter: char) -> bool {
 }
 
 pub(crate) fn json(comparison: &Comparison) -> Value {
+    json!(describe(comparison))
+}
+
+pub(crate) fn describe(comparison: &Comparison) -> DiffReport {
     let number = |Number { old, new }| (old != new).then(|| json!({ "old": old, "new": new }));
     let rows = |counts: &Counts| -> Value {
         let described = |tally: &Tally| json!({ "count": tally.rows, "first_keys": tally.keys });
@@ -84,12 +123,16 @@ pub(crate) fn json(comparison: &Comparison) -> Value {
             "autoincrement": number(difference.counter),
         })
     });
-    let pragmas = comparison.pragmas.iter().map(|&(pragma, values)| (pragma, number(values)));
-    json!({
-        "equal": comparison.is_empty(),
-        "differences": differences.collect::<Value>(),
-        "pragmas": pragmas.collect::<Value>(),
-    })
+    let pragmas = comparison
+        .pragmas
+        .iter()
+        .map(|&(pragma, values)| (pragma.to_owned(), json!(number(values))));
+    DiffReport {
+        is_equal: comparison.is_empty(),
+        differences: differences.collect(),
+        pragmas: pragmas.collect(),
+        unknown: Map::new(),
+    }
 }
 
 fn tallies(counts: &Counts) -> [(&'static str, &Tally); 3] {

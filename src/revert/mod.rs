@@ -11,7 +11,7 @@
 //! | `requests` | the requests of an entry or a range, and whether they belong together |
 //! | `last_write` | finds the caller's last write in the history; pure |
 //! | `candidates` | decides by the senders which write that is; pure |
-//! | `report` | what the user is shown |
+//! | `report` | what the user is shown, and what the client and a node exchange |
 //! | `refusal` | why a revert ends early |
 //! | `sql/` | writes the script, for a revert and for a restore of tables |
 
@@ -28,10 +28,10 @@ mod steps;
 pub(crate) use crate::storage::checked_file::CheckedFile;
 pub(crate) use last_write::LastWrite;
 pub(crate) use refusal::{RefusalKind, RevertFailure, RevertRefusal};
-pub(crate) use report::RevertReport;
+pub(crate) use report::{RevertFields, RevertReport, RevertStep, SameRowsAnswer, SameRowsRequest};
 pub(crate) use source::{HostResult, RevertHost, RevertSource};
 pub(crate) use sql::{
-    DoubtCounts, ReusedParents, RevertDoubts, RevertError, RevertOptions, RevertPlan, RevertTarget,
-    list_statements, tables_with_same_rows,
+    DoubtCounts, NewId, ReusedParents, RevertDoubts, RevertError, RevertOptions, RevertPlan,
+    RevertTarget, list_statements, tables_with_same_rows,
 };
 pub(crate) use steps::{ATTEMPTS_MAX, PlannedRevert};

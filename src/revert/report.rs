@@ -1,11 +1,15 @@
 //! What a revert has found and done so far. A node sends it as JSON, and the client prints it.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::refusal::{RefusalKind, RevertRefusal};
-use super::sql::{DoubtCounts, RevertError, RevertTarget, TAKEN_BACK};
+use super::sql::{DoubtCounts, NewId, ReusedParents, RevertError, RevertTarget, TAKEN_BACK};
 use crate::compare::Difference;
+use crate::compare::report::DiffReport;
+use crate::restore::Point;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -21,7 +25,7 @@ pub(crate) struct RevertReport {
     /// The requests and the changes, for a reader.
     pub(crate) preview: String,
     /// The fields of `quorlite revert --json` that are known so far.
-    pub(crate) fields: Value,
+    pub(crate) fields: Option<RevertFields>,
     /// A checksum of the preview. A revert that is given it does just that, or nothing.
     pub(crate) shown: String,
     pub(crate) is_reverted: bool,
@@ -37,6 +41,55 @@ pub(crate) struct RevertReport {
     #[serde(skip)]
     pub(crate) differences: Vec<Difference>,
     pub(crate) refusal: Option<(RefusalKind, String)>,
+}
+
+/// A field is absent until a step has found it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct RevertFields {
+    /// The statements of each request, which are only passed on.
+    #[serde(skip_serializing_if = "Value::is_null")]
+    pub(crate) requests: Value,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) changes: Option<DiffReport>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) kept_statements: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) doubtful_statements: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) new_ids: Option<Vec<NewId>>,
+    /// The first of them, which are only passed on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) conflicts: Option<Vec<Value>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    conflict_count: Option<u64>,
+    /// The keys of a newer release, which `--json` passes on.
+    #[serde(flatten)]
+    unknown: Map<String, Value>,
+}
+
+/// The answer of a preview with `progress`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RevertStep {
+    /// Empty while no revert runs.
+    pub(crate) step: String,
+}
+
+/// The body of `/db/archive/keys`.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SameRowsRequest {
+    pub(crate) before: u64,
+    pub(crate) tables: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SameRowsAnswer {
+    pub(crate) since: Point,
+    /// The tables in which no key has passed to another row, in lower case.
+    pub(crate) same_rows: BTreeSet<String>,
+    #[serde(default)]
+    pub(crate) reused: ReusedParents,
 }
 
 impl RevertReport {
@@ -58,10 +111,9 @@ impl RevertReport {
         let mut why = self.explain(refusal);
         match refusal {
             RevertRefusal::Script(RevertError::Conflicts { count, first, .. }) => {
-                let listed =
-                    first.iter().map(|it| json!({ "name": it.name, "row": it.row, "why": it.why }));
-                self.fields["conflicts"] = listed.collect();
-                self.fields["conflict_count"] = json!(count);
+                let fields = self.fields.get_or_insert_default();
+                fields.conflicts = Some(first.iter().map(|it| json!(it)).collect());
+                fields.conflict_count = Some(*count);
                 // The other conflicts follow from this one.
                 if let Some(done) = first.iter().find(|it| it.why.ends_with(TAKEN_BACK)) {
                     self.preview.clear();
@@ -69,7 +121,7 @@ impl RevertReport {
                 }
             }
             RevertRefusal::Script(RevertError::Hidden(statements)) => {
-                self.fields["doubtful_statements"] = json!(statements);
+                self.fields.get_or_insert_default().doubtful_statements = Some(statements.clone());
             }
             _ => {}
         }
@@ -90,5 +142,24 @@ impl RevertReport {
     pub(crate) fn nothing_changed(&self, why: &str) -> String {
         let what = self.target.map_or_else(|| "the last write".to_owned(), |it| it.to_string());
         format!("nothing was changed; cannot revert {what}: {why}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_fields_are_passed_on_as_they_came() {
+        // Release 0.5.0 wrote all keys but `newer`.
+        let changes = json!({ "differences": [], "equal": true, "pragmas": {}, "newer": 1 });
+        let all = json!({
+            "changes": changes, "conflict_count": 1, "doubtful_statements": [], "kept_statements": ["a"],
+            "conflicts": [{ "name": "t", "row": null, "why": "b" }],
+            "new_ids": [{ "new": 9, "old": 2, "table": "t" }], "requests": [[]], "newer": 1,
+        });
+        for sent in [all, json!({ "changes": changes })] {
+            assert_eq!(json!(RevertFields::deserialize(&sent).unwrap()), sent);
+        }
     }
 }

@@ -2,8 +2,6 @@
 
 use std::io::Write as _;
 
-use serde_json::json;
-
 use super::refusal::{RevertFailure, RevertRefusal};
 use super::rehearsal::RevertRehearsal;
 use super::report::RevertReport;
@@ -42,8 +40,9 @@ impl PlannedRevert {
         let planned = Self::compare(target, options, source, host);
         source.check_reads()?;
         let planned = planned?;
-        report.fields["requests"] = planned.requests.to_json();
-        report.fields["changes"] = differences::json(&planned.plan.preview);
+        let fields = report.fields.get_or_insert_default();
+        fields.requests = planned.requests.to_json();
+        fields.changes = Some(differences::describe(&planned.plan.preview));
         Ok(planned)
     }
 
@@ -259,12 +258,12 @@ impl PlannedRevert {
     }
 
     fn report_preview(&self, report: &mut RevertReport) -> Result<(), RevertError> {
-        let (mut text, fields) = (Vec::new(), &mut report.fields);
+        let (mut text, fields) = (Vec::new(), report.fields.get_or_insert_default());
         let object = if self.target.is_range() { "them" } else { "it" };
         writeln!(text, "{}:\n{}reverting {object}:", self.target, self.requests.lines())?;
         differences::write(&self.plan.preview, &mut text)?;
         report.preview = String::from_utf8_lossy(&text).into_owned();
-        fields["changes"] = differences::json(&self.plan.preview);
+        fields.changes = Some(differences::describe(&self.plan.preview));
         report.differences.clone_from(&self.plan.preview.differences);
         text.extend(self.plan.kept_statements().concat().bytes());
         // The user has agreed that rows stay, and each write of the application may add one.
@@ -272,16 +271,17 @@ impl PlannedRevert {
             text.clear();
         }
         // The requests have their times, which tell them from those of another timeline.
-        write!(text, "{}", fields["requests"])?;
+        write!(text, "{}", fields.requests)?;
         report.shown = format!("{:08x}", crc32c::crc32c(&text));
         Ok(())
     }
 
     /// Says what becomes of later writes.
-    fn report_later(&self, RevertReport { fields, .. }: &mut RevertReport) {
-        fields["kept_statements"] = json!(self.plan.kept_statements());
-        fields["doubtful_statements"] = json!(self.plan.uncertain_statements());
-        fields["new_ids"] = json!(self.plan.new_ids());
+    fn report_later(&self, report: &mut RevertReport) {
+        let fields = report.fields.get_or_insert_default();
+        fields.kept_statements = Some(self.plan.kept_statements());
+        fields.doubtful_statements = Some(self.plan.uncertain_statements());
+        fields.new_ids = Some(self.plan.new_ids());
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::io::{self, BufWriter, Write};
 
-use serde::Deserialize;
 use serde_json::json;
 
 use super::source;
@@ -11,21 +10,11 @@ use crate::api::encode::errors::ApiError;
 use crate::api::encode::reply;
 use crate::api::guards::memory::FILE_BYTES;
 use crate::api::remote::{ForwardBody, ForwardKind};
-use crate::compare::{Comparison, DiffError, report};
+use crate::compare::report::{self, DiffAnswer, DiffRequest};
+use crate::compare::{Comparison, DiffError};
 use crate::db::virtual_file::{self, VirtualDatabase};
 use crate::http::Outlet;
 use crate::restore::{MOMENT_HEADER, Moment, Point};
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct DiffRequest {
-    old: String,
-    new: String,
-    #[serde(default)]
-    tables: Vec<String>,
-    #[serde(default)]
-    sql: bool,
-}
 
 /// A comparison, and the old and the new state that it reads.
 struct ComparedStates {
@@ -60,10 +49,11 @@ pub(in crate::api) fn diff(call: &mut RouteCall<'_, '_>) -> RouteResult {
         }));
         script.with("Content-Type", "application/sql")
     } else {
-        let ([old, new], mut text) = (points.map(Point::to_json), Vec::new());
+        let ([old, new], mut text) = (points, Vec::new());
         report::write(&comparison, &mut text).expect("it writes to memory");
-        let (diff, text) = (report::json(&comparison), String::from_utf8_lossy(&text));
-        call.json(&json!({ "old": old, "new": new, "diff": diff, "text": text }))
+        let (diff, text) =
+            (report::describe(&comparison), String::from_utf8_lossy(&text).into_owned());
+        call.json(&json!(DiffAnswer { old, new, diff, text }))
     };
     let [old, new] = points.map(Point::to_header);
     Ok(call.served(reply.with(MOMENT_HEADER, old).with(MOMENT_HEADER, new)))

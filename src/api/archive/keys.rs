@@ -1,6 +1,5 @@
 //! `/db/archive/keys`: says in which tables no key has passed to another row since a moment.
 
-use serde::Deserialize;
 use serde_json::json;
 
 use super::source;
@@ -10,18 +9,11 @@ use crate::api::encode::reply;
 use crate::api::guards::memory::FILE_BYTES;
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::restore::Moment;
-use crate::revert::tables_with_same_rows;
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct KeysRequest {
-    before: u64,
-    tables: Vec<String>,
-}
+use crate::revert::{SameRowsAnswer, SameRowsRequest, tables_with_same_rows};
 
 pub(in crate::api) fn same_rows(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let body = call.body()?;
-    let KeysRequest { before, tables } = serde_json::from_slice(&body.bytes)
+    let SameRowsRequest { before, tables } = serde_json::from_slice(&body.bytes)
         .map_err(|why| reply::text(400, &format!("the body is not the expected JSON: {why}")))?;
     call.forward_unless_leader(ForwardBody::AsSent(&body.bytes), ForwardKind::Backup)?;
     let mut job = call.job(FILE_BYTES)?;
@@ -29,8 +21,8 @@ pub(in crate::api) fn same_rows(call: &mut RouteCall<'_, '_>) -> RouteResult {
         let since = source::find_local(call, Moment::Before(before))?;
         let up_to = call.params.index.checked_sub(1).unwrap_or(u64::MAX);
         let found = tables_with_same_rows(&since.past, (since.point.entry, up_to), &tables);
-        let (same, reused) = found.unwrap_or_default();
-        Ok(json!({ "since": since.point.to_json(), "same_rows": same, "reused": reused }))
+        let (same_rows, reused) = found.unwrap_or_default();
+        Ok(json!(SameRowsAnswer { since: since.point, same_rows, reused }))
     })?;
     Ok(call.served(call.json(&answer)))
 }

@@ -29,7 +29,7 @@ use crate::os::fs::{self, File};
 use crate::restore::{Archive, Moment};
 use crate::revert::{
     CheckedFile, PlannedRevert, RefusalKind, RevertError, RevertFailure, RevertHost, RevertOptions,
-    RevertRefusal, RevertReport, RevertSource, RevertTarget,
+    RevertRefusal, RevertReport, RevertSource, RevertStep, RevertTarget,
 };
 use crate::util::stop::Stop;
 use crate::util::streams;
@@ -64,7 +64,7 @@ pub(in crate::api) fn preview(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
     if call.has(QueryFlag::Progress) {
         let step = os::lock(&call.api.revert_step).clone();
-        return Ok(call.served(call.json(&json!({ "step": step }))));
+        return Ok(call.served(call.json(&json!(RevertStep { step }))));
     }
     Ok(call.served(call.json(&answer(call, RevertGoal::Preview, &mut None)?)))
 }
@@ -185,8 +185,8 @@ fn description(
     report: &RevertReport,
     refusal: Option<RevertError>,
 ) -> Value {
-    let (requests, fields) = (&planned.requests, &report.fields);
-    let pragmas = fields["changes"]["pragmas"].as_object().into_iter().flat_map(|it| it.keys());
+    let (requests, fields) = (&planned.requests, report.fields.clone().unwrap_or_default());
+    let pragmas = fields.changes.iter().flat_map(|it| it.pragmas.keys());
     json!({
         "entry": target.first,
         "last_entry": target.last,
@@ -197,9 +197,9 @@ fn description(
         "numbers": requests.numbers(),
         "shared": requests.is_shared(),
         "requests": requests.lines().lines().map(str::trim).collect::<Value>(),
-        "kept_statements": fields["kept_statements"],
-        "doubtful_statements": fields["doubtful_statements"],
-        "new_ids": fields["new_ids"],
+        "kept_statements": fields.kept_statements,
+        "doubtful_statements": fields.doubtful_statements,
+        "new_ids": fields.new_ids,
         "doubts": report.doubts,
         "changes": report.differences.iter().map(describe).collect::<Value>(),
         "pragmas": pragmas.cloned().collect::<Value>(),

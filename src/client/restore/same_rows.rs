@@ -9,7 +9,7 @@ use crate::client::live_cluster;
 use crate::client::session::Session;
 use crate::db::part::own_comment;
 use crate::restore::Point;
-use crate::revert::ReusedParents;
+use crate::revert::{ReusedParents, SameRowsAnswer, SameRowsRequest};
 
 /// The tables and parents in which no key has passed to another row since a state.
 pub(super) struct SameRows<'s> {
@@ -37,16 +37,14 @@ impl<'s> SameRows<'s> {
     ) -> Self {
         let route = format!("db/archive/keys?index={end}");
         let answer = since.and_then(|since| {
-            let body = json!({ "before": since.entry + 1, "tables": restored }).to_string();
+            let request = SameRowsRequest { before: since.entry + 1, tables: restored.to_vec() };
+            let body = json!(request).to_string();
             let body = CallBody::Json(body.as_bytes());
             let call = ClientCall::post(&route, body, SideEffect::None);
             let response = session.client.send(call.with_timeout(TimeoutPolicy::Idle)).ok()?;
-            let answer = response.successful().ok()?.json().ok()?;
-            let names = answer["same_rows"].as_array()?.iter().filter_map(|name| name.as_str());
-            let reused = serde_json::from_value(answer["reused"].clone()).unwrap_or_default();
+            let answer: SameRowsAnswer = serde_json::from_value(response.json().ok()?).ok()?;
             // The state may come from the archive of another cluster.
-            (answer["since"] == since.to_json())
-                .then(|| (names.map(str::to_owned).collect(), reused))
+            (answer.since == since).then_some((answer.same_rows, answer.reused))
         });
         let (is_from_past, (tables, reused)) = (answer.is_some(), answer.unwrap_or_default());
         Self { since, restored, tables, reused, is_from_past }

@@ -124,7 +124,7 @@ impl RevertCommand {
         }
         let Some(target) = dialogue.report.target else { return ran };
         dialogue.run_from_archive(target, &self.origin, session).map_err(|mut failure| {
-            if is_foreign && dialogue.printed.is_null() {
+            if is_foreign && dialogue.printed.is_none() {
                 failure.text += ". To use the node's own past, unset QUORLITE_ARCHIVE";
             }
             failure

@@ -2,14 +2,18 @@
 
 use std::io::Write as _;
 
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 
 use super::conflicts_file::{ConflictsFile, with_file};
 use crate::client::failure::{Failure, Status};
 use crate::client::screen;
 use crate::client::session::{self, Session};
 use crate::client::terminal::warn;
-use crate::revert::{RefusalKind, RevertOptions, RevertReport, RevertTarget, list_statements};
+use crate::revert::{
+    DoubtCounts, NewId, RefusalKind, RevertFields, RevertOptions, RevertReport, RevertTarget,
+    list_statements,
+};
 use crate::util::advice::{Advice, advice};
 
 const KEPT: &str = "these later statements set values of the entry again, and those values stay. \
@@ -41,7 +45,22 @@ pub(super) struct RevertDialogue {
     pub(super) file: Option<ConflictsFile>,
     pub(super) report: RevertReport,
     /// The report's fields when it was last printed.
-    pub(super) printed: Value,
+    pub(super) printed: Option<RevertFields>,
+}
+
+/// What `--json` prints.
+#[derive(Serialize)]
+struct PrintedRevert<'e> {
+    #[serde(flatten)]
+    fields: RevertFields,
+    entry: Option<u64>,
+    last_entry: Option<u64>,
+    request: Option<usize>,
+    /// `None` if the outcome is not known.
+    reverted: Option<bool>,
+    doubts: Option<DoubtCounts>,
+    conflicts_file: Option<String>,
+    error: Option<&'e str>,
 }
 
 impl RevertDialogue {
@@ -125,18 +144,21 @@ impl RevertDialogue {
             failure
         });
         if self.is_json {
-            let RevertReport { mut fields, is_reverted, doubts, .. } = self.report;
-            (fields["doubts"], fields["conflicts_file"]) = (json!(doubts), json!(written));
+            let RevertReport { fields, is_reverted, doubts, .. } = self.report;
+            let mut fields = fields.unwrap_or_default();
+            fields.conflicts.get_or_insert_default();
             let is_unknown = done.as_ref().is_err_and(|failure| failure.status == Status::Unknown);
-            fields["entry"] = json!(target.map(|it| it.first));
-            fields["last_entry"] = json!(target.map(|it| it.last));
-            fields["request"] = json!(target.and_then(|it| it.request));
-            fields["reverted"] = json!((is_reverted || !is_unknown).then_some(is_reverted));
-            fields["error"] = json!(done.as_ref().err().map(|failure| &failure.text));
-            if fields["conflicts"].is_null() {
-                fields["conflicts"] = json!([]);
-            }
-            writeln!(session.output, "{fields}")?;
+            let printed = PrintedRevert {
+                fields,
+                entry: target.map(|it| it.first),
+                last_entry: target.map(|it| it.last),
+                request: target.and_then(|it| it.request),
+                reverted: (is_reverted || !is_unknown).then_some(is_reverted),
+                doubts,
+                conflicts_file: written,
+                error: done.as_ref().err().map(|failure| failure.text.as_str()),
+            };
+            writeln!(session.output, "{}", json!(printed))?;
             session.output.flush()?;
         }
         done
@@ -188,32 +210,40 @@ impl RevertDialogue {
             session.terminal.remark(std::mem::take(choice));
         }
         let printed = std::mem::replace(&mut self.printed, fields.clone());
+        let is_first = printed.is_none();
         let goes_ahead = refusal.is_none() || *is_reverted;
-        let news = |key: &str| match fields[key].as_array() {
-            Some(all) if goes_ahead && fields[key] != printed[key] => all.as_slice(),
-            _ => &[],
-        };
+        let now = fields.clone().filter(|_| goes_ahead).unwrap_or_default();
+        let before = printed.unwrap_or_default();
         if !self.is_json {
-            if printed.is_null() {
+            let new_ids = if_changed(now.new_ids, before.new_ids);
+            if is_first {
                 write!(session.output, "{preview}")?;
-            } else if !news("new_ids").is_empty() {
+            } else if !new_ids.is_empty() {
                 writeln!(session.output, "because of writes since the preview, these ids hold:")?;
             }
-            for pair in news("new_ids") {
-                let table = screen::message(pair["table"].as_str().unwrap_or_default());
-                let (old, new) = (&pair["old"], &pair["new"]);
+            for NewId { table, old, new, .. } in new_ids {
+                let table = screen::message(&table);
                 writeln!(session.output, "{table}: the newer row {old} gets the id {new}")?;
             }
             session.output.flush()?;
         }
-        for (key, text) in [("kept_statements", KEPT), ("doubtful_statements", DOUBTFUL)] {
-            let all: Vec<_> = news(key).iter().filter_map(Value::as_str).map(From::from).collect();
-            let is_in_file = self.file.is_some() && key == "doubtful_statements";
-            if !all.is_empty() && !is_in_file {
-                warn(format_args!("{text}:\n{}", list_statements(&all).trim_end()));
-            }
+        warn_of(KEPT, &if_changed(now.kept_statements, before.kept_statements));
+        // The file lists them otherwise.
+        if self.file.is_none() {
+            warn_of(DOUBTFUL, &if_changed(now.doubtful_statements, before.doubtful_statements));
         }
         Ok(())
+    }
+}
+
+/// Empty if the list was printed before.
+fn if_changed<T: PartialEq>(now: Option<Vec<T>>, before: Option<Vec<T>>) -> Vec<T> {
+    now.filter(|now| before.is_none_or(|before| before != *now)).unwrap_or_default()
+}
+
+fn warn_of(text: &str, statements: &[String]) {
+    if !statements.is_empty() {
+        warn(format_args!("{text}:\n{}", list_statements(statements).trim_end()));
     }
 }
 

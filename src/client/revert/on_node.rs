@@ -19,7 +19,7 @@ use crate::client::session::Session;
 use crate::client::terminal::Spinner;
 use crate::os;
 use crate::os::Worker;
-use crate::revert::{RefusalKind, RevertReport};
+use crate::revert::{RefusalKind, RevertReport, RevertStep};
 
 /// A spinner appears after this time, too.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
@@ -101,7 +101,7 @@ impl RevertDialogue {
             (Ok(()), Some((RefusalKind::OutOfReach | RefusalKind::Unavailable, _))) => true,
             (Ok(()), _) => false,
         };
-        is_unable && self.printed.is_null()
+        is_unable && self.printed.is_none()
     }
 
     fn parameters(&self) -> Vec<String> {
@@ -148,8 +148,10 @@ fn show_steps(spinner: Spinner, settings: ConnectionSettings) -> Option<Worker> 
         while sleeper.sleep(PROGRESS_EVERY) {
             let answer =
                 ask_for_step(&mut client).and_then(ServerResponse::json).unwrap_or_default();
-            if let Some(step) = answer["step"].as_str().filter(|step| !step.is_empty()) {
-                spinner.set_message(screen::message(step));
+            if let Ok(RevertStep { step }) = serde_json::from_value(answer)
+                && !step.is_empty()
+            {
+                spinner.set_message(screen::message(&step));
             }
         }
     });
@@ -162,8 +164,7 @@ fn read_report(body: &[u8], effect: SideEffect) -> Result<RevertReport, Failure>
         let report: RevertReport = serde_json::from_value(answer.get_mut("report")?.take()).ok()?;
         let is_done = report.target.is_some()
             && (report.is_reverted || report.conflicts_bytes > 0) == (effect == SideEffect::Some);
-        let has_fields = report.fields.is_object() || report.fields.is_null();
-        (has_fields && (is_done || report.refusal.is_some())).then_some(report)
+        (is_done || report.refusal.is_some()).then_some(report)
     };
     read().ok_or_else(|| match effect {
         SideEffect::None => Failure::not_of_this_api(),

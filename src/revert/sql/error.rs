@@ -74,7 +74,7 @@ pub(crate) enum RevertError {
 pub(super) const NEW_IDS_HELP: &str = "; --new-ids gives that row a free id";
 
 /// A row, or an element of the schema, that a later write has put in the way.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct RevertConflict {
     /// The name of a table, index, view, trigger or pragma.
     pub(crate) name: String,

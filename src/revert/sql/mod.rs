@@ -83,4 +83,5 @@ pub(crate) use later_rows::{ReusedParents, tables_with_same_rows};
 pub(crate) use plan::RevertPlan;
 pub(crate) use script::RevertOptions;
 pub(crate) use shared_entry::SharedEntry;
+pub(crate) use taken_ids::NewId;
 pub(crate) use target::RevertTarget;

@@ -19,6 +19,9 @@ pub(crate) struct NewId {
     pub(crate) table: String,
     pub(crate) old: i64,
     pub(crate) new: i64,
+    /// The keys of a newer release, which `--json` passes on.
+    #[serde(flatten)]
+    unknown: serde_json::Map<String, serde_json::Value>,
 }
 
 /// A column that holds the ids of a table. Both names are in lower case, and `column` is quoted.
@@ -180,6 +183,7 @@ impl TakenIds {
             table: self.table.clone(),
             old: *old,
             new: below + 1,
+            unknown: serde_json::Map::new(),
         };
         self.newer.iter().zip(self.highest..i64::MAX).map(pair)
     }
