@@ -17,6 +17,7 @@
 //! | `lifecycle` | whether the rules of a bucket agree with `keep` |
 //! | `requests`, `on_demand` | requests to that thread; backups that a user asks for |
 //! | `sync` | waiting until the targets have all writes; reading a backup back |
+//! | `answers` | what the client is told of both |
 //! | `host` | what a backup needs from the node |
 //! | `run` | the steps of one backup |
 //! | `stage`, `upload` | copying, verifying and compressing the database; storing the result |
@@ -37,6 +38,7 @@
 //! | `heartbeat` | telling a monitor of each good backup |
 //! | `error` | why a backup fails |
 
+mod answers;
 mod backup_check;
 mod box_checks;
 mod carry;
@@ -89,6 +91,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+pub(crate) use answers::{OnDemandAnswer, SyncAnswer, SyncProgress, SyncRequest, TargetOutcome};
 pub use local_catalogue::Keeper;
 pub(crate) use needs::BackupNeeds;
 pub(crate) use page_repair::{offer_file, offer_targets};

@@ -4,8 +4,8 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
-use serde_json::{Value, json};
 
+use super::answers::TargetOutcome;
 use super::run::BackupOutcome;
 use super::shared::summary::TargetSummary;
 use super::target_status::TargetStatus;
@@ -34,9 +34,8 @@ pub(super) enum OnDemandError {
 }
 
 impl super::Board {
-    /// Takes a backup at each target and sends the log, while `waits` says yes. Each target has
-    /// `label`, `place`, `result`, `copy` and `error`.
-    pub(super) fn take_at(all: &[TargetStatus], waits: &dyn Fn() -> bool) -> Vec<Value> {
+    /// Takes a backup at each target and sends the log, while `waits` says yes.
+    pub(super) fn take_at(all: &[TargetStatus], waits: &dyn Fn() -> bool) -> Vec<TargetOutcome> {
         let request = |target: &TargetStatus| {
             // The archive must first learn of a load, which needs a backup.
             send_log(target, waits).ok();
@@ -53,31 +52,38 @@ impl super::Board {
             };
             let error = copied.and_then(|outcome| check(outcome, target, waits)).err();
             let error = error.map(|why| why.to_string());
-            target.report(result, copy.as_deref(), error.as_deref())
+            target.report(result, copy, error)
         });
         targets.collect()
     }
 }
 
 impl TargetStatus {
-    pub(super) fn report(&self, result: &str, copy: Option<&str>, error: Option<&str>) -> Value {
-        let (label, place) = (self.label(), &*self.destination);
-        let mut report = json!({ "label": label, "place": place, "result": result, "copy": copy, "error": error });
-        if error.is_none()
-            && let Some(why) = self.describe_findings(|kind| kind == FindingKind::NotRestorable)
-        {
-            report["warning"] = json!(why);
-        }
-        report
+    pub(super) fn report(
+        &self,
+        result: &str,
+        backup: Option<String>,
+        error: Option<String>,
+    ) -> TargetOutcome {
+        let (label, place) = (self.label(), self.destination.to_string());
+        let warning = match error {
+            Some(_) => None,
+            None => self.describe_findings(|kind| kind == FindingKind::NotRestorable),
+        };
+        TargetOutcome { label, place, result: result.to_owned(), backup, error, warning }
     }
 }
 
 /// The report of a target of the cluster that this node cannot run.
-pub(super) fn not_run(target: &TargetSummary) -> Option<Value> {
-    let (label, place, error) = (&target.label, &target.place, target.error.as_ref()?);
-    Some(
-        json!({ "label": label, "place": place, "result": "failed", "copy": null, "error": error }),
-    )
+pub(super) fn not_run(target: &TargetSummary) -> Option<TargetOutcome> {
+    Some(TargetOutcome {
+        label: target.label.clone(),
+        place: target.place.clone(),
+        result: "failed".to_owned(),
+        backup: None,
+        error: Some(target.error.clone()?),
+        warning: None,
+    })
 }
 
 pub(super) fn request_backup(target: &TargetStatus) -> Receiver<OnDemandResult> {

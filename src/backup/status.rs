@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::answers::OnDemandAnswer;
 use super::shared::record::ClusterTarget;
 use super::shared::summary::TargetSummary;
 use super::target_status::{Gauges, TargetStatus};
@@ -14,7 +15,7 @@ use crate::archive::{ArchiveStatus, SharedArchiveStatus};
 use crate::db::verdict::DataVersion;
 use crate::findings::{Finding, FindingKind, Probe};
 use crate::os;
-use crate::restore::{Archive, ArchiveError, inventory};
+use crate::restore::{Archive, ArchiveError, BackupInventory, inventory};
 use crate::util::stop::Stop;
 
 /// The status of automatic backups. Clones are cheap and share their state.
@@ -204,14 +205,14 @@ impl Board {
     }
 
     /// Like [`Self::take_at`] for the present targets. It begins anew if they are replaced.
-    pub(crate) fn take_now(&self, waits: &dyn Fn() -> bool) -> Value {
+    pub(crate) fn take_now(&self, waits: &dyn Fn() -> bool) -> OnDemandAnswer {
         loop {
             let targets = self.targets();
             let is_current = || Arc::ptr_eq(&targets, &self.targets());
             let mut all = Self::take_at(&targets, &|| waits() && is_current());
             if is_current() {
                 all.extend(self.summaries().iter().filter_map(super::on_demand::not_run));
-                return json!({ "targets": all });
+                return OnDemandAnswer { targets: all };
             }
         }
     }
@@ -373,7 +374,7 @@ impl Board {
     }
 
     /// Reads the targets, and lists what they can restore.
-    pub(crate) fn inventory(&self, live: impl FnOnce() -> Option<DataVersion>) -> Value {
+    pub(crate) fn inventory(&self, live: impl FnOnce() -> Option<DataVersion>) -> BackupInventory {
         inventory(self.targets().iter().map(TargetStatus::location), live, &Stop::default())
     }
 

@@ -4,8 +4,7 @@ use std::io::{self, Read as _};
 use std::sync::Arc;
 use std::thread::sleep;
 
-use serde_json::{Value, json};
-
+use super::answers::{BackupTransfer, OnDemandAnswer, SyncProgress, TargetOutcome};
 use super::on_demand::{self, OnDemandError, POLL_EVERY, request_backup, send_log, wait};
 use super::run::BackupOutcome;
 use super::status::Board;
@@ -27,7 +26,7 @@ const READ_BYTES_MAX: u64 = 64 << 20;
 
 impl Board {
     /// Takes a backup that claims the place of the other timelines, at each target that needs it.
-    pub(crate) fn claim(&self, waits: &dyn Fn() -> bool) -> Value {
+    pub(crate) fn claim(&self, waits: &dyn Fn() -> bool) -> OnDemandAnswer {
         let targets = self.targets();
         targets.iter().for_each(|target| target.with(|it| it.wants_claim = true));
         let mut reports =
@@ -35,19 +34,19 @@ impl Board {
         for (target, report) in targets.iter().zip(&mut reports) {
             target.with(|it| it.wants_claim = false);
             // Moments that were lost before do not make the claim fail.
-            if report["copy"].is_string() && waits() {
-                report["error"] = json!(target.storage_failure(Probe::Sync));
+            if report.backup.is_some() && waits() {
+                report.error = target.storage_failure(Probe::Sync);
             }
             if let Some(left) = target.finding(FindingKind::NotRestorable)
-                && report["error"].is_null()
+                && report.error.is_none()
             {
-                report["error"] = json!(format!(
+                report.error = Some(format!(
                     "{}; stop the cluster that still writes there, and try again",
                     left.text
                 ));
             }
         }
-        json!({ "targets": reports })
+        OnDemandAnswer { targets: reports }
     }
 
     /// Waits until each target can restore the applied entries, and reports on each. With
@@ -58,7 +57,7 @@ impl Board {
         node: &Handle,
         read_back: &[String],
         waits: &dyn Fn() -> bool,
-    ) -> Option<Vec<Value>> {
+    ) -> Option<Vec<TargetOutcome>> {
         let goal = node.progress().1;
         let (targets, mut meant) = (self.targets(), self.summaries());
         let waits = &|| waits() && Arc::ptr_eq(&targets, &self.targets());
@@ -95,21 +94,21 @@ impl Board {
             };
             all.push(match (done, failure) {
                 (Err(OnDemandError::Ended), _) => return None,
-                (Ok((result, copy)), None) => target.report(result, copy.as_deref(), None),
-                (Err(why), _) => target.report("failed", None, Some(&why.to_string())),
-                (Ok(_), Some(why)) => target.report("failed", None, Some(&why)),
+                (Ok((result, copy)), None) => target.report(result, copy, None),
+                (Err(why), _) => target.report("failed", None, Some(why.to_string())),
+                (Ok(_), Some(why)) => target.report("failed", None, Some(why)),
             });
         }
         (waits() && all.len() == meant.len()).then_some(all)
     }
 
     /// The backups that are being sent or read back, each with its bytes so far.
-    pub(crate) fn transfers(&self) -> Value {
+    pub(crate) fn transfers(&self) -> SyncProgress {
         let describe = |target: &TargetStatus| {
             let (step, bytes) = target.requests.transfer()?;
-            Some(json!({ "label": target.label(), "step": step, "bytes": bytes }))
+            Some(BackupTransfer { label: target.label(), step: step.to_owned(), bytes })
         };
-        self.targets().iter().filter_map(describe).collect()
+        SyncProgress { transfers: self.targets().iter().filter_map(describe).collect() }
     }
 }
 
@@ -230,7 +229,7 @@ fn read_newest(target: &TargetStatus, waits: &dyn Fn() -> bool) -> Result<String
     loop {
         let backup = target.newest().ok_or(OnDemandError::Ended)?;
         let Err(why) = compare(target, &backup, waits) else { return Ok(backup.name) };
-        while target.status()["running_since"].is_string() && waits() {
+        while target.is_running() && waits() {
             sleep(POLL_EVERY);
         }
         reads += 1;

@@ -207,11 +207,11 @@ impl TargetStatus {
 
     /// Begins to bring the findings up to date with the target.
     pub(super) fn check_newest(&self) -> Option<PendingLookup> {
-        if self.with(|state| state.running_since.is_some()) {
-            None
-        } else {
-            self.requests.request_lookup()
-        }
+        if self.is_running() { None } else { self.requests.request_lookup() }
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.with(|state| state.running_since.is_some())
     }
 
     /// The name of the newest backup, if the target no longer has it.

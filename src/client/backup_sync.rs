@@ -8,12 +8,14 @@ use crossbeam_channel::bounded;
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
+use super::backups::read;
 use super::connection::{CallBody, Client, ClientCall, ServerResponse, SideEffect, TimeoutPolicy};
 use super::failure::{Failure, Status};
 use super::interrupt;
 use super::screen::message;
 use super::session::Session;
 use super::terminal::{Spinner, warn};
+use crate::backup::{SyncAnswer, SyncProgress, SyncRequest, TargetOutcome};
 use crate::duration;
 use crate::util::advice::advice;
 
@@ -48,17 +50,17 @@ impl SyncOptions {
         self.run(&[], NOT_SYNCED, session, &mut |answer| answer)
     }
 
-    /// Waits until a backup at each target of `added`, the server's answer, has been read back.
+    /// Waits until a backup at each of the `targets` in `added`, the server's answer, has been read back.
     /// It runs `announce` first, once a signal would say what is left.
     pub(super) fn read_back(
         self,
         added: &Value,
+        targets: &[TargetOutcome],
         announce: impl FnOnce(&mut Session) -> Result<(), Failure>,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        let labels: Vec<_> =
-            items(&added["targets"]).filter_map(|it| it["label"].as_str()).collect();
-        let label = if let [label] = labels[..] { label } else { "LABEL" };
+        let labels: Vec<_> = targets.iter().map(|it| it.label.clone()).collect();
+        let label = if let [label] = &labels[..] { label.as_str() } else { "LABEL" };
         let remove = session.client.settings().aim(advice!("quorlite backups remove {}", label));
         let left = format!("{NOT_READ} {remove}");
         interrupt::set_progress_message(left.clone());
@@ -73,21 +75,27 @@ impl SyncOptions {
     /// `left` says what a failure leaves behind.
     fn run(
         self,
-        read_back: &[&str],
+        read_back: &[String],
         left: &str,
         session: &mut Session,
         to_json: &mut dyn FnMut(Value) -> Value,
     ) -> Result<(), Failure> {
-        let body = json!({ "read_back": read_back }).to_string();
-        let answer = self.ask_with_progress(&body, session).map_err(|it| {
+        let body = json!(SyncRequest { read_back: read_back.to_vec() }).to_string();
+        let asked = self.ask_with_progress(&body, session).and_then(|answer| {
+            let synced: SyncAnswer = read(&answer)?;
+            synced.targets.first().ok_or_else(Failure::not_of_this_api)?;
+            Ok((synced, answer))
+        });
+        let (SyncAnswer { targets, warnings, lost_queues }, answer) = asked.map_err(|it| {
             let is_all_said = read_back.is_empty() && it.status != Status::NotReady;
             if is_all_said { it } else { Failure::new(it.status, format!("{it}; {left}")) }
         })?;
+
         let mut has_failed = false;
-        for target in items(&answer["targets"]) {
-            let [label, result, copy, error] = ["label", "result", "copy", "error"]
-                .map(|it| message(target[it].as_str().unwrap_or_default()));
-            if target["error"].is_string() {
+        for target in &targets {
+            let [label, result] = [&target.label, &target.result].map(message);
+            let copy = message(target.backup.as_deref().unwrap_or_default());
+            if let Some(error) = target.error.as_ref().map(message) {
                 has_failed = true;
                 warn(format_args!("target {label}: {error}"));
             } else if !self.as_json && !session.terminal.is_quiet {
@@ -95,9 +103,9 @@ impl SyncOptions {
                 writeln!(session.output, "target {label}: {result}{copy}")?;
             }
         }
-        items(&answer["warnings"]).filter_map(Value::as_str).for_each(warn);
-        warn_of_targets(&answer);
-        let has_lost = answer["lost_queues"][0].is_string();
+        warnings.iter().for_each(warn);
+        warn_of_targets(&targets);
+        let has_lost = !lost_queues.is_empty();
         if self.as_json {
             writeln!(session.output, "{}", to_json(answer))?;
         }
@@ -139,8 +147,7 @@ impl SyncOptions {
                 ));
             }
             let failure = match answer.and_then(report_in) {
-                Ok(answer) if answer["targets"][0].is_object() => return Ok(answer),
-                Ok(_) => return Err(Failure::not_of_this_api()),
+                Ok(answer) => return Ok(answer),
                 Err(failure) => failure,
             };
             if began.elapsed() >= time_max {
@@ -166,23 +173,20 @@ pub(super) fn report_in(mut response: ServerResponse) -> Result<Value, Failure> 
     response.json()
 }
 
-pub(super) fn warn_of_targets(answer: &Value) {
-    for target in items(&answer["targets"]).filter(|target| target["error"].is_null()) {
-        if let Some((label, why)) = target["label"].as_str().zip(target["warning"].as_str()) {
-            warn(format_args!("target {}: {}", message(label), message(why)));
+pub(super) fn warn_of_targets(targets: &[TargetOutcome]) {
+    for target in targets.iter().filter(|target| target.error.is_none()) {
+        if let Some(why) = &target.warning {
+            warn(format_args!("target {}: {}", message(&target.label), message(why)));
         }
     }
 }
 
 fn show_progress(client: &mut Client, spinner: &Spinner) {
-    let Ok(answer) = client.fetch(ROUTE) else { return };
-    let transfer = &answer["transfers"][0];
-    spinner.set_message(match transfer["step"].as_str().zip(transfer["bytes"].as_u64()) {
-        Some((step, bytes)) => format!("{} {}", message(step), HumanBytes(bytes)),
+    let Ok(SyncProgress { transfers }) = client.fetch(ROUTE).and_then(|it| read(&it)) else {
+        return;
+    };
+    spinner.set_message(match transfers.first() {
+        Some(first) => format!("{} {}", message(&first.step), HumanBytes(first.bytes)),
         None => "backing up".to_owned(),
     });
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }

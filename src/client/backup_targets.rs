@@ -4,18 +4,22 @@ use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::json;
 
 use super::backup_sync::SyncOptions;
-use super::backups::{list, text};
+use super::backups;
 use super::failure::Failure;
+use super::screen::message;
 use super::session::Session;
 use super::settings_call::{change, get, targets_in_effect};
 use super::stored_settings;
 use super::terminal::warn;
 use super::url_options::UrlOptions;
 use super::values::read_duration;
-use crate::backup::{ClusterTarget, FileTargets, Safeguards, TargetSpec};
+use crate::backup::{
+    ClusterTarget, FileTargets, Safeguards, TargetOutcome, TargetSource, TargetSpec, TargetSummary,
+};
 use crate::duration;
 use crate::util::advice::advice;
 use crate::util::target_url::{self, TargetUrl};
@@ -35,6 +39,20 @@ pub(super) struct AddTargetOptions {
     /// For add and sync: stop waiting for the backups after this long
     #[arg(long, value_name = "DURATION", value_parser = read_duration)]
     pub(super) timeout: Option<Duration>,
+}
+
+/// The answer to a question.
+#[derive(Deserialize)]
+struct TargetsInEffect {
+    targets: Vec<TargetSummary>,
+}
+
+/// The answer to a change.
+#[derive(Deserialize)]
+struct ChangedTargets {
+    targets: Vec<TargetOutcome>,
+    #[serde(default)]
+    warnings: Vec<String>,
 }
 
 impl AddTargetOptions {
@@ -92,13 +110,11 @@ impl AddTargetOptions {
         drop(waiting);
         let added = answer?;
         read.notices.iter().for_each(warn);
-        let announce = |session: &mut Session| {
-            // In JSON, one document follows at the end.
-            let only_warnings = json!({ "warnings": added["warnings"] });
-            report(if as_json { &only_warnings } else { &added }, false, session)
-        };
-        match (SyncOptions { timeout: self.timeout, as_json }).read_back(&added, announce, session)
-        {
+        let changed: ChangedTargets = backups::read(&added)?;
+        // In JSON, one document follows at the end.
+        let announce = |session: &mut Session| changed.report(as_json, session);
+        let options = SyncOptions { timeout: self.timeout, as_json };
+        match options.read_back(&added, &changed.targets, announce, session) {
             Err(failure) if self.force => warn(failure),
             done => done?,
         }
@@ -153,7 +169,11 @@ fn label_at(url: &str, session: &mut Session) -> Result<String, Failure> {
 
 pub(super) fn remove(label: &str, as_json: bool, session: &mut Session) -> Result<(), Failure> {
     let label = if target_url::is_url(label) { &label_at(label, session)? } else { label };
-    report(&change("DELETE", ROUTE, &json!({ "label": label }), session)?, as_json, session)?;
+    let answer = change("DELETE", ROUTE, &json!({ "label": label }), session)?;
+    if as_json {
+        writeln!(session.output, "{answer}")?;
+    }
+    backups::read::<ChangedTargets>(&answer)?.report(as_json, session)?;
     session.terminal.remark("The backups that are there stay until you delete them.");
     Ok(())
 }
@@ -163,42 +183,47 @@ pub(super) fn show(as_json: bool, session: &mut Session) -> Result<(), Failure> 
     if as_json {
         return Ok(writeln!(session.output, "{answer}")?);
     }
-    if list(&answer["targets"]).is_empty() {
+    let TargetsInEffect { targets } = backups::read(&answer)?;
+    if targets.is_empty() {
         session.terminal.remark("There is no target. Add one with: quorlite backups add URL");
     }
-    for target in list(&answer["targets"]) {
-        let [label, shared, place, every, log, error] =
-            ["label", "cluster_label", "place", "every", "log", "error"]
-                .map(|it| text(&target[it]));
-        let source = match target["source"].as_str() {
-            Some("file") => "this box's file".to_owned(),
-            Some("both") => format!("this box's file, in place of the cluster's target {shared}"),
-            _ => "the cluster".to_owned(),
+    for target in targets {
+        let [label, place, every] = [&target.label, &target.place, &target.every].map(message);
+        let shared = message(target.cluster_label.as_deref().unwrap_or("?"));
+        let source = match target.source {
+            TargetSource::File => "this box's file".to_owned(),
+            TargetSource::Both => {
+                format!("this box's file, in place of the cluster's target {shared}")
+            }
+            TargetSource::Cluster => "the cluster".to_owned(),
         };
-        let every = match target["keep_ms"].as_u64().map(Duration::from_millis) {
-            Some(span) => format!("keep {}, full backups {every}", duration::print_days(span)),
-            None => every,
-        };
-        let state = match (&target["error"], &target["log"]) {
-            (Value::Null, Value::Null) => every,
-            (Value::Null, _) => format!("{every}, log {log}"),
-            _ => format!("NOT RUN on this box: {error}"),
+        let every =
+            match target.keep_ms.and_then(|it| it.try_into().ok()).map(Duration::from_millis) {
+                Some(span) => format!("keep {}, full backups {every}", duration::print_days(span)),
+                None => every,
+            };
+        let state = match (target.error.map(message), target.log.map(message)) {
+            (None, None) => every,
+            (None, Some(log)) => format!("{every}, log {log}"),
+            (Some(error), _) => format!("NOT RUN on this box: {error}"),
         };
         writeln!(session.output, "target {label}: {place}; {state}; from {source}")?;
     }
     Ok(())
 }
 
-fn report(answer: &Value, as_json: bool, session: &mut Session) -> Result<(), Failure> {
-    if as_json {
-        writeln!(session.output, "{answer}")?;
-    } else if !session.terminal.is_quiet {
-        for target in list(&answer["targets"]) {
-            let [label, result, place] = ["label", "result", "place"].map(|it| text(&target[it]));
-            writeln!(session.output, "target {label}: {result}, {place}")?;
+impl ChangedTargets {
+    /// With `as_json`, it prints only the warnings.
+    fn report(&self, as_json: bool, session: &mut Session) -> Result<(), Failure> {
+        if !as_json && !session.terminal.is_quiet {
+            for target in &self.targets {
+                let [label, result, place] =
+                    [&target.label, &target.result, &target.place].map(message);
+                writeln!(session.output, "target {label}: {result}, {place}")?;
+            }
         }
+        session.output.flush()?;
+        self.warnings.iter().map(message).for_each(warn);
+        Ok(())
     }
-    session.output.flush()?;
-    list(&answer["warnings"]).iter().map(text).for_each(warn);
-    Ok(())
 }

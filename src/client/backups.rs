@@ -9,7 +9,8 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde_json::Value;
+use serde::Deserialize;
+use serde_json::{Value, json};
 
 use super::backup_sync::{SyncOptions, WORK_MAX};
 use super::backup_targets::{self, AddTargetOptions};
@@ -21,8 +22,10 @@ use super::screen::message;
 use super::session::{self, Session};
 use super::terminal::warn;
 use super::values::read_duration;
-use crate::backup::{self, PruneOptions, TargetSpec};
-use crate::restore::{ArchiveError, VerifiedBackup, inventory, local_time, verify};
+use crate::backup::{self, OnDemandAnswer, PruneOptions, TargetSpec};
+use crate::restore::{
+    ArchiveError, BackupInventory, VerifiedBackup, inventory, local_time, verify,
+};
 use crate::util::advice::advice;
 use crate::util::stop::Stop;
 use crate::util::target_url;
@@ -106,7 +109,7 @@ impl BackupsCommand {
                 "{CLAIM}\nNothing was changed. --yes goes on without a terminal"
             )));
         }
-        write_inventory(&found, &mut io::stderr())?;
+        write_inventory(&read(&found)?, &mut io::stderr())?;
         session::confirm(CLAIM)
     }
 
@@ -120,39 +123,68 @@ impl BackupsCommand {
         });
         let found = if !is_backup_now && config_file(self.from.as_deref()).is_some() {
             let targets = point_in_time::targets(self.from.as_deref(), session)?;
-            inventory(
-                targets.specs.into_iter().map(|spec| (spec.location, None)),
-                || None,
-                &Stop::default(),
-            )
+            let locations = targets.specs.into_iter().map(|spec| (spec.location, None));
+            json!(inventory(locations, || None, &Stop::default()))
         } else {
             ask_leader(if is_claim { "backups/claim" } else { "backups" }, is_backup_now, session)?
         };
         drop(waiting);
-        let targets = list(&found["targets"]);
         if self.json {
             writeln!(session.output, "{found}")?;
-        } else if !is_backup_now {
-            write_inventory(&found, &mut session.output)?;
-            for line in super::lost_writes::lines(&found, session.client.settings()) {
-                writeln!(session.output, "{line}")?;
-            }
-        } else if !session.terminal.is_quiet {
-            for target in targets.iter().filter(|target| target["copy"].is_string()) {
-                let [label, result, copy] =
-                    ["label", "result", "copy"].map(|key| text(&target[key]));
-                writeln!(session.output, "target {label}: {result}, {copy}")?;
+        }
+        if is_backup_now {
+            self.print_taken(&read(&found)?, session)
+        } else {
+            self.print_inventory(&read(&found)?, session)
+        }
+    }
+
+    fn print_taken(&self, taken: &OnDemandAnswer, session: &mut Session) -> Result<(), Failure> {
+        for target in &taken.targets {
+            if let Some(backup) = &target.backup
+                && !self.json
+            {
+                let [label, result, backup] = [&target.label, &target.result, backup].map(message);
+                say(&format!("target {label}: {result}, {backup}"), session)?;
             }
         }
         session.output.flush()?;
-        super::backup_sync::warn_of_targets(&found);
-        let mut status = None;
-        for failed in targets.iter().filter(|target| target["error"].is_string()) {
-            warn(format_args!("target {}: {}", text(&failed["label"]), text(&failed["error"])));
-            status = Some(if is_backup_now { Status::Refused } else { Status::Unreachable });
-        }
-        status.map_or(Ok(()), |status| Err(Failure::silent(status)))
+        super::backup_sync::warn_of_targets(&taken.targets);
+        warn_of_errors(taken.targets.iter().map(|it| (&it.label, &it.error)), Status::Refused)
     }
+
+    fn print_inventory(
+        &self,
+        found: &BackupInventory,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        if !self.json {
+            write_inventory(found, &mut session.output)?;
+            for line in super::lost_writes::lines(found, session.client.settings()) {
+                writeln!(session.output, "{line}")?;
+            }
+        }
+        session.output.flush()?;
+        warn_of_errors(found.targets.iter().map(|it| (&it.label, &it.error)), Status::Unreachable)
+    }
+}
+
+/// Takes the label and the error of each target. Fails with `status` if one has an error.
+fn warn_of_errors<'t>(
+    targets: impl Iterator<Item = (&'t String, &'t Option<String>)>,
+    status: Status,
+) -> Result<(), Failure> {
+    let mut done = Ok(());
+    for (label, why) in targets.filter_map(|(label, why)| Some((label, why.as_ref()?))) {
+        warn(format_args!("target {}: {}", message(label), message(why)));
+        done = Err(Failure::silent(status));
+    }
+    done
+}
+
+/// Reads an answer, which stays as it is for `--json`.
+pub(super) fn read<'a, T: Deserialize<'a>>(answer: &'a Value) -> Result<T, Failure> {
+    T::deserialize(answer).map_err(|_| Failure::not_of_this_api())
 }
 
 fn ask_leader(route: &str, is_backup_now: bool, session: &mut Session) -> Result<Value, Failure> {
@@ -174,22 +206,23 @@ fn ask_leader(route: &str, is_backup_now: bool, session: &mut Session) -> Result
     super::backup_sync::report_in(response)
 }
 
-fn write_inventory(found: &Value, output: &mut impl Write) -> io::Result<()> {
-    for target in list(&found["targets"]) {
-        writeln!(output, "target {}: {}", text(&target["label"]), text(&target["place"]))?;
-        for timeline in list(&target["histories"]) {
-            let (name, rank) = (text(&timeline["name"]), text(&timeline["rank"]));
+fn write_inventory(found: &BackupInventory, output: &mut impl Write) -> io::Result<()> {
+    let figure = |known: Option<u64>| known.map_or_else(|| "?".to_owned(), |it| it.to_string());
+    for target in &found.targets {
+        writeln!(output, "target {}: {}", message(&target.label), message(&target.place))?;
+        for timeline in &target.timelines {
+            let (name, rank) = (message(&timeline.name), message(&timeline.rank));
             writeln!(output, "\n  history {name} ({rank})")?;
-            for span in list(&timeline["log"]) {
-                let (from, to) = (time(&span["from"]), time(&span["to"]));
-                let (first, last) = (&span["first_entry"], &span["last_entry"]);
+            for span in &timeline.log {
+                let (from, to) = (time(&span.from), time(&span.to));
+                let (first, last) = (span.first_entry, span.last_entry);
                 writeln!(output, "    log   {from} to {to}, entries {first} to {last}")?;
             }
-            for copy in list(&timeline["copies"]) {
-                let [bytes, rows, health, name] =
-                    ["stored_bytes", "rows", "health", "name"].map(|key| text(&copy[key]));
-                let taken = time(&copy["taken_at"]);
-                let noun = if copy["rows"] == 1 { "row" } else { "rows" };
+            for backup in &timeline.backups {
+                let [bytes, rows] = [backup.stored_bytes, backup.rows].map(figure);
+                let [health, name] = [&backup.health, &backup.name].map(message);
+                let taken = time(backup.taken_at.as_deref().unwrap_or_default());
+                let noun = if backup.rows == Some(1) { "row" } else { "rows" };
                 writeln!(
                     output,
                     "    copy  {taken:29}  {bytes:>11} bytes  {rows:>9} {noun:4}  \
@@ -199,7 +232,7 @@ fn write_inventory(found: &Value, output: &mut impl Write) -> io::Result<()> {
         }
         writeln!(output)?;
     }
-    if found["has_rivals"] == true { writeln!(output, "{DIVERGED_TIMELINES}") } else { Ok(()) }
+    if found.has_rivals { writeln!(output, "{DIVERGED_TIMELINES}") } else { Ok(()) }
 }
 
 pub(super) fn list(value: &Value) -> &[Value] {
@@ -214,8 +247,8 @@ pub(super) fn text(value: &Value) -> String {
     }
 }
 
-fn time(value: &Value) -> String {
-    let time = text(value).parse().map(jiff::Timestamp::as_millisecond);
+fn time(rfc3339: &str) -> String {
+    let time = rfc3339.parse().map(jiff::Timestamp::as_millisecond);
     time.map_or_else(|_| "?".to_owned(), local_time)
 }
 

@@ -2,36 +2,14 @@
 
 use std::cmp::Reverse;
 
-use serde::Deserialize;
-use serde::de::IgnoredAny;
-use serde_json::Value;
-
 use super::connection::ConnectionSettings;
 use super::screen::message;
+use crate::restore::{BackupInventory, ListedTimeline};
 use crate::util::advice::advice;
 
-#[derive(Default, Deserialize)]
-struct ListedTargets {
-    targets: Vec<ListedTimelines>,
-}
-
-#[derive(Deserialize)]
-struct ListedTimelines {
-    histories: Vec<ListedTimeline>,
-}
-
-#[derive(Deserialize)]
-struct ListedTimeline {
-    name: String,
-    log: Vec<IgnoredAny>,
-    /// Its last change, if the leader lacks that.
-    lost_up_to: Option<u64>,
-}
-
 /// One line for each such timeline of the inventory. The one that reaches furthest comes first.
-pub(super) fn lines(inventory: &Value, settings: &ConnectionSettings) -> Vec<String> {
-    let listed = ListedTargets::deserialize(inventory).unwrap_or_default();
-    let timelines = listed.targets.iter().flat_map(|target| &target.histories);
+pub(super) fn lines(inventory: &BackupInventory, settings: &ConnectionSettings) -> Vec<String> {
+    let timelines = inventory.targets.iter().flat_map(|target| &target.timelines);
     let mut lost: Vec<_> = timelines.filter_map(|it| Some((it.lost_up_to?, it))).collect();
     lost.sort_by_key(|(entry, it)| (Reverse(*entry), it.log.is_empty()));
     lost.dedup_by(|one, other| one.1.name == other.1.name);

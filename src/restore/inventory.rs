@@ -1,8 +1,8 @@
-//! Lists what can be restored from each target, as JSON for `quorlite backups` and the console.
+//! Lists what can be restored from each target, for `quorlite backups` and the console.
 
 use std::path::Path;
 
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
 use super::catalogue::{Catalogue, rfc3339};
 use super::contents::{TargetContents, open_timelines};
@@ -21,6 +21,63 @@ const EARLIER: &str = "earlier";
 
 const NOTHING: &str = "it holds no backup; if it is a disk, mount it";
 
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct BackupInventory {
+    pub(crate) targets: Vec<ListedTarget>,
+    /// Whether no timeline descends from all others.
+    #[serde(default)]
+    pub(crate) has_rivals: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ListedTarget {
+    pub(crate) label: String,
+    pub(crate) place: String,
+    pub(crate) error: Option<String>,
+    /// The newest comes first.
+    #[serde(rename = "histories")]
+    pub(crate) timelines: Vec<ListedTimeline>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ListedTimeline {
+    pub(crate) name: String,
+    pub(crate) cluster: Option<String>,
+    pub(crate) rank: String,
+    #[serde(rename = "copies")]
+    pub(crate) backups: Vec<ListedBackup>,
+    pub(crate) log: Vec<ListedSpan>,
+    /// Its last change, if the leader lacks that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lost_up_to: Option<u64>,
+}
+
+/// A figure is `None` if the target has not recorded it.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ListedBackup {
+    pub(crate) name: String,
+    pub(crate) taken_at: Option<String>,
+    entry: Option<u64>,
+    bytes: Option<u64>,
+    pub(crate) stored_bytes: Option<u64>,
+    pub(crate) rows: Option<u64>,
+    #[serde(rename = "encrypted")]
+    is_encrypted: bool,
+    pub(crate) health: String,
+}
+
+/// Entries of a log that can each be restored.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ListedSpan {
+    #[serde(default)]
+    timeline: String,
+    pub(crate) from: String,
+    pub(crate) to: String,
+    pub(crate) first_entry: u64,
+    pub(crate) last_entry: u64,
+}
+
 /// The sentence that ends a refusal. `file` names the targets.
 pub(crate) fn backups_hint(file: &Path) -> String {
     format!(
@@ -29,21 +86,23 @@ pub(crate) fn backups_hint(file: &Path) -> String {
     )
 }
 
-/// Each target has `label`, `place`, `error` and `histories`, the newest first.
 /// A target comes with its catalogue if the nodes keep that. `live` gives the state of the cluster,
 /// if it is known. It is called after the targets were read, so they have no later write of it.
 pub(crate) fn inventory(
     targets: impl Iterator<Item = (TargetLocation, Option<Catalogue>)>,
     live: impl FnOnce() -> Option<DataVersion>,
     stop: &Stop,
-) -> Value {
+) -> BackupInventory {
     let (mut listings, mut unusable) = (Vec::new(), Vec::new());
     for (location, known) in targets {
         match BackupListing::of(&location, stop) {
             Ok(listing) => listings.push(BackupListing { known, ..listing }),
-            Err(why) => unusable.push(json!({
-                "label": location.label, "place": location.address.kind, "error": why.to_string(), "histories": [],
-            })),
+            Err(why) => unusable.push(ListedTarget {
+                label: location.label.clone(),
+                place: location.address.kind.clone(),
+                error: Some(why.to_string()),
+                timelines: Vec::new(),
+            }),
         }
     }
     let contents = TargetContents::with_logs(&mut listings, stop);
@@ -61,7 +120,7 @@ pub(crate) fn inventory(
                 |it: &&StoredState| it.backup.taken_at > 0 || listing.shows(&it.backup.name);
             let archives = &contents.archives[target];
             let backups = timeline.backups().filter(is_own).filter(is_real);
-            let backups: Vec<Value> =
+            let backups: Vec<_> =
                 backups.map(|backup| describe(backup, archives, listing)).collect();
             let mut log = Vec::new();
             for end in timeline.logs().filter(is_own) {
@@ -75,14 +134,17 @@ pub(crate) fn inventory(
                 // This name works even if the other targets are away.
                 let own = TimelineStates(timeline.0.iter().copied().filter(is_own).collect());
                 let version = &own.head().data_version;
-                let mut history = json!({
-                    "name": own.name(), "cluster": version.cluster, "rank": rank, "copies": backups, "log": log,
-                });
                 // The user has chosen against an earlier one.
-                if rank != EARLIER && live.as_ref().is_some_and(|it| it.verdict_on(version) == CopyVerdict::Ahead) {
-                    history["lost_up_to"] = json!(version.changed.index);
-                }
-                described.push(history);
+                let is_lost = rank != EARLIER
+                    && live.as_ref().is_some_and(|it| it.verdict_on(version) == CopyVerdict::Ahead);
+                described.push(ListedTimeline {
+                    name: own.name(),
+                    cluster: Some(version.cluster.clone()),
+                    rank: rank.to_owned(),
+                    backups,
+                    log,
+                    lost_up_to: is_lost.then_some(version.changed.index),
+                });
             }
         }
         let has_log = |it: &StoredState| it.target == target && it.backup.log.is_some();
@@ -95,10 +157,10 @@ pub(crate) fn inventory(
             error = Some(refusal.map_or_else(|| NOTHING.to_owned(), |why| why.to_string()));
         }
         let (label, place) =
-            (&listing.location.label, listing.backend.locate(listing.backend.name()));
-        json!({ "label": label, "place": place, "error": error, "histories": described })
+            (listing.location.label.clone(), listing.backend.locate(listing.backend.name()));
+        ListedTarget { label, place, error, timelines: described }
     });
-    json!({ "targets": targets.chain(unusable).collect::<Vec<_>>(), "has_rivals": top_ranked.len() > 1 })
+    BackupInventory { targets: targets.chain(unusable).collect(), has_rivals: top_ranked.len() > 1 }
 }
 
 fn rank_of(timeline: &TimelineStates<'_>, best: &[TimelineStates<'_>]) -> &'static str {
@@ -111,7 +173,7 @@ fn rank_of(timeline: &TimelineStates<'_>, best: &[TimelineStates<'_>]) -> &'stat
     }
 }
 
-fn describe(state: &StoredState, archives: &[Archive], listing: &BackupListing) -> Value {
+fn describe(state: &StoredState, archives: &[Archive], listing: &BackupListing) -> ListedBackup {
     let (backup, known) = (&state.backup, |number: u64| (number > 0).then_some(number));
     let size = if state.is_missing { None } else { listing.size(&backup.name) };
     let is_changed =
@@ -130,20 +192,20 @@ fn describe(state: &StoredState, archives: &[Archive], listing: &BackupListing) 
     };
     // Without a tag, the index is only a rank that was guessed from the file's name.
     let entry = if backup.tag.is_empty() { None } else { known(backup.index) };
-    json!({
-        "name": backup.name,
-        "taken_at": (backup.taken_at > 0).then(|| rfc3339(backup.taken_at)),
-        "entry": entry,
-        "bytes": known(backup.bytes),
-        "stored_bytes": size.or(known(backup.stored_bytes)),
-        "rows": backup.rows(),
-        "encrypted": !backup.encrypted_to.is_empty(),
-        "health": health,
-    })
+    ListedBackup {
+        name: backup.name.clone(),
+        taken_at: (backup.taken_at > 0).then(|| rfc3339(backup.taken_at)),
+        entry,
+        bytes: known(backup.bytes),
+        stored_bytes: size.or(known(backup.stored_bytes)),
+        rows: backup.rows(),
+        is_encrypted: !backup.encrypted_to.is_empty(),
+        health: health.to_owned(),
+    }
 }
 
 /// The spans of the timeline that has this `end`, the newest first.
-fn spans(end: &StoredState, contents: &TargetContents) -> Result<Vec<Value>, ArchiveError> {
+fn spans(end: &StoredState, contents: &TargetContents) -> Result<Vec<ListedSpan>, ArchiveError> {
     let mut archives = contents.archives[end.target].iter();
     let archive = archives.find(|it| it.timeline() == end.backup.name).expect("the end is of one");
     let is_there =
@@ -152,12 +214,12 @@ fn spans(end: &StoredState, contents: &TargetContents) -> Result<Vec<Value>, Arc
         |name: &str| contents.states.iter().any(|it| is_there(it) && it.backup.name == name);
     let spans =
         archive.spans(Point { entry: end.backup.index, time: end.backup.taken_at }, has_backup)?;
-    let describe = |[first, last]: [Point; 2]| {
-        json!({
-            "timeline": archive.timeline(),
-            "from": rfc3339(first.time), "to": rfc3339(last.time),
-            "first_entry": first.entry, "last_entry": last.entry,
-        })
+    let describe = |[first, last]: [Point; 2]| ListedSpan {
+        timeline: archive.timeline().to_owned(),
+        from: rfc3339(first.time),
+        to: rfc3339(last.time),
+        first_entry: first.entry,
+        last_entry: last.entry,
     };
     let counts = |[first, last]: &[Point; 2]| first != last || last.entry == end.backup.index;
     Ok(spans.into_iter().rev().filter(counts).map(describe).collect())

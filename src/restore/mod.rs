@@ -110,7 +110,9 @@ pub(crate) use downloads::Downloads;
 pub(crate) use error::FetchError;
 pub(crate) use fetch::{BackupCandidates, FetchedBackup};
 pub(crate) use history_answers::{ArchiveAnswer, HistoryAnswer, LockedEntries};
-pub(crate) use inventory::{backups_hint, inventory};
+pub(crate) use inventory::{
+    BackupInventory, ListedTarget, ListedTimeline, backups_hint, inventory,
+};
 pub(crate) use listing::BackupListing;
 pub(crate) use location::{TARGETS_MAX, TargetLocation, parse_targets};
 pub(crate) use moment::{MOMENT_HEADER, OLDEST_HEADER, TimeError};

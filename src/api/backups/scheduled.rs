@@ -2,7 +2,6 @@
 //! `/backups/sync` waits until the targets have all acknowledged writes.
 //! `/backups/claim` makes this cluster the one that a plain restore gives.
 
-use serde::Deserialize as _;
 use serde_json::{Map, Value, json};
 
 use crate::api::call::{RouteCall, RouteResult};
@@ -10,6 +9,7 @@ use crate::api::encode::errors::ApiError;
 use crate::api::encode::reply;
 use crate::api::queue::FLUSH_MAX;
 use crate::api::remote::{ForwardBody, ForwardKind};
+use crate::backup::{SyncAnswer, SyncRequest};
 use crate::db::verdict::DataVersion;
 use crate::http::{Method, Reply};
 use crate::node::{Level, Member};
@@ -27,17 +27,21 @@ pub(in crate::api) fn backups(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let none = || no_target(call);
     let board = call.api.backups().ok_or_else(none)?;
     let waits = || call.node.is_leader() && !call.request.client.is_gone();
-    let found = if call.request.method == Method::Post {
-        board.take_now(&waits)
+    let (is_empty, found) = if call.request.method == Method::Post {
+        let taken = board.take_now(&waits);
+        (taken.targets.is_empty(), json!(taken))
     } else {
-        board.inventory(|| {
+        let listed = board.inventory(|| {
             // A new leader that has not applied all entries yet would seem to have lost them.
             call.node.await_leader(Level::Weak, call.params.timeout() / 2).ok()?;
             DataVersion::of(&call.node.content_tag(), &call.node.lineage().1)
-        })
+        });
+        (listed.targets.is_empty(), json!(listed))
     };
     // The last target may have been removed meanwhile.
-    found["targets"].get(0).ok_or_else(none)?;
+    if is_empty {
+        return Err(none().into());
+    }
     Ok(call.served(call.json(&found)))
 }
 
@@ -46,9 +50,9 @@ pub(in crate::api) fn claim(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let board = call.api.backups().ok_or_else(|| no_target(call))?;
     log::info!("the backups claim the place of other histories, by {}", call.author());
     let found = board.claim(&|| call.node.is_leader() && !call.request.client.is_gone());
-    let has_failed =
-        found["targets"].as_array().into_iter().flatten().any(|it| it["error"].is_string());
-    Ok(call.served(Reply { status: if has_failed { 424 } else { 200 }, ..call.json(&found) }))
+    let has_failed = found.targets.iter().any(|it| it.error.is_some());
+    Ok(call
+        .served(Reply { status: if has_failed { 424 } else { 200 }, ..call.json(&json!(found)) }))
 }
 
 fn no_target(call: &RouteCall<'_, '_>) -> Reply {
@@ -61,7 +65,7 @@ fn no_target(call: &RouteCall<'_, '_>) -> Reply {
 pub(in crate::api) fn transfers(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Small)?;
     let board = call.api.backups().ok_or_else(|| no_target(call))?;
-    Ok(call.served(call.json(&json!({ "transfers": board.transfers() }))))
+    Ok(call.served(call.json(&json!(board.transfers()))))
 }
 
 pub(in crate::api) fn sync(call: &mut RouteCall<'_, '_>) -> RouteResult {
@@ -88,15 +92,14 @@ pub(in crate::api) fn sync(call: &mut RouteCall<'_, '_>) -> RouteResult {
         return Ok(reply::text(409, why));
     }
     targets.first().ok_or_else(|| no_target(call))?;
-    let has_failed = targets.iter().any(|it| it["error"].is_string());
-    let lost: Vec<_> = losses.keys().collect();
-    let mut reply =
-        call.json(&json!({ "targets": targets, "warnings": warnings, "lost_queues": lost }));
+    let has_failed = targets.iter().any(|it| it.error.is_some());
+    let lost_queues = losses.keys().cloned().collect();
+    let mut reply = call.json(&json!(SyncAnswer { targets, warnings, lost_queues }));
     // Behind a failed target, the loss could be overlooked.
-    if !lost.is_empty() && !has_failed && waits() {
+    if !losses.is_empty() && !has_failed && waits() {
         ask_queues(call, &json!({ "reported": losses }));
     }
-    if has_failed || !lost.is_empty() {
+    if has_failed || !losses.is_empty() {
         // A script that only looks at the status must not switch the box off.
         reply.status = 424;
     }
@@ -107,7 +110,9 @@ fn read_back_labels(body: &[u8]) -> Option<Vec<String>> {
     if matches!(body.trim_ascii(), b"" | b"{}") {
         return Some(Vec::new());
     }
-    Vec::deserialize(&serde_json::from_slice::<Value>(body).ok()?["read_back"]).ok()
+    // A struct could also be read from a list.
+    let object: Map<_, _> = serde_json::from_slice(body).ok()?;
+    serde_json::from_value(object.into()).ok().map(|it: SyncRequest| it.read_back)
 }
 
 #[derive(Default)]

@@ -5,14 +5,13 @@
 use std::path::Path;
 
 use jiff::Timestamp;
-use serde::Deserialize;
 
 use super::targets::{ARCHIVE_VARIABLE, FoundTargets};
 use crate::backup::{TargetSpec, TargetSummary};
 use crate::client::failure::Failure;
 use crate::client::session::Session;
 use crate::client::settings_call;
-use crate::restore::{ArchiveError, inventory};
+use crate::restore::{ArchiveError, BackupInventory, ListedTarget, inventory};
 use crate::util::stop::Stop;
 use crate::util::target_url::TargetUrl;
 
@@ -31,37 +30,13 @@ enum UnreadTarget {
     OtherFolder,
 }
 
-/// The part of an [`inventory`] that tells one folder from another.
-#[derive(Default, Deserialize)]
-struct ShownInventory {
-    targets: Vec<ShownTarget>,
-}
-
-#[derive(Deserialize)]
-struct ShownTarget {
-    place: String,
-    error: Option<String>,
-    histories: Vec<ShownHistory>,
-}
-
-#[derive(Deserialize)]
-struct ShownHistory {
-    cluster: Option<String>,
-    copies: Vec<ShownCopy>,
-}
-
-#[derive(Deserialize)]
-struct ShownCopy {
-    taken_at: Option<String>,
-}
-
-impl ShownTarget {
-    /// The time and the cluster of its newest backup.
-    fn newest(&self) -> Option<(Timestamp, &Option<String>)> {
-        let time = |copy: &ShownCopy| copy.taken_at.as_ref()?.parse().ok();
-        let all = self.histories.iter();
-        all.filter_map(|it| Some((it.copies.iter().filter_map(time).max()?, &it.cluster))).max()
-    }
+/// The time and the cluster of a target's newest backup.
+fn newest(target: &ListedTarget) -> Option<(Timestamp, &Option<String>)> {
+    let all = target.timelines.iter().flat_map(|timeline| {
+        let times = timeline.backups.iter().filter_map(|it| it.taken_at.as_ref()?.parse().ok());
+        times.map(|time| (time, &timeline.cluster))
+    });
+    all.max()
 }
 
 /// Fails unless this client can read at least one.
@@ -84,7 +59,7 @@ pub(in crate::client) fn unnamed(why: &str) -> Failure {
 
 fn ask(session: &mut Session) -> Result<FoundTargets, Failure> {
     let all = settings_call::targets_in_effect(session)?;
-    let mut of_leader = ShownInventory::default();
+    let mut of_leader = BackupInventory::default();
     if all.iter().filter_map(|it| it.url.as_ref()).any(|url| url.starts_with("file:")) {
         of_leader = serde_json::from_value(settings_call::get("backups", session)?)
             .map_err(|_| Failure::not_of_this_api())?;
@@ -104,7 +79,7 @@ fn ask(session: &mut Session) -> Result<FoundTargets, Failure> {
 
 fn readable(
     target: &TargetSummary,
-    of_leader: &ShownInventory,
+    of_leader: &BackupInventory,
 ) -> Result<TargetSpec, UnreadTarget> {
     let is_safe = |url: &&str| TargetUrl::parse(url).is_ok_and(|url| url.is_safe_from_node());
     let url = target.url.as_deref().filter(is_safe).ok_or(UnreadTarget::NoUrl)?;
@@ -118,20 +93,19 @@ fn readable(
 }
 
 /// The same path may be another disk here, with old backups or those of another cluster.
-fn check_folder(spec: &TargetSpec, of_leader: &ShownInventory) -> Result<(), UnreadTarget> {
+fn check_folder(spec: &TargetSpec, of_leader: &BackupInventory) -> Result<(), UnreadTarget> {
     let here = inventory([(spec.location.clone(), None)].into_iter(), || None, &Stop::default());
-    let here: ShownInventory = serde_json::from_value(here).unwrap_or_default();
     let here = here.targets.first().ok_or(UnreadTarget::OtherFolder)?;
     let there = of_leader.targets.iter().find(|it| Path::new(&it.place) == Path::new(&here.place));
     // The command then fails with the target's own error, such as a disk that is not mounted.
     if here.error.is_some()
-        && here.newest().is_none()
+        && newest(here).is_none()
         && there.is_some_and(|it| it.error == here.error)
     {
         return Ok(());
     }
-    let (time, cluster) = there.and_then(ShownTarget::newest).ok_or(UnreadTarget::NoBackup)?;
+    let (time, cluster) = there.and_then(newest).ok_or(UnreadTarget::NoBackup)?;
     // The leader may have taken another backup since its answer.
-    let is_same = here.newest().is_some_and(|own| own.0 >= time && own.1 == cluster);
+    let is_same = newest(here).is_some_and(|own| own.0 >= time && own.1 == cluster);
     if is_same { Ok(()) } else { Err(UnreadTarget::OtherFolder) }
 }
