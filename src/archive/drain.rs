@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::cluster::Peers;
+use super::report::ArchiveReport;
 use super::status::SharedArchiveStatus;
 use crate::node::Handle;
 use crate::os::{self, Worker};
@@ -140,8 +141,10 @@ impl ArchiverHandle {
                 }
                 return;
             };
-            let may_follow = answer["needs_copy"] == true && os::since(began) < SIGNAL_SPREAD;
-            if answer["settling"] != true && !may_follow {
+            let drain = serde_json::from_value(answer).ok().and_then(|it: ArchiveReport| it.drain);
+            let drain = drain.unwrap_or_default();
+            let may_follow = drain.needs_backup && os::since(began) < SIGNAL_SPREAD;
+            if !drain.is_draining && !may_follow {
                 return;
             }
             sleep(POLL_EVERY);

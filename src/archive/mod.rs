@@ -8,6 +8,7 @@
 //! | `timeline_lookup` | telling a target that is away from a new one |
 //! | `receipts`, `log_check` | what was stored; finding what the target has lost of it |
 //! | `drain` | completing the archive before the node stops |
+//! | `report` | what the leader tells its followers |
 //! | `error` | why the log is not archived now |
 //! | `status` | the state that is shared with the backup thread and with `/status` |
 
@@ -18,6 +19,7 @@ mod expiry;
 mod log_check;
 mod proof;
 mod receipts;
+mod report;
 mod status;
 mod thread;
 mod timeline_lookup;
@@ -28,5 +30,6 @@ pub(crate) use cluster::{ArchiveProgress, NotLeading, confirm_lead, is_ready_lea
 pub(crate) use drain::ArchiverHandle;
 pub(crate) use expiry::{prune, prune_ended};
 pub(crate) use log_check::LogCheck;
+pub(crate) use report::{ArchiveQuestion, ArchiveReport, DrainState};
 pub(crate) use status::{ArchiveSettings, ArchiveStatus, SharedArchiveStatus};
 pub(crate) use thread::start;

@@ -9,8 +9,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 
+use super::report::SharedReceipts;
 use crate::os;
 use crate::os::fs;
 use crate::restore::file_mark::FileMark;
@@ -143,21 +144,21 @@ impl LogReceipts {
     }
 
     /// The leader's answer to a follower whose receipts [end](Self::end) at this entry.
-    pub(crate) fn share(&self, end: u64) -> Value {
+    pub(super) fn share(&self, end: u64) -> SharedReceipts {
         let state = os::lock(&self.0);
-        let oldest = state.by_last_entry.keys().next();
-        json!({ "oldest": oldest, "lines": state.lines(end, SHARED_MAX) })
+        let oldest = state.by_last_entry.keys().next().copied();
+        SharedReceipts { oldest, lines: state.lines(end, SHARED_MAX) }
     }
 
     /// Takes the leader's answer. Returns whether the leader has no further receipts.
-    pub(super) fn copy(&self, timeline: &str, shared: &Value) -> bool {
+    pub(super) fn copy(&self, timeline: &str, shared: &SharedReceipts) -> bool {
         let asked_from = self.end();
         // The question was about the entries of another timeline.
         if self.follow_timeline(timeline).is_some() {
             return false;
         }
-        self.forget_before(shared["oldest"].as_u64().unwrap_or(0));
-        let lines = shared["lines"].as_str().unwrap_or_default().lines();
+        self.forget_before(shared.oldest.unwrap_or(0));
+        let lines = shared.lines.lines();
         lines.clone().for_each(|it| self.add_line(it));
         // Lines that cannot be read would come again and again.
         lines.count() < SHARED_MAX || self.end() <= asked_from
@@ -200,7 +201,8 @@ mod tests {
             }
             let asked = (1..10).find(|_| follower.copy("t", &leader.share(follower.end())));
             assert_eq!((asked, follower.all()), (Some(questions), leader.all()));
-            assert!(follower.copy("t", &json!({ "lines": "?\n".repeat(SHARED_MAX) })));
+            let unreadable = SharedReceipts { oldest: None, lines: "?\n".repeat(SHARED_MAX) };
+            assert!(follower.copy("t", &unreadable));
         }
     }
 

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::receipts::LogReceipts;
+use super::report::{ArchivePlace, ArchiveQuestion, ArchiveReport};
 use crate::backends::BackendConfig;
 use crate::encrypt::EncryptionKeys;
 use crate::restore::catalogue::rfc3339;
@@ -142,15 +143,15 @@ impl ArchiveStatus {
         has_backup && self.archived >= entry
     }
 
-    /// Adds what a follower needs to know to the answer to its question.
-    pub(crate) fn tell_follower(&self, question: &Value, answer: &mut Value) {
-        if let Some(end) = question["receipts"].as_u64() {
-            answer["receipts"] = self.receipts.share(end);
-        }
-        answer["target"] = json!(self.key);
-        answer["timeline"] = json!(self.timeline());
-        answer["disk"] = json!(self.disk);
-        answer["archived"] = json!(self.archived);
+    /// What a follower needs to know of this archive.
+    pub(crate) fn report(&self, question: &ArchiveQuestion) -> ArchiveReport {
+        let place = ArchivePlace {
+            target: self.key.clone(),
+            timeline: self.timeline(),
+            disk: self.disk.clone(),
+            receipts: question.receipts.map(|end| self.receipts.share(end)),
+        };
+        ArchiveReport { archived: Some(self.archived), place: Some(place), drain: None }
     }
 
     /// Whether the node cannot read the log that it writes.

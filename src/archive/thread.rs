@@ -16,6 +16,7 @@ use super::error::ArchiveWriteError;
 use super::log_check::repair_index;
 use super::proof::prove;
 use super::receipts::LogReceipts;
+use super::report::{ArchiveQuestion, ArchiveReport};
 use super::status::{ArchiveSettings, SharedArchiveStatus};
 use super::timeline_lookup::TimelineLookup;
 use super::writer::{ArchiveWriter, is_garbled};
@@ -252,20 +253,25 @@ impl Archiver {
         }
         self.due = os::now() + self.settings.every.max(POLL_EVERY);
         let cluster = self.node.cluster();
-        let question = json!({ "target": self.lookup.key, "receipts": self.receipts.end() });
+        let (target, receipts) = (Some(self.lookup.key.clone()), Some(self.receipts.end()));
+        let question = json!(ArchiveQuestion { target, receipts });
         let answer = cluster.leader().map(|it| self.peers.ask(&it.raft_address, &question));
         let Some(Ok(answer)) = answer else { return };
-        let is_same_target = answer["target"] == self.lookup.key;
-        if is_same_target && let Some(timeline) = answer["timeline"].as_str() {
-            self.lookup.use_disk(answer["disk"].as_str());
+        let Ok(ArchiveReport { archived, place, .. }) = serde_json::from_value(answer) else {
+            return;
+        };
+        if let Some(place) = place.filter(|it| it.target == self.lookup.key)
+            && let Some(timeline) = &place.timeline
+        {
+            self.lookup.use_disk(place.disk.as_deref());
             self.lookup.remember(timeline);
             // A follower that has caught up asks no more, so it takes all receipts first.
-            if !self.receipts.copy(timeline, &answer["receipts"]) {
+            if !self.receipts.copy(timeline, &place.receipts.unwrap_or_default()) {
                 self.due = os::now();
                 return;
             }
         }
-        if let Some(archived) = answer["archived"].as_u64() {
+        if let Some(archived) = archived {
             self.status.with(|status| {
                 if std::mem::replace(&mut status.archived, archived) != archived {
                     status.behind_since = None;

@@ -1,6 +1,9 @@
-//! What the routes under `/backups` exchange with the client, besides the inventory.
+//! What a node tells the client under `/backups`, and other members in the call `backups`.
 
 use serde::{Deserialize, Serialize};
+
+use super::shared::summary::TargetSummary;
+use crate::archive::{ArchiveQuestion, ArchiveReport};
 
 /// What a command has done at one target.
 #[derive(Serialize, Deserialize)]
@@ -54,4 +57,42 @@ pub(crate) struct BackupTransfer {
     pub(crate) step: String,
     /// So far.
     pub(crate) bytes: u64,
+}
+
+/// The question of the call `backups`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct BackupsQuestion {
+    /// The node follows its file and the cluster's targets first, and describes the result.
+    #[serde(rename = "reload")]
+    pub(crate) reloads: bool,
+    /// The node looks up the newest backups first.
+    #[serde(rename = "look")]
+    pub(crate) looks: bool,
+    /// Only this target counts.
+    pub(crate) label: Option<String>,
+    #[serde(flatten)]
+    pub(crate) archive: ArchiveQuestion,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct BackupsReport {
+    /// Whether the node has any target.
+    #[serde(rename = "configured")]
+    pub(crate) is_configured: bool,
+    /// Whether it has the one that was asked for.
+    pub(crate) has_target: bool,
+    pub(crate) alarm: Option<String>,
+    pub(crate) verified_age_ms: Option<u64>,
+    /// The target of that age, if there are several.
+    pub(crate) stalest: Option<String>,
+    /// After a reload: for each target, the beginnings of the keys that it encrypts to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) recipients: Option<Vec<Vec<String>>>,
+    /// After a reload.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) targets: Option<Vec<TargetSummary>>,
+    #[serde(flatten)]
+    pub(crate) archive: ArchiveReport,
 }

@@ -17,7 +17,7 @@
 //! | `lifecycle` | whether the rules of a bucket agree with `keep` |
 //! | `requests`, `on_demand` | requests to that thread; backups that a user asks for |
 //! | `sync` | waiting until the targets have all writes; reading a backup back |
-//! | `answers` | what the client is told of both |
+//! | `answers` | what the client and other members are told |
 //! | `host` | what a backup needs from the node |
 //! | `run` | the steps of one backup |
 //! | `stage`, `upload` | copying, verifying and compressing the database; storing the result |
@@ -89,6 +89,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 pub(crate) use answers::{OnDemandAnswer, SyncAnswer, SyncProgress, SyncRequest, TargetOutcome};
@@ -129,6 +130,7 @@ use crate::archive::{self, ArchiveProgress};
 use crate::auth::Users;
 use crate::findings::Probe;
 use crate::node::Handle;
+use answers::{BackupsQuestion, BackupsReport};
 use carry::writer::SettingsThread;
 use config::BackupPlan;
 use run::BackupRunner;
@@ -208,33 +210,33 @@ pub fn answer(board: Option<&Board>, keeper: &Keeper, question: &Value) -> Value
 
 /// Reports the state of the target with the `label` in the question, or of all targets.
 pub(crate) fn report(board: Option<&Board>, question: &Value) -> Value {
-    let mut answer = json!({ "archived": null });
+    let question = BackupsQuestion::deserialize(question).unwrap_or_default();
+    let (mut report, label) = (BackupsReport::default(), question.label.as_deref());
     if let Some(board) = board
-        && question["reload"] == true
+        && question.reloads
     {
         // The on-demand backup that follows this request fails with the error.
         board.reload().ok();
-        answer["recipients"] = json!(board.recipients());
-        answer["targets"] = json!(board.summaries());
+        (report.recipients, report.targets) = (Some(board.recipients()), Some(board.summaries()));
     }
-    let unusable = board.and_then(|board| board.not_run(question["label"].as_str()));
+    let unusable = board.and_then(|board| board.not_run(label));
     let unusable = unusable.filter(|it| it.kind.fails(Probe::BackupAge)).map(|it| it.text);
     let board = board.filter(|board| board.has_targets());
-    answer["configured"] = json!(board.is_some());
-    let board = match question["label"].as_str() {
+    report.is_configured = board.is_some();
+    let board = match label {
         Some(label) => board.and_then(|board| board.only(label)),
         None => board.cloned(),
     };
     if let Some(board) = &board {
-        if question["look"] == true {
+        if question.looks {
             board.check_newest();
         }
-        board.report_to_follower(question, &mut answer);
+        report.archive = board.report_to_follower(&question.archive);
     }
-    answer["has_target"] = json!(board.is_some());
-    answer["alarm"] = json!(board.as_ref().and_then(Board::alarm).or(unusable));
-    answer["stalest"] = json!(board.as_ref().and_then(Board::stalest));
+    report.has_target = board.is_some();
+    report.alarm = board.as_ref().and_then(Board::alarm).or(unusable);
+    report.stalest = board.as_ref().and_then(Board::stalest);
     let age = board.and_then(|board| board.verified_age());
-    answer["verified_age_ms"] = json!(age.map(|age| u64::try_from(age.as_millis()).ok()));
-    answer
+    report.verified_age_ms = age.and_then(|age| age.as_millis().try_into().ok());
+    json!(report)
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use super::answers::BackupsReport;
 use super::file_guard::FileGuard;
 use super::fingerprint::ConfigFingerprint;
 use super::needs::BackupNeeds;
@@ -291,13 +292,14 @@ impl Reload for Reloader {
             return Ok(());
         }
         let answer = self.peers.ask(&leader.raft_address, &json!({ "reload": true }));
-        let mut answer = answer.map_err(ReloadError::NoAnswer)?;
+        let answer =
+            answer.and_then(|it| serde_json::from_value(it).map_err(|why| why.to_string()));
+        let answer: BackupsReport = answer.map_err(ReloadError::NoAnswer)?;
         let differs = if has_only_file {
             // An older release does not name its keys.
-            answer.get("recipients").is_some_and(|its| *its != json!(self.board.recipients()))
+            answer.recipients.is_some_and(|its| its != self.board.recipients())
         } else {
-            let all: Vec<TargetSummary> =
-                serde_json::from_value(answer["targets"].take()).unwrap_or_default();
+            let all = answer.targets.unwrap_or_default();
             let is_shared = |it: &TargetSummary| it.source == TargetSource::Cluster;
             let has_other_keys = |it: &TargetSummary| match all.iter().find(|its| its.id == it.id) {
                 // This node may only be behind.

@@ -11,7 +11,9 @@ use super::answers::OnDemandAnswer;
 use super::shared::record::ClusterTarget;
 use super::shared::summary::TargetSummary;
 use super::target_status::{Gauges, TargetStatus};
-use crate::archive::{ArchiveStatus, SharedArchiveStatus};
+use crate::archive::{
+    ArchiveQuestion, ArchiveReport, ArchiveStatus, DrainState, SharedArchiveStatus,
+};
 use crate::db::verdict::DataVersion;
 use crate::findings::{Finding, FindingKind, Probe};
 use crate::os;
@@ -383,20 +385,20 @@ impl Board {
         self.targets().iter().map(TargetStatus::overview).collect()
     }
 
-    /// Adds to the answer what a follower must know of the archive with the key `target`. For
-    /// another key, it learns what all archives have.
-    pub(super) fn report_to_follower(&self, question: &Value, answer: &mut Value) {
-        let target = question["target"].as_str();
+    /// What a follower must know of the archive with the key `target`. For another key, it learns
+    /// what all archives have.
+    pub(super) fn report_to_follower(&self, question: &ArchiveQuestion) -> ArchiveReport {
+        let target = question.target.as_deref();
         let is_asked = |it: &&TargetStatus| it.archive(|log| Some(log.key.as_str()) == target);
         let archives = self.archives();
         let slowest = || archives.iter().min_by_key(|it| it.archive(|log| log.archived));
-        if let Some(asked) = archives.iter().find(is_asked).or_else(slowest) {
-            asked.archive(|log| log.tell_follower(question, answer));
-        }
-        answer["needs_copy"] =
-            json!(self.archives().iter().any(|it| it.archive(|log| !log.can_restore(0))));
-        answer["settling"] =
-            json!(self.archives().iter().any(|it| it.archive(|log| log.is_draining)));
+        let asked = archives.iter().find(is_asked).or_else(slowest);
+        let mut report = asked.map(|it| it.archive(|log| log.report(question))).unwrap_or_default();
+        report.drain = Some(DrainState {
+            needs_backup: archives.iter().any(|it| it.archive(|log| !log.can_restore(0))),
+            is_draining: archives.iter().any(|it| it.archive(|log| log.is_draining)),
+        });
+        report
     }
 }
 
