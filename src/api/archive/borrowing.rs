@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::api::Api;
@@ -35,6 +36,33 @@ const SLICE_BYTES: usize = 512 << 10;
 /// Enough for a slice on a link of 200 kbit/s.
 const SLICE_WAIT_MAX: Duration = Duration::from_secs(30);
 
+#[derive(Default, Serialize, Deserialize)]
+struct OldestAnswer {
+    oldest: Option<Point>,
+}
+
+/// Asks for a slice of the records that end at the entry `up_to`.
+#[derive(Serialize, Deserialize)]
+struct SliceQuestion {
+    up_to: u64,
+    offset: u64,
+    bytes_max: Option<usize>,
+    #[serde(default)]
+    member: String,
+    #[serde(default)]
+    ticket: String,
+}
+
+/// It has one of its fields.
+#[derive(Serialize, Deserialize)]
+struct SliceAnswer {
+    /// In base64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bytes: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    refusal: Option<String>,
+}
+
 /// What the other members add to the refusal of a moment.
 #[derive(Default)]
 pub(super) struct OtherPasts {
@@ -53,7 +81,7 @@ pub(super) fn reach(api: &Api, moment: Moment, is_gone: &dyn Fn() -> bool) -> Ot
     let Some(own) = oldest(api).filter(|it| it.entry > forgotten) else { return others };
     let mut older = Vec::new();
     for (member, answer) in api.ask_all(PAST_CALL, &json!({}), OLDEST_WAIT_MAX, &|| json!({})) {
-        match Point::from_json(&answer["oldest"]) {
+        match OldestAnswer::deserialize(&answer).unwrap_or_default().oldest {
             Some(point) if (forgotten..own.entry).contains(&point.entry) => {
                 older.push((point, member));
             }
@@ -89,21 +117,23 @@ fn oldest(api: &Api) -> Option<Point> {
 
 /// Reads the lender's records that end at the entry `up_to`, a slice at a time.
 fn segment<'a>(api: &'a Api, lender: &'a Member, up_to: u64, ticket: &str) -> impl Read + 'a {
-    let mut question = json!({
-        "up_to": up_to,
-        "bytes_max": memory::scaled(SLICE_BYTES),
-        "member": api.node.cluster().id,
-        "ticket": ticket,
-    });
-    let (mut slice, mut offset) = (Cursor::new(Vec::new()), 0);
+    let mut question = SliceQuestion {
+        up_to,
+        offset: 0,
+        bytes_max: Some(memory::scaled(SLICE_BYTES)),
+        member: api.node.cluster().id.clone(),
+        ticket: ticket.to_owned(),
+    };
+    let mut slice = Cursor::new(Vec::new());
     streams::from_fn(move |buffer| {
         if slice.fill_buf()?.is_empty() {
-            question["offset"] = json!(offset);
-            let answer = api.ask_within(&lender.raft_address, PAST_CALL, &question, SLICE_WAIT_MAX);
-            let answer = answer.map_err(io::Error::other)?;
-            let bytes = answer["bytes"].as_str().and_then(|text| STANDARD.decode(text).ok());
-            let bytes = bytes.ok_or_else(|| io::Error::other(answer["refusal"].to_string()))?;
-            offset += bytes.len() as u64;
+            let answer =
+                api.ask_within(&lender.raft_address, PAST_CALL, &json!(question), SLICE_WAIT_MAX);
+            let SliceAnswer { bytes, refusal } =
+                serde_json::from_value(answer.map_err(io::Error::other)?)?;
+            let bytes = bytes.and_then(|text| STANDARD.decode(text).ok());
+            let bytes = bytes.ok_or_else(|| io::Error::other(json!(refusal).to_string()))?;
+            question.offset += bytes.len() as u64;
             slice = Cursor::new(bytes);
         }
         slice.read(buffer)
@@ -112,23 +142,26 @@ fn segment<'a>(api: &'a Api, lender: &'a Member, up_to: u64, ticket: &str) -> im
 
 impl Api {
     pub(crate) fn answer_past(&self, question: &Value) -> Value {
-        let number = |name: &str| question[name].as_u64();
-        if let Some(entry) = number("forgotten") {
+        if let Some(entry) = question["forgotten"].as_u64() {
             return json!({ "has_forgotten": self.await_forgetting(entry) });
         }
-        let Some((up_to, offset)) = number("up_to").zip(number("offset")) else {
-            return json!({ "oldest": oldest(self).map(Point::to_json) });
-        };
-        let [member, ticket] = ["member", "ticket"].map(|it| question[it].as_str().unwrap_or(""));
-        if self.has_ticket(member.as_bytes(), ticket) != Ok(true) {
-            return json!({ "refusal": "no member confirms that it has asked" });
+        match SliceQuestion::deserialize(question).map(|question| self.lend(&question)) {
+            Ok(Ok(bytes)) => {
+                json!(SliceAnswer { bytes: Some(STANDARD.encode(bytes)), refusal: None })
+            }
+            Ok(Err(why)) => json!(SliceAnswer { bytes: None, refusal: Some(why) }),
+            Err(_) => json!(OldestAnswer { oldest: oldest(self) }),
         }
-        let wanted = number("bytes_max").and_then(|bytes| usize::try_from(bytes).ok());
-        let bytes_max = wanted.unwrap_or(SLICE_BYTES).min(memory::scaled(SLICE_BYTES));
-        match self.node.lend_past(up_to, offset, bytes_max) {
-            Ok(bytes) => json!({ "bytes": STANDARD.encode(bytes) }),
-            Err(why) => json!({ "refusal": why.to_string() }),
+    }
+
+    fn lend(&self, question: &SliceQuestion) -> Result<Vec<u8>, String> {
+        if self.has_ticket(question.member.as_bytes(), &question.ticket) != Ok(true) {
+            return Err("no member confirms that it has asked".to_owned());
         }
+        let bytes_max = question.bytes_max.unwrap_or(SLICE_BYTES).min(memory::scaled(SLICE_BYTES));
+        self.node
+            .lend_past(question.up_to, question.offset, bytes_max)
+            .map_err(|why| why.to_string())
     }
 
     fn await_forgetting(&self, entry: u64) -> bool {
@@ -141,5 +174,16 @@ impl Api {
             std::thread::sleep(LOOK_EVERY);
         }
         has_forgotten()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_question_of_release_0_5_is_read() {
+        let sent = r#"{"bytes_max":9,"member":"a","offset":0,"ticket":"t","up_to":7}"#;
+        assert_eq!(json!(serde_json::from_str::<SliceQuestion>(sent).unwrap()).to_string(), sent);
     }
 }
