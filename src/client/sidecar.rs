@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use rustix::fs::OFlags;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::failure::Failure;
@@ -30,7 +31,51 @@ const SIDECAR_START: &[u8] = b"{\n  \"bytes\": ";
 
 /// The metadata of a backup.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Sidecar(Value);
+pub(super) struct Sidecar {
+    pub(super) facts: BackupFacts,
+    /// All that the file has, which `--json` passes on.
+    stored: Value,
+}
+
+/// The fields of a sidecar. One that is missing or has another type has its default.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct BackupFacts {
+    /// The name that the backup was given.
+    pub(super) name: Option<String>,
+    pub(super) sequence: Option<u64>,
+    pub(super) bytes: Option<u64>,
+    pub(super) sha256: Option<String>,
+    #[serde(rename = "verified")]
+    pub(super) is_verified: bool,
+    /// In RFC 3339, UTC.
+    pub(super) taken_at: Option<String>,
+    pub(super) duration_seconds: f64,
+    /// The node that it was taken from.
+    pub(super) node: Option<String>,
+    pub(super) raft_index: Option<u64>,
+    pub(super) raft_term: Option<u64>,
+    pub(super) etag: Option<String>,
+    /// Release 0.5.0 recorded none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) lineage: Option<String>,
+    #[serde(flatten)]
+    pub(super) form: BackupForm,
+}
+
+/// The options that a backup was asked for with.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct BackupForm {
+    #[serde(rename = "fmt")]
+    pub(super) format: Option<String>,
+    pub(super) vacuum: Option<bool>,
+    pub(super) compressed: Option<bool>,
+    /// The tables of a dump. Empty means all, and `None` that they are secret.
+    pub(super) tables: Option<Vec<String>>,
+    /// The short names of the keys that it is encrypted to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) recipients: Option<Vec<String>>,
+}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum SidecarPlace {
@@ -95,8 +140,8 @@ pub(super) fn format_time(at: Timestamp) -> String {
 }
 
 impl Sidecar {
-    pub(super) fn new(object: Value) -> Sidecar {
-        Sidecar(object)
+    pub(super) fn new(facts: BackupFacts) -> Sidecar {
+        Sidecar { stored: json!(facts), facts }
     }
 
     /// The sidecar of this backup, if there is one that can be read.
@@ -135,9 +180,13 @@ impl Sidecar {
     }
 
     fn parse(text: &[u8]) -> Option<Sidecar> {
-        let object: Value = serde_json::from_slice(text).ok()?;
-        let is_sidecar = object["sha256"].is_string() && object["sequence"].is_u64();
-        is_sidecar.then_some(Sidecar(object))
+        let stored: Map<_, _> = serde_json::from_slice(text).ok()?;
+        // One wrong field must not hide the checksum.
+        let mut usable = stored.clone();
+        usable.retain(|key, value| BackupFacts::deserialize(json!({ key: value })).is_ok());
+        let facts = BackupFacts::deserialize(Value::from(usable)).ok()?;
+        let is_sidecar = facts.sha256.is_some() && facts.sequence.is_some();
+        is_sidecar.then(|| Sidecar { facts, stored: stored.into() })
     }
 
     /// The sidecar as it is stored in `place`, for the file that is now at `path`.
@@ -145,106 +194,75 @@ impl Sidecar {
         match place {
             SidecarPlace::Visible => self.clone(),
             SidecarPlace::Hidden => {
-                Sidecar(self.with(json!({ "identity": FileIdentity::of(path) })))
+                let stored = self.with(json!({ "identity": FileIdentity::of(path) }));
+                Sidecar { facts: self.facts.clone(), stored }
             }
         }
     }
 
     pub(super) fn place(&self) -> SidecarPlace {
-        self.0.get("identity").map_or(SidecarPlace::Visible, |_| SidecarPlace::Hidden)
+        self.stored.get("identity").map_or(SidecarPlace::Visible, |_| SidecarPlace::Hidden)
     }
 
     /// The text of the file.
     pub(super) fn text(&self) -> String {
-        format!("{:#}\n", self.0)
+        format!("{:#}\n", self.stored)
     }
 
     /// Returns the sidecar's fields plus `more`, for `--json`.
     pub(super) fn with(&self, more: Value) -> Value {
-        let mut object = self.0.clone();
+        let mut object = self.stored.clone();
         if let (Value::Object(object), Value::Object(more)) = (&mut object, more) {
             object.extend(more);
         }
         object
     }
 
-    /// The name that the backup was given.
-    pub(super) fn name(&self) -> Option<&str> {
-        self.0["name"].as_str()
-    }
-
-    pub(super) fn sequence(&self) -> Option<u64> {
-        self.0["sequence"].as_u64()
-    }
-
-    pub(super) fn is_verified(&self) -> bool {
-        self.0["verified"] == json!(true)
-    }
-
     /// Returns the ETag if it is a valid header value.
     pub(super) fn etag(&self) -> Option<&str> {
-        self.0["etag"].as_str().filter(|tag| tag.bytes().all(|byte| byte.is_ascii_graphic()))
+        self.facts.etag.as_deref().filter(|tag| tag.bytes().all(|byte| byte.is_ascii_graphic()))
     }
 
-    /// The state that the backup holds. Release 0.5.0 recorded no lineage.
+    /// The state that the backup holds.
     pub(super) fn data_version(&self) -> DataVersion {
-        let lineage = Lineage::parse(self.0["lineage"].as_str().unwrap_or_default());
+        let lineage = Lineage::parse(self.facts.lineage.as_deref().unwrap_or_default());
         DataVersion::of_etag(self.etag().unwrap_or_default(), &lineage)
     }
 
     /// Whether both backups were asked for with the same options.
     pub(super) fn has_form_of(&self, other: &Sidecar) -> bool {
-        let keys = ["fmt", "vacuum", "compressed", "tables", "recipients"];
-        keys.iter().all(|key| self.0[key] == other.0[key])
+        self.facts.form == other.facts.form
     }
 
     pub(super) fn is_dump(&self) -> bool {
-        self.0["fmt"] == "sql"
+        self.facts.form.format.as_deref() == Some("sql")
     }
 
     /// The tables of a dump. Empty means all, and `None` that they are secret.
     pub(super) fn tables(&self) -> Option<Vec<&str>> {
-        Some(self.0["tables"].as_array()?.iter().filter_map(Value::as_str).collect())
+        Some(self.facts.form.tables.as_ref()?.iter().map(String::as_str).collect())
     }
 
     /// The short names of the keys that the backup is encrypted to. Empty if it is clear.
-    pub(super) fn recipients(&self) -> Vec<&str> {
-        self.0["recipients"].as_array().into_iter().flatten().filter_map(Value::as_str).collect()
-    }
-
-    pub(super) fn raft_index(&self) -> Option<u64> {
-        self.0["raft_index"].as_u64()
-    }
-
-    pub(super) fn raft_term(&self) -> Option<u64> {
-        self.0["raft_term"].as_u64()
-    }
-
-    /// When the backup was taken (RFC 3339, UTC).
-    pub(super) fn taken_at(&self) -> Option<&str> {
-        self.0["taken_at"].as_str()
-    }
-
-    /// The node that it was taken from.
-    pub(super) fn node(&self) -> Option<&str> {
-        self.0["node"].as_str()
+    pub(super) fn recipients(&self) -> &[String] {
+        self.facts.form.recipients.as_deref().unwrap_or_default()
     }
 
     /// Whether `bytes` is the recorded size.
     pub(super) fn has_size(&self, bytes: u64) -> bool {
-        self.0["bytes"] == json!(bytes)
+        self.facts.bytes == Some(bytes)
     }
 
     /// Hashes the whole backup and compares it with the recorded hash.
     pub(super) fn matches_hash(&self, backup: &Path, terminal: Terminal) -> io::Result<bool> {
-        let progress = terminal.progress("reading", self.0["bytes"].as_u64());
+        let progress = terminal.progress("reading", self.facts.bytes);
         let (mut file, mut hash) = (File::open(backup)?, Sha256::new());
         let mut buffer = vec![0; 256 << 10];
         while let count @ 1.. = streams::read(&mut file, &mut buffer)? {
             hash.update(&buffer[..count]);
             progress.add(count as u64);
         }
-        Ok(self.0["sha256"] == json!(hex::encode(&hash.finalize())))
+        Ok(self.facts.sha256 == Some(hex::encode(&hash.finalize())))
     }
 }
 
@@ -255,6 +273,23 @@ mod tests {
 
     const QUIET: Terminal = Terminal { is_quiet: true };
 
+    fn sidecar_of(object: &Value) -> Sidecar {
+        Sidecar::parse(object.to_string().as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn a_sidecar_of_release_0_5_is_written_alike_and_survives_a_wrong_field() {
+        let mut object = json!({
+            "bytes": 3, "compressed": false, "duration_seconds": 1.0, "etag": null, "fmt": "sql",
+            "name": "a", "node": "n", "raft_index": 7, "raft_term": 2, "sequence": 1, "sha256": "00",
+            "tables": [], "taken_at": "2026-11-20T03:00:01Z", "vacuum": false, "verified": true,
+        });
+        let facts = sidecar_of(&object).facts;
+        assert_eq!(Sidecar::new(facts.clone()).stored, object);
+        (object["etag"], object["recipients"], object["newer"]) = (json!(5), json!(5), json!(5));
+        assert_eq!(sidecar_of(&object), Sidecar { facts, stored: object });
+    }
+
     #[test]
     fn a_sidecar_is_known_again() {
         let folder = tempfile::tempdir().unwrap();
@@ -263,13 +298,13 @@ mod tests {
         assert!(Sidecar::read(&path).is_none() && is_replaceable(&path_of(&path)));
         let sha256 = hex::encode(&Sha256::digest(b"abc"));
         let object = json!({"bytes": 3, "sha256": sha256, "sequence": 7, "etag": "\"x\""});
-        let sidecar = Sidecar::new(object);
+        let sidecar = sidecar_of(&object);
         std::fs::write(path_of(&path), sidecar.text()).unwrap();
         assert_eq!(Sidecar::read(&path).unwrap(), sidecar);
         assert!(is_replaceable(&path_of(&path)));
         assert!(sidecar.has_size(3) && !sidecar.has_size(4));
         assert!(sidecar.matches_hash(&path, QUIET).unwrap());
-        assert!(!sidecar.is_verified() && sidecar.sequence() == Some(7));
+        assert!(!sidecar.facts.is_verified && sidecar.facts.sequence == Some(7));
         std::fs::write(&path, b"abd").unwrap();
         assert!(!sidecar.matches_hash(&path, QUIET).unwrap());
         for others in ["[1]", "{}", "{ // mine\n}", "{\"sequence\": 1}", "nonsense"] {
@@ -285,7 +320,7 @@ mod tests {
                 "{nothing:?}"
             );
         }
-        let broken = Sidecar::new(json!({"etag": "a\nb"}));
+        let broken = sidecar_of(&json!({"etag": "a\nb", "sha256": "", "sequence": 1}));
         assert_eq!(broken.etag(), None);
     }
 
@@ -296,7 +331,7 @@ mod tests {
         let path = folder.path().join("a.db");
         std::fs::create_dir(&path).unwrap();
         let bytes = path.metadata().unwrap().len();
-        let sidecar = Sidecar::new(json!({"bytes": bytes, "sha256": "00", "sequence": 1}));
+        let sidecar = sidecar_of(&json!({"bytes": bytes, "sha256": "00", "sequence": 1}));
         std::fs::write(path_of(&path), sidecar.text()).unwrap();
         assert!(sidecar.matches_hash(&path, QUIET).is_err());
         assert_eq!(Sidecar::read_verified(&path, QUIET).unwrap_err().status, Status::LocalFile);

@@ -173,7 +173,7 @@ impl FileDestination {
             let _folder = FolderLock::lock(self.folder());
             if let Some(sidecar) = Sidecar::read_at(hidden)
                 && let Some(name) =
-                    sidecar.name().filter(|name| self.pattern.matches(name.as_ref()))
+                    sidecar.facts.name.as_deref().filter(|name| self.pattern.matches(name.as_ref()))
             {
                 let backup = self.beside(name);
                 let described = sidecar.place().path_for(&backup);

@@ -12,11 +12,12 @@ use super::fetch::{BackupHeaders, BackupRequest};
 use super::retention::PrunedFiles;
 use super::source::BackupFileFormat;
 use crate::client::failure::Failure;
-use crate::client::sidecar::{Sidecar, format_time};
+use crate::client::sidecar::{BackupFacts, BackupForm, Sidecar, format_time};
 use crate::client::terminal::warn;
 use crate::client::values::name_of;
 use crate::db::load;
 use crate::duration::Span;
+use crate::encrypt::Recipients;
 use crate::util::hex;
 
 /// A finished backup.
@@ -43,34 +44,32 @@ impl FinishedBackup {
 impl BackupRequest<'_> {
     pub(super) fn describe(&self, done: &FinishedBackup) -> Sidecar {
         let FinishedBackup { target, head, downloaded, sequence, took, index_damage } = done;
-        let mut object = json!({
-            "name": target.file_name().map(|name| name.to_string_lossy()),
-            "bytes": downloaded.bytes,
-            "sha256": hex::encode(&downloaded.sha256),
-            "raft_index": head.index,
-            "raft_term": head.term,
-            "etag": head.etag,
-            "taken_at": format_time(head.taken_at),
-            "verified": !self.options.no_verify && index_damage.is_none(),
-            "fmt": name_of(&self.spec.format),
-            "vacuum": self.spec.vacuum,
-            "compressed": self.spec.compress,
-            "tables": self.spec.tables,
-            "sequence": sequence,
-            "node": head.node,
-            "duration_seconds": (took.as_secs_f64() * 1000.0).round() / 1000.0,
-        });
-        if !head.version.lineage.is_empty() {
-            object["lineage"] = json!(head.version.lineage);
-        }
-        if let Some(recipients) = self.recipients {
-            object["recipients"] = json!(recipients.short_names());
-            // The names are part of the secret. The advice for a dump depends on whether it has all.
-            if self.spec.format != BackupFileFormat::Sql || !self.spec.tables.is_empty() {
-                object["tables"] = Value::Null;
-            }
-        }
-        Sidecar::new(object)
+        // The names are part of the secret. The advice for a dump depends on whether it has all.
+        let is_whole_dump =
+            self.spec.format == BackupFileFormat::Sql && self.spec.tables.is_empty();
+        let shows_tables = self.recipients.is_none() || is_whole_dump;
+        let lineage = &head.version.lineage;
+        Sidecar::new(BackupFacts {
+            name: target.file_name().map(|name| name.to_string_lossy().into_owned()),
+            sequence: Some(*sequence),
+            bytes: Some(downloaded.bytes),
+            sha256: Some(hex::encode(&downloaded.sha256)),
+            is_verified: !self.options.no_verify && index_damage.is_none(),
+            taken_at: Some(format_time(head.taken_at)),
+            duration_seconds: (took.as_secs_f64() * 1000.0).round() / 1000.0,
+            node: Some(head.node.clone()),
+            raft_index: head.index,
+            raft_term: head.term,
+            etag: head.etag.clone(),
+            lineage: (!lineage.is_empty()).then(|| lineage.to_string()),
+            form: BackupForm {
+                format: Some(name_of(&self.spec.format)),
+                vacuum: Some(self.spec.vacuum),
+                compressed: Some(self.spec.compress),
+                tables: shows_tables.then(|| self.spec.tables.clone()),
+                recipients: self.recipients.map(Recipients::short_names),
+            },
+        })
     }
 
     /// Prints the JSON report if `--json` was given.
@@ -89,7 +88,7 @@ impl BackupRequest<'_> {
     }
 
     pub(super) fn report(&self, done: &FinishedBackup, sidecar: &Sidecar, pruning: &PrunedFiles) {
-        let index = sidecar.raft_index().map(|index| format!("raft index {index}, "));
+        let index = sidecar.facts.raft_index.map(|index| format!("raft index {index}, "));
         let delta = done
             .downloaded
             .transferred
@@ -102,7 +101,7 @@ impl BackupRequest<'_> {
             delta.unwrap_or_default(),
             index.unwrap_or_default(),
             if self.recipients.is_some() { "encrypted, " } else { "" },
-            if sidecar.is_verified() { "verified" } else { "not verified" },
+            if sidecar.facts.is_verified { "verified" } else { "not verified" },
             Span::from(took),
             pruning_summary(pruning),
         ));

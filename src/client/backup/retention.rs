@@ -107,7 +107,7 @@ impl<'a> BackupFolder<'a> {
     }
 
     pub(super) fn next_sequence(&self) -> u64 {
-        let used = self.backups.iter().filter_map(|backup| backup.sidecar.sequence());
+        let used = self.backups.iter().filter_map(|backup| backup.sidecar.facts.sequence);
         used.max().unwrap_or(0).saturating_add(1)
     }
 
@@ -117,7 +117,7 @@ impl<'a> BackupFolder<'a> {
     }
 
     fn newest(&self) -> Option<&BackupInFolder> {
-        self.backups.iter().max_by_key(|backup| (backup.sidecar.sequence(), backup.modified))
+        self.backups.iter().max_by_key(|backup| (backup.sidecar.facts.sequence, backup.modified))
     }
 
     /// Returns the newest backup if it is intact and, with `verify`, was verified.
@@ -128,7 +128,7 @@ impl<'a> BackupFolder<'a> {
     ) -> Option<(PathBuf, Sidecar)> {
         let newest = self.newest()?;
         let is_whole = if verify {
-            newest.sidecar.is_verified() && newest.is_described(terminal)
+            newest.sidecar.facts.is_verified && newest.is_described(terminal)
         } else {
             newest.sidecar.has_size(newest.bytes)
         };
@@ -184,8 +184,8 @@ impl<'a> BackupFolder<'a> {
 /// Returns the backups to remove when the newest `keep` are kept, oldest first.
 fn surplus(mut found: Vec<&BackupInFolder>, keep: usize) -> Vec<&BackupInFolder> {
     // The name breaks ties.
-    found.sort_by_cached_key(|it| (it.sidecar.sequence(), it.modified, it.path.clone()));
-    let newest_verified = found.iter().rposition(|backup| backup.sidecar.is_verified());
+    found.sort_by_cached_key(|it| (it.sidecar.facts.sequence, it.modified, it.path.clone()));
+    let newest_verified = found.iter().rposition(|backup| backup.sidecar.facts.is_verified);
     let old = found.len().saturating_sub(keep);
     found.truncate(old);
     let numbered = found.into_iter().enumerate();
@@ -197,6 +197,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::client::sidecar::BackupFacts;
 
     fn backup(
         name: &str,
@@ -205,8 +206,7 @@ mod tests {
         seconds: u64,
     ) -> BackupInFolder {
         let modified = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
-        let sidecar =
-            Sidecar::new(serde_json::json!({ "sequence": sequence, "verified": is_verified }));
+        let sidecar = Sidecar::new(BackupFacts { sequence, is_verified, ..BackupFacts::default() });
         BackupInFolder {
             path: name.into(),
             bytes: 0,

@@ -258,7 +258,7 @@ impl BackupRequest<'_> {
         output: &mut impl Write,
     ) -> Result<(), Failure> {
         let (pruning, pruned) = self.prune(destination, &sidecar.data_version());
-        let index = sidecar.raft_index().map(|index| format!(" (raft index {index})"));
+        let index = sidecar.facts.raft_index.map(|index| format!(" (raft index {index})"));
         let index = index.unwrap_or_default();
         let removal = pruning_summary(&pruning);
         self.terminal.remark(format!("unchanged: {}{index}{removal}", path.display()));

@@ -139,10 +139,10 @@ impl DryRunReport<'_> {
             "application_id": form.application_id,
             "sqlite_version": of_database(json!(form.sqlite_version)),
             "sidecar": sidecar.map(|_| self.sidecar_name()),
-            "taken_at": sidecar.and_then(Sidecar::taken_at),
-            "raft_index": sidecar.and_then(Sidecar::raft_index),
-            "raft_term": sidecar.and_then(Sidecar::raft_term),
-            "node": sidecar.and_then(Sidecar::node),
+            "taken_at": sidecar.and_then(|it| it.facts.taken_at.as_deref()),
+            "raft_index": sidecar.and_then(|it| it.facts.raft_index),
+            "raft_term": sidecar.and_then(|it| it.facts.raft_term),
+            "node": sidecar.and_then(|it| it.facts.node.as_deref()),
             "modified": self.modified,
             "checks": self.checks(),
             "tables": tables(self.elements),
@@ -170,9 +170,9 @@ impl DryRunReport<'_> {
                 None => "unknown".to_owned(),
             };
         };
-        let mut text = sidecar.taken_at().unwrap_or("unknown").to_owned();
-        text.extend(sidecar.raft_index().map(|index| format!(", raft index {index}")));
-        text.extend(sidecar.node().map(|node| format!(", from {node}")));
+        let mut text = sidecar.facts.taken_at.as_deref().unwrap_or("unknown").to_owned();
+        text.extend(sidecar.facts.raft_index.map(|index| format!(", raft index {index}")));
+        text.extend(sidecar.facts.node.as_deref().map(|node| format!(", from {node}")));
         text + &format!(", says {}", self.sidecar_name())
     }
 

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -29,6 +30,15 @@ pub struct Start {
     pub digest: String,
 }
 
+#[derive(Serialize, Deserialize)]
+struct StoredStart {
+    /// As [`Standing::encode`] writes it.
+    standing: Value,
+    /// In base64.
+    header: String,
+    digest: String,
+}
+
 impl Start {
     /// Reads the whole snapshot. Cancels if `goes_on` returns false.
     pub fn of(snapshot: &Snapshot, goes_on: &dyn Fn() -> bool) -> io::Result<Self> {
@@ -49,15 +59,17 @@ impl Start {
     /// The form in which it is stored.
     pub fn to_json(&self) -> Value {
         let standing: Value = serde_json::from_slice(&self.standing.encode()).expect("it is JSON");
-        json!({"standing": standing, "header": STANDARD.encode(self.header), "digest": self.digest})
+        let (header, digest) = (STANDARD.encode(self.header), self.digest.clone());
+        json!(StoredStart { standing, header, digest })
     }
 
     /// Parses the output of [`Self::to_json`].
     pub fn from_json(value: &Value) -> Option<Self> {
+        let StoredStart { standing, header, digest } = StoredStart::deserialize(value).ok()?;
         Some(Self {
-            standing: Standing::decode(value["standing"].to_string().as_bytes())?,
-            header: STANDARD.decode(value["header"].as_str()?).ok()?.try_into().ok()?,
-            digest: value["digest"].as_str()?.to_owned(),
+            standing: Standing::decode(standing.to_string().as_bytes())?,
+            header: STANDARD.decode(header).ok()?.try_into().ok()?,
+            digest,
         })
     }
 }
