@@ -1,0 +1,78 @@
+//! A node inside the test's own process. It changes that process, so this program has one test.
+
+use std::ffi::OsString;
+use std::net::TcpListener;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::time::Duration;
+
+use quorlite::config::{Config, Parsed};
+use quorlite::server::{self, Server};
+
+/// Between two looks at a node that is starting.
+const POLL_EVERY: Duration = Duration::from_millis(20);
+
+fn refusal(arguments: &[String]) -> String {
+    Server::start(arguments).err().expect("it is refused").to_string()
+}
+
+fn sql(server: &Server, statement: &str) -> String {
+    let request = ureq::post(format!("{}/db/request", server.url()));
+    let response = request.send(format!("[\"{statement}\"]")).expect("the node answers");
+    response.into_body().read_to_string().expect("the answer is whole")
+}
+
+/// The mask of the signals that this process catches.
+fn caught_signals() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").expect("Linux has it");
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).expect("it is there");
+    u64::from_str_radix(mask.trim(), 16).expect("it is a number")
+}
+
+/// `run` must obey `-http-socket`, for which `Config` has no field.
+fn run_until_it_serves(arguments: &[String], socket: &Path) {
+    let parsed = Config::from_arguments(arguments.iter().map(OsString::from));
+    let Ok(Parsed::Start(config)) = parsed else { panic!("{arguments:?} start a node") };
+    let node = quorlite::os::spawn("run", move || server::run(&config)).expect("it starts");
+    while UnixStream::connect(socket).is_err() {
+        assert!(!node.is_finished(), "{:?}", node.join());
+        std::thread::sleep(POLL_EVERY);
+    }
+    quorlite::os::ask_to_stop();
+    node.join().expect("it does not panic").expect("it stops cleanly");
+}
+
+#[test]
+fn a_program_starts_and_stops_a_node_and_no_flag_is_ignored() {
+    let folder = tempfile::tempdir().unwrap();
+    let [socket, data] = ["socket", "data"].map(|it| format!("{}/{it}", folder.path().display()));
+    let free = [0, 1].map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
+    let [http, raft] = free.each_ref().map(|it| it.local_addr().unwrap().to_string());
+    let with = |more: &[&str]| -> Vec<String> {
+        let flags = ["-http-addr", &http, "-raft-addr", &raft, "-http-socket", &socket];
+        [&flags, &["-memory-max", "64M"][..], more, &[&data]]
+            .concat()
+            .into_iter()
+            .map(From::from)
+            .collect()
+    };
+    assert!(refusal(&with(&["-version"])).contains("start no node"));
+    assert!(refusal(&with(&["-raft-log-level", "DEBUG"])).contains("has no effect"));
+    assert!(refusal(&with(&[])).contains(&format!("listen on {http}")));
+    drop(free);
+
+    let server = Server::start(with(&[])).unwrap();
+    assert_eq!(caught_signals() & (1 << (libc::SIGTERM - 1) | 1 << (libc::SIGINT - 1)), 0);
+    UnixStream::connect(&socket).unwrap();
+    assert!(!sql(&server, "CREATE TABLE t AS SELECT 'kept' a").contains("error"));
+    let large = sql(&server, "SELECT length(randomblob(200000000))");
+    assert!(large.contains("-memory-max"), "{large}");
+    assert!(refusal(&with(&[])).contains("runs a node already"));
+    server.stop().unwrap();
+
+    assert!(refusal(&with(&["-memory-max", "128M"])).contains("hold for a whole process"));
+    let server = Server::start(with(&[])).unwrap();
+    assert!(sql(&server, "SELECT a FROM t").contains("kept"));
+    drop(server);
+    run_until_it_serves(&with(&[]), socket.as_ref());
+}
