@@ -3,7 +3,7 @@
 //! [`server::Server`] runs a node inside your program. Everything else goes through the node's HTTP
 //! API, which `quorlite help api` describes. This starts a node, writes, backs it up and stops it:
 //!
-//! ```
+//! ```standalone_crate
 //! use std::fs::File;
 //!
 //! use quorlite::server::Server;
