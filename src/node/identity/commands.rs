@@ -16,6 +16,7 @@ use super::monitor::{IdentityMonitor, ProcessHooks};
 use super::rules::{self, RecoveryRefusal};
 use crate::node::cluster::membership::Fork;
 use crate::node::handle::Handle;
+use crate::node::joining::messages::MemberRequest;
 use crate::node::settings::TICKS_PER_ELECTION;
 use crate::os::{self, lock};
 
@@ -136,7 +137,7 @@ impl IdentityMonitor {
             None => (rules::check_rejoin(&facts, &answers)?, files::BEFORE_REJOIN),
         };
         // This call needs the permissions of a join, and the node still has its data.
-        let admitted = caller.call(&address, "notify", &json!({ "member": own }));
+        let admitted = caller.call(&address, "notify", &json!(MemberRequest::new(own.clone())));
         admitted.map_err(|why| RecoveryRefusal::NotAdmitted(why.to_string()))?;
         let file = files::unused_path(&settings.directory, prefix)?;
         let mut warning = format!(

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::facts::LocalData;
 use crate::node::cluster::membership::{Member, Membership, is_address};
-use crate::node::joining::calls::MemberRequest;
+use crate::node::joining::messages::MemberRequest;
 use crate::node::settings::ClusterSettings;
 
 /// What an `info` call reveals to the called node.

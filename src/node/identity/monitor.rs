@@ -19,8 +19,9 @@ use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::directory::StartError;
 use crate::node::directory::forget::EMPTY_BYTES_MAX;
 use crate::node::joining::WarnOnce;
-use crate::node::joining::calls::{JoinState, MemberRequest, PeerCaller};
+use crate::node::joining::calls::{JoinState, PeerCaller};
 use crate::node::joining::error::CallRefusal;
+use crate::node::joining::messages::MemberRequest;
 use crate::node::settings::{Settings, TICKS_PER_ELECTION};
 use crate::node::shared::SharedState;
 use crate::os::fs;
@@ -185,12 +186,13 @@ impl IdentityMonitor {
 
     fn recall(&self, facts: &NodeFacts, nodes: PeerAnswers, warnings: &mut WarnOnce) {
         for (address, info) in nodes {
-            let (id, mut question) = (&info.member.id, self.join_state.introduction());
-            question["to"] = json!(info.member.incarnation);
-            if !facts.membership.members.contains_key(id) {
-                question["former"] = json!(id);
-            }
-            match self.caller.call(&address, "recall", &question) {
+            let id = &info.member.id;
+            let question = MemberRequest {
+                to: Some(info.member.incarnation),
+                former: (!facts.membership.members.contains_key(id)).then(|| id.clone()),
+                ..self.join_state.introduction()
+            };
+            match self.caller.call(&address, "recall", &json!(question)) {
                 Ok(_) => log::info!("node {id} at {address} has lost its data, and is to rejoin"),
                 Err(why) => warnings.log(format!(
                     "node {id} at {address} has lost its data, and cannot be recalled: {why}; \

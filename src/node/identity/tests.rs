@@ -7,8 +7,8 @@ use super::facts::{LocalData, NodeFacts, NodePhase, PeerAnswers};
 use super::incoming::{PeerNotice, accepts_recall, read_notice};
 use super::rules::{RecoveryRefusal, check_takeover, takeover_warning};
 use crate::node::cluster::membership::{Member, Membership, Takeover};
-use crate::node::joining::calls::MemberRequest;
 use crate::node::joining::info::NodeInfo;
+use crate::node::joining::messages::MemberRequest;
 use crate::node::settings::ClusterSettings;
 use crate::raft::{Index, Term};
 

@@ -53,6 +53,7 @@ use serde_json::json;
 use super::calls::{ClusterBinding, JoinHost, JoinState, PeerCaller};
 use super::error::JoinError;
 use super::info::NodeInfo;
+use super::messages::MemberRequest;
 use crate::node::cluster::membership::{Member, Membership};
 
 /// The result of one polling round.
@@ -139,7 +140,8 @@ impl BootstrapPoll {
         poll.found.insert(own.incarnation.clone(), own.clone());
         poll.votes.insert(own.raft_address.clone(), true);
         for address in all_addresses(addresses, join_state) {
-            let Ok(answer) = caller.call(&address, "notify", &join_state.introduction()) else {
+            let Ok(answer) = caller.call(&address, "notify", &json!(join_state.introduction()))
+            else {
                 continue;
             };
             let Some(info) = NodeInfo::from_json(&answer) else { continue };
@@ -299,12 +301,12 @@ fn claim(
     let cluster = node.join_state.own().incarnation.clone();
     node.join_state.bind(&cluster, node.host)?;
     for voter in &voters[1..] {
-        let question = json!({
-            "member": node.join_state.own(),
-            "cluster": cluster.clone(),
-            "to": voter.incarnation,
-        });
-        node.caller.call(&voter.raft_address, "claim", &question)?;
+        let question = MemberRequest {
+            cluster: Some(cluster.clone()),
+            to: Some(voter.incarnation.clone()),
+            ..MemberRequest::new(node.join_state.own().clone())
+        };
+        node.caller.call(&voter.raft_address, "claim", &json!(question))?;
     }
     let members = voters.iter().map(|voter| (voter.id.clone(), voter.clone())).collect();
     log::info!("founding cluster {cluster} of {} nodes", voters.len());

@@ -25,12 +25,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::clones;
 use super::error::{CallRefusal, CloneConflict, ClusterSeen, JoinError};
 use super::info::{LastEntry, NodeInfo};
+use super::messages::{MemberAnswer, MemberRequest};
 use crate::node::clocks;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::cluster::identity_file::{IdentityError, IdentityFile};
@@ -239,39 +239,10 @@ impl JoinState {
         }
     }
 
-    /// Returns the JSON that identifies this node in a call.
-    pub(in crate::node) fn introduction(&self) -> Value {
-        let mut value = json!({ "member": self.own, "upgraded": true });
-        if let Some(cluster) = self.cluster() {
-            value["cluster"] = json!(cluster);
-        }
-        value
-    }
-}
-
-/// The request of every call that can change the membership.
-#[derive(Deserialize)]
-pub(in crate::node) struct MemberRequest {
-    pub(in crate::node) member: Member,
-    cluster: Option<String>,
-    #[serde(default)]
-    known: bool,
-    #[serde(default)]
-    left: bool,
-    #[serde(default)]
-    upgraded: bool,
-    pub(in crate::node) to: Option<String>,
-    /// The id of a node that a takeover has left out.
-    pub(in crate::node) former: Option<String>,
-    /// The timeline in the log of a caller that has one.
-    history: Option<String>,
-}
-
-impl MemberRequest {
-    pub(in crate::node) fn from_json(value: &Value) -> Result<Self, CallRefusal> {
-        let is_named = |member: &Member| !member.incarnation.is_empty() && !member.id.is_empty();
-        let request = Self::deserialize(value).ok().filter(|request| is_named(&request.member));
-        request.ok_or(CallRefusal::NoMember)
+    /// Returns what identifies this node in a call.
+    pub(in crate::node) fn introduction(&self) -> MemberRequest {
+        let request = MemberRequest::new(self.own.clone());
+        MemberRequest { cluster: self.cluster(), upgraded: true, ..request }
     }
 }
 
@@ -283,8 +254,8 @@ pub(in crate::node) fn answer(
     host: &dyn JoinHost,
 ) -> Result<Value, CallRefusal> {
     match name {
-        "join" => join(question, join_state, host),
-        "leave" => leave(question, host),
+        "join" => Ok(json!(join(question, join_state, host)?)),
+        "leave" => Ok(json!(leave(question, host)?)),
         "notify" => {
             let member = MemberRequest::from_json(question)?.member;
             note_caller(&member, join_state.own(), host).map_err(CallRefusal::CloneConflict)?;
@@ -314,7 +285,7 @@ fn join(
     question: &Value,
     join_state: &JoinState,
     host: &dyn JoinHost,
-) -> Result<Value, CallRefusal> {
+) -> Result<MemberAnswer, CallRefusal> {
     let MemberRequest {
         member, cluster, known: was_listed, left: has_left, history, upgraded, ..
     } = MemberRequest::from_json(question)?;
@@ -356,25 +327,25 @@ fn join(
         if !is_known {
             log::info!("node {id} at {address} belongs to the cluster");
         }
-        let mut answer = json!({ "cluster": host.membership().cluster });
-        if let version @ 1.. = host.settings_version() {
-            answer["settings"] = json!(version);
+        MemberAnswer {
+            cluster: Some(host.membership().cluster),
+            settings: Some(host.settings_version()).filter(|version| *version > 0),
+            ..MemberAnswer::default()
         }
-        answer
     })
 }
 
 /// Removes the calling member, unless another incarnation has taken over its id. The response says
 /// whether the caller was `absent` from the membership already.
-fn leave(question: &Value, host: &dyn JoinHost) -> Result<Value, CallRefusal> {
+fn leave(question: &Value, host: &dyn JoinHost) -> Result<MemberAnswer, CallRefusal> {
     let member = MemberRequest::from_json(question)?.member;
     let known = host.membership().members.get(&member.id).cloned();
     if known.as_ref().is_some_and(|known| known.incarnation != member.incarnation) {
-        return Ok(json!({ "absent": true }));
+        return Ok(MemberAnswer { absent: Some(true), ..MemberAnswer::default() });
     }
     change(host, ChangeRequest::Remove { id: member.id.clone(), is_forced: false }, || {
         log::info!("node {} has left the cluster", member.id);
-        json!({ "absent": known.is_none() })
+        MemberAnswer { absent: Some(known.is_none()), ..MemberAnswer::default() }
     })
 }
 
@@ -382,8 +353,8 @@ fn leave(question: &Value, host: &dyn JoinHost) -> Result<Value, CallRefusal> {
 fn change(
     host: &dyn JoinHost,
     request: ChangeRequest,
-    done: impl FnOnce() -> Value,
-) -> Result<Value, CallRefusal> {
+    done: impl FnOnce() -> MemberAnswer,
+) -> Result<MemberAnswer, CallRefusal> {
     match host.change(request) {
         Ok(()) => Ok(done()),
         Err(MemberError::NotLeader) => redirect(host),
@@ -391,10 +362,10 @@ fn change(
     }
 }
 
-fn redirect(host: &dyn JoinHost) -> Result<Value, CallRefusal> {
+fn redirect(host: &dyn JoinHost) -> Result<MemberAnswer, CallRefusal> {
     let membership = host.membership();
     match host.leader().and_then(|leader| membership.members.get(&leader)) {
-        Some(leader) => Ok(json!({ "leader": leader.raft_address })),
+        Some(leader) => Ok(MemberAnswer::redirect_to(leader)),
         None if membership.members.is_empty() => Err(CallRefusal::NoCluster),
         None => Err(CallRefusal::NoLeader),
     }

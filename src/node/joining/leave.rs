@@ -10,8 +10,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
+use serde_json::json;
+
 use super::calls::{JoinHost, JoinState, PeerCaller};
 use super::error::LeaveError;
+use super::messages::MemberAnswer;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::requests::MemberError;
 use crate::os::fs;
@@ -77,11 +80,12 @@ impl LeaveMarker {
             Err(error @ MemberError::Unknown(_)) => return Err(LeaveError::Change(error)),
             Err(error @ MemberError::Refused(_)) => LeaveError::Change(error),
             Err(MemberError::NotLeader) => {
-                let answer =
-                    caller.call(&leader.raft_address, "leave", &join_state.introduction())?;
-                match answer.get("leader") {
+                let question = json!(join_state.introduction());
+                let answer = caller.call(&leader.raft_address, "leave", &question)?;
+                let answer = MemberAnswer::from_json(&answer)?;
+                match answer.leader {
                     Some(_) => LeaveError::OtherLeader,
-                    None if answer["absent"] == true => LeaveError::RemovedBefore,
+                    None if answer.absent == Some(true) => LeaveError::RemovedBefore,
                     None => return Ok(()),
                 }
             }

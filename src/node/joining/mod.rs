@@ -27,6 +27,7 @@ pub(super) mod discovery;
 pub(super) mod error;
 pub(super) mod info;
 pub(super) mod leave;
+pub(super) mod messages;
 pub(super) mod neighbours;
 pub(super) mod permissions;
 mod priorities;
@@ -46,6 +47,7 @@ use self::bootstrap::{BootstrapNode, RoundOutcome};
 use self::calls::{JoinHost, JoinState, PeerCaller};
 use self::error::{FatalJoinError, JoinError};
 use self::leave::LeaveMarker;
+use self::messages::{MemberAnswer, MemberRequest};
 use super::cluster::changes::ChangeRequest;
 use super::cluster::membership::{Member, Membership};
 use super::requests::MemberError;
@@ -312,14 +314,16 @@ impl Joiner<'_> {
             Ok(()) => watch.was_member = true,
             Err(MemberError::Refused(why)) => watch.warn(&own.raft_address, &why),
             Err(MemberError::NotLeader | MemberError::Unknown(_)) => {
-                let mut question = self.join_state.introduction();
                 // Neither discovery nor a remembered list of members may undo a removal.
                 let is_told = !self.settings.join.is_empty() && !self.host.is_set_up();
                 let asks_anew = known == ListedAs::Absent && (has_left || is_told);
-                question["known"] = json!(!asks_anew);
-                question["member"]["voter"] = json!(is_voter);
-                question["left"] = json!(has_left);
-                question["history"] = json!(membership.timeline());
+                let question = MemberRequest {
+                    member: Member { is_voter, ..own.clone() },
+                    known: !asks_anew,
+                    left: has_left,
+                    history: Some(membership.timeline().to_owned()),
+                    ..self.join_state.introduction()
+                };
                 if !self.announce(&addresses, &question, watch) {
                     match self.discover_members() {
                         Ok(found) => _ = self.announce(&found, &question, watch),
@@ -334,7 +338,7 @@ impl Joiner<'_> {
     fn announce(
         &self,
         addresses: &[String],
-        question: &Value,
+        question: &MemberRequest,
         watch: &mut MembershipWatch,
     ) -> bool {
         for address in addresses {
@@ -379,23 +383,25 @@ impl Joiner<'_> {
     }
 
     /// Sends a join and follows redirects. Returns the address of the leader that accepted it.
-    fn join_via(&self, address: &str, question: &Value) -> Result<String, JoinError> {
+    fn join_via(&self, address: &str, question: &MemberRequest) -> Result<String, JoinError> {
         let own = self.join_state.own();
         let mut address = address.to_owned();
         for _ in 0..HOPS_MAX {
             if address == own.raft_address {
                 return Err(JoinError::OwnAddress);
             }
-            let answer = self.caller.call(&address, "join", question)?;
-            if let Some(cluster) = answer["cluster"].as_str() {
-                let is_new = question["known"] != true;
-                if is_new && let Some(version) = answer["settings"].as_u64() {
+            let answer = self.caller.call(&address, "join", &json!(question))?;
+            let MemberAnswer { cluster, settings, leader, .. } = MemberAnswer::from_json(&answer)?;
+            if let Some(cluster) = cluster {
+                if !question.known
+                    && let Some(version) = settings
+                {
                     self.join_state.identity().note_settings(version)?;
                 }
-                self.join_state.bind(cluster, self.host)?;
+                self.join_state.bind(&cluster, self.host)?;
                 return Ok(address);
             }
-            answer["leader"].as_str().ok_or(JoinError::InvalidResponse)?.clone_into(&mut address);
+            address = leader.ok_or(JoinError::InvalidResponse)?;
         }
         Err(JoinError::TooManyHops(HOPS_MAX))
     }

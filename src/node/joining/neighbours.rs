@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::calls::{self, JoinHost, JoinState};
@@ -20,6 +21,7 @@ use super::discovery::{self, Discovery};
 use super::error::{CallRefusal, JoinError, LeaveError, STATUS_REFUSED};
 use super::info::{LastEntry, NodeInfo};
 use super::leave::LeaveMarker;
+use super::messages::{MemberAnswer, MemberRequest};
 use super::permissions::{self, Reach};
 use super::{Joiner, ListedAs, PeerCaller};
 use crate::node::cluster::changes::ChangeRequest;
@@ -88,7 +90,7 @@ impl Neighbours {
             self.handle.monitor().note_info_call(question);
         }
         Ok(match name {
-            "greet" => self.answer_greet(question),
+            "greet" => json!(self.answer_greet(question).unwrap_or_default()),
             "rank" => self.answer_rank(question)?,
             "digest" => self.digests.answer(&self.handle, question)?,
             "page" => repair::answer_page(&self.handle, question)?,
@@ -185,30 +187,28 @@ impl Neighbours {
             return Ok(());
         }
         let (node, question, addresses) =
-            (Arc::clone(self), self.join_state().introduction(), addresses.to_vec());
+            (Arc::clone(self), json!(self.join_state().introduction()), addresses.to_vec());
         let greet = move || {
             let call = |address: &str| node.call(address, "greet", &question).ok();
             let answer = addresses.iter().find_map(|address| call(address))?;
-            call(answer["leader"].as_str()?)
+            call(&MemberAnswer::from_json(&answer).ok()?.leader?)
         };
         os::spawn("greeting", greet).map(drop)
     }
 
     /// Counts the greeting if this node leads the caller's cluster. A follower names the leader.
-    fn answer_greet(&self, question: &Value) -> Value {
+    fn answer_greet(&self, question: &Value) -> Option<MemberAnswer> {
+        let MemberRequest { member, cluster, .. } = MemberRequest::deserialize(question).ok()?;
         let membership = self.membership();
-        let is_listed = membership.members.keys().any(|id| question["member"]["id"] == *id);
-        if !is_listed || question["cluster"] != membership.cluster {
-            return json!({});
+        if !membership.members.contains_key(&member.id) || cluster? != membership.cluster {
+            return None;
         }
-        match self.leader().and_then(|id| membership.members.get(&id)) {
-            Some(leader) if leader.id == self.join_state().own().id => {
-                stats::add(Stat::IgnoredJoins, 1);
-            }
-            Some(leader) => return json!({ "leader": leader.raft_address }),
-            None => {}
+        let leader = membership.members.get(&self.leader()?)?;
+        if leader.id != self.join_state().own().id {
+            return Some(MemberAnswer::redirect_to(leader));
         }
-        json!({})
+        stats::add(Stat::IgnoredJoins, 1);
+        None
     }
 }
 

@@ -7,7 +7,7 @@
 
 use serde_json::Value;
 
-use super::calls::MemberRequest;
+use super::messages::MemberRequest;
 use crate::node::cluster::membership::Membership;
 
 /// The kind of member that a call affects, which determines the permission it needs.

@@ -23,6 +23,7 @@ use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::{Member, Membership, is_address};
 use crate::node::joining::calls::PeerCaller as _;
 use crate::node::joining::clones;
+use crate::node::joining::messages::MemberRequest;
 use crate::node::scrub;
 use crate::node::settings::Settings;
 use crate::os::{self, fs, lock};
@@ -167,7 +168,7 @@ impl Refill {
         if own.raft_address != self.own.address {
             // The peer refuses this if the member still answers at its old address.
             let member = Member { raft_address: self.own.address.clone(), ..own.clone() };
-            let question = json!({ "member": member });
+            let question = json!(MemberRequest::new(member));
             let noted = self.settings.cluster.call(&source.raft_address, "notify", &question);
             // A clone that waited would take the member's place at that one's next restart.
             if let Some(why) = noted.as_ref().err().filter(|why| clones::is_refusal(why)) {

@@ -13,16 +13,16 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
-use serde::Deserialize as _;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::error::{RepairError, RepairRefusal};
 use super::{Scrubber, damage};
 use crate::db::PageId;
-use crate::node::cluster::membership::Member;
 use crate::node::handle::Handle;
+use crate::node::joining::messages::MemberRequest;
 use crate::node::messages::{ApplyHold, ConsensusEvent, TaskReply, WriterOrder, ask};
-use crate::raft::EntryId;
+use crate::raft::{EntryId, Index};
 
 /// Interval between requests to the leader. Each response reports the progress.
 const ASK_EVERY: Duration = Duration::from_secs(2);
@@ -36,14 +36,35 @@ const LEAD_MAX: Duration = Duration::from_secs(30);
 /// Polling interval while waiting for a new leader or for the snapshot.
 const POLL_EVERY: Duration = Duration::from_millis(50);
 
+/// The request of the calls `state` and `body`.
+#[derive(Default, Serialize, Deserialize)]
+struct RepairRequest {
+    #[serde(flatten)]
+    caller: Option<MemberRequest>,
+    /// For `state`: the database must be at this entry or a later one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    applied: Option<Index>,
+    /// For `body`: its name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sha256: Option<String>,
+}
+
+/// The response to `state`.
+#[derive(Serialize, Deserialize)]
+struct RepairProgress {
+    /// Bytes of the database.
+    sent: u64,
+}
+
 /// Handles a member's request for this node's database.
 pub(in crate::node) fn answer_state(
     handle: &Handle,
     request: &Value,
 ) -> Result<Value, RepairRefusal> {
-    let member = Member::deserialize(&request["member"]).ok();
-    let member = member.ok_or(RepairRefusal::Incomplete("valid member field"))?;
-    let applied = request["applied"].as_u64().ok_or(RepairRefusal::Incomplete("applied index"))?;
+    let RepairRequest { caller, applied, .. } =
+        RepairRequest::deserialize(request).unwrap_or_default();
+    let member = caller.ok_or(RepairRefusal::Incomplete("valid member field"))?.member;
+    let applied = applied.ok_or(RepairRefusal::Incomplete("applied index"))?;
     let inner = &handle.inner;
     if let Some(damage) = inner.shared.damage() {
         return Err(RepairRefusal::Damaged(damage));
@@ -57,7 +78,7 @@ pub(in crate::node) fn answer_state(
     ask(&inner.events, event).ok_or(RepairRefusal::Stopping)??;
     let peers = handle.peers();
     let sent = peers.iter().find(|peer| peer.link.id == to).and_then(|peer| peer.link.snapshot);
-    Ok(json!({ "sent": sent.map_or(0, |(sent, _)| sent) }))
+    Ok(json!(RepairProgress { sent: sent.map_or(0, |(sent, _)| sent) }))
 }
 
 /// Handles a member's request for a body.
@@ -65,9 +86,10 @@ pub(in crate::node) fn answer_body(
     handle: &Handle,
     request: &Value,
 ) -> Result<Value, RepairRefusal> {
-    let member = Member::deserialize(&request["member"]).ok();
-    let to = member.ok_or(RepairRefusal::Incomplete("valid member field"))?.node_id();
-    let sha256 = request["sha256"].as_str().ok_or(RepairRefusal::Incomplete("sha256"))?.to_owned();
+    let RepairRequest { caller, sha256, .. } =
+        RepairRequest::deserialize(request).unwrap_or_default();
+    let to = caller.ok_or(RepairRefusal::Incomplete("valid member field"))?.member.node_id();
+    let sha256 = sha256.ok_or(RepairRefusal::Incomplete("sha256"))?;
     if handle.inner.loads.body_refs.path_of(&sha256).is_none() {
         return Err(RepairRefusal::NoBody);
     }
@@ -83,8 +105,9 @@ impl Scrubber {
     /// Asks each peer for a body until one agrees to send it.
     pub(in crate::node) fn fetch_body(&self, sha256: &str) {
         let cluster = self.handle.cluster();
-        let mut request = self.handle.monitor().join_state.introduction();
-        request["sha256"] = json!(sha256);
+        let caller = Some(self.handle.monitor().join_state.introduction());
+        let request =
+            json!(RepairRequest { caller, applied: None, sha256: Some(sha256.to_owned()) });
         for other in cluster.members.values().filter(|member| member.id != cluster.id) {
             match self.handle.monitor().caller.call(&other.raft_address, "body", &request) {
                 Ok(_) => {
@@ -192,10 +215,10 @@ impl Scrubber {
     fn ask_leader(&self, stands_at: EntryId) -> Result<u64, RepairError> {
         let cluster = self.handle.cluster();
         let leader = cluster.leader().ok_or(RepairError::NoLeader)?;
-        let mut request = self.handle.monitor().join_state.introduction();
-        request["applied"] = json!(stands_at.index);
+        let caller = Some(self.handle.monitor().join_state.introduction());
+        let request = json!(RepairRequest { caller, applied: Some(stands_at.index), sha256: None });
         let answer = self.handle.monitor().caller.call(&leader.raft_address, "state", &request)?;
-        Ok(answer["sent"].as_u64().unwrap_or(0))
+        Ok(RepairProgress::deserialize(answer).map_or(0, |progress| progress.sent))
     }
 }
 

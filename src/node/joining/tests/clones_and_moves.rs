@@ -22,7 +22,7 @@ impl World {
 
     /// Announces a copy of the directory of `id` at another address.
     fn announce_copy(&self, id: &str) -> Result<Value, JoinError> {
-        let mut question = self.at(id).1.join_state.introduction();
+        let mut question = json!(self.at(id).1.join_state.introduction());
         question["member"]["raft"] = "copy:2".into();
         self.ask_leader(&question)
     }
@@ -76,7 +76,7 @@ fn start_copy(world: &World) -> Value {
     let identity = IdentityFile::read(directory.path()).unwrap().unwrap();
     let own = Member { raft_address: "copy:2".to_owned(), ..member("c", &identity) };
     let join_state = JoinState::new(own, identity);
-    let question = join_state.introduction();
+    let question = json!(join_state.introduction());
     lock(&world.nodes).push(Arc::new(FakeNode { join_state, directory, is_up: true }));
     question
 }
@@ -99,7 +99,8 @@ fn a_copy_that_lacks_confirmed_entries_is_refused_while_its_original_is_off() {
 fn of_two_that_run_the_one_with_the_newer_log_is_the_member() {
     for (held, wins) in [(Some(8), true), (Some(9), false), (Some(10), false), (None, false)] {
         let world = World::of_three();
-        let (listed, other) = (world.at("c").1.join_state.introduction(), start_copy(&world));
+        let (listed, other) =
+            (json!(world.at("c").1.join_state.introduction()), start_copy(&world));
         lock(&world.logs).insert("copy:2".to_owned(), 9);
         lock(&world.logs).extend(held.map(|index| ("c:2".to_owned(), index)));
         assert_eq!(world.ask_leader(&other).is_ok(), wins, "{held:?}");
@@ -162,7 +163,7 @@ fn random_mishaps_cost_no_member() {
                     }
                     world.relocate(id, &address, id != "e");
                     world.round(id, 2);
-                    let answer = world.ask_leader(&world.at(id).1.join_state.introduction());
+                    let answer = world.ask_leader(&json!(world.at(id).1.join_state.introduction()));
                     assert!(!answer.as_ref().is_err_and(clones::is_refusal), "seed {seed}");
                     if let Some(cluster) =
                         answer.as_ref().ok().and_then(|it| it["cluster"].as_str())

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::bootstrap::{self, RoundOutcome};
@@ -233,7 +233,7 @@ fn a_founder_goes_on_where_a_crash_or_a_lost_disk_left_it() {
     let world = World::of(&["a", "b", "c"]);
     // b gets bound, but c goes down first, so no cluster is founded.
     let at = world.at("b");
-    let question = serde_json::json!({
+    let question = json!({
         "member": world.at("a").1.join_state.own(),
         "cluster": world.at("a").1.join_state.own().incarnation,
         "to": at.1.join_state.own().incarnation,
@@ -253,7 +253,7 @@ fn a_founder_goes_on_where_a_crash_or_a_lost_disk_left_it() {
     assert_eq!(lock(&world.clusters).len(), 1);
     // Now b is bound for good.
     world.start("aa");
-    let other = serde_json::json!({
+    let other = json!({
         "member": world.at("aa").1.join_state.own(),
         "cluster": "other",
         "to": world.at("b").1.join_state.own().incarnation,
@@ -328,7 +328,7 @@ fn members_learn_of_new_addresses_and_of_nothing_else() {
 fn a_removed_node_returns_only_if_it_left_and_its_id_is_free() {
     let world = World::of(&["a", "b"]);
     world.joined("a", &settings(&[], 1)).unwrap();
-    let mut question = world.at("b").1.join_state.introduction();
+    let mut question = json!(world.at("b").1.join_state.introduction());
     let ask = |question: &Value| world.at("b").call("a:2", "join", question);
     question["known"] = true.into();
     assert!(ask(&question).unwrap_err().to_string().contains("was removed"));
@@ -402,7 +402,7 @@ fn info_has_the_bytes_of_the_releases() {
     let read = |text: &str| NodeInfo::from_json(&serde_json::from_str(text).unwrap()).unwrap();
     for start in ["", r#""cluster":"c","leader":"a:2","#] {
         let text = format!(r#"{{{start}{member},"members":1,"since":0,"time":5,"version":"v"}}"#);
-        assert_eq!(serde_json::json!(read(&text)).to_string(), text);
+        assert_eq!(json!(read(&text)).to_string(), text);
     }
     let old = read(&format!(r#"{{"applied":4,{member},"members":0,"version":"v"}}"#));
     assert_eq!((old.cluster, old.leader, old.since, old.time), (None, None, None, None));

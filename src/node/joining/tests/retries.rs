@@ -165,7 +165,7 @@ fn a_node_that_stops_again_before_it_is_back_still_returns() {
 #[test]
 fn an_old_directory_never_replaces_its_successor() {
     let world = World::of_three();
-    let mut question = world.at("c").1.join_state.introduction();
+    let mut question = json!(world.at("c").1.join_state.introduction());
     world.start("c");
     world.joined("c", &settings(&["a:2"], 0)).unwrap();
     world.restart("c", false);

@@ -65,7 +65,7 @@ fn nobody_joins_an_empty_node_that_its_former_cluster_calls() {
     world.start_alone("c", false);
     world.start("e");
     assert!(world.joined("e", &settings(&["c:2"], 0)).is_err());
-    let question = world.at("a").1.join_state.introduction();
+    let question = json!(world.at("a").1.join_state.introduction());
     assert_eq!(reach("recall", &question, &Membership::default()), Reach::Voters);
 }
 
@@ -73,7 +73,7 @@ fn nobody_joins_an_empty_node_that_its_former_cluster_calls() {
 fn a_member_of_another_cluster_is_not_told_that_it_was_removed() {
     let world = World::of_three();
     world.start_alone("d", true);
-    let mut question = world.at("b").1.join_state.introduction();
+    let mut question = json!(world.at("b").1.join_state.introduction());
     question["known"] = true.into();
     let why = world.at("b").call("d:2", "join", &question).unwrap_err().to_string();
     assert!(why.contains("last copy") && !why.contains("removed"), "{why}");
