@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::files::Successor;
 use crate::node::cluster::membership::{Member, Membership};
 use crate::node::joining::calls::PeerCaller;
-use crate::node::joining::info::{LastEntry, NodeInfo};
+use crate::node::joining::info::{InfoQuestion, LastEntry, NodeInfo};
 use crate::util::injected_bug::{InjectedBug, planted};
 
 /// The answers of other nodes, each with the address that was called.
@@ -77,16 +77,16 @@ impl NodeFacts {
     /// Asks every node that this one knows of, and those of `join`.
     pub(super) fn ask(&self, join: &[String], caller: &dyn PeerCaller) -> PeerAnswers {
         let Membership { cluster, members, takeover, .. } = &self.membership;
-        let mut question = json!({ "cluster": cluster, "raft": self.own.raft_address });
-        if let Some(takeover) = takeover {
-            question["history"] = json!(takeover.history);
-        }
-        if self.successor.is_some() {
-            question["superseded"] = json!(true);
-        }
+        let question = InfoQuestion {
+            cluster: Some(cluster.clone()),
+            raft: Some(self.own.raft_address.clone()),
+            history: takeover.as_ref().map(|takeover| takeover.history.clone()),
+            superseded: self.successor.is_some(),
+            ..InfoQuestion::default()
+        };
         let former = self.membership.left_out().map(|one| &one.raft_address);
         let successor = self.successor.iter().map(|one| &one.address);
-        let mut questions: BTreeMap<&str, Value> = (former.chain(successor))
+        let mut questions: BTreeMap<&str, InfoQuestion> = (former.chain(successor))
             .chain(self.announced_takeover.iter().chain(join))
             .map(|address| (address.as_str(), question.clone()))
             .collect();
@@ -94,11 +94,11 @@ impl NodeFacts {
             let asked = questions.entry(&member.raft_address).or_insert_with(|| question.clone());
             // A node that was removed has no claim on anybody.
             if self.listed().is_some() && !planted(InjectedBug::IgnoresReplicas) {
-                (asked["from"], asked["to"]) = (json!(self.own.id), json!(member.id));
+                (asked.from, asked.to) = (Some(self.own.id.clone()), Some(member.id.clone()));
             }
         }
         questions.remove(self.own.raft_address.as_str());
-        ask_all(questions, caller)
+        ask_all(questions.into_iter().map(|(at, asked)| (at, json!(asked))).collect(), caller)
     }
 
     /// The answers of the other nodes of this node's cluster, whatever their timeline.

@@ -3,10 +3,9 @@
 //! `recall` needs the permission of a voter's `join`. Whoever has that could also join this node
 //! and lead it, so the call grants nothing new.
 
-use serde_json::Value;
-
 use super::facts::LocalData;
 use crate::node::cluster::membership::{Member, Membership, is_address};
+use crate::node::joining::info::InfoQuestion;
 use crate::node::joining::messages::MemberRequest;
 use crate::node::settings::ClusterSettings;
 
@@ -21,14 +20,14 @@ pub(super) enum PeerNotice<'a> {
 }
 
 pub(super) fn read_notice<'a>(
-    question: &'a Value,
+    question: &'a InfoQuestion,
     membership: &Membership,
     local_data: LocalData,
 ) -> Option<PeerNotice<'a>> {
-    let cluster = question["cluster"].as_str()?;
-    let address = question["raft"].as_str()?;
+    let cluster = question.cluster.as_deref()?;
+    let address = question.raft.as_deref()?;
     if cluster == membership.cluster {
-        let timeline = question["history"].as_str()?;
+        let timeline = question.history.as_deref()?;
         if membership.is_foreign(timeline) && is_address(address) {
             return Some(PeerNotice::Takeover { address });
         }
@@ -38,10 +37,10 @@ pub(super) fn read_notice<'a>(
         return None;
     }
     // A superseded caller has old data, and a backup that was restored here may be newer.
-    if question["superseded"] == true && local_data != LocalData::Empty {
+    if question.superseded && local_data != LocalData::Empty {
         return None;
     }
-    Some(PeerNotice::Claim { from: question["from"].as_str()?, to: question["to"].as_str()? })
+    Some(PeerNotice::Claim { from: question.from.as_deref()?, to: question.to.as_deref()? })
 }
 
 /// Whether this node gives up its cluster for that of the calling leader. `is_claimed` says that

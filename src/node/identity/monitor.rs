@@ -21,6 +21,7 @@ use crate::node::directory::forget::EMPTY_BYTES_MAX;
 use crate::node::joining::WarnOnce;
 use crate::node::joining::calls::{JoinState, PeerCaller};
 use crate::node::joining::error::CallRefusal;
+use crate::node::joining::info::InfoQuestion;
 use crate::node::joining::messages::MemberRequest;
 use crate::node::settings::{Settings, TICKS_PER_ELECTION};
 use crate::node::shared::SharedState;
@@ -231,7 +232,11 @@ impl IdentityMonitor {
     /// Records the takeover or the claim that an `info` call reveals.
     pub(in crate::node) fn note_info_call(&self, question: &Value) {
         let membership = self.shared.consensus.with_raft(|view| view.membership.clone());
-        match incoming::read_notice(question, &membership, self.local_data()) {
+        match incoming::read_notice(
+            &InfoQuestion::from_json(question),
+            &membership,
+            self.local_data(),
+        ) {
             Some(PeerNotice::Takeover { address }) => {
                 *lock(&self.announced_takeover) = Some(address.to_owned());
             }

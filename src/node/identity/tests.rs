@@ -7,6 +7,7 @@ use super::facts::{LocalData, NodeFacts, NodePhase, PeerAnswers};
 use super::incoming::{PeerNotice, accepts_recall, read_notice};
 use super::rules::{RecoveryRefusal, check_takeover, takeover_warning};
 use crate::node::cluster::membership::{Member, Membership, Takeover};
+use crate::node::joining::info::InfoQuestion;
 use crate::node::joining::info::NodeInfo;
 use crate::node::joining::messages::MemberRequest;
 use crate::node::settings::ClusterSettings;
@@ -230,11 +231,13 @@ fn a_copy_of_a_lone_node_is_another_cluster() {
 #[test]
 fn a_superseded_caller_claims_only_an_empty_node() {
     let membership = view(&["a"]).membership;
-    let mut question = json!({ "cluster": "other", "raft": "b:2", "from": "b", "to": "a" });
+    let sent = json!({ "cluster": "other", "raft": "b:2", "from": "b", "to": "a" });
+    let mut question = InfoQuestion::from_json(&sent);
     let claim = Some(PeerNotice::Claim { from: "b", to: "a" });
     assert_eq!(read_notice(&question, &membership, LocalData::RestoredBackup), claim);
     assert_eq!(read_notice(&question, &Membership::default(), LocalData::Empty), None);
-    question["superseded"] = json!(true);
+    question.superseded = true;
+    assert_eq!(json!(question)["superseded"], true);
     assert_eq!(read_notice(&question, &membership, LocalData::RestoredBackup), None);
     assert_eq!(read_notice(&question, &membership, LocalData::Empty), claim);
 }

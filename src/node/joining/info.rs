@@ -1,4 +1,4 @@
-//! What a node tells other nodes about itself.
+//! The call `info`: what a node tells other nodes about itself.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -8,6 +8,34 @@ use crate::raft::{Index, NodeId, Term};
 
 /// The term and the index of a log's last entry. The greater one belongs to the newer log.
 pub(in crate::node) type LastEntry = (Term, Index);
+
+/// What the caller of `info` knows; see `identity`. A mere probe says nothing.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(in crate::node) struct InfoQuestion {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::node) cluster: Option<String>,
+    /// Its Raft address.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::node) raft: Option<String>,
+    /// Its timeline, if a takeover began that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::node) history: Option<String>,
+    /// Another node has taken over without it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::node) superseded: bool,
+    /// Its id, if it calls a member of its cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::node) from: Option<String>,
+    /// The id of that member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::node) to: Option<String>,
+}
+
+impl InfoQuestion {
+    pub(in crate::node) fn from_json(value: &Value) -> Self {
+        Self::deserialize(value).unwrap_or_default()
+    }
+}
 
 /// A node's response to `info`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

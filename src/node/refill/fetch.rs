@@ -23,6 +23,7 @@ use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::{Member, Membership, is_address};
 use crate::node::joining::calls::PeerCaller as _;
 use crate::node::joining::clones;
+use crate::node::joining::info::InfoQuestion;
 use crate::node::joining::messages::MemberRequest;
 use crate::node::scrub;
 use crate::node::settings::Settings;
@@ -107,10 +108,11 @@ impl Refill {
 
     /// Answers a call on the Raft address. A node that has lost its members learns them this way.
     pub(crate) fn answer(&self, name: &str, question: &Value) -> Option<Value> {
-        if let ("info", Some(address)) = (name, question["raft"].as_str())
-            && question["to"].is_string()
+        if name == "info"
+            && let InfoQuestion { raft: Some(address), to: Some(_), .. } =
+                InfoQuestion::from_json(question)
         {
-            self.note_address(address);
+            self.note_address(&address);
         }
         (name == "ticket").then(|| json!(*question == self.ticket))
     }
