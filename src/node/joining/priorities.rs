@@ -9,6 +9,7 @@
 use std::thread;
 
 use crossbeam_channel::{Receiver, select};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::calls::{JoinHost as _, PeerCaller as _};
@@ -23,11 +24,23 @@ use crate::transport::CallError;
 /// The status with which a release refuses a call that it does not know.
 const UNKNOWN_CALL: u16 = 409;
 
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct RankQuestion {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    reached: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    started: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    upgraded: bool,
+}
+
 impl Neighbours {
     /// Tells all other members at once that this node has started.
     pub(super) fn announce_start(&self) {
         let own = self.join_state().own();
-        let question = json!({ "started": own.node_id(), "upgraded": true });
+        let started = Some(own.node_id());
+        let question = json!(RankQuestion { started, upgraded: true, reached: Vec::new() });
         let members = self.membership().members;
         thread::scope(|scope| {
             for member in members.values().filter(|member| member.id != own.id) {
@@ -45,7 +58,8 @@ impl Neighbours {
                 recv(stop) -> _ => None,
             };
             let Some(RankQuery { id, address, reached }) = query else { return };
-            let report = match self.call(&address, "rank", &json!({ "reached": reached })) {
+            let question = json!(RankQuestion { reached, ..RankQuestion::default() });
+            let report = match self.call(&address, "rank", &question) {
                 Ok(answer) => serde_json::from_value(answer).ok(),
                 Err(JoinError::Call(CallError::Refused { status: UNKNOWN_CALL, .. })) => {
                     Some(RankReport::OF_OLDER_RELEASE)
@@ -57,19 +71,20 @@ impl Neighbours {
     }
 
     pub(super) fn answer_rank(&self, question: &Value) -> Result<Value, JoinError> {
-        if let Some(id) = question["started"].as_str() {
-            let event = ConsensusEvent::Restarted { id: id.to_owned() };
+        let RankQuestion { reached, started, upgraded } =
+            RankQuestion::deserialize(question).unwrap_or_default();
+        if let Some(id) = started {
+            let event = ConsensusEvent::Restarted { id: id.clone() };
             self.handle.inner.events.send(event).map_err(|_| JoinError::Stopping)?;
-            self.note_release(id.to_owned(), question["upgraded"] == true);
+            self.note_release(id, upgraded);
             return Ok(json!({}));
         }
-        let ids = question["reached"].as_array().map(Vec::as_slice).unwrap_or_default();
         let members = self.membership().members;
         let answers = |member: &Member| {
             self.info_at(&member.raft_address).is_some_and(|there| there.member.id == member.id)
         };
         let reaches_all = thread::scope(|scope| {
-            let named = members.values().filter(|member| ids.iter().any(|id| *id == member.id));
+            let named = members.values().filter(|member| reached.contains(&member.id));
             let asked: Vec<_> = named.map(|member| scope.spawn(move || answers(member))).collect();
             asked.into_iter().all(|asked| asked.join().unwrap_or(false))
         });
