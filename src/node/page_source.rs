@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::cluster::membership::{Member, Membership};
@@ -16,6 +17,20 @@ use crate::transport::{self, Way};
 /// How long a peer may be silent. The writer may be the one that waits, so it is below the time
 /// after which a leader is replaced.
 const ASK_MAX: Duration = Duration::from_millis(800);
+
+/// The request of the call `page`.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct PageQuestion {
+    pub(super) page: Option<u32>,
+    pub(super) sum: Option<u32>,
+}
+
+/// Its response.
+#[derive(Serialize, Deserialize)]
+pub(super) struct PageAnswer {
+    /// In Base64.
+    pub(super) bytes: String,
+}
 
 /// Returns a source that asks the other members. `members` is called for each page.
 pub(super) fn peers(
@@ -30,10 +45,10 @@ pub(super) fn peers(
     Arc::new(move |PageId { page, sum }, takes| {
         let peers: Vec<Member> = members().unwrap_or_default().members.into_values().collect();
         let way = Way { secret: secret.as_ref(), tls: tls.as_ref(), user: None };
-        let question = json!({ "page": page, "sum": sum });
+        let question = json!(PageQuestion { page: Some(page), sum: Some(sum) });
         let ask = |peer: &Member| {
             let answer = transport::call(&peer.raft_address, "page", &question, way, ASK_MAX);
-            STANDARD.decode(answer.ok()?["bytes"].as_str()?).ok()
+            STANDARD.decode(PageAnswer::deserialize(answer.ok()?).ok()?.bytes).ok()
         };
         let in_turn = peers.iter().enumerate().cycle().skip(first.load(Ordering::Relaxed));
         let mut others = in_turn.take(peers.len()).filter(|(_, peer)| peer.raft_address != own);

@@ -285,7 +285,7 @@ pub(in crate::db) enum BadMark {
 
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "EntryId")]
-struct StoredEntryId {
+pub(crate) struct StoredEntryId {
     term: u64,
     index: u64,
 }

@@ -11,10 +11,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::error::{PeerDigestError, RepairRefusal};
 use crate::db::dump::TEXT_VERSION;
+use crate::db::mark::StoredEntryId;
 use crate::node::cluster::membership::Member;
 use crate::node::handle::Handle;
 use crate::node::handle::digest::Digest;
@@ -53,6 +55,46 @@ impl Comparison {
     }
 }
 
+/// The request of the call `digest`.
+#[derive(Default, Serialize, Deserialize)]
+struct DigestQuestion {
+    session: Option<String>,
+    index: Option<Index>,
+    /// The version of the dump. Up to 0.2.0, none is named.
+    text: Option<u64>,
+}
+
+/// Its response.
+#[derive(Serialize, Deserialize)]
+struct DigestAnswer {
+    text: u64,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pending: bool,
+    #[serde(flatten)]
+    digest: Option<PeerDigest>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct PeerDigest {
+    #[serde(with = "StoredEntryId")]
+    changed: EntryId,
+    sha256: String,
+}
+
+impl DigestAnswer {
+    /// `None` while the job runs.
+    fn new(digest: Option<&Digest>) -> Self {
+        let digest = digest.map(|it| PeerDigest { changed: it.changed, sha256: it.sha256.clone() });
+        Self { text: TEXT_VERSION, pending: digest.is_none(), digest }
+    }
+
+    /// Fails unless the answer is about the same text of the dump.
+    fn from_json(value: &Value) -> Result<Self, PeerDigestError> {
+        let answer = Self::deserialize(value).ok().filter(|answer| answer.text == TEXT_VERSION);
+        answer.ok_or(PeerDigestError::OtherRelease)
+    }
+}
+
 /// The latest digest job that a peer requested.
 #[derive(Default)]
 pub(in crate::node) struct DigestJobs {
@@ -72,17 +114,18 @@ impl DigestJobs {
         handle: &Handle,
         request: &Value,
     ) -> Result<Value, RepairRefusal> {
-        let session =
-            request["session"].as_str().ok_or(RepairRefusal::IncompleteDigest("session"))?;
-        let index = request["index"].as_u64().ok_or(RepairRefusal::IncompleteDigest("index"))?;
-        if !is_comparable(request) {
+        let DigestQuestion { session, index, text } =
+            DigestQuestion::deserialize(request).unwrap_or_default();
+        let session = session.ok_or(RepairRefusal::IncompleteDigest("session"))?;
+        let index = index.ok_or(RepairRefusal::IncompleteDigest("index"))?;
+        if text != Some(TEXT_VERSION) {
             return Err(RepairRefusal::OtherRelease);
         }
         let mut slot = lock(&self.job);
         if let Some(job) = slot.as_ref().filter(|job| job.session == session) {
             return match &job.result {
-                None => Ok(pending()),
-                Some(Ok(digest)) => Ok(to_json(digest)),
+                None => Ok(json!(DigestAnswer::new(None))),
+                Some(Ok(digest)) => Ok(json!(DigestAnswer::new(Some(digest)))),
                 Some(Err(why)) => Err(RepairRefusal::Digest(Arc::clone(why))),
             };
         }
@@ -90,7 +133,7 @@ impl DigestJobs {
         if slot.as_ref().is_some_and(is_busy) {
             return Err(RepairRefusal::Busy);
         }
-        let (digests, handle, name) = (Arc::clone(self), handle.clone(), session.to_owned());
+        let (digests, handle, name) = (Arc::clone(self), handle.clone(), session.clone());
         os::spawn("digest", move || {
             os::lower_priority();
             let result = Digest::at(&handle.inner, index, ENTRY_WAIT);
@@ -99,9 +142,8 @@ impl DigestJobs {
             }
         })
         .map_err(RepairRefusal::NoThread)?;
-        let session = session.to_owned();
         *slot = Some(DigestJob { session, since: Instant::now(), result: None });
-        Ok(pending())
+        Ok(json!(DigestAnswer::new(None)))
     }
 }
 
@@ -128,13 +170,13 @@ pub(in crate::node) fn compare(handle: &Handle) -> Comparison {
 
 fn compare_once(handle: &Handle, own_id: &str, others: &[&Member], attempt: u64) -> Comparison {
     let index = choose_index(&handle.inner.shared, attempt);
-    let request = json!({ "session": os::random_name(), "index": index, "text": TEXT_VERSION });
+    let session = Some(os::random_name());
+    let request = json!(DigestQuestion { session, index: Some(index), text: Some(TEXT_VERSION) });
     let mut failures = Vec::new();
     let mut asked = Vec::new();
     for Member { id, raft_address: address, .. } in others {
-        match handle.monitor().caller.call(address, "digest", &request) {
-            Ok(answer) if is_comparable(&answer) => asked.push((id, address)),
-            Ok(_) => failures.push(format!("{id}: {}", PeerDigestError::OtherRelease)),
+        match ask(handle, address, &request) {
+            Ok(_) => asked.push((id, address)),
             Err(why) => failures.push(format!("{id}: {why}")),
         }
     }
@@ -151,7 +193,7 @@ fn compare_once(handle: &Handle, own_id: &str, others: &[&Member], attempt: u64)
     let peers_min = if attempt == 1 { asked.len() } else { 1 };
     for (id, address) in asked {
         match fetch(handle, address, &request) {
-            Ok((changed, sha256)) if changed == own.changed => {
+            Ok(PeerDigest { changed, sha256 }) if changed == own.changed => {
                 drop(digests.insert(id.clone(), sha256));
             }
             Ok(_) => failures.push(format!("{id}: it did not stop at the same entry")),
@@ -173,19 +215,15 @@ fn choose_index(shared: &SharedState, attempt: u64) -> Index {
     now + 2 + (now - before.min(now)) * attempt * 2
 }
 
-fn fetch(
-    handle: &Handle,
-    address: &str,
-    request: &Value,
-) -> Result<(EntryId, String), PeerDigestError> {
+/// Checks each answer, because the peer may have restarted with another release.
+fn ask(handle: &Handle, address: &str, request: &Value) -> Result<DigestAnswer, PeerDigestError> {
+    DigestAnswer::from_json(&handle.monitor().caller.call(address, "digest", request)?)
+}
+
+fn fetch(handle: &Handle, address: &str, request: &Value) -> Result<PeerDigest, PeerDigestError> {
     let began = Instant::now();
     while began.elapsed() < DIGEST_MAX && !handle.inner.shared.is_stopping() {
-        let answer = handle.monitor().caller.call(address, "digest", request)?;
-        // The peer may have restarted with another release.
-        if !is_comparable(&answer) {
-            return Err(PeerDigestError::OtherRelease);
-        }
-        if let Some(digest) = from_json(&answer) {
+        if let Some(digest) = ask(handle, address, request)?.digest {
             return Ok(digest);
         }
         std::thread::sleep(ASK_EVERY);
@@ -214,27 +252,6 @@ fn compare_digests(
     };
     let differs = |id: &&String| !majority.contains(&id.as_str());
     Comparison::Differ { nodes: digests.keys().filter(differs).cloned().collect(), index }
-}
-
-/// Whether a question or an answer is about the same text of the dump. Up to 0.2.0, none is named.
-fn is_comparable(message: &Value) -> bool {
-    message["text"] == TEXT_VERSION
-}
-
-fn pending() -> Value {
-    json!({ "pending": true, "text": TEXT_VERSION })
-}
-
-fn to_json(digest: &Digest) -> Value {
-    let EntryId { term, index } = digest.changed;
-    let changed = json!({ "term": term, "index": index });
-    json!({ "changed": changed, "sha256": digest.sha256, "text": TEXT_VERSION })
-}
-
-fn from_json(value: &Value) -> Option<(EntryId, String)> {
-    let changed = &value["changed"];
-    let entry = EntryId { term: changed["term"].as_u64()?, index: changed["index"].as_u64()? };
-    Some((entry, value["sha256"].as_str()?.to_owned()))
 }
 
 #[cfg(test)]
@@ -268,9 +285,18 @@ mod tests {
 
     #[test]
     fn a_release_with_another_dump_is_not_compared() {
-        assert!(is_comparable(&pending()));
-        assert!(!is_comparable(&json!({ "pending": true })));
-        assert!(!is_comparable(&json!({ "session": "s", "index": 1, "text": TEXT_VERSION + 1 })));
+        let is_comparable = |answer| DigestAnswer::from_json(&answer).is_ok();
+        assert!(is_comparable(json!(DigestAnswer::new(None))));
+        assert!(!is_comparable(json!({ "pending": true })));
+        assert!(!is_comparable(json!({ "pending": true, "text": TEXT_VERSION + 1 })));
+    }
+
+    #[test]
+    fn answers_are_written_as_release_0_5_0_does() {
+        let done = json!({"changed": {"term": 2, "index": 7}, "sha256": "s", "text": TEXT_VERSION});
+        for answer in [done, json!({ "pending": true, "text": TEXT_VERSION })] {
+            assert_eq!(json!(DigestAnswer::from_json(&answer).unwrap()), answer);
+        }
     }
 
     #[test]

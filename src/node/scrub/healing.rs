@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::damage::{self, FailedChecks};
 use super::rebuild::RebuildAttempts;
+use super::repair::SoundAnswer;
 use super::{PageMismatch, ScrubTotals, Scrubber};
 use crate::db::scrub::{Finding, Slice};
 use crate::node::cluster::membership::Member;
@@ -96,7 +97,7 @@ impl Scrubber {
         std::thread::sleep(SKIP_SETTLES);
         let (cluster, shared) = (self.handle.cluster(), &self.handle.inner.shared);
         let voters = cluster.members.values().filter(|member| member.is_voter);
-        let changed: Vec<_> = voters.map(|voter| self.ask_if_healthy(voter, "changed")).collect();
+        let changed: Vec<_> = voters.map(|voter| self.ask_if_healthy(voter).changed).collect();
         let last = changed.iter().flatten().max().copied().unwrap_or(0);
         let is_level = shared.wait_applied(last, HEAL_EVERY).is_ok();
         let own = shared.writer.disk().changed.index;
@@ -121,7 +122,7 @@ impl Scrubber {
         let Some(PageMismatch { index, was_checked }) = self.differs_at else { return false };
         let cluster = self.handle.cluster();
         let voters = cluster.members.values().filter(|member| member.is_voter);
-        let applied: Vec<_> = voters.map(|voter| self.ask_if_healthy(voter, "applied")).collect();
+        let applied: Vec<_> = voters.map(|voter| self.ask_if_healthy(voter).applied).collect();
         let is_outvoted = is_outvoted(&applied, index);
         if !is_outvoted && !was_checked {
             log::error!("no majority has applied entry {index}, so this node keeps its database");
@@ -133,19 +134,19 @@ impl Scrubber {
     fn has_healthy_voter(&self) -> bool {
         let cluster = self.handle.cluster();
         let mut others = cluster.members.values().filter(|it| it.is_voter && it.id != cluster.id);
-        others.any(|voter| self.ask_if_healthy(voter, "applied").is_some())
+        others.any(|voter| self.ask_if_healthy(voter).applied.is_some())
     }
 
     fn has_healthy_leader(&self) -> bool {
         let cluster = self.handle.cluster();
         let leader = cluster.leader().filter(|leader| leader.id != cluster.id);
-        leader.is_some_and(|leader| self.ask_if_healthy(leader, "applied").is_some())
+        leader.is_some_and(|leader| self.ask_if_healthy(leader).applied.is_some())
     }
 
-    /// Asks a member for a log index. Returns `None` if it does not answer, or is damaged.
-    fn ask_if_healthy(&self, member: &Member, field: &str) -> Option<Index> {
+    /// Asks a member for its log indexes. It has none if it does not answer, or is damaged.
+    fn ask_if_healthy(&self, member: &Member) -> SoundAnswer {
         let answer = self.handle.monitor().caller.call(&member.raft_address, "sound", &Value::Null);
-        answer.ok()?[field].as_u64()
+        answer.ok().and_then(|it| serde_json::from_value(it).ok()).unwrap_or_default()
     }
 
     /// Returns a finding if this node differs from the majority, and logs any other problem.

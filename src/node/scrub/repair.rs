@@ -22,6 +22,7 @@ use crate::db::PageId;
 use crate::node::handle::Handle;
 use crate::node::joining::messages::MemberRequest;
 use crate::node::messages::{ApplyHold, ConsensusEvent, TaskReply, WriterOrder, ask};
+use crate::node::page_source::{PageAnswer, PageQuestion};
 use crate::raft::{EntryId, Index};
 
 /// Interval between requests to the leader. Each response reports the progress.
@@ -54,6 +55,13 @@ struct RepairRequest {
 struct RepairProgress {
     /// Bytes of the database.
     sent: u64,
+}
+
+/// The response to `sound`. A damaged node names no entry.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct SoundAnswer {
+    pub(super) applied: Option<Index>,
+    pub(super) changed: Option<Index>,
 }
 
 /// Handles a member's request for this node's database.
@@ -227,13 +235,11 @@ pub(in crate::node) fn answer_page(
     handle: &Handle,
     request: &Value,
 ) -> Result<Value, RepairRefusal> {
-    let number = |name| {
-        let number = request[name].as_u64().and_then(|number| u32::try_from(number).ok());
-        number.ok_or(RepairRefusal::Incomplete(name))
-    };
-    let id = PageId { page: number("page")?, sum: number("sum")? };
+    let PageQuestion { page, sum } = PageQuestion::deserialize(request).unwrap_or_default();
+    let page = page.ok_or(RepairRefusal::Incomplete("page"))?;
+    let id = PageId { page, sum: sum.ok_or(RepairRefusal::Incomplete("sum"))? };
     let bytes = handle.inner.readers.find_page(id).ok_or(RepairRefusal::NoBody)?;
-    Ok(json!({ "bytes": STANDARD.encode(bytes) }))
+    Ok(json!(PageAnswer { bytes: STANDARD.encode(bytes) }))
 }
 
 /// Handles the call `sound`: the last entry applied, if the database has no known damage.
@@ -242,5 +248,5 @@ pub(in crate::node) fn answer_sound(handle: &Handle) -> Value {
     let is_sound = shared.damage().is_none() && readers.unhealed().is_empty();
     let disk = is_sound.then(|| shared.writer.disk());
     let (applied, changed) = disk.map(|disk| (disk.applied.index, disk.changed.index)).unzip();
-    json!({ "applied": applied, "changed": changed })
+    json!(SoundAnswer { applied, changed })
 }
