@@ -12,8 +12,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::json;
 
 use crate::node::status::Comparison;
 use crate::os::fs;
@@ -34,6 +34,23 @@ pub(super) const PAGES_MAX: usize = 100;
 /// Stands for the checksum that the node itself has for a page. No page has this one.
 pub(super) const ANY_SUM: u32 = 0;
 
+/// The content of the file.
+#[derive(Serialize, Deserialize)]
+struct DamageRecord {
+    #[serde(skip_deserializing)]
+    version: u64,
+    database: String,
+    #[serde(default)]
+    what: String,
+    #[serde(default, deserialize_with = "read_checks")]
+    doubts: Option<FailedChecks>,
+}
+
+/// Checks that this release cannot read count as unknown, and the record still holds.
+fn read_checks<'de, D: Deserializer<'de>>(field: D) -> Result<Option<FailedChecks>, D::Error> {
+    Ok(serde_json::from_value(Deserialize::deserialize(field)?).ok())
+}
+
 /// Records that the file named `database` is damaged.
 pub(super) fn write(
     directory: &Path,
@@ -41,8 +58,12 @@ pub(super) fn write(
     what: &str,
     failed_checks: &FailedChecks,
 ) -> std::io::Result<()> {
-    let what = shortened(what);
-    let line = json!({"version": 1, "database": database, "what": what, "doubts": failed_checks});
+    let line = json!(DamageRecord {
+        version: 1,
+        database: database.to_owned(),
+        what: shortened(what).to_owned(),
+        doubts: Some(failed_checks.clone()),
+    });
     durable::replace(&path(directory), format!("{line}\n").as_bytes())
 }
 
@@ -50,11 +71,11 @@ pub(super) fn write(
 /// does not parse counts as damage.
 pub(in crate::node) fn read(directory: &Path, database: &str) -> Option<String> {
     let bytes = fs::read(path(directory)).ok()?;
-    let Ok(value) = serde_json::from_slice::<Value>(&bytes) else {
+    let Ok(record) = serde_json::from_slice::<DamageRecord>(&bytes) else {
         return Some(UNREADABLE.to_owned());
     };
-    if value["database"] == database {
-        return Some(value["what"].as_str().unwrap_or_default().to_owned());
+    if record.database == database {
+        return Some(record.what);
     }
     clear(directory);
     None
@@ -63,15 +84,13 @@ pub(in crate::node) fn read(directory: &Path, database: &str) -> Option<String> 
 /// Returns the failed checks behind the damage `what`. Damage of unknown origin is final.
 pub(super) fn failed_checks(directory: &Path, database: &str, what: &str) -> FailedChecks {
     let recorded = || {
-        let value: Value = serde_json::from_slice(&fs::read(path(directory)).ok()?).ok()?;
-        if value["database"] != database || value["what"] != shortened(what) {
+        let record: DamageRecord = serde_json::from_slice(&fs::read(path(directory)).ok()?).ok()?;
+        if record.database != database || record.what != shortened(what) {
             return None;
         }
         // A record without failed checks may come from a program whose SQLite could read no page.
         let is_unfounded = what.starts_with("page 1: it cannot be read: no such table");
-        FailedChecks::deserialize(&value["doubts"])
-            .ok()
-            .or_else(|| is_unfounded.then(FailedChecks::default))
+        record.doubts.or_else(|| is_unfounded.then(FailedChecks::default))
     };
     recorded().unwrap_or_else(|| FailedChecks { is_final: true, ..FailedChecks::default() })
 }
@@ -153,6 +172,17 @@ mod tests {
         write(folder.path(), "a", "x", &FailedChecks::default()).unwrap();
         assert_eq!(read(folder.path(), "b"), None);
         assert_eq!(read(folder.path(), "a"), None, "it went with its database");
+    }
+
+    #[test]
+    fn the_record_is_written_as_release_0_5_0_does() {
+        let folder = tempfile::tempdir().unwrap();
+        let checks = FailedChecks { pages: [(7, 9)].into(), ..FailedChecks::default() };
+        write(folder.path(), "a", "x", &checks).unwrap();
+        let doubts = r#"{"differs":false,"final":false,"pages":{"7":9},"tables":[]}"#;
+        let line = format!(r#"{{"database":"a","doubts":{doubts},"version":1,"what":"x"}}"#);
+        assert_eq!(std::fs::read_to_string(path(folder.path())).unwrap(), line + "\n");
+        assert_eq!(failed_checks(folder.path(), "a", "x"), checks);
     }
 
     #[test]
