@@ -13,7 +13,7 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::decide::{NoSource, Offer, OwnFacts};
-use super::source::{SILENCE_MAX, WINDOW_BYTES};
+use super::source::{DeltaHead, DeltaQuestion, DeltaWindow, SILENCE_MAX, WINDOW_BYTES};
 use crate::db::delta::{self, Patched};
 use crate::db::lineage::TermRange;
 use crate::db::mark::{Mark, Standing};
@@ -207,11 +207,16 @@ impl Refill {
         let (flags, directory) = (&self.settings.cluster, &self.settings.directory);
         let way = Way { secret: flags.secret.as_ref(), tls: flags.tls.as_ref(), user: None };
         let mut peer = CallConnection::new(&source.raft_address, way, SILENCE_MAX);
-        let mut question =
-            json!({ "node": own.node_id(), "ticket": self.ticket, "raft": self.own.address });
-        let head = peer.call("delta", &question).map_err(io::Error::other)?;
-        let standing = head["standing"].as_str().and_then(|it| Standing::decode(it.as_bytes()));
-        let (Some(standing), Some(length @ 1..)) = (standing, head["bytes"].as_u64()) else {
+        let mut question = DeltaQuestion {
+            node: own.node_id(),
+            ticket: self.ticket.clone(),
+            raft: self.own.address.clone(),
+            ..DeltaQuestion::default()
+        };
+        let head = peer.call("delta", &json!(question)).map_err(io::Error::other)?;
+        let head = DeltaHead::deserialize(head).unwrap_or_default();
+        let standing = Standing::decode(head.standing.as_bytes());
+        let (Some(standing), length @ 1..) = (standing, head.bytes) else {
             return Err(io::Error::other(format!("node {} runs a later release", source.id)));
         };
         if self.check_room(length).is_err() {
@@ -228,10 +233,9 @@ impl Refill {
             partial.patch_next(usize::try_from(bytes).expect("a window is small"), |old| {
                 let (mut sums, mut new) = (Vec::new(), Vec::new());
                 delta::checksums(old, bytes).read_to_end(&mut sums)?;
-                question["offset"] = json!(offset);
-                question["sums"] = json!(STANDARD.encode(sums));
-                let answer = peer.call("delta", &question).map_err(io::Error::other)?;
-                let delta = STANDARD.decode(answer["delta"].as_str().unwrap_or_default());
+                (question.offset, question.sums) = (Some(offset), STANDARD.encode(sums));
+                let answer = peer.call("delta", &json!(question)).map_err(io::Error::other)?;
+                let delta = STANDARD.decode(DeltaWindow::deserialize(answer)?.delta);
                 let delta = delta.map_err(io::Error::other)?;
                 received += delta.len();
                 Patched::new(old, &*delta)?.read_to_end(&mut new)?;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::decide::Offer;
@@ -25,6 +26,36 @@ pub(super) const WINDOW_BYTES: u64 = 512 << 10;
 
 /// How long a snapshot stays open for a silent member. It allows for a card that stalls.
 pub(super) const SILENCE_MAX: Duration = Duration::from_mins(1);
+
+/// The request of the call `delta`. The first has no window, and opens the snapshot.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct DeltaQuestion {
+    pub(super) node: NodeId,
+    pub(super) ticket: String,
+    /// The caller's Raft address.
+    pub(super) raft: String,
+    /// Where the window begins.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) offset: Option<u64>,
+    /// The checksums of what the caller has there, in Base64.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) sums: String,
+}
+
+/// The response to the first request.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct DeltaHead {
+    pub(super) bytes: u64,
+    pub(super) standing: String,
+}
+
+/// The response to each later one.
+#[derive(Serialize, Deserialize)]
+pub(super) struct DeltaWindow {
+    /// In Base64.
+    pub(super) delta: String,
+}
 
 /// The snapshots that members are reading, at most one for each.
 #[derive(Default)]
@@ -64,10 +95,10 @@ impl DeltaSource {
         handle: &Handle,
         question: &Value,
     ) -> io::Result<Value> {
-        let text = |name| question[name].as_str().unwrap_or_default();
-        let (node, ticket) = (text("node").to_owned(), text("ticket"));
-        let Some(offset) = question["offset"].as_u64() else {
-            return self.begin(handle, node, ticket, text("raft"));
+        let DeltaQuestion { node, ticket, raft, offset, sums } =
+            DeltaQuestion::deserialize(question).unwrap_or_default();
+        let Some(offset) = offset else {
+            return self.begin(handle, node, &ticket, &raft);
         };
         let is_next = |id: &NodeId, session: &mut DeltaSession| {
             *id == node && session.ticket == ticket && session.offset == offset
@@ -76,14 +107,14 @@ impl DeltaSource {
         let (_, mut session) = found.ok_or_else(|| io::Error::other("the transfer has ended"))?;
         // The member answers no heartbeat meanwhile, and needs the entries after the snapshot.
         handle.inner.shared.snapshot_transfers.begin(&node, session.stream.last.index);
-        let sums = Checksums::read(&*STANDARD.decode(text("sums")).map_err(io::Error::other)?)?;
+        let sums = Checksums::read(&*STANDARD.decode(sums).map_err(io::Error::other)?)?;
         let (bytes, mut delta) = (WINDOW_BYTES.min(session.stream.bytes - offset), Vec::new());
         delta::difference(sums, &mut session.stream.reader, bytes).read_to_end(&mut delta)?;
         (session.offset, session.asked_at) = (offset + bytes, os::now());
         if session.offset < session.stream.bytes {
             lock(&self.0).entry(node).or_insert(session);
         }
-        Ok(json!({ "delta": STANDARD.encode(delta) }))
+        Ok(json!(DeltaWindow { delta: STANDARD.encode(delta) }))
     }
 
     fn begin(
@@ -109,8 +140,8 @@ impl DeltaSource {
         let (orders, readers) = (inner.orders.clone(), inner.readers.clone());
         let provider = SnapshotProvider { orders, readers, shared: inner.shared.clone() };
         let stream = provider.open_for(&node)?;
-        let standing = String::from_utf8_lossy(&stream.settings);
-        let answer = json!({ "bytes": stream.bytes, "standing": standing });
+        let standing = String::from_utf8_lossy(&stream.settings).into_owned();
+        let answer = json!(DeltaHead { bytes: stream.bytes, standing });
         let (ticket, asked_at) = (ticket.to_owned(), os::now());
         lock(&self.0).insert(node, DeltaSession { ticket, stream, offset: 0, asked_at });
         Ok(answer)
@@ -119,5 +150,19 @@ impl DeltaSource {
     /// Closes the snapshots of silent members, because they keep the WAL from starting over.
     pub(in crate::node) fn expire(&self) {
         lock(&self.0).retain(|_, session| os::since(session.asked_at) < SILENCE_MAX);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_question_is_written_as_release_0_5_0_does() {
+        let first = json!({"node": "1/i", "ticket": "t", "raft": "a:2"});
+        let next = json!({"node": "1/i", "ticket": "t", "raft": "a:2", "offset": 0, "sums": "AA"});
+        for question in [first, next] {
+            assert_eq!(json!(DeltaQuestion::deserialize(&question).unwrap()), question);
+        }
     }
 }
