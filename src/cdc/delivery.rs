@@ -190,8 +190,9 @@ impl Delivery {
     }
 
     fn learn_from(&mut self, member: &Member) {
-        if let Some(answer) = (self.ask)(&member.raft_address, &json!({}), POSITION_MAX) {
-            self.shared.outbox.confirm(peers::delivered(&answer));
+        let answer = (self.ask)(&member.raft_address, &json!({}), POSITION_MAX);
+        if let Some(answer) = answer.and_then(peers::CdcAnswer::from_json) {
+            self.shared.outbox.confirm(answer.delivered);
             self.source.clone_from(&member.id);
         }
     }

@@ -6,30 +6,56 @@
 
 use std::io;
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::storage::outbox::{Batch, Gap, Outbox, Position};
 
+#[derive(Default, Serialize, Deserialize)]
+struct CdcQuestion {
+    after: Option<Position>,
+    /// The most groups in the batch.
+    count: Option<usize>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct CdcAnswer {
+    pub(super) delivered: Position,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    groups: Option<Vec<String>>,
+    /// The end of these groups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    through: Option<Position>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    gap: Option<Gap>,
+}
+
+impl CdcAnswer {
+    /// An answer that cannot be read counts as none, so no event is given up because of it.
+    pub(super) fn from_json(value: Value) -> Option<Self> {
+        Self::deserialize(value).ok()
+    }
+}
+
 /// Answers another node. A node without CDC has nothing to say.
 pub(crate) fn answer(outbox: Option<&Outbox>, question: &Value) -> io::Result<Value> {
     let Some(outbox) = outbox else { return Ok(json!({})) };
-    let count = question["count"].as_u64().and_then(|count| usize::try_from(count).ok());
-    let read = position(&question["after"]).map(|after| outbox.read(after, count.unwrap_or(1)));
-    let mut answer = match read.transpose()? {
-        Some(Ok(batch)) => json!({ "groups": batch.groups, "through": batch.through.to_string() }),
-        Some(Err(gap)) => json!({ "gap": gap.to_json() }),
-        None => json!({}),
-    };
-    answer["delivered"] = outbox.backlog().delivered.to_string().into();
-    Ok(answer)
+    let CdcQuestion { after, count } = CdcQuestion::deserialize(question).unwrap_or_default();
+    let mut answer = CdcAnswer::default();
+    match after.map(|after| outbox.read(after, count.unwrap_or(1))).transpose()? {
+        Some(Ok(batch)) => {
+            (answer.groups, answer.through) = (Some(batch.groups), Some(batch.through));
+        }
+        Some(Err(gap)) => answer.gap = Some(gap),
+        None => {}
+    }
+    answer.delivered = outbox.backlog().delivered;
+    Ok(json!(answer))
 }
 
 pub(super) fn question(after: Position, count: usize) -> Value {
-    json!({ "after": after.to_string(), "count": count })
-}
-
-pub(super) fn delivered(answer: &Value) -> Position {
-    position(&answer["delivered"]).unwrap_or_default()
+    json!(CdcQuestion { after: Some(after), count: Some(count) })
 }
 
 /// How to get the events that this node's outbox lacks.
@@ -52,18 +78,19 @@ pub(super) fn resolve_gap(
     // A silent node is no reason to wait for events from before capture began.
     let (mut awaited, is_loss) = (None, gap.is_loss);
     for (id, answer) in answers {
-        let Some(answer) = answer else {
+        let Some(answer) = answer.and_then(CdcAnswer::from_json) else {
             awaited = Some(id);
             continue;
         };
-        let through = delivered(&answer);
-        let confirmed = Batch { groups: Vec::new(), through, is_full: true };
-        match if through > after { Some(confirmed) } else { batch(&answer) } {
-            Some(batch) if batch.through > after => return GapResolution::Found(id, batch),
+        let confirmed = (answer.delivered > after).then_some((Vec::new(), answer.delivered));
+        match confirmed.or(answer.groups.zip(answer.through)) {
+            Some((groups, through)) if through > after => {
+                return GapResolution::Found(id, Batch { groups, through, is_full: true });
+            }
             Some(_) => awaited = Some(id),
             None => {
                 let is_shorter = |other: &Gap| other.last > after && other.last < gap.last;
-                gap = Gap::from_json(&answer["gap"]).filter(is_shorter).unwrap_or(gap);
+                gap = answer.gap.filter(is_shorter).unwrap_or(gap);
             }
         }
     }
@@ -71,16 +98,6 @@ pub(super) fn resolve_gap(
         Some(id) if is_loss => GapResolution::Await(id),
         Some(_) | None => GapResolution::Missing(gap),
     }
-}
-
-fn batch(answer: &Value) -> Option<Batch> {
-    let groups = answer["groups"].as_array()?.iter().map(|group| group.as_str().map(str::to_owned));
-    let through = position(&answer["through"])?;
-    Some(Batch { groups: groups.collect::<Option<_>>()?, through, is_full: true })
-}
-
-fn position(value: &Value) -> Option<Position> {
-    Position::parse(value.as_str()?)
 }
 
 #[cfg(test)]
@@ -109,6 +126,7 @@ mod tests {
             GapResolution::Missing(before)
         );
         assert_eq!(verdict(None), GapResolution::Await("b".into()));
+        assert_eq!(verdict(Some(json!({"groups": 1}))), GapResolution::Await("b".into()));
         assert_eq!(
             verdict(Some(json!({"groups": [], "through": "2.0"}))),
             GapResolution::Await("b".into())

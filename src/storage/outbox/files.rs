@@ -11,6 +11,8 @@ use std::fmt;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 
 use crate::os::fs;
@@ -51,6 +53,19 @@ impl fmt::Display for Position {
     }
 }
 
+impl Serialize for Position {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Position {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Self::parse(&String::deserialize(deserializer)?)
+            .ok_or_else(|| D::Error::custom("not a position"))
+    }
+}
+
 /// A range of the stream that this node does not have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
@@ -73,6 +88,27 @@ impl Gap {
         let position = |at: usize| Position::parse(value[at].as_str()?);
         Some(Self { after: position(0)?, last: position(1)?, is_loss: value[2].as_bool()? })
     }
+}
+
+impl Serialize for Gap {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.to_json().serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Gap {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Self::from_json(&Value::deserialize(deserializer)?)
+            .ok_or_else(|| D::Error::custom("not a gap"))
+    }
+}
+
+/// The content of the file `state`.
+#[derive(Serialize, Deserialize)]
+struct OutboxState {
+    version: u64,
+    covered: Position,
+    gaps: Vec<Gap>,
 }
 
 /// The events of an entry, or of one part of a large entry, as one line of JSON.
@@ -101,11 +137,7 @@ impl OutboxFiles {
         else {
             return Ok(None);
         };
-        let covered = state["covered"].as_str().and_then(Position::parse);
-        let gaps =
-            state["gaps"].as_array().and_then(|all| all.iter().map(Gap::from_json).collect());
-        if state["version"] == VERSION
-            && let (Some(covered), Some(gaps)) = (covered, gaps)
+        if let Ok(OutboxState { version: VERSION, covered, gaps }) = OutboxState::deserialize(state)
         {
             return Ok(Some((covered, gaps)));
         }
@@ -114,8 +146,7 @@ impl OutboxFiles {
     }
 
     pub(super) fn write_state(&self, covered: Position, gaps: &[Gap]) -> io::Result<()> {
-        let gaps: Vec<Value> = gaps.iter().map(|gap| gap.to_json()).collect();
-        let state = json!({ "version": VERSION, "covered": covered.to_string(), "gaps": gaps });
+        let state = json!(OutboxState { version: VERSION, covered, gaps: gaps.to_vec() });
         durable::replace(&self.0.join("state"), state.to_string().as_bytes())
     }
 
@@ -182,4 +213,20 @@ fn unpack(packed: &[u8]) -> Option<Vec<EventGroup>> {
         Some((Position::parse(position)?, group.to_owned()))
     };
     text.lines().map(group).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_state_is_written_as_release_0_5_0_does() {
+        let folder = tempfile::tempdir().unwrap();
+        let (files, at) = (OutboxFiles(folder.path().into()), |index| Position { index, part: 0 });
+        let gaps = vec![Gap { after: at(1), last: at(6), is_loss: true }];
+        files.write_state(at(9), &gaps).unwrap();
+        let text = r#"{"covered":"9.0","gaps":[["1.0","6.0",true]],"version":1}"#;
+        assert_eq!(fs::read_to_string(folder.path().join("state")).unwrap(), text);
+        assert_eq!(files.read_state().unwrap(), Some((at(9), gaps)));
+    }
 }
