@@ -19,7 +19,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::checksum::{self, DatabaseChecksum, read_or_zero};
 use super::mark;
@@ -44,6 +45,18 @@ const GAP_BLOCKS_MAX: usize = 4;
 
 /// The most memory for checksums: enough for 8 GiB in pages of the usual size.
 const CACHED_BYTES_MAX: usize = 8 << 20;
+
+/// The first line of the file.
+#[derive(Default, Serialize, Deserialize)]
+struct SumsHeader {
+    version: u64,
+    page_bytes: Option<u32>,
+    /// Only version 1 has these two.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mark: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pages: Option<usize>,
+}
 
 #[derive(Debug)]
 pub(super) struct SumsTable {
@@ -82,10 +95,9 @@ impl SumsTable {
     pub(super) fn open(path: &Path) -> Option<Self> {
         let mut head = [0; BLOCK_BYTES];
         File::open(path).ok()?.read_exact_at(&mut head, 0).ok()?;
-        let (line, _) = first_line(&head).filter(|(line, _)| line["version"] == VERSION)?;
-        let page_bytes = u32::try_from(line["page_bytes"].as_u64()?).ok();
+        let (line, _) = first_line(&head).filter(|(line, _)| line.version == VERSION)?;
         let is_valid = |bytes: &u32| bytes.is_power_of_two() && (512..=65_536).contains(bytes);
-        Self::open_as(path, page_bytes.filter(is_valid)?)
+        Self::open_as(path, line.page_bytes.filter(is_valid)?)
     }
 
     /// Like `open`, for a file whose first line may be lost.
@@ -93,7 +105,7 @@ impl SumsTable {
         let file = File::options().read(true).write(true).open(path).ok()?;
         let mut head = [0; BLOCK_BYTES];
         file.read_exact_at(&mut head, 0).ok()?;
-        if first_line(&head).is_some_and(|(line, _)| line["version"] == 1) {
+        if first_line(&head).is_some_and(|(line, _)| line.version == 1) {
             return None;
         }
         let length = file.metadata().ok()?.len();
@@ -191,7 +203,8 @@ impl SumsTable {
             return Ok(None);
         }
         if !self.is_first_saved {
-            let line = json!({"version": VERSION, "page_bytes": self.page_bytes});
+            let page_bytes = Some(self.page_bytes);
+            let line = json!(SumsHeader { version: VERSION, page_bytes, ..SumsHeader::default() });
             let mut head = format!("{line}\n").into_bytes();
             head.resize(BLOCK_BYTES, 0);
             head.extend(&self.first);
@@ -239,20 +252,20 @@ impl SumsTable {
 pub(super) fn of_version_1(folder: &Path) -> Option<Vec<Option<u32>>> {
     let mut head = [0; BLOCK_BYTES];
     read_or_zero(&File::open(folder.join(NAME)).ok()?, 0, &mut head).ok()?;
-    let (line, start) = first_line(&head).filter(|(line, _)| line["version"] == 1)?;
+    let (line, start) = first_line(&head).filter(|(line, _)| line.version == 1)?;
     let bytes = fs::read(folder.join(NAME)).ok()?;
     let (content, check) = bytes.split_last_chunk::<4>()?;
     let (sums, rest) = content.get(start..)?.as_chunks::<4>();
     let is_valid = crc32c::crc32c(content) == u32::from_le_bytes(*check)
-        && line["pages"] == sums.len()
+        && line.pages == Some(sums.len())
         && rest.is_empty()
-        && line["mark"] == crc32c::crc32c(&fs::read(folder.join(mark::NAME)).ok()?);
+        && line.mark == Some(crc32c::crc32c(&fs::read(folder.join(mark::NAME)).ok()?));
     let known = |sum: &[u8; 4]| Some(u32::from_le_bytes(*sum)).filter(|sum| *sum != 0);
     is_valid.then(|| sums.iter().map(known).collect())
 }
 
 /// Parses the first line, and returns it with its length.
-fn first_line(head: &[u8]) -> Option<(Value, usize)> {
+fn first_line(head: &[u8]) -> Option<(SumsHeader, usize)> {
     let end = head.iter().position(|byte| *byte == b'\n')?;
     Some((serde_json::from_slice(&head[..end]).ok()?, end + 1))
 }
