@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Map, Value, json};
 
-use super::peers::{MemberProbe, ProbeError};
+use super::peers::{ASK_MAX, MemberProbe, ProbeAnswer, ProbeError};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::json::without_nulls;
 use crate::api::encode::reply;
@@ -286,7 +286,7 @@ pub(in crate::api) fn assign(call: &mut RouteCall<'_, '_>, is_voter: bool) -> Ro
     call.forward_unless_leader(ForwardBody::AsSent(&body), ForwardKind::Small)?;
     let replica = call.node.cluster().members.remove(&id).filter(|it| is_voter && !it.is_voter);
     // The node itself refuses a replica that does not answer.
-    let info = replica.and_then(|it| call.api.ask(&it.raft_address, "info", &json!({})).ok());
+    let info = replica.and_then(|it| call.api.ask_info(&it.raft_address, ASK_MAX).ok());
     if let Some(why) = info.and_then(|info| promotion_blocker(&info, call.node.outbox().is_some()))
     {
         return Ok(reply::text(500, &format!("node {id} stays a read replica: {why}")));
@@ -296,11 +296,11 @@ pub(in crate::api) fn assign(call: &mut RouteCall<'_, '_>, is_voter: bool) -> Ro
 }
 
 /// What speaks against a vote for the node that gave this `info`. Older releases say nothing.
-fn promotion_blocker(info: &Value, has_cdc: bool) -> Option<String> {
-    if let Some(trouble) = info["trouble"].as_str() {
+fn promotion_blocker(info: &ProbeAnswer, has_cdc: bool) -> Option<String> {
+    if let Some(trouble) = &info.trouble {
         return Some(format!("it cannot write now: {trouble}"));
     }
-    (has_cdc && info["cdc"] == false).then(|| {
+    (has_cdc && info.cdc == Some(false)).then(|| {
         "as a leader it would lose change events; first restart it with -cdc-config and without \
          -raft-non-voter"
             .to_owned()
@@ -372,10 +372,11 @@ mod tests {
 
     #[test]
     fn a_replica_needs_a_sound_disk_and_the_change_capture_of_its_leader() {
-        let info = |trouble, cdc| json!({ "trouble": trouble, "cdc": cdc });
+        let read = |answer| serde_json::from_value(answer).unwrap();
+        let info = |trouble, cdc| read(json!({ "trouble": trouble, "cdc": cdc }));
         assert_eq!(promotion_blocker(&info(None, false), false), None);
         assert_eq!(promotion_blocker(&info(None, true), true), None);
-        assert_eq!(promotion_blocker(&json!({}), true), None);
+        assert_eq!(promotion_blocker(&read(json!({})), true), None);
         assert!(promotion_blocker(&info(None, false), true).unwrap().contains("-cdc-config"));
         assert!(
             promotion_blocker(&info(Some("no room"), true), true).unwrap().ends_with("no room")

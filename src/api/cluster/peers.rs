@@ -7,6 +7,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::api::forward::{NodeCallError, NodeCallResult};
@@ -16,7 +17,7 @@ use crate::stats::{self, Stat};
 use crate::{db, os};
 
 /// Timeout for a probe.
-const ASK_MAX: Duration = Duration::from_secs(1);
+pub(super) const ASK_MAX: Duration = Duration::from_secs(1);
 
 /// How long a cached scheme is trusted. A restart can change it, which would break redirects.
 const SCHEME_AGE_MAX: Duration = Duration::from_secs(5);
@@ -39,6 +40,36 @@ pub(in crate::api) enum ProbeError {
     NoAnswer(NodeCallError),
     #[error("node {0} answers there")]
     OtherNode(String),
+}
+
+/// What the API adds to a node's answer to `info`. Older releases have fewer fields.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct ProbeAnswer {
+    priority: Option<u64>,
+    pages_healed: u64,
+    lost_writes: Option<String>,
+    /// Whether it captures changes.
+    pub(super) cdc: Option<bool>,
+    /// Why it cannot write now.
+    pub(super) trouble: Option<String>,
+    commit: Option<u64>,
+    applied: Option<u64>,
+    extensions: Vec<String>,
+    version: String,
+    quorlite_version: Option<String>,
+    http: String,
+    https: bool,
+    /// These two are from the node's own part of the answer.
+    #[serde(skip_serializing)]
+    member: Option<AnsweringMember>,
+    #[serde(skip_serializing)]
+    in_doubt: bool,
+}
+
+#[derive(Deserialize)]
+struct AnsweringMember {
+    id: String,
 }
 
 /// The result of probing a member.
@@ -67,19 +98,20 @@ impl Api {
         let (commit, applied) = self.node.progress();
         let no_space =
             || self.node.disk().is_short.then(|| "there is no room on its disk".to_owned());
-        json!({
-            "priority": self.node.priority(),
-            "pages_healed": self.node.pages_healed(),
-            "lost_writes": self.node.monitor().lost_writes(),
-            "cdc": self.node.outbox().is_some(),
-            "trouble": self.node.fault().or_else(|| self.node.damage()).or_else(no_space),
-            "commit": commit,
-            "applied": applied,
-            "extensions": db::extensions::names(),
-            "version": RQLITE_VERSION,
-            "quorlite_version": VERSION,
-            "http": self.settings.http_address,
-            "https": self.settings.tls.is_some(),
+        json!(ProbeAnswer {
+            priority: Some(self.node.priority().into()),
+            pages_healed: self.node.pages_healed(),
+            lost_writes: self.node.monitor().lost_writes(),
+            cdc: Some(self.node.outbox().is_some()),
+            trouble: self.node.fault().or_else(|| self.node.damage()).or_else(no_space),
+            commit: Some(commit),
+            applied: Some(applied),
+            extensions: db::extensions::names(),
+            version: RQLITE_VERSION.to_owned(),
+            quorlite_version: Some(VERSION.to_owned()),
+            http: self.settings.http_address.clone(),
+            https: self.settings.tls.is_some(),
+            ..ProbeAnswer::default()
         })
     }
 
@@ -108,6 +140,16 @@ impl Api {
     /// Like [`Self::ask_within`], for a question that a node answers at once.
     pub(crate) fn ask(&self, address: &str, name: &str, question: &Value) -> NodeCallResult {
         self.ask_within(address, name, question, ASK_MAX)
+    }
+
+    /// Calls `info` on another node.
+    pub(super) fn ask_info(
+        &self,
+        address: &str,
+        timeout: Duration,
+    ) -> Result<ProbeAnswer, NodeCallError> {
+        let answer = self.ask_within(address, "info", &json!({}), timeout)?;
+        ProbeAnswer::deserialize(answer).map_err(|_| NodeCallError::Foreign)
     }
 
     /// Probes `members` within `timeout` and returns the results by id.
@@ -145,17 +187,15 @@ impl Api {
             is_in_doubt = self.node.is_in_doubt();
             Ok(RQLITE_VERSION.to_owned())
         } else {
-            let answer = self.ask_within(&member.raft_address, "info", &json!({}), timeout);
+            let answer = self.ask_info(&member.raft_address, timeout);
             answer.map_err(ProbeError::NoAnswer).and_then(|info| {
                 let version = version(&info, &member.id)?;
-                progress = info["commit"].as_u64().zip(info["applied"].as_u64());
-                release = info["quorlite_version"].as_str().map(str::to_owned);
-                priority = info["priority"].as_u64();
-                pages_healed = info["pages_healed"].as_u64().unwrap_or(0);
-                lost_writes = info["lost_writes"].as_str().map(str::to_owned);
-                is_in_doubt = info["in_doubt"] == true;
+                progress = info.commit.zip(info.applied);
+                (release, priority) = (info.quorlite_version, info.priority);
+                (pages_healed, lost_writes) = (info.pages_healed, info.lost_writes);
+                is_in_doubt = info.in_doubt;
                 // A version that omits the field has no TLS support.
-                let scheme = if info["https"] == true { "https" } else { "http" };
+                let scheme = if info.https { "https" } else { "http" };
                 let mut known = os::lock(&self.schemes);
                 if known.len() >= SCHEMES_MAX {
                     known.clear();
@@ -209,10 +249,10 @@ impl Api {
 }
 
 /// Returns the version in a probe response. Fails if a node other than `id` responded.
-fn version(info: &Value, id: &str) -> Result<String, ProbeError> {
-    match info["member"]["id"].as_str() {
-        Some(other) if other != id => Err(ProbeError::OtherNode(other.to_owned())),
-        Some(_) | None => Ok(info["version"].as_str().unwrap_or_default().to_owned()),
+fn version(info: &ProbeAnswer, id: &str) -> Result<String, ProbeError> {
+    match &info.member {
+        Some(other) if other.id != id => Err(ProbeError::OtherNode(other.id.clone())),
+        Some(_) | None => Ok(info.version.clone()),
     }
 }
 
@@ -222,9 +262,10 @@ mod tests {
 
     #[test]
     fn a_node_is_reached_when_it_is_the_one_that_answers() {
-        let info = json!({ "member": { "id": "2" }, "version": "10" });
+        let read = |answer: Value| ProbeAnswer::deserialize(answer).unwrap();
+        let info = read(json!({ "member": { "id": "2" }, "version": "10" }));
         assert_eq!(version(&info, "2").as_deref(), Ok("10"));
         assert_eq!(version(&info, "3").unwrap_err().to_string(), "node 2 answers there");
-        assert_eq!(version(&json!({ "version": "10" }), "3").as_deref(), Ok("10"));
+        assert_eq!(version(&read(json!({ "version": "10" })), "3").as_deref(), Ok("10"));
     }
 }
