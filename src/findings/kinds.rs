@@ -19,9 +19,10 @@ pub(crate) enum Probe {
 }
 
 /// How well something is. The worst comes last.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Tone {
+    #[default]
     Neutral,
     Good,
     Warn,

@@ -4,8 +4,10 @@
 //!
 //! | file | purpose |
 //! |---|---|
+//! | `check` | the judgement of `/doctor`, as the server writes it and the client reads it |
 //! | `kinds` | the kinds of findings, and the probes that each fails |
 
+pub(crate) mod check;
 mod kinds;
 
 use std::collections::BTreeMap;

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Map, Value, json};
 
+use super::messages::{ListedMember, MemberList};
 use super::peers::{ASK_MAX, MemberProbe, ProbeAnswer, ProbeError};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::json::without_nulls;
@@ -44,18 +45,13 @@ pub(in crate::api) fn nodes(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let shown: Vec<&Member> = cluster.members.values().filter(is_shown).collect();
     let nodes = probe(call.api, &shown, &cluster, call.params.timeout());
     if !call.params.wants_node_list {
-        let by_id = shown.iter().zip(nodes).map(|(member, mut node)| {
-            node["quorlite_version"].take();
-            (member.id.clone(), without_nulls(node))
-        });
-        return Ok(call.json(&by_id.collect::<Value>()));
+        let entry = |node: ListedMember| {
+            (node.id.clone(), json!(ListedMember { quorlite_version: None, ..node }))
+        };
+        return Ok(call.json(&nodes.into_iter().map(entry).collect()));
     }
-    let found = differences(&call.api.ask_settings(&reachable(&shown, &nodes)));
-    Ok(call.json(&without_nulls(json!({
-        "nodes": nodes,
-        "superseded": call.node.superseded(),
-        "settings_differ": (!found.is_empty()).then_some(found),
-    }))))
+    let settings_differ = differences(&call.api.ask_settings(&reachable(&shown, &nodes)));
+    Ok(call.json(&json!(MemberList { nodes, superseded: call.node.superseded(), settings_differ })))
 }
 
 /// Probes members, and describes them in the same order.
@@ -64,22 +60,26 @@ pub(in crate::api) fn probe(
     members: &[&Member],
     cluster: &Cluster,
     timeout: Duration,
-) -> Vec<Value> {
+) -> Vec<ListedMember> {
     let health = api.ask_members(members, cluster, timeout);
     let behind = behind(api, &health);
     let described = members.iter().map(|member| {
         let health = health.get(member.id.as_str());
-        let mut node = describe(api, member, cluster, health);
-        node["behind"] = json!(behind.get(&member.id));
-        node["quorlite_version"] = json!(health.and_then(|it| it.release.as_ref()));
-        without_nulls(node)
+        ListedMember {
+            behind: behind.get(&member.id).copied(),
+            quorlite_version: health.and_then(|it| it.release.clone()),
+            ..describe(api, member, cluster, health)
+        }
     });
     described.collect()
 }
 
 /// The members that have answered a [`probe`].
-pub(in crate::api) fn reachable<'m>(members: &[&'m Member], probed: &[Value]) -> Vec<&'m Member> {
-    let answered = members.iter().zip(probed).filter(|(_, node)| node["reachable"] == true);
+pub(in crate::api) fn reachable<'m>(
+    members: &[&'m Member],
+    probed: &[ListedMember],
+) -> Vec<&'m Member> {
+    let answered = members.iter().zip(probed).filter(|(_, node)| node.reachable);
     answered.map(|(member, _)| *member).collect()
 }
 
@@ -108,7 +108,7 @@ pub(in crate::api) fn leader(call: &mut RouteCall<'_, '_>) -> RouteResult {
     }
     let leader = cluster.leader().ok_or_else(|| call.not_leader())?;
     let health = call.api.ask_members(&[leader], &cluster, call.params.timeout());
-    Ok(call.json(&describe(call.api, leader, &cluster, health.get(leader.id.as_str()))))
+    Ok(call.json(&json!(describe(call.api, leader, &cluster, health.get(leader.id.as_str())))))
 }
 
 /// Transfers leadership to the member named in the body, or to any member if none is named.
@@ -213,29 +213,34 @@ fn is_handed_over(api: &Api, term: u64, timeout: Duration) -> bool {
     }
 }
 
-/// Builds the JSON description of a member.
-fn describe(api: &Api, member: &Member, cluster: &Cluster, health: Option<&MemberProbe>) -> Value {
-    let leads = cluster.leader.as_ref() == Some(&member.id);
+/// Describes a member as `/leader` does.
+fn describe(
+    api: &Api,
+    member: &Member,
+    cluster: &Cluster,
+    health: Option<&MemberProbe>,
+) -> ListedMember {
     let unasked = Err(ProbeError::NotAsked);
     let version = health.map_or(&unasked, |health| &health.version);
     let time = health.map_or(Duration::ZERO, |health| health.time);
     let url = || format!("{}://{}", api.scheme_of(member, cluster), member.http_address);
     let priority = health.and_then(|health| health.priority);
-    without_nulls(json!({
-        "api_addr": (!member.http_address.is_empty()).then(url),
-        "id": member.id,
-        "addr": member.raft_address,
-        "version": version.as_deref().unwrap_or_default(),
-        "voter": member.is_voter,
-        "reachable": version.is_ok(),
-        "leader": leads,
-        "time": time.as_secs_f64(),
-        "time_s": duration::print(time),
-        "priority": priority.filter(|priority| *priority != u64::from(PRIORITY_DEFAULT)),
-        "pages_healed": health.map(|health| health.pages_healed).filter(|pages| *pages > 0),
-        "lost_writes": health.and_then(|health| health.lost_writes.as_ref()),
-        "error": version.as_ref().err().map(ToString::to_string),
-    }))
+    ListedMember {
+        api_addr: (!member.http_address.is_empty()).then(url),
+        id: member.id.clone(),
+        addr: member.raft_address.clone(),
+        version: version.as_deref().unwrap_or_default().to_owned(),
+        voter: member.is_voter,
+        reachable: version.is_ok(),
+        leader: cluster.leader.as_ref() == Some(&member.id),
+        time: time.as_secs_f64(),
+        time_s: duration::print(time),
+        priority: priority.filter(|priority| *priority != u64::from(PRIORITY_DEFAULT)),
+        pages_healed: health.map(|health| health.pages_healed).filter(|pages| *pages > 0),
+        lost_writes: health.and_then(|health| health.lost_writes.clone()),
+        error: version.as_ref().err().map(ToString::to_string),
+        ..ListedMember::default()
+    }
 }
 
 /// Why a body names no node.

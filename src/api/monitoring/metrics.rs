@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use super::doctor::check::{FindingLevel, ListedFinding};
 use super::own_report::own_findings;
 use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
 use crate::api::guards::memory;
 use crate::backup::Board;
+use crate::findings::check::{FindingLevel, ListedFinding};
 use crate::http::{Count, Counters};
 use crate::node::{Cluster, Status};
 use crate::os::fs;

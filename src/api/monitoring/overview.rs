@@ -4,20 +4,22 @@
 //! Only the leader knows how its backups and its change events fare. Nothing is cached, and a
 //! member that gives no report is listed as unknown.
 
+use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::activity;
 use super::differences::compare::lagging;
-use super::doctor::check::ListedFinding;
+use super::doctor::reports::Overview;
 use super::doctor::{ClusterFacts, judge};
 use super::own_report::own_report;
 use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::cluster::members;
 use crate::findings::FindingKind;
+use crate::findings::check::{Judgement, ListedFinding};
 use crate::node::{Cluster, Member};
 
 /// How long a member may take. Its own checks wait for one second at most.
@@ -28,12 +30,12 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
 /// Returns the members' reports by id, the last hour, and the judgement.
 pub(in crate::api) fn overview(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    Ok(call.json(&examine(call.api).0))
+    Ok(call.json(&json!(examine(call.api).0)))
 }
 
 /// Returns only the judgement. Its status is 200 whatever it says.
 pub(in crate::api) fn doctor(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    Ok(call.json(&examine_settled(call.api).0["doctor"]))
+    Ok(call.json(&json!(examine_settled(call.api).0.doctor)))
 }
 
 /// Asks all members, and returns the cluster's findings.
@@ -41,11 +43,11 @@ pub(in crate::api) fn findings(api: &Api) -> Vec<ListedFinding> {
     examine_settled(api).1
 }
 
-fn examine_settled(api: &Api) -> (Value, Vec<ListedFinding>) {
+fn examine_settled(api: &Api) -> (Overview, Vec<ListedFinding>) {
     settled(|| examine(api), |(_, found)| found.iter().all(|it| is_definite(it.kind)))
 }
 
-fn examine(api: &Api) -> (Value, Vec<ListedFinding>) {
+fn examine(api: &Api) -> (Overview, Vec<ListedFinding>) {
     let cluster = api.node.cluster();
     let all: Vec<&Member> = cluster.members.values().collect();
     let nodes = members::probe(api, &all, &cluster, ASK_MAX);
@@ -54,8 +56,8 @@ fn examine(api: &Api) -> (Value, Vec<ListedFinding>) {
     let reachable = members::reachable(&all, &nodes);
     let settings = settled(|| api.ask_settings(&reachable), |all| lagging(all).is_empty());
     let accepted = api.node.cluster_state().get().all();
-    let (judgement, found) = judge(&ClusterFacts::new(&overview, &nodes, &settings), &accepted);
-    overview["doctor"] = judgement;
+    let (judgement, found) = judge(&ClusterFacts::new(&overview, nodes, &settings), &accepted);
+    overview.doctor = judgement;
     (overview, found)
 }
 
@@ -76,7 +78,7 @@ fn is_definite(kind: FindingKind) -> bool {
     !matches!(kind, FindingKind::Unknown | FindingKind::ArchiveStarting)
 }
 
-fn reports(api: &Api, cluster: &Cluster) -> Value {
+fn reports(api: &Api, cluster: &Cluster) -> Overview {
     let reports: Vec<(&String, Value)> = thread::scope(|scope| {
         let others = cluster.members.values().filter(|member| member.id != cluster.id);
         let asked = others.map(|member| {
@@ -87,21 +89,21 @@ fn reports(api: &Api, cluster: &Cluster) -> Value {
         let answers = asked.into_iter().filter_map(|asked| asked.join().ok());
         [(&cluster.id, own_report(api))].into_iter().chain(answers).collect()
     });
-    let (mut members, mut hours) = (Map::new(), Vec::new());
+    let (mut members, mut hours) = (BTreeMap::new(), Vec::new());
     for (id, mut report) in reports {
         let steps = report.as_object_mut().and_then(|report| report.remove("activity"));
         hours.extend(steps.and_then(|steps| serde_json::from_value(steps).ok()));
         members.insert(id.clone(), report);
     }
-    let last_hour = activity::last_hour(&hours);
-    json!({
-        "leader": cluster.leader,
-        "network_fault": api.node.network_fault(),
-        "superseded": api.node.superseded(),
-        "last_removed": api.node.last_removed(),
-        "members": members,
-        "last_hour": last_hour,
-    })
+    Overview {
+        leader: cluster.leader.clone(),
+        network_fault: api.node.network_fault(),
+        superseded: api.node.superseded(),
+        last_removed: api.node.last_removed(),
+        members,
+        last_hour: activity::last_hour(&hours),
+        doctor: Judgement::default(),
+    }
 }
 
 fn ask(api: &Api, member: &Member, leads: bool) -> Value {

@@ -4,15 +4,16 @@ use std::net::Ipv4Addr;
 
 use serde_json::{Map, Value, json};
 
-use super::doctor::check::ListedFinding;
 use super::doctor::judge_alone;
 use super::doctor::reports::{DiskReport, MemberReport, PastReport};
 use super::health;
 use crate::api::Api;
+use crate::api::cluster::messages::ListedMember;
 use crate::api::encode::dates::moment;
 use crate::api::settings::members::is_loopback;
 use crate::auth::{Credentials, Needed, Permission, Verdict};
 use crate::backup::{Board, ClusterTarget};
+use crate::findings::check::ListedFinding;
 use crate::findings::{Finding, FindingKind};
 use crate::settings::Setting;
 use crate::util::advice::advice;
@@ -31,15 +32,16 @@ pub(crate) fn own_report(api: &Api) -> Value {
 /// The findings that this node knows without asking a member or a target.
 pub(super) fn own_findings(api: &Api) -> Vec<ListedFinding> {
     let cluster = api.node.cluster();
-    let node = json!({
-        "id": cluster.id,
-        "voter": cluster.members.get(&cluster.id).is_some_and(|own| own.is_voter),
-        "reachable": true,
-        "pages_healed": api.node.pages_healed(),
-        "lost_writes": api.node.monitor().lost_writes(),
-    });
+    let node = ListedMember {
+        voter: cluster.members.get(&cluster.id).is_some_and(|own| own.is_voter),
+        id: cluster.id,
+        reachable: true,
+        pages_healed: Some(api.node.pages_healed()),
+        lost_writes: api.node.monitor().lost_writes(),
+        ..ListedMember::default()
+    };
     let report = report(api, api.node.fault().or_else(|| api.node.damage()));
-    judge_alone(&node, &report, &api.node.cluster_state().get().all())
+    judge_alone(node, &report, &api.node.cluster_state().get().all())
 }
 
 fn report(api: &Api, not_ready: Option<String>) -> Value {

@@ -2,14 +2,15 @@
 
 use std::io::Write;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::{raw, write_aligned};
+use super::write_aligned;
 use crate::client::connection::ClientCall;
 use crate::client::failure::{Failure, Status};
 use crate::client::session::Session;
 use crate::client::settings_call;
-use crate::findings::FindingKind;
+use crate::findings::check::{HealthCheck, Judgement, ListedAcceptance, ListedFinding};
+use crate::findings::{AcceptedFinding, FindingKind};
 use crate::util::advice::advice;
 
 /// Help text below the options.
@@ -48,25 +49,25 @@ impl DoctorCommand {
                  later with -H",
             ));
         }
-        let verdict: Value = response.successful()?.json()?;
-        let problems = verdict["problems"].as_array().ok_or_else(Failure::not_of_this_api)?;
+        let answer = response.json()?;
+        let judgement: Judgement = settings_call::read(&answer)?;
         if self.json {
-            writeln!(session.output, "{verdict:#}")?;
+            writeln!(session.output, "{answer:#}")?;
         } else {
             if !session.terminal.is_quiet {
-                write_summary(&verdict, session)?;
+                write_summary(&judgement, session)?;
             }
-            for problem in problems {
-                let mut fix = raw(&problem["fix"]);
-                if problem["kind"] == FindingKind::WritesHeldUp.row().name {
+            for problem @ ListedFinding { check, text, .. } in &judgement.problems {
+                let mut fix = problem.fix.clone();
+                if problem.kind == FindingKind::WritesHeldUp {
                     fix = session.client.settings().aim_sentence(&fix);
                 }
-                writeln!(session.output, "{}\n  fix: {fix}", line(problem))?;
+                writeln!(session.output, "{check}: {text}\n  fix: {fix}")?;
                 offer_acceptance(problem, session)?;
             }
         }
         session.output.flush()?;
-        if problems.is_empty() { Ok(()) } else { Err(Failure::silent(Status::NotReady)) }
+        if judgement.problems.is_empty() { Ok(()) } else { Err(Failure::silent(Status::NotReady)) }
     }
 
     fn change(
@@ -80,48 +81,42 @@ impl DoctorCommand {
         if self.json {
             writeln!(session.output, "{finding:#}")?;
         } else {
-            session.terminal.remark(format_args!("{result}: {}", line(&finding)));
+            let AcceptedFinding { check, text } = settings_call::read(&finding)?;
+            session.terminal.remark(format_args!("{result}: {check}: {text}"));
         }
         Ok(session.output.flush()?)
     }
 }
 
 /// Writes all but the problems.
-fn write_summary(verdict: &Value, session: &mut Session) -> Result<(), Failure> {
-    let list = |key: &str| verdict[key].as_array().into_iter().flatten();
-    let members = verdict["members"].as_object().into_iter().flat_map(serde_json::Map::values);
-    let row = |check: &Value| ["name", "state", "detail"].map(|key| raw(&check[key])).to_vec();
-    write_aligned(
-        &mut session.output,
-        &list("checks").chain(members).map(row).collect::<Vec<_>>(),
-    )?;
-    if list("accepted").next().is_some() {
+fn write_summary(judgement: &Judgement, session: &mut Session) -> Result<(), Failure> {
+    let Judgement { ok, title, notes, accepted, checks, members, .. } = judgement;
+    let row = |it: &HealthCheck| vec![it.name.clone(), it.state.clone(), it.detail.clone()];
+    let rows: Vec<_> = checks.iter().chain(members.values()).map(row).collect();
+    write_aligned(&mut session.output, &rows)?;
+    if !accepted.is_empty() {
         writeln!(session.output, "\nAccepted:")?;
     }
-    for accepted in list("accepted") {
-        let past = if accepted["is_present"] == true { "" } else { " (not found now)" };
-        writeln!(session.output, "{}\n  id: {}{past}", line(accepted), raw(&accepted["id"]))?;
+    for ListedAcceptance { id, check, text, is_present } in accepted {
+        let past = if *is_present { "" } else { " (not found now)" };
+        writeln!(session.output, "{check}: {text}\n  id: {id}{past}")?;
     }
-    if list("notes").next().is_some() {
+    if !notes.is_empty() {
         writeln!(session.output, "\nNotes:")?;
     }
-    for note in list("notes") {
-        writeln!(session.output, "{}\n  to end it: {}", line(note), raw(&note["fix"]))?;
+    for note @ ListedFinding { check, text, fix, .. } in notes {
+        writeln!(session.output, "{check}: {text}\n  to end it: {fix}")?;
         offer_acceptance(note, session)?;
     }
-    let end = if verdict["ok"] == true { ", and no problem was found." } else { ":" };
-    Ok(writeln!(session.output, "\n{}{end}", raw(&verdict["title"]))?)
+    let end = if *ok { ", and no problem was found." } else { ":" };
+    Ok(writeln!(session.output, "\n{title}{end}")?)
 }
 
-fn offer_acceptance(finding: &Value, session: &mut Session) -> Result<(), Failure> {
-    if finding["can_accept"] == true {
-        let command = advice!("quorlite doctor --accept {}", raw(&finding["id"]));
+fn offer_acceptance(finding: &ListedFinding, session: &mut Session) -> Result<(), Failure> {
+    if finding.can_accept {
+        let command = advice!("quorlite doctor --accept {}", finding.id);
         let command = session.client.settings().aim(command);
         writeln!(session.output, "  or accept it: {command}")?;
     }
     Ok(())
-}
-
-fn line(finding: &Value) -> String {
-    format!("{}: {}", raw(&finding["check"]), raw(&finding["text"]))
 }

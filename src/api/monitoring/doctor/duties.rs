@@ -1,11 +1,11 @@
 //! Judges the work that only the leader does: backups, the archive and CDC.
 
-use super::check::HealthCheck;
 use super::reports::{ArchiveReport, CdcReport, MemberReport, TargetReport, milliseconds};
 use super::{ClusterFacts, count, span};
 use crate::api::monitoring::status::friendly;
 use crate::backup::target_finding;
 use crate::duration::Span;
+use crate::findings::check::HealthCheck;
 use crate::findings::{FindingKind, Tone};
 use crate::os;
 

@@ -1,9 +1,9 @@
 //! Judges one member: whether it keeps up, and its disk, clock, port and files.
 
-use super::check::HealthCheck;
 use super::reports::{MemberReport, ProbedMember};
 use super::{ClusterFacts, count, span};
 use crate::api::monitoring::status::friendly;
+use crate::findings::check::HealthCheck;
 use crate::findings::{Finding, FindingKind, Tone};
 use crate::node::{SET_SINCE, SKEW_MAX};
 use crate::util::advice::advice;

@@ -3,22 +3,24 @@
 //!
 //! This module does no I/O. What is not known never counts as good.
 
-pub(super) mod check;
 mod duties;
 mod members;
 pub(super) mod reports;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde::Deserialize as _;
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 
-use self::check::{FindingLevel, HealthCheck, ListedFinding};
-use self::reports::{MemberReport, ProbedMember};
+use self::reports::{MemberReport, Overview, ProbedMember};
 use super::differences::compare::{MemberSettings, SettingsInEffect, differences, lagging};
+use crate::api::cluster::messages::ListedMember;
 use crate::duration;
+use crate::findings::check::{
+    FindingLevel, HealthCheck, Judgement, ListedAcceptance, ListedFinding,
+};
 use crate::findings::{AcceptedFindings, Finding, FindingKind, Tone};
 use crate::util::advice::advice;
 
@@ -36,25 +38,22 @@ pub(super) struct ClusterFacts<'a> {
 }
 
 impl<'a> ClusterFacts<'a> {
-    /// Reads the bodies of `/overview` and of `/nodes?ver=2&nonvoters`.
     pub(super) fn new(
-        overview: &'a Value,
-        nodes: &[Value],
+        overview: &'a Overview,
+        nodes: Vec<ListedMember>,
         settings: &'a [MemberSettings],
     ) -> Self {
-        let reports = &overview["members"];
-        let read = |node: &Value| {
-            let node = ProbedMember::deserialize(node).unwrap_or_default();
-            ProbedMember { report: MemberReport::read(&reports[&node.id]), ..node }
+        let with_report = |node: ListedMember| {
+            let report = overview.members.get(&node.id);
+            ProbedMember::new(node, report)
         };
-        let nodes: Vec<_> = nodes.iter().map(read).collect();
-        let mut reporters = reports.as_object().into_iter().flat_map(Map::keys);
+        let nodes: Vec<_> = nodes.into_iter().map(with_report).collect();
         Self {
-            leader: overview["leader"].as_str(),
-            superseded: overview["superseded"].as_str(),
-            network_fault: overview["network_fault"].as_str(),
-            last_removed: overview["last_removed"].as_str().unwrap_or_default(),
-            outsider: reporters.find(|id| nodes.iter().all(|node| node.id != **id)),
+            leader: overview.leader.as_deref(),
+            superseded: overview.superseded.as_deref(),
+            network_fault: overview.network_fault.as_deref(),
+            last_removed: overview.last_removed.as_deref().unwrap_or_default(),
+            outsider: overview.members.keys().find(|id| nodes.iter().all(|node| node.id != **id)),
             nodes,
             settings,
         }
@@ -69,10 +68,10 @@ impl<'a> ClusterFacts<'a> {
 pub(super) fn judge(
     facts: &ClusterFacts<'_>,
     accepted: &AcceptedFindings,
-) -> (Value, Vec<ListedFinding>) {
+) -> (Judgement, Vec<ListedFinding>) {
     let mut checks = cluster_checks(facts);
     let mut found: Vec<_> = checks.iter_mut().flat_map(|it| it.conclude(accepted)).collect();
-    let mut members = Map::new();
+    let mut members = BTreeMap::new();
     for node in &facts.nodes {
         let mut check = members::judge(facts, node);
         let own = check.conclude(accepted);
@@ -81,14 +80,18 @@ pub(super) fn judge(
         } else {
             found.extend(own);
         }
-        members.insert(node.id.clone(), json!(check));
+        members.insert(node.id.clone(), check);
     }
     let [problems, notes] = [FindingLevel::Problem, FindingLevel::Note]
-        .map(|level| found.iter().filter(|it| it.level == level).collect::<Vec<_>>());
+        .map(|level| found.iter().filter(|it| it.level == level).cloned().collect::<Vec<_>>());
     let accepted = accepted.iter().map(|(id, then)| {
         let now = found.iter().find(|it| it.id == *id);
-        let text = now.map_or(&then.text, |now| &now.text);
-        json!({ "id": id, "check": then.check, "text": text, "is_present": now.is_some() })
+        ListedAcceptance {
+            id: id.clone(),
+            check: then.check.clone(),
+            text: now.map_or(&then.text, |now| &now.text).clone(),
+            is_present: now.is_some(),
+        }
     });
     // The cluster outlives a member, so the trouble of one is only a warning for the whole.
     let least = if problems.is_empty() { Tone::Good } else { Tone::Warn };
@@ -98,27 +101,26 @@ pub(super) fn judge(
         Some(_) if problems.is_empty() => "The cluster is up",
         Some(_) => "The cluster needs attention",
     };
-    let body = json!({
-        "ok": problems.is_empty(),
-        "tone": checks.iter().map(|it| it.tone).fold(least, Tone::max),
-        "title": title,
-        "problems": problems,
-        "notes": notes,
-        "accepted": accepted.collect::<Value>(),
-        "checks": checks,
-        "members": members,
-    });
+    let body = Judgement {
+        ok: problems.is_empty(),
+        tone: checks.iter().map(|it| it.tone).fold(least, Tone::max),
+        title: title.to_owned(),
+        problems,
+        notes,
+        accepted: accepted.collect(),
+        checks,
+        members,
+    };
     (body, found)
 }
 
 /// The findings that follow from the entries of one member in `/nodes` and `/overview`.
 pub(super) fn judge_alone(
-    node: &Value,
+    node: ListedMember,
     report: &Value,
     accepted: &AcceptedFindings,
 ) -> Vec<ListedFinding> {
-    let node = ProbedMember::deserialize(node).unwrap_or_default();
-    let nodes = vec![ProbedMember { report: MemberReport::read(report), ..node }];
+    let nodes = vec![ProbedMember::new(node, Some(report))];
     let facts = ClusterFacts { nodes, ..ClusterFacts::default() };
     let own = &facts.nodes[0];
     let mut checks = vec![members::judge(&facts, own)];

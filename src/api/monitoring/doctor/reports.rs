@@ -7,12 +7,26 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::api::cluster::messages::ListedMember;
 use crate::backup::target_finding;
+use crate::findings::check::Judgement;
 use crate::findings::{Finding, FindingKind};
 
-/// A member as in `/nodes`.
-#[derive(Default, Deserialize)]
-#[serde(default)]
+/// The body of `/overview`.
+#[derive(Default, Serialize)]
+#[cfg_attr(test, derive(Deserialize), serde(default))]
+pub(crate) struct Overview {
+    pub(crate) leader: Option<String>,
+    pub(crate) network_fault: Option<String>,
+    pub(crate) superseded: Option<String>,
+    pub(crate) last_removed: Option<String>,
+    /// A [`MemberReport`] by node id, with all fields that the member has sent.
+    pub(crate) members: BTreeMap<String, Value>,
+    pub(crate) last_hour: Value,
+    pub(crate) doctor: Judgement,
+}
+
+/// What a probe has found of a member, and its report.
 pub(super) struct ProbedMember {
     pub(super) id: String,
     pub(super) voter: bool,
@@ -22,8 +36,23 @@ pub(super) struct ProbedMember {
     pub(super) pages_healed: u64,
     pub(super) lost_writes: Option<String>,
     pub(super) quorlite_version: Option<String>,
-    #[serde(skip)]
     pub(super) report: MemberReport,
+}
+
+impl ProbedMember {
+    pub(super) fn new(node: ListedMember, report: Option<&Value>) -> Self {
+        Self {
+            id: node.id,
+            voter: node.voter,
+            reachable: node.reachable,
+            error: node.error.unwrap_or_default(),
+            behind: node.behind.unwrap_or(0),
+            pages_healed: node.pages_healed.unwrap_or(0),
+            lost_writes: node.lost_writes,
+            quorlite_version: node.quorlite_version,
+            report: report.map(MemberReport::read).unwrap_or_default(),
+        }
+    }
 }
 
 /// A member as in `/overview`.
@@ -67,7 +96,7 @@ pub(crate) struct MemberReport {
 }
 
 impl MemberReport {
-    pub(super) fn read(report: &Value) -> Self {
+    fn read(report: &Value) -> Self {
         let unread = |why| Self { unknown: Some(format!("{why}")), ..Self::default() };
         Option::deserialize(report).map_or_else(unread, Option::unwrap_or_default)
     }

@@ -1,5 +1,8 @@
 //! Changes one value of a healthy cluster of three at a time.
 
+use serde::Deserialize as _;
+use serde_json::json;
+
 use super::*;
 use crate::api::monitoring::differences::compare::fewer_backups;
 
@@ -54,7 +57,10 @@ fn judged(
     accepted: &[ListedFinding],
 ) -> (Value, Vec<ListedFinding>) {
     let accepted = accepted.iter().map(|it| (it.id.clone(), Default::default())).collect();
-    judge(&ClusterFacts::new(all, list(&all["nodes"]), settings), &accepted)
+    let (overview, nodes) =
+        (Overview::deserialize(all).unwrap(), Vec::deserialize(&all["nodes"]).unwrap());
+    let (judgement, found) = judge(&ClusterFacts::new(&overview, nodes, settings), &accepted);
+    (json!(judgement), found)
 }
 
 fn finding(kind: &str) -> Value {

@@ -1,0 +1,51 @@
+//! The responses of the routes in this folder that the client or `doctor` read too.
+//!
+//! Older releases and rqlite send fewer fields.
+
+use serde::{Deserialize, Serialize};
+
+use crate::findings::Finding;
+
+/// The response to `/nodes?ver=2`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct MemberList {
+    pub(crate) nodes: Vec<ListedMember>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) superseded: Option<String>,
+    #[serde(skip_deserializing, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) settings_differ: Vec<Finding>,
+}
+
+/// A member in `/nodes`, and the response to `/leader`.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ListedMember {
+    pub(crate) id: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) api_addr: Option<String>,
+    /// Its Raft address.
+    pub(crate) addr: String,
+    /// The version of rqlite's API. It is empty if the member is unreachable.
+    pub(crate) version: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) quorlite_version: Option<String>,
+    pub(crate) voter: bool,
+    pub(crate) leader: bool,
+    pub(crate) reachable: bool,
+    /// Why it is unreachable.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) error: Option<String>,
+    /// The duration of the probe, in seconds and as text.
+    pub(crate) time: f64,
+    pub(crate) time_s: String,
+    /// The entries that it has yet to apply.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) behind: Option<u64>,
+    /// `None` for the default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) priority: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) pages_healed: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lost_writes: Option<String>,
+}

@@ -1,0 +1,167 @@
+//! The judgement of `/doctor`: the findings about each part of the cluster, sorted into problems,
+//! notes and accepted ones.
+//!
+//! The client reads it too. It skips the tones and probes, of which a later release may have more.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{AcceptedFindings, Finding, FindingKind, Probe, Tone};
+
+/// The body of `/doctor`. Release 0.5.0 has neither notes nor acceptances.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Judgement {
+    pub(crate) ok: bool,
+    #[serde(skip_deserializing)]
+    pub(crate) tone: Tone,
+    pub(crate) title: String,
+    pub(crate) problems: Vec<ListedFinding>,
+    #[serde(default)]
+    pub(crate) notes: Vec<ListedFinding>,
+    #[serde(default)]
+    pub(crate) accepted: Vec<ListedAcceptance>,
+    pub(crate) checks: Vec<HealthCheck>,
+    /// By node id.
+    pub(crate) members: BTreeMap<String, HealthCheck>,
+}
+
+/// An accepted finding as `/doctor` has it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ListedAcceptance {
+    pub(crate) id: String,
+    pub(crate) check: String,
+    pub(crate) text: String,
+    /// Whether it is true now.
+    pub(crate) is_present: bool,
+}
+
+/// The judgement of one part of the cluster, or of one member.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct HealthCheck {
+    pub(crate) name: String,
+    #[serde(skip_deserializing)]
+    pub(crate) tone: Tone,
+    /// A few words for the worst problem, or for the state without one.
+    pub(crate) state: String,
+    pub(crate) detail: String,
+    pub(crate) problems: Vec<ListedFinding>,
+    /// What the ids depend on. The name of a target's check changes with the number of targets.
+    #[serde(skip)]
+    subject: String,
+    #[serde(skip)]
+    found: Vec<Finding>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum FindingLevel {
+    #[default]
+    Problem,
+    Note,
+    Accepted,
+}
+
+/// A finding as `/doctor` has it. Release 0.5.0 gives it no id and no kind.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ListedFinding {
+    #[serde(default)]
+    pub(crate) id: String,
+    #[serde(default = "unknown_kind")]
+    pub(crate) kind: FindingKind,
+    #[serde(skip)]
+    pub(crate) level: FindingLevel,
+    /// The name of its check.
+    pub(crate) check: String,
+    #[serde(skip_deserializing)]
+    tone: Tone,
+    #[serde(skip_deserializing)]
+    state: &'static str,
+    pub(crate) text: String,
+    pub(crate) fix: String,
+    #[serde(skip_deserializing)]
+    fails: &'static [Probe],
+    #[serde(default)]
+    pub(crate) can_accept: bool,
+}
+
+fn unknown_kind() -> FindingKind {
+    FindingKind::Unknown
+}
+
+impl HealthCheck {
+    pub(crate) fn new(name: &str, tone: Tone, state: &str, detail: &str) -> Self {
+        let [subject, name, state, detail] = [name, name, state, detail].map(str::to_owned);
+        Self { name, tone, state, detail, problems: Vec::new(), subject, found: Vec::new() }
+    }
+
+    pub(crate) fn about(self, subject: String) -> Self {
+        Self { subject, ..self }
+    }
+
+    pub(crate) fn add(&mut self, kind: FindingKind, text: &str, fix: &str) {
+        self.push(Finding::new(kind, text, fix));
+    }
+
+    pub(crate) fn push(&mut self, found: Finding) {
+        self.found.push(found);
+    }
+
+    /// Sets the problems, the tone and the state. Returns the findings of all levels.
+    pub(crate) fn conclude(&mut self, accepted: &AcceptedFindings) -> Vec<ListedFinding> {
+        let found = std::mem::take(&mut self.found);
+        let all: Vec<_> = found.into_iter().map(|it| self.list(it, accepted)).collect();
+        for listed in &all {
+            if listed.level == FindingLevel::Problem {
+                if listed.tone > self.tone {
+                    (self.tone, self.state) = (listed.tone, listed.state.to_owned());
+                }
+                self.problems.push(listed.clone());
+            } else if listed.kind.fails(Probe::Doctor) && self.problems.is_empty() {
+                (self.tone, self.state) = (Tone::Neutral, listed.state.to_owned());
+            }
+        }
+        all
+    }
+
+    fn list(&self, found: Finding, accepted: &AcceptedFindings) -> ListedFinding {
+        let id = found.id(&self.subject);
+        let Finding { kind, text, fix, .. } = found;
+        let (row, can_accept) = (kind.row(), kind.can_be_accepted());
+        let level = if can_accept && accepted.contains_key(&id) {
+            FindingLevel::Accepted
+        } else if kind.fails(Probe::Doctor) {
+            FindingLevel::Problem
+        } else {
+            FindingLevel::Note
+        };
+        let (check, tone, state, fails) = (self.name.clone(), row.tone, row.state, row.fails);
+        ListedFinding { id, kind, level, check, tone, state, text, fix, fails, can_accept }
+    }
+}
+
+impl FindingLevel {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Problem => "problem",
+            Self::Note => "note",
+            Self::Accepted => "accepted",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_judgement_of_release_0_5_0_is_read() {
+        let problem = json!({"check": "Majority", "tone": "bad", "state": "lost", "text": "so", "fix": "thus"});
+        let check = json!({"name": "Majority", "tone": "bad", "state": "lost", "detail": "", "problems": [problem]});
+        let body = json!({"ok": false, "tone": "bad", "title": "There is no leader",
+            "problems": [problem], "checks": [check], "members": {"1": check}});
+        let Judgement { problems, .. } = Judgement::deserialize(body).unwrap();
+        assert_eq!((problems[0].fix.as_str(), problems[0].can_accept), ("thus", false));
+    }
+}
