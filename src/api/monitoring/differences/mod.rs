@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{io, thread};
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use self::compare::{MemberSettings, SettingsInEffect, differences, lagging};
@@ -30,13 +31,27 @@ const LOOK_EVERY: Duration = Duration::from_secs(3);
 /// The status with which a release refuses a call that it does not know.
 const UNKNOWN_CALL: u16 = 409;
 
+#[derive(Serialize, Deserialize)]
+struct InEffectQuestion {
+    changed: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+struct InEffectAnswer {
+    id: String,
+    in_effect: Option<SettingsInEffect>,
+}
+
 impl Api {
     /// Answers the call `in-effect`.
     pub(crate) fn answer_in_effect(&self, question: &Value) -> Value {
-        if question["changed"] == true {
+        if InEffectQuestion::deserialize(question).is_ok_and(|it| it.changed) {
             self.known_settings.announcements.fetch_add(1, Ordering::Relaxed);
         }
-        json!({ "id": self.node.cluster().id, "in_effect": self.settings_in_effect() })
+        json!(InEffectAnswer {
+            id: self.node.cluster().id,
+            in_effect: Some(self.settings_in_effect())
+        })
     }
 
     fn settings_in_effect(&self) -> SettingsInEffect {
@@ -76,7 +91,7 @@ impl Api {
         members: &[&Member],
         untold: &BTreeSet<String>,
     ) -> Vec<MemberSettings> {
-        let ask = |it: &Member| self.settings_of(it, &json!({"changed": untold.contains(&it.id)}));
+        let ask = |it: &Member| self.settings_of(it, untold.contains(&it.id));
         if let [member] = members {
             return Vec::from_iter(ask(member));
         }
@@ -87,17 +102,15 @@ impl Api {
         })
     }
 
-    fn settings_of(&self, member: &Member, question: &Value) -> Option<MemberSettings> {
+    fn settings_of(&self, member: &Member, changed: bool) -> Option<MemberSettings> {
         let Member { id, raft_address, is_voter, .. } = member.clone();
         let in_effect: Option<SettingsInEffect> = if id == self.node.cluster().id {
             Some(self.settings_in_effect())
         } else {
-            match self.ask(&raft_address, "in-effect", question) {
-                Ok(mut it) if it["id"] == id => {
-                    serde_json::from_value(it["in_effect"].take()).ok()?
-                }
+            match self.ask(&raft_address, "in-effect", &json!(InEffectQuestion { changed })) {
+                Ok(it) => InEffectAnswer::deserialize(it).ok().filter(|it| it.id == id)?.in_effect,
                 Err(NodeCallError::Status(UNKNOWN_CALL)) => None,
-                Ok(_) | Err(_) => return None,
+                Err(_) => return None,
             }
         };
         let has_targets = match &in_effect {
