@@ -5,6 +5,7 @@
 //! This module does no I/O. Each kind of [`Record`] is defined where it is used.
 
 mod audit;
+pub(crate) mod calls;
 mod forgotten;
 mod named;
 mod state;

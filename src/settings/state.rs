@@ -120,14 +120,10 @@ impl ClusterState {
 
     /// Names what differs from the [`Self::record_digests`] of another node. It tells that node no
     /// new name of a user: a removed user keeps a record, so that node has not removed them.
-    pub(crate) fn differing_records(&self, other: &Value) -> BTreeSet<String> {
+    pub(crate) fn differing_records(&self, other: &BTreeMap<String, String>) -> BTreeSet<String> {
         let own = self.record_digests();
-        let names = other.as_object().into_iter().flat_map(|all| all.keys());
-        let names = names.chain(own.keys().filter(|name| !name.starts_with("user ")));
-        names
-            .filter(|it| own.get(*it).map(String::as_str) != other[*it].as_str())
-            .cloned()
-            .collect()
+        let names = other.keys().chain(own.keys().filter(|name| !name.starts_with("user ")));
+        names.filter(|it| own.get(*it) != other.get(*it)).cloned().collect()
     }
 
     /// The change that leads from this state to the records of `wanted`.

@@ -5,8 +5,7 @@
 //! has called judges that. Anybody may reach the Raft address, so the leader believes no header: it
 //! asks that member whether it is forwarding this very request.
 
-use serde::de::DeserializeOwned;
-use serde_json::json;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use sha2::{Digest as _, Sha256};
 
 use crate::api::call::{EarlyReturn, RouteCall};
@@ -16,6 +15,7 @@ use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::auth::{Credentials, SETTINGS, Verdict};
 use crate::node::{StateError, WriteOptions};
 use crate::os;
+use crate::settings::calls::SettingsQuestion;
 use crate::settings::{ClusterState, STATE_BYTES_MAX};
 use crate::util::hex;
 
@@ -142,7 +142,7 @@ impl RouteCall<'_, '_> {
         let result = self.node.change_cluster_state(&self.author(), &options, edit)?;
         // The caller's next request may go to any member.
         let version = self.node.cluster_state().get().version();
-        self.api.ask_about_settings(&json!({ "version": version }));
+        self.api.ask_about_settings::<IgnoredAny>(&SettingsQuestion::Version { version });
         Ok(result)
     }
 }

@@ -187,7 +187,7 @@ impl Api {
             })?
         };
         // The next comparison must see the change.
-        self.answer_settings(&json!({ "version": applied.as_u64()? }));
+        self.await_state(applied.as_u64()?);
         Some(())
     }
 

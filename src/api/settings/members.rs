@@ -1,12 +1,4 @@
-//! The call `settings` between members, before and after a change of the cluster's settings.
-//!
-//! | question | answer |
-//! |---|---|
-//! | `{"ticket":".."}` | `is_own`: whether a client on this box waits for that request |
-//! | `{"user":".."}` | `knows` that name, `joins_as` it, and `is_open` |
-//! | `{"value":".."}` | the `value` of that setting on this node, without secrets |
-//! | `{"records":{..}}` | the names that `differ` from these digests of a node that rejoins |
-//! | `{"version":7}` | `{}`, once this node has applied that version of the state |
+//! Asks all members at once, and answers their call `settings`.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -14,6 +6,8 @@ use std::sync::{Mutex, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use serde::Deserialize as _;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::founder::FounderStatus;
@@ -23,8 +17,11 @@ use crate::api::forward::NodeCallError;
 use crate::auth::Users;
 use crate::node::Member;
 use crate::os;
+use crate::settings::calls::{
+    RecordsAnswer, SettingsQuestion, TicketAnswer, UserAnswer, ValueAnswer,
+};
 
-pub(super) const SETTINGS_CALL: &str = "settings";
+const SETTINGS_CALL: &str = "settings";
 
 /// Applying a change takes a checkpoint on a slow card. A box that is off costs this each time.
 pub(in crate::api) const SETTINGS_ANSWER_MAX: Duration = Duration::from_secs(3);
@@ -97,30 +94,39 @@ impl Api {
     }
 
     pub(crate) fn answer_settings(&self, question: &Value) -> Value {
-        if let Some(ticket) = question["ticket"].as_str() {
-            return json!({ "is_own": os::lock(&self.box_facts.tickets).contains(ticket) });
+        match SettingsQuestion::deserialize(question) {
+            Ok(SettingsQuestion::Ticket { ticket }) => {
+                json!(TicketAnswer { is_own: os::lock(&self.box_facts.tickets).contains(&ticket) })
+            }
+            Ok(SettingsQuestion::Records { records }) => {
+                let differ = self.node.cluster_state().get().differing_records(&records);
+                json!(RecordsAnswer { differ })
+            }
+            Ok(SettingsQuestion::Value { value: name }) => {
+                let value = self.value_summaries(&self.node.cluster_state().get()).remove(&name);
+                json!(ValueAnswer { value })
+            }
+            Ok(SettingsQuestion::User { user }) => json!(UserAnswer {
+                knows: self.all_users.knows(&user),
+                joins_as: self.box_facts.join_as.get() == Some(&user),
+                is_open: self.users().is_none(),
+            }),
+            Ok(SettingsQuestion::Version { version }) => {
+                self.await_state(version);
+                json!({})
+            }
+            Err(_) => json!({}),
         }
-        if let Some(digests) = question.get("records") {
-            return json!({ "differ": self.node.cluster_state().get().differing_records(digests) });
-        }
-        if let Some(name) = question["value"].as_str() {
-            let values = self.value_summaries(&self.node.cluster_state().get());
-            return json!({ "value": values.get(name) });
-        }
-        if let Some(name) = question["user"].as_str() {
-            return json!({
-                "knows": self.all_users.knows(name),
-                "joins_as": self.box_facts.join_as.get().is_some_and(|own| own == name),
-                "is_open": self.users().is_none(),
-            });
-        }
-        let (wanted, began) = (question["version"].as_u64().unwrap_or(0), Instant::now());
+    }
+
+    /// Waits a while for this node to apply that version of the state.
+    pub(super) fn await_state(&self, wanted: u64) {
+        let began = Instant::now();
         while self.node.cluster_state().get().version() < wanted
             && began.elapsed() < SETTINGS_ANSWER_MAX
         {
             thread::sleep(LOOK_EVERY);
         }
-        json!({})
     }
 
     /// Asks the member with this id whether a ticket is its own.
@@ -131,15 +137,29 @@ impl Api {
     ) -> Result<bool, NodeCallError> {
         let mut members = self.node.cluster().members.into_values();
         let Some(member) = members.find(|it| it.id.as_bytes() == id) else { return Ok(false) };
-        let question = json!({ "ticket": ticket });
-        self.ask_within(&member.raft_address, SETTINGS_CALL, &question, SETTINGS_ANSWER_MAX)
-            .map(|answer| answer["is_own"] == true)
+        self.ask_ticket(&member, ticket.to_owned(), SETTINGS_ANSWER_MAX)
     }
 
-    pub(super) fn ask_about_settings(&self, question: &Value) -> Vec<(Member, Value)> {
-        self.ask_all(SETTINGS_CALL, question, SETTINGS_ANSWER_MAX, &|| {
-            self.answer_settings(question)
-        })
+    pub(super) fn ask_ticket(
+        &self,
+        member: &Member,
+        ticket: String,
+        timeout: Duration,
+    ) -> Result<bool, NodeCallError> {
+        let question = json!(SettingsQuestion::Ticket { ticket });
+        let answer = self.ask_within(&member.raft_address, SETTINGS_CALL, &question, timeout)?;
+        Ok(TicketAnswer::deserialize(answer).is_ok_and(|it| it.is_own))
+    }
+
+    /// Returns the members that have answered.
+    pub(super) fn ask_about_settings<T: DeserializeOwned>(
+        &self,
+        question: &SettingsQuestion,
+    ) -> Vec<(Member, T)> {
+        let question = &json!(question);
+        let own = || self.answer_settings(question);
+        let answers = self.ask_all(SETTINGS_CALL, question, SETTINGS_ANSWER_MAX, &own).into_iter();
+        answers.filter_map(|(it, answer)| Some((it, T::deserialize(answer).ok()?))).collect()
     }
 
     /// Asks all members at once. Returns each with its answer, or with `null`.

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::members::{SETTINGS_ANSWER_MAX, SETTINGS_CALL};
+use super::members::SETTINGS_ANSWER_MAX;
 use super::trial::try_on_members;
 use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
@@ -85,9 +85,7 @@ impl Api {
 
     pub(super) fn confirm_sender(&self, question: &Value) -> Option<()> {
         let sender = self.node.cluster().members.remove(question["sender"].as_str()?)?;
-        let ticket = json!({ "ticket": ticket_of(question) });
-        let answer = self.ask_within(&sender.raft_address, SETTINGS_CALL, &ticket, ANSWER_MAX);
-        (answer.ok()?["is_own"] == true).then_some(())
+        self.ask_ticket(&sender, ticket_of(question), ANSWER_MAX).ok()?.then_some(())
     }
 }
 

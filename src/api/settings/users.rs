@@ -12,6 +12,7 @@ use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
 use crate::auth::{self, EVERYBODY, UserChange, UserError};
 use crate::node::Member;
+use crate::settings::calls::{SettingsQuestion, UserAnswer};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::api) enum UserRoute {
@@ -123,7 +124,7 @@ pub(in crate::api) fn change(call: &mut RouteCall<'_, '_>, route: UserRoute) -> 
     let mut answer = json!({ "username": name });
     let change = request.to_change(route, &mut answer)?;
     let edit = api.all_users.prepare(name, &change)?;
-    let members = api.ask_about_settings(&json!({ "user": name }));
+    let members = api.ask_about_settings(&SettingsQuestion::User { user: name.to_owned() });
     call.change_state(|state| {
         edit(state)?;
         if request.force { Ok(()) } else { check_members(name, &change, &members) }
@@ -136,10 +137,10 @@ pub(in crate::api) fn change(call: &mut RouteCall<'_, '_>, route: UserRoute) -> 
 fn check_members(
     name: &str,
     change: &UserChange,
-    members: &[(Member, Value)],
+    members: &[(Member, UserAnswer)],
 ) -> Result<(), ApiError> {
-    let is_stopped = |(member, said): &&(Member, Value)| {
-        said["joins_as"] == true && change.may_stop_joins(member.is_voter)
+    let is_stopped = |(member, said): &&(Member, UserAnswer)| {
+        said.joins_as && change.may_stop_joins(member.is_voter)
     };
     let why = if let Some((member, _)) = members.iter().find(is_stopped) {
         format!(
@@ -149,7 +150,7 @@ fn check_members(
         )
     } else if matches!(change, UserChange::Remove)
         && name != EVERYBODY
-        && !members.iter().any(|(_, said)| said["knows"] == true)
+        && !members.iter().any(|(_, said)| said.knows)
     {
         format!(
             "no member that answers has a user {name:?}. If the file of a box that is off has it, \
@@ -161,9 +162,14 @@ fn check_members(
     Err(unchanged(409, &why))
 }
 
-fn warnings(api: &Api, route: UserRoute, name: &str, members: &[(Member, Value)]) -> Vec<String> {
+fn warnings(
+    api: &Api,
+    route: UserRoute,
+    name: &str,
+    members: &[(Member, UserAnswer)],
+) -> Vec<String> {
     let mut all = Vec::new();
-    let open = members.iter().find(|(_, said)| said["is_open"] == true);
+    let open = members.iter().find(|(_, said)| said.is_open);
     if let Some((member, _)) = open
         && name != EVERYBODY
     {

@@ -12,6 +12,7 @@ use crate::api::encode::errors::ApiError;
 use crate::api::{Api, Limits};
 use crate::cdc::{self, CdcConfig};
 use crate::node::Level;
+use crate::settings::calls::{SettingsQuestion, ValueAnswer};
 use crate::settings::{CDC_OFF, ClusterState, ClusterValue, Setting, SettingValues};
 use crate::util::advice::advice;
 
@@ -120,8 +121,9 @@ pub(in crate::api) fn unset(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.change_state(|state| Ok(state.remove::<ClusterValue>(setting.name)))?;
     let (name, default) = (setting.name, setting.default_value().to_string());
     let mut warnings = Vec::new();
-    for (member, answer) in call.api.ask_about_settings(&json!({ "value": name })) {
-        if answer["value"].as_str().is_some_and(|value| value != default) {
+    let question = SettingsQuestion::Value { value: name.to_owned() };
+    for (member, ValueAnswer { value }) in call.api.ask_about_settings(&question) {
+        if value.is_some_and(|value| value != default) {
             warnings.push(format!(
                 "node {} uses its flag -{name}: take that out, or run {}",
                 member.id,

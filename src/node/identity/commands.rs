@@ -9,7 +9,7 @@
 
 use std::path::PathBuf;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::files::{self, RecoveryOrder};
 use super::monitor::{IdentityMonitor, ProcessHooks};
@@ -19,6 +19,7 @@ use crate::node::handle::Handle;
 use crate::node::joining::messages::MemberRequest;
 use crate::node::settings::TICKS_PER_ELECTION;
 use crate::os::{self, lock};
+use crate::settings::calls::{RecordsAnswer, SettingsQuestion};
 
 /// What an operator asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -165,12 +166,13 @@ impl IdentityMonitor {
         if state.settings_version() == 0 {
             return None;
         }
-        let question = json!({ "records": state.record_digests() });
-        let mut answer = self.caller.call(address, "settings", &question).unwrap_or_default();
-        let names = answer.get_mut("differ").map(Value::take).unwrap_or_default();
-        let what = match serde_json::from_value::<Vec<String>>(names) {
-            Ok(names) if names.is_empty() => return None,
-            Ok(names) => format!("differ in: {}", names.join(", ")),
+        let question = json!(SettingsQuestion::Records { records: state.record_digests() });
+        let answer = self.caller.call(address, "settings", &question).unwrap_or_default();
+        let what = match serde_json::from_value(answer) {
+            Ok(RecordsAnswer { differ }) if differ.is_empty() => return None,
+            Ok(RecordsAnswer { differ }) => {
+                format!("differ in: {}", Vec::from_iter(differ).join(", "))
+            }
             Err(_) => "could not be compared".to_owned(),
         };
         Some(format!(
