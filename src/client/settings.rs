@@ -5,13 +5,14 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use super::backups::{list, text};
 use super::failure::Failure;
 use super::node::write_aligned;
+use super::screen::message;
 use super::session::{Session, confirm, is_interactive};
 use super::terminal::warn;
 use super::{settings_call, stored_settings};
 use crate::cdc::{self, CdcConfigError};
+use crate::settings::routes::{ImportReport, ImportRequest, SettingList, ValueRequest};
 use crate::settings::{CDC_OFF, Setting};
 
 const DRY_RUN: &str = "a dry run: nothing was changed";
@@ -80,22 +81,24 @@ impl SettingsCommand {
                 "--force and --allow-cleartext are for set, unset and import",
             ));
         }
-        let mut body = json!({ "force": self.force, "allow_cleartext": self.allow_cleartext });
+        let Self { force, allow_cleartext, .. } = *self;
+        let request = |name: &str, value| {
+            json!(ValueRequest { name: name.to_owned(), value, force, allow_cleartext })
+        };
         let answer = match (self.action, &self.name, &self.value) {
             (List, None, _) => settings_call::get("settings", session)?,
-            (Import, None, _) => return self.import(body, session),
+            (Import, None, _) => return self.import(session),
             (Restore, Some(cluster), None) => {
                 let (from, Self { dry_run, yes, .. }) = (self.from.as_deref(), self);
                 let answer = stored_settings::restore(cluster, from, *dry_run, *yes, session)?;
                 return self.finish(&answer, if *dry_run { DRY_RUN } else { "restored" }, session);
             }
             (Set, Some(name), Some(value)) => {
-                (body["name"], body["value"]) = (json!(name), value_to_send(name, value)?);
+                let body = request(name, Some(value_to_send(name, value)?));
                 settings_call::change("POST", "settings", &body, session)?
             }
             (Unset, Some(name), None) => {
-                body["name"] = json!(name);
-                settings_call::change("DELETE", "settings", &body, session)?
+                settings_call::change("DELETE", "settings", &request(name, None), session)?
             }
             _ => {
                 return Err(Failure::usage(
@@ -103,54 +106,65 @@ impl SettingsCommand {
                 ));
             }
         };
-        list(&answer["warnings"]).iter().map(text).for_each(warn);
+        let SettingList { settings, warnings } = settings_call::read(&answer)?;
+        warnings.iter().map(message).for_each(warn);
         if self.json {
             return Ok(writeln!(session.output, "{answer}")?);
         }
-        let columns = [("NAME", "name"), ("VALUE", "value"), ("FROM", "source")];
-        if self.action == List {
-            write_table(&answer["settings"], &columns, session)
-        } else {
-            Ok(())
+        if self.action != List {
+            return Ok(());
         }
+        let mut rows = vec![["NAME", "VALUE", "FROM"].map(str::to_owned).to_vec()];
+        rows.extend(
+            settings.iter().map(|it| vec![message(&it.name), cell(&it.value), message(&it.source)]),
+        );
+        write_aligned(&mut session.output, &rows)
     }
 
-    fn import(&self, mut body: Value, session: &mut Session) -> Result<(), Failure> {
-        body["dry_run"] = json!(true);
-        let plan = settings_call::change("POST", "settings/import", &body, session)?;
-        let (node, differences) = (text(&plan["node"]), list(&plan["differences"]));
-        differences.iter().chain(list(&plan["warnings"])).map(text).for_each(warn);
+    /// A dry run, unless it names the `node` that the user has chosen.
+    fn send_import(
+        &self,
+        node: Option<String>,
+        session: &mut Session,
+    ) -> Result<(ImportReport, Value), Failure> {
+        let Self { force, allow_cleartext, .. } = *self;
+        let dry_run = node.is_none();
+        let request = ImportRequest::<()> { node, dry_run, force, allow_cleartext, files: None };
+        let answer = settings_call::change("POST", "settings/import", &json!(request), session)?;
+        Ok((settings_call::read(&answer)?, answer))
+    }
+
+    fn import(&self, session: &mut Session) -> Result<(), Failure> {
+        let (plan, answer) = self.send_import(None, session)?;
+        let node = message(&plan.node);
+        plan.differences.iter().chain(&plan.warnings).map(message).for_each(warn);
         if !self.json {
-            let columns =
-                [("KIND", "kind"), ("NAME", "name"), ("RESULT", "result"), ("VALUE", "value")];
-            write_table(&plan["changes"], &columns, session)?;
+            let mut rows = vec![["KIND", "NAME", "RESULT", "VALUE"].map(str::to_owned).to_vec()];
+            rows.extend(plan.changes.iter().map(|it| {
+                vec![message(&it.kind), message(&it.name), message(&it.result), cell(&it.value)]
+            }));
+            write_aligned(&mut session.output, &rows)?;
             session.output.flush()?;
         }
         if self.dry_run {
-            list(&plan["changes"])
-                .iter()
-                .filter_map(|it| it.get("conflict"))
-                .map(text)
-                .for_each(warn);
-            return self.finish(&plan, DRY_RUN, session);
+            plan.changes.iter().filter_map(|it| it.conflict.as_ref()).map(message).for_each(warn);
+            return self.finish(&answer, DRY_RUN, session);
         }
         if !self.yes && is_interactive()? {
             confirm(&format!("This makes the files and flags of node {node} the cluster's."))?;
-        } else if !self.yes && !differences.is_empty() {
+        } else if !self.yes && !plan.differences.is_empty() {
             return Err(Failure::refused(format!(
                 "nothing was changed, because the members may differ. If node {node} is right, add \
                  --yes. Otherwise choose another with -H"
             )));
         }
-        (body["dry_run"], body["node"]) = (json!(false), plan["node"].clone());
-        let done = settings_call::change("POST", "settings/import", &body, session)?;
-        let is_new = |it: &&Value| !list(&plan["warnings"]).contains(it);
-        list(&done["warnings"]).iter().filter(is_new).map(text).for_each(warn);
-        for difference in list(&done["differences"]) {
-            warn(format!("after the import, {}: see quorlite doctor", text(difference)));
+        let (done, answer) = self.send_import(Some(plan.node), session)?;
+        done.warnings.iter().filter(|it| !plan.warnings.contains(it)).map(message).for_each(warn);
+        for difference in &done.differences {
+            warn(format!("after the import, {}: see quorlite doctor", message(difference)));
         }
-        let count = list(&done["changes"]).iter().filter(|it| it["result"] != "kept").count();
-        self.finish(&done, &format!("imported from node {node}: {count} new"), session)
+        let count = done.changes.iter().filter(|it| it.result != "kept").count();
+        self.finish(&answer, &format!("imported from node {node}: {count} new"), session)
     }
 
     fn finish(&self, answer: &Value, remark: &str, session: &mut Session) -> Result<(), Failure> {
@@ -176,16 +190,10 @@ fn value_to_send(name: &str, given: &str) -> Result<Value, Failure> {
     })
 }
 
-/// Each column is a heading and a field.
-fn write_table(
-    all: &Value,
-    columns: &[(&str, &str)],
-    session: &mut Session,
-) -> Result<(), Failure> {
-    let cell = |value: &Value| if value.is_null() { "-".to_owned() } else { text(value) };
-    let mut rows = vec![columns.iter().map(|(heading, _)| (*heading).to_owned()).collect()];
-    for row in list(all) {
-        rows.push(columns.iter().map(|(_, field)| cell(&row[field])).collect());
+fn cell(value: &Value) -> String {
+    match value {
+        Value::Null => "-".to_owned(),
+        Value::String(text) => message(text),
+        other => other.to_string(),
     }
-    write_aligned(&mut session.output, &rows)
 }

@@ -16,6 +16,7 @@ use super::{live_cluster, settings_call};
 use crate::backup::ClusterTarget;
 use crate::db::lineage::Lineage;
 use crate::restore::{NO_SETTINGS, StoredSettings, TargetLocation, local_time};
+use crate::settings::routes::RestoredSettings;
 use crate::util::advice::{Advice, advice};
 use crate::util::stop::Stop;
 
@@ -48,7 +49,7 @@ impl SettingsPlan {
         if !live_cluster::is_new(&mut session.client) {
             let name = StoredSettings { cluster: cluster.to_owned(), ..StoredSettings::default() };
             if locations.iter().any(TargetLocation::has_keys)
-                && send(&name, true, session).is_ok_and(|it| it["is_own"] == false)
+                && send(&name, true, session).is_ok_and(|(it, _)| !it.is_own)
             {
                 plan.advice.push(format!(
                     "this cluster is in use, so it keeps its users and settings. To add those of \
@@ -65,7 +66,7 @@ impl SettingsPlan {
                 plan.command = restore_command(&settings.cluster, &source);
                 plan.advice = settings.take_outputs(&source);
                 match (!settings.is_empty()).then(|| preview(&settings, session)) {
-                    Some(Ok(answer)) if answer["is_own"] == true => plan.advice.clear(),
+                    Some(Ok((restored, _))) if restored.is_own => plan.advice.clear(),
                     Some(Ok(_)) => plan.settings = Some(settings),
                     Some(Err(why)) if origin.is_url() => plan.failure = Some(why),
                     // Released scripts restore from a file as a user who may only load rows.
@@ -105,15 +106,15 @@ pub(super) fn restore(
     let origin = ArchiveOptions::of_option(from);
     let mut settings = read(cluster, &origin, session)?;
     let advice = settings.take_outputs(&origin.source_options(session));
-    let mut answer = preview(&settings, session)?;
-    if answer["is_own"] == true {
+    let (restored, mut answer) = preview(&settings, session)?;
+    if restored.is_own {
         return Err(Failure::refused("nothing was changed: these are this cluster's own settings"));
     }
     if !is_dry_run {
         if !is_confirmed && is_interactive()? {
             confirm(&format!("This gives them to the cluster of {}.", session.client.node()))?;
         }
-        answer = send(&settings, false, session)?;
+        (_, answer) = send(&settings, false, session)?;
     }
     advice.iter().for_each(|line| session.terminal.remark(line));
     Ok(answer)
@@ -153,19 +154,28 @@ fn read(
     })
 }
 
-fn preview(settings: &StoredSettings, session: &mut Session) -> Result<Value, Failure> {
-    let answer = send(settings, true, session)?;
+fn preview(
+    settings: &StoredSettings,
+    session: &mut Session,
+) -> Result<(RestoredSettings, Value), Failure> {
+    let (restored, answer) = send(settings, true, session)?;
     let (cluster, time) = (&settings.cluster, local_time(settings.unix_ms));
-    if let Some(lines) = answer["changes"].as_array().filter(|all| !all.is_empty()) {
+    if !restored.changes.is_empty() {
         session.terminal.remark(format_args!("the settings of cluster {cluster}, stored {time}:"));
-        for line in lines.iter().filter_map(Value::as_str) {
-            session.terminal.remark(format_args!("  {}", message(line)));
-        }
     }
-    Ok(answer)
+    for line in &restored.changes {
+        session.terminal.remark(format_args!("  {}", message(line)));
+    }
+    Ok((restored, answer))
 }
 
-fn send(settings: &StoredSettings, dry_run: bool, session: &mut Session) -> Result<Value, Failure> {
+/// Returns the answer also as it came, for `--json`.
+fn send(
+    settings: &StoredSettings,
+    dry_run: bool,
+    session: &mut Session,
+) -> Result<(RestoredSettings, Value), Failure> {
     let body = json!({ "settings": settings, "dry_run": dry_run });
-    settings_call::change("POST", "settings/restore", &body, session)
+    let answer = settings_call::change("POST", "settings/restore", &body, session)?;
+    Ok((settings_call::read(&answer)?, answer))
 }

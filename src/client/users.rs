@@ -11,11 +11,13 @@ use super::backups::{list, text};
 use super::connection::first_line;
 use super::failure::{Failure, Status};
 use super::node::write_aligned;
+use super::screen::message;
 use super::session::Session;
 use super::terminal::warn;
 use super::{secrets, settings_call};
 use crate::auth::{NewSecret, hash_chosen};
 use crate::os::fs::File;
+use crate::settings::routes::{ChangedUser, UserRequest};
 use crate::util::advice::advice;
 
 const DETAILS: &str = "\
@@ -79,12 +81,14 @@ impl UsersCommand {
             UserAction::Remove => ("DELETE", "users"),
         };
         let (body, secret) = self.request()?;
-        match settings_call::change(method, route, &body, session) {
+        match settings_call::change(method, route, &json!(body), session) {
             Ok(answer) => self.report(answer, secret, session),
             // An administrator who has changed the own password would be locked out without it.
             Err(failure) if failure.status == Status::Unknown && secret.is_some() => {
                 let note = "the printed secret works only if the change was made: try it";
-                self.report(json!({ "username": self.name, "warnings": [note] }), secret, session)?;
+                let (username, warnings) = (body.username, vec![note.to_owned()]);
+                let answer = ChangedUser { username, warnings, ..ChangedUser::default() };
+                self.report(json!(answer), secret, session)?;
                 Err(failure)
             }
             Err(failure) => Err(failure),
@@ -116,28 +120,28 @@ impl UsersCommand {
         Err(Failure::usage(why))
     }
 
-    fn permissions(&self) -> Option<Vec<&str>> {
+    fn permissions(&self) -> Option<Vec<String>> {
         let mut lists = self.perms.iter().chain(&self.listed_perms).peekable();
         lists.peek()?;
-        Some(lists.flat_map(|it| it.split([',', ' '])).filter(|it| !it.is_empty()).collect())
+        let words = lists.flat_map(|it| it.split([',', ' '])).filter(|it| !it.is_empty());
+        Some(words.map(str::to_owned).collect())
     }
 
     /// The body, and the secret that was made for it.
-    fn request(&self) -> Result<(Value, Option<String>), Failure> {
-        let mut body = json!({ "username": self.name });
-        if let Some(perms) = self.permissions() {
-            body["perms"] = json!(perms);
-        }
-        if self.force {
-            body["force"] = json!(true);
-        }
+    fn request(&self) -> Result<(UserRequest, Option<String>), Failure> {
+        let mut body = UserRequest {
+            username: self.name.clone().unwrap_or_default(),
+            perms: self.permissions(),
+            force: self.force,
+            ..UserRequest::default()
+        };
         if let Some(which) = &self.revoke {
-            body["keep_newest"] = json!(which == "old");
+            body.keep_newest = which == "old";
             return Ok((body, None));
         }
         if let Some(path) = &self.new_password_file {
             let hash = hash_chosen(&read_password(path)?);
-            body["hash"] = json!(hash.map_err(|why| Failure::usage(why.to_string()))?);
+            body.hash = Some(hash.map_err(|why| Failure::usage(why.to_string()))?);
             return Ok((body, None));
         }
         let made = match self.action {
@@ -145,7 +149,7 @@ impl UsersCommand {
             UserAction::Token => NewSecret::token(),
             UserAction::List | UserAction::Perms | UserAction::Remove => return Ok((body, None)),
         };
-        body["hash"] = json!(made.hash);
+        body.hash = Some(made.hash);
         Ok((body, Some(made.text)))
     }
 
@@ -155,7 +159,9 @@ impl UsersCommand {
         secret: Option<String>,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        list(&answer["warnings"]).iter().map(text).for_each(warn);
+        // The secret must be printed even if the answer cannot be read.
+        let ChangedUser { warnings, .. } = settings_call::read(&answer).unwrap_or_default();
+        warnings.iter().map(message).for_each(warn);
         let field = if self.action == UserAction::Token { "token" } else { "password" };
         let fields = answer.as_object_mut().ok_or_else(Failure::not_of_this_api)?;
         fields.extend(secret.iter().map(|secret| (field.to_owned(), json!(secret))));

@@ -8,6 +8,7 @@ mod audit;
 pub(crate) mod calls;
 mod forgotten;
 mod named;
+pub(crate) mod routes;
 mod state;
 
 pub(crate) use forgotten::ForgottenPast;

@@ -22,21 +22,9 @@ use crate::backup::{
 };
 use crate::cdc;
 use crate::node::StateError;
+use crate::settings::routes::{ImportReport, ImportRequest, ImportedRecord};
 use crate::settings::{CDC_OFF, ClusterState, ClusterValue, NamedValues, Setting};
 use crate::util::advice::advice;
-
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct ImportRequest {
-    /// The id of the called node. Where the members differ, it shows that the caller has chosen.
-    node: Option<String>,
-    dry_run: bool,
-    /// Takes a target in even if a voter cannot use it.
-    force: bool,
-    allow_cleartext: bool,
-    /// The called node adds this.
-    files: Option<BoxFiles>,
-}
 
 /// What a box has that the cluster may have too.
 #[derive(Default, Serialize, Deserialize)]
@@ -110,18 +98,17 @@ impl BoxFiles {
     }
 
     /// Returns what has become of each user, target and value.
-    fn add_to(&self, state: &mut ClusterState) -> Result<Vec<Value>, ApiError> {
+    fn add_to(&self, state: &mut ClusterState) -> Result<Vec<ImportedRecord>, ApiError> {
         let mut changes = Vec::new();
         let mut note = |kind: &str, name: &str, value: Value, result: &str, fix: &str| {
-            let mut change =
-                json!({ "kind": kind, "name": name, "value": value, "result": result });
-            if result == "differs" {
-                change["conflict"] = json!(format!(
+            let conflict = (result == "differs").then(|| {
+                format!(
                     "the cluster keeps its {kind} {name}, which differs from this box's. If the \
                      box is right, run {fix}"
-                ));
-            }
-            changes.push(change);
+                )
+            });
+            let [kind, name, result] = [kind, name, result].map(str::to_owned);
+            changes.push(ImportedRecord { kind, name, value, result, conflict });
         };
         let kept = |is_same| if is_same { "kept" } else { "differs" };
         for (name, result) in self.users.add_to(state)? {
@@ -183,7 +170,7 @@ fn compare_members(api: &Api) -> (Vec<MemberSettings>, Vec<String>) {
 
 pub(in crate::api) fn import(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let (api, body) = (call.api, call.body()?);
-    let mut request: ImportRequest = parse_request(&body.bytes)?;
+    let mut request: ImportRequest<BoxFiles> = parse_request(&body.bytes)?;
     let older = call.node.members_not_upgraded();
     if !older.is_empty() {
         return Err(StateError::<ApiError>::NotUpgraded(older).into());
@@ -209,7 +196,8 @@ pub(in crate::api) fn import(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if request.dry_run {
         let mut state = ClusterState::clone(&call.node.cluster_state().get());
         let changes = files.add_to(&mut state)?;
-        return Ok(call.json(&report(&id, &changes, &differences, &files.warnings)));
+        let report = ImportReport { node: id, changes, differences, warnings: files.warnings };
+        return Ok(call.json(&json!(report)));
     }
     if request.node.is_none() && !differences.is_empty() {
         let found = differences.join("; ");
@@ -221,7 +209,7 @@ pub(in crate::api) fn import(call: &mut RouteCall<'_, '_>) -> RouteResult {
     import_as_leader(call, request)
 }
 
-fn import_as_leader(call: &RouteCall<'_, '_>, request: ImportRequest) -> RouteResult {
+fn import_as_leader(call: &RouteCall<'_, '_>, request: ImportRequest<BoxFiles>) -> RouteResult {
     let ImportRequest { node: Some(id), files: Some(files), force, .. } = request else {
         return Err(refusal(400, "an import goes to the HTTP address of the chosen node").into());
     };
@@ -232,16 +220,13 @@ fn import_as_leader(call: &RouteCall<'_, '_>, request: ImportRequest) -> RouteRe
     }
     let changes = call.change_state(|state| files.add_to(state))?;
     call.api.reload_targets();
-    let mut conflicts: Vec<_> = changes.iter().filter_map(|it| it["conflict"].as_str()).collect();
+    let mut conflicts: Vec<_> = changes.iter().filter_map(|it| it.conflict.as_deref()).collect();
     if !conflicts.is_empty() {
         conflicts.extend(warnings[files.warnings.len()..].iter().map(String::as_str));
         let why =
             format!("the import is incomplete: {}. The rest is imported", conflicts.join("; "));
         return Err(ApiError::Text(409, why).into());
     }
-    Ok(call.json(&report(&id, &changes, &compare_members(call.api).1, &warnings)))
-}
-
-fn report(node: &str, changes: &[Value], differences: &[String], warnings: &[String]) -> Value {
-    json!({ "node": node, "changes": changes, "differences": differences, "warnings": warnings })
+    let (_, differences) = compare_members(call.api);
+    Ok(call.json(&json!(ImportReport { node: id, changes, differences, warnings })))
 }

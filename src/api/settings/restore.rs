@@ -7,6 +7,7 @@ use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
 use crate::restore::StoredSettings;
 use crate::settings::ClusterState;
+use crate::settings::routes::RestoredSettings;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -34,5 +35,5 @@ pub(in crate::api) fn restore(call: &mut RouteCall<'_, '_>) -> RouteResult {
         }
         changes
     };
-    Ok(call.json(&json!({ "is_own": is_own, "changes": changes })))
+    Ok(call.json(&json!(RestoredSettings { is_own, changes })))
 }

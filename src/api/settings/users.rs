@@ -3,7 +3,6 @@
 //! The client makes and hashes secrets itself. So none travels, and it knows them even if the
 //! response is lost. Other callers may send a password, or get a random one.
 
-use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::change::parse_request;
@@ -13,6 +12,7 @@ use crate::api::encode::errors::ApiError;
 use crate::auth::{self, EVERYBODY, UserChange, UserError};
 use crate::node::Member;
 use crate::settings::calls::{SettingsQuestion, UserAnswer};
+use crate::settings::routes::{ChangedUser, UserRequest};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::api) enum UserRoute {
@@ -22,18 +22,6 @@ pub(in crate::api) enum UserRoute {
     Perms,
     Token,
     Revoke,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct UserRequest {
-    username: String,
-    perms: Option<Vec<String>>,
-    password: Option<String>,
-    hash: Option<String>,
-    keep_newest: bool,
-    force: bool,
-    allow_cleartext: bool,
 }
 
 impl UserRoute {
@@ -81,28 +69,37 @@ impl UserRequest {
     }
 
     /// Puts a secret that it makes into `answer`.
-    fn to_change(&self, route: UserRoute, answer: &mut Value) -> Result<UserChange, UserError> {
-        let mut hash =
-            |field: &str, make: fn() -> auth::NewSecret| match (&self.hash, &self.password) {
-                (Some(hash), _) => Ok(hash.clone()),
-                (None, Some(password)) => auth::hash_chosen(password),
-                (None, None) => {
-                    let made = make();
-                    answer[field] = json!(made.text);
-                    Ok(made.hash)
-                }
-            };
+    fn to_change(
+        &self,
+        route: UserRoute,
+        answer: &mut ChangedUser,
+    ) -> Result<UserChange, UserError> {
+        let hash = |field: &mut Option<String>, make: fn() -> auth::NewSecret| match (
+            &self.hash,
+            &self.password,
+        ) {
+            (Some(hash), _) => Ok(hash.clone()),
+            (None, Some(password)) => auth::hash_chosen(password),
+            (None, None) => {
+                let made = make();
+                *field = Some(made.text);
+                Ok(made.hash)
+            }
+        };
         let perms = self.perms.clone().unwrap_or_default();
         Ok(match route {
-            UserRoute::Add => {
-                UserChange::Add { password: hash("password", auth::NewSecret::password)?, perms }
-            }
+            UserRoute::Add => UserChange::Add {
+                password: hash(&mut answer.password, auth::NewSecret::password)?,
+                perms,
+            },
             UserRoute::Remove => UserChange::Remove,
             UserRoute::Password => {
-                UserChange::Password(hash("password", auth::NewSecret::password)?)
+                UserChange::Password(hash(&mut answer.password, auth::NewSecret::password)?)
             }
             UserRoute::Perms => UserChange::Perms(perms),
-            UserRoute::Token => UserChange::AddToken(hash("token", auth::NewSecret::token)?),
+            UserRoute::Token => {
+                UserChange::AddToken(hash(&mut answer.token, auth::NewSecret::token)?)
+            }
             UserRoute::Revoke => UserChange::RevokeTokens { keeps_newest: self.keep_newest },
         })
     }
@@ -121,7 +118,7 @@ pub(in crate::api) fn change(call: &mut RouteCall<'_, '_>, route: UserRoute) -> 
     }
     call.forward_settings(&body.bytes)?;
     let (api, name) = (call.api, request.username.as_str());
-    let mut answer = json!({ "username": name });
+    let mut answer = ChangedUser { username: name.to_owned(), ..ChangedUser::default() };
     let change = request.to_change(route, &mut answer)?;
     let edit = api.all_users.prepare(name, &change)?;
     let members = api.ask_about_settings(&SettingsQuestion::User { user: name.to_owned() });
@@ -129,8 +126,8 @@ pub(in crate::api) fn change(call: &mut RouteCall<'_, '_>, route: UserRoute) -> 
         edit(state)?;
         if request.force { Ok(()) } else { check_members(name, &change, &members) }
     })?;
-    answer["warnings"] = json!(warnings(api, route, name, &members));
-    Ok(call.json(&answer).with("Cache-Control", "no-store"))
+    answer.warnings = warnings(api, route, name, &members);
+    Ok(call.json(&json!(answer)).with("Cache-Control", "no-store"))
 }
 
 /// Refuses what is probably a mistake, judging by the members that have answered.

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::api::call::{EarlyReturn, RouteCall, RouteResult};
@@ -13,6 +12,7 @@ use crate::api::{Api, Limits};
 use crate::cdc::{self, CdcConfig};
 use crate::node::Level;
 use crate::settings::calls::{SettingsQuestion, ValueAnswer};
+use crate::settings::routes::{ListedSetting, SettingList, ValueRequest};
 use crate::settings::{CDC_OFF, ClusterState, ClusterValue, Setting, SettingValues};
 use crate::util::advice::advice;
 
@@ -22,18 +22,6 @@ const DELIVERY_MAX: Duration = Duration::from_secs(15);
 
 /// A fraction of the time for which a batch fills.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct ValueRequest {
-    name: String,
-    value: Option<Value>,
-    /// Ends CDC even if events wait.
-    #[serde(default)]
-    force: bool,
-    #[serde(default)]
-    allow_cleartext: bool,
-}
 
 impl Api {
     /// The limits of this box, with the cluster's values in their place.
@@ -76,17 +64,21 @@ pub(super) fn checked(name: &str, given: &Value) -> Result<Value, ApiError> {
     Ok(value)
 }
 
-fn row(values: &SettingValues, setting: Setting) -> Value {
+fn row(values: &SettingValues, setting: Setting) -> ListedSetting {
     let value = shown(&values.get(setting));
-    json!({ "name": setting.name, "value": value, "source": values.source(setting) })
+    ListedSetting {
+        name: setting.name.to_owned(),
+        value,
+        source: values.source(setting).to_owned(),
+    }
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "the signature of a route")]
 pub(in crate::api) fn list(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let values = call.node.setting_values();
-    let rows: Vec<_> = Setting::ALL.iter().map(|setting| row(&values, *setting)).collect();
-    let warnings: Vec<_> = values.overridden().map(|(_, why)| why).collect();
-    Ok(call.json(&json!({ "settings": rows, "warnings": warnings })))
+    let settings = Setting::ALL.iter().map(|setting| row(&values, *setting)).collect();
+    let warnings = values.overridden().map(|(_, why)| why).collect();
+    Ok(call.json(&json!(SettingList { settings, warnings })))
 }
 
 pub(in crate::api) fn set(call: &mut RouteCall<'_, '_>) -> RouteResult {
@@ -105,8 +97,8 @@ pub(in crate::api) fn set(call: &mut RouteCall<'_, '_>) -> RouteResult {
         state.put(setting.name, &record);
         Ok(())
     })?;
-    Ok(call
-        .json(&json!({ "settings": [row(&call.node.setting_values(), setting)], "warnings": [] })))
+    let settings = vec![row(&call.node.setting_values(), setting)];
+    Ok(call.json(&json!(SettingList { settings, warnings: Vec::new() })))
 }
 
 pub(in crate::api) fn unset(call: &mut RouteCall<'_, '_>) -> RouteResult {
@@ -131,8 +123,8 @@ pub(in crate::api) fn unset(call: &mut RouteCall<'_, '_>) -> RouteResult {
             ));
         }
     }
-    let rows = [row(&call.node.setting_values(), setting)];
-    Ok(call.json(&json!({ "settings": rows, "warnings": warnings })))
+    let settings = vec![row(&call.node.setting_values(), setting)];
+    Ok(call.json(&json!(SettingList { settings, warnings })))
 }
 
 /// Waits until the endpoint has the events of all writes that were acknowledged before the request.
