@@ -15,10 +15,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Map, Value, json};
 
-use super::messages::{ListedMember, MemberList};
+use super::messages::{ListedMember, MemberList, RecoveryAnswer, RecoveryStage};
 use super::peers::{ASK_MAX, MemberProbe, ProbeAnswer, ProbeError};
 use crate::api::call::{RouteCall, RouteResult};
-use crate::api::encode::json::without_nulls;
 use crate::api::encode::reply;
 use crate::api::monitoring::differences::compare::differences;
 use crate::api::params::QueryFlag;
@@ -322,26 +321,22 @@ pub(in crate::api) fn order(call: &RouteCall<'_, '_>, step: RecoveryCommand) -> 
     if orders {
         plan = plan.and_then(|plan| call.node.monitor().order(&plan).map(|()| plan));
     }
-    let mut fields = json!({ "id": call.node.cluster().id });
+    let mut answer = RecoveryAnswer { id: call.node.cluster().id, ..RecoveryAnswer::default() };
     match plan {
         Ok(plan) => {
-            fields["warning"] = json!(plan.warning);
-            fields["lost_settings"] = json!(plan.lost_settings);
-            fields["file"] = json!(plan.file.map(|file| file.display().to_string()));
+            (answer.warning, answer.lost_settings) = (Some(plan.warning), plan.lost_settings);
+            answer.file = plan.file.map(|file| file.display().to_string());
         }
         Err(why) if orders => return Ok(reply::text(409, &why.to_string())),
-        Err(why) => fields["refusal"] = json!(why.to_string()),
+        Err(why) => answer.refusal = Some(why.to_string()),
     }
-    match call.node.monitor().order_progress() {
-        Some(RecoveryProgress::Running) => fields["progress"] = json!("running"),
-        Some(RecoveryProgress::Done) => fields["progress"] = json!("done"),
-        Some(RecoveryProgress::Failed(why)) => {
-            fields["progress"] = json!("failed");
-            fields["failure"] = json!(why);
-        }
-        None => {}
-    }
-    Ok(Reply { status: if orders { 202 } else { 200 }, ..call.json(&without_nulls(fields)) })
+    (answer.progress, answer.failure) = match call.node.monitor().order_progress() {
+        Some(RecoveryProgress::Running) => (Some(RecoveryStage::Running), None),
+        Some(RecoveryProgress::Done) => (Some(RecoveryStage::Done), None),
+        Some(RecoveryProgress::Failed(why)) => (Some(RecoveryStage::Failed), Some(why)),
+        None => (None, None),
+    };
+    Ok(Reply { status: if orders { 202 } else { 200 }, ..call.json(&json!(answer)) })
 }
 
 #[cfg(test)]

@@ -49,3 +49,36 @@ pub(crate) struct ListedMember {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lost_writes: Option<String>,
 }
+
+/// The response to `/takeover` and `/rejoin`.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct RecoveryAnswer {
+    pub(crate) id: String,
+    /// Why the node would not do it. There is no warning then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) refusal: Option<String>,
+    /// What it does, and what may be lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) warning: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lost_settings: Option<String>,
+    /// The file that gets the node's data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) file: Option<String>,
+    /// How far the last order has come.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) progress: Option<RecoveryStage>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) failure: Option<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum RecoveryStage {
+    Running,
+    Done,
+    Failed,
+    /// That of a later release.
+    #[serde(other)]
+    Unknown,
+}
