@@ -82,3 +82,84 @@ pub(crate) enum RecoveryStage {
     #[serde(other)]
     Unknown,
 }
+
+/// The response to `/scrub` and `/repair`, and a part of `/status`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ScrubState {
+    pub(crate) running: bool,
+    pub(crate) repairing: bool,
+    /// The scrubs since the node's start.
+    pub(crate) finished: u64,
+    pub(crate) damage: Option<String>,
+    /// Up to release 0.3.0, these three are missing.
+    pub(crate) pages_healed: Option<u64>,
+    pub(crate) pages_unhealed: Option<Vec<u32>>,
+    pub(crate) applied: Option<u64>,
+    pub(crate) interval: Option<String>,
+    pub(crate) rate: Option<u64>,
+    pub(crate) next_in: Option<String>,
+    pub(crate) last: Option<LastScrub>,
+    /// The progress of a running scrub.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) pages_read: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) pages: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last_failure: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last_repair_failure: Option<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct LastScrub {
+    pub(crate) ended: String,
+    pub(crate) took: String,
+    pub(crate) pages: u64,
+    pub(crate) bytes: u64,
+    pub(crate) findings: Vec<ScrubFinding>,
+    pub(crate) skipped: Vec<SkippedTable>,
+    pub(crate) comparison: ScrubComparison,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ScrubFinding {
+    pub(crate) page: Option<u32>,
+    pub(crate) table: Option<String>,
+    pub(crate) what: String,
+}
+
+/// A table that was checked only by its checksums.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SkippedTable {
+    pub(crate) table: String,
+    pub(crate) why: String,
+}
+
+/// How the database compares with those of the other nodes; see [`crate::node::Comparison`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ScrubComparison {
+    /// `alone`, `same`, `differ`, `split` or `unknown`. The client also prints any other.
+    pub(crate) result: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) with: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) nodes: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) index: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) why: Option<String>,
+}
+
+/// The request of `/repair/page`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct PageOffer {
+    pub(crate) page: u32,
+    /// In Base64.
+    pub(crate) bytes: String,
+}
+
+/// Its response.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct PageOutcome {
+    pub(crate) healed: bool,
+}

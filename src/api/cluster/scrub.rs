@@ -10,12 +10,16 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
+use super::messages::{
+    LastScrub, PageOffer, PageOutcome, ScrubComparison, ScrubFinding, ScrubState, SkippedTable,
+};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::dates::moment;
 use crate::api::encode::errors::ApiError;
 use crate::api::encode::reply;
 use crate::api::params::QueryFlag;
 use crate::api::{Api, body};
+use crate::db::scrub::Finding;
 use crate::duration;
 use crate::http::Reply;
 use crate::node::{Comparison, DigestError, ScrubReport};
@@ -36,13 +40,12 @@ pub(in crate::api) fn repair(call: &mut RouteCall<'_, '_>) -> RouteResult {
 /// Heals one page with bytes that the client has taken from a backup.
 pub(in crate::api) fn offer_page(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let body = body::read_up_to(call.request, OFFER_BYTES_MAX, "", |_| Ok(()))?;
-    let offer: Value = serde_json::from_slice(&body).unwrap_or_default();
-    let page = offer["page"].as_u64().and_then(|page| u32::try_from(page).ok());
-    let bytes = offer["bytes"].as_str().and_then(|text| STANDARD.decode(text).ok());
+    let offer = serde_json::from_slice::<PageOffer>(&body).ok();
+    let offer = offer.and_then(|offer| Some((offer.page, STANDARD.decode(offer.bytes).ok()?)));
     let needed = "the body must have a number as page, and its bytes in base64";
-    let (page, bytes) = page.zip(bytes).ok_or_else(|| reply::text(400, needed))?;
-    let is_healed = call.node.readers().offer_page(page, &bytes, "a client");
-    Ok(call.served(call.json(&json!({ "healed": is_healed }))))
+    let (page, bytes) = offer.ok_or_else(|| reply::text(400, needed))?;
+    let healed = call.node.readers().offer_page(page, &bytes, "a client");
+    Ok(call.served(call.json(&json!(PageOutcome { healed }))))
 }
 
 fn answer(call: &RouteCall<'_, '_>) -> Reply {
@@ -53,62 +56,49 @@ fn answer(call: &RouteCall<'_, '_>) -> Reply {
 /// Encodes the scrub status, as also shown by `/status`.
 pub(in crate::api) fn describe(api: &Api) -> Value {
     let status = api.node.scrub_status();
-    let mut value = json!({
-        "running": status.running.is_some(),
-        "repairing": status.is_repairing,
-        "finished": status.finished,
-        "damage": status.damage,
-        "pages_healed": api.node.pages_healed(),
-        "pages_unhealed": api.node.unhealed_pages(),
-        "applied": api.node.progress().1,
-        "interval": status.settings.interval.map(duration::print),
-        "rate": status.settings.rate,
-        "next_in": status.next.map(duration::print),
-        "last": status.last.as_ref().map(describe_report),
-    });
-    if let Some((read, pages)) = status.running {
-        value["pages_read"] = json!(read);
-        value["pages"] = json!(pages);
-    }
-    if let Some(failure) = &status.repair_failure {
-        value["last_repair_failure"] = json!(failure);
-    }
-    if let Some(failure) = &status.failure {
-        value["last_failure"] = json!(failure);
-    }
-    value
-}
-
-fn describe_report(report: &ScrubReport) -> Value {
-    let findings = report.findings.iter().map(
-        |finding| json!({ "page": finding.page, "table": finding.table, "what": finding.what }),
-    );
-    let skipped = report.skipped.iter().map(|(table, why)| json!({ "table": table, "why": why }));
-    json!({
-        "ended": moment(report.ended),
-        "took": duration::print(report.took),
-        "pages": report.pages,
-        "bytes": report.bytes,
-        "findings": findings.collect::<Vec<_>>(),
-        "skipped": skipped.collect::<Vec<_>>(),
-        "comparison": describe_comparison(&report.comparison),
+    let (pages_read, pages) = status.running.unzip();
+    json!(ScrubState {
+        running: status.running.is_some(),
+        repairing: status.is_repairing,
+        finished: status.finished,
+        damage: status.damage,
+        pages_healed: Some(api.node.pages_healed()),
+        pages_unhealed: Some(api.node.unhealed_pages()),
+        applied: Some(api.node.progress().1),
+        interval: status.settings.interval.map(duration::print),
+        rate: status.settings.rate,
+        next_in: status.next.map(duration::print),
+        last: status.last.map(describe_report),
+        pages_read,
+        pages,
+        last_failure: status.failure,
+        last_repair_failure: status.repair_failure,
     })
 }
 
-fn describe_comparison(comparison: &Comparison) -> Value {
-    match comparison {
-        Comparison::Alone => json!({ "result": "alone" }),
-        Comparison::Same { with, index } => {
-            json!({ "result": "same", "with": with, "index": index })
-        }
-        Comparison::Differ { nodes, index } => {
-            json!({ "result": "differ", "nodes": nodes, "index": index })
-        }
-        Comparison::Split { nodes, index } => {
-            json!({ "result": "split", "nodes": nodes, "index": index })
-        }
-        Comparison::Unknown(why) => json!({ "result": "unknown", "why": why }),
+fn describe_report(report: ScrubReport) -> LastScrub {
+    let finding = |Finding { page, table, what }| ScrubFinding { page, table, what };
+    let skipped = report.skipped.into_iter().map(|(table, why)| SkippedTable { table, why });
+    LastScrub {
+        ended: moment(report.ended),
+        took: duration::print(report.took),
+        pages: report.pages,
+        bytes: report.bytes,
+        findings: report.findings.into_iter().map(finding).collect(),
+        skipped: skipped.collect(),
+        comparison: describe_comparison(report.comparison),
     }
+}
+
+fn describe_comparison(comparison: Comparison) -> ScrubComparison {
+    let (result, with, nodes, index, why) = match comparison {
+        Comparison::Alone => ("alone", None, None, None, None),
+        Comparison::Same { with, index } => ("same", Some(with), None, Some(index), None),
+        Comparison::Differ { nodes, index } => ("differ", None, Some(nodes), Some(index), None),
+        Comparison::Split { nodes, index } => ("split", None, Some(nodes), Some(index), None),
+        Comparison::Unknown(why) => ("unknown", None, None, None, Some(why)),
+    };
+    ScrubComparison { result: result.to_owned(), with, nodes, index, why }
 }
 
 /// Returns the digest at the requested index or a later one.
