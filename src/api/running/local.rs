@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
+use super::messages::WorkRow;
 use crate::api::Api;
 use crate::api::encode::reply;
 use crate::auth::{Credentials, KILL, OWN_WORK, Verdict};
@@ -29,7 +30,7 @@ pub(super) enum WorkQuestion {
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct WorkAnswer {
-    pub(super) work: Vec<Value>,
+    pub(super) work: Vec<WorkRow>,
     pub(super) in_the_way: Option<String>,
     /// `None` if the id or the tag is not of this node.
     pub(super) outcome: Option<KillOutcome>,
@@ -113,18 +114,19 @@ impl Api {
     }
 }
 
-fn describe(work: &RunningWork, node: &str, blocks_writes: bool) -> Value {
+fn describe(work: &RunningWork, node: &str, blocks_writes: bool) -> WorkRow {
     let (state, sql) = (work.state(), work.sql());
     let facts = work.facts();
-    json!({
-        "id": work.id.to_string(),
-        "node": node,
-        "user": if facts.client.is_verified { facts.client.user.as_deref() } else { None },
-        "age_ms": os::milliseconds(os::since(work.began)),
-        "kind": facts.kind.name(),
-        "state": state,
-        "blocks_writes": blocks_writes,
-        "sql": sql,
-        "detail": facts.detail,
-    })
+    WorkRow {
+        id: work.id.to_string(),
+        node: node.to_owned(),
+        user: if facts.client.is_verified { facts.client.user.clone() } else { None },
+        age_ms: os::milliseconds(os::since(work.began)),
+        kind: facts.kind.name().to_owned(),
+        state: state.to_owned(),
+        blocks_writes,
+        sql,
+        detail: facts.detail.clone(),
+        others: Map::new(),
+    }
 }

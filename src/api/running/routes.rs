@@ -12,6 +12,7 @@ use serde_json::json;
 
 use super::listing::parse_tag;
 use super::local::{WorkAnswer, WorkQuestion};
+use super::messages::{KilledWork, WorkList};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
 use crate::api::forward::NodeCallError;
@@ -45,13 +46,9 @@ pub(in crate::api) fn list(call: &mut RouteCall<'_, '_>) -> RouteResult {
             Err(why) => drop(unknown.insert(member, explain(&why))),
         }
     }
-    all.work.sort_by_key(|work| Reverse(work["age_ms"].as_u64()));
-    Ok(call.json(&json!({
-        "work": all.work,
-        "in_the_way": all.in_the_way,
-        "leader": call.node.cluster().leader,
-        "unknown": unknown,
-    })))
+    all.work.sort_by_key(|work| Reverse(work.age_ms));
+    let (WorkAnswer { work, in_the_way, .. }, leader) = (all, call.node.cluster().leader);
+    Ok(call.json(&json!(WorkList { work, in_the_way, leader, unknown })))
 }
 
 pub(in crate::api) fn kill(call: &mut RouteCall<'_, '_>) -> RouteResult {
@@ -77,7 +74,9 @@ pub(in crate::api) fn kill(call: &mut RouteCall<'_, '_>) -> RouteResult {
         }
     }
     let (status, why) = match found.outcome {
-        Some(KillOutcome::Killed) => return Ok(call.json(&json!({ "killed": found.work }))),
+        Some(KillOutcome::Killed) => {
+            return Ok(call.json(&json!(KilledWork { killed: found.work })));
+        }
         Some(KillOutcome::Committing) => {
             (409, "is already committing; its client gets the outcome")
         }
