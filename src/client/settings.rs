@@ -10,7 +10,7 @@ use super::node::write_aligned;
 use super::screen::message;
 use super::session::{Session, confirm, is_interactive};
 use super::terminal::warn;
-use super::{settings_call, stored_settings};
+use super::{backups, settings_call, stored_settings};
 use crate::cdc::{self, CdcConfigError};
 use crate::settings::routes::{ImportReport, ImportRequest, SettingList, ValueRequest};
 use crate::settings::{CDC_OFF, Setting};
@@ -106,7 +106,7 @@ impl SettingsCommand {
                 ));
             }
         };
-        let SettingList { settings, warnings } = settings_call::read(&answer)?;
+        let SettingList { settings, warnings } = backups::read(&answer)?;
         warnings.iter().map(message).for_each(warn);
         if self.json {
             return Ok(writeln!(session.output, "{answer}")?);
@@ -131,7 +131,7 @@ impl SettingsCommand {
         let dry_run = node.is_none();
         let request = ImportRequest::<()> { node, dry_run, force, allow_cleartext, files: None };
         let answer = settings_call::change("POST", "settings/import", &json!(request), session)?;
-        Ok((settings_call::read(&answer)?, answer))
+        Ok((backups::read(&answer)?, answer))
     }
 
     fn import(&self, session: &mut Session) -> Result<(), Failure> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use serde::de::DeserializeOwned;
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
@@ -17,15 +17,10 @@ pub(super) fn get(route: &str, session: &mut Session) -> Result<Value, Failure> 
     send(ClientCall::get(route), session)
 }
 
-/// Reads an answer. The caller keeps it for `--json`, which also prints the unknown fields.
-pub(super) fn read<T: DeserializeOwned>(answer: &Value) -> Result<T, Failure> {
-    T::deserialize(answer).map_err(|_| Failure::not_of_this_api())
-}
-
 /// The backup targets of the called node.
 pub(super) fn targets_in_effect(session: &mut Session) -> Result<Vec<TargetSummary>, Failure> {
     let answer = get("backups/targets", session)?;
-    read(&answer["targets"])
+    Vec::deserialize(&answer["targets"]).map_err(|_| Failure::not_of_this_api())
 }
 
 pub(super) fn change(

@@ -12,7 +12,7 @@ use super::point_in_time::ArchiveOptions;
 use super::screen::message;
 use super::session::{Session, confirm, is_interactive};
 use super::terminal::{show_logged_warnings, warn};
-use super::{live_cluster, settings_call};
+use super::{backups, live_cluster, settings_call};
 use crate::backup::ClusterTarget;
 use crate::db::lineage::Lineage;
 use crate::restore::{NO_SETTINGS, StoredSettings, TargetLocation, local_time};
@@ -177,5 +177,5 @@ fn send(
 ) -> Result<(RestoredSettings, Value), Failure> {
     let body = json!({ "settings": settings, "dry_run": dry_run });
     let answer = settings_call::change("POST", "settings/restore", &body, session)?;
-    Ok((settings_call::read(&answer)?, answer))
+    Ok((backups::read(&answer)?, answer))
 }

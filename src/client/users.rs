@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::backups::{list, text};
+use super::backups::{self, list, text};
 use super::connection::first_line;
 use super::failure::{Failure, Status};
 use super::node::write_aligned;
@@ -160,7 +160,7 @@ impl UsersCommand {
         session: &mut Session,
     ) -> Result<(), Failure> {
         // The secret must be printed even if the answer cannot be read.
-        let ChangedUser { warnings, .. } = settings_call::read(&answer).unwrap_or_default();
+        let ChangedUser { warnings, .. } = backups::read(&answer).unwrap_or_default();
         warnings.iter().map(message).for_each(warn);
         let field = if self.action == UserAction::Token { "token" } else { "password" };
         let fields = answer.as_object_mut().ok_or_else(Failure::not_of_this_api)?;

@@ -8,7 +8,7 @@ use super::write_aligned;
 use crate::client::connection::ClientCall;
 use crate::client::failure::{Failure, Status};
 use crate::client::session::Session;
-use crate::client::settings_call;
+use crate::client::{backups, settings_call};
 use crate::findings::check::{HealthCheck, Judgement, ListedAcceptance, ListedFinding};
 use crate::findings::{AcceptedFinding, FindingKind};
 use crate::util::advice::advice;
@@ -50,7 +50,7 @@ impl DoctorCommand {
             ));
         }
         let answer = response.json()?;
-        let judgement: Judgement = settings_call::read(&answer)?;
+        let judgement: Judgement = backups::read(&answer)?;
         if self.json {
             writeln!(session.output, "{answer:#}")?;
         } else {
@@ -81,7 +81,7 @@ impl DoctorCommand {
         if self.json {
             writeln!(session.output, "{finding:#}")?;
         } else {
-            let AcceptedFinding { check, text } = settings_call::read(&finding)?;
+            let AcceptedFinding { check, text } = backups::read(&finding)?;
             session.terminal.remark(format_args!("{result}: {check}: {text}"));
         }
         Ok(session.output.flush()?)
