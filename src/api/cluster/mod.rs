@@ -1,6 +1,6 @@
 //! The routes that manage and repair members.
 
 pub(super) mod members;
-pub(super) mod messages;
+pub(crate) mod messages;
 pub(super) mod peers;
 pub(super) mod scrub;

@@ -11,7 +11,7 @@
 
 pub(super) mod listing;
 pub(super) mod local;
-pub(super) mod messages;
+pub(crate) mod messages;
 pub(super) mod owner;
 pub(super) mod routes;
 mod stopping;

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::raw;
+use crate::api::cluster::messages::{ListedMember, MemberList, RecoveryAnswer, RecoveryStage};
+use crate::client::backups::read;
 use crate::client::connection::{CallBody, ClientCall, SideEffect};
 use crate::client::failure::{Failure, Status};
 use crate::client::session::{self, Session};
@@ -145,9 +146,10 @@ impl StepdownCommand {
 /// Returns the leader's id, or `None` if the user lacks the permission.
 fn leader(session: &mut Session) -> Result<Option<String>, Failure> {
     match session.client.fetch("leader") {
-        Ok(leader) => {
-            leader["id"].as_str().map(|id| Some(id.to_owned())).ok_or_else(Failure::not_of_this_api)
-        }
+        Ok(leader) => match read(&leader)? {
+            ListedMember { id, .. } if id.is_empty() => Err(Failure::not_of_this_api()),
+            ListedMember { id, .. } => Ok(Some(id)),
+        },
         Err(failure) if failure.status == Status::Unauthorised => Ok(None),
         Err(failure) => Err(failure),
     }
@@ -182,7 +184,7 @@ fn read_count(text: &str) -> Result<u64, BadValue> {
 }
 
 fn has_member(members: &Value, id: &str) -> bool {
-    members["nodes"].as_array().is_none_or(|nodes| nodes.iter().any(|node| node["id"] == id))
+    read(members).ok().is_none_or(|MemberList { nodes, .. }| nodes.iter().any(|node| node.id == id))
 }
 
 #[derive(Debug, clap::Args)]
@@ -212,7 +214,7 @@ struct WaitOption {
 impl TakeoverCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let plan = plan(session, "takeover")?;
-        let warning = plan["warning"].as_str().ok_or_else(Failure::not_of_this_api)?;
+        let warning = plan.warning.as_deref().ok_or_else(Failure::not_of_this_api)?;
         if self.yes {
             session.terminal.remark(warning);
         } else if session::is_interactive()? {
@@ -221,7 +223,7 @@ impl TakeoverCommand {
             let text = format!("{warning}\nNothing was changed. --yes goes on without a terminal");
             return Err(Failure::usage(text));
         }
-        let id = raw(&start_and_wait(session, "takeover", self.wait_option.wait)?["id"]);
+        let id = start_and_wait(session, "takeover", self.wait_option.wait)?.id;
         session.terminal.remark(format_args!(
             "node {id} has taken over; run `quorlite rejoin` on each other node when it is back"
         ));
@@ -232,47 +234,55 @@ impl TakeoverCommand {
 impl RejoinCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         plan(session, "rejoin")?;
-        let accepted = start_and_wait(session, "rejoin", self.wait_option.wait)?;
-        if let Some(lost) = accepted["lost_settings"].as_str() {
+        let RecoveryAnswer { id, lost_settings, file, .. } =
+            start_and_wait(session, "rejoin", self.wait_option.wait)?;
+        if let Some(lost) = lost_settings {
             warn(lost);
         }
-        let id = raw(&accepted["id"]);
         session.terminal.remark(format_args!("node {id} has rejoined; its former data is in"));
-        Ok(writeln!(session.output, "{}", raw(&accepted["file"]))?)
+        Ok(writeln!(session.output, "{}", file.ok_or_else(Failure::not_of_this_api)?)?)
     }
 }
 
 /// Asks the node what a takeover or rejoin would do, and fails if it would refuse.
-fn plan(session: &mut Session, step: &str) -> Result<Value, Failure> {
+fn plan(session: &mut Session, step: &str) -> Result<RecoveryAnswer, Failure> {
     session.client.pin_node();
     let response = session.client.get(step)?;
     if response.status == 404 {
         return Err(Failure::refused(format!("{step} needs Quorlite 0.3.0 or later on this node")));
     }
-    let plan = response.json()?;
-    plan["refusal"].as_str().map(Failure::refused).map_or(Ok(plan), Err)
+    let plan: RecoveryAnswer = read(&response.json()?)?;
+    plan.refusal.as_deref().map(Failure::refused).map_or(Ok(plan), Err)
 }
 
 /// Starts a takeover or rejoin, waits until it has finished, and returns the node's acceptance.
-fn start_and_wait(session: &mut Session, step: &str, wait: Duration) -> Result<Value, Failure> {
-    let accepted = session.client.post(step, b"", SideEffect::Some)?.json()?;
+fn start_and_wait(
+    session: &mut Session,
+    step: &str,
+    wait: Duration,
+) -> Result<RecoveryAnswer, Failure> {
+    let accepted: RecoveryAnswer =
+        read(&session.client.post(step, b"", SideEffect::Some)?.json()?)?;
     let _spinner = session.terminal.spinner("waiting for the node");
     let began = Instant::now();
     while began.elapsed() < wait {
         sleep(STEP_POLL_EVERY);
         // The node does not answer while it starts again.
         let Ok(state) = session.client.fetch(step) else { continue };
-        match state["progress"].as_str() {
-            Some("running") => {}
-            Some("done") => return Ok(accepted),
-            Some("failed") => return Err(Failure::refused(raw(&state["failure"]))),
-            Some(_) | None => break,
+        let RecoveryAnswer { progress, failure, .. } = read(&state).unwrap_or_default();
+        match progress {
+            Some(RecoveryStage::Running) => {}
+            Some(RecoveryStage::Done) => return Ok(accepted),
+            Some(RecoveryStage::Failed) => {
+                return Err(Failure::refused(failure.unwrap_or_default()));
+            }
+            Some(RecoveryStage::Unknown) | None => break,
         }
     }
     let text = format!(
         "the node has accepted the {step}, but has not confirmed its end: see `quorlite ready` \
          and the node's log. {}",
-        raw(&accepted["warning"])
+        accepted.warning.unwrap_or_default()
     );
     Err(Failure::new(Status::Unknown, text))
 }

@@ -4,13 +4,15 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::Value;
+use serde::de::DeserializeOwned;
+use serde_json::json;
 
-use super::{raw, write_aligned};
+use super::write_aligned;
+use crate::api::running::messages::{KilledWork, WorkList, WorkRow};
 use crate::client::connection::{CallBody, ClientCall, SideEffect};
 use crate::client::failure::Failure;
 use crate::client::session::Session;
-use crate::client::terminal;
+use crate::client::{backups, terminal};
 use crate::duration;
 
 const PS_DETAILS: &str = "\
@@ -44,10 +46,9 @@ pub(in crate::client) struct KillCommand {
 
 impl PsCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let list = ask(ClientCall::get("ps"), session)?;
-        let all = list["work"].as_array().ok_or_else(Failure::not_of_this_api)?;
+        let WorkList { work: all, leader, unknown, .. } = ask(ClientCall::get("ps"), session)?;
         if self.json {
-            all.iter().try_for_each(|work| writeln!(session.output, "{work}"))?;
+            all.iter().try_for_each(|work| writeln!(session.output, "{}", json!(work)))?;
         } else {
             let head = ["id", "node", "user", "age", "kind", "state", "sql"];
             let mut rows = vec![head.map(str::to_owned).to_vec()];
@@ -55,11 +56,11 @@ impl PsCommand {
             write_aligned(&mut session.output, &rows)?;
         }
         session.output.flush()?;
-        for (node, why) in list["unknown"].as_object().into_iter().flatten() {
-            terminal::print_error(format_args!("the work of node {node} is missing: {}", raw(why)));
+        for (node, why) in &unknown {
+            terminal::print_error(format_args!("the work of node {node} is missing: {why}"));
         }
-        match list["leader"].as_str() {
-            Some(leader) if list["unknown"].get(leader).is_some() => {
+        match leader {
+            Some(leader) if unknown.contains_key(&leader) => {
                 Err(Failure::not_ready(format!("node {leader} leads, so the list has no writes")))
             }
             _ => Ok(()),
@@ -70,8 +71,9 @@ impl PsCommand {
 impl KillCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let target = format!("kill?id={}", utf8_percent_encode(&self.id, NON_ALPHANUMERIC));
-        let answer = ask(ClientCall::post(&target, CallBody::Empty, SideEffect::Some), session)?;
-        let kind = answer["killed"][0]["kind"].as_str().ok_or_else(Failure::not_of_this_api)?;
+        let KilledWork { killed } =
+            ask(ClientCall::post(&target, CallBody::Empty, SideEffect::Some), session)?;
+        let kind = killed.first().ok_or_else(Failure::not_of_this_api)?.kind.as_str();
         let outcome =
             if matches!(kind, "query" | "backup") { "" } else { "; nothing of it is written" };
         session.terminal.remark(format_args!("killed the {kind} {}{outcome}", self.id));
@@ -79,22 +81,23 @@ impl KillCommand {
     }
 }
 
-fn ask(call: ClientCall<'_>, session: &mut Session) -> Result<Value, Failure> {
+fn ask<T: DeserializeOwned>(call: ClientCall<'_>, session: &mut Session) -> Result<T, Failure> {
     let response = session.client.send(call)?;
     if response.lacks_route() {
         return Err(Failure::refused(
             "this node cannot list or end work: upgrade it, or ask an upgraded one with -H",
         ));
     }
-    response.json()
+    backups::read(&response.json()?)
 }
 
-fn cells(work: &Value) -> Vec<String> {
-    // Another user has chosen the names in the SQL.
-    let text = |key: &str| work[key].as_str().unwrap_or("-").replace(char::is_control, " ");
-    let tenths = work["age_ms"].as_u64().unwrap_or(0) / 100;
+fn cells(work: &WorkRow) -> Vec<String> {
+    let tenths = u64::try_from(work.age_ms).unwrap_or(0) / 100;
     let age = duration::print(Duration::from_millis(tenths * 100));
-    let state = text("state") + if work["blocks_writes"] == true { ",blocking" } else { "" };
-    let what = if work["sql"] == "" { text("detail") } else { text("sql") };
-    vec![text("id"), text("node"), text("user"), age, text("kind"), state, what]
+    let state = work.state.clone() + if work.blocks_writes { ",blocking" } else { "" };
+    let what = if work.sql.is_empty() { &work.detail } else { &work.sql };
+    let user = work.user.as_deref().unwrap_or("-");
+    let cells: [&str; 7] = [&work.id, &work.node, user, &age, &work.kind, &state, what];
+    // Another user has chosen the names in the SQL.
+    cells.map(|cell| cell.replace(char::is_control, " ")).to_vec()
 }

@@ -10,9 +10,13 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Value, json};
+use serde_json::json;
 
+use crate::api::cluster::messages::{
+    LastScrub, PageOffer, PageOutcome, ScrubComparison, ScrubFinding, ScrubState, SkippedTable,
+};
 use crate::backup;
+use crate::client::backups::read;
 use crate::client::connection::{CallBody, ClientCall, ServerResponse, SideEffect};
 use crate::client::failure::Failure;
 use crate::client::input::FilesBeside;
@@ -57,22 +61,17 @@ impl ScrubCommand {
             return begin(session, "scrub");
         }
         let members = session.client.fetch("status?key=store.nodes")?;
-        let state = scrub(session)?;
-        let report = &state["last"];
-        writeln!(
-            session.output,
-            "{} pages in {}; other nodes: {}",
-            report["pages"],
-            text(&report["took"]),
-            text(&report["comparison"]["result"])
-        )?;
-        for finding in report["findings"].as_array().into_iter().flatten() {
-            writeln!(session.output, "{}", finding_of(finding))?;
+        let mut state = scrub(session)?;
+        let report = state.last.take().ok_or_else(Failure::not_of_this_api)?;
+        let LastScrub { pages, took, findings, skipped, comparison, .. } = report;
+        writeln!(session.output, "{pages} pages in {took}; other nodes: {}", comparison.result)?;
+        for ScrubFinding { page, table, what } in findings {
+            writeln!(session.output, "{}", Finding { page, table, what })?;
         }
         session.output.flush()?;
-        warn_of_gaps(report, members.as_array().map_or(0, Vec::len));
+        warn_of_gaps(&skipped, &comparison, members.as_array().map_or(0, Vec::len));
         damage(&state)?;
-        check_replicas_agree(&report["comparison"])
+        check_replicas_agree(&comparison)
     }
 }
 
@@ -89,13 +88,13 @@ impl RepairCommand {
         }
         let state = loop {
             sleep(POLL_EVERY);
-            let state = session.client.fetch(STATE)?;
-            if state["repairing"] == false {
+            let state = fetch_state(session)?;
+            if !state.repairing {
                 break state;
             }
         };
-        if let Some(why) = state["last_repair_failure"].as_str() {
-            return Err(Failure::refused(why.to_owned()));
+        if let Some(why) = state.last_repair_failure {
+            return Err(Failure::refused(why));
         }
         writeln!(session.output, "repaired")?;
         session.output.flush()?;
@@ -103,20 +102,25 @@ impl RepairCommand {
     }
 }
 
+fn fetch_state(session: &mut Session) -> Result<ScrubState, Failure> {
+    read(&session.client.fetch(STATE)?)
+}
+
 /// Runs a scrub to its end, and returns the node's state after it.
-fn scrub(session: &mut Session) -> Result<Value, Failure> {
-    let before = session.client.fetch(STATE)?["finished"].as_u64();
+fn scrub(session: &mut Session) -> Result<ScrubState, Failure> {
+    // A server without scrubs explains that itself, when it is asked for one.
+    let before = read(&session.client.fetch(STATE)?).ok().map(|it: ScrubState| it.finished);
     session.client.pin_node();
     begin(session, "scrub")?;
     loop {
-        let state = session.client.fetch(STATE)?;
-        if state["finished"].as_u64() > before {
+        let state = fetch_state(session)?;
+        if Some(state.finished) > before {
             return Ok(state);
         }
-        if state["running"] == false
-            && let Some(why) = state["last_failure"].as_str()
+        if !state.running
+            && let Some(why) = state.last_failure
         {
-            return Err(Failure::refused(why.to_owned()));
+            return Err(Failure::refused(why));
         }
         sleep(POLL_EVERY);
     }
@@ -126,7 +130,7 @@ fn scrub(session: &mut Session) -> Result<Value, Failure> {
 fn needs_archive(session: &mut Session) -> bool {
     let members = session.client.fetch("status?key=store.nodes").unwrap_or_default();
     members.as_array().is_some_and(|all| all.len() == 1)
-        && session.client.fetch(STATE).is_ok_and(|state| damage(&state).is_err())
+        && fetch_state(session).is_ok_and(|state| damage(&state).is_err())
         && point_in_time::targets(None, session).is_ok()
 }
 
@@ -138,20 +142,19 @@ fn heal_from(from: Option<&Path>, session: &mut Session) -> Result<(), Failure> 
         }
         Some(_) | None => (ArchiveOptions::of_option(from).locations(session)?, None),
     };
-    let mut state = scrub(session)?;
-    let wanted = serde_json::from_value(state["pages_unhealed"].take());
+    let state = scrub(session)?;
     let old = "this node runs a release that cannot take single pages: upgrade it";
-    let mut wanted: Vec<u32> = wanted.map_err(|_| Failure::refused(old))?;
+    let mut wanted = state.pages_unhealed.ok_or_else(|| Failure::refused(old))?;
     let (count, mut failure, mut is_unread) = (wanted.len(), None, false);
     let mut offer = |page: u32, bytes: &[u8]| {
         if failure.is_some() {
             return false;
         }
-        let body = json!({ "page": page, "bytes": STANDARD.encode(bytes) }).to_string();
+        let body = json!(PageOffer { page, bytes: STANDARD.encode(bytes) }).to_string();
         match post(session, "repair/page", CallBody::Json(body.as_bytes()))
-            .and_then(ServerResponse::json)
+            .and_then(|response| read(&response.json()?))
         {
-            Ok(answer) => answer["healed"] == true,
+            Ok(PageOutcome { healed }) => healed,
             Err(why) => {
                 failure = Some(why);
                 false
@@ -164,7 +167,7 @@ fn heal_from(from: Option<&Path>, session: &mut Session) -> Result<(), Failure> 
     } else {
         let (scratch, _removed) = point_in_time::scratch_in(&inspect::scratch_folder())?;
         let place = (scratch.as_path(), &Stop::default());
-        let applied = state["applied"].as_u64().unwrap_or(u64::MAX);
+        let applied = state.applied.unwrap_or(u64::MAX);
         let unread = backup::offer_targets((&locations, applied), place, &mut wanted, &mut offer);
         is_unread = !unread.is_empty();
         for error in unread {
@@ -186,7 +189,7 @@ fn heal_from(from: Option<&Path>, session: &mut Session) -> Result<(), Failure> 
     let (mut state, until) = (scrub(session)?, Instant::now() + RECOVERY_TIMEOUT);
     while damage(&state).is_err() && Instant::now() < until {
         sleep(POLL_EVERY);
-        state = session.client.fetch(STATE)?;
+        state = fetch_state(session)?;
     }
     damage(&state)
 }
@@ -211,30 +214,29 @@ fn post<'a>(
 }
 
 /// Fails if the database is damaged, so that scripts notice.
-fn damage(state: &Value) -> Result<(), Failure> {
-    let damage = state["damage"].as_str();
+fn damage(state: &ScrubState) -> Result<(), Failure> {
+    let damage = state.damage.as_ref();
     damage
         .map_or(Ok(()), |what| Err(Failure::not_ready(format!("the database is damaged: {what}"))))
 }
 
 /// Says what the scrub has left out. That is no failure: a node may be down, or being upgraded.
-fn warn_of_gaps(report: &Value, members: usize) {
-    for skipped in report["skipped"].as_array().into_iter().flatten() {
-        let (table, why) = (text(&skipped["table"]), text(&skipped["why"]));
+fn warn_of_gaps(skipped: &[SkippedTable], comparison: &ScrubComparison, members: usize) {
+    for SkippedTable { table, why } in skipped {
         terminal::warn(format_args!("table {table} was checked only by its checksums: {why}"));
     }
-    let (why, with) = (&report["comparison"]["why"], &report["comparison"]["with"]);
-    if let Some(why) = why.as_str() {
+    if let Some(why) = &comparison.why {
         terminal::warn(format_args!("no other node was compared: {why}"));
-    } else if with.as_array().is_some_and(|with| with.len() + 1 < members) {
-        terminal::warn(format_args!("compared only with {}: the node's log says why", names(with)));
+    } else if let Some(with) = comparison.with.as_ref().filter(|with| with.len() + 1 < members) {
+        let with = with.join(", ");
+        terminal::warn(format_args!("compared only with {with}: the node's log says why"));
     }
 }
 
 /// Fails if the nodes' databases differ. Without a majority, the correct one is unknown.
-fn check_replicas_agree(comparison: &Value) -> Result<(), Failure> {
-    let names = names(&comparison["nodes"]);
-    match text(&comparison["result"]) {
+fn check_replicas_agree(comparison: &ScrubComparison) -> Result<(), Failure> {
+    let names = comparison.nodes.as_deref().unwrap_or_default().join(", ");
+    match comparison.result.as_str() {
         "split" => Err(Failure::not_ready(format!(
             "no majority of the nodes holds the same ({names} were compared): do not repair any; \
                  take a backup of each with noleader and compare them first"
@@ -244,18 +246,4 @@ fn check_replicas_agree(comparison: &Value) -> Result<(), Failure> {
         ))),
         _ => Ok(()),
     }
-}
-
-fn names(nodes: &Value) -> String {
-    nodes.as_array().into_iter().flatten().map(text).collect::<Vec<_>>().join(", ")
-}
-
-fn finding_of(finding: &Value) -> Finding {
-    let page = finding["page"].as_u64().and_then(|page| page.try_into().ok());
-    let table = finding["table"].as_str().map(str::to_owned);
-    Finding { page, table, what: text(&finding["what"]).to_owned() }
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or("?")
 }
