@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::password::{DigestKey, StoredPassword};
@@ -15,6 +14,7 @@ use super::permission::{Needed, Permission};
 use super::record::{ClusterUser, ClusterUsers, UserChange, UserError, UsersImport};
 use super::users::{LoadedUsers, Users};
 use super::users_file::{EVERYBODY, UsersFile};
+use crate::settings::routes::{ListedUser, UserList};
 use crate::settings::{ClusterState, SharedClusterState};
 use crate::util::hex;
 use crate::{memory, os};
@@ -165,20 +165,18 @@ impl Users {
     }
 
     /// The users in effect, without secrets and hashes.
-    pub(crate) fn listing(&self) -> Value {
+    pub(crate) fn listing(&self) -> UserList {
         let users = Arc::clone(&self.in_effect().users_file);
         let records = os::lock(&self.sources).records.clone();
         let own = if self.has_file() { "file" } else { "default" };
-        let rows = users.entries().map(|(name, permissions)| {
-            json!({
-                "username": name,
-                "perms": permissions.names(),
-                "tokens": users.tokens_of(name).count(),
-                "source": if records.contains_key(name) { "cluster" } else { own },
-            })
+        let rows = users.entries().map(|(name, permissions)| ListedUser {
+            username: name.to_owned(),
+            perms: permissions.names(),
+            tokens: users.tokens_of(name).count(),
+            source: if records.contains_key(name) { "cluster" } else { own }.to_owned(),
         });
-        let removed = records.iter().filter(|(_, it)| it.is_removed).map(|(name, _)| name);
-        json!({ "users": rows.collect::<Vec<_>>(), "removed": removed.collect::<Vec<_>>() })
+        let removed = records.iter().filter(|(_, it)| it.is_removed).map(|(name, _)| name.clone());
+        UserList { users: rows.collect(), removed: removed.collect() }
     }
 
     /// Otherwise the salt of a hash keeps [`Self::digests`] from confirming a guess.

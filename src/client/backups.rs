@@ -235,18 +235,6 @@ fn write_inventory(found: &BackupInventory, output: &mut impl Write) -> io::Resu
     if found.has_rivals { writeln!(output, "{DIVERGED_TIMELINES}") } else { Ok(()) }
 }
 
-pub(super) fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
-pub(super) fn text(value: &Value) -> String {
-    match value {
-        Value::String(text) => message(text),
-        Value::Null => "?".to_owned(),
-        other => other.to_string(),
-    }
-}
-
 fn time(rfc3339: &str) -> String {
     let time = rfc3339.parse().map(jiff::Timestamp::as_millisecond);
     time.map_or_else(|_| "?".to_owned(), local_time)

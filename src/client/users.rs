@@ -7,17 +7,16 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::backups::{self, list, text};
 use super::connection::first_line;
 use super::failure::{Failure, Status};
 use super::node::write_aligned;
 use super::screen::message;
 use super::session::Session;
 use super::terminal::warn;
-use super::{secrets, settings_call};
+use super::{backups, secrets, settings_call};
 use crate::auth::{NewSecret, hash_chosen};
 use crate::os::fs::File;
-use crate::settings::routes::{ChangedUser, UserRequest};
+use crate::settings::routes::{ChangedUser, ListedUser, UserList, UserRequest};
 use crate::util::advice::advice;
 
 const DETAILS: &str = "\
@@ -185,11 +184,10 @@ impl UsersCommand {
             return Ok(writeln!(session.output, "{answer}")?);
         }
         let mut rows = vec![["NAME", "PERMS", "TOKENS", "FROM"].map(str::to_owned).to_vec()];
-        for user in list(&answer["users"]) {
-            let perms = list(&user["perms"]).iter().map(text).collect::<Vec<_>>().join(",");
-            let perms = if perms.is_empty() { "-".to_owned() } else { perms };
-            let [name, tokens, source] = ["username", "tokens", "source"].map(|it| text(&user[it]));
-            rows.push(vec![name, perms, tokens, source]);
+        let UserList { users, .. } = backups::read(&answer)?;
+        for ListedUser { username, perms, tokens, source } in users {
+            let perms = if perms.is_empty() { "-".to_owned() } else { perms.join(",") };
+            rows.push([username, perms, tokens.to_string(), source].map(message).to_vec());
         }
         write_aligned(&mut session.output, &rows)
     }

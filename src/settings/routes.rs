@@ -77,6 +77,23 @@ pub(crate) struct RestoredSettings {
     pub(crate) changes: Vec<String>,
 }
 
+/// The response of `GET /users`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct UserList {
+    pub(crate) users: Vec<ListedUser>,
+    /// The names that the cluster has removed, whatever a box's file says.
+    #[serde(default)]
+    pub(crate) removed: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ListedUser {
+    pub(crate) username: String,
+    pub(crate) perms: Vec<String>,
+    pub(crate) tokens: usize,
+    pub(crate) source: String,
+}
+
 /// The request that changes a user. A route refuses the fields of other routes, even if empty.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]

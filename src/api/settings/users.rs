@@ -107,7 +107,7 @@ impl UserRequest {
 
 #[expect(clippy::unnecessary_wraps, reason = "the signature of a route")]
 pub(in crate::api) fn list(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    Ok(call.json(&call.api.all_users.listing()))
+    Ok(call.json(&json!(call.api.all_users.listing())))
 }
 
 pub(in crate::api) fn change(call: &mut RouteCall<'_, '_>, route: UserRoute) -> RouteResult {

@@ -134,14 +134,14 @@ impl KeySteps {
 
     fn other_secrets(&self) -> BTreeSet<String> {
         let mut lines = self.secrets_of_flags.clone();
-        for user in self.api.all_users.listing()["users"].as_array().into_iter().flatten() {
-            let name = user["username"].as_str().unwrap_or_default();
+        for user in self.api.all_users.listing().users {
+            let name = user.username.as_str();
             if name != crate::auth::EVERYBODY && !FIRST_USERS.contains(&name) {
                 lines.insert(format!(
                     "the password of user {name:?}, or its hash: quorlite users password NAME"
                 ));
             }
-            if user["tokens"] != 0 {
+            if user.tokens != 0 {
                 lines.insert(format!(
                     "hashes of the tokens of user {name:?}: quorlite users token NAME --revoke all"
                 ));
