@@ -3,7 +3,8 @@
 use std::net::SocketAddr;
 
 use crate::support::client::exchange;
-use crate::support::server::{Options, Server};
+use crate::support::eventually;
+use crate::support::server::{Options, START_MAX, Server};
 
 /// Sends a request and returns the status. A POST tries to create a table.
 fn status(address: SocketAddr, line: &str, headers: &str) -> u16 {
@@ -37,6 +38,9 @@ fn a_page_cannot_make_the_node_its_own_by_its_name() {
         assert_ne!(ask("localhost:4001"), 403, "{line}");
         assert_ne!(ask("[::1]:4001"), 403, "{line}");
     }
+    eventually("the log names the flag", START_MAX, || {
+        (server.log().matches("-http-allow-host rebound.example").count() == 1).then_some(())
+    });
     let forwarded = "GET /forward/db/query?q=SELECT%201";
     assert_eq!(status(server.raft(), forwarded, "Host: rebound.example"), 403);
     assert_eq!(status(server.raft(), forwarded, "Host: 127.0.0.1:4002"), 200);

@@ -14,8 +14,11 @@
 //! Other clients send neither of the headers checked here.
 
 use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
 
 use crate::http::{Method, Request};
+use crate::os;
+use crate::util::advice::advice;
 
 /// Error returned for a `Host` header that is not allowed.
 pub const REFUSAL: &str = "the name in the Host header is not allowed on a node without \
@@ -28,11 +31,19 @@ const PRIVATE: &[&str] = &["localhost", "local", "internal", "home.arpa"];
 pub(in crate::api) const REFUSAL_OF_SITE: &str = "a browser has sent this for another web \
     site: -http-allow-origin names the one whose pages may write here";
 
+/// Refused names that are logged. Anybody can make up more.
+const LOGGED_MAX: usize = 16;
+
+/// No name in DNS is longer (RFC 1035, 2.3.4).
+const NAME_BYTES_MAX: usize = 255;
+
 /// The allowed host names.
 #[derive(Clone, Debug, Default)]
 pub struct Hosts {
     names: Vec<String>,
     admits_all: bool,
+    /// The refused names that were logged.
+    logged: Arc<Mutex<Vec<String>>>,
 }
 
 impl Hosts {
@@ -40,7 +51,7 @@ impl Hosts {
     pub fn new(names: impl IntoIterator<Item = String>) -> Self {
         let names: Vec<String> =
             names.into_iter().map(|name| without_port(&name).to_owned()).collect();
-        Self { admits_all: names.iter().any(|name| name == "*"), names }
+        Self { admits_all: names.iter().any(|name| name == "*"), names, ..Self::default() }
     }
 
     /// Allows any name, for listeners with authentication or TLS.
@@ -48,9 +59,29 @@ impl Hosts {
         Self { admits_all: true, ..Self::default() }
     }
 
-    /// Whether the request's `Host` header is allowed or absent.
+    /// Whether the request's `Host` header is allowed or absent. Logs a refused name once.
     pub fn admit(&self, request: &Request<'_>) -> bool {
-        self.admits_all || request.header("Host").is_none_or(|host| self.has(without_port(host)))
+        let host = request.header("Host").map(without_port);
+        let refused = host.filter(|host| !self.admits_all && !self.has(host));
+        if let Some(name) = refused.and_then(|host| self.note_first_refusal(host)) {
+            log::warn!(
+                "a request from {} was refused for its Host header. If that is a name of this \
+                 node, start it with {}",
+                request.peer.ip(),
+                advice!("-http-allow-host {}", name)
+            );
+        }
+        refused.is_none()
+    }
+
+    /// Returns the name for the log, unless it has been there or too many others have.
+    fn note_first_refusal(&self, host: &str) -> Option<String> {
+        let printable = host.chars().filter(char::is_ascii_graphic).take(NAME_BYTES_MAX);
+        let name = printable.collect::<String>().to_ascii_lowercase();
+        let mut logged = os::lock(&self.logged);
+        let is_new = logged.len() < LOGGED_MAX && !logged.contains(&name);
+        logged.extend(is_new.then(|| name.clone()));
+        is_new.then_some(name)
     }
 
     fn has(&self, host: &str) -> bool {
@@ -113,6 +144,17 @@ mod tests {
         {
             assert_eq!(without_port(authority), expected, "{authority}");
         }
+    }
+
+    #[test]
+    fn few_refused_names_are_logged_and_each_once() {
+        let hosts = Hosts::default();
+        assert_eq!(hosts.note_first_refusal("A.example\u{1b}").as_deref(), Some("a.example"));
+        assert_eq!(hosts.clone().note_first_refusal("a.example"), None);
+        let long = |number| format!("{number}{}", "x".repeat(1000));
+        let logged: Vec<_> =
+            (0..100).filter_map(|it| hosts.note_first_refusal(&long(it))).collect();
+        assert_eq!((logged.len(), logged[0].len()), (LOGGED_MAX - 1, NAME_BYTES_MAX));
     }
 
     #[test]
