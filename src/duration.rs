@@ -105,6 +105,17 @@ pub(crate) fn print_days(length: Duration) -> String {
     if length == Duration::from_hours(days * 24) { format!("{days}d") } else { print(length) }
 }
 
+/// Prints a duration for people, rounded to one unit: `30 days`, `1 hour`, `80 minutes`.
+pub(crate) fn in_words(length: Duration) -> String {
+    let rounded = |unit: u128| (length.as_millis() + unit / 2) / unit;
+    // Between one unit and two, rounding would be off by up to a third.
+    let fits = |(_, unit): &(&str, u128)| matches!(rounded(unit / 10), 10 | 20..);
+    let units = [("day", 86_400_000), ("hour", 3_600_000), ("minute", 60_000)];
+    let (name, unit) = units.into_iter().find(fits).unwrap_or(("second", 1_000));
+    let count = rounded(unit);
+    format!("{count} {name}{}", if count == 1 { "" } else { "s" })
+}
+
 /// Reads one number with its unit, as in `1.5h`, and returns what follows it.
 fn take_term(text: &str) -> Result<(i128, &str), InvalidDuration> {
     let (whole, rest) = take_digits(text);
@@ -209,6 +220,23 @@ mod tests {
         for (text, expected) in table {
             let span = text.parse::<Span>().ok().map(|span| span.nanoseconds);
             assert_eq!(span, *expected, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn people_get_one_rounded_unit() {
+        for (text, words) in [
+            ("719h59m52s", "30 days"),
+            ("24h", "1 day"),
+            ("30h", "30 hours"),
+            ("1h59m", "2 hours"),
+            ("80m", "80 minutes"),
+            ("59m50s", "1 hour"),
+            ("5m10s", "5 minutes"),
+            ("1.2s", "1 second"),
+            ("3ms", "0 seconds"),
+        ] {
+            assert_eq!(in_words(text.parse::<Span>().unwrap().or_zero()), words);
         }
     }
 

@@ -3,6 +3,7 @@
 //! | file       | commands                                                      |
 //! |------------|---------------------------------------------------------------|
 //! | reports    | status, nodes, leader, ready                                  |
+//! | summary    | status on a terminal                                          |
 //! | doctor     | doctor                                                        |
 //! | running    | ps, kill                                                      |
 //! | membership | remove, promote, demote, stepdown, snapshot, takeover, rejoin |
@@ -13,6 +14,7 @@ mod membership;
 mod reports;
 mod running;
 mod scrub;
+mod summary;
 
 pub(super) use doctor::DoctorCommand;
 pub(super) use membership::{
@@ -21,6 +23,7 @@ pub(super) use membership::{
 pub(super) use reports::{LeaderCommand, NodesCommand, ReadyCommand, StatusCommand, write_aligned};
 pub(super) use running::{KillCommand, PsCommand};
 pub(super) use scrub::{RepairCommand, ScrubCommand};
+pub(super) use summary::NodeStatus;
 
 use serde_json::Value;
 

@@ -4,10 +4,12 @@ use std::io::Write;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use serde::Deserialize;
 use serde_json::Value;
 use unicode_width::UnicodeWidthStr as _;
 
 use super::raw;
+use super::summary::NodeStatus;
 use crate::api::LEADS;
 use crate::client::connection::{ClientCall, TimeoutPolicy};
 use crate::client::failure::{self, Failure};
@@ -15,10 +17,14 @@ use crate::client::session::Session;
 use crate::client::terminal;
 use crate::client::values::read_duration;
 use crate::duration;
+use crate::util::advice::advice;
 
 /// Help text below the options.
 const EXAMPLE: &str = "\
-Example: quorlite status store.raft.state store.raft.applied_index";
+A terminal gets a summary on one screen. A pipe gets all values, and so do --json and --format.
+
+  quorlite status --json
+  quorlite status store.raft.state store.raft.applied_index";
 
 /// The polling interval.
 const POLL_EVERY: Duration = Duration::from_millis(100);
@@ -59,25 +65,65 @@ enum NodesFormat {
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct LeaderCommand {}
 
+/// The response of `/nodes`. Its members stay as they are, for `--format json`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct MemberList {
+    nodes: Option<Vec<Value>>,
+    superseded: Option<String>,
+    settings_differ: Option<Vec<Difference>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Difference {
+    text: String,
+    fix: String,
+}
+
+/// A member in `/nodes` or `/leader`. rqlite and older nodes send fewer keys.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Member {
+    id: Option<String>,
+    api_addr: Option<String>,
+    addr: Option<String>,
+    leader: bool,
+    voter: Option<bool>,
+    reachable: Option<bool>,
+    version: Option<String>,
+    quorlite_version: Option<String>,
+    /// Entries that it has yet to apply.
+    behind: Option<u64>,
+    /// The server names only a priority that is not the default.
+    priority: Option<u64>,
+    pages_healed: Option<u64>,
+    lost_writes: Option<String>,
+}
+
+fn read<'v, T: Deserialize<'v>>(response: &'v Value) -> Result<T, Failure> {
+    T::deserialize(response).map_err(|_| Failure::not_of_this_api())
+}
+
 impl NodesCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let mut response = session.client.fetch("nodes?ver=2&nonvoters")?;
-        let Value::Array(mut nodes) = response["nodes"].take() else {
-            return Err(Failure::refused("this server does not list its nodes"));
-        };
-        let warnings = match response["superseded"].as_str() {
+        let list: MemberList = read(&session.client.fetch("nodes?ver=2&nonvoters")?)?;
+        let sent = list.nodes.ok_or(Failure::refused("this server does not list its nodes"))?;
+        let nodes = sent.iter().map(read).collect::<Result<Vec<Member>, _>>()?;
+        let warnings = match list.superseded {
             // Its members are those from before the takeover, so their state says nothing.
             Some(why) => [Some(format!("warning: {why}")), None, None],
             None => [warning(&nodes), unreachable_replicas(&nodes), bad_disks(&nodes)],
         };
         let mut alarms: Vec<String> = nodes.iter().filter_map(lost_writes).collect();
-        for found in response["settings_differ"].as_array().into_iter().flatten() {
-            alarms.push(format!("warning: {}; {}", raw(&found["text"]), raw(&found["fix"])));
+        for Difference { text, fix } in list.settings_differ.into_iter().flatten() {
+            alarms.push(format!("warning: {text}; {fix}"));
         }
-        nodes.retain(|node| self.all || node["voter"] != false);
+        let shown = nodes.into_iter().zip(sent).filter(|it| self.all || it.0.voter != Some(false));
+        let (nodes, sent): (Vec<Member>, Vec<Value>) = shown.unzip();
         let output = &mut session.output;
         match self.format {
-            NodesFormat::Json => writeln!(output, "{:#}", Value::Array(nodes))?,
+            NodesFormat::Json => writeln!(output, "{:#}", Value::Array(sent))?,
             NodesFormat::Table => write_table(output, &nodes)?,
         }
         output.flush()?;
@@ -87,10 +133,10 @@ impl NodesCommand {
 }
 
 /// Warns of a cluster of several members that cannot lose another voter.
-fn warning(nodes: &[Value]) -> Option<String> {
-    let voters = nodes.iter().filter(|node| node["voter"] == true);
+fn warning(nodes: &[Member]) -> Option<String> {
+    let voters = nodes.iter().filter(|node| node.voter == Some(true));
     let all = voters.clone().count();
-    let (up, needed) = (voters.filter(|node| node["reachable"] == true).count(), all / 2 + 1);
+    let (up, needed) = (voters.filter(|node| node.reachable == Some(true)).count(), all / 2 + 1);
     let state = if up < needed { "has no majority" } else { "survives no failure" };
     (nodes.len() > 1 && up <= needed).then(|| {
         format!(
@@ -101,21 +147,22 @@ fn warning(nodes: &[Value]) -> Option<String> {
 }
 
 /// Warns of read replicas that do not answer. Without `--all`, the list does not show them.
-fn unreachable_replicas(nodes: &[Value]) -> Option<String> {
-    let silent = nodes.iter().filter(|node| node["voter"] == false && node["reachable"] == false);
-    let ids = silent.map(|node| raw(&node["id"])).reduce(|all, more| all + ", " + &more)?;
+fn unreachable_replicas(nodes: &[Member]) -> Option<String> {
+    let silent = nodes.iter().filter(|it| it.voter == Some(false) && it.reachable == Some(false));
+    let ids =
+        silent.map(|node| or_dash(node.id.as_ref())).reduce(|all, more| all + ", " + &more)?;
     let advice = "start them, or run quorlite remove ID";
     Some(format!("warning: read replicas that do not answer: {ids}; {advice}"))
 }
 
-fn lost_writes(node: &Value) -> Option<String> {
-    Some(format!("warning: node {}: {}", raw(&node["id"]), node["lost_writes"].as_str()?))
+fn lost_writes(node: &Member) -> Option<String> {
+    Some(format!("warning: node {}: {}", or_dash(node.id.as_ref()), node.lost_writes.as_ref()?))
 }
 
 /// Warns of nodes whose disks have damaged pages.
-fn bad_disks(nodes: &[Value]) -> Option<String> {
-    let count = |node: &Value| {
-        Some(format!("{} on node {}", node["pages_healed"].as_u64()?, raw(&node["id"])))
+fn bad_disks(nodes: &[Member]) -> Option<String> {
+    let count = |node: &Member| {
+        Some(format!("{} on node {}", node.pages_healed?, or_dash(node.id.as_ref())))
     };
     let counts = nodes.iter().filter_map(count).reduce(|all, more| all + ", " + &more)?;
     let advice = "replace a disk whose count grows";
@@ -124,21 +171,19 @@ fn bad_disks(nodes: &[Value]) -> Option<String> {
 
 impl LeaderCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let leader = session.client.fetch("leader")?;
-        let unknown = || Failure::not_ready("the server does not say who leads");
-        let id = leader["id"].as_str().ok_or_else(unknown)?;
-        Ok(writeln!(session.output, "{id} {}", raw_or_dash(&leader["api_addr"]))?)
+        let leader: Member = read(&session.client.fetch("leader")?)?;
+        let id = leader.id.ok_or(Failure::not_ready("the server does not say who leads"))?;
+        Ok(writeln!(session.output, "{id} {}", or_dash(leader.api_addr))?)
     }
 }
 
-fn write_table(output: &mut dyn Write, nodes: &[Value]) -> Result<(), Failure> {
+fn write_table(output: &mut dyn Write, nodes: &[Member]) -> Result<(), Failure> {
     let mut rows = vec![
         ["id", "api", "raft", "role", "state", "version", "behind"].map(str::to_owned).to_vec(),
     ];
     rows.extend(nodes.iter().map(|node| row(node).to_vec()));
-    // The server names only a priority that is not the default.
-    if nodes.iter().any(|node| !node["priority"].is_null()) {
-        let cells = nodes.iter().map(|node| raw_or_dash(&node["priority"]));
+    if nodes.iter().any(|node| node.priority.is_some()) {
+        let cells = nodes.iter().map(|node| or_dash(node.priority));
         for (row, cell) in rows.iter_mut().zip(["priority".to_owned()].into_iter().chain(cells)) {
             row.push(cell);
         }
@@ -160,34 +205,29 @@ pub(in crate::client) fn write_aligned(
     Ok(())
 }
 
-fn row(node: &Value) -> [String; 7] {
-    let is = |name: &str| node[name].as_bool().unwrap_or_default();
-    let role = if is("leader") {
+fn row(node: &Member) -> [String; 7] {
+    let role = if node.leader {
         "leader"
-    } else if is("voter") {
+    } else if node.voter == Some(true) {
         "voter"
     } else {
         "non-voter"
     };
-    let state = if is("reachable") { "reachable" } else { "unreachable" };
+    let state = if node.reachable == Some(true) { "reachable" } else { "unreachable" };
     [
-        raw_or_dash(&node["id"]),
-        raw_or_dash(&node["api_addr"]),
-        raw_or_dash(&node["addr"]),
+        or_dash(node.id.as_ref()),
+        or_dash(node.api_addr.as_ref()),
+        or_dash(node.addr.as_ref()),
         role.to_owned(),
         state.to_owned(),
-        raw_or_dash(node.get("quorlite_version").unwrap_or(&node["version"])),
-        // Entries that it has yet to apply.
-        raw_or_dash(&node["behind"]),
+        or_dash(node.quorlite_version.as_ref().or(node.version.as_ref())),
+        or_dash(node.behind),
     ]
 }
 
 /// Shows a missing or empty value as a dash, so that all lines have the same number of words.
-fn raw_or_dash(value: &Value) -> String {
-    match raw(value) {
-        text if value.is_null() || text.is_empty() => "-".to_owned(),
-        text => text,
-    }
+fn or_dash(value: Option<impl ToString>) -> String {
+    value.map(|it| it.to_string()).filter(|it| !it.is_empty()).unwrap_or_else(|| "-".to_owned())
 }
 
 #[derive(Debug, clap::Args)]
@@ -197,8 +237,11 @@ pub(in crate::client) struct StatusCommand {
     #[arg(value_name = "KEY")]
     keys: Vec<String>,
     /// json, or text: a line for each value, with its path
-    #[arg(short, long, default_value = "json", value_name = "FORMAT", hide_possible_values = true)]
-    format: StatusFormat,
+    #[arg(short, long, value_name = "FORMAT", hide_possible_values = true)]
+    format: Option<StatusFormat>,
+    /// The same as --format json
+    #[arg(long, conflicts_with = "format")]
+    json: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -210,6 +253,19 @@ enum StatusFormat {
 impl StatusCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let status = session.client.fetch("status")?;
+        let asks_for_values = self.json || self.format.is_some() || !self.keys.is_empty();
+        if session.output.is_terminal()
+            && !asks_for_values
+            && let Some(status) = NodeStatus::of(&status)
+        {
+            let [doctor, all] = [advice!("quorlite doctor"), advice!("quorlite status --json")]
+                .map(|command| session.client.settings().aim(command));
+            let summary = status.summary();
+            return Ok(writeln!(
+                session.output,
+                "{summary}\nAll risks:  {doctor}\nAll values: {all}"
+            )?);
+        }
         let mut chosen = Vec::new();
         for key in &self.keys {
             let value = find(&status, key);
@@ -221,7 +277,7 @@ impl StatusCommand {
         }
         let output = &mut session.output;
         for (key, value) in chosen {
-            match self.format {
+            match self.format.unwrap_or(StatusFormat::Json) {
                 StatusFormat::Text => write_lines(output, key, value)?,
                 StatusFormat::Json if value.is_object() || value.is_array() => {
                     writeln!(output, "{value:#}")?;
@@ -326,7 +382,8 @@ impl ReadyCommand {
             }
             // An older server ignores the parameter, but its status tells.
             let is_settled = !self.leader || report.ends_with(LEADS.as_bytes());
-            if is_settled || session.client.fetch("status")?["store"]["raft"]["state"] == "Leader" {
+            let leads = |status| NodeStatus::of(&status).is_some_and(|it| it.is_leader());
+            if is_settled || leads(session.client.fetch("status")?) {
                 return Ok(());
             }
             return Err(Failure::not_ready("this node is not the leader"));
@@ -353,7 +410,11 @@ mod tests {
     fn only_several_members_without_a_spare_voter_get_a_warning() {
         // `v` is a voter, `x` one that is down, and `r` a replica.
         let warned = |members: &str| {
-            let node = |kind| json!({ "voter": kind != 'r', "reachable": kind != 'x' });
+            let node = |kind| Member {
+                voter: Some(kind != 'r'),
+                reachable: Some(kind != 'x'),
+                ..Member::default()
+            };
             warning(&members.chars().map(node).collect::<Vec<_>>()).unwrap_or_default()
         };
         for members in ["v", "vvv", "vvvvx", "vvvr"] {

@@ -13,6 +13,7 @@ use crate::client::connection::{
     BadAddress, Client, ConnectionSettings, PasswordScope, Scheme, read_url,
 };
 use crate::client::failure::{Failure, Status};
+use crate::client::node::NodeStatus;
 use crate::os::fs::File;
 
 /// The endpoints that `.sysdump` fetches from every node.
@@ -21,8 +22,14 @@ const SYSDUMP_TARGETS: [&str; 4] = ["status?pretty", "nodes?pretty", "readyz", "
 /// The separator above each response.
 const SYSDUMP_RULE: &str = "=========================================";
 
-pub(super) fn status(shell: &mut Shell<'_>, _: &str) -> ShellResult {
-    print(shell, "status")
+pub(super) fn status(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
+    if !shell.session.output.is_terminal() || argument.eq_ignore_ascii_case("all") {
+        return print(shell, "status");
+    }
+    match NodeStatus::of(&shell.get("status")?.json()?) {
+        Some(status) => shell.say(&format!("{}\nAll values: .status all", status.summary())),
+        None => print(shell, "status"),
+    }
 }
 
 pub(super) fn expvar(shell: &mut Shell<'_>, _: &str) -> ShellResult {
