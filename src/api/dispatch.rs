@@ -8,7 +8,7 @@ use super::params::{Params, QueryFlag, RequestOrigin};
 use super::routes::{self, BY_STATEMENT, Route, RouteMatch};
 use super::sql::keys;
 use super::{Api, RQLITE_VERSION, VERSION, hrana, remote};
-use crate::auth::{Credentials, Needed, Permission, Verdict};
+use crate::auth::{Credentials, Denial, Needed, Permission, Verdict};
 use crate::db::query_log;
 use crate::http::{Handler, Method, Reply, Request};
 use crate::memory;
@@ -173,7 +173,8 @@ impl Api {
         }
         let Some(users) = self.users() else { return Ok(()) };
         let caller = Credentials::read(request.headers_named("Authorization"));
-        enforce(&users.check(&caller, request.peer.ip(), needed)).map_err(|refusal| {
+        let (verdict, denial) = users.judge(&caller, request.peer.ip(), needed);
+        enforce_with(&verdict, &denial).map_err(|refusal| {
             // For an empty response, a browser shows an error page that explains nothing.
             let is_page = needed == Needed::All(&[Permission::Ui])
                 && request.header("Accept").is_some_and(|types| types.contains("text/html"));
@@ -275,11 +276,17 @@ fn on_files(call: &mut RouteCall<'_, '_>, route: &Route) -> DispatchResult {
     Ok(reply::holding(reply, job))
 }
 
-/// Counts a verdict, and fails unless it allows the request.
+/// Counts the verdict on a login, and fails unless it allows the request.
 pub(super) fn enforce(verdict: &Verdict) -> Result<(), Reply> {
+    enforce_with(verdict, &Denial::Login)
+}
+
+fn enforce_with(verdict: &Verdict, denial: &Denial) -> Result<(), Reply> {
     let (stat, outcome) = match *verdict {
         Verdict::Allowed => (Stat::AuthSuccesses, Ok(())),
-        Verdict::Refused => (Stat::AuthFailures, Err(reply::empty(401))),
+        Verdict::Refused => {
+            (Stat::AuthFailures, Err(reply::empty(401).with(Denial::HEADER, denial.to_header())))
+        }
         Verdict::Closed(rest) => (Stat::AuthFailures, Err(reply::throttled(rest))),
         Verdict::Busy(why) => return Err(reply::text(503, why)),
     };

@@ -13,6 +13,7 @@
 //! | `restored` | the users at an encrypted backup target, and their restore |
 //! | `password` | plain and hashed passwords |
 //! | `credentials` | parses the `Authorization` header |
+//! | `denial` | tells a refused client why |
 //! | `limiter` | limits concurrent password checks |
 //! | `throttle` | delays responses to wrong passwords |
 //! | `users` | checks requests and reloads the file; caches verified passwords |
@@ -31,6 +32,7 @@
 //! anyone behind a shared proxy lock out all users.
 
 mod credentials;
+mod denial;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod limiter;
@@ -44,10 +46,12 @@ mod users;
 mod users_file;
 
 pub use credentials::Credentials;
+pub(crate) use denial::Denial;
 pub use password::{HashError, Scheme, hash};
 pub(crate) use password::{NewSecret, hash_chosen};
 pub(crate) use permission::{
     CDC, DEMOTE, KILL, OWN_WORK, PROMOTE, SETTINGS, SETTINGS_NAME, SETTINGS_OR_BACKUP,
+    is_permission,
 };
 pub use permission::{Needed, Permission};
 pub(crate) use record::{ClusterUser, UserChange, UserError, UsersImport};

@@ -131,11 +131,17 @@ fn further_bit(place: usize) -> u32 {
     1 << (Permission::ALL.len() + place)
 }
 
+pub(crate) fn is_permission(name: &str) -> bool {
+    Permissions::named(name).is_some()
+}
+
 /// A set of permissions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Permissions(u32);
 
 impl Permissions {
+    pub(super) const ALL: Self = Self(All.bit());
+
     pub(super) fn insert(&mut self, permission: Permission) {
         self.0 |= permission.bit();
     }
@@ -160,6 +166,22 @@ impl Permissions {
     /// Returns the union of both sets.
     pub(super) fn and(self, others: Self) -> Self {
         Self(self.0 | others.0)
+    }
+
+    /// The fewest permissions with which this set would satisfy `needed`. Of several that would
+    /// do, it names the one that was made for the purpose.
+    pub(super) fn lacking(self, needed: Needed<'_>) -> Vec<&'static str> {
+        let further = FURTHER.iter().find(|it| it.1[0] == needed).map(|it| it.0);
+        match needed {
+            Needed::All(all) => {
+                let lacks = |one: &&Permission| !self.cover(Needed::All(&[**one]));
+                all.iter().filter(lacks).map(|one| one.name()).collect()
+            }
+            Needed::OneOf(any) => {
+                let first = || any.iter().find(|one| **one != All).map(|one| one.name());
+                further.or_else(first).into_iter().collect()
+            }
+        }
     }
 
     /// Whether this set satisfies `needed`.

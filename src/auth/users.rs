@@ -16,9 +16,10 @@ use std::time::{Duration, Instant};
 use subtle::ConstantTimeEq as _;
 
 use super::credentials::Credentials;
+use super::denial::Denial;
 use super::limiter::{AddressGuard, LoginLimiter};
 use super::password::{DigestKey, KeyedDigest, StoredPassword};
-use super::permission::Needed;
+use super::permission::{Needed, Permissions};
 use super::sources::UserSources;
 use super::throttle::LoginThrottle;
 use super::users_file::{User, UsersFile, read_file};
@@ -46,7 +47,7 @@ const CACHED_FOR: Duration = Duration::from_secs(8 * 24 * 60 * 60);
 pub enum Verdict {
     /// The request may proceed.
     Allowed,
-    /// Missing credentials, a wrong password or too few permissions. Clients must not learn which.
+    /// Missing credentials, a wrong password or too few permissions.
     Refused,
     /// The check could not run. Holds a message for the client, which may retry.
     Busy(&'static str),
@@ -162,17 +163,32 @@ impl Users {
 
     /// Authenticates and authorizes a caller. May sleep for seconds after a wrong password.
     pub fn check(&self, caller: &Credentials, address: IpAddr, needed: Needed<'_>) -> Verdict {
+        self.judge(caller, address, needed).0
+    }
+
+    /// Like `check`, with the reason to give if the verdict is [`Verdict::Refused`].
+    pub(crate) fn judge(
+        &self,
+        caller: &Credentials,
+        address: IpAddr,
+        needed: Needed<'_>,
+    ) -> (Verdict, Denial) {
         let loaded_users = self.in_effect();
-        if loaded_users.users_file.everybody.cover(needed) {
-            return Verdict::Allowed;
+        let everybody = loaded_users.users_file.everybody;
+        if everybody.cover(needed) {
+            return (Verdict::Allowed, Denial::Login);
         }
-        self.check_user(&loaded_users, caller, address, needed)
+        match self.log_in(&loaded_users, caller, address) {
+            Ok(own) if own.and(everybody).cover(needed) => (Verdict::Allowed, Denial::Login),
+            // The password is correct, so a missing permission is not throttled.
+            Ok(own) => (Verdict::Refused, Denial::of(own, everybody, needed)),
+            Err(verdict) => (verdict, Denial::Login),
+        }
     }
 
     /// Allows any user with the right password, whatever everybody may do. Sleeps like `check`.
     pub fn identify(&self, caller: &Credentials, address: IpAddr) -> Verdict {
-        let loaded_users = self.in_effect();
-        self.check_user(&loaded_users, caller, address, Needed::All(&[]))
+        self.log_in(&self.in_effect(), caller, address).err().unwrap_or(Verdict::Allowed)
     }
 
     /// The user that the credentials name. This does not verify them.
@@ -198,44 +214,36 @@ impl Users {
         Some(Credentials::header(name, &proof).replacen("Basic", "Voucher", 1))
     }
 
-    fn check_user(
+    /// Verifies the credentials, and returns the user's own permissions.
+    fn log_in(
         &self,
         loaded_users: &LoadedUsers,
         caller: &Credentials,
         address: IpAddr,
-        needed: Needed<'_>,
-    ) -> Verdict {
+    ) -> Result<Permissions, Verdict> {
         if self.owner_in(caller).is_some() {
-            return Verdict::Allowed;
+            return Ok(Permissions::ALL);
         }
-        let everybody = loaded_users.users_file.everybody;
         let vouched = |(name, proof): (&[u8], &[u8])| {
             let found = loaded_users.users_file.find(name);
             found.filter(|(_, user)| user.password.proof().as_bytes().ct_eq(proof).into())
         };
         let by_token = caller.token().and_then(|it| loaded_users.users_file.owner_of(it));
         if let Some((_, user)) = by_token.or_else(|| caller.voucher().and_then(vouched)) {
-            let is_allowed = user.permissions.and(everybody).cover(needed);
-            return if is_allowed { Verdict::Allowed } else { Verdict::Refused };
+            return Ok(user.permissions);
         }
         let in_token = caller.token().map(Credentials::in_token);
         let (name, password) = match in_token.as_ref().unwrap_or(caller) {
-            Credentials::None => return Verdict::Refused,
-            Credentials::Malformed => return self.refuse(address),
+            Credentials::None => return Err(Verdict::Refused),
+            Credentials::Malformed => return Err(self.refuse(address)),
             Credentials::Basic { name, password } => (name, password),
         };
         let user = loaded_users.users_file.find(name);
         let attempt = LoginAttempt { user, password, digest: self.key.digest(password) };
-        if !loaded_users.is_cached(&attempt, Instant::now())
-            && let Err(verdict) = self.verify_uncached(loaded_users, &attempt, address)
-        {
-            return verdict;
+        if !loaded_users.is_cached(&attempt, Instant::now()) {
+            self.verify_uncached(loaded_users, &attempt, address)?;
         }
-        // The password is correct, so a missing permission is not throttled.
-        match user {
-            Some((_, user)) if user.permissions.and(everybody).cover(needed) => Verdict::Allowed,
-            _ => Verdict::Refused,
-        }
+        user.map(|(_, user)| user.permissions).ok_or(Verdict::Refused)
     }
 
     /// Verifies a password that is not cached.

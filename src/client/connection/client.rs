@@ -280,10 +280,7 @@ impl Client {
             let response = self.exchange(&url, user, call)?;
             match redirect::redirected(&url, &response) {
                 None => {
-                    return Ok(ServerResponse {
-                        user: user.map(|(name, _)| name.clone()),
-                        ..response
-                    });
+                    return Ok(response.sent_as(user.map(|it| &*it.0), &self.settings));
                 }
                 Some(Ok(next)) => url = next,
                 Some(Err(why)) => {
@@ -418,7 +415,7 @@ impl Client {
         })?;
         let (head, body) = response.into_parts();
         let (status, headers) = (head.status.as_u16(), head.headers);
-        Ok(ServerResponse { status, headers, body, effect, url: url.clone(), user: None })
+        Ok(ServerResponse { status, headers, body, effect, url: url.clone(), denial: None })
     }
 }
 

@@ -10,8 +10,12 @@ use ureq::http::{self, Uri};
 use super::client::node_name;
 use super::lost;
 use super::request::SideEffect;
+use super::settings::ConnectionSettings;
+use crate::auth::Denial;
 use crate::client::failure::{Failure, Status};
 use crate::client::read_ahead::{AHEAD_BYTES, ReadAhead};
+use crate::client::terminal::print_error;
+use crate::util::advice::advice;
 use crate::util::error_code::{self, ErrorCode};
 use crate::util::streams;
 
@@ -29,11 +33,43 @@ pub(in crate::client) struct ServerResponse {
     pub(super) effect: SideEffect,
     /// The request URL, after redirects.
     pub(super) url: Uri,
-    /// The user name sent with the request.
-    pub(super) user: Option<String>,
+    /// What a status 401 means for the user who has sent the request.
+    pub(super) denial: Option<String>,
 }
 
 impl ServerResponse {
+    /// Notes why `user` was refused. rqlite and older nodes do not say.
+    pub(super) fn sent_as(self, user: Option<&str>, settings: &ConnectionSettings) -> Self {
+        let denial = || match (user, self.header(Denial::HEADER).and_then(Denial::from_header)) {
+            (None, _) => "it wants a user (-u USER, --password-file FILE)".to_owned(),
+            (Some(user), None) => format!(
+                "the user {user} or the password is wrong, or may not do this (-u, --password-file)"
+            ),
+            (Some(user), Some(Denial::Login)) => format!(
+                "the password of {user} is wrong, or there is no such user (-u, --password-file)"
+            ),
+            (Some(user), Some(Denial::Permission { lacks, has })) => {
+                // That command replaces the list.
+                let all = format!("{has},{lacks}");
+                let grant =
+                    advice!("quorlite users perms {} {}", user, all.trim_start_matches(','))
+                        .and([settings.cluster_options.clone(), advice!("-u ADMIN")]);
+                format!(
+                    "the password is right, but {user} lacks the permission {lacks}. A user ADMIN \
+                     with the permission settings grants it: {grant}"
+                )
+            }
+        };
+        Self { denial: (self.status == 401).then(denial), ..self }
+    }
+
+    /// Adds the server's reason for a status 401 to a message in rqlite's words, which has none.
+    pub(in crate::client) fn warn_of_denial(&self) {
+        if let Some(why) = self.denial.as_ref().filter(|_| self.header(Denial::HEADER).is_some()) {
+            print_error(why);
+        }
+    }
+
     pub(in crate::client) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
@@ -89,14 +125,10 @@ impl ServerResponse {
     /// Turns an error response into a failure with the server's message and a hint.
     pub(in crate::client) fn successful(self) -> Result<ServerResponse, Failure> {
         let (code, node) = (self.status, node_name(&self.url));
-        let (path, user) = (self.url.path().to_owned(), self.user.clone());
-        self.successful_with(|line, text| {
-            let hint = match (code, user) {
-                (401, Some(user)) => format!(
-                    "the user {user} or the password is wrong, or may not do this (-u, \
-                     --password-file)"
-                ),
-                (401, None) => "it wants a user (-u USER, --password-file FILE)".to_owned(),
+        let (path, denial) = (self.url.path().to_owned(), self.denial.clone());
+        self.check(|line, text| {
+            let hint = match (code, denial) {
+                (_, Some(why)) => why,
                 (407, _) => {
                     "the proxy wants a user (http_proxy=http://USER:PASSWORD@HOST:PORT)".to_owned()
                 }
@@ -117,6 +149,11 @@ impl ServerResponse {
         self,
         word: impl FnOnce(&str, &str) -> String,
     ) -> Result<ServerResponse, Failure> {
+        self.warn_of_denial();
+        self.check(word)
+    }
+
+    fn check(self, word: impl FnOnce(&str, &str) -> String) -> Result<ServerResponse, Failure> {
         // If the server does not know the outcome, the HTTP status is irrelevant.
         let is_unknown = self.header("x-quorlite-outcome") == Some("unknown");
         let is_done = self.status < 300 || self.status == 304;

@@ -104,6 +104,8 @@ pub(in crate::client) struct ConnectionSettings {
     pub(in crate::client) terminal: Terminal,
     /// The options that another command needs to reach the same cluster.
     pub(in crate::client) given_options: Advice,
+    /// The same without the user and the password, for a command that another user must run.
+    pub(in crate::client) cluster_options: Advice,
 }
 
 impl Scheme {
@@ -277,6 +279,8 @@ impl ConnectionSettings {
             },
             terminal,
             given_options: repeated.to_repeat(),
+            cluster_options: ConnectionArguments { user: None, password_file: None, ..repeated }
+                .to_repeat(),
         })
     }
 

@@ -30,6 +30,7 @@ impl ConnectionSettings {
             timeout: TIMEOUT,
             terminal: Terminal { is_quiet: true },
             given_options: Default::default(),
+            cluster_options: Default::default(),
         }
     }
 }

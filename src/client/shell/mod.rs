@@ -177,6 +177,7 @@ impl<'s> Shell<'s> {
     fn get(&mut self, target: &str) -> Result<ServerResponse, Failure> {
         let answer = self.session.client.get(target)?;
         if answer.status == 401 {
+            answer.warn_of_denial();
             return Err(Failure::new(Status::Unauthorised, "unauthorized"));
         }
         answer.successful_with(explain)

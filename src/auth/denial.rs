@@ -1,0 +1,64 @@
+//! Why a request got the status 401, in a header that older clients ignore.
+//!
+//! Only a caller with the right password learns anything about a user. An unknown name and a wrong
+//! password get the same value.
+
+use super::permission::{Needed, Permissions};
+
+/// The reason for a refusal.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Denial {
+    /// The name or the password is missing or wrong.
+    Login,
+    /// The password is right. Both lists of permissions have commas.
+    Permission { lacks: String, has: String },
+}
+
+impl Denial {
+    /// Holds `login`, or `lacks=backup; has=execute,query`.
+    pub(crate) const HEADER: &str = "X-QUORLITE-DENIED";
+
+    pub(super) fn of(own: Permissions, everybody: Permissions, needed: Needed<'_>) -> Self {
+        let lacks = own.and(everybody).lacking(needed).join(",");
+        Self::Permission { lacks, has: own.names().join(",") }
+    }
+
+    pub(crate) fn to_header(&self) -> String {
+        match self {
+            Self::Login => "login".to_owned(),
+            Self::Permission { lacks, has } => format!("lacks={lacks}; has={has}"),
+        }
+    }
+
+    pub(crate) fn from_header(value: &str) -> Option<Self> {
+        if value == "login" {
+            return Some(Self::Login);
+        }
+        let field = |name: &str| value.split(';').find_map(|it| it.trim().strip_prefix(name));
+        Some(Self::Permission { lacks: field("lacks=")?.into(), has: field("has=")?.into() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::auth::Permission::{Backup, Execute, Query};
+    use crate::auth::{KILL, OWN_WORK, PROMOTE, SETTINGS, SETTINGS_OR_BACKUP};
+
+    #[test]
+    fn the_smallest_permission_is_named() {
+        let [own, everybody] = ["ui", "execute"].map(|name| Permissions::named(name).unwrap());
+        for (needed, lacks) in [
+            (Needed::All(&[Query, Execute, Backup]), "query,backup"),
+            (SETTINGS, "settings"),
+            (SETTINGS_OR_BACKUP, "backup"),
+            (PROMOTE, "promote"),
+            (KILL, "kill"),
+            (OWN_WORK, "query"),
+        ] {
+            let denial = Denial::of(own, everybody, needed);
+            assert_eq!(denial.to_header(), format!("lacks={lacks}; has=ui"));
+            assert_eq!(Denial::from_header(&denial.to_header()), Some(denial));
+        }
+    }
+}
