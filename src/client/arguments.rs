@@ -60,8 +60,7 @@ pub(super) enum Command {
     /// Print the CREATE statements of all tables, indexes, views and triggers
     #[command(after_help = "Example: quorlite schema users")]
     Schema(sql::SchemaCommand),
-    /// Print the names of all tables
-    #[command(after_help = "Example: quorlite tables --level none")]
+    /// Print the names of all tables; its --help shows how to get their sizes
     Tables(sql::TablesCommand),
     /// Insert the rows of a CSV or JSON file into a table
     Import(sql::ImportCommand),
@@ -129,7 +128,7 @@ pub(super) enum Command {
     /// Hash a password for the server's file of users
     #[command(after_help = "Example: quorlite hash-password < password.txt")]
     HashPassword(HashPassword),
-    /// List the scheduled backups, take them now, or add and remove their targets
+    /// Schedule backups to a folder or a bucket, list them, or take them now
     Backups(backups::BackupsCommand),
     /// Prove that the scheduled backups at their targets can be restored
     Verify(backups::VerifyCommand),
@@ -181,6 +180,13 @@ pub(super) fn parse(words: &[OsString]) -> Result<Arguments, clap::Error> {
     let is_sqlite3 = |start: &[OsString]| {
         matches!(parse_plain(start), Ok(Arguments { command: Some(Command::Sqlite3(_)), .. }))
     };
+    // An action has no help of its own, so `help backups add` asks for that of `backups`.
+    if let [program, help, command, _, ..] = &words[..]
+        && help == "help"
+        && definition().find_subcommand(command).is_some()
+    {
+        return parse_plain(&[program.clone(), command.clone(), "--help".into()]);
+    }
     // `clap` would read its option -ascii as our -a scii.
     match (1..words.len()).find(|at| words[at - 1] == "sqlite3" && is_sqlite3(&words[..*at])) {
         Some(at) if ["-h", "-help", "--help"].iter().any(|it| words[at] == *it) => {

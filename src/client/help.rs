@@ -10,38 +10,47 @@ use super::failure::STATUSES;
 use crate::manual;
 
 /// Each heading with its commands. `clap` itself can only print one list.
-const GROUPS: [(&str, &[&str]); 4] = [
+const GROUPS: [(&str, &[&str]); 3] = [
     (
-        "SQL",
-        &["shell", "query", "execute", "script", "sqlite3", "import", "watch", "schema", "tables"],
-    ),
-    (
-        "Backups",
+        "Every day",
         &[
-            "backup", "dump", "backups", "verify", "prune", "keygen", "restore", "boot", "undo",
-            "history", "revert", "diff",
+            "shell", "query", "execute", "tables", "import", "backup", "backups", "restore",
+            "history", "revert", "status", "doctor",
         ],
     ),
     (
-        "Monitoring, maintenance, membership and failover",
+        "More for SQL, scripts and backups",
         &[
-            "doctor", "ps", "kill", "status", "nodes", "ready", "leader", "snapshot", "scrub",
-            "repair", "remove", "promote", "demote", "stepdown", "takeover", "rejoin",
+            "schema", "script", "sqlite3", "watch", "mirror", "lock", "locks", "verify", "diff",
+            "undo", "prune", "keygen",
         ],
     ),
     (
-        "Users, settings and tools",
+        "Users, nodes and tools. The last three only repeat restore, backup and nodes",
         &[
             "users",
             "settings",
-            "lock",
-            "locks",
-            "mirror",
+            "nodes",
+            "ready",
+            "ps",
+            "kill",
+            "snapshot",
+            "scrub",
+            "repair",
+            "remove",
+            "promote",
+            "demote",
+            "stepdown",
+            "takeover",
+            "rejoin",
             "hash-password",
             "bench",
             "completions",
             "man",
             "help",
+            "boot",
+            "dump",
+            "leader",
         ],
     ),
 ];
@@ -57,18 +66,31 @@ pub(super) fn with_overview(program: Command) -> Command {
          {heading}Commands:{heading:#}\n{}\
          {heading}Options{heading:#} (or set the connection in QUORLITE_HOST, QUORLITE_USER and \
          ~/.config/quorlite/config):\n{{options}}\n{}",
-        command_list(&program),
+        command_list(&program, &GROUPS, program.get_styles().get_literal()),
         statuses_and_pages(heading)
     );
     program.help_template(template)
 }
 
-fn command_list(program: &Command) -> String {
-    let literal = program.get_styles().get_literal();
+/// The first group, without colours.
+pub(super) fn daily_commands(program: &Command) -> String {
+    command_list(program, &GROUPS[..1], &Style::new())
+}
+
+/// The lines of a command's help that are indented or named as examples, and call the client.
+pub(super) fn examples(command: &Command) -> Vec<String> {
+    let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+    let text = text.replace("\\\n", "");
+    let lines =
+        text.lines().filter_map(|it| it.strip_prefix("  ").or(it.strip_prefix("Example: ")));
+    lines.filter(|line| line.contains("quorlite")).map(|line| line.trim().to_owned()).collect()
+}
+
+fn command_list(program: &Command, groups: &[(&str, &[&str])], literal: &Style) -> String {
     let mut text = String::new();
-    for (heading, names) in GROUPS {
+    for (heading, names) in groups {
         text += &format!(" {heading}\n");
-        for name in names {
+        for name in *names {
             let about = program.find_subcommand(name).and_then(Command::get_about);
             let about = about.map_or_else(|| HELP_ABOUT.to_owned(), ToString::to_string);
             text += &format!("  {literal}{name:<14}{literal:#} {about}\n");
@@ -112,16 +134,11 @@ mod tests {
         words
     }
 
-    /// The calls of `quorlite` in the lines of a help text that are indented or named as examples.
-    fn examples(command: &Command) -> Vec<Vec<String>> {
-        let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+    /// The calls of `quorlite` in the examples of a command.
+    fn calls(command: &Command) -> Vec<Vec<String>> {
         let mut calls = Vec::new();
-        for line in text.replace("\\\n", "").lines() {
-            if line.starts_with("  ") || line.starts_with("Example: ") {
-                calls.extend(
-                    line.match_indices("quorlite ").map(|(at, _)| shell_words(&line[at..])),
-                );
-            }
+        for line in examples(command) {
+            calls.extend(line.match_indices("quorlite ").map(|(at, _)| shell_words(&line[at..])));
         }
         calls
     }
@@ -150,9 +167,11 @@ mod tests {
     fn every_command_has_an_example_and_all_examples_parse() {
         for command in definition().get_subcommands() {
             let mut has_example = false;
-            for words in examples(command) {
+            for words in calls(command) {
                 let parsed = definition().try_get_matches_from(&words);
                 let parsed = parsed.unwrap_or_else(|error| panic!("{words:?}: {error}"));
+                let given: Vec<_> = words.iter().map(Into::into).collect();
+                assert_eq!(crate::client::guess::after_parsed(&given), None, "{words:?} is right");
                 has_example |= parsed.subcommand_name() == Some(command.get_name());
             }
             assert!(has_example, "the help of {} has no example", command.get_name());

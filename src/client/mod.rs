@@ -9,6 +9,7 @@
 //! | module           | purpose                                               |
 //! |------------------|-------------------------------------------------------|
 //! | `arguments`      | the command line                                      |
+//! | `guess`          | the command that a wrong command line probably means  |
 //! | `session`        | the context of a command                              |
 //! | `values`         | parsers for shared option values                      |
 //! | `manual`         | the `man` page and `help` topics                      |
@@ -73,6 +74,7 @@ mod decrypt;
 mod diff;
 mod failure;
 mod forget;
+pub(crate) mod guess;
 mod help;
 mod history;
 mod input;
@@ -145,7 +147,21 @@ pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(arguments) => arguments,
         Err(error) => return status(explain(&given, error)),
     };
+    let is_backup = matches!(arguments.command, Some(Command::Backup(_)));
+    let is_shell = arguments.command.is_none();
     let mut performed = perform(arguments);
+    match &mut performed {
+        Err(failure) => add_hint(&given, failure, is_shell),
+        // A released line keeps its meaning: `backup list` writes a file.
+        Ok(()) if is_backup => {
+            if let Some(hint) = guess::after_parsed(&given) {
+                terminal::print_error(format_args!(
+                    "that word was taken for a file's name\n{hint}"
+                ));
+            }
+        }
+        Ok(()) => {}
+    }
     if let Err(failure) = &mut performed
         && cancel::is_pressed()
     {
@@ -158,17 +174,40 @@ pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {
     status
 }
 
+/// Follows a failure with the right command, if the line was parsed in another sense than meant.
+fn add_hint(given: &[OsString], failure: &mut Failure, is_shell: bool) {
+    use failure::Status::{BadFile, LocalFile, Refused, Usage};
+    if matches!(failure.status, Usage | Refused | BadFile | LocalFile)
+        && !failure.text.is_empty()
+        && let Some(hint) = guess::after_parsed(given)
+    {
+        failure.text += &format!("\n{hint}");
+        // Without a command, an option such as `-c SQL` was misread.
+        failure.status = if is_shell { Usage } else { failure.status };
+    }
+}
+
 /// Prints the help or the page that was asked for, or fails for a wrong command line.
 fn explain(given: &[OsString], error: clap::Error) -> Result<(), Failure> {
     let topic = manual::topic(given, &error);
     match topic.and_then(pages::text) {
         Some(text) => io::stdout().write_all(text.as_bytes())?,
-        None if !error.use_stderr() => error.print()?,
+        None if !error.use_stderr() => match guess::after_short_help(given) {
+            Some(hint) => return Err(Failure::usage(format!("-h asks for the help\n{hint}"))),
+            None => error.print()?,
+        },
         None => {
             let text = connection::without_users(error).to_string();
-            let text = text.strip_prefix("error: ").unwrap_or(&text).trim_end();
-            let pages = topic.map(|_| format!("\n\nPages of the manual:\n{}", pages::topics()));
-            return Err(Failure::usage(text.to_owned() + pages.unwrap_or_default().trim_end()));
+            let text = text.strip_prefix("error: ").unwrap_or(&text);
+            let mut parts = text.split("\n\n").map(str::trim_end);
+            let what = parts.next().unwrap_or_default();
+            let more = guess::after_refused(given).unwrap_or_else(|| {
+                let tips = parts.filter(|it| it.starts_with("  tip")).map(|it| format!("{it}\n"));
+                let pages = || format!("Pages of the manual:\n{}", pages::topics().trim_end());
+                let rest = if topic.is_some() { pages() } else { guess::examples(given) };
+                format!("{}\n{rest}", tips.collect::<String>())
+            });
+            return Err(Failure::usage(format!("{what}\n{more}")));
         }
     }
     Ok(io::stdout().flush()?)

@@ -11,9 +11,7 @@ use std::fmt::Display;
 use super::flags::{self, Flag, FlagKind};
 use crate::duration::Span;
 use crate::size;
-
-/// Wrong letters up to which a flag is suggested. Two swapped letters count as two.
-const TYPOS_MAX: usize = 2;
+use crate::util::guess;
 
 /// A command-line error.
 #[derive(Debug)]
@@ -104,27 +102,7 @@ fn find(name: &str) -> Result<&'static Flag, Failure> {
 
 /// The flag that `name` most likely misspells, shortens or lengthens.
 fn nearest(name: &str) -> Option<&'static str> {
-    let name = name.to_ascii_lowercase().replace('_', "-");
-    let is_near = |(typos, flag): &(usize, &str)| {
-        let is_part = flag.starts_with(&name) || name.starts_with(flag);
-        *typos <= TYPOS_MAX.min(name.len() / 2) || (is_part && name.len() > TYPOS_MAX)
-    };
-    let all = flags::all().map(|flag| (distance(&name, flag.0), flag.0));
-    all.filter(is_near).min().map(|(_, flag)| flag)
-}
-
-/// How many bytes must be added, removed or replaced to turn one text into the other.
-fn distance(one: &str, other: &str) -> usize {
-    let mut above: Vec<usize> = (0..=other.len()).collect();
-    for letter in one.bytes() {
-        let mut row = vec![above[0] + 1];
-        for (at, wanted) in other.bytes().enumerate() {
-            let replaced = above[at] + usize::from(letter != wanted);
-            row.push(replaced.min(above[at + 1] + 1).min(row[at] + 1));
-        }
-        above = row;
-    }
-    above[other.len()]
+    guess::nearest(name, flags::all().map(|flag| flag.0))
 }
 
 fn next_text(given: &mut impl Iterator<Item = OsString>, name: &str) -> Result<String, Failure> {

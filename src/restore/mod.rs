@@ -115,7 +115,7 @@ pub(crate) use inventory::{
 };
 pub(crate) use listing::BackupListing;
 pub(crate) use location::{TARGETS_MAX, TargetLocation, parse_targets};
-pub(crate) use moment::{MOMENT_HEADER, OLDEST_HEADER, TimeError};
+pub(crate) use moment::{MOMENT_HEADER, OLDEST_HEADER, TimeError, is_day, time_of_day};
 pub use moment::{Moment, Point, local_time, parse_time};
 pub(crate) use planner::source::{SourceChoice, SourceFacts, choose_source};
 pub use reader::Archive;

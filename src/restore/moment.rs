@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use jiff::civil::{DateTime, Time};
+use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Span, Timestamp};
 use serde_json::{Value, json};
@@ -12,6 +12,9 @@ use crate::os;
 
 /// Digits of a Unix time since 2001. A shorter number may be meant as an entry or a date.
 const UNIX_DIGITS: usize = 10;
+
+const WEEKDAYS: [&str; 7] =
+    ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 
 /// Names the state in a response. Without it, a node may have ignored the moment of the request.
 pub(crate) const MOMENT_HEADER: &str = "X-QUORLITE-MOMENT";
@@ -43,9 +46,13 @@ pub struct Point {
 pub(crate) enum TimeError {
     #[error(
         "\"{0}\" is no time: write it like '2026-12-18 10:42', '2026-12-18T10:42:00Z', \
-         '10:42 Europe/Paris', '@1797586920' or '1 hour ago'"
+         '10:42 Europe/Paris', 'yesterday 10:42', '@1797586920' or '1 hour ago'"
     )]
     NoTime(String),
+    #[error("\"{0}\" is a whole day: write '{1} 00:00' for its start, or another time of that day")]
+    WholeDay(String, Date),
+    #[error("\"{0}\" may mean two days: write '{1} {3}' or '{2} {3}'")]
+    TwoDays(String, Date, Date, Time),
     #[error("the time zone {0} is not known: give an offset, as in {1}+01:00")]
     UnknownZone(String, DateTime),
     #[error("the clocks were changed at \"{0}\": add the offset, as in {1}+01:00")]
@@ -134,7 +141,7 @@ fn parse_time_at(
     } else if text == "now" {
         now
     } else if !text.contains(':')
-        && let Ok(span) = text.parse::<Span>()
+        && let Some(span) = read_span(text)
     {
         here.checked_sub(span.abs()).map_err(|_| wrong())?.timestamp()
     } else {
@@ -143,12 +150,12 @@ fn parse_time_at(
         // A bare number may be meant as an entry, and the parsers would drop an offset or a zone.
         let civil = if clock.contains(['+', '[']) {
             None
+        } else if let Some(named) = on_named_day(clock, today) {
+            Some(named?)
         } else if clock.contains('-') {
             clock.parse::<DateTime>().ok()
-        } else if clock.contains(':') {
-            clock.parse::<Time>().ok().map(|time| today.to_datetime(time))
         } else {
-            None
+            time_of_day(clock).map(|time| today.to_datetime(time))
         };
         let civil = civil.ok_or_else(wrong)?;
         let zone = zone.ok_or_else(|| {
@@ -163,6 +170,70 @@ fn parse_time_at(
         return Err(TimeError::Future { text: text.to_owned(), now });
     }
     Ok(time)
+}
+
+/// Parses `2h`, `2 hours ago` or `an hour ago`.
+fn read_span(text: &str) -> Option<Span> {
+    let one = ["a ", "an ", "one "].iter().find_map(|word| text.strip_prefix(word));
+    one.map_or_else(|| text.parse(), |rest| format!("1 {rest}").parse()).ok()
+}
+
+/// Whether the text names a day by a word, and no time.
+pub(crate) fn is_day(text: &str) -> bool {
+    matches!(named_days(&text.to_ascii_lowercase(), Date::ZERO), Some((_, "")))
+}
+
+/// Parses a text that begins with the name of a day. It never picks one of two meanings.
+fn on_named_day(text: &str, today: Date) -> Option<Result<DateTime, TimeError>> {
+    let lower = text.to_ascii_lowercase();
+    let ([day, other], clock) = named_days(&lower, today)?;
+    let time = time_of_day(clock.strip_prefix("at ").unwrap_or(clock));
+    Some(match time {
+        _ if day != other => {
+            Err(TimeError::TwoDays(text.to_owned(), day, other, time.unwrap_or_default()))
+        }
+        Some(time) => Ok(day.to_datetime(time)),
+        None => Err(TimeError::WholeDay(text.to_owned(), day)),
+    })
+}
+
+/// The two days that the first words may mean, which are equal if there is no doubt, and the rest.
+fn named_days(text: &str, today: Date) -> Option<([Date; 2], &str)> {
+    let (is_last, text) = text.strip_prefix("last ").map_or((false, text), |rest| (true, rest));
+    let (name, rest) = text.split_once(' ').unwrap_or((text, ""));
+    let days_back = match name {
+        "today" if !is_last => [0, 0],
+        "yesterday" if !is_last => [1, 1],
+        "night" if is_last => [1, 0],
+        _ => {
+            let named = (0..).zip(WEEKDAYS).find(|(_, day)| *day == name || day[..3] == *name)?.0;
+            let since_monday = today.weekday().to_monday_zero_offset();
+            let back = (since_monday - named).rem_euclid(7);
+            // On a Friday, "last Monday" may be in this week or in the one before.
+            match back {
+                0 if is_last => [7, 7],
+                _ if back == 0 || (is_last && back <= since_monday) => [back, back + 7],
+                _ => [back, back],
+            }
+        }
+    };
+    Some((days_back.map(|days| today.saturating_sub(Span::new().days(days))), rest.trim()))
+}
+
+/// Parses `10:42`, `9:05:30`, `3pm` or `noon`. A bare number may be meant as an entry.
+pub(crate) fn time_of_day(text: &str) -> Option<Time> {
+    let text = text.to_ascii_lowercase().replace(' ', "").replace("noon", "12pm");
+    if text.contains(['+', '-', '[']) {
+        return None;
+    }
+    let half = [("am", 0), ("pm", 12)].iter().find_map(|it| Some((text.strip_suffix(it.0)?, it.1)));
+    let Some((clock, added)) = half else {
+        let (hour, rest) = text.split_once(':')?;
+        return format!("{hour:0>2}:{rest}").parse().ok();
+    };
+    let (hour, rest) = clock.split_once(':').unwrap_or((clock, "00"));
+    let hour = hour.parse::<u8>().ok().filter(|hour| (1..=12).contains(hour))?;
+    format!("{:02}:{rest}", hour % 12 + added).parse().ok()
 }
 
 /// Splits off the name of a zone. Abbreviations are none: `IST` means three zones, and people write
@@ -193,6 +264,32 @@ mod tests {
         parse_time_at(text, "2026-12-18T10:42:00Z".parse().unwrap(), local)
             .map(|it| it.to_string())
             .map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_named_day_needs_a_time_and_one_meaning() {
+        // It is a Friday.
+        for (text, expected) in [
+            ("yesterday 9:05", Ok("2026-12-17T09:05:00Z")),
+            ("Yesterday at 3 pm", Ok("2026-12-17T15:00:00Z")),
+            ("today 12:30am", Ok("2026-12-18T00:30:00Z")),
+            ("mon noon", Ok("2026-12-14T12:00:00Z")),
+            ("last friday 10:00", Ok("2026-12-11T10:00:00Z")),
+            ("last sunday 10:00 Europe/Paris", Ok("2026-12-13T09:00:00Z")),
+            ("an hour ago", Ok("2026-12-18T09:42:00Z")),
+            ("2 days ago", Ok("2026-12-16T10:42:00Z")),
+            ("yesterday", Err("write '2026-12-17 00:00' for its start")),
+            ("friday 9:00", Err("'2026-12-18 09:00:00' or '2026-12-11 09:00:00'")),
+            ("last monday", Err("'2026-12-14 00:00:00' or '2026-12-07 00:00:00'")),
+            ("today 11:00", Err("in the future")),
+            ("13pm", Err("is no time")),
+        ] {
+            match (parse(text, Some(TimeZone::UTC)), expected) {
+                (Ok(time), Ok(expected)) => assert_eq!(time, expected, "{text}"),
+                (Err(why), Err(part)) => assert!(why.contains(part), "{text}: {why}"),
+                (other, _) => panic!("{text}: {other:?}"),
+            }
+        }
     }
 
     #[test]

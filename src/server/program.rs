@@ -7,8 +7,9 @@ use std::process::ExitCode;
 
 use super::setup::SetupFolder;
 use super::{adopt, restart, serve_and_restart, setup};
-use crate::config::{Parsed, logging, remembered};
-use crate::{db, inspect, node, os};
+use crate::config::{self, Parsed, logging, remembered};
+use crate::util::guess;
+use crate::{client, db, inspect, node, os};
 
 /// Exit code when a part of a log could not be rescued.
 const INCOMPLETE: u8 = 3;
@@ -21,7 +22,9 @@ pub fn run_program() -> ExitCode {
     // A lone "adopt", "init", "join" or "rekey" is a data directory of that name.
     match arguments.split_first().filter(|(_, rest)| !rest.is_empty()) {
         Some((word, rest)) if word == "adopt" => end(adopt(rest)),
-        Some((word, rest)) if word == "init" || word == "join" => end(setup::set_up(word, rest)),
+        Some((word, rest)) if word == "init" || word == "join" => {
+            end(with_hint(setup::set_up(word, rest)))
+        }
         Some((word, rest)) if word == "rekey" => end(setup::rekey(rest)),
         _ => run_parsed(setup_to_start(&arguments).as_ref()),
     }
@@ -38,13 +41,18 @@ fn run_parsed(setup: Option<&SetupFolder>) -> ExitCode {
     let loss = || setup.and_then(SetupFolder::loss);
     let (parsed, flags) = match restart::command_line() {
         Ok(read) => read,
-        Err(failure) => return loss().map_or_else(|| end((failure.code, failure.text)), fail),
+        Err(failure) => {
+            return loss().map_or_else(|| end(with_hint((failure.code, failure.text))), fail);
+        }
     };
     match parsed {
         Parsed::Start(config) => {
             os::keep_little_free_memory();
             logging::start(config.raft_log_level, os::wall_clock);
             warnings.iter().for_each(|warning| log::warn!("{warning}"));
+            if !os::fs::is_present(&config.folder) {
+                warn_of_command();
+            }
             let served = serve_and_restart(&config, &flags).inspect_err(|why| log::error!("{why}"));
             if served.is_err()
                 && let Some(why) = loss()
@@ -71,6 +79,39 @@ fn run_parsed(setup: Option<&SetupFolder>) -> ExitCode {
             Ok(()) | Err(_) => ExitCode::SUCCESS,
         },
         Parsed::Version => end((0, version())),
+    }
+}
+
+fn given_words() -> Vec<String> {
+    std::env::args_os().skip(1).map_while(|word| word.into_string().ok()).collect()
+}
+
+/// Follows the first line of a failure with the command line that was probably meant.
+fn with_hint((code, text): (u8, String)) -> (u8, String) {
+    let words = given_words();
+    if code == 0 || words.len() + 1 < std::env::args_os().len() {
+        return (code, text);
+    }
+    let hint = guess::text(&config::guess::hints(&words, false))
+        .or_else(|| guess::text(&client::guess::for_server(&words)).filter(|_| words.len() > 1));
+    let first = text.lines().next().unwrap_or_default();
+    (code, hint.map_or_else(|| text.clone(), |hint| format!("{first}\n{hint}\n")))
+}
+
+/// A lone word is a data directory, even if it reads as a command.
+fn warn_of_command() {
+    let words = given_words();
+    let [word] = words.as_slice() else { return };
+    let mut hints = config::guess::hints(&words, false);
+    if hints.is_empty() && client::guess::is_command(word) {
+        hints = client::guess::for_server(&words);
+    }
+    if let Some(hint) = hints.first() {
+        log::warn!(
+            "{word} is taken for the name of a new data directory. If you meant a command, stop \
+             this node and run: {}",
+            hint.command
+        );
     }
 }
 

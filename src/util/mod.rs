@@ -4,6 +4,7 @@ pub(crate) mod advice;
 pub(crate) mod clock_record;
 pub(crate) mod clock_steps;
 pub(crate) mod error_code;
+pub(crate) mod guess;
 pub(crate) mod hex;
 pub(crate) mod injected_bug;
 pub(crate) mod packed;

@@ -9,6 +9,8 @@ mod doctor;
 mod fake;
 mod findings;
 #[cfg(test)]
+mod guesses;
+#[cfg(test)]
 pub(crate) mod guides;
 #[cfg(test)]
 mod habits;

@@ -99,6 +99,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
             "cdc",
             "command",
             "compare",
+            "config",
             "db",
             "duration",
             "encrypt",

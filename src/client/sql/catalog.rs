@@ -19,6 +19,13 @@ const SCHEMA: &str = "SELECT sql, lower(name), lower(tbl_name) FROM sqlite_schem
 const TABLES: &str = "SELECT name FROM sqlite_schema WHERE type = 'table' \
     AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY name";
 
+const TABLES_HELP: &str = "\
+Example: quorlite tables --level none
+
+The size of each table with its indexes, the largest first:
+  quorlite query 'SELECT tbl_name, sum(pgsize) AS bytes FROM dbstat \
+JOIN sqlite_schema USING (name) GROUP BY 1 ORDER BY 2 DESC'";
+
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct SchemaCommand {
     /// Only these tables, indexes, views and triggers, and what belongs to these tables
@@ -29,6 +36,7 @@ pub(in crate::client) struct SchemaCommand {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(after_help = TABLES_HELP)]
 pub(in crate::client) struct TablesCommand {
     #[command(flatten)]
     levels: ReadLevelOptions,

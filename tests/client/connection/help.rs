@@ -70,7 +70,8 @@ fn commands_are_grouped_and_all_have_a_manual_and_completions() {
     let help = run(home.path(), &["--help"], &[]).expect();
     let (_, rest) = help.split_once("\nCommands:\n").unwrap();
     let (list, _) = rest.split_once("\nOptions").unwrap();
-    assert!(list.starts_with(" SQL\n") && list.contains("\n Backups\n  backup "), "{list}");
+    assert!(list.starts_with(" Every day\n  shell "), "{list}");
+    assert!(list.lines().nth(13).unwrap().starts_with(" More "), "a dozen come first: {list}");
     let listed: Vec<&str> =
         list.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();
     assert!(COMMANDS.iter().all(|command| listed.contains(command)), "{list}");
@@ -91,6 +92,7 @@ fn help_is_a_command_too() {
     };
     same(&["help"], &["--help"]);
     same(&["help", "backup"], &["backup", "--help"]);
+    same(&["help", "backups", "add"], &["backups", "--help"]);
 }
 
 #[test]

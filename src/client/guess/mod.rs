@@ -1,0 +1,202 @@
+//! The command line of the client that a wrong one probably means.
+//!
+//! A hint is printed and never run, so it adds no name that must keep working. It keeps the user's
+//! arguments and connection options, but no password.
+//!
+//! | file  | purpose                                |
+//! |-------|----------------------------------------|
+//! | rules | the table of wrong guesses             |
+//! | kinds | recognises SQL, files, hosts and times |
+
+mod kinds;
+mod rules;
+#[cfg(test)]
+mod tests;
+
+use std::ffi::OsString;
+
+use clap::Command;
+use clap::error::ErrorKind;
+
+use super::connection::without_user;
+use super::{arguments, help};
+use crate::util::advice::advice;
+use crate::util::guess::{self, BREAK, CommandLine, Hint, Program};
+use crate::{config, manual};
+
+/// First words that are meant for the server.
+const OF_SERVER: [&str; 12] = [
+    "start",
+    "serve",
+    "server",
+    "up",
+    "daemon",
+    "init",
+    "bootstrap",
+    "setup",
+    "join",
+    "rekey",
+    "rescue",
+    "adopt",
+];
+
+struct Client(Command);
+
+impl Program for Client {
+    fn rules(&self) -> &'static str {
+        rules::RULES
+    }
+
+    fn commands(&self) -> Vec<String> {
+        self.0.get_subcommands().map(|command| command.get_name().to_owned()).collect()
+    }
+
+    fn options(&self, command: &str) -> Vec<(String, bool)> {
+        let own = self.0.find_subcommand(command).into_iter().flat_map(Command::get_arguments);
+        let shared = self.0.get_arguments().filter(|it| it.is_global_set() || command.is_empty());
+        let mut options = vec![("--help".to_owned(), false)];
+        for option in own.chain(shared) {
+            let takes_value = option.get_action().takes_values() && !option.is_require_equals_set();
+            let long = option.get_long().map(|name| format!("--{name}"));
+            let short = option.get_short().map(|letter| format!("-{letter}"));
+            options.extend(long.into_iter().chain(short).map(|name| (name, takes_value)));
+        }
+        options
+    }
+
+    fn read(&self, kind: &str, word: &str) -> Option<String> {
+        let is_command = word == "help" || self.0.find_subcommand(word).is_some();
+        let fits = match kind {
+            "command" => is_command,
+            "page" => is_command || is_page(word),
+            "unknown" => !is_command && !is_page(word),
+            "misspelt" if is_command => false,
+            // As in list-backups or user:add.
+            "misspelt"
+                if word.contains(['-', ':', '_']) && !word.contains(['/', '.', '@', ' ']) =>
+            {
+                return Some(word.replacen(['-', ':', '_'], BREAK, 1));
+            }
+            "misspelt" => {
+                let names = self.0.get_subcommands().map(Command::get_name);
+                return guess::nearest(word, names).map(str::to_owned);
+            }
+            _ => return kinds::read(kind, word),
+        };
+        fits.then(|| word.to_owned())
+    }
+}
+
+fn is_page(word: &str) -> bool {
+    manual::text(word).is_some()
+}
+
+pub(crate) fn is_command(word: &str) -> bool {
+    arguments::definition().find_subcommand(word).is_some()
+}
+
+/// The commands of the client that these arguments of the server may mean.
+pub(crate) fn for_server(given: &[String]) -> Vec<Hint> {
+    let lines = rewrite(given).into_iter().filter(|line| !line.words.is_empty());
+    lines.filter_map(hint).collect()
+}
+
+/// The commands to try after a line that was parsed. `given` starts with the program's name.
+pub(super) fn after_parsed(given: &[OsString]) -> Option<String> {
+    let lines = rewrite(&words(given)?).into_iter().filter(|line| line.is_rewritten);
+    guess::text(&lines.filter_map(hint).collect::<Vec<_>>())
+}
+
+/// The commands to try after a line that was refused.
+pub(super) fn after_refused(given: &[OsString]) -> Option<String> {
+    guess::text(&hints(&words(given)?))
+}
+
+/// The commands to try if `-h` was meant as in `-h HOST` or `-header`, and not as a call for help.
+pub(super) fn after_short_help(given: &[OsString]) -> Option<String> {
+    let words = words(given)?;
+    let is_host = |word: &str| kinds::read("host", word).is_some();
+    let is_misread = words.iter().enumerate().any(|(at, word)| match (&**word, &words[at + 1..]) {
+        ("-h", [last]) => is_host(last),
+        ("-h", [next, _, ..]) => !next.starts_with('-') && !is_command(next),
+        (word, _) => word == "-header",
+    });
+    is_misread.then(|| guess::text(&hints(&words)))?
+}
+
+/// The examples of the command that was probably meant, or else the commands of daily life.
+pub(super) fn examples(given: &[OsString]) -> String {
+    let lines = words(given).map(|words| rewrite(&words)).unwrap_or_default();
+    let program = arguments::definition();
+    let Some(command) = lines.iter().find_map(|line| program.find_subcommand(line.command()))
+    else {
+        return format!("{}All commands: quorlite --help", help::daily_commands(&program));
+    };
+    let examples = help::examples(command).into_iter().map(|line| format!("  {line}\n"));
+    let more = advice!("quorlite").and([advice!("{} --help", command.get_name())]);
+    format!("Examples:\n{}All options: {more}", examples.collect::<String>())
+}
+
+/// The words after the program's name. The command line of `sqlite3` has rules of its own.
+fn words(given: &[OsString]) -> Option<Vec<String>> {
+    let words: Option<Vec<&str>> = given.iter().map(|word| word.to_str()).collect();
+    let words = words
+        .filter(|words| !words.iter().any(|word| word.rsplit('/').next() == Some("sqlite3")))?;
+    Some(words.into_iter().skip(1).map(str::to_owned).collect())
+}
+
+fn rewrite(given: &[String]) -> Vec<CommandLine> {
+    guess::rewrite(&Client(arguments::definition()), given)
+}
+
+fn hints(given: &[String]) -> Vec<Hint> {
+    if given.first().is_some_and(|first| OF_SERVER.contains(&first.as_str())) {
+        return config::guess::hints(given, true);
+    }
+    rewrite(given).into_iter().filter_map(hint).collect()
+}
+
+/// Writes a line without its passwords, if the client accepts it.
+fn hint(mut line: CommandLine) -> Option<Hint> {
+    let into = line.options.iter().position(|option| option.name == "--into");
+    let file = into.and_then(|at| line.options.remove(at).value);
+    for option in line.options.iter_mut().filter(|it| ["-u", "--user"].contains(&&*it.name)) {
+        if let Some((name, _)) = option.value.as_deref().and_then(|it| it.split_once(':')) {
+            option.value = Some(format!("{name}:PASSWORD"));
+        }
+    }
+    // No option may follow `help` or `--`.
+    let end = line.words.iter().position(|word| word == "--").unwrap_or(line.words.len());
+    let (before, after) = line.words.split_at(end);
+    let options = if line.command() == "help" { Vec::new() } else { line.option_words() };
+    let words: Vec<String> =
+        [before, &options, after].concat().iter().map(|it| hide_login(it)).collect();
+    if !is_accepted(&words) {
+        return None;
+    }
+    let mut hint = line.hint("quorlite", &words);
+    hint.command = hint.command.and(file.map(|file| advice!("> {}", file)));
+    Some(hint)
+}
+
+/// Takes `NAME:PASSWORD@` out of an address. SQL and addresses of mail stay as they are.
+fn hide_login(word: &str) -> String {
+    let (scheme, rest) = word.split_at(word.find("://").map_or(0, |at| at + "://".len()));
+    let has_login =
+        rest.rsplit_once('@').is_some_and(|it| it.0.contains(':')) && !word.contains(' ');
+    if has_login { format!("{scheme}{}", without_user(rest)) } else { word.to_owned() }
+}
+
+fn is_accepted(words: &[String]) -> bool {
+    if matches!(words, [help, page] if help == "help" && is_page(page)) {
+        return true;
+    }
+    let line: Vec<OsString> =
+        ["quorlite"].into_iter().chain(words.iter().map(String::as_str)).map(Into::into).collect();
+    match arguments::parse(&line).map_err(|error| error.kind()) {
+        Ok(_) | Err(ErrorKind::DisplayVersion) => true,
+        // `-h` may have been meant as the host.
+        Err(ErrorKind::DisplayHelp) => words.iter().any(|word| word == "--help" || word == "help"),
+        Err(_) => false,
+    }
+}

@@ -1,0 +1,115 @@
+//! Wrong lines with their hints, and checks of the whole table.
+
+use super::*;
+
+/// Splits at the blanks outside of single quotes.
+fn split(line: &str) -> Vec<String> {
+    let outside = |part: &str| part.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
+    let parts = line.split('\'').enumerate();
+    parts.flat_map(|(at, it)| if at % 2 == 0 { outside(it) } else { vec![it.to_owned()] }).collect()
+}
+
+fn meant(words: &[String]) -> Vec<String> {
+    hints(words).iter().map(|hint| hint.command.to_string()).collect()
+}
+
+#[test]
+fn wrong_lines_get_the_right_one() {
+    for (line, right) in [
+        ("-H db1 'select 1'", "query 'select 1' -H db1"),
+        ("-h localhost -U ann -c 'DELETE FROM t'", "execute 'DELETE FROM t' -H localhost -u ann"),
+        ("-csv app.db 'select 1'", "query 'select 1' -f csv"),
+        ("sql 'select 1; drop table t'", "execute 'select 1; drop table t'"),
+        ("'.schema users'", "schema users"),
+        ("'SHOW TABLES;'", "tables"),
+        ("export t -o t.csv", "query 'SELECT * FROM t' -f csv > t.csv"),
+        ("load my-rows.csv", "import my-rows.csv my_rows --create"),
+        ("verify a.db.gz", "restore a.db.gz --dry-run --offline"),
+        ("restore a.db --force", "restore a.db --yes"),
+        ("restore --time '2 hours ago'", "restore --at '2 hours ago'"),
+        ("restore --at yesterday", "restore --at 'yesterday 00:00'"),
+        ("backup --cron '0 2 * * *' /nas", "backups add 'file:///nas?schedule=0 2 * * *'"),
+        ("backups add s3://b/a?keep=7d --every 6h", "backups add 's3://b/a?keep=7d&interval=6h'"),
+        ("list-backups --output json", "backups --json"),
+        ("member list", "nodes --all"),
+        ("user create ann --role readonly", "users add ann --perms query"),
+        ("config set past-keep=1d", "settings set past-keep 1d"),
+        ("histroy", "history"),
+        ("history --tabel t", "history --table t"),
+        (".backup a.db", "backup a.db"),
+        ("help user", "users --help"),
+    ] {
+        assert_eq!(meant(&split(line)).first(), Some(&format!("quorlite {right}")), "{line}");
+    }
+    assert_eq!(meant(&split("serve --port 1 d")), ["quorlited -http-addr localhost:1 d"]);
+}
+
+#[test]
+fn no_hint_holds_a_password() {
+    for line in [
+        "-u ann:sesame health",
+        "-uann:sesame health",
+        "--user=ann:sesame health",
+        "status -u ann --password sesame",
+        "status --password=sesame",
+        "--url http://ann:sesame@db1 status",
+        "adduser ann sesame",
+        "user add ann --password sesame",
+        "passwd ann sesame",
+        "join quorlite1.sesame d",
+    ] {
+        let hints = meant(&split(line));
+        assert!(!hints.is_empty() && !hints.concat().contains("sesame"), "{line}: {hints:?}");
+    }
+}
+
+/// Only an accepted line becomes a hint, so this also parses the command of each rule.
+#[test]
+fn every_rule_leads_to_a_hint() {
+    let sample = |kind: &str| match kind {
+        "sql" | "read" => "SELECT 1",
+        "db" | "file" => "a.db",
+        "script" => "a.sql",
+        "rows" => "a.csv",
+        "config" => "a.json",
+        "url" | "target" => "s3://bucket/app",
+        "folder" | "location" => "/no/folder",
+        "existing" => "/",
+        "host" => "localhost",
+        "format" => "json",
+        "day" => "yesterday",
+        "time" | "when" => "1h",
+        "perms" => "query",
+        "role" => "admin",
+        "pair" => "a=1",
+        "words" => ".tables",
+        "command" | "page" => "tables",
+        "unknown" | "misspelt" => "tabels",
+        "number" | "any" | "other" | "rest" => "7",
+        _ => "t",
+    };
+    // A rule may stand for a part of a line.
+    let surroundings = [
+        ("", ""),
+        ("", "t"),
+        ("", "t query"),
+        ("", "a.db"),
+        ("", "a.csv t"),
+        ("", "--help"),
+        ("status", ""),
+        ("query", ""),
+        ("execute", ""),
+        ("undo", ""),
+        ("query", "--help"),
+    ];
+    let client = Client(arguments::definition());
+    let mut lost = guess::samples(rules::RULES, &sample);
+    lost.retain(|words| {
+        !surroundings.iter().any(|(before, after)| {
+            let lines =
+                guess::rewrite(&client, &[split(before), words.clone(), split(after)].concat());
+            !lines.is_empty() && lines.into_iter().all(|it| it.is_rewritten && hint(it).is_some())
+        })
+    });
+    assert!(lost.is_empty(), "{lost:?}");
+}

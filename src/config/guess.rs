@@ -1,0 +1,225 @@
+//! The command line of the server that a wrong one probably means. `util::guess` explains the rules.
+
+use std::ffi::OsString;
+
+use super::arguments::ServerArguments;
+use super::flags::{self, FlagKind};
+use crate::os;
+use crate::util::advice::absolute;
+use crate::util::guess::{self, CommandLine, Hint, Program};
+
+const RULES: &str = r#"
+start|serve|server|run|up|daemon|standalone =>
+version .                           => -version
+-v|-V                               => -version
+init|bootstrap|setup|create .       => init DIR
+bootstrap|setup|create              => init
+join {address}                      => -join={address} # The command join takes a token of init; addresses go with -join.
+join {directory} .                  => join TOKEN {directory}
+join .                              => join TOKEN DIR
+rekey .                             => rekey -keep=ID,ID DIR
+log|forget|adopt .                  => {1} DIR
+rescue .                            => rescue DIR FILE
+-token|-join-token={any} .          => join TOKEN DIR
+-token|-join-token={any} {other}    => join TOKEN {other}
+
+-d|-D|-data|-dir|-data-dir|-datadir|-data-path|-directory|-path|-db|-db-path|-dbpath|-database|-store={any} => {any}
+-id|-name|-node|-node-name|-server-id={any} => -node-id={any}
+
+-p|-port|-http-port|-api-port={number} -H|-host|-bind|-listen|-address|-addr|-ip={any} => -http-addr={any}:{number}
+-p|-port|-http-port|-api-port={number}      => -http-addr=localhost:{number}
+-l|-H|-host|-bind|-bind-addr|-bind-address|-listen|-listen-addr|-listen-client-urls|-http|-http-listen-addr|-address|-addr|-ip={any} => -http-addr={any:http}
+-raft-port|-peer-port|-cluster-port={number} => -raft-addr=localhost:{number}
+-raft|-raft-bind|-raft-listen|-peer-addr|-cluster-addr|-listen-peer-urls={any} => -raft-addr={any:raft}
+-advertise|-advertise-addr|-advertise-client-urls={any} => -http-adv-addr={any:http}
+-raft-advertise|-initial-advertise-peer-urls={any} => -raft-adv-addr={any:raft}
+-peer|-peers|-seed|-seeds|-cluster|-leader|-primary|-replicaof|-retry-join={any} => -join={any:raft}
+-replica|-read-replica|-read-only|-readonly|-non-voter|-nonvoter|-learner => -raft-non-voter
+-expect|-nodes|-cluster-size={number}       => -bootstrap-expect={number}
+-secret|-secret-file={any}                  => -cluster-secret=FILE # The secret goes in a file.
+
+-cert|-cert-file|-certificate|-tls-cert|-tls-cert-file|-tls-certificate|-ssl-cert|-https-cert={any} => -http-cert={any}
+-key|-key-file|-tls-key|-tls-key-file|-tls-private-key-file|-ssl-key|-https-key={any} => -http-key={any}
+-ca|-ca-cert|-ca-file|-cacert|-tls-ca|-tls-ca-cert|-tls-ca-cert-file|-ssl-ca|-trusted-ca-file={any} => -http-ca-cert={any}
+-client-cert-auth|-mtls|-tls-verify-client  => -http-verify-client
+-peer-cert|-peer-cert-file|-raft-cert={any} => -node-cert={any}
+-peer-key|-peer-key-file|-raft-key={any}    => -node-key={any}
+-tls|-ssl|-https !-http-cert                => -http-cert=FILE -http-key=FILE # The command init makes the certificates for a cluster. With your own:
+-tls|-ssl|-https                            =>
+-users|-users-file|-auth-file|-auth-config={any} => -auth={any}
+-u|-user|-username|-password|-pass|-requirepass={any} => # No flag takes a password: add users to the running node with the client's command users.
+-cors|-cors-origin|-allow-origin={any}      => -http-allow-origin={any}
+-allow-host|-allowed-hosts={any}            => -http-allow-host={any}
+-socket|-unix-socket|-unixsocket={any}      => -http-socket={any}
+
+-backup|-backups|-backup-to|-backup-url|-backup-dir|-replicate|-s3={any} => -auto-backup={any:url}
+-restore|-restore-from|-restore-url={any}   => -auto-restore={any:url}
+-foreign-keys                               => -fk
+-memory|-mem|-max-memory|-maxmemory|-memory-limit={any} => -memory-max={any}
+-max-connections|-max-conns|-maxclients={number} => -http-max-conns={number}
+-log-level|-loglevel={any}                  => -raft-log-level={any:upper}
+-verbose|-debug                             => -raft-log-level=DEBUG
+-slow-query|-slow-queries|-slow-query-log|-slow-log|-log-queries={any} => -query-log={any}
+-extension|-load-extension={any}            => -extensions-path={any}
+-log-file|-logfile={any}                    => # The log goes to standard error.
+-daemon|-daemonize|-detach|-background      => # A node stays in the foreground; the page install sets up a service.
+-c|-config|-config-file={any}               => # There is no file of flags, but the command init remembers them.
+-on-disk|-foreground                        =>
+"#;
+
+/// The commands, each with the number of words that follow it.
+const COMMANDS: [(&str, usize); 7] = [
+    ("init", 1),
+    ("join", 2),
+    ("rekey", 1),
+    ("log", 1),
+    ("forget", 1),
+    ("rescue", 2),
+    ("adopt", 1),
+];
+
+/// Flags whose value is an address, each with its kind in the rules.
+const ADDRESSES: [(&str, &str); 3] =
+    [("-http-addr", "http"), ("-raft-addr", "raft"), ("-join", "raft")];
+
+/// How a token of `init` begins. It is a secret.
+const TOKEN_START: &str = "quorlite1.";
+
+struct Server;
+
+impl Program for Server {
+    fn rules(&self) -> &'static str {
+        RULES
+    }
+
+    fn commands(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn options(&self, _: &str) -> Vec<(String, bool)> {
+        let takes_value = |kind| !matches!(kind, FlagKind::Switch(_));
+        flags::all().map(|flag| (format!("-{}", flag.0), takes_value(flag.1))).collect()
+    }
+
+    fn read(&self, kind: &str, word: &str) -> Option<String> {
+        let each = |port| word.split(',').map(|it| address(it, port)).collect::<Vec<_>>().join(",");
+        match kind {
+            "address" => (word.contains(':') && !word.starts_with(TOKEN_START)).then(|| each(4002)),
+            "directory" if word == "-" || word.starts_with(TOKEN_START) => None,
+            "directory" => (!os::fs::is_file(word.as_ref())).then(|| word.to_owned()),
+            "http" => Some(each(4001)),
+            "raft" => Some(each(4002)),
+            "upper" => Some(word.to_ascii_uppercase()),
+            "url" if !word.contains("://") && !word.ends_with(".json") => {
+                Some(format!("file://{}", absolute(word.as_ref())))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Makes `HOST:PORT` of a URL, a host or a port.
+fn address(word: &str, port: u16) -> String {
+    let place = word.rsplit('@').next().unwrap_or(word);
+    let place = place.split_once("://").map_or(place, |it| it.1).trim_end_matches('/');
+    match place.parse::<u16>() {
+        Ok(port) => format!("localhost:{port}"),
+        Err(_) if place.is_empty() || place.contains(':') => place.to_owned(),
+        Err(_) => format!("{place}:{port}"),
+    }
+}
+
+/// Returns the command lines that the arguments may mean. One that is right as it stands counts
+/// only if it `is_misdirected`: it was given to the client.
+pub(crate) fn hints(given: &[String], is_misdirected: bool) -> Vec<Hint> {
+    let hint = |mut line: CommandLine| {
+        let words = arguments(&mut line)?;
+        let typed = ServerArguments::read(given.iter().skip(start(given)).map(OsString::from));
+        let is_well_formed = typed.is_ok_and(|it| it.rest.len() + start(given) == line.words.len());
+        if is_well_formed && !line.is_rewritten && !is_misdirected {
+            return None;
+        }
+        let hide = |word: String| if word.starts_with(TOKEN_START) { "TOKEN".into() } else { word };
+        Some(line.hint("quorlited", &words.into_iter().map(hide).collect::<Vec<_>>()))
+    };
+    guess::rewrite(&Server, given).into_iter().filter_map(hint).collect()
+}
+
+/// The number of words before the flags: 1 for a command, else 0.
+fn start(words: &[String]) -> usize {
+    usize::from(words.first().is_some_and(|first| COMMANDS.iter().any(|it| it.0 == first)))
+}
+
+/// Completes a line and puts it in order, if the server would then read it.
+fn arguments(line: &mut CommandLine) -> Option<Vec<String>> {
+    for option in &mut line.options {
+        let kind = ADDRESSES.iter().find(|it| it.0 == option.name);
+        if let (Some((_, kind)), Some(value)) = (kind, &mut option.value) {
+            let mended = Server.read(kind, value)?;
+            line.is_rewritten |= std::mem::replace(value, mended) != *value;
+        }
+    }
+    let flags = line.option_words();
+    if flags == ["-version"] && line.words.is_empty() {
+        return Some(flags);
+    }
+    let wanted = COMMANDS.iter().find(|it| it.0 == line.command()).map_or(1, |it| it.1 + 1);
+    if line.words.len() + 1 == wanted && line.command() != "rescue" {
+        line.words.push("DIR".to_owned());
+    }
+    let read = || ServerArguments::read(flags.iter().map(OsString::from));
+    let are_right = match line.command() {
+        "rekey" => line.is_rewritten,
+        "help" => false,
+        "log" | "forget" | "rescue" | "adopt" => flags.is_empty(),
+        _ => read().is_ok_and(|it| it.rest.is_empty() && !it.wants_help),
+    };
+    let (command, operands) = line.words.split_at(start(&line.words));
+    (are_right && line.words.len() == wanted).then(|| [command, &flags, operands].concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn meant(line: &str) -> String {
+        let words: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
+        hints(&words, false).iter().map(|hint| hint.command.to_string()).collect()
+    }
+
+    #[test]
+    fn wrong_lines_get_the_right_one() {
+        for (line, right) in [
+            ("--tls-cert c --tls-key k d", "-http-cert c -http-key k d"),
+            ("--port 5001 --data-dir d", "-http-addr localhost:5001 d"),
+            ("serve --host 0.0.0.0 -p 80", "-http-addr 0.0.0.0:80 DIR"),
+            ("start d --listen=http://db1", "-http-addr db1:4001 d"),
+            ("d -fk=false --node_id 7", "-fk=false -node-id 7 d"),
+            ("-http-adr :1 d", "-http-addr :1 d"),
+            ("-http-addr 5001 d", "-http-addr localhost:5001 d"),
+            ("join db1:4002 d", "-join db1:4002 d"),
+            ("join quorlite1.secret d --port 1", "join -http-addr localhost:1 TOKEN d"),
+            ("--backup /nas --password secret d", "-auto-backup file:///nas d"),
+            ("init", "init DIR"),
+            ("version", "-version"),
+            ("", "DIR"),
+        ] {
+            assert_eq!(meant(line), format!("quorlited {right}"), "{line}");
+        }
+    }
+
+    #[test]
+    fn right_and_hopeless_lines_get_none() {
+        for line in ["d", "-fk d", "init d", "join t d", "log d", "a b", "-nonsense d", "help x"] {
+            assert_eq!(meant(line), "", "{line}");
+        }
+    }
+
+    #[test]
+    fn every_rule_gives_a_line_that_the_server_reads() {
+        let sample = |kind: &str| if kind == "address" { "a:1" } else { "7" };
+        for words in guess::samples(RULES, &sample) {
+            assert!(!hints(&words, true).is_empty(), "{words:?}");
+        }
+    }
+}

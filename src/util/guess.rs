@@ -1,0 +1,364 @@
+//! Turns a wrong command line into the one that was probably meant. Nothing here runs it.
+//!
+//! Each program has a table of rules, one a line: `PATTERN => COMMAND # NOTE`. The first rule that
+//! fits rewrites the line, until none fits. A line that begins with `=>` offers another command for
+//! the same pattern. The program then prints only the results that it would accept.
+//!
+//! | in a pattern   | fits                                                          |
+//! |----------------|---------------------------------------------------------------|
+//! | `a\|b`         | the next word, in any case                                    |
+//! | `{kind}`       | the next word, if the program reads it as that kind           |
+//! | `{rest}`       | all further words, as one                                     |
+//! | `-a\|--b`      | one of these options, without a value                         |
+//! | `-a\|--b=WORD` | the same with a value; WORD is one of the first two forms     |
+//! | `!-a\|--b`     | a line without these options                                  |
+//! | `.` and `..`   | the end of the words; any further words, which are dropped    |
+//!
+//! The command replaces what fitted, and the rest of the line stays. In it, `{kind}` is what that
+//! part has read, `{kind:other}` is the same read as another kind, and `{1}` is the first word.
+//! Double quotes hold a word together. A word in capitals is for the user to fill in.
+//!
+//! A pattern of options alone translates another tool's option. It fits only if the command lacks
+//! the first one, and has all that replace it.
+
+use super::advice::{Advice, advice};
+
+/// Wrong letters up to which a name is suggested. Two swapped letters count as two.
+const TYPOS_MAX: usize = 2;
+
+/// Rules that may follow each other. It ends a loop in a table.
+const REWRITES_MAX: usize = 24;
+
+/// Separates several words that a program reads in one. No word of a command line can hold it.
+pub(crate) const BREAK: &str = "\0";
+
+/// What the rules need to know of a program.
+pub(crate) trait Program {
+    fn rules(&self) -> &'static str;
+
+    fn commands(&self) -> Vec<String>;
+
+    /// The options of a command, each with whether it takes a value.
+    fn options(&self, command: &str) -> Vec<(String, bool)>;
+
+    /// Returns what `{kind}` stands for, if the word is of that kind.
+    fn read(&self, kind: &str, word: &str) -> Option<String>;
+}
+
+/// A command line without the program's name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CommandLine {
+    pub(crate) words: Vec<String>,
+    pub(crate) options: Vec<LineOption>,
+    /// Whether a rule has fitted.
+    pub(crate) is_rewritten: bool,
+    notes: Vec<&'static str>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LineOption {
+    pub(crate) name: String,
+    pub(crate) value: Option<String>,
+    /// Whether it is written as `name=value`.
+    is_joined: bool,
+}
+
+/// A command to try, and the sentences that introduce it.
+#[derive(Debug)]
+pub(crate) struct Hint {
+    notes: Vec<&'static str>,
+    pub(crate) command: Advice,
+}
+
+struct Rule {
+    pattern: &'static str,
+    /// Each command with its note, which may be empty.
+    commands: Vec<(&'static str, &'static str)>,
+}
+
+/// What a pattern has read, by the name in braces.
+type Captures = Vec<(String, String)>;
+
+/// Returns what the words may mean. The program has yet to check each result.
+pub(crate) fn rewrite(program: &dyn Program, given: &[String]) -> Vec<CommandLine> {
+    let rules = rules(program.rules());
+    follow(program, &rules, split(program, &rules, given), REWRITES_MAX)
+}
+
+/// The hints as the last lines of a message.
+pub(crate) fn text(hints: &[Hint]) -> Option<String> {
+    let paragraph = |Hint { notes, command }: &Hint| {
+        let (mut lines, purposes): (Vec<&str>, Vec<&str>) =
+            notes.iter().copied().partition(|note| !note.ends_with(':'));
+        lines.push(purposes.first().copied().unwrap_or("Try:"));
+        format!("{}\n  {command}", lines.join("\n"))
+    };
+    hints.iter().map(paragraph).reduce(|all, more| all + "\n" + &more)
+}
+
+impl CommandLine {
+    pub(crate) fn command(&self) -> &str {
+        self.words.first().map_or("", String::as_str)
+    }
+
+    /// The options, as the words of a command line.
+    pub(crate) fn option_words(&self) -> Vec<String> {
+        let words = |option: &LineOption| match (option.name.clone(), option.value.clone()) {
+            (name, Some(value)) if option.is_joined || (value.starts_with('-') && value != "-") => {
+                vec![format!("{name}={value}")]
+            }
+            (name, value) => [name].into_iter().chain(value).collect(),
+        };
+        self.options.iter().flat_map(words).collect()
+    }
+
+    /// The hint to run `program` with these words.
+    pub(crate) fn hint(&self, program: &str, words: &[String]) -> Hint {
+        let command = advice!("{}", program).and(words.iter().map(|word| advice!("{}", word)));
+        Hint { notes: self.notes.clone(), command }
+    }
+}
+
+fn rules(table: &'static str) -> Vec<Rule> {
+    let mut rules: Vec<Rule> = Vec::new();
+    for (pattern, rest) in table.lines().filter_map(|line| line.split_once("=>")) {
+        let (command, note) = rest.split_once(" # ").unwrap_or((rest, ""));
+        match (pattern.trim(), rules.last_mut()) {
+            ("", Some(rule)) => rule.commands.push((command, note)),
+            (pattern, _) => rules.push(Rule { pattern, commands: vec![(command, note)] }),
+        }
+    }
+    rules
+}
+
+/// No option is a digit, and SQL may begin with a comment.
+fn is_option(word: &str) -> bool {
+    let name = word.split('=').next().unwrap_or_default();
+    let is_number = |rest: &str| rest.starts_with(|first: char| first.is_ascii_digit());
+    name.strip_prefix('-').is_some_and(|rest| !rest.is_empty() && !is_number(rest))
+        && !name.contains(char::is_whitespace)
+}
+
+/// Tells words from options, and gives each option its usual spelling.
+fn split(program: &dyn Program, rules: &[Rule], given: &[String]) -> CommandLine {
+    let parts = rules.iter().flat_map(|rule| rule.pattern.split(' ')).filter(|it| is_option(it));
+    let foreign: Vec<(&str, Option<&str>)> = parts
+        .map(|part| part.split_once('=').map_or((part, None), |(names, it)| (names, Some(it))))
+        .flat_map(|(names, value)| names.split('|').map(move |name| (name, value)))
+        .collect();
+    let all: Vec<_> = program.commands().iter().flat_map(|it| program.options(it)).collect();
+    let (mut line, mut given) = (CommandLine::default(), given.iter().peekable());
+    while let Some(word) = given.next() {
+        if word == "--" || !is_option(word) {
+            line.words.push(word.clone());
+            if word == "--" {
+                line.words.extend(given.by_ref().cloned());
+            }
+            continue;
+        }
+        let own = program.options(line.command());
+        let names = own.iter().chain(&all).map(|it| it.0.as_str());
+        let mut option = spell(word, &own, names.chain(foreign.iter().map(|it| it.0)));
+        let takes = |next: &&String| match own.iter().find(|it| it.0 == option.name) {
+            _ if option.value.is_some() || is_option(next) => false,
+            Some((_, takes_value)) => *takes_value,
+            None => {
+                let mut values =
+                    foreign.iter().filter(|it| it.0 == option.name).flat_map(|it| it.1);
+                values.any(|value| fit(program, value, next).is_some())
+                    || all.contains(&(option.name.clone(), true))
+            }
+        };
+        if let Some(value) = given.next_if(takes) {
+            option.value = Some(value.clone());
+        }
+        line.options.push(option);
+    }
+    line
+}
+
+/// Reads `-name` for `--name` and the reverse, `-uNAME`, and a misspelt option of the command.
+fn spell<'n>(
+    word: &str,
+    own: &[(String, bool)],
+    mut known: impl Iterator<Item = &'n str>,
+) -> LineOption {
+    let (typed, value) = word.split_once('=').map_or((word, None), |it| (it.0, Some(it.1)));
+    let bare = |name: &str| name.trim_start_matches('-').to_owned();
+    let plain = bare(typed).to_ascii_lowercase().replace('_', "-");
+    let same = known.find(|name| *name == typed || (plain.len() > 1 && bare(name) == plain));
+    let short =
+        own.iter().find(|(name, takes)| *takes && name.len() == 2 && word.starts_with(name));
+    if let (None, Some((name, _))) = (same, short) {
+        return LineOption { name: name.clone(), value: Some(word[2..].into()), is_joined: false };
+    }
+    let near = || {
+        let names: Vec<String> =
+            own.iter().map(|it| bare(&it.0)).filter(|it| it.len() > 1).collect();
+        let near = nearest(&plain, names.iter().map(String::as_str))?;
+        own.iter().map(|it| it.0.as_str()).find(|name| bare(name) == near)
+    };
+    let name = same.or_else(near).unwrap_or(typed).to_owned();
+    LineOption { name, value: value.map(str::to_owned), is_joined: value.is_some() }
+}
+
+fn follow(
+    program: &dyn Program,
+    rules: &[Rule],
+    line: CommandLine,
+    left: usize,
+) -> Vec<CommandLine> {
+    let Some(left) = left.checked_sub(1) else { return Vec::new() };
+    let Some(next) = rules.iter().find_map(|rule| apply(program, rule, &line)) else {
+        return vec![line];
+    };
+    next.into_iter().flat_map(|line| follow(program, rules, line, left)).collect()
+}
+
+/// Returns the line for each command of the rule, if the rule fits.
+fn apply(program: &dyn Program, rule: &Rule, line: &CommandLine) -> Option<Vec<CommandLine>> {
+    let (rest, captures) = take(program, rule.pattern, line)?;
+    let translates = rule.pattern.split(' ').all(|part| part.starts_with(['-', '!']));
+    let own = program.options(line.command());
+    let has = |name: &str| own.iter().any(|it| it.0 == name);
+    let first = rule.pattern.split([' ', '=']).next().unwrap_or_default();
+    let is_own = |it: &LineOption| first.split('|').any(|name| name == it.name) && has(&it.name);
+    if translates && line.options.iter().any(is_own) {
+        return None;
+    }
+    let mut lines = Vec::new();
+    for (command, note) in &rule.commands {
+        let (mut next, mut words) = (rest.clone(), Vec::new());
+        for part in parts(command) {
+            if is_option(&part) {
+                let (name, value) = part.split_once('=').unzip();
+                let name = name.unwrap_or(&part).to_owned();
+                if translates && !has(&name) {
+                    return None;
+                }
+                let value = value.map(|value| fill(program, value, &captures));
+                next.options.push(LineOption { name, value, is_joined: false });
+            } else {
+                words.extend(fill(program, &part, &captures).split(BREAK).map(str::to_owned));
+            }
+        }
+        next.words = if translates { [next.words, words] } else { [words, next.words] }.concat();
+        next.notes.extend(Some(*note).filter(|it| !it.is_empty() && !line.notes.contains(it)));
+        lines.push(CommandLine { is_rewritten: true, ..next });
+    }
+    Some(lines)
+}
+
+/// Returns the line without what fits the pattern, and what the pattern has read.
+fn take(
+    program: &dyn Program,
+    pattern: &str,
+    line: &CommandLine,
+) -> Option<(CommandLine, Captures)> {
+    let (mut rest, mut captures) = (line.clone(), Captures::new());
+    let is_among = |names: &str, it: &LineOption| names.split('|').any(|name| name == it.name);
+    for part in pattern.split(' ') {
+        if let Some(names) = part.strip_prefix('!') {
+            rest.options.iter().all(|it| !is_among(names, it)).then_some(())?;
+        } else if is_option(part) {
+            let (names, wanted) =
+                part.split_once('=').map_or((part, None), |it| (it.0, Some(it.1)));
+            let at = rest.options.iter().position(|it| is_among(names, it))?;
+            match (wanted, rest.options.remove(at).value) {
+                (Some(wanted), Some(value)) => {
+                    captures.push((wanted.to_owned(), fit(program, wanted, &value)?));
+                }
+                (None, None) => {}
+                (None, Some(_)) | (Some(_), None) => return None,
+            }
+        } else if part == "." {
+            rest.words.is_empty().then_some(())?;
+        } else if part == ".." {
+            rest.words.clear();
+        } else {
+            let word = rest.words.first()?.clone();
+            let (count, read) = match part {
+                "{rest}" => (rest.words.len(), rest.words.join(" ")),
+                _ => (1, fit(program, part, &word)?),
+            };
+            let place = format!("{{{}}}", line.words.len() - rest.words.len() + 1);
+            captures.extend([(place, word), (part.to_owned(), read)]);
+            rest.words.drain(..count);
+        }
+    }
+    Some((rest, captures))
+}
+
+fn fit(program: &dyn Program, part: &str, word: &str) -> Option<String> {
+    let is_number = !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_digit());
+    let fits = match part.strip_prefix('{').and_then(|part| part.strip_suffix('}')) {
+        Some("any" | "other") => true,
+        Some("number") => is_number,
+        Some(kind) => return program.read(kind, word),
+        None => part.split('|').any(|one| one.eq_ignore_ascii_case(word)),
+    };
+    fits.then(|| word.to_owned())
+}
+
+/// Splits a command of the table at the blanks outside of double quotes.
+fn parts(command: &str) -> Vec<String> {
+    let mut is_quoted = false;
+    let parts = command.split(|letter| {
+        is_quoted ^= letter == '"';
+        letter == ' ' && !is_quoted
+    });
+    parts.filter(|part| !part.is_empty()).map(|part| part.replace('"', "")).collect()
+}
+
+fn fill(program: &dyn Program, part: &str, captures: &Captures) -> String {
+    let Some((before, (name, after))) =
+        part.split_once('{').and_then(|(before, rest)| Some((before, rest.split_once('}')?)))
+    else {
+        return part.to_owned();
+    };
+    let (name, kind) = name.split_once(':').map_or((name, None), |it| (it.0, Some(it.1)));
+    let value = captures.iter().find(|it| it.0 == format!("{{{name}}}")).map_or("", |it| &it.1);
+    let converted = kind.and_then(|kind| program.read(kind, value));
+    [before, converted.as_deref().unwrap_or(value), &fill(program, after, captures)].concat()
+}
+
+/// The name that `typed` most likely misspells, shortens or lengthens.
+pub(crate) fn nearest<'n>(typed: &str, names: impl Iterator<Item = &'n str>) -> Option<&'n str> {
+    let typed = typed.to_ascii_lowercase().replace('_', "-");
+    let is_near = |(typos, name): &(usize, &str)| {
+        let is_part = name.starts_with(&typed) || typed.starts_with(name);
+        *typos <= TYPOS_MAX.min(typed.len() / 2) || (is_part && typed.len() > TYPOS_MAX)
+    };
+    names.map(|name| (distance(&typed, name), name)).filter(is_near).min().map(|(_, name)| name)
+}
+
+/// How many bytes must be added, removed or replaced to turn one text into the other.
+fn distance(one: &str, other: &str) -> usize {
+    let mut above: Vec<usize> = (0..=other.len()).collect();
+    for letter in one.bytes() {
+        let mut row = vec![above[0] + 1];
+        for (at, wanted) in other.bytes().enumerate() {
+            let replaced = above[at] + usize::from(letter != wanted);
+            row.push(replaced.min(above[at + 1] + 1).min(row[at] + 1));
+        }
+        above = row;
+    }
+    above[other.len()]
+}
+
+/// Returns a line that fits each rule of a table. `sample` gives a word of a kind.
+#[cfg(test)]
+pub(crate) fn samples(
+    table: &'static str,
+    sample: &dyn Fn(&str) -> &'static str,
+) -> Vec<Vec<String>> {
+    let choose = |choices: &str| match choices.strip_prefix('{') {
+        Some(kind) => sample(kind.trim_end_matches('}')).to_owned(),
+        None => choices.split('|').next().unwrap_or_default().to_owned(),
+    };
+    let line = |rule: &Rule| -> Vec<String> {
+        let parts = rule.pattern.split(' ').filter(|part| !part.starts_with(['!', '.']));
+        parts.flat_map(|part| part.split('=')).map(choose).collect()
+    };
+    rules(table).iter().map(line).collect()
+}

@@ -1,0 +1,72 @@
+//! Wrong first guesses, refused users and the status on a terminal, on a real node.
+
+use crate::client::program::{RunOutput, quorlite};
+use crate::client::pty::Pty;
+use crate::support::server::{self, Server};
+
+/// The words after the program's name in the last command of a message. None may hold a blank.
+fn advised(ran: &RunOutput) -> Vec<&str> {
+    ran.stderr.rsplit_once("quorlite ").unwrap().1.split_whitespace().collect()
+}
+
+#[test]
+fn a_wrong_guess_prints_a_command_that_works() {
+    let server = Server::fresh();
+    let run = |words: &[&str]| quorlite(&server, words).run();
+    let alone = |words: &[&str]| super::program::quorlite_alone(server.scratch(), words).run();
+    run(&["-c", "CREATE TABLE t(a)"]).fails(2, "\n  quorlite execute 'CREATE TABLE t(a)' -H ");
+    run(&["-h", "localhost", "tables"]).fails(2, " -H localhost\n");
+    run(&["dance"]).fails(2, "\n  backup ");
+    run(&["kill"]).fails(2, "\n  quorlite kill 3fa");
+    for guess in [&["save", "a.db"][..], &["verify", "a.db"], &["member", "list"], &["vacuum"]] {
+        let ran = run(guess);
+        ran.fails(2, ":\n  quorlite ");
+        alone(&advised(&ran)).expect();
+    }
+    let ran = run(&["backup", "list"]);
+    assert_eq!((ran.status, advised(&ran)[0]), (Some(0), "backups"));
+    for (words, status, right) in [
+        (&["--tls-cert", "c", "d"][..], 2, "\n  quorlited -http-cert c d\n"),
+        (&["export", "a.db"], 1, "\n  quorlite backup a.db\n"),
+    ] {
+        let (code, _, said) = server::run(words);
+        assert!(code == Some(status) && said.ends_with(right), "{said}");
+    }
+}
+
+#[test]
+fn a_wrong_password_is_told_from_a_missing_permission() {
+    let server = Server::fresh();
+    let run = |login: &str, words: &[&str]| {
+        quorlite(&server, words).environment("QUORLITE_USER", login).run()
+    };
+    let add = |name, perms| format!("{name}:{}", run("", &["users", "add", name, perms]).expect());
+    let (admin, ann) = (add("admin", "all"), add("ann", "query"));
+    let (admin, ann) = (admin.trim(), ann.trim());
+    run(admin, &["users", "perms", "*", ""]).expect();
+    let wrong = run("ann:wrong", &["status"]);
+    wrong.fails(5, "the password of ann is wrong, or there is no such user");
+    assert_eq!(run("eve:wrong", &["status"]).stderr.replace("eve", "ann"), wrong.stderr);
+    let refused = run(ann, &["status"]);
+    refused.fails(5, "ann lacks the permission status");
+    let mut grant = advised(&refused);
+    assert_eq!((grant[3], grant.pop()), ("query,status", Some("ADMIN")));
+    grant.push(admin);
+    run("", &grant).expect();
+    run(ann, &["status"]).expect();
+}
+
+#[test]
+fn only_a_terminal_gets_the_short_status() {
+    let server = Server::fresh();
+    let host = server.http().to_string();
+    let mut terminal = Pty::start(server.scratch(), &["-H", &host, "status"]);
+    terminal.expect("leader, ready");
+    terminal.expect("quorlite status --json");
+    terminal.ends(0);
+    assert!(terminal.text().lines().count() <= 22, "{}", terminal.text());
+    let mut terminal = Pty::start(server.scratch(), &["-H", &host, "status", "--json"]);
+    terminal.expect("\"compile_options\"");
+    terminal.ends(0);
+    assert!(quorlite(&server, &["status"]).run().expect().starts_with("{\n  \"build\""));
+}
