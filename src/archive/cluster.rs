@@ -28,7 +28,7 @@ pub(crate) enum NotLeading {
     #[error("this node leads no longer")]
     Deposed,
     /// The node leads again, in a later term.
-    #[error("leadership changed meanwhile: another node may have taken a newer copy")]
+    #[error("leadership changed meanwhile: another node may have taken a newer backup")]
     Interrupted,
 }
 

@@ -109,7 +109,9 @@ impl ArchiverHandle {
             }
             let is_backing_up = needs_backup && self.status.with(|status| status.is_backing_up);
             if is_backing_up && !std::mem::replace(&mut has_logged, true) {
-                log::info!("waiting for a copy that the archive needs; a second signal ends this");
+                log::info!(
+                    "waiting for a backup that the archive needs; a second signal ends this"
+                );
             }
             if is_backing_up || archived != reached {
                 (moved, reached) = (os::now(), archived);
@@ -152,7 +154,7 @@ impl ArchiverHandle {
     }
 }
 
-const NO_BACKUP: &str = "the copy that it needs has failed";
+const NO_BACKUP: &str = "the backup that it needs has failed";
 
 /// Why the node stops although the archive is behind.
 #[derive(Debug, thiserror::Error)]

@@ -320,7 +320,7 @@ impl ArchiveStatus {
             return Some(format!("the log has waited for {} s: {why}", self.lag().as_secs()));
         }
         let has_gap = self.index.as_ref()?.breaks.last().is_some_and(|last| !last.is_load);
-        let text = "the newest writes cannot be restored until the next copy is stored";
+        let text = "the newest writes cannot be restored until the next backup is stored";
         ((has_gap || self.has_backup_failed) && self.needs_backup()).then(|| text.to_owned())
     }
 
@@ -393,7 +393,7 @@ mod tests {
             ArchiveStatus { index: Some(ArchiveIndex::default()), ..ArchiveStatus::default() };
         assert_eq!(status.alarm(), None);
         status.has_backup_failed = true;
-        assert!(status.alarm().unwrap().contains("until the next copy"));
+        assert!(status.alarm().unwrap().contains("until the next backup"));
         status.behind_since = os::now().checked_sub(Duration::from_secs(1));
         assert!(status.alarm().unwrap().contains("hangs"));
     }

@@ -165,7 +165,9 @@ impl Archiver {
         if is_ready_leader(&self.node)
             && let Err(why) = self.follow_catalogue()
         {
-            log::info!("the last change of the copies is left to the next leader's archive: {why}");
+            log::info!(
+                "the last change of the backups is left to the next leader's archive: {why}"
+            );
         }
     }
 

@@ -24,7 +24,7 @@ use crate::util::stop::Stop;
 /// bucket must get an archive even if nobody reads the alarm.
 const AWAY_MAX: Duration = Duration::from_hours(1);
 
-const NOT_READY: &str = "the leader has not opened it yet, or it has no copy yet. Try again soon";
+const NOT_READY: &str = "the leader has not opened it yet, or it has no backup yet. Try again soon";
 
 pub(super) struct TimelineLookup {
     /// Identifies the target without showing its settings.

@@ -327,7 +327,7 @@ impl ArchiveWriter {
     fn note_break(&mut self, found: LogBreak) -> Result<(), ArchiveWriteError> {
         if !found.is_load && !self.index.breaks.contains(&found) {
             let LogBreak { first, last, .. } = found;
-            log::warn!("entries {first} to {last} are gone and were not archived: a copy is due");
+            log::warn!("entries {first} to {last} are gone and were not archived: a backup is due");
         }
         self.index.breaks.retain(|known| known.first != found.first);
         self.index.breaks.push(found);

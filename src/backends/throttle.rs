@@ -44,7 +44,7 @@ impl<R: Read> MeteredReader<R> {
     /// Returns the byte count and SHA-256. Fails if the stream was not read to its end.
     pub(crate) fn finish(self) -> io::Result<(u64, String)> {
         let Some(sha256) = self.sha256.get() else {
-            return Err(io::Error::other("the target did not read the whole copy"));
+            return Err(io::Error::other("the target did not read the whole backup"));
         };
         Ok((self.bytes, sha256.clone()))
     }

@@ -240,9 +240,9 @@ pub(super) fn plan(
     }
     plan.log = log(&mut fields, &plan, address, context)?;
     fields.finish()?;
-    let rule = "keep needs \"timestamp\": true, or each copy replaces the one before";
+    let rule = "keep needs \"timestamp\": true, or each backup replaces the one before";
     forbid(plan.keep.is_some() && !plan.timestamp, rule)?;
-    let rule = "keep needs a way to remove copies: give sub a \"remove\" command";
+    let rule = "keep needs a way to remove backups: give sub a \"remove\" command";
     forbid(plan.keep.is_some() && !plan.is_append_only && !target.backend.can_remove(), rule)?;
     Ok((plan, target))
 }
@@ -293,7 +293,7 @@ fn check_append_only(
     address: &BackendConfig,
     context: &Context,
 ) -> Result<(), ConfigError> {
-    let rule = "append_only needs \"timestamp\": true, or each copy replaces the one before";
+    let rule = "append_only needs \"timestamp\": true, or each backup replaces the one before";
     forbid(!plan.timestamp, rule)?;
     forbid(
         !address.can_list() || address.open(BackendPurpose::Archive, &context.stop).is_err(),
@@ -321,8 +321,8 @@ fn log(
         "prove needs identity_file in encrypt. Add it, or leave prove out and run quorlite verify \
          where the key is",
     )?;
-    forbid(!plan.timestamp, "log needs \"timestamp\": true, or each copy would erase the past")?;
-    forbid(plan.vacuum, "log cannot be applied to vacuumed copies: leave out vacuum")?;
+    forbid(!plan.timestamp, "log needs \"timestamp\": true, or each backup would erase the past")?;
+    forbid(plan.vacuum, "log cannot be applied to vacuumed backups: leave out vacuum")?;
     address.open(BackendPurpose::Archive, &context.stop)?;
     Ok(Some(archive::ArchiveSettings {
         every,

@@ -22,10 +22,10 @@ pub(super) enum BackupError {
     Node(String),
     #[error(transparent)]
     Local(#[from] io::Error),
-    #[error("the copy did not pass its check: {0}")]
+    #[error("the backup did not pass its check: {0}")]
     Corrupt(LoadError),
     #[error(
-        "no room for the copy in {}: {needed} bytes must be free (including min_free), {free} are. \
+        "no room for the backup in {}: {needed} bytes must be free (including min_free), {free} are. \
          Make room there, or {}{}",
         folder.display(),
         crate::os::MOVE_DATA,
@@ -44,17 +44,17 @@ pub(super) enum BackupError {
     #[error("the catalogue at {target} has vanished")]
     VanishedCatalogue { target: String },
     #[error(
-        "this database holds nothing, and there is a copy of another one at {target}: load it with \
+        "this database holds nothing, and there is a backup of another one at {target}: load it with \
          quorlite restore, or start with -auto-restore and a new data directory, or move it away"
     )]
     EmptyDatabase { target: String },
     #[error(
-        "{target} holds a copy that is not known as this cluster's, and it is never replaced: \
+        "{target} holds a backup that is not known as this cluster's, and it is never replaced: \
          {error}. Move it away, or set \"timestamp\": true"
     )]
     ForeignBackup { target: String, error: BackendError },
     #[error(
-        "another node has taken over and has stored {copy} at {target}, so this node stores no copy \
+        "another node has taken over and has stored {copy} at {target}, so this node stores no backup \
          there yet. If this cluster is to go on: quorlite backups now"
     )]
     Replaced { target: String, copy: String },

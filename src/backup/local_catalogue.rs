@@ -107,7 +107,7 @@ impl ReplicatedCatalogue {
             return Ok(newest);
         }
         log::warn!(
-            "the backup command has changed: starting a new catalogue; copies stored by the old \
+            "the backup command has changed: starting a new catalogue; backups stored by the old \
              command will never be removed"
         );
         Ok(Some(Catalogue { sequence: known.sequence, ..Catalogue::default() }.to_bytes()))

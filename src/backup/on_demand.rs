@@ -23,7 +23,7 @@ pub(super) enum OnDemandError {
     #[error("the node leads no longer, so the backup may not be stored. Try again")]
     Ended,
     #[error(
-        "the database is empty, and the target cannot show whether it holds the last copy of a \
+        "the database is empty, and the target cannot show whether it holds the last backup of a \
          lost one. The first write will replace that: restore it first, or add \"timestamp\""
     )]
     Empty,

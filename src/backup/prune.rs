@@ -158,7 +158,7 @@ fn removable(
                 continue;
             }
             if Some(backup) == all.newest() {
-                let why = format!("its newest copy, {}, is missing or changed", backup.name);
+                let why = format!("its newest backup, {}, is missing or changed", backup.name);
                 return Err(refused(backend, &why));
             }
             present.forget(&backup.name);

@@ -34,10 +34,10 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum LookupFailure {
     /// The target answers, and has no such backup or another file of this name.
-    #[error("the newest copy, {0}, was removed or changed")]
+    #[error("the newest backup, {0}, was removed or changed")]
     Lost(String),
     /// The target fails with this message.
-    #[error("the newest copy cannot be seen: {0}")]
+    #[error("the newest backup cannot be seen: {0}")]
     Unreachable(String),
 }
 

@@ -73,7 +73,7 @@ fn describe(rivals: &Rivals, is_encrypted: bool) -> (String, String) {
     let restore = restore.and(is_encrypted.then(|| advice!("--identity KEY_FILE")));
     (
         format!(
-            "{cause}, so a restore {outcome} the history {name} ({end}) in place of this \
+            "{cause}, so a restore {outcome} the timeline {name} ({end}) in place of this \
              cluster's"
         ),
         format!(

@@ -64,7 +64,7 @@ impl StagedBackup {
             StagedData::File(file) => pack(file.reader(), self.backup.bytes, packed),
             StagedData::Pinned(pages) => {
                 let pages =
-                    pages.take().ok_or_else(|| io::Error::other("the copy was sent before"))?;
+                    pages.take().ok_or_else(|| io::Error::other("the backup was sent before"))?;
                 pack(pages, self.backup.bytes, packed)
             }
         }

@@ -174,7 +174,7 @@ impl BackupTarget {
                 if facts.get(TargetFact::ReadableCatalogue).is_none() =>
             {
                 if !std::mem::replace(&mut self.hides_catalogue, true) {
-                    log::warn!("{why}: older copies are not known, and none is removed");
+                    log::warn!("{why}: older backups are not known, and none is removed");
                 }
                 Ok(None)
             }

@@ -7,11 +7,11 @@ use crate::findings::{Finding, FindingKind, Probe};
 const OF_BOX: [FindingKind; 3] =
     [FindingKind::OutOfReach, FindingKind::SameDisk, FindingKind::FolderNotSynced];
 
-const OTHER_CLUSTER: &str = "another cluster writes to this place, or has copies there: this \
-    cluster never removes them; give each cluster its own location, and delete unneeded copies by \
+const OTHER_CLUSTER: &str = "another cluster writes to this target, or has backups there: this \
+    cluster never removes them; give each cluster its own location, and delete unneeded backups by \
     hand";
 
-const BROKEN_INDEX: &str = "the copy is stored, but it has a broken index: run REINDEX";
+const BROKEN_INDEX: &str = "the backup is stored, but it has a broken index: run REINDEX";
 
 impl TargetStatus {
     /// Sets the text and the fix of this target's finding of a kind, or clears it. It stays until
@@ -68,7 +68,7 @@ impl TargetStatus {
         let is_broken = self.plan.verify && state.newest.as_ref().is_some_and(|it| !it.is_verified);
         let clear = (state.unencrypted > 0 && self.plan.keys.recipients.is_some()).then(|| {
             format!(
-                "{} older copies and their log are not encrypted: remove them, or wait until keep \
+                "{} older backups and their log are not encrypted: remove them, or wait until keep \
                  has done so",
                 state.unencrypted
             )

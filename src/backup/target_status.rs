@@ -24,7 +24,7 @@ use crate::{duration, os};
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
 /// What a node cannot do with an encrypted archive.
-const NO_IDENTITY: &str = "the proof after each copy, and the past in the console and under \
+const NO_IDENTITY: &str = "the proof after each backup, and the past in the console and under \
     /db/archive. Run quorlite verify on a machine that has the key";
 
 /// The newest backups that the overview lists. An open console fetches them every few seconds.

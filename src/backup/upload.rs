@@ -81,7 +81,7 @@ impl BackupRunner {
             }
         };
         let version = self.target.version(&begun.name).unwrap_or_else(|why| {
-            log::debug!("the copy will be identified only by its length: {why}");
+            log::debug!("the backup will be identified only by its length: {why}");
             None
         });
         let stored_sha256 = Some(stored_sha256);
@@ -195,7 +195,7 @@ impl BackupRunner {
         } else {
             "not known as this cluster's"
         };
-        log::warn!("{destination} held a copy that is {what}: it is kept as {kept_as}");
+        log::warn!("{destination} held a backup that is {what}: it is kept as {kept_as}");
         self.update(catalogue, |now| now.rename_other(&name, &kept_as))?;
         // A target that cannot rename leaves the original in place.
         Ok(if self.target.find(&name)? == Found::Absent { Seen::Absent } else { seen })

@@ -31,12 +31,12 @@ use crate::util::stop::Stop;
 use crate::util::target_url;
 use crate::{duration, os};
 
-const DIVERGED_TIMELINES: &str = "None of the rival histories descends from the others, so a restore of the \
+const DIVERGED_TIMELINES: &str = "None of the diverged timelines descends from the others, so a restore of the \
     newest state asks for --timeline. That ends when you restore one by its name, or when the \
     cluster with the right rows runs: quorlite backups claim";
 
 const CLAIM: &str = "From now on, a restore takes this cluster's rows, and leaves out the writes that only \
-    other histories have. Their files stay, and --timeline still restores them.";
+    other timelines have. Their files stay, and --timeline still restores them.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: quorlite backups add s3://bucket/app --keep 30d")]
@@ -45,7 +45,7 @@ pub(super) struct BackupsCommand {
     /// `now` takes the backups at once, and waits for them. `add` gives the cluster the
     /// targets of a URL or a file, `remove LABEL` takes one away, and `targets` lists them.
     /// `resume CLUSTER --from URL` adds the targets that a lost cluster had.
-    /// `claim` makes a restore take this cluster's history, if the targets hold rivals
+    /// `claim` makes a restore take this cluster's timeline, if the targets hold diverged ones
     #[arg(value_parser = ["list", "now", "sync", "add", "resume", "remove", "targets", "claim"])]
     #[arg(hide_possible_values = true)]
     action: Option<String>,
@@ -109,7 +109,7 @@ impl BackupsCommand {
                 "{CLAIM}\nNothing was changed. --yes goes on without a terminal"
             )));
         }
-        write_inventory(&read(&found)?, &mut io::stderr())?;
+        write_inventory(&read(&found)?, true, &mut io::stderr())?;
         session::confirm(CLAIM)
     }
 
@@ -159,7 +159,7 @@ impl BackupsCommand {
         session: &mut Session,
     ) -> Result<(), Failure> {
         if !self.json {
-            write_inventory(found, &mut session.output)?;
+            write_inventory(found, session.output.is_terminal(), &mut session.output)?;
             for line in super::lost_writes::lines(found, session.client.settings()) {
                 writeln!(session.output, "{line}")?;
             }
@@ -206,17 +206,25 @@ fn ask_leader(route: &str, is_backup_now: bool, session: &mut Session) -> Result
     super::backup_sync::report_in(response)
 }
 
-fn write_inventory(found: &BackupInventory, output: &mut impl Write) -> io::Result<()> {
+/// Scripts parse these lines, so only a terminal gets the manual's words.
+fn write_inventory(
+    found: &BackupInventory,
+    is_terminal: bool,
+    output: &mut impl Write,
+) -> io::Result<()> {
+    let [timeline_word, log_word, backup_word] =
+        if is_terminal { ["timeline", "log   ", "backup"] } else { ["history", "log ", "copy"] };
     let figure = |known: Option<u64>| known.map_or_else(|| "?".to_owned(), |it| it.to_string());
     for target in &found.targets {
         writeln!(output, "target {}: {}", message(&target.label), message(&target.place))?;
         for timeline in &target.timelines {
             let (name, rank) = (message(&timeline.name), message(&timeline.rank));
-            writeln!(output, "\n  history {name} ({rank})")?;
+            let rank = if is_terminal && rank == "rival" { "diverged" } else { &rank };
+            writeln!(output, "\n  {timeline_word} {name} ({rank})")?;
             for span in &timeline.log {
                 let (from, to) = (time(&span.from), time(&span.to));
                 let (first, last) = (span.first_entry, span.last_entry);
-                writeln!(output, "    log   {from} to {to}, entries {first} to {last}")?;
+                writeln!(output, "    {log_word}  {from} to {to}, entries {first} to {last}")?;
             }
             for backup in &timeline.backups {
                 let [bytes, rows] = [backup.stored_bytes, backup.rows].map(figure);
@@ -225,7 +233,7 @@ fn write_inventory(found: &BackupInventory, output: &mut impl Write) -> io::Resu
                 let noun = if backup.rows == Some(1) { "row" } else { "rows" };
                 writeln!(
                     output,
-                    "    copy  {taken:29}  {bytes:>11} bytes  {rows:>9} {noun:4}  \
+                    "    {backup_word}  {taken:29}  {bytes:>11} bytes  {rows:>9} {noun:4}  \
                      {health:12}  {name}"
                 )?;
             }
@@ -260,7 +268,7 @@ pub(super) struct PruneCommand {
     /// Go by the lists of this long ago, so that forged ones cannot remove anything before then
     #[arg(long, value_name = "DURATION", value_parser = read_duration)]
     delay: Option<Duration>,
-    /// Remove this history, with the writes that only it has, and nothing else
+    /// Remove this timeline, with the writes that only it has, and nothing else
     #[arg(long, value_name = "NAME", conflicts_with = "delay")]
     timeline: Option<String>,
     /// Say what would be removed, and remove nothing
@@ -339,7 +347,7 @@ fn check_retention(spec: &TargetSpec) -> Result<(), Failure> {
 fn with_advice(error: ArchiveError) -> ArchiveError {
     let ArchiveError::Damaged(why) = error else { return error };
     ArchiveError::Damaged(format!(
-        "{why}. A restore may still work from an older copy. Check the target, and take a backup"
+        "{why}. A restore may still work from an older backup. Check the target, and take a backup"
     ))
 }
 

@@ -54,7 +54,7 @@ fn open_failure(name: &str, error: &DecryptionError) -> Failure {
         DecryptionError::NoIdentity | DecryptionError::WrongIdentity => (Status::Usage, ""),
         DecryptionError::Foreign => (Status::BadFile, ""),
         DecryptionError::Damaged => {
-            (Status::BadFile, ". Nothing of it was used. Take another copy")
+            (Status::BadFile, ". Nothing of it was used. Use another backup")
         }
         DecryptionError::Unreadable(_) => (Status::LocalFile, ""),
     };

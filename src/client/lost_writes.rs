@@ -24,7 +24,7 @@ fn line(entry: u64, timeline: &ListedTimeline, settings: &ConnectionSettings) ->
         advice!("quorlite restore --at latest --timeline={}", name)
     });
     message(format_args!(
-        "The history {name} has writes up to entry {entry} that the cluster has lost. `{restore}` \
+        "The timeline {name} has writes up to entry {entry} that the cluster has lost. `{restore}` \
          puts its rows in the place of the present ones."
     ))
 }

@@ -13,7 +13,7 @@ pub(super) enum BadValue {
     Not(&'static str),
     #[error("a duration is never negative")]
     Negative,
-    #[error("no copy is of this very moment: give it some time")]
+    #[error("no backup is of this very moment: give it some time")]
     NoAge,
     #[error("unsupported encoding; try windows-1252, macintosh or shift_jis")]
     Encoding,

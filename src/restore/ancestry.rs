@@ -101,7 +101,7 @@ fn given_up<'s>(
     if is_named {
         if let Some(later) = others.iter().find(|other| other.outranks(own)) {
             log::warn!(
-                "the history {} has taken the place of {}, and its writes are left out. To get \
+                "the timeline {} has taken the place of {}, and its writes are left out. To get \
                  them, give that name as the timeline",
                 later.name(),
                 own.name()

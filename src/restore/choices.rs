@@ -37,7 +37,7 @@ pub(super) fn diverged_error(
 ) -> FetchError {
     let mut text =
         "several clusters have written here, or one was set back, and none descends from \
-                    the others. Nothing was changed. Choose a history with --timeline:"
+                    the others. Nothing was changed. Choose a timeline with --timeline:"
             .to_owned();
     for timeline in diverged {
         let first = timeline.0.iter().map(|it| it.backup.taken_at).filter(|it| *it > 0).min();

@@ -42,7 +42,7 @@ impl Archive {
 
     /// The newest state, as far as it can be read.
     pub(super) fn end(&self, target: usize) -> StoredState {
-        let backup = self.backups().last().expect("an open archive has a copy");
+        let backup = self.backups().last().expect("an open archive has a backup");
         let (lineage, backed_up) = (&self.index.lineage, backup.index);
         let noted = lineage.term_ranges.last().map(|it| EntryId { term: it.term, index: it.last });
         let mut changed = backup.data_version().changed.max(noted.unwrap_or_default());

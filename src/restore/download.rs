@@ -44,7 +44,7 @@ pub(crate) enum UnusableCause {
 impl UnusableBackup {
     /// The error about the backup that messages call `name`.
     pub(crate) fn at(self, name: &str) -> ArchiveError {
-        let text = format!("the copy {name}: {self}");
+        let text = format!("the backup {name}: {self}");
         match self.cause {
             UnusableCause::Reading => ArchiveError::Target(text),
             UnusableCause::Content => ArchiveError::Damaged(text),

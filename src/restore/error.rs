@@ -14,28 +14,28 @@ pub(crate) enum FetchError {
     /// Only the user can choose among the timelines that this text lists.
     #[error("{0}")]
     Diverged(String),
-    #[error("no history with a copy has the name {0}")]
+    #[error("no timeline with a backup has the name {0}")]
     NoTimeline(String),
     #[error(transparent)]
     Key(#[from] KeyError),
     #[error(transparent)]
     Backend(#[from] BackendError),
     #[error(
-        "{place}: the catalogue of the copies is not understood ({why}), so it is not known which \
+        "{place}: the catalogue of the backups is not understood ({why}), so it is not known which \
          is the newest: name one in sub, as TIME_{name} or {name}"
     )]
     Catalogue { place: String, why: CatalogueError, name: String },
     #[error(
-        "there is no copy at {0}. If it is a disk, mount it. If the catalogue is lost, name a \
-         copy in sub, or ask for the latest state of an archive"
+        "there is no backup at {0}. If it is a disk, mount it. If the catalogue is lost, name a \
+         backup in sub, or ask for the latest state of an archive"
     )]
     NoBackup(String),
     #[error(
         "fetch prints nothing for {0}. If there is an archive, add \"at\": \"latest\" to the \
-         file. For a copy with a timestamp, give its whole name as \"name\" in sub"
+         file. For a backup with a timestamp, give its whole name as \"name\" in sub"
     )]
     NothingFetched(String),
-    #[error("the copy at {place}: {unusable}")]
+    #[error("the backup at {place}: {unusable}")]
     Unusable { place: String, unusable: UnusableBackup },
     #[error(transparent)]
     Archive(#[from] ArchiveError),

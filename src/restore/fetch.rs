@@ -57,7 +57,7 @@ impl BackupCandidates {
                 Ok(listing) => listings.push(listing),
                 Err(why) if listings.is_empty() && place == locations.len() => return Err(why),
                 Err(why) => log::warn!(
-                    "target {} is left out, and may have a newer copy: {why}",
+                    "target {} is left out, and may have a newer backup: {why}",
                     location.label
                 ),
             }
@@ -163,7 +163,7 @@ impl BackupCandidates {
                     Ok(None) => break,
                     Ok(Some(bytes)) => {
                         let place = self.describe();
-                        log::info!("the copy at {place} passed its checks");
+                        log::info!("the backup at {place} passed its checks");
                         self.warn_of_rest();
                         durable::rename(&staged, path)?;
                         return Ok(FetchedBackup { bytes, place, ancestry: self.ancestry });
@@ -188,7 +188,7 @@ impl BackupCandidates {
             }
             match fault {
                 Some(_) => log::error!("{why}; an older one is tried"),
-                None => log::error!("{why}; that target is left out, and may have a newer copy"),
+                None => log::error!("{why}; that target is left out, and may have a newer backup"),
             }
             first.get_or_insert(why);
         }
@@ -245,12 +245,12 @@ impl BackupCandidates {
             let is_missing = || backend.stat(backend.name()).is_err();
             if own.peek().is_some() && own.all(|state| state.backup.taken_at == 0) && is_missing() {
                 if let Err(why) = check_answers(&**backend) {
-                    log::warn!("{why}; that target is left out, and may have a newer copy");
+                    log::warn!("{why}; that target is left out, and may have a newer backup");
                     continue;
                 }
                 let backend = backend.locate(backend.name());
                 log::warn!(
-                    "there is no copy at {backend}; if that target is away, it may have a newer one"
+                    "there is no backup at {backend}; if that target is away, it may have a newer one"
                 );
             }
         }
@@ -272,7 +272,7 @@ impl BackupCandidates {
             && backup.taken_at > 0
         {
             log::warn!(
-                "no catalogue lists {}, so it counts as the newest copy by its name",
+                "no catalogue lists {}, so it counts as the newest backup by its name",
                 backup.name
             );
         }
@@ -280,7 +280,7 @@ impl BackupCandidates {
         let own = all.iter().find(|history| history.0.iter().any(|it| it.backup == *backup));
         if own.is_some_and(|own| all.iter().any(|old| own.may_be_restored_from(old))) {
             log::warn!(
-                "the copies are of several clusters, and an older release has not recorded whether \
+                "the backups are of several clusters, and an older release has not recorded whether \
                  the last one was restored. quorlite backups lists the others"
             );
         }
@@ -291,14 +291,14 @@ impl BackupCandidates {
             && contents.states.iter().any(is_unknown)
         {
             log::warn!(
-                "this cluster began empty, and older files at the target do not say whose copies \
+                "this cluster began empty, and older files at the target do not say whose backups \
                  they are. quorlite backups lists them"
             );
         }
         if let Some(timeline) = backup.log.as_ref().map(|log| &log.timeline) {
             // A cluster with data takes the state of another only by its name.
             log::warn!(
-                "the archive may have later writes than the copy that is restored. To get them, \
+                "the archive may have later writes than the backup that is restored. To get them, \
                  give the client --at latest --timeline={timeline} before anything is written. \
                  For -auto-restore, add \"at\": \"latest\", \"timeline\": \"{timeline}\" to the \
                  file and begin with a new data directory"

@@ -201,7 +201,7 @@ impl BackupListing {
             Ok(files) => return files.unwrap_or_default(),
             // The keys need not allow it.
             Err(BackendError::Denied(why)) => log::debug!("{why}"),
-            Err(why) => log::warn!("cannot look for copies that no catalogue lists: {why}"),
+            Err(why) => log::warn!("cannot look for backups that no catalogue lists: {why}"),
         }
         Vec::new()
     }

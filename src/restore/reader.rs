@@ -76,7 +76,7 @@ impl Archive {
         let mut all: Vec<Self> = indexes.into_iter().map(|it| Self::new(store, it, stop)).collect();
         if all.is_empty() {
             return Err(ArchiveError::Damaged(format!(
-                "the target has no archive {} with a copy. If it is a disk, mount it. Check the \
+                "the target has no archive {} with a backup. If it is a disk, mount it. Check the \
                  folder and the name. For a target without \"log\": \"10s\", use \
                  restore --newest-copy. If only its file timelines is lost, give the \
                  NAME of a file NAME.index there to --timeline",
@@ -151,7 +151,7 @@ impl Archive {
         };
         let Some(DatedEntry { entry, time }) = found.last else {
             return Err(ArchiveError::Usage(format!(
-                "that moment is before the first copy. The oldest state is {}",
+                "that moment is before the first backup. The oldest state is {}",
                 self.hint_for(self.first())
             )));
         };

@@ -74,7 +74,7 @@ impl Archive {
                 }
             }
         }
-        let why = unusable.unwrap_or_else(|| "that moment has no copy".to_owned());
+        let why = unusable.unwrap_or_else(|| "that moment has no backup".to_owned());
         Err(ArchiveError::Damaged(format!("{why}, and there is no older one. Try a later moment")))
     }
 
@@ -84,7 +84,7 @@ impl Archive {
         &self,
         scratch: &Path,
     ) -> Result<(String, Point, Option<String>), ArchiveError> {
-        let newest = self.index.bases.last().expect("an open archive has a copy");
+        let newest = self.index.bases.last().expect("an open archive has a backup");
         let (end, _) = self.search(Moment::Latest)?;
         clear_folder(scratch)?;
         let mut replay = self.begin(newest, scratch)?.map_err(ArchiveDamage::fatal)?;

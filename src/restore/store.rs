@@ -54,9 +54,9 @@ pub(crate) enum ArchiveError {
 pub(crate) enum ArchiveDamage {
     #[error("{0} {1}")]
     File(String, FileDefect),
-    #[error("the copy {0} is missing")]
+    #[error("the backup {0} is missing")]
     MissingBackup(String),
-    #[error("the copy {name}: {why}")]
+    #[error("the backup {name}: {why}")]
     BadBackup { name: String, why: String },
     #[error("\"keep\" has removed the log of that time")]
     Expired,
@@ -64,7 +64,7 @@ pub(crate) enum ArchiveDamage {
     Gap { first: u64, last: u64 },
     #[error("entry {0} is missing")]
     MissingEntry(u64),
-    #[error("it loads a database of which there is no copy yet")]
+    #[error("it loads a database of which there is no backup yet")]
     Load,
 }
 

@@ -76,12 +76,12 @@ impl TargetTimelines {
     pub(crate) fn backups_of(&self, name: &str) -> Result<Vec<BackupRecord>, ArchiveError> {
         let all = TimelineStates::all(&self.0);
         let Some(named) = all.iter().find(|timeline| timeline.name() == name) else {
-            let text = format!("the target has no history {name}: quorlite backups lists them");
+            let text = format!("the target has no timeline {name}: quorlite backups lists them");
             return Err(ArchiveError::Usage(text));
         };
         if descent::top_ranked(&self.0).iter().all(|top| top.head() == named.head()) {
             return Err(ArchiveError::Usage(format!(
-                "{name} is the newest history, so it is not removed. Restore another by its name \
+                "{name} is the newest timeline, so it is not removed. Restore another by its name \
                  first"
             )));
         }

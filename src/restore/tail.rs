@@ -118,7 +118,7 @@ impl ArchiveTail {
                 let last = &part[part.len() - 1];
                 reached = last.id.index;
                 if is_load(last) {
-                    let why = format!("entry {reached} loads a database, which only a copy has");
+                    let why = format!("entry {reached} loads a database, which only a backup has");
                     return Err(ArchiveError::Damaged(why));
                 }
                 let body = match body_of(last) {

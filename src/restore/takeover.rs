@@ -28,7 +28,7 @@ impl ParentArchive {
     /// The error for an entry that may differ between the two.
     pub(super) fn not_shared(&self) -> ArchiveError {
         ArchiveError::Usage(format!(
-            "that moment is before the first copy since a takeover. The timeline from before has \
+            "that moment is before the first backup since a takeover. The timeline from before has \
              that number, but this cluster may never have had its entry. To use it on purpose, add \
              --timeline={}. The oldest state since the takeover is {}",
             self.archive.timeline(),

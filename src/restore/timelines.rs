@@ -175,7 +175,7 @@ impl<'s> KnownTimelines<'s> {
 
     fn unreadable(&self, why: &ArchiveDamage) -> ArchiveError {
         ArchiveError::Damaged(format!(
-            "{why}. Name another line of {} with --timeline, or give one of the copies to quorlite \
+            "{why}. Name another timeline of {} with --timeline, or give one of the backups to quorlite \
              restore",
             self.store.path(TIMELINES)
         ))

@@ -147,7 +147,7 @@ fn no_room_for_the_staged_copy_is_said_before_any_work() {
         (shown["failures"].as_u64() >= Some(1)).then_some(shown)
     });
     let error = shown["last_error"].as_str().expect("a sentence");
-    assert!(error.contains("no room for the copy in"), "{error}");
+    assert!(error.contains("no room for the backup in"), "{error}");
     assert!(!server.directory().join("auto-backup.tmp").exists());
     server.execute(&["INSERT INTO t(v) VALUES(1)"]);
 }

@@ -161,7 +161,7 @@ fn a_copy_that_cannot_be_had_ends_the_start_and_leaves_nothing() {
     let mut wrong = bucket.sub("db");
     wrong["secret_access_key"] = json!("WRONGWRONG");
     for (kind, sub, word) in [
-        ("file", json!({"path": "/nowhere/db"}), "there is no copy at /nowhere/db"),
+        ("file", json!({"path": "/nowhere/db"}), "there is no backup at /nowhere/db"),
         ("file", at("text", b"SELECT 1;"), "it is no SQLite database"),
         ("file", at("short", &plain[..plain.len() / 2]), "bytes"),
         ("file", at("gz", &pack("gzip", &good)[..50_000]), "gzip stream has no end"),

@@ -26,7 +26,10 @@ fn an_empty_node_never_takes_the_place_of_the_only_copy() {
     drop(old);
     let copy = fs::read(target.folder().join("b.gz")).expect("it is there");
     let new = Options::default().flags(&["-auto-backup", &config]).start();
-    await_failure(&new, "this database holds nothing, and there is a copy of another one at dir:");
+    await_failure(
+        &new,
+        "this database holds nothing, and there is a backup of another one at dir:",
+    );
     // Backups made by rqlite have no catalogue.
     fs::remove_file(target.folder().join("b.gz.catalogue.json")).expect("it is there");
     drop(new);

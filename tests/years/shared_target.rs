@@ -86,7 +86,7 @@ fn a_copy_that_arrives_after_the_check_stays() {
     for timestamp in [false, true] {
         let folder = tempfile::tempdir().unwrap();
         let why = runner(folder.path(), timestamp).run().unwrap_err().to_string();
-        assert!(why.contains("another copy has taken the name"), "{why}");
+        assert!(why.contains("another backup has taken the name"), "{why}");
         assert!(files(folder.path()).any(|path| fs::read(path).unwrap() == b"theirs"));
     }
 }

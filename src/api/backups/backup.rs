@@ -195,7 +195,7 @@ fn refusal(count: u64, has_leader: bool) -> String {
     };
     format!(
         "this node has not applied {count} {entries} that its log held at the start, and {they} may \
-         hold acknowledged writes, so it makes no copy. {remedy}. For a copy without them, ask with \
+         hold acknowledged writes, so it makes no backup. {remedy}. For a backup without them, ask with \
          the parameter incomplete (quorlite backup --incomplete FILE)"
     )
 }

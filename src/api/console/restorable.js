@@ -6,7 +6,7 @@ import { bytes, moment, number, sentence } from "./format.js";
 import { ofLeader } from "./health.js";
 
 /** @type {Record<string, import("./dom.js").Tone>} */
-const TONES = { newest: "good", rival: "warn", verified: "good", broken: "bad", missing: "bad" };
+const TONES = { newest: "good", diverged: "warn", verified: "good", broken: "bad", missing: "bad" };
 
 /** @param {string} word */
 const mark = (word) => badge(TONES[word] ?? "", word);
@@ -33,9 +33,9 @@ function describe({ name, rank, log, copies }) {
     el("th", ["Size", "Rows"].includes(head) ? "number" : "", head),
   );
   return [
-    row(el("strong", {}, `History ${name}`), mark(rank)),
+    row(el("strong", {}, `Timeline ${name}`), mark(rank === "rival" ? "diverged" : rank)),
     ...log.map(covered),
-    copies.length > 0 && table(`History ${name}`, heads, el("tbody", {}, ...copies.map(line))),
+    copies.length > 0 && table(`Timeline ${name}`, heads, el("tbody", {}, ...copies.map(line))),
   ];
 }
 
@@ -52,6 +52,6 @@ export async function restorable() {
       ...histories.flatMap(describe),
     );
   const why = "None descends from the others, so a restore of the newest state asks for one.";
-  const warnings = has_rivals ? [notice("warn", "Histories compete", why)] : [];
+  const warnings = has_rivals ? [notice("warn", "Timelines have diverged", why)] : [];
   return [el("h2", {}, "What can be restored"), ...warnings, ...targets.map(one)];
 }

@@ -72,7 +72,7 @@ export async function scheduledBackups() {
       copies.length < kept + before_takeover &&
         el("small", {}, `These are the newest ${copies.length}.`),
       before_takeover > 0 &&
-        el("small", {}, "Copies from before the takeover stay until you delete them."),
+        el("small", {}, "Backups from before the takeover stay until you delete them."),
     );
   });
 }

@@ -147,7 +147,8 @@ pub(in crate::backends) fn fill(
     while (part.len() as u64) < bytes {
         let wanted = READ_BYTES.min(bytes - part.len() as u64);
         let read = source.take(wanted).read_to_end(part);
-        let read = read.map_err(|error| BucketError::of("cannot read the copy to store", error))?;
+        let read =
+            read.map_err(|error| BucketError::of("cannot read the backup to store", error))?;
         if (read as u64) < wanted {
             return Ok(true);
         }
@@ -162,5 +163,8 @@ pub(in crate::backends) fn check_total(
     bytes: u64,
 ) -> Result<(), BucketError> {
     let Some(expected) = expected.filter(|expected| *expected != bytes) else { return Ok(()) };
-    Err(BucketError::of(context, format!("the copy should have {expected} bytes but has {bytes}")))
+    Err(BucketError::of(
+        context,
+        format!("the backup should have {expected} bytes but has {bytes}"),
+    ))
 }

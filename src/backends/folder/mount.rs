@@ -51,7 +51,7 @@ impl MountCheck {
         }
         if self.is_unmounted()? {
             return Err(BackendError::Temporary(format!(
-                "{shown} was on another disk before: mount it; if copies are to go to this disk \
+                "{shown} was on another disk before: mount it; if backups are to go to this disk \
                  from now on, remove {} and start again",
                 self.facts.file.display()
             )));

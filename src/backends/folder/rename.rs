@@ -36,7 +36,7 @@ pub(super) fn rename_over(seen: &Seen, from: &Path, to: &Path) -> Result<(), Bac
     let _lock = to.parent().and_then(lock);
     let taken = || {
         let name = to.file_name().unwrap_or_default().to_string_lossy();
-        BackendError::Changed(format!("another copy has taken the name {name} meanwhile"))
+        BackendError::Changed(format!("another backup has taken the name {name} meanwhile"))
     };
     if version(to)?.map_or(Seen::Absent, Seen::Marked) != *seen {
         return Err(taken());

@@ -55,7 +55,7 @@ impl GcsSettings {
         forbid(!is_url(&endpoint), rule)?;
         let rule = "bucket must be a plain name: omit gs://, and put folders in name";
         forbid(bucket.contains('/'), rule)?;
-        forbid(path.ends_with('/'), "name must end with the name of the copy, not with a slash")?;
+        forbid(path.ends_with('/'), "name must end with the name of the backup, not with a slash")?;
         let keys = ObjectKeys { bucket: format!("gs://{bucket}"), path };
         Ok(Self { endpoint, project, bucket, keys, credentials, authorities, storage_class })
     }

@@ -143,11 +143,11 @@ impl ObjectStore for S3Client {
         match upload.is_there(bytes) {
             Ok(true) => Ok(()),
             Ok(false) => Err(BucketError::local(format!(
-                "{} does not match the copy that was just uploaded",
+                "{} does not match the backup that was just uploaded",
                 self.settings.keys.locate(key)
             ))),
             Err(failure) if failure.kind == BucketErrorKind::Denied || failure.is_transient() => {
-                log::debug!("the copy is stored but could not be checked: {}", failure.text);
+                log::debug!("the backup is stored but could not be checked: {}", failure.text);
                 Ok(())
             }
             Err(failure) => Err(failure),

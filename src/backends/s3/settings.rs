@@ -50,7 +50,7 @@ impl S3Settings {
         let credentials =
             id.zip(secret).map(|(id, secret)| S3Credentials { id, secret, token: None });
         let path = path.trim_start_matches('/').to_owned();
-        let rule = "path must end with the name of the copy, not with a slash";
+        let rule = "path must end with the name of the backup, not with a slash";
         forbid(path.is_empty() || path.ends_with('/'), rule)?;
         let region = region
             .or_else(s3_region_in_environment)

@@ -354,7 +354,7 @@ impl<'a> S3Upload<'a> {
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a copy of more than 5 TiB cannot be one object")]
+#[error("a backup of more than 5 TiB cannot be one object")]
 pub(super) struct ObjectTooLarge;
 
 /// The most that a database packs to. Deflate spends 9 bits on a byte at worst, and age far less.

@@ -164,8 +164,8 @@ impl RestoreTargetConfig {
 /// The `command` of a restore file would replace the backup with nothing.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "\"command\" in sub stores a backup, so it is not run: it would overwrite the copy. Give sub a \
-     \"fetch\" command that prints the copy"
+    "\"command\" in sub stores a backup, so it is not run: it would overwrite the backup. Give sub a \
+     \"fetch\" command that prints the backup"
 )]
 pub(crate) struct StoringCommand;
 

@@ -111,7 +111,7 @@ fn run(
                 let follows = node.has_leader() && !node.is_leader();
                 if follows && began.take_if(|began| began.elapsed() > WARN_AFTER).is_some() {
                     log::warn!(
-                        "auto-restore waits for the leader to restore its copy; if the \
+                        "auto-restore waits for the leader to restore its backup; if the \
                          leader has none, start this node without -auto-restore"
                     );
                 }
@@ -176,12 +176,12 @@ fn finish(restore: &Restore, node: &Handle, outcome: Restored) {
     }
     // Not fatal: the next start finds that the backup is not needed.
     if let Err(error) = remove(&restore.folder) {
-        log::warn!("auto-restore: cannot remove the fetched copy: {error}");
+        log::warn!("auto-restore: cannot remove the fetched backup: {error}");
     }
     match outcome {
         Restored::Loaded => {
             stats::add(Stat::AutoRestores, 1);
-            log::info!("auto-restore: the database was restored from the copy");
+            log::info!("auto-restore: the database was restored from the backup");
         }
         Restored::NotEmpty => {
             stats::add(Stat::AutoRestoresSkipped, 1);

@@ -110,12 +110,12 @@ impl Restore {
             return Ok(Some(restore));
         }
         let Some(plan) = plan else {
-            log::warn!("-auto-restore is not given any more: the copy is thrown away");
+            log::warn!("-auto-restore is not given any more: the backup is thrown away");
             remove(&restore.folder)?;
             return Ok(None);
         };
         if fs::is_present(&restore.backup_path()) {
-            log::info!("auto-restore resumes with the copy that was fetched before");
+            log::info!("auto-restore resumes with the backup that was fetched before");
             return Ok(Some(restore));
         }
         let is_used = USED.iter().any(|name| fs::is_present(&directory.join(name)));

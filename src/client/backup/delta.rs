@@ -32,7 +32,7 @@ pub(super) struct DeltaBase {
 pub(super) enum NoDeltaBase {
     #[error(transparent)]
     Folder(#[from] Failure),
-    #[error("there is no old copy {0}")]
+    #[error("there is no old backup {0}")]
     Missing(String),
     #[error("cannot read {0}: {1}")]
     Unreadable(PathBuf, io::Error),

@@ -297,7 +297,7 @@ pub(super) fn open_pipe(path: &Path) -> Result<File, Failure> {
             return Ok(());
         }
         Err(Failure::local_file(format!(
-            "-o {0}: this is another user's pipe; if that user may have the copy, use -o - > {0}",
+            "-o {0}: this is another user's pipe; if that user may have the backup, use -o - > {0}",
             path.display()
         )))
     };

@@ -56,7 +56,7 @@ pub(super) fn copy(
     let bad = |text: &str| Err(DownloadError::Failed(Failure::bad_file(text)));
     let announced = response.length();
     if announced.is_none() && response.header("transfer-encoding").is_none() {
-        return bad("the server does not say where the copy ends, so it may be incomplete");
+        return bad("the server does not say where the backup ends, so it may be incomplete");
     }
     let headers = DIGEST_HEADERS.iter().filter_map(|name| response.header(name));
     let digests: Vec<String> = headers.flat_map(digests_in).collect();
@@ -91,17 +91,17 @@ pub(super) fn copy(
         return Err(DownloadError::Truncated(bytes, format!("{bytes} of {announced} bytes came")));
     }
     if !spec.may_end_with(&end) {
-        return bad("the copy is cut short: SQL text of a server ends with COMMIT;");
+        return bad("the backup is cut short: SQL text of a server ends with COMMIT;");
     }
     if let Some(fault) = spec.length_error(&start, bytes) {
-        return bad(&format!("the copy is bad: {fault}"));
+        return bad(&format!("the backup is bad: {fault}"));
     }
     let sha256: [u8; 32] = hash.finalize().into();
     let found = STANDARD.encode(sha256);
     match digests.iter().find(|announced| **announced != found) {
         None => Ok(Downloaded { bytes, sha256, transferred: None }),
         Some(announced) => bad(&format!(
-            "the copy is not what the server announced: its SHA-256 is {found}, not {announced}"
+            "the backup is not what the server announced: its SHA-256 is {found}, not {announced}"
         )),
     }
 }

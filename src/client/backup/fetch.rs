@@ -124,7 +124,7 @@ impl BackupRequest<'_> {
             }
             200 => Ok(response),
             304 if known.is_some() => Ok(response),
-            other => Err(Failure::bad_file(format!("the server answered {other} and no copy"))),
+            other => Err(Failure::bad_file(format!("the server answered {other} and no backup"))),
         }
     }
 
@@ -159,7 +159,7 @@ impl BackupRequest<'_> {
             match self.fill(part, &mut response, destination) {
                 Ok(downloaded) => return Ok(Some((head, downloaded))),
                 Err(DownloadError::Truncated(_, why)) if attempt < ATTEMPTS => {
-                    let text = format!("the server ended the copy early ({why}); once more");
+                    let text = format!("the server ended the backup early ({why}); once more");
                     self.terminal.remark(text);
                 }
                 Err(DownloadError::Truncated(_, why)) => return Err(truncated(&why)),
@@ -177,7 +177,7 @@ impl BackupRequest<'_> {
     pub(super) fn check_target(&self, part: &PartFile, target: &Path) -> Result<(), Failure> {
         if self.recipients.is_none() && decrypt::is_encrypted(target) {
             return Err(Failure::usage(format!(
-                "{} is encrypted, and a clear copy would replace it: use backup --recipient KEY, \
+                "{} is encrypted, and a clear backup would replace it: use backup --recipient KEY, \
                  or another name, or remove the file",
                 target.display()
             )));
@@ -273,7 +273,7 @@ pub(super) fn no_such_table(name: &str) -> Failure {
 }
 
 pub(super) fn truncated(why: &str) -> Failure {
-    Failure::unreachable(format!("the server ended the copy early: {why}"))
+    Failure::unreachable(format!("the server ended the backup early: {why}"))
 }
 
 fn now() -> Timestamp {
@@ -287,7 +287,7 @@ fn no_space_message(destination: impl Display, free: u64, bytes: u64, kept: u64)
     let mut facts = vec![format!("{} free", DecimalBytes(free))];
     facts.extend((bytes > 0).then(|| format!("{} needed", DecimalBytes(bytes))));
     facts.extend((kept > 0).then(|| format!("{} must stay free", DecimalBytes(kept))));
-    let purpose = if kept == 0 { " for the copy" } else { "" };
+    let purpose = if kept == 0 { " for the backup" } else { "" };
     let way = "Make room there, or name a file on another disk";
     format!("the disk of {destination} has no room{purpose}: {}. {way}", facts.join(", "))
 }
@@ -304,7 +304,8 @@ mod tests {
              file on another disk"
         );
         assert!(
-            no_space_message("f", 1, 2, 0).contains("no room for the copy: 1 B free, 2 B needed. ")
+            no_space_message("f", 1, 2, 0)
+                .contains("no room for the backup: 1 B free, 2 B needed. ")
         );
     }
 }

@@ -23,20 +23,20 @@ const PLAIN: BackupSpec = BackupSpec {
 /// Options shared by backup and dump.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct SharedBackupOptions {
-    /// Compress the copy with gzip
+    /// Compress the backup with gzip
     #[arg(long)]
     compress: bool,
-    /// Encrypt the copy to this public key, or to those in this file; may be repeated
+    /// Encrypt the backup to this public key, or to those in this file; may be repeated
     #[arg(long = "recipient", value_name = "KEY|FILE")]
     recipients: Vec<String>,
-    /// The node that makes the copy: the leader, any (the node you connect to), or the node at URL.
+    /// The node that makes the backup: the leader, any (the node you connect to), or the node at URL.
     /// By default the request is forwarded to the leader
     #[arg(long, value_name = "leader|any|URL")]
     pub(super) from: Option<SourceNode>,
     /// With --from any or a URL: the node refuses when its copy may be staler than this
     #[arg(long, value_name = "DURATION", value_parser = read_age)]
     pub(super) max_age: Option<Duration>,
-    /// Accept a copy from a node that has not yet applied the log it started with. The copy may
+    /// Accept a backup from a node that has not yet applied the log it started with. The backup may
     /// lack acknowledged writes
     #[arg(long, conflicts_with = "keep")]
     pub(super) incomplete: bool,
@@ -47,7 +47,7 @@ pub(super) struct SharedBackupOptions {
     #[arg(long, requires = "if_changed")]
     pub(super) exit_unchanged: bool,
     /// With a pattern: keep the newest N backups, and always the newest verified one. Removes only
-    /// unmodified files that this command wrote. Copies of other clusters are neither counted nor
+    /// unmodified files that this command wrote. Backups of other clusters are neither counted nor
     /// removed
     #[arg(long, value_name = "N", value_parser = read_count)]
     pub(super) keep: Option<usize>,
@@ -72,25 +72,25 @@ pub(super) struct SharedBackupOptions {
 
 /// Help text below the options of `backup`.
 const BACKUP_HELP: &str = "\
-The copy is written to .FILE.part, checked, synced and then renamed: FILE is the old backup until
+The backup is written to .FILE.part, checked, synced and then renamed: FILE is the old backup until
 it is the new one. FILE.json says what it is. With a status other than 0 and 10 FILE is unchanged,
-unless the error says otherwise. A copy to standard output or to a pipe is not verified.
+unless the error says otherwise. A backup to standard output or to a pipe is not verified.
 
 FILE keeps its permissions and its group if it is yours. Else it is for you only, and for the group
 of a folder with mode 2750.
 
-A backup replaces a copy only if the cluster has all its writes. Any other is kept, as
+A backup replaces another only if the cluster has all its writes. Any other is kept, as
 FILE.with-lost-writes-DATE, FILE.of-another-cluster-DATE, FILE.of-unknown-origin-DATE or
 FILE.changed-DATE. A line on standard error then says what to do, also with --quiet. Only you remove
-these files. --keep spares the last copy with writes that the cluster has lost.
+these files. --keep spares the last backup with writes that the cluster has lost.
 
-With --recipient the copy is encrypted in the age format; \"quorlite keygen\" makes a key. The check
+With --recipient the backup is encrypted in the age format; \"quorlite keygen\" makes a key. The check
 reads a private clear copy in TMPDIR. A clear backup never replaces an encrypted one.
 
   3  no node was reached, or the transfer broke off twice
   4  there is no leader, or the node's copy may be staler than --max-age, or may lack
      acknowledged writes (--incomplete)
-  7  the copy is damaged, or differs from what the server announced
+  7  the backup is damaged, or differs from what the server announced
   8  a file cannot be written or removed, the disk is full, or another run for FILE is under way
  10  nothing changed (--exit-unchanged)
 
@@ -113,10 +113,10 @@ pub(in crate::client) struct BackupCommand {
     /// The same as FILE
     #[arg(short, long, value_name = "FILE|-")]
     output: Option<PathBuf>,
-    /// The format of the copy
+    /// The format of the backup
     #[arg(long, value_enum, default_value = "binary")]
     fmt: BackupFileFormat,
-    /// Rebuild the copy without free pages, which takes longer
+    /// Rebuild the backup without free pages, which takes longer
     #[arg(long)]
     vacuum: bool,
     /// Transfer only the pages that FILE lacks; with a pattern, those that the newest backup lacks
@@ -183,7 +183,7 @@ fn run_silently(
 impl BackupCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let Some(output) = self.file.as_ref().or(self.output.as_ref()) else {
-            let text = "say where the copy goes: -o FILE, or -o - for standard output";
+            let text = "say where the backup goes: -o FILE, or -o - for standard output";
             return Err(Failure::usage(text));
         };
         if self.delta && (self.fmt == BackupFileFormat::Sql || stream_at(output).is_some()) {
@@ -192,7 +192,7 @@ impl BackupCommand {
         }
         if self.delta && !self.options.recipients.is_empty() {
             let text =
-                "--delta builds on a clear old copy, and --recipient leaves none: omit --delta";
+                "--delta builds on a clear old backup, and --recipient leaves none: omit --delta";
             return Err(Failure::usage(text));
         }
         let (compress, tables) = (self.options.compress, self.tables.clone());
@@ -246,7 +246,7 @@ impl SharedBackupOptions {
         let is_text =
             spec.format == BackupFileFormat::Sql && !spec.compress && self.recipients.is_empty();
         if !is_text && is_terminal {
-            let text = "a copy is no text for a terminal: -o FILE, or send it elsewhere";
+            let text = "a backup is no text for a terminal: -o FILE, or send it elsewhere";
             return Err(Failure::usage(text));
         }
         let needing_a_file = [

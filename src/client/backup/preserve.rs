@@ -67,10 +67,10 @@ impl PreserveReason {
 
     pub(super) fn sentence(self) -> &'static str {
         match self {
-            PreserveReason::OtherCluster => "is a copy of another cluster",
+            PreserveReason::OtherCluster => "is a backup of another cluster",
             PreserveReason::Ahead => "has writes that the cluster has lost",
             PreserveReason::Changed => "has changed since it was taken",
-            PreserveReason::Unknown => "is not known to be an earlier copy of this database",
+            PreserveReason::Unknown => "is not known to be an earlier backup of this database",
             PreserveReason::OlderSidecar => {
                 "has a sidecar that is too old to prove that the cluster has its writes, which is \
                  expected once after an upgrade"
@@ -118,7 +118,7 @@ impl ExistingFile {
     pub(super) fn preserve(&self) -> io::Result<Option<PreservedFile>> {
         let (Some(reason), Some(found)) = (self.reason, &self.found) else { return Ok(None) };
         let preserved = PreservedFile::plan(&self.path, reason, found);
-        let advice = "move it away, or give the new copy another name";
+        let advice = "move it away, or give the new backup another name";
         preserved.put().map_err(|error| preserved.failure(&error, advice))?;
         Ok(Some(preserved))
     }

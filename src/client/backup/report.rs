@@ -112,8 +112,8 @@ impl BackupRequest<'_> {
 pub(super) fn pruning_summary(PrunedFiles { removed, spared, others }: &PrunedFiles) -> String {
     let others = match others {
         0 => String::new(),
-        1 => "; 1 copy of another cluster stays".to_owned(),
-        _ => format!("; {others} copies of other clusters stay"),
+        1 => "; 1 backup of another cluster stays".to_owned(),
+        _ => format!("; {others} backups of other clusters stay"),
     };
     listed("removed", removed)
         + &listed("kept for writes that the cluster may lack", spared)

@@ -58,7 +58,7 @@ pub(super) fn run(
             request.write_to_pipe(open_pipe(path)?).map_err(|mut failure| {
                 if failure.text.is_empty() {
                     failure.text =
-                        format!("the reader of {} ended before the copy", path.display());
+                        format!("the reader of {} ended before the backup", path.display());
                 }
                 failure
             })
@@ -319,12 +319,12 @@ impl BackupRequest<'_> {
             )
         };
         let found = found.map_err(|failure| match failure.status {
-            Status::BadFile => Failure::bad_file(format!("the copy is bad: {failure}")),
+            Status::BadFile => Failure::bad_file(format!("the backup is bad: {failure}")),
             _ => failure,
         })?;
         let is_text = self.spec.format == BackupFileFormat::Sql;
         if (found.kind == Kind::Script) != is_text || found.is_packed != self.spec.compress {
-            return Err(Failure::bad_file("the server sent a copy of another kind"));
+            return Err(Failure::bad_file("the server sent a backup of another kind"));
         }
         if self.spec.format == BackupFileFormat::Delete && found.form.is_wal {
             let text = "the server sent a database in WAL mode: it does not know --fmt delete";

@@ -50,7 +50,7 @@ impl PastStateOptions {
                 .fetch(&file);
         let way = if output.is_some() { "choose another disk with -o" } else { os::SET_TMPDIR };
         let fetched = fetched.map_err(|error| ArchiveError::from(error).in_folder(&folder, way))?;
-        session.terminal.remark(format_args!("the newest sound copy is {}", fetched.place));
+        session.terminal.remark(format_args!("the newest undamaged backup is {}", fetched.place));
         let failed =
             |error| Failure::local(format!("cannot write in {}", folder.display()), &error);
         copies::make_private(&file).map_err(failed)?;

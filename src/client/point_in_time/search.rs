@@ -31,7 +31,7 @@ pub(in crate::client) struct ArchiveOptions {
     /// Read the archive at this URL or in this file of targets, and not the cluster's past
     #[arg(long, value_name = "URL|FILE")]
     pub(super) from: Option<PathBuf>,
-    /// The history, as quorlite backups names it, if there are rivals or it is another cluster's
+    /// The timeline, as quorlite backups names it, if timelines have diverged or it is another cluster's
     #[arg(long, value_name = "NAME")]
     timeline: Option<String>,
 }
@@ -225,7 +225,7 @@ fn await_copy_of_load(archive: &Archive, session: &mut Session) -> Result<bool, 
         }
         if os::now() > deadline {
             return Err(Failure::not_ready(format!(
-                "entry {load} has replaced the database, and the leader has not stored its copy \
+                "entry {load} has replaced the database, and the leader has not stored its backup \
                  yet. See quorlite status auto_backups on the leader, and try again. --before \
                  {load} gives the state before it"
             )));

@@ -66,7 +66,7 @@ impl PastState {
         let (path, scratch) = scratch_in(folder)?;
         let failed =
             |error| Failure::local(format!("cannot write in {}", folder.display()), &error);
-        let (waiting, last) = (self.terminal.spinner("fetching the copy"), self.point.entry);
+        let (waiting, last) = (self.terminal.spinner("fetching the backup"), self.point.entry);
         let tell = &mut |step| match step {
             Step::Skipped(why) => warn(format_args!("{why}; an older one is tried")),
             Step::Reached(at) => waiting.set_message(format!("at {at}, {} to go", last - at.entry)),

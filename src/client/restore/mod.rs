@@ -84,7 +84,7 @@ pub(super) struct RestoreCommand {
     file: Option<PathBuf>,
     #[command(flatten)]
     past: PastStateOptions,
-    /// The newest sound scheduled backup at the targets of --from, without any log
+    /// The newest undamaged scheduled backup at the targets of --from, without any log
     #[arg(long, conflicts_with_all = ["file", "at", "before"])]
     newest_copy: bool,
     /// Write the past state to this new file, and leave the cluster alone

@@ -206,7 +206,7 @@ impl ArchiveRecovery<'_> {
         durable::create_folder(&scratch)?;
         let read = timeline.read(log.last().index, &scratch, &mut |entries, body| {
             if entries.first().is_some_and(|first| first.id.term < log.last().term) {
-                return Err(io::Error::other("its entries belong to another history"));
+                return Err(io::Error::other("its entries belong to another timeline"));
             }
             if let Some(body) = body {
                 let mut staging = bodies.stage()?;

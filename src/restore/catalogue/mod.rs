@@ -210,10 +210,10 @@ impl Catalogue {
             Some(_) => {}
         }
         if !value["copies"].is_array() {
-            return Err(damaged("it has no copies"));
+            return Err(damaged("it has no backups"));
         }
         let CatalogueFile { sequence, copies, place, .. } = serde_json::from_value(value)
-            .map_err(|_| damaged("a copy in it lacks its name or number"))?;
+            .map_err(|_| damaged("a backup in it lacks its name or number"))?;
         Ok(Self { place, ..Self::of(sequence, copies) })
     }
 

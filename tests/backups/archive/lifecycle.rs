@@ -81,7 +81,7 @@ fn the_log_goes_with_the_copies_that_need_it() {
     eventually("one file is left", WAIT_MAX, || (log_files(&target).len() == 1).then_some(()));
     let newest = status(&server)["last_name"].take();
     await_log(&server, "that file is enough", |log| log["proven"] == newest);
-    assert_refused(after(&target, entries[0]), 2, &["before the first copy"]);
+    assert_refused(after(&target, entries[0]), 2, &["before the first backup"]);
     assert_eq!(after(&target, entries[3]), Ok(contents(&server)));
 }
 

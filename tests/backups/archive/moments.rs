@@ -92,7 +92,7 @@ fn a_delete_is_found_looked_behind_and_taken_back() {
     run(&["restore", "--before", entry]);
     assert_eq!(contents(&server), before);
 
-    assert_refused(restored(&target, &["--at", "2001-01-01"]), 2, &["before the first copy"]);
+    assert_refused(restored(&target, &["--at", "2001-01-01"]), 2, &["before the first backup"]);
     assert_refused(restored(&target, &["--at", "2999-01-01"]), 2, &["in the future"]);
 }
 

@@ -23,7 +23,9 @@ fn held_back(target: &TestTarget) -> String {
 }
 
 fn await_waiting(server: &Server) {
-    eventually("it waits", WAIT_MAX, || server.log().contains("waiting for a copy").then_some(()));
+    eventually("it waits", WAIT_MAX, || {
+        server.log().contains("waiting for a backup").then_some(())
+    });
 }
 
 #[test]
@@ -178,7 +180,7 @@ fn the_latest_state_waits_for_the_copy_after_a_load() {
     server.post_bytes("/db/load", &file);
     // Without the cluster, nothing says that a copy will come.
     eventually("the archive has the load", WAIT_MAX, || {
-        restored(&target, &["--at", "latest"]).err()?.1.contains("no copy yet").then_some(())
+        restored(&target, &["--at", "latest"]).err()?.1.contains("no backup yet").then_some(())
     });
     let (host, state) = (server.http().to_string(), contents(&server));
     std::thread::scope(|scope| {

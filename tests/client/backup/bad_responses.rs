@@ -90,7 +90,7 @@ fn a_transfer_that_breaks_off_is_begun_anew_once() {
     let folder = tempfile::tempdir().unwrap();
     let good = good(folder.path());
     let (length, half) = (good.len(), &good[..good.len() / 2]);
-    let early = "ended the copy early";
+    let early = "ended the backup early";
     tell_all(
         3,
         vec![

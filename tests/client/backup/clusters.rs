@@ -66,7 +66,7 @@ fn the_last_copy_of_a_lost_cluster_is_kept_beside_the_new_one() {
     let ran = backup(&server, &path, &options);
     let [kept] = &kept(&folder)[..] else { panic!("{:?}", names(&folder)) };
     let said = format!(
-        "the old {} is a copy of another cluster: it is kept as {}",
+        "the old {} is a backup of another cluster: it is kept as {}",
         text(&path),
         text(kept)
     );
@@ -115,7 +115,7 @@ fn keep_counts_and_removes_copies_of_its_own_cluster_only() {
     lose(&mut server);
     for year in 2010..2010 + NIGHTS {
         let (_, said) = night(&server, year);
-        assert!(said.ends_with("; 3 copies of other clusters stay\n"), "{said}");
+        assert!(said.ends_with("; 3 backups of other clusters stay\n"), "{said}");
     }
     assert_eq!(names(&folder).len(), 2 * (3 + 3), "{:?}", names(&folder));
     for old in &old[1..] {
@@ -123,7 +123,7 @@ fn keep_counts_and_removes_copies_of_its_own_cluster_only() {
     }
     let unchanged = backup(&server, &pattern, &["--keep", "1", "--if-changed"]);
     assert!(unchanged.stderr.starts_with("unchanged: "), "{}", unchanged.stderr);
-    assert!(unchanged.stderr.ends_with("; 3 copies of other clusters stay\n"));
+    assert!(unchanged.stderr.ends_with("; 3 backups of other clusters stay\n"));
     assert_eq!(names(&folder).len(), 2 * (3 + 1), "{:?}", names(&folder));
 }
 
@@ -199,8 +199,8 @@ fn a_copy_that_cannot_be_kept_is_not_replaced() {
     let (before, old, old_sidecar) = (names(&folder), fs::read(&path).unwrap(), sidecar(&path));
     lose(&mut server);
     let ran = backup(&server, &path, &[]);
-    ran.fails(8, "it is a copy of another cluster, and cannot be kept as ");
-    assert!(ran.stderr.contains("move it away, or give the new copy another name"));
+    ran.fails(8, "it is a backup of another cluster, and cannot be kept as ");
+    assert!(ran.stderr.contains("move it away, or give the new backup another name"));
     assert_eq!(names(&folder), before);
     assert!(fs::read(&path).unwrap() == old && sidecar(&path) == old_sidecar);
 }

@@ -143,7 +143,7 @@ fn a_backup_survives_a_server_without_deltas_and_a_wrong_delta() {
     }
     let before = names(server.scratch());
     let fake = Fake::start(move |_| sized("200 OK", &wrong[..30]));
-    against(&fake, &server, &BACKUP).fails(3, "the server ended the copy early");
+    against(&fake, &server, &BACKUP).fails(3, "the server ended the backup early");
     assert_current(&server, "a.db");
     assert_eq!(names(server.scratch()), before);
 }

@@ -144,7 +144,7 @@ fn the_target_reveals_nothing_and_retention_needs_no_secret_key() {
     assert_described(&fixture.at("out/a"), "encrypted");
     assert_eq!(sidecar(&fixture.at("out/a")).unwrap()["verified"], true);
     let before = fixture.read("out/a");
-    fixture.run(dump).fails(2, "a clear copy would replace it");
+    fixture.run(dump).fails(2, "a clear backup would replace it");
     assert!(fixture.read("out/a") == before, "it stays");
 
     let stranger = Server::fresh();

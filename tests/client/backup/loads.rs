@@ -133,7 +133,7 @@ fn a_node_that_dies_in_the_middle_is_replaced_by_another() {
         let said = said(&mut child);
         assert_eq!(child.wait().unwrap().code(), Some(0), "{said}");
         attempts += 1;
-        if said.contains("ended the copy early") || attempts == 5 {
+        if said.contains("ended the backup early") || attempts == 5 {
             break said;
         }
         // The kill came too late, so try again.

@@ -236,7 +236,7 @@ fn a_backup_goes_to_standard_output_and_into_pipes() {
     bash.args(["-c", script, client_program()]).env("PORT", server.http().port().to_string());
     let ran = bash.env("HOME", server.scratch()).current_dir(&folder).output().unwrap();
     let said = String::from_utf8_lossy(&ran.stderr);
-    assert!(ran.status.success() && said.contains("ended before the copy"), "{said}");
+    assert!(ran.status.success() && said.contains("ended before the backup"), "{said}");
     assert_eq!(names(&folder), ["fifo", "named", "piped", "redirected", "substituted"]);
     for name in &names(&folder)[1..] {
         assert!(fs::read(folder.join(name)).unwrap() == server.get("/db/backup").body, "{name}");

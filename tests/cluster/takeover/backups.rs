@@ -84,7 +84,7 @@ fn an_old_voter_that_goes_on_has_diverged_until_the_survivor_claims_its_place() 
 
         cluster.spawn(1);
         insert(&cluster, 1, "old");
-        cluster.node(1).await_line("stores no copy there yet");
+        cluster.node(1).await_line("stores no backup there yet");
         assert_eq!(restored(&cluster, 1, &["--newest-copy"]).unwrap(), ["both", "new"]);
         quorlite(&cluster, 1, &["backups", "sync"]).fails(1, "another cluster has written");
         assert_eq!(restored(&cluster, 1, &["--newest-copy"]), None);

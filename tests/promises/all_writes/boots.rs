@@ -32,7 +32,7 @@ fn server_start_with_an_old_choice() {
     insert(&first, "late");
     enter(&first, SYNC).fails(1, "a restore would ask");
     let mut last = site.boot(&choice).build();
-    assert!(!last.start_or_end() && last.log().contains("Choose a history"), "{}", last.log());
+    assert!(!last.start_or_end() && last.log().contains("Choose a timeline"), "{}", last.log());
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn server_start_with_a_late_write_in_a_closed_log() {
     eventually("it is archived", WAIT_MAX, || site.restore("").err());
     drop(first);
     let mut last = site.boot("").build();
-    assert!(!last.start_or_end() && last.log().contains("Choose a history"), "{}", last.log());
+    assert!(!last.start_or_end() && last.log().contains("Choose a timeline"), "{}", last.log());
 }
 
 #[test]

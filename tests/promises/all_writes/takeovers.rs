@@ -5,7 +5,7 @@ use crate::promises::terminal::enter;
 
 /// `rows` returns what an entrance has read, or its refusal.
 fn trial(rows: impl Fn(&Site) -> String) {
-    for (own, expected) in [(&[][..], "missed"), (&["bench"], "Choose a history")] {
+    for (own, expected) in [(&[][..], "missed"), (&["bench"], "Choose a timeline")] {
         let site = Site::new("");
         site.take_over_beside_voter(&["missed"], own);
         let found = rows(&site);

@@ -219,7 +219,7 @@ fn a_diverged_timeline_stays_until_it_is_pruned_by_name() {
         span.prune(None).unwrap();
         assert_eq!(span.year.version_at(Moment::Latest, Some(old.clone())), Ok(version));
         let refusal = span.prune(own.as_deref()).unwrap_err().to_string();
-        assert!(refusal.contains("newest history"), "{refusal}");
+        assert!(refusal.contains("newest timeline"), "{refusal}");
         span.prune(Some(&old)).unwrap();
         assert!(!span.has_files_of(&old), "{:#?}", span.files());
         span.year.check_latest();

@@ -97,7 +97,7 @@ export function backupView() {
     ),
     row(
       button("Download", start, "primary"),
-      el("small", {}, "The copy is of one moment. Writes go on meanwhile."),
+      el("small", {}, "The backup is of one moment. Writes go on meanwhile."),
     ),
   );
   const element = stack(heading("Backup"), form, outcome);

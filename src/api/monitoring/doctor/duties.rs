@@ -86,7 +86,7 @@ fn backups(name: &str, target: &TargetReport, now: i64) -> HealthCheck {
         detail.push(format!("The newest is {} old.", span(age)));
     }
     if let others @ 1.. = target.others {
-        detail.push(format!("Copies of other histories, which stay: {others}."));
+        detail.push(format!("Backups of other timelines, which stay: {others}."));
     }
     let late = if let Some(running) = running {
         detail.push("One is running.".to_owned());
@@ -148,7 +148,7 @@ fn archive(name: &str, target: &TargetReport, log: &ArchiveReport) -> HealthChec
     if !found.is_empty() {
         found.into_iter().for_each(|it| check.push(it));
     } else if log.timeline.is_none() {
-        check.push(target_finding(FindingKind::ArchiveStarting, "it has no first copy yet"));
+        check.push(target_finding(FindingKind::ArchiveStarting, "it has no first backup yet"));
     } else if !lacks_key && let Some(why) = &log.not_proven_because {
         // The reason may count free bytes.
         let reason = why.replace(|letter: char| letter.is_ascii_digit(), "");
