@@ -20,7 +20,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("findings", &["os"]),
     ("outbound", &["auth", "os", "proxy", "tls"]),
     ("db", &["command", "encrypt", "memory", "raft", "released", "stats", "storage", "text", "os"]),
-    ("compare", &["db", "memory", "os", "raft"]),
+    ("compare", &["db", "memory", "os", "raft", "text"]),
     ("salvage", &["compare", "db", "os"]),
     ("revert", &["command", "compare", "db", "memory", "node", "os", "raft", "restore", "storage"]),
     ("encrypt", &["text"]),
@@ -57,7 +57,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
         "released",
         &[
             "api", "archive", "auth", "backup", "command", "compare", "config", "db", "encrypt",
-            "fields", "node", "restore", "backends", "tls",
+            "fields", "node", "os", "restore", "backends", "tls",
         ],
     ),
     ("http", &["os", "tls"]),
