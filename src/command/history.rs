@@ -161,16 +161,6 @@ pub(crate) fn newest_first(index: u64, body: &[u8]) -> Vec<LoggedStatement> {
     requests(index, body).into_iter().flatten().rev().filter(|it| !is_bookkeeping(it)).collect()
 }
 
-/// [`requests`] as JSON.
-pub(crate) fn by_request(index: u64, body: &[u8]) -> Vec<Vec<Value>> {
-    requests(index, body).iter().map(|all| all.iter().map(|it| json!(it)).collect()).collect()
-}
-
-/// Reads the result of [`changes`], or a part of that of [`by_request`].
-pub(crate) fn from_json(changes: Vec<Value>) -> Vec<LoggedStatement> {
-    serde_json::from_value(changes.into()).expect("this module has written them")
-}
-
 /// Like [`newest_first`], but in the order in which they ran, and with one list for each request.
 pub(crate) fn requests(index: u64, body: &[u8]) -> Vec<Vec<LoggedStatement>> {
     let Ok(Command { stamp, work }) = Command::decode(body) else { return Vec::new() };

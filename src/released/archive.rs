@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::backup::{Board, TargetSpec};
 use crate::restore::{self, Archive, ArchiveSet, Moment, Point, Step, TimelineOptions};
@@ -66,7 +66,8 @@ impl Archive {
         last: Option<u64>,
         visit: &mut dyn FnMut(Result<Value, String>) -> bool,
     ) -> Result<(), ArchiveError> {
-        self.statements_from(last, visit).map_err(released)
+        self.visit_statements(last, &mut |change| visit(change.map(|it| json!(it))))
+            .map_err(released)
     }
 
     /// Builds, checks and syncs the database after `entry`. Returns its file, which is in the empty

@@ -1,22 +1,11 @@
 //! Lists the writes in an archive, for `quorlite history`.
 
-use serde_json::{Value, json};
-
 use super::log_file::FileDefect;
 use super::reader::Archive;
 use super::store::{ArchiveDamage, ArchiveError};
 use crate::command::history::{self, LoggedStatement};
 
 impl Archive {
-    /// [`Self::visit_statements`] with each statement as JSON.
-    pub(crate) fn statements_from(
-        &self,
-        last: Option<u64>,
-        visit: &mut dyn FnMut(Result<Value, String>) -> bool,
-    ) -> Result<(), ArchiveError> {
-        self.visit_statements(last, &mut |change| visit(change.map(|it| json!(it))))
-    }
-
     /// Hands the statements up to entry `last` to `visit`, newest first, until it returns false.
     /// Where entries are missing, `visit` gets a sentence.
     pub(crate) fn visit_statements(

@@ -2,8 +2,8 @@
 //!
 //! A key that every release sends has no default, so that other JSON is never an empty history.
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize, Serializer};
+use serde_json::json;
 
 use super::moment::Point;
 use crate::command::history::LoggedStatement;
@@ -65,18 +65,6 @@ fn with_parameters_as_text<S: Serializer>(
         object["parameters"] = change.parameters_text().into();
         object
     }))
-}
-
-impl Serialize for Point {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        self.to_json().serialize(to)
-    }
-}
-
-impl<'de> Deserialize<'de> for Point {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        Self::from_json(&Value::deserialize(from)?).ok_or_else(|| de::Error::custom("no state"))
-    }
 }
 
 #[cfg(test)]

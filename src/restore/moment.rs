@@ -5,7 +5,7 @@ use std::fmt;
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Span, Timestamp};
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
 use super::zones;
 use crate::os;
@@ -34,11 +34,12 @@ pub enum Moment {
 }
 
 /// The state of the database after one entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Point {
     /// The last entry that is applied.
     pub entry: u64,
     /// The leader's time of the last entry up to it, in milliseconds since 1970.
+    #[serde(rename = "unix_ms")]
     pub time: i64,
 }
 
@@ -81,14 +82,6 @@ impl Point {
             Moment::At(time) => self.time <= time,
             Moment::Before(entry) => self.entry < entry,
         }
-    }
-
-    pub(crate) fn to_json(self) -> Value {
-        json!({ "entry": self.entry, "unix_ms": self.time })
-    }
-
-    pub(crate) fn from_json(value: &Value) -> Option<Self> {
-        Some(Self { entry: value["entry"].as_u64()?, time: value["unix_ms"].as_i64()? })
     }
 
     pub(crate) fn to_header(self) -> String {

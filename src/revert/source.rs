@@ -220,8 +220,7 @@ impl RevertSource {
             PastRecords::Local { past, .. } => {
                 let found = past.entry(entry)?;
                 let (stamp, foreign_keys) = (found.stamp, found.foreign_keys);
-                let requests = found.requests().into_iter().map(history::from_json).collect();
-                Ok(SharedEntry { requests, stamp, foreign_keys })
+                Ok(SharedEntry { requests: found.requests(), stamp, foreign_keys })
             }
             PastRecords::Archive(archive) => Ok(archived_requests(archive, entry)?),
         }
@@ -240,10 +239,7 @@ impl RevertSource {
                 for step in past.walk(after, up_to.min(past.newest().entry).min(self.end))? {
                     let entry = step?.entry;
                     if !self.undone.iter().any(|it| it.contains(&entry.id.index)) {
-                        history::from_json(entry.requests().concat())
-                            .into_iter()
-                            .rev()
-                            .for_each(&mut *visit);
+                        entry.requests().into_iter().flatten().rev().for_each(&mut *visit);
                     }
                 }
                 return Ok(());

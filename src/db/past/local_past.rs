@@ -3,8 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use serde_json::Value;
-
 use super::error::{PastError, PastPoint};
 use super::format::{PastKind, PastPosition, UndoRecord};
 use super::records::UndoRecords;
@@ -42,9 +40,9 @@ impl PastEntry {
         Self { id: after.id, stamp, kind, foreign_keys, body }
     }
 
-    /// The statements of each request, as [`history::by_request`] gives them.
-    pub(crate) fn requests(&self) -> Vec<Vec<Value>> {
-        history::by_request(self.id.index, &self.body)
+    /// The statements of each request, as [`history::requests`] gives them.
+    pub(crate) fn requests(&self) -> Vec<Vec<history::LoggedStatement>> {
+        history::requests(self.id.index, &self.body)
     }
 }
 

@@ -3,8 +3,6 @@
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-use serde_json::Value;
-
 use super::error::PastError;
 use super::format::{PageHead, PastPosition, UndoRecord, damaged};
 use super::segment::{self, UndoSegment};
@@ -148,8 +146,9 @@ impl UndoLog {
     pub(crate) fn changes(
         self: &Arc<Self>,
         last: Index,
-    ) -> impl Iterator<Item = Result<Vec<Value>, PastError>> + use<> {
-        let changes = |record: UndoRecord| history::changes(record.after.id.index, &record.body);
+    ) -> impl Iterator<Item = Result<Vec<history::LoggedStatement>, PastError>> + use<> {
+        let changes =
+            |record: UndoRecord| history::newest_first(record.after.id.index, &record.body);
         self.view().records(0, last).map(move |record| record.map(changes))
     }
 }

@@ -168,7 +168,7 @@ impl Handle {
                 }
                 Err(ReadError::Compacted { .. }) => {
                     match older.get_or_insert_with(|| undo_log.changes(next)).next() {
-                        Some(Ok(found)) => changes.extend(history::from_json(found)),
+                        Some(Ok(found)) => changes.extend(found),
                         Some(Err(why @ PastError::Unavailable(_))) => return Err(why.to_string()),
                         Some(Err(_)) | None => return Ok((changes, next, false)),
                     }

@@ -242,9 +242,7 @@ impl TableHistory {
                 let [old, new] = [&schema, &newer].map(|it| it.triggers().map(|it| &it.object.sql));
                 self.has_other_triggers |= !old.eq(new);
             }
-            let effect = || {
-                EntryEffect::of(&history::from_json(entry.requests().concat()), &schema, name, &key)
-            };
+            let effect = || EntryEffect::of(&entry.requests().concat(), &schema, name, &key);
             let TableRows::Only(rows) = changed.of(name) else {
                 match effect() {
                     EntryEffect::AddsColumns => continue,
@@ -256,7 +254,7 @@ impl TableHistory {
             let has_updates = rows.iter().any(|row| matches!(row.presence, Presence::Both));
             let may_replace = has_updates
                 && effect() == EntryEffect::MayReplace
-                && !self.is_revert_within(&history::from_json(entry.requests().concat()));
+                && !self.is_revert_within(&entry.requests().concat());
             self.has_updates |= has_updates;
             for row in rows {
                 match row.presence {

@@ -90,7 +90,7 @@ impl FilteredWrite<'_> {
         read.insert(self.target.table.clone());
         let mut state = open_state(past.state(self.write.entry.checked_sub(1)?).ok()?)?;
         state.connection.progress_handler(INSTRUCTIONS_MAX, Some(|| true)).ok()?;
-        let changes = history::from_json(past.entry(self.write.entry).ok()?.requests().concat());
+        let changes = past.entry(self.write.entry).ok()?.requests().concat();
         let count = self.count_if_first(&changes, &state, &read)?;
         let without_entry = self.without_entry(&filter_tokens, &state, &read)?;
         let shape = &self.target.shape;
