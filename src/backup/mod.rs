@@ -92,7 +92,9 @@ use std::sync::Arc;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-pub(crate) use answers::{OnDemandAnswer, SyncAnswer, SyncProgress, SyncRequest, TargetOutcome};
+pub(crate) use answers::{
+    BackupsReport, OnDemandAnswer, SyncAnswer, SyncProgress, SyncRequest, TargetOutcome,
+};
 pub use local_catalogue::Keeper;
 pub(crate) use needs::BackupNeeds;
 pub(crate) use page_repair::{offer_file, offer_targets};
@@ -130,7 +132,7 @@ use crate::archive::{self, ArchiveProgress};
 use crate::auth::Users;
 use crate::findings::Probe;
 use crate::node::Handle;
-use answers::{BackupsQuestion, BackupsReport};
+use answers::BackupsQuestion;
 use carry::writer::SettingsThread;
 use config::BackupPlan;
 use run::BackupRunner;
@@ -201,7 +203,7 @@ impl Configured {
 
 /// Handles a peer's request: exchanges catalogues and reports the last verified backup's age.
 pub fn answer(board: Option<&Board>, keeper: &Keeper, question: &Value) -> Value {
-    let mut answer = report(board, question);
+    let mut answer = json!(report(board, question));
     if let (Value::Object(all), Value::Object(more)) = (&mut answer, keeper.answer(question)) {
         all.extend(more);
     }
@@ -209,7 +211,7 @@ pub fn answer(board: Option<&Board>, keeper: &Keeper, question: &Value) -> Value
 }
 
 /// Reports the state of the target with the `label` in the question, or of all targets.
-pub(crate) fn report(board: Option<&Board>, question: &Value) -> Value {
+pub(crate) fn report(board: Option<&Board>, question: &Value) -> BackupsReport {
     let question = BackupsQuestion::deserialize(question).unwrap_or_default();
     let (mut report, label) = (BackupsReport::default(), question.label.as_deref());
     if let Some(board) = board
@@ -238,5 +240,5 @@ pub(crate) fn report(board: Option<&Board>, question: &Value) -> Value {
     report.stalest = board.as_ref().and_then(Board::stalest);
     let age = board.and_then(|board| board.verified_age());
     report.verified_age_ms = age.and_then(|age| age.as_millis().try_into().ok());
-    json!(report)
+    report
 }

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use crate::api::forward::{NodeCallError, NodeCallResult};
 use crate::api::{Api, RQLITE_VERSION, VERSION};
+use crate::backup::BackupsReport;
 use crate::node::{Cluster, Member};
 use crate::stats::{self, Stat};
 use crate::{db, os};
@@ -140,6 +141,16 @@ impl Api {
     /// Like [`Self::ask_within`], for a question that a node answers at once.
     pub(crate) fn ask(&self, address: &str, name: &str, question: &Value) -> NodeCallResult {
         self.ask_within(address, name, question, ASK_MAX)
+    }
+
+    /// Calls `backups` on another node.
+    pub(in crate::api) fn ask_for_backups(
+        &self,
+        address: &str,
+        question: &Value,
+    ) -> Result<BackupsReport, NodeCallError> {
+        let answer = self.ask(address, "backups", question)?;
+        BackupsReport::deserialize(answer).map_err(|_| NodeCallError::Foreign)
     }
 
     /// Calls `info` on another node.

@@ -21,9 +21,10 @@ use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
 use crate::api::forward::NodeCallError;
 use crate::api::params::{Params, QueryFlag};
+use crate::backup::{self, BackupsReport};
 use crate::findings::Probe;
 use crate::http::Reply;
-use crate::{backup, duration, os};
+use crate::{duration, os};
 
 /// How long the node reports not ready after a disk read error. This exceeds typical probe
 /// intervals and gives other nodes time to take over.
@@ -248,7 +249,7 @@ fn check_age(api: &Api, age_max: Duration, label: Option<&str>) -> Result<(), No
 fn backup_age(api: &Api, label: Option<&str>) -> BackupAge {
     let question = json!({ "look": true, "label": label });
     if api.node.is_leader() {
-        return age_in(&backup::report(api.settings.backups.as_ref(), &question), label);
+        return age_in(backup::report(api.settings.backups.as_ref(), &question), label);
     }
     let mut last = os::lock(&api.last_backup_answer.0);
     if let Some((since, asked, (age, stalest))) = &*last
@@ -258,29 +259,26 @@ fn backup_age(api: &Api, label: Option<&str>) -> BackupAge {
         return (age.clone().map(|age| age + since.elapsed()), stalest.clone());
     }
     let age =
-        ask_leader(api, &question).map_or_else(|why| (Err(why), None), |it| age_in(&it, label));
+        ask_leader(api, &question).map_or_else(|why| (Err(why), None), |it| age_in(it, label));
     *last = Some((Instant::now(), label.map(str::to_owned), age.clone()));
     age
 }
 
-fn ask_leader(api: &Api, question: &Value) -> Result<Value, NoRecentBackup> {
+fn ask_leader(api: &Api, question: &Value) -> Result<BackupsReport, NoRecentBackup> {
     let cluster = api.node.cluster();
     let leader = cluster.leader().ok_or(NoRecentBackup::NoLeader)?;
-    api.ask(&leader.raft_address, "backups", question).map_err(NoRecentBackup::Unanswered)
+    api.ask_for_backups(&leader.raft_address, question).map_err(NoRecentBackup::Unanswered)
 }
 
 /// Reads the leader's report.
-fn age_in(report: &Value, label: Option<&str>) -> BackupAge {
-    let refusal = match (report["alarm"].as_str(), label) {
-        (Some(alarm), _) => NoRecentBackup::Alarm(alarm.to_owned()),
-        _ if report["configured"] != true => NoRecentBackup::NotConfigured,
-        (_, Some(label)) if report["has_target"] != true => {
-            NoRecentBackup::NoTarget(label.to_owned())
-        }
+fn age_in(report: BackupsReport, label: Option<&str>) -> BackupAge {
+    let refusal = match (report.alarm, label) {
+        (Some(alarm), _) => NoRecentBackup::Alarm(alarm),
+        _ if !report.is_configured => NoRecentBackup::NotConfigured,
+        (_, Some(label)) if !report.has_target => NoRecentBackup::NoTarget(label.to_owned()),
         _ => {
-            let age = report["verified_age_ms"].as_u64().map(Duration::from_millis);
-            let stalest = report["stalest"].as_str().map(str::to_owned);
-            return (age.ok_or(NoRecentBackup::NoneVerified), stalest);
+            let age = report.verified_age_ms.map(Duration::from_millis);
+            return (age.ok_or(NoRecentBackup::NoneVerified), report.stalest);
         }
     };
     (Err(refusal), None)

@@ -11,7 +11,9 @@ use super::trial::try_on_members;
 use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
-use crate::backup::{self, Board, ClusterTarget, TargetError, TargetSource, TargetSummary};
+use crate::backup::{
+    self, BackupsReport, Board, ClusterTarget, TargetError, TargetSource, TargetSummary,
+};
 use crate::node::{Member, StateError};
 use crate::os;
 use crate::settings::ClusterState;
@@ -68,7 +70,7 @@ impl Api {
     }
 
     fn ask_about_backups(&self, question: &Value, timeout: Duration) -> Vec<(Member, Value)> {
-        let own_answer = || backup::report(self.settings.backups.as_ref(), question);
+        let own_answer = || json!(backup::report(self.settings.backups.as_ref(), question));
         self.ask_all("backups", question, timeout, &own_answer)
     }
 
@@ -158,11 +160,11 @@ pub(in crate::api) fn remove(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.api.reload_targets();
     let is_in_file =
         |it: &TargetSummary| it.source != TargetSource::Cluster && it.id == removed.id();
-    let warning = |(member, mut answer): (Member, Value)| {
-        let what = match serde_json::from_value::<Vec<_>>(answer["targets"].take()) {
-            Ok(own) if !own.iter().any(is_in_file) => return None,
-            Ok(_) => "still backs up there when it leads: take the target out of its file",
-            Err(_) => {
+    let warning = |(member, answer): (Member, Value)| {
+        let what = match BackupsReport::deserialize(answer).ok().and_then(|it| it.targets) {
+            Some(own) if !own.iter().any(is_in_file) => return None,
+            Some(_) => "still backs up there when it leads: take the target out of its file",
+            None => {
                 "does not answer. It drops the target when it is back, unless it is in its file"
             }
         };

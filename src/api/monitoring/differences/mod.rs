@@ -115,7 +115,7 @@ impl Api {
         };
         let has_targets = match &in_effect {
             Some(it) => !it.targets.is_empty(),
-            None => self.ask(&raft_address, "backups", &json!({})).ok()?["configured"] == true,
+            None => self.ask_for_backups(&raft_address, &json!({})).ok()?.is_configured,
         };
         Some(MemberSettings { id, is_voter, has_targets, in_effect })
     }
