@@ -1,15 +1,18 @@
 //! `quorlited rekey`: gives new keys to the members that the operator names, and removes the rest.
 //!
 //! 1. It asks the named members for a report. A majority of the voters must answer, and each
-//!    must be able to restart. They then write what they have queued under the old passwords.
-//! 2. It notes how to reach a member that has the new keys, so that a repetition finds all again.
-//! 3. It sends the keys to each, which restarts with them. They never enter the log, and nobody can
+//!    must be able to restart.
+//! 2. It names the members that it will remove, and asks on a terminal. The kept ones then write
+//!    what they have queued under the old passwords.
+//! 3. It notes how to reach a member that has the new keys, so that a repetition finds all again.
+//! 4. It sends the keys to each, which restarts with them. They never enter the log, and nobody can
 //!    ask for them with the old keys.
-//! 4. Under the new keys, the leader removes the others. No lost box can undo that.
+//! 5. Under the new keys, the leader removes the others. No lost box can undo that.
 //!
 //! Each repetition makes keys of its own, because it may keep fewer members.
 
 use std::collections::BTreeSet;
+use std::io::{self, IsTerminal as _, Write as _};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -72,6 +75,8 @@ pub(super) enum RekeyError {
         "the keys are not replaced everywhere yet: repeat this command on this box. Node {0}: {1}"
     )]
     Unfinished(String, SetupError),
+    #[error("nothing was changed: name the members that you still have in -keep or -off")]
+    Declined,
     #[error("{0} is damaged: remove it, and repeat this command")]
     Damaged(PathBuf),
     #[error(transparent)]
@@ -123,6 +128,9 @@ pub(super) fn replace_keys(setup: &SetupFolder, kept: &KeptIds) -> Result<String
     let find = |address: &str| retry(patience, || KeptMember::at(address, &logins));
     let own = find(&setup.local_address().unwrap_or_default()).map_err(RekeyError::OwnNode)?;
     let (found, absent) = survey(&own, kept, &find)?;
+    let removed = own.report.members.iter().filter(|it| !kept.all.contains(&it.id));
+    let removed: String = removed.map(member_line).collect();
+    confirm_removal(&removed)?;
     let unwritten = drain_queues(&found)?;
 
     let [admin, node] = [NewSecret::password(), NewSecret::password()];
@@ -137,11 +145,10 @@ pub(super) fn replace_keys(setup: &SetupFolder, kept: &KeptIds) -> Result<String
     durable::remove(&path).map_err(SetupError::from)?;
 
     let renewed = found.iter().map(|it| format!("  {} at {}\n", it.report.id, it.address));
-    let removed = own.report.members.iter().filter(|it| !kept.all.contains(&it.id));
     let folder = setup.0.display();
     let sections = [
         ("These members have a new authority, token and passwords:", renewed.collect()),
-        ("These are removed:", removed.map(member_line).collect()),
+        ("These are removed:", removed),
         (
             "warning: these members still accept the old keys, and are cut off. On each, run \
              quorlited join TOKEN DIR with this release and the new token, which keeps its data:",
@@ -214,6 +221,25 @@ fn survey(
     Ok((found, absent))
 }
 
+/// A replica is easily forgotten. A script cannot answer, so it is only told.
+fn confirm_removal(members: &str) -> Result<(), RekeyError> {
+    if members.is_empty() {
+        return Ok(());
+    }
+    let asks = io::stdin().is_terminal() && io::stderr().is_terminal();
+    let question = if asks { "Remove them? [y/N] " } else { "" };
+    let text =
+        format!("These members are not named, so they will be removed:\n{members}{question}");
+    // An error on stderr cannot be reported anywhere.
+    io::stderr().write_all(text.as_bytes()).ok();
+    let mut answer = String::new();
+    let is_yes = |answer: &str| ["y", "yes"].contains(&answer.trim().to_lowercase().as_str());
+    if !asks || (io::stdin().read_line(&mut answer).is_ok() && is_yes(&answer)) {
+        return Ok(());
+    }
+    Err(RekeyError::Declined)
+}
+
 /// Returns a line for each member that still has queued writes. That is no reason to stop: after an
 /// interrupted command, only new keys bring a leader back.
 fn drain_queues(members: &[KeptMember]) -> Result<String, RekeyError> {
@@ -268,7 +294,8 @@ impl KeptMember {
 }
 
 fn member_line(member: &Member) -> String {
-    format!("  {} at {}\n", member.id, member.http_address)
+    let role = if member.is_voter { "" } else { ", a read replica" };
+    format!("  {} at {}{role}\n", member.id, member.http_address)
 }
 
 fn retry<T, E>(patience: Duration, attempt: impl Fn() -> Result<T, E>) -> Result<T, E> {
