@@ -1,5 +1,14 @@
 //! Writes the archive: the log between the automatic backups. `restore` describes and reads it.
 //!
+//! Only the leader sends the log, and only after a write. After 64 small files or 1 MiB, it uploads
+//! their entries again as one file, and removes the small ones. At S3, 65 uploads take 13 to 15
+//! further requests, however old the archive is. At Google, and without `DeleteObjects`, each
+//! removal is a request. An append-only target keeps the small files, but a restore reads the large
+//! ones.
+//!
+//! Only the index tells a reader of lost files at the very end. The leader saves it at a sync, when
+//! it stops, and after at most 18 idle minutes. Otherwise it is up to 32 files behind.
+//!
 //! | file | purpose |
 //! |---|---|
 //! | `cluster` | who may write; what the node must keep |

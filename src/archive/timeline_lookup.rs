@@ -3,6 +3,14 @@
 //! A bare mount point, or a command that hides its errors, looks like an empty target. So each
 //! node remembers the cluster's timeline, and a leader that does not find it waits for it.
 //! In a folder, what it remembers belongs to one disk.
+//!
+//! The leader does not wait if the target is certainly empty. An index is a file `*.index`.
+//!
+//! | target | is certainly empty if |
+//! |---|---|
+//! | a folder | the folder `NAME.log` exists, without an index |
+//! | a bucket, or a command with `list` | its listing shows no index |
+//! | a command without `list` | `NAME.log.timelines` holds one empty line |
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

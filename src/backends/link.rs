@@ -2,6 +2,12 @@
 //!
 //! A request normally fails after a few quick attempts. While the link has a [`Waiter`], a bucket
 //! repeats the request instead, so that a long transfer keeps what it has done.
+//!
+//! The upload of a full backup waits, but not that of a log file. A download does not wait if there
+//! is another target. Nor does `-auto-restore` with `timeout` or `continue_on_failure`.
+//!
+//! The limit counts the bytes of all files in any second, but no headers and no downloads. A
+//! command gets its input at that rate, and may buffer it.
 
 use std::io::{self, Read};
 use std::sync::{Arc, Mutex};

@@ -3,6 +3,10 @@
 //! A full backup shortens the replay of the log. It is also all that opens without Quorlite.
 //! The *cost* of a log is the size of a database whose restore takes as long as the log's replay.
 //! All that is counted is stored at the target, so a new leader continues the count.
+//!
+//! A backup is due daily while it is small, and within an hour once the database has doubled. It is
+//! also due when the log costs as much as the database. Many small writes cause one backup in three
+//! days at most, so a restore replays them all.
 
 use std::time::Duration;
 

@@ -2,6 +2,19 @@
 //!
 //! Its time and its result are in the archive's index, so they outlast a restart and a change of
 //! leader. It runs in the `backup` thread, so retention removes no backup meanwhile.
+//!
+//! | target | what is checked |
+//! |---|---|
+//! | a bucket | names, sizes and the service's checksums |
+//! | a folder | all bytes of the log and of some backups; size and time of the others |
+//! | a command with `list` | that each file exists |
+//! | a target without a listing | that the newest backup exists; its log is downloaded |
+//!
+//! A loss raises the alarm, stops the heartbeat, and makes a full backup due. The alarm ends at the
+//! next check, or with that backup if other files still give every moment.
+//!
+//! While a span reaches back before the cluster's first backup, the earlier timelines are checked
+//! too. That needs a listing, and downloads their log once. A loss there causes no backup.
 
 use std::time::Duration;
 

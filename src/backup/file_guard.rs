@@ -2,6 +2,9 @@
 //!
 //! A start must not fail over such an edit, and nobody is there to ask. So the node remembers the
 //! safeguards in effect, keeps one that an edit has dropped without saying so, and reports that.
+//!
+//! It keeps `append_only` and the longer retention, and sends nothing in clear. Any other shorter
+//! `keep` takes effect with a warning. So does `"6m"` in the file of a new target.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,7 @@
 //! The memory that backups need.
+//!
+//! It is set aside at the start. So a node with a very small budget may need a restart for a new
+//! archive or bucket: `backups add --force`, the restart, and `backups add` again.
 
 use super::config::BackupPlan;
 use crate::backends::PART_BYTES;

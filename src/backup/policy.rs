@@ -8,6 +8,10 @@
 //! group backups into days, weeks and months. A backup with a wrong time uses one such slot like
 //! any other, and the newest backups are kept regardless of their times. `within` goes by the
 //! ages that the leaders have counted.
+//!
+//! With a span, ages are counted once a day, and a backup goes a day after it has left the span.
+//! For a span of less than 8 days, an eighth of it takes the place of the day. Backups from before
+//! the span was set stay for one whole span.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

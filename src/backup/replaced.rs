@@ -1,6 +1,9 @@
 //! Applies `keep` to the backups and logs of the clusters that this one has replaced.
 //!
 //! They count as the oldest backups of their successor. A diverged timeline is never among them.
+//!
+//! A cluster is *replaced* if a restore has given all its writes to another, and it has not run
+//! since. That restore is from the target, or of a file with its sidecar.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,10 @@
 //! Waits until the targets have all writes, for `backups sync` and `backups add`.
+//!
+//! A target with an archive gets the rest of the log. Any other gets a full backup, if anything has
+//! changed. A sync fails if a plain restore would give another timeline, or would ask.
+//!
+//! A sync also checks the log since the last full backup, and takes a new backup if a file is lost.
+//! It leaves that to the daily check in an append-only bucket, and at a target without a listing.
 
 use std::io::{self, Read as _};
 use std::sync::Arc;

@@ -1,4 +1,11 @@
 //! `backups sync`, and the wait of `backups add` for the first backups.
+//!
+//! The members first write their queues. A member may have lost queued writes if it has given up a
+//! batch, as in a failover, or has crashed with its queue in use since the last sync. That fails
+//! one sync. Writes with `wait` do not count.
+//!
+//! Both commands wait through a change of leader. If `add` ends by its timeout or by a signal, it
+//! says whether the cluster has the target.
 
 use std::io::Write as _;
 use std::thread;

@@ -1,6 +1,15 @@
 //! Decides by the recorded senders which write is the caller's last one, or that this is not known.
 //!
 //! The text of a statement never decides. It only keeps a cron job's runs from filling a list.
+//!
+//! Pipes, wrappers and `sudo` belong to their caller. The write is not known in these cases:
+//!
+//! * All writes of this script have failed or changed nothing. The leader knows of a failed write
+//!   only while it is among those of its last 128 senders.
+//! * This terminal has not written, and there may be several senders.
+//! * Another program has written since, and may have been the caller's `curl`.
+//! * Two of the caller's commands ran at once, or the last one was started with `&`.
+//! * A later request counted no row in a shared entry. A trigger may have run.
 
 use super::sql::RevertTarget;
 use crate::command::sender::SenderMark;

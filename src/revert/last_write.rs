@@ -1,4 +1,9 @@
 //! Searches the history for the write that `revert last` means.
+//!
+//! It passes over other users, other terminals, cron jobs, and jobs that were started with `&`
+//! before that write. It also passes over locks, `VACUUM`, `ANALYZE`, `REINDEX`, and writes that
+//! failed or changed nothing. It ends at the caller's last revert, and at a restore of the whole
+//! database.
 
 use super::candidates::{FoundWrite, WriteCandidates};
 use super::refusal::{RevertFailure, RevertRefusal};

@@ -1,4 +1,11 @@
 //! The states and statements that a revert needs, from the local past or from an archive.
+//!
+//! From the local past, only the changed pages are read. A whole table is read if thousands of its
+//! rows or its definition have changed, if it has no primary key, or if a foreign key or a trigger
+//! has no index to use. A changed row that is longer than a page may need the whole database.
+//!
+//! With an archive, only the statements tell whether a key was reused. An archive also cannot show
+//! that a restore was undone.
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};

@@ -6,6 +6,17 @@
 //!
 //! A leader that sees its clock step knows two dates for each earlier entry of its term: the
 //! written one, and the corrected one. A crossing is certain only if it holds by both.
+//!
+//! | the clock | the times that are refused |
+//! |---|---|
+//! | is set after writes of this leader | between the date of such a write and its corrected date |
+//! | goes back from 10:30 to 10:00 | 10:15, if it has shown that twice |
+//! | starts behind the last write | from that write to the next later date |
+//! | dates a write in the future | the time just before that write |
+//!
+//! Writes under a clock that started behind leave earlier times exact, if it is set while the node
+//! leads or is more than a week behind. A paused virtual machine looks like a slow clock. A
+//! suspended one does not. `history --since` lists each write that may be that recent.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,10 @@
 //! What the answers of a service have shown. All threads of a target share it until they end.
+//!
+//! * If a refusal's `Date` is far from our clock, requests are signed with the service's time. TLS
+//!   still needs a clock within the life of the certificate.
+//! * After `Retry-After`, all requests to the target pause.
+//! * After a service has refused a conditional write, as Backblaze B2 does, the name is looked up
+//!   before each such upload. Two writers in the same moment can then replace each other's file.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;

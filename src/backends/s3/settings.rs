@@ -2,6 +2,9 @@
 //!
 //! Credentials come from the configuration, the environment or a file, in this order. They are
 //! re-read for each request, so keys can be rotated while the node runs.
+//!
+//! The bucket goes into the URL's path without `force_path_style` too, if the host is an IP address
+//! or `localhost`, or if the bucket's name is no DNS label.
 
 use std::fmt;
 use std::path::{Path, PathBuf};

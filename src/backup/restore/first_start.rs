@@ -1,6 +1,9 @@
 //! Tells the very first start of a node that backs up to the targets that it restores from.
 //!
 //! Such a node starts empty only if each target answers, and shows that it has no backup.
+//!
+//! A missing bucket or folder never counts as empty. Nor does a folder on a disk of `/etc/fstab`
+//! that is not mounted.
 
 use std::path::Path;
 

@@ -2,6 +2,9 @@
 //!
 //! All targets of its file run as they are written. Each target of the cluster is added, unless one
 //! of the file has the same destination. So no two runners share a destination.
+//!
+//! If a target of the file has the label of one of the cluster, that one is shown as
+//! `cluster:LABEL` on this node.
 
 use std::path::Path;
 

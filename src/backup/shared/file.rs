@@ -1,4 +1,15 @@
 //! Makes targets for the cluster from a file or a URL, on the machine that has its keys.
+//!
+//! The servers expand no `$NAME`, and read no file that such a target names.
+//!
+//! | in the file | in a target of the cluster |
+//! |---|---|
+//! | the type `exec` | refused: it needs `-auto-backup` on each box |
+//! | S3 without its two keys | refused, unless it is a URL |
+//! | S3 without `region` | the client's `AWS_REGION`, or `us-east-1` |
+//! | `credentials_path` | the key itself, as `credentials` |
+//! | `ca_cert`, files of recipients | their contents |
+//! | `identity_file` | left out together with `prove`, with a notice |
 
 use std::path::Path;
 

@@ -2,6 +2,10 @@
 //!
 //! One path can be a different disk on each box. So each node leaves an empty file, its *mark*, in
 //! a folder, and then looks for those of the others.
+//!
+//! Each member first stores a small file at the target, and removes it if it may. A folder that
+//! only some of the voters share is refused, and so is the service's private `/tmp`. A folder on
+//! the file system of the data gets a warning, because a disk may not be mounted there.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;

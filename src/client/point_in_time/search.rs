@@ -1,4 +1,7 @@
 //! `--from` and `--timeline`: chooses a timeline at the targets, and finds a moment in it.
+//!
+//! A time after the end of the archive needs a live cluster that confirms that nothing was written
+//! in between. A cluster that was restored from that end after that time confirms it too.
 
 use std::path::{Path, PathBuf};
 use std::sync::Once;

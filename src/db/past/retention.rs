@@ -1,4 +1,7 @@
 //! Decides which segments must go. They always go from the oldest on.
+//!
+//! A wrong clock expires nothing. After a start or a step of the clock, a segment can therefore
+//! stay until the node has run for `past-keep`.
 
 use std::time::Duration;
 

@@ -2,6 +2,13 @@
 //!
 //! Scratch goes first: the WAL and the log shrink, and reads and copies end. A leader does this
 //! before it admits a change, and every node before it applies one.
+//!
+//! The local past shrinks only for a write or a scheduled backup that then fits, or for the repair
+//! of a damaged database. A query, a diff, a transfer, a revert, a restore and a scheduled VACUUM
+//! fail instead. A write whose new pages alone exceed the free space is refused, because its size
+//! is unknown. With `--use-reserve`, it takes the room of a past that is larger than the free
+//! space. A follower cannot refuse a committed write, so one with a smaller disk has a shorter
+//! past.
 
 use std::io::{BufRead, Seek};
 use std::path::Path;

@@ -1,4 +1,7 @@
 //! Finds what an entry changed, and whether the live schema still fits that.
+//!
+//! A dropped table that was created again gets its old rows. A restore of the whole database is not
+//! in the way once `undo` has taken it back.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -7,6 +7,18 @@
 //! Each round leaves more rows. If no row explains a conflict, its whole table stays, and then
 //! everything. So the rounds always end.
 //!
+//! Besides a later change of its values, these put a row in doubt:
+//!
+//! * A newer row has taken its key or a unique value.
+//! * Its parent is gone, is in doubt, or may be a newer row.
+//! * The entry inserted it, and it was edited or has got a child.
+//! * It was deleted since, unless it is certain to be gone without the entry too.
+//! * A trigger derives a value from it, and that value is in doubt.
+//! * Its table was renamed, or altered so that the old rows do not fit.
+//!
+//! A sum loses just the share of the proved rows only if its triggers give the same result when
+//! they run again. Otherwise it stays with all its rows.
+//!
 //! | file | purpose |
 //! |---|---|
 //! | `rounds` | makes the plan again until it passes |

@@ -4,6 +4,8 @@
 //! a DELETE of all rows, it finds none. Only the history has such statements. A value that one has
 //! set again stays. A statement whose effect is not certain is named, and the revert refuses.
 //!
+//! A statement that the log has only in part is named too.
+//!
 //! | file | purpose |
 //! |---|---|
 //! | `table_changes` | what the entry did to a table, and which statements that may hide |
