@@ -108,6 +108,7 @@ pub struct TlsShown {
 }
 
 /// Connections that requests for the database cannot take, so `/readyz` and `/status` get through.
+/// All loopback addresses together leave as many of one address's limit, for `ps` and `kill`.
 const CONNECTIONS_SPARE: usize = 16;
 
 /// Configuration of the API.

@@ -6,6 +6,11 @@
 //! |---|---|
 //! | `check` | the judgement of `/doctor`, as the server writes it and the client reads it |
 //! | `kinds` | the kinds of findings, and the probes that each fails |
+//!
+//! An id stands for one risk at one member or target. A changed risk has another id, and is a
+//! problem again. That happens to `few-voters` with each removal of a member, to `disk-errors` with
+//! the next error, and to `disk-fills-up` when the free bytes pass a power of two. A risk that ends
+//! and comes back unchanged is still accepted.
 
 pub(crate) mod check;
 mod kinds;

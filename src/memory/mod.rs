@@ -11,6 +11,11 @@
 //! for the first while holding the second, and the writer thread waits for neither.
 //!
 //! A process that never calls [`install`], such as the client, has no budget.
+//!
+//! The leader's budget decides what may be written. A small follower still applies whatever a large
+//! leader commits. A value that a node has written can be read, dumped and restored with the same
+//! budget. The exception is the dump of a large text that is in UTF-16, or that uses nearly all of
+//! ASCII's 128 characters. Below about 400M, large requests wait while a load runs.
 
 mod job;
 mod pool;

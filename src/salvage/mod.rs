@@ -9,6 +9,18 @@
 //! | `layout` | how a table stores its rows, and which records can be among them |
 //! | `copy` | copies the schema and the rows |
 //! | `virtual_tables` | makes a virtual table agree with the rows that are left |
+//!
+//! | lost                           | the new file                              |
+//! |--------------------------------|-------------------------------------------|
+//! | a page of an index, a free one | has every row                             |
+//! | page 1                         | has every row, by its copy in `db/sums`   |
+//! | a leaf or an overflow page     | lacks the rows of that page               |
+//! | a root or an interior page     | has the rows below it                     |
+//! | a page of the schema           | has its tables' rows in `lost_and_found`  |
+//! | a page of FTS or of an R-Tree  | has that table rebuilt from what is left  |
+//! | entries that the WAL has too   | has every row                             |
+//! | `db/sums` and a page           | has rows that may be wrong                |
+//! | both marks, or a needed WAL    | may have outdated rows                    |
 
 mod copy;
 mod layout;

@@ -3,6 +3,8 @@
 //! A running `mirror` locks a byte range, whose length is the uptime at which the mirror was last
 //! current. Changing a lock causes no disk write. The file holds the same moment as a Unix time,
 //! which is written rarely.
+//!
+//! So after the end of `mirror`, `--age` may be ten minutes too great.
 
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt as _;

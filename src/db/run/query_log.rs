@@ -3,6 +3,8 @@
 //! Each thread knows whose SQL it runs, because the released types of a request can get no field
 //! for that. SQL without a sender is the server's own, and is never logged. While the log is off,
 //! nothing here reads a clock or allocates.
+//!
+//! Statements that were sent as one text share a line, and so do consecutive rows of a loaded dump.
 
 use std::cell::RefCell;
 use std::sync::{Arc, OnceLock};

@@ -3,6 +3,15 @@
 //! An archive holds only committed entries. So a log that it continues has lost acknowledged
 //! writes, unless the data directory was put back on purpose. Each start begins a term, so the
 //! archive then ends in a term that this log has never seen.
+//!
+//! The log is compared with the archives at each start that follows a crash or finds damage.
+//!
+//! | the start finds                               | and then               |
+//! |-----------------------------------------------|------------------------|
+//! | all that it knows to be lost in an archive    | takes it, and goes on  |
+//! | lost entries that it cannot read, or a load   | stops                  |
+//! | a loss that no archive within reach makes up  | stops                  |
+//! | no sign of a loss, and no answer in time      | goes on with a warning |
 
 use std::io;
 use std::path::{Path, PathBuf};

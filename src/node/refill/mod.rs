@@ -17,6 +17,15 @@
 //! | `fetch` | the starting node: what it has lost, and the transfer |
 //! | `source` | the peer's answers |
 //! | `watch` | the running node that has no room |
+//!
+//! | lost                          | the member                                |
+//! |-------------------------------|-------------------------------------------|
+//! | `identity` and its copy       | finds itself among the members            |
+//! | `db/mark` and its copy        | writes a peer's delta over its database   |
+//! | the database or its WAL       | sets them aside, and takes the leader's   |
+//! | the same, without room for it | restarts, and writes a delta over the old |
+//!
+//! At a new Raft address it finds its peers through `-join`, discovery or `setup/members`.
 
 mod decide;
 pub(super) mod fetch;

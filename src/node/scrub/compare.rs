@@ -6,6 +6,8 @@
 //!
 //! Releases whose dumps differ have different digests of equal data. Each question and each answer
 //! therefore names its version of the dump, and a node of another version is not compared.
+//!
+//! A node that is busy with one comparison is left out of another.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -3,6 +3,9 @@
 //! No entry can free such a page, because its checksum covers the old bytes. So the leader copies
 //! all rows into a new file, and loads that. It takes no writes meanwhile. The load is proposed only
 //! directly after the last entry in that file, so it cannot undo a write.
+//!
+//! The statistics of `ANALYZE` count as an index. So does the index of a full-text table, unless
+//! that has the option `content`. On a single node, writes and backups first wait up to 5 seconds.
 
 use std::io;
 use std::path::Path;

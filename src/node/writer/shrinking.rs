@@ -2,6 +2,9 @@
 //!
 //! Only a complete checkpoint truncates the main file. The WAL and the log shrink after it. None of
 //! this waits for a pause, because a logger may never make one.
+//!
+//! The checkpoint comes 2 seconds after the database has shrunk. That happens up to 8 times in a
+//! row, and then once in 2 minutes.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Finds where the users, targets and settings in effect differ between members. No I/O.
+//!
+//! Targets and settings are compared among voters. Their files may each name a place of their own,
+//! such as a USB disk. A folder that a follower cannot write counts as a difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,6 @@
 //! `.tables`, `.indexes` and `.schema`.
+//!
+//! Unlike in `sqlite3`, `.schema PATTERN` has no comments for built-in tables such as `json_each`.
 
 use super::context::DotContext;
 use super::values::{sql_name, with_columns};

@@ -2,6 +2,10 @@
 //!
 //! The record is a symbolic link to that name, because only one of two calls can create a link.
 //! It is called `SPACE.RUN.CLUSTER`, and counts while the script runs. A later script removes it.
+//!
+//! Each run of a script has its own first name, which also binds the scripts that it starts. The
+//! commands typed in one terminal count as one script. In a pipeline, the call that writes comes
+//! first. So a script's first call waits for its piped input.
 
 use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _, MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,8 @@
 //! `.import`: every field is a text, and a row that fails is reported and left out.
+//!
+//! As in `sqlite3`, the command fails only if that is the last row. In a transaction of `script`,
+//! any row that fails rolls the transaction back. Unlike `sqlite3`, the mode `ascii` keeps a row
+//! whose first field is empty.
 
 use std::io::{self, BufReader, Read};
 use std::process::{Command, Stdio};

@@ -1,4 +1,7 @@
 //! Waits between the attempts of `--follow`, and says when an outage begins and ends.
+//!
+//! Lines wait while there is no leader or the disk is full. They wait for a missing table or
+//! permission only after the first stored row.
 
 use std::time::Duration;
 

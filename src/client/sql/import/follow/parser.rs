@@ -2,6 +2,15 @@
 //!
 //! [`LineLayout`] is all that a line can tell about later ones. So a garbled line spoils only
 //! itself, and a restart in the middle of a file reads on in the same way.
+//!
+//! The header is the first line that names columns. With `--columns` or an unknown table, it is the
+//! first line. A repeated header is skipped. Another one replaces it if it names at least as many
+//! columns and nothing else.
+//!
+//! The first line that fits the table decides the separator. An ambiguous one, such as
+//! `attic;18,5`, ends the import. Without `--decimal`, a point is a decimal point. A comma is a
+//! decimal comma between semicolons, and is bad between tabs or bars. Empty rows are skipped. A
+//! last line of CSV without a line end is bad, because it may be cut short.
 
 use serde::{Deserialize, Serialize};
 

@@ -2,6 +2,15 @@
 //!
 //! The same rules hold at a start and after a rotation. Whatever they cannot decide is a [`FileDoubt`].
 //! The folder may change meanwhile, so a plan counts only while [`ReadingPlan::is_current`].
+//!
+//! | event                          | what the import does                      |
+//! |--------------------------------|-------------------------------------------|
+//! | the first start                | reads from line 1, but no rotated file    |
+//! | rotations, also during a stop  | reads the rest of each file, oldest first |
+//! | a write to a renamed file      | stores it, for the last two such files    |
+//! | the file has lost its tail     | warns, and goes on where it still agrees  |
+//! | old lines are edited or cut    | warns, and goes on after the stored lines |
+//! | the file is gone or rewritten  | warns, and reads the new one from line 1  |
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;

@@ -3,6 +3,9 @@
 //! `answer` has the position, and `request` its version. A request stores its rows only if the
 //! version is the one from which they were read. So a second importer, a late request of a killed
 //! one and a restore all have one effect: the importer fetches the position, and reads from there.
+//!
+//! A file without a position may begin with the stored lines of another source. The import then
+//! ends and asks for `--source`, because it would store those lines twice.
 
 use std::io;
 use std::ops::RangeInclusive;
