@@ -257,9 +257,9 @@ fn releases(facts: &ClusterFacts<'_>) -> HealthCheck {
     check
 }
 
-/// Writes milliseconds to the second.
+/// Writes milliseconds for people.
 fn span(milliseconds: i64) -> String {
-    duration::print(Duration::from_secs((milliseconds / 1000).max(1).unsigned_abs()))
+    duration::in_words(Duration::from_secs((milliseconds / 1000).max(1).unsigned_abs()))
 }
 
 fn count(number: u64, noun: &str) -> String {

@@ -93,7 +93,7 @@ fn only_a_known_good_state_is_green() {
         ("/members/c/not_ready", json!("no room"), "warn", "c: no room"),
         ("/members/c/disk/free_bytes", json!(1 << 20), "warn", "c: its disk fills up"),
         ("/members/c/disk/database_bytes", json!(1_u64 << 31), "warn", "2 GB should be"),
-        ("/members/c/time", json!(EARLIER), "warn", "c: its clock is 1h0m0s behind"),
+        ("/members/c/time", json!(EARLIER), "warn", "c: its clock is 1 hour behind"),
         ("/members/c/time", json!("1970-01-01T00:00:09Z"), "warn", "never set"),
         ("/members/c/open_address", json!("box:4001"), "warn", "quorlite users add"),
         ("/members/c", old.clone(), "warn", "needs an upgrade"),
