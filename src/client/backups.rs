@@ -39,7 +39,10 @@ const CLAIM: &str = "From now on, a restore takes this cluster's rows, and leave
     other timelines have. Their files stay, and --timeline still restores them.";
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example: quorlite backups add s3://bucket/app --keep 30d")]
+#[command(after_help = "Example: quorlite backups add s3://bucket/app --keep 30d
+
+Every night at 03:00 UTC, to a folder:
+  quorlite backups add 'file:///mnt/nas?schedule=0 3 * * *'")]
 pub(super) struct BackupsCommand {
     /// `sync` waits until the targets have all writes.
     /// `now` takes the backups at once, and waits for them. `add` gives the cluster the
@@ -249,7 +252,10 @@ fn time(rfc3339: &str) -> String {
 }
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example: quorlite verify -q --from backup.json --identity backup.key")]
+#[command(after_help = "Example: quorlite verify -q --from backup.json --identity backup.key
+
+To check one file:
+  quorlite restore --dry-run --offline app.db")]
 pub(super) struct VerifyCommand {
     /// The URL or file that names the targets; without it, the cluster is asked
     #[arg(long, value_name = "URL|FILE")]
@@ -306,7 +312,7 @@ impl VerifyCommand {
             Some(time) => format!("is of {}", local_time(time)),
             None => "has no known time".to_owned(),
         };
-        let allowed = duration::print(age_max);
+        let allowed = duration::print_days(age_max);
         let text = format!("the newest state {text}, and --max-age is {allowed}. Check the node");
         Err(Failure::not_ready(text))
     }

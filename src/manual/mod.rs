@@ -59,7 +59,7 @@ pages![
     ("two-boxes", "Two machines: manual failover by takeover and rejoin"),
     ("discovery", "Nodes that find each other: LAN, DNS, Consul, etcd"),
     ("backups", "Backup and restore: in one command, to files, over HTTP"),
-    ("targets", "Scheduled backups: URLs, files, S3, retention, -auto-restore"),
+    ("targets", "Scheduled backups: every night, to a folder or S3, retention"),
     ("archive", "Point-in-time recovery: query or restore any moment"),
     ("revert", "Take back one write, and keep the later ones"),
     ("compare", "Query and compare backups, get a table back, undo a restore"),
