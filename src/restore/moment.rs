@@ -181,6 +181,9 @@ fn on_named_day(text: &str, today: Date) -> Option<Result<DateTime, TimeError>> 
     let lower = text.to_ascii_lowercase();
     let ([day, other], clock) = named_days(&lower, today)?;
     let time = time_of_day(clock.strip_prefix("at ").unwrap_or(clock));
+    if time.is_none() && clock.contains(':') {
+        return None;
+    }
     Some(match time {
         _ if day != other => {
             Err(TimeError::TwoDays(text.to_owned(), day, other, time.unwrap_or_default()))
@@ -215,11 +218,13 @@ fn named_days(text: &str, today: Date) -> Option<([Date; 2], &str)> {
 
 /// Parses `10:42`, `9:05:30`, `3pm` or `noon`. A bare number may be meant as an entry.
 pub(crate) fn time_of_day(text: &str) -> Option<Time> {
-    let text = text.to_ascii_lowercase().replace(' ', "").replace("noon", "12pm");
+    let text = text.to_ascii_lowercase().replace("noon", "12pm");
     if text.contains(['+', '-', '[']) {
         return None;
     }
-    let half = [("am", 0), ("pm", 12)].iter().find_map(|it| Some((text.strip_suffix(it.0)?, it.1)));
+    let half = [("am", 0), ("pm", 12)]
+        .iter()
+        .find_map(|it| Some((text.strip_suffix(it.0)?.trim_end(), it.1)));
     let Some((clock, added)) = half else {
         let (hour, rest) = text.split_once(':')?;
         return format!("{hour:0>2}:{rest}").parse().ok();
