@@ -251,7 +251,8 @@ fn bind_for_clients(
     components: &Components,
     limits: http::Limits,
 ) -> Result<http::Listener, ServerError> {
-    let mut listener = bind(config, &config.http_address, limits, components.api_tls.clone())?;
+    let mut listener =
+        bind(config, (&config.http_address, "-http-addr"), limits, components.api_tls.clone())?;
     // Another node on this machine may have that port.
     if SetupFolder::of(&config.folder).is_some()
         && let Err(why) = listener.add_localhost()
@@ -264,7 +265,12 @@ fn bind_for_clients(
 }
 
 fn bind_for_nodes(config: &Config, components: &Components) -> Result<http::Listener, ServerError> {
-    bind(config, &config.raft_address, settings::nodes(), components.node_tls.clone())
+    bind(
+        config,
+        (&config.raft_address, "-raft-addr"),
+        settings::nodes(),
+        components.node_tls.clone(),
+    )
 }
 
 fn new_backups(
@@ -409,7 +415,7 @@ fn wait_for_end(
 
 fn bind(
     config: &Config,
-    address: &Address,
+    (address, flag): (&Address, &str),
     limits: http::Limits,
     acceptor: Option<Arc<Doorkeeper>>,
 ) -> Result<http::Listener, ServerError> {
@@ -423,7 +429,9 @@ fn bind(
         );
     }
     let listener = http::Listener::bind_tcp(&address.to_string(), limits, is_late);
-    let listener = listener.map_err(failed_to(format!("listen on {address}")))?;
+    let listener = listener
+        .map_err(|why| format!("{why}. {flag} names another address"))
+        .map_err(failed_to(format!("listen on {address}")))?;
     Ok(match acceptor {
         Some(acceptor) => listener.encrypted(acceptor),
         None => listener,

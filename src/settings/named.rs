@@ -70,7 +70,9 @@ settings! {
 /// It quotes nothing that was given, because that may be a secret in the wrong place.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SettingError {
-    #[error("no setting has that name: quorlite settings lists them. Other flags are a box's own")]
+    #[error(
+        "no setting has that name: quorlite settings lists them. The others are flags of quorlited"
+    )]
     Unknown,
     #[error(
         "foreign keys have two switches. For rqlite's API, run quorlite execute 'PRAGMA \

@@ -51,7 +51,10 @@ pub enum CallError {
         why: String,
     },
     /// The address belongs to an HTTP server that is not a Raft listener.
-    #[error("join address {address} appears to be serving HTTP when it should be Raft")]
+    #[error(
+        "join address {address} appears to be serving HTTP when it should be Raft: give \
+              that node's -raft-addr, whose port is 4002 by default"
+    )]
     ServesHttp {
         /// The remote address.
         address: String,

@@ -235,7 +235,10 @@ fn a_call_tells_apart_why_there_is_no_answer() {
     let text = ask(&address, "other").unwrap_err().to_string();
     assert_eq!(
         text,
-        format!("join address {address} appears to be serving HTTP when it should be Raft")
+        format!(
+            "join address {address} appears to be serving HTTP when it should be Raft: give that \
+             node's -raft-addr, whose port is 4002 by default"
+        )
     );
     drop(server);
     assert!(matches!(ask(&address, "hello"), Err(CallError::ConnectionRefused { .. })));

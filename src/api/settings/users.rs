@@ -171,8 +171,9 @@ fn warnings(
         && name != EVERYBODY
     {
         all.push(format!(
-            "node {} still lets everybody do everything without a password. Once all clients log \
-             in, close the cluster: quorlite users remove '*'",
+            "node {} still lets everybody do everything without a password, so no user is \
+             limited yet. Once all clients log in and one user has --perms all, close the \
+             cluster: quorlite users remove '*'",
             member.id
         ));
     } else if open.is_some()

@@ -72,9 +72,8 @@ impl RemoveCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         // Servers report success for an unknown id, so catch typos here.
         match session.client.fetch(MEMBERS) {
-            Ok(members) if !has_member(&members, &self.id) => {
-                let text =
-                    format!("the cluster has no node {} (see quorlite nodes --all)", self.id);
+            Ok(members) if let Some(ids) = ids_without(&members, &self.id) => {
+                let text = format!("the cluster has no node {}. Its ids are: {ids}", self.id);
                 return Err(Failure::refused(text));
             }
             // A user may have permission to remove nodes but not to list them.
@@ -183,8 +182,11 @@ fn read_count(text: &str) -> Result<u64, BadValue> {
     text.parse().map_err(|_| BadValue::Not("a number of entries such as 1000"))
 }
 
-fn has_member(members: &Value, id: &str) -> bool {
-    read(members).ok().is_none_or(|MemberList { nodes, .. }| nodes.iter().any(|node| node.id == id))
+/// The members' ids, if `id` is known to be none of them.
+fn ids_without(members: &Value, id: &str) -> Option<String> {
+    let MemberList { nodes, .. } = read(members).ok()?;
+    let ids: Vec<&str> = nodes.iter().map(|node| node.id.as_str()).collect();
+    (!ids.contains(&id)).then(|| ids.join(", "))
 }
 
 #[derive(Debug, clap::Args)]

@@ -281,7 +281,7 @@ fn piped(session: &mut Session) -> Result<(), Failure> {
     if let Err(failure) = shell.welcome() {
         return shell.report_error(ShellError::Other(failure));
     }
-    let mut lines = script::LineJoiner::of_stdin();
+    let (mut lines, mut has_failed) = (script::LineJoiner::of_stdin(), false);
     while !shell.is_over {
         let prompt = shell.prompt();
         shell.session.output.write_all(prompt.as_bytes())?;
@@ -289,10 +289,16 @@ fn piped(session: &mut Session) -> Result<(), Failure> {
         let next = lines.next().map_err(|error| unreadable("standard input", &error))?;
         let Some((_, text)) = next else { break };
         if let Err(shell_error) = shell.run_line(&text) {
+            has_failed = true;
             shell.report_error(shell_error)?;
         }
     }
     shell.farewell()?;
+    if has_failed && shell.incomplete.is_none() {
+        let text =
+            "As in rqlite, errors leave the status at 0. For a script, use: quorlite --batch";
+        shell.session.terminal.remark(text);
+    }
     // Status 0 would make the rows before an error look like a whole result.
     shell.incomplete.map_or(Ok(()), |status| Err(Failure::silent(status)))
 }
