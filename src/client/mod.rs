@@ -148,10 +148,9 @@ pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(error) => return status(explain(&given, error)),
     };
     let is_backup = matches!(arguments.command, Some(Command::Backup(_)));
-    let is_shell = arguments.command.is_none();
     let mut performed = perform(arguments);
     match &mut performed {
-        Err(failure) => add_hint(&given, failure, is_shell),
+        Err(failure) => add_hint(&given, failure),
         // A released line keeps its meaning: `backup list` writes a file.
         Ok(()) if is_backup => {
             if let Some(hint) = guess::after_parsed(&given) {
@@ -175,15 +174,13 @@ pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {
 }
 
 /// Follows a failure with the right command, if the line was parsed in another sense than meant.
-fn add_hint(given: &[OsString], failure: &mut Failure, is_shell: bool) {
+fn add_hint(given: &[OsString], failure: &mut Failure) {
     use failure::Status::{BadFile, LocalFile, Refused, Usage};
     if matches!(failure.status, Usage | Refused | BadFile | LocalFile)
         && !failure.text.is_empty()
         && let Some(hint) = guess::after_parsed(given)
     {
         failure.text += &format!("\n{hint}");
-        // Without a command, an option such as `-c SQL` was misread.
-        failure.status = if is_shell { Usage } else { failure.status };
     }
 }
 

@@ -6,7 +6,7 @@ use super::arguments::ServerArguments;
 use super::flags::{self, FlagKind};
 use crate::os;
 use crate::util::advice::absolute;
-use crate::util::guess::{self, CommandLine, Hint, Program};
+use crate::util::guess::{self, CommandLine, Hint, LineOption, Program, TOKEN_START};
 
 const RULES: &str = r#"
 start|serve|server|run|up|daemon|standalone =>
@@ -82,9 +82,6 @@ const COMMANDS: [(&str, usize); 7] = [
 const ADDRESSES: [(&str, &str); 3] =
     [("-http-addr", "http"), ("-raft-addr", "raft"), ("-join", "raft")];
 
-/// How a token of `init` begins. It is a secret.
-const TOKEN_START: &str = "quorlite1.";
-
 struct Server;
 
 impl Program for Server {
@@ -139,8 +136,7 @@ pub(crate) fn hints(given: &[String], is_misdirected: bool) -> Vec<Hint> {
         if is_well_formed && !line.is_rewritten && !is_misdirected {
             return None;
         }
-        let hide = |word: String| if word.starts_with(TOKEN_START) { "TOKEN".into() } else { word };
-        Some(line.hint("quorlited", &words.into_iter().map(hide).collect::<Vec<_>>()))
+        Some(line.hint("quorlited", &words))
     };
     guess::rewrite(&Server, given).into_iter().filter_map(hint).collect()
 }
@@ -148,6 +144,28 @@ pub(crate) fn hints(given: &[String], is_misdirected: bool) -> Vec<Hint> {
 /// The number of words before the flags: 1 for a command, else 0.
 fn start(words: &[String]) -> usize {
     usize::from(words.first().is_some_and(|first| COMMANDS.iter().any(|it| it.0 == first)))
+}
+
+/// Other servers have one port. Here nodes talk on a second one, which is usually the next.
+fn complete_ports(line: &mut CommandLine) {
+    let value = |name: &str| line.options.iter().find(|it| it.name == name)?.value.clone();
+    let next = |address: String| {
+        let (host, port) = address.rsplit_once(':')?;
+        let port = port.parse::<u16>().ok().filter(|port| *port != 4001)?.checked_add(1)?;
+        Some(format!("{host}:{port}"))
+    };
+    // Another host would open the second port to the network.
+    let is_local = |it: &String| it.starts_with("localhost:") || it.starts_with("127.");
+    if value("-raft-addr").is_none()
+        && let Some(raft) = value("-http-addr").filter(is_local).and_then(next)
+    {
+        line.options.push(LineOption::new("-raft-addr", raft));
+    }
+    let of_raft = |it: &str| it.strip_suffix(":4001").map_or(it.into(), |it| format!("{it}:4002"));
+    for option in line.options.iter_mut().filter(|it| it.name == "-join") {
+        let all = option.value.take().unwrap_or_default();
+        option.value = Some(all.split(',').map(of_raft).collect::<Vec<String>>().join(","));
+    }
 }
 
 /// Completes a line and puts it in order, if the server would then read it.
@@ -158,6 +176,9 @@ fn arguments(line: &mut CommandLine) -> Option<Vec<String>> {
             let mended = Server.read(kind, value)?;
             line.is_rewritten |= std::mem::replace(value, mended) != *value;
         }
+    }
+    if line.is_rewritten {
+        complete_ports(line);
     }
     let flags = line.option_words();
     if flags == ["-version"] && line.words.is_empty() {
@@ -191,14 +212,20 @@ mod tests {
     fn wrong_lines_get_the_right_one() {
         for (line, right) in [
             ("--tls-cert c --tls-key k d", "-http-cert c -http-key k d"),
-            ("--port 5001 --data-dir d", "-http-addr localhost:5001 d"),
+            ("--port 5001 --data-dir d", "-http-addr localhost:5001 -raft-addr localhost:5002 d"),
+            ("--data-dir d --join db1:4001", "-join db1:4002 d"),
+            ("--backup s3://key:secret@b/a d", "-auto-backup s3://b/a d"),
+            ("--join=quorlite1.secret --data-dir d", "-join=TOKEN d"),
             ("serve --host 0.0.0.0 -p 80", "-http-addr 0.0.0.0:80 DIR"),
             ("start d --listen=http://db1", "-http-addr db1:4001 d"),
             ("d -fk=false --node_id 7", "-fk=false -node-id 7 d"),
             ("-http-adr :1 d", "-http-addr :1 d"),
-            ("-http-addr 5001 d", "-http-addr localhost:5001 d"),
+            ("-http-addr 5001 d", "-http-addr localhost:5001 -raft-addr localhost:5002 d"),
             ("join db1:4002 d", "-join db1:4002 d"),
-            ("join quorlite1.secret d --port 1", "join -http-addr localhost:1 TOKEN d"),
+            (
+                "join quorlite1.secret d --port 1",
+                "join -http-addr localhost:1 -raft-addr localhost:2 TOKEN d",
+            ),
             ("--backup /nas --password secret d", "-auto-backup file:///nas d"),
             ("init", "init DIR"),
             ("version", "-version"),

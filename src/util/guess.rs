@@ -32,6 +32,9 @@ const REWRITES_MAX: usize = 24;
 /// Separates several words that a program reads in one. No word of a command line can hold it.
 pub(crate) const BREAK: &str = "\0";
 
+/// How a token of `init` begins. It is a secret.
+pub(crate) const TOKEN_START: &str = "quorlite1.";
+
 /// What the rules need to know of a program.
 pub(crate) trait Program {
     fn rules(&self) -> &'static str;
@@ -96,6 +99,18 @@ pub(crate) fn text(hints: &[Hint]) -> Option<String> {
     hints.iter().map(paragraph).reduce(|all, more| all + "\n" + &more)
 }
 
+impl LineOption {
+    pub(crate) fn new(name: &str, value: String) -> Self {
+        Self { name: name.to_owned(), value: Some(value), is_joined: false }
+    }
+}
+
+impl Hint {
+    pub(crate) fn note(&mut self, sentence: &'static str) {
+        self.notes.push(sentence);
+    }
+}
+
 impl CommandLine {
     pub(crate) fn command(&self) -> &str {
         self.words.first().map_or("", String::as_str)
@@ -112,10 +127,26 @@ impl CommandLine {
         self.options.iter().flat_map(words).collect()
     }
 
-    /// The hint to run `program` with these words.
+    /// The hint to run `program` with these words, without their secrets.
     pub(crate) fn hint(&self, program: &str, words: &[String]) -> Hint {
-        let command = advice!("{}", program).and(words.iter().map(|word| advice!("{}", word)));
+        let words = words.iter().map(|word| advice!("{}", without_secrets(word)));
+        let command = advice!("{}", program).and(words);
         Hint { notes: self.notes.clone(), command }
+    }
+}
+
+/// Hides a token, a secret key, and `NAME:PASSWORD@` in an address. SQL and mail addresses stay.
+fn without_secrets(word: &str) -> String {
+    for (start, name) in [(TOKEN_START, "TOKEN"), ("AGE-SECRET-KEY-", "KEY")] {
+        if let Some((before, _)) = word.split_once(start) {
+            return format!("{before}{name}");
+        }
+    }
+    let (scheme, rest) = word.split_at(word.find("://").map_or(0, |at| at + "://".len()));
+    let is_address = !(if scheme.is_empty() { word } else { scheme }).contains(' ');
+    match rest.rsplit_once('@') {
+        Some((login, place)) if is_address && login.contains(':') => format!("{scheme}{place}"),
+        _ => word.to_owned(),
     }
 }
 
@@ -322,11 +353,12 @@ fn fill(program: &dyn Program, part: &str, captures: &Captures) -> String {
     [before, converted.as_deref().unwrap_or(value), &fill(program, after, captures)].concat()
 }
 
-/// The name that `typed` most likely misspells, shortens or lengthens.
+/// The name that `typed` most likely misspells or shortens.
 pub(crate) fn nearest<'n>(typed: &str, names: impl Iterator<Item = &'n str>) -> Option<&'n str> {
     let typed = typed.to_ascii_lowercase().replace('_', "-");
     let is_near = |(typos, name): &(usize, &str)| {
-        let is_part = name.starts_with(&typed) || typed.starts_with(name);
+        // A longer name often means something else, as `--keep-days` does beside `--keep`.
+        let is_part = name.starts_with(&typed);
         *typos <= TYPOS_MAX.min(typed.len() / 2) || (is_part && typed.len() > TYPOS_MAX)
     };
     names.map(|name| (distance(&typed, name), name)).filter(is_near).min().map(|(_, name)| name)

@@ -67,6 +67,7 @@ fn convert(kind: &str, word: &str) -> Option<String> {
         "names" => word.split(',').all(is_name).then(|| word.replace(',', BREAK)),
         "pair" => word.contains('=').then(|| word.replacen('=', BREAK, 1)),
         "user" => word.split(':').next().map(str::to_owned),
+        "login" => word.split_once(':').map(|(name, _)| name.to_owned()),
         "ending" => ending(word).map(str::to_owned),
         "stem" => Some(path.file_prefix()?.to_str()?.replace(['-', ' '], "_")),
         "seconds" => word.parse::<u64>().ok().map(|seconds| format!("{seconds}s")),

@@ -18,8 +18,8 @@ use std::ffi::OsString;
 use clap::Command;
 use clap::error::ErrorKind;
 
-use super::connection::without_user;
 use super::{arguments, help};
+use crate::settings::Setting;
 use crate::util::advice::advice;
 use crate::util::guess::{self, BREAK, CommandLine, Hint, Program};
 use crate::{config, manual};
@@ -97,14 +97,15 @@ pub(crate) fn is_command(word: &str) -> bool {
 
 /// The commands of the client that these arguments of the server may mean.
 pub(crate) fn for_server(given: &[String]) -> Vec<Hint> {
-    let lines = rewrite(given).into_iter().filter(|line| !line.words.is_empty());
-    lines.filter_map(hint).collect()
+    hints_of(given, rewrite(given).into_iter().filter(|line| !line.words.is_empty()).collect())
 }
 
 /// The commands to try after a line that was parsed. `given` starts with the program's name.
 pub(super) fn after_parsed(given: &[OsString]) -> Option<String> {
-    let lines = rewrite(&words(given)?).into_iter().filter(|line| line.is_rewritten);
-    guess::text(&lines.filter_map(hint).collect::<Vec<_>>())
+    let given = words(given)?;
+    let mut lines = rewrite(&given);
+    lines.retain(|line| line.is_rewritten || flag_of_server(line).is_some());
+    guess::text(&hints_of(&given, lines))
 }
 
 /// The commands to try after a line that was refused.
@@ -128,7 +129,9 @@ pub(super) fn after_short_help(given: &[OsString]) -> Option<String> {
 pub(super) fn examples(given: &[OsString]) -> String {
     let lines = words(given).map(|words| rewrite(&words)).unwrap_or_default();
     let program = arguments::definition();
-    let Some(command) = lines.iter().find_map(|line| program.find_subcommand(line.command()))
+    let has_sql = || words(given).into_iter().flatten().any(|it| kinds::read("sql", &it).is_some());
+    let named = lines.iter().find_map(|line| program.find_subcommand(line.command()));
+    let Some(command) = named.or_else(|| has_sql().then(|| program.find_subcommand("query"))?)
     else {
         return format!("{}All commands: quorlite --help", help::daily_commands(&program));
     };
@@ -153,12 +156,23 @@ fn hints(given: &[String]) -> Vec<Hint> {
     if given.first().is_some_and(|first| OF_SERVER.contains(&first.as_str())) {
         return config::guess::hints(given, true);
     }
-    rewrite(given).into_iter().filter_map(hint).collect()
+    hints_of(given, rewrite(given))
+}
+
+fn hints_of(given: &[String], lines: Vec<CommandLine>) -> Vec<Hint> {
+    let of_line = |mut line: CommandLine| {
+        // The user has agreed to the command that was typed, and not to one that is guessed.
+        if !given.iter().any(|word| word == line.command()) {
+            line.options.retain(|option| !["-y", "--yes"].contains(&option.name.as_str()));
+        }
+        flag_of_server(&line).or_else(|| hint(line))
+    };
+    lines.into_iter().filter_map(of_line).collect()
 }
 
 /// Writes a line without its passwords, if the client accepts it.
 fn hint(mut line: CommandLine) -> Option<Hint> {
-    let into = line.options.iter().position(|option| option.name == "--into");
+    let into = line.options.iter().position(|option| option.name == "->");
     let file = into.and_then(|at| line.options.remove(at).value);
     for option in line.options.iter_mut().filter(|it| ["-u", "--user"].contains(&&*it.name)) {
         if let Some((name, _)) = option.value.as_deref().and_then(|it| it.split_once(':')) {
@@ -169,22 +183,35 @@ fn hint(mut line: CommandLine) -> Option<Hint> {
     let end = line.words.iter().position(|word| word == "--").unwrap_or(line.words.len());
     let (before, after) = line.words.split_at(end);
     let options = if line.command() == "help" { Vec::new() } else { line.option_words() };
-    let words: Vec<String> =
-        [before, &options, after].concat().iter().map(|it| hide_login(it)).collect();
+    let words = [before, &options, after].concat();
     if !is_accepted(&words) {
         return None;
     }
     let mut hint = line.hint("quorlite", &words);
+    if replaces_database(&line) {
+        hint.note("The next command replaces the whole database, with all its tables.");
+    }
     hint.command = hint.command.and(file.map(|file| advice!("> {}", file)));
     Some(hint)
 }
 
-/// Takes `NAME:PASSWORD@` out of an address. SQL and addresses of mail stay as they are.
-fn hide_login(word: &str) -> String {
-    let (scheme, rest) = word.split_at(word.find("://").map_or(0, |at| at + "://".len()));
-    let has_login =
-        rest.rsplit_once('@').is_some_and(|it| it.0.contains(':')) && !word.contains(' ');
-    if has_login { format!("{scheme}{}", without_user(rest)) } else { word.to_owned() }
+fn replaces_database(line: &CommandLine) -> bool {
+    let is_narrower =
+        |name: &str| ["--dry-run", "--table", "-o", "--output", "--help"].contains(&name);
+    ["restore", "boot", "undo"].contains(&line.command())
+        && !line.options.iter().any(|option| is_narrower(&option.name))
+}
+
+/// The server's command line, if `settings set` names one of its flags and no setting.
+fn flag_of_server(line: &CommandLine) -> Option<Hint> {
+    let [command, action, name, value] = line.words.as_slice() else { return None };
+    let is_setting = Setting::ALL.iter().any(|it| it.name == name);
+    if command != "settings" || action != "set" || is_setting {
+        return None;
+    }
+    let mut hint = config::guess::hints(&[format!("-{name}={value}")], true).pop()?;
+    hint.note("That is a flag of each node. Restart the node with it and its other flags.");
+    Some(hint)
 }
 
 fn is_accepted(words: &[String]) -> bool {

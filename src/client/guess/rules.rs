@@ -1,7 +1,7 @@
 //! What users of other tools type, and the command for it. `util::guess` explains the form.
 //!
 //! A rule must not fit a line that works. Its command may be one that a later step rewrites again,
-//! such as `backups schedule`. The option `--into` stands for the shell's `>`.
+//! such as `backups schedule`. The option `->` stands for the shell's `>`.
 
 pub(super) const RULES: &str = r#"
 Options of the connection.
@@ -27,8 +27,8 @@ SQL, or a file, in place of a command.
 {db} {read}         => query {read} # To ask the node, which needs no file:
                     => query --in={db} {read} # To read that file:
 {db} .              => shell # To open the node's database, which needs no file:
-                    => restore {db} # To replace that database with the file:
-{db}                => # The node has the database, so no file is named.
+                    => restore {db} # To move the file in:
+{db}                => # This goes to the node's database, and not to that file.
 {read}              => query {read}
 {sql}               => execute {sql}
 {script}            => script {script}
@@ -104,10 +104,10 @@ export -o|--output|--file|--out|--to={any}  => export {any}
 dump -o|--output={rows}                     => export {rows}
 export|dump --csv                           => export --format=csv
 export|dump {name} --json                   => export {name} --format=json
-export {name} {rows}                        => query "SELECT * FROM {name}" --into={rows} --as={rows:ending}
+export {name} {rows}                        => query "SELECT * FROM {name}" ->={rows} --as={rows:ending}
 export {rows} {name}                        => export {name} {rows}
-export {read} {rows}                        => query {read} --into={rows} --as={rows:ending}
-export {rows} .                             => query "SELECT * FROM {rows:stem}" --into={rows} --as={rows:ending}
+export {read} {rows}                        => query {read} ->={rows} --as={rows:ending}
+export {rows} .                             => query "SELECT * FROM {rows:stem}" ->={rows} --as={rows:ending}
 export|dump {name} -f|--format={format}     => query "SELECT * FROM {name}" -f={format}
 export|dump . -f|--format={format}          => query "SELECT * FROM TABLE" -f={format}
 export {read}                               => query {read} --as=csv
@@ -120,6 +120,7 @@ export {name} .                             => query "SELECT * FROM {name}" --as
 export .                                    => dump # For SQL text:
                                             => backup FILE # For a SQLite file:
                                             => query "SELECT * FROM TABLE" -f=csv # For a table as CSV:
+export {any} ..                             => query "SELECT * FROM TABLE" -f=csv # For a table as CSV:
 dump --schema|--schema-only|--no-data       => schema
 load|import|copy|\copy -f|--file|--from|--input={file} => {1} {file}
 load|import|copy|\copy {any} --table|--into|-t={name} => import {any} {name}
@@ -127,7 +128,9 @@ load|import|copy|\copy {name} {rows}        => import {rows} {name}
 restore {config} .                          => restore --from={config}
 load|copy|\copy|restore {rows}              => import {rows}
 import {rows} .                             => import {rows} {rows:stem} --create
-import {db} .                               => restore {db}
+import|attach|merge {db} .                  => restore {db} --table=TABLE # To take one table of that file:
+                                            => restore {db} # To take all of it:
+import|attach|merge {db} {name} .           => restore {db} --table={name}
 import --csv|--header|--headers             => import
 import --json|--jsonl                       => import
 import --format={format}                    => import
@@ -188,7 +191,7 @@ save|bgsave|clone|copy|cp {file}            => backup {file}
 save|bgsave .                               => backup FILE
 sync|flush .                                => backups sync
 forget|gc|cleanup|clean|expire .            => prune
-backup|dump|keygen|restore --out|--to|--dest|--destination|--target={any} => {1} -o={any}
+backup|dump|keygen|restore --out|--into|--to|--dest|--destination|--target={any} => {1} -o={any}
 backup|dump|keygen --file|--path={any}      => {1} -o={any}
 backup|dump -f={file}                       => {1} -o={file}
 backup -f|--format={any}                    => backup --fmt={any}
@@ -199,6 +202,7 @@ backup --verify|--check                     => backup # Every backup is verified
 backup|dump --encrypt|--encrypted !--recipient => {1} --recipient=KEY # The command keygen makes a KEY.
 backup|dump --key|--encrypt-to|--public-key={any} => {1} --recipient={any}
 backup --keep-last|--retain|--retention={number} => backup --keep={number}
+backups --keep-days|--days={number}         => backups --keep={number}d
 verify|check|validate|inspect|test -f|--file|--in={file} => verify {file}
 verify|check|validate|inspect|test {url}    => verify --from={url}
 verify|check|validate|inspect|test {config} => verify --from={config}
@@ -211,7 +215,7 @@ The past.
 
 rollback|rewind|recover|pitr|undo|revert|reset --to|--time|--timestamp|--at|--until={any} => restore --at={any}
 rollback|rewind|recover|pitr|reset to       => {1}
-rollback|rewind|undo {number}               => revert {number}
+rollback|rewind|undo {number}               => revert {number} # The number is that of an entry, which the command history shows.
 rollback|rewind|recover|pitr|undo|revert|reset|restore {time} . => restore --at={time}
 rollback|undo last                          => revert last
 rollback|rewind|reset . => revert last # To take back your last write:
@@ -286,7 +290,7 @@ userdel|deluser|dropuser                    => users remove
 passwd|password|chpasswd                    => users password
 token|tokens create|add|new                 => users token
 token|tokens                                => users token
-grant {perms} to {any}                      => users perms {any} {perms} # The list replaces all permissions of the user.
+grant {perms} to {any}                      => users perms {any} {perms} # The list replaces all permissions of the user, so add those that it has.
 grant {perms} {any}                         => grant {perms} to {any}
 grant {any} {perms}                         => grant {perms} to {any}
 grant|revoke|permissions|perms ..           => users perms NAME PERMS # The list replaces all permissions of the user.
@@ -294,6 +298,7 @@ users ls|show|get ..                        => users
 users create|new                            => users add
 users rm|delete|del|drop                    => users remove
 users passwd|set-password|change-password|reset-password|reset => users password
+users grant|revoke {any} ..                 => users perms {any} PERMS # Name all permissions that the user is to have.
 users grant|revoke|permissions|set-perms|update|modify|edit => users perms # The list replaces all permissions of the user.
 users add|password --password|--pass|--new-password={any} => users {2} --new-password-file=- # It asks for the password, or reads it from standard input.
 users add|password|remove --name|--username={any} => users {2} {any}
@@ -302,6 +307,7 @@ users --read-only|--readonly                => users --perms=query
 users --admin                               => users --perms=all
 users --perms={role}                        => users --perms={role}
 users add|perms {any} {role}                => users {2} {any} {role}
+users add|password {login}                  => users {2} {login} --new-password-file=- # It asks for the password, or reads it from standard input.
 users add {any} {secret}                    => users add {any} --new-password-file=- # It asks for the password, or reads it from standard input.
 users password {any} {other}                => users password {any} --new-password-file=- # It asks for the password, or reads it from standard input.
 users add {any} . !--perms                  => users add {any} --perms=query,execute # For a user who reads and writes:
@@ -325,9 +331,9 @@ Options of other tools, for the commands that have ours.
 {any} -p                                    => {any} # On a terminal, -u NAME asks for the password.
 --password|--pass|--passwd|--pwd={any}      => -u=NAME:PASSWORD
 query|execute|script|watch --as={any} -f|--format={other} => {1} -f={other}
-query|execute|script|watch -o|--output|--out={rows} => {1} --into={rows} --as={rows:ending}
+query|execute|script|watch -o|--output|--out|--into={rows} => {1} ->={rows} --as={rows:ending}
 -o|--output|--mode|--fmt|--output-format|--write-out|--as={format} => -f={format}
-query|execute|script -o|--output|--out={any} => {1} --into={any}
+query|execute|script -o|--output|--out|--into={any} => {1} ->={any}
 query|execute|script|watch -f|--format=column|box|markdown|pretty => {1} -f=table
 -f|--format|-o|--output|--write-out=json    => --json
 --json                                      => -f=json
@@ -336,7 +342,9 @@ query|execute|script|watch -f|--format=column|box|markdown|pretty => {1} -f=tabl
 --tsv|--tabs                                => -f=tsv
 --line                                      => -f=line
 --header                                    => --headers
+--no-header|--noheader|--tuples-only|--skip-column-names|--raw|--scalar|--plain !-f|--format => -f=list
 --no-header|--noheader|--tuples-only|--skip-column-names => --no-headers
+--param|--parameter|--arg|--bind|--value={any} => {any} # The values of the parameters follow the SQL.
 --consistency={any}                         => --level={any}
 --atomic|--tx|--single-transaction          => --transaction
 --force|--confirm|--assume-yes|--no-confirm => --yes

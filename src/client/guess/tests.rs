@@ -37,11 +37,35 @@ fn wrong_lines_get_the_right_one() {
         ("histroy", "history"),
         ("history --tabel t", "history --table t"),
         (".backup a.db", "backup a.db"),
+        ("restore a.db --into=copy.db", "restore a.db -o copy.db"),
+        ("users revoke ann execute", "users perms ann PERMS"),
+        ("import a.db", "restore a.db --table TABLE"),
+        ("export t out.txt", "query 'SELECT * FROM TABLE' -f csv"),
+        ("--no-header 'select 1'", "query 'select 1' -f list"),
+        ("--param a --param b 'select ?, ?'", "query 'select ?, ?' a b"),
         ("help user", "users --help"),
     ] {
         assert_eq!(meant(&split(line)).first(), Some(&format!("quorlite {right}")), "{line}");
     }
-    assert_eq!(meant(&split("serve --port 1 d")), ["quorlited -http-addr localhost:1 d"]);
+    assert_eq!(
+        meant(&split("serve --port 1 d")),
+        ["quorlited -http-addr localhost:1 -raft-addr localhost:2 d"]
+    );
+    assert_eq!(meant(&split("config set slow-query 1s")), ["quorlited -query-log 1s DIR"]);
+    for line in ["restore a.db --table-except t", "backup a.db --keep-days 7"] {
+        assert_eq!(meant(&split(line)), [""; 0], "{line}");
+    }
+}
+
+#[test]
+fn a_hint_that_replaces_the_database_says_so_and_still_asks() {
+    for line in ["import a.db --yes", "load a.db -y", "reset --yes", "rollback 1h --force", "a.db"]
+    {
+        let text = guess::text(&hints(&split(line))).unwrap();
+        assert!(text.contains("replaces the whole database"), "{text}");
+        assert!(!text.contains(" -y") && !text.contains("--yes"), "{text}");
+    }
+    assert!(!guess::text(&hints(&split("verify a.db"))).unwrap().contains("replaces"));
 }
 
 #[test]
@@ -57,6 +81,9 @@ fn no_hint_holds_a_password() {
         "user add ann --password sesame",
         "passwd ann sesame",
         "join quorlite1.sesame d",
+        "adduser ann:sesame",
+        "backup a.db --key AGE-SECRET-KEY-1sesame",
+        "--url 'http://ann:open sesame@db1' status",
     ] {
         let hints = meant(&split(line));
         assert!(!hints.is_empty() && !hints.concat().contains("sesame"), "{line}: {hints:?}");
@@ -82,6 +109,7 @@ fn every_rule_leads_to_a_hint() {
         "perms" => "query",
         "role" => "admin",
         "pair" => "a=1",
+        "login" => "a:b",
         "words" => ".tables",
         "command" | "page" => "tables",
         "unknown" | "misspelt" => "tabels",
