@@ -58,6 +58,8 @@ fn a_program_starts_and_stops_a_node_and_no_flag_is_ignored() {
     };
     assert!(refusal(&with(&["-version"])).contains("start no node"));
     assert!(refusal(&with(&["-raft-log-level", "DEBUG"])).contains("has no effect"));
+    assert!(refusal(&with(&["-cpu-profile", "file"])).contains("has no effect"));
+    assert!(refusal(&with(&["-memory-max", "1M"])).contains("needs at least"));
     assert!(refusal(&with(&[])).contains(&format!("listen on {http}")));
     drop(free);
 
@@ -70,7 +72,7 @@ fn a_program_starts_and_stops_a_node_and_no_flag_is_ignored() {
     assert!(refusal(&with(&[])).contains("runs a node already"));
     server.stop().unwrap();
 
-    assert!(refusal(&with(&["-memory-max", "128M"])).contains("hold for a whole process"));
+    assert!(refusal(&with(&["-memory-max", "128M"])).contains("holds for a whole process"));
     let server = Server::start(with(&[])).unwrap();
     assert!(sql(&server, "SELECT a FROM t").contains("kept"));
     drop(server);

@@ -338,11 +338,15 @@ fn level(name: &str) -> LevelFilter {
 }
 
 fn notices(values: &FlagValues, addresses: &rules::Addresses) -> Vec<String> {
+    unused_flags(values).into_iter().chain(security::exposure_warnings(values, addresses)).collect()
+}
+
+/// A sentence for each given value that has no effect.
+pub(crate) fn unused_flags(values: &FlagValues) -> Vec<String> {
     let without_effect = values
         .changed()
         .filter_map(|flag| Some(format!("-{} has no effect: {}", flag.0, flag.why_ignored()?)));
     let urls = rules::join_urls(values)
         .map(|url| format!("-join {url} names no node: give a Raft address, such as host:4002"));
-    let unused = without_effect.chain(urls).chain(discovery::notices(values));
-    unused.chain(security::exposure_warnings(values, addresses)).collect()
+    without_effect.chain(urls).chain(discovery::notices(values)).collect()
 }

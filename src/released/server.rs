@@ -30,7 +30,7 @@ impl Config {
 /// Runs a node until SIGTERM or SIGINT. Fails if the node cannot start.
 ///
 /// Flags for which `Config` has no field, such as `-memory-max`, are those that
-/// `Config::from_arguments` has read for this data directory.
+/// `Config::from_arguments` has read for this data directory. So give it the final directory.
 pub fn run(config: &Config) -> Result<(), ServerError> {
     let given = os::lock(&COMMAND_LINES).get(&config.folder).cloned().unwrap_or_default();
     let arguments =

@@ -1,32 +1,29 @@
 //! A node inside another program.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
-use std::sync::Mutex;
 use std::thread::JoinHandle;
-use std::time::Duration;
 
 use signal_hook::iterator::{Handle, Signals};
 
 use super::error::{ServerError, to_error};
 use super::{Host, serve};
-use crate::config::extras::ExtraConfig;
 use crate::config::{self, Config, FlagValues, Parsed, remembered};
 use crate::os;
-
-/// The values of `-memory-max`, `-query-log` and `-extensions-path`, which a process cannot change.
-type ProcessFlags = (Option<u64>, Option<(Duration, bool)>, Vec<PathBuf>);
-
-/// Those of this process's first node.
-static PROCESS_FLAGS: Mutex<Option<ProcessFlags>> = Mutex::new(None);
 
 /// A running node. Dropping it stops the node.
 ///
 /// A process runs one node at a time. The node logs through the crate `log`, and catches no signal
-/// but SIGXFSZ. As in `quorlited`, it makes the process's new files private (umask 077), raises the
-/// limit on open files, and ends the process if a sync fails.
+/// but SIGXFSZ. It never restarts the program, so it refuses a takeover or a rejoin while it runs.
 ///
-/// The node never restarts the program, so it refuses a takeover or a rejoin while it runs.
+/// The node changes its process as `quorlited` does, and these changes outlast it:
+///
+/// * New files are private (umask 077), and the limit on open files is raised.
+/// * Every SQLite connection keeps its temporary files in the data directory, and has smaller
+///   caches under a small `-memory-max`.
+/// * `-memory-max`, `-query-log` and `-extensions-path` are fixed for later nodes.
+///
+/// The node ends the process if it cannot go on safely: after a failed sync, a failed join, a panic
+/// of its own threads, or a stop that a statement holds up.
 pub struct Server {
     url: String,
     stop: Handle,
@@ -49,7 +46,6 @@ impl Server {
         let (stop, on_request) = (signals.handle(), signals.handle());
         let guest = os::Guest::enter(move || on_request.close())
             .ok_or_else(|| to_error("this process runs a node already: stop that one first"))?;
-        check_process_flags(&config, &flags)?;
         let (listening, url) = oneshot::channel();
         let work = move || {
             let _guest = guest;
@@ -103,18 +99,8 @@ fn parse(arguments: Vec<OsString>) -> Result<(Box<Config>, FlagValues), ServerEr
             "-raft-log-level has no effect in a library: set the level in the program's logger",
         ));
     }
-    Ok((config, flags))
-}
-
-fn check_process_flags(config: &Config, flags: &FlagValues) -> Result<(), ServerError> {
-    let extras = ExtraConfig::new(flags).map_err(|why| to_error(why.text.trim_end()))?;
-    let query_log = extras.query_log.map(|log| (log.duration_min, log.shows_values));
-    let wanted = (extras.memory_bytes_max, query_log, config.extensions.clone());
-    if *os::lock(&PROCESS_FLAGS).get_or_insert_with(|| wanted.clone()) == wanted {
-        return Ok(());
+    match config::unused_flags(&flags).into_iter().next() {
+        Some(why) => Err(ServerError(why)),
+        None => Ok((config, flags)),
     }
-    Err(to_error(
-        "-memory-max, -query-log and -extensions-path hold for a whole process: give the values \
-         of its first node, or start the program again",
-    ))
 }

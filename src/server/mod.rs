@@ -11,6 +11,7 @@ mod embedded;
 mod error;
 mod peers;
 mod pending;
+mod process_flags;
 mod program;
 mod refill;
 mod restart;
@@ -46,6 +47,7 @@ use components::Components;
 use error::{failed_to, to_error};
 use peers::BackupPeers;
 use pending::PendingSettings;
+use process_flags::install_once;
 use services::BackgroundServices;
 use setup::{Locator, SetupFolder, SetupHandler};
 use socket::UnixSocketServer;
@@ -224,7 +226,8 @@ impl StartedServer {
     }
 }
 
-/// Installs the memory budget and raises the limit on open files. Returns the limits for clients.
+/// Installs the memory budget and the query log, and raises the limit on open files. Returns the
+/// limits for clients.
 fn set_up_resources(
     config: &Config,
     extras: &ExtraConfig,
@@ -232,6 +235,14 @@ fn set_up_resources(
 ) -> Result<http::Limits, ServerError> {
     settings::install_budget(config, extras, components)?;
     check_sqlite();
+    install_once("-query-log", &extras.query_log, || {
+        if let Some(log) = extras.query_log {
+            let shown =
+                if log.shows_values { ShownSql::WithValues } else { ShownSql::WithoutValues };
+            query_log::start(log.duration_min, shown);
+        }
+        Ok(())
+    })?;
     Ok(settings::clients(config, extras, os::raise_files_max()))
 }
 
@@ -288,10 +299,6 @@ fn start_node(
     settings: &Settings,
     components: &Components,
 ) -> Result<Node, StartError> {
-    if let Some(log) = extras.query_log {
-        let shown = if log.shows_values { ShownSql::WithValues } else { ShownSql::WithoutValues };
-        query_log::start(log.duration_min, shown);
-    }
     os::SendWindow::allow_for(settings.election_timeout);
     let archives = components.backups.archives();
     let mut flags = extras.named.clone();
@@ -341,7 +348,9 @@ fn prepare_directory(
     config: &Config,
     components: &Components,
 ) -> Result<Option<Result<(), StartError>>, ServerError> {
-    extensions::load(&config.extensions, &config.folder).map_err(failed_to("load extensions"))?;
+    install_once("-extensions-path", &config.extensions, || {
+        extensions::load(&config.extensions, &config.folder).map_err(failed_to("load extensions"))
+    })?;
     restore::check_command(config)?;
     let ordered = supervisor::with_watchdog(|| {
         Node::run_recovery_order(&settings::node(config, components, false))

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::ServerError;
 use super::components::Components;
+use super::process_flags::install_once;
 use crate::backup::BackupNeeds;
 use crate::cdc::CDC_BYTES;
 use crate::config::extras::ExtraConfig;
@@ -246,7 +247,16 @@ pub(super) fn install_budget(
         );
         warn_until_restart(&text, "leave that flag out, or raise -memory-max");
     }
-    os::share_memory_of(shares.bytes.saturating_add(shares.bytes / 3), &machine);
+    install_once("-memory-max", &extras.memory_bytes_max, || {
+        install_shares(shares, &machine);
+        Ok(())
+    })?;
+    db::temporary_vfs::keep_files_in(&config.folder);
+    Ok(())
+}
+
+fn install_shares(shares: MemoryShares, machine: &os::MachineMemory) {
+    os::share_memory_of(shares.bytes.saturating_add(shares.bytes / 3), machine);
     http::limit_threads(shares.stacks);
     memory::install(shares);
     if shares.is_small() {
@@ -257,8 +267,6 @@ pub(super) fn install_budget(
     if db::heap::draw_from_budget().is_none() {
         log::warn!("another library has started SQLite, so its heap has no limit");
     }
-    db::temporary_vfs::keep_files_in(&config.folder);
-    Ok(())
 }
 
 fn needs(

@@ -1,0 +1,28 @@
+//! Flags that change the whole process for good. A later node in it must have the same values.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::Mutex;
+
+use super::error::ServerError;
+use crate::os;
+
+/// The value of each flag that has taken effect.
+static INSTALLED: Mutex<BTreeMap<&str, String>> = Mutex::new(BTreeMap::new());
+
+/// Runs `install` unless it has succeeded before. Fails if that was with another value.
+pub(super) fn install_once(
+    flag: &'static str,
+    value: &dyn Debug,
+    install: impl FnOnce() -> Result<(), ServerError>,
+) -> Result<(), ServerError> {
+    let (mut installed, value) = (os::lock(&INSTALLED), format!("{value:?}"));
+    match installed.get(flag) {
+        Some(known) if *known == value => Ok(()),
+        Some(_) => Err(ServerError(format!(
+            "{flag} holds for a whole process: give the value of its first node, or start the \
+             program again"
+        ))),
+        None => install().map(|()| drop(installed.insert(flag, value))),
+    }
+}
