@@ -166,7 +166,7 @@ fn a_copy_that_cannot_be_had_ends_the_start_and_leaves_nothing() {
         ("file", at("short", &plain[..plain.len() / 2]), "bytes"),
         ("file", at("gz", &pack("gzip", &good)[..50_000]), "gzip stream has no end"),
         ("file", at("damaged", &damaged), "damaged"),
-        ("s3", bucket.sub("db"), "there is no copy at s3://copies/db"),
+        ("s3", bucket.sub("db"), "there is no backup at s3://copies/db"),
         ("s3", wrong, "SignatureDoesNotMatch"),
         (
             "exec",

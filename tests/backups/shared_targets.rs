@@ -78,7 +78,7 @@ fn clusters_at_one_place_remove_only_their_own_copies() {
             (shown["kept"] == 2 && target.backups().len() == 4).then_some(shown)
         });
         let warning = shown["warning"].as_str().expect("a warning");
-        assert!(warning.contains("another cluster writes to this place"), "{warning}");
+        assert!(warning.contains("another cluster writes to this target"), "{warning}");
     }
     let catalogue = target.catalogue();
     let mut listed: Vec<_> = catalogue["copies"].as_array().expect("a list").iter().collect();

@@ -74,7 +74,7 @@ fn against(fake: &Fake, home: &Server, arguments: &[&str]) -> RunOutput {
 fn few_bytes_travel_both_ways_on_a_leader_and_through_a_follower() {
     for node in &pair() {
         let backup = |more: &[&str]| quorlite(node, &[&BACKUP, more].concat()).run();
-        let first = report(backup(&[]), "there is no old copy a.db, so the whole database");
+        let first = report(backup(&[]), "there is no old backup a.db, so the whole database");
         assert_eq!(first["delta_bytes"], Value::Null);
         for more in [&["--fmt", "delete"][..], &["--from", "leader"], &["--if-changed"]] {
             node.execute(&[CHANGE]);
