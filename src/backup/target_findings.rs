@@ -7,9 +7,9 @@ use crate::findings::{Finding, FindingKind, Probe};
 const OF_BOX: [FindingKind; 3] =
     [FindingKind::OutOfReach, FindingKind::SameDisk, FindingKind::FolderNotSynced];
 
-const OTHER_CLUSTER: &str = "another cluster writes to this target, or has backups there: this \
-    cluster never removes them; give each cluster its own location, and delete unneeded backups by \
-    hand";
+const OTHER_CLUSTER: &str = "another cluster writes to this target, or has backups there. A span \
+    in keep removes them only if this cluster has replaced that one. Give each cluster its own \
+    location, and delete unneeded backups by hand";
 
 const BROKEN_INDEX: &str = "the backup is stored, but it has a broken index: run REINDEX";
 
