@@ -53,7 +53,9 @@ fn client_doctor_says_how_far_back_it_reaches() {
     let server = Server::fresh();
     fill_table(&server, 1);
     let said = enter(&server, "quorlite doctor").stdout;
-    assert!(said.contains(&format!("s, to before entry {}.", oldest(&server) + 1)), "{said}");
+    let ends_span =
+        |unit| said.contains(&format!("{unit}, to before entry {}.", oldest(&server) + 1));
+    assert!(["second", "seconds", "minute", "minutes"].into_iter().any(ends_span), "{said}");
     let said = enter(&server, "quorlite settings set past-keep off; quorlite doctor").stdout;
     assert!(said.contains("It keeps no past."), "{said}");
 }
