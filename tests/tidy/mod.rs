@@ -85,21 +85,22 @@ fn layers(path: &str, text: &str) -> Vec<Finding> {
 fn fences(path: &str, text: &str) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (number, line) in text.lines().enumerate() {
+        let code = code(line);
         for (word, places) in FENCES {
             let is_allowed = places.iter().any(|place| path.starts_with(place));
-            if !is_allowed && names(&code(line), word) {
+            if !is_allowed && names(&code, word) {
                 findings.push((number + 1, format!("{word} only in {places:?}")));
             }
         }
         for (place, words) in NEVER {
             for word in words {
-                if path.starts_with(place) && names(&code(line), word) {
+                if path.starts_with(place) && names(&code, word) {
                     findings.push((number + 1, format!("{word} never in {place}")));
                 }
             }
         }
         let is_allowed = UNSAFE.contains(&path);
-        if !is_allowed && names(&code(line), "unsafe") && !line.contains("unsafe_code") {
+        if !is_allowed && names(&code, "unsafe") && !line.contains("unsafe_code") {
             findings.push((number + 1, format!("unsafe only in {UNSAFE:?}")));
         }
     }
