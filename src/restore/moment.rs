@@ -281,6 +281,8 @@ mod tests {
             ("last monday", Err("'2026-12-14 00:00:00' or '2026-12-07 00:00:00'")),
             ("today 11:00", Err("in the future")),
             ("13pm", Err("is no time")),
+            ("1 2:30", Err("is no time")),
+            ("yesterday 25:00", Err("is no time")),
         ] {
             match (parse(text, Some(TimeZone::UTC)), expected) {
                 (Ok(time), Ok(expected)) => assert_eq!(time, expected, "{text}"),
