@@ -52,6 +52,9 @@ rescue .                            => rescue DIR FILE
 -allow-host|-allowed-hosts={any}            => -http-allow-host={any}
 -socket|-unix-socket|-unixsocket={any}      => -http-socket={any}
 
+-backup-interval|-backup-every={other} -backup|-backups|-backup-to|-backup-url|-backup-dir|-auto-backup={any} => -auto-backup={any:url}?interval={other} # The client's command backups add does this for all nodes.
+-backup-schedule|-backup-cron={other} -backup|-backups|-backup-to|-backup-url|-backup-dir|-auto-backup={any} => -auto-backup={any:url}?schedule={other} # The client's command backups add does this for all nodes.
+-backup-interval|-backup-every={other}      => -auto-backup=file:///FOLDER?interval={other} # The client's command backups add does this for all nodes.
 -backup|-backups|-backup-to|-backup-url|-backup-dir|-replicate|-s3={any} => -auto-backup={any:url}
 -restore|-restore-from|-restore-url={any}   => -auto-restore={any:url}
 -foreign-keys                               => -fk
@@ -227,6 +230,10 @@ mod tests {
                 "join -http-addr localhost:1 -raft-addr localhost:2 TOKEN d",
             ),
             ("--backup /nas --password secret d", "-auto-backup file:///nas d"),
+            (
+                "d --backup-dir /nas --backup-interval 1h",
+                "-auto-backup 'file:///nas?interval=1h' d",
+            ),
             ("init", "init DIR"),
             ("version", "-version"),
             ("", "DIR"),

@@ -37,7 +37,7 @@ fn wrong_lines_get_the_right_one() {
         ("histroy", "history"),
         ("history --tabel t", "history --table t"),
         (".backup a.db", "backup a.db"),
-        ("restore a.db --into=copy.db", "restore a.db -o copy.db"),
+        ("restore --at 1h --into=copy.db", "restore --at 1h -o copy.db"),
         ("users revoke ann execute", "users perms ann PERMS"),
         ("import a.db", "restore a.db --table TABLE"),
         ("export t out.txt", "query 'SELECT * FROM TABLE' -f csv"),
@@ -52,7 +52,9 @@ fn wrong_lines_get_the_right_one() {
         ["quorlited -http-addr localhost:1 -raft-addr localhost:2 d"]
     );
     assert_eq!(meant(&split("config set slow-query 1s")), ["quorlited -query-log 1s DIR"]);
-    for line in ["restore a.db --table-except t", "backup a.db --keep-days 7"] {
+    for line in
+        ["restore a.db --into=b.db", "restore a.db --table-except t", "backup a.db --keep-days 7"]
+    {
         assert_eq!(meant(&split(line)), [""; 0], "{line}");
     }
 }

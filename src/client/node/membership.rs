@@ -182,11 +182,15 @@ fn read_count(text: &str) -> Result<u64, BadValue> {
     text.parse().map_err(|_| BadValue::Not("a number of entries such as 1000"))
 }
 
-/// The members' ids, if `id` is known to be none of them.
+/// The members' ids and addresses, if `id` is known to be none of them.
 fn ids_without(members: &Value, id: &str) -> Option<String> {
     let MemberList { nodes, .. } = read(members).ok()?;
-    let ids: Vec<&str> = nodes.iter().map(|node| node.id.as_str()).collect();
-    (!ids.contains(&id)).then(|| ids.join(", "))
+    let described = |node: &ListedMember| match &node.api_addr {
+        Some(address) => format!("{} (at {address})", node.id),
+        None => node.id.clone(),
+    };
+    let is_missing = nodes.iter().all(|node| node.id != id);
+    is_missing.then(|| nodes.iter().map(described).collect::<Vec<_>>().join(", "))
 }
 
 #[derive(Debug, clap::Args)]

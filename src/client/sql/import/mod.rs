@@ -100,7 +100,8 @@ impl ImportCommand {
         let count = match self.batch {
             Some(size) => self.in_batches(session, rows, size, pipe),
             None => self.at_once(session, rows),
-        }?;
+        };
+        let count = count.map_err(|failure| self.with_way_to_create(failure))?;
         if let Some(pipe) = pipe
             && !self.is_in_batches()
         {
@@ -111,6 +112,13 @@ impl ImportCommand {
         }
         self.report(session, &notes.borrow());
         Ok(())
+    }
+
+    fn with_way_to_create(&self, mut failure: Failure) -> Failure {
+        if !self.create && failure.text.contains(&format!("no such table: {} (", self.table)) {
+            failure.text += ". Add --create to make the table from the input";
+        }
+        failure
     }
 
     fn report_count(&self, session: &Session, count: u64) {
