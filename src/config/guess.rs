@@ -144,6 +144,15 @@ pub(crate) fn hints(given: &[String], is_misdirected: bool) -> Vec<Hint> {
     guess::rewrite(&Server, given).into_iter().filter_map(hint).collect()
 }
 
+/// The command line with the flag that `name` may mean, and a placeholder for its value.
+pub(crate) fn flag_named(name: &str) -> Option<Hint> {
+    let line = guess::rewrite(&Server, &[format!("-{name}=1")]).pop()?;
+    let [flag] = line.options.as_slice() else { return None };
+    let (name, takes_value) = Server.options("").into_iter().find(|it| it.0 == flag.name)?;
+    let words = [Some(name), takes_value.then(|| "VALUE".into()), Some("DIR".into())];
+    Some(line.hint("quorlited", &words.into_iter().flatten().collect::<Vec<_>>()))
+}
+
 /// The number of words before the flags: 1 for a command, else 0.
 fn start(words: &[String]) -> usize {
     usize::from(words.first().is_some_and(|first| COMMANDS.iter().any(|it| it.0 == first)))
@@ -217,7 +226,7 @@ mod tests {
             ("--tls-cert c --tls-key k d", "-http-cert c -http-key k d"),
             ("--port 5001 --data-dir d", "-http-addr localhost:5001 -raft-addr localhost:5002 d"),
             ("--data-dir d --join db1:4001", "-join db1:4002 d"),
-            ("--backup s3://key:secret@b/a d", "-auto-backup s3://b/a d"),
+            ("--backup s3://key:secret@b/a d", "-auto-backup s3://LOGIN@b/a d"),
             ("--join=quorlite1.secret --data-dir d", "-join=TOKEN d"),
             ("serve --host 0.0.0.0 -p 80", "-http-addr 0.0.0.0:80 DIR"),
             ("start d --listen=http://db1", "-http-addr db1:4001 d"),

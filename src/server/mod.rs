@@ -439,7 +439,7 @@ fn bind(
     }
     let listener = http::Listener::bind_tcp(&address.to_string(), limits, is_late);
     let listener = listener
-        .map_err(|why| format!("{why}. {flag} names another address"))
+        .map_err(|why| format!("{why}. Choose another address with {flag}"))
         .map_err(failed_to(format!("listen on {address}")))?;
     Ok(match acceptor {
         Some(acceptor) => listener.encrypted(acceptor),

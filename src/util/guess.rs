@@ -35,6 +35,9 @@ pub(crate) const BREAK: &str = "\0";
 /// How a token of `init` begins. It is a secret.
 pub(crate) const TOKEN_START: &str = "quorlite1.";
 
+/// Parts of the names of a URL's parameters that hold secrets.
+const SECRET_NAMES: [&str; 4] = ["secret", "token", "key", "password"];
+
 /// What the rules need to know of a program.
 pub(crate) trait Program {
     fn rules(&self) -> &'static str;
@@ -135,19 +138,34 @@ impl CommandLine {
     }
 }
 
-/// Hides a token, a secret key, and `NAME:PASSWORD@` in an address. SQL and mail addresses stay.
+/// Puts a placeholder where a word has a token, a secret key, or the login or key of an address.
+/// So a word that only looks like one is never changed unnoticed.
 fn without_secrets(word: &str) -> String {
+    let value_at = if word.starts_with('-') { word.find('=').map_or(0, |at| at + 1) } else { 0 };
+    let (option, value) = word.split_at(value_at);
     for (start, name) in [(TOKEN_START, "TOKEN"), ("AGE-SECRET-KEY-", "KEY")] {
-        if let Some((before, _)) = word.split_once(start) {
-            return format!("{before}{name}");
+        if value.starts_with(start) {
+            return format!("{option}{name}");
         }
     }
-    let (scheme, rest) = word.split_at(word.find("://").map_or(0, |at| at + "://".len()));
-    let is_address = !(if scheme.is_empty() { word } else { scheme }).contains(' ');
-    match rest.rsplit_once('@') {
-        Some((login, place)) if is_address && login.contains(':') => format!("{scheme}{place}"),
-        _ => word.to_owned(),
+    let (scheme, rest) = value.split_at(value.find("://").map_or(0, |at| at + "://".len()));
+    if (if scheme.is_empty() { value } else { scheme }).contains(' ') {
+        return word.to_owned();
     }
+    let (place, query) = rest.split_at(rest.find('?').unwrap_or(rest.len()));
+    let is_login = |login: &str| login.contains(':') || !(scheme.is_empty() || login.contains('/'));
+    let place = match place.rsplit_once('@') {
+        Some((login, host)) if is_login(login) => format!("LOGIN@{host}"),
+        _ => place.to_owned(),
+    };
+    let hide = |pair: &str| match pair.split_once('=') {
+        Some((name, _)) if SECRET_NAMES.iter().any(|it| name.contains(it)) => {
+            format!("{name}=SECRET")
+        }
+        _ => pair.to_owned(),
+    };
+    let query: Vec<String> = query.split('&').map(hide).collect();
+    format!("{option}{scheme}{place}{}", query.join("&"))
 }
 
 fn rules(table: &'static str) -> Vec<Rule> {

@@ -14,7 +14,7 @@ fn a_wrong_guess_prints_a_command_that_works() {
     let server = Server::fresh();
     let run = |words: &[&str]| quorlite(&server, words).run();
     let alone = |words: &[&str]| super::program::quorlite_alone(server.scratch(), words).run();
-    run(&["-c", "CREATE TABLE t(a)"]).fails(2, "\n  quorlite execute 'CREATE TABLE t(a)' -H ");
+    run(&["-c", "CREATE TABLE t(a)"]).fails(8, "\n  quorlite execute 'CREATE TABLE t(a)' -H ");
     run(&["-h", "localhost", "tables"]).fails(2, " -H localhost\n");
     run(&["dance"]).fails(2, "\n  backup ");
     run(&["kill"]).fails(2, "\n  quorlite kill 3fa");

@@ -39,6 +39,8 @@ pub(super) fn read(kind: &str, word: &str) -> Option<String> {
         "sql" => is_sql(word),
         "read" => is_sql(word) && is_read(word),
         "db" => is_path && ends_with("db db3 sqlite sqlite3 bak"),
+        // The shell's `>` would empty a database.
+        "text" => read("db", word).is_none(),
         "script" => is_path && ends_with("sql"),
         "rows" => is_path && ends_with("csv tsv json jsonl"),
         "config" => is_path && ends_with("json"),

@@ -188,29 +188,36 @@ fn hint(mut line: CommandLine) -> Option<Hint> {
         return None;
     }
     let mut hint = line.hint("quorlite", &words);
-    if replaces_database(&line) {
-        hint.note("The next command replaces the whole database, with all its tables.");
+    if let Some(warning) = warning(&line) {
+        hint.note(warning);
     }
     hint.command = hint.command.and(file.map(|file| advice!("> {}", file)));
     Some(hint)
 }
 
-fn replaces_database(line: &CommandLine) -> bool {
-    let is_narrower =
-        |name: &str| ["--dry-run", "--table", "-o", "--output", "--help"].contains(&name);
-    ["restore", "boot", "undo"].contains(&line.command())
-        && !line.options.iter().any(|option| is_narrower(&option.name))
+/// Says what a command replaces, because the user may have meant to add something.
+fn warning(line: &CommandLine) -> Option<&'static str> {
+    let has = |names: &[&str]| line.options.iter().any(|it| names.contains(&it.name.as_str()));
+    let loads = ["restore", "boot", "undo"].contains(&line.command());
+    if !loads || has(&["--dry-run", "-o", "--output", "--only-missing", "--help"]) {
+        None
+    } else if has(&["--table"]) {
+        Some("The next command replaces the rows of that table.")
+    } else {
+        Some("The next command replaces the whole database, with all its tables.")
+    }
 }
 
 /// The server's command line, if `settings set` names one of its flags and no setting.
 fn flag_of_server(line: &CommandLine) -> Option<Hint> {
-    let [command, action, name, value] = line.words.as_slice() else { return None };
+    let [command, action, name, _] = line.words.as_slice() else { return None };
     let is_setting = Setting::ALL.iter().any(|it| it.name == name);
     if command != "settings" || action != "set" || is_setting {
         return None;
     }
-    let mut hint = config::guess::hints(&[format!("-{name}={value}")], true).pop()?;
-    hint.note("That is a flag of each node. Restart the node with it and its other flags.");
+    // The value may be a secret.
+    let mut hint = config::guess::flag_named(name)?;
+    hint.note("That is no setting of the cluster, but a flag of each node.");
     Some(hint)
 }
 

@@ -128,9 +128,9 @@ load|import|copy|\copy {name} {rows}        => import {rows} {name}
 restore {config} .                          => restore --from={config}
 load|copy|\copy|restore {rows}              => import {rows}
 import {rows} .                             => import {rows} {rows:stem} --create
-import|attach|merge {db} .                  => restore {db} --table=TABLE # To take one table of that file:
+import {db} .                               => restore {db} --table=TABLE # To take one table of that file:
                                             => restore {db} # To take all of it:
-import|attach|merge {db} {name} .           => restore {db} --table={name}
+import {db} {name} .                        => restore {db} --table={name}
 import --csv|--header|--headers             => import
 import --json|--jsonl                       => import
 import --format={format}                    => import
@@ -202,7 +202,7 @@ backup --verify|--check                     => backup # Every backup is verified
 backup|dump --encrypt|--encrypted !--recipient => {1} --recipient=KEY # The command keygen makes a KEY.
 backup|dump --key|--encrypt-to|--public-key={any} => {1} --recipient={any}
 backup --keep-last|--retain|--retention={number} => backup --keep={number}
-backups --keep-days|--days={number}         => backups --keep={number}d
+backups add --keep-days|--days={number}     => backups add --keep={number}d
 verify|check|validate|inspect|test -f|--file|--in={file} => verify {file}
 verify|check|validate|inspect|test {url}    => verify --from={url}
 verify|check|validate|inspect|test {config} => verify --from={config}
@@ -333,7 +333,7 @@ Options of other tools, for the commands that have ours.
 query|execute|script|watch --as={any} -f|--format={other} => {1} -f={other}
 query|execute|script|watch -o|--output|--out|--into={rows} => {1} ->={rows} --as={rows:ending}
 -o|--output|--mode|--fmt|--output-format|--write-out|--as={format} => -f={format}
-query|execute|script -o|--output|--out|--into={any} => {1} ->={any}
+query|execute|script -o|--output|--out|--into={text} => {1} ->={text}
 query|execute|script|watch -f|--format=column|box|markdown|pretty => {1} -f=table
 -f|--format|-o|--output|--write-out=json    => --json
 --json                                      => -f=json

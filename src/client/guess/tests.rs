@@ -39,6 +39,7 @@ fn wrong_lines_get_the_right_one() {
         (".backup a.db", "backup a.db"),
         ("restore --at 1h --into=copy.db", "restore --at 1h -o copy.db"),
         ("users revoke ann execute", "users perms ann PERMS"),
+        ("save db-10:42@x.db", "backup LOGIN@x.db"),
         ("import a.db", "restore a.db --table TABLE"),
         ("export t out.txt", "query 'SELECT * FROM TABLE' -f csv"),
         ("--no-header 'select 1'", "query 'select 1' -f list"),
@@ -51,10 +52,13 @@ fn wrong_lines_get_the_right_one() {
         meant(&split("serve --port 1 d")),
         ["quorlited -http-addr localhost:1 -raft-addr localhost:2 d"]
     );
-    assert_eq!(meant(&split("config set slow-query 1s")), ["quorlited -query-log 1s DIR"]);
-    for line in
-        ["restore a.db --into=b.db", "restore a.db --table-except t", "backup a.db --keep-days 7"]
-    {
+    assert_eq!(meant(&split("config set slow-query 1s")), ["quorlited -query-log VALUE DIR"]);
+    for line in [
+        "restore a.db --into=b.db",
+        "query 'select 1' --into a.db",
+        "restore a.db --table-except t",
+        "backup a.db --keep-days 7",
+    ] {
         assert_eq!(meant(&split(line)), [""; 0], "{line}");
     }
 }
@@ -84,6 +88,9 @@ fn no_hint_holds_a_password() {
         "passwd ann sesame",
         "join quorlite1.sesame d",
         "adduser ann:sesame",
+        "config set auth sesame",
+        "--url http://sesame@db1 status",
+        "replicate s3://b/a?secret_access_key=sesame",
         "backup a.db --key AGE-SECRET-KEY-1sesame",
         "--url 'http://ann:open sesame@db1' status",
     ] {
