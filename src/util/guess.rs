@@ -371,12 +371,13 @@ fn fill(program: &dyn Program, part: &str, captures: &Captures) -> String {
     [before, converted.as_deref().unwrap_or(value), &fill(program, after, captures)].concat()
 }
 
-/// The name that `typed` most likely misspells or shortens.
+/// The name that `typed` most likely misspells, shortens or lengthens.
 pub(crate) fn nearest<'n>(typed: &str, names: impl Iterator<Item = &'n str>) -> Option<&'n str> {
     let typed = typed.to_ascii_lowercase().replace('_', "-");
     let is_near = |(typos, name): &(usize, &str)| {
-        // A longer name often means something else, as `--keep-days` does beside `--keep`.
-        let is_part = name.starts_with(&typed);
+        // A further word often means something else, as `--keep-days` does beside `--keep`.
+        let is_longer = typed.strip_prefix(name).is_some_and(|more| !more.contains('-'));
+        let is_part = name.starts_with(&typed) || is_longer;
         *typos <= TYPOS_MAX.min(typed.len() / 2) || (is_part && typed.len() > TYPOS_MAX)
     };
     names.map(|name| (distance(&typed, name), name)).filter(is_near).min().map(|(_, name)| name)
