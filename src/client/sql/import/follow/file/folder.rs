@@ -14,6 +14,9 @@ pub(super) const PACKED: [&str; 6] = ["gz", "zst", "xz", "bz2", "lz4", "zip"];
 /// With fewer digits, `meter-2.csv` is another meter, and no day of `meter.csv`.
 const DATE_DIGITS_MIN: usize = 8;
 
+/// What scripts put behind a date.
+const DATE_ENDINGS: [&str; 3] = ["Z", ".bak", ".old"];
+
 #[derive(Clone)]
 pub(super) struct FolderFile {
     pub(super) path: PathBuf,
@@ -79,13 +82,15 @@ fn role_of(live: &str, name: &str) -> RotationRole {
     let (stem, extension) = live.split_at(live.rfind('.').unwrap_or(live.len()));
     let added =
         name.strip_prefix(live).or_else(|| name.strip_prefix(stem)?.strip_suffix(extension));
-    let Some((added, groups)) = added.and_then(|it| Some((it, it.strip_prefix(['.', '-', '_'])?)))
-    else {
-        return RotationRole::Other;
-    };
-    let numbers: Result<Vec<i128>, _> =
-        groups.split(['.', '-', '_', ':', 'T']).map(str::parse).collect();
+    let Some(added) = added else { return RotationRole::Other };
+    // Without a sign before them, only the digits of a year are no part of another name.
+    let groups = added.strip_prefix(['.', '-', '_']).or(added.starts_with("20").then_some(added));
+    let Some(groups) = groups else { return RotationRole::Other };
     let is_date = groups.bytes().filter(u8::is_ascii_digit).count() >= DATE_DIGITS_MIN;
+    let bare = DATE_ENDINGS.iter().find_map(|ending| groups.strip_suffix(ending));
+    let groups = bare.filter(|_| is_date).unwrap_or(groups);
+    let numbers: Result<Vec<i128>, _> =
+        groups.split(['.', '-', '_', ':', 'T', '+']).map(str::parse).collect();
     match numbers.as_deref() {
         Ok(numbers) if is_date => RotationRole::Rotated(numbers.to_vec()),
         Ok([age]) if added.starts_with('.') => RotationRole::Rotated(vec![-age]),
@@ -114,7 +119,24 @@ mod tests {
         let names =
             ["m.csv.10.gz", "m.2.csv", "m.csv.1", "m.csv-20260501", "m-20260502.csv", "m.csv"];
         assert!(names.map(|name| role_of("m.csv", name)).is_sorted_by(|one, other| one < other));
-        for name in ["m-2.csv", "m2.csv", "m.csv.bak", "m.csv.gz", "n.csv.1"] {
+        let dated = [
+            "m.csv.2027-01-29.bak",
+            "m.csv.2027-01-30T22:00:00+00:00",
+            "m.csv.2027-01-30T23:00:00Z.gz",
+            "m20270131.csv",
+            "m.csv",
+        ];
+        assert!(dated.map(|name| role_of("m.csv", name)).is_sorted_by(|one, other| one < other));
+        for name in [
+            "m-2.csv",
+            "m2.csv",
+            "m20.csv",
+            "m12345678.csv",
+            "m.csv.1.bak",
+            "m.csv.bak",
+            "m.csv.gz",
+            "n.csv.1",
+        ] {
             assert_eq!(role_of("m.csv", name), RotationRole::Other, "{name}");
         }
     }
