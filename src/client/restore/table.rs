@@ -16,6 +16,7 @@ use crate::client::local::LocalDatabase;
 use crate::client::results::ResponseBody;
 use crate::client::revert::ConflictsFile;
 use crate::client::session::{self, Session};
+use crate::client::sql::followed_tables;
 use crate::client::terminal::warn;
 use crate::client::{diff, inspect, revert};
 use crate::compare::{Change, Purpose};
@@ -79,6 +80,15 @@ impl RestoreCommand {
         let mut planned = self.plan((file, moment), true, conflicts.as_mut(), session)?;
         if self.conflicts.is_some() && (asks || self.dry_run) {
             warn(planned.counts);
+        }
+        if planned.script.is_some() {
+            for table in followed_tables(session, &self.tables) {
+                warn(format_args!(
+                    "import --follow keeps its position for {table}, and stores no line again. If \
+                     newer rows are missing afterwards, import the log into a spare table, and \
+                     copy them from there"
+                ));
+            }
         }
         if self.dry_run {
             return Ok(());

@@ -28,7 +28,7 @@ mod watch;
 
 pub(super) use catalog::{SchemaCommand, TablesCommand};
 pub(super) use execute::ExecuteCommand;
-pub(super) use import::ImportCommand;
+pub(super) use import::{ImportCommand, followed_tables};
 pub(super) use level::LevelOption;
 pub(super) use query::QueryCommand;
 pub(super) use script::{ScriptCommand, Sqlite3Command};

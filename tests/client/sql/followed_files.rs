@@ -5,7 +5,8 @@ use std::process::Command;
 
 use super::pipes::{await_message, await_rows, server};
 use crate::client::program::{Running, quorlite};
-use crate::support::server::Server;
+use crate::support::eventually;
+use crate::support::server::{START_MAX, Server};
 
 /// Runs what a writer or a rotation does. `rows` prints a line for each number.
 fn act(folder: &Path, script: &str) {
@@ -151,4 +152,71 @@ fn a_position_outlasts_other_keys_and_a_wrong_set_up() {
     let _client = follow(&server, &words);
     await_up_to(&server, 3);
     assert_eq!(server.value("SELECT min(place) FROM quorlite_keys"), 2_000_000);
+}
+
+#[test]
+fn a_new_header_with_an_unknown_name_ends_the_import_until_the_column_is_added() {
+    let server = server();
+    for (file, header, row) in [("a", "volts,n,note", "9,3,x"), ("b", "n,volts", "3,9")] {
+        server.execute(&["DROP TABLE t"]);
+        act(server.scratch(), &format!("echo n,note >{file}; rows 1 >>{file}"));
+        let mut client = follow(&server, &["--create", "--source", file, file]);
+        let exists = || server.value("SELECT count(*) FROM pragma_table_info('t')") != 0;
+        eventually("the table", START_MAX, || exists().then_some(()));
+        act(server.scratch(), &format!("printf '%s\n' note,n x,2 n,note >>{file}"));
+        await_up_to(&server, 2);
+        act(server.scratch(), &format!("mv {file} {file}.1; printf '%s\n' {header} {row} >{file}"));
+        assert_eq!(client.status(), Some(1));
+        await_message(&server, "table t has no column named volts: add it");
+        server.execute(&["ALTER TABLE t ADD volts"]);
+        let _client = follow(&server, &["--source", file, file]);
+        await_up_to(&server, 3);
+    }
+}
+
+#[test]
+fn skipped_lines_and_decimal_commas_are_remembered_through_restarts() {
+    let server = server();
+    for (script, rows) in [
+        ("printf '%s\n' 'Meter 1' 'n;note' '7;unit' '1,5;x' >m", "1.5"),
+        ("mv m m.3; printf '%s\n' 'Meter 2' 'n;note' '7;unit' '1.000;x' '2;x' >m", "1.5,2"),
+        ("mv m m.2; printf '%s;x\n' 3 4 5 >m", "1.5,2,3,4,5"),
+        ("mv m m.1; printf '%s\n' 'note;n' 'x;6' >m", "1.5,2,3,4,5,6"),
+    ] {
+        act(server.scratch(), script);
+        let _client = follow(&server, &["--skip-lines=1,3", "m"]);
+        await_rows(&server, rows);
+    }
+    await_message(&server, "m:4: the number \"1.000\" may have decimals or thousands");
+}
+
+#[test]
+fn a_position_that_parts_from_its_rows_is_reported() {
+    let server = server();
+    let run = |words: &[&str]| quorlite(&server, words).run();
+    run(&["backup", "empty.db"]).expect();
+    server.execute(&["INSERT INTO t(n) VALUES(1)"]);
+    act(server.scratch(), "echo n,note >m; rows 2 >>m");
+    let _client = follow(&server, &["-q", "m"]);
+    await_up_to(&server, 2);
+    await_message(&server, "The table has rows already");
+    let placeholder = server.scratch().join("a.db");
+    act(server.scratch(), "echo moved >a.db");
+    let dump = quorlite(&server, &["sqlite3", "a.db", ".dump"]);
+    let dump = dump.environment("QUORLITE_PLACEHOLDER", placeholder.to_str().unwrap()).run();
+    let restore = run(&["restore", "--yes", "--table", "t", "empty.db"]);
+    for (ran, words) in [(dump, "leaves out the position"), (restore, "keeps its position for t")] {
+        assert!(ran.stderr.contains(words), "{ran:?}");
+        ran.expect();
+    }
+}
+
+#[test]
+fn a_file_that_is_slowly_written_anew_repeats_no_row() {
+    let server = server();
+    act(server.scratch(), "echo n,note >all; rows $(seq 41) >>all; head -n 41 all >m");
+    let _client = follow(&server, &["m"]);
+    await_up_to(&server, 40);
+    act(server.scratch(), "{ sleep .5; head -n 9 all; sleep .5; tail -n +10 all; } >m");
+    await_up_to(&server, 41);
 }

@@ -44,10 +44,11 @@ mod types;
 
 use std::rc::Rc;
 
+pub(in crate::client) use self::follow::followed_tables;
 pub(in crate::client) use self::options::ImportCommand;
 use self::options::MismatchPolicy;
 use self::pipe::Pipe;
-use self::rows::{ImportRows, InsertBuffer};
+use self::rows::{ImportRows, InsertBuffer, TOO_LARGE};
 use self::types::ImportNotes;
 use crate::client::connection::SideEffect;
 use crate::client::failure::{Failure, Status};
@@ -62,8 +63,6 @@ const REQUEST_BYTES_MAX: usize = 4 << 20;
 
 /// Bytes of SQL in one request with `--batch`: a server takes no more than 256 MiB.
 const BATCH_BYTES_MAX: usize = 64 << 20;
-
-const TOO_LARGE: u16 = 413;
 
 impl ImportCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {

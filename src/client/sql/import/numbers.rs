@@ -4,6 +4,8 @@
 
 use std::borrow::Cow;
 
+use serde::{Deserialize, Serialize};
+
 use super::csv::CsvDialect;
 
 /// The decimal separator.
@@ -36,6 +38,16 @@ pub(super) struct NumberParser {
     learns: bool,
 }
 
+/// What the numbers of a stream have shown last. One garbled number cannot settle it for good.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum ShownSign {
+    #[default]
+    Nothing,
+    /// A number like `1.234` was read with a decimal point.
+    AssumedPoint,
+    Comma,
+}
+
 /// The decimal separator that a number's punctuation implies.
 #[derive(Debug, PartialEq, Eq)]
 enum SeparatorHint {
@@ -56,6 +68,11 @@ pub(super) enum BadNumber {
          decimals, with --decimal comma or --decimal point"
     )]
     InDoubt(String),
+    #[error(
+        "the number {0:?} has a decimal comma, but earlier numbers like 1.234 were stored with a \
+         decimal point: check those rows, and give --decimal comma or --decimal point"
+    )]
+    AfterAssumedPoint(String),
     #[error(
         "the number {text:?} contradicts --decimal {other}: it fits --decimal {this}, and \
          --decimal as-is leaves numbers unchanged"
@@ -85,6 +102,43 @@ impl NumberParser {
         let implied = (dialect.is_tsv || dialect.separator == b',').then_some(Decimal::Point);
         let has_commas = dialect.separator == b';';
         NumberParser { has_commas, learns: false, ..Self::new(decimal.or(implied), true) }
+    }
+
+    /// Fails if the numbers of a stream's row mix decimal commas with numbers like `1.234`.
+    pub(super) fn check_row<'t>(
+        &self,
+        shown: &mut ShownSign,
+        numbers: impl Iterator<Item = &'t str>,
+    ) -> Result<(), BadNumber> {
+        if self.decimal.is_some() {
+            return Ok(());
+        }
+        let (mut comma, mut in_doubt, mut has_point) = (None, None, false);
+        for text in numbers {
+            match separator_hint(&ungrouped(text)) {
+                SeparatorHint::Decimal(Decimal::Comma) | SeparatorHint::CommaInDoubt => {
+                    comma = Some(text);
+                }
+                SeparatorHint::Decimal(Decimal::Point | Decimal::AsIs) => has_point = true,
+                SeparatorHint::PointInDoubt => in_doubt = Some(text),
+                SeparatorHint::Nothing => {}
+            }
+        }
+        match (*shown, comma) {
+            (ShownSign::AssumedPoint, Some(text)) => {
+                *shown = ShownSign::Nothing;
+                return Err(BadNumber::AfterAssumedPoint(text.into()));
+            }
+            (_, Some(_)) => *shown = ShownSign::Comma,
+            (ShownSign::Comma, None) if has_point => *shown = ShownSign::Nothing,
+            (_, None) => {}
+        }
+        let Some(text) = in_doubt else { return Ok(()) };
+        if *shown == ShownSign::Comma {
+            return Err(BadNumber::InDoubt(text.into()));
+        }
+        *shown = ShownSign::AssumedPoint;
+        Ok(())
     }
 
     /// Infers the file's decimal separator from an unambiguous number.

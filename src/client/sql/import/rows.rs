@@ -18,6 +18,8 @@ use crate::client::sql::source::InputFile;
 use crate::db::dump::literal;
 use crate::util::streams;
 
+pub(super) const TOO_LARGE: u16 = 413;
+
 /// Reads the rows of one format.
 pub(super) trait RowReader {
     /// Returns the next row as a statement, with its line. `None` at the end or at a pause.

@@ -10,6 +10,7 @@ use super::values::sql_name;
 use super::words::{check_no_options, take_flag};
 use crate::client::failure::Failure;
 use crate::client::output::{Printer, RowFormat, RowStyle};
+use crate::client::sql::followed_tables;
 use crate::client::terminal;
 use crate::db::dump::literal::{literal_of, quote_name};
 use crate::db::dump::quote;
@@ -22,6 +23,8 @@ struct DumpOutline {
     queries: Vec<String>,
     /// For each query but the first: the text before its rows, and its table.
     sections: Vec<(String, String)>,
+    /// The names of those tables, without quotes.
+    tables: Vec<String>,
     /// The text after the last rows so far.
     rest: String,
     writes_schema: bool,
@@ -50,6 +53,12 @@ pub(in crate::client::sql) fn dump(
                 outline.add_table(name, sql, &columns(context, name, Some("main"))?);
             }
         }
+    }
+    for table in followed_tables(context.session, &outline.tables) {
+        terminal::print_error(format_args!(
+            ".dump leaves out the position of import --follow for {table}, so after a restore the \
+             file is stored twice: .backup and quorlite dump keep it"
+        ));
     }
     let (mut sections, mut table, mut line) = (outline.sections.iter(), "", Vec::new());
     let style = RowStyle { format: RowFormat::Insert, ..RowStyle::default() };
@@ -112,6 +121,7 @@ impl DumpOutline {
         }
         let columns: Vec<String> = columns.iter().map(|column| quote_name(column)).collect();
         self.queries.push(format!("SELECT {} FROM main.{}", columns.join(","), quote_name(name)));
+        self.tables.push(name.to_owned());
         self.sections.push((std::mem::take(&mut self.rest), sql_name(name)));
     }
 

@@ -6,6 +6,7 @@
 //! |----------|-------------------------------------------------|
 //! | table    | the columns, and the ways to fill them from CSV |
 //! | parser   | turns each line into an INSERT                  |
+//! | skipped  | remembers the lines that `--skip-lines` has hit |
 //! | fit      | notices that no line fits                       |
 //! | sender   | stores rows together with the progress          |
 //! | requests | the requests, and the SQL for the progress      |
@@ -20,11 +21,13 @@ mod outage;
 mod parser;
 mod requests;
 mod sender;
+mod skipped;
 mod table;
 
 use std::io::{self, BufRead as _, BufReader};
 
 use self::bookmark::PipeBookmark;
+pub(in crate::client) use self::file::followed_tables;
 pub(super) use self::file::{from_file, is_of_file};
 use self::parser::{LineLayout, LineParser};
 use self::requests::TransactionAnswer;

@@ -4,24 +4,30 @@
 //! itself, and a restart in the middle of a file reads on in the same way.
 //!
 //! The header is the first line that names columns. With `--columns` or an unknown table, it is the
-//! first line. A repeated header is skipped. Another one replaces it if it names at least as many
-//! columns and nothing else.
+//! first line. A repeated header is skipped. Another one replaces it if it names only columns. If it
+//! names something else too, the import ends, because later values would go into wrong columns.
 //!
 //! The first line that fits the table decides the separator. An ambiguous one, such as
 //! `attic;18,5`, ends the import. Without `--decimal`, a point is a decimal point. A comma is a
-//! decimal comma between semicolons, and is bad between tabs or bars. Empty rows are skipped. A
-//! last line of CSV without a line end is bad, because it may be cut short.
+//! decimal comma between semicolons, and is bad between tabs or bars. A line that mixes `1.234`
+//! and decimal commas with those before it is bad. Empty rows are skipped. A last line of CSV
+//! without a line end is bad, because it may be cut short.
+
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use super::skipped::SkippedLines;
 use super::table::{CsvReading, FollowedTable};
 use crate::client::failure::{Failure, Status};
 use crate::client::sql::import::csv::CsvRecord;
 use crate::client::sql::import::detect::{self, AmbiguousSeparator, SEPARATORS};
 use crate::client::sql::import::jsonl::{self, JsonInserts};
+use crate::client::sql::import::numbers::ShownSign;
 use crate::client::sql::import::options::{EmptyRows, TotalRows};
-use crate::client::sql::import::{layout, record, rows};
+use crate::client::sql::import::{columns, layout, record, rows};
 use crate::client::terminal;
+use crate::os::fs;
 
 /// How the lines are read. It is stored with the position in a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +38,31 @@ pub(super) struct LineLayout {
     /// Whether a space belongs to the separator.
     is_spaced: bool,
     is_json: bool,
+    #[serde(default)]
+    sign: ShownSign,
+    #[serde(default)]
+    skipped: SkippedLines,
+}
+
+impl LineLayout {
+    /// Forgets the format, and keeps what holds for the whole stream.
+    fn without_format(&self) -> Self {
+        Self { sign: self.sign, skipped: self.skipped.clone(), ..Self::default() }
+    }
+
+    /// Whether the line is a piece of the header, or the header behind a line that was cut short.
+    fn has_cut_header(&self, line: &[u8]) -> bool {
+        let (Some(header), line) = (&self.header, String::from_utf8_lossy(line)) else {
+            return false;
+        };
+        let is_new_column = |before: &str| {
+            before.starts_with(char::is_alphabetic)
+                && before.bytes().last().is_some_and(|it| self.separator == Some(it))
+        };
+        !header.is_empty()
+            && (header.contains(&*line)
+                || line.strip_suffix(header.as_str()).is_some_and(|before| !is_new_column(before)))
+    }
 }
 
 /// Rows that wait to be sent.
@@ -133,7 +164,7 @@ impl<'t> LineParser<'t> {
 
     fn statement(&mut self, line: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
         let import = self.table.import;
-        if import.skip_lines.as_ref().is_some_and(|lines| lines.has(self.number)) {
+        if self.skips(line) {
             return Ok(None);
         } else if line.trim_ascii().is_empty() {
             return if self.readings.is_empty() { Ok(None) } else { self.csv_row(line) };
@@ -141,7 +172,7 @@ impl<'t> LineParser<'t> {
             && !import.tsv
             && let Some((separator, _)) = detect::declared_separator(line, false)
         {
-            let layout = LineLayout { separator: Some(separator), ..LineLayout::default() };
+            let layout = LineLayout { separator: Some(separator), ..self.layout.without_format() };
             *self = Self::new(self.table, &self.rows.name, layout)?;
             return Ok(None);
         }
@@ -153,6 +184,42 @@ impl<'t> LineParser<'t> {
             self.json_row(line).map(Some)
         } else {
             self.csv_row(line)
+        }
+    }
+
+    /// Applies `--skip-lines`, unless a later file has a row or a header in place of the title.
+    fn skips(&mut self, line: &[u8]) -> bool {
+        let (table, number) = (self.table, self.number);
+        let Some(lines) = table.import.skip_lines.as_ref().filter(|it| it.has(number)) else {
+            return false;
+        };
+        if !self.layout.skipped.is_changed(number, line) {
+            return true;
+        } else if !table.import.no_header && table.is_like_header(line, None, &self.columns()) {
+            return false;
+        }
+        let fits = |CsvReading { separator, inserts }: &CsvReading| {
+            let record = table.record(line, *separator);
+            record.is_some_and(|it| it.filled().next().is_some() && inserts.fits(&it))
+        };
+        let is_row = self.readings.iter().any(fits)
+            || (self.layout.is_json && line.trim_ascii_start().starts_with(b"{"));
+        if is_row && !lines.has(number - 1) {
+            terminal::print_error(self.bad(
+                "--skip-lines does not apply here: this line fits the table, and the first file \
+                 had another one",
+            ));
+        }
+        !is_row
+    }
+
+    /// The columns of the table. The header stands for them if the table was unknown at the start.
+    fn columns(&self) -> Vec<&str> {
+        match (self.table.types.names(), self.readings.first()) {
+            (all, Some(first)) if all.is_empty() => {
+                first.inserts.names.iter().map(String::as_str).collect()
+            }
+            (all, _) => all,
         }
     }
 
@@ -185,7 +252,7 @@ impl<'t> LineParser<'t> {
             let why = "each line of JSON Lines must be one whole object";
             self.table.pipe.leave_out(&rows::bad(&self.rows.name, number, why).text);
         }
-        self.layout = LineLayout { is_json: true, ..LineLayout::default() };
+        self.layout = LineLayout { is_json: true, ..self.layout.without_format() };
         self.readings.clear();
         if import.create && self.rows.create.is_none() {
             if self.objects.names.is_empty() {
@@ -214,29 +281,66 @@ impl<'t> LineParser<'t> {
             return Ok(true);
         }
         let is_first = is_awaited || self.number == 1;
-        if !is_first && !table.may_be_header(line) {
-            return Ok(false);
-        }
         // The next file may have another separator.
         let shown = if self.number == 1 { None } else { self.layout.separator };
-        match table.match_names(line, shown) {
-            // A narrower one in the middle may be a part of the header.
-            (count, None) if is_awaited || (count > 1 && (is_first || count >= width)) => {
-                self.set_header(line, shown).map(|()| true)
-            }
-            (count, Some(other)) if is_first && !has_given_names => {
-                let why = self.bad(format!("table {name} has no column named {other}")).text;
-                if count > 0 && self.fitting(line).is_empty() {
-                    return Err(Failure::refused(why));
-                } else if !is_awaited {
-                    return Ok(false);
-                }
-                let text = format!("{why}, so this is no header: if none comes, give --no-header");
-                self.no_header.get_or_insert(why);
-                Err(Failure::bad_file(text))
-            }
-            _ => Ok(false),
+        let all = self.columns();
+        if !is_first && !table.may_be_header(line, shown, &all) {
+            return Ok(false);
         }
+        let is_cut = !is_first && self.layout.has_cut_header(line);
+        let (count, other) = match table.match_names(line, shown, &all) {
+            (count, None) if is_awaited || (count > 1 && (count >= width || !is_cut)) => {
+                return self.set_header(line, shown).map(|()| true);
+            }
+            (_, None) => return Ok(false),
+            (count, Some(other)) => (count, other),
+        };
+        let why = self.bad(format!("table {name} has no column named {other}")).text;
+        if is_awaited {
+            if count > 0 {
+                return Err(Failure::refused(why));
+            }
+            let text = format!("{why}, so this is no header: if none comes, give --no-header");
+            self.no_header.get_or_insert(why);
+            return Err(Failure::bad_file(text));
+        }
+        let is_like = width > 0 && table.is_like_header(line, shown, &all);
+        let begins_anew = is_first && count > 0 && !has_given_names && !self.is_first_row(line);
+        if !is_like && !begins_anew {
+            Ok(false)
+        } else if is_cut {
+            Err(self.bad("this line has a piece of the header, and is no row"))
+        } else if has_given_names {
+            Err(self.bad("this line looks like a header: check that --columns still fits"))
+        } else {
+            Err(self.unusable_header((count > 0).then_some(other.as_str())))
+        }
+    }
+
+    /// Whether the first line of a later file is a row, although it has the name of a column.
+    fn is_first_row(&self, line: &[u8]) -> bool {
+        let is_header = |record: &CsvRecord| {
+            let names = &self.readings[0].inserts.names;
+            let texts = || record.texts().map(|(_, text)| text.trim());
+            texts().zip(names).any(|(text, name)| columns::is_column(text, &[name.as_str()]))
+                && !texts().any(|text| text.starts_with(|first: char| first.is_ascii_digit()))
+        };
+        self.fitting(line).iter().any(|(_, record)| !is_header(record))
+    }
+
+    /// Ends the import, because the lines below this header would go into wrong columns.
+    fn unusable_header(&self, unknown: Option<&str>) -> Failure {
+        let import = self.table.import;
+        let why = match unknown {
+            Some(name) => format!("table {} has no column named {name}: add it", import.table),
+            None => "a name in it is missing or repeated: correct it".to_owned(),
+        };
+        let mut text = format!("this is a new header, and {why}, and start the import again");
+        if fs::is_file(Path::new(&import.file)) && !import.skipped().has(self.number) {
+            let skip = import.skipped().option_with(self.number..=self.number);
+            text = format!("{text}. If the line is only damaged, give {skip}");
+        }
+        Failure::refused(self.bad(text).text)
     }
 
     fn set_header(&mut self, line: &[u8], separator: Option<u8>) -> Result<(), Failure> {
@@ -254,7 +358,12 @@ impl<'t> LineParser<'t> {
             header.clear();
         }
         let is_spaced = record.len() > 1 && record.is_spaced();
-        self.layout = LineLayout { header: Some(header), separator, is_spaced, is_json: false };
+        self.layout = LineLayout {
+            header: Some(header),
+            separator,
+            is_spaced,
+            ..self.layout.without_format()
+        };
         self.readings = readings;
         Ok(())
     }
@@ -319,6 +428,10 @@ impl<'t> LineParser<'t> {
         }
         inserts.is_spaced = self.layout.is_spaced && !import.tsv;
         let statement = inserts.statement(&record).map_err(|why| rows::bad(name, number, why))?;
+        let types = &inserts.types;
+        let numbers = record.texts().filter(|(at, _)| types.is_number(*at)).map(|(_, text)| text);
+        let checked = types.numbers.check_row(&mut self.layout.sign, numbers);
+        checked.map_err(|why| rows::bad(name, number, why))?;
         table.check_row(name, &record, &inserts.names)?;
         if import.create && self.rows.create.is_none() {
             self.rows.create = Some(rows::create(import, &inserts.names, " TEXT"));

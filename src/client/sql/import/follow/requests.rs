@@ -7,7 +7,7 @@ use crate::client::failure::Failure;
 use crate::client::results::{ResponseBody, StatementError};
 use crate::client::sender::SqlBatch;
 use crate::client::session::Session;
-use crate::client::sql::import::TOO_LARGE;
+use crate::client::sql::import::rows::TOO_LARGE;
 use crate::command::history::IMPORT_START;
 use crate::db::keys::PLAIN;
 use crate::os;

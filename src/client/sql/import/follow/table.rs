@@ -1,6 +1,7 @@
 //! The table that a stream fills, and the ways in which a line of CSV can be one of its rows.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 
 use super::{outage, requests};
 use crate::client::failure::{Failure, Status};
@@ -79,26 +80,45 @@ impl<'i> FollowedTable<'i> {
         CsvRecord::of_line(line, self.dialect(separator, 0)).ok()
     }
 
-    /// Takes a line for a header, with the separator that finds the most columns. Returns their
-    /// count, and the first name that is no column.
-    pub(super) fn match_names(&self, line: &[u8], shown: Option<u8>) -> (usize, Option<String>) {
-        let all = self.types.names();
+    /// Takes a line for a header, with the separator that finds the most of `all` columns. Returns
+    /// their count, and the first name that is no column.
+    pub(super) fn match_names(
+        &self,
+        line: &[u8],
+        shown: Option<u8>,
+        all: &[&str],
+    ) -> (usize, Option<String>) {
         let matches = self.separators(shown).into_iter().filter_map(|separator| {
             let names = columns::names(&self.record(line, separator)?).ok()?;
             let (known, others): (Vec<_>, Vec<_>) =
-                names.into_iter().partition(|name| columns::is_column(name, &all));
+                names.into_iter().partition(|name| columns::is_column(name, all));
             Some((known.len(), others.into_iter().next()))
         });
         let best = matches.rev().max_by_key(|(count, other)| (other.is_none(), *count));
         best.unwrap_or_else(|| (0, Some(String::from_utf8_lossy(line).into_owned())))
     }
 
-    /// Whether a line begins with the letter of a column. It spares most rows `match_names`.
-    pub(super) fn may_be_header(&self, line: &[u8]) -> bool {
+    /// Whether two fields begin with the letter of a column. It spares most rows `match_names`.
+    pub(super) fn may_be_header(&self, line: &[u8], shown: Option<u8>, all: &[&str]) -> bool {
         let first = |text: &[u8]| {
             text.iter().find(|it| it.is_ascii_alphanumeric()).map(u8::to_ascii_lowercase)
         };
-        self.types.names().iter().any(|name| first(name.as_bytes()) == first(line))
+        let separators = self.separators(shown);
+        let mut fields = line.split(|sign| separators.contains(sign)).map(first);
+        let mut has_next = || fields.any(|it| all.iter().any(|name| first(name.as_bytes()) == it));
+        has_next() && has_next()
+    }
+
+    /// Whether at least two fields, and half of all, name different columns.
+    pub(super) fn is_like_header(&self, line: &[u8], shown: Option<u8>, all: &[&str]) -> bool {
+        let mut records = self.separators(shown).into_iter().filter_map(|it| self.record(line, it));
+        records.any(|record| {
+            // A column may be called 1, and a row may hold that number.
+            let words = record.texts().filter(|(_, text)| text.contains(char::is_alphabetic));
+            let named: BTreeSet<&str> =
+                words.filter_map(|(_, text)| columns::find_column(text.trim(), all)).collect();
+            named.len() > 1 && named.len() * 2 >= record.filled().count()
+        })
     }
 
     /// The ways to read the lines below `header`. There is none if that has no usable names.

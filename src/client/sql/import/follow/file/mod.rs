@@ -19,13 +19,14 @@ mod stored;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use self::cursor::FilePiece;
 use self::folder::RotationRole;
 use self::plan::{FileDoubt, ReadingPlan};
 use self::position::{FollowPosition, InodeBirth};
 use self::stored::StoredPosition;
+pub(in crate::client) use self::stored::followed_tables;
 use super::outage;
 use super::parser::LineParser;
 use super::sender::OnceSender;
@@ -40,6 +41,10 @@ use crate::os::{self, fs};
 
 /// The pause at the end of the file. The write has the rest of a second.
 const POLL_TIME: Duration = Duration::from_millis(250);
+
+/// The wait for a file that is being written anew, as by `curl -o`. One that was only cut short
+/// looks the same, and its new lines are this late at most.
+const REWRITE_TIME_MAX: Duration = Duration::from_mins(1);
 
 /// Whether the input is a regular file, or is missing between a rotation and its next line.
 pub(in crate::client::sql::import) fn is_of_file(import: &ImportCommand) -> bool {
@@ -110,9 +115,13 @@ impl FileFollower<'_> {
     /// Makes plans until the folder has stood still during one.
     fn replan(&mut self, position: &FollowPosition) -> Result<(), Failure> {
         let open = self.plan.cursors.iter().rfind(|cursor| cursor.has_rows);
+        let start = Instant::now();
         let plan = loop {
-            let made = ReadingPlan::new(self.path, position, open)
-                .and_then(|mut plan| Ok(plan.is_current(self.path)?.then_some(plan)));
+            let awaited = open.filter(|_| start.elapsed() < REWRITE_TIME_MAX);
+            let made = ReadingPlan::new(self.path, position, open).and_then(|mut plan| {
+                let waits = awaited.map_or(Ok(false), |it| plan.may_be_half_rewritten(&it.mark))?;
+                Ok((!waits && plan.is_current(self.path)?).then_some(plan))
+            });
             match made {
                 Ok(Some(plan)) => break plan,
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {

@@ -10,6 +10,7 @@
 //! | a write to a renamed file      | stores it, for the last two such files    |
 //! | the file has lost its tail     | warns, and goes on where it still agrees  |
 //! | old lines are edited or cut    | warns, and goes on after the stored lines |
+//! | its lines are written anew     | waits a while, and goes on after them     |
 //! | the file is gone or rewritten  | warns, and reads the new one from line 1  |
 
 use std::io;
@@ -153,6 +154,22 @@ impl ReadingPlan {
             }
         }
         self.live.as_mut().map_or(Ok(true), |(text, end)| text.holds(*end))
+    }
+
+    /// Whether the marked file was cut in place without a copy, and so far has only its old lines.
+    pub(super) fn may_be_half_rewritten(&mut self, mark: &FileMark) -> io::Result<bool> {
+        let is_lost = |it: &FileDoubt| matches!(it, FileDoubt::Gone(..) | FileDoubt::Shortened(..));
+        let is_in_place = self.live_file().is_some_and(|live| live.inode == mark.inode);
+        let Some((text, end)) = &mut self.live else { return Ok(false) };
+        if !is_in_place || end.offset >= mark.end().offset || !self.doubts.iter().any(is_lost) {
+            return Ok(false);
+        }
+        for point in mark.points.iter().filter(|point| point.offset <= end.offset) {
+            if !text.holds(*point)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// The position of the cursors, of which one may have `moved` to another mark.

@@ -25,6 +25,7 @@ use crate::client::sql::import::follow::requests::{
 use crate::client::sql::import::follow::sender::{Delivery, ProgressRecord};
 use crate::client::sql::import::options::ImportCommand;
 use crate::client::terminal;
+use crate::db::dump::literal::quote_name;
 use crate::db::keys::PLAIN;
 use crate::os::fs;
 use crate::util::hex;
@@ -56,8 +57,7 @@ impl<'i> StoredPosition<'i> {
     pub(super) fn new(import: &'i ImportCommand) -> io::Result<Self> {
         let source =
             import.source.clone().map_or_else(|| own_source(Path::new(&import.file)), Ok)?;
-        let table = import.table.to_ascii_lowercase();
-        let prefix = format!("follow {} ", utf8_percent_encode(&table, ESCAPED));
+        let prefix = key_prefix(&import.table);
         let source = utf8_percent_encode(&source, ESCAPED).to_string();
         Ok(Self { import, prefix, source, version: String::new() })
     }
@@ -133,13 +133,17 @@ impl<'i> StoredPosition<'i> {
         let since = rotated.map(|file| file.modified).max();
         let json =
             to_json(&FollowPosition { since: since.unwrap_or(0), ..FollowPosition::default() });
+        let any_row = format!("SELECT '' FROM {} LIMIT 1", quote_name(&self.import.table));
+        let has_rows = requests::query::<1>(session, &any_row).is_ok_and(|rows| !rows.is_empty());
         add_record(session, &self.key(), &format!("zeroblob({VERSION_BYTES}), '{json}'"))?;
         let older = if since.is_some() { ", and its rotated files are not read" } else { "" };
+        let twice = ". The table has rows already: those that came from this file are stored twice";
+        let twice = if has_rows { twice } else { "" };
         let text = format!(
-            "{} has no stored position, so it is read from line 1{older}",
+            "{} has no stored position, so it is read from line 1{older}{twice}",
             self.import.file
         );
-        if self.version.is_empty() && since.is_none() {
+        if self.version.is_empty() && since.is_none() && !has_rows {
             session.terminal.remark(text);
         } else {
             terminal::print_error(text);
@@ -177,6 +181,23 @@ impl ProgressRecord for PositionChange<'_, '_> {
     fn advance(&mut self, _: u64) {
         self.stored.version.clone_from(&self.sent_version);
     }
+}
+
+/// Those of `tables` that have a position. It serves only warnings, so a failure gives none.
+pub(in crate::client) fn followed_tables<'t>(
+    session: &mut Session,
+    tables: &'t [String],
+) -> Vec<&'t String> {
+    let sql =
+        format!("SELECT key FROM {PLAIN} WHERE user = '' AND key BETWEEN 'follow ' AND 'follow ~'");
+    let keys = requests::query::<1>(session, &sql).unwrap_or_default();
+    let is_followed =
+        |table: &&String| keys.iter().any(|[key]| key.starts_with(&key_prefix(table)));
+    tables.iter().filter(is_followed).collect()
+}
+
+fn key_prefix(table: &str) -> String {
+    format!("follow {} ", utf8_percent_encode(&table.to_ascii_lowercase(), ESCAPED))
 }
 
 /// It has no quote of SQL. It has no semicolon either, so `history` sees one statement.
