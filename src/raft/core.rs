@@ -147,6 +147,8 @@ pub struct Core {
     pub(super) disk_ticks: u32,
     /// The elections that this node has started since it last heard from a leader.
     pub(super) failed_campaigns: u32,
+    /// The terms that the next campaign leaves out.
+    pub(super) skipped_terms: Term,
     pub(super) is_removed: bool,
     pub(super) peer_logs: PeerLogs,
     /// The highest `commit_once_durable` handed to the driver.
@@ -199,6 +201,7 @@ impl Core {
             has_newer_log: false,
             disk_ticks: 0,
             failed_campaigns: 0,
+            skipped_terms: 0,
             is_removed: false,
             peer_logs: PeerLogs::default(),
             released: start.commit,

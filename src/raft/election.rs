@@ -63,6 +63,11 @@ impl Core {
         self.is_low_priority = is_low_priority;
     }
 
+    /// Makes the next campaign leave out `count` terms. Raft only needs terms to rise.
+    pub(crate) fn skip_terms(&mut self, count: Term) {
+        self.skipped_terms = count;
+    }
+
     /// Sets how long a sync takes on this node's disk. Elections allow time for saving votes.
     pub fn set_disk_ticks(&mut self, ticks: u32) {
         self.disk_ticks = ticks;
@@ -239,7 +244,7 @@ impl Core {
     /// Starts an election. Vote requests go out only after this node's own vote is saved.
     fn campaign(&mut self, is_transfer: bool) {
         debug_assert!(!self.is_in_doubt(), "a node that may have lost entries does not campaign");
-        let term = self.hard_state.term + 1;
+        let term = self.hard_state.term + 1 + std::mem::take(&mut self.skipped_terms);
         self.enter_term(HardState { term, vote: Some(self.id.clone()) });
         self.role = Role::Candidate { granted: BTreeSet::new(), is_transfer };
         self.failed_campaigns = self.failed_campaigns.saturating_add(1);

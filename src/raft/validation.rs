@@ -4,7 +4,7 @@
 //! leader as a protocol bug, and panics. An impostor or a manually restored data directory can also
 //! cause such a message, so the driver checks here first.
 
-use super::core::Core;
+use super::core::{Core, Role};
 use super::message::{Head, Message, Payload};
 use super::types::{EntryId, Index, NodeId, Term};
 
@@ -74,6 +74,19 @@ impl Core {
             // The entry is compacted, and the terms of a log never decrease.
             None => index < start.index && term > start.term,
         })
+    }
+
+    /// Whether this node is the only voter of the latest configuration.
+    pub(crate) fn is_only_voter(&self) -> bool {
+        self.configuration().is_only_voter(&self.id)
+    }
+
+    /// Whether this node has made entries as the only voter that `leader` cannot have, because it
+    /// never added that node. The leader's own entries may have the same terms and indexes.
+    pub(crate) fn has_led_without(&self, leader: &NodeId) -> bool {
+        matches!(self.role, Role::Leader { first } if self.log.last().index > first)
+            && self.is_only_voter()
+            && !self.configuration().contains(leader)
     }
 
     /// Whether `prev` or one of `entries` conflicts with a committed entry.
@@ -178,6 +191,25 @@ mod tests {
             let message = Message { term: 4, payload };
             assert_eq!(core.lacks_committed(&message, known), lacks, "{message:?}, {known:?}");
         }
+    }
+
+    #[test]
+    fn a_sole_voter_skips_terms_and_knows_that_a_stranger_lacks_its_entries() {
+        let members = Configuration::new(["a".to_owned()], ["b".to_owned()]);
+        let mut core = Core::new(Start { configurations: vec![(1, members)], ..member() });
+        core.skip_terms(40);
+        for term in [44, 45] {
+            core.step_down();
+            core.tick();
+            while let Some(ready) = core.take_ready() {
+                core.saved(ready.number);
+            }
+            assert_eq!((core.is_established(), core.term()), (true, term));
+        }
+        let verdicts = |core: &Core| ["b", "c"].map(|id| core.has_led_without(&id.to_owned()));
+        assert_eq!(verdicts(&core), [false, false], "all no-ops are alike");
+        core.propose().unwrap();
+        assert_eq!(verdicts(&core), [false, true]);
     }
 
     #[test]

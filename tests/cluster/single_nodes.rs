@@ -1,5 +1,6 @@
 //! Nodes that began alone, lost their disks or were copied end up in one cluster with all data.
 
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -315,4 +316,82 @@ fn a_node_notices_that_the_others_were_put_back_from_images() {
     await_row(&mut cluster, &[3]);
     let kept = rusqlite::Connection::open(cluster.node(3).directory().join("lost-writes-1.sqlite"));
     assert_eq!(kept.unwrap().query_row("SELECT n FROM t", [], |row| row.get(0)), Ok(2));
+}
+
+/// Takes an image of node 1, and starts it again.
+fn take_image(cluster: &mut Cluster) -> PathBuf {
+    let image = cluster.scratch().join("image");
+    cluster.node_mut(1).terminate();
+    let directory = cluster.node(1).directory();
+    assert!(Command::new("cp").arg("-a").args([directory, &image]).status().unwrap().success());
+    cluster.spawn(1);
+    cluster.await_all_ready(WAIT_MAX);
+    image
+}
+
+/// Kills all nodes, and starts only node 1, from the image.
+fn put_back(cluster: &mut Cluster, image: &Path) {
+    (1..=cluster.nodes.len()).for_each(|number| _ = cluster.kill9(number));
+    cluster.node_mut(1).set_directory(image);
+    cluster.spawn(1);
+    eventually("it leads", WAIT_MAX, || cluster.node(1).is_ready().then_some(()));
+}
+
+fn join_first(cluster: &mut Cluster, flags: &[&str]) {
+    let number = cluster.add_node();
+    cluster.node_mut(number).join = vec![cluster.node(1).advertised];
+    cluster.node_mut(number).launch_options.flags.extend(flags.iter().map(|&it| it.to_owned()));
+    cluster.spawn(number);
+    cluster.await_all_ready(WAIT_MAX);
+}
+
+fn lost_value(cluster: &Cluster, number: usize) -> i64 {
+    let file = cluster.node(number).directory().join("lost-writes-1.sqlite");
+    let kept = rusqlite::Connection::open(file).unwrap();
+    kept.query_row("SELECT n FROM t", [], |row| row.get(0)).unwrap()
+}
+
+#[test]
+fn a_replica_notices_that_its_voter_was_put_back_and_has_written_past_it() {
+    let mut cluster = lone_nodes(1);
+    cluster.node(1).execute(&WRITE[..1]);
+    join_first(&mut cluster, &["-raft-non-voter"]);
+    let image = take_image(&mut cluster);
+    cluster.node(1).execute(&["INSERT INTO t VALUES(2)"]);
+    cluster.converge(WAIT_MAX);
+    let lost_term = cluster.role(1).unwrap().1;
+    put_back(&mut cluster, &image);
+    // Two starts draw the same term once in a thousand runs.
+    if cluster.role(1).unwrap().1 == lost_term {
+        put_back(&mut cluster, &image);
+        assert!(cluster.role(1).unwrap().1 > lost_term + 1, "a start skips terms");
+        return;
+    }
+    cluster.node(1).execute(&["INSERT INTO t VALUES(3)"]);
+    cluster.node(1).execute(&["UPDATE t SET n = 1"]);
+    cluster.spawn(2);
+    await_row(&mut cluster, &[1, 2]);
+    assert_eq!(lost_value(&cluster, 2), 2);
+}
+
+#[test]
+fn an_image_from_before_the_others_joined_does_not_stay_a_second_leader() {
+    let mut cluster = lone_nodes(1);
+    cluster.node(1).execute(&WRITE[..1]);
+    let image = take_image(&mut cluster);
+    // The lost write gets the same term and index as this one.
+    cluster.node(1).execute(&WRITE[1..]);
+    (0..2).for_each(|_| join_first(&mut cluster, &[]));
+    for node in &cluster.nodes {
+        eventually("it knows that all vote", WAIT_MAX, || {
+            let listed = node.ask("/nodes?ver=2");
+            let voters = listed["nodes"].as_array()?.iter().filter(|it| it["voter"] == true);
+            (voters.count() == 3).then_some(())
+        });
+    }
+    put_back(&mut cluster, &image);
+    cluster.node(1).execute(&["INSERT INTO t VALUES(2)"]);
+    (2..=3).for_each(|number| cluster.spawn(number));
+    await_row(&mut cluster, &[1, 2, 3]);
+    assert_eq!(lost_value(&cluster, 1), 2);
 }

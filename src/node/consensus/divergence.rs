@@ -4,6 +4,9 @@
 //! back from an image. This node may then have the last copy of acknowledged writes. It ignores
 //! that leader. If the leader keeps a majority all the same, `identity` saves this node's data in
 //! a file and rejoins.
+//!
+//! A sole voter needs no answer to commit, so it would go on as a second leader. It stops leading
+//! once the other leader has kept its majority. One stray message does not stop it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,6 +23,18 @@ use crate::raft::{Core, EntryId, Message, NodeId, Term};
 /// A leader without a majority steps down after one election timeout. The rest allows for delays.
 const CONFIRMED_AFTER_TICKS: u32 = 3 * TICKS_PER_ELECTION;
 
+/// Two starts from one image get the same term once in so many cases. A larger number would soon
+/// use up the 2^20 terms between two recoveries.
+const SKIPPED_TERMS_MAX: Term = 1024;
+
+/// Gives a sole voter with replicas a random first term. If its disk was put back from an image,
+/// the replicas may hold other entries of the next term, and could not tell them from its own.
+pub(super) fn avoid_used_terms(core: &mut Core) {
+    if core.is_only_voter() && !core.configuration().learners().is_empty() {
+        core.skip_terms(1 + os::random_u64() % SKIPPED_TERMS_MAX);
+    }
+}
+
 /// A leader whose messages are dropped.
 struct IgnoredLeader {
     id: NodeId,
@@ -33,6 +48,8 @@ pub(super) struct LeaderCheck {
     /// The last change that an earlier run has applied. The database may not have it yet.
     changed_before_start: EntryId,
     ignored: Option<IgnoredLeader>,
+    /// This node is a sole voter, and a leader that lacks its entries has a majority.
+    has_forked: bool,
 }
 
 impl LeaderCheck {
@@ -41,7 +58,12 @@ impl LeaderCheck {
         tick: Duration,
         changed_before_start: EntryId,
     ) -> Self {
-        Self { shared, tick, changed_before_start, ignored: None }
+        Self { shared, tick, changed_before_start, ignored: None, has_forked: false }
+    }
+
+    /// Whether this node must neither lead nor follow until it starts again.
+    pub(super) const fn has_forked(&self) -> bool {
+        self.has_forked
     }
 
     /// Whether to drop `message`. `snapshot` is the state of the database that comes with it.
@@ -59,6 +81,7 @@ impl LeaderCheck {
         if let Some(ignored) = &self.ignored {
             if ignored.id == *from && ignored.term == message.term {
                 let has_majority = os::since(ignored.since) >= self.tick * CONFIRMED_AFTER_TICKS;
+                self.has_forked |= has_majority && core.is_only_voter();
                 self.shared.divergence.set(Some(Divergence { leader: leader(), has_majority }));
                 return true;
             }
@@ -66,7 +89,9 @@ impl LeaderCheck {
         }
         let lacks_change =
             |snapshot| lacks_change(snapshot, &self.shared, self.changed_before_start);
-        if !core.lacks_committed(message, self.changed_before_start)
+        if !self.has_forked
+            && !core.has_led_without(from)
+            && !core.lacks_committed(message, self.changed_before_start)
             && !snapshot.is_some_and(lacks_change)
         {
             return false;

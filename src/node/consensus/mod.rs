@@ -135,7 +135,8 @@ impl Consensus {
         events: Receiver<ConsensusEvent>,
         (transport, links): (Arc<Own>, Box<dyn Outbound>),
     ) -> Self {
-        let core = core_of(directory);
+        let mut core = core_of(directory);
+        divergence::avoid_used_terms(&mut core);
         let standing = directory.machine.standing();
         // Entries that are not applied yet may change the setting.
         let enforces = standing.settings.foreign_keys && standing.applied == directory.log.last();
@@ -171,7 +172,7 @@ impl Consensus {
 
     fn on_tick(&mut self) {
         self.core.saved(self.shared.writer.saved());
-        if self.shared.successor.get().is_some() {
+        if self.shared.successor.get().is_some() || self.leader_check.has_forked() {
             self.core.set_removed(true);
         }
         self.step_down_if_unfit();

@@ -360,6 +360,24 @@ mod tests {
     }
 
     #[test]
+    fn a_sole_voter_stops_leading_once_another_leader_persists() {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut consensus, orders) = leader(folder.path());
+        consensus.process_ready();
+        log_sql(&mut consensus, &orders);
+        consensus.process_ready();
+        // The check of this fixture believes a leader's second message. A successor is no better.
+        for (term, leads) in [(3, true), (3, false), (4, false)] {
+            let message = Message { term, payload: Payload::Heartbeat { commit: 9, round: 1 } };
+            let from = "z/i".into();
+            let arrival = IncomingMessage { from, message, entries: Vec::new(), reply: None };
+            consensus.step(ConsensusEvent::Message(arrival));
+            consensus.on_tick();
+            assert_eq!((consensus.core.is_leader(), consensus.core.term()), (leads, 2));
+        }
+    }
+
+    #[test]
     fn what_a_full_disk_takes_back_is_refused_and_no_longer_counted() {
         let folder = tempfile::tempdir().unwrap();
         let (mut consensus, orders) = leader(folder.path());

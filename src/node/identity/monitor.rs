@@ -16,6 +16,7 @@ use crate::db::readers::Readers;
 use crate::findings::{Finding, FindingKind};
 use crate::node::clocks::is_due;
 use crate::node::cluster::identity_file::IdentityFile;
+use crate::node::cluster::membership::is_address;
 use crate::node::directory::StartError;
 use crate::node::directory::forget::EMPTY_BYTES_MAX;
 use crate::node::joining::WarnOnce;
@@ -69,6 +70,8 @@ pub(crate) struct IdentityMonitor {
     pub(super) is_ordered: Mutex<bool>,
     /// The Raft address of a node that has said that it has taken over.
     announced_takeover: Mutex<Option<String>>,
+    /// The Raft address of the leader that this node ignores. An image may be older than that node.
+    ignored_leader: Mutex<Option<String>>,
     /// The node that had called this one as its member before the start, and the time of the start.
     claimed_before: Option<(String, Instant)>,
 }
@@ -81,7 +84,7 @@ impl IdentityMonitor {
         (shared, readers, own): (Arc<SharedState>, Arc<Readers>, Arc<Own>),
     ) -> Self {
         let join_state = JoinState::new(settings.own_member(&identity), identity);
-        let (process, is_ordered, announced_takeover) = Default::default();
+        let (process, is_ordered, announced_takeover, ignored_leader) = Default::default();
         if let Some(alarm) = files::lost_writes(&settings.directory) {
             log::error!("{alarm}");
         }
@@ -96,6 +99,7 @@ impl IdentityMonitor {
             process,
             is_ordered,
             announced_takeover,
+            ignored_leader,
             claimed_before,
         }
     }
@@ -173,6 +177,7 @@ impl IdentityMonitor {
     pub(super) fn ask_others(&self, facts: &NodeFacts) -> PeerAnswers {
         let mut addresses = self.join_state.routes().addresses();
         addresses.extend_from_slice(&self.settings.cluster.join);
+        addresses.extend(lock(&self.ignored_leader).clone());
         facts.ask(&addresses, &*self.caller)
     }
 
@@ -229,14 +234,17 @@ impl IdentityMonitor {
         Ok(json!({}))
     }
 
-    /// Records the takeover or the claim that an `info` call reveals.
+    /// Records the takeover, the claim or the ignored leader's address that an `info` call reveals.
     pub(in crate::node) fn note_info_call(&self, question: &Value) {
         let membership = self.shared.consensus.with_raft(|view| view.membership.clone());
-        match incoming::read_notice(
-            &InfoQuestion::from_json(question),
-            &membership,
-            self.local_data(),
-        ) {
+        let question = InfoQuestion::from_json(question);
+        // A leader keeps asking a member that does not answer its heartbeats.
+        if self.shared.divergence.get().is_some_and(|it| question.from == Some(it.leader))
+            && question.cluster.as_ref() == Some(&membership.cluster)
+        {
+            *lock(&self.ignored_leader) = question.raft.clone().filter(|it| is_address(it));
+        }
+        match incoming::read_notice(&question, &membership, self.local_data()) {
             Some(PeerNotice::Takeover { address }) => {
                 *lock(&self.announced_takeover) = Some(address.to_owned());
             }
