@@ -115,10 +115,13 @@ pub(crate) fn target_finding(kind: FindingKind, text: &str) -> Finding {
             "edit the target's file; if the target is the cluster's: quorlite backups add FILE"
         }
         FindingKind::NotProven => "mend that cause; until then: quorlite verify --from FILE",
-        FindingKind::Shrunk
-        | FindingKind::FormerCluster
-        | FindingKind::NotEncrypted
-        | FindingKind::TargetWarning => "see what the target holds: quorlite backups",
+        FindingKind::FormerCluster => {
+            "delete the other cluster's files there by hand, once nobody needs them; to see what \
+             the target holds: quorlite backups"
+        }
+        FindingKind::Shrunk | FindingKind::NotEncrypted | FindingKind::TargetWarning => {
+            "see what the target holds: quorlite backups"
+        }
         _ => "mend that cause; then: quorlite backups now",
     };
     let found = Finding::new(kind, text, fix);

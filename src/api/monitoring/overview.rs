@@ -99,6 +99,7 @@ fn reports(api: &Api, cluster: &Cluster) -> Overview {
         leader: cluster.leader.clone(),
         network_fault: api.node.network_fault(),
         superseded: api.node.superseded(),
+        is_removed: api.node.is_removed(),
         last_removed: api.node.last_removed(),
         members,
         last_hour: activity::last_hour(&hours),

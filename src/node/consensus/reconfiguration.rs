@@ -45,8 +45,6 @@ pub(super) struct ChangeQueue {
     silent_since: BTreeMap<NodeId, Instant>,
     reap_after: ReapAfter,
     addresses: AddressOverrides,
-    /// This node's removal has been logged.
-    is_removed: bool,
     /// Index of the entry that removed this node, as reported by a peer. The local log lacks it.
     removed_by: Option<Index>,
     stops_when_removed: bool,
@@ -303,7 +301,7 @@ impl Consensus {
         if members.configuration().contains(&own)
             && self.changes.removed_by.take_if(|removed_by| *removed_by < index).is_some()
         {
-            self.changes.is_removed = false;
+            self.shared.is_removed.set(false);
             self.core.set_removed(false);
         }
         let others = members.members.values().filter(|member| member.node_id() != own);
@@ -379,7 +377,7 @@ impl Consensus {
 
     fn note_own_removal(&mut self, index: Index) {
         if fs::is_present(&self.changes.leave_marker)
-            || std::mem::replace(&mut self.changes.is_removed, true)
+            || std::mem::replace(&mut *self.shared.is_removed.edit(), true)
         {
             return;
         }

@@ -22,6 +22,11 @@ impl Handle {
         &self.inner.monitor.settings.directory
     }
 
+    /// Whether this node has learned since its start that it is no member any more.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.inner.shared.is_removed.get()
+    }
+
     /// The Raft id of the member that was removed last.
     pub(crate) fn last_removed(&self) -> Option<String> {
         self.inner.shared.consensus.with_raft(|view| view.membership.removed.last().cloned())

@@ -38,8 +38,9 @@ pub(crate) enum RecoveryRefusal {
     #[error("no node that answers has taken over from this one, so there is nothing to rejoin")]
     NoSuccessor,
     #[error(
-        "node {node} has taken over, but no leader answers at {address}: start it. If it is lost, \
-         `quorlite takeover` goes on with the older data here"
+        "node {node} has taken over, but no leader answers at {address}: start it. If it runs and \
+         no leader is elected, run `quorlite takeover` there. Only if it is lost, `quorlite \
+         takeover` goes on with the older data here"
     )]
     SuccessorAway { node: String, address: String },
     #[error(

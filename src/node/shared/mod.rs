@@ -64,7 +64,7 @@ impl Default for RankQueue {
     "node {leader} was elected without acknowledged writes that this node has: other disks have \
      lost them, or were put back from images. Once it has a majority without this node, this node \
      saves its data in a file and rejoins. To go on with the data here instead, stop the other \
-     nodes and run `quorlite takeover` here"
+     nodes and run `quorlite takeover` here, or restart this node if it lists no other voter"
 )]
 pub(super) struct Divergence {
     pub(super) leader: String,
@@ -135,6 +135,8 @@ pub(super) struct SharedState {
     /// The node that has taken over without this one.
     pub(super) successor: OnceLock<Successor>,
     pub(super) divergence: SharedValue<Option<Divergence>>,
+    /// This node has learned of its removal, which its own log may lack.
+    pub(super) is_removed: SharedValue<bool>,
 }
 
 /// How far the node is with lost pages that may hold no rows.

@@ -22,7 +22,12 @@ pub(super) fn judge(facts: &ClusterFacts<'_>, node: &ProbedMember) -> HealthChec
     let mut check = HealthCheck::new(&format!("Node {id}"), Tone::Good, "ready", &reach(report));
     if !node.reachable {
         let remove = advice!("quorlite remove {}", id);
-        let fix = format!("start it; only if it is gone for good: {remove}");
+        let first = if node.error.contains("its certificate cannot be trusted") {
+            "it has other keys; if it has missed a rekey, on that box: quorlited join TOKEN DIR"
+        } else {
+            "start it"
+        };
+        let fix = format!("{first}; only if it is gone for good: {remove}");
         let kind = if node.voter { FindingKind::Unreachable } else { FindingKind::ReplicaAway };
         check.push(
             Finding::new(kind, &format!("it is unreachable: {}", node.error), &fix).same_while(""),

@@ -30,6 +30,7 @@ pub(super) struct ClusterFacts<'a> {
     leader: Option<&'a str>,
     superseded: Option<&'a str>,
     network_fault: Option<&'a str>,
+    is_removed: bool,
     last_removed: &'a str,
     nodes: Vec<ProbedMember>,
     /// The asked node, if it is no member.
@@ -52,6 +53,7 @@ impl<'a> ClusterFacts<'a> {
             leader: overview.leader.as_deref(),
             superseded: overview.superseded.as_deref(),
             network_fault: overview.network_fault.as_deref(),
+            is_removed: overview.is_removed,
             last_removed: overview.last_removed.as_deref().unwrap_or_default(),
             outsider: overview.members.keys().find(|id| nodes.iter().all(|node| node.id != **id)),
             nodes,
@@ -152,13 +154,17 @@ fn majority(facts: &ClusterFacts<'_>) -> HealthCheck {
     let detail = format!("Voters that answer: {up} of {voters}. Writes need {needed}.");
     let state = format!("survives {}", count(up.saturating_sub(needed) as u64, "failure"));
     let mut check = HealthCheck::new("Majority", Tone::Good, &state, &detail);
-    if up < needed {
+    if facts.is_removed && facts.leader.is_none() {
+        let fix = "ask a member; to let this node join again: quorlite help cluster";
+        check.add(FindingKind::NoLeader, "this node was removed, so it knows of no leader", fix);
+    } else if up < needed {
         let fix = facts.network_fault.unwrap_or(
             "start or reconnect the missing voters; only if they are gone for good: quorlite takeover",
         );
         check.add(FindingKind::NoMajority, "too few voters answer", fix);
     } else if facts.leader.is_none() {
-        let fix = "wait for the election: quorlite ready --wait 1m";
+        let fix = "wait for the election: quorlite ready --wait 1m; if none comes because a box \
+                   runs from an old image, on a box with the newest data: quorlite takeover";
         check.add(FindingKind::NoLeader, "this node knows of no leader", fix);
     } else if facts.nodes.len() == 1 {
         check = HealthCheck::new("Majority", Tone::Neutral, "one node", &detail);

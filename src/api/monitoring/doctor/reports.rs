@@ -19,6 +19,8 @@ pub(crate) struct Overview {
     pub(crate) leader: Option<String>,
     pub(crate) network_fault: Option<String>,
     pub(crate) superseded: Option<String>,
+    #[serde(skip_serializing)]
+    pub(crate) is_removed: bool,
     pub(crate) last_removed: Option<String>,
     /// A [`MemberReport`] by node id, with all fields that the member has sent.
     pub(crate) members: BTreeMap<String, Value>,

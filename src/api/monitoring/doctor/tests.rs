@@ -120,6 +120,18 @@ fn only_a_known_good_state_is_green() {
 }
 
 #[test]
+fn the_advice_fits_a_removed_box_and_one_with_old_keys() {
+    let mut removed = changed("/leader", Value::Null);
+    removed.0["is_removed"] = json!(true);
+    let said = judged(&removed, &[]).0["problems"].to_string();
+    assert!(said.contains("was removed") && !said.contains("election"), "{said}");
+    let mut old_keys = changed("/nodes/2/reachable", json!(false));
+    old_keys.0["nodes"][2]["error"] = json!("its certificate cannot be trusted: BadSignature");
+    let said = judged(&old_keys, &[]).0["problems"].to_string();
+    assert!(said.contains("missed a rekey") && !said.contains("start it"), "{said}");
+}
+
+#[test]
 fn only_lasting_differences_count() {
     let cases = [
         ("/settings/c/users", json!(["n", "q", "t"]), "warn", "between nodes a, b and node c"),
