@@ -27,13 +27,18 @@ pub fn die(why: &str) -> ! {
 
 /// Like `die`, for a disk failure. Adds advice for the operator.
 pub fn die_of_disk(why: &str) -> ! {
-    #[cfg(test)]
-    assert!(!simulated::is_set(), "{why}");
-    log::error!(
+    die_of_directory(&format!(
         "{why}: stopping because the disk can no longer be relied on (is it failing, or mounted \
          read-only?); check the system log, then start this node again: it \
          resumes from the data that was synced"
-    );
+    ))
+}
+
+/// Like `die_of_disk`, for a `why` that has its own advice.
+pub(super) fn die_of_directory(why: &str) -> ! {
+    #[cfg(test)]
+    assert!(!simulated::is_set(), "{why}");
+    log::error!("{why}");
     log::logger().flush();
     #[expect(clippy::exit, reason = "as above, with a code of its own")]
     std::process::exit(DIED_OF_DISK)

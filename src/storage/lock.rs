@@ -10,7 +10,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 use super::durable;
-use crate::os::fs::{File, OpenOptions};
+use crate::os::fs::{File, HeldDirectory, OpenOptions};
 
 /// Name of the file that is locked.
 const FILE_NAME: &str = "lock";
@@ -19,6 +19,8 @@ const FILE_NAME: &str = "lock";
 #[derive(Debug)]
 pub struct DirectoryLock {
     _file: File,
+    /// A writer must not follow the path into a directory that it has not locked.
+    _held: Option<HeldDirectory>,
 }
 
 /// Why the directory could not be locked.
@@ -46,6 +48,8 @@ impl DirectoryLock {
     /// once with `Held` if another process has the lock.
     pub fn take(folder: &Path) -> Result<Self, LockError> {
         durable::create_folder(folder).map_err(LockError::Io)?;
+        let held = HeldDirectory::new(folder)
+            .map_err(|error| LockError::Io(durable::at(folder, &error)))?;
         let path = folder.join(FILE_NAME);
         let at = |error: io::Error| LockError::Io(durable::at(&path, &error));
         let mut file = OpenOptions::new()
@@ -57,7 +61,7 @@ impl DirectoryLock {
             .map_err(at)?;
         lock(&mut file, FlockOperation::NonBlockingLockExclusive, folder)?;
         write_holder(&mut file).map_err(at)?;
-        Ok(Self { _file: file })
+        Ok(Self { _file: file, _held: Some(held) })
     }
 
     /// Takes a shared lock and changes no file. Fails at once with `Held` if a writer has the lock.
@@ -72,7 +76,7 @@ impl DirectoryLock {
             opened => opened.map_err(at)?,
         };
         lock(&mut file, FlockOperation::NonBlockingLockShared, folder)?;
-        Ok(Self { _file: file })
+        Ok(Self { _file: file, _held: None })
     }
 }
 

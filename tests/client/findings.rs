@@ -1,8 +1,9 @@
 //! The findings of `doctor`: faults under a running node, notes, acceptances, and who changed what.
 
+use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::PathBuf;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use rustix::process::Signal;
@@ -167,6 +168,57 @@ fn the_fix_for_a_deleted_file_keeps_all_rows() {
         assert_eq!(node.value("SELECT sum(a) FROM t"), 15, "{ending}");
         assert_eq!(find(&node, "problems", "file-deleted"), None);
     }
+}
+
+/// Each file below `folder`, with its bytes.
+fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut all = BTreeMap::new();
+    for path in fs::read_dir(folder).expect("it is listed").flatten().map(|it| it.path()) {
+        if path.is_dir() {
+            all.extend(contents(&path));
+        } else {
+            all.insert(path.clone(), fs::read(path).expect("it is read"));
+        }
+    }
+    all
+}
+
+#[test]
+fn a_node_writes_nothing_into_a_directory_that_takes_the_place_of_its_own() {
+    let mut other = Server::fresh();
+    other.execute(&["CREATE TABLE t AS SELECT 7 AS a"]);
+    other.terminate(Signal::TERM);
+    let before = contents(other.directory());
+    let [own, link] = ["own", "link"].map(|name| other.scratch().join(name));
+    let point_to = |folder: &Path| {
+        symlink(folder, link.with_extension("new")).unwrap();
+        fs::rename(link.with_extension("new"), &link).unwrap();
+    };
+    fs::create_dir(&own).unwrap();
+    point_to(&own);
+    let mut node = Options::default().directory(&link).start();
+    node.execute(&["CREATE TABLE t(a)"]);
+    // A stop writes by path at once. An idle node has to look.
+    for is_stopped in [true, false] {
+        node.execute(&["INSERT INTO t VALUES (1)"]);
+        node.signal(Signal::STOP);
+        point_to(other.directory());
+        if is_stopped {
+            node.signal(Signal::TERM);
+        }
+        node.signal(Signal::CONT);
+        assert_eq!(node.wait(PATIENCE).code(), Some(74), "{}", node.log());
+        node.await_line(&format!("another directory is at {} now", link.display()));
+        node.await_line(&format!("which is at {}.", own.canonicalize().unwrap().display()));
+        assert!(contents(other.directory()) == before);
+        point_to(&own);
+        node.kill9();
+        node.start();
+    }
+    assert_eq!(node.value("SELECT sum(a) FROM t"), 2);
+    fs::rename(&own, own.with_extension("moved")).unwrap();
+    assert_eq!(node.wait(PATIENCE).code(), Some(74), "{}", node.log());
+    node.await_line("own.moved. To go on with them, put it back");
 }
 
 #[test]

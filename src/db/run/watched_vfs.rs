@@ -13,7 +13,7 @@ use std::sync::{Once, OnceLock};
 
 use rusqlite::ffi;
 
-use crate::os::fs::Watch;
+use crate::os::fs::{self, Watch};
 
 const NAME: &CStr = c"quorlite-watched";
 
@@ -56,8 +56,15 @@ pub(super) fn register() {
 /// `name` must be null or end with NUL.
 unsafe fn locate(name: *const c_char) -> (Vfs, Watch) {
     // SAFETY: the caller guarantees it.
+    (BELOW.load(Ordering::SeqCst), Watch::of(unsafe { path_of(name) }))
+}
+
+/// # Safety
+/// `name` must be null or end with NUL, and must outlive the result.
+unsafe fn path_of<'a>(name: *const c_char) -> &'a Path {
+    // SAFETY: the caller guarantees it.
     let name = if name.is_null() { c"" } else { unsafe { CStr::from_ptr(name) } };
-    (BELOW.load(Ordering::SeqCst), Watch::of(Path::new(OsStr::from_bytes(name.to_bytes()))))
+    Path::new(OsStr::from_bytes(name.to_bytes()))
 }
 
 unsafe extern "C" fn open(
@@ -71,6 +78,7 @@ unsafe extern "C" fn open(
     // opened has static methods.
     unsafe {
         let (vfs, watch) = locate(name);
+        fs::confirm_directory(path_of(name));
         let code =
             watch.call(|| (*vfs).xOpen.expect(HAS_METHOD)(vfs, name, file, flags, out_flags));
         if code == ffi::SQLITE_OK && watch == WATCH {
@@ -85,6 +93,7 @@ unsafe extern "C" fn remove(_: Vfs, name: *const c_char, syncs: c_int) -> c_int 
     // SAFETY: see `open`.
     unsafe {
         let (vfs, watch) = locate(name);
+        fs::confirm_directory(path_of(name));
         watch.call(|| (*vfs).xDelete.expect(HAS_METHOD)(vfs, name, syncs))
     }
 }
@@ -182,11 +191,18 @@ unsafe extern "C" fn map<const N: usize>(
     extends: c_int,
     out: *mut *mut c_void,
 ) -> c_int {
+    // SQLite opens and removes the file of the shared memory by path, past `open` and `remove`.
+    if region == 0 {
+        fs::confirm_all_directories();
+    }
     // SAFETY: see `open`.
     WATCH.call(|| unsafe { below(N).xShmMap.expect(HAS_METHOD)(file, region, bytes, extends, out) })
 }
 
 unsafe extern "C" fn unmap<const N: usize>(file: File, removes: c_int) -> c_int {
+    if removes != 0 {
+        fs::confirm_all_directories();
+    }
     // SAFETY: see `open`.
     WATCH.call(|| unsafe { below(N).xShmUnmap.expect(HAS_METHOD)(file, removes) })
 }

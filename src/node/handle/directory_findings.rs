@@ -20,6 +20,8 @@ const FREE_INODES_MIN: u64 = 100;
 
 impl Handle {
     pub(crate) fn directory_findings(&self) -> Vec<Finding> {
+        // The files of a replaced directory would look deleted.
+        fs::confirm_directory(self.folder());
         let all = [read_only(self.folder()), few_inodes(self.folder()), self.deleted_file()];
         all.into_iter().flatten().collect()
     }

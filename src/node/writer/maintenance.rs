@@ -150,6 +150,8 @@ impl Writer {
             return;
         }
         self.maintenance.checked_at = os::now();
+        // Writes to open files would go on, into a directory that the next start does not see.
+        os::fs::confirm_directory(self.machine.folder());
         self.pin_due();
         self.return_memory();
         self.shared.unarchived.expire(self.shared.consensus.is_leading());

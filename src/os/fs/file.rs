@@ -247,6 +247,7 @@ impl OpenOptions {
     }
 
     fn open_path(&self, path: &Path) -> io::Result<File> {
+        super::confirm_directory(path);
         let watch = Watch::of(path);
         Ok(File::new(watch.call(|| self.0.open(path))?, watch))
     }

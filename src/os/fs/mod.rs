@@ -2,9 +2,12 @@
 //!
 //! A disk may hang in any call. [`stalled_for`] tells that from a disk that is only slow. Files
 //! outside the data directory are not watched, because they may be on another disk.
+//!
+//! No call opens or changes a file in a directory that has taken the data directory's place.
 
 mod device;
 mod file;
+mod held;
 mod progress;
 
 pub(crate) use std::fs::{DirEntry, File as UnwatchedFile, Metadata, Permissions};
@@ -13,6 +16,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 pub(crate) use file::{File, OpenOptions};
+pub(crate) use held::{HeldDirectory, confirm_all_directories, confirm_directory};
 pub(crate) use progress::{Watch, idle_for, stalled_for, watch_directory};
 
 /// The entries of a folder.
@@ -39,7 +43,7 @@ impl DirBuilder {
     }
 
     pub(crate) fn create(&self, path: impl AsRef<Path>) -> io::Result<()> {
-        on_path(path.as_ref(), || self.0.create(path.as_ref()))
+        held::create(path.as_ref(), || self.0.create(path.as_ref()))
     }
 }
 
@@ -53,6 +57,12 @@ impl DirBuilderExt for DirBuilder {
 /// Runs a system call on `path`.
 pub(crate) fn on_path<T>(path: &Path, call: impl FnOnce() -> T) -> T {
     Watch::of(path).call(call)
+}
+
+/// Runs a system call that changes `path`.
+fn change<T>(path: &Path, call: impl FnOnce() -> T) -> T {
+    confirm_directory(path);
+    on_path(path, call)
 }
 
 /// It takes no closure, so it is compiled once per result and not per caller.
@@ -104,31 +114,32 @@ pub(crate) fn read_dir(path: impl AsRef<Path>) -> io::Result<ReadDir> {
 }
 
 pub(crate) fn create_dir(path: impl AsRef<Path>) -> io::Result<()> {
-    apply(std::fs::create_dir, path.as_ref())
+    held::create(path.as_ref(), || std::fs::create_dir(path.as_ref()))
 }
 
 pub(crate) fn create_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
-    apply(std::fs::create_dir_all, path.as_ref())
+    held::create(path.as_ref(), || std::fs::create_dir_all(path.as_ref()))
 }
 
 pub(crate) fn remove_file(path: impl AsRef<Path>) -> io::Result<()> {
-    apply(std::fs::remove_file, path.as_ref())
+    change(path.as_ref(), || std::fs::remove_file(path.as_ref()))
 }
 
 pub(crate) fn remove_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
-    apply(std::fs::remove_dir_all, path.as_ref())
+    change(path.as_ref(), || std::fs::remove_dir_all(path.as_ref()))
 }
 
 pub(crate) fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
-    on_path(to.as_ref(), || std::fs::rename(from.as_ref(), to.as_ref()))
+    confirm_directory(from.as_ref());
+    change(to.as_ref(), || std::fs::rename(from.as_ref(), to.as_ref()))
 }
 
 pub(crate) fn hard_link(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
-    on_path(to.as_ref(), || std::fs::hard_link(from.as_ref(), to.as_ref()))
+    change(to.as_ref(), || std::fs::hard_link(from.as_ref(), to.as_ref()))
 }
 
 pub(crate) fn set_permissions(path: impl AsRef<Path>, rights: Permissions) -> io::Result<()> {
-    on_path(path.as_ref(), || std::fs::set_permissions(path.as_ref(), rights))
+    change(path.as_ref(), || std::fs::set_permissions(path.as_ref(), rights))
 }
 
 pub(crate) fn read(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {

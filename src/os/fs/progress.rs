@@ -183,7 +183,7 @@ pub(crate) fn idle_for() -> Duration {
     Duration::from_millis(milliseconds().saturating_sub(DISK.progressed_at.load(Relaxed)))
 }
 
-fn is_inside(path: &Path, directory: &Path) -> bool {
+pub(super) fn is_inside(path: &Path, directory: &Path) -> bool {
     let stays = |rest: &Path| rest.components().all(|part| matches!(part, Component::Normal(_)));
     path.strip_prefix(directory).is_ok_and(stays)
 }

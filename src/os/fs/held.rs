@@ -1,0 +1,129 @@
+//! Ends the process when a locked data directory is no longer at its path.
+//!
+//! A mount, a move or a changed link can put another directory there. A call by path would then
+//! damage that directory's data. So each call that opens or changes a file asks here first. Calls
+//! on open files need no check. A directory that is only deleted is left to `doctor`.
+
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+
+use super::progress::{Watch, is_inside};
+use crate::os::lock;
+use crate::os::process::die_of_directory;
+
+static HELD: Mutex<Vec<Arc<Directory>>> = Mutex::new(Vec::new());
+
+/// The directory is checked until this is dropped.
+#[derive(Debug)]
+pub(crate) struct HeldDirectory(Arc<Directory>);
+
+#[derive(Debug)]
+struct Directory {
+    /// Its path as it was given, and as SQLite names it.
+    names: Vec<PathBuf>,
+    /// While it is open, no other directory gets its inode number.
+    own: RwLock<File>,
+}
+
+impl HeldDirectory {
+    pub(crate) fn new(path: &Path) -> io::Result<Self> {
+        let mut names = vec![path.to_owned()];
+        names.extend(path.canonicalize().ok().filter(|real| real != path));
+        let directory = Arc::new(Directory { names, own: RwLock::new(open(path)?) });
+        lock(&HELD).push(Arc::clone(&directory));
+        Ok(Self(directory))
+    }
+}
+
+impl Drop for HeldDirectory {
+    fn drop(&mut self) {
+        lock(&HELD).retain(|other| !Arc::ptr_eq(other, &self.0));
+    }
+}
+
+impl Directory {
+    /// Returns only if it is at its path, or is deleted and has no successor. True in that case.
+    fn confirm(&self) -> bool {
+        let own = self.own.read().unwrap_or_else(PoisonError::into_inner);
+        let mut is_deleted = false;
+        for name in &self.names {
+            // Any other error fails the caller's own call too.
+            match Watch::of(name).call(|| (fs::metadata(name), own.metadata())) {
+                (Ok(found), Ok(held)) if !is_same(&found, &held) => {
+                    stop(&format!("another directory is at {} now", name.display()), &own, &held);
+                }
+                (Err(error), Ok(held)) if error.kind() == io::ErrorKind::NotFound => {
+                    if held.nlink() > 0 {
+                        stop(&format!("no directory is at {} now", name.display()), &own, &held);
+                    }
+                    is_deleted = true;
+                }
+                _ => {}
+            }
+        }
+        is_deleted
+    }
+}
+
+/// Ends the process if `path` belongs to a held directory, but would lead elsewhere.
+pub(crate) fn confirm_directory(path: &Path) {
+    if let Some(directory) = holder_of(path) {
+        directory.confirm();
+    }
+}
+
+/// Like [`confirm_directory`], for a caller that does not know its path.
+pub(crate) fn confirm_all_directories() {
+    let all = lock(&HELD).clone();
+    for directory in all {
+        directory.confirm();
+    }
+}
+
+/// Runs a call that creates the folder `path`. If that makes a deleted data directory anew, the new
+/// one is ours.
+pub(super) fn create(path: &Path, call: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    let Some(deleted) = holder_of(path).filter(|directory| directory.confirm()) else {
+        return super::on_path(path, call);
+    };
+    let mut own = deleted.own.write().unwrap_or_else(PoisonError::into_inner);
+    super::on_path(path, call)?;
+    if let Some(name) = deleted.names.first() {
+        *own = open(name)?;
+    }
+    Ok(())
+}
+
+fn holder_of(path: &Path) -> Option<Arc<Directory>> {
+    let holds = |it: &&Arc<Directory>| it.names.iter().any(|name| is_inside(path, name));
+    lock(&HELD).iter().rfind(holds).cloned()
+}
+
+fn open(directory: &Path) -> io::Result<File> {
+    File::options().read(true).custom_flags(libc::O_PATH).open(directory)
+}
+
+fn is_same(one: &Metadata, other: &Metadata) -> bool {
+    (one.dev(), one.ino()) == (other.dev(), other.ino())
+}
+
+fn stop(what: &str, own: &File, held: &Metadata) -> ! {
+    let moved = fs::read_link(format!("/proc/self/fd/{}", own.as_raw_fd())).ok();
+    let moved = moved.filter(|path| fs::metadata(path).is_ok_and(|found| is_same(&found, held)));
+    let place = match moved {
+        Some(path) => format!("is at {}. To go on with them, put it back", path.display()),
+        None if held.nlink() == 0 => "is deleted. Only other members and backups have them".into(),
+        None => "is hidden under a new mount, or is on a disk that was unmounted. To reach them, \
+                 undo that"
+            .into(),
+    };
+    die_of_directory(&format!(
+        "{what}: stopping, so that nothing is written there. The writes that this node has \
+         acknowledged went to its own directory, which {place}. To go on with what is at the path \
+         instead, start this node again"
+    ))
+}
