@@ -81,8 +81,9 @@ pub(crate) enum TargetError {
     )]
     Unknown(String),
     #[error(
-        "it needs more memory than was set aside at the start: once the cluster has the target, \
-         restart this node, and raise its -memory-max if that does not help"
+        "it needs more memory than was set aside at the start. Run the command backups add with \
+         --force, unless the cluster has the target already. Then restart this node, and run it \
+         again without --force. Raise the node's -memory-max if that does not help"
     )]
     NeedsMemory,
 }
