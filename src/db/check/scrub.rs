@@ -255,9 +255,11 @@ fn classify_error(table: &str, error: &rusqlite::Error) -> Structure {
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.page, &self.table) {
-            (Some(page), Some(table)) => write!(f, "page {page} (table {table}): {}", self.what),
+            (Some(page), Some(table)) => {
+                write!(f, "page {page} (table {table} or an index of it): {}", self.what)
+            }
             (Some(page), None) => write!(f, "page {page}: {}", self.what),
-            (None, Some(table)) => write!(f, "table {table}: {}", self.what),
+            (None, Some(table)) => write!(f, "table {table} or an index of it: {}", self.what),
             (None, None) => f.write_str(&self.what),
         }
     }
