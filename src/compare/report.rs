@@ -62,6 +62,11 @@ pub(crate) fn write(comparison: &Comparison, out: &mut dyn Write) -> io::Result<
             writeln!(out, "  AUTOINCREMENT: {} -> {}", counter.old, counter.new)?;
         }
     }
+    let followed = comparison.restore.followed.iter();
+    let followed = followed.filter_map(|name| comparison.old.find("table", name));
+    for table in followed.filter(|table| table.module.is_none()) {
+        writeln!(out, "table {}: its data from triggers follows these rows", visible(&table.name))?;
+    }
     for (pragma, Number { old, new }) in &comparison.pragmas {
         writeln!(out, "{pragma}: {old} -> {new}")?;
     }

@@ -24,7 +24,7 @@ use crate::db::dump::{RowStorage, ShadowTables, VirtualModule};
 use crate::db::lexer::{Kind, Tokens};
 use crate::db::scan;
 
-pub(crate) use crate::db::assignment::{Formula, RowLink, TriggerScope};
+pub(crate) use crate::db::assignment::{Assignment, Formula, RowLink, TriggerScope};
 pub(crate) use crate::db::statement::{WriteStatement, WriteVerb};
 pub(crate) use crate::db::tokens::{name_of, top_level};
 pub(crate) use filters::TableFilters;
@@ -110,6 +110,27 @@ impl FileSchema {
         let sql =
             format!("SELECT name FROM pragma_table_xinfo(?1, 'main') WHERE {filter} ORDER BY pk");
         quoted_names(&self.connection, &sql, table)
+    }
+
+    /// Whether these lower-case columns include the row id, the primary key or a unique key.
+    pub(crate) fn identifies_row(&self, table: &str, columns: &[String]) -> bool {
+        let has_all = |key: &[String]| {
+            let is_given = |own: &String| {
+                columns.iter().any(|column| quote_name(column).eq_ignore_ascii_case(own))
+            };
+            !key.is_empty() && key.iter().all(is_given)
+        };
+        let unique = || -> Result<Vec<Vec<String>>> {
+            let sql = "SELECT name FROM pragma_index_list(?1, 'main')
+                       WHERE \"unique\" AND NOT partial";
+            let parts = "SELECT coalesce(name, '') FROM pragma_index_info(?1, 'main')";
+            let mut select = self.connection.prepare(sql)?;
+            let names = select.query_map([table], |row| row.get::<_, String>(0))?;
+            names.map(|name| quoted_names(&self.connection, parts, &name?)).collect()
+        };
+        columns.iter().any(|column| table::ROWID_NAMES.contains(&column.as_str()))
+            || self.columns(table, "pk").is_ok_and(|key| has_all(&key))
+            || unique().is_ok_and(|keys| keys.iter().any(|key| has_all(key)))
     }
 
     pub(crate) fn foreign_keys(&self, child: &str) -> Result<Vec<ForeignKey>> {

@@ -8,7 +8,7 @@ use crate::compare::changed_rows::RowFilter;
 use crate::db::dump::literal::quote_name;
 
 /// Aliases for the row id. A column with the same name hides an alias.
-const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
+pub(super) const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
 
 /// A table in one file. All names are quoted for SQL.
 pub(crate) struct TableInfo<'s> {

@@ -3,17 +3,23 @@
 use std::collections::BTreeSet;
 
 use super::{FileSchema, SchemaObject};
+use crate::db::dump::literal::quote_name;
 use crate::db::lexer::{Token, Tokens};
 use crate::db::statement::{VERBS, WriteStatement, WriteVerb};
-use crate::db::tokens::{is_any, name_of, words};
+use crate::db::tokens::{is_any, name_of, top_level, words};
+
+/// Stands for an error in a query, where SQLite allows no RAISE.
+const RAISED: &str = "'quorlite_raised'";
 
 /// The parts of a `CREATE TRIGGER`.
 pub(crate) struct Trigger<'e> {
     pub(crate) object: &'e SchemaObject,
     /// The kind of write that fires it.
     pub(crate) event: WriteVerb,
-    /// The text up to and with BEGIN.
-    head: String,
+    /// The tokens up to and with BEGIN.
+    head: Vec<Token<'e>>,
+    /// The tokens behind it.
+    body: Vec<Token<'e>>,
     /// The tokens from WHEN on, without blanks.
     pub(crate) condition: Vec<Token<'e>>,
     /// The statements that write.
@@ -33,13 +39,10 @@ impl<'e> Trigger<'e> {
                 && words(&head[..at]).any(|token| token.is_word("ON"))
         })?;
         let body = head.split_off(begin + 1);
-        Some(Self {
-            object,
-            event: words(&head).find_map(|token| WriteVerb::of(&token))?,
-            head: head.iter().map(|token| token.text).collect(),
-            condition: words(&head).skip_while(|token| !token.is_word("WHEN")).collect(),
-            steps: body.split(|token| token.is_sign(";")).filter_map(WriteStatement::of).collect(),
-        })
+        let event = words(&head).find_map(|token| WriteVerb::of(&token))?;
+        let condition = words(&head).skip_while(|token| !token.is_word("WHEN")).collect();
+        let steps = body.split(|token| token.is_sign(";")).filter_map(WriteStatement::of).collect();
+        Some(Self { object, event, head, body, condition, steps })
     }
 
     pub(crate) fn steps_to(&self, target: &str) -> impl Iterator<Item = &WriteStatement<'e>> {
@@ -54,10 +57,70 @@ impl<'e> Trigger<'e> {
 
     /// The definition with only some of its statements.
     pub(crate) fn reduced(&self, keeps: impl Fn(&WriteStatement<'e>) -> bool) -> String {
-        let steps = self.steps.iter().filter(|step| keeps(step));
-        let body: String = steps.map(|step| step.text.clone() + ";").collect();
-        format!("{}{body} END", self.head)
+        format!("{} {}", text_of(&self.head), self.ending(keeps))
     }
+
+    /// The end of a definition that has its condition, and its statements that write to `target`.
+    pub(crate) fn action_on(&self, target: &str) -> String {
+        format!("WHEN {} BEGIN {}", self.when(), self.ending(|step| step.target == target))
+    }
+
+    fn ending(&self, keeps: impl Fn(&WriteStatement<'e>) -> bool) -> String {
+        let steps = self.steps.iter().filter(|step| keeps(step));
+        steps.map(|step| step.text.clone() + ";").collect::<String>() + " END"
+    }
+
+    /// Its condition as an expression.
+    fn when(&self) -> String {
+        let start = self.head.iter().position(|token| token.is_word("WHEN"));
+        let tokens = start.and_then(|at| self.head.get(at + 1..self.head.len() - 1));
+        tokens.map_or_else(|| "1".to_owned(), |it| format!("({})", text_of(it)))
+    }
+
+    /// The words in front of the name of its table.
+    fn timing(&self) -> impl Iterator<Item = Token<'e>> {
+        words(&self.head).take_while(|token| !token.is_word("ON"))
+    }
+
+    pub(crate) fn is_before(&self) -> bool {
+        !self.timing().any(|token| token.is_word("AFTER"))
+    }
+
+    /// The quoted columns behind UPDATE OF.
+    pub(crate) fn watched_columns(&self) -> Option<Vec<String>> {
+        let list = self.timing().skip_while(|token| !token.is_word("OF")).skip(1);
+        let names: Vec<_> = list.filter_map(|it| name_of(&it)).map(|it| quote_name(&it)).collect();
+        (!names.is_empty()).then_some(names)
+    }
+
+    /// An SQL condition on `old` and `new` that holds if one of its queries raises an error.
+    pub(crate) fn raises(&self) -> Option<String> {
+        let queries = self.body.split(|token| token.is_sign(";"));
+        let queries = queries.filter(|it| WriteStatement::of(it).is_none()).map(without_raise);
+        let tests: Vec<_> = queries
+            .filter(|query| query.contains(RAISED))
+            .map(|query| format!("{RAISED} IN ({query})"))
+            .collect();
+        let (when, any) = (self.when(), tests.join(" OR "));
+        (!tests.is_empty()).then(|| format!("(CASE WHEN {when} THEN ({any}) IS 1 ELSE 0 END)"))
+    }
+}
+
+fn text_of(tokens: &[Token<'_>]) -> String {
+    tokens.iter().map(|token| token.text).collect()
+}
+
+/// The text of a query, with [`RAISED`] for each error that it raises.
+fn without_raise(mut tokens: &[Token<'_>]) -> String {
+    let mut text = String::new();
+    while let Some(start) = tokens.iter().position(|token| token.is_word("RAISE")) {
+        let (before, call) = tokens.split_at(start);
+        let end = top_level(call).skip_while(|at| !call[*at].is_sign("(")).nth(1);
+        let ignores = words(call).nth(2).is_some_and(|token| token.is_word("IGNORE"));
+        text += &format!("{} {} ", text_of(before), if ignores { "NULL" } else { RAISED });
+        tokens = &call[end.unwrap_or(call.len())..];
+    }
+    text + &text_of(tokens)
 }
 
 impl FileSchema {

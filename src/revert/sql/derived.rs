@@ -13,8 +13,8 @@ use super::script::{RevertScript, refuse};
 use super::staging::{copy_rows, differ, staged};
 use super::suspects::RowVersion;
 use crate::compare::schema::{
-    FileSchema, Formula, RowLink, SchemaObject, Trigger, TriggerScope, WriteStatement, WriteVerb,
-    name_of,
+    Assignment, FileSchema, Formula, RowLink, SchemaObject, Trigger, TriggerScope, WriteStatement,
+    WriteVerb, name_of,
 };
 use crate::compare::{Counts, DiffError, rows};
 use crate::db::dump::RowStorage;
@@ -37,6 +37,8 @@ pub(super) struct DerivedColumn<'s> {
     pub(super) inputs: Vec<String>,
     /// Limits the rows that it sets.
     pub(super) link: Option<RowLink>,
+    /// Whether it sets only the row that fires it.
+    pub(super) stays_in_row: bool,
 }
 
 /// What becomes of a column that the entry changed, and later writes too.
@@ -66,9 +68,9 @@ impl<'s> DerivedColumn<'s> {
             own.iter().filter(|it| names.contains(&it.to_ascii_lowercase())).cloned().collect()
         };
         let (mut all, condition) = (Vec::new(), &condition[..]);
-        let mut add = |step: &WriteStatement<'_>, column, formula, inputs, link| {
+        let mut add = |step: &WriteStatement<'_>, column, formula, inputs, link, stays_in_row| {
             let target = step.target.clone();
-            all.push(Self { trigger, event, target, column, formula, inputs, link });
+            all.push(Self { trigger, event, target, column, formula, inputs, link, stays_in_row });
         };
         for step in &steps {
             // The triggers of a view do the work, and no one can say for which rows.
@@ -100,11 +102,23 @@ impl<'s> DerivedColumn<'s> {
                     if formula != Formula::Clock && one.reads().any(is_kept) {
                         formula = Formula::OldValue;
                     }
-                    let link = link.as_ref().map(quoted);
-                    add(own, Some(column), formula, inputs, link);
+                    let stays_in_row =
+                        is_own && schema.identifies_row(&own.target, &shared_columns(&one));
+                    // It closes the other rows that are still open, as in `WHERE until IS NULL`.
+                    if is_own && !stays_in_row && one.reads().any(|it| it == one.column) {
+                        formula = formula.max(Formula::Query);
+                    }
+                    add(
+                        own,
+                        Some(column),
+                        formula,
+                        inputs,
+                        link.as_ref().map(quoted),
+                        stays_in_row,
+                    );
                 }
                 if let Some(formula) = formula_of_rows(own, others()) {
-                    add(own, None, formula, inputs(&[&step.rest]), None);
+                    add(own, None, formula, inputs(&[&step.rest]), None, false);
                 }
             }
         }
@@ -127,17 +141,17 @@ impl<'s> DerivedColumn<'s> {
             Formula::Sum | Formula::OldValue | Formula::Query => true,
             Formula::Clock => false,
             Formula::Copy if self.column.is_none() => false,
-            Formula::Copy | Formula::Input => !self.stays_in_row(),
+            Formula::Copy | Formula::Input => !self.stays_in_row,
         }
     }
 
     /// Whether another row must change with the one that fires it.
     pub(super) fn ties_rows(&self) -> bool {
-        self.formula != Formula::Clock && !self.stays_in_row()
+        self.formula != Formula::Clock && !self.stays_in_row
     }
 
-    /// Whether it sets only the row that fires it.
-    pub(super) fn stays_in_row(&self) -> bool {
+    /// Whether it sets the rows that share a value with the one that fires it.
+    pub(super) fn stays_in_group(&self) -> bool {
         self.target == self.trigger.owner
             && self.link.as_ref().is_some_and(|link| link.target_column == link.trigger_column)
     }
@@ -148,7 +162,7 @@ impl<'s> DerivedColumn<'s> {
         let is_link = |input: &String| link.target_column.eq_ignore_ascii_case(input);
         self.formula == Formula::Clock
             && self.event == WriteVerb::Update
-            && self.stays_in_row()
+            && self.stays_in_group()
             && self.inputs.iter().all(is_link)
             && !self.trigger.has_word("of")
     }
@@ -164,6 +178,19 @@ impl<'s> DerivedColumn<'s> {
             column.unwrap_or_default()
         )
     }
+}
+
+/// The columns that every updated row must share with the row that fires the trigger.
+fn shared_columns(one: &Assignment<'_, '_>) -> Vec<String> {
+    let (Some(_), Some((first, rest))) = (one.link(), one.filter.split_first()) else {
+        return Vec::new();
+    };
+    let link = |test: &[Token<'_>]| {
+        let filter = [&[*first], test].concat();
+        Assignment { column: String::new(), value: &[], filter: &filter }.link()
+    };
+    let links = rest.split(|token| token.is_word("AND")).filter_map(link);
+    links.filter(|it| it.target_column == it.trigger_column).map(|it| it.target_column).collect()
 }
 
 fn quoted(link: &RowLink) -> RowLink {
@@ -302,7 +329,7 @@ impl RevertScript<'_> {
         for (number, derived) in self.derived_columns.iter().chain(&going).enumerate() {
             let (trigger, source) = (derived.trigger, &derived.trigger.owner);
             let is_idle = derived.formula == Formula::Clock
-                || derived.stays_in_row() && derived.formula == Formula::Sum;
+                || derived.stays_in_row && derived.formula == Formula::Sum;
             if is_idle {
                 continue;
             }
@@ -319,15 +346,14 @@ impl RevertScript<'_> {
             let keys = if is_replaced(&trigger) {
                 None
             } else if then.is_none_or(|it| it.sql != trigger.sql) {
-                let only_go =
-                    derived.stays_in_row() && counts.added.rows + counts.changed.rows == 0;
+                let only_go = derived.stays_in_row && counts.added.rows + counts.changed.rows == 0;
                 if (moves || returns) && !only_go {
                     let why =
                         format!("it is newer than the entry, and {}", derived.conflict_message());
                     refuse(&trigger.name, &why, "1", out)?;
                 }
                 continue;
-            } else if derived.is_shared() && !derived.stays_in_row() {
+            } else if derived.is_shared() && !derived.stays_in_row {
                 let target = preview.counts(&derived.target);
                 let moves = match derived.formula {
                     Formula::Sum => false,
@@ -340,10 +366,16 @@ impl RevertScript<'_> {
                     }
                     Some(_) | None => false,
                 };
-                if !moves && !returns && !is_masked {
+                // A later row may have closed the others, which the entry had closed already.
+                let reset = derived.column.as_slice();
+                let resets = derived.formula != Formula::Sum
+                    && derived.target == *source
+                    && target.changed.rows > 0
+                    && count_in([self.seen, self.wanted], &derived.target, reset)?.changed.rows > 0;
+                if !moves && !returns && !is_masked && !resets {
                     continue;
                 }
-                self.keys_of(derived, moves)
+                self.keys_of(derived, moves, if resets { reset } else { &[] })
             } else {
                 continue;
             };
@@ -371,12 +403,13 @@ impl RevertScript<'_> {
     }
 
     /// Returns the trigger's link column, such as `account_id`, and a query for those of its values
-    /// whose target rows come back. With `moves`, the query adds the values in the rows that the
-    /// entry changed. `None` means that all rows count.
+    /// whose target rows come back, or are set back in `reset`. With `moves`, the query adds the
+    /// values in the rows that the entry changed. `None` means that all rows count.
     fn keys_of<'k>(
         &self,
         derived: &'k DerivedColumn<'_>,
         moves: bool,
+        reset: &[String],
     ) -> Option<(&'k str, String)> {
         let RowLink { target_column: to, trigger_column: from } = derived.link.as_ref()?;
         let only = |list: &str, table: &str, [one, other]: [&str; 2]| {
@@ -386,7 +419,10 @@ impl RevertScript<'_> {
         };
         let (source, list) =
             (&derived.trigger.owner, [&derived.inputs[..], std::slice::from_ref(from)].concat());
-        let mut query = format!("SELECT * FROM {}", only(to, &derived.target, ["other", "main"]));
+        let key = self.seen.columns(&derived.target, "pk").ok()?;
+        let own = [&[format!("{to} quorlite_link")], &key[..], reset].concat().join(",");
+        let rows = only(&own, &derived.target, ["other", "main"]);
+        let mut query = format!("SELECT quorlite_link FROM {rows}");
         query += &self
             .select_masked_sums(derived, to)
             .map(|sql| format!(" UNION {sql}"))

@@ -375,7 +375,7 @@ impl TableScript<'_> {
         {
             let is_read = derived.trigger.owner.eq_ignore_ascii_case(self.table);
             let is_bound = |it: &MergeColumn<'_>| {
-                !derived.stays_in_row()
+                !derived.stays_in_row
                     && (derived.maintains(self.table, it.name)
                         || is_read && derived.inputs.contains(it.name))
             };

@@ -26,6 +26,7 @@
 //! | `hidden` | the later writes that changed nothing because of the entry |
 //! | `restore_tables` | which definitions a restore keeps, and what identifies a row |
 //! | `restore_derived` | how a restore keeps indexes and sums correct |
+//! | `restore_sums` | checks that the lost rows have fired the triggers of a sum |
 //! | `restore_rows` | the statements that restore one table |
 //! | `script` | puts the statements in order |
 //! | `staging` | copies rows of a state into a temporary table |
@@ -41,6 +42,7 @@
 //! | `id_origins` | when those rows got their ids, and whether a statement named them |
 //! | `guards` | checks foreign keys; finds the views and triggers that the script breaks |
 //! | `orphan_scope` | the only rows whose foreign keys need that check |
+//! | `rules` | checks what triggers forbid with RAISE |
 //! | `suspects` | the changed rows behind the conflicts |
 //! | `doubts` | leaves those rows as they are, and writes them to a file |
 //! | `error` | why nothing is changed |
@@ -65,9 +67,11 @@ mod recount;
 mod renumbering;
 mod restore_derived;
 mod restore_rows;
+mod restore_sums;
 mod restore_tables;
 mod reverted_entry;
 mod rows;
+mod rules;
 mod script;
 mod shared_entry;
 mod staging;

@@ -16,7 +16,7 @@ use crate::compare::rows;
 use crate::compare::schema::{Formula, SchemaObject, TableInfo, Trigger, WriteVerb};
 use crate::compare::{Comparison, Counts, DiffError, Purpose};
 use crate::db::dump::RowStorage;
-use crate::db::dump::literal::quote_name;
+use crate::db::dump::literal::{literal_of, quote_name};
 
 /// What a restore does for an index.
 enum IndexRestoreAction {
@@ -164,15 +164,14 @@ impl TableRestorePlanner<'_> {
 
     /// Decides how the sums that triggers keep in other tables stay right.
     pub(super) fn plan_derived(&mut self) -> Result<(), DiffError> {
+        let mut explained = std::mem::take(&mut self.explained);
         let (all, is_whole) = (&self.all, self.all.purpose == Purpose::Restore);
         let sides = [&all.old, &all.new];
         let derived_columns = sides
             .iter()
             .flat_map(|it| it.objects.iter().flat_map(|one| DerivedColumn::all(it, one)));
         let (mut followed, mut refusal) = (Vec::new(), None);
-        for derived in derived_columns
-            .filter(|it| (it.accumulates() || it.column.is_none()) && !it.stays_in_row())
-        {
+        for derived in derived_columns.filter(reaches_other_rows) {
             let (source, target) = (&derived.trigger.owner, &derived.target);
             let [has_source, has_target] = [source, target].map(|it| self.tables.contains(it));
             let restores_neither = !has_source && !has_target;
@@ -188,16 +187,18 @@ impl TableRestorePlanner<'_> {
             // A row comes back with the sum of rows that belong elsewhere now, as after SET NULL.
             let has_lost_rows =
                 has_source && has_target && sums.added.rows > 0 && has_left_missing(all, &derived)?;
-            let is_stale = if has_lost_rows {
+            let is_stale = if has_lost_rows || has_source && has_newer_sibling(all, &derived)? {
                 true
             } else if has_source {
                 let was_fired = has_fired(&derived, &inputs, is_whole);
                 if was_fired
                     && derived.formula != Formula::OldValue
                     && source != target
+                    && !all.replaces("table", target)
                     && all.can_follow(source, target)
+                    && *explained.entry(target.clone()).or_insert_with(|| self.is_explained(target))
                 {
-                    followed.push(target.clone());
+                    followed.push((target.clone(), derived.conflict_message()));
                     continue;
                 }
                 let has_moved = sums.changed.rows > 0
@@ -219,12 +220,48 @@ impl TableRestorePlanner<'_> {
                 });
             }
         }
-        self.all.restore.followed.extend(followed);
-        if let Some(refusal) = refusal {
-            self.refuse(refusal);
-        }
+        self.explained = explained;
+        refusal.into_iter().for_each(|refusal| self.refuse(refusal));
+        self.follow(followed);
         Ok(())
     }
+
+    /// Lets triggers keep these tables. Each comes with the complaint for a table that feeds
+    /// itself through others, because no order of writing is right for it.
+    fn follow(&mut self, tables: Vec<(String, String)>) {
+        self.all.restore.followed.extend(tables.iter().map(|(table, _)| table.clone()));
+        for (table, complaint) in tables {
+            if self.all.feeders(&table).contains(&table) {
+                self.refuse(TableRestoreRefusal::Derived { complaint, table });
+            }
+        }
+    }
+}
+
+/// Whether a restore may leave its data wrong, because that depends on other rows.
+fn reaches_other_rows(derived: &DerivedColumn<'_>) -> bool {
+    let sets_siblings = derived.event == WriteVerb::Insert && derived.stays_in_group();
+    derived.ties_rows() && (derived.accumulates() || derived.column.is_none() || sets_siblings)
+}
+
+/// Whether a row comes back that the INSERT of a newer row of its table might have changed.
+fn has_newer_sibling(all: &Comparison, derived: &DerivedColumn<'_>) -> Result<bool, DiffError> {
+    let is_fired = derived.event == WriteVerb::Insert && derived.stays_in_group();
+    let Some(link) = derived.link.as_ref().filter(|_| is_fired) else { return Ok(false) };
+    let (Some(live), Some(file)) = all.pair(&derived.target)? else { return Ok(false) };
+    let mut groups = [BTreeSet::new(), BTreeSet::new()];
+    for (found, [own, other]) in groups.iter_mut().zip([[&live, &file], [&file, &live]]) {
+        rows::visit(
+            own,
+            Some(other),
+            std::slice::from_ref(&link.target_column),
+            |values, pair| {
+                found.extend(pair.is_none().then(|| literal_of(values[0])));
+                Ok(())
+            },
+        )?;
+    }
+    Ok(!groups[0].is_disjoint(&groups[1]))
 }
 
 /// Whether a live source row has another target than in the file, and that target is missing.
@@ -268,6 +305,27 @@ fn has_fired(derived: &DerivedColumn<'_>, inputs: &Counts, is_whole: bool) -> bo
 }
 
 impl Comparison {
+    /// The tables whose new rows reach `table` through the triggers that run in a restore. A table
+    /// has more of them than each of its feeders, unless they form a cycle.
+    pub(super) fn feeders(&self, table: &str) -> BTreeSet<String> {
+        let (mut found, mut open) = (BTreeSet::new(), vec![table.to_owned()]);
+        while let Some(target) = open.pop() {
+            if !self.restore.followed.contains(&target) {
+                continue;
+            }
+            for trigger in self.old.triggers_writing_to(&target) {
+                let source = &trigger.object.owner;
+                let runs = trigger.event == WriteVerb::Insert
+                    && *source != target
+                    && self.find("table", source).is_some();
+                if runs && found.insert(source.clone()) {
+                    open.push(source.clone());
+                }
+            }
+        }
+        found
+    }
+
     /// Whether deleting and inserting rows of `table` in any order leaves the index right.
     pub(super) fn can_follow(&self, table: &str, index: &str) -> bool {
         let (own, others): (Vec<_>, Vec<_>) =

@@ -1,7 +1,7 @@
 //! What a restore of tables decides beyond a comparison: which definitions stay, and what
 //! identifies a row.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use super::error::TableRestoreRefusal;
@@ -14,7 +14,11 @@ use crate::db::dump::RowStorage;
 /// A restore that is being planned. All names are in lower case.
 pub(super) struct TableRestorePlanner<'r> {
     pub(super) all: Comparison,
+    /// The copy of the live database, and the file.
+    pub(super) files: [&'r Path; 2],
     options: &'r RevertOptions,
+    /// See [`RevertOptions::explained`].
+    pub(super) explained: BTreeMap<String, bool>,
     /// The tables that come from the file.
     pub(super) tables: BTreeSet<String>,
     /// The tables in which a row keeps values that the file lacks.
@@ -44,7 +48,9 @@ impl RevertPlan {
         };
         let mut restore = TableRestorePlanner {
             all,
+            files,
             options: &options,
+            explained: options.explained.clone(),
             tables,
             merged: BTreeSet::new(),
             refusal: None,
@@ -55,11 +61,9 @@ impl RevertPlan {
             Some(TableRestoreRefusal::KeyReused { table, key }) => Some((table, key)),
             _ => None,
         };
-        Ok(Self {
-            tables: named,
-            reused_from,
-            ..Self::new(restore.all, [files[1], files[0]], options)
-        })
+        let TableRestorePlanner { all, explained, .. } = restore;
+        let options = RevertOptions { explained, ..options };
+        Ok(Self { tables: named, reused_from, ..Self::new(all, [files[1], files[0]], options) })
     }
 
     /// Why the restore must not run.

@@ -72,6 +72,9 @@ pub(crate) struct RevertOptions {
     /// Not the user's choice: no trigger may spare the rebuild of a full-text index. With one, a row
     /// that a constraint refuses would end the script instead of being listed.
     pub(crate) rebuilds_indexes: bool,
+    /// Not the user's choice: whether triggers explain how a table differs from the file of a
+    /// restore. Only the first plan can tell, because later ones read a patched file.
+    pub(crate) explained: BTreeMap<String, bool>,
 }
 
 impl RevertOptions {
@@ -249,6 +252,7 @@ impl<'p> RevertScript<'p> {
         }
         self.refuse_new_parents(out)?;
         self.check_indexes(out)?;
+        let rule_checks = self.stage_rules(out)?;
         for kind in ["trigger", "view", "index"] {
             for one in
                 self.live.objects.iter().filter(|one| one.kind == kind && self.recreates(one))
@@ -273,6 +277,8 @@ impl<'p> RevertScript<'p> {
         }
         fail_on_conflicts(out)?;
         self.write_dependents(out)?;
+        // A rule may need the indexes and the views.
+        out.write_all(rule_checks.as_bytes())?;
         self.rebuild_indexes(out)?;
         fail_on_conflicts(out)?;
         Ok(writeln!(out, "COMMIT;")?)
@@ -295,9 +301,7 @@ impl<'p> RevertScript<'p> {
     fn write_tables(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         // A row that comes back has the sums of the file already, so no trigger may add to it.
         let mut tables: Vec<_> = self.preview.tables().collect();
-        tables.sort_by_cached_key(|it| {
-            self.preview.restore.followed.contains(&it.name.to_ascii_lowercase())
-        });
+        tables.sort_by_cached_key(|it| self.preview.feeders(&it.name.to_ascii_lowercase()).len());
         for (number, table) in tables.into_iter().enumerate() {
             let (prefix, name) = (format!("quorlite_{number}"), literal_of(table.name.as_str()));
             let counts =

@@ -374,3 +374,74 @@ fn a_mirror_follows_and_other_derived_data_is_named() {
         fixture.refuses(options, "the trigger take keeps");
     }
 }
+
+/// Triggers keep `c.n` from the orders `o`, and `o.total` from the items `i`.
+const CHAIN: &str = "
+    CREATE TABLE c(id INTEGER PRIMARY KEY AUTOINCREMENT, n DEFAULT 0);
+    CREATE TABLE o(id INTEGER PRIMARY KEY AUTOINCREMENT, c, total DEFAULT 0);
+    CREATE TABLE i(id INTEGER PRIMARY KEY AUTOINCREMENT, o, cents);
+    CREATE TRIGGER o1 AFTER INSERT ON o BEGIN UPDATE c SET n = n + 1 WHERE id = new.c; END;
+    CREATE TRIGGER o2 AFTER DELETE ON o BEGIN UPDATE c SET n = n - 1 WHERE id = old.c; END;";
+
+const ITEM_TRIGGERS: &str = "
+    CREATE TRIGGER i1 AFTER INSERT ON i WHEN new.cents >= 0
+      BEGIN SELECT 1;update o SET total = total + new.cents WHERE id = new.o; END;
+    CREATE TRIGGER i2 AFTER DELETE ON i
+      BEGIN UPDATE o SET total = total - old.cents WHERE id = old.o; END;";
+
+#[test]
+fn no_row_counts_twice_in_a_sum() {
+    let fixture = RowsFixture::new();
+    let saved = format!(
+        "{CHAIN}{ITEM_TRIGGERS} INSERT INTO c(id) VALUES(1), (2); INSERT INTO o(c) VALUES(1), (2);
+         INSERT INTO i(o, cents) VALUES(1, 100), (2, 7)"
+    );
+    let anew = format!(
+        "DROP TABLE i; CREATE TABLE i(id INTEGER PRIMARY KEY AUTOINCREMENT, o, cents);
+         {ITEM_TRIGGERS}"
+    );
+    let sums =
+        || fixture.0.value("SELECT group_concat(n || ':' || total) FROM c JOIN o ON o.c = c.id");
+    let cascade =
+        "DELETE FROM i WHERE o = 1; DELETE FROM o WHERE c = 1; DELETE FROM c WHERE id = 1";
+    let unrelated = "DELETE FROM i WHERE o = 1; UPDATE o SET total = 9 WHERE id = 2";
+    for (since, options, expected) in [
+        (anew.as_str(), "--table i", "1:100,1:7"),
+        (anew.as_str(), "--table i --only-missing", "1:100,1:7"),
+        (cascade, "--table c --table o --table i --only-missing", "1:100,1:7"),
+        ("DELETE FROM i; DROP TABLE o", "--table o --table i --only-missing", "1:100,1:7"),
+        (unrelated, "--table i", "1:100,1:9"),
+    ] {
+        fixture.begin(&saved, since);
+        fixture.restores(options);
+        assert_eq!(sums(), expected, "{since}: {options}");
+    }
+    fixture.write("DELETE FROM i WHERE o = 1");
+    let ran = restore(&fixture.0, &words("--table i --dry-run"));
+    assert!(format!("{ran:?}").contains("table o: its data from triggers follows"), "{ran:?}");
+
+    fixture.begin(&saved, &format!("{anew} INSERT INTO i VALUES(9, 1, 5)"));
+    fixture.refuses("--table i --only-missing", "the trigger i2 keeps o.total");
+    fixture.write("DROP TRIGGER i1; DROP TRIGGER i2");
+    fixture.restores("--table i --only-missing");
+    assert_eq!(sums(), "1:105,1:7");
+}
+
+#[test]
+fn a_missing_row_gives_way_to_what_triggers_say_of_newer_rows() {
+    let fixture = RowsFixture::new();
+    let since = "DELETE FROM t; INSERT INTO t(k) VALUES(1)";
+    for step in [
+        "UPDATE t SET until = 1 WHERE k = new.k AND until IS NULL",
+        "SELECT RAISE(ABORT, 'taken') FROM t WHERE k = new.k",
+    ] {
+        let saved = format!(
+            "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, k, until);
+             CREATE TRIGGER one BEFORE INSERT ON t BEGIN {step}; END; INSERT INTO t(k) VALUES(1), (2)"
+        );
+        fixture.begin(&saved, since);
+        fixture.refuses("--table t --only-missing", "the trigger one");
+        fixture.write("UPDATE t SET k = 3");
+        fixture.restores("--table t --only-missing");
+    }
+}

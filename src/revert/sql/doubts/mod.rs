@@ -38,3 +38,4 @@ mod ties;
 mod triggers;
 
 pub(crate) use rounds::RevertDoubts;
+pub(super) use triggers::ROUNDING_MAX;

@@ -19,7 +19,7 @@ use crate::compare::schema::{FileSchema, WriteStatement, WriteVerb};
 use crate::db::dump::literal::quote_name;
 
 /// The relative error that a sum of real numbers may have, because its terms have another order.
-const ROUNDING_MAX: f64 = 1e-9;
+pub(in crate::revert::sql) const ROUNDING_MAX: f64 = 1e-9;
 
 const DELETED: &str = "'a trigger has deleted it with a row that is in doubt'";
 

@@ -219,3 +219,51 @@ fn what_was_added_to_null_or_a_huge_number_is_not_lost_in_silence() {
         check([start, mistake, later], &all_options(), query, "9");
     }
 }
+
+#[test]
+fn a_trigger_that_sets_other_rows_of_its_table_is_named() {
+    let query = "SELECT '' || count(*) FROM t WHERE until IS NULL";
+    for (value, test) in
+        [("new.id", " AND until IS NULL"), ("date('now')", " AND until IS NULL"), ("0", "")]
+    {
+        let start = format!(
+            "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, k, until);
+             CREATE TRIGGER close BEFORE INSERT ON t
+               BEGIN UPDATE t SET until = {value} WHERE k = new.k{test}; END;
+             INSERT INTO t(k) VALUES(1), (2)"
+        );
+        for mistake in ["DELETE FROM t", "UPDATE t SET until = 0"] {
+            for (k, expected) in [(1, "close: t was written since"), (3, "3")] {
+                let later = format!("INSERT INTO t(k) VALUES({k})");
+                check([&start, mistake, &later], &RevertOptions::default(), query, expected);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_rule_with_raise_counts_if_later_writes_make_the_revert_break_it() {
+    let start = "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, room, n);
+        CREATE TRIGGER debt BEFORE UPDATE OF n ON t WHEN new.n < 0
+          BEGIN SELECT RAISE(ABORT, 'overdrawn'); END;
+        CREATE TRIGGER taken BEFORE INSERT ON t BEGIN SELECT CASE
+          WHEN EXISTS(SELECT 1 FROM t WHERE t.room = new.room) THEN RAISE(FAIL, 'taken') END; END;
+        CREATE TRIGGER used BEFORE DELETE ON t
+          BEGIN SELECT RAISE(ABORT, 'used') FROM log WHERE what = -old.id; END;
+        INSERT INTO t(room, n) VALUES(1, 100), (2, 0);";
+    let audit = format!(
+        "{start} CREATE TRIGGER stays BEFORE DELETE ON t BEGIN SELECT RAISE(ABORT, 'no'); END;"
+    );
+    let (credit, book) = ("UPDATE t SET n = n + 1000", "INSERT INTO t(room, n) VALUES(3, 1)");
+    for (start, mistake, later, expected) in [
+        (start, credit, "UPDATE t SET n = n - 50", "t, row 2: the trigger debt forbids"),
+        (start, credit, "UPDATE t SET n = n - 50 WHERE id = 1", "50"),
+        (start, "DELETE FROM t", "INSERT INTO t(room) VALUES(1)", "t, row 1: the trigger taken"),
+        (start, "DELETE FROM t", book, "101"),
+        (start, book, "INSERT INTO log VALUES(-3)", "t, row 3: the trigger used forbids"),
+        (audit.as_str(), book, "INSERT INTO t(room, n) VALUES(4, 5)", "105"),
+    ] {
+        let query = "SELECT '' || sum(n) FROM t";
+        check([start, mistake, later], &RevertOptions::default(), query, expected);
+    }
+}

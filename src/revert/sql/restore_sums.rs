@@ -1,0 +1,190 @@
+//! Checks that triggers may keep a table up during a restore.
+//!
+//! The triggers of a row that comes back must only undo what its deletion has done. But DROP TABLE
+//! and a migration lose rows without firing any. So the triggers run on a scratch copy of the
+//! file's table, for all rows that have gone or come since. That must give the live values in each
+//! row that the restore would reach.
+
+use std::collections::BTreeSet;
+
+use rusqlite::config::DbConfig;
+use rusqlite::types::ToSqlOutput;
+use rusqlite::{Connection, params_from_iter};
+
+use super::derived::DerivedColumn;
+use super::doubts::ROUNDING_MAX;
+use super::restore_tables::TableRestorePlanner;
+use super::staging::staged;
+use crate::compare::schema::{Formula, WriteStatement, WriteVerb};
+use crate::compare::{self, DiffError, Purpose, rows};
+use crate::db::dump::literal::quote_name;
+use crate::db::untrusted::harden;
+
+/// What is compared in a table that triggers keep. Columns are quoted.
+struct KeptTable<'t> {
+    name: &'t str,
+    /// What identifies a row.
+    key: Vec<String>,
+    /// Empty if the table only mirrors rows.
+    sums: Vec<String>,
+}
+
+impl TableRestorePlanner<'_> {
+    /// Whether the triggers explain how `target` differs from the file. A replay that fails proves
+    /// nothing.
+    pub(super) fn is_explained(&self, target: &str) -> bool {
+        let checked = self
+            .find_kept(target)
+            .and_then(|kept| kept.map_or(Ok(true), |kept| self.replay(&kept)));
+        checked.unwrap_or(false)
+    }
+
+    /// `None` if the file has nothing in that table that could count twice.
+    fn find_kept<'t>(&self, name: &'t str) -> Result<Option<KeptTable<'t>>, DiffError> {
+        let (live, file) = (&self.all.old, &self.all.new);
+        let triggers: Vec<_> = live.triggers_writing_to(name).collect();
+        let derived = triggers.iter().flat_map(|it| DerivedColumn::all(live, it.object));
+        let derived: Vec<_> = derived.filter(|it| it.target == name).collect();
+        let terms = |event, column: &str| -> BTreeSet<String> {
+            let steps =
+                triggers.iter().filter(|it| it.event == event).flat_map(|it| it.steps_to(name));
+            let own = steps.flat_map(WriteStatement::assignments);
+            own.filter(|it| quote_name(&it.column) == column)
+                .map(|it| it.value.iter().map(|token| token.text).collect())
+                .collect()
+        };
+        // A number that every write raises, such as a version, is no sum of rows.
+        let is_sum = |column: &String| {
+            let [adds, takes] = [WriteVerb::Insert, WriteVerb::Delete].map(|it| terms(it, column));
+            !adds.is_empty() && !takes.is_empty() && adds != takes
+        };
+        let is_in_file = |column: &String| file.has(name, std::slice::from_ref(column));
+        let sums = derived.iter().filter(|it| it.formula == Formula::Sum);
+        let sums: BTreeSet<_> =
+            sums.filter_map(|it| it.column.clone()).filter(is_sum).filter(is_in_file).collect();
+        let is_mirror = derived.iter().any(|it| it.column.is_none());
+        if sums.is_empty() && !is_mirror || !file.has(name, &[]) {
+            return Ok(None);
+        }
+        let mut key = live.columns(name, "pk")?;
+        if key.is_empty() || sums.is_empty() {
+            key = live.columns(name, "1")?;
+            key.retain(|column| {
+                !derived.iter().any(|it| it.column.is_some() && it.maintains(name, column))
+            });
+        }
+        key.retain(is_in_file);
+        key.push("NULL".to_owned());
+        Ok(Some(KeptTable { name, key, sums: sums.into_iter().collect() }))
+    }
+
+    fn replay(&self, kept: &KeptTable<'_>) -> Result<bool, DiffError> {
+        let (scratch, table) = (self.copy_from_file(kept.name)?, quote_name(kept.name));
+        let (key, sums) = (staged("", kept.key.len()).join(","), &kept.sums);
+        let named = kept.key.iter().enumerate().map(|(at, column)| format!("{column} c{at}"));
+        let list: Vec<_> = named.chain(sums.iter().map(|it| format!("{it} AS {it}"))).collect();
+        let rows = |schema: &str| format!("SELECT {} FROM {schema}.{table}", list.join(","));
+        let [live, file, replayed] = ["live", "file", "main"].map(rows);
+        let is_whole = self.all.purpose == Purpose::Restore && !sums.is_empty();
+        let is_undone =
+            |source: &str, is_lost: bool| self.tables.contains(source) && (is_lost || is_whole);
+        self.fire(&scratch, kept.name, is_undone)?;
+        scratch.execute_batch(&format!(
+            "CREATE TEMP TABLE quorlite_reached AS {file} EXCEPT {replayed}"
+        ))?;
+        self.fire(&scratch, kept.name, |source, is_lost| !is_undone(source, is_lost))?;
+        let differs = |sum: &String| {
+            format!(
+                " OR abs(total(quorlite_side*{sum}))
+                   >max(typeof({sum})='real')*{ROUNDING_MAX:e}*max(1,total(abs({sum})))"
+            )
+        };
+        let sql = format!(
+            "SELECT 1 FROM (SELECT 0 quorlite_side,* FROM quorlite_reached
+               UNION ALL SELECT 1,* FROM ({live}) UNION ALL SELECT -1,* FROM ({replayed}))
+             GROUP BY {key}
+             HAVING max(quorlite_side=0) AND max(quorlite_side=1) AND (total(quorlite_side)>0{})",
+            sums.iter().map(differs).collect::<String>()
+        );
+        let is_unexplained = scratch.prepare(&sql)?.exists([])?;
+        Ok(!is_unexplained)
+    }
+
+    /// A temporary database with the live definition of a table and the rows of the file. Triggers
+    /// read all other tables in the live state.
+    fn copy_from_file(&self, name: &str) -> Result<Connection, DiffError> {
+        let scratch = harden(Connection::open("")?)?;
+        scratch.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_VIEW, true)?;
+        scratch.execute_batch("PRAGMA foreign_keys=OFF")?;
+        for (path, schema) in self.files.into_iter().zip(["live", "file"]) {
+            compare::attach(&scratch, path, schema)?;
+        }
+        scratch.execute_batch("BEGIN")?;
+        let own = self.all.old.objects.iter().filter(|it| it.owner == name);
+        for object in own.filter(|it| it.kind != "trigger") {
+            scratch.execute_batch(&object.sql)?;
+        }
+        if let (Some(live), Some(file)) = self.all.pair(name)? {
+            let (table, list) = (&live.name, live.shared_with(&file).join(","));
+            scratch.execute_batch(&format!(
+                "INSERT INTO main.{table}({list}) SELECT {list} FROM file.{table}"
+            ))?;
+        }
+        Ok(scratch)
+    }
+
+    /// Fires the triggers that write to `target`, as if the rows that differ were deleted and
+    /// inserted. `takes` gets the table of each row, and whether only the file has its key.
+    fn fire(
+        &self,
+        scratch: &Connection,
+        target: &str,
+        takes: impl Fn(&str, bool) -> bool,
+    ) -> Result<(), DiffError> {
+        let (live, sources) = (&self.all.old, self.all.old.sources_of(target));
+        for source in sources.iter().filter(|it| *it != target) {
+            let triggers = live.triggers_writing_to(target);
+            let triggers: Vec<_> = triggers.filter(|it| it.object.owner == *source).collect();
+            let mut inputs = live.columns(source, "1")?;
+            inputs.push(quote_name("rowid"));
+            inputs.retain(|column| {
+                let name = column.trim_matches('"').to_ascii_lowercase();
+                triggers.iter().any(|it| it.mentions(target, &name))
+            });
+            let (mut now, mut then) = self.all.pair(source)?;
+            for side in now.iter_mut().chain(&mut then) {
+                side.columns.retain(|own| inputs.iter().any(|it| it.eq_ignore_ascii_case(own)));
+            }
+            let named: String = inputs.iter().map(|it| format!(",{it} AS {it}")).collect();
+            for (event, own, other) in
+                [(WriteVerb::Delete, &then, &now), (WriteVerb::Insert, &now, &then)]
+            {
+                let Some(own) = own else { continue };
+                scratch.execute_batch(&format!(
+                    "CREATE TEMP TABLE quorlite_rows AS SELECT 0{named} FROM live.{} LIMIT 0",
+                    own.name
+                ))?;
+                for (at, trigger) in triggers.iter().enumerate().filter(|it| it.1.event == event) {
+                    scratch.execute_batch(&format!(
+                        "CREATE TEMP TRIGGER quorlite_{at} AFTER {} ON quorlite_rows {}",
+                        event.keyword(),
+                        trigger.action_on(target)
+                    ))?;
+                }
+                let values = ",?".repeat(inputs.len());
+                let mut insert =
+                    scratch.prepare(&format!("INSERT INTO quorlite_rows VALUES(0{values})"))?;
+                rows::visit(own, other.as_ref(), &inputs, |values, pair| {
+                    if takes(source, event == WriteVerb::Delete && pair.is_none()) {
+                        insert.execute(params_from_iter(
+                            values.into_iter().map(ToSqlOutput::Borrowed),
+                        ))?;
+                    }
+                    Ok(())
+                })?;
+                scratch.execute_batch("DELETE FROM quorlite_rows; DROP TABLE quorlite_rows")?;
+            }
+        }
+        Ok(())
+    }
+}
