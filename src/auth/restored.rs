@@ -6,9 +6,10 @@ use std::time::Duration;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
+use super::password::StoredPassword;
 use super::permission::SETTINGS;
 use super::record::{ClusterUser, UserError, check_administrator};
-use super::sources::JOINS;
+use super::sources::{JOINS, is_same};
 use super::users::Users;
 use super::users_file::EVERYBODY;
 use crate::os;
@@ -36,7 +37,7 @@ impl Users {
     }
 
     /// Adds the users of a lost cluster, and returns a line for each. This cluster keeps its own
-    /// records, and the administrators and nodes of its file.
+    /// records, and the new administrators and nodes of its file.
     pub(crate) fn restore(
         &self,
         records: &StoredUsers,
@@ -45,13 +46,25 @@ impl Users {
     ) -> Result<Vec<String>, UserError> {
         let (file, mut lines) = (self.file(), Vec::new());
         let before = file.overridden_by(&state.all());
-        let of_old_file = of_old_file.iter().filter(|(name, _)| !records.contains_key(*name));
-        for (name, user) in records.iter().chain(of_old_file) {
+        let only_of_file = of_old_file.iter().filter(|(name, _)| !records.contains_key(*name));
+        for (name, user) in records.iter().chain(only_of_file) {
             let user = ClusterUser::deserialize(user).map_err(|_| UserError::BadHash)?;
             user.check(name)?;
-            let own = file.find(name.as_bytes()).map(|(_, it)| it.permissions);
-            let is_needed = own.is_some_and(|it| it.cover(SETTINGS) || it.cover(JOINS));
-            let is_in_both_files = own.is_some() && !records.contains_key(name);
+            let own = file.find(name.as_bytes()).map(|(_, it)| it);
+            let is_record = records.contains_key(name);
+            // The owner may have deleted the user from the file, and that must last.
+            if own.is_none() && !is_record && self.has_written_file() {
+                lines.push(format!(
+                    "user {name:?}: left out, because this node's -auth file lacks it"
+                ));
+                continue;
+            }
+            // A record has replaced the old entry, and so it replaces the same entry here.
+            let is_needed = own.is_some_and(|it| {
+                (it.permissions.cover(SETTINGS) || it.permissions.cover(JOINS))
+                    && !(is_record && had_password(of_old_file.get(name), &it.password))
+            });
+            let is_in_both_files = own.is_some() && !is_record;
             let is_kept = is_needed || is_in_both_files || state.get::<ClusterUser>(name).is_some();
             let result = if is_kept && user.is_removed {
                 "stays as it is here, although it was removed there".to_owned()
@@ -75,4 +88,10 @@ impl Users {
         }
         Ok(lines)
     }
+}
+
+fn had_password(old: Option<&Value>, password: &StoredPassword) -> bool {
+    let old = old.and_then(|it| ClusterUser::deserialize(it).ok());
+    let old = old.and_then(|it| StoredPassword::of_record(&it.password));
+    old.is_some_and(|old| is_same(password, &old))
 }

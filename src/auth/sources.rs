@@ -138,7 +138,7 @@ impl Users {
         }
     }
 
-    fn has_file(&self) -> bool {
+    pub(super) fn has_file(&self) -> bool {
         !self.path.as_os_str().is_empty()
     }
 
@@ -240,7 +240,7 @@ fn agrees(name: &str, file: &UsersFile, in_effect: &UsersFile) -> bool {
         && both.is_none_or(|((_, own), (_, user))| is_same(&own.password, &user.password))
 }
 
-fn is_same(of_file: &StoredPassword, in_effect: &StoredPassword) -> bool {
+pub(super) fn is_same(of_file: &StoredPassword, in_effect: &StoredPassword) -> bool {
     match of_file {
         StoredPassword::Plain(text) if in_effect.fits_any_budget() => {
             in_effect.verify(text.as_bytes(), &DigestKey::new()) == Ok(true)

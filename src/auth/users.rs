@@ -134,6 +134,11 @@ impl Users {
         self.owner.get_or_init(|| (name, self.key.digest(password.as_bytes())));
     }
 
+    /// Whether a person has written the users file, and not `quorlited init`.
+    pub(super) fn has_written_file(&self) -> bool {
+        self.has_file() && self.owner.get().is_none()
+    }
+
     /// The owner's name, if these are the owner's credentials.
     fn owner_in(&self, caller: &Credentials) -> Option<&'static str> {
         let (owner, right) = self.owner.get()?;

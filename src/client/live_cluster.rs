@@ -6,7 +6,7 @@ use serde_json::json;
 use super::connection::{Client, ServerResponse, SideEffect};
 use super::failure::Failure;
 use crate::command::history::{LoggedStatement, is_between};
-use crate::restore::{Archive, ArchiveAnswer, ArchiveSet, HistoryAnswer};
+use crate::restore::{Archive, ArchiveAnswer, ArchiveSet, DECLARES_FOREIGN_KEYS, HistoryAnswer};
 
 /// Fetches a page of `/db/history` or `/db/archive`.
 pub(super) fn page<T: DeserializeOwned>(target: &str, client: &mut Client) -> Result<T, Failure> {
@@ -74,4 +74,19 @@ pub(super) fn is_new(client: &mut Client) -> bool {
     let schema = schema.and_then(ServerResponse::json).unwrap_or_default();
     schema["results"][0]["values"] == json!([[0]])
         && page("db/history", client).is_ok_and(is_unwritten)
+}
+
+/// Whether the cluster's only change has brought a foreign key that it does not enforce.
+pub(super) fn began_with_ignored_foreign_keys(client: &mut Client) -> bool {
+    let has_one_change = |page: HistoryAnswer| {
+        let mut entries = page.changes.iter().filter(|it| !it.is_unchanged).map(|it| it.entry);
+        let newest = entries.next();
+        entries.all(|entry| Some(entry) == newest) && page.next == 0
+    };
+    let body = json!([DECLARES_FOREIGN_KEYS, "PRAGMA foreign_keys"]).to_string();
+    let answer = client.post("db/query", body.as_bytes(), SideEffect::None);
+    let results = &answer.and_then(ServerResponse::json).unwrap_or_default()["results"];
+    results[0]["values"] == json!([[1]])
+        && results[1]["values"] == json!([[0]])
+        && page("db/history", client).is_ok_and(has_one_change)
 }

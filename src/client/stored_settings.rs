@@ -60,7 +60,7 @@ impl SettingsPlan {
             return Ok(plan);
         }
         show_logged_warnings();
-        match StoredSettings::find(&locations, cluster, origin.is_named(), &Stop::default()) {
+        match StoredSettings::find(&locations, ancestry, origin.is_named(), &Stop::default()) {
             Ok(None) => plan.advice.push(NO_SETTINGS.to_owned()),
             Ok(Some(mut settings)) => {
                 plan.command = restore_command(&settings.cluster, &source);
@@ -79,6 +79,10 @@ impl SettingsPlan {
             Err(why) => plan.failure = Some(why.into()),
         }
         Ok(plan)
+    }
+
+    pub(super) fn brings_foreign_keys(&self) -> bool {
+        self.settings.as_ref().is_some_and(|it| it.foreign_keys)
     }
 
     pub(super) fn finish(mut self, is_dry_run: bool, session: &mut Session) -> Result<(), Failure> {

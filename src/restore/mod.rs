@@ -121,7 +121,10 @@ pub(crate) use planner::source::{SourceChoice, SourceFacts, choose_source};
 pub use reader::Archive;
 pub use rebuild::Step;
 pub(crate) use rivals::{LiveState, Rivals, find_rivals};
-pub(crate) use settings_file::{NO_SETTINGS, SETTINGS_FORMAT, StoredSettings, last_foreign_write};
+pub(crate) use settings_file::{
+    DECLARES_FOREIGN_KEYS, FOREIGN_KEYS_ARE_OFF, NO_SETTINGS, SETTINGS_FORMAT, StoredSettings,
+    last_foreign_write,
+};
 pub(crate) use store::{ArchiveError, ArchiveStore};
 pub(crate) use succession::{Succession, TargetTimelines};
 pub(crate) use tail::ConfiguredArchives;

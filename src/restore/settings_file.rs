@@ -30,6 +30,15 @@ const BYTES_MAX: u64 = 16 * STATE_BYTES_MAX as u64;
 pub(crate) const NO_SETTINGS: &str = "users, named settings, -fk and backup targets did not come \
     back, because the target holds none. Only an encrypted one does. Set them again";
 
+/// Gives 1 if a table has a foreign key.
+pub(crate) const DECLARES_FOREIGN_KEYS: &str = "SELECT EXISTS (SELECT 1 FROM sqlite_schema AS t, \
+    pragma_foreign_key_list(t.name) WHERE t.type = 'table' AND t.rootpage > 0)";
+
+/// What a new cluster is told if it has loaded such a table. No backup holds that setting.
+pub(crate) const FOREIGN_KEYS_ARE_OFF: &str = "the tables have foreign keys, but this new cluster \
+    does not enforce them, so no DELETE cascades. If the old one did, start the nodes with -fk, or \
+    run: quorlite execute 'PRAGMA foreign_keys=ON'";
+
 /// It holds hashes and the keys of buckets.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -94,15 +103,25 @@ impl StoredSettings {
         Ok(found.into_iter().max_by_key(|it| (it.entry, it.unix_ms)))
     }
 
-    /// Like [`Self::read`], but unless the timeline `is_named`, the clusters that have taken its
-    /// place count too. An old moment must not bring back a user whom one of them has removed.
+    /// The settings for a restore with this `ancestry`. Unless the timeline `is_named`, the clusters
+    /// that have taken its place count too. An old moment must not bring back a user whom one of
+    /// them has removed.
     pub(crate) fn find(
         locations: &[TargetLocation],
-        cluster: &str,
+        ancestry: &Lineage,
         is_named: bool,
         stop: &Stop,
     ) -> Result<Option<Self>, ArchiveError> {
+        let cluster = Self::cluster_of(ancestry).unwrap_or_default();
         let mut newest = Self::read(locations, cluster, stop)?;
+        // A cluster that ended just after its first backup has stored none of its own.
+        for (source, _) in ancestry.ancestors.iter().filter_map(Ancestor::as_source) {
+            if newest.is_none() && source != cluster {
+                // Without the right to list, a missing file is an error.
+                newest = Self::read(locations, source, stop)
+                    .or_else(|why| if why.is_locked() { Ok(None) } else { Err(why) })?;
+            }
+        }
         if is_named || !is_name(cluster) || !locations.iter().any(TargetLocation::has_keys) {
             return Ok(newest);
         }

@@ -170,10 +170,12 @@ impl Restore {
         let fetched =
             fetched.map_err(|error| error.in_folder(self.folder.parent().unwrap_or(&self.folder)));
         let why = if let Err(AutoRestoreError::Fetch(why)) = &fetched { Some(why) } else { None };
-        let needs_user = why.is_some_and(FetchError::needs_user);
+        let lacks_settings = matches!(fetched, Err(AutoRestoreError::Settings(_)));
+        let needs_user = lacks_settings || why.is_some_and(FetchError::needs_user);
         // Diverged timelines must not keep a member with a new disk from its cluster.
         let is_ambiguous = matches!(why, Some(FetchError::Diverged(_) | FetchError::NoTimeline(_)));
-        let may_wait = joins && (is_moment && !plan.continues_on_failure || is_ambiguous);
+        let may_wait =
+            joins && (is_moment && !plan.continues_on_failure || is_ambiguous || lacks_settings);
         stats::add(if fetched.is_ok() { Stat::DownloadsOk } else { Stat::DownloadsFailed }, 1);
         let why = match fetched {
             Ok(()) => return Ok(Some(self)),
@@ -252,10 +254,15 @@ impl Restore {
     }
 
     /// Makes a file the backup that is to be loaded.
-    fn keep(&self, file: &Path, origin: &Lineage, settings: &SettingsSource) -> io::Result<()> {
+    fn keep(
+        &self,
+        file: &Path,
+        origin: &Lineage,
+        settings: &SettingsSource,
+    ) -> Result<(), AutoRestoreError> {
         self.fetch_settings(settings, origin)?;
         durable::replace(&self.folder.join(ORIGIN), origin.to_string().as_bytes())?;
-        durable::rename(file, &self.backup_path())
+        Ok(durable::rename(file, &self.backup_path())?)
     }
 
     /// What the backup descends from. An adopted one has no known origin.
@@ -317,6 +324,12 @@ pub(crate) enum AutoRestoreError {
     /// The configuration names no moment that the user could leave out.
     #[error("{}", as_fields(&.0.to_string().replace("restore --newest-copy", WITHOUT_LOG)))]
     EndOfLog(FetchError),
+    #[error(
+        "the users and settings cannot be read: {0}. Without them, anybody might get at the rows. \
+         Start again, or take only the rows: add \"settings\": false to the file of -auto-restore, \
+         or settings=false to its URL"
+    )]
+    Settings(ArchiveError),
     #[error(transparent)]
     Absent(#[from] AbsentFolder),
     /// The data directory is locked, full or broken.

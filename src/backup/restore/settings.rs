@@ -6,7 +6,7 @@ use std::io;
 
 use serde_json::json;
 
-use super::Restore;
+use super::{AutoRestoreError, Restore};
 use crate::auth::Users;
 use crate::db::lineage::Lineage;
 use crate::node::{Handle, ProposeError, StateError, WriteOptions};
@@ -34,12 +34,16 @@ pub(super) struct SettingsSource {
 }
 
 impl Restore {
-    /// Settings that cannot be read do not keep the rows from coming back.
-    pub(super) fn fetch_settings(&self, from: &SettingsSource, origin: &Lineage) -> io::Result<()> {
-        let (path, cluster) = (self.folder.join(FILE), StoredSettings::cluster_of(origin));
+    /// Fails if there are settings that cannot be read, because the node would serve the rows
+    /// without their logins. A key that may not read them is the owner's choice.
+    pub(super) fn fetch_settings(
+        &self,
+        from: &SettingsSource,
+        origin: &Lineage,
+    ) -> Result<(), AutoRestoreError> {
+        let path = self.folder.join(FILE);
         durable::remove(&path)?;
-        let cluster = cluster.unwrap_or_default();
-        match StoredSettings::find(&from.locations, cluster, from.is_named, &from.stop) {
+        match StoredSettings::find(&from.locations, origin, from.is_named, &from.stop) {
             Ok(Some(mut settings)) => {
                 settings
                     .take_outputs(&source())
@@ -50,8 +54,11 @@ impl Restore {
             }
             Ok(None) if from.locations.is_empty() => {}
             Ok(None) => log::info!("auto-restore: {NO_SETTINGS}"),
-            Err(why) if from.stop.is_set() => return Err(io::Error::other(why)),
-            Err(why) => report_missing(cluster, &why.to_string()),
+            Err(why) if why.is_locked() => {
+                let cluster = StoredSettings::cluster_of(origin).unwrap_or_default();
+                report_missing(cluster, &why.to_string());
+            }
+            Err(why) => return Err(AutoRestoreError::Settings(why)),
         }
         Ok(())
     }

@@ -10,8 +10,10 @@
 //! | live     | a summary of the live database            |
 //! | table    | `restore --table`                         |
 //! | `same_rows` | asks the node whether keys were reused |
+//! | boot     | the `boot` command                        |
 //! | undo     | the `undo` command                        |
 
+mod boot;
 mod delta;
 mod describe;
 mod live;
@@ -33,17 +35,20 @@ use super::connection::SideEffect;
 use super::failure::{Failure, Status};
 use super::input::{CheckedInput, FilesBeside, RawInput};
 use super::inspect::{self, VerifiedFile};
+use super::live_cluster::began_with_ignored_foreign_keys;
 use super::local::{self, LocalDatabase, OnBrokenIndex};
 use super::point_in_time::{self, FoundState, PastStateOptions};
 use super::results::{ResponseBody, StatementReply};
 use super::session::Session;
 use super::stored_settings::SettingsPlan;
+use super::terminal;
 use crate::db::lineage::Lineage;
 use crate::db::upload::Kind;
-use crate::restore::{FetchedBackup, Point};
+use crate::restore::{FOREIGN_KEYS_ARE_OFF, FetchedBackup, Point};
 use crate::util::sql_cause::SqlCause;
 use crate::util::target_url::url_in;
 
+pub(super) use boot::BootCommand;
 pub(super) use table::Confirmations;
 pub(super) use undo::UndoCommand;
 
@@ -64,14 +69,6 @@ no terminal, or if FILE is -.
 --from without them takes the end of the log at that target.
 
 Example: quorlite restore --at '1 hour ago' -o earlier.db";
-
-/// Help text below the options of `boot`.
-const BOOT_HELP: &str = "\
-This is for a node that is alone, where it is the fastest way to load a large file; restore does the
-same on a cluster. The file is checked first as by restore, and on a terminal boot asks before it
-goes on.
-
-Example: quorlite boot app.db";
 
 /// Loads a database or SQL text from a file.
 #[derive(Debug, clap::Args)]
@@ -121,17 +118,6 @@ pub(super) struct RestoreCommand {
     vouching: Confirmations,
 }
 
-/// Replaces the database of a single node with a file.
-#[derive(Debug, clap::Args)]
-#[command(after_help = BOOT_HELP)]
-pub(super) struct BootCommand {
-    /// The SQLite file, plain or gzip
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
-    #[command(flatten)]
-    common: UploadOptions,
-}
-
 /// Options shared by restore and boot.
 #[derive(Debug, clap::Args)]
 struct UploadOptions {
@@ -151,6 +137,8 @@ struct FetchedState {
     name: String,
     ancestry: Lineage,
     moment: Option<Point>,
+    /// Whether the settings that follow the rows turn foreign keys on.
+    brings_foreign_keys: bool,
 }
 
 /// A finished upload.
@@ -163,6 +151,8 @@ struct FinishedUpload {
     /// The file type, if the file was verified locally.
     kind: Option<Kind>,
     started: Instant,
+    /// See [`FetchedState`].
+    brings_foreign_keys: bool,
 }
 
 impl RestoreCommand {
@@ -185,7 +175,8 @@ impl RestoreCommand {
                 return self.written(output, json!({ "copy": place }), &ancestry, session);
             }
             let settings = self.plan_settings(true, &ancestry, session)?;
-            let fetched = FetchedState { name: place, ancestry, moment: None };
+            let brings_foreign_keys = settings.brings_foreign_keys();
+            let fetched = FetchedState { name: place, ancestry, moment: None, brings_foreign_keys };
             self.restore(&file, Some(fetched), session)?;
             return settings.finish(self.dry_run, session);
         }
@@ -205,7 +196,9 @@ impl RestoreCommand {
                 .map_err(with_hint)?;
             let settings = self.plan_settings(is_of_target, &ancestry, session)?;
             let name = format!("the state after entry {entry}");
-            let fetched = FetchedState { name, ancestry, moment: Some(Point { entry, time }) };
+            let (moment, brings_foreign_keys) =
+                (Some(Point { entry, time }), settings.brings_foreign_keys());
+            let fetched = FetchedState { name, ancestry, moment, brings_foreign_keys };
             self.restore(&file, Some(fetched), session)?;
             return settings.finish(self.dry_run, session);
         };
@@ -259,6 +252,7 @@ impl RestoreCommand {
             return self.restore_tables(&local, moment, session);
         }
         let mut source = self.common.open(file, session)?;
+        let brings_foreign_keys = fetched.as_ref().is_some_and(|it| it.brings_foreign_keys);
         if let Some(fetched) = fetched {
             (source.name, source.origin) = (fetched.name, fetched.ancestry);
         }
@@ -285,7 +279,8 @@ impl RestoreCommand {
         let written = written(sent, &source, kind).map_err(|failure| {
             if lacks_rows { blame_file(failure, &source, session) } else { failure }
         })?;
-        let done = FinishedUpload { verb: "restored", bytes, written, kind, started };
+        let done =
+            FinishedUpload { verb: "restored", bytes, written, kind, started, brings_foreign_keys };
         self.common.report(&source, &done, session)
     }
 
@@ -318,27 +313,6 @@ impl RestoreCommand {
         }
         session.output.flush()?;
         live.map(drop)
-    }
-}
-
-impl BootCommand {
-    pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let source = self.common.open(&self.file, session)?;
-        let verified = self.common.verify(&source, OnBrokenIndex::Refuse, session)?;
-        if verified.as_ref().is_some_and(|verified| verified.kind != Kind::Database) {
-            let text = format!("{}: a node boots from SQLite files only; use restore", source.name);
-            return Err(Failure::bad_file(text));
-        }
-        let kind = self.common.confirm(&source, verified, session)?;
-        let started = Instant::now();
-        let SentUpload { response, bytes } = upload::send(session, "boot", &source)?;
-        let said = response.bytes()?;
-        if !said.is_empty() && serde_json::from_slice::<Value>(&said).is_err() {
-            return Err(Failure::not_of_this_api());
-        }
-        let done =
-            FinishedUpload { verb: "booted from", bytes, written: Value::Null, kind, started };
-        self.common.report(&source, &done, session)
     }
 }
 
@@ -388,6 +362,9 @@ impl UploadOptions {
         session: &mut Session,
     ) -> Result<(), Failure> {
         let seconds = done.started.elapsed().as_secs_f64();
+        if !done.brings_foreign_keys && began_with_ignored_foreign_keys(&mut session.client) {
+            terminal::print_error(FOREIGN_KEYS_ARE_OFF);
+        }
         let (name, node) = (&source.name, session.client.node());
         if self.json {
             let is_database = done.kind.map(|kind| kind == Kind::Database);

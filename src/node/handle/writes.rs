@@ -284,8 +284,12 @@ impl Handle {
 
     /// Whether the local database has an empty schema.
     pub fn is_empty(&self) -> Result<bool, String> {
-        let rows =
-            self.inner.query(&[Statement::plain(IS_EMPTY)]).map_err(|error| error.to_string())?;
+        self.is_true(IS_EMPTY)
+    }
+
+    /// Whether a query gives 1 on the local database.
+    pub(crate) fn is_true(&self, sql: &str) -> Result<bool, String> {
+        let rows = self.inner.query(&[Statement::plain(sql)]).map_err(|error| error.to_string())?;
         let first = rows.first().and_then(|rows| rows.values.first());
         Ok(matches!(first, Some(Value::Integer(1))))
     }

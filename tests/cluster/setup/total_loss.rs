@@ -4,6 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use serde_json::{Value, json};
+
 use super::{PATIENCE, SetupNode, done, founded, ran};
 use crate::support::eventually;
 use crate::support::programs::client_program;
@@ -210,4 +212,91 @@ fn a_restore_fails_if_its_user_may_load_the_rows_but_not_take_the_settings() {
     let (is_ok, said) = site.restore(&new, &["-u", &login]);
     assert!(!is_ok && said.contains("only the rows come back"), "{said}");
     assert!(reads(&new, &login) && !has_app(&new));
+}
+
+/// Starts a box without a lasting disk, which backs up to the target and restores from it.
+fn spawn_diskless(site: &Offsite, query: &str, more: &[&str]) -> SetupNode {
+    fs::create_dir_all(site.scratch.path().join("target")).unwrap();
+    let backup = format!("{}?{}", site.url, site.encrypted());
+    let restore = format!("{}?identity_file={}{query}", site.url, site.key);
+    let mut node = SetupNode::new();
+    let (http, raft) = (node.http.clone(), node.raft.clone());
+    let flags = ["-http-addr", &http, "-raft-addr", &raft];
+    node.spawn(&[&flags, &["-auto-backup", &backup, "-auto-restore", &restore][..], more].concat());
+    node
+}
+
+fn diskless(site: &Offsite, more: &[&str]) -> SetupNode {
+    let mut node = spawn_diskless(site, "", more);
+    node.environment.push(("QUORLITE_USER".to_owned(), "root:secret".to_owned()));
+    node.client(&["ready", "--wait", "2m"]);
+    node
+}
+
+#[test]
+fn a_rebuild_with_the_same_users_file_lets_nobody_in_again() {
+    let site = Offsite::new();
+    let file = site.scratch.path().join("users.json");
+    let start = |names: &[&str]| {
+        let user = |name| json!({ "username": name, "password": "secret", "perms": ["all"] });
+        fs::write(&file, Value::from_iter(names.iter().map(user)).to_string()).unwrap();
+        diskless(&site, &["-auth", file.to_str().unwrap()])
+    };
+    let old = start(&["root", "removed", "changed", "deleted"]);
+    old.client(&["execute", "CREATE TABLE t AS SELECT 77 AS v"]);
+    old.client(&["users", "remove", "removed"]);
+    let changed = format!("changed:{}", old.client(&["users", "password", "changed"]));
+    old.client(&["backups", "sync"]);
+    drop(old);
+
+    let new = start(&["root", "removed", "changed"]);
+    let logins = ["root:secret", &changed, "removed:secret", "changed:secret", "deleted:secret"];
+    assert_eq!(logins.map(|it| reads(&new, it)), [true, true, false, false, false]);
+}
+
+#[test]
+fn auto_restore_never_serves_the_rows_without_their_settings() {
+    let site = Offsite::new();
+    let (old, app) = site.production(&site.encrypted());
+    drop(old);
+    let first = site.settings_files();
+    diskless(&site, &[]).client(&["backups", "sync"]);
+    // The second cluster has ended between its first backup and its settings.
+    let mut second = site.settings_files();
+    second.retain(|it| !first.contains(it));
+    fs::remove_file(&second[0]).unwrap();
+    let third = diskless(&site, &[]);
+    assert!(has_app(&third) && reads(&third, &app));
+    assert_eq!(third.client(&["status", "store.db_conf.fk_constraints"]), "true");
+    third.client(&["backups", "sync"]);
+    drop(third);
+
+    site.settings_files().iter().for_each(|file| fs::write(file, "damaged").unwrap());
+    let mut refused = spawn_diskless(&site, "", &[]);
+    refused.await_line("settings=false");
+    assert!(!refused.node.take().unwrap().wait().unwrap().success());
+    let rows = spawn_diskless(&site, "&settings=false", &[]);
+    rows.client(&["ready", "--wait", "2m"]);
+    assert!(rows.client(&["query", "SELECT v FROM t"]).contains("77"));
+}
+
+#[test]
+fn each_way_into_a_new_cluster_warns_of_foreign_keys_that_are_off() {
+    const WARNING: &str = "does not enforce them";
+    let site = Offsite::new();
+    let (old, _) = site.production(&site.encrypted());
+    old.client(&["execute", "CREATE TABLE child(v REFERENCES t ON DELETE CASCADE)"]);
+    let file = site.scratch.path().join("app.db").display().to_string();
+    old.client(&["backup", &file]);
+    old.client(&["backups", "sync"]);
+    drop(old);
+    for command in ["restore", "boot"] {
+        let new = plain();
+        let (is_ok, said) = attempt(&new, &[command, "-q", &file]);
+        assert!(is_ok && said.contains(WARNING), "{said}");
+        assert_eq!(attempt(&new, &[command, "-q", &file]), (true, String::new()));
+    }
+    assert!(!site.restored(&plain(), &[]).contains(WARNING));
+    assert!(site.restored(&plain(), &["--no-settings"]).contains(WARNING));
+    spawn_diskless(&site, "&settings=false", &[]).await_line(WARNING);
 }
