@@ -174,6 +174,7 @@ pub struct Api {
     forwarded: ConcurrencyLimit,
     once: once::RepeatGuard,
     used_batons: hrana::UsedBatons,
+    lost_pragmas: hrana::LostPragmas,
     forwarded_sessions: hrana::ForwardedSessions,
     scratch: Arc<scratch::ScratchDatabase>,
     /// What the revert is doing that has the turn there, or nothing.
@@ -217,6 +218,7 @@ pub fn start(
         waiters: ConcurrencyLimit::new(sql::watch::WAITERS_DEFAULT),
         once: once::RepeatGuard::default(),
         used_batons: hrana::UsedBatons::default(),
+        lost_pragmas: hrana::LostPragmas::default(),
         forwarded_sessions: hrana::ForwardedSessions::new(),
         revert_step: Mutex::default(),
         recent_senders: Mutex::default(),

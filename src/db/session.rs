@@ -214,6 +214,14 @@ impl StepError {
         Self::new("SQLITE_READONLY", "attempt to write in a read-only transaction")
     }
 
+    pub(in crate::db) fn unexpected_key_action() -> Self {
+        let message = "this statement would change other rows through a foreign key. The client \
+                       has just sent PRAGMA foreign_keys=OFF, but has closed that session. Send \
+                       the pragma in one script with the statements that need it, as migrate() \
+                       and executeMultiple() do. To allow the change, send PRAGMA foreign_keys=ON";
+        Self::new("SESSION_CLOSES", message)
+    }
+
     /// Whether the SQL itself may have asked for the rollback that came with this error.
     pub(in crate::db) fn is_constraint(&self) -> bool {
         self.code == "SQLITE_CONSTRAINT"
@@ -226,6 +234,9 @@ pub(crate) struct SessionContext {
     pub(crate) foreign_keys: bool,
     #[serde(default)]
     keys_origin: KeysOrigin,
+    /// Whether its client has just turned foreign keys off, in a session that has closed.
+    #[serde(skip)]
+    pub(crate) expects_keys_off: bool,
     /// Whether its last statement was the COMMIT of a lost transaction.
     #[serde(default)]
     pub(crate) has_failed_commit: bool,
@@ -281,6 +292,12 @@ impl SessionContext {
     pub(in crate::db) fn suspends_foreign_keys(&self, class: StatementClass) -> bool {
         let is_default = self.foreign_keys && self.keys_origin != KeysOrigin::Chosen;
         is_default && !KeyEnforcement::ForRows.covers(class)
+    }
+
+    /// Whether a statement must fail if it would run the action of a foreign key.
+    pub(in crate::db) fn forbids_key_actions(&self, class: StatementClass) -> bool {
+        let is_default = self.foreign_keys && self.keys_origin != KeysOrigin::Chosen;
+        self.expects_keys_off && is_default && class.changes_rows()
     }
 
     /// Adds the way out if the default of foreign keys has stopped a migration's copy of a table.

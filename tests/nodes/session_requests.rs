@@ -42,6 +42,7 @@ impl PolledRequest {
                 address: ([127, 0, 0, 1], 0).into(),
             },
             may_write: true,
+            sees_autocommit: true,
             gone: Arc::new(|| false),
             memory_timeout: MemoryTimeout::DEFAULT,
             query_time_max: None,

@@ -6,6 +6,7 @@
 //! | `parse` | request bodies; reads a result, for our own client |
 //! | `stream` | runs the requests of one body in its session |
 //! | `closing` | errors for what a request loses by closing its session |
+//! | `lost_pragmas` | who has turned foreign keys off in a session that has closed |
 //! | `commits` | whether a request, or an earlier attempt, may have committed |
 //! | `baton` | the token that names a session between two requests |
 //! | `forwarded` | ends the transactions that a stopping node has forwarded |
@@ -20,6 +21,7 @@ mod commits;
 mod cursor;
 mod encode;
 mod forwarded;
+mod lost_pragmas;
 pub(super) mod parse;
 pub(super) mod routes;
 mod stream;
@@ -28,3 +30,4 @@ mod stream;
 pub(super) use baton::Baton;
 pub(super) use baton::UsedBatons;
 pub(super) use forwarded::ForwardedSessions;
+pub(super) use lost_pragmas::LostPragmas;

@@ -6,6 +6,7 @@
 use std::io::ErrorKind;
 
 use super::commits::IN_DOUBT;
+use super::lost_pragmas::ClientKind;
 use super::parse::{self, HranaEndpoint, Pipeline};
 use super::stream::{HranaCaller, HranaResponse, PipelineError, PipelineResponse};
 use super::{cursor, encode, forwarded};
@@ -182,10 +183,13 @@ fn caller<'a>(call: &RouteCall<'a, '_>, endpoint: HranaEndpoint) -> Result<Hrana
     let write_time_max = shorter(params.db_timeout, limits.write_time_max);
     let query_time_max = shorter(params.db_timeout, limits.query_time_max);
     let recorded = recorded_sender(call, user.clone());
+    let agent = request.header("User-Agent").unwrap_or_default();
+    let kind = ClientKind::new(user.clone(), agent);
     let request_state = ClientRequestState {
         sender: SessionClient { user, recorded, address: request.peer },
         baton: None,
         may_write,
+        sees_autocommit: request.path.starts_with("/v3/"),
         gone: call.gone(),
         memory_timeout: call.memory_timeout(),
         query_time_max,
@@ -208,14 +212,14 @@ fn caller<'a>(call: &RouteCall<'a, '_>, endpoint: HranaEndpoint) -> Result<Hrana
         None if api.node.setting_values().is_on(Setting::SESSION_FOREIGN_KEYS) => None,
         None => Some(false),
     };
-    let is_knex = request.header("User-Agent").is_some_and(|it| it.starts_with(KNEX_AGENT));
     Ok(HranaCaller {
         api,
         tag: tag(request),
         request_state,
         may_read,
         foreign_keys,
-        is_knex,
+        kind,
+        is_knex: agent.starts_with(KNEX_AGENT),
         forwarder: forwarded::mark_of(request),
         held: api.requests.hold(),
         streamed: None,

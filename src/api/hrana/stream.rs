@@ -5,6 +5,7 @@
 use super::baton::{Baton, SessionRef};
 use super::closing::{self, RollbackLoss};
 use super::commits::{self, class_of, may_commit, texts};
+use super::lost_pragmas::ClientKind;
 use super::parse::{HranaRequest, HranaStatement, Pipeline, SqlSource};
 use crate::api::Api;
 use crate::api::guards::memory::BODY_COPIES;
@@ -37,6 +38,7 @@ const GONE: &str = "this leader does not have the session: it was idle for too l
 pub(super) struct HranaCaller<'a> {
     pub(super) api: &'a Api,
     pub(super) request_state: ClientRequestState,
+    pub(super) kind: ClientKind,
     pub(super) may_read: bool,
     pub(super) tag: Option<u64>,
     /// Whether a new session enforces foreign keys, if the client says so.
@@ -234,8 +236,15 @@ impl HranaCaller<'_> {
             });
             let steps: Vec<_> = steps.collect();
             losses.extend(steps.iter().map(|step| RollbackLoss::of(step)));
+            // A client that names the setting in a header keeps its sessions.
+            if let Some(is_on) = closing::lost_foreign_keys(&steps)
+                && self.foreign_keys.is_none()
+            {
+                self.api.lost_pragmas.note(&self.kind, is_on);
+            }
             closing::refuse_lost_state(steps, count == 2);
         }
+        session.context.expects_keys_off = self.api.lost_pragmas.expects_keys_off(&self.kind);
         let mut ran = Vec::with_capacity(count);
         for request in prepared {
             // The Rust crate remembers this answer for its next session. After a COMMIT that has

@@ -177,6 +177,17 @@ pub(in crate::db) fn without_foreign_keys<T>(
     connection.set_db_config(config, was_on).map(|_| result)
 }
 
+/// Whether a statement runs actions of foreign keys, such as a cascade. SQLite compiles each into a
+/// subprogram, as it does a trigger.
+pub(in crate::db) fn has_key_actions(connection: &Connection, sql: &str) -> Result<bool> {
+    let subprograms = || -> Result<usize> {
+        let mut explained = connection.prepare(&format!("EXPLAIN {sql}"))?;
+        let mut opcodes = explained.raw_query().mapped(|row| row.get::<_, String>(1));
+        opcodes.try_fold(0, |count, opcode| Ok(count + usize::from(opcode? == "Program")))
+    };
+    Ok(subprograms()? > without_foreign_keys(connection, subprograms)??)
+}
+
 /// The largest value or row that SQL may write. The budget has space to read it again.
 pub(crate) fn written_bytes_max() -> i32 {
     let covered = i32::try_from(memory::shares().value_bytes_max());

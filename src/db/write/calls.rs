@@ -14,7 +14,7 @@ use serde_json::json;
 use super::apply::{Applied, Applier, CommittedGroup};
 use super::summary::RequestSummary;
 use crate::command::{Asked, Parameters, Stamp, Statement, Value};
-use crate::db::run::connection::{WriteConnection, without_foreign_keys};
+use crate::db::run::connection::{WriteConnection, has_key_actions, without_foreign_keys};
 use crate::db::run::execute::{ExecError, Executor, RowsOf};
 use crate::db::run::fault::Fault;
 use crate::db::run::instruction_limit::IsGone;
@@ -280,6 +280,12 @@ impl Applier {
         }
         let (sql, total) = (&step.statement.sql, self.writer.connection.total_changes());
         let class = step.class();
+        // A statement that cannot be compiled gets its own error below.
+        if called.context.forbids_key_actions(class)
+            && self.as_trusted(|connection| has_key_actions(connection, sql)) == Ok(true)
+        {
+            return Ok(SessionStepResult::Failed(StepError::unexpected_key_action()));
+        }
         let run = Executor {
             keep_compiled: class.is_control() || !scan::must_run_alone(sql),
             is_exact: true,

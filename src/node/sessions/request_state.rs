@@ -16,6 +16,8 @@ pub(crate) struct ClientRequestState {
     /// The nonce of its baton, if it continues a transaction. The log keeps it with the commit.
     pub(crate) baton: Option<u64>,
     pub(crate) may_write: bool,
+    /// Whether its protocol lets the client ask if a transaction is open.
+    pub(crate) sees_autocommit: bool,
     pub(crate) gone: Gone,
     pub(crate) memory_timeout: MemoryTimeout,
     pub(crate) query_time_max: Option<Duration>,

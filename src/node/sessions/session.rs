@@ -392,11 +392,17 @@ impl Session {
         called: CallResult,
     ) {
         let CallResult { done, context, results, end, .. } = called;
+        let has_failed = matches!(done.last(), Some(SessionStepResult::Failed(_)));
         done.into_iter().for_each(|done| self.finish_step(progress, done));
         (self.context, request_state.results) = (context, results);
         request_state.charge_results();
         request_state.has_committed |= end == CallEnd::Committed;
         match end {
+            // The client would send the rest of its transaction, and each statement would commit.
+            CallEnd::RolledBack if has_failed && !request_state.sees_autocommit => {
+                self.lose(lost(LOST, "a constraint or a trigger has rolled it back"));
+                self.end_lost(progress.steps[progress.done.len() - 1].class());
+            }
             CallEnd::Committed | CallEnd::RolledBack => self.transaction = TransactionState::None,
             CallEnd::Open => {
                 self.transaction =

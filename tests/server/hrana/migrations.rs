@@ -166,3 +166,23 @@ fn a_websocket_is_told_the_url_that_works() {
         reply.text()
     );
 }
+
+#[test]
+fn no_action_of_a_foreign_key_runs_for_a_client_that_has_lost_its_pragma() {
+    let server = start();
+    let is_refused = |sql| closing(&server, &["BEGIN", sql, "COMMIT"])[1] == "SESSION_CLOSES";
+    let delete = "DELETE FROM posts WHERE id = 1";
+    closing(&server, &["PRAGMA foreign_keys=OFF"]);
+    assert!(is_refused(delete) && is_refused("REPLACE INTO posts VALUES(1, 'c')"));
+    assert_eq!(closing(&server, &[delete]), ["SESSION_CLOSES"]);
+    let harmless = [
+        "UPDATE posts SET title = 'c'",
+        "INSERT INTO posts VALUES(1, 'd') ON CONFLICT DO UPDATE SET title = 'd'",
+        "DELETE FROM locks",
+    ];
+    assert!(!harmless.into_iter().any(is_refused));
+    assert_as_on_a_plain_file(&server, &harmless);
+    closing(&server, &["PRAGMA foreign_keys=ON"]);
+    assert!(!is_refused(delete));
+    assert_eq!(server.value("SELECT count(*) FROM items"), 2);
+}

@@ -294,3 +294,21 @@ fn a_repeated_commit_is_lost_only_if_no_attempt_has_committed() {
     assert_eq!(rolled_back.fail("COMMIT"), "TRANSACTION_LOST");
     assert_eq!(orders(&server), 5);
 }
+
+#[test]
+fn nothing_commits_after_a_rollback_that_the_client_cannot_see() {
+    let (server, stream) = shop(&[]);
+    let mut baton = Value::Null;
+    let mut code_of = |sql| {
+        let body = json!({"baton": baton, "requests": [execute(sql)]});
+        let mut answer = stream.post("/v2/pipeline", &body).json();
+        baton = answer["baton"].take();
+        answer["results"][0]["error"]["code"].as_str().unwrap_or("ok").to_owned()
+    };
+    let insert = "INSERT INTO orders(item) VALUES('d')";
+    let duplicate = "INSERT OR ROLLBACK INTO orders(item) VALUES('a')";
+    let codes = ["BEGIN", duplicate, insert, "ROLLBACK"].map(&mut code_of);
+    assert_eq!(codes, ["ok", "SQLITE_CONSTRAINT", "TRANSACTION_LOST", "ok"]);
+    assert_eq!(orders(&server), 3);
+    assert_eq!([duplicate, insert].map(&mut code_of), ["SQLITE_CONSTRAINT", "ok"]);
+}
