@@ -61,6 +61,7 @@ mod single_nodes;
 mod slow;
 #[cfg(test)]
 mod slow_links;
+mod soak;
 #[cfg(test)]
 mod state;
 mod takeover;

@@ -1,0 +1,286 @@
+//! Runs three small nodes for long, with one fault a minute: `scripts/soak MINUTES`.
+//!
+//! The workload's clients check linearizability. An archive, backups, reverts, a logger, a mirror,
+//! a watch, a lock and a Python application run beside them. Node 1 is never killed, so whatever it
+//! leaks adds up.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
+use crate::cluster::links::Rule;
+use crate::cluster::scenario::{Scenario, seed};
+use crate::support::faults::Fault;
+use crate::support::golden::say;
+use crate::support::programs::client_program;
+use crate::support::{environment_number, eventually};
+
+const BUDGET_KIB: u64 = 64 * 1024;
+
+/// Small enough that the local past reaches its limit and must give way.
+const DISK_MEGABYTES: u32 = 256;
+
+/// The checks after a fault take the rest of the minute.
+const SECONDS_BEFORE_FAULT: u64 = 35;
+const SECONDS_OF_FAULT: u64 = 15;
+
+const LINES_A_SECOND: u64 = 5;
+
+/// Threads and open files vary with the connections. A leak of one in each round exceeds this.
+const GROWTH_MAX: u64 = 16;
+
+const SCHEMA: [&str; 5] = [
+    "CREATE TABLE readings(n INTEGER)",
+    "CREATE TABLE sales(n INTEGER PRIMARY KEY)",
+    "CREATE TABLE till AS SELECT 0 AS sold",
+    "CREATE TABLE stock(id INTEGER PRIMARY KEY, n INTEGER, note BLOB)",
+    "INSERT INTO stock SELECT value, value, randomblob(500) FROM generate_series(1, 20000)",
+];
+
+/// Equals [`Owner::expected`] if each line has counted once and each mistake was reverted.
+const SUMMARY: &str = "SELECT concat_ws(' ', (SELECT count(*) FROM readings), \
+    (SELECT count(DISTINCT n) FROM readings), (SELECT count(*) FROM sales), \
+    (SELECT sold FROM till), (SELECT sum(n = id) FROM stock))";
+
+type Inject = fn(&mut Scenario, usize);
+
+const FAULTS: [(&str, Inject); 8] = [
+    ("kill", |scenario, node| _ = scenario.kill9(node.max(2))),
+    ("pause", |scenario, node| scenario.cluster.node_mut(node).pause()),
+    ("partition", isolate),
+    ("full disk", |scenario, node| scenario.cluster.fill_disk(node)),
+    ("stalled disk", |scenario, node| scenario.cluster.begin_fault(node, Fault::Stall)),
+    ("wrong clock", |scenario, node| scenario.cluster.begin_fault(node, Fault::Clock(-7200))),
+    ("failing disk", |scenario, node| scenario.cluster.begin_fault(node.max(2), Fault::Fail)),
+    ("kill of two", |scenario, _| _ = [2, 3].map(|node| scenario.kill9(node))),
+];
+
+fn isolate(scenario: &mut Scenario, node: usize) {
+    let cut = Rule { is_cut: true, ..Rule::default() };
+    for other in scenario.cluster.others(node) {
+        scenario.cluster.links().set(node, other, cut);
+        scenario.cluster.links().set(other, node, cut);
+    }
+}
+
+/// A program that must outlast all faults.
+struct Job(&'static str, Child);
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        drop(self.1.kill());
+        drop(self.1.wait());
+    }
+}
+
+/// The programs beside the cluster, and the number of lines that they were given.
+struct Owner {
+    folder: PathBuf,
+    hosts: Vec<String>,
+    writers: Vec<Job>,
+    others: Vec<Job>,
+    lines: u64,
+}
+
+impl Owner {
+    fn begin(cluster: &Cluster) -> Self {
+        cluster.node(1).execute(&SCHEMA);
+        let hosts = cluster.nodes.iter().map(|node| node.http.to_string()).collect();
+        let folder = cluster.scratch().to_owned();
+        let mut owner = Self { folder, hosts, writers: vec![], others: vec![], lines: 0 };
+        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let mut till = Command::new("python3");
+        till.arg("-B").arg(root.join("tests/python/till.py"));
+        till.arg(format!("http://{}", owner.hosts.join(",")));
+        till.env("PYTHONPATH", root.join("src/python"));
+        let logger = owner.client(&["import", "--follow", "--no-header", "-", "readings"]);
+        owner.writers = vec![owner.start("till", till), owner.start("logger", logger)];
+        owner.others = vec![
+            owner.start("mirror", owner.client(&["mirror", "mirror.db"])),
+            owner.start("watch", owner.client(&["watch", "SELECT sold FROM till"])),
+        ];
+        owner
+    }
+
+    fn client(&self, words: &[&str]) -> Command {
+        let mut command = Command::new(client_program());
+        command.args(["-H", &self.hosts[0], "-a", &self.hosts[1..].join(",")]).args(words);
+        command.current_dir(&self.folder).env("HOME", &self.folder);
+        command
+    }
+
+    fn start(&self, name: &'static str, mut command: Command) -> Job {
+        let log = File::create(self.folder.join(name)).expect("a log can be made");
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
+        Job(name, command.spawn().expect("a job can be started"))
+    }
+
+    fn must(&self, words: &[&str]) {
+        let output = self.client(words).output().expect("the client can be run");
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{words:?} ended with {}: {said}", output.status);
+    }
+
+    fn said(&self, name: &str) -> String {
+        fs::read_to_string(self.folder.join(name)).unwrap_or_default()
+    }
+
+    fn feed(&mut self, seconds: u64) {
+        for _ in 0..seconds * LINES_A_SECOND {
+            self.lines += 1;
+            for Job(name, child) in &mut self.writers {
+                let pipe = child.stdin.as_mut().expect("it has a pipe");
+                if writeln!(pipe, "{}", self.lines).is_err() {
+                    let said = fs::read_to_string(self.folder.join(*name));
+                    panic!("the {name} has ended: {said:?}");
+                }
+            }
+            std::thread::sleep(Duration::from_millis(1000 / LINES_A_SECOND));
+        }
+    }
+
+    fn make_and_revert_a_mistake(&self) {
+        const MISTAKE: &str = "UPDATE stock SET n = 0 WHERE id % 50 = 0";
+        self.must(&["execute", MISTAKE]);
+        let output = self.client(&["revert", "--yes", "last"]).output().expect("it can be run");
+        if !output.status.success() {
+            // Beside writers without a name, it asks which entry is meant.
+            let said = String::from_utf8_lossy(&output.stderr);
+            let advice = said.lines().skip_while(|line| !line.ends_with(MISTAKE)).nth(1);
+            let words = advice.expect(&said).split_whitespace().skip(1);
+            self.must(&words.take_while(|word| *word != "-H").collect::<Vec<_>>());
+        }
+    }
+
+    fn do_chores(&self) {
+        self.make_and_revert_a_mistake();
+        self.must(&["lock", "cron", "--", "true"]);
+        self.must(&["backup", "-o", "cron.db"]);
+        self.must(&["backups", "sync"]);
+    }
+
+    fn expected(&self) -> String {
+        format!("{0} {0} {0} {0} 20000", self.lines)
+    }
+
+    /// Asks plain SQLite.
+    fn summary(&self, file: &str) -> rusqlite::Result<String> {
+        rusqlite::Connection::open(self.folder.join(file))?.query_row(SUMMARY, [], |row| row.get(0))
+    }
+
+    fn end(mut self, target: &str) {
+        for mut job in std::mem::take(&mut self.writers) {
+            drop(job.1.stdin.take());
+            let status = eventually(job.0, CONVERGE_MAX, || job.1.try_wait().expect("a child"));
+            assert!(status.success(), "{}: {}", job.0, self.said(job.0));
+        }
+        self.do_chores();
+        self.must(&["restore", "--from", target, "-o", "restored.db"]);
+        for file in ["cron.db", "restored.db"] {
+            assert_eq!(self.summary(file), Ok(self.expected()), "{file}");
+        }
+        let is_mirrored = || (self.summary("mirror.db") == Ok(self.expected())).then_some(());
+        eventually("the mirror has all rows", CONVERGE_MAX, is_mirrored);
+        for mut job in std::mem::take(&mut self.others) {
+            let ended = job.1.try_wait().expect("a child");
+            assert_eq!(ended, None, "{}: {}", job.0, self.said(job.0));
+        }
+        say(&format!("{} lines: each is once in a backup, the archive and the mirror", self.lines));
+    }
+}
+
+/// What a node holds after a round.
+#[derive(Clone, Copy, Debug)]
+struct Usage {
+    peak_kib: u64,
+    threads: u64,
+    open_files: u64,
+    files: u64,
+    disk_kib: u64,
+}
+
+impl Usage {
+    fn of(cluster: &Cluster, number: usize) -> Self {
+        let node = cluster.node(number);
+        let process = PathBuf::from(format!("/proc/{}", node.pid().expect("it runs")));
+        let status = fs::read_to_string(process.join("status")).expect("it runs");
+        let field = |name: &str| {
+            let line = status.lines().find_map(|line| line.strip_prefix(name));
+            line.and_then(|line| line.split_whitespace().next()?.parse().ok()).expect("a number")
+        };
+        let sizes = sizes_under(node.directory());
+        Self {
+            peak_kib: field("VmHWM:"),
+            threads: field("Threads:"),
+            open_files: fs::read_dir(process.join("fd")).expect("it runs").count() as u64,
+            files: sizes.len() as u64,
+            disk_kib: sizes.iter().sum::<u64>() / 1024,
+        }
+    }
+}
+
+/// Leaves out the files that the node removes meanwhile.
+fn sizes_under(folder: &Path) -> Vec<u64> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let sizes = entries.flat_map(|entry| match entry.metadata() {
+        Ok(found) if found.is_dir() => sizes_under(&entry.path()),
+        Ok(found) => vec![found.len()],
+        Err(_) => vec![],
+    });
+    sizes.collect()
+}
+
+fn assert_no_growth(rounds: &[Usage]) {
+    let (early, late) = rounds.split_at(rounds.len().div_ceil(2));
+    let measures: [(&str, fn(&Usage) -> u64); 2] =
+        [("threads", |usage| usage.threads), ("open files", |usage| usage.open_files)];
+    for (name, measure) in measures {
+        let [early, late] = [early, late].map(|half| half.iter().map(measure).max().unwrap_or(0));
+        assert!(late <= early + GROWTH_MAX, "the {name} grew from {early} to {late}");
+    }
+}
+
+#[test]
+#[ignore = "an hour: scripts/soak runs it"]
+fn three_small_nodes_lose_and_leak_nothing() {
+    let folder = tempfile::tempdir().expect("a temporary directory can be made");
+    let target = &*format!("file://{}", folder.path().display()).leak();
+    let flags = vec!["-memory-max", "64M", "-auto-backup", target];
+    let megabytes = DISK_MEGABYTES;
+    let plan = Plan { flags, has_faults: true, megabytes, seed: seed(), ..Plan::default() };
+    let Some(mut cluster) = Cluster::start(plan) else { return };
+    let mut owner = Owner::begin(&cluster);
+    let (mut survivor, mut written) = (Vec::new(), 0);
+    let (first, minutes) = (cluster.node(1).pid(), environment_number("SOAK_MINUTES", 60));
+    for (minute, (name, inject)) in (1..=minutes).zip(FAULTS.iter().cycle()) {
+        let mut scenario = Scenario::go_on(name, cluster, seed().wrapping_mul(7_919) + minute);
+        owner.feed(SECONDS_BEFORE_FAULT);
+        let node = [scenario.cluster.leader(), 1 + scenario.random.place(3)];
+        let node = node[scenario.random.place(2)];
+        inject(&mut scenario, node);
+        owner.feed(SECONDS_OF_FAULT);
+        scenario.heal();
+        scenario.cluster.await_all_ready(CONVERGE_MAX);
+        scenario.await_writes(20);
+        owner.do_chores();
+        let ended = scenario.end();
+        (cluster, written) = (ended.0, written + ended.1);
+        let usages = [1, 2, 3].map(|number| Usage::of(&cluster, number));
+        for (number, usage) in (1..).zip(usages) {
+            let Usage { peak_kib, threads, open_files, files, disk_kib } = usage;
+            say(&format!(
+                "minute {minute}, node {number}: peak {peak_kib} KiB, {threads} threads, \
+                 {open_files} open files, {files} files of {disk_kib} KiB"
+            ));
+            assert!(peak_kib <= BUDGET_KIB, "node {number} has exceeded its budget");
+        }
+        survivor.push(usages[0]);
+    }
+    assert_eq!(cluster.node(1).pid(), first, "node 1 has ended by itself");
+    assert_no_growth(&survivor);
+    owner.end(target);
+    say(&format!("{minutes} faults, {written} acknowledged writes, 0 lost"));
+}
