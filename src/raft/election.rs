@@ -63,7 +63,8 @@ impl Core {
         self.is_low_priority = is_low_priority;
     }
 
-    /// Makes the next campaign leave out `count` terms. Raft only needs terms to rise.
+    /// Makes the next campaign leave out `count` terms, unless a leader is heard first. Raft only
+    /// needs terms to rise.
     pub(crate) fn skip_terms(&mut self, count: Term) {
         self.skipped_terms = count;
     }
@@ -373,7 +374,7 @@ impl Core {
             self.enter_term(HardState { term, vote });
         }
         if leader.is_some() {
-            self.failed_campaigns = 0;
+            (self.failed_campaigns, self.skipped_terms) = (0, 0);
         }
         self.elapsed_ticks = 0;
         self.randomize_timeout();

@@ -57,6 +57,7 @@ mod script;
 mod sessions;
 #[cfg(test)]
 mod setup;
+#[cfg(test)]
 mod single_nodes;
 mod slow;
 #[cfg(test)]

@@ -323,7 +323,8 @@ fn take_image(cluster: &mut Cluster) -> PathBuf {
     let image = cluster.scratch().join("image");
     cluster.node_mut(1).terminate();
     let directory = cluster.node(1).directory();
-    assert!(Command::new("cp").arg("-a").args([directory, &image]).status().unwrap().success());
+    let copied = Command::new("cp").arg("-a").args([directory, &image]).status();
+    assert!(copied.unwrap().success(), "the image is taken");
     cluster.spawn(1);
     cluster.await_all_ready(WAIT_MAX);
     image
@@ -394,4 +395,17 @@ fn an_image_from_before_the_others_joined_does_not_stay_a_second_leader() {
     (2..=3).for_each(|number| cluster.spawn(number));
     await_row(&mut cluster, &[1, 2, 3]);
     assert_eq!(lost_value(&cluster, 1), 2);
+}
+
+#[test]
+fn voters_that_start_without_a_leader_do_not_take_the_next_term() {
+    let Some(mut cluster) = Cluster::start(plan(3)) else { return };
+    let before = cluster.term();
+    for _ in 0..3 {
+        (1..=3).for_each(|number| _ = cluster.kill9(number));
+        (2..=3).for_each(|number| cluster.spawn(number));
+        cluster.leader();
+    }
+    // Three draws stay below that once in a million runs.
+    assert!(cluster.term() > before + 20, "an absent voter may have used the next term");
 }

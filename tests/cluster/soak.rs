@@ -235,9 +235,8 @@ fn sizes_under(folder: &Path) -> Vec<u64> {
 
 fn assert_no_growth(rounds: &[Usage]) {
     let (early, late) = rounds.split_at(rounds.len().div_ceil(2));
-    let measures: [(&str, fn(&Usage) -> u64); 2] =
-        [("threads", |usage| usage.threads), ("open files", |usage| usage.open_files)];
-    for (name, measure) in measures {
+    let threads: fn(&Usage) -> u64 = |usage| usage.threads;
+    for (name, measure) in [("threads", threads), ("open files", |usage| usage.open_files)] {
         let [early, late] = [early, late].map(|half| half.iter().map(measure).max().unwrap_or(0));
         assert!(late <= early + GROWTH_MAX, "the {name} grew from {early} to {late}");
     }

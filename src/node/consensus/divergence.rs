@@ -27,10 +27,11 @@ const CONFIRMED_AFTER_TICKS: u32 = 3 * TICKS_PER_ELECTION;
 /// use up the 2^20 terms between two recoveries.
 const SKIPPED_TERMS_MAX: Term = 1024;
 
-/// Gives a sole voter with replicas a random first term. If its disk was put back from an image,
-/// the replicas may hold other entries of the next term, and could not tell them from its own.
+/// Gives the first election after a start a random term. If a disk was put back from an image, an
+/// absent member may hold other entries of the next term, and could not tell them from the new ones.
 pub(super) fn avoid_used_terms(core: &mut Core) {
-    if core.is_only_voter() && !core.configuration().learners().is_empty() {
+    let has_had_election = core.term() > 1;
+    if has_had_election && core.configuration().members().count() > 1 {
         core.skip_terms(1 + os::random_u64() % SKIPPED_TERMS_MAX);
     }
 }
