@@ -57,6 +57,7 @@ fn report(api: &Api, not_ready: Option<String>) -> Value {
         time: Some(moment(os::wall_clock())),
         started: moment(api.started_wall),
         not_ready,
+        is_removed: api.node.is_removed(),
         locks_hidden: leads && api.node.are_locks_hidden(),
         has_backups: backups.is_some(),
         lacking: lacking.collect(),

@@ -150,8 +150,8 @@ pub(super) fn lost_writes(directory: &Path) -> Option<String> {
     let restore = advice!("quorlite restore {} --table NAME --only-missing", file);
     Some(format!(
         "the cluster has lost acknowledged writes, which are kept in {file}. `{diff}` shows the \
-         differences, and `{restore}` brings missing rows back. Then move the file away, \
-         which ends this alarm"
+         differences, and `{restore}` brings missing rows back. A removed user or an old password \
+         may work again, so check `quorlite users`. Then move the file away, which ends this alarm"
     ))
 }
 

@@ -153,9 +153,9 @@ pub(in crate::node) enum CallRefusal {
     NoLeader,
     #[error(
         "node {0} was removed from the cluster; to join again, run `quorlited forget DIR` on it, \
-         which moves its data aside, and start it with -join. If nobody removed it, the leader runs \
-         from an old image: to keep the newer data, stop the leader and run `quorlite takeover` on \
-         node {0}"
+         which moves its data aside, and start it with -join. That is also right if it has \
+         once started without its disk. Only if the leader runs from an old image and has fewer \
+         writes, stop the leader and run `quorlite takeover` on node {0}"
     )]
     Removed(String),
     #[error(

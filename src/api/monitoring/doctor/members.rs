@@ -20,7 +20,14 @@ const FREE_BYTES_ENOUGH: u64 = 512 << 20;
 pub(super) fn judge(facts: &ClusterFacts<'_>, node: &ProbedMember) -> HealthCheck {
     let (id, report) = (&node.id, &node.report);
     let mut check = HealthCheck::new(&format!("Node {id}"), Tone::Good, "ready", &reach(report));
-    if !node.reachable {
+    let kind = if node.voter { FindingKind::Unreachable } else { FindingKind::ReplicaAway };
+    if report.is_removed {
+        let why = "it runs from a data directory that the cluster has removed or replaced";
+        let fix = "on that box: stop the node, run quorlited forget DIR, and start it; if there is \
+                   no leader, first on a member: quorlite takeover";
+        check.add(kind, why, fix);
+        return check;
+    } else if !node.reachable {
         let remove = advice!("quorlite remove {}", id);
         let first = if node.error.contains("its certificate cannot be trusted") {
             "it has other keys; if it has missed a rekey, on that box: quorlited join TOKEN DIR"
@@ -28,7 +35,6 @@ pub(super) fn judge(facts: &ClusterFacts<'_>, node: &ProbedMember) -> HealthChec
             "start it"
         };
         let fix = format!("{first}; only if it is gone for good: {remove}");
-        let kind = if node.voter { FindingKind::Unreachable } else { FindingKind::ReplicaAway };
         check.push(
             Finding::new(kind, &format!("it is unreachable: {}", node.error), &fix).same_while(""),
         );

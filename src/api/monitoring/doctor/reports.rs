@@ -43,16 +43,18 @@ pub(super) struct ProbedMember {
 
 impl ProbedMember {
     pub(super) fn new(node: ListedMember, report: Option<&Value>) -> Self {
+        let report = report.map(MemberReport::read).unwrap_or_default();
         Self {
             id: node.id,
             voter: node.voter,
-            reachable: node.reachable,
+            // It answers, but it cannot vote or hold a write.
+            reachable: node.reachable && !report.is_removed,
             error: node.error.unwrap_or_default(),
             behind: node.behind.unwrap_or(0),
             pages_healed: node.pages_healed.unwrap_or(0),
             lost_writes: node.lost_writes,
             quorlite_version: node.quorlite_version,
-            report: report.map(MemberReport::read).unwrap_or_default(),
+            report,
         }
     }
 }
@@ -67,6 +69,8 @@ pub(crate) struct MemberReport {
     pub(crate) time: Option<String>,
     pub(crate) started: String,
     pub(crate) not_ready: Option<String>,
+    /// Whether the cluster has removed it. Another data directory may have its id now.
+    pub(crate) is_removed: bool,
     pub(crate) locks_hidden: bool,
     pub(crate) has_backups: bool,
     /// The committed entries that each follower lacks.

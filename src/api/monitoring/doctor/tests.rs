@@ -120,6 +120,13 @@ fn only_a_known_good_state_is_green() {
 }
 
 #[test]
+fn a_replaced_data_directory_does_not_count_for_the_majority() {
+    let said =
+        judged(&changed("/members/c/is_removed", json!(true)), &[]).0["problems"].to_string();
+    assert!(said.contains("survives no failure") && said.contains("quorlited forget"), "{said}");
+}
+
+#[test]
 fn the_advice_fits_a_removed_box_and_one_with_old_keys() {
     let mut removed = changed("/leader", Value::Null);
     removed.0["is_removed"] = json!(true);
