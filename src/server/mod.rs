@@ -7,6 +7,7 @@
 mod addresses;
 mod adopt;
 mod components;
+mod data_disk;
 mod embedded;
 mod error;
 mod peers;
@@ -113,6 +114,7 @@ pub(crate) fn serve(
     flags: &FlagValues,
     host: Host<'_>,
 ) -> Result<AfterStop, ServerError> {
+    data_disk::refuse_missing_disk(&given.folder)?;
     let extras = &ExtraConfig::new(flags).map_err(|failure| ServerError(failure.text))?;
     let (may_restart, none) = (matches!(host, Host::Program { .. }), &mut Vec::new());
     let (mut signals, queued, listening) = host.into_parts(none)?;

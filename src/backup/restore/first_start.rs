@@ -10,7 +10,7 @@ use std::path::Path;
 use crate::backends::{BackendError, BackendPurpose, CATALOGUE, LOG, versions};
 use crate::backup::TargetSpec;
 use crate::backup::shared::destination::TargetDestination;
-use crate::os::fs;
+use crate::os::{self, fs};
 use crate::restore::TargetLocation;
 use crate::util::stop::Stop;
 use crate::util::target_url::NAME_DEFAULT;
@@ -63,31 +63,5 @@ fn is_empty(target: &TargetLocation, stop: &Stop) -> Result<bool, BackendError> 
 }
 
 fn is_absent(folder: &Path) -> bool {
-    let [wanted, mounted] = ["/etc/fstab", "/proc/self/mounts"].map(fs::read_to_string);
-    !fs::is_folder(folder)
-        || wanted.is_ok_and(|wanted| mounted.is_ok_and(|it| is_unmounted(folder, &wanted, &it)))
-}
-
-/// A mount point without its disk is an empty folder. Both tables have the format of fstab(5).
-fn is_unmounted(folder: &Path, wanted: &str, mounted: &str) -> bool {
-    let depth = |table: &str| {
-        let lines = table.lines().filter(|line| !line.trim_start().starts_with('#'));
-        let points = lines.filter_map(|line| line.split_whitespace().nth(1));
-        let above = points.map(|it| it.replace("\\040", " ")).filter(|it| folder.starts_with(it));
-        above.map(|it| it.trim_end_matches('/').len()).max().unwrap_or(0)
-    };
-    depth(wanted) > depth(mounted)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_mount_point_without_its_disk_is_noticed() {
-        let wanted = "a / ext4\n#b /srv ext4\nc /mnt/my\\040nas/ nfs\nd none swap\n";
-        assert!(is_unmounted("/mnt/my nas".as_ref(), wanted, "a / ext4"));
-        assert!(!is_unmounted("/mnt/my nas/db".as_ref(), wanted, "c /mnt/my\\040nas nfs"));
-        assert!(!is_unmounted("/srv/db".as_ref(), wanted, "a / ext4"));
-    }
+    !fs::is_folder(folder) || os::is_unmounted(folder)
 }
