@@ -1,5 +1,6 @@
 //! Turns one CSV record into an INSERT statement, for a whole file and for a stream.
 
+use super::columns;
 use super::csv::CsvRecord;
 use super::layout::{self, ColumnSums};
 use super::options::ImportCommand;
@@ -112,14 +113,24 @@ impl CsvInserts {
         self.width == Some(record.len()) && record.fields().enumerate().all(fits)
     }
 
-    /// Returns a warning if the skipped header line looks like data.
+    /// The first field that is a number for a column of numbers.
+    pub(super) fn first_value<'r>(&self, record: &'r CsvRecord) -> Option<&'r str> {
+        record.texts().find(|(index, text)| self.types.is_value(*index, text)).map(|it| it.1)
+    }
+
+    /// Returns a warning if nothing shows that the line which `--columns` replaces is a header.
     pub(super) fn header_warning(&self, name: &str, record: &CsvRecord) -> Option<String> {
-        let (_, value) = record.texts().find(|(index, text)| self.types.is_value(*index, text))?;
-        let line = record.line;
-        Some(format!(
-            "{name}:{line}: this line was taken for names and left out, but {value:?} looks like a \
-             value: with --no-header it is a row"
-        ))
+        let said = format!("{name}:{}: this line was taken for names and left out", record.line);
+        if let Some(value) = self.first_value(record) {
+            return Some(format!(
+                "{said}, but {value:?} looks like a value: with --no-header it is a row"
+            ));
+        }
+        let names: Vec<_> = self.names.iter().map(String::as_str).collect();
+        let has_name = record.texts().any(|(_, text)| columns::is_column(text.trim(), &names));
+        (!has_name && record.filled().next().is_some()).then(|| {
+            format!("{said}: with --no-header it is a row, unless --skip-lines leaves it out")
+        })
     }
 
     /// Whether a record with the label of a total is one.

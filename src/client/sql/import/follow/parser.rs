@@ -7,11 +7,12 @@
 //! first line. A repeated header is skipped. Another one replaces it if it names only columns. If it
 //! names something else too, the import ends, because later values would go into wrong columns.
 //!
-//! The first line that fits the table decides the separator. An ambiguous one, such as
-//! `attic;18,5`, ends the import. Without `--decimal`, a point is a decimal point. A comma is a
-//! decimal comma between semicolons, and is bad between tabs or bars. A line that mixes `1.234`
-//! and decimal commas with those before it is bad. Empty rows are skipped. A last line of CSV
-//! without a line end is bad, because it may be cut short.
+//! The first line that fits the table decides the separator, which the next two may still change if
+//! there is no header. An ambiguous one, such as `attic;18,5`, ends the import. Without
+//! `--decimal`, a point is a decimal point. A comma is a decimal comma between semicolons, and is
+//! bad between tabs or bars. A line that mixes `1.234` and decimal commas with those before it is
+//! bad. Empty rows are skipped. A last line of CSV without a line end is bad, because it may be cut
+//! short.
 
 use std::path::Path;
 
@@ -29,6 +30,12 @@ use crate::client::sql::import::{columns, layout, record, rows};
 use crate::client::terminal;
 use crate::os::fs;
 
+/// Without a header, the separator may change until it has fitted this many lines. The first may be
+/// cut short, or be a greeting.
+const SEPARATOR_PROOFS: u8 = 3;
+
+const CHECK_COLUMNS: &str = "this line looks like a header: check that --columns still fits";
+
 /// How the lines are read. It is stored with the position in a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct LineLayout {
@@ -38,6 +45,9 @@ pub(super) struct LineLayout {
     /// Whether a space belongs to the separator.
     is_spaced: bool,
     is_json: bool,
+    /// How many more lines must fit the separator before it is settled.
+    #[serde(default)]
+    proofs_missing: u8,
     #[serde(default)]
     sign: ShownSign,
     #[serde(default)]
@@ -200,7 +210,9 @@ impl<'t> LineParser<'t> {
         }
         let fits = |CsvReading { separator, inserts }: &CsvReading| {
             let record = table.record(line, *separator);
-            record.is_some_and(|it| it.filled().next().is_some() && inserts.fits(&it))
+            // A spreadsheet fills the line of a title with separators.
+            record
+                .is_some_and(|it| it.filled().count() >= it.len().clamp(1, 2) && inserts.fits(&it))
         };
         let is_row = self.readings.iter().any(fits)
             || (self.layout.is_json && line.trim_ascii_start().starts_with(b"{"));
@@ -290,6 +302,9 @@ impl<'t> LineParser<'t> {
         let is_cut = !is_first && self.layout.has_cut_header(line);
         let (count, other) = match table.match_names(line, shown, &all) {
             (count, None) if is_awaited || (count > 1 && (count >= width || !is_cut)) => {
+                if has_given_names && !is_awaited {
+                    terminal::print_error(self.bad(CHECK_COLUMNS));
+                }
                 return self.set_header(line, shown).map(|()| true);
             }
             (_, None) => return Ok(false),
@@ -311,7 +326,7 @@ impl<'t> LineParser<'t> {
         } else if is_cut {
             Err(self.bad("this line has a piece of the header, and is no row"))
         } else if has_given_names {
-            Err(self.bad("this line looks like a header: check that --columns still fits"))
+            Err(self.bad(CHECK_COLUMNS))
         } else {
             Err(self.unusable_header((count > 0).then_some(other.as_str())))
         }
@@ -355,7 +370,9 @@ impl<'t> LineParser<'t> {
             && let Some(doubt) = first.inserts.header_warning(&self.rows.name, &record)
         {
             terminal::warn(doubt);
-            header.clear();
+            if first.inserts.first_value(&record).is_some() {
+                header.clear();
+            }
         }
         let is_spaced = record.len() > 1 && record.is_spaced();
         self.layout = LineLayout {
@@ -384,6 +401,9 @@ impl<'t> LineParser<'t> {
             [] => {}
             [(separator, record)] => {
                 self.layout.separator = Some(*separator);
+                if self.table.import.no_header {
+                    self.layout.proofs_missing = SEPARATOR_PROOFS - 1;
+                }
                 self.layout.is_spaced |= self.table.import.no_header;
                 self.layout.is_spaced &= record.is_spaced();
                 self.readings.retain(|reading| reading.separator == *separator);
@@ -398,9 +418,27 @@ impl<'t> LineParser<'t> {
         Ok(())
     }
 
+    /// Takes another separator if only that one fits the line.
+    fn review_separator(&mut self, line: &[u8]) -> Result<(), Failure> {
+        if !self.fitting(line).is_empty() {
+            self.layout.proofs_missing -= 1;
+            return Ok(());
+        }
+        let earlier = std::mem::replace(&mut self.readings, self.table.readings(b"", None)?);
+        if self.fitting(line).len() != 1 {
+            self.readings = earlier;
+            return Ok(());
+        }
+        let why = "this line has another separator than the first rows, which may be wrong";
+        terminal::print_error(self.bad(why));
+        self.decide_separator(line)
+    }
+
     fn csv_row(&mut self, line: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
         if self.layout.separator.is_none() {
             self.decide_separator(line)?;
+        } else if self.layout.proofs_missing > 0 {
+            self.review_separator(line)?;
         }
         let (table, import, number) = (self.table, self.table.import, self.number);
         let parse = |it: &CsvReading| CsvRecord::of_line(line, table.dialect(it.separator, number));

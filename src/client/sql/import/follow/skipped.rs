@@ -2,6 +2,8 @@
 //!
 //! A later file may repeat that title, or begin with rows if its writer has missed the rotation.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// More lines than a title has. Each request carries their checksums.
@@ -9,21 +11,18 @@ const REMEMBERED_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SkippedLines {
-    /// The number of the last one. A number up to it comes again only in a later file.
-    last: u64,
-    checksums: Vec<u32>,
+    /// By the number of the line.
+    checksums: BTreeMap<u64, u32>,
 }
 
 impl SkippedLines {
     /// Takes a line that is to be skipped. Returns whether the first file had another in its place.
     pub(super) fn is_changed(&mut self, number: u64, line: &[u8]) -> bool {
         let checksum = crc32c::crc32c(line);
-        if number <= self.last {
-            return !self.checksums.contains(&checksum);
-        }
-        self.last = number;
-        if self.checksums.len() < REMEMBERED_MAX {
-            self.checksums.push(checksum);
+        if let Some(first) = self.checksums.get(&number) {
+            return *first != checksum;
+        } else if self.checksums.len() < REMEMBERED_MAX {
+            self.checksums.insert(number, checksum);
         }
         false
     }

@@ -109,7 +109,8 @@ impl<'i> FollowedTable<'i> {
         has_next() && has_next()
     }
 
-    /// Whether at least two fields, and half of all, name different columns.
+    /// Whether at least two fields, and half of all, name different columns. A row may hold such
+    /// words too, but also a time or a number.
     pub(super) fn is_like_header(&self, line: &[u8], shown: Option<u8>, all: &[&str]) -> bool {
         let mut records = self.separators(shown).into_iter().filter_map(|it| self.record(line, it));
         records.any(|record| {
@@ -117,7 +118,13 @@ impl<'i> FollowedTable<'i> {
             let words = record.texts().filter(|(_, text)| text.contains(char::is_alphabetic));
             let named: BTreeSet<&str> =
                 words.filter_map(|(_, text)| columns::find_column(text.trim(), all)).collect();
-            named.len() > 1 && named.len() * 2 >= record.filled().count()
+            let is_value = |text: &str| {
+                text.starts_with(|first: char| first.is_ascii_digit())
+                    && !columns::is_column(text, all)
+            };
+            !record.texts().any(|(_, text)| is_value(text.trim()))
+                && named.len() > 1
+                && named.len() * 2 >= record.filled().count()
         })
     }
 
