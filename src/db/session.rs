@@ -215,7 +215,7 @@ impl StepError {
     }
 
     pub(in crate::db) fn unexpected_key_action() -> Self {
-        let message = "this statement would change other rows through a foreign key. The client \
+        let message = "this statement could change other rows through a foreign key. The client \
                        has just sent PRAGMA foreign_keys=OFF, but has closed that session. Send \
                        the pragma in one script with the statements that need it, as migrate() \
                        and executeMultiple() do. To allow the change, send PRAGMA foreign_keys=ON";

@@ -98,13 +98,15 @@ pub(super) fn refuse_lost_state(steps: Vec<&mut SessionStep>, is_alone: bool) {
     }
 }
 
-/// The last `PRAGMA foreign_keys` of a closing request, if it is ON or no statement has used it.
-pub(super) fn lost_foreign_keys(steps: &[&mut SessionStep]) -> Option<bool> {
+/// The last `PRAGMA foreign_keys` of a request, if it is ON, or is lost before a statement uses it.
+pub(super) fn lost_foreign_keys(steps: &[&mut SessionStep], closes: bool) -> Option<bool> {
     let is_on = steps.iter().rev().find_map(|step| match step.class() {
         StatementClass::ForeignKeys(is_on) => Some(is_on),
         _ => None,
     })?;
-    (is_on || steps.iter().all(|step| only_prepares(step))).then_some(is_on)
+    let is_unused =
+        steps.iter().all(|it| only_prepares(it) || it.class() == StatementClass::Pragma);
+    (is_on || closes && is_unused).then_some(is_on)
 }
 
 /// Whether the step neither reads nor writes the database.

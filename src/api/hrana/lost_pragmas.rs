@@ -38,7 +38,7 @@ impl ClientKind {
 pub(in crate::api) struct LostPragmas(Mutex<VecDeque<(ClientKind, Instant)>>);
 
 impl LostPragmas {
-    /// Notes a `PRAGMA foreign_keys` that its session has not used.
+    /// Notes a `PRAGMA foreign_keys` that is ON, or that its session has not used.
     pub(super) fn note(&self, client: &ClientKind, is_on: bool) {
         let mut all = os::lock(&self.0);
         all.retain(|(other, _)| other != client);

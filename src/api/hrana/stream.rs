@@ -229,19 +229,19 @@ impl HranaCaller<'_> {
         run: StepRunner<'_>,
     ) -> Result<Vec<HranaResponse>, PipelineError> {
         let (count, mut losses) = (prepared.len(), Vec::new());
+        let steps = prepared.iter_mut().flat_map(|request| match request {
+            PreparedRequest::Steps(steps, _) => steps.as_mut_slice(),
+            PreparedRequest::Autocommit | PreparedRequest::Done(_) => &mut [],
+        });
+        let steps: Vec<_> = steps.collect();
+        // A client that names the setting in a header keeps its sessions.
+        if self.foreign_keys.is_none()
+            && let Some(is_on) = closing::lost_foreign_keys(&steps, closes)
+        {
+            self.api.lost_pragmas.note(&self.kind, is_on);
+        }
         if closes {
-            let steps = prepared.iter_mut().flat_map(|request| match request {
-                PreparedRequest::Steps(steps, _) => steps.as_mut_slice(),
-                PreparedRequest::Autocommit | PreparedRequest::Done(_) => &mut [],
-            });
-            let steps: Vec<_> = steps.collect();
             losses.extend(steps.iter().map(|step| RollbackLoss::of(step)));
-            // A client that names the setting in a header keeps its sessions.
-            if let Some(is_on) = closing::lost_foreign_keys(&steps)
-                && self.foreign_keys.is_none()
-            {
-                self.api.lost_pragmas.note(&self.kind, is_on);
-            }
             closing::refuse_lost_state(steps, count == 2);
         }
         session.context.expects_keys_off = self.api.lost_pragmas.expects_keys_off(&self.kind);

@@ -172,7 +172,7 @@ fn no_action_of_a_foreign_key_runs_for_a_client_that_has_lost_its_pragma() {
     let server = start();
     let is_refused = |sql| closing(&server, &["BEGIN", sql, "COMMIT"])[1] == "SESSION_CLOSES";
     let delete = "DELETE FROM posts WHERE id = 1";
-    closing(&server, &["PRAGMA foreign_keys=OFF"]);
+    closing(&server, &["PRAGMA foreign_keys=OFF", "PRAGMA foreign_keys"]);
     assert!(is_refused(delete) && is_refused("REPLACE INTO posts VALUES(1, 'c')"));
     assert_eq!(closing(&server, &[delete]), ["SESSION_CLOSES"]);
     let harmless = [
@@ -182,7 +182,7 @@ fn no_action_of_a_foreign_key_runs_for_a_client_that_has_lost_its_pragma() {
     ];
     assert!(!harmless.into_iter().any(is_refused));
     assert_as_on_a_plain_file(&server, &harmless);
-    closing(&server, &["PRAGMA foreign_keys=ON"]);
+    Stream::to(server.http()).all(&["PRAGMA foreign_keys=ON"]);
     assert!(!is_refused(delete));
     assert_eq!(server.value("SELECT count(*) FROM items"), 2);
 }
