@@ -79,7 +79,7 @@ pub(crate) enum UserChange {
 }
 
 impl ClusterUser {
-    fn removed() -> Self {
+    pub(super) fn removed() -> Self {
         Self { is_removed: true, ..Self::default() }
     }
 

@@ -24,7 +24,7 @@ impl Users {
         os::lock(&self.sources).loaded
     }
 
-    /// The named users of the file. Each plain password takes a slow hash.
+    /// The users of the file. Each plain password takes a slow hash.
     pub(crate) fn stored_file_users(&self) -> StoredUsers {
         let (file, mut all) = (self.file(), StoredUsers::new());
         for (name, _) in file.entries().filter(|(name, _)| *name != EVERYBODY) {
@@ -32,6 +32,13 @@ impl Users {
                 Ok(user) => all.extend(user.map(|user| (name.to_owned(), json!(user)))),
                 Err(why) => log::warn!("the backups do not hold the user {name:?}: {why}"),
             }
+        }
+        // A node without a file would be open. It is closed only if somebody can still manage it,
+        // and the passwords of `init` are lost with its boxes.
+        let has_administrator = file.entries().any(|(_, granted)| granted.cover(SETTINGS));
+        if self.has_written_file() && has_administrator {
+            let everybody = ClusterUser::of_file(&file, EVERYBODY).ok().flatten();
+            all.insert(EVERYBODY.to_owned(), json!(everybody.unwrap_or_else(ClusterUser::removed)));
         }
         all
     }
@@ -52,6 +59,9 @@ impl Users {
             user.check(name)?;
             let own = file.find(name.as_bytes()).map(|(_, it)| it);
             let is_record = records.contains_key(name);
+            if name == EVERYBODY && !is_record && self.has_file() {
+                continue;
+            }
             // The owner may have deleted the user from the file, and that must last.
             if own.is_none() && !is_record && self.has_written_file() {
                 lines.push(format!(
@@ -83,7 +93,10 @@ impl Users {
             lines.push(format!("user {name:?}: {result}"));
         }
         check_administrator(EVERYBODY, &before, &file.overridden_by(&state.all()))?;
-        if !lines.is_empty() && !self.are_enforced() && !records.contains_key(EVERYBODY) {
+        if !lines.is_empty()
+            && !self.are_enforced()
+            && state.get::<ClusterUser>(EVERYBODY).is_none()
+        {
             lines.push("this node needs no login until: quorlite users remove '*'".to_owned());
         }
         Ok(lines)

@@ -76,17 +76,10 @@ pub(super) fn is_new(client: &mut Client) -> bool {
         && page("db/history", client).is_ok_and(is_unwritten)
 }
 
-/// Whether the cluster's only change has brought a foreign key that it does not enforce.
-pub(super) fn began_with_ignored_foreign_keys(client: &mut Client) -> bool {
-    let has_one_change = |page: HistoryAnswer| {
-        let mut entries = page.changes.iter().filter(|it| !it.is_unchanged).map(|it| it.entry);
-        let newest = entries.next();
-        entries.all(|entry| Some(entry) == newest) && page.next == 0
-    };
+/// Whether a table has a foreign key that the cluster does not enforce.
+pub(super) fn ignores_foreign_keys(client: &mut Client) -> bool {
     let body = json!([DECLARES_FOREIGN_KEYS, "PRAGMA foreign_keys"]).to_string();
     let answer = client.post("db/query", body.as_bytes(), SideEffect::None);
     let results = &answer.and_then(ServerResponse::json).unwrap_or_default()["results"];
-    results[0]["values"] == json!([[1]])
-        && results[1]["values"] == json!([[0]])
-        && page("db/history", client).is_ok_and(has_one_change)
+    results[0]["values"] == json!([[1]]) && results[1]["values"] == json!([[0]])
 }

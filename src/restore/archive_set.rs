@@ -3,7 +3,7 @@
 //! The decision itself is in `planner`. This file also words its warnings and refusals.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::choices::{TimelineOptions, diverged_error};
 use super::contents::{TargetContents, open_timelines};
@@ -17,7 +17,7 @@ use super::planner::{
     SearchOutcome,
 };
 use super::reader::Archive;
-use super::rebuild::{Step, clear_folder};
+use super::rebuild::{BuiltState, Step, clear_folder};
 use super::store::ArchiveError;
 use super::takeover::ParentArchive;
 use crate::util::stop::Stop;
@@ -342,8 +342,8 @@ impl Archive {
         scratch: &Path,
         on_step: &mut dyn FnMut(Step),
         warn: WarningSink<'_>,
-    ) -> Result<PathBuf, ArchiveError> {
-        let mut built = self.build(point.entry, scratch, on_step);
+    ) -> Result<BuiltState, ArchiveError> {
+        let mut built = self.build_state(point.entry, scratch, on_step);
         for (reached, fallback) in &self.fallbacks {
             let why = match &built {
                 Ok(_) | Err(ArchiveError::Local(_)) => break,
@@ -357,7 +357,7 @@ impl Archive {
             clear_folder(scratch)?;
             let fallback =
                 Self { reserve: self.reserve, reindexes: self.reindexes, ..fallback.clone() };
-            built = fallback.build(point.entry, scratch, on_step);
+            built = fallback.build_state(point.entry, scratch, on_step);
         }
         built
     }

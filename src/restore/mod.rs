@@ -119,6 +119,7 @@ pub(crate) use moment::{MOMENT_HEADER, OLDEST_HEADER, TimeError, is_day, time_of
 pub use moment::{Moment, Point, local_time, parse_time};
 pub(crate) use planner::source::{SourceChoice, SourceFacts, choose_source};
 pub use reader::Archive;
+pub(crate) use rebuild::BuiltState;
 pub use rebuild::Step;
 pub(crate) use rivals::{LiveState, Rivals, find_rivals};
 pub(crate) use settings_file::{

@@ -31,6 +31,14 @@ pub enum Step {
     Reached(Point),
 }
 
+/// The database of a moment.
+pub(crate) struct BuiltState {
+    pub(crate) path: PathBuf,
+    file: CheckedFile,
+    /// Whether the cluster enforced foreign keys then.
+    pub(crate) has_foreign_keys: bool,
+}
+
 impl Archive {
     /// Makes a rebuild fail before its entries leave fewer than `bytes` free on the disk.
     #[must_use]
@@ -56,6 +64,15 @@ impl Archive {
         scratch: &Path,
         on_step: &mut dyn FnMut(Step),
     ) -> Result<(PathBuf, CheckedFile), ArchiveError> {
+        self.build_state(entry, scratch, on_step).map(|built| (built.path, built.file))
+    }
+
+    pub(super) fn build_state(
+        &self,
+        entry: u64,
+        scratch: &Path,
+        on_step: &mut dyn FnMut(Step),
+    ) -> Result<BuiltState, ArchiveError> {
         // Errors must not recommend a backup that has just failed.
         let (mut unusable, mut sound) = (None, self.clone());
         for base in self.index.bases.iter().rev().filter(|base| base.entry() <= entry) {
@@ -227,7 +244,8 @@ impl Archive {
         }
     }
 
-    fn finish(&self, replay: ReplayedBackup) -> Result<(PathBuf, CheckedFile), ArchiveError> {
+    fn finish(&self, mut replay: ReplayedBackup) -> Result<BuiltState, ArchiveError> {
+        let has_foreign_keys = replay.has_foreign_keys();
         let (database, mut file) = replay.finish().map_err(local)?;
         file.release();
         let verdict = load::examine(&database, self.stop.goes_on());
@@ -246,7 +264,7 @@ impl Archive {
             _ => ArchiveError::Damaged(format!("at that moment {error}. Try an earlier one")),
         })?;
         durable::sync_file(&database)?;
-        Ok((database, file))
+        Ok(BuiltState { path: database, file, has_foreign_keys })
     }
 }
 

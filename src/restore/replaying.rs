@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use super::moment::Point;
 use crate::command::{Changes, Command, Work};
 use crate::db::drafting::PagesTask;
+use crate::db::mark::Standing;
 use crate::db::patched_file::PatchedFile;
 use crate::db::start::Start;
 use crate::node::{BodyOf, Replay, Unapplied};
@@ -97,11 +98,19 @@ impl ReplayedBackup {
         Ok(replay)
     }
 
+    fn standing(&mut self) -> &Standing {
+        self.replay.as_mut().map_or(&self.file.standing, |it| it.machine().standing())
+    }
+
     /// The state after the last entry that was applied.
     pub(super) fn reached(&mut self) -> Point {
-        let standing =
-            self.replay.as_mut().map_or(&self.file.standing, |it| it.machine().standing());
+        let standing = self.standing();
         Point { entry: standing.applied.index, time: standing.clock }
+    }
+
+    /// Whether the cluster enforced foreign keys in that state.
+    pub(super) fn has_foreign_keys(&mut self) -> bool {
+        self.standing().settings.foreign_keys
     }
 
     /// The bytes that a checkpoint may add to the file.

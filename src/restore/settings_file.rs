@@ -34,10 +34,10 @@ pub(crate) const NO_SETTINGS: &str = "users, named settings, -fk and backup targ
 pub(crate) const DECLARES_FOREIGN_KEYS: &str = "SELECT EXISTS (SELECT 1 FROM sqlite_schema AS t, \
     pragma_foreign_key_list(t.name) WHERE t.type = 'table' AND t.rootpage > 0)";
 
-/// What a new cluster is told if it has loaded such a table. No backup holds that setting.
-pub(crate) const FOREIGN_KEYS_ARE_OFF: &str = "the tables have foreign keys, but this new cluster \
-    does not enforce them, so no DELETE cascades. If the old one did, start the nodes with -fk, or \
-    run: quorlite execute 'PRAGMA foreign_keys=ON'";
+/// What a cluster is told if it has loaded such a table.
+pub(crate) const FOREIGN_KEYS_ARE_OFF: &str = "the tables have foreign keys, but this cluster does \
+    not enforce them, so no DELETE cascades. If you rely on them, run: quorlite execute 'PRAGMA \
+    foreign_keys=ON'";
 
 /// It holds hashes and the keys of buckets.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -125,7 +125,8 @@ impl StoredSettings {
         if is_named || !is_name(cluster) || !locations.iter().any(TargetLocation::has_keys) {
             return Ok(newest);
         }
-        for successor in successors(locations, cluster, stop) {
+        let first = newest.as_ref().map_or(cluster, |it| &it.cluster).to_owned();
+        for successor in successors(locations, &first, stop) {
             let Some(mut later) = Self::read(locations, &successor, stop)? else { continue };
             // It may have been restored without the settings.
             for (name, user) in newest.map(|it| it.users).unwrap_or_default() {

@@ -34,8 +34,8 @@ use crate::backup::config::{ConfigFileError, read_file};
 use crate::db::lineage::{Ancestor, Lineage};
 use crate::os::fs;
 use crate::restore::{
-    self, ArchiveError, ArchiveSet, BackupCandidates, FetchError, Moment, Step, TargetLocation,
-    TimeError, TimelineOptions,
+    self, ArchiveError, ArchiveSet, BackupCandidates, BuiltState, FetchError, Moment, Step,
+    TargetLocation, TimeError, TimelineOptions,
 };
 use crate::stats::{self, Stat};
 use crate::storage::lock::DirectoryLock;
@@ -211,6 +211,7 @@ impl Restore {
         let mut settings = SettingsSource {
             locations: settings_at,
             is_named: timeline.is_some(),
+            had_foreign_keys: false,
             stop: stop.clone(),
         };
         let choice = timeline.as_deref().map(Ancestor::choice);
@@ -233,7 +234,9 @@ impl Restore {
                 for (same, location) in settings.locations.iter_mut().zip(&locations) {
                     same.skipped.clone_from(&location.skipped);
                 }
-                self.rebuild(&locations, options, moment, stop)?
+                let (built, origin) = self.rebuild(&locations, options, moment, stop)?;
+                settings.had_foreign_keys = built.has_foreign_keys;
+                (built.path, origin)
             }
         };
         origin.add_notes(choice);
@@ -276,7 +279,7 @@ impl Restore {
         options: TimelineOptions,
         moment: Moment,
         stop: &Stop,
-    ) -> Result<(PathBuf, Lineage), AutoRestoreError> {
+    ) -> Result<(BuiltState, Lineage), AutoRestoreError> {
         for location in locations {
             location.identities().map_err(FetchError::from)?;
         }

@@ -30,6 +30,8 @@ pub(super) struct SettingsSource {
     pub(super) locations: Vec<TargetLocation>,
     /// Whether the user has named the timeline.
     pub(super) is_named: bool,
+    /// What the archive says. It counts if the targets have no settings.
+    pub(super) had_foreign_keys: bool,
     pub(super) stop: Stop,
 }
 
@@ -53,6 +55,13 @@ impl Restore {
                 copies::make_private(&path)?;
             }
             Ok(None) if from.locations.is_empty() => {}
+            Ok(None) if from.had_foreign_keys => {
+                log::info!(
+                    "auto-restore: a clear target holds no settings but that of foreign keys"
+                );
+                let settings = StoredSettings { foreign_keys: true, ..StoredSettings::default() };
+                durable::replace(&path, json!(settings).to_string().as_bytes())?;
+            }
             Ok(None) => log::info!("auto-restore: {NO_SETTINGS}"),
             Err(why) if why.is_locked() => {
                 let cluster = StoredSettings::cluster_of(origin).unwrap_or_default();

@@ -71,7 +71,10 @@ impl PastState {
             Step::Skipped(why) => warn(format_args!("{why}; an older one is tried")),
             Step::Reached(at) => waiting.set_message(format!("at {at}, {} to go", last - at.entry)),
         };
-        let built = self.archive.rebuild_with_fallbacks(self.point, &path, tell, &mut warn);
+        let built = self
+            .archive
+            .rebuild_with_fallbacks(self.point, &path, tell, &mut warn)
+            .map(|it| it.path);
         let built = built.map_err(|error| match error {
             ArchiveError::Local(why) => ArchiveError::Local(format!(
                 "cannot build the state in {}: {why}. Nothing was changed. Make room there, or \

@@ -35,7 +35,7 @@ use super::connection::SideEffect;
 use super::failure::{Failure, Status};
 use super::input::{CheckedInput, FilesBeside, RawInput};
 use super::inspect::{self, VerifiedFile};
-use super::live_cluster::began_with_ignored_foreign_keys;
+use super::live_cluster::ignores_foreign_keys;
 use super::local::{self, LocalDatabase, OnBrokenIndex};
 use super::point_in_time::{self, FoundState, PastStateOptions};
 use super::results::{ResponseBody, StatementReply};
@@ -362,7 +362,7 @@ impl UploadOptions {
         session: &mut Session,
     ) -> Result<(), Failure> {
         let seconds = done.started.elapsed().as_secs_f64();
-        if !done.brings_foreign_keys && began_with_ignored_foreign_keys(&mut session.client) {
+        if !done.brings_foreign_keys && ignores_foreign_keys(&mut session.client) {
             terminal::print_error(FOREIGN_KEYS_ARE_OFF);
         }
         let (name, node) = (&source.name, session.client.node());

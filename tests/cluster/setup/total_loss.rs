@@ -200,6 +200,9 @@ fn a_clear_target_holds_no_settings_and_the_restore_says_so() {
     drop(site.production("label=clear"));
     assert_eq!(site.settings_files().len(), 0);
     assert!(site.restored(&plain(), &[]).contains("did not come back"));
+    // Nobody reads the warning of an unattended start.
+    let rebuilt = diskless(&site, &[]);
+    assert_eq!(rebuilt.client(&["status", "store.db_conf.fk_constraints"]), "true");
 }
 
 #[test]
@@ -252,6 +255,10 @@ fn a_rebuild_with_the_same_users_file_lets_nobody_in_again() {
     let new = start(&["root", "removed", "changed"]);
     let logins = ["root:secret", &changed, "removed:secret", "changed:secret", "deleted:secret"];
     assert_eq!(logins.map(|it| reads(&new, it)), [true, true, false, false, false]);
+    let without_file = plain();
+    site.restored(&without_file, &[]);
+    assert!(reads(&without_file, "root:secret"));
+    assert!(!attempt(&without_file, &["query", "SELECT v FROM t"]).0);
 }
 
 #[test]
@@ -294,6 +301,7 @@ fn each_way_into_a_new_cluster_warns_of_foreign_keys_that_are_off() {
         let new = plain();
         let (is_ok, said) = attempt(&new, &[command, "-q", &file]);
         assert!(is_ok && said.contains(WARNING), "{said}");
+        new.client(&["execute", "PRAGMA foreign_keys=ON"]);
         assert_eq!(attempt(&new, &[command, "-q", &file]), (true, String::new()));
     }
     assert!(!site.restored(&plain(), &[]).contains(WARNING));
