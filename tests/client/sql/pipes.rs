@@ -279,7 +279,7 @@ fn each_line_is_read_by_itself_as_it_comes() {
         (&[], b"n,note,at\n1,a,9\nnote,n\na,2\n", "1,2", 0),
         (bare, b"5,1\na;2\na;3,5\n", "1,2,3.5", 0),
         (bare, b"a;1\na;2\na;3\n5,4\na;5\n", "1,2,3,5", 7),
-        (&[], b"n,note,at\n1,note,at\n2,a,9\n", "1,2", 0),
+        (&["--misfits=keep"], b"n,note,at\n1,note,at\n2,a,9\n", "1,2", 0),
         (&[], b"n,note,at\n1,a,9\nx,n,note\n7,8,9\n", "1", 1),
         (bare, b"\xff\xfeboot\n\0a,1\r\n", "1", 7),
         (&["--encoding=windows-1252"], b"n,note\n1,\xb0C\n", "1", 0),
