@@ -242,11 +242,19 @@ pub(crate) struct SessionContext {
     pub(crate) has_failed_commit: bool,
     pub(in crate::db) last_insert_id: i64,
     pub(in crate::db) changes: u64,
-    pub(in crate::db) total_changes: u64,
+    pub(crate) total_changes: u64,
     /// The other pragmas that the session has set, with their values.
     pub(in crate::db) pragmas: BTreeMap<String, String>,
     #[serde(skip)]
     pub(in crate::db) temporary: Option<Arc<TempDatabase>>,
+}
+
+/// Whether a write comes from the tool that has lost its pragma, and not from an application beside
+/// it. A script asks for no rows, and `executescript` of Python's `libsql` would hide a refusal.
+/// Only a tool empties a whole table.
+fn is_of_script(step: &SessionStep) -> bool {
+    let sql = &step.statement.sql;
+    !step.wants_rows || scan::has_word(sql, "DELETE") && !scan::has_word(sql, "WHERE")
 }
 
 /// Where a session's setting of `foreign_keys` comes from.
@@ -289,15 +297,22 @@ impl SessionContext {
     /// Whether a statement runs with foreign keys off although they are on. Clients close their
     /// session when they like, and a migration's `foreign_keys=OFF` is lost with it. Its `DROP
     /// TABLE` would then delete the rows of other tables.
-    pub(in crate::db) fn suspends_foreign_keys(&self, class: StatementClass) -> bool {
-        let is_default = self.foreign_keys && self.keys_origin != KeysOrigin::Chosen;
-        is_default && !KeyEnforcement::ForRows.covers(class)
+    pub(in crate::db) fn suspends_foreign_keys(&self, step: &SessionStep) -> bool {
+        let is_meant = self.misses_keys_off(step) && is_of_script(step);
+        is_meant || self.has_default_keys() && !KeyEnforcement::ForRows.covers(step.class())
     }
 
     /// Whether a statement must fail if it would run the action of a foreign key.
-    pub(in crate::db) fn forbids_key_actions(&self, class: StatementClass) -> bool {
-        let is_default = self.foreign_keys && self.keys_origin != KeysOrigin::Chosen;
-        self.expects_keys_off && is_default && class.changes_rows()
+    pub(in crate::db) fn forbids_key_actions(&self, step: &SessionStep) -> bool {
+        self.misses_keys_off(step) && !is_of_script(step)
+    }
+
+    fn misses_keys_off(&self, step: &SessionStep) -> bool {
+        self.expects_keys_off && self.has_default_keys() && step.class().changes_rows()
+    }
+
+    fn has_default_keys(&self) -> bool {
+        self.foreign_keys && self.keys_origin != KeysOrigin::Chosen
     }
 
     /// Adds the way out if the default of foreign keys has stopped a migration's copy of a table.

@@ -164,6 +164,20 @@ fn temporary_tables_and_connection_state_do_not_leak() {
 }
 
 #[test]
+fn a_write_cannot_store_the_row_id_of_an_earlier_request_as_zero() {
+    let server = server();
+    let (parent, child) =
+        ("INSERT INTO t VALUES('x')", "INSERT INTO t VALUES(last_insert_rowid())");
+    server.execute(&["DELETE FROM t", parent]);
+    for route in ["/db/execute", "/db/request?transaction", "/db/execute?queue&wait"] {
+        let reply = server.post(route, &json!(["DELETE FROM t", child]));
+        assert!(reply.is_refusal() && reply.text().contains("one request"), "{}", reply.text());
+    }
+    server.execute(&[parent, child]);
+    assert_eq!(server.query("SELECT * FROM t"), json!([["x"], ["x"], [2]]));
+}
+
+#[test]
 fn endless_queries_end_by_their_timeout() {
     let server = server();
     let begin = Instant::now();

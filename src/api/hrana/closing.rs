@@ -7,6 +7,7 @@
 use crate::db::class::{self, StatementClass};
 use crate::db::connection::has_recursive_triggers;
 use crate::db::pragmas::{Pragma, PragmaPolicy, is_on};
+use crate::db::row_id;
 use crate::db::session::{SessionStep, SessionStepResult, StepAction, StepError};
 
 const CODE: &str = "SESSION_CLOSES";
@@ -95,6 +96,13 @@ pub(super) fn refuse_lost_state(steps: Vec<&mut SessionStep>, is_alone: bool) {
              any statement could use it: {way_out}"
         );
         step.kind = StepAction::invalid(CODE, &message);
+    }
+}
+
+/// `steps` are those of the closing request, in a session that has changed no row.
+pub(super) fn refuse_lost_row_id(steps: &mut [&mut SessionStep]) {
+    if let Some(place) = row_id::find_unset(steps.iter().map(|step| &step.statement.sql[..])) {
+        steps[place].kind = StepAction::invalid(CODE, row_id::NOT_INSERTED);
     }
 }
 

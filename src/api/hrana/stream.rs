@@ -233,12 +233,15 @@ impl HranaCaller<'_> {
             PreparedRequest::Steps(steps, _) => steps.as_mut_slice(),
             PreparedRequest::Autocommit | PreparedRequest::Done(_) => &mut [],
         });
-        let steps: Vec<_> = steps.collect();
+        let mut steps: Vec<_> = steps.collect();
         // A client that names the setting in a header keeps its sessions.
-        if self.foreign_keys.is_none()
-            && let Some(is_on) = closing::lost_foreign_keys(&steps, closes)
-        {
-            self.api.lost_pragmas.note(&self.kind, is_on);
+        if self.foreign_keys.is_none() {
+            if let Some(is_on) = closing::lost_foreign_keys(&steps, closes) {
+                self.api.lost_pragmas.note(&self.kind, is_on);
+            }
+            if closes && session.context.total_changes == 0 {
+                closing::refuse_lost_row_id(&mut steps);
+            }
         }
         if closes {
             losses.extend(steps.iter().map(|step| RollbackLoss::of(step)));

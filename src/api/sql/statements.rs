@@ -1,8 +1,7 @@
 //! `/db/execute`, `/db/query` and `/db/request`: run SQL statements.
 //!
 //! A write request goes into the log as one unit, with its original JSON. Reads run on the
-//! connection's thread and stop if the client disconnects. This file inspects SQL only to reject
-//! pragmas that would change the database file outside the node's control.
+//! connection's thread and stop if the client disconnects.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -148,7 +147,7 @@ fn submission(
 
 fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode) -> RouteResult {
     let Submission { statements, mut payload, held } = submission;
-    call.check_pragmas(&statements, mode.form)?;
+    call.check_writes(&statements, mode.form)?;
     if statements.is_empty() {
         return Ok(results(call, Answer { index: 0, outcomes: Vec::new() }, None, held, mode));
     }

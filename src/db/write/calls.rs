@@ -281,7 +281,7 @@ impl Applier {
         let (sql, total) = (&step.statement.sql, self.writer.connection.total_changes());
         let class = step.class();
         // A statement that cannot be compiled gets its own error below.
-        if called.context.forbids_key_actions(class)
+        if called.context.forbids_key_actions(step)
             && self.as_trusted(|connection| has_key_actions(connection, sql)) == Ok(true)
         {
             return Ok(SessionStepResult::Failed(StepError::unexpected_key_action()));
@@ -294,7 +294,7 @@ impl Applier {
             ..self.executor(RowsOf::All, false)
         };
         let CallResult { context, results, .. } = called;
-        let spares_keys = context.suspends_foreign_keys(class);
+        let spares_keys = context.suspends_foreign_keys(step);
         let mut perform = || run.perform(step, context, &self.writer.counters, results, None);
         let done = if spares_keys {
             without_foreign_keys(run.connection, perform).map_err(|error| Fault::of(&error))?

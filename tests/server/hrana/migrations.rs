@@ -92,6 +92,17 @@ fn a_session_that_has_turned_the_keys_on_drops_as_sqlite_does() {
 }
 
 #[test]
+fn a_write_cannot_store_the_row_id_of_a_closed_session_as_zero() {
+    let server = start();
+    let (parent, child) = ("INSERT INTO t VALUES(7)", "INSERT INTO t VALUES(last_insert_rowid())");
+    closing(&server, &["CREATE TABLE t(a)", parent]);
+    assert_eq!(closing(&server, &[child]), ["SESSION_CLOSES"]);
+    assert_eq!(closing(&server, &["BEGIN", child, "COMMIT"])[1], "SESSION_CLOSES");
+    closing(&server, &[parent, child]);
+    assert_eq!(server.value("SELECT group_concat(a) FROM t"), "7,7,2");
+}
+
+#[test]
 fn state_that_would_be_lost_at_once_is_refused() {
     let server = start();
     let temporary = "CREATE TEMP TABLE parked AS SELECT * FROM posts";
@@ -185,4 +196,17 @@ fn no_action_of_a_foreign_key_runs_for_a_client_that_has_lost_its_pragma() {
     Stream::to(server.http()).all(&["PRAGMA foreign_keys=ON"]);
     assert!(!is_refused(delete));
     assert_eq!(server.value("SELECT count(*) FROM items"), 2);
+}
+
+#[test]
+fn a_script_and_the_emptying_of_a_table_get_the_pragma_that_was_lost() {
+    let server = start();
+    closing(&server, &["PRAGMA foreign_keys=OFF"]);
+    let sql = "DELETE FROM posts WHERE id = 1";
+    let script = json!({ "type": "execute", "stmt": { "sql": sql, "want_rows": false } });
+    Stream::to(server.http()).send(&[script, json!({"type": "close"})]).unwrap();
+    assert_as_on_a_plain_file(&server, &[sql]);
+    std::fs::remove_file(server.scratch().join("plain.db")).unwrap();
+    closing(&server, &["DELETE FROM posts"]);
+    assert_as_on_a_plain_file(&server, &["DELETE FROM posts"]);
 }

@@ -1,0 +1,76 @@
+//! Finds a write that would store the `last_insert_rowid()` of a new connection, which is 0.
+//!
+//! Its sender means the row of an earlier request. Each request has its own connection here, and
+//! rqlite's writes share one.
+
+use super::class::StatementClass;
+use super::lexer::{Token, non_blank};
+use super::scan::contains;
+use super::splitter::Splitter;
+
+pub(crate) const NOT_INSERTED: &str = "last_insert_rowid() would be 0, because it does not last \
+    from one request to the next: send this statement in one request or transaction with its \
+    INSERT, or use the id in the response to that INSERT";
+
+/// The place of the text that has such a write, if these texts are all that a connection runs.
+pub(crate) fn find_unset<'s>(texts: impl Iterator<Item = &'s str> + Clone) -> Option<usize> {
+    // Most requests are spared the lexer.
+    texts.clone().find(|sql| contains(sql, "_insert_rowid"))?;
+    for (place, text) in texts.enumerate() {
+        for sql in Splitter::pieces(text) {
+            let class = StatementClass::of(sql);
+            if class.changes_rows() && calls_for_first_row(sql) {
+                return Some(place);
+            }
+            if class == StatementClass::Insert {
+                return None;
+            }
+        }
+    }
+    None
+}
+
+/// `RETURNING` and the later rows of `VALUES` see what the statement itself has inserted.
+fn calls_for_first_row(sql: &str) -> bool {
+    let mut before: [Option<Token<'_>>; 2] = [None; 2];
+    for token in non_blank(sql).take_while(|token| !token.is_word("RETURNING")) {
+        match before {
+            _ if !token.is_sign("(") => {}
+            [_, Some(name)] if name.is_word("last_insert_rowid") => return true,
+            [Some(end), Some(comma)] if end.is_sign(")") && comma.is_sign(",") => return false,
+            _ => {}
+        }
+        before = [before[1], Some(token)];
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CHILD: &str = "INSERT INTO c(p) VALUES(last_insert_rowid())";
+
+    #[test]
+    fn only_a_write_before_the_first_insert_is_found() {
+        let cases: [(&[&str], _); 10] = [
+            (&[CHILD], Some(0)),
+            (&["BEGIN", "DELETE FROM c", CHILD], Some(2)),
+            (&["SELECT 1; UPDATE p SET a = 1 WHERE id = LAST_INSERT_ROWID ()"], Some(0)),
+            (&["WITH n AS (SELECT last_insert_rowid()) INSERT INTO c SELECT * FROM n"], Some(0)),
+            (&["INSERT INTO p DEFAULT VALUES", CHILD], None),
+            (&["REPLACE INTO p VALUES(1); UPDATE c SET p = last_insert_rowid()"], None),
+            (&["SELECT last_insert_rowid()"], None),
+            (&["INSERT INTO c VALUES(NULL), (last_insert_rowid())"], None),
+            (&["INSERT INTO c VALUES('last_insert_rowid()') RETURNING last_insert_rowid()"], None),
+            (
+                &["CREATE TRIGGER t AFTER INSERT ON p BEGIN \
+                SELECT 1; INSERT INTO c VALUES(last_insert_rowid()); END"],
+                None,
+            ),
+        ];
+        for (texts, expected) in cases {
+            assert_eq!(find_unset(texts.iter().copied()), expected, "{texts:?}");
+        }
+    }
+}
