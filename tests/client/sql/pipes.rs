@@ -269,7 +269,7 @@ fn an_import_takes_a_new_password_from_its_file() {
 fn each_line_is_read_by_itself_as_it_comes() {
     let server = server();
     let bare: &[&str] = &["--no-header", "--columns=note,n"];
-    let cases: [(&[&str], &[u8], &str, i32); 18] = [
+    let cases: [(&[&str], &[u8], &str, i32); 19] = [
         (bare, b"a\t3.301\na\t3,3\na\t3.302\n", "3.301,3.302", 7),
         (bare, b"a;1\na;3,3\na;3.301\na;3,302\n", "1,3.3,3.302", 7),
         (bare, b"a;1.000\na;9,5\na;8,5\na;2.000\n", "1,8.5", 7),
@@ -277,7 +277,8 @@ fn each_line_is_read_by_itself_as_it_comes() {
         (&[], b"n;at\n1.000;2,5\n2;2,5\n", "2", 7),
         (&[], b"n,note,at\n1,a,9\nn,note,a\n7,an,note,at\n2,at,9\n", "1,2", 7),
         (&[], b"n,note,at\n1,a,9\nnote,n\na,2\n", "1,2", 0),
-        (bare, b"5,1\na;2\na;3,5\n", "1,2,3.5", 0),
+        (bare, b"5,1\na;2\na;3\na;4,5\n", "1,3,4.5", 7),
+        (bare, b"a;1\nb;<0,5\na;2,5\na;3,5\n", "1,2.5,3.5", 7),
         (bare, b"a;1\na;2\na;3\n5,4\na;5\n", "1,2,3,5", 7),
         (&["--misfits=keep"], b"n,note,at\n1,note,at\n2,a,9\n", "1,2", 0),
         (&[], b"n,note,at\n1,a,9\nx,n,note\n7,8,9\n", "1", 1),

@@ -7,12 +7,11 @@
 //! first line. A repeated header is skipped. Another one replaces it if it names only columns. If it
 //! names something else too, the import ends, because later values would go into wrong columns.
 //!
-//! The first line that fits the table decides the separator, which the next two may still change if
-//! there is no header. An ambiguous one, such as `attic;18,5`, ends the import. Without
-//! `--decimal`, a point is a decimal point. A comma is a decimal comma between semicolons, and is
-//! bad between tabs or bars. A line that mixes `1.234` and decimal commas with those before it is
-//! bad. Empty rows are skipped. A last line of CSV without a line end is bad, because it may be cut
-//! short.
+//! The first line that fits the table decides the separator. Without a header, the next lines may
+//! outvote it. An ambiguous one, such as `attic;18,5`, ends the import. Without `--decimal`, a
+//! point is a decimal point. A comma is a decimal comma between semicolons, and is bad between tabs
+//! or bars. A line that mixes `1.234` and decimal commas with those before it is bad. Empty rows
+//! are skipped. A last line of CSV without a line end is bad, because it may be cut short.
 
 use std::path::Path;
 
@@ -418,14 +417,16 @@ impl<'t> LineParser<'t> {
         Ok(())
     }
 
-    /// Takes another separator if only that one fits the line.
+    /// Takes another separator once more lines fit only another than have fitted this one.
     fn review_separator(&mut self, line: &[u8]) -> Result<(), Failure> {
         if !self.fitting(line).is_empty() {
             self.layout.proofs_missing -= 1;
             return Ok(());
         }
         let earlier = std::mem::replace(&mut self.readings, self.table.readings(b"", None)?);
-        if self.fitting(line).len() != 1 {
+        let has_rival = self.fitting(line).len() == 1;
+        self.layout.proofs_missing += u8::from(has_rival);
+        if self.layout.proofs_missing <= SEPARATOR_PROOFS {
             self.readings = earlier;
             return Ok(());
         }
