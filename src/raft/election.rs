@@ -129,6 +129,7 @@ impl Core {
             if std::mem::take(&mut self.failed_campaigns) > 1 {
                 self.randomize_timeout();
             }
+            self.skipped_terms = 0;
             self.follow(Some(from.clone()));
         }
         self.elapsed_ticks = 0;
