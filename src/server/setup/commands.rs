@@ -26,6 +26,7 @@ use crate::config::{self, Config, Parsed, remembered};
 use crate::os;
 use crate::os::fs::{self, File};
 use crate::server::components::Components;
+use crate::server::data_disk::refuse_missing_disk;
 use crate::storage::durable;
 use crate::util::advice::advice;
 
@@ -67,6 +68,9 @@ pub(in crate::server) fn set_up(command: &OsStr, arguments: &[OsString]) -> (u8,
     let is_directory = |word: &OsString| {
         config::is_path(word) && JoinToken::parse(&word.to_string_lossy()).is_err()
     };
+    if let Some(Err(why)) = words.last().map(|last| refuse_missing_disk(Path::new(last))) {
+        return (1, format!("{why}\n"));
+    }
     let done = match words.as_slice() {
         [directory] if is_init && is_directory(directory) => {
             init(Path::new(directory), &flags, !switches.is_empty())
