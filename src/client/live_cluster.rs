@@ -6,7 +6,7 @@ use serde_json::json;
 use super::connection::{Client, ServerResponse, SideEffect};
 use super::failure::Failure;
 use crate::command::history::{LoggedStatement, is_between};
-use crate::restore::{Archive, ArchiveAnswer, ArchiveSet, DECLARES_FOREIGN_KEYS, HistoryAnswer};
+use crate::restore::{Archive, ArchiveAnswer, ArchiveSet, HistoryAnswer};
 
 /// Fetches a page of `/db/history` or `/db/archive`.
 pub(super) fn page<T: DeserializeOwned>(target: &str, client: &mut Client) -> Result<T, Failure> {
@@ -74,12 +74,4 @@ pub(super) fn is_new(client: &mut Client) -> bool {
     let schema = schema.and_then(ServerResponse::json).unwrap_or_default();
     schema["results"][0]["values"] == json!([[0]])
         && page("db/history", client).is_ok_and(is_unwritten)
-}
-
-/// Whether a table has a foreign key that the cluster does not enforce.
-pub(super) fn ignores_foreign_keys(client: &mut Client) -> bool {
-    let body = json!([DECLARES_FOREIGN_KEYS, "PRAGMA foreign_keys"]).to_string();
-    let answer = client.post("db/query", body.as_bytes(), SideEffect::None);
-    let results = &answer.and_then(ServerResponse::json).unwrap_or_default()["results"];
-    results[0]["values"] == json!([[1]]) && results[1]["values"] == json!([[0]])
 }

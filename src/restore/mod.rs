@@ -123,8 +123,7 @@ pub(crate) use rebuild::BuiltState;
 pub use rebuild::Step;
 pub(crate) use rivals::{LiveState, Rivals, find_rivals};
 pub(crate) use settings_file::{
-    DECLARES_FOREIGN_KEYS, FOREIGN_KEYS_ARE_OFF, NO_SETTINGS, SETTINGS_FORMAT, StoredSettings,
-    last_foreign_write,
+    FOREIGN_KEYS_ARE_OFF, NO_SETTINGS, SETTINGS_FORMAT, StoredSettings, last_foreign_write,
 };
 pub(crate) use store::{ArchiveError, ArchiveStore};
 pub(crate) use succession::{Succession, TargetTimelines};

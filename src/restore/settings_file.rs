@@ -30,11 +30,7 @@ const BYTES_MAX: u64 = 16 * STATE_BYTES_MAX as u64;
 pub(crate) const NO_SETTINGS: &str = "users, named settings, -fk and backup targets did not come \
     back, because the target holds none. Only an encrypted one does. Set them again";
 
-/// Gives 1 if a table has a foreign key.
-pub(crate) const DECLARES_FOREIGN_KEYS: &str = "SELECT EXISTS (SELECT 1 FROM sqlite_schema AS t, \
-    pragma_foreign_key_list(t.name) WHERE t.type = 'table' AND t.rootpage > 0)";
-
-/// What a cluster is told if it has loaded such a table.
+/// What a cluster is told if it has loaded tables whose foreign keys it ignores.
 pub(crate) const FOREIGN_KEYS_ARE_OFF: &str = "the tables have foreign keys, but this cluster does \
     not enforce them, so no DELETE cascades. If you rely on them, run: quorlite execute 'PRAGMA \
     foreign_keys=ON'";

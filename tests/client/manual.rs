@@ -241,6 +241,8 @@ pub(super) fn run(server: &Server, typed: &str) -> String {
     if let Some(day) = day_of_backup(server.scratch()) {
         printed = printed.replace(&day, DAY);
     }
+    // An advised command names a node only if that is not the default one.
+    printed = printed.replace(&format!(" -H 127.0.0.1 -p {} -s http", server.http().port()), "");
     printed = printed.replace(&address, "127.0.0.1:4001");
     let mut steady = String::new();
     for line in printed.lines() {

@@ -17,6 +17,7 @@ use super::conditions;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
 use crate::api::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndpoint};
+use crate::api::params::QueryFlag;
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::api::sql::sender::recorded_sender;
 use crate::auth::{Needed, Permission};
@@ -30,8 +31,10 @@ use crate::encrypt::is_encrypted;
 use crate::http::{Method, Reply, Request};
 use crate::node::WriteOptions;
 use crate::node::{Accept, Answer, LoadError, ProposeError};
+use crate::restore::FOREIGN_KEYS_ARE_OFF;
 use crate::stats::{self, Stat};
 use crate::text::Utf8;
+use crate::util::error_code::WARNING_HEADER;
 use crate::util::streams;
 
 /// Bytes to peek at, enough for the pragmas at the start of a script.
@@ -76,7 +79,17 @@ pub(in crate::api) fn loaded(call: &RouteCall<'_, '_>, answer: &Answer, started:
     let reply = call.served(reply::bytes(results::encode(&answer.outcomes, envelope, form)));
     let has_failed =
         answer.outcomes.iter().any(|it| matches!(it.result, StatementResult::Failed(_)));
-    if has_failed { form.failed(reply) } else { reply }
+    if has_failed { form.failed(reply) } else { with_warning(call, reply) }
+}
+
+/// A file does not say whether its last cluster enforced foreign keys, and this one may not.
+fn with_warning(call: &RouteCall<'_, '_>, reply: Reply) -> Reply {
+    // A script with `keep_past` only takes back some rows of this cluster.
+    if !call.has(QueryFlag::KeepPast) && call.node.ignores_foreign_keys() {
+        reply.with(WARNING_HEADER, FOREIGN_KEYS_ARE_OFF)
+    } else {
+        reply
+    }
 }
 
 /// Replaces the database of a single-node cluster.
@@ -102,7 +115,7 @@ pub(in crate::api) fn boot(call: &mut RouteCall<'_, '_>) -> RouteResult {
         taken => taken?,
     };
     stats::add(Stat::NumBoots, 1);
-    Ok(reply::empty(200))
+    Ok(with_warning(call, reply::empty(200)))
 }
 
 /// Passes the upload to the node. A file shorter than its header claims is reported as truncated,

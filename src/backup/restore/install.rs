@@ -9,7 +9,7 @@ use crate::auth::Users;
 use crate::node::{Handle, LoadError, ProposeError, Restored};
 use crate::os::fs::{self, File};
 use crate::os::{Sleeper, Worker};
-use crate::restore::{DECLARES_FOREIGN_KEYS, FOREIGN_KEYS_ARE_OFF};
+use crate::restore::FOREIGN_KEYS_ARE_OFF;
 use crate::stats::{self, Stat};
 use crate::util::error_code::ErrorCode;
 use crate::util::stop::Stop;
@@ -183,7 +183,7 @@ fn finish(restore: &Restore, node: &Handle, outcome: Restored) {
         Restored::Loaded => {
             stats::add(Stat::AutoRestores, 1);
             log::info!("auto-restore: the database was restored from the backup");
-            if !node.has_foreign_keys() && node.is_true(DECLARES_FOREIGN_KEYS) == Ok(true) {
+            if node.ignores_foreign_keys() {
                 log::warn!("auto-restore: {FOREIGN_KEYS_ARE_OFF}");
             }
         }

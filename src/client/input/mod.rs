@@ -49,6 +49,8 @@ pub(super) struct CheckedInput {
     pub(super) sidecar: Option<Sidecar>,
     /// The stored states that it descends from. Each upload names them.
     pub(super) origin: Lineage,
+    /// Whether the settings that follow its rows turn foreign keys on.
+    pub(super) brings_foreign_keys: bool,
     content: RawInput,
     /// Set if `content` is a temporary file.
     copy: Option<TempPath>,
@@ -73,6 +75,7 @@ impl CheckedInput {
             was_encrypted: false,
             sidecar: None,
             origin: Lineage::default(),
+            brings_foreign_keys: false,
             content: raw,
             copy: None,
         };

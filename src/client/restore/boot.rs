@@ -46,14 +46,8 @@ impl BootCommand {
         if !said.is_empty() && serde_json::from_slice::<Value>(&said).is_err() {
             return Err(Failure::not_of_this_api());
         }
-        let done = FinishedUpload {
-            verb: "booted from",
-            bytes,
-            written: Value::Null,
-            kind,
-            started,
-            brings_foreign_keys: false,
-        };
+        let done =
+            FinishedUpload { verb: "booted from", bytes, written: Value::Null, kind, started };
         self.common.report(&source, &done, session)
     }
 }

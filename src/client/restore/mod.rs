@@ -35,16 +35,14 @@ use super::connection::SideEffect;
 use super::failure::{Failure, Status};
 use super::input::{CheckedInput, FilesBeside, RawInput};
 use super::inspect::{self, VerifiedFile};
-use super::live_cluster::ignores_foreign_keys;
 use super::local::{self, LocalDatabase, OnBrokenIndex};
 use super::point_in_time::{self, FoundState, PastStateOptions};
 use super::results::{ResponseBody, StatementReply};
 use super::session::Session;
 use super::stored_settings::SettingsPlan;
-use super::terminal;
 use crate::db::lineage::Lineage;
 use crate::db::upload::Kind;
-use crate::restore::{FOREIGN_KEYS_ARE_OFF, FetchedBackup, Point};
+use crate::restore::{FetchedBackup, Point};
 use crate::util::sql_cause::SqlCause;
 use crate::util::target_url::url_in;
 
@@ -151,8 +149,6 @@ struct FinishedUpload {
     /// The file type, if the file was verified locally.
     kind: Option<Kind>,
     started: Instant,
-    /// See [`FetchedState`].
-    brings_foreign_keys: bool,
 }
 
 impl RestoreCommand {
@@ -252,9 +248,9 @@ impl RestoreCommand {
             return self.restore_tables(&local, moment, session);
         }
         let mut source = self.common.open(file, session)?;
-        let brings_foreign_keys = fetched.as_ref().is_some_and(|it| it.brings_foreign_keys);
         if let Some(fetched) = fetched {
             (source.name, source.origin) = (fetched.name, fetched.ancestry);
+            source.brings_foreign_keys = fetched.brings_foreign_keys;
         }
         if self.dry_run {
             return self.describe(file, &source.spooled()?, session);
@@ -279,8 +275,7 @@ impl RestoreCommand {
         let written = written(sent, &source, kind).map_err(|failure| {
             if lacks_rows { blame_file(failure, &source, session) } else { failure }
         })?;
-        let done =
-            FinishedUpload { verb: "restored", bytes, written, kind, started, brings_foreign_keys };
+        let done = FinishedUpload { verb: "restored", bytes, written, kind, started };
         self.common.report(&source, &done, session)
     }
 
@@ -362,9 +357,6 @@ impl UploadOptions {
         session: &mut Session,
     ) -> Result<(), Failure> {
         let seconds = done.started.elapsed().as_secs_f64();
-        if !done.brings_foreign_keys && ignores_foreign_keys(&mut session.client) {
-            terminal::print_error(FOREIGN_KEYS_ARE_OFF);
-        }
         let (name, node) = (&source.name, session.client.node());
         if self.json {
             let is_database = done.kind.map(|kind| kind == Kind::Database);

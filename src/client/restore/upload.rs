@@ -14,8 +14,8 @@ use crate::client::connection::{
 use crate::client::failure::{Failure, Status};
 use crate::client::input::CheckedInput;
 use crate::client::session::Session;
-use crate::client::terminal::Terminal;
-use crate::util::error_code::ErrorCode;
+use crate::client::terminal::{Terminal, print_error};
+use crate::util::error_code::{ErrorCode, WARNING_HEADER};
 use crate::util::streams;
 
 /// Longest time a server may check a file and replicate it to a quorum: a terabyte at the pace of
@@ -75,6 +75,11 @@ pub(in crate::client) fn transfer(
         return Err(source.unreadable(&error));
     }
     let response = sent.map_err(|failure| explain(failure, source))?;
+    if !source.brings_foreign_keys
+        && let Some(warning) = response.header(WARNING_HEADER)
+    {
+        print_error(client.settings().aim_sentence(warning));
+    }
     Ok(SentUpload { response, bytes })
 }
 

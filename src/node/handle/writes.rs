@@ -13,7 +13,7 @@ use crossbeam_channel::{RecvTimeoutError, bounded};
 
 use super::killing;
 use super::locks::StoredLocks;
-use super::{Handle, HandleInner};
+use super::{Handle, HandleInner, InternalQueryError};
 use crate::command::{Batch, Statement, Value, Work, parse_statements};
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::keys::IS_EMPTY;
@@ -284,12 +284,18 @@ impl Handle {
 
     /// Whether the local database has an empty schema.
     pub fn is_empty(&self) -> Result<bool, String> {
-        self.is_true(IS_EMPTY)
+        self.is_true(IS_EMPTY).map_err(|error| error.to_string())
     }
 
-    /// Whether a query gives 1 on the local database.
-    pub(crate) fn is_true(&self, sql: &str) -> Result<bool, String> {
-        let rows = self.inner.query(&[Statement::plain(sql)]).map_err(|error| error.to_string())?;
+    /// Whether a local table has a foreign key that the cluster does not enforce.
+    pub(crate) fn ignores_foreign_keys(&self) -> bool {
+        const DECLARES_ONE: &str = "SELECT EXISTS (SELECT 1 FROM sqlite_schema AS t, \
+            pragma_foreign_key_list(t.name) WHERE t.type = 'table' AND t.rootpage > 0)";
+        !self.has_foreign_keys() && self.is_true(DECLARES_ONE).unwrap_or(false)
+    }
+
+    fn is_true(&self, sql: &str) -> Result<bool, InternalQueryError> {
+        let rows = self.inner.query(&[Statement::plain(sql)])?;
         let first = rows.first().and_then(|rows| rows.values.first());
         Ok(matches!(first, Some(Value::Integer(1))))
     }
