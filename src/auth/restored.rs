@@ -11,7 +11,7 @@ use super::permission::SETTINGS;
 use super::record::{ClusterUser, UserError, check_administrator};
 use super::sources::{JOINS, is_same};
 use super::users::Users;
-use super::users_file::EVERYBODY;
+use super::users_file::{EVERYBODY, UsersFile};
 use crate::os;
 use crate::settings::ClusterState;
 
@@ -35,10 +35,10 @@ impl Users {
         }
         // A node without a file would be open. It is closed only if somebody can still manage it,
         // and the passwords of `init` are lost with its boxes.
-        let has_administrator = file.entries().any(|(_, granted)| granted.cover(SETTINGS));
+        let has_administrator =
+            file.entries().any(|(name, granted)| name != EVERYBODY && granted.cover(SETTINGS));
         if self.has_written_file() && has_administrator {
-            let everybody = ClusterUser::of_file(&file, EVERYBODY).ok().flatten();
-            all.insert(EVERYBODY.to_owned(), json!(everybody.unwrap_or_else(ClusterUser::removed)));
+            all.insert(EVERYBODY.to_owned(), json!(health_checks_of(&file)));
         }
         all
     }
@@ -101,6 +101,15 @@ impl Users {
         }
         Ok(lines)
     }
+}
+
+/// What comes back of a file's user `*`. Its record will override each later file, so the owner
+/// could not close the data by editing that file.
+fn health_checks_of(file: &UsersFile) -> ClusterUser {
+    let everybody = ClusterUser::of_file(file, EVERYBODY).ok().flatten();
+    let mut everybody = everybody.unwrap_or_default();
+    everybody.perms.retain(|name| name == "ready" || name == "status");
+    if everybody.perms.is_empty() { ClusterUser::removed() } else { everybody }
 }
 
 fn had_password(old: Option<&Value>, password: &StoredPassword) -> bool {

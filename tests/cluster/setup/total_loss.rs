@@ -242,7 +242,9 @@ fn a_rebuild_with_the_same_users_file_lets_nobody_in_again() {
     let file = site.scratch.path().join("users.json");
     let start = |names: &[&str]| {
         let user = |name| json!({ "username": name, "password": "secret", "perms": ["all"] });
-        fs::write(&file, Value::from_iter(names.iter().map(user)).to_string()).unwrap();
+        let everybody = json!({ "username": "*", "perms": ["query", "ready"] });
+        let users = names.iter().map(user).chain((names.len() == 4).then_some(everybody));
+        fs::write(&file, Value::from_iter(users).to_string()).unwrap();
         diskless(&site, &["-auth", file.to_str().unwrap()])
     };
     let old = start(&["root", "removed", "changed", "deleted"]);
@@ -252,13 +254,15 @@ fn a_rebuild_with_the_same_users_file_lets_nobody_in_again() {
     old.client(&["backups", "sync"]);
     drop(old);
 
-    let new = start(&["root", "removed", "changed"]);
-    let logins = ["root:secret", &changed, "removed:secret", "changed:secret", "deleted:secret"];
-    assert_eq!(logins.map(|it| reads(&new, it)), [true, true, false, false, false]);
     let without_file = plain();
     site.restored(&without_file, &[]);
     assert!(reads(&without_file, "root:secret"));
     assert!(!attempt(&without_file, &["query", "SELECT v FROM t"]).0);
+    assert!(attempt(&without_file, &["ready"]).0);
+
+    let new = start(&["root", "removed", "changed"]);
+    let logins = ["root:secret", &changed, "removed:secret", "changed:secret", "deleted:secret"];
+    assert_eq!(logins.map(|it| reads(&new, it)), [true, true, false, false, false]);
 }
 
 #[test]
@@ -297,12 +301,17 @@ fn each_way_into_a_new_cluster_warns_of_foreign_keys_that_are_off() {
     old.client(&["backup", &file]);
     old.client(&["backups", "sync"]);
     drop(old);
-    for command in ["restore", "boot"] {
-        let new = plain();
-        let (is_ok, said) = attempt(&new, &[command, "-q", &file]);
-        assert!(is_ok && said.contains(WARNING), "{said}");
-        new.client(&["execute", "PRAGMA foreign_keys=ON"]);
-        assert_eq!(attempt(&new, &[command, "-q", &file]), (true, String::new()));
+    let new = plain();
+    let script = format!("{file}.sql");
+    fs::write(&script, format!(".restore {file}\n")).unwrap();
+    let ways: [&[&str]; 3] =
+        [&["restore", "-q", &file], &["boot", "-q", &file], &["script", &script]];
+    for (setting, warns) in [("OFF", true), ("ON", false)] {
+        new.client(&["execute", &format!("PRAGMA foreign_keys={setting}")]);
+        for way in ways {
+            let (is_ok, said) = attempt(&new, way);
+            assert!(is_ok && said.contains(WARNING) == warns, "{way:?}: {said}");
+        }
     }
     assert!(!site.restored(&plain(), &[]).contains(WARNING));
     assert!(site.restored(&plain(), &["--no-settings"]).contains(WARNING));
