@@ -19,7 +19,6 @@ use super::guards::memory::{BODY_COPIES, refusal};
 use super::params::{Params, QueryFlag};
 use crate::command::Statement;
 use crate::db::readers::Gone;
-use crate::db::row_id;
 use crate::db::running;
 use crate::db::scan::disallowed_pragma;
 use crate::http::{Client, Reply, Request};
@@ -138,19 +137,6 @@ impl RouteCall<'_, '_> {
     ) -> Result<(), Reply> {
         let is_refused = statements.iter().any(|statement| disallowed_pragma(&statement.sql));
         if is_refused { Err(self.disallowed(form)) } else { Ok(()) }
-    }
-
-    /// Rejects a request that may write, if it would lose or spoil data.
-    pub(super) fn check_writes(
-        &self,
-        statements: &[Statement],
-        form: ResultOptions,
-    ) -> Result<(), Reply> {
-        self.check_pragmas(statements, form)?;
-        match row_id::find_unset(statements.iter().map(|statement| &statement.sql[..])) {
-            Some(_) => Err(form.failed(self.without_results(row_id::NOT_INSERTED, form))),
-            None => Ok(()),
-        }
     }
 
     pub(super) fn disallowed(&self, form: ResultOptions) -> Reply {

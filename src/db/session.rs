@@ -79,6 +79,13 @@ impl StepCondition {
 }
 
 impl SessionStep {
+    /// Whether a write comes from a tool, and not from an application beside it. A script asks for
+    /// no rows, and only a tool empties a whole table.
+    pub(in crate::db) fn is_of_tool(&self) -> bool {
+        let has = |word| scan::has_word(&self.statement.sql, word);
+        !self.wants_rows || has("DELETE") && !has("WHERE")
+    }
+
     /// Makes a step that always runs and returns its rows.
     pub(crate) fn new(mut statement: Statement) -> Self {
         let mut kind = StepAction::of(&statement.sql);
@@ -249,14 +256,6 @@ pub(crate) struct SessionContext {
     pub(in crate::db) temporary: Option<Arc<TempDatabase>>,
 }
 
-/// Whether a write comes from the tool that has lost its pragma, and not from an application beside
-/// it. A script asks for no rows, and `executescript` of Python's `libsql` would hide a refusal.
-/// Only a tool empties a whole table.
-fn is_of_script(step: &SessionStep) -> bool {
-    let sql = &step.statement.sql;
-    !step.wants_rows || scan::has_word(sql, "DELETE") && !scan::has_word(sql, "WHERE")
-}
-
 /// Where a session's setting of `foreign_keys` comes from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 enum KeysOrigin {
@@ -297,18 +296,13 @@ impl SessionContext {
     /// Whether a statement runs with foreign keys off although they are on. Clients close their
     /// session when they like, and a migration's `foreign_keys=OFF` is lost with it. Its `DROP
     /// TABLE` would then delete the rows of other tables.
-    pub(in crate::db) fn suspends_foreign_keys(&self, step: &SessionStep) -> bool {
-        let is_meant = self.misses_keys_off(step) && is_of_script(step);
-        is_meant || self.has_default_keys() && !KeyEnforcement::ForRows.covers(step.class())
+    pub(in crate::db) fn suspends_foreign_keys(&self, class: StatementClass) -> bool {
+        self.has_default_keys() && !KeyEnforcement::ForRows.covers(class)
     }
 
-    /// Whether a statement must fail if it would run the action of a foreign key.
-    pub(in crate::db) fn forbids_key_actions(&self, step: &SessionStep) -> bool {
-        self.misses_keys_off(step) && !is_of_script(step)
-    }
-
-    fn misses_keys_off(&self, step: &SessionStep) -> bool {
-        self.expects_keys_off && self.has_default_keys() && step.class().changes_rows()
+    /// Whether a statement must not run the action of a foreign key.
+    pub(in crate::db) fn forbids_key_actions(&self, class: StatementClass) -> bool {
+        self.expects_keys_off && self.has_default_keys() && class.changes_rows()
     }
 
     fn has_default_keys(&self) -> bool {

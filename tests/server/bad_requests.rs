@@ -169,12 +169,19 @@ fn a_write_cannot_store_the_row_id_of_an_earlier_request_as_zero() {
     let (parent, child) =
         ("INSERT INTO t VALUES('x')", "INSERT INTO t VALUES(last_insert_rowid())");
     server.execute(&["DELETE FROM t", parent]);
-    for route in ["/db/execute", "/db/request?transaction", "/db/execute?queue&wait"] {
-        let reply = server.post(route, &json!(["DELETE FROM t", child]));
-        assert!(reply.is_refusal() && reply.text().contains("one request"), "{}", reply.text());
+    for route in ["/db/execute", "/db/request?transaction"] {
+        let answer = server.post(route, &json!(["DELETE FROM t", child])).json();
+        for place in [0, 1] {
+            let error = answer["results"][place]["error"].as_str();
+            assert!(error.is_some_and(|it| it.starts_with("not run")), "{answer}");
+        }
     }
     server.execute(&[parent, child]);
     assert_eq!(server.query("SELECT * FROM t"), json!([["x"], ["x"], [2]]));
+    // A follower sends its queue like this, and the batch has the writes of other clients too.
+    let batch = json!([child]).to_string();
+    server.request("POST", "/db/execute", &[("X-QUORLITE-QUEUED", "true")], batch.as_bytes());
+    assert_eq!(server.value("SELECT count(*) FROM t"), 4);
 }
 
 #[test]

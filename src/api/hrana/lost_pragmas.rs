@@ -2,8 +2,7 @@
 //!
 //! Such a pragma cannot be refused, because each tool sends it before it rebuilds a table. Nor can
 //! it hold for later sessions, which may be those of another program. So they go on with foreign
-//! keys, and a statement fails if it would run their actions. Only what is clearly a script's runs
-//! without them.
+//! keys, and a statement fails if it would run their actions. In a script, it runs without them.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;

@@ -91,7 +91,7 @@ pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
         }
         Err(bad) => return Ok(body::refuse(&bad)),
     };
-    call.check_writes(&submission.statements, form)?;
+    call.check_pragmas(&submission.statements, form)?;
     check_legacy(call.node, &submission.statements)?;
     if let Some(why) = call.node.monitor().wiped_member_error().or_else(|| call.node.superseded()) {
         return Ok(reply::text(503, &why));

@@ -24,12 +24,14 @@ use crate::command::{Batch, Statement};
 use crate::db::idempotency::SkipReason;
 use crate::db::outcome::{Outcome, StatementResult};
 use crate::db::report::{RequestFacts, RequestReport};
+use crate::db::row_id;
 use crate::db::running::{WorkKind, WorkSql};
 use crate::http::{Method, Reply};
 use crate::memory::{self, MemoryJob, MemoryShortage, Reservation};
 use crate::node::{Allowance, Answer, Handle, Level, ProposeError, Query, ReadError, WriteOptions};
 use crate::os;
 use crate::stats::{self, Stat};
+use crate::util::error_code::QUEUED_HEADER;
 
 /// Larger results of a write are encoded while they are sent.
 const RESULTS_BYTES_BUFFERED: u64 = 32 << 10;
@@ -147,7 +149,8 @@ fn submission(
 
 fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode) -> RouteResult {
     let Submission { statements, mut payload, held } = submission;
-    call.check_writes(&statements, mode.form)?;
+    call.check_pragmas(&statements, mode.form)?;
+    check_row_id(call, &statements, mode.form)?;
     if statements.is_empty() {
         return Ok(results(call, Answer { index: 0, outcomes: Vec::new() }, None, held, mode));
     }
@@ -310,6 +313,28 @@ fn results(
     };
     reply.headers.extend(headers.unwrap_or_default());
     call.served(if failures > 0 { mode.form.failed(reply) } else { reply })
+}
+
+/// Rejects a request that would store 0 for the row id of an earlier one. Each statement gets the
+/// error, because pyrqlite reads no other.
+fn check_row_id(
+    call: &RouteCall<'_, '_>,
+    statements: &[Statement],
+    form: ResultOptions,
+) -> Result<(), Reply> {
+    // The writes of a queue are acknowledged, and those of other clients share their batch.
+    if row_id::find_unset(statements.iter().map(|statement| &statement.sql[..])).is_none()
+        || call.request.header(QUEUED_HEADER).is_some()
+    {
+        return Ok(());
+    }
+    let failed = |_| Outcome {
+        result: StatementResult::Failed(row_id::NOT_INSERTED.to_owned()),
+        seconds: None,
+    };
+    let outcomes: Vec<_> = statements.iter().map(failed).collect();
+    let body = results::encode(&outcomes, ResponseEnvelope::default(), form);
+    Err(form.failed(call.served(reply::bytes(body))))
 }
 
 /// Rejects statements that a member running release 0.1.0 could not decode.

@@ -206,6 +206,9 @@ fn a_script_and_the_emptying_of_a_table_get_the_pragma_that_was_lost() {
     let script = json!({ "type": "execute", "stmt": { "sql": sql, "want_rows": false } });
     Stream::to(server.http()).send(&[script, json!({"type": "close"})]).unwrap();
     assert_as_on_a_plain_file(&server, &[sql]);
+    let orphan = json!({ "sql": "INSERT INTO items VALUES(9)", "want_rows": false });
+    let orphan = Stream::to(server.http()).send(&[json!({ "type": "execute", "stmt": orphan })]);
+    assert_eq!(orphan.unwrap()[0]["error"]["code"], "SQLITE_CONSTRAINT");
     std::fs::remove_file(server.scratch().join("plain.db")).unwrap();
     closing(&server, &["DELETE FROM posts"]);
     assert_as_on_a_plain_file(&server, &["DELETE FROM posts"]);
