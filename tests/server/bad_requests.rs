@@ -178,10 +178,6 @@ fn a_write_cannot_store_the_row_id_of_an_earlier_request_as_zero() {
     }
     server.execute(&[parent, child]);
     assert_eq!(server.query("SELECT * FROM t"), json!([["x"], ["x"], [2]]));
-    // A follower sends its queue like this, and the batch has the writes of other clients too.
-    let batch = json!([child]).to_string();
-    server.request("POST", "/db/execute", &[("X-QUORLITE-QUEUED", "true")], batch.as_bytes());
-    assert_eq!(server.value("SELECT count(*) FROM t"), 4);
 }
 
 #[test]

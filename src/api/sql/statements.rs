@@ -31,7 +31,6 @@ use crate::memory::{self, MemoryJob, MemoryShortage, Reservation};
 use crate::node::{Allowance, Answer, Handle, Level, ProposeError, Query, ReadError, WriteOptions};
 use crate::os;
 use crate::stats::{self, Stat};
-use crate::util::error_code::QUEUED_HEADER;
 
 /// Larger results of a write are encoded while they are sent.
 const RESULTS_BYTES_BUFFERED: u64 = 32 << 10;
@@ -324,7 +323,7 @@ fn check_row_id(
 ) -> Result<(), Reply> {
     // The writes of a queue are acknowledged, and those of other clients share their batch.
     if row_id::find_unset(statements.iter().map(|statement| &statement.sql[..])).is_none()
-        || call.request.header(QUEUED_HEADER).is_some()
+        || call.is_from_queue()
     {
         return Ok(());
     }
