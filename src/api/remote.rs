@@ -60,12 +60,6 @@ pub(super) enum ForwardBody<'b> {
 }
 
 impl RouteCall<'_, '_> {
-    /// Whether a write is a batch of a follower's queue. Only a client's request is forwarded with
-    /// the cluster's name, also by older releases.
-    pub(super) fn is_from_queue(&self) -> bool {
-        self.params.origin == RequestOrigin::Node && self.request.header(CLUSTER).is_none()
-    }
-
     /// Goes on if this node leads, and otherwise forwards or redirects the request.
     /// `Err` holds the final response, which may be the leader's success.
     pub(super) fn forward_unless_leader(

@@ -91,14 +91,3 @@ fn a_forwarded_request_counts_once_on_each_side() {
         assert!(count(&cluster, 1, name) > 0, "{name}");
     }
 }
-
-#[test]
-fn a_forwarded_write_with_a_lost_row_id_fails_but_a_queued_batch_runs() {
-    let cluster = leader_and_replica();
-    let body = br#"["INSERT INTO t VALUES(last_insert_rowid())", "INSERT INTO t VALUES(7)"]"#;
-    for (target, runs) in [("/db/execute", false), ("/db/execute?queue&wait", true)] {
-        let reply = cluster.node(2).request("POST", target, body);
-        assert_eq!(reply.text().contains("error"), !runs, "{}", reply.text());
-    }
-    assert_eq!(cluster.node(1).rows("SELECT count(*) FROM t WHERE a = 7")[0][0], 1);
-}

@@ -149,7 +149,10 @@ fn submission(
 fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode) -> RouteResult {
     let Submission { statements, mut payload, held } = submission;
     call.check_pragmas(&statements, mode.form)?;
-    check_row_id(call, &statements, mode.form)?;
+    // A refusal would differ from plain SQLite on a new connection, and from earlier releases.
+    if row_id::find_unset(statements.iter().map(|statement| &statement.sql[..])).is_some() {
+        log::warn!("a write gets 0 for last_insert_rowid(): {}", row_id::WAY_OUT);
+    }
     if statements.is_empty() {
         return Ok(results(call, Answer { index: 0, outcomes: Vec::new() }, None, held, mode));
     }
@@ -312,28 +315,6 @@ fn results(
     };
     reply.headers.extend(headers.unwrap_or_default());
     call.served(if failures > 0 { mode.form.failed(reply) } else { reply })
-}
-
-/// Rejects a request that would store 0 for the row id of an earlier one. Each statement gets the
-/// error, because pyrqlite reads no other.
-fn check_row_id(
-    call: &RouteCall<'_, '_>,
-    statements: &[Statement],
-    form: ResultOptions,
-) -> Result<(), Reply> {
-    // The writes of a queue are acknowledged, and those of other clients share their batch.
-    if row_id::find_unset(statements.iter().map(|statement| &statement.sql[..])).is_none()
-        || call.is_from_queue()
-    {
-        return Ok(());
-    }
-    let failed = |_| Outcome {
-        result: StatementResult::Failed(row_id::NOT_INSERTED.to_owned()),
-        seconds: None,
-    };
-    let outcomes: Vec<_> = statements.iter().map(failed).collect();
-    let body = results::encode(&outcomes, ResponseEnvelope::default(), form);
-    Err(form.failed(call.served(reply::bytes(body))))
 }
 
 /// Rejects statements that a member running release 0.1.0 could not decode.

@@ -8,9 +8,8 @@ use super::lexer::{Token, non_blank};
 use super::scan::contains;
 use super::splitter::Splitter;
 
-pub(crate) const NOT_INSERTED: &str = "not run: last_insert_rowid() would be 0, because it does not \
-    last from one request to the next. Send it in one request or transaction with its INSERT, or \
-    use the id in the response to that INSERT";
+pub(crate) const WAY_OUT: &str = "it does not last from one request to the next. Send it in one \
+    request or transaction with its INSERT, or use the id in the response to that INSERT";
 
 /// The place of the text that has such a write, if these texts are all that a connection runs.
 pub(crate) fn find_unset<'s>(texts: impl Iterator<Item = &'s str> + Clone) -> Option<usize> {
