@@ -15,6 +15,10 @@ pub(crate) const HEADER: &str = "X-QUORLITE-ERROR";
 /// The response header for a side effect that the sender may not have meant.
 pub(crate) const WARNING_HEADER: &str = "X-QUORLITE-WARNING";
 
+/// The client knows this warning by its first words, so they must stay.
+pub(crate) const KEYS_TURNED_OFF: &str =
+    "PRAGMA foreign_keys=OFF in a request turns foreign keys off";
+
 /// The response header of a write that the local past could not keep. It holds a sentence.
 pub(crate) const PAST_LOST_HEADER: &str = "X-QUORLITE-PAST-LOST";
 

@@ -164,14 +164,6 @@ fn temporary_tables_and_connection_state_do_not_leak() {
 }
 
 #[test]
-fn a_write_with_the_row_id_of_an_earlier_request_is_logged() {
-    let server = server();
-    server.execute(&["INSERT INTO t VALUES(last_insert_rowid())"]);
-    assert_eq!(server.query("SELECT * FROM t"), json!([["kept"], [0]]));
-    server.await_line("gets 0 for last_insert_rowid()");
-}
-
-#[test]
 fn endless_queries_end_by_their_timeout() {
     let server = server();
     let begin = Instant::now();

@@ -9,11 +9,7 @@ use crate::db::report::RequestFacts;
 use crate::db::scan::contains;
 use crate::db::splitter::Splitter;
 use crate::http::Header;
-use crate::util::error_code::{FOREIGN_KEYS_HEADER, WARNING_HEADER};
-
-const TURNS_OFF: &str = "PRAGMA foreign_keys=OFF in a request turns foreign keys off for the whole \
-                         cluster, until a request has PRAGMA foreign_keys=ON. Send a dump to \
-                         /db/load, where that pragma ends with the text";
+use crate::util::error_code::{FOREIGN_KEYS_HEADER, KEYS_TURNED_OFF, WARNING_HEADER};
 
 /// The headers for a request that has run. `shows_setting` is the parameter `codes`.
 pub(super) fn headers(facts: &RequestFacts, shows_setting: bool) -> Vec<Header> {
@@ -38,6 +34,10 @@ pub(in crate::api) fn ends_with_keys_off(statements: &[Statement]) -> bool {
 
 /// Logs the warning, and returns its header.
 pub(in crate::api) fn warn() -> Header {
-    log::warn!("{TURNS_OFF}");
-    (WARNING_HEADER, TURNS_OFF.into())
+    let warning = format!(
+        "{KEYS_TURNED_OFF} for the whole cluster, until a request has PRAGMA foreign_keys=ON. Send \
+         a dump to /db/load, where that pragma ends with the text"
+    );
+    log::warn!("{warning}");
+    (WARNING_HEADER, warning.into())
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::sender::{recorded_sender, writing_user};
-use super::{foreign_keys, keys};
+use super::{foreign_keys, keys, lost_row_id};
 use crate::api::archive::moments::{self, AnsweredBy};
 use crate::api::body::{self, Submission};
 use crate::api::call::{RouteCall, RouteResult};
@@ -24,7 +24,6 @@ use crate::command::{Batch, Statement};
 use crate::db::idempotency::SkipReason;
 use crate::db::outcome::{Outcome, StatementResult};
 use crate::db::report::{RequestFacts, RequestReport};
-use crate::db::row_id;
 use crate::db::running::{WorkKind, WorkSql};
 use crate::http::{Method, Reply};
 use crate::memory::{self, MemoryJob, MemoryShortage, Reservation};
@@ -149,10 +148,6 @@ fn submission(
 fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode) -> RouteResult {
     let Submission { statements, mut payload, held } = submission;
     call.check_pragmas(&statements, mode.form)?;
-    // A refusal would differ from plain SQLite on a new connection, and from earlier releases.
-    if row_id::find_unset(statements.iter().map(|statement| &statement.sql[..])).is_some() {
-        log::warn!("a write gets 0 for last_insert_rowid(): {}", row_id::WAY_OUT);
-    }
     if statements.is_empty() {
         return Ok(results(call, Answer { index: 0, outcomes: Vec::new() }, None, held, mode));
     }
@@ -160,6 +155,7 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
     if mode.level == Level::None && !call.node.is_leader() {
         call.forward_unless_leader(ForwardBody::AsJson(&payload), ForwardKind::Data(mode.form))?;
     }
+    let warning = lost_row_id::warn(&statements);
     let limits = call.api.limits();
     let batch = Batch {
         statements,
@@ -198,7 +194,11 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
             stats::timed_write(write),
             terms.key.and_then(|key| os::lock(&key.skip_reason).take()),
         ) {
-            (Ok(answer), None) => results(call, answer, report.take(), held, mode),
+            (Ok(answer), None) => {
+                let mut reply = results(call, answer, report.take(), held, mode);
+                reply.headers.extend(warning);
+                reply
+            }
             (Ok(answer), Some(SkipReason::Repeat(outcomes))) => {
                 results(call, Answer { outcomes, ..answer }, report.take(), held, mode)
                     .with(keys::REPLAYED, "true")

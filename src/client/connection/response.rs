@@ -74,6 +74,11 @@ impl ServerResponse {
         self.headers.get(name)?.to_str().ok()
     }
 
+    /// The values of a header that may be repeated.
+    pub(in crate::client) fn all_of(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok())
+    }
+
     /// The code of an error response. An older server sends none: see [`Failure::code`].
     pub(in crate::client) fn error_code(&self) -> Option<ErrorCode> {
         ErrorCode::parse(self.header(error_code::HEADER)?)

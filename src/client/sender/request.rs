@@ -16,7 +16,7 @@ use crate::client::spool::Spool;
 use crate::client::terminal;
 use crate::db::class::StatementClass;
 use crate::util::advice::advice;
-use crate::util::error_code::{FOREIGN_KEYS_HEADER, WARNING_HEADER};
+use crate::util::error_code::{FOREIGN_KEYS_HEADER, KEYS_TURNED_OFF, WARNING_HEADER};
 
 const UNAUTHORISED: u16 = 401;
 
@@ -61,7 +61,7 @@ impl StatementSender {
         parameters.extend(keeps_keys.then(|| "keep_foreign_keys".to_owned()));
         parameters.push(CODES.to_owned());
         let warn = |session: &Session, response: &ServerResponse| {
-            warn_of_keys(session, response, may_turn_keys_off);
+            print_warnings(session, response, may_turn_keys_off);
         };
         if self.once.is_on() && !is_read {
             let target = with_query(route.path(), &parameters);
@@ -178,10 +178,19 @@ fn needs_foreign_keys(statement: &InputStatement) -> bool {
         || matches!(class, StatementClass::Attach | StatementClass::Vacuum))
 }
 
-/// An older server and the queue do not say what the pragma has done.
-fn warn_of_keys(session: &Session, response: &ServerResponse, may_turn_keys_off: bool) {
+/// Prints the server's warnings. The one of foreign keys gets the command that ends it.
+fn print_warnings(session: &Session, response: &ServerResponse, may_turn_keys_off: bool) {
+    let mut has_turned_keys_off = false;
+    for warning in response.all_of(WARNING_HEADER) {
+        if warning.starts_with(KEYS_TURNED_OFF) {
+            has_turned_keys_off = true;
+        } else {
+            terminal::print_error(warning);
+        }
+    }
     let has = match response.header(FOREIGN_KEYS_HEADER) {
-        Some("off") if response.header(WARNING_HEADER).is_some() => "has",
+        Some("off") if has_turned_keys_off => "has",
+        // An older server and the queue do not say what the pragma has done.
         None if may_turn_keys_off => "may have",
         Some(_) | None => return,
     };

@@ -21,6 +21,7 @@ mod pipes;
 mod placeholder;
 #[cfg(test)]
 mod round_trips;
+mod row_ids;
 #[cfg(test)]
 mod shell_scripts;
 

@@ -1,0 +1,34 @@
+//! Says when a write asks for the `last_insert_rowid()` of an earlier request.
+//!
+//! A refusal would differ from plain SQLite on a new connection, and from the released interface.
+//! So the warning is a header and a line in the log, as for foreign keys.
+
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use crate::command::Statement;
+use crate::db::row_id;
+use crate::http::Header;
+use crate::os;
+use crate::util::error_code::WARNING_HEADER;
+
+/// An application repeats this mistake in each request, which would fill the log.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+static LOGGED_AT: Mutex<Option<Instant>> = Mutex::new(None);
+
+/// Logs the warning if a request needs it, and returns its header.
+pub(in crate::api) fn warn(statements: &[Statement]) -> Option<Header> {
+    row_id::find_unset(statements.iter().map(|statement| &statement.sql[..]))?;
+    let warning = format!(
+        "a write calls last_insert_rowid() before its request has inserted a row, so it gets no id \
+         of yours: {}",
+        row_id::WAY_OUT
+    );
+    let mut logged_at = os::lock(&LOGGED_AT);
+    if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+        *logged_at = Some(Instant::now());
+        log::warn!("{warning}");
+    }
+    Some((WARNING_HEADER, warning.into()))
+}
