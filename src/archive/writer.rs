@@ -27,6 +27,7 @@ use crate::restore::log_file::{self, FileDefect, LogFileSummary, ZSTD_LEVEL, is_
 use crate::restore::store::{ArchiveDamage, ArchiveError, ArchiveStore};
 use crate::storage::Entry;
 use crate::util::clock_record::DatedEntry;
+use crate::util::sort;
 use crate::util::stop::Stop;
 use crate::{memory, os};
 
@@ -331,7 +332,7 @@ impl ArchiveWriter {
         }
         self.index.breaks.retain(|known| known.first != found.first);
         self.index.breaks.push(found);
-        self.index.breaks.sort_by_key(|known| known.last);
+        sort::by_key(&mut self.index.breaks, |known| known.last);
         self.save()
     }
 
@@ -372,7 +373,7 @@ impl ArchiveWriter {
             if !self.index.bases.iter().any(is_it) {
                 self.index.forget_base(&backup.name, retired);
                 self.index.bases.push(backup.clone());
-                self.index.bases.sort_by_key(BaseBackup::entry);
+                sort::by_key(&mut self.index.bases, BaseBackup::entry);
             }
         }
         for name in &(&names(&self.index.bases) - &names(backups)) - &self.uncatalogued {

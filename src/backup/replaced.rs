@@ -14,6 +14,7 @@ use crate::backends::{self, BackendError, StorageBackend};
 use crate::restore::catalogue::{BackupRecord, Catalogue};
 use crate::restore::index::is_name;
 use crate::restore::{ArchiveError, ArchiveStore, StoredSettings, Succession};
+use crate::util::sort;
 
 /// An idle cluster shows once an hour that it is alive, and a box may be off for the night.
 const SIGN_OF_LIFE_MAX: Duration = Duration::from_hours(24);
@@ -24,7 +25,7 @@ pub(super) fn expired(keep: RetentionPolicy, succession: &Succession) -> Vec<Bac
     let counted = |backup: &BackupRecord| BackupRecord { is_extra: false, ..backup.clone() };
     let mut records: Vec<_> = succession.replaced.iter().flatten().map(counted).collect();
     records.extend_from_slice(&succession.own);
-    records.sort_by_key(|backup| backup.sequence);
+    sort::by_key(&mut records, |backup| backup.sequence);
     let all = Catalogue { records, ..Catalogue::default() };
     let removable = keep.removable(&all);
     let is_expired = |old: &&BackupRecord| {

@@ -18,6 +18,7 @@ use crate::db::verdict::DataVersion;
 use crate::findings::{Finding, FindingKind, Probe};
 use crate::os;
 use crate::restore::{Archive, ArchiveError, BackupInventory, inventory};
+use crate::util::sort;
 use crate::util::stop::Stop;
 
 /// The status of automatic backups. Clones are cheap and share their state.
@@ -246,7 +247,7 @@ impl Board {
     /// come first.
     pub(crate) fn timelines(&self) -> Vec<String> {
         let mut all = self.archives();
-        all.sort_by_cached_key(|it| it.archive(|log| Readability::of(log)));
+        sort::by_key(&mut all, |it| it.archive(|log| Readability::of(log)));
         all.iter().filter_map(|target| target.archive.timeline().ok()).collect()
     }
 

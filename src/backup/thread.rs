@@ -22,6 +22,7 @@ use crate::findings::{FindingKind, Probe};
 use crate::os::{self, Sleeper, Worker};
 use crate::restore::catalogue::Catalogue;
 use crate::stats::{self, Stat};
+use crate::util::sort;
 use crate::util::stop::Stop;
 
 /// Maximum drift in milliseconds between the two clocks per check. More counts as a jump.
@@ -70,7 +71,7 @@ impl Thread {
             self.0.iter_mut().filter_map(|it| it.archiving.as_mut()).collect();
         archives.iter().for_each(|archive| archive.send_now());
         // A supervisor may end the node while it waits for a target that is away.
-        archives.sort_by_cached_key(|archive| archive.has_alarm());
+        sort::by_key(&mut archives, |archive| archive.has_alarm());
         let mut was_cancelled = false;
         for archive in archives {
             archive.drain(&mut || {

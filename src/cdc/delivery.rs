@@ -14,6 +14,7 @@ use crate::os::{self, Worker, lock};
 use crate::settings::Setting;
 use crate::stats::{self, Stat};
 use crate::storage::outbox::{Batch, Gap, Outbox, Position};
+use crate::util::sort;
 use crate::util::stop::Stop;
 
 /// Longest time until a pause notices a shutdown or a change of leader.
@@ -295,7 +296,7 @@ impl Delivery {
         let cluster = self.shared.node.cluster();
         let mut voters: Vec<Member> = cluster.members.into_values().collect();
         voters.retain(|member| member.is_voter && member.id != cluster.id);
-        voters.sort_by_key(|member| member.id != self.source);
+        sort::by_key(&mut voters, |member| member.id != self.source);
         voters
     }
 

@@ -6,12 +6,13 @@ use super::connection::ConnectionSettings;
 use super::screen::message;
 use crate::restore::{BackupInventory, ListedTimeline};
 use crate::util::advice::advice;
+use crate::util::sort;
 
 /// One line for each such timeline of the inventory. The one that reaches furthest comes first.
 pub(super) fn lines(inventory: &BackupInventory, settings: &ConnectionSettings) -> Vec<String> {
     let timelines = inventory.targets.iter().flat_map(|target| &target.timelines);
     let mut lost: Vec<_> = timelines.filter_map(|it| Some((it.lost_up_to?, it))).collect();
-    lost.sort_by_key(|(entry, it)| (Reverse(*entry), it.log.is_empty()));
+    sort::by_key(&mut lost, |(entry, it)| (Reverse(*entry), it.log.is_empty()));
     lost.dedup_by(|one, other| one.1.name == other.1.name);
     lost.iter().map(|(entry, timeline)| line(*entry, timeline, settings)).collect()
 }

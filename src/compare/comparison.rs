@@ -21,6 +21,7 @@ use crate::db::connection::cache_kib;
 use crate::db::dump::RowStorage;
 use crate::db::dump::literal::{literal_of, quote_name};
 use crate::db::load;
+use crate::util::sort;
 
 /// The header fields that applications set.
 const PRAGMAS: [&str; 2] = ["user_version", "application_id"];
@@ -179,7 +180,7 @@ impl Comparison {
         let both = self.new.objects.iter().chain(&self.old.objects).filter(is_selected);
         let mut elements: Vec<_> =
             both.filter(|one| seen.insert((&one.kind, one.name.to_ascii_lowercase()))).collect();
-        elements.sort_by_cached_key(|one| {
+        sort::by_key(&mut elements, |one| {
             let rank = if one.kind == "table" { ListRank::Table } else { ListRank::Dependent };
             (&one.owner, rank, &one.name)
         });

@@ -8,6 +8,7 @@ use age::secrecy::ExposeSecret as _;
 use age::{pq, x25519};
 
 use crate::text;
+use crate::util::sort;
 
 const PUBLIC_PREFIX: &str = "age1";
 const POST_QUANTUM_PREFIX: &str = "age1pq1";
@@ -133,7 +134,7 @@ impl Recipients {
                 keys.push(recipient(line, name)?);
             }
         }
-        keys.sort_by(|one, other| one.public.cmp(&other.public));
+        sort::by(&mut keys, |one, other| one.public.cmp(&other.public));
         keys.dedup_by(|one, other| one.public == other.public);
         let is_strong = |key: &AgeKey<_>| key.public.starts_with(POST_QUANTUM_PREFIX);
         let first = keys.first().map(is_strong).ok_or(KeyError::NoRecipient)?;

@@ -23,6 +23,7 @@ use super::registry::SocketRegistry;
 use super::types::Handler;
 use crate::os;
 use crate::tls::Doorkeeper;
+use crate::util::sort;
 
 /// The response at the connection limit. It is static because memory may be scarce.
 const TOO_MANY: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nServer: quorlite\r\n\
@@ -288,7 +289,7 @@ fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
         return Ok(all.map(|host| SocketAddr::new(host, port)).to_vec());
     }
     let mut found: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
-    found.sort_by_key(SocketAddr::is_ipv6);
+    sort::by_key(&mut found, SocketAddr::is_ipv6);
     Ok(found)
 }
 

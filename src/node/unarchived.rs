@@ -19,6 +19,7 @@ use crate::os::{self, lock};
 use crate::raft::{EntryId, Index};
 use crate::storage::bodies::Bodies;
 use crate::storage::{Entry, Log, Options, Reader, durable};
+use crate::util::sort;
 
 /// Log size up to which entries are kept for the archive: a day of 30 small writes a second.
 pub(super) const BYTES_MAX: u64 = 512 << 20;
@@ -86,7 +87,7 @@ impl Unarchived {
                 remove(&folder);
             }
         }
-        lock(&self.0).saved.sort_by_key(|saved| saved.log.last().index);
+        sort::by_key(&mut lock(&self.0).saved, |saved| saved.log.last().index);
     }
 
     /// Other archives take over, so the whole log stays until they know which part they need.

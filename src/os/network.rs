@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
+use crate::util::sort;
 use if_addrs::IfAddr;
 
 /// The flags `IFA_F_TEMPORARY`, `IFA_F_DADFAILED` and `IFA_F_TENTATIVE` of an IPv6 address.
@@ -36,7 +37,7 @@ impl LocalAddress {
             });
             Self { ip: it.ip(), interface: it.index.unwrap_or(0), prefix_bits }
         }));
-        all.sort_by_key(|it| (it.ip.is_ipv6(), it.interface));
+        sort::by_key(&mut all, |it| (it.ip.is_ipv6(), it.interface));
         all
     }
 

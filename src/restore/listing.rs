@@ -18,6 +18,7 @@ use crate::backends::{
 use crate::db::verdict::DataVersion;
 use crate::fields::ConfigError;
 use crate::os;
+use crate::util::sort;
 use crate::util::stop::Stop;
 
 /// The newest files that no list has are asked for their labels. Each costs a request.
@@ -89,7 +90,7 @@ impl BackupListing {
     fn can_do_without_catalogue(&self) -> bool {
         let (plain, mut files) = (self.backend.name(), self.list());
         files.retain(|file| file.name == plain || time_of(&file.name, plain).is_some());
-        files.sort_by_cached_key(|file| time_of(&file.name, plain));
+        sort::by_key(&mut files, |file| time_of(&file.name, plain));
         match &files[..] {
             [.., older, newest] => {
                 self.label(&newest.name).is_some() || self.label(&older.name).is_none()
@@ -129,7 +130,7 @@ impl BackupListing {
         let mut unknown: Vec<_> = unknown
             .filter_map(|file| Some((file.stored_at, time_of(&file.name, &plain)?, file)))
             .collect();
-        unknown.sort_by_key(|(stored_at, time, _)| (*stored_at, *time));
+        sort::by_key(&mut unknown, |(stored_at, time, _)| (*stored_at, *time));
         let mut unlabelled = Vec::new();
         for (count, (_, time, file)) in unknown.into_iter().rev().enumerate() {
             let label = if count < LABELS_MAX { self.label(&file.name) } else { None };
@@ -248,7 +249,7 @@ fn by_name(
             // With backups of one name, a file with a time is one that was set aside.
             && last.is_none_or(|last| last.backup.name != plain)
     });
-    unlabelled.sort_by_key(|(time, _)| *time);
+    sort::by_key(&mut unlabelled, |(time, _)| *time);
     let place = |((taken_at, number), file): DatedFile<'_>, last: Option<&StoredState>| {
         let mut state = StoredState::of(
             target,

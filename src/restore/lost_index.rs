@@ -20,6 +20,7 @@ use super::{label, zstd_label};
 use crate::encrypt::DecryptionError;
 use crate::os;
 use crate::util::clock_record::DatedEntry;
+use crate::util::sort;
 use crate::util::streams;
 
 /// It covers a gzip header with the longest label.
@@ -69,7 +70,7 @@ impl DataFiles {
                 }
             }
         }
-        data.backups.sort_by_key(|backup| backup.index);
+        sort::by_key(&mut data.backups, |backup| backup.index);
         let folder = store.path("");
         for path in names(store.place.list(&folder))?.unwrap_or_default() {
             let name = path.strip_prefix(&folder).filter(|name| is_name(name));

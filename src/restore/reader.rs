@@ -14,6 +14,7 @@ use super::timelines::KnownTimelines;
 use crate::os;
 use crate::storage::Entry;
 use crate::util::clock_record::{ClockRecord, ClockStep, DatedEntry, TimeCrossing, WantedTime};
+use crate::util::sort;
 use crate::util::stop::Stop;
 
 /// A cursor reads ahead by this part of the files that it has read, so that a short search fetches
@@ -361,7 +362,7 @@ pub(super) fn add_later_backups<'c>(
     store: &ArchiveStore,
 ) -> Result<(), ArchiveError> {
     let mut bases: Vec<_> = backups.filter_map(catalogue::BackupRecord::base).collect();
-    bases.sort_by_key(|(_, base)| base.entry());
+    sort::by_key(&mut bases, |(_, base)| base.entry());
     for (timeline, base) in bases {
         let is_later = index.bases.last().is_none_or(|last| last.entry() < base.entry());
         if timeline == index.timeline && is_later && store.has(&base.name)? {

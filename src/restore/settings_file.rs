@@ -18,6 +18,7 @@ use crate::db::lineage::{Ancestor, Lineage};
 use crate::encrypt::{self, DecryptionError};
 use crate::settings::{NamedValues, STATE_BYTES_MAX, Setting};
 use crate::util::advice::{Advice, advice};
+use crate::util::sort;
 use crate::util::stop::Stop;
 use crate::util::streams;
 
@@ -223,7 +224,7 @@ fn successors(locations: &[TargetLocation], cluster: &str, stop: &Stop) -> Vec<S
     // Any cluster outranks an empty one.
     own.retain(|it| it.head().data_version.changed.index > 0);
     later.retain(|it| own.iter().any(|own| it.outranks(own)));
-    later.sort_by_cached_key(|it| all.iter().filter(|other| it.outranks(other)).count());
+    sort::by_key(&mut later, |it| all.iter().filter(|other| it.outranks(other)).count());
     later.iter().map(|it| it.head().data_version.cluster.clone()).collect()
 }
 

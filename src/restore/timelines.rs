@@ -12,6 +12,7 @@ use super::lost_index::{DataFiles, warn_once};
 use super::reader::add_later_backups;
 use super::store::{ArchiveDamage, ArchiveError, ArchiveStore, TIMELINES, index_name};
 use crate::backends::BackendKind;
+use crate::util::sort;
 
 /// What the caches say. Reading it costs no request for each timeline.
 pub(super) struct KnownTimelines<'s> {
@@ -82,7 +83,7 @@ impl<'s> KnownTimelines<'s> {
         all.retain(|index| !index.bases.is_empty());
         let line = |index: &ArchiveIndex| self.lines.iter().position(|it| *it == index.timeline);
         let unlisted: Vec<_> = all.extract_if(.., |index| line(index).is_none()).collect();
-        all.sort_by_cached_key(line);
+        sort::by_key(&mut all, line);
         for index in unlisted {
             let later = all.iter().position(|it| it.bases[0].time > index.bases[0].time);
             all.insert(later.unwrap_or(all.len()), index);

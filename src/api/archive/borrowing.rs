@@ -22,6 +22,7 @@ use crate::api::settings::members::{LOOK_EVERY, SETTINGS_ANSWER_MAX};
 use crate::node::Member;
 use crate::restore::{Moment, Point};
 use crate::settings::ForgottenPast;
+use crate::util::sort;
 use crate::util::streams;
 use crate::{memory, os};
 
@@ -89,7 +90,7 @@ pub(super) fn reach(api: &Api, moment: Moment, is_gone: &dyn Fn() -> bool) -> Ot
             Some(_) | None => {}
         }
     }
-    older.sort_by_key(|(point, _)| point.entry);
+    sort::by_key(&mut older, |(point, _)| point.entry);
     others.oldest = older.first().map(|(point, _)| *point).filter(|it| !it.reaches(moment));
     let ticket = os::random_name();
     os::lock(&api.box_facts.tickets).insert(ticket.clone());

@@ -31,6 +31,7 @@ use ureq::unversioned::transport::{
 use ureq::{Error, Timeout};
 
 use crate::tls::{self, Caller, Session};
+use crate::util::sort;
 use crate::{os, outbound};
 
 /// Interval between cancellation checks while waiting.
@@ -167,7 +168,7 @@ fn first_reached(authority: &str, deadline: Instant) -> Result<TcpStream, Error>
             ErrorKind::WouldBlock => Error::Io(error),
             _ => Error::HostNotFound,
         })?;
-    addresses.sort_by_key(SocketAddr::is_ipv6);
+    sort::by_key(&mut addresses, SocketAddr::is_ipv6);
     let mut reached = Err(Error::HostNotFound);
     for address in &addresses {
         reached = reached.or_else(|_| match left() {

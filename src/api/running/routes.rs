@@ -18,6 +18,7 @@ use crate::api::encode::reply;
 use crate::api::forward::NodeCallError;
 use crate::db::running::{KillOutcome, WorkId};
 use crate::os;
+use crate::util::sort;
 
 /// How long a frozen member delays the list.
 const LIST_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -46,7 +47,7 @@ pub(in crate::api) fn list(call: &mut RouteCall<'_, '_>) -> RouteResult {
             Err(why) => drop(unknown.insert(member, explain(&why))),
         }
     }
-    all.work.sort_by_key(|work| Reverse(work.age_ms));
+    sort::by_key(&mut all.work, |work| Reverse(work.age_ms));
     let (WorkAnswer { work, in_the_way, .. }, leader) = (all, call.node.cluster().leader);
     Ok(call.json(&json!(WorkList { work, in_the_way, leader, unknown })))
 }

@@ -19,6 +19,7 @@ use crate::client::terminal::Terminal;
 use crate::db::verdict::{CopyVerdict, DataVersion};
 use crate::os::fs;
 use crate::storage::copies;
+use crate::util::sort;
 
 /// The files that match the pattern.
 pub(super) struct BackupFolder<'a> {
@@ -184,7 +185,7 @@ impl<'a> BackupFolder<'a> {
 /// Returns the backups to remove when the newest `keep` are kept, oldest first.
 fn surplus(mut found: Vec<&BackupInFolder>, keep: usize) -> Vec<&BackupInFolder> {
     // The name breaks ties.
-    found.sort_by_cached_key(|it| (it.sidecar.facts.sequence, it.modified, it.path.clone()));
+    sort::by_key(&mut found, |it| (it.sidecar.facts.sequence, it.modified, it.path.clone()));
     let newest_verified = found.iter().rposition(|backup| backup.sidecar.facts.is_verified);
     let old = found.len().saturating_sub(keep);
     found.truncate(old);

@@ -12,6 +12,7 @@ use crate::client::{inspect, private_folder};
 use crate::os;
 use crate::os::fs::{self, DirBuilder};
 use crate::storage::copies;
+use crate::util::sort;
 
 /// States that stay in the cache. A diff needs two.
 const CACHED_MAX: usize = 2;
@@ -53,6 +54,6 @@ fn cache_folder() -> Option<PathBuf> {
 fn evict_oldest(folder: &Path) -> io::Result<()> {
     let files = fs::read_dir(folder)?.flatten().filter(|found| found.path().is_file());
     let mut files: Vec<PathBuf> = files.map(|found| found.path()).collect();
-    files.sort_by_cached_key(|file| fs::metadata(file).and_then(|it| it.modified()).ok());
+    sort::by_key(&mut files, |file| fs::metadata(file).and_then(|it| it.modified()).ok());
     files.iter().rev().skip(CACHED_MAX - 1).try_for_each(|file| copies::remove(file))
 }

@@ -14,6 +14,7 @@ use crate::os::fs::{self, DirBuilder, File};
 use crate::raft::Index;
 use crate::storage::{durable, pacing};
 use crate::util::advice::advice;
+use crate::util::sort;
 
 /// The default is off.
 #[derive(Debug, Default)]
@@ -116,7 +117,7 @@ impl UndoLog {
                 }
             }
         }
-        list.segments.sort_by_key(|it| it.span.end.id.index);
+        sort::by_key(&mut list.segments, |it| it.span.end.id.index);
         let found = list.start();
         list.end_at(end);
         if let (Some(found), Some(start)) = (found, list.start())

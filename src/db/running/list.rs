@@ -11,6 +11,7 @@ use super::work::{KillOutcome, RunningWork, WorkClient, WorkId, WorkKind, WorkPh
 use crate::db::sql::lexer::{Kind, Tokens};
 use crate::os;
 use crate::util::advice::{Advice, advice};
+use crate::util::sort;
 
 /// Consecutive requests use different parts of the list, so they do not wait for each other.
 const PARTS: usize = 32;
@@ -98,7 +99,7 @@ impl WorkList {
         for part in &self.parts {
             all.extend(os::lock(part).iter().filter(|work| !work.is_over()).cloned());
         }
-        all.sort_by_key(|work| work.id.number);
+        sort::by_key(&mut all, |work| work.id.number);
         all
     }
 

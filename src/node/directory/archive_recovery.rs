@@ -27,6 +27,7 @@ use crate::settings::ClusterState;
 use crate::storage::bodies::Bodies;
 use crate::storage::{Entry, Log, durable};
 use crate::util::advice::Advice;
+use crate::util::sort;
 
 /// How long a start waits for the targets if its log shows no damage. After a power cut, the
 /// network is often not back yet.
@@ -154,7 +155,7 @@ impl ArchiveRecovery<'_> {
                 Err(why) => refill.failures.push(why),
             }
         }
-        ahead.sort_by_key(|timeline| timeline.last().index);
+        sort::by_key(&mut ahead, |timeline| timeline.last().index);
         for timeline in ahead.iter().rev() {
             if self.is_ahead(&**timeline, log, end)? {
                 refill.failures.extend(self.append(&**timeline, log).err());

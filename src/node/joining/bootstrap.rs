@@ -55,6 +55,7 @@ use super::error::JoinError;
 use super::info::NodeInfo;
 use super::messages::MemberRequest;
 use crate::node::cluster::membership::{Member, Membership};
+use crate::util::sort;
 
 /// The result of one polling round.
 #[derive(Debug)]
@@ -261,7 +262,7 @@ impl BootstrapPoll {
         if nodes.is_empty() {
             return RoundOutcome::Waits(JoinError::BoundElsewhere(join_state.own().id.clone()));
         }
-        nodes.sort_by_key(|(info, _)| info.leader.is_none());
+        sort::by_key(&mut nodes, |(info, _)| info.leader.is_none());
         RoundOutcome::Join(nodes.into_iter().map(|(_, address)| address.clone()).collect())
     }
 }
@@ -278,7 +279,7 @@ fn all_addresses(addresses: &[String], join_state: &JoinState) -> Vec<String> {
 
 /// Picks the initial voters, founder first.
 fn founders(expected: usize, mut found: Vec<Member>) -> Result<Vec<Member>, JoinError> {
-    found.sort_by(|one, other| one.id.cmp(&other.id));
+    sort::by(&mut found, |one, other| one.id.cmp(&other.id));
     for pair in found.windows(2) {
         if pair[0].id == pair[1].id {
             let (one, other) = (pair[0].raft_address.clone(), pair[1].raft_address.clone());

@@ -41,6 +41,7 @@ use crate::db::start::Start;
 use crate::db::verdict::DataVersion;
 use crate::fields::lenient;
 use crate::raft::EntryId;
+use crate::util::sort;
 
 /// The version of the format.
 const VERSION: u64 = 1;
@@ -218,7 +219,7 @@ impl Catalogue {
     }
 
     fn of(sequence: u64, mut records: Vec<BackupRecord>) -> Self {
-        records.sort_by_key(|record| record.sequence);
+        sort::by_key(&mut records, |record| record.sequence);
         let highest = records.last().map_or(0, |record| record.sequence);
         Self { sequence: sequence.max(highest), records, ..Self::default() }
     }
@@ -249,7 +250,7 @@ impl Catalogue {
 
     pub(crate) fn to_json(&self) -> Value {
         let mut copies = [&self.records[..], &self.others].concat();
-        copies.sort_by_key(|record| record.sequence);
+        sort::by_key(&mut copies, |record| record.sequence);
         let (sequence, place) = (self.sequence, self.place.clone());
         let mut value = json!(CatalogueFile { version: VERSION, sequence, copies, place });
         // Without an archive, only an extra backup has this key.

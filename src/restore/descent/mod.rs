@@ -16,6 +16,7 @@ use super::catalogue::BackupRecord;
 use crate::db::lineage::{Ancestor, TermRange};
 use crate::db::verdict::DataVersion;
 use crate::raft::EntryId;
+use crate::util::sort;
 
 pub(crate) use claims::next_alive_at;
 pub(crate) use ranking::{continuations, idle_restores, newest, top_ranked};
@@ -152,7 +153,7 @@ impl<'s> TimelineStates<'s> {
     /// Groups states into timelines.
     pub(crate) fn all(states: impl IntoIterator<Item = &'s StoredState>) -> Vec<Self> {
         let mut states: Vec<&StoredState> = states.into_iter().collect();
-        states.sort_by_key(|state| Reverse(state.order()));
+        sort::by_key(&mut states, |state| Reverse(state.order()));
         let mut all: Vec<Self> = Vec::new();
         for state in states {
             match all
@@ -163,7 +164,7 @@ impl<'s> TimelineStates<'s> {
                 None => all.push(Self(vec![state])),
             }
         }
-        all.sort_by_key(|timeline| Reverse(timeline.head().backup.taken_at));
+        sort::by_key(&mut all, |timeline| Reverse(timeline.head().backup.taken_at));
         all
     }
 

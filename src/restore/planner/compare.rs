@@ -8,6 +8,7 @@ use super::{ArchiveFacts, LogSearch, PlanRefusal, PlanWarning, RestorePlan, Sear
 use crate::restore::descent::TimelineStates;
 use crate::restore::moment::{Moment, Point};
 use crate::util::clock_record::ClockSetback;
+use crate::util::sort;
 
 /// How good an archive is for the moment. A later variant is better than any earlier one.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -49,7 +50,7 @@ pub(super) fn best_of<'a>(
         refuse_disagreement(archives, moment)?;
     }
     let mut ranked = archives.to_vec();
-    ranked.sort_by_cached_key(|archive| Reverse(SourceRank::of(archive, &setbacks)));
+    sort::by_key(&mut ranked, |archive| Reverse(SourceRank::of(archive, &setbacks)));
     let (best, others) = (ranked[0], &ranked[1..]);
     if moment == Moment::Latest
         && let Some(plan) = damaged_but_later(best, others)

@@ -22,6 +22,7 @@ use crate::compare::schema::{FileSchema, SchemaObject};
 use crate::compare::{Change, Comparison, DiffError, Number};
 use crate::db::dump::literal::{literal_of, quote_name};
 use crate::db::part::{RESTORE_COMMENT, REVERT_COMMENT};
+use crate::util::sort;
 
 /// Characters shown of a row's key. It is enough for a UUID or an email address.
 pub(super) const LABEL_CHARACTERS_MAX: usize = 60;
@@ -301,7 +302,7 @@ impl<'p> RevertScript<'p> {
     fn write_tables(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         // A row that comes back has the sums of the file already, so no trigger may add to it.
         let mut tables: Vec<_> = self.preview.tables().collect();
-        tables.sort_by_cached_key(|it| self.preview.feeders(&it.name.to_ascii_lowercase()).len());
+        sort::by_key(&mut tables, |it| self.preview.feeders(&it.name.to_ascii_lowercase()).len());
         for (number, table) in tables.into_iter().enumerate() {
             let (prefix, name) = (format!("quorlite_{number}"), literal_of(table.name.as_str()));
             let counts =
@@ -349,7 +350,7 @@ impl<'p> RevertScript<'p> {
             }
             elements.push((rank.unwrap_or(usize::MAX), one));
         }
-        elements.sort_by_key(|(rank, _)| *rank);
+        sort::by_key(&mut elements, |(rank, _)| *rank);
         for kind in ["index", "view", "trigger"] {
             for (_, one) in elements.iter().filter(|(_, one)| one.kind == kind) {
                 writeln!(out, "{};", one.sql)?;

@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use crate::os::fs;
 use crate::raft::Index;
 use crate::storage::durable;
+use crate::util::sort;
 
 /// Version of all three kinds of file.
 const VERSION: u64 = 1;
@@ -172,7 +173,7 @@ impl OutboxFiles {
                 segments.push(OutboxSegment { last, bytes: file.metadata()?.len() });
             }
         }
-        segments.sort_by_key(|segment| segment.last);
+        sort::by_key(&mut segments, |segment| segment.last);
         Ok(segments)
     }
 

@@ -16,6 +16,7 @@ use super::{Selection, at};
 use crate::db::keys;
 use crate::db::sql::lexer::Tokens;
 use crate::db::sql::scan;
+use crate::util::sort;
 
 /// The settings of FTS5 that SQLite 3.40 accepts.
 const FTS5_SETTINGS: &[&str] =
@@ -98,8 +99,8 @@ impl DumpPlan {
                 _ => plan.others.push(element),
             }
         }
-        plan.tables.sort_by(|one, other| one.name.cmp(&other.name));
-        plan.virtuals.sort_by(|one, other| one.element.name.cmp(&other.element.name));
+        sort::by(&mut plan.tables, |one, other| one.name.cmp(&other.name));
+        sort::by(&mut plan.virtuals, |one, other| one.element.name.cmp(&other.element.name));
         Ok(plan)
     }
 

@@ -17,6 +17,7 @@ use crate::db::dump::RowStorage;
 use crate::db::dump::literal::literal_of;
 use crate::db::untrusted::harden;
 use crate::db::virtual_file::ScratchCopy;
+use crate::util::sort;
 
 pub(super) struct RowLedger {
     pub(super) connection: Connection,
@@ -91,7 +92,7 @@ impl RowLedger {
             }
         }
         // A trigger must make its rows before the patch looks for them. It may read a parent.
-        ledger.tables.sort_by_cached_key(|it| {
+        sort::by_key(&mut ledger.tables, |it| {
             (
                 preview.new.triggers_writing_to(&it.name.to_ascii_lowercase()).next().is_some(),
                 !preview.new.find("table", &it.name).is_some_and(|it| it.has_word("references")),

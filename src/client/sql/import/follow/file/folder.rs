@@ -7,6 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::position::InodeBirth;
 use crate::os::fs::{self, Metadata};
+use crate::util::sort;
 
 /// The extensions of compressed files.
 pub(super) const PACKED: [&str; 6] = ["gz", "zst", "xz", "bz2", "lz4", "zip"];
@@ -62,7 +63,7 @@ fn list(live: &Path, is_wanted: fn(&RotationRole) -> bool) -> io::Result<Vec<Fol
             files.push(FolderFile { path, role, inode, modified, length: found.len() });
         }
     }
-    files.sort_by(|one, other| (&one.role, &one.path).cmp(&(&other.role, &other.path)));
+    sort::by(&mut files, |one, other| (&one.role, &one.path).cmp(&(&other.role, &other.path)));
     // While a file is being compressed, only the plain one is whole.
     files.dedup_by(|packed, plain| {
         packed.role == plain.role && packed.path.with_extension("") == plain.path

@@ -22,6 +22,7 @@ use super::cursor::FileCursor;
 use super::folder::{self, FolderFile, RotationRole};
 use super::position::{FileMark, FilePoint, FollowPosition};
 use crate::client::sql::import::lines::BadLine;
+use crate::util::sort;
 
 /// A compressor or a file system may round the time of a file down by this many microseconds.
 const ROUNDING: u64 = 2_000_000;
@@ -360,7 +361,7 @@ impl ReadingPlan {
     fn sort(&mut self, path: &Path) {
         let marked = self.cursors.iter().filter(|it| it.has_rows).map(|it| it.listed.clone());
         let rotated: Vec<FolderFile> = marked.filter(|it| it.role < RotationRole::Live).collect();
-        self.cursors.sort_by_key(|FileCursor { listed, .. }| {
+        sort::by_key(&mut self.cursors, |FileCursor { listed, .. }| {
             if listed.role != RotationRole::Other {
                 return (Some(listed.role.clone()), 0);
             }
@@ -383,7 +384,7 @@ fn likely_files<'f>(path: &Path, files: &'f [FolderFile], mark: &FileMark) -> Ve
         file.role != RotationRole::Other
             || name.strip_prefix(own).is_some_and(|it| it.starts_with(b"."))
     });
-    likely.sort_by_key(|it| {
+    sort::by_key(&mut likely, |it| {
         (
             it.role == RotationRole::Other,
             it.modified + ROUNDING < mark.modified,
