@@ -173,6 +173,17 @@ fn the_unit_lets_the_node_read_the_memory_of_its_container() {
 }
 
 #[test]
+fn the_unit_waits_for_the_disk_of_the_chosen_data_directory() {
+    let scratch = tempfile::tempdir().unwrap();
+    let places = ["--destdir", scratch.path().to_str().unwrap(), "--datadir", "/srv/disk/db"];
+    let rest = ["--init", "systemd", "--bindir-from", programs()];
+    succeed(&script("install"), &[places, rest].concat());
+    let unit = files(scratch.path()).into_iter().find(|name| name.ends_with("/quorlite.service"));
+    let unit = fs::read_to_string(scratch.path().join(unit.unwrap())).unwrap();
+    assert!(unit.contains("\nRequiresMountsFor=/srv/disk/db\n"), "{unit}");
+}
+
+#[test]
 fn the_unit_is_confined() {
     if lacks("systemd-analyze") {
         return;

@@ -1,5 +1,6 @@
 //! Root runs the commands on the directory of a service's user.
 
+use std::path::Path;
 use std::process::Command;
 
 use super::https::own_certificate;
@@ -7,9 +8,37 @@ use super::{SetupNode, done, ran};
 use crate::support::programs::server_program;
 use crate::support::skipping::skip;
 
+fn can_mount() -> bool {
+    Command::new("unshare").args(["-m", "true"]).output().is_ok_and(|it| it.status.success())
+}
+
+#[test]
+fn no_node_begins_on_a_listed_disk_that_is_not_mounted() {
+    if !can_mount() || !Path::new("/etc/fstab").exists() {
+        return skip("a mount namespace needs root, and /etc/fstab must exist");
+    }
+    let node = SetupNode::new();
+    let script = r#"mkdir -p disk
+        echo "none $(pwd -P)/disk tmpfs defaults 0 0" > fstab; mount --bind fstab /etc/fstab
+        [ "$1" = missing ] || mount -t tmpfs none disk
+        shift; exec timeout 120 "$0" "$@" disk/data"#;
+    let run = |disk: &str, command: &[&str]| {
+        let mut shell = Command::new("unshare");
+        shell.args(["-m", "sh", "-ec", script]).arg(server_program()).arg(disk).args(command);
+        shell.args(["-http-addr", &node.http, "-raft-addr", &node.raft]);
+        ran(shell.current_dir(node.scratch.path()))
+    };
+    for command in [&[][..], &["init"], &["join", "-"]] {
+        let (code, _, err) = run("missing", command);
+        assert!(code == Some(1) && err.contains("that is not mounted"), "{command:?}: {err}");
+        assert!(!node.scratch.path().join("disk/data").exists(), "{command:?}");
+    }
+    done(run("mounted", &["init"]));
+}
+
 #[test]
 fn init_reads_a_key_through_a_group_of_the_user() {
-    if !Command::new("unshare").args(["-m", "true"]).output().is_ok_and(|it| it.status.success()) {
+    if !can_mount() {
         return skip("a mount namespace needs root");
     }
     let node = SetupNode::new();
