@@ -14,7 +14,8 @@ from random import Random
 from subprocess import check_call
 from textwrap import indent
 
-from . import acts, crowded, judge, mishaps  # noqa: F401 - the import adds their steps
+# The import adds their steps.
+from . import access, acts, crowded, data_disks, judge, mishaps, sums  # noqa: F401
 from .hardware import STAGE, Site
 from .journal import Fault, Journal, Kind, UnknownOutcome
 from .setups import SETUPS, Setup

@@ -81,8 +81,17 @@ def look(world: World, box: Box) -> list[Alarm]:
     for place in world.setup.places:
         copy_to_vault(world, holder.disks[place], place)
         require_restorable(world, place, world.truth.state())
+    require_equal_members(world)
     world.counts[GREEN] += 1
     return []
+
+
+def require_equal_members(world: World) -> None:
+    """A read through the leader does not show a follower with other rows."""
+    for box in world.members if len(world.members) > 1 else []:
+        for _ in attempts(Kind.OTHER, f"all is green, but {box.name} has other rows"):
+            if not box.node or world.truth.state().allows(world.read(box, "none")):
+                break
 
 
 def ask_doctor(world: World, box: Box, accepted: str = "") -> list[Alarm]:

@@ -153,8 +153,8 @@ class World:
         if self.dice.random() < 0.5:
             self.write()
 
-    def read(self, box: Box) -> Rows:
-        box.insist(f'quorlite query --level strong -f list "{ALL_ROWS}" > rows')
+    def read(self, box: Box, level: str = "strong") -> Rows:
+        box.insist(f'quorlite query --level {level} -f list "{ALL_ROWS}" > rows')
         return rows_of_list(box.path("owner/rows").read_text())
 
     def expect(self, *states: State) -> None:

@@ -1,0 +1,65 @@
+"""Mistakes in a table whose triggers keep a sum in another one."""
+
+from .acts import make_mistake
+from .hardware import Box
+from .journal import Fault, Kind, UnknownOutcome, attempts
+from .steps import step
+from .world import World
+
+DROP = "DROP TABLE IF EXISTS payments; DROP TABLE IF EXISTS accounts"
+# The application runs this at each start.
+SCHEMA = """
+    CREATE TABLE IF NOT EXISTS accounts (id INTEGER PRIMARY KEY, balance DEFAULT 0);
+    CREATE TABLE IF NOT EXISTS payments (id INTEGER PRIMARY KEY, account, cents);
+    CREATE TRIGGER IF NOT EXISTS paid AFTER INSERT ON payments BEGIN
+        UPDATE accounts SET balance = balance + new.cents WHERE id = new.account; END;
+    CREATE TRIGGER IF NOT EXISTS cancelled AFTER DELETE ON payments BEGIN
+        UPDATE accounts SET balance = balance - old.cents WHERE id = old.account; END;
+    CREATE TRIGGER IF NOT EXISTS closed AFTER DELETE ON accounts BEGIN
+        DELETE FROM payments WHERE account = old.id; END
+"""
+ROWS = """
+    INSERT INTO accounts (id) VALUES (1), (2);
+    INSERT INTO payments VALUES (1, 1, 100), (2, 1, 20), (3, 2, 3)
+"""
+MISTAKES = (
+    "DELETE FROM payments WHERE account = 1",
+    "DELETE FROM accounts",
+    "DROP TABLE payments",
+)
+WAYS_BACK = (
+    "revert {entry}",
+    "restore sums.db --table payments",
+    "restore sums.db --table payments --only-missing",
+    "restore sums.db --table accounts --table payments",
+    "restore sums.db --table accounts --table payments --only-missing",
+)
+
+
+def read(box: Box) -> str:
+    rows = "SELECT id, balance, NULL FROM accounts UNION ALL SELECT * FROM payments"
+    return box.insist(f'quorlite query --level strong -f list "{rows}"').out
+
+
+@step(weight=2)
+def mistake_beside_triggers(world: World) -> None:
+    """A way back gives the old rows and sums, or refuses and changes nothing."""
+    box, mistake = world.any_box(), world.dice.choice(MISTAKES)
+    box.insist(f'quorlite execute --transaction "{DROP}; {SCHEMA}; {ROWS}"')
+    box.insist("rm -f sums.db*; quorlite backup -o sums.db")
+    right = read(box)
+    entry = make_mistake(world, box, mistake)
+    box.insist(f'quorlite execute "{SCHEMA}"')
+    wrong = read(box)
+    ways = [way for way in WAYS_BACK if "revert" in way or "accounts" in way]
+    way = world.dice.choice(ways if "accounts" in mistake else WAYS_BACK)
+    command = f"quorlite {way.format(entry=entry)} --yes"
+    for _ in attempts(Kind.OTHER, f"the cluster does not become ready for: {command}"):
+        if not (outcome := box.run(command)).is_early:
+            break
+    if outcome.is_unknown:
+        raise UnknownOutcome(command)
+    world.counts[f"ways back beside triggers {'done' if outcome.ok else 'refused'}"] += 1
+    if (rows := read(box)) != (right if outcome.ok else wrong):
+        raise Fault(Kind.WRONG_RESTORE, f"status {outcome.status} of `{command}` leaves:\n{rows}")
+    box.insist(f'quorlite execute "{DROP}"')
