@@ -102,8 +102,10 @@ pub(super) fn refuse_lost_state(steps: Vec<&mut SessionStep>, is_alone: bool) {
 /// `steps` are those of the closing request, in a session that has changed no row.
 pub(super) fn refuse_lost_row_id(steps: &mut [&mut SessionStep]) {
     if let Some(place) = row_id::find_unset(steps.iter().map(|step| &step.statement.sql[..])) {
-        let message = format!("last_insert_rowid() would be 0: {}", row_id::WAY_OUT);
-        steps[place].kind = StepAction::invalid(CODE, &message);
+        let message = "last_insert_rowid() would be 0: it does not last from one request to the \
+                       next. Send it in one request or transaction with its INSERT, or use the id \
+                       in the response to that INSERT";
+        steps[place].kind = StepAction::invalid(CODE, message);
     }
 }
 

@@ -12,6 +12,10 @@ use crate::http::Header;
 use crate::os;
 use crate::util::error_code::WARNING_HEADER;
 
+const WARNING: &str = "a write calls last_insert_rowid() before the first INSERT of its request, so \
+                       check its row for 0 or a wrong id. Next time, send the write in one request \
+                       with that INSERT, or use the id in the INSERT's response";
+
 /// An application repeats this mistake in each request, which would fill the log.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -20,15 +24,10 @@ static LOGGED_AT: Mutex<Option<Instant>> = Mutex::new(None);
 /// Logs the warning if a request needs it, and returns its header.
 pub(in crate::api) fn warn(statements: &[Statement]) -> Option<Header> {
     row_id::find_unset(statements.iter().map(|statement| &statement.sql[..]))?;
-    let warning = format!(
-        "a write calls last_insert_rowid() before its request has inserted a row, so it gets no id \
-         of yours: {}",
-        row_id::WAY_OUT
-    );
     let mut logged_at = os::lock(&LOGGED_AT);
     if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
         *logged_at = Some(Instant::now());
-        log::warn!("{warning}");
+        log::warn!("{WARNING}");
     }
-    Some((WARNING_HEADER, warning.into()))
+    Some((WARNING_HEADER, WARNING.into()))
 }

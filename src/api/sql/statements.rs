@@ -189,19 +189,19 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
         let caution = if terms.key.is_some() { OTHER_ATTEMPTS } else { "" };
         work.finish().map_err(|why| ProposeError::Refused(why + caution)).and(answer)
     };
+    let answered = |answer| {
+        let mut reply = results(call, answer, report.take(), held, mode);
+        reply.headers.extend(warning);
+        reply
+    };
     Ok(
         match (
             stats::timed_write(write),
             terms.key.and_then(|key| os::lock(&key.skip_reason).take()),
         ) {
-            (Ok(answer), None) => {
-                let mut reply = results(call, answer, report.take(), held, mode);
-                reply.headers.extend(warning);
-                reply
-            }
+            (Ok(answer), None) => answered(answer),
             (Ok(answer), Some(SkipReason::Repeat(outcomes))) => {
-                results(call, Answer { outcomes, ..answer }, report.take(), held, mode)
-                    .with(keys::REPLAYED, "true")
+                answered(Answer { outcomes, ..answer }).with(keys::REPLAYED, "true")
             }
             (Ok(_), Some(skip_reason))
             | (

@@ -8,9 +8,6 @@ use super::lexer::{Token, non_blank};
 use super::scan::contains;
 use super::splitter::Splitter;
 
-pub(crate) const WAY_OUT: &str = "it does not last from one request to the next. Send it in one \
-    request or transaction with its INSERT, or use the id in the response to that INSERT";
-
 /// The place of the text that has such a write, if these texts are all that a connection runs.
 pub(crate) fn find_unset<'s>(texts: impl Iterator<Item = &'s str> + Clone) -> Option<usize> {
     // Most requests are spared the lexer.
@@ -31,15 +28,22 @@ pub(crate) fn find_unset<'s>(texts: impl Iterator<Item = &'s str> + Clone) -> Op
 
 /// `RETURNING` and the later rows of `VALUES` see what the statement itself has inserted.
 fn calls_for_first_row(sql: &str) -> bool {
-    let mut before: [Option<Token<'_>>; 2] = [None; 2];
+    let (mut before, mut depth, mut has_values) = (None::<Token<'_>>, 0_usize, false);
     for token in non_blank(sql).take_while(|token| !token.is_word("RETURNING")) {
-        match before {
-            _ if !token.is_sign("(") => {}
-            [_, Some(name)] if name.is_word("last_insert_rowid") => return true,
-            [Some(end), Some(comma)] if end.is_sign(")") && comma.is_sign(",") => return false,
-            _ => {}
+        if token.is_sign("(") {
+            if before.is_some_and(|name| name.is_word("last_insert_rowid")) {
+                return true;
+            }
+            if depth == 0 && has_values && before.is_some_and(|sign| sign.is_sign(",")) {
+                return false;
+            }
+            depth += 1;
+        } else if token.is_sign(")") {
+            depth = depth.saturating_sub(1);
+        } else if depth == 0 && token.is_word("VALUES") {
+            has_values = true;
         }
-        before = [before[1], Some(token)];
+        before = Some(token);
     }
     false
 }
@@ -52,11 +56,14 @@ mod tests {
 
     #[test]
     fn only_a_write_before_the_first_insert_is_found() {
-        let cases: [(&[&str], _); 10] = [
+        let cases: [(&[&str], _); 13] = [
             (&[CHILD], Some(0)),
             (&["BEGIN", "DELETE FROM c", CHILD], Some(2)),
             (&["SELECT 1; UPDATE p SET a = 1 WHERE id = LAST_INSERT_ROWID ()"], Some(0)),
             (&["WITH n AS (SELECT last_insert_rowid()) INSERT INTO c SELECT * FROM n"], Some(0)),
+            (&["INSERT INTO c VALUES(date('now'), (SELECT last_insert_rowid()))"], Some(0)),
+            (&["INSERT INTO c SELECT (SELECT 1), (SELECT 2), last_insert_rowid()"], Some(0)),
+            (&["WITH v AS (VALUES(1), (2)) UPDATE c SET p = last_insert_rowid()"], Some(0)),
             (&["INSERT INTO p DEFAULT VALUES", CHILD], None),
             (&["REPLACE INTO p VALUES(1); UPDATE c SET p = last_insert_rowid()"], None),
             (&["SELECT last_insert_rowid()"], None),

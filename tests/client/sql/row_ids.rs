@@ -5,7 +5,7 @@ use crate::support::server::Options;
 
 const PARENT: &str = "INSERT INTO t VALUES('parent')";
 const CHILD: &str = "INSERT INTO t VALUES(last_insert_rowid())";
-const WARNING: &str = "calls last_insert_rowid() before its request has inserted a row";
+const WARNING: &str = "calls last_insert_rowid() before the first INSERT of its request";
 
 #[test]
 fn each_such_write_is_warned_of_and_the_log_is_not_flooded() {
@@ -16,14 +16,15 @@ fn each_such_write_is_warned_of_and_the_log_is_not_flooded() {
     assert_eq!(server.value("SELECT a FROM t WHERE rowid = 2"), 1);
 
     let began = std::time::Instant::now();
-    for command in
-        [&["execute"][..], &["execute", "--transaction"], &["execute", "--queue", "--wait"]]
+    // The second use of a key writes nothing, and may be all that its sender sees.
+    for options in
+        [&[][..], &["--transaction"], &["--queue", "--wait"], &["--once=k"], &["--once=k"]]
     {
-        let ran = quorlite(&server, &[command, &[CHILD]].concat()).run();
+        let ran = quorlite(&server, &[&["execute"], options, &[CHILD]].concat()).run();
         assert!(ran.status == Some(0) && ran.stderr.contains(WARNING), "{ran:?}");
         assert!(!ran.stderr.contains("foreign keys"), "{ran:?}");
     }
-    assert_eq!(server.value("SELECT count(*) FROM t WHERE a = 0"), 3);
+    assert_eq!(server.value("SELECT count(*) FROM t WHERE a = 0"), 4);
     server.await_line(WARNING);
     let lines = server.log().matches(WARNING).count() as u64;
     assert!(lines <= 1 + began.elapsed().as_secs() / 60, "{}", server.log());
