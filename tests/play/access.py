@@ -10,7 +10,9 @@ from .steps import step
 from .world import World
 
 AS_OWNER = "quorlite -u owner:owner-password"
-WRITE = 'execute "INSERT INTO t VALUES (1)"'
+AS_EX = "quorlite -u ex:ex-password"
+WRITE = 'execute "CREATE TABLE IF NOT EXISTS t AS SELECT 7 AS n"'
+NOT_ALLOWED = 5
 
 
 def write_users(box: Box, *names: str) -> None:
@@ -26,6 +28,11 @@ def boot(box: Box, flags: str) -> None:
 
 @step(DISKLESS, STICK)
 def closed_box_lost(world: World) -> None:
+    for way in ("same flags", "edited file", "no file", "command"):
+        lose_and_bring_back(world, way)
+
+
+def lose_and_bring_back(world: World, way: str) -> None:
     box = world.site.new_box()
     box.mount(NAS, world.site.new_target_disk())
     shutil.copy(world.vault.path("owner/backup.key"), box.path("owner"))
@@ -33,23 +40,24 @@ def closed_box_lost(world: World) -> None:
     backups = f"-auto-backup {url} -auto-restore {url}"
     write_users(box, "owner", "ex")
     boot(box, f"-auth users.json {backups}")
-    box.insist(f'{AS_OWNER} execute "PRAGMA foreign_keys=ON; CREATE TABLE IF NOT EXISTS t (a)"')
-    way = world.dice.choice(["same flags", "edited file", "no file", "command"])
-    box.note(f"comes back by: {way}")
-    if way == "edited file":
-        write_users(box, "owner")
-    else:
+    box.insist(f"{AS_OWNER} execute 'PRAGMA foreign_keys=ON'")
+    box.insist(f"{AS_EX} {WRITE}")
+    if way != "edited file":
         box.must(f"{AS_OWNER} users remove ex")
     box.insist(f"{AS_OWNER} backups sync")
     box.cut_power()
     box.erase_data()
+    box.note(f"comes back by: {way}")
+    if way == "edited file":
+        write_users(box, "owner")
     boot(box, {"no file": backups, "command": ""}.get(way, box.flags))
     if way == "command":
         box.must(f"quorlite restore --from file://{NAS}/db --identity backup.key")
-    box.insist(f"{AS_OWNER} {WRITE}")
-    for login in ("", "-u ex:ex-password"):
-        if box.run(f"quorlite {login} {WRITE}").ok:
-            raise Fault(Kind.WRONG_RESTORE, f"after the loss, `quorlite {login}` can write")
+    if box.insist(f"{AS_OWNER} query -f list 'SELECT n FROM t'").out.strip() != "7":
+        raise Fault(Kind.WRONG_RESTORE, "after the loss, the row is gone")
+    for client in ("quorlite", AS_EX):
+        if box.run(f"{client} {WRITE}").status != NOT_ALLOWED:
+            raise Fault(Kind.WRONG_RESTORE, f"after the loss, `{client}` is not kept out")
     if box.insist(f"{AS_OWNER} query -f list 'PRAGMA foreign_keys'").out.strip() != "1":
         raise Fault(Kind.WRONG_RESTORE, "after the loss, foreign keys are off")
     box.discard()

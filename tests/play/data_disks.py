@@ -25,6 +25,12 @@ def names(box: Box, source: str) -> set[str]:
     return set(box.run(f'quorlite query {source} -f list "{NAMES}"').out.split())
 
 
+def await_name(name: str, *boxes: Box) -> None:
+    for _ in attempts(Kind.OTHER, "a member does not get a write"):
+        if all(name in names(box, "--level none") for box in boxes):
+            return
+
+
 def found_three(world: World) -> list[Box]:
     boxes = [world.site.new_box() for _ in range(3)]
     for box in boxes:
@@ -52,10 +58,10 @@ def images_elect_a_leader(world: World) -> None:
     for box, image in imaged.items():
         host(f"cp -a {box.path(DATA)}/. {image}")
     boot(newest, *imaged)
-    write(newest, "lost")
-    for _ in attempts(Kind.OTHER, "a member does not get a write"):
-        if "lost" in names(newest, "--level none"):
-            break
+    # A node shows a row just before it records that the row is committed.
+    for name in ("lost", "lost_too"):
+        write(newest, name)
+        await_name(name, newest)
     for box in boxes:
         box.cut_power()
     for box, image in imaged.items():
@@ -64,6 +70,7 @@ def images_elect_a_leader(world: World) -> None:
         host(f"cp -a {image}/. {box.path(DATA)}; rm -r {image}")
     boot(*others)
     write(others[0], "new")
+    await_name("new", *others)
     newest.start()
     for _ in attempts(Kind.OTHER, "the members keep different rows"):
         if all(names(box, "--level none") == {"early", "new"} for box in boxes):
@@ -90,6 +97,8 @@ def data_disk_away(world: World) -> None:
             raise Fault(Kind.SIDE_EFFECT, "a node takes writes that its disk will hide")
         if box.node and box.node.poll() is not None:
             break
+    if "/etc/fstab" not in box.log("node").read_text(errors="replace"):
+        raise Fault(Kind.OTHER, "the node has ended, and does not name its disk")
     box.mount(DATA, disk)
     boot(box)
     if names(box, "--level strong") != {"early"}:

@@ -2,7 +2,7 @@
 
 from .acts import make_mistake
 from .hardware import Box
-from .journal import Fault, Kind, UnknownOutcome, attempts
+from .journal import Fault, Kind, attempts
 from .steps import step
 from .world import World
 
@@ -36,30 +36,27 @@ WAYS_BACK = (
 )
 
 
-def read(box: Box) -> str:
+def read(box: Box, level: str) -> str:
     rows = "SELECT id, balance, NULL FROM accounts UNION ALL SELECT * FROM payments"
-    return box.insist(f'quorlite query --level strong -f list "{rows}"').out
+    return box.insist(f'quorlite query --level {level} -f list "{rows}"').out
 
 
 @step(weight=2)
 def mistake_beside_triggers(world: World) -> None:
-    """A way back gives the old rows and sums, or refuses and changes nothing."""
+    """A way back gives the old rows and sums, on each member."""
     box, mistake = world.any_box(), world.dice.choice(MISTAKES)
     box.insist(f'quorlite execute --transaction "{DROP}; {SCHEMA}; {ROWS}"')
     box.insist("rm -f sums.db*; quorlite backup -o sums.db")
-    right = read(box)
+    right = read(box, "strong")
     entry = make_mistake(world, box, mistake)
     box.insist(f'quorlite execute "{SCHEMA}"')
-    wrong = read(box)
     ways = [way for way in WAYS_BACK if "revert" in way or "accounts" in way]
     way = world.dice.choice(ways if "accounts" in mistake else WAYS_BACK)
     command = f"quorlite {way.format(entry=entry)} --yes"
-    for _ in attempts(Kind.OTHER, f"the cluster does not become ready for: {command}"):
-        if not (outcome := box.run(command)).is_early:
+    box.must(command)
+    if (rows := read(box, "strong")) != right:
+        raise Fault(Kind.WRONG_RESTORE, f"`{command}` leaves:\n{rows}")
+    for _ in attempts(Kind.OTHER, "the members keep different sums"):
+        if all(read(member, "none") == right for member in world.members):
             break
-    if outcome.is_unknown:
-        raise UnknownOutcome(command)
-    world.counts[f"ways back beside triggers {'done' if outcome.ok else 'refused'}"] += 1
-    if (rows := read(box)) != (right if outcome.ok else wrong):
-        raise Fault(Kind.WRONG_RESTORE, f"status {outcome.status} of `{command}` leaves:\n{rows}")
     box.insist(f'quorlite execute "{DROP}"')
