@@ -12,9 +12,9 @@ use crate::http::Header;
 use crate::os;
 use crate::util::error_code::WARNING_HEADER;
 
-const WARNING: &str = "a write calls last_insert_rowid() before the first INSERT of its request, so \
-                       check its row for 0 or a wrong id. Next time, send the write in one request \
-                       with that INSERT, or use the id in the INSERT's response";
+const WARNING: &str = "a write calls last_insert_rowid() before the first INSERT of its request. If \
+                       it stores a row, check that for 0 or a wrong id. Next time, send it in one \
+                       request with the INSERT, or use the id in the INSERT's response";
 
 /// An application repeats this mistake in each request, which would fill the log.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);

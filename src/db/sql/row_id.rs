@@ -26,22 +26,25 @@ pub(crate) fn find_unset<'s>(texts: impl Iterator<Item = &'s str> + Clone) -> Op
     None
 }
 
-/// `RETURNING` and the later rows of `VALUES` see what the statement itself has inserted.
+/// `RETURNING`, and the later rows of `VALUES` or `UNION`, may see what the statement has inserted.
 fn calls_for_first_row(sql: &str) -> bool {
-    let (mut before, mut depth, mut has_values) = (None::<Token<'_>>, 0_usize, false);
+    let (mut before, mut depth) = (None::<Token<'_>>, 0_usize);
+    // The depths of the brackets that hold an open `VALUES`, and later rows.
+    let (mut values, mut later_rows) = (None, None);
     for token in non_blank(sql).take_while(|token| !token.is_word("RETURNING")) {
         if token.is_sign("(") {
-            if before.is_some_and(|name| name.is_word("last_insert_rowid")) {
+            if later_rows.is_none() && before.is_some_and(|it| it.is_word("last_insert_rowid")) {
                 return true;
-            }
-            if depth == 0 && has_values && before.is_some_and(|sign| sign.is_sign(",")) {
-                return false;
             }
             depth += 1;
         } else if token.is_sign(")") {
+            values = values.filter(|open| *open < depth);
+            later_rows = later_rows.filter(|open| *open < depth);
             depth = depth.saturating_sub(1);
-        } else if depth == 0 && token.is_word("VALUES") {
-            has_values = true;
+        } else if token.is_word("VALUES") {
+            values = values.or(Some(depth));
+        } else if token.is_word("UNION") || token.is_sign(",") && values == Some(depth) {
+            later_rows = later_rows.or(Some(depth));
         }
         before = Some(token);
     }
@@ -56,7 +59,7 @@ mod tests {
 
     #[test]
     fn only_a_write_before_the_first_insert_is_found() {
-        let cases: [(&[&str], _); 13] = [
+        let cases: [(&[&str], _); 16] = [
             (&[CHILD], Some(0)),
             (&["BEGIN", "DELETE FROM c", CHILD], Some(2)),
             (&["SELECT 1; UPDATE p SET a = 1 WHERE id = LAST_INSERT_ROWID ()"], Some(0)),
@@ -64,6 +67,9 @@ mod tests {
             (&["INSERT INTO c VALUES(date('now'), (SELECT last_insert_rowid()))"], Some(0)),
             (&["INSERT INTO c SELECT (SELECT 1), (SELECT 2), last_insert_rowid()"], Some(0)),
             (&["WITH v AS (VALUES(1), (2)) UPDATE c SET p = last_insert_rowid()"], Some(0)),
+            (&["INSERT INTO c SELECT last_insert_rowid() UNION SELECT 1"], Some(0)),
+            (&["INSERT INTO c SELECT * FROM (VALUES(NULL), (last_insert_rowid()))"], None),
+            (&["INSERT INTO c SELECT NULL UNION ALL SELECT last_insert_rowid()"], None),
             (&["INSERT INTO p DEFAULT VALUES", CHILD], None),
             (&["REPLACE INTO p VALUES(1); UPDATE c SET p = last_insert_rowid()"], None),
             (&["SELECT last_insert_rowid()"], None),
