@@ -103,6 +103,8 @@ struct ClientResults {
     refused: BTreeSet<u64>,
     /// How often each status came. 0 is a closed connection, 1 a 200 with an error.
     statuses: BTreeMap<u16, u64>,
+    /// Requests for the status that were sent again, because their connection was closed.
+    resent: u64,
 }
 
 fn client(node: &Server, seed: u64, requests: std::ops::Range<u64>) -> ClientResults {
@@ -115,7 +117,14 @@ fn client(node: &Server, seed: u64, requests: std::ops::Range<u64>) -> ClientRes
         let method = if body.is_some() { "POST" } else { "GET" };
         let target = format!("{target}{}timeout=10m", if target.contains('?') { "&" } else { "?" });
         // The node may close the connection before it has read a body that is too large.
-        let reply = client.request(method, &target, &[], body.unwrap_or_default().as_bytes());
+        let mut reply = client.request(method, &target, &[], body.unwrap_or_default().as_bytes());
+        // At its limit, a node closes an idle connection even if a request is on its way. A client
+        // then repeats a GET (RFC 9112, section 9.3.1). `judge` accepts no other cause.
+        if reply.is_err() && target.starts_with("/status") {
+            seen.resent += 1;
+            client = connect();
+            reply = client.request(method, &target, &[], b"");
+        }
         let has_error = |reply: &Reply| method == "POST" && reply.text().contains("\"error\"");
         let status = reply.as_ref().map_or(0, |reply| match reply.status() {
             200 if has_error(reply) => 1,
@@ -169,6 +178,17 @@ fn check_rows(node: &Server, seen: &ClientResults) {
     assert!(seen.refused.iter().all(|request| !found.contains_key(request)), "a refused write");
 }
 
+/// A status may go unanswered only because its connection has made room for another.
+fn check_resent(nodes: &[Server], resent: u64) {
+    let of = |node: &Server| {
+        let count = node.get("/debug/vars").json()["listener"]["connections_evicted"].as_u64();
+        count.expect("the node counts them")
+    };
+    let evicted: u64 = nodes.iter().map(of).sum();
+    say(&format!("{resent} requests for the status were sent again, {evicted} evictions"));
+    assert!(resent <= evicted, "a connection was closed without an eviction");
+}
+
 /// Runs the load on nodes with these budgets in MiB. The first one leads at the start.
 fn judge(budgets: &[u64], disk_megabytes: u32, clients: u64, requests: u64) {
     let seed = environment_number("SMALL_BOX_SEED", 1);
@@ -186,16 +206,18 @@ fn judge(budgets: &[u64], disk_megabytes: u32, clients: u64, requests: u64) {
             scope.spawn(move || client(node, seed * 1000 + number, requests))
         };
         for client in (0..clients).zip(nodes.iter().cycle()).map(spawn).collect::<Vec<_>>() {
-            let ClientResults { written, doubtful, refused, statuses } =
+            let ClientResults { written, doubtful, refused, statuses, resent } =
                 client.join().expect("no client panics");
             seen.written.extend(written);
             seen.doubtful.extend(doubtful);
             seen.refused.extend(refused);
+            seen.resent += resent;
             statuses.iter().for_each(|(status, n)| *seen.statuses.entry(*status).or_default() += n);
         }
     });
     say(&format!("seed {seed}, {} requests, by status: {:?}", clients * requests, seen.statuses));
     assert!(!seen.written.is_empty(), "no write was acknowledged");
+    check_resent(&nodes, seen.resent);
 
     let write = |sql: &str| {
         let target = "/db/execute?use_reserve&raft_index";
