@@ -15,7 +15,7 @@ pub(crate) const HEADER: &str = "X-QUORLITE-ERROR";
 /// The response header for a side effect that the sender may not have meant.
 pub(crate) const WARNING_HEADER: &str = "X-QUORLITE-WARNING";
 
-/// The client knows this warning by its first words, so they must stay.
+/// The start of the warning about foreign keys. Clients match this text, so it must not change.
 pub(crate) const KEYS_TURNED_OFF: &str =
     "PRAGMA foreign_keys=OFF in a request turns foreign keys off";
 

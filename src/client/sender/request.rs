@@ -178,7 +178,7 @@ fn needs_foreign_keys(statement: &InputStatement) -> bool {
         || matches!(class, StatementClass::Attach | StatementClass::Vacuum))
 }
 
-/// Prints the server's warnings. The one of foreign keys gets the command that ends it.
+/// Prints the server's warnings. For foreign keys, it also prints how to turn them on again.
 fn print_warnings(session: &Session, response: &ServerResponse, may_turn_keys_off: bool) {
     let mut has_turned_keys_off = false;
     for warning in response.all_of(WARNING_HEADER) {

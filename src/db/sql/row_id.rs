@@ -29,7 +29,8 @@ pub(crate) fn find_unset<'s>(texts: impl Iterator<Item = &'s str> + Clone) -> Op
 /// `RETURNING`, and the later rows of `VALUES` or `UNION`, may see what the statement has inserted.
 fn calls_for_first_row(sql: &str) -> bool {
     let (mut before, mut depth) = (None::<Token<'_>>, 0_usize);
-    // The depths of the brackets that hold an open `VALUES`, and later rows.
+    // The bracket depth of the current `VALUES`, and that at which a second row has begun.
+    // Each is cleared when its bracket closes.
     let (mut values, mut later_rows) = (None, None);
     for token in non_blank(sql).take_while(|token| !token.is_word("RETURNING")) {
         if token.is_sign("(") {
