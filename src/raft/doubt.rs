@@ -11,7 +11,8 @@
 //! stored: after a restart, the candidate's next pre-vote shows that its term is used up.
 //!
 //! A node whose disk was put back from an image knows of no loss. So no node supports a log that
-//! lacks what a leader has called committed. Without a loss, such a log could not win anyway.
+//! lacks what a leader has called committed. Without a loss, such a log could not win anyway. A
+//! leader that lacks committed entries of this node is not believed, and gets no further vote.
 
 use std::collections::BTreeMap;
 
@@ -26,6 +27,8 @@ pub(super) struct PeerLogs {
     commit: Index,
     /// The last committed entry whose term a leader has named too.
     committed: EntryId,
+    /// The term of the last leader that has lacked a committed entry of this node.
+    rejected: Term,
     /// In doubt: the term and the last entry of each node that has asked for a pre-vote.
     logs: BTreeMap<NodeId, (Term, EntryId)>,
     /// In doubt: the last term in which this node has voted.
@@ -46,6 +49,13 @@ impl Core {
         if entry.index <= commit {
             self.peer_logs.committed = self.peer_logs.committed.max(entry);
         }
+    }
+
+    /// Notes that the leader of `term` lacks a committed entry of this node. So does every log that
+    /// ends in that term. The commit index that it has named may belong to other entries.
+    pub(crate) fn reject_leader(&mut self, term: Term) {
+        let known = &mut self.peer_logs;
+        (known.rejected, known.commit, known.committed) = (term, 0, EntryId::default());
     }
 
     /// Notes the commit index of an append that matches. The leader then counts on no lost entry,
@@ -71,7 +81,10 @@ impl Core {
     /// Whether nothing that this node may have lost speaks against a leader of `term` whose log
     /// ends at `last`.
     pub(super) fn may_support(&self, term: Term, last: EntryId) -> bool {
-        let has_committed = last.index >= self.peer_logs.commit && last >= self.peer_logs.committed;
+        // If this node has entries of that term too, two leaders have used it.
+        let is_rejected = last.term == self.peer_logs.rejected && last.term > self.log.last().term;
+        let has_committed =
+            !is_rejected && last.index >= self.peer_logs.commit && last >= self.peer_logs.committed;
         let is_newest =
             || self.newest_of_voters().is_some_and(|(used, newest)| term > used && last >= newest);
         (has_committed || planted(RaftBug::VotesForOlderLogs))
@@ -124,22 +137,47 @@ impl Core {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Configuration, Role, Start};
+    use super::super::{Configuration, Message, Payload, Role, Start};
     use super::*;
 
-    #[test]
-    fn a_leader_does_not_count_on_a_voter_in_doubt() {
-        let mut core = Core::new(Start {
+    /// One of three voters. Its entries have these terms, and are committed.
+    fn voter(terms: &[Term]) -> Core {
+        Core::new(Start {
             id: "a".to_owned(),
-            hard_state: HardState::default(),
+            hard_state: HardState { term: terms.last().copied().unwrap_or(0), vote: None },
             log_start: EntryId::default(),
-            terms: Vec::new(),
-            commit: 0,
+            terms: terms.to_vec(),
+            commit: terms.len() as Index,
             configurations: vec![(0, Configuration::new(["a", "b", "c"].map(str::to_owned), []))],
             election_ticks: 10,
             heartbeat_ticks: 1,
             seed: 1,
-        });
+        })
+    }
+
+    #[test]
+    fn a_rejected_leader_gets_no_vote_and_keeps_no_other_log_from_one() {
+        let mut core = voter(&[1, 1, 5]);
+        let payload = Payload::Heartbeat { commit: 8, round: 0 };
+        core.step(&"c".to_owned(), Message { term: 9, payload });
+        // A log like this node's, the leader's log, and that of a later leader.
+        let logs = [(5, 3), (9, 9), (10, 9)].map(|(term, index)| EntryId { term, index });
+        let verdicts = |core: &Core| logs.map(|last| core.may_support(11, last));
+        assert_eq!((verdicts(&core), core.may_campaign()), ([false, true, true], false));
+        core.reject_leader(9);
+        assert_eq!((verdicts(&core), core.may_campaign()), ([true, false, true], true));
+    }
+
+    #[test]
+    fn a_rejected_leader_of_the_same_term_does_not_stop_a_campaign() {
+        let mut core = voter(&[1, 1, 5]);
+        core.reject_leader(5);
+        assert!(core.may_campaign());
+    }
+
+    #[test]
+    fn a_leader_does_not_count_on_a_voter_in_doubt() {
+        let mut core = voter(&[]);
         core.role = Role::Leader { first: 1 };
         core.refresh_peers();
         assert!(core.can_others_commit(|_| false) && !core.can_others_commit(|id| id == "c"));

@@ -290,6 +290,18 @@ fn a_node_of_another_cluster_takes_no_forwarded_write() {
 
 #[test]
 fn a_node_notices_that_the_others_were_put_back_from_images() {
+    return_to_two_images(0);
+}
+
+#[test]
+fn two_images_go_on_although_the_returning_node_wins_an_election() {
+    // Each start skips terms and adds entries, so the node's log is both newer and longer.
+    return_to_two_images(5);
+}
+
+/// Nodes 1 and 2 go back to images and take writes. Node 3 has seen `restarts` further starts of
+/// the cluster, and must keep the write that they have lost.
+fn return_to_two_images(restarts: usize) {
     let mut cluster = Cluster::start(plan(3)).expect("it needs nothing");
     cluster.node(1).execute(&WRITE[..1]);
     cluster.converge(WAIT_MAX);
@@ -297,25 +309,31 @@ fn a_node_notices_that_the_others_were_put_back_from_images() {
     (1..=3).for_each(|number| _ = cluster.kill9(number));
     for (number, image) in (1..).zip(&images) {
         let directory = cluster.node(number).directory();
-        assert!(Command::new("cp").arg("-a").args([directory, image]).status().unwrap().success());
-        cluster.spawn(number);
+        let copied = Command::new("cp").arg("-a").args([directory, image]).status();
+        assert!(copied.unwrap().success(), "the image is taken");
     }
-    cluster.spawn(3);
-    cluster.await_all_ready(WAIT_MAX);
-    cluster.node(1).execute(&["INSERT INTO t VALUES(2)"]);
-    cluster.converge(WAIT_MAX);
-    (1..=3).for_each(|number| _ = cluster.kill9(number));
+    for round in 0..=restarts {
+        (1..=3).for_each(|number| cluster.spawn(number));
+        cluster.await_all_ready(WAIT_MAX);
+        cluster.node(1).execute(&["DELETE FROM t", "INSERT INTO t VALUES(2)"]);
+        cluster.node(1).execute(&[&format!("PRAGMA user_version = {round}")]);
+        cluster.converge(WAIT_MAX);
+        (1..=3).for_each(|number| _ = cluster.kill9(number));
+    }
     for (number, image) in (1..).zip(&images) {
         cluster.node_mut(number).set_directory(image);
+        // Node 3 then campaigns first, after each election that it wins.
+        let flags = &mut cluster.node_mut(number).launch_options.flags;
+        flags.extend(["-raft-priority", "0"].map(str::to_owned));
         cluster.spawn(number);
     }
     eventually("they have a leader", WAIT_MAX, || cluster.node(1).is_ready().then_some(()));
     cluster.node(1).execute(&["INSERT INTO t VALUES(3)"]);
     cluster.node(1).execute(&["UPDATE t SET n = 1"]);
+    await_row(&mut cluster, &[1, 2]);
     cluster.spawn(3);
     await_row(&mut cluster, &[3]);
-    let kept = rusqlite::Connection::open(cluster.node(3).directory().join("lost-writes-1.sqlite"));
-    assert_eq!(kept.unwrap().query_row("SELECT n FROM t", [], |row| row.get(0)), Ok(2));
+    assert_eq!(lost_value(&cluster, 3), 2, "node 3 has kept the lost write");
 }
 
 /// Takes an image of node 1, and starts it again.

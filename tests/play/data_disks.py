@@ -58,6 +58,11 @@ def images_elect_a_leader(world: World) -> None:
     for box, image in imaged.items():
         host(f"cp -a {box.path(DATA)}/. {image}")
     boot(newest, *imaged)
+    # Each start skips terms and adds an entry. The newer and longer log then wins an election.
+    for _ in range(world.dice.choice([0, 2, 3])):
+        for box in (newest, *imaged):
+            box.cut_power()
+        boot(newest, *imaged)
     # A node shows a row just before it records that the row is committed.
     for name in ("lost", "lost_too"):
         write(newest, name)

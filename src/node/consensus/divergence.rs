@@ -2,8 +2,8 @@
 //!
 //! Such a leader is elected only if disks have lost synced data without a trace, as when one is put
 //! back from an image. This node may then have the last copy of acknowledged writes. It ignores
-//! that leader. If the leader keeps a majority all the same, `identity` saves this node's data in
-//! a file and rejoins.
+//! that leader, and helps to elect another. If the leader keeps a majority all the same, `identity`
+//! saves this node's data in a file and rejoins.
 //!
 //! A sole voter needs no answer to commit, so it would go on as a second leader. It stops leading
 //! once the other leader has kept its majority. One stray message does not stop it.
@@ -70,7 +70,7 @@ impl LeaderCheck {
     /// Whether to drop `message`. `snapshot` is the state of the database that comes with it.
     pub(super) fn ignores(
         &mut self,
-        core: &Core,
+        core: &mut Core,
         from: &NodeId,
         message: &Message,
         snapshot: Option<&Standing>,
@@ -97,6 +97,7 @@ impl LeaderCheck {
         {
             return false;
         }
+        core.reject_leader(message.term);
         let divergence = Divergence { leader: leader(), has_majority: false };
         log::error!("{divergence}");
         self.shared.divergence.set(Some(divergence));

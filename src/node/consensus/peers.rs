@@ -125,7 +125,7 @@ impl Consensus {
     /// Passes a peer's message to the core.
     pub(super) fn receive(&mut self, incoming: IncomingMessage) {
         let IncomingMessage { from, message, entries, reply } = incoming;
-        if self.leader_check.ignores(&self.core, &from, &message, None) {
+        if self.leader_check.ignores(&mut self.core, &from, &message, None) {
             return;
         }
         if self.core.is_impossible(&from, &message) {
@@ -182,7 +182,7 @@ impl Consensus {
         };
         let configuration = members.after(self.memberships.latest(), last.term).configuration();
         let message = Message { term, payload: Payload::Snapshot { last, configuration } };
-        if self.leader_check.ignores(&self.core, from, &message, Some(&snapshot.standing)) {
+        if self.leader_check.ignores(&mut self.core, from, &message, Some(&snapshot.standing)) {
             self.order(WriterOrder::Discard(snapshot.file));
             return;
         }
