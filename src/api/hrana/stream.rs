@@ -9,6 +9,7 @@ use super::lost_pragmas::ClientKind;
 use super::parse::{HranaRequest, HranaStatement, Pipeline, SqlSource};
 use crate::api::Api;
 use crate::api::guards::memory::BODY_COPIES;
+use crate::api::sql::lost_row_id;
 use crate::command::{self, Parameters};
 use crate::db::class::StatementClass;
 use crate::db::running::WorkClient;
@@ -239,8 +240,13 @@ impl HranaCaller<'_> {
             if let Some(is_on) = closing::lost_foreign_keys(&steps, closes) {
                 self.api.lost_pragmas.note(&self.kind, is_on);
             }
-            if closes && session.context.total_changes == 0 {
-                closing::refuse_lost_row_id(&mut steps);
+            if session.context.total_changes == 0 {
+                if closes {
+                    closing::refuse_lost_row_id(&mut steps);
+                } else {
+                    // It may be a new connection to its client, too. That expects SQLite's 0.
+                    lost_row_id::warn(steps.iter().map(|step| &step.statement.sql[..]));
+                }
             }
         }
         if closes {

@@ -125,7 +125,7 @@ fn put(
     let turns_keys_off = !call.api.settings.queue.transaction
         && foreign_keys::ends_with_keys_off(&submission.statements)
         && call.node.has_foreign_keys();
-    let warning = lost_row_id::warn(&submission.statements);
+    let warning = lost_row_id::warn(submission.statements.iter().map(|it| &it.sql[..]));
     let is_alone = must_be_alone(&submission.statements);
     let (unwritten, number) =
         (&call.api.queue.shared.unwritten, submission.statements.len() as u64);

@@ -6,7 +6,6 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crate::command::Statement;
 use crate::db::row_id;
 use crate::http::Header;
 use crate::os;
@@ -22,8 +21,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 static LOGGED_AT: Mutex<Option<Instant>> = Mutex::new(None);
 
 /// Logs the warning if a request needs it, and returns its header.
-pub(in crate::api) fn warn(statements: &[Statement]) -> Option<Header> {
-    row_id::find_unset(statements.iter().map(|statement| &statement.sql[..]))?;
+pub(in crate::api) fn warn<'s>(texts: impl Iterator<Item = &'s str> + Clone) -> Option<Header> {
+    row_id::find_unset(texts)?;
     let mut logged_at = os::lock(&LOGGED_AT);
     if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
         *logged_at = Some(Instant::now());

@@ -155,7 +155,7 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
     if mode.level == Level::None && !call.node.is_leader() {
         call.forward_unless_leader(ForwardBody::AsJson(&payload), ForwardKind::Data(mode.form))?;
     }
-    let warning = lost_row_id::warn(&statements);
+    let warning = lost_row_id::warn(statements.iter().map(|statement| &statement.sql[..]));
     let limits = call.api.limits();
     let batch = Batch {
         statements,

@@ -95,11 +95,15 @@ fn a_session_that_has_turned_the_keys_on_drops_as_sqlite_does() {
 fn a_write_cannot_store_the_row_id_of_a_closed_session_as_zero() {
     let server = start();
     let (parent, child) = ("INSERT INTO t VALUES(7)", "INSERT INTO t VALUES(last_insert_rowid())");
+    let warning = "a write calls last_insert_rowid()";
     closing(&server, &["CREATE TABLE t(a)", parent]);
     assert_eq!(closing(&server, &[child]), ["SESSION_CLOSES"]);
     assert_eq!(closing(&server, &["BEGIN", child, "COMMIT"])[1], "SESSION_CLOSES");
     closing(&server, &[parent, child]);
     assert_eq!(server.value("SELECT group_concat(a) FROM t"), "7,7,2");
+    assert!(!server.log().contains(warning), "{}", server.log());
+    Stream::to(server.http()).all(&["BEGIN", child]);
+    assert!(server.log().contains(warning), "{}", server.log());
 }
 
 #[test]
