@@ -12,6 +12,7 @@ from .world import World
 AS_OWNER = "quorlite -u owner:owner-password"
 AS_EX = "quorlite -u ex:ex-password"
 WRITE = 'execute "CREATE TABLE IF NOT EXISTS t AS SELECT 7 AS n"'
+READ = "query -f list 'SELECT n FROM t'"
 NOT_ALLOWED = 5
 
 
@@ -53,11 +54,12 @@ def lose_and_bring_back(world: World, way: str) -> None:
     boot(box, {"no file": backups, "command": ""}.get(way, box.flags))
     if way == "command":
         box.must(f"quorlite restore --from file://{NAS}/db --identity backup.key")
-    if box.insist(f"{AS_OWNER} query -f list 'SELECT n FROM t'").out.strip() != "7":
+    if box.insist(f"{AS_OWNER} {READ}").out.strip() != "7":
         raise Fault(Kind.WRONG_RESTORE, "after the loss, the row is gone")
     for client in ("quorlite", AS_EX):
-        if box.run(f"{client} {WRITE}").status != NOT_ALLOWED:
-            raise Fault(Kind.WRONG_RESTORE, f"after the loss, `{client}` is not kept out")
+        for action in (WRITE, READ):
+            if box.run(f"{client} {action}").status != NOT_ALLOWED:
+                raise Fault(Kind.WRONG_RESTORE, f"after the loss, `{client}` is not kept out")
     if box.insist(f"{AS_OWNER} query -f list 'PRAGMA foreign_keys'").out.strip() != "1":
         raise Fault(Kind.WRONG_RESTORE, "after the loss, foreign keys are off")
     box.discard()

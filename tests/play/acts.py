@@ -31,9 +31,15 @@ def make_mistake(world: World, box: Box, sql: str) -> int:
     """Returns the entry of a wrong statement, which the truth does not get."""
     # A line of the logger could share the entry.
     world.routine.finish_logger()
+    before = int(box.insist("quorlite status store.raft.commit_index").out)
     box.must(f'quorlite execute "{sql}"')
-    found = world.any_box().must(f'quorlite history --json -n 1 --grep "{sql}"')
-    return int(json.loads(found.out)["entry"])
+    asked = world.any_box()
+    # A member that reaches no leader lists only what it has.
+    for _ in attempts(Kind.OTHER, f"the history lacks: {sql}"):
+        found = asked.must(f'quorlite history --json -n 1 --grep "{sql}"').out
+        if (entry := int(json.loads(found)["entry"]) if found else 0) > before:
+            break
+    return entry
 
 
 @step(weight=2)

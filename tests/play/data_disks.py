@@ -80,11 +80,20 @@ def images_elect_a_leader(world: World) -> None:
     for _ in attempts(Kind.OTHER, "the members keep different rows"):
         if all(names(box, "--level none") == {"early", "new"} for box in boxes):
             break
-    if "lost" not in names(newest, f"--in {DATA}/lost-writes-*.sqlite"):
+    if names(newest, f"--in {DATA}/lost-writes-1.sqlite") != {"early", "lost", "lost_too"}:
         raise Fault(Kind.SIDE_EFFECT, "the last copy of an acknowledged write is gone")
     write(newest, "last")
+    await_name("last", *boxes)
     for box in boxes:
         box.discard()
+
+
+def await_refusal(box: Box) -> None:
+    for _ in attempts(Kind.OTHER, "a node without its disk neither fails nor serves"):
+        if box.run("quorlite ready").ok:
+            raise Fault(Kind.SIDE_EFFECT, "a node takes writes that its disk will hide")
+        if box.node and box.node.poll():
+            return
 
 
 @step(STICK)
@@ -96,16 +105,14 @@ def data_disk_away(world: World) -> None:
     write(box, "early")
     box.shut_down()
     box.unmount(DATA)
-    box.start()
-    for _ in attempts(Kind.OTHER, "a node without its disk neither ends nor serves"):
-        if box.run("quorlite ready").ok:
-            raise Fault(Kind.SIDE_EFFECT, "a node takes writes that its disk will hide")
-        if box.node and box.node.poll() is not None:
-            break
+    # The service manager tries again.
+    for _ in range(2):
+        box.start()
+        await_refusal(box)
     if "/etc/fstab" not in box.log("node").read_text(errors="replace"):
         raise Fault(Kind.OTHER, "the node has ended, and does not name its disk")
     box.mount(DATA, disk)
     boot(box)
-    if names(box, "--level strong") != {"early"}:
+    if box.insist(f'quorlite query --level strong -f list "{NAMES}"').out.split() != ["early"]:
         raise Fault(Kind.SIDE_EFFECT, "the rows did not come back with the disk")
     box.discard()

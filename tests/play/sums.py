@@ -1,5 +1,8 @@
 """Mistakes in a table whose triggers keep a sum in another one."""
 
+import sqlite3
+from contextlib import closing
+
 from .acts import make_mistake
 from .hardware import Box
 from .journal import Fault, Kind, attempts
@@ -22,6 +25,8 @@ ROWS = """
     INSERT INTO accounts (id) VALUES (1), (2);
     INSERT INTO payments VALUES (1, 1, 100), (2, 1, 20), (3, 2, 3)
 """
+LATER = "INSERT OR IGNORE INTO payments VALUES (4, 2, 4000)"
+ALL_ROWS = "SELECT id, balance, 'sum' FROM accounts UNION ALL SELECT * FROM payments"
 MISTAKES = (
     "DELETE FROM payments WHERE account = 1",
     "DELETE FROM accounts",
@@ -36,9 +41,15 @@ WAYS_BACK = (
 )
 
 
-def read(box: Box, level: str) -> str:
-    rows = "SELECT id, balance, NULL FROM accounts UNION ALL SELECT * FROM payments"
-    return box.insist(f'quorlite query --level {level} -f list "{rows}"').out
+def read(box: Box, level: str) -> list[str]:
+    return box.insist(f'quorlite query --level {level} -f list "{ALL_ROWS}"').out.splitlines()
+
+
+def plain_rows(later: str = "") -> list[str]:
+    """Returns what plain SQLite has without the mistake."""
+    with closing(sqlite3.connect(":memory:")) as db:
+        db.executescript(f"{SCHEMA}; {ROWS}; {later}")
+        return ["|".join(map(str, row)) for row in db.execute(ALL_ROWS)]
 
 
 @step(weight=2)
@@ -47,16 +58,16 @@ def mistake_beside_triggers(world: World) -> None:
     box, mistake = world.any_box(), world.dice.choice(MISTAKES)
     box.insist(f'quorlite execute --transaction "{DROP}; {SCHEMA}; {ROWS}"')
     box.insist("rm -f sums.db*; quorlite backup -o sums.db")
-    right = read(box, "strong")
     entry = make_mistake(world, box, mistake)
     box.insist(f'quorlite execute "{SCHEMA}"')
     ways = [way for way in WAYS_BACK if "revert" in way or "accounts" in way]
     way = world.dice.choice(ways if "accounts" in mistake else WAYS_BACK)
     command = f"quorlite {way.format(entry=entry)} --yes"
     box.must(command)
-    if (rows := read(box, "strong")) != right:
+    if (rows := read(box, "strong")) != plain_rows():
         raise Fault(Kind.WRONG_RESTORE, f"`{command}` leaves:\n{rows}")
-    for _ in attempts(Kind.OTHER, "the members keep different sums"):
-        if all(read(member, "none") == right for member in world.members):
+    box.insist(f'quorlite execute "{LATER}"')
+    for _ in attempts(Kind.WRONG_RESTORE, f"after `{command}`, a payment gives other sums"):
+        if all(read(member, "none") == plain_rows(LATER) for member in world.members):
             break
     box.insist(f'quorlite execute "{DROP}"')
