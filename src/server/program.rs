@@ -47,6 +47,8 @@ fn run_parsed(setup: Option<&SetupFolder>) -> ExitCode {
     };
     match parsed {
         Parsed::Start(config) => {
+            // The first thread starts before the budget is known.
+            os::share_memory_if_little();
             os::keep_little_free_memory();
             logging::start(config.raft_log_level, os::wall_clock);
             warnings.iter().for_each(|warning| log::warn!("{warning}"));

@@ -30,6 +30,18 @@ fn figure(server: &Server, key: &str) -> usize {
 }
 
 #[test]
+fn no_thread_reserves_an_arena_of_a_limited_address_space() {
+    let server = limited(1 << 30);
+    let maps = std::fs::read_to_string(format!("/proc/{}/maps", server.pid())).unwrap();
+    for line in maps.lines().filter(|line| line.contains(" ---p ")) {
+        let mut range = line.split(['-', ' ']).map(|address| u64::from_str_radix(address, 16));
+        let [start, end] = [(); 2].map(|()| range.next().unwrap().unwrap());
+        // An arena of glibc has 64 MiB, and little of it is in use at first.
+        assert!(!(48 << 20..=64 << 20).contains(&(end - start)), "{line}");
+    }
+}
+
+#[test]
 fn the_flag_for_all_bodies_still_bounds_each() {
     let server = Options::default().flags(&["-http-max-bodies", "1M"]).start();
     server.execute(&["CREATE TABLE t(a)"]);
