@@ -12,7 +12,7 @@
 //!
 //! A node whose disk was put back from an image knows of no loss. So no node supports a log that
 //! lacks what a leader has called committed. Without a loss, such a log could not win anyway. A
-//! leader that lacks committed entries of this node is not believed, and gets no further vote.
+//! leader that lacks committed entries of this node is not believed, and is not elected next.
 
 use std::collections::BTreeMap;
 
@@ -81,7 +81,7 @@ impl Core {
     /// Whether nothing that this node may have lost speaks against a leader of `term` whose log
     /// ends at `last`.
     pub(super) fn may_support(&self, term: Term, last: EntryId) -> bool {
-        // If this node has entries of that term too, two leaders have used it.
+        // Two leaders may have used the same term. This node's own log must still get votes.
         let is_rejected = last.term == self.peer_logs.rejected && last.term > self.log.last().term;
         let has_committed =
             !is_rejected && last.index >= self.peer_logs.commit && last >= self.peer_logs.committed;

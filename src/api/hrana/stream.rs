@@ -244,7 +244,7 @@ impl HranaCaller<'_> {
                 if closes {
                     closing::refuse_lost_row_id(&mut steps);
                 } else {
-                    // It may be a new connection to its client, too. That expects SQLite's 0.
+                    // A refusal would differ from plain SQLite, which gives a new connection 0.
                     lost_row_id::warn(steps.iter().map(|step| &step.statement.sql[..]));
                 }
             }
