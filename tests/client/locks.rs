@@ -154,7 +154,8 @@ fn a_restore_of_stored_locks_ends_a_long_lease_before_a_short_one_begins() {
     let server = Server::fresh();
     server.execute(&[STORED, "CREATE INDEX own ON quorlite_locks(holder)"]);
     let backup = server.get("/db/backup");
-    let (mut holder, child) = hold(&server, "1h");
+    // The longest lease exceeds the uptime of most test machines, and must still end at once.
+    let (mut holder, child) = hold(&server, "24h");
     assert!(server.post_bytes("/db/load", &backup.body).is_success());
     lock(&server, &["--lease", "6s"], &format!("test ! -e {child}")).run().expect();
     assert_eq!(holder.status(), Some(12));

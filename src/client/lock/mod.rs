@@ -145,6 +145,8 @@ struct HeldLock {
     fence: i64,
     /// When the last write that has succeeded was sent.
     renewed: Duration,
+    /// A renewal has found that the lock no longer belongs to this run.
+    is_lost: bool,
     /// Why the last renewal has failed.
     renewal_error: Option<Failure>,
 }
@@ -152,7 +154,7 @@ struct HeldLock {
 impl HeldLock {
     /// The last tenth of the lease allows for clocks of different speeds, and for the killing.
     fn end(&self) -> Duration {
-        self.renewed + self.claim.lease * 9 / 10
+        if self.is_lost { Duration::ZERO } else { self.renewed + self.claim.lease * 9 / 10 }
     }
 
     fn until_renewal(&self) -> Duration {
@@ -194,7 +196,7 @@ impl HeldLock {
                 None
             }
             Ok(false) => {
-                self.renewed = sent.saturating_sub(self.claim.lease);
+                self.is_lost = true;
                 Some(Failure::refused("its row was changed or removed"))
             }
             Err(failure) => {
@@ -272,7 +274,7 @@ impl LockCommand {
                 }
             }
         };
-        let mut held = HeldLock { claim, fence, renewed, renewal_error: None };
+        let mut held = HeldLock { claim, fence, renewed, is_lost: false, renewal_error: None };
         // A takeover, or a restore under 0.4.0, takes the row from a holder that learns it late.
         let mut start = None;
         while uptime() < held.end() && start.is_none_or(|start| uptime() < start) {
