@@ -11,8 +11,10 @@ use rustix::io::{Errno, FdFlags, fcntl_setfd};
 use rustix::process::{self, Pid, Signal, WaitOptions};
 use rustix::time::{ClockId, clock_gettime};
 
-/// Interval between two looks at the processes that are to end.
-const POLL_EVERY: Duration = Duration::from_millis(10);
+/// The first and the longest pause while waiting for processes to exit. Each check reads the status
+/// of all processes on the machine, so a command that ignores SIGTERM is checked less often.
+const POLL_PAUSE_MIN: Duration = Duration::from_millis(10);
+const POLL_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// The time since the boot. Unlike `Instant`, it goes on while the machine is suspended.
 pub(crate) fn uptime() -> Duration {
@@ -49,6 +51,7 @@ pub(crate) fn adopt_orphans() -> io::Result<()> {
 /// descendant is left.
 pub(crate) fn end_descendants(kill_at: Duration) {
     let mut asked = BTreeSet::new();
+    let mut pause = POLL_PAUSE_MIN;
     loop {
         match process::wait(WaitOptions::NOHANG) {
             Err(Errno::CHILD) => return,
@@ -61,9 +64,11 @@ pub(crate) fn end_descendants(kill_at: Duration) {
                 process::kill_process(child, Signal::KILL).ok();
             } else if asked.insert(child.as_raw_pid()) {
                 process::kill_process(child, Signal::TERM).ok();
+                pause = POLL_PAUSE_MIN;
             }
         }
-        std::thread::sleep(POLL_EVERY);
+        std::thread::sleep(kill_at.saturating_sub(uptime()).clamp(POLL_PAUSE_MIN, pause));
+        pause = (2 * pause).min(POLL_PAUSE_MAX);
     }
 }
 
