@@ -44,9 +44,12 @@ const SQLITE_OPTIONS: &[&str] = &[
 /// functions with the same code.
 const LINKER_OPTIONS: [&str; 2] = ["-Wl,-z,pack-relative-relocs", "-Wl,--icf=all"];
 
-/// A change here looks for the commit again. A commit alone does not, because the new number would
-/// compile the whole crate again.
-const SOURCES: [&str; 4] = ["Cargo.lock", "Cargo.toml", "scripts/build.rs", "src"];
+/// A change to these paths or to `src` looks up the commit again. A commit alone does not, because
+/// the new number would recompile the whole crate.
+const SOURCES: [&str; 4] = ["Cargo.lock", "Cargo.toml", "scripts/build.rs", "scripts/sqlite.c"];
+
+/// The only part of `src` that is not compiled into the programs.
+const PYTHON_DRIVER: &str = "src/python";
 
 /// Set for packages, which must name the very commit that they were built from.
 const WATCH_GIT: &str = "QUORLITE_WATCH_GIT";
@@ -55,9 +58,7 @@ const WATCH_GIT: &str = "QUORLITE_WATCH_GIT";
 const PACKED: [&str; 3] = ["src/manual", "src/api/console", "src/api/console/views"];
 
 fn main() {
-    for path in SOURCES {
-        println!("cargo::rerun-if-changed={path}");
-    }
+    watch_sources().expect("the source directory can be read");
     println!("cargo::rerun-if-env-changed={WATCH_GIT}");
     compile_sqlite().expect("the build folder can be written");
     PACKED.into_iter().try_for_each(pack).expect("the build folder can be written");
@@ -65,6 +66,7 @@ fn main() {
     let commit = commit_of_checkout().or_else(commit_of_crate);
     let short = commit.as_ref().and_then(|commit| commit.get(..7));
     println!("cargo::rustc-env=QUORLITE_COMMIT={}", short.unwrap_or("unknown"));
+    println!("cargo::rustc-env=QUORLITE_OPT_LEVEL={}", variable("OPT_LEVEL"));
     // The tests build an extension.
     println!("cargo::rustc-env=SQLITE_HEADERS={}", variable("DEP_SQLITE3_INCLUDE"));
     // ARM kernels have pages of up to 64 KB, and GNU ld aligns 32-bit programs for 4 KB.
@@ -78,6 +80,19 @@ fn main() {
             println!("cargo::rustc-link-arg-bins={option}");
         }
     }
+}
+
+fn watch_sources() -> io::Result<()> {
+    for path in SOURCES {
+        println!("cargo::rerun-if-changed={path}");
+    }
+    for entry in fs::read_dir("src")? {
+        let path = entry?.path();
+        if path != Path::new(PYTHON_DRIVER) {
+            println!("cargo::rerun-if-changed={}", path.display());
+        }
+    }
+    Ok(())
 }
 
 fn compile_sqlite() -> io::Result<()> {

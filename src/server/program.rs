@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use super::setup::SetupFolder;
 use super::{adopt, restart, serve_and_restart, setup};
 use crate::config::{self, Parsed, logging, remembered};
+use crate::util::build::{IS_OPTIMISED, UNOPTIMISED_NOTICE};
 use crate::util::guess;
 use crate::{client, db, inspect, node, os};
 
@@ -51,6 +52,9 @@ fn run_parsed(setup: Option<&SetupFolder>) -> ExitCode {
             os::share_memory_if_little();
             os::keep_little_free_memory();
             logging::start(config.raft_log_level, os::wall_clock);
+            if !IS_OPTIMISED {
+                log::info!("this server {UNOPTIMISED_NOTICE}");
+            }
             warnings.iter().for_each(|warning| log::warn!("{warning}"));
             if !os::fs::is_present(&config.folder) {
                 warn_of_command();

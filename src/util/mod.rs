@@ -1,6 +1,7 @@
 //! Small modules that every layer may use. They use no other part of the crate.
 
 pub(crate) mod advice;
+pub(crate) mod build;
 pub(crate) mod clock_record;
 pub(crate) mod clock_steps;
 pub(crate) mod error_code;

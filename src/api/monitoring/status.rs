@@ -179,6 +179,7 @@ fn runtime() -> Value {
         "GOMAXPROCS": processors,
         "GOOS": std::env::consts::OS,
         "num_cpu": processors,
+        "optimised": crate::util::build::IS_OPTIMISED,
         "version": "rust",
         "resident_bytes": metrics::resident_bytes(),
     })

@@ -40,7 +40,9 @@ use self::url::BenchUrl;
 use self::workload::{Dataset, Workload, WorkloadKind};
 use super::failure::Failure;
 use super::session::Session;
+use super::terminal;
 use super::values::{BadValue, read_size};
+use crate::util::build::{IS_OPTIMISED, UNOPTIMISED_NOTICE};
 
 /// Help text below the options.
 const DETAILS: &str = "\
@@ -121,6 +123,11 @@ impl BenchCommand {
             None => BenchUrl::of(session.client.settings())?,
         };
         let server = BenchServer::find(url)?;
+        if server.is_unoptimised() {
+            terminal::warn(format_args!("the server {UNOPTIMISED_NOTICE}"));
+        } else if !IS_OPTIMISED {
+            terminal::warn(format_args!("this client {UNOPTIMISED_NOTICE}"));
+        }
         let mut lines = Vec::new();
         let is_shown = !session.terminal.is_quiet && io::stderr().is_terminal();
         // Replaces the progress line, as best it can. An empty text removes it.

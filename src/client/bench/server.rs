@@ -14,6 +14,9 @@ use crate::client::failure::{Failure, Status};
 /// Time one statement that prepares the table may take; dropping a large one is slow.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
+/// The status only decides on a warning, so an unresponsive server should not delay the real error.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Bytes received at a time while preparing.
 const BUFFER_BYTES: usize = 16 << 10;
 
@@ -53,6 +56,15 @@ impl BenchServer {
         BenchConnection::open(&self.addresses, timeout, buffer).map_err(|error| {
             Failure::unreachable(format!("cannot connect to {}: {error}", self.url.authority))
         })
+    }
+
+    /// Whether the server reports an unoptimised build. rqlite and older releases do not report
+    /// their build, and the user may lack the permission to ask.
+    pub(super) fn is_unoptimised(&self) -> bool {
+        let request = http::request(&self.url, "GET", "/status?key=runtime.optimised", b"");
+        let Ok(mut connection) = self.connect(STATUS_TIMEOUT, BUFFER_BYTES) else { return false };
+        let mut body = Vec::new();
+        connection.exchange(&request, &mut body).is_ok() && body.trim_ascii() == b"false"
     }
 
     /// Recreates and fills the table `quorlite_bench`. `size` applies to [`Dataset::Bytes`].

@@ -258,3 +258,18 @@ fn a_benchmark_measures_the_server_of_its_url_or_of_the_connection() {
     }
     assert_eq!(server.value("SELECT count(*) FROM sqlite_schema"), 0, "its table is gone");
 }
+
+#[test]
+fn the_startup_log_and_a_benchmark_report_an_unoptimised_server() {
+    const NOTICE: &str = "server is an unoptimised build";
+    let server = Server::fresh();
+    let is_unoptimised = server.get("/status?key=runtime.optimised").json() == false;
+    if std::env::var_os("TEST_PROGRAMS").is_none() {
+        assert_eq!(is_unoptimised, env!("QUORLITE_OPT_LEVEL") == "0");
+    }
+    assert_eq!(server.log().matches(NOTICE).count(), usize::from(is_unoptimised));
+    let arguments = ["bench", "--workload", "insert", "--clients", "1", "--seconds", "0.1"];
+    let output = quorlite(&server, &arguments).run();
+    assert_eq!(output.stderr.contains(NOTICE), is_unoptimised, "{output:?}");
+    assert!(!output.stdout.contains(NOTICE), "{output:?}");
+}
