@@ -61,7 +61,11 @@ impl<F: Borrow<File>> SegmentWindow<F> {
 
     fn load(&mut self, offset: u64, length: usize) -> io::Result<()> {
         let mut bytes = std::mem::take(&mut self.bytes);
-        bytes.resize(length, 0);
+        if bytes.len() < length {
+            // Unlike `resize`, this neither copies the old contents nor writes each zero.
+            bytes = vec![0; length];
+        }
+        bytes.truncate(length);
         self.at = offset;
         let done = self.read(&mut bytes, offset)?;
         bytes.truncate(done);

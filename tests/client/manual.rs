@@ -106,7 +106,7 @@ fn the_readme_is_short_and_every_terminal_shows_a_page() {
     let lines = readme.lines().count();
     assert!(lines <= README_LINES_MAX, "README.md has {lines} lines of {README_LINES_MAX}");
     let checks = read(&root().join("scripts/check"));
-    for command in ["cargo run --release -- data", "cargo test --locked"] {
+    for command in ["cargo run -- data", "cargo test --locked"] {
         let is_there = readme.contains(&format!("\n```sh\n{command}\n```\n"));
         assert!(is_there, "README.md has {command} as a block of its own");
     }

@@ -10,8 +10,9 @@ use crate::support::programs::client_program;
 use crate::support::server::Server;
 
 /// Command prefix that restores default signal handling. Without it the client would inherit
-/// ignored signals when the tests run in the background or under `nohup`.
-pub(crate) const HEARING: [&str; 2] = ["env", "--default-signal=HUP,INT,TERM"];
+/// ignored signals when the tests run in the background or under `nohup`. The path is absolute,
+/// because `Command` would otherwise fork the whole test process to search a modified `PATH`.
+pub(crate) const HEARING: [&str; 2] = ["/usr/bin/env", "--default-signal=HUP,INT,TERM"];
 
 /// A builder for one run of the client.
 pub(crate) struct Call {
