@@ -40,8 +40,7 @@ const SQLITE_OPTIONS: &[&str] = &[
     "USE_URI",
 ];
 
-/// For `release` and the profiles that inherit from it. They pack the relocations, and merge
-/// functions with the same code.
+/// For optimised builds. They pack the relocations, and merge functions with the same code.
 const LINKER_OPTIONS: [&str; 2] = ["-Wl,-z,pack-relative-relocs", "-Wl,--icf=all"];
 
 /// A change to these paths or to `src` looks up the commit again. A commit alone does not, because
@@ -74,7 +73,7 @@ fn main() {
         println!("cargo::rustc-link-arg-bins=-Wl,-z,max-page-size=65536");
     }
     let is_native = variable("HOST") == variable("TARGET");
-    if variable("PROFILE") == "release" && is_native {
+    if variable("OPT_LEVEL") != "0" && is_native {
         for option in LINKER_OPTIONS.iter().filter(|option| can_link_with(option).unwrap_or(false))
         {
             println!("cargo::rustc-link-arg-bins={option}");

@@ -211,7 +211,7 @@ fn whole_nodes_lose_nothing_to_disks_that_lie() {
 }
 
 #[test]
-#[ignore = "long: scripts/check --all runs it"]
+#[ignore = "long: scripts/check --release runs it"]
 fn whole_nodes_lose_nothing_in_long_runs() {
     run_many(1, SEEDS, Duration::ZERO);
 }

@@ -62,7 +62,7 @@ fn find(flaw: RaftBug) -> Option<(u64, String)> {
 }
 
 #[test]
-#[ignore = "long: scripts/check --all runs it"]
+#[ignore = "long: scripts/check --release runs it"]
 fn every_planted_mistake_is_found() {
     let begin = Instant::now();
     // Names such as `NoNoop,TwoVotesATerm` limit the search.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::world::{Memory, World};
 
-/// Numbers of seeds for `cargo test` and for `scripts/check --all`. Each run meets every fault.
+/// Numbers of seeds for `cargo test` and for `scripts/check --release`. Each run meets every fault.
 const SHORT_SEEDS: u64 = 40;
 const LONG_SEEDS: u64 = 300;
 
@@ -145,7 +145,7 @@ fn clusters_keep_the_laws_and_heal() {
 }
 
 #[test]
-#[ignore = "long: scripts/check --all runs it"]
+#[ignore = "long: scripts/check --release runs it"]
 fn clusters_keep_the_laws_with_more_seeds() {
     run_many(1 + SHORT_SEEDS, LONG_SEEDS, Duration::ZERO);
 }

@@ -118,7 +118,7 @@ fn a_restore_is_exact_or_asks() {
 }
 
 #[test]
-#[ignore = "long: scripts/check --all runs it"]
+#[ignore = "long: scripts/check --release runs it"]
 fn a_restore_is_exact_or_asks_after_months() {
     run(2, TEST_DAYS, &RESTORE_EVENTS);
 }

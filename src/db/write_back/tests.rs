@@ -244,7 +244,7 @@ fn has_all_events(seen: &BTreeMap<&str, u32>) -> bool {
 }
 
 #[test]
-#[ignore = "long: scripts/check --all runs it"]
+#[ignore = "long: scripts/check --release runs it"]
 fn reads_and_files_agree_with_plain_sqlite_in_more_seeds() {
     let mut seen = BTreeMap::new();
     (1..=10).for_each(|seed| play(seed, &mut seen));
@@ -423,7 +423,7 @@ fn snapshots_keep_their_bytes() {
 }
 
 #[test]
-#[ignore = "long: scripts/check --all runs it"]
+#[ignore = "long: scripts/check --release runs it"]
 fn snapshots_keep_their_bytes_in_more_seeds() {
     (4..=18).for_each(play_snapshots);
 }

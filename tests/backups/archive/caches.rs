@@ -223,7 +223,7 @@ fn each_file_of_a_plain_or_encrypted_target_costs_only_its_own_data() {
 }
 
 #[test]
-#[ignore = "makes thousands of restores: scripts/check --all runs it"]
+#[ignore = "long: scripts/check --release runs it"]
 fn every_harm_of_every_kind_of_target_costs_only_its_own_data() {
     for more in [
         json!({}),

@@ -231,7 +231,7 @@ fn the_check_agrees_with_integrity_check() {
 }
 
 #[test]
-#[ignore = "takes a minute"]
+#[ignore = "long: scripts/check --release runs it"]
 fn the_check_agrees_with_integrity_check_on_thousands_of_files() {
     compare(200, 40);
 }
