@@ -245,20 +245,11 @@ fn watching_past(call: &mut RouteCall<'_, '_>, route: &Route) -> DispatchResult 
 
 /// Calls a route for the database. Those of SQL and backups draw their memory themselves.
 fn within_budget(call: &mut RouteCall<'_, '_>, route: &Route) -> DispatchResult {
-    // With plenty of memory, the Raft listener's own limit is enough for forwarded requests.
-    let is_counted = call.params.origin == RequestOrigin::Client || memory::shares().is_small();
-    let is_local = call.params.origin == RequestOrigin::Client
-        && call.request.peer.ip().to_canonical().is_loopback();
-    let [all, local] =
-        [(is_counted, &call.api.database_requests), (is_local, &call.api.local_requests)].map(
-            |(counts, limit)| {
-                counts.then(|| limit.try_acquire().ok_or_else(|| reply::busy(TOO_MANY))).transpose()
-            },
-        );
-    let permits = (all?, local?);
+    let client = (call.params.origin == RequestOrigin::Client).then(|| call.request.peer.ip());
+    let slot = call.api.database_requests.admit(client).map_err(|_| reply::busy(TOO_MANY))?;
     let reply =
         if route.works_on_files() { on_files(call, route)? } else { call.run(route.answer) };
-    Ok(reply::holding(reply, permits))
+    Ok(reply::holding(reply, slot))
 }
 
 /// Calls a route that works on whole files. Its own message may not tell why SQLite failed.

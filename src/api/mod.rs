@@ -61,6 +61,8 @@ use serde_json::Value;
 
 use self::cluster::peers::SchemeCache;
 use self::forward::{Forwarder, LeaderClient, SecretHeader};
+use self::guards::connections::DatabaseRequests;
+pub(crate) use self::guards::connections::RequestLimits;
 use self::guards::limits::ConcurrencyLimit;
 use self::guards::once;
 use self::monitoring::differences::known::KnownSettings;
@@ -106,10 +108,6 @@ pub struct TlsShown {
     /// Common name required in client certificates; empty to accept any.
     pub common_name: String,
 }
-
-/// Connections that requests for the database cannot take, so `/readyz` and `/status` get through.
-/// All loopback addresses together leave as many of one address's limit, for `ps` and `kill`.
-const CONNECTIONS_SPARE: usize = 16;
 
 /// Configuration of the API.
 #[derive(Clone, Debug)]
@@ -165,9 +163,7 @@ pub struct Api {
     /// The memory for bodies and statements.
     requests: Arc<MemoryPool>,
     /// Requests for the database that are running or waiting.
-    database_requests: ConcurrencyLimit,
-    /// Those from this machine, whose address the operator has too.
-    local_requests: ConcurrencyLimit,
+    database_requests: DatabaseRequests,
     /// Requests that wait for a change.
     waiters: ConcurrencyLimit,
     /// Requests from other nodes. [`forward::Gate`] sets the limit.
@@ -212,8 +208,7 @@ pub fn start(
         all_users,
         box_facts: settings::members::BoxFacts::default(),
         requests: guards::memory::pool(&limits),
-        database_requests: ConcurrencyLimit::new(usize::MAX),
-        local_requests: ConcurrencyLimit::new(usize::MAX),
+        database_requests: DatabaseRequests::default(),
         forwarded: ConcurrencyLimit::new(0),
         waiters: ConcurrencyLimit::new(sql::watch::WAITERS_DEFAULT),
         once: once::RepeatGuard::default(),
@@ -248,15 +243,10 @@ impl Api {
         os::lock(&self.sections).push((key, Box::new(section)));
     }
 
-    /// Keeps some of the listener's `connections_max` free of queries that wait for a change. If it
-    /// `spares`, also keeps some free of all requests for the database.
-    pub(crate) fn share_connections(&self, limits: &crate::http::Limits, spares: bool) {
-        self.waiters.set_max(sql::watch::waiters_max(limits.connections_max));
-        if spares {
-            let without_spare = |all: usize| all - CONNECTIONS_SPARE.min(all / 8);
-            self.database_requests.set_max(without_spare(limits.connections_max));
-            self.local_requests.set_max(without_spare(limits.connections_per_address_max));
-        }
+    /// Limits the database requests, and the queries among them that wait for a change.
+    pub(crate) fn limit_requests(&self, limits: RequestLimits) {
+        self.waiters.set_max(sql::watch::waiters_max(limits.connections));
+        self.database_requests.set_limits(limits);
     }
 
     pub(crate) fn report_findings_of(&self, source: FindingSource) {

@@ -159,7 +159,7 @@ impl SocketRegistry {
         peer: SocketAddr,
         limits: &Limits,
     ) -> Result<Arc<ClientSocket>, TcpStream> {
-        let origin = origin(peer.ip());
+        let origin = address_group(peer.ip());
         let mut open = os::lock(&self.open);
         let of_origin = open.by_origin.get(&origin).copied().unwrap_or(0);
         let has_capacity = if of_origin >= limits.connections_per_address_max {
@@ -197,7 +197,9 @@ impl SocketRegistry {
         let mut idle: Vec<(u64, u64)> = open
             .links
             .values()
-            .filter(|link| origin_wanted.is_none_or(|wanted| origin(link.peer.ip()) == wanted))
+            .filter(|link| {
+                origin_wanted.is_none_or(|wanted| address_group(link.peer.ip()) == wanted)
+            })
             .map(|link| (link.state.load(Ordering::SeqCst), link.number))
             .filter(|&(since, _)| since < CLOSED)
             .collect();
@@ -219,7 +221,7 @@ impl SocketRegistry {
 
     fn forget(&self, open: &mut OpenSockets, number: u64) {
         let Some(link) = open.links.remove(&number) else { return };
-        let origin = origin(link.peer.ip());
+        let origin = address_group(link.peer.ip());
         let left = open.by_origin.get(&origin).map_or(0, |count| count - 1);
         if left == 0 {
             open.by_origin.remove(&origin);
@@ -275,7 +277,7 @@ impl SocketRegistry {
 }
 
 /// Returns the key for per-address limits: an IPv4 address, or an IPv6 /64 (one subscriber).
-fn origin(address: IpAddr) -> IpAddr {
+pub(crate) fn address_group(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => IpAddr::V4(address),
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from(u128::from(address) >> 64 << 64)),
@@ -288,7 +290,7 @@ mod tests {
 
     #[test]
     fn an_origin_is_an_ipv4_address_or_an_ipv6_network() {
-        let of = |text: &str| origin(text.parse().unwrap()).to_string();
+        let of = |text: &str| address_group(text.parse().unwrap()).to_string();
         assert_eq!(of("10.1.2.3"), "10.1.2.3");
         assert_eq!(of("::ffff:10.1.2.3"), "10.1.2.3");
         assert_eq!(of("2001:db8:1:2:3:4:5:6"), "2001:db8:1:2::");

@@ -124,7 +124,8 @@ pub(crate) fn serve(
     // Files and addresses first: they are the commonest reasons not to start.
     let mut components = Components::read(config)?.with_extras(extras)?;
     let pending = PendingSettings::new(config, flags, components.backups.board.clone());
-    let limits = set_up_resources(config, extras, &components)?;
+    let mut limits = set_up_resources(config, extras, &components)?;
+    let request_limits = api::RequestLimits::reserve_spare(&mut limits, !extras.names_connections);
     let has_moved = || may_restart && addresses::has_moved(given, config);
     if let Some(end) = refill(config, &components, &has_moved, &mut signals)? {
         return Ok(end);
@@ -148,7 +149,7 @@ pub(crate) fn serve(
     let started = api::start(node.handle(), listener.tally(), settings::api(config, &components));
     let (api, queue) = started.map_err(to_error)?;
     queue.limit_retries(extras.queue_retries).inherit(std::mem::take(queued));
-    api.share_connections(&limits, !extras.names_connections);
+    api.limit_requests(request_limits);
     let api = Arc::new(api);
     let backups = new_backups(&components, &node, &api)?;
     let socket = UnixSocketServer::serve(config, extras, limits, &api)?;

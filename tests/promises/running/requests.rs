@@ -289,15 +289,18 @@ fn a_stop_writes_the_queue_behind_a_runaway() {
 
 #[test]
 fn a_runaway_can_be_killed_from_an_address_whose_writes_have_piled_up() {
-    let server = options().flags(&["-http-max-conns-per-addr=24"]).start();
-    server.execute(&SCHEMA);
-    let (_client, work) = (send(&server, "/db/execute", &json!([RUNAWAY])), runaway(&server));
-    let (insert, mut waiting) = (json!(["INSERT INTO t VALUES(1)"]), Vec::new());
-    for listed in 2..=21 {
-        waiting.push(send(&server, "/db/execute", &insert));
-        eventually("it waits", WAIT_MAX, || (list(&server).len() == listed).then_some(()));
+    for limit in ["-http-max-conns-per-addr=24", "-http-max-conns=24"] {
+        let server = options().flags(&[limit]).start();
+        server.execute(&SCHEMA);
+        let (_client, work) = (send(&server, "/db/execute", &json!([RUNAWAY])), runaway(&server));
+        let (insert, mut waiting) = (json!(["INSERT INTO t VALUES(1)"]), Vec::new());
+        for listed in 2..=24 {
+            waiting.push(send(&server, "/db/execute", &insert));
+            eventually("it waits", WAIT_MAX, || (list(&server).len() == listed).then_some(()));
+        }
+        assert_eq!(server.post("/db/execute", &insert).status(), 503, "{limit}");
+        assert_eq!(server.get("/status").status(), 200, "{limit}");
+        assert_eq!(kill(&server, &work), 200, "{limit}");
+        assert!(waiting.iter_mut().all(|client| client.reply("POST").unwrap().is_success()));
     }
-    assert_eq!(server.post("/db/execute", &insert).status(), 503);
-    assert_eq!(kill(&server, &work), 200);
-    assert!(waiting.iter_mut().all(|client| client.reply("POST").unwrap().is_success()));
 }
