@@ -123,6 +123,10 @@ impl BackupHost for Handle {
     }
 
     fn pin(&self, archive: Option<usize>) -> Result<Content, BackupError> {
+        if self.await_inherited(APPLY_WAIT_MAX).is_err() {
+            let reason = "this leader has not applied all acknowledged writes: see quorlite doctor";
+            return Err(BackupError::Node(self.damage().unwrap_or_else(|| reason.to_owned())));
+        }
         let loaded = archive.and_then(|archive| self.take_loaded_for(archive));
         loaded.map_or_else(|| Self::pin(self), Ok).map_err(BackupError::Node)
     }

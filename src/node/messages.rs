@@ -13,7 +13,7 @@ use super::cluster::ranking::RankReport;
 use super::cluster::routes::PeerRoutes;
 use super::joining::error::JoinError;
 use super::proposals::{NewEntry, Proposal, WriterRequest};
-use super::requests::MemberError;
+use super::requests::{MemberError, ProposeError};
 use super::scrub::error::{RepairError, RepairRefusal, ScrubError};
 use super::sessions::table::Sessions;
 use super::shared::SharedState;
@@ -55,12 +55,14 @@ pub(super) enum ConsensusEvent {
     Unreachable { from: NodeId, is_refused: bool },
     /// A member says that this node was removed by the entry at `index`.
     Removed { index: Index },
-    /// Send this body to the peers, and reply when a majority holds it.
-    ReplicateBody { sha256: String, reply: Sender<()> },
+    /// Send this body to the peers, and reply when a majority holds it or cannot store it.
+    ReplicateBody { sha256: String, reply: Sender<Result<(), ProposeError>> },
     /// Stop sending this body.
     WithdrawBody { sha256: String },
     /// A member holds a body.
     BodyHeld { by: NodeId, sha256: String },
+    /// A member has no disk space for a body.
+    BodyRefused { by: NodeId, sha256: String },
     /// A liveness check.
     Ping { reply: Sender<()> },
     /// Report the status of the peers.

@@ -51,6 +51,10 @@ impl Events for PeerInbox {
         self.events.send(ConsensusEvent::BodyHeld { by: to.clone(), sha256: sha256.to_owned() });
     }
 
+    fn body_refused(&self, to: &NodeId, sha256: &str) {
+        self.events.send(ConsensusEvent::BodyRefused { by: to.clone(), sha256: sha256.to_owned() });
+    }
+
     fn reachable(&self, to: &NodeId) {
         log::info!("{to} can be reached");
     }

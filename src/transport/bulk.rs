@@ -186,7 +186,7 @@ impl BulkSender {
                 _ if is_over => return Err(PeerRequestError::Lost),
                 BodyStep::Held => return Ok(()),
                 BodyStep::Continue => {}
-                BodyStep::Failed => return Err(PeerRequestError::Lost),
+                BodyStep::Failed | BodyStep::NoSpace => return Err(PeerRequestError::Lost),
                 BodyStep::Impossible => {
                     let names = |entry: &&Entry| {
                         Command::body_named_by(&entry.body)
@@ -209,6 +209,13 @@ impl BulkSender {
         match self.step(sha256) {
             BodyStep::Continue => self.failures = 0,
             BodyStep::Failed => self.back_off(),
+            BodyStep::NoSpace => {
+                let PeerConnection { shared, peer, .. } = &self.connection;
+                if !peer.is_stopping() {
+                    shared.events.body_refused(&peer.id, sha256);
+                }
+                self.back_off();
+            }
             BodyStep::Impossible => self.connection.peer.withdraw_body(sha256),
             BodyStep::Held => {
                 self.failures = 0;
@@ -229,7 +236,7 @@ impl BulkSender {
             Err(step) => return step,
         };
         let step = body_upload.step(&mut self.connection);
-        if step == BodyStep::Continue || step == BodyStep::Failed {
+        if matches!(step, BodyStep::Continue | BodyStep::Failed | BodyStep::NoSpace) {
             self.body_upload = Some(body_upload);
         }
         step

@@ -25,6 +25,11 @@ pub trait Events: Send + Sync {
     /// The peer has stored this body durably.
     fn body_held(&self, to: &NodeId, sha256: &str);
 
+    /// The peer has no disk space for this body. It is asked again until the body is withdrawn.
+    fn body_refused(&self, to: &NodeId, sha256: &str) {
+        let _ = (to, sha256);
+    }
+
     /// A request succeeded for the first time, or after the peer was unreachable.
     fn reachable(&self, to: &NodeId);
 

@@ -25,7 +25,7 @@ use super::limits::{
     SNAPSHOT_TIMEOUT,
 };
 use super::peer::SnapshotOrder;
-use super::receiving::{ALTERED, BUSY, MALFORMED, UNKNOWN};
+use super::receiving::{ALTERED, BUSY, MALFORMED, NO_SPACE, UNKNOWN};
 use crate::os;
 use crate::os::fs::{File, Watch};
 use crate::raft::{EntryId, NodeId};
@@ -217,6 +217,8 @@ pub(super) enum BodyStep {
     Held,
     /// The step failed. Retry after a pause.
     Failed,
+    /// The peer has no disk space for the body. Retry after a pause.
+    NoSpace,
     /// The transfer cannot succeed.
     Impossible,
 }
@@ -312,6 +314,10 @@ impl BodyUpload {
                 self.altered += 1;
                 self.offset = None;
                 BodyStep::Failed
+            }
+            Err(PeerRequestError::Refused(NO_SPACE)) => {
+                self.offset = None;
+                BodyStep::NoSpace
             }
             Ok(
                 PeerReply::Have(_)

@@ -107,3 +107,67 @@ fn a_member_that_misses_a_write_on_full_disks_needs_no_copy() {
         reply.text().contains("[[2]]").then_some(())
     });
 }
+
+/// Node 1 leads and has enough space. The other voters are on `disks`.
+fn start_with_small_followers(disks: &[Disk]) -> Option<Cluster> {
+    let flags = vec!["-disk-free-min", "1M", "-disk-reserve", "0"];
+    let mut cluster = Cluster::start(Plan { nodes: 1, flags, ..Plan::steady() })?;
+    cluster.node(1).execute(&["CREATE TABLE t (b)"]);
+    for disk in disks {
+        join_on(&mut cluster, disk);
+    }
+    eventually("all nodes are voters", CONVERGE_MAX, || {
+        let nodes = cluster.node(1).ask("/nodes");
+        cluster.nodes.iter().all(|node| nodes[node.id()]["voter"] == true).then_some(())
+    });
+    Some(cluster)
+}
+
+#[test]
+fn a_change_that_no_majority_can_store_fails_with_the_reason() {
+    let (Some(first), Some(second)) = (Disk::mount(12), Disk::mount(12)) else { return };
+    let disks = [first, second];
+    let Some(mut cluster) = start_with_small_followers(&disks) else { return };
+    let large = "CREATE TABLE large AS SELECT randomblob(14000000)";
+    let file = cluster.scratch().join("large.db");
+    rusqlite::Connection::open(&file).unwrap().execute_batch(large).unwrap();
+    for (target, body) in [
+        ("/db/execute", json!([large]).to_string().into_bytes()),
+        ("/db/load", std::fs::read(&file).unwrap()),
+    ] {
+        let reply = cluster.node(1).request("POST", target, &body);
+        assert_eq!(reply.status(), 507, "{target}: {}", reply.text());
+        assert!(
+            reply.text().contains("node n2 lacks the disk space and node n3 lacks"),
+            "{}",
+            reply.text()
+        );
+        cluster.node(1).execute(&["INSERT INTO t VALUES(1)"]);
+    }
+    cluster.converge(CONVERGE_MAX);
+    assert_eq!(cluster.node(1).rows("SELECT name FROM sqlite_schema"), json!([["t"]]));
+}
+
+#[test]
+fn a_new_leader_that_cannot_apply_its_log_serves_no_stale_data() {
+    let Some(disk) = Disk::mount(12) else { return };
+    let Some(cluster) = start_with_small_followers(std::slice::from_ref(&disk)) else { return };
+    // Zeros take little space in the log, so the follower acknowledges what it cannot apply.
+    cluster.node(1).execute(&["INSERT INTO t VALUES(zeroblob(14000000))"]);
+    let full = cluster.node(2);
+    full.await_line("cannot be applied");
+    // A node with a full disk keeps the leadership only if it is the sole voter.
+    let removal = cluster.node(1).request("DELETE", "/remove", br#"{"id": "n1"}"#);
+    assert_eq!(removal.status(), 200, "{}", removal.text());
+    full.await_line("is now Leader");
+    let query = "/db/query?q=SELECT%20count(*)%20FROM%20t";
+    for target in [query, &format!("{query}&level=linearizable"), "/db/backup"] {
+        eventually("the full node leads, and explains its refusal", CONVERGE_MAX, || {
+            let reply = full.get(target);
+            assert_ne!(reply.status(), 200, "{target} lacks an acknowledged row");
+            reply.text().contains("too full to apply").then(|| assert_eq!(reply.status(), 503))
+        });
+    }
+    assert!(full.get(&format!("{query}&level=none")).is_success());
+    assert_eq!(full.get("/db/backup?noleader").status(), 200);
+}

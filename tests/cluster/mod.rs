@@ -24,6 +24,8 @@ mod changes;
 mod checkpoints;
 mod corruption;
 mod counters;
+#[cfg(test)]
+mod deposed;
 mod determinism;
 mod discovery;
 #[cfg(test)]

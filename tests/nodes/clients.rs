@@ -36,7 +36,7 @@ enum PendingRequest {
         at: usize,
         life: u64,
         staged: Arc<StagedBody>,
-        held: Receiver<()>,
+        held: Receiver<Result<(), ProposeError>>,
     },
     /// A restore whose log entry has been proposed.
     Load {
@@ -180,7 +180,7 @@ impl Clients {
                 Err(crossbeam_channel::TryRecvError::Empty) => {
                     self.waiting.push(PendingRequest::Replicating { at, life, staged, held });
                 }
-                Ok(()) if nodes[at].life == life => {
+                Ok(Ok(())) if nodes[at].life == life => {
                     let Some(running) = &nodes[at].running else { return };
                     let work = staged.work(Replaces::Anything);
                     let command = Command { stamp: Stamp::default(), work };
@@ -193,7 +193,7 @@ impl Clients {
                     events.send(ConsensusEvent::Propose(proposal)).expect("it runs");
                     self.waiting.push(PendingRequest::Load { reply: answer, _staged: staged });
                 }
-                Ok(()) | Err(crossbeam_channel::TryRecvError::Disconnected) => {}
+                Ok(_) | Err(crossbeam_channel::TryRecvError::Disconnected) => {}
             },
             PendingRequest::Load { reply, _staged } => match reply.try_recv() {
                 Err(TryRecvError::Empty) => {

@@ -90,7 +90,10 @@ pub(in crate::api) fn serve(
     if behind > 0 && !call.has(QueryFlag::Incomplete) {
         return Ok(reply::text(503, &refusal(behind, call.node.has_leader())));
     }
-    let unapplied = call.node.unapplied();
+    if !call.has(QueryFlag::NoLeader) && !call.has(QueryFlag::Incomplete) {
+        call.node.await_inherited(call.params.timeout())?;
+    }
+    let unapplied = call.node.unapplied().max(call.node.unapplied_inherited());
     Ok(reply::with_unapplied(call.run(here), unapplied))
 }
 

@@ -28,6 +28,8 @@ pub(in crate::api) fn backups(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let board = call.api.backups().ok_or_else(none)?;
     let waits = || call.node.is_leader() && !call.request.client.is_gone();
     let (is_empty, found) = if call.request.method == Method::Post {
+        // Otherwise an outdated database could be reported as unchanged since its last backup.
+        call.node.await_inherited(call.params.timeout())?;
         let taken = board.take_now(&waits);
         (taken.targets.is_empty(), json!(taken))
     } else {

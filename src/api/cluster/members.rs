@@ -128,7 +128,7 @@ pub(in crate::api) fn step_down(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let result = if call.has(QueryFlag::Wait) {
         hand_over(call.api, target, call.params.timeout())
     } else {
-        call.node.step_down(target)
+        call.node.step_down_on_request(target)
     };
     match result {
         Ok(()) => Ok(reply::empty(200)),
@@ -182,7 +182,7 @@ fn hand_over(api: &Api, target: Option<&str>, timeout: Duration) -> Result<(), M
     loop {
         attempts += 1;
         let term = api.node.term();
-        let failure = match api.node.step_down(target) {
+        let failure = match api.node.step_down_on_request(target) {
             Ok(()) if is_handed_over(api, term, timeout.saturating_sub(began.elapsed())) => {
                 return Ok(());
             }

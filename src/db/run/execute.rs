@@ -365,7 +365,7 @@ impl Executor<'_> {
         step: impl FnOnce() -> Result<StatementResult<()>, ExecError>,
     ) -> Result<StatementResult<()>, ExecError> {
         // Short statements never reach the progress handler.
-        if running::is_killed() {
+        if running::must_stop() {
             return Err(ExecError::Interrupted);
         }
         (self.before_each)();

@@ -105,7 +105,7 @@ impl InstructionMeter {
         let is_gone = || lock(&self.is_gone).as_ref().is_some_and(|is_gone| is_gone());
         let is_due = left.is_multiple_of(PERIODS_PER_POLL);
         if self.interrupter.0.load(Ordering::Relaxed)
-            || running::is_killed()
+            || running::must_stop()
             || (is_due && is_gone())
         {
             self.is_exceeded.store(false, Ordering::Relaxed);

@@ -47,6 +47,11 @@ pub(crate) fn is_killed() -> bool {
     with_current(RunningWork::is_killed) == Some(true)
 }
 
+/// Whether this thread's work is killed or interrupted.
+pub(crate) fn must_stop() -> bool {
+    with_current(RunningWork::must_stop) == Some(true)
+}
+
 /// The error for the client, if this thread's work is killed.
 pub(crate) fn refusal() -> Option<String> {
     with_current(RunningWork::refusal).flatten()

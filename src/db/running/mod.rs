@@ -18,8 +18,8 @@ mod list;
 mod work;
 
 pub(crate) use current::{
-    CurrentWork, current, goes_on, is_killed, receiving, refusal, set_current, with_current,
-    write_for,
+    CurrentWork, current, goes_on, is_killed, must_stop, receiving, refusal, set_current,
+    with_current, write_for,
 };
 pub(crate) use list::{ListedWork, WorkList};
 pub(crate) use work::{

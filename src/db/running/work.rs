@@ -1,7 +1,7 @@
 //! One piece of running work. One atomic value decides whether it is killed or commits.
 
 use std::fmt;
-use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, Weak};
 use std::time::Instant;
 
@@ -109,6 +109,7 @@ pub(crate) struct RunningWork {
     pub(crate) began: Instant,
     pub(super) logged_as: SqlSender,
     fate: AtomicU8,
+    is_interrupted: AtomicBool,
     /// The address of its latest statement. It is only compared.
     statement: AtomicUsize,
     facts: Mutex<WorkFacts>,
@@ -131,6 +132,7 @@ impl RunningWork {
             began: os::now(),
             logged_as: query_log::sender(),
             fate: AtomicU8::new(OPEN),
+            is_interrupted: AtomicBool::new(false),
             statement: AtomicUsize::new(0),
             facts: Mutex::new(facts),
         }
@@ -192,6 +194,20 @@ impl RunningWork {
 
     pub(crate) fn is_killed(&self) -> bool {
         self.fate.load(Ordering::Acquire) == IS_KILLED
+    }
+
+    /// Stops its statements on the write connection. Unlike killed work, it may run again later.
+    pub(crate) fn interrupt(&self) {
+        self.is_interrupted.store(true, Ordering::Relaxed);
+    }
+
+    /// Clears the interruption, and returns whether there was one.
+    pub(crate) fn take_interruption(&self) -> bool {
+        self.is_interrupted.swap(false, Ordering::Relaxed)
+    }
+
+    pub(super) fn must_stop(&self) -> bool {
+        self.is_killed() || self.is_interrupted.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_committing(&self) -> bool {

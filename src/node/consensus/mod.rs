@@ -2,11 +2,12 @@
 //!
 //! It must never touch a disk, wait for a socket or run SQL, so that votes and heartbeats continue
 //! during a long statement. More of its methods are in `proposing` (client writes), `peers` (other
-//! nodes), `reconfiguration` (membership), `handover` and `draining` (leadership),
-//! `divergence` (a leader that lacks committed entries), `clock_watch` (steps of the clock) and
-//! `driver` (when ticks run).
+//! nodes), `body_transfers` (large writes), `reconfiguration` (membership), `handover` and
+//! `draining` (leadership), `divergence` (a leader that lacks committed entries), `clock_watch`
+//! (steps of the clock) and `driver` (when ticks run).
 
 mod addresses;
+mod body_transfers;
 mod clock_watch;
 mod divergence;
 mod draining;
@@ -223,6 +224,7 @@ impl Consensus {
             ConsensusEvent::ReplicateBody { sha256, reply } => self.replicate_body(sha256, reply),
             ConsensusEvent::WithdrawBody { sha256 } => self.withdraw_body(&sha256),
             ConsensusEvent::BodyHeld { by, sha256 } => self.body_held(by, &sha256),
+            ConsensusEvent::BodyRefused { by, sha256 } => self.body_refused(by, &sha256),
             ConsensusEvent::Ping { reply } => drop(reply.try_send(())),
             ConsensusEvent::Peers { reply } => self.show_peers(reply),
             ConsensusEvent::AddressAnnounced { id, address } => self.note_address(&id, &address),

@@ -2,16 +2,16 @@
 //!
 //! The Raft core never sees entry bodies, so this module matches them to its entries. Nothing here
 //! waits for the network, because the links have their own threads.
-//!
-//! A detached body goes to the other members before its entry is proposed.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
 
 use super::Consensus;
+use super::body_transfers::BodyTransfer;
+use crate::memory;
 use crate::node::clocks::is_due;
 use crate::node::cluster::membership::{Membership, id_of};
 use crate::node::messages::{IncomingMessage, LeaderSnapshot, WriterOrder};
@@ -24,7 +24,6 @@ use crate::raft::{Append, EntryId, Index, Message, NodeId, Payload, Term};
 use crate::stats::{self, Stat};
 use crate::storage::Entry;
 use crate::transport::APPEND_BYTES_MAX;
-use crate::{memory, os};
 
 /// Bytes of the newest entries that are sent from memory. Older ones are read from the log.
 const RECENT_BYTES_MAX: usize = 4 << 20;
@@ -44,12 +43,6 @@ const LOG_IMPOSSIBLE_EVERY: Duration = Duration::from_mins(1);
 
 /// Interval between log lines about a member that lost acknowledged entries.
 const LOG_LOSS_EVERY: Duration = Duration::from_mins(1);
-
-/// Minimum wait for the remaining responsive members once a majority holds a body.
-const STRAGGLERS_WAIT_MIN: Duration = Duration::from_secs(1);
-
-/// Interval for asking holders about a body again. They delete it after ten idle minutes.
-const ASK_AGAIN_AFTER: Duration = Duration::from_mins(3);
 
 /// The consensus thread's state about its peers.
 #[derive(Default)]
@@ -367,86 +360,4 @@ impl Consensus {
             self.core.leader_is_gone(id);
         }
     }
-
-    /// Starts sending a body to all peers.
-    pub(super) fn replicate_body(&mut self, sha256: String, reply: Sender<()>) {
-        if !self.core.is_leader() {
-            return;
-        }
-        let own = self.own.node_id();
-        for id in self.core.configuration().members().filter(|id| **id != own) {
-            self.links.hand_body(id, &sha256);
-        }
-        let holders = BTreeSet::from([own]);
-        let now = os::now();
-        let handing = BodyTransfer { since: now, asked_at: now, holders, majority_at: None, reply };
-        self.peers.body_transfers.insert(sha256, handing);
-        self.answer_if_held();
-    }
-
-    fn ask_holders_again(&mut self) {
-        for (sha256, handing) in &mut self.peers.body_transfers {
-            if os::since(handing.asked_at) >= ASK_AGAIN_AFTER {
-                handing.asked_at = os::now();
-                for id in &handing.holders {
-                    // The links ignore this node's own id.
-                    self.links.hand_body(id, sha256);
-                }
-            }
-        }
-    }
-
-    pub(super) fn withdraw_body(&mut self, sha256: &str) {
-        self.peers.body_transfers.remove(sha256);
-        self.links.withdraw_body(sha256);
-    }
-
-    pub(super) fn body_held(&mut self, by: NodeId, sha256: &str) {
-        if let Some(handing) = self.peers.body_transfers.get_mut(sha256) {
-            handing.holders.insert(by);
-            self.answer_if_held();
-        }
-    }
-
-    /// Replies for each body that a majority holds, after a short wait for other responsive
-    /// members.
-    fn answer_if_held(&mut self) {
-        let configuration = self.core.configuration();
-        let core = &self.core;
-        let own = self.own.node_id();
-        let is_there = |id: &NodeId| {
-            *id == own || core.silent_ticks(id).is_some_and(|ticks| ticks < TICKS_PER_ELECTION)
-        };
-        self.peers.body_transfers.retain(|sha256, handing| {
-            if !configuration.is_majority(|id| handing.holders.contains(id)) {
-                return true;
-            }
-            // Slow members get as much extra time as the majority took, because sending them the
-            // whole database instead would take about that long.
-            let majority_at = *handing.majority_at.get_or_insert_with(os::now);
-            let extra = majority_at.duration_since(handing.since).max(STRAGGLERS_WAIT_MIN);
-            let is_overdue = os::since(majority_at) >= extra;
-            let mut live = configuration.members().filter(|id| is_there(id));
-            let is_over = live.all(|id| handing.holders.contains(id)) || is_overdue;
-            if is_over {
-                // A member that refuses the body would get nothing that is queued behind it. One
-                // that still needs the body asks for it when the entry arrives.
-                self.links.withdraw_body(sha256);
-                // The caller may have stopped waiting.
-                handing.reply.try_send(()).ok();
-            }
-            !is_over
-        });
-    }
-}
-
-/// A body that is being sent to the peers.
-pub(super) struct BodyTransfer {
-    since: Instant,
-    /// When the holders were last asked about it.
-    asked_at: Instant,
-    holders: BTreeSet<NodeId>,
-    /// When a majority first held it.
-    majority_at: Option<Instant>,
-    reply: Sender<()>,
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::Handle;
+use crate::db::running::QUEUED;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::cluster::membership::Member;
 use crate::node::messages::{ConsensusEvent, ask};
@@ -45,6 +46,22 @@ impl Handle {
     pub fn step_down(&self, target: Option<&str>) -> Result<(), MemberError> {
         let to = target.map(str::to_owned);
         self.ask_member(|reply| ConsensusEvent::StepDown { to, reply })
+    }
+
+    /// Like [`Self::step_down`]. A statement that occupies the writer now, and still runs when the
+    /// leadership ends, is killed instead of being repeated on the next leader.
+    pub(crate) fn step_down_on_request(&self, target: Option<&str>) -> Result<(), MemberError> {
+        let shared = &self.inner.shared;
+        let blocker = shared.running.blocker().map(|blocker| blocker.work);
+        // A queued write is already acknowledged, so it must reach the next leader.
+        let id = blocker.filter(|work| work.facts().detail != QUEUED).map(|work| work.id);
+        let earlier = std::mem::replace(&mut *shared.blocker_at_stepdown.edit(), id);
+        let result = self.step_down(target);
+        if result.is_err() && self.is_leader() {
+            // Another stepdown may still be in progress.
+            shared.blocker_at_stepdown.set(earlier);
+        }
+        result
     }
 
     fn ask_member(

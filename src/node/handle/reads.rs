@@ -42,6 +42,10 @@ const NOT_RECEIVED: &str =
 const NOT_APPLIED: &str = "this node has its data only in its log, and cannot apply that without a \
                            leader: start the other nodes, or see `quorlite help rescue`";
 
+const LEADER_IS_FULL: &str = "the leader's disk is too full to apply writes that were already \
+    acknowledged: free some space there, or start a node that has enough. To accept older data, \
+    query with level=none, or back up with noleader";
+
 impl Handle {
     /// Waits until the query's consistency level is met, then borrows a read connection. `is_gone`
     /// is polled to detect a disconnected client.
@@ -186,12 +190,30 @@ impl Handle {
         let shared = &self.inner.shared;
         self.refuse_without_data(level, || true)?;
         if level != Level::Weak {
-            return shared.wait_applied(self.read_index(wait_max)?, wait_max).map_err(not_applied);
+            let index = self.read_index(wait_max)?;
+            self.await_inherited(wait_max)?;
+            return shared.wait_applied(index, wait_max).map_err(not_applied);
         }
         if !(shared.consensus.is_leading() && shared.is_caught_up()) {
             return Err(ReadError::NotLeader);
         }
-        shared.wait_inherited(wait_max).map_err(not_applied)
+        self.await_inherited(wait_max)
+    }
+
+    /// Waits until the database has all writes that former leaders have acknowledged.
+    pub(crate) fn await_inherited(&self, wait_max: Duration) -> Result<(), ReadError> {
+        let shared = &self.inner.shared;
+        shared.wait_inherited(wait_max).map_err(|error| match error {
+            NotApplied::Stopping if !shared.is_stopping() => {
+                ReadError::Unavailable(LEADER_IS_FULL.to_owned())
+            }
+            NotApplied::Stopping | NotApplied::TimedOut => not_applied(error),
+        })
+    }
+
+    /// Counts the entries that [`Self::await_inherited`] would wait for.
+    pub(crate) fn unapplied_inherited(&self) -> u64 {
+        self.inner.shared.unapplied_inherited()
     }
 
     /// Opens the database that the last committed load replaced, if this leader keeps it.
@@ -237,16 +259,18 @@ impl Handle {
         if self.term() == before { Ok(before) } else { Err(ReadError::NotLeader) }
     }
 
-    /// Returns [`ReadError::Stale`] unless the local data meets `freshness`. A leader always does.
+    /// Returns [`ReadError::Stale`] unless the local data meets `freshness`. A leader always does
+    /// once it has applied the writes of former leaders.
     pub fn is_fresh(&self, freshness: Freshness) -> Result<(), ReadError> {
-        if self.inner.shared.consensus.is_leading() {
-            return Ok(());
-        }
         let shared = &self.inner.shared;
-        self.end_rest_for(freshness.staleness_max);
-        let silent_for = shared.consensus.leader_silent_for().ok_or(ReadError::Stale)?;
-        if silent_for > freshness.staleness_max {
-            return Err(ReadError::Stale);
+        if !shared.consensus.is_leading() {
+            self.end_rest_for(freshness.staleness_max);
+            let silent_for = shared.consensus.leader_silent_for().ok_or(ReadError::Stale)?;
+            if silent_for > freshness.staleness_max {
+                return Err(ReadError::Stale);
+            }
+        } else if shared.unapplied_inherited() == 0 {
+            return Ok(());
         }
         let disk = shared.writer.disk();
         if freshness.strict && disk.applied.index < shared.consensus.known_commit() {

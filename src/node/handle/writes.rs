@@ -430,7 +430,7 @@ pub(super) fn replicate_body(node: &Handle, staged: &StagedBody) -> Result<(), P
     let (mut taken, mut moved) = (0, Instant::now());
     while moved.elapsed() < BODY_STALL_MAX && !running::is_killed() {
         match held.recv_timeout(STALL_CHECK_EVERY) {
-            Ok(()) => return Ok(()),
+            Ok(result) => return result,
             Err(RecvTimeoutError::Disconnected) => return Err(ProposeError::NotLeader),
             Err(RecvTimeoutError::Timeout) => {}
         }

@@ -26,7 +26,7 @@ use super::unarchived::Unarchived;
 use crate::command::Stamp;
 use crate::db::fault::FaultKind;
 use crate::db::readers::ReadError as QueryError;
-use crate::db::running::{self, WorkList};
+use crate::db::running::{self, WorkId, WorkList};
 use crate::os::{self, lock};
 use crate::raft::{EntryId, Index, NodeId};
 
@@ -103,6 +103,8 @@ pub(super) struct SharedState {
     pub(super) request_gate: RequestGate,
     pub(super) rank_queue: RankQueue,
     pub(super) running: WorkList,
+    /// The work that blocked other writes when an operator asked this leader to step down.
+    pub(super) blocker_at_stepdown: SharedValue<Option<WorkId>>,
     priority: OnceLock<u32>,
     /// The disk has damaged so many pages that this node leads only if no other can.
     is_disk_failing: AtomicBool,
@@ -180,15 +182,25 @@ impl SharedState {
         self.inherited.store(commit, Ordering::Release);
     }
 
-    /// Waits until a new leader has applied the writes that former leaders acknowledged.
+    /// Counts the entries that were committed when this node last became the leader, and that it
+    /// has not applied. They may hold writes that former leaders have acknowledged.
+    pub(super) fn unapplied_inherited(&self) -> u64 {
+        self.inherited.load(Ordering::Acquire).saturating_sub(self.writer.applied())
+    }
+
+    /// Waits until a new leader has applied those entries. A full disk ends the wait early, because
+    /// it usually lasts until an operator frees space.
     pub(super) fn wait_inherited(&self, wait_max: Duration) -> Result<(), NotApplied> {
-        let inherited = self.inherited.load(Ordering::Acquire);
-        // Reads go on while a full disk keeps the writer from applying.
-        let is_full = || self.writer.fault.get().is_some_and(|it| it.kind == FaultKind::DiskFull);
-        if self.writer.applied() >= inherited || is_full() {
+        if self.unapplied_inherited() == 0 {
             return Ok(());
         }
-        self.wait_applied(inherited, wait_max)
+        let is_in_vain = || self.is_stopping() || running::is_killed() || self.is_disk_full();
+        self.writer.wait_applied(self.inherited.load(Ordering::Acquire), wait_max, is_in_vain)
+    }
+
+    /// Whether the writer cannot apply the next entry for lack of disk space.
+    fn is_disk_full(&self) -> bool {
+        self.writer.fault.get().is_some_and(|fault| fault.kind == FaultKind::DiskFull)
     }
 
     pub(super) fn bytes_in_flight(&self) -> u64 {

@@ -25,7 +25,7 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 pub(super) struct DetachedUpload {
     pub(super) made: PreparedEntry,
     pub(super) staged: Arc<StagedBody>,
-    held: Receiver<()>,
+    held: Receiver<Result<(), ProposeError>>,
     /// Body bytes sent to the peers, as of `moved_at`.
     taken: u64,
     moved_at: Instant,
@@ -48,7 +48,7 @@ impl DetachedUpload {
     /// Returns whether a majority holds the changes. An error ends the transfer.
     pub(super) fn is_held(&mut self, saver: &LogSaver) -> Result<bool, ProposeError> {
         match self.held.try_recv() {
-            Ok(()) => Ok(true),
+            Ok(result) => result.map(|()| true),
             Err(TryRecvError::Disconnected) => Err(ProposeError::NotLeader),
             Err(TryRecvError::Empty) if !self.is_stalled(saver) => Ok(false),
             Err(TryRecvError::Empty) => {

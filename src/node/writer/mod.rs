@@ -10,7 +10,7 @@
 //! 2. save: append to the log, sync once, notify the consensus thread (`saving`);
 //! 3. apply: write committed entries to the database and respond to callers (`applying`);
 //! 4. run: on a leader, run client requests and propose their changes (`running`,
-//!    `transactions`);
+//!    `transactions`, `deposed`);
 //! 5. maintain: carry out other orders (`maintenance`), and do a slice of a checkpoint
 //!    (`checkpoints`).
 
@@ -20,6 +20,7 @@ mod change_events;
 mod checkpoints;
 mod cluster_state;
 mod compaction;
+mod deposed;
 mod detaching;
 mod disk_space;
 mod entry;

@@ -38,13 +38,18 @@ impl Writer {
     }
 }
 
-/// Returns the pause of a draft. It carries out pins once the draft has run for a while.
-pub(super) fn meanwhile(saver: &Mutex<LogSaver>) -> impl FnMut(&mut StateMachine) {
+/// Returns the pause of a draft. It carries out pins once the draft has run for a while, and
+/// calls `check` each time.
+pub(super) fn meanwhile(
+    saver: &Mutex<LogSaver>,
+    mut check: impl FnMut(),
+) -> impl FnMut(&mut StateMachine) {
     let mut looked_at = os::now();
     move |machine| {
         if os::since(looked_at) < LOOK_EVERY {
             return;
         }
+        check();
         let is_pin = |order: &WriterOrder| {
             matches!(order, WriterOrder::Pin { .. } | WriterOrder::PinSlice { .. })
         };

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use super::Writer;
 use super::account::{DiskAccount, RoomVerdict};
+use super::deposed::DraftError;
 use super::disk_space::{DiskSpace, MARGIN_BYTES, SMALL_BYTES};
 use crate::db::drafting::{Drafted, counting_spills};
 use crate::db::fault::{Fault, FaultKind};
@@ -214,7 +215,9 @@ impl Writer {
                 peak_bytes(&drafted, bytes, bytes).max(in_draft).saturating_add(MARGIN_BYTES)
             }
             // Deleting is the last way out of a full disk. It needs over twice what is free.
-            Err(Fault { kind: FaultKind::DiskFull, .. }) if allowance == Allowance::Reserve => {
+            Err(DraftError::Fault(Fault { kind: FaultKind::DiskFull, .. }))
+                if allowance == Allowance::Reserve =>
+            {
                 before.free.saturating_add(before.past.max(before.free))
             }
             Ok(None) | Err(_) => return false,

@@ -10,6 +10,7 @@
 use std::io;
 use std::sync::Arc;
 
+use super::deposed::{DraftError, watch_leadership};
 use super::detaching::DetachedUpload;
 use super::disk_space::MARGIN_BYTES;
 use super::entry::{ChangesLocation, build_entry};
@@ -72,17 +73,16 @@ impl Writer {
         if self.is_detaching() {
             return;
         }
-        if !self.shared.consensus.is_leading() {
-            self.machine.drop_draft();
-            self.shared.set_matches_majority(false);
-            self.watch_transaction();
-            let mut requests = std::mem::take(&mut self.saver().requests);
-            requests.append(&mut self.saver().continuing);
-            for request in requests {
-                request.refuse(&self.shared, ProposeError::NotLeader);
-            }
-            return;
+        if self.shared.consensus.is_leading() {
+            self.run_as_leader();
         }
+        // The leadership may also have ended while those requests ran.
+        if self.detaching.is_none() {
+            self.release_requests_unless_leading();
+        }
+    }
+
+    fn run_as_leader(&mut self) {
         if self.serve_transaction() || self.detaching.is_some() {
             return;
         }
@@ -125,7 +125,7 @@ impl Writer {
     }
 
     fn can_run(&mut self, is_cut_short: bool) -> bool {
-        if self.delays_writes() {
+        if !self.shared.consensus.is_leading() || self.delays_writes() {
             return false;
         }
         self.saver().drop_overdue();
@@ -212,7 +212,7 @@ impl Writer {
         self.shared.running.note_writing(began);
         self.space.has_judged = false;
         let drafted = self.draft(&requests).and_then(|(parts, count)| {
-            let admitted = self.admit(&parts, &requests[..count]);
+            let admitted = self.admit(&parts, &requests[..count]).map_err(DraftError::Fault);
             admitted.inspect_err(|_| self.machine.drop_draft()).map(|()| (parts, count))
         });
         running::write_for(None);
@@ -228,7 +228,11 @@ impl Writer {
                 self.roll_back_killed(requests);
                 return false;
             }
-            Err(fault) if requests.len() == 1 => {
+            Err(DraftError::Deposed) => {
+                self.refuse_as_deposed(requests);
+                return false;
+            }
+            Err(DraftError::Fault(fault)) if requests.len() == 1 => {
                 self.refuse_first(requests, &fault);
                 return false;
             }
@@ -323,14 +327,14 @@ impl Writer {
         drafted.all_changes().map(ChangesLocation::Inline)
     }
 
-    /// Runs the first requests in the draft. Returns their entries, and how many have run.
-    pub(super) fn draft(
+    /// The work of [`Self::draft`], which must check afterwards whether it was interrupted.
+    pub(super) fn run_in_draft(
         &mut self,
         requests: &[WriterRequest],
     ) -> Result<(Vec<Drafted>, usize), Fault> {
         let has_begun = self.shared.writer.cluster_state.get().has_begun();
         let key_table = if has_begun { keys::HIDDEN } else { keys::PLAIN };
-        let pause = &mut pinning::meanwhile(&self.saver);
+        let pause = &mut pinning::meanwhile(&self.saver, watch_leadership(&self.shared));
         let mut all = Vec::with_capacity(requests.len());
         for &WriterRequest { stamp, ref job, ref options, ref work, .. } in requests {
             all.push(match job {
@@ -403,6 +407,12 @@ impl Writer {
         match is_held {
             Ok(false) => self.detaching = Some(detaching),
             Ok(true) => self.propose(detaching.made, Some(detaching.staged)),
+            // Small writes may have shared the entry of the one that does not fit.
+            Err(ProposeError::NoRoom(_)) if detaching.made.ran.len() > 1 => {
+                self.machine.drop_draft();
+                self.one_by_one = detaching.made.ran.len();
+                self.put_back(detaching.made.ran.into_iter().map(|ran| ran.request).collect());
+            }
             Err(error) => {
                 self.machine.drop_draft();
                 for ExecutedRequest { request, .. } in detaching.made.ran {

@@ -1,0 +1,152 @@
+//! Tracks which members hold a detached body: the file of a restore, or the pages of a large write.
+//!
+//! The body goes to the other members before its entry is proposed. The log is unchanged until a
+//! majority holds it, so a failed transfer is a definite failure and never an unknown outcome.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::Sender;
+
+use super::Consensus;
+use crate::node::cluster::membership::id_of;
+use crate::node::requests::ProposeError;
+use crate::node::settings::TICKS_PER_ELECTION;
+use crate::os;
+use crate::raft::NodeId;
+
+/// Minimum wait for the remaining responsive members once a majority holds a body.
+const STRAGGLERS_WAIT_MIN: Duration = Duration::from_secs(1);
+
+/// Interval for asking holders about a body again. They delete it after ten idle minutes.
+const ASK_AGAIN_AFTER: Duration = Duration::from_mins(3);
+
+impl Consensus {
+    /// Starts sending a body to all peers.
+    pub(super) fn replicate_body(
+        &mut self,
+        sha256: String,
+        reply: Sender<Result<(), ProposeError>>,
+    ) {
+        if !self.core.is_leader() {
+            return;
+        }
+        let own = self.own.node_id();
+        for id in self.core.configuration().members().filter(|id| **id != own) {
+            self.links.hand_body(id, &sha256);
+        }
+        let holders = BTreeSet::from([own]);
+        let now = os::now();
+        let transfer = BodyTransfer {
+            since: now,
+            asked_at: now,
+            holders,
+            refusers: BTreeSet::new(),
+            majority_at: None,
+            reply,
+        };
+        self.peers.body_transfers.insert(sha256, transfer);
+        self.answer_if_held();
+    }
+
+    pub(super) fn ask_holders_again(&mut self) {
+        for (sha256, transfer) in &mut self.peers.body_transfers {
+            if os::since(transfer.asked_at) >= ASK_AGAIN_AFTER {
+                transfer.asked_at = os::now();
+                for id in &transfer.holders {
+                    // The links ignore this node's own id.
+                    self.links.hand_body(id, sha256);
+                }
+            }
+        }
+    }
+
+    pub(super) fn withdraw_body(&mut self, sha256: &str) {
+        self.peers.body_transfers.remove(sha256);
+        self.links.withdraw_body(sha256);
+    }
+
+    pub(super) fn body_held(&mut self, by: NodeId, sha256: &str) {
+        if let Some(transfer) = self.peers.body_transfers.get_mut(sha256) {
+            transfer.refusers.remove(&by);
+            transfer.holders.insert(by);
+            self.answer_if_held();
+        }
+    }
+
+    /// Fails the transfer if the voters that respond and have space are no majority.
+    pub(super) fn body_refused(&mut self, by: NodeId, sha256: &str) {
+        let configuration = self.core.configuration();
+        let Some(transfer) = self.peers.body_transfers.get_mut(sha256) else { return };
+        if !configuration.is_voter(&by) {
+            return;
+        }
+        transfer.refusers.insert(by);
+        let transfer = &self.peers.body_transfers[sha256];
+        let may_hold = |id: &NodeId| {
+            transfer.holders.contains(id)
+                || (!transfer.refusers.contains(id) && self.has_heard(id, TICKS_PER_ELECTION))
+        };
+        if configuration.is_majority(may_hold) {
+            return;
+        }
+        let describe = |id: &NodeId| {
+            let is_full = transfer.refusers.contains(id);
+            let problem = if is_full { "lacks the disk space" } else { "does not respond" };
+            format!("node {} {problem}", id_of(id))
+        };
+        let unable = configuration.voters().iter().filter(|id| !may_hold(id));
+        let error = ProposeError::NoRoom(format!(
+            "nothing was written: a majority of the voters must store this change, but {}. Free \
+             some space, or make a smaller change",
+            unable.map(describe).collect::<Vec<_>>().join(" and ")
+        ));
+        // The caller may have stopped waiting.
+        transfer.reply.try_send(Err(error)).ok();
+        self.withdraw_body(sha256);
+    }
+
+    /// Replies for each body that a majority holds, after a short wait for other responsive
+    /// members.
+    pub(super) fn answer_if_held(&mut self) {
+        let configuration = self.core.configuration();
+        let core = &self.core;
+        let own = self.own.node_id();
+        let is_there = |id: &NodeId| {
+            *id == own || core.silent_ticks(id).is_some_and(|ticks| ticks < TICKS_PER_ELECTION)
+        };
+        self.peers.body_transfers.retain(|sha256, transfer| {
+            if !configuration.is_majority(|id| transfer.holders.contains(id)) {
+                return true;
+            }
+            // Slow members get as much extra time as the majority took, because sending them the
+            // whole database instead would take about that long.
+            let majority_at = *transfer.majority_at.get_or_insert_with(os::now);
+            let extra = majority_at.duration_since(transfer.since).max(STRAGGLERS_WAIT_MIN);
+            let is_overdue = os::since(majority_at) >= extra;
+            let mut live = configuration.members().filter(|id| is_there(id));
+            let is_over = live.all(|id| transfer.holders.contains(id)) || is_overdue;
+            if is_over {
+                // A member that refuses the body would get nothing that is queued behind it. One
+                // that still needs the body asks for it when the entry arrives.
+                self.links.withdraw_body(sha256);
+                // The caller may have stopped waiting.
+                transfer.reply.try_send(Ok(())).ok();
+            }
+            !is_over
+        });
+    }
+}
+
+/// A body that is being sent to the peers.
+pub(super) struct BodyTransfer {
+    since: Instant,
+    /// When the holders were last asked about it.
+    asked_at: Instant,
+    holders: BTreeSet<NodeId>,
+    /// The voters that have had no disk space for it, and do not hold it yet.
+    refusers: BTreeSet<NodeId>,
+    /// When a majority first held it.
+    majority_at: Option<Instant>,
+    reply: Sender<Result<(), ProposeError>>,
+}

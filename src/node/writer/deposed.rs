@@ -1,0 +1,95 @@
+//! Cancels the writer's requests when this node loses its leadership.
+//!
+//! The writer applies no entries while it runs a statement. A former leader that went on with a
+//! long one would fall behind while it still looks healthy, and could even be elected again.
+//!
+//! A cancelled request has written nothing, so it gets `NotLeader` and is sent on to the next
+//! leader. The exception is a statement that has blocked the writer throughout an operator's
+//! `stepdown`. That one is killed, because it would block the next leader too.
+
+use std::time::Duration;
+
+use super::Writer;
+use crate::db::drafting::Drafted;
+use crate::db::fault::Fault;
+use crate::db::running::{self, RunningWork};
+use crate::node::proposals::WriterRequest;
+use crate::node::requests::ProposeError;
+use crate::node::shared::SharedState;
+use crate::os;
+
+/// A cancelled request can only be sent on if the next leader is known, and there is nothing to
+/// apply before then. This is enough for an election with the default timeout.
+const SUCCESSOR_WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// Why requests have produced no entries.
+pub(super) enum DraftError {
+    /// The leadership ended while they ran.
+    Deposed,
+    Fault(Fault),
+}
+
+impl Writer {
+    /// Runs the first requests in the draft. Returns their entries, and how many have run.
+    pub(super) fn draft(
+        &mut self,
+        requests: &[WriterRequest],
+    ) -> Result<(Vec<Drafted>, usize), DraftError> {
+        let drafted = self.run_in_draft(requests);
+        let mut was_interrupted = false;
+        for work in requests.iter().filter_map(|request| request.work.as_ref()) {
+            was_interrupted |= work.take_interruption();
+        }
+        // Even a success cannot be used, because a virtual table may have ignored the interruption.
+        if was_interrupted {
+            self.machine.drop_draft();
+            return Err(DraftError::Deposed);
+        }
+        drafted.map_err(DraftError::Fault)
+    }
+
+    /// Rolls back the open transaction and refuses all waiting requests, unless this node leads.
+    pub(super) fn release_requests_unless_leading(&mut self) {
+        if self.shared.consensus.is_leading() {
+            return;
+        }
+        self.machine.drop_draft();
+        self.shared.set_matches_majority(false);
+        self.watch_transaction();
+        let mut requests = std::mem::take(&mut self.saver().requests);
+        requests.append(&mut self.saver().continuing);
+        self.refuse_as_deposed(requests);
+    }
+
+    pub(super) fn refuse_as_deposed(&self, requests: impl IntoIterator<Item = WriterRequest>) {
+        for request in requests {
+            request.refuse(&self.shared, ProposeError::NotLeader);
+        }
+    }
+}
+
+/// Returns a check for a running statement, which cancels it once the current leadership has ended.
+pub(super) fn watch_leadership(shared: &SharedState) -> impl FnMut() {
+    let current_term = || shared.consensus.with_raft(|view| view.term);
+    let (term, mut deposed_at) = (current_term(), None);
+    move || {
+        if shared.consensus.is_leading() && current_term() == term {
+            return;
+        }
+        let waited = os::since(*deposed_at.get_or_insert_with(os::now));
+        if shared.consensus.has_leader() || waited >= SUCCESSOR_WAIT_MAX {
+            cancel_current_work(shared);
+        }
+    }
+}
+
+fn cancel_current_work(shared: &SharedState) {
+    running::with_current(|work: &RunningWork| {
+        if shared.blocker_at_stepdown.get() == Some(work.id) {
+            log::warn!("killing the write {}, because it has outlasted a stepdown", work.id);
+            shared.running.kill(work);
+        } else {
+            work.interrupt();
+        }
+    });
+}

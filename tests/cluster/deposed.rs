@@ -1,0 +1,72 @@
+//! A statement that is still running when its node loses the leadership.
+
+use serde_json::{Value, json};
+
+use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
+use crate::cluster::node::Node;
+use crate::support::client::Client;
+use crate::support::eventually;
+
+/// Runs for ever while the table `t` is empty, and otherwise inserts one row at once.
+const ENDLESS_WHILE_EMPTY: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n \
+    WHERE NOT EXISTS (SELECT 1 FROM t)) INSERT INTO t SELECT max(i) FROM n";
+
+/// Returns the client of a statement that blocks the leader's writer.
+fn block_writer(leader: &Node, target: &str) -> Client {
+    leader.execute(&["CREATE TABLE t(v)"]);
+    let mut client = Client::connect(leader.http).unwrap();
+    let body = json!([ENDLESS_WHILE_EMPTY]).to_string();
+    client.send("POST", target, &[], Some(body.as_bytes())).unwrap();
+    await_blocker(leader);
+    client
+}
+
+fn await_blocker(node: &Node) {
+    eventually("the statement runs", CONVERGE_MAX, || {
+        let blocks = |work: &Value| work["blocks_writes"] == true && work["node"] == node.id();
+        node.ask("/ps")["work"].as_array()?.iter().any(blocks).then_some(())
+    });
+}
+
+#[test]
+fn a_stepdown_passes_an_acknowledged_queued_write_to_the_next_leader() {
+    let Some(cluster) = Cluster::start(Plan::steady()) else { return };
+    let old = cluster.leader();
+    let new = cluster.others(old)[0];
+    let mut client = block_writer(cluster.node(old), "/db/execute?queue");
+    assert_eq!(client.reply("POST").unwrap().status(), 200);
+    cluster.transfer(old, new);
+    await_blocker(cluster.node(new));
+}
+
+#[test]
+fn a_stepdown_kills_the_statement_that_outlasts_it() {
+    let Some(mut cluster) = Cluster::start(Plan::steady()) else { return };
+    let old = cluster.leader();
+    let new = cluster.others(old)[0];
+    let mut client = block_writer(cluster.node(old), "/db/execute?timeout=5m");
+    cluster.transfer(old, new);
+    let reply = client.reply("POST").unwrap();
+    assert!(reply.status() == 409 && reply.text().contains("nothing was written"), "{reply:?}");
+    cluster.node(new).execute(&["INSERT INTO t VALUES(7)"]);
+    cluster.converge(CONVERGE_MAX);
+    assert_eq!(cluster.node(old).rows("SELECT v FROM t"), json!([[7]]));
+}
+
+#[test]
+fn after_an_election_the_statement_runs_once_on_the_next_leader() {
+    let Some(mut cluster) = Cluster::start(Plan::steady()) else { return };
+    let old = cluster.leader();
+    let mut client = block_writer(cluster.node(old), "/db/execute?timeout=5m");
+    cluster.node_mut(old).pause();
+    cluster.node(cluster.other_leader(old)).execute(&["INSERT INTO t VALUES(7)"]);
+    cluster.node_mut(old).resume();
+    let reply = client.reply("POST").unwrap();
+    if !reply.is_success() {
+        // A slow node may not have heard from its successor yet. The client then repeats the write.
+        assert_eq!((reply.status(), reply.text().trim()), (503, "leader not found"));
+        cluster.node(cluster.other_leader(old)).execute(&[ENDLESS_WHILE_EMPTY]);
+    }
+    cluster.converge(CONVERGE_MAX);
+    assert_eq!(cluster.node(old).rows("SELECT v FROM t"), json!([[7], [1]]));
+}
