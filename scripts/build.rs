@@ -59,7 +59,10 @@ const PACKED: [&str; 3] = ["src/manual", "src/api/console", "src/api/console/vie
 fn main() {
     watch_sources().expect("the source directory can be read");
     println!("cargo::rerun-if-env-changed={WATCH_GIT}");
-    compile_sqlite().expect("the build folder can be written");
+    // Clippy runs its own copy of this script, and links nothing.
+    if !cfg!(clippy) {
+        compile_sqlite().expect("the build folder can be written");
+    }
     PACKED.into_iter().try_for_each(pack).expect("the build folder can be written");
     pack_zones().expect("the build folder can be written");
     let commit = commit_of_checkout().or_else(commit_of_crate);
