@@ -124,8 +124,7 @@ pub(crate) fn serve(
     // Files and addresses first: they are the commonest reasons not to start.
     let mut components = Components::read(config)?.with_extras(extras)?;
     let pending = PendingSettings::new(config, flags, components.backups.board.clone());
-    let mut limits = set_up_resources(config, extras, &components)?;
-    let request_limits = api::RequestLimits::reserve_spare(&mut limits, !extras.names_connections);
+    let (limits, request_limits) = set_up_resources(config, extras, &components)?;
     let has_moved = || may_restart && addresses::has_moved(given, config);
     if let Some(end) = refill(config, &components, &has_moved, &mut signals)? {
         return Ok(end);
@@ -230,12 +229,12 @@ impl StartedServer {
 }
 
 /// Installs the memory budget and the query log, and raises the limit on open files. Returns the
-/// limits for clients.
+/// limits on the clients' connections and on their database requests.
 fn set_up_resources(
     config: &Config,
     extras: &ExtraConfig,
     components: &Components,
-) -> Result<http::Limits, ServerError> {
+) -> Result<(http::Limits, api::RequestLimits), ServerError> {
     settings::install_budget(config, extras, components)?;
     check_sqlite();
     install_once("-query-log", &extras.query_log, || {
@@ -246,7 +245,9 @@ fn set_up_resources(
         }
         Ok(())
     })?;
-    Ok(settings::clients(config, extras, os::raise_files_max()))
+    let mut limits = settings::clients(config, extras, os::raise_files_max());
+    let request_limits = api::RequestLimits::reserve_spare(&mut limits, !extras.names_connections);
+    Ok((limits, request_limits))
 }
 
 /// Waits for lost files. Clients are refused during that wait, so they try another node.

@@ -44,7 +44,7 @@ const NOT_APPLIED: &str = "this node has its data only in its log, and cannot ap
 
 const LEADER_IS_FULL: &str = "the leader's disk is too full to apply writes that were already \
     acknowledged: free some space there, or start a node that has enough. To accept older data, \
-    query with level=none, or back up with noleader";
+    query with level=none, or back up with noleader (in the client: --from any)";
 
 impl Handle {
     /// Waits until the query's consistency level is met, then borrows a read connection. `is_gone`
