@@ -4,11 +4,12 @@
 //! majority holds it, so a failed transfer is a definite failure and never an unknown outcome.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crossbeam_channel::Sender;
 
 use super::Consensus;
+use super::peers::BodyTransfer;
 use crate::node::cluster::membership::id_of;
 use crate::node::requests::ProposeError;
 use crate::node::settings::TICKS_PER_ELECTION;
@@ -136,17 +137,4 @@ impl Consensus {
             !is_over
         });
     }
-}
-
-/// A body that is being sent to the peers.
-pub(super) struct BodyTransfer {
-    since: Instant,
-    /// When the holders were last asked about it.
-    asked_at: Instant,
-    holders: BTreeSet<NodeId>,
-    /// The voters that have had no disk space for it, and do not hold it yet.
-    refusers: BTreeSet<NodeId>,
-    /// When a majority first held it.
-    majority_at: Option<Instant>,
-    reply: Sender<Result<(), ProposeError>>,
 }

@@ -3,18 +3,18 @@
 //! The Raft core never sees entry bodies, so this module matches them to its entries. Nothing here
 //! waits for the network, because the links have their own threads.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
 
 use super::Consensus;
-use super::body_transfers::BodyTransfer;
 use crate::memory;
 use crate::node::clocks::is_due;
 use crate::node::cluster::membership::{Membership, id_of};
 use crate::node::messages::{IncomingMessage, LeaderSnapshot, WriterOrder};
+use crate::node::requests::ProposeError;
 use crate::node::scrub::error::RepairRefusal;
 use crate::node::settings::{TICKS_PER_ELECTION, TICKS_TO_MISS_REST};
 use crate::node::shared::ReplicationState;
@@ -360,4 +360,17 @@ impl Consensus {
             self.core.leader_is_gone(id);
         }
     }
+}
+
+/// A body that is being sent to the peers.
+pub(super) struct BodyTransfer {
+    pub(super) since: Instant,
+    /// When the holders were last asked about it.
+    pub(super) asked_at: Instant,
+    pub(super) holders: BTreeSet<NodeId>,
+    /// The voters that have had no disk space for it, and do not hold it yet.
+    pub(super) refusers: BTreeSet<NodeId>,
+    /// When a majority first held it.
+    pub(super) majority_at: Option<Instant>,
+    pub(super) reply: Sender<Result<(), ProposeError>>,
 }
