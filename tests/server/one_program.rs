@@ -75,16 +75,17 @@ fn each_limit_fails_on_a_planted_change() {
     let checkout = r#"
         mkdir -p tools target/release
         cp -r "$scripts" scripts
-        ln -s /bin/true tools/cargo
+        printf '#!/bin/sh\n[ $1 != tree ] || cat tree\n' >tools/cargo
+        chmod +x tools/cargo
         printf '#!/bin/sh\necho "$PWD/target/release"\n' >scripts/build-static
         printf '#!/bin/sh\necho "${0##*/} 1"; exit\n' >target/release/quorlited
         chmod +x target/release/quorlited
         cp -r target/release target/small
-        echo '[[package]]' >Cargo.lock"#;
+        echo 'quorlite v1' >tree"#;
     let limits = "unset CARGO_TARGET_DIR; PATH=$PWD/tools:$PATH scripts/limits";
     shell(scratch.path(), &format!("{checkout}\n{limits}"));
     let planted = "
-        yes '[[package]]' | head -n 1000 >Cargo.lock
+        seq -f 'crate%g v1' 1000 >>tree
         truncate -s 40M target/*/quorlited";
     let said = shell(scratch.path(), &format!("{planted}\n{limits} || echo status $?"));
     assert!(said.contains("status 1"), "{said}");
