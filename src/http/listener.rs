@@ -1,7 +1,7 @@
 //! Binding, the accept loop and shutdown.
 //!
-//! After an accept error, the loop evicts an idle connection, pauses and continues. It never blocks
-//! on a client.
+//! After an accept error, the loop evicts an idle connection, pauses and continues. It never reads
+//! from a client or waits for a write.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
@@ -10,7 +10,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec};
 use socket2::{Domain, Protocol, SockAddr, Socket, TcpKeepalive, Type};
@@ -19,7 +19,7 @@ use super::connection::{self, ListenerState};
 use super::counters::{Count, Counters, Tally};
 use super::limits::{ACCEPT_PAUSE, ACCEPT_PAUSE_MAX, BACKLOG, KEEPALIVE, Limits, THREADS_SPARE};
 use super::pool::ThreadPool;
-use super::registry::SocketRegistry;
+use super::registry::{ClientSocket, SocketRegistry};
 use super::types::Handler;
 use crate::os;
 use crate::tls::Doorkeeper;
@@ -29,6 +29,17 @@ use crate::util::sort;
 const TOO_MANY: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nServer: quorlite\r\n\
     Content-Type: text/plain; charset=utf-8\r\nRetry-After: 1\r\nContent-Length: 46\r\n\
     Connection: close\r\n\r\nthere are too many connections, try again soon";
+
+/// How long a connection at the limit waits for another one to become idle. A burst of new
+/// connections fills all slots for a moment, although most of their requests end at once.
+const SLOT_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The interval at which it looks for a slot meanwhile.
+const SLOT_POLL: Duration = Duration::from_millis(1);
+
+/// After a wait in vain, connections are refused at once for this long. So one client that keeps
+/// its slots busy can hold up the others only for a small share of the time.
+const NO_WAIT_FOR: Duration = Duration::from_secs(30);
 
 const LOCAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
@@ -125,6 +136,7 @@ impl Listener {
             shared: Arc::clone(&shared),
             pool: Arc::clone(&pool),
             spare: File::open("/dev/null").ok(),
+            waited_in_vain_at: None,
         };
         let thread = os::spawn(&format!("{name}-accept"), move || acceptor.run())?;
         Ok(Server { shared, pool, running: Some((thread, waker)) })
@@ -177,6 +189,7 @@ struct Acceptor {
     pool: Arc<ThreadPool>,
     /// A reserved descriptor, released when they run out so that clients can still get a 503.
     spare: Option<File>,
+    waited_in_vain_at: Option<Instant>,
 }
 
 impl Acceptor {
@@ -213,9 +226,10 @@ impl Acceptor {
     }
 
     /// Registers a connection and hands it to a thread, or rejects it.
-    fn admit(&self, socket: TcpStream, peer: SocketAddr) {
-        let ListenerState { registry, limits, .. } = &*self.shared;
-        match registry.admit(socket, peer, limits) {
+    fn admit(&mut self, socket: TcpStream, peer: SocketAddr) {
+        let registered = self.register(socket, peer);
+        let registry = &self.shared.registry;
+        match registered {
             Ok(link) => {
                 if let Err(link) = self.pool.serve(link) {
                     self.refuse(&link.socket);
@@ -225,6 +239,27 @@ impl Acceptor {
                 }
             }
             Err(socket) => self.refuse(&socket),
+        }
+    }
+
+    /// Waits briefly for a slot at the limit. Returns the socket if there is none.
+    fn register(
+        &mut self,
+        mut socket: TcpStream,
+        peer: SocketAddr,
+    ) -> Result<Arc<ClientSocket>, TcpStream> {
+        let ListenerState { registry, limits, .. } = &*self.shared;
+        let began = Instant::now();
+        let may_wait = self.waited_in_vain_at.is_none_or(|at| began - at >= NO_WAIT_FOR);
+        loop {
+            socket = match registry.admit(socket, peer, limits) {
+                Err(socket) if may_wait => socket,
+                registered => return registered,
+            };
+            if began.elapsed() >= SLOT_WAIT_MAX || self.is_stopped_within(SLOT_POLL) {
+                self.waited_in_vain_at = Some(Instant::now());
+                return Err(socket);
+            }
         }
     }
 

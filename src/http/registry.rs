@@ -2,6 +2,7 @@
 //!
 //! A connection is idle until a whole head arrives, and busy until its response is sent.
 //! Other threads close only idle connections, until a shutdown's grace period ends.
+//! Eviction spares a connection whose request has arrived, or which is too new to have sent one.
 //! One atomic state word settles the race between closing and starting a request.
 
 use std::any::Any;
@@ -24,6 +25,10 @@ use crate::os;
 const BUSY: u64 = u64::MAX;
 const CLOSED: u64 = u64::MAX - 1;
 
+/// How long a new connection is safe from eviction. A client sends its request within this time
+/// even on a busy host, and would not repeat a request that fails on a new connection.
+const NEW_FOR_MILLISECONDS: u64 = 100;
+
 /// A connection's socket and state, shared between threads.
 pub(super) struct ClientSocket {
     pub(super) socket: TcpStream,
@@ -34,6 +39,8 @@ pub(super) struct ClientSocket {
     pub(super) attachment: OnceLock<Arc<dyn Any + Send + Sync>>,
     pub(super) tally: Arc<Tally>,
     number: u64,
+    /// The millisecond at which it was accepted.
+    opened: u64,
     state: AtomicU64,
 }
 
@@ -42,6 +49,11 @@ impl ClientSocket {
     pub(super) fn is_gone(&self) -> bool {
         let gone = PollFlags::RDHUP | PollFlags::HUP | PollFlags::ERR;
         self.poll(PollFlags::RDHUP, Duration::ZERO).is_ok_and(|events| events.intersects(gone))
+    }
+
+    /// Whether bytes have arrived that the connection's thread has yet to read.
+    fn has_input(&self) -> bool {
+        rustix::io::ioctl_fionread(&self.socket).is_ok_and(|bytes| bytes > 0)
     }
 
     /// Waits until a read is worth trying again, or fails with `TimedOut`.
@@ -172,7 +184,8 @@ impl SocketRegistry {
         }
         let number = open.next;
         open.next += 1;
-        let (attachment, state) = (OnceLock::new(), AtomicU64::new(self.now()));
+        let opened = self.now();
+        let (attachment, state) = (OnceLock::new(), AtomicU64::new(opened));
         let link = Arc::new(ClientSocket {
             socket,
             peer,
@@ -180,6 +193,7 @@ impl SocketRegistry {
             attachment,
             tally: Arc::clone(&self.tally),
             number,
+            opened,
             state,
         });
         open.links.insert(number, Arc::clone(&link));
@@ -204,8 +218,11 @@ impl SocketRegistry {
             .filter(|&(since, _)| since < CLOSED)
             .collect();
         idle.sort();
+        let now = self.now();
         for (since, number) in idle {
-            if open.links[&number].close_if_idle(since) {
+            let link = &open.links[&number];
+            let is_new = since == link.opened && now - since < NEW_FOR_MILLISECONDS;
+            if !is_new && !link.has_input() && link.close_if_idle(since) {
                 self.tally.one(Count::Evicted);
                 self.forget(open, number);
                 return true;
